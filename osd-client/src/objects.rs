@@ -137,12 +137,13 @@ impl ObjectClient {
         reply.await
     }
 
-    /// Returns the objects of a placement group after `after`, and whether there are more.
+    /// Returns up to `limit` objects of a placement group after `after`, and whether there are more. With the limit 0,
+    /// the OSD chooses the number.
     ///
     /// Errors: those of the OSD.
-    pub async fn list(&self, pg: PgId, after: Option<ObjectId>) -> Result<(Vec<ObjectId>, bool), Error> {
+    pub async fn list(&self, pg: PgId, after: Option<ObjectId>, limit: u32) -> Result<(Vec<ObjectId>, bool), Error> {
         let reply = self.until_definite(pg, |channel, map_epoch| {
-            let request = ListRequest { pool: pg.pool.0, pg_index: pg.index, after, limit: 0, map_epoch };
+            let request = ListRequest { pool: pg.pool.0, pg_index: pg.index, after, limit, map_epoch };
             async move { client(channel).list(request).await.map(Response::into_inner) }
         });
         reply.await.map(|page| (page.objects, page.more))

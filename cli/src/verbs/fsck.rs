@@ -168,7 +168,7 @@ async fn check_objects(
 ) -> Result<(), Error> {
     let mut after: Option<ObjectId> = None;
     loop {
-        let (objects, more) = pools.within(pools.objects.list(pg, after)).await?;
+        let (objects, more) = pools.within(pools.objects.list(pg, after, 0)).await?;
         count.set(count.get() + objects.len() as u64);
         for object in &objects {
             if !tree.borrow_mut().add_object(Ino(object.ino), object.index) {

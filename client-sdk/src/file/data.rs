@@ -23,9 +23,9 @@ use crate::path::by_ino;
 use crate::{Client, Error, Metadata, Result};
 
 /// Largest number of attempts of a call, if the file is truncated or moved to objects again and again.
-const MAX_ATTEMPTS: usize = 32;
+pub(super) const MAX_ATTEMPTS: usize = 32;
 /// Files above this size are never inline, whatever limit their directory has.
-const MAX_INLINE_BYTES: u64 = 256 << 10;
+pub(super) const MAX_INLINE_BYTES: u64 = 256 << 10;
 /// Largest amount of data in one request to a rank.
 const MDS_REQUEST_BYTES: usize = 4 << 20;
 /// Largest grant beyond the end of a write, so that the next writes need no grant (R23).
@@ -84,7 +84,7 @@ impl OpenFile {
     }
 
     /// Returns EBADF if the handle may only read. The server does not see a write without data, so the client checks.
-    fn check_writable(&self) -> Result<()> {
+    pub(super) fn check_writable(&self) -> Result<()> {
         if self.writable { Ok(()) } else { Err(Error::posix(Errno::EBADF).at(&self.path)) }
     }
 
@@ -97,7 +97,7 @@ impl OpenFile {
         self.lock().attr.ino
     }
 
-    fn snapshot(&self) -> (Placement, u64) {
+    pub(super) fn snapshot(&self) -> (Placement, u64) {
         let state = self.lock();
         (state.placement, state.attr.size)
     }
@@ -116,7 +116,7 @@ impl OpenFile {
     }
 
     /// Runs a call that consists of several requests, with one deadline for all of them.
-    async fn within<T>(&self, changes: bool, call: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(super) async fn within<T>(&self, changes: bool, call: impl Future<Output = Result<T>>) -> Result<T> {
         let deadline = self.client.deadline();
         let outcome = tokio::time::timeout(deadline, call).await;
         outcome.unwrap_or_else(|_| Err(Error::timeout(deadline, changes, None))).map_err(|error| error.at(&self.path))
@@ -266,14 +266,14 @@ impl OpenFile {
         self.report(self.size_report(placement, data, end)).await
     }
 
-    fn size_report(&self, placement: &Placement, data: &Bytes, end: u64) -> SizeReport {
+    pub(super) fn size_report(&self, placement: &Placement, data: &Bytes, end: u64) -> SizeReport {
         let mtime = self.client.session().clock.wall_nanos();
         SizeReport { size: end, truncate_seq: placement.truncate_seq, mtime, written: data.len() as u64 }
     }
 
     /// Returns the placement, after it has got a grant of at least `end` bytes (R23). Returns `None` if the file was
     /// truncated or moved meanwhile.
-    async fn ensure_grant(&self, end: u64) -> Result<Option<Placement>> {
+    pub(super) async fn ensure_grant(&self, end: u64) -> Result<Option<Placement>> {
         {
             let state = self.lock();
             if end <= state.placement.max_size && (state.granted || end <= state.attr.size) {
@@ -311,7 +311,7 @@ impl OpenFile {
 
     /// Reports a new size. Returns false if the owner ignored the report, because the file was truncated after the
     /// write.
-    async fn report(&self, report: SizeReport) -> Result<bool> {
+    pub(super) async fn report(&self, report: SizeReport) -> Result<bool> {
         let request = ReportSizeRequest { handle: self.handle, report: Some(report), ino: self.ino() };
         let answer = call!(by self.handle, self.client, &self.path, ReportSize, request)?;
         self.update_state(answer.attr, answer.placement)?;
@@ -467,6 +467,6 @@ fn placement_version(placement: &Placement) -> (u64, u64, u64) {
     (placement.inline_version, placement.generation, placement.truncate_seq)
 }
 
-fn concurrent_change() -> Error {
+pub(super) fn concurrent_change() -> Error {
     Error::new(Reason::Unavailable, "others keep cutting or moving the file: try again later")
 }

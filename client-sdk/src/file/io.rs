@@ -10,6 +10,7 @@ use pando_proto::Errno;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
 
 use super::OpenFile;
+use super::holes::SeekTarget;
 use crate::ops::AttributeChanges;
 use crate::sync_future::SyncFuture;
 use crate::{Error, Metadata, Result, SetTime, XattrMode};
@@ -109,6 +110,32 @@ impl File {
     /// Errors: as [`write_at`](Self::write_at).
     pub async fn append_at_end(&self, data: impl AsRef<[u8]>) -> Result<u64> {
         self.open.append_at_end(Bytes::copy_from_slice(data.as_ref())).await
+    }
+
+    /// Returns the first offset from `offset` on that may contain data, as `SEEK_DATA` of lseek(2). Each existing
+    /// object counts as data as a whole, also after [`zero_range`](Self::zero_range). The position does not change.
+    ///
+    /// Errors: ENXIO if `offset` is not below the size, or if no data follow; EISDIR.
+    pub async fn seek_data(&self, offset: u64) -> Result<u64> {
+        self.open.seek(offset, SeekTarget::Data).await
+    }
+
+    /// Returns the first offset from `offset` on that is in a hole, or else the size, as `SEEK_HOLE` of lseek(2). A
+    /// hole is an object that does not exist. The search also ends with the size after about 8,000 objects for each
+    /// placement group. The position does not change.
+    ///
+    /// Errors: ENXIO if `offset` is not below the size; EISDIR.
+    pub async fn seek_hole(&self, offset: u64) -> Result<u64> {
+        self.open.seek(offset, SeekTarget::Hole).await
+    }
+
+    /// Sets `length` bytes from `offset` on to zero, frees their blocks, and keeps the size, as `FALLOC_FL_PUNCH_HOLE`
+    /// of fallocate(2). Holes stay holes, and an inline file moves to objects. The change is durable when this call
+    /// returns.
+    ///
+    /// Errors: EBADF if the file is not open to write. After other errors, a part of the range may be zero.
+    pub async fn zero_range(&self, offset: u64, length: u64) -> Result<()> {
+        self.open.zero_range(offset, length).await
     }
 
     /// Truncates the file to `size`, or extends it with zeros.

@@ -1,6 +1,7 @@
 //! Open files: [`File`] has a position and buffers; [`OpenFile`] finds the file's data, inline or in objects.
 
 mod data;
+mod holes;
 mod io;
 mod objects;
 mod open;

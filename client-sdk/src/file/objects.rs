@@ -12,7 +12,7 @@ use crate::stripe::{Piece, pieces};
 use crate::{Error, Result};
 
 /// Largest number of requests to OSDs that one call has under way.
-const MAX_PARALLEL_REQUESTS: usize = 16;
+pub(super) const MAX_PARALLEL_REQUESTS: usize = 16;
 
 /// Checks a placement from a server.
 pub(crate) fn check_placement(placement: Option<Placement>) -> Result<Placement> {

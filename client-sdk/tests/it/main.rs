@@ -3,6 +3,7 @@
 mod appends;
 mod directories;
 mod faults;
+mod holes;
 mod large;
 mod names;
 mod ownership_changes;
