@@ -18,6 +18,7 @@
 mod recheck;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +26,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressStyle};
+use pando_cluster_map::ClusterMap;
 use pando_mds_core::check::{Finding, TreeCheck};
 use pando_mds_core::records::Key;
 use pando_mon_client::MapWatch;
 use pando_osd_client::{ObjectClient, RecordClient};
-use pando_proto::ids::{DATA_POOL, SHARDS};
+use pando_proto::ids::DATA_POOL;
 use pando_proto::osd::ObjectId;
 use pando_proto::{ClientId, Error, Ino, PgId, Reason, ShardId};
 use pando_rpc::{Shutdown, TcpNet};
@@ -102,9 +104,10 @@ fn progress_bar(is_quiet: bool) -> ProgressBar {
 async fn check(pools: &Pools, args: &FsckArgs, bar: &ProgressBar) -> Result<Report, Failure> {
     let tree = RefCell::new(TreeCheck::default());
     let groups: Vec<PgId> = pools.map.current().pgs.keys().copied().filter(|pg| pg.pool == DATA_POOL).collect();
-    bar.set_length(u64::from(SHARDS) + groups.len() as u64);
+    let shards = used_shards(&pools.map.current());
+    bar.set_length((shards.len() + groups.len()) as u64);
     let suspicions = RefCell::new(Vec::new());
-    let shards = stream::iter((0..SHARDS as u16).map(ShardId)).map(Ok::<_, Error>);
+    let shards = stream::iter(shards).map(Ok::<_, Error>);
     let read_shard = async |shard: ShardId| {
         check_shard(pools, shard, &tree, &suspicions).await?;
         bar.inc(1);
@@ -132,6 +135,13 @@ async fn check(pools: &Pools, args: &FsckArgs, bar: &ProgressBar) -> Result<Repo
     bar.set_message(format!("{} suspicions are checked again", suspicions.len()));
     let outcome = recheck::recheck(pools, suspicions).await?;
     Ok(Report { outcome, inodes, orphans, objects: object_count.get() })
+}
+
+/// Returns the shards that can contain inodes: that of the root, and those with allocated inode numbers (R20).
+///
+/// A shard may get its first inode during the check. The name of that inode is then a suspicion, which [`recheck`] drops.
+fn used_shards(map: &ClusterMap) -> BTreeSet<ShardId> {
+    map.ino_cursors.keys().copied().chain([Ino::ROOT.shard()]).collect()
 }
 
 /// Reads the records of a shard page by page.
