@@ -2,7 +2,8 @@
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct FsckArgs {
-    /// Do not count missing objects as damage. The holes of sparse files look like lost objects.
+    /// Do not count missing objects as damage, even in files without known holes. A sparse file that was shortened or
+    /// often overwritten can look like such a file.
     #[arg(long)]
     pub allow_holes: bool,
 }

@@ -54,7 +54,7 @@ const END_OF_TREE: &[u8] = b"q";
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 enum Suspicion {
     Finding(Finding),
-    /// Some of the first objects of a file do not exist.
+    /// Some of the first objects of a file do not exist. The recheck drops files with known holes.
     MissingObject(Ino),
     /// A record cannot be read.
     Record(ShardId, Bytes, String),
@@ -139,7 +139,8 @@ async fn check(pools: &Pools, args: &FsckArgs, bar: &ProgressBar) -> Result<Repo
 
 /// Returns the shards that can contain inodes: that of the root, and those with allocated inode numbers (R20).
 ///
-/// A shard may get its first inode during the check. The name of that inode is then a suspicion, which [`recheck`] drops.
+/// A shard may get its first inode during the check. The name of that inode is then a suspicion, which [`recheck`]
+/// drops.
 fn used_shards(map: &ClusterMap) -> BTreeSet<ShardId> {
     map.ino_cursors.keys().copied().chain([Ino::ROOT.shard()]).collect()
 }
@@ -261,7 +262,9 @@ impl Suspicion {
     fn text(&self) -> String {
         match self {
             Self::Finding(finding) => finding.to_string(),
-            Self::MissingObject(ino) => format!("missing object: a part of {ino} is lost, or the file is sparse"),
+            Self::MissingObject(ino) => {
+                format!("missing object: a part of {ino} is lost, or is a hole (see --allow-holes)")
+            }
             Self::Record(shard, key, error) => format!("record {} in {shard}: {error}", key.escape_ascii()),
         }
     }

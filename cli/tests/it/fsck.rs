@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use pando_client::Client;
+use pando_client::{Client, OpenOptions};
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::{FORMAT, Key};
 use pando_osd_client::{ObjectClient, RecordClient};
@@ -90,6 +90,33 @@ async fn damage(mons: &str) -> [u64; 3] {
     other.close().await.unwrap();
     client.close().await.unwrap();
     [linked.0, large, nobody]
+}
+
+#[test]
+fn sparse_files_in_many_shards_are_counted_and_clean() {
+    const DIRECTORIES: u64 = 20;
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::run(up_command(&dir.path().join("data"), &["--engine", "memory"]));
+    let check = || objects(&stdout(&pando(&up.mons, &["fsck", "--json"]))).remove(0);
+    block_on(async {
+        let client = Client::builder(&up.mons).connect().await.unwrap();
+        client.metadata("/").await.unwrap();
+        assert_eq!(check()["inodes"], 1);
+        for number in 0..DIRECTORIES {
+            client.create_dir(format!("/{number}")).await.unwrap();
+            let path = format!("/{number}/sparse");
+            let file = OpenOptions::new().write(true).create(true).open(&client, path).await.unwrap();
+            // After the overwrite, the missing objects are larger than the known holes.
+            for _ in 0..2 {
+                file.write_at(1 << (30 + number), "data").await.unwrap();
+            }
+            file.close().await.unwrap();
+        }
+        client.close().await.unwrap();
+    });
+    let summary = check();
+    assert_eq!((&summary["verdict"], &summary["inodes"]), (&"clean".into(), &(1 + 2 * DIRECTORIES).into()));
+    assert_eq!(up.stop(), Some(0));
 }
 
 #[test]

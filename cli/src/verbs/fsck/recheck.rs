@@ -201,9 +201,12 @@ async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Ver
     Ok(is_leaked.then(|| vec![stat.generation, stat.size, inode.map_or(0, |inode| inode.version)]))
 }
 
-/// Looks for the first object of the file that does not exist.
+/// Looks for the first object of the file that does not exist, unless the file is known to be sparse.
+///
+/// `hole_bytes` is only a lower bound, because each overwrite lowers it. So a sparse file may lack more bytes than
+/// `hole_bytes`, and no number of missing objects proves a loss. A file without holes always has the value 0.
 async fn missing_object(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Error> {
-    let Some(inode) = get_inode(pools, ino).await? else { return Ok(None) };
+    let Some(inode) = get_inode(pools, ino).await?.filter(|inode| inode.hole_bytes == 0) else { return Ok(None) };
     if inode.dead || inode.home() != DataHome::Objects || get(pools, Key::Purge(ino)).await?.is_some() {
         return Ok(None);
     }
