@@ -254,6 +254,11 @@ impl Cli {
         Ok(cli)
     }
 
+    /// Returns true if a stop signal is the normal end of the command, and no interruption.
+    pub fn handles_signals(&self) -> bool {
+        matches!(self.command, Command::Floor(FloorArgs { fuse: Some(_), .. }))
+    }
+
     /// Runs the command. The exit code is 1 if a result was wrong.
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self.command {
@@ -429,6 +434,10 @@ impl Workload for SharedDirJob<'_> {
 
 #[derive(Args)]
 struct FloorArgs {
+    /// Measures nothing, but mounts the yardstick on this directory: a FUSE file system in memory. Ends with Ctrl-C or
+    /// umount.
+    #[arg(long, value_name = "DIR", exclusive = true)]
+    fuse: Option<PathBuf>,
     /// Number of clients. Each has one request in flight.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=65536))]
     clients: u32,
@@ -446,6 +455,9 @@ struct FloorArgs {
 
 impl FloorArgs {
     fn run(self) -> anyhow::Result<ExitCode> {
+        if let Some(dir) = &self.fuse {
+            return floor::fuse::serve(dir).map(|()| ExitCode::SUCCESS);
+        }
         let report = floor::run(&floor::Options {
             clients: self.clients as usize,
             threads: self.output.client_threads.into(),

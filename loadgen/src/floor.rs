@@ -12,6 +12,7 @@
 
 mod echo;
 mod engine;
+pub mod fuse;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

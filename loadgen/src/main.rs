@@ -14,7 +14,9 @@ fn main() -> ExitCode {
     pando_rpc::log_to_stderr("warn");
     let run = || {
         let cli = Cli::read()?;
-        leftovers::remove_on_signals().context("cannot watch signals")?;
+        if !cli.handles_signals() {
+            leftovers::remove_on_signals().context("cannot watch signals")?;
+        }
         cli.run()
     };
     match run() {

@@ -12,3 +12,4 @@ mod parse;
 mod ranks;
 mod replay;
 mod usage;
+mod yardstick;
