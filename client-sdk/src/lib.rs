@@ -19,7 +19,7 @@
 //! # }
 //! ```
 //!
-//! - Each call is durable when it returns.
+//! - Each call is durable when it returns, unless it uses a [`Cache`].
 //! - Each call takes effect exactly once, although the library may send it several times.
 //! - Each call fails with an [`Error`] that has a POSIX errno, the path, and advice.
 //! - Paths start at the root of the file system. They are bytes, and need not be UTF-8.
@@ -30,7 +30,7 @@
 //! |---|---|---|
 //! | [`Client`] | on paths | `ops/`, one file for each kind |
 //! | [`Dir`] | on entries of one directory | `ops/dir_handle.rs` |
-//! | [`Inode`] | on an inode by its number | `ops/inode.rs` |
+//! | [`Cache`] | on inodes by number, with leases and write-back, as a mount needs them | `cache/` |
 //! | [`File`] | on open files | `file/` |
 //!
 //! All calls use `session/`, which sends a request to the rank that owns its subtree.
@@ -38,6 +38,7 @@
 #![forbid(unsafe_code)]
 
 mod builder;
+mod cache;
 mod client;
 mod error;
 mod file;
@@ -49,10 +50,12 @@ mod sync_future;
 mod types;
 
 pub use builder::ClientBuilder;
+pub use cache::{Cache, CacheOptions, CachedFile, Coverage, Covered, Inode, OuterCache};
 pub use client::Client;
 pub use error::{Error, Result};
 pub use file::{File, OpenOptions};
-pub use ops::{AttributeChanges, Dir, FoundInode, Inode, ReadDir, ReadDirOptions};
+pub use ops::{AttributeChanges, Dir, ReadDir, ReadDirOptions};
+pub use pando_proto::mds::{Caller, FileLock, LockKind};
 pub use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
 pub use types::{
     DirEntry, DirectoryLimit, FileKind, FsStats, InlineLimit, InlineLimitSource, Location, Metadata, RenameMode,

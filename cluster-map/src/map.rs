@@ -479,6 +479,11 @@ impl ClusterMap {
         self.sessions.contains_key(&client)
     }
 
+    /// Returns true if a session has ended. A session that is newer than this map has not.
+    pub fn session_has_ended(&self, client: ClientId) -> bool {
+        client.0 < self.next_client_id && !self.session_is_live(client)
+    }
+
     /// True if there are so many sessions that idle ones end early, because each session makes the map larger (R19).
     pub fn is_crowded(&self) -> bool {
         const MANY_SESSIONS: usize = 1000;

@@ -1,11 +1,8 @@
 //! Process that makes a request, as `/proc` describes it.
 
-use std::future::Future;
-use std::pin::pin;
 use std::time::Duration;
 
-use fuser::Errno;
-use fuser::asynchronous::RequestContext;
+use tokio::sync::watch;
 
 /// The time between two checks whether the process was killed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,19 +31,13 @@ fn is_killed(pid: u32) -> bool {
     has_kill("SigPnd") || has_kill("ShdPnd")
 }
 
-/// Waits for the answer of the cluster. If the process is killed meanwhile, the wait ends with EINTR, so that the process
-/// can end. Other signals do not end the wait, because programs do not expect EINTR from calls on files.
-pub async fn unless_killed<T>(context: &RequestContext, answer: impl Future<Output = T>) -> Result<T, Errno> {
-    let mut answer = pin!(answer);
-    if let Ok(answer) = context.interruptible(&mut answer).await {
-        return Ok(answer);
+/// Waits until a process is killed. Other signals do not end the wait, because programs do not expect EINTR from calls on
+/// files. The kernel reports only the first signal.
+pub async fn killed(pid: u32, mut signalled: watch::Receiver<bool>) {
+    let _ = signalled.wait_for(|is_signalled| *is_signalled).await;
+    while !is_killed(pid) {
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
-    while !is_killed(context.pid()) {
-        if let Ok(answer) = tokio::time::timeout(CHECK_INTERVAL, &mut answer).await {
-            return Ok(answer);
-        }
-    }
-    Err(Errno::EINTR)
 }
 
 #[cfg(test)]

@@ -3,13 +3,21 @@
 //! The cluster ends a session that it does not hear for a minute, for example while a notebook sleeps. The mount then
 //! registers a new session, so that it need not be mounted again.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use pando_client::{Client, ClientBuilder, Error};
+use pando_client::{Cache, CacheOptions, Client, Error, OuterCache};
 use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+use crate::lock;
 
 /// The pause between two attempts to register a session.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Longest time to look for a mon.
+const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+/// Deadline of calls that wait until the servers are back.
+pub const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Settings for a session, from which each new one is made.
 #[derive(Clone, Debug)]
@@ -18,64 +26,100 @@ pub struct SessionSettings {
     pub mons: String,
     /// Description in the list of sessions.
     pub description: String,
-    /// Longest time that a request may take. The kernel ends a mount that answers later.
-    pub deadline: Duration,
+    pub cache: CacheOptions,
 }
 
 impl SessionSettings {
-    fn builder(&self) -> ClientBuilder {
-        Client::builder(&self.mons).description(&self.description).deadline(self.deadline)
+    /// Registers a session.
+    pub async fn connect(&self) -> Result<Client, Error> {
+        Client::builder(&self.mons)
+            .description(&self.description)
+            .deadline(UNLIMITED)
+            .connect_limit(CONNECT_LIMIT)
+            .connect()
+            .await
     }
 }
 
 /// The present session. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Connection {
-    current: watch::Receiver<Client>,
+    current: watch::Receiver<Cache>,
+    /// The loss of changes with an earlier session, until a sync has reported it.
+    loss: Arc<Mutex<Option<Error>>>,
+    renewal: AbortHandle,
 }
 
 impl Connection {
-    /// Registers a session, and keeps the mount registered from now on.
+    /// Starts the cache of a session, and keeps the mount registered from now on.
     ///
     /// # Errors
-    /// No mon answers within `limit`.
-    pub async fn start(settings: SessionSettings, limit: Duration) -> Result<Self, Error> {
-        let client = settings.builder().connect_limit(limit).connect().await?;
-        let (sender, current) = watch::channel(client);
-        tokio::spawn(renew(settings, sender));
-        Ok(Self { current })
+    /// The mons cannot be reached.
+    pub async fn start(client: Client, settings: SessionSettings, kernel: Arc<dyn OuterCache>) -> Result<Self, Error> {
+        let (sender, current) = watch::channel(Cache::start(client, settings.cache, Some(Arc::clone(&kernel))).await?);
+        let loss = Arc::default();
+        let renewal = tokio::spawn(renew(settings, kernel, sender, Arc::clone(&loss))).abort_handle();
+        Ok(Self { current, loss, renewal })
     }
 
-    /// Returns the present session. If the cluster has ended it, this call waits for the next one.
-    pub async fn client(&self) -> Client {
-        let mut current = self.current.clone();
-        // The sender lives as long as a receiver, so that the wait has no other end.
-        let found = current.wait_for(|client| !client.is_ended()).await.map(|client| client.clone());
-        found.unwrap_or_else(|_| self.current.borrow().clone())
+    /// Returns the cache of the present session. If the cluster has ended it, this call waits for the next one.
+    pub async fn cache(&self) -> Cache {
+        if self.current.borrow().client().is_ended() {
+            // The wait fails only after `close`.
+            let _ = Box::pin(self.current.clone().wait_for(|cache| !cache.client().is_ended())).await;
+        }
+        self.current.borrow().clone()
+    }
+
+    /// Waits until all earlier changes are durable.
+    ///
+    /// # Errors
+    /// Changes were lost since the last call.
+    pub async fn sync(&self) -> Result<(), Error> {
+        self.cache().await.sync().await?;
+        lock(&self.loss).take().map_or(Ok(()), Err)
+    }
+
+    /// Waits until all changes are durable, and ends the session.
+    ///
+    /// # Errors
+    /// As [`sync`](Self::sync).
+    pub async fn close(self) -> Result<(), Error> {
+        self.renewal.abort();
+        let cache = self.current.borrow().clone();
+        cache.close().await?;
+        lock(&self.loss).take().map_or(Ok(()), Err)
     }
 }
 
-/// Replaces the session each time the cluster has ended it, until the mount has ended.
-async fn renew(settings: SessionSettings, sender: watch::Sender<Client>) {
+/// Replaces the session each time the cluster has ended it.
+async fn renew(
+    settings: SessionSettings,
+    kernel: Arc<dyn OuterCache>,
+    sender: watch::Sender<Cache>,
+    loss: Arc<Mutex<Option<Error>>>,
+) {
     loop {
-        let client = sender.borrow().clone();
-        tokio::select! {
-            () = client.ended() => {}
-            () = sender.closed() => return,
-        }
-        drop(client);
+        let ended = sender.borrow().clone();
+        ended.client().ended().await;
         tracing::warn!("the cluster has ended the session of this mount: registering a new one");
-        loop {
-            let outcome = tokio::select! {
-                outcome = settings.builder().connect() => outcome,
-                () = sender.closed() => return,
-            };
-            match outcome {
-                Ok(client) => {
-                    sender.send_replace(client);
-                    break;
-                }
-                Err(error) => tracing::warn!(%error, "cannot register a session: trying again"),
+        if let Err(error) = ended.sync().await {
+            *lock(&loss) = Some(error);
+        }
+        let start = || async {
+            let client = settings.connect().await?;
+            // R47: the inode numbers that the kernel knows mean other files in another cluster.
+            if client.map().cluster_id != ended.client().map().cluster_id {
+                let message = "the mons belong to another cluster now: unmount, and mount again";
+                return Err(pando_proto::Error::new(pando_proto::Reason::WrongCluster, message).into());
+            }
+            Cache::start(client, settings.cache, Some(Arc::clone(&kernel))).await
+        };
+        while let Err(error) = start().await.map(|cache| sender.send_replace(cache)) {
+            tracing::warn!(%error, "cannot register a session: trying again");
+            if error.reason() == pando_proto::Reason::WrongCluster {
+                // All calls fail from now on.
+                return;
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }

@@ -1,19 +1,41 @@
 //! Attributes, flags and errors in the form of the kernel.
 
-use fuser::asynchronous::SetAttr;
-use fuser::{Errno, FileAttr, FileType, INodeNo, OpenFlags, TimeOrNow};
-use pando_client::{AttributeChanges, Error, FileKind, Metadata, OpenOptions, Reason, SetTime};
+use std::time::UNIX_EPOCH;
+
+use fuser::{Errno, FileAttr, FileType, INodeNo, LockOwner, OpenFlags, TimeOrNow};
+use pando_client::{Error, FileKind, FileLock, LockKind, Metadata, Reason, SetTime};
 use rustix::fs::OFlags;
 
-/// Size that programs should choose for their reads and writes. The mount sends each of them to the cluster.
+use crate::{MountOptions, Result};
+
+/// Size that programs should choose for their reads and writes.
 const PREFERRED_IO_BYTES: u32 = 64 << 10;
 /// Unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
-/// Flag of open(2) that the kernel sets when it runs a program (`__FMODE_EXEC`).
-const EXECUTE: i32 = 0x20;
+/// The kinds of locks by their numbers in fcntl(2): F_RDLCK, F_WRLCK, F_UNLCK.
+const LOCK_KINDS: [LockKind; 3] = [LockKind::Read, LockKind::Write, LockKind::Unspecified];
+
+/// Attributes in the answer that a name does not exist.
+pub const ABSENT: FileAttr = FileAttr {
+    ino: INodeNo(0),
+    size: 0,
+    blocks: 0,
+    atime: UNIX_EPOCH,
+    mtime: UNIX_EPOCH,
+    ctime: UNIX_EPOCH,
+    crtime: UNIX_EPOCH,
+    kind: FileType::RegularFile,
+    perm: 0,
+    nlink: 0,
+    uid: 0,
+    gid: 0,
+    rdev: 0,
+    blksize: 0,
+    flags: 0,
+};
 
 /// Converts an error. Programs know EIO for servers that cannot be reached.
-pub fn errno(error: &Error) -> Errno {
+pub fn errno(error: Error) -> Errno {
     match error.reason() {
         Reason::Timeout | Reason::Unavailable | Reason::StaleSession => Errno::EIO,
         _ => Errno::from_i32(error.errno().0),
@@ -32,20 +54,21 @@ pub fn file_type(kind: FileKind) -> FileType {
     }
 }
 
-pub fn file_kind(kind: FileType) -> FileKind {
-    match kind {
-        FileType::RegularFile => FileKind::File,
-        FileType::Directory => FileKind::Directory,
-        FileType::Symlink => FileKind::Symlink,
-        FileType::NamedPipe => FileKind::Fifo,
-        FileType::Socket => FileKind::Socket,
-        FileType::CharDevice => FileKind::CharDevice,
-        FileType::BlockDevice => FileKind::BlockDevice,
+/// Returns the kind in the mode of mknod(2).
+pub fn file_kind(mode: u32) -> Option<FileKind> {
+    use rustix::fs::FileType;
+    match FileType::from_raw_mode(mode) {
+        FileType::RegularFile => Some(FileKind::File),
+        FileType::Fifo => Some(FileKind::Fifo),
+        FileType::Socket => Some(FileKind::Socket),
+        FileType::CharacterDevice => Some(FileKind::CharDevice),
+        FileType::BlockDevice => Some(FileKind::BlockDevice),
+        _ => None,
     }
 }
 
 /// Converts attributes. `ino` is the number that the kernel uses.
-pub fn attributes(ino: INodeNo, found: &Metadata) -> FileAttr {
+pub fn attributes(ino: INodeNo, found: &Metadata, options: &MountOptions) -> FileAttr {
     FileAttr {
         ino,
         size: found.len(),
@@ -57,58 +80,44 @@ pub fn attributes(ino: INodeNo, found: &Metadata) -> FileAttr {
         kind: file_type(found.kind()),
         perm: found.mode() as u16,
         nlink: found.nlink(),
-        uid: found.uid(),
-        gid: found.gid(),
+        uid: options.uids.to_local(found.uid()),
+        gid: options.gids.to_local(found.gid()),
         rdev: found.device(),
         blksize: PREFERRED_IO_BYTES,
         flags: 0,
     }
 }
 
-/// Converts the changes of a `setattr`.
-pub fn changes(changes: &SetAttr) -> AttributeChanges {
-    let time = |time: Option<TimeOrNow>| match time {
+/// Converts a time of a `setattr`.
+pub fn time(time: Option<TimeOrNow>) -> SetTime {
+    match time {
         None => SetTime::Keep,
         Some(TimeOrNow::Now) => SetTime::Now,
         Some(TimeOrNow::SpecificTime(time)) => SetTime::At(time),
-    };
-    AttributeChanges {
-        mode: changes.mode.map(|mode| mode.bits().into()),
-        uid: changes.uid,
-        gid: changes.gid,
-        size: changes.size,
-        min_size: None,
-        accessed: time(changes.atime),
-        modified: time(changes.mtime),
     }
 }
 
-fn flags(flags: OpenFlags) -> OFlags {
+pub fn flags(flags: OpenFlags) -> OFlags {
     OFlags::from_bits_retain(flags.0 as u32)
 }
 
-/// Returns whether the flags contain O_APPEND.
-pub fn appends(open: OpenFlags) -> bool {
-    flags(open).contains(OFlags::APPEND)
+/// Returns true if the flags of open(2) allow reads.
+pub fn reads(open: OpenFlags) -> bool {
+    flags(open) & OFlags::RWMODE != OFlags::WRONLY
 }
 
-/// Returns whether the kernel opens the file to run it as a program.
-pub fn executes(open: OpenFlags) -> bool {
-    open.0 & EXECUTE != 0
+/// Returns true if the flags of open(2) allow writes.
+pub fn writes(open: OpenFlags) -> bool {
+    flags(open) & OFlags::RWMODE != OFlags::RDONLY
 }
 
-/// Converts the access mode of open(2). Appends are not a property of the open file here: each write says whether it
-/// appends.
-pub fn open_options(open: OpenFlags) -> OpenOptions {
-    let access = flags(open) & OFlags::RWMODE;
-    let mut options = OpenOptions::new();
-    options.no_follow(true).read(access != OFlags::WRONLY).write(access != OFlags::RDONLY);
-    options
+/// Converts a lock, without its range.
+pub fn file_lock(owner: LockOwner, kind: i32, pid: u32) -> Result<FileLock> {
+    let kind = *LOCK_KINDS.get(kind as usize).ok_or(Errno::EINVAL)?;
+    Ok(FileLock { owner: owner.0, kind: kind.into(), pid, ..FileLock::default() })
 }
 
-/// Converts the flags of open(2) for a file that may have to be created.
-pub fn create_options(open: OpenFlags, mode: u32) -> OpenOptions {
-    let mut options = open_options(open);
-    options.create(true).create_new(flags(open).contains(OFlags::EXCL)).mode(mode);
-    options
+/// Returns the number of a kind of lock in fcntl(2).
+pub fn lock_type(kind: LockKind) -> i32 {
+    LOCK_KINDS.iter().take_while(|other| **other != kind).count() as i32
 }

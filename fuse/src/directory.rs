@@ -1,25 +1,31 @@
 //! Open directories, with positions that stay valid while the directory changes.
 
-use pando_client::{FileKind, Inode, ReadDir, ReadDirOptions, Result};
-use tokio::sync::Mutex;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+
+use fuser::{Errno, FileHandle, FileType, INodeNo, ReplyDirectory};
+use pando_client::{Caller, FileKind};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use crate::Result;
+use crate::call::Call;
+use crate::convert::{errno, file_type};
+use crate::kernel_cache::KernelCache;
 
 /// Number of the positions for `.` and `..`, which come before the entries.
-pub const DOTS: u64 = 2;
+const DOTS: u64 = 2;
 
-/// An open directory. The kernel continues a listing after a number, and sometimes asks for entries again. So this type
-/// remembers all entries that it has returned. A read from the beginning lists the directory anew.
-#[derive(Debug, Default)]
-pub struct MountedDirectory {
-    listing: Mutex<Listing>,
-}
+/// An open directory.
+pub type MountedDirectory = Mutex<Listing>;
 
+/// The entries that an open directory has returned. The kernel continues a listing after a number, and sometimes asks for
+/// entries again. A read from the beginning lists the directory anew.
 #[derive(Default)]
-struct Listing {
+pub struct Listing {
     /// The names of all known entries, one after the other.
     names: Vec<u8>,
     entries: Vec<KnownEntry>,
-    /// The listing of the entries that are not known yet. `None` at the end.
-    rest: Option<ReadDir>,
+    is_complete: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -30,56 +36,52 @@ struct KnownEntry {
     kind: FileKind,
 }
 
-impl std::fmt::Debug for Listing {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Listing").field("entries", &self.entries.len()).finish_non_exhaustive()
-    }
-}
-
 impl Listing {
     fn name(&self, index: usize) -> &[u8] {
         let start = index.checked_sub(1).map_or(0, |before| self.entries[before].name_end);
         &self.names[start..self.entries[index].name_end]
     }
 
-    /// Fetches the next unknown entry. Returns false at the end.
-    async fn fetch(&mut self) -> Result<bool> {
-        let Some(rest) = &mut self.rest else { return Ok(false) };
-        let Some(entry) = rest.next_entry().await? else {
-            self.rest = None;
-            return Ok(false);
-        };
-        self.names.extend_from_slice(entry.name());
-        self.entries.push(KnownEntry { name_end: self.names.len(), ino: entry.ino(), kind: entry.kind() });
-        Ok(true)
-    }
-}
-
-impl MountedDirectory {
-    /// Passes position, name, inode number and kind of the entries after the position `offset` to `add`, until it returns
-    /// false.
-    ///
-    /// # Errors
-    /// EACCES. The directory may have been removed.
-    pub async fn read(
-        &self,
-        directory: &Inode,
-        offset: u64,
-        mut add: impl FnMut(u64, &[u8], u64, FileKind) -> bool,
-    ) -> Result<()> {
-        let mut listing = self.listing.lock().await;
-        if offset == 0 {
-            *listing = Listing::default();
-            listing.rest = Some(directory.read_dir(ReadDirOptions::default()).await?);
-        }
-        let mut index = offset.saturating_sub(DOTS) as usize;
-        while index < listing.entries.len() || listing.fetch().await? {
-            let KnownEntry { ino, kind, .. } = listing.entries[index];
-            index += 1;
-            if !add(DOTS + index as u64, listing.name(index - 1), ino, kind) {
+    /// Replies with the known entries after the position `offset`.
+    pub fn reply(&self, kernel: &KernelCache, dir: INodeNo, offset: u64, mut reply: ReplyDirectory) {
+        for position in offset..DOTS + self.entries.len() as u64 {
+            let (ino, kind, name) = match position.checked_sub(DOTS).map(|index| index as usize) {
+                Some(at) => (kernel.to_kernel(self.entries[at].ino), file_type(self.entries[at].kind), self.name(at)),
+                // The kernel knows the parent directory, and shows its number.
+                None => (dir, FileType::Directory, &b".."[..=position as usize]),
+            };
+            if reply.add(ino, position + 1, kind, OsStr::from_bytes(name)) {
                 break;
             }
         }
-        Ok(())
+        reply.ok();
+    }
+}
+
+impl Call {
+    /// Lists a directory until an entry after the position `offset` is known, or the end.
+    pub async fn readdir(self, handle: FileHandle, offset: u64) -> Result<OwnedMutexGuard<Listing>> {
+        let mut listing = self.mount.directories.get(handle).ok_or(Errno::EBADF)?.lock_owned().await;
+        if offset == 0 {
+            *listing = Listing::default();
+        }
+        while !listing.is_complete && listing.entries.len() as u64 <= offset.saturating_sub(DOTS) {
+            let cache = self.mount.connection.cache().await;
+            let after = listing.entries.len().checked_sub(1).map_or(&[][..], |last| listing.name(last));
+            // The permission was checked when the directory was opened.
+            let (entries, is_last) = match cache.inode(self.ino, Caller::default()).read_dir(after).await.map_err(errno)
+            {
+                // The directory was removed while it was open. It has no entries.
+                Err(Errno::ESTALE | Errno::ENOENT) => (Vec::new(), true),
+                page => page?,
+            };
+            listing.is_complete = is_last;
+            for entry in entries {
+                listing.names.extend_from_slice(entry.name());
+                let known = KnownEntry { name_end: listing.names.len(), ino: entry.ino(), kind: entry.kind() };
+                listing.entries.push(known);
+            }
+        }
+        Ok(listing)
     }
 }

@@ -1,12 +1,15 @@
 //! Open files.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
-use fuser::FileHandle;
-use pando_client::{Client, File, OpenOptions, Result};
-use pando_proto::ClientId;
+use fuser::{Errno, FileHandle, OpenFlags};
+use pando_client::CachedFile;
+
+use crate::connection::Connection;
+use crate::convert::errno;
+use crate::{Result, lock};
 
 /// Table of open files or directories, by the number that the kernel knows.
 #[derive(Debug)]
@@ -22,55 +25,66 @@ impl<T> Default for Handles<T> {
 }
 
 impl<T> Handles<T> {
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, Arc<T>>> {
-        // Nothing that can panic runs under the lock.
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn add(&self, open: T) -> FileHandle {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        self.lock().insert(number, Arc::new(open));
+        lock(&self.open).insert(number, Arc::new(open));
         FileHandle(number)
     }
 
     pub fn get(&self, handle: FileHandle) -> Option<Arc<T>> {
-        self.lock().get(&handle.0).cloned()
+        lock(&self.open).get(&handle.0).cloned()
     }
 
     pub fn remove(&self, handle: FileHandle) -> Option<Arc<T>> {
-        self.lock().remove(&handle.0)
+        lock(&self.open).remove(&handle.0)
     }
 }
 
 /// An open file. A new session of the mount opens it again at the next use.
 #[derive(Debug)]
 pub struct MountedFile {
-    ino: u64,
-    /// Options for opening the file again.
-    options: OpenOptions,
+    /// The flags of the open.
+    pub flags: OpenFlags,
     /// The open file, which belongs to the session that has opened it.
-    file: tokio::sync::Mutex<(ClientId, Arc<File>)>,
+    file: Mutex<Arc<CachedFile>>,
+    /// Changes were lost with an earlier session, and no call has reported that.
+    has_lost_changes: AtomicBool,
+    /// A program may rely on locks that it has taken through this file.
+    has_locks: AtomicBool,
 }
 
 impl MountedFile {
-    /// Keeps a file that `client` has opened.
-    pub fn new(client: &Client, file: File, options: OpenOptions) -> Self {
-        Self { ino: file.ino(), options, file: tokio::sync::Mutex::new((client.id(), Arc::new(file))) }
+    pub fn new(file: CachedFile, flags: OpenFlags) -> Self {
+        Self { flags, file: Mutex::new(Arc::new(file)), has_lost_changes: false.into(), has_locks: false.into() }
     }
 
-    /// Returns the file as `client` can use it.
+    pub fn set_has_locks(&self, has_locks: bool) {
+        self.has_locks.store(has_locks, Ordering::Relaxed);
+    }
+
+    /// Returns the file of the present session.
     ///
     /// # Errors
-    /// The file was removed while the mount had no session.
-    pub async fn file(&self, client: &Client) -> Result<Arc<File>> {
-        let mut open = self.file.lock().await;
-        if open.0 != client.id() {
-            // Root, because the permissions were checked at the first open.
-            let root = client.as_user(0, 0, []);
-            let subtree = client.map().subtrees.keys().next().copied().unwrap_or_default();
-            let file = root.inode(self.ino, subtree).open(&self.options).await?;
-            *open = (client.id(), Arc::new(file));
+    /// ESTALE if the file was removed while the mount had no session. EIO if its locks were lost, because another machine
+    /// may have them now (R49).
+    pub async fn file(&self, connection: &Connection) -> Result<Arc<CachedFile>> {
+        let file = Arc::clone(&lock(&self.file));
+        if self.has_locks.load(Ordering::Relaxed) && file.has_lost_locks() {
+            return Err(Errno::EIO);
         }
-        Ok(Arc::clone(&open.1))
+        if !file.cache().client().is_ended() {
+            return Ok(file);
+        }
+        let cache = connection.cache().await;
+        self.has_lost_changes.fetch_or(file.check_losses().is_err(), Ordering::Relaxed);
+        let reopened = Arc::new(Box::pin(file.reopen(&cache)).await.map_err(errno)?);
+        *lock(&self.file) = Arc::clone(&reopened);
+        Ok(reopened)
+    }
+
+    /// Reports lost changes of the file, once (R42).
+    pub fn check_losses(&self) -> Result<()> {
+        lock(&self.file).check_losses().map_err(errno)?;
+        if self.has_lost_changes.swap(false, Ordering::Relaxed) { Err(Errno::EIO) } else { Ok(()) }
     }
 }

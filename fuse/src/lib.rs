@@ -2,25 +2,44 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `mount.rs` | [`Mount`]: start and end of a mount |
-//! | `filesystem.rs` | the requests of the kernel, one method for each |
+//! | `mount.rs`, `options.rs` | [`Mount`]: start and end of a mount; its options |
+//! | `filesystem.rs` | the requests of the kernel, and their replies |
+//! | `call.rs` | one request: its user, its thread, its deadline |
+//! | `names.rs`, `attributes.rs`, `data.rs`, `locks.rs` | the work of the requests |
+//! | `kernel_cache.rs`, `pages.rs` | names, attributes and pages that the kernel keeps (R43, R44) |
 //! | `connection.rs` | the session with the cluster, which is replaced when the cluster has ended it |
-//! | `nodes.rs` | the inodes that the kernel knows |
 //! | `files.rs`, `directory.rs` | open files and directories |
 //! | `caller.rs` | the process that makes a request: its groups, and whether it was killed |
 //! | `convert.rs` | attributes, flags and errors in the form of the kernel |
 //!
-//! The mount caches nothing: each request is answered by the cluster. So all mounts see the same state.
-
+//! Leases and write-back are in [`pando_client::Cache`].
 #![forbid(unsafe_code)]
 
+mod attributes;
+mod call;
 mod caller;
 mod connection;
 mod convert;
+mod data;
 mod directory;
 mod files;
 mod filesystem;
+mod kernel_cache;
+mod locks;
 mod mount;
-mod nodes;
+mod names;
+mod options;
+mod pages;
 
-pub use mount::{Mount, MountError, MountOptions};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use mount::{Mount, MountError};
+pub use options::{IdMap, MountOptions};
+
+/// Result of a request of the kernel.
+type Result<T, E = fuser::Errno> = std::result::Result<T, E>;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Code that runs under these locks cannot panic.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,41 +1,30 @@
 //! Start and end of a mount.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::asynchronous::AsyncAdapter;
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
-use pando_client::Error;
-use tokio::runtime::Handle;
+use pando_client::{CacheOptions, Error};
 use tokio::task::JoinHandle;
 
-use crate::connection::{Connection, SessionSettings};
+use crate::MountOptions;
+use crate::call::Mounted;
+use crate::connection::{Connection, SessionSettings, UNLIMITED};
 use crate::filesystem::MountedFilesystem;
+use crate::kernel_cache::KernelCache;
 
-/// Longest time to look for a mon before the mount begins.
-const CONNECT_LIMIT: Duration = Duration::from_secs(10);
-/// The kernel's limit for one request, in seconds. A mount that exceeds it is aborted. 0 means no limit.
-const REQUEST_TIMEOUT_FILE: &str = "/proc/sys/fs/fuse/max_request_timeout";
+/// The kernel's limits for one request, in seconds. A mount that exceeds one is aborted. 0 means no limit.
+const REQUEST_TIMEOUT_FILES: [&str; 2] =
+    ["/proc/sys/fs/fuse/max_request_timeout", "/proc/sys/fs/fuse/default_request_timeout"];
 /// The kernel checks its limit at these intervals, so an answer has to come so much earlier.
 const REQUEST_TIMEOUT_MARGIN: Duration = Duration::from_secs(15);
-/// Deadline of a request if the kernel has no limit. Programs then wait until the servers are back.
-const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
-
-/// Options of a mount, with the names that other file systems use.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MountOptions {
-    /// Refuse all changes.
-    pub read_only: bool,
-    /// Let all users of the machine use the mount, and not only the one who has mounted it.
-    pub allow_other: bool,
-    /// Ignore setuid and setgid bits of programs.
-    pub no_suid: bool,
-    /// Refuse to run programs.
-    pub no_exec: bool,
-    /// Ignore device files.
-    pub no_dev: bool,
-}
+/// Longest wait for the directory to mount. A mount that was killed may still have its lease (R40).
+const ROOT_LIMIT: Duration = Duration::from_secs(20);
+/// Type of a FUSE file system in statfs(2).
+const FUSE_SUPER_MAGIC: rustix::fs::FsWord = 0x6573_5546;
 
 /// Reason why a mount did not begin.
 #[derive(Debug, thiserror::Error)]
@@ -55,6 +44,9 @@ pub enum MountError {
     /// The mount point belongs to a mount that has lost its program.
     #[error("the mount point {0} belongs to a mount whose program has ended: run `pando umount {0}` first")]
     Abandoned(PathBuf),
+    /// Another FUSE file system is mounted there.
+    #[error("a file system is mounted on {0} already: run `pando umount {0}` first, or choose another directory")]
+    InUse(PathBuf),
     /// The kernel has no FUSE.
     #[error(
         "this machine has no /dev/fuse: load the kernel module with `modprobe fuse`, or give the container access to it"
@@ -88,37 +80,55 @@ impl Mount {
         mount_point: &Path,
         options: &MountOptions,
     ) -> Result<Self, MountError> {
-        check_mount_point(mount_point)?;
-        let settings = SessionSettings {
-            mons: mons.to_owned(),
-            description: format!("mount of {} on {}", source.display(), mount_point.display()),
-            deadline: request_deadline(std::fs::read_to_string(REQUEST_TIMEOUT_FILE).ok().as_deref()),
+        let path = mount_point.to_owned();
+        // The mount point may belong to another mount of this runtime.
+        let checked = tokio::task::spawn_blocking(move || Ok(check_mount_point(&path))).await;
+        joined(checked).map_err(|error| mount_error(mount_point, error))??;
+        // The rest of the memory is for the tables of the kernel's cache, for buffers, and for the allocator.
+        let cache = CacheOptions {
+            bytes: options.cache.bytes / 8 * 5,
+            writes_back: options.cache.writes_back && !options.read_only,
         };
-        let connection = Connection::start(settings, CONNECT_LIMIT).await?;
-        let root = connection.client().await.with_deadline(CONNECT_LIMIT).find_inode(source).await?;
-        if !root.metadata.is_dir() {
+        let description = format!("mount of {} on {}", source.display(), mount_point.display());
+        let settings = SessionSettings { mons: mons.to_owned(), description, cache };
+        let client = settings.connect().await?;
+        let root = client.with_deadline(ROOT_LIMIT).metadata(source).await?;
+        if !root.is_dir() {
             return Err(MountError::NotADirectory(source.to_owned()));
         }
-        let filesystem = AsyncAdapter::with_runtime(MountedFilesystem::new(connection, &root), Handle::current());
+        let kernel = Arc::new(KernelCache::new(root.ino(), (options.cache.bytes / 8) as usize));
+        let connection = Connection::start(client, settings, Arc::clone(&kernel) as _).await?;
+        let [max, default] =
+            REQUEST_TIMEOUT_FILES.map(|file| request_deadline(std::fs::read_to_string(file).ok().as_deref()));
+        let mounted = Mounted::new(options.clone(), connection.clone(), Arc::clone(&kernel), max.min(default));
         let (config, path) = (config(options, mons, source), mount_point.to_owned());
-        // The first request of the kernel is answered by this runtime, so another thread has to wait for it.
-        let started = tokio::task::spawn_blocking(move || Session::new(filesystem, path, &config));
-        let mut session = joined(started.await).map_err(|error| mount_error(mount_point, error))?;
+        let started =
+            tokio::task::spawn_blocking(move || Session::new(MountedFilesystem(Arc::new(mounted)), path, &config));
+        let mut session = match joined(started.await) {
+            Ok(session) => session,
+            Err(error) => {
+                connection.close().await?;
+                return Err(mount_error(mount_point, error));
+            }
+        };
+        kernel.connect(session.notifier());
         let unmounter = session.unmount_callable();
-        let ended = tokio::task::spawn_blocking(move || session.run());
+        let ended = tokio::spawn(async move {
+            let served = joined(tokio::task::spawn_blocking(move || session.run()).await);
+            connection.close().await.map_err(Error::into_io_with_message).and(served)
+        });
         Ok(Self { unmounter, ended })
     }
 
     /// Waits until the file system is not mounted any more, for example because somebody has called umount(8).
     ///
     /// # Errors
-    /// The kernel has ended the mount.
+    /// The kernel has ended the mount, or changes were lost.
     pub async fn ended(&mut self) -> io::Result<()> {
         joined((&mut self.ended).await)
     }
 
-    /// Ends the mount, and waits for the requests that are still running. Programs that use the mount keep their open
-    /// files until then, and get errors afterwards.
+    /// Ends the mount, and waits until programs have closed their files, and all changes are durable.
     ///
     /// # Errors
     /// The operating system refuses it.
@@ -138,6 +148,8 @@ fn config(options: &MountOptions, mons: &str, source: &Path) -> Config {
     config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
     config.mount_options =
         vec![MountOption::FSName(format!("{mons}:{}", source.display())), MountOption::Subtype("pando".to_owned())];
+    // The kernel checks permissions itself, because it walks through cached names without a request (R43).
+    config.mount_options.push(MountOption::DefaultPermissions);
     // Only root may mount file systems with setuid programs and devices.
     let is_root = rustix::process::geteuid().is_root();
     let flags = [
@@ -151,8 +163,12 @@ fn config(options: &MountOptions, mons: &str, source: &Path) -> Config {
 }
 
 fn check_mount_point(path: &Path) -> Result<(), MountError> {
-    match std::fs::metadata(path) {
-        Ok(found) if found.is_dir() => Ok(()),
+    let is_mount_point =
+        |found: &std::fs::Metadata| path.join("..").metadata().is_ok_and(|above| above.dev() != found.dev());
+    // The kernel may answer a stat from its cache after the program of a mount has ended, but not a statfs.
+    match rustix::fs::statfs(path).map_err(io::Error::from).and_then(|space| Ok((space.f_type, path.metadata()?))) {
+        Ok((FUSE_SUPER_MAGIC, found)) if is_mount_point(&found) => Err(MountError::InUse(path.to_owned())),
+        Ok((_, found)) if found.is_dir() => Ok(()),
         Ok(_) => Err(MountError::BadMountPoint(path.to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(MountError::NoMountPoint(path.to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotConnected => Err(MountError::Abandoned(path.to_owned())),
@@ -170,7 +186,8 @@ fn mount_error(path: &Path, error: io::Error) -> MountError {
     }
 }
 
-/// Returns the time in which each request has to be answered. `limit` is the content of [`REQUEST_TIMEOUT_FILE`].
+/// Returns the time in which each request has to be answered. `limit` is the content of one of
+/// [`REQUEST_TIMEOUT_FILES`].
 fn request_deadline(limit: Option<&str>) -> Duration {
     match limit.and_then(|text| text.trim().parse().ok()) {
         None | Some(0) => UNLIMITED,

@@ -12,6 +12,8 @@ use pando_proto::PgId;
 
 /// A placement group counts as full for so long. Then the next change tries again, because nobody reports free space.
 const ENOSPC_TTL: Duration = Duration::from_secs(1);
+/// Time without client leases after a placement group was full (R42).
+const NO_LEASES_TIME: Duration = Duration::from_secs(30);
 
 /// Full placement groups. All subtrees of a rank share them, and they survive the actors. There is at most one entry
 /// for each placement group.
@@ -27,6 +29,11 @@ impl FullPgs {
     /// Returns true if no placement group has refused a batch, which is the usual case.
     pub fn is_empty(&self) -> bool {
         self.0.borrow().is_empty()
+    }
+
+    /// Returns true if a placement group was full so recently that clients should get no leases.
+    pub fn was_any_full(&self, now: Duration) -> bool {
+        self.0.borrow().values().any(|at| now.saturating_sub(*at) < NO_LEASES_TIME)
     }
 
     /// Returns true if the placement group would probably refuse a change for lack of space.

@@ -25,7 +25,7 @@ use crate::load::Loads;
 use crate::memory::{CacheState, Memory};
 use crate::pending_requests::PendingRequests;
 use crate::registry::SubtreeRegistry;
-use crate::services::{admin, cache, client_stream, unary};
+use crate::services::{admin, cache, client_stream, lease_stream, unary};
 use crate::session::Sessions;
 use crate::supervisor::hints::run_hints;
 use crate::supervisor::run_supervisors;
@@ -164,7 +164,10 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
     let shutdown = env.shutdown.clone();
     handle.tasks.push(tokio::task::spawn_local(async move {
         shutdown.stopped().await;
+        let remaining = lease.remaining();
         lease.give_up();
+        // R32: the next owners must not serve while clients use leases of this rank.
+        let _ = tokio::time::timeout(remaining, registry.lease_holders.closed()).await;
         let last_calls = async {
             let _ = mons.release_lease(Daemon::Rank(rank), incarnation).await;
             let _ = mons.end_session(session, false).await;
@@ -197,6 +200,7 @@ async fn serve_with_registry(deps: RankDeps, listener: Listener, env: Env) -> (H
         map: deps.map.clone(),
         clock: Arc::clone(&env.clock),
         sessions: Sessions::default(),
+        lease_holders: watch::Sender::new(()),
         queued_bytes: Arc::default(),
         shutdown: env.shutdown.clone(),
         cache_bytes: deps.cache_bytes,
@@ -209,6 +213,7 @@ async fn serve_with_registry(deps: RankDeps, listener: Listener, env: Env) -> (H
     let routes = pando_rpc::standard_routes("pando.mds.v1").await;
     let routes = routes
         .add_service(client_stream::service(&registry))
+        .add_service(lease_stream::service(&registry))
         .add_service(InterceptedService::new(unary::service(&registry), client_stream::check_cluster(&registry)))
         .add_service(InterceptedService::new(admin::service(&registry), client_stream::check_cluster(&registry)))
         .add_service(InterceptedService::new(

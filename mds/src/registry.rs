@@ -31,6 +31,8 @@ pub(crate) struct SubtreeRegistry {
     pub map: MapWatch,
     pub clock: Arc<dyn Clock>,
     pub sessions: Sessions,
+    /// Each client that uses leases in a subtree of this rank has a receiver (R32).
+    pub lease_holders: tokio::sync::watch::Sender<()>,
     /// Bytes of replies that wait to be sent, on all connections.
     pub queued_bytes: Arc<AtomicUsize>,
     pub shutdown: Shutdown,

@@ -11,6 +11,7 @@
 //! | `commit`, `commits`, `commit_groups` | changes become batches and commits |
 //! | `fetch`, `fetches` | records that operations miss |
 //! | `transactions` | operations that concern several subtrees (R18) |
+//! | `leases` | leases of clients, and their logs (R28 to R42) |
 //! | `freeze`, `run_state` | splits, merges and moves |
 //! | `background` | states of spills, purges, removals of orphans and requests for inode numbers |
 //! | `inos`, `merging`, `orphans`, `purge`, `routes`, `spill`, `statfs` | one task each that operations may wait for |
@@ -29,6 +30,7 @@ mod inherited_limits;
 mod inos;
 mod job;
 mod jobs;
+mod leases;
 mod load_report;
 mod merging;
 mod messages;
@@ -47,7 +49,7 @@ mod turn;
 
 pub(crate) use actor::{ActorDeps, Subtree};
 pub(crate) use messages::{
-    Call, CheckBudget, DirectoryLocation, Export, ExportStep, Freeze, FreezeToken, KeptAlive, MapChanged, Part,
-    Release, Released, ResolveDirectory, SplitPoint, Stop, Submit, Thaw, ask,
+    AttachHolder, Call, CheckBudget, DirectoryLocation, Export, ExportStep, Freeze, FreezeToken, HolderRequest,
+    KeptAlive, MapChanged, Part, Release, Released, ResolveDirectory, SplitPoint, Stop, Submit, Thaw, ask,
 };
 pub(crate) use transactions::validated_prepare::Prepare;

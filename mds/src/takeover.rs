@@ -17,7 +17,7 @@ use pando_mds_core::pipeline::redo::{self, Position, Redo, Repair};
 use pando_mds_core::pipeline::{CompletedRef, Limits, Pipeline};
 use pando_mds_core::records::Key;
 use pando_proto::ids::ROOT_SUBTREE;
-use pando_proto::mds::{CompletedRecord, OrphanRecord, PurgeRecord, ShardListRecord, TransactionRecord};
+use pando_proto::mds::{CompletedRecord, LogRecord, OrphanRecord, PurgeRecord, ShardListRecord, TransactionRecord};
 use pando_proto::osd::{CommitOutcome, CommitRequest, RaiseFenceResponse, Record};
 use pando_proto::{ClientId, Epoch, Error, Ino, ShardId, SubtreeId};
 use tokio::time::Instant;
@@ -42,6 +42,8 @@ pub(crate) struct Opened {
     pub purges: Vec<(Ino, PurgeRecord)>,
     /// Open transactions between subtrees (R18).
     pub transactions: Vec<TransactionRecord>,
+    /// Records of the sessions that have exclusive leases (R36).
+    pub logs: Vec<(ShardId, ClientId, LogRecord)>,
     pub timings: TakeoverTimings,
 }
 
@@ -67,6 +69,7 @@ struct ScannedRecords {
     orphans: Vec<Scanned>,
     purges: Vec<Scanned>,
     transactions: Vec<Scanned>,
+    logs: Vec<Scanned>,
     has_root: bool,
 }
 
@@ -222,7 +225,7 @@ impl Takeover {
         let of_merged = merged().map(|(child, shards)| self.scan_all(shards, completed(child)));
         let redos_of_merged = merged().map(|(child, shards)| self.scan_all(shards, redos(child)));
         let of_letter = |from: &'static [u8], to: &'static [u8]| (Bytes::from_static(from), Bytes::from_static(to));
-        let (redos, redos_of_merged, completed, of_merged, orphans, purges, transactions, root) = tokio::try_join!(
+        let (redos, redos_of_merged, completed, of_merged, orphans, purges, transactions, logs, root) = tokio::try_join!(
             self.scan_all(&self.listed, redos(own)),
             try_join_all(redos_of_merged),
             self.scan_all(&self.listed, completed(own)),
@@ -230,12 +233,13 @@ impl Takeover {
             self.scan_all(&all, of_letter(b"o", b"p")),
             self.scan_all(&all, of_letter(b"p", b"q")),
             self.scan_all(&at_home, range_of(own, |own| Key::Transaction(home, own, none, Epoch(0), 0))),
+            self.scan_all(&self.listed, range_of(own, |own| Key::Log(home, own, ClientId(0)))),
             self.records.get(home, vec![Key::Inode(self.own.root).encode()]),
         )?;
         let completed = std::iter::once(completed).chain(of_merged).collect();
         let redos_of_merged = redos_of_merged.into_iter().flatten().collect();
         let has_root = root.first().is_some_and(Option::is_some);
-        Ok(ScannedRecords { redos, redos_of_merged, completed, orphans, purges, transactions, has_root })
+        Ok(ScannedRecords { redos, redos_of_merged, completed, orphans, purges, transactions, logs, has_root })
     }
 
     /// Applies the parts of redo records that are missing in their shards (R5); see [`redo::plan`]. Returns true if
@@ -336,8 +340,14 @@ impl Takeover {
         }
         let transactions = scanned.transactions.iter().map(|(_, _, value)| redo::decode_record(value));
         let transactions = transactions.collect::<Result<_, Error>>()?;
+        let mut logs = Vec::new();
+        for (shard, key, value) in scanned.logs {
+            if let Some(Key::Log(_, _, client)) = Key::decode(shard, &key) {
+                logs.push((shard, client, redo::decode_record(&value)?));
+            }
+        }
         let (shards, timings) = (self.listed.len(), TakeoverTimings::default());
-        Ok(Opened { pipeline, shards, dedup, orphans, purges, transactions, timings })
+        Ok(Opened { pipeline, shards, dedup, orphans, purges, transactions, logs, timings })
     }
 
     /// Lets other tasks of this thread run after every few records (R27).

@@ -58,6 +58,7 @@ errnos! {
     ENOTDIR = 20, "not a directory";
     EISDIR = 21, "is a directory";
     EINVAL = 22, "invalid argument";
+    ENFILE = 23, "too many open files in the system";
     EMFILE = 24, "too many open files";
     ETXTBSY = 26, "text file busy";
     EFBIG = 27, "file too large";
@@ -67,6 +68,7 @@ errnos! {
     EPIPE = 32, "broken pipe";
     ERANGE = 34, "result too large for the buffer";
     ENAMETOOLONG = 36, "file name too long";
+    ENOLCK = 37, "no locks available";
     ENOSYS = 38, "function not implemented";
     ENOTEMPTY = 39, "directory not empty";
     ELOOP = 40, "too many levels of symbolic links";

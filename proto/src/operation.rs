@@ -42,6 +42,7 @@ impl Operation {
             | Op::Link(_)
             | Op::Symlink(_)
             | Op::Mknod(_)
+            | Op::Lock(_)
             | Op::RemoveXattr(_) => (Effect::Change, 0),
             Op::WriteFile(request) => (Effect::Change, request.data.len()),
             Op::Write(request) => (Effect::Change, request.data.len()),

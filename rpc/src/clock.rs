@@ -85,8 +85,14 @@ impl Lease {
 
     /// Returns whether the daemon may act. A server checks this after it evaluated a read and before it replies (R13).
     pub fn is_valid(&self) -> bool {
-        let now = u64::try_from(self.clock.boottime().as_nanos()).unwrap_or(u64::MAX);
-        now < self.until_nanos.load(Ordering::SeqCst) && !self.given_up.load(Ordering::SeqCst)
+        !self.remaining().is_zero()
+    }
+
+    /// Returns the time for which the daemon may still act.
+    pub fn remaining(&self) -> Duration {
+        let now = self.clock.boottime();
+        let until = Duration::from_nanos(self.until_nanos.load(Ordering::SeqCst));
+        if self.given_up.load(Ordering::SeqCst) { Duration::ZERO } else { until.saturating_sub(now) }
     }
 }
 

@@ -15,6 +15,8 @@ use crate::session::Session;
 
 /// Set for the process that serves a mount in the background.
 const BACKGROUND: &str = "PANDO_MOUNT_IN_BACKGROUND";
+/// Time after which an unmount says what it waits for.
+const UNMOUNT_NOTICE_DELAY: std::time::Duration = std::time::Duration::from_secs(3);
 
 pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
     let options = args.mount_options().map_err(Failure::Usage)?;
@@ -42,9 +44,23 @@ pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
     }
     let ended = tokio::select! {
         ended = mount.ended() => ended,
-        _ = interrupts.next() => mount.unmount().await,
+        _ = interrupts.next() => unmount(mount, &mut interrupts).await,
     };
     ended.map_err(|error| Failure::local(&args.dir, &error))
+}
+
+/// Ends a mount. Another signal ends the wait for programs and for the cluster.
+pub async fn unmount(mount: Mount, interrupts: &mut Interrupts) -> std::io::Result<()> {
+    let giving_up = async {
+        if tokio::time::timeout(UNMOUNT_NOTICE_DELAY, interrupts.next()).await.is_err() {
+            eprintln!("pando: the unmount waits for open files or for the cluster: another Ctrl-C ends the wait");
+            interrupts.next().await;
+        }
+    };
+    tokio::select! {
+        ended = mount.unmount() => ended,
+        () = giving_up => Err(std::io::Error::other("the unmount was interrupted: unsynced changes may be lost")),
+    }
 }
 
 /// Mounts a directory of the cluster.

@@ -3,14 +3,32 @@
 use std::io;
 use std::process::Command;
 
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
 use crate::args::UmountArgs;
 use crate::failure::Failure;
 
 pub fn run(args: &UmountArgs) -> Result<(), Failure> {
+    // The kernel does not wait for a FUSE file system at an unmount, but passes the fsync of a directory on (R41).
+    let opened = (!args.force).then(|| rustix::fs::open(&args.dir, OFlags::DIRECTORY, Mode::empty()).ok()).flatten();
+    let synced = opened.map(rustix::fs::fsync);
+    detach(args)?;
+    if let Some(Err(Errno::IO | Errno::NOSPC)) = synced {
+        let dir = args.dir.display();
+        return Err(Failure::Local(format!(
+            "{dir} is unmounted, but some changes were not stored: check the newest files"
+        )));
+    }
+    Ok(())
+}
+
+fn detach(args: &UmountArgs) -> Result<(), Failure> {
     if rustix::process::geteuid().is_root() {
-        let flags = if args.lazy { UnmountFlags::DETACH } else { UnmountFlags::empty() };
+        let mut flags = UnmountFlags::empty();
+        flags.set(UnmountFlags::DETACH, args.lazy || args.force);
+        flags.set(UnmountFlags::FORCE, args.force);
         return unmount(&args.dir, flags).map_err(|error| failure(args, &error.into()));
     }
     // Only root may call umount(2). This program of the package fuse3 does it for the user who has mounted.

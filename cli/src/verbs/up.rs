@@ -45,7 +45,7 @@ pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
         }
     }
     if let (Some(mount), Some(dir)) = (mounted, &args.mount)
-        && let Err(error) = mount.unmount().await
+        && let Err(error) = mount::unmount(mount, &mut interrupts).await
     {
         eprintln!("pando: {}: {error}", dir.display());
     }

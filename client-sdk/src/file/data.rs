@@ -163,7 +163,12 @@ impl OpenFile {
             return Ok(None);
         }
         match objects {
-            Some(Ok(data)) if fresh.generation == placement.generation && data.len() as u64 == wanted => Ok(Some(data)),
+            // R34: the request may have made another client write its buffered data, which raises `truncate_seq`.
+            Some(Ok(data))
+                if placement_version(&fresh) == placement_version(&placement) && data.len() as u64 == wanted =>
+            {
+                Ok(Some(data))
+            }
             // The answer was given during this call, so its placement may be used for the read.
             _ => read_objects(self.client.session(), self.ino(), &fresh, offset, wanted).await.map(Some),
         }

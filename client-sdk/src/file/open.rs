@@ -49,6 +49,8 @@ pub struct OpenOptions {
     directory: bool,
     mode: u32,
     size_hint: u64,
+    /// The permissions were checked when the file was opened without a handle (R33).
+    pub(crate) is_open: bool,
 }
 
 impl Default for OpenOptions {
@@ -80,6 +82,7 @@ impl OpenOptions {
             directory: false,
             mode: FILE_MODE,
             size_hint: 0,
+            is_open: false,
         }
     }
 
@@ -133,10 +136,6 @@ impl OpenOptions {
         self.check().map_err(|error| error.at(path.original()))?;
         let file = OpenFile::open(dir.client(), &path, self).await?;
         Ok(File::new(file, self.append))
-    }
-
-    pub(crate) fn appends(&self) -> bool {
-        self.append
     }
 
     /// Refuses switches that exclude each other, as [`std::fs::OpenOptions`] does.
@@ -211,6 +210,7 @@ impl OpenFile {
             mode: options.mode,
             want_body: false,
             size_hint: options.size_hint,
+            is_open: options.is_open,
         };
         let result = client.run_at(Op::Open(request), path).await?;
         let Answer::Open(answer) = &result.answer else { return Err(wrong_answer(path.original())) };

@@ -3,7 +3,6 @@
 mod batch;
 mod dir_handle;
 mod inline_limit;
-mod inode;
 mod metadata;
 mod names;
 mod read_dir;
@@ -12,7 +11,6 @@ mod recursive;
 mod xattr;
 
 pub use dir_handle::Dir;
-pub use inode::{FoundInode, Inode};
 pub use metadata::AttributeChanges;
 pub use read_dir::{ReadDir, ReadDirOptions};
 pub(crate) use xattr::set_request as set_xattr_request;

@@ -17,6 +17,16 @@ use crate::{Client, Error, Metadata, RenameMode, Result, path};
 /// Permission bits of a new directory, unless the caller sets others.
 pub(crate) const DIR_MODE: u32 = 0o755;
 
+impl RenameMode {
+    pub(crate) fn to_wire(self) -> mds::RenameMode {
+        match self {
+            Self::Replace => mds::RenameMode::Replace,
+            Self::NoReplace => mds::RenameMode::NoReplace,
+            Self::Exchange => mds::RenameMode::Exchange,
+        }
+    }
+}
+
 impl Client {
     /// Creates a directory with mode 0755.
     ///
@@ -84,11 +94,7 @@ impl Client {
     }
 
     pub(crate) async fn rename_as(&self, from: &Checked, to: &Checked, mode: RenameMode) -> Result<()> {
-        let mode = match mode {
-            RenameMode::Replace => mds::RenameMode::Replace,
-            RenameMode::NoReplace => mds::RenameMode::NoReplace,
-            RenameMode::Exchange => mds::RenameMode::Exchange,
-        };
+        let mode = mode.to_wire();
         let request = RenameRequest {
             caller: self.caller(),
             from: Some(from.target()),

@@ -137,6 +137,12 @@ impl Call {
         self
     }
 
+    /// Takes the request number at once, also above the limit of open requests.
+    pub fn beyond_limit(mut self) -> Self {
+        self.number = Some(self.session.window.take_beyond_limit());
+        self
+    }
+
     /// Sends the operation until its outcome is known. The caller has to limit the time.
     pub async fn run(&mut self) -> crate::Result<CallResult> {
         let mut pause = MIN_RETRY_DELAY;

@@ -114,6 +114,8 @@ pub(super) struct Handles {
     reclaims: BTreeMap<SubtreeId, ReclaimState>,
     /// The incarnation in the last Welcome of each rank.
     incarnations: BTreeMap<Rank, u64>,
+    /// The subtree epochs in which files may be open under shared leases, without handles (R33).
+    pub leased_epochs: BTreeMap<SubtreeId, Epoch>,
     /// This signal wakes reclaims and closes that wait for a change of these fields.
     pub changed: Arc<Notify>,
 }
@@ -333,7 +335,8 @@ impl Handles {
         if reclaim.completed_for == Some(incarnation) {
             return NextStep::Done;
         }
-        let (mut waits, mut start) = (false, Vec::new());
+        let has_ended = |(id, epoch): (&SubtreeId, &Epoch)| map.subtrees.get(id).is_none_or(|now| now.epoch != *epoch);
+        let (mut waits, mut start) = (self.leased_epochs.iter().any(has_ended), Vec::new());
         for other in self.subtrees_with_handles().into_iter().filter(|other| *other != subtree) {
             let reclaim = self.reclaims.entry(other).or_default();
             if reclaim.finished_round_epoch >= since_epoch {

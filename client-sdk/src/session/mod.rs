@@ -6,6 +6,7 @@
 //! | `operation.rs` | what the session has to know about each operation |
 //! | `targets.rs`, `routes.rs` | the way of a path through several subtrees; remembered routes |
 //! | `handles.rs`, `reclaim.rs` | open handles, and their registration with new owners (R19) |
+//! | `read_handle.rs` | handles for files that were opened under a lease (R33) |
 //! | `connection.rs`, `outgoing.rs` | the stream to one rank, and the frames on it |
 //! | `inline_limits.rs` | inline limits of directories |
 //! | `window.rs` | request numbers (R9) |
@@ -16,6 +17,7 @@ mod handles;
 mod inline_limits;
 mod operation;
 mod outgoing;
+mod read_handle;
 mod reclaim;
 mod routes;
 mod targets;
@@ -42,6 +44,7 @@ use connection::{OpenStream, RankConnection, Reply};
 use handles::{Handles, unknown_subtree_error};
 use inline_limits::InlineLimits;
 use outgoing::Message;
+pub(crate) use read_handle::ReadHandle;
 use routes::RouteCache;
 use window::Window;
 
@@ -324,7 +327,7 @@ impl Session {
     }
 
     /// Waits until there is a newer map, or until `limit` has passed.
-    async fn wait_for_newer_map(&self, limit: Duration) {
+    pub async fn wait_for_newer_map(&self, limit: Duration) {
         let mut map = self.map.clone();
         let known = map.current().epoch;
         // The first change that a clone reports may be the map that is known already.

@@ -66,6 +66,10 @@ pub(super) fn target_fields(op: &mut Op) -> TargetFields<'_> {
         Op::ListXattr(request) => one_target!(request, false),
         Op::RemoveXattr(request) => one_target!(request, false),
         Op::GetInlineLimit(request) => one_target!(request, false),
+        Op::Lock(request) => {
+            let field = TargetField { target: &mut request.target, concerns_name: false };
+            TargetFields { caller: None, fields: [Some(field), None] }
+        }
         Op::Rename(request) => two_targets!(request, from, to),
         Op::Link(request) => two_targets!(request, existing, link),
         Op::Close(_)
@@ -103,6 +107,7 @@ pub(super) fn handle_effect(op: &Op) -> HandleEffect {
         | Op::Rmdir(_)
         | Op::Symlink(_)
         | Op::Mknod(_)
+        | Op::Lock(_)
         | Op::Readlink(_)
         | Op::Readdir(_)
         | Op::GetXattr(_)

@@ -27,7 +27,7 @@ const RECLAIM_TIMEOUT: Duration = Duration::from_secs(30);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Largest number of handles in one Reclaim request.
-const HANDLES_PER_RECLAIM: usize = 4096;
+pub(super) const HANDLES_PER_RECLAIM: usize = 4096;
 /// Largest number of subtrees that a new handle is followed through.
 const MAX_HOPS: usize = 16;
 
@@ -182,7 +182,7 @@ impl Session {
         }
     }
 
-    fn apply_reclaim_response(self: &Arc<Self>, subtree: SubtreeId, answer: ReclaimResponse) {
+    pub(super) fn apply_reclaim_response(self: &Arc<Self>, subtree: SubtreeId, answer: ReclaimResponse) {
         if answer.lost.is_empty() && answer.elsewhere.is_empty() {
             return;
         }

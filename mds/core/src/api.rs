@@ -35,6 +35,19 @@ pub struct Context {
     pub routes: SmallVec<[SubtreeId; 2]>,
     /// The session has not reclaimed its handles yet (R19). An unknown handle is answered with RECLAIM_FIRST.
     pub awaited: bool,
+    /// Sessions that have ended, among those with locks on the operation's inode (R49).
+    pub ended_sessions: Vec<ClientId>,
+    /// Values that the client has chosen, if the operation is an entry of its log (R38).
+    pub choices: Option<ClientChoices>,
+}
+
+/// Values that a client has chosen for a change under an exclusive lease.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientChoices {
+    /// The number for a new inode.
+    pub new_ino: Ino,
+    /// The largest inline body, in bytes.
+    pub inline_limit: u64,
 }
 
 /// Result of [`Namespace::locate`](crate::Namespace::locate).

@@ -19,7 +19,7 @@ const ALWAYS_INLINE_BYTES: u64 = 4096;
 /// A larger file stays inline only if the write brings at least one part in so many of its content.
 const MIN_WRITTEN_SHARE: u64 = 4;
 /// Extended attribute with the capabilities of a program (capabilities(7)).
-const CAPABILITY_XATTR: &[u8] = b"security.capability";
+pub(crate) const CAPABILITY_XATTR: &[u8] = b"security.capability";
 
 /// Whether a file can be inline after a write of `written` bytes that leaves it with `size` bytes.
 ///
@@ -169,7 +169,7 @@ fn set_size_in_objects(view: &mut View<'_>, ino: Ino, inode: &mut Inode, size: u
 
 /// Makes the owner ignore size reports that are under way (R23), and drops the ranges that are reserved for appends.
 /// The next append begins at the end of the file.
-fn invalidate_size_reports(view: &mut View<'_>, ino: Ino, inode: &mut Inode) {
+pub(crate) fn invalidate_size_reports(view: &mut View<'_>, ino: Ino, inode: &mut Inode) {
     inode.truncate_seq += 1;
     view.change_handle(HandleChange::ReserveAppend(ino, 0));
 }

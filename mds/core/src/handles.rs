@@ -1,6 +1,6 @@
 //! Open handles of sessions. They are in memory only; clients register them again after a restart (R19).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pando_proto::{ClientId, Ino};
 use rustc_hash::FxHashMap;
@@ -53,6 +53,8 @@ pub(crate) enum HandleChange {
 pub(crate) struct Handles {
     sessions: FxHashMap<ClientId, BTreeMap<u64, Handle>>,
     inodes: FxHashMap<Ino, InodeHandles>,
+    /// The handles that may write objects.
+    writers: BTreeSet<(ClientId, u64)>,
     total: usize,
 }
 
@@ -86,6 +88,12 @@ impl Handles {
         self.inodes.get(&ino).map_or(0, |count| count.granted)
     }
 
+    /// Returns the inodes whose objects other sessions than `client` may write.
+    pub fn granted_to_others(&self, client: ClientId) -> Vec<Ino> {
+        let others = self.writers.iter().filter(|(writer, _)| *writer != client);
+        others.filter_map(|(writer, number)| Some(self.get(*writer, *number)?.ino)).collect()
+    }
+
     pub fn append_end(&self, ino: Ino) -> u64 {
         self.inodes.get(&ino).map_or(0, |count| count.append_end)
     }
@@ -107,6 +115,7 @@ impl Handles {
                 let handle = self.sessions.get_mut(&client).and_then(|handles| handles.get_mut(&number));
                 let Some(handle) = handle.filter(|handle| !handle.granted) else { return };
                 handle.granted = true;
+                self.writers.insert((client, number));
                 self.inodes.entry(handle.ino).or_default().granted += 1;
             }
             HandleChange::Orphan(ino) => {
@@ -174,6 +183,9 @@ impl Handles {
         count.granted -= before.map_or(0, |before| u32::from(before.granted));
         // Only reclaimed handles are granted from the start.
         count.reclaimed |= handle.granted;
+        if handle.granted {
+            self.writers.insert((client, number));
+        }
     }
 
     /// Closes a handle. Returns the inode if this was its last handle.
@@ -184,6 +196,7 @@ impl Handles {
             self.sessions.remove(&client);
         }
         self.total -= 1;
+        self.writers.remove(&(client, number));
         let count = self.inodes.get_mut(&handle.ino)?;
         count.open -= 1;
         count.granted -= u32::from(handle.granted);

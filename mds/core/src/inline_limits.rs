@@ -114,6 +114,9 @@ impl View<'_> {
     /// The operation does not depend on the batches that changed the limit, because the limit is only advice. If the
     /// reply contains the limit, use [`revealed_inline_limit`](Self::revealed_inline_limit).
     pub fn inline_limit(&mut self, dir: Ino) -> OpResult<u64> {
+        if let Some(choices) = self.ctx.choices {
+            return Ok(choices.inline_limit);
+        }
         let limit = self.directory_limit(dir)?;
         Ok(self.ns.inline_limits.bytes(limit, self.ns.config.inline_limit))
     }

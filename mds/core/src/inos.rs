@@ -88,6 +88,14 @@ impl Inos {
         }
     }
 
+    /// Takes up to `count` consecutive numbers of a shard.
+    pub fn take_range(&mut self, shard: ShardId, count: u64) -> std::ops::Range<u64> {
+        let Some(range) = self.shards.get(&shard).and_then(|ranges| ranges.last()).copied() else { return 0..0 };
+        let shard_inos = count.min(range.end - range.next);
+        self.take(&AllocatedIno { ino: Ino(range.next), dir_range: None, shard_inos });
+        range.next..range.next + shard_inos
+    }
+
     /// Count of free numbers of a shard, without the ranges of directories.
     pub fn left(&self, shard: ShardId) -> u64 {
         self.shards.get(&shard).map_or(0, |ranges| ranges.iter().map(|range| range.end - range.next).sum())

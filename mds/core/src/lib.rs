@@ -14,6 +14,7 @@
 //! | `subtree_bounds`, `tree`, `locate` | borders of the subtree, and the owner of an inode |
 //! | `split`, `merge`, `export`, `heat` | the cache during a split, merge or move; load for the balancer |
 //! | `cross_subtree/` | operations that change several subtrees |
+//! | `leases/` | leases of clients: the table of a rank, the copy of a client, the log between them |
 //! | `pipeline` | the commit order |
 //! | `records`, `pool_io` | keys on disk; reads and writes of the metadata pool |
 //! | `check` | contradictions between records, for `pando fsck` and the simulator |
@@ -39,6 +40,7 @@ mod inode;
 mod inos;
 mod interrupt;
 mod known_limits;
+pub mod leases;
 mod locate;
 mod merge;
 mod namespace;
@@ -61,5 +63,6 @@ pub use export::{DeltaSlices, Export};
 pub use known_limits::{DirectoryLimit, InheritedLimits};
 pub use merge::Merging;
 pub use namespace::Namespace;
+pub use ops::create::spread_shard;
 pub use split::Splitting;
 pub use subtree_bounds::{SubtreeBounds, SubtreeIndex};

@@ -60,6 +60,10 @@ pub struct Namespace {
     pub(crate) heat: Heat,
     /// Locks of open transactions.
     pub(crate) locks: Locks,
+    /// Directories whose leases cover the records that the last operation has read (R28).
+    pub(crate) dirs_read: SmallVec<[Ino; 8]>,
+    /// Memory of the lease table, which the budget includes.
+    lease_bytes: usize,
 }
 
 impl Namespace {
@@ -79,6 +83,8 @@ impl Namespace {
             inline_limits: InlineLimits::default(),
             heat: Heat::default(),
             locks: Locks::default(),
+            dirs_read: SmallVec::new(),
+            lease_bytes: 0,
             config,
         }
     }
@@ -112,6 +118,11 @@ impl Namespace {
         self.cache.set_budget(bytes);
     }
 
+    /// Sets the memory of the lease table, in bytes (I8).
+    pub fn set_lease_bytes(&mut self, bytes: usize) {
+        self.lease_bytes = bytes;
+    }
+
     /// Sets the size of the data pool for statfs(2), in bytes.
     pub fn set_space(&mut self, total: u64, used: u64) {
         self.space = (total, used);
@@ -120,6 +131,9 @@ impl Namespace {
     /// Makes a change visible to later operations, as part of `batch`.
     pub fn commit(&mut self, change: Change, batch: BatchId) {
         let memory = change.memory;
+        for (ino, ..) in &memory.links {
+            self.cache.complete_links_if_none(*ino);
+        }
         for staged in memory.inodes {
             self.note_limit_change(&staged);
             self.cache.set_inode(staged.ino, staged.inode, staged.is_new_dir, batch);
@@ -242,7 +256,7 @@ impl Namespace {
     /// is more to do.
     pub fn evict(&mut self, max_steps: usize) -> bool {
         let mut leftover: Vec<(Ino, InoRange)> = Vec::new();
-        let more = self.cache.evict(self.handles.bytes(), max_steps, &mut leftover);
+        let more = self.cache.evict(self.handles.bytes() + self.lease_bytes, max_steps, &mut leftover);
         for (_, run) in leftover {
             self.inos.give_back(run);
         }
@@ -251,7 +265,7 @@ impl Namespace {
 
     /// Memory in use (I8). Handles, pins and the lists of open batches count as pinned metadata.
     pub fn usage(&self) -> CacheUsage {
-        self.cache.usage(self.handles.bytes())
+        self.cache.usage(self.handles.bytes() + self.lease_bytes)
     }
 
     /// Takes the events of the cache since the last call.

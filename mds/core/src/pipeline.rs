@@ -183,6 +183,41 @@ impl Pipeline {
         id
     }
 
+    /// Adds a change that must not become durable before the batch `previous`, as [`admit`](Self::admit) does.
+    ///
+    /// If `previous` is open, it grows by the shards of the change. Otherwise a log that alternates between two shards
+    /// would need one commit after the other for each entry (R38).
+    pub fn admit_after(&mut self, previous: Option<BatchId>, writes: &[Write], reads: &[BatchId]) -> BatchId {
+        let Some(previous) = previous else { return self.admit(writes, reads, None) };
+        if reads.iter().all(|read| *read <= previous) {
+            writes.iter().for_each(|write| self.extend(previous, write.key.shard()));
+        }
+        let reads: Reads = reads.iter().copied().chain([previous]).collect();
+        self.admit(writes, &reads, None)
+    }
+
+    /// Adds a shard to an open batch, if the batches of the shard stay in the order of their numbers (R2).
+    fn extend(&mut self, id: BatchId, shard: ShardId) {
+        let (Some(batch), Some(state)) = (self.batches.get_mut(&id), self.shards.get_mut(&shard)) else { return };
+        let is_last = state.queue.back().is_none_or(|last| *last < id);
+        if batch.stage != Stage::Open || batch.is_full(&self.limits) || !state.is_ready() || !is_last {
+            return;
+        }
+        batch.add_shard(shard);
+        state.queue.push_back(id);
+        self.shards_with_queue.insert(shard);
+        if let Some(earlier) = state.open.replace(id) {
+            self.close(earlier);
+        }
+    }
+
+    /// Lets a batch that was not sent yet use the reserved space of full pools (I9).
+    pub fn allow_reserve(&mut self, id: BatchId) {
+        if let Some(batch) = self.batches.get_mut(&id) {
+            batch.frees_space = true;
+        }
+    }
+
     /// Shards to which a commit may be sent now. An open batch still takes changes until [`next_commit`] returns it.
     ///
     /// [`next_commit`]: Self::next_commit

@@ -4,7 +4,7 @@
 //! dentries of a directory are neighbours.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use pando_proto::{Epoch, Ino, ShardId, SubtreeId};
+use pando_proto::{ClientId, Epoch, Ino, ShardId, SubtreeId};
 
 /// First byte of every record value: the version of its format.
 pub const FORMAT: u8 = 1;
@@ -32,6 +32,8 @@ pub enum Key {
     ShardList(ShardId, SubtreeId),
     /// `x/<subtree>/<coordinator>/<epoch>/<number>` in the subtree's home shard
     Transaction(ShardId, SubtreeId, SubtreeId, Epoch, u64),
+    /// `w/<subtree>/<client>` in `shard`
+    Log(ShardId, SubtreeId, ClientId),
 }
 
 impl Key {
@@ -41,7 +43,7 @@ impl Key {
             Self::Inode(ino) | Self::Dentry(ino, _) | Self::Body(ino) => ino.shard(),
             Self::BackLink(ino, ..) | Self::Orphan(ino) | Self::Purge(ino) => ino.shard(),
             Self::Completed(shard, ..) | Self::Redo(shard, ..) | Self::ShardList(shard, _) => *shard,
-            Self::Transaction(shard, ..) => *shard,
+            Self::Transaction(shard, ..) | Self::Log(shard, ..) => *shard,
         }
     }
 
@@ -56,6 +58,7 @@ impl Key {
             Self::Purge(ino) => prefix(b'p', &[ino.0]).freeze(),
             Self::Completed(_, subtree, epoch, batch) => prefix(b'q', &[subtree.0, epoch.0, *batch]).freeze(),
             Self::Redo(_, subtree, epoch, batch) => prefix(b'r', &[subtree.0, epoch.0, *batch]).freeze(),
+            Self::Log(_, subtree, client) => prefix(b'w', &[subtree.0, client.0]).freeze(),
             Self::ShardList(_, subtree) => prefix(b's', &[subtree.0]).freeze(),
             Self::Transaction(_, subtree, coordinator, epoch, number) => {
                 prefix(b'x', &[subtree.0, coordinator.0, epoch.0, *number]).freeze()
@@ -82,6 +85,7 @@ impl Key {
             b'q' => exact(3).and(Some(Self::Completed(shard, SubtreeId(number(0)?), Epoch(number(1)?), number(2)?)))?,
             b'r' => exact(3).and(Some(Self::Redo(shard, SubtreeId(number(0)?), Epoch(number(1)?), number(2)?)))?,
             b's' => exact(1).and(Some(Self::ShardList(shard, SubtreeId(number(0)?))))?,
+            b'w' => exact(2).and(Some(Self::Log(shard, SubtreeId(number(0)?), ClientId(number(1)?))))?,
             b'x' => {
                 let (subtree, coordinator) = (SubtreeId(number(0)?), SubtreeId(number(1)?));
                 exact(4).and(Some(Self::Transaction(shard, subtree, coordinator, Epoch(number(2)?), number(3)?)))?
@@ -148,6 +152,7 @@ mod tests {
             Key::Completed(shard, SubtreeId(1), Epoch(2), 3),
             Key::Redo(shard, SubtreeId(1), Epoch(2), 3),
             Key::ShardList(shard, SubtreeId(1)),
+            Key::Log(shard, SubtreeId(1), ClientId(2)),
             Key::Transaction(shard, SubtreeId(1), SubtreeId(2), Epoch(3), 4),
         ] {
             assert_eq!(Key::decode(shard, &key.encode()), Some(key.clone()), "{key:?}");

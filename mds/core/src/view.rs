@@ -66,6 +66,7 @@ pub(crate) struct View<'a> {
 
 impl<'a> View<'a> {
     pub fn new(ns: &'a mut Namespace, ctx: &'a Context) -> Self {
+        ns.dirs_read.clear();
         Self {
             ns,
             ctx,
@@ -146,6 +147,14 @@ impl<'a> View<'a> {
 
     /// Reads an inode that a client named by number. ESTALE if it does not exist.
     pub fn inode(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {
+        let inode = self.ancestor(ino)?;
+        self.ns.note_read(ino, &inode);
+        Ok(inode)
+    }
+
+    /// Reads a directory only to find its parent. That conflicts with no lease, because no log changes the parent of a
+    /// directory (R37).
+    pub fn ancestor(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {
         if !ino.is_valid() {
             return Err(Errno::ESTALE.into());
         }
@@ -154,7 +163,9 @@ impl<'a> View<'a> {
 
     /// Reads the inode behind a dentry. It must exist.
     pub fn child(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {
-        self.try_inode(ino)?.ok_or_else(|| corrupt("dentry without inode: record", ino).into())
+        let inode = self.try_inode(ino)?.ok_or_else(|| corrupt("dentry without inode: record", ino))?;
+        self.ns.note_read(ino, &inode);
+        Ok(inode)
     }
 
     /// True if locks of transactions have to be checked.
@@ -259,19 +270,27 @@ impl<'a> View<'a> {
         if data.len() as u64 == inode.size { Ok(data) } else { Err(corrupt("body of the wrong length", ino).into()) }
     }
 
+    /// Reads a page of the back links of an inode, without staged changes.
+    pub fn link_page(&mut self, ino: Ino, after: &Bytes) -> OpResult<Page> {
+        let mut page = Page { unknown_after: Some(after.clone()), ..Page::default() };
+        if let Some(links) = self.ns.cache.node(ino).and_then(|node| node.links.as_ref()) {
+            page = links.page(after, LINKS_PAGE as usize);
+            Self::add_read(&mut self.reads, links.last_batch);
+        }
+        match page.unknown_after {
+            Some(after) if page.entries.is_empty() => {
+                Err(self.need(Fetch::BackLinks { ino, after, limit: LINKS_PAGE }))
+            }
+            _ => Ok(page),
+        }
+    }
+
     /// Finds one of the remaining back links of an inode, as (subtree, directory, name). The subtree is `None` for a
     /// directory of this subtree; such a link is preferred.
     pub fn find_link(&mut self, ino: Ino) -> OpResult<Option<(Option<SubtreeId>, Ino, Bytes)>> {
         let (mut after, mut elsewhere) = (Bytes::new(), None);
         loop {
-            let page = self.ns.cache.node(ino).and_then(|node| node.links.as_ref()).map(|links| {
-                let page = links.page(&after, LINKS_PAGE as usize);
-                (page, links.last_batch)
-            });
-            let Some((page, batch)) = page else {
-                return Err(self.need(Fetch::BackLinks { ino, after, limit: LINKS_PAGE }));
-            };
-            Self::add_read(&mut self.reads, batch);
+            let page = self.link_page(ino, &after)?;
             for (link, _) in &page.entries {
                 let staged = self.delta.links.iter().find(|(of, name, _)| *of == ino && name == link);
                 if staged.is_some_and(|(.., value)| value.is_none()) {
@@ -316,6 +335,9 @@ impl<'a> View<'a> {
 
     /// Chooses the number of a new inode in `dir`.
     pub fn allocate_ino(&mut self, dir: Ino, shard: ShardId) -> OpResult<Ino> {
+        if let Some(choices) = self.ctx.choices {
+            return if choices.new_ino == Ino(0) { Err(Interrupt::NeedInos(shard)) } else { Ok(choices.new_ino) };
+        }
         let run = self.ns.cache.peek(dir).map_or(InoRange::default(), |node| node.ino_range);
         let taken = self.ns.inos.peek(dir, run, shard).ok_or(Interrupt::NeedInos(shard))?;
         self.delta.allocated_ino = Some(taken);

@@ -125,7 +125,7 @@ async fn next(incoming: &mut Streaming<ClientFrame>) -> Result<Option<Incoming>,
 }
 
 /// Checks the cluster and the session of a client (R9, R14).
-async fn handshake(registry: &SubtreeRegistry, hello: &Hello) -> Result<ClientId, Error> {
+pub(super) async fn handshake(registry: &SubtreeRegistry, hello: &Hello) -> Result<ClientId, Error> {
     let map = catch_up(registry, hello.map_epoch).await?;
     if hello.cluster_id.is_empty() {
         return Err(Error::new(Reason::InvalidRequest, "a Hello names the cluster that is meant: it is empty"));

@@ -131,6 +131,7 @@ macro_rules! targets {
             Op::Link(r) => (r.existing.$as(), r.link.$as()),
             Op::Symlink(r) => (r.target.$as(), None),
             Op::Mknod(r) => (r.target.$as(), None),
+            Op::Lock(r) => (r.target.$as(), None),
             Op::Readlink(r) => (r.target.$as(), None),
             Op::Readdir(r) => (r.target.$as(), None),
             Op::GetXattr(r) => (r.target.$as(), None),

@@ -28,9 +28,11 @@ use super::commits::Commits;
 use super::fetches::Fetches;
 use super::inherited_limits::LimitCheck;
 use super::jobs::Jobs;
+use super::leases::Leases;
 use super::load_report::LoadReport;
 use super::messages::{
-    Call, CheckBudget, Event, Export, Freeze, KeptAlive, MapChanged, Release, ResolveDirectory, Stop, Submit, Thaw,
+    AttachHolder, Call, CheckBudget, Event, Export, Freeze, HolderRequest, KeptAlive, MapChanged, Release,
+    ResolveDirectory, Stop, Submit, Thaw,
 };
 use super::reclaims::Reclaims;
 use super::replies::Replies;
@@ -124,6 +126,8 @@ pub(crate) struct Subtree {
     pub(super) commits: Commits,
     pub(super) fetches: Fetches,
     pub(super) transactions: Transactions,
+    /// Leases of clients on directories.
+    pub(super) leases: Leases,
     /// Number of the job that changes routes, if one does (R16).
     pub(super) route_change: Option<u64>,
     /// Checks of the inline limits that child subtrees inherit.
@@ -175,6 +179,7 @@ impl Subtree {
             rank: deps.rank,
             incarnation: deps.incarnation,
             backends: deps.backends,
+            leases: Leases::restore(opened.logs, deps.clock.boottime()),
             clock: deps.clock,
             lease: deps.lease,
             maps: deps.maps,
@@ -292,6 +297,8 @@ macro_rules! handlers {
 }
 handlers!(
     Submit => submit,
+    AttachHolder => attach_holder,
+    HolderRequest => receive_holder_request,
     KeptAlive => receive_keep_alive,
     Call => call,
     MapChanged => receive_map,

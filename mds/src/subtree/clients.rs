@@ -66,7 +66,7 @@ impl Subtree {
 
     /// Checks that the session exists. The connection was accepted with a map that contains the session (R14), but this
     /// actor may not have received that map yet. Then the actor uses the newest map of the rank from now on.
-    fn check_session(&mut self, client: ClientId) -> Result<(), Error> {
+    pub(super) fn check_session(&mut self, client: ClientId) -> Result<(), Error> {
         if self.map.session_is_live(client) {
             return Ok(());
         }

@@ -32,7 +32,9 @@ impl Subtree {
             let remember = encoded.map(|result| Remember { result, reference: None });
             return self.reply_when_durable(job, result, reads, remember);
         }
-        if self.lacks_space(&change) {
+        // I9: programs lock files that they only read or delete.
+        let is_lock = job.locked_inode().is_some();
+        if self.lacks_space(&change) && !is_lock {
             let result = error_result(&self.with_origin(Error::no_space()));
             return self.reply_when_durable(job, result, reads, None);
         }
@@ -44,6 +46,9 @@ impl Subtree {
             _ => None,
         });
         let batch = self.admit(change, &reads, completed);
+        if is_lock {
+            self.pipeline.allow_reserve(batch);
+        }
         if let Some(shard) = inode_shard {
             self.refill_inos(shard);
         }
@@ -186,6 +191,7 @@ impl Subtree {
                     OnDurable::Purge(ino, record) => self.add_purge(ino, record),
                     OnDurable::Spill(ino) => self.write_spill(ino),
                     OnDurable::Decide(id) => self.propose_decision(id, true),
+                    OnDurable::LogClosed(client, stream) => self.forget_holder(client, stream),
                     OnDurable::Prepared(id) => self.on_prepare_durable(id),
                 }
             }
@@ -215,15 +221,16 @@ impl Subtree {
         self.stop_reason = Some(reason);
     }
 
-    /// True if the actor has stopped serving, and no commit is in flight.
+    /// True if the actor has stopped serving, no commit is in flight, and the shared leases have ended (R32).
     pub(super) fn can_end(&self) -> bool {
-        self.stop_reason.is_some() && !self.commits.are_in_flight()
+        self.stop_reason.is_some() && !self.commits.are_in_flight() && !self.leases.outlast(self.clock.boottime())
     }
 
     /// Answers everything that waits with an error, frees the cache, and reports the end of the actor.
     pub(super) fn end(&mut self) {
         let Some(error) = self.stop_reason.clone() else { return };
         self.tasks.abort_all();
+        self.leases = Default::default();
         self.send_replies();
         self.refuse_all(&error);
         let config = self.namespace.config().clone();

@@ -6,7 +6,7 @@ use pando_cluster_map::TransactionId;
 use pando_mds_core::api::BatchId;
 use pando_proto::mds::PurgeRecord;
 use pando_proto::osd::CommitResponse;
-use pando_proto::{Error, Ino, OsdId, ShardId};
+use pando_proto::{ClientId, Error, Ino, OsdId, ShardId};
 
 use super::commit_groups::CommitGroups;
 
@@ -29,6 +29,8 @@ pub(super) enum OnDurable {
     Decide(TransactionId),
     /// Tell the coordinator that this subtree is prepared (R18).
     Prepared(TransactionId),
+    /// End the leases of a session whose stream with this number was removed (R40).
+    LogClosed(ClientId, u64),
 }
 
 /// The commits of a subtree.

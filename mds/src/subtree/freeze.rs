@@ -26,6 +26,9 @@ impl Subtree {
                 self.own.subtree
             );
             let _ = freeze.reply.send(Err(Error::new(Reason::Unavailable, message)));
+        } else if !self.leases.is_empty() {
+            self.run_state = RunState::Recalling(freeze);
+            self.recall_all_leases();
         } else {
             self.run_state = RunState::Draining(freeze);
             self.refuse_queued_prepares();
@@ -41,7 +44,7 @@ impl Subtree {
     pub(super) fn thaw(&mut self, Thaw(token): Thaw) {
         let has_token = match &self.run_state {
             RunState::Running => false,
-            RunState::Draining(freeze) => freeze.token.is(&token),
+            RunState::Recalling(freeze) | RunState::Draining(freeze) => freeze.token.is(&token),
             RunState::Frozen(current) => current.is(&token),
         };
         if has_token {
@@ -52,6 +55,12 @@ impl Subtree {
 
     /// Freezes a draining subtree when everything that ran is durable. Called at the end of each turn.
     pub(super) fn check_drained(&mut self) {
+        if matches!(self.run_state, RunState::Recalling(_))
+            && self.leases.is_empty()
+            && let RunState::Recalling(freeze) = std::mem::take(&mut self.run_state)
+        {
+            self.freeze(freeze);
+        }
         let RunState::Draining(freeze) = &self.run_state else { return };
         let is_busy = self.stop_reason.is_some()
             || self.commits.are_in_flight()
@@ -71,7 +80,7 @@ impl Subtree {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        matches!(self.run_state, RunState::Running)
+        matches!(self.run_state, RunState::Running | RunState::Recalling(_))
     }
 
     /// True if everything that ran is durable, and nothing runs.

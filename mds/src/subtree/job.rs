@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use pando_cluster_map::TransactionId;
-use pando_proto::mds::{Operation, OperationResult, PrepareResponse, Target};
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::{Acquire, Operation, OperationResult, PrepareResponse, Target};
 use pando_proto::{ClientId, Epoch, Error, Ino, SubtreeId};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
@@ -28,6 +29,10 @@ pub(super) enum Work {
     RenameRoot,
     /// Compare the inline limits that child subtrees inherit with those in the map.
     CheckInheritedLimits,
+    /// Answer a request for a lease, on the lease stream with this number (R28).
+    Acquire(u64, Acquire),
+    /// Run the next entry of the session's log (R38).
+    RunLog,
 }
 
 /// The receiver of a reply.
@@ -69,6 +74,12 @@ pub(super) struct Job {
 }
 
 impl Job {
+    /// Returns the inode whose locks the job changes or tests.
+    pub fn locked_inode(&self) -> Option<Ino> {
+        let Work::Operation(Operation { op: Some(Op::Lock(request)) }) = &self.work else { return None };
+        request.target.as_ref().map(|target| Ino(target.base))
+    }
+
     /// True if the job applies a decision of the map. Such a job is never refused.
     pub fn must_complete(&self) -> bool {
         matches!(self.work, Work::ApplyDecision(_) | Work::RenameRoot)

@@ -27,6 +27,10 @@ pub(super) enum WaitFor {
     RouteChange,
     /// A child subtree was merged into this one (R21).
     Merge(SubtreeId),
+    /// The recalls of the leases on a directory have ended (R29).
+    Recall(Ino),
+    /// The exclusive leases from before the takeover are known, or have ended (R36).
+    LeaseHolders,
 }
 
 /// All operations of a subtree that have no outcome yet.

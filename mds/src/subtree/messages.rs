@@ -8,10 +8,12 @@ use actix::{Actor, Addr, Handler, Message};
 use pando_cluster_map::{ClusterMap, TransactionId};
 use pando_mds_core::Namespace;
 use pando_mds_core::api::Reads;
-use pando_proto::mds::{CacheItem, Crossing, Operation, OperationResult, Request, Target};
+use pando_proto::mds::{
+    Attach, CacheItem, Crossing, LeaseEvent, Operation, OperationResult, Request, Target, lease_request,
+};
 use pando_proto::{ClientId, Error, Ino, ShardId, SubtreeId};
 use smallvec::SmallVec;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 use super::commits::Committed;
 use super::fetches::FetchResult;
@@ -42,6 +44,25 @@ pub(crate) struct Submit {
 
 /// A keep-alive of a session says that it has more answers than the actor knows of (R9).
 pub(crate) struct KeptAlive(pub ClientId);
+
+/// The first message of a lease stream. The actor refuses the stream by dropping `events`.
+pub(crate) struct AttachHolder {
+    pub client: ClientId,
+    pub attach: Attach,
+    pub events: mpsc::Sender<Result<LeaseEvent, tonic::Status>>,
+    /// A rank that stops keeps its own lease until the actor has dropped this guard (R32).
+    pub stop_guard: watch::Receiver<()>,
+}
+
+/// A later message of a lease stream.
+pub(crate) struct HolderRequest {
+    pub client: ClientId,
+    /// The number of the stream.
+    pub stream: u64,
+    pub request: lease_request::Request,
+    /// The memory of the log entries in the request (I8).
+    pub memory: Option<OwnedSemaphorePermit>,
+}
 
 /// An operation that belongs to no session.
 pub(crate) struct Call {
@@ -178,12 +199,16 @@ pub(crate) enum Event {
     RetryOrphanRemovals,
     /// A check of the inline limits of child subtrees has ended; false if it has to be repeated.
     LimitsChecked(bool),
+    /// The next check for leases that have ended is due.
+    LeaseTimer,
 }
 
 macro_rules! messages {
     ($($message:ty),*) => { $(impl Message for $message { type Result = (); })* };
 }
 messages!(
+    AttachHolder,
+    HolderRequest,
     Submit,
     KeptAlive,
     Call,

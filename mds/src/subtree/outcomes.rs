@@ -29,6 +29,11 @@ impl Subtree {
 
     /// Ends a job with an error.
     pub(super) fn fail(&mut self, job: Job, error: Error) {
+        match job.work {
+            Work::Acquire(..) => return self.deny_lease(job),
+            Work::RunLog => return self.fail_log_job(&job, &error),
+            _ => {}
+        }
         if job.must_complete() {
             // The decision must be applied. The next try follows when the subtree is opened again.
             self.close_job(&job);

@@ -9,6 +9,8 @@ use super::messages::{Freeze, FreezeToken};
 pub(super) enum RunState {
     #[default]
     Running,
+    /// The subtree serves, and waits until all leases of clients have ended (R32).
+    Recalling(Freeze),
     /// The subtree waits until everything that ran is durable.
     Draining(Freeze),
     Frozen(FreezeToken),

@@ -93,6 +93,7 @@ impl Subtree {
             self.report_finished();
         }
         self.send_replies();
+        self.flush_leases();
         while let Some(ended) = self.tasks.try_join_next() {
             // The event of this task will never come, so the actor cannot go on either.
             if let Err(error) = ended
@@ -152,6 +153,7 @@ impl Subtree {
             Event::RetryJob(job) => self.retry_job(job),
             Event::FinishAcknowledged(reported) => self.finish_acknowledged(reported),
             Event::RetryOrphanRemovals => self.retry_orphan_removals(),
+            Event::LeaseTimer => self.check_lease_timeouts(),
             Event::LimitsChecked(succeeded) => self.limits_checked(succeeded),
         }
     }
@@ -159,7 +161,16 @@ impl Subtree {
     /// The context in which a job's operation runs.
     pub(super) fn context(&self, job: &Job) -> Context {
         let awaited = self.reclaims.contains(job.client);
-        Context { now: self.now, client: job.client, routes: job.raised_routes.clone(), awaited }
+        let holders = job.locked_inode().into_iter().flat_map(|ino| self.namespace.lock_holders(ino));
+        let ended_sessions = holders.filter(|holder| self.map.session_has_ended(*holder)).collect();
+        Context {
+            now: self.now,
+            client: job.client,
+            routes: job.raised_routes.clone(),
+            awaited,
+            ended_sessions,
+            choices: None,
+        }
     }
 
     /// The context of changes that no client asked for.
@@ -201,55 +212,61 @@ impl Subtree {
         self.jobs.push(job);
     }
 
-    /// Runs an operation until it has an outcome, or has to wait.
-    fn run(&mut self, job: Job) {
-        let Some(mut job) = self.recheck_before_run(job) else { return };
-        let context = self.context(&job);
+    /// Decides a job. Returns `None` if the job was answered or parked.
+    fn decide(&mut self, job: Job) -> Option<(Job, Outcome)> {
+        let job = self.recheck_before_run(job)?;
+        let job = self.wait_for_holders(job)?;
         let outcome = match &job.work {
             Work::Operation(operation) => {
                 if matches!(operation.op, Some(Op::Statfs(_))) && !self.is_usage_fresh() {
-                    return self.wait_for_usage(job);
+                    self.wait_for_usage(job);
+                    return None;
                 }
-                if job.to.is_congested() || !self.share.has_room(Kind::ReplyBytes, self.replies.bytes()) {
-                    return self.fail(job, overloaded("too many replies wait to be sent"));
+                if let Err(error) = self.check_room(&job, operation.is_read()) {
+                    self.fail(job, error);
+                    return None;
                 }
-                let pending = self.pipeline.pending_bytes();
-                if !operation.is_read() && !self.share.has_room(Kind::PendingBytes, pending) {
-                    return self.fail(job, overloaded("too many changes wait to be durable"));
-                }
-                self.namespace.apply(operation, &context)
+                self.namespace.apply(operation, &self.context(&job))
             }
-            Work::RemoveOrphan(ino) => self.namespace.remove_orphan(*ino, &context),
-            Work::ResolveDirectory(_) => match self.run_resolve_directory(job) {
-                Some((unfinished, outcome)) => {
-                    job = unfinished;
-                    outcome
+            Work::RemoveOrphan(ino) => self.namespace.remove_orphan(*ino, &self.context(&job)),
+            &Work::ApplyDecision(id) => match self.run_decision(id) {
+                Outcome::Done(done) => {
+                    self.decision_applied(job, id, done);
+                    return None;
                 }
-                None => return,
+                other => other,
             },
-            Work::Prepare(_) => match self.run_prepare(job) {
-                Some((unfinished, outcome)) => {
-                    job = unfinished;
-                    outcome
-                }
-                None => return,
-            },
-            Work::ApplyDecision(id) => {
-                let id = *id;
-                match self.run_decision(id) {
-                    Outcome::Done(done) => return self.decision_applied(job, id, done),
-                    other => other,
-                }
-            }
             Work::RenameRoot => self.run_rename_root(),
-            Work::CheckInheritedLimits => match self.run_limit_check(job) {
-                Some((unfinished, outcome)) => {
-                    job = unfinished;
-                    outcome
-                }
-                None => return,
-            },
+            Work::ResolveDirectory(_) => return self.run_resolve_directory(job),
+            Work::Prepare(_) => return self.run_prepare(job),
+            Work::CheckInheritedLimits => return self.run_limit_check(job),
+            Work::Acquire(..) => return self.run_acquire(job),
+            Work::RunLog => return self.run_log(job),
         };
+        Some((job, outcome))
+    }
+
+    /// Checks that there is memory for the reply and the change of an operation (I8).
+    fn check_room(&self, job: &Job, is_read: bool) -> Result<(), pando_proto::Error> {
+        if job.to.is_congested() || !self.share.has_room(Kind::ReplyBytes, self.replies.bytes()) {
+            return Err(overloaded("too many replies wait to be sent"));
+        }
+        if !is_read && !self.share.has_room(Kind::PendingBytes, self.pipeline.pending_bytes()) {
+            return Err(overloaded("too many changes wait to be durable"));
+        }
+        Ok(())
+    }
+
+    /// Runs an operation until it has an outcome, or has to wait.
+    fn run(&mut self, job: Job) {
+        let Some((mut job, outcome)) = self.decide(job) else { return };
+        if let Some(dir) = self.recall_for_job(&job, &outcome) {
+            // The log of the lease's holder may have to change routes, too.
+            self.end_route_change(job.id);
+            job.raised_routes.clear();
+            self.wait_for(WaitFor::Recall(dir), job);
+            return;
+        }
         match outcome {
             Outcome::Done(done) => self.done(job, done),
             Outcome::Missing(fetches) => {

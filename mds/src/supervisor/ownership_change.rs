@@ -33,7 +33,8 @@ pub(super) use merge::merge;
 pub(super) use move_subtree::{millis, move_subtree, wanted_move};
 
 /// Longest wait for the commits in flight.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time includes that of a silent client's exclusive leases (R40).
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(12);
 /// Longest wait for spills and truncations to end, so that the subtree can be frozen.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a proposal without an answer is repeated.

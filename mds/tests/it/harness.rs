@@ -383,7 +383,16 @@ pub fn unlink(path: &str) -> Op {
 pub fn open(path: &str, handle: u64, flags: &[mds::OpenFlag]) -> Op {
     let flags = flags.iter().map(|flag| *flag as u32).sum();
     let (caller, target) = (root(), at(path));
-    Op::Open(mds::OpenRequest { caller, target, handle, flags, mode: 0o644, want_body: false, size_hint: 0 })
+    Op::Open(mds::OpenRequest {
+        is_open: false,
+        caller,
+        target,
+        handle,
+        flags,
+        mode: 0o644,
+        want_body: false,
+        size_hint: 0,
+    })
 }
 
 pub fn body_of(reply: Reply) -> Option<Bytes> {

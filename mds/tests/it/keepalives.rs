@@ -66,7 +66,16 @@ fn write_inside(target: Target) -> Op {
 
 fn open_inside(base: Ino, handle: u64) -> Op {
     let (flags, mode) = (OpenFlag::Read as u32, 0o644);
-    Op::Open(OpenRequest { caller: root(), target: inside(base), handle, flags, mode, want_body: false, size_hint: 0 })
+    Op::Open(OpenRequest {
+        is_open: false,
+        caller: root(),
+        target: inside(base),
+        handle,
+        flags,
+        mode,
+        want_body: false,
+        size_hint: 0,
+    })
 }
 
 #[test]

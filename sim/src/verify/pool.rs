@@ -91,7 +91,7 @@ impl Pool {
                 self.lists.insert(subtree, list.shards.into_iter().collect());
             }
             Some(key @ Key::Transaction(..)) => self.transactions.push(key),
-            Some(Key::BackLink(..) | Key::Body(_) | Key::Completed(..)) => {}
+            Some(Key::BackLink(..) | Key::Body(_) | Key::Completed(..) | Key::Log(..)) => {}
             None => self.add_fence(shard, &key, value)?,
         }
         Ok(())

@@ -208,6 +208,14 @@ impl Cache {
         self.nodes.peek(ino)
     }
 
+    /// Finds an inode, without marking it as used.
+    pub fn peek_inode(&self, ino: Ino) -> Option<&Inode> {
+        match &self.nodes.peek(ino)?.inode {
+            Slot::Present(inode) => Some(inode),
+            Slot::Absent | Slot::Unknown => None,
+        }
+    }
+
     /// Finds a body, without marking it as used.
     pub fn peek_body(&self, ino: Ino) -> Option<&Body> {
         self.bodies.peek(ino)
@@ -325,6 +333,36 @@ impl Cache {
         });
     }
 
+    /// Marks the back links of an inode as completely known if the inode has only one name.
+    pub fn complete_links_if_none(&mut self, ino: Ino) {
+        self.edit_node(ino, |node| {
+            if node.links.is_none() && matches!(&node.inode, Slot::Present(inode) if inode.nlink == 1) {
+                node.links = Some(Box::new(Names::complete()));
+            }
+        });
+    }
+
+    /// Changes an inode in memory only.
+    pub fn edit_inode(&mut self, ino: Ino, change: impl FnOnce(&mut Inode)) {
+        self.edit_node(ino, |node| {
+            if let Slot::Present(inode) = &mut node.inode {
+                change(Arc::make_mut(inode));
+            }
+        });
+    }
+
+    /// Forgets an inode with its names, links and body.
+    pub fn remove_inode(&mut self, ino: Ino) {
+        self.remove_node(ino);
+        self.remove_body(ino);
+    }
+
+    /// Returns the inodes that an undurable batch has changed.
+    pub fn inodes_of(&self, batch: BatchId) -> Vec<Ino> {
+        let touched = self.touched.get(&batch).into_iter().flatten();
+        touched.filter_map(|item| if let Touched::Inode(ino) = item { Some(*ino) } else { None }).collect()
+    }
+
     /// Marks an inode as one of this subtree.
     pub fn mark_own(&mut self, ino: Ino) {
         self.nodes.edit(ino, |node| node.is_own = true);
@@ -342,8 +380,7 @@ impl Cache {
     pub fn transfer_inode(&mut self, ino: Ino) {
         self.change_log.note(|| ChangedItem::Inode(ino));
         self.change_log.note(|| ChangedItem::Body(ino));
-        self.remove_node(ino);
-        self.remove_body(ino);
+        self.remove_inode(ino);
         if !self.fetches.is_empty() {
             let now = self.next_sequence();
             self.transferred.insert(ino, now);

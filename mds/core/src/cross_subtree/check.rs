@@ -223,6 +223,7 @@ fn check_links(view: &mut View<'_>, change: &LinkChange) -> OpResult<()> {
         Err(stop) => return Err(stop),
     }
     let Some(inode) = view.try_inode(ino)? else { return Err(Interrupt::Wait(ino)) };
+    view.ns.note_read(ino, &inode);
     let primary = is_primary(&inode, Ino(change.old_dir), &change.old_name);
     if inode.dead || inode.nlink == 0 || primary {
         // The coordinator saw an older state of the inode: it tries again.

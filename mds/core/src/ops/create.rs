@@ -77,19 +77,28 @@ fn group_and_mode(who: Credentials<'_>, dir: &Inode, kind: FileKind, mode: u32) 
 /// The shard for a new directory: that of the parent directory, except near the root. There a hash of parent and name
 /// spreads directories over several shards, to spread the load (R1, DESIGN.md §3).
 fn directory_shard(view: &mut View<'_>, entry: &Entry) -> OpResult<ShardId> {
-    let (root, mut above, mut inode, mut depth) = (view.root(), entry.dir, Arc::clone(&entry.dir_inode), 1);
-    while above != root && depth <= SPREAD_DEPTH {
-        depth += 1;
-        above = Ino(inode.parent);
-        if above != root && depth <= SPREAD_DEPTH {
-            inode = view.inode(above)?;
-        }
-    }
-    if depth > SPREAD_DEPTH {
+    if view.ctx.choices.is_some() || spread_levels(view, entry.dir)? == 0 {
         return Ok(entry.dir.shard());
     }
-    let shards = view.ns.config.spread_shards.clamp(1, pando_proto::ids::SHARDS);
-    Ok(ShardId((mix(entry.dir.0, &entry.name) % u64::from(shards)) as u16))
+    Ok(spread_shard(entry.dir, &entry.name, view.ns.config.spread_shards))
+}
+
+/// Returns the number of levels below a directory in which new directories are spread over shards.
+pub(crate) fn spread_levels(view: &mut View<'_>, mut dir: Ino) -> OpResult<u32> {
+    for levels in (1..=SPREAD_DEPTH).rev() {
+        if dir == view.root() {
+            return Ok(levels);
+        }
+        if levels > 1 {
+            dir = Ino(view.ancestor(dir)?.parent);
+        }
+    }
+    Ok(0)
+}
+
+/// Returns the shard for the new directory `name` in `parent`, if new directories are spread over so many shards.
+pub fn spread_shard(parent: Ino, name: &[u8], shards: u32) -> ShardId {
+    ShardId((mix(parent.0, name) % u64::from(shards.clamp(1, pando_proto::ids::SHARDS))) as u16)
 }
 
 /// FNV-1a with a final mix (splitmix64). Correctness does not depend on the hash, so it may change.

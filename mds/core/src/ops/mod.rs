@@ -2,10 +2,11 @@
 
 mod access;
 mod close;
-mod create;
+pub(crate) mod create;
 mod flag;
 mod inline_limit;
 mod link;
+mod lock;
 mod mkdir;
 mod mknod;
 mod open;
@@ -81,6 +82,7 @@ fn run(mut view: View<'_>, operation: &Operation) -> Outcome {
             Op::RemoveXattr(r) => (xattr::remove(v, r).map(Reply::RemoveXattr), path(&r.target)),
             Op::Statfs(r) => (statfs::run(v, r).map(Reply::Statfs), None),
             Op::GetInlineLimit(r) => (inline_limit::get(v, r).map(Reply::GetInlineLimit), path(&r.target)),
+            Op::Lock(r) => (lock::run(v, r).map(Reply::Lock), None),
             Op::Reclaim(r) => (reclaim::run(v, r).map(Reply::Reclaim), None),
         },
     };

@@ -117,7 +117,9 @@ fn open_existing(
     }
     let read = if flags & flag::READ != 0 { READ } else { 0 };
     let write = if flags & flag::WRITE != 0 { WRITE } else { 0 };
-    who.check(&inode, read | write)?;
+    if !request.is_open {
+        who.check(&inode, read | write)?;
+    }
     let limit = if is_file(&inode) { limit_for_hint(view, request, directory_of(&inode))? } else { None };
     let is_large = limit.is_some_and(|limit| request.size_hint > limit);
     let mut changed = truncate_or_move(view, who, request, ino, &inode, is_large)?;

@@ -100,7 +100,7 @@ fn check_not_above(view: &mut View<'_>, dentry: Dentry, dir: Ino, from: Ino, err
         if above == root {
             return Ok(());
         }
-        above = Ino(view.inode(above)?.parent);
+        above = Ino(view.ancestor(above)?.parent);
     }
     Err(corrupt("cycle among the parents", dir).into())
 }

@@ -129,7 +129,7 @@ fn change_size(
     if !is_file(before) {
         return Err(Errno::EINVAL.into());
     }
-    if request.handle == 0 {
+    if request.handle == 0 && !request.is_open {
         who.check(before, WRITE)?;
     }
     set_size(view, ino, inode, size)?;

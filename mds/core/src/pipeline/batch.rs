@@ -95,6 +95,11 @@ impl Batch {
         self.parts.iter().map(|(shard, _)| *shard).collect::<SmallVec<[ShardId; 4]>>().into_iter()
     }
 
+    pub fn add_shard(&mut self, shard: ShardId) {
+        self.parts.push((shard, Part::new()));
+        self.outstanding += 1;
+    }
+
     pub fn is_multi(&self) -> bool {
         self.parts.len() > 1
     }

@@ -85,6 +85,10 @@ proptest! {
             GetInlineLimit: GetInlineLimitRequest { target: target.clone(), ..Default::default() },
             Statfs: StatfsRequest {},
             Reclaim: ReclaimRequest { handles: vec![ReclaimedHandle { handle: a, ino: b, flags }] },
+            Lock: pando_proto::mds::LockRequest {
+                target: target.clone(), is_test: a % 4 == 0,
+                lock: Some(pando_proto::mds::FileLock { kind: (a % 5) as i32, start: a, end: b, ..Default::default() }),
+            },
         ];
         operations.extend([
             Op::SetXattr(SetXattrRequest::default()),

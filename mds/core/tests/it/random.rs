@@ -297,6 +297,7 @@ impl World {
             | bit(exclusive, OpenFlag::Exclusive)
             | bit(truncate, OpenFlag::Truncate);
         let op = Op::Open(OpenRequest {
+            is_open: false,
             caller: caller(step.uid),
             target: at(path),
             handle,

@@ -102,6 +102,7 @@ impl Subtree {
         let context = self.internal_context();
         match self.namespace.prepare(&prepare.op, &context) {
             PrepareOutcome::Missing(fetches) => return Some((job, Outcome::Missing(fetches))),
+            _ if self.recall_for_prepare() => self.reply_busy(job),
             PrepareOutcome::NeedMerge(child) => return Some((job, Outcome::NeedMerge(child))),
             PrepareOutcome::Busy => self.reply_prepare(job, response_of(prepare_response::Answer::Busy(true))),
             PrepareOutcome::Cross(crossings) => {

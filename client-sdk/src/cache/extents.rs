@@ -1,0 +1,96 @@
+//! Written ranges of a file, in memory.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+/// Ranges that do not overlap, by their offsets.
+#[derive(Default)]
+pub(super) struct Extents(BTreeMap<u64, Vec<u8>>);
+
+impl Extents {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Stores data. They extend the range that ends at `offset` or later, so that sequential writes form one range.
+    pub fn write(&mut self, offset: u64, data: &[u8]) {
+        let before =
+            self.0.range(..=offset).next_back().filter(|(start, bytes)| **start + bytes.len() as u64 >= offset);
+        let start = before.map_or(offset, |(start, _)| *start);
+        let mut bytes = self.0.remove(&start).unwrap_or_default();
+        let at = (offset - start) as usize;
+        let overlap = data.len().min(bytes.len() - at);
+        bytes[at..at + overlap].copy_from_slice(&data[..overlap]);
+        bytes.extend_from_slice(&data[overlap..]);
+        let end = start + bytes.len() as u64;
+        while let Some(later) = self.0.range(start..end).next().map(|(later, _)| *later) {
+            let replaced = self.0.remove(&later).unwrap_or_default();
+            bytes.extend_from_slice(replaced.get((end - later) as usize..).unwrap_or_default());
+        }
+        self.0.insert(start, bytes);
+    }
+
+    /// Returns copies of the parts that lie in a range.
+    pub fn within(&self, range: Range<u64>) -> impl Iterator<Item = (u64, Bytes)> {
+        self.0.range(..range.end).rev().map_while(move |(start, bytes)| {
+            let part = overlap(*start, bytes.len(), &range)?;
+            Some((start + part.start as u64, Bytes::copy_from_slice(&bytes[part])))
+        })
+    }
+
+    /// Returns all ranges in order.
+    pub fn into_parts(self) -> Vec<(u64, Bytes)> {
+        self.0.into_iter().map(|(start, bytes)| (start, bytes.into())).collect()
+    }
+}
+
+/// Returns the indexes of those of `length` bytes at `start` that lie in a range.
+pub(super) fn overlap(start: u64, length: usize, range: &Range<u64>) -> Option<Range<usize>> {
+    let (from, to) = (range.start.max(start), range.end.min(start + length as u64));
+    (from < to).then(|| (from - start) as usize..(to - start) as usize)
+}
+
+/// Returns the content of a range: `stored`, then zeros, and over both the `parts` in their order. All parts lie in the
+/// range.
+pub(super) fn overlay(range: Range<u64>, stored: Bytes, parts: &[(u64, Bytes)]) -> Bytes {
+    let length = (range.end - range.start) as usize;
+    let top = parts.last().map_or(&stored, |(_, bytes)| bytes);
+    if top.len() == length {
+        return top.clone();
+    }
+    let mut content = Vec::from(stored);
+    content.resize(length, 0);
+    for (start, bytes) in parts {
+        content[(start - range.start) as usize..][..bytes.len()].copy_from_slice(bytes);
+    }
+    content.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn extents_agree_with_an_array(
+            writes in prop::collection::vec((0..60_usize, 1..20_usize), 0..20),
+            (from, length) in (0..60_usize, 1..20_usize),
+        ) {
+            let (mut extents, mut array) = (Extents::default(), [255; 80]);
+            for (value, (offset, length)) in writes.into_iter().enumerate() {
+                array[offset..offset + length].fill(value as u8);
+                extents.write(offset as u64, &array[offset..offset + length]);
+            }
+            let range = from as u64..(from + length) as u64;
+            let parts: Vec<_> = extents.within(range.clone()).collect();
+            prop_assert_eq!(&overlay(range, vec![255; length].into(), &parts)[..], &array[from..from + length]);
+            let parts = extents.into_parts();
+            prop_assert!(parts.windows(2).all(|pair| pair[0].0 + pair[0].1.len() as u64 <= pair[1].0));
+            prop_assert_eq!(&overlay(0..80, vec![255; 80].into(), &parts)[..], &array[..]);
+        }
+    }
+}

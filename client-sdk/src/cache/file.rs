@@ -1,0 +1,251 @@
+//! [`CachedFile`]: an open file that needs no handle while a lease covers it (R33).
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use pando_mds_core::leases::LeasedCopy;
+use pando_proto::mds::{Caller, FileKind, Placement};
+use pando_proto::{Errno, Ino, Reason};
+use tokio::sync::OnceCell;
+
+use super::extents::{overlap, overlay};
+use super::inode::metadata_of;
+use super::state::{Need, State};
+use super::{Cache, Covered, Inode, lost_changes};
+use crate::file::{OpenFile, read_objects};
+use crate::path::{Base, Checked};
+use crate::{Error, File, Metadata, OpenOptions, Result};
+
+/// Largest number of different files that are open. Each may need two handles, and a rank allows 65,536.
+const MAX_OPEN_INODES: usize = 30_000;
+
+/// An open file of a [`Cache`]. Dropping it closes the file; that must happen within the runtime.
+#[derive(Debug)]
+pub struct CachedFile {
+    cache: Cache,
+    ino: Ino,
+    caller: Caller,
+    is_writable: bool,
+    /// The handle for calls that go to the rank.
+    remote: OnceCell<Box<File>>,
+    /// The number of the file's losses that this open has reported, or that happened before it.
+    reported_losses: AtomicU64,
+}
+
+/// The sources of one read.
+struct ReadPlan {
+    range: Range<u64>,
+    /// The part of the inline body in the range.
+    inline: Bytes,
+    /// The placement of the objects, and the number of bytes to read from them.
+    objects: Option<(Placement, u64)>,
+    /// The written data that are not stored yet.
+    parts: Vec<(u64, Bytes)>,
+}
+
+impl Inode<'_> {
+    /// Opens this file. `mask` has the permissions to check: the sum of 4 (read), 2 (write) and 1 (execute).
+    ///
+    /// Errors: EACCES, ENFILE, ESTALE.
+    pub async fn open(&self, is_writable: bool, mask: u32) -> Result<CachedFile> {
+        self.cache.lock().check_open_limit(self.ino)?;
+        let access = self.access_request(mask);
+        let local = self.cache.locally(self.ino, |state| {
+            if state.leased_inode(self.ino)?.0.kind() != FileKind::File {
+                return Err(Need::Rank);
+            }
+            let allowed = if mask == 0 {
+                Ok(())
+            } else {
+                self.cache.run_on_copy(state, self.ino, &access)?.answer.value.map(drop)
+            };
+            Ok(allowed.map(|()| self.opened(state, self.ino, is_writable, None)))
+        });
+        if let Some(file) = local.await {
+            return file;
+        }
+        if mask != 0 {
+            Box::pin(self.cache.run_at_rank(&[self.ino], access)).await?;
+        }
+        let (remote, _) = Box::pin(self.open_at_rank(None, &reopen_options(is_writable))).await?;
+        Ok(self.opened(&mut self.cache.lock(), self.ino, is_writable, Some(remote)))
+    }
+
+    /// Creates a file in this directory, and opens it for reads and writes.
+    ///
+    /// Errors: EEXIST, EACCES, ENFILE, ENOSPC.
+    pub async fn create(&self, name: &[u8], mode: u32) -> Result<(CachedFile, Covered<Metadata>)> {
+        self.cache.lock().check_open_limit(Ino(0))?;
+        let op = self.create_request(name, mode)?;
+        let local = self.cache.locally(self.ino, |state| {
+            let created = metadata_of(self.cache.run_on_copy(state, self.ino, &op)?.answer);
+            Ok(created.map(|created| (self.opened(state, Ino(created.value.ino()), true, None), created)))
+        });
+        if let Some(created) = local.await {
+            return created;
+        }
+        let mut options = reopen_options(true);
+        let (remote, value) = Box::pin(self.open_at_rank(Some(name), options.create_new(true).mode(mode))).await?;
+        let file = self.opened(&mut self.cache.lock(), Ino(value.ino()), true, Some(remote));
+        Ok((file, Covered { value, coverage: None }))
+    }
+
+    /// Opens this inode, or an entry of it, with a handle.
+    async fn open_at_rank(&self, name: Option<&[u8]>, options: &OpenOptions) -> Result<(Box<File>, Metadata)> {
+        let subtree = self.cache.prepare_request(&[self.ino], name.is_some()).await;
+        let path = Checked::default().relative_to(Base { ino: self.ino.0, subtree });
+        let path = name.map(|name| path.join(name)).unwrap_or(path);
+        let client = self.cache.client().as_user(self.caller.uid, self.caller.gid, self.caller.groups.clone());
+        let (open, subtree) = OpenFile::open_with_subtree(&client, &path, options).await?;
+        let metadata = open.last_metadata()?;
+        self.cache.lock().hints.put(Ino(metadata.ino()), subtree);
+        Ok((Box::new(File::new(open, false)), metadata))
+    }
+
+    fn opened(&self, state: &mut State, ino: Ino, is_writable: bool, remote: Option<Box<File>>) -> CachedFile {
+        let open = state.open.entry(ino).or_default();
+        open.count += 1;
+        open.losses = open.losses.or_else(|| state.closed_losses.pop(&ino).map(|errno| (1, errno)));
+        let (cache, caller, remote) = (self.cache.clone(), self.caller.clone(), OnceCell::new_with(remote));
+        CachedFile { cache, ino, caller, is_writable, remote, reported_losses: open.reported_losses.into() }
+    }
+}
+
+fn reopen_options(is_writable: bool) -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.read(true).write(is_writable).no_follow(true).is_open = true;
+    options
+}
+
+impl State {
+    fn check_open_limit(&self, ino: Ino) -> Result<()> {
+        let has_room = self.open.len() < MAX_OPEN_INODES || self.open.contains_key(&ino);
+        if has_room { Ok(()) } else { Err(Error::posix(Errno::ENFILE)) }
+    }
+
+    fn plan_read(&mut self, ino: Ino, offset: u64, length: usize) -> Result<ReadPlan, Need> {
+        let (inode, dir) = self.leased_inode(ino)?;
+        let body = self.inline_body(ino, &inode)?;
+        let dirty = self.dirty.get(&ino);
+        let size = dirty.map_or(inode.size, |dirty| dirty.size);
+        let range = offset.min(size)..offset.saturating_add(length as u64).min(size);
+        let parts = dirty.map(|dirty| dirty.parts_within(&range)).unwrap_or_default();
+        let stored = range.end.min(inode.size).saturating_sub(range.start);
+        let is_replaced = parts.iter().any(|(start, bytes)| *start == range.start && bytes.len() as u64 >= stored);
+        let objects = LeasedCopy::object_placement(&inode).filter(|_| stored > 0 && !is_replaced);
+        let subtree = self.leases[&dir].subtree;
+        if objects.is_some() && self.awaits_placement(subtree, ino) {
+            self.send_log(subtree);
+            return Err(Need::Progress);
+        }
+        let inline = body.slice(overlap(0, body.len(), &range).unwrap_or_default());
+        Ok(ReadPlan { range, inline, objects: objects.map(|placement| (placement, stored)), parts })
+    }
+}
+
+impl CachedFile {
+    /// Returns the cache that has opened the file.
+    pub fn cache(&self) -> &Cache {
+        &self.cache
+    }
+
+    /// Returns the inode, on behalf of the user who has opened the file.
+    pub fn inode(&self) -> Inode<'_> {
+        self.cache.inode(self.ino.0, self.caller.clone())
+    }
+
+    /// Opens the file again through the cache of another session.
+    ///
+    /// Errors: ESTALE if the file was removed meanwhile.
+    pub async fn reopen(&self, cache: &Cache) -> Result<Self> {
+        cache.inode(self.ino.0, self.caller.clone()).open(self.is_writable, 0).await
+    }
+
+    /// Returns the file with a handle. Its calls see all changes through the cache, but end leases for that.
+    ///
+    /// Errors: ESTALE if the file was removed after its lease had ended by time (R33).
+    pub async fn uncached(&self) -> Result<&File> {
+        let open = async || Ok(self.inode().open_at_rank(None, &reopen_options(self.is_writable)).await?.0);
+        Box::pin(self.remote.get_or_try_init(open)).await.map(|file| &**file)
+    }
+
+    /// Reads up to `length` bytes from `offset`. Returns fewer bytes only at the end of the file.
+    pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
+        if let Some(plan) = self.cache.locally(self.ino, |state| state.plan_read(self.ino, offset, length)).await {
+            let session = self.cache.client().session();
+            let stored = match plan.objects {
+                Some((placement, length)) => {
+                    Box::pin(read_objects(session, self.ino.0, &placement, offset, length)).await
+                }
+                None => Ok(plan.inline),
+            };
+            match stored {
+                Err(error) if error.reason() == Reason::StaleGeneration || error.is_retryable() => {}
+                stored => return Ok(overlay(plan.range, stored?, &plan.parts)),
+            }
+        }
+        Box::pin(self.uncached().await?.read_at(offset, length)).await
+    }
+
+    /// Writes `data` at `offset`, or without an offset at the end of the file.
+    ///
+    /// Errors: EBADF if the file is not open to write, EFBIG, ENOSPC.
+    pub async fn write(&self, offset: Option<u64>, data: Bytes) -> Result<()> {
+        if !self.is_writable {
+            return Err(Error::posix(Errno::EBADF));
+        }
+        let buffer = |state: &mut State| self.cache.buffer_write(state, self.ino, offset, &data);
+        if data.is_empty() || self.cache.locally(self.ino, buffer).await.is_some() {
+            return Ok(());
+        }
+        let file = self.uncached().await?;
+        match offset {
+            Some(offset) => Box::pin(file.write_bytes_at(offset, data)).await,
+            None => Box::pin(file.append_at_end(data)).await.map(drop),
+        }
+    }
+
+    /// Waits until the file's data, and all earlier changes in its subtree, are durable (R41).
+    ///
+    /// Errors: as [`check_losses`](Self::check_losses).
+    pub async fn sync(&self) -> Result<()> {
+        let subtree = self.cache.lock().subtree_of(&[self.ino]);
+        self.cache.write_back(&[self.ino]).await;
+        self.cache.sync_logs(&[subtree]).await;
+        self.check_losses()
+    }
+
+    /// Reports lost changes of the file, once for each open (R42).
+    ///
+    /// Errors: EIO or ENOSPC.
+    pub fn check_losses(&self) -> Result<()> {
+        let mut state = self.cache.lock();
+        let Some(open) = state.open.get_mut(&self.ino) else { return Ok(()) };
+        let Some((count, errno)) = open.losses else { return Ok(()) };
+        open.reported_losses = count;
+        if self.reported_losses.swap(count, Ordering::Relaxed) == count { Ok(()) } else { Err(lost_changes(errno)) }
+    }
+
+    /// Returns true if locks on the file may have been lost, with a log or with the session (R49).
+    pub fn has_lost_locks(&self) -> bool {
+        self.cache.client().is_ended() || self.cache.lock().open.get(&self.ino).is_some_and(|open| open.has_lost_locks)
+    }
+}
+
+impl Drop for CachedFile {
+    fn drop(&mut self) {
+        let state = &mut *self.cache.lock();
+        if self.is_writable && tokio::runtime::Handle::try_current().is_ok() {
+            self.cache.seal(state, self.ino);
+        }
+        let Some(open) = state.open.get_mut(&self.ino) else { return };
+        open.count -= 1;
+        if open.count == 0 {
+            if let Some((_, errno)) = open.losses.filter(|(count, _)| *count > open.reported_losses) {
+                state.closed_losses.put(self.ino, errno);
+            }
+            state.open.remove(&self.ino);
+        }
+    }
+}

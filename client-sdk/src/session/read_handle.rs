@@ -1,0 +1,71 @@
+//! Handles for files that were opened under a lease, without a request (R33).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Answer;
+use pando_proto::mds::{CloseRequest, OpenFlag, Operation, ReclaimRequest, ReclaimedHandle};
+use pando_proto::{Epoch, Ino, SubtreeId};
+
+use super::call::Call;
+use super::reclaim::HANDLES_PER_RECLAIM;
+use super::{CallResult, Destination, Session, lock};
+
+/// Time limit for the close of a handle.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A handle that keeps a file after its removal. Dropping it closes the handle in the background.
+pub(crate) struct ReadHandle {
+    session: Arc<Session>,
+    record: ReclaimedHandle,
+}
+
+impl Session {
+    /// Opens a handle for each inode, and registers the handles as after a takeover (R19).
+    ///
+    /// The requests do not count for the limit of open requests, because others may wait for the end of the lease.
+    pub async fn open_read_handles(self: &Arc<Self>, subtree: SubtreeId, inodes: &[Ino]) -> Vec<ReadHandle> {
+        let open = |ino: &Ino| {
+            let record = ReclaimedHandle { handle: self.new_handle(), ino: ino.0, flags: OpenFlag::Read as u32 };
+            lock(&self.handles).insert(record, subtree);
+            ReadHandle { session: Arc::clone(self), record }
+        };
+        let opened: Vec<ReadHandle> = inodes.iter().map(open).collect();
+        for part in opened.chunks(HANDLES_PER_RECLAIM) {
+            let request = ReclaimRequest { handles: part.iter().map(|handle| handle.record).collect() };
+            let operation = Operation { op: Some(Op::Reclaim(request)) };
+            match Call::new(Arc::clone(self), operation, Destination::Subtree(subtree)).beyond_limit().run().await {
+                Ok(CallResult { answer: Answer::Reclaim(answer), subtree, .. }) => {
+                    self.apply_reclaim_response(subtree, answer)
+                }
+                other => {
+                    tracing::warn!(error = ?other.err(), "open files have no handles: a removal makes them unreadable")
+                }
+            }
+        }
+        opened
+    }
+
+    /// Notes the epoch in which the session has shared leases in a subtree, or that it has none. After that epoch,
+    /// reclaims do not end until the files under these leases have handles.
+    pub fn set_leased_epoch(&self, subtree: SubtreeId, epoch: Option<Epoch>) {
+        let mut handles = lock(&self.handles);
+        handles.leased_epochs.remove(&subtree);
+        handles.leased_epochs.extend(epoch.map(|epoch| (subtree, epoch)));
+        handles.changed.notify_waiters();
+    }
+}
+
+impl Drop for ReadHandle {
+    fn drop(&mut self) {
+        let ReclaimedHandle { handle, ino, .. } = self.record;
+        self.session.start_closing(handle);
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let session = Arc::clone(&self.session);
+            runtime.spawn(async move {
+                session.close_handle(CloseRequest { handle, report: None, ino }, CLOSE_TIMEOUT).await
+            });
+        }
+    }
+}

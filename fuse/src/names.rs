@@ -1,0 +1,155 @@
+//! Requests about the names in a directory.
+
+use std::time::Duration;
+
+use fuser::{Errno, FileAttr, OpenFlags, RenameFlags};
+use pando_client::{AttributeChanges, Cache, CachedFile, Caller, Covered, FileKind, Metadata, RenameMode};
+use rustix::fs::OFlags;
+
+use crate::call::{Call, as_user};
+use crate::convert::{self, errno};
+use crate::data::Opened;
+use crate::{Result, lock};
+
+/// Time within which the kernel repeats a system call that has got ESTALE.
+const RETRY_TIME: Duration = Duration::from_secs(1);
+/// Attempts to open a file whose name other clients replace again and again.
+const MAX_OPEN_ATTEMPTS: usize = 256;
+
+/// Answer about a name. An absent name has the inode number 0.
+pub struct Entry {
+    pub attributes: FileAttr,
+    pub attribute_timeout: Duration,
+    pub name_timeout: Duration,
+}
+
+/// Converts the error for a directory that was removed. Such a directory has no names, and takes none.
+fn in_directory(error: Errno) -> Errno {
+    if error == Errno::ESTALE { Errno::ENOENT } else { error }
+}
+
+impl Call {
+    fn entry(&self, cache: &Cache, name: &[u8], found: Covered<Option<Metadata>>) -> Entry {
+        let (kernel, Covered { value, coverage }) = (&self.mount.kernel, found);
+        let ino = Covered { value: value.as_ref().map(Metadata::ino), coverage };
+        let name_timeout = kernel.keep_name(cache, self.ino, name, ino);
+        let Some(value) = value else {
+            return Entry { attributes: convert::ABSENT, attribute_timeout: Duration::ZERO, name_timeout };
+        };
+        // An invalidation misses an inode that the kernel is just creating. The expiry of the name repeats it, but only if
+        // the same lease covers the name and the inode.
+        let has_same_lease = !value.is_dir() && value.nlink() == 1;
+        let (attributes, timeout) = self.attributes(cache, &Covered { value, coverage });
+        Entry { attributes, attribute_timeout: if has_same_lease { timeout } else { Duration::ZERO }, name_timeout }
+    }
+
+    fn created(&self, cache: &Cache, name: &[u8], created: Covered<Metadata>) -> Entry {
+        self.mount.kernel.forget_name(self.ino, name);
+        self.entry(cache, name, Covered { value: Some(created.value), coverage: created.coverage })
+    }
+
+    pub async fn lookup(self, name: Vec<u8>) -> Result<Entry> {
+        let cache = self.mount.connection.cache().await;
+        let is_retry = lock(&self.mount.retrying).peek(&self.pid).is_some_and(|at| at.elapsed() < RETRY_TIME);
+        for _ in 0..MAX_OPEN_ATTEMPTS {
+            let found =
+                cache.inode(self.ino, Caller::default()).find(&name).await.map_err(errno).map_err(in_directory)?;
+            // Another client has replaced a file between lookup and open. The kernel does not try a third time, so the
+            // file stays open for a moment.
+            if let Some(file) = found.value.as_ref().filter(|found| is_retry && found.is_file()) {
+                match Box::pin(cache.inode(file.ino(), Caller::default()).open(false, 0)).await.map_err(errno) {
+                    Err(Errno::ESTALE) => continue,
+                    file => drop(tokio::spawn(async move { (tokio::time::sleep(RETRY_TIME).await, drop(file)) })),
+                }
+                lock(&self.mount.retrying).pop(&self.pid);
+            }
+            return Ok(self.entry(&cache, &name, found));
+        }
+        Err(Errno::ESTALE)
+    }
+
+    pub async fn create_node(self, name: Vec<u8>, kind: Option<FileKind>, mode: u32, device: u32) -> Result<Entry> {
+        let (cache, kind) = (self.mount.connection.cache().await, kind.ok_or(Errno::EINVAL)?);
+        let created = as_user!(self, cache, mode, |dir| dir.create_node(&name, kind, mode & 0o7777, device));
+        Ok(self.created(&cache, &name, created.map_err(in_directory)?))
+    }
+
+    pub async fn symlink(self, name: Vec<u8>, target: Vec<u8>) -> Result<Entry> {
+        let cache = self.mount.connection.cache().await;
+        let created = as_user!(self, cache, 0, |dir| dir.create_symlink(&name, &target));
+        Ok(self.created(&cache, &name, created.map_err(in_directory)?))
+    }
+
+    pub async fn link(self, name: Vec<u8>, existing: u64) -> Result<Entry> {
+        let cache = self.mount.connection.cache().await;
+        let created = as_user!(self, cache, 0, |dir| dir.create_link(&name, existing))?;
+        Ok(self.created(&cache, &name, created))
+    }
+
+    pub async fn create(self, name: Vec<u8>, mode: u32, flags: OpenFlags) -> Result<(Entry, Opened)> {
+        let cache = self.mount.connection.cache().await;
+        for _ in 0..MAX_OPEN_ATTEMPTS {
+            let opened = match as_user!(self, cache, mode, |dir| dir.create(&name, mode & 0o7777)) {
+                Err(Errno::EEXIST) if !convert::flags(flags).contains(OFlags::EXCL) => {
+                    Box::pin(self.open_existing(&cache, &name, flags)).await?
+                }
+                created => Some(created.map_err(in_directory)?),
+            };
+            if let Some((file, found)) = opened {
+                let opened = self.opened(file, flags, convert::reads(flags).then_some(&found));
+                return Ok((self.created(&cache, &name, found), opened));
+            }
+        }
+        Err(Errno::ESTALE)
+    }
+
+    /// Opens a file that another client has created since the kernel's lookup. The kernel neither checks the permissions
+    /// nor truncates the file then. Returns `None` if the file was removed again.
+    async fn open_existing(
+        &self,
+        cache: &Cache,
+        name: &[u8],
+        flags: OpenFlags,
+    ) -> Result<Option<(CachedFile, Covered<Metadata>)>> {
+        let Some(found) = cache.inode(self.ino, Caller::default()).find(name).await.map_err(errno)?.value else {
+            return Ok(None);
+        };
+        if !found.is_file() {
+            // The kernel looks the name up again.
+            return Err(Errno::ESTALE);
+        }
+        let (inode, writes) = (cache.inode(found.ino(), self.caller(true)), convert::writes(flags));
+        let mask = 4 * u32::from(convert::reads(flags)) + 2 * u32::from(writes);
+        let file = match inode.open(writes, mask).await.map_err(errno) {
+            Err(Errno::ESTALE) => return Ok(None),
+            file => file?,
+        };
+        let size = convert::flags(flags).contains(OFlags::TRUNC).then_some(0);
+        let found = inode.set_attributes(AttributeChanges { size, ..AttributeChanges::default() }, false).await;
+        Ok(Some((file, Covered { value: found.map_err(errno)?.value, coverage: None })))
+    }
+
+    pub async fn unlink(self, name: Vec<u8>) -> Result<()> {
+        let cache = self.mount.connection.cache().await;
+        as_user!(self, cache, 0, |dir| dir.remove_file(&name)).map(|()| self.mount.kernel.forget_name(self.ino, &name))
+    }
+
+    pub async fn rmdir(self, name: Vec<u8>) -> Result<()> {
+        let cache = self.mount.connection.cache().await;
+        as_user!(self, cache, 0, |dir| dir.remove_dir(&name)).map(|()| self.mount.kernel.forget_name(self.ino, &name))
+    }
+
+    pub async fn rename(self, from: Vec<u8>, to_dir: u64, to: Vec<u8>, flags: RenameFlags) -> Result<()> {
+        let mode = match flags {
+            flags if flags.is_empty() => RenameMode::Replace,
+            RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
+            RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
+            _ => return Err(Errno::EINVAL),
+        };
+        let cache = self.mount.connection.cache().await;
+        let renamed = as_user!(self, cache, 0, |dir| dir.rename(&from, to_dir, &to, mode))?;
+        let names = [(self.ino, &from[..]), (to_dir, &to[..])];
+        self.mount.kernel.rename(&cache, names, mode == RenameMode::Exchange, renamed.coverage);
+        Ok(())
+    }
+}

@@ -1,0 +1,79 @@
+//! Directories whose leases concern an operation (R28).
+
+use pando_proto::Ino;
+use pando_proto::mds::InodeRecord;
+use smallvec::SmallVec;
+
+use crate::Namespace;
+use crate::api::{Change, Outcome};
+use crate::inode::is_dir;
+
+/// Returns the directory whose lease covers an inode. No lease covers an inode without a name.
+pub fn covering_dir(ino: Ino, inode: &InodeRecord) -> Option<Ino> {
+    (!inode.dead).then_some(if is_dir(inode) { ino } else { Ino(inode.parent) })
+}
+
+/// Directories whose leases concern an operation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Access {
+    /// The operation has read records that the leases on these directories cover.
+    pub read: SmallVec<[Ino; 8]>,
+    /// The operation changes records that the leases on these directories cover.
+    pub changed: SmallVec<[Ino; 8]>,
+}
+
+impl Change {
+    /// Returns the inodes that the change writes, each with its new record.
+    pub fn inodes(&self) -> impl Iterator<Item = (Ino, Option<&InodeRecord>)> {
+        self.memory.inodes.iter().map(|staged| (staged.ino, staged.inode.as_deref()))
+    }
+
+    /// Returns the directory that the change creates.
+    pub fn new_dir(&self) -> Option<Ino> {
+        self.memory.inodes.iter().find(|staged| staged.is_new_dir).map(|staged| staged.ino)
+    }
+}
+
+impl Namespace {
+    /// Returns the access of the operation that ran last, and had this outcome.
+    pub fn access(&self, outcome: &Outcome) -> Access {
+        let mut changed = SmallVec::new();
+        match outcome {
+            Outcome::Done(done) => {
+                let inodes = done.change.iter().flat_map(|change| &change.memory.inodes);
+                // Each change of a name, link or body also changes its inode.
+                for staged in inodes.filter(|staged| !staged.is_new_dir) {
+                    changed.extend(self.cached_cover(staged.ino));
+                    changed.extend(staged.inode.as_ref().and_then(|inode| covering_dir(staged.ino, inode)));
+                }
+                changed.dedup();
+            }
+            Outcome::NeedSpill(ino) | Outcome::TruncateFirst(ino, _) => changed.extend(self.cached_cover(*ino)),
+            Outcome::CrossSubtree(..) => return self.transaction_access(),
+            Outcome::Missing(_)
+            | Outcome::Wait(_)
+            | Outcome::NeedInos(_)
+            | Outcome::Cross { .. }
+            | Outcome::NeedRoutes(_)
+            | Outcome::NeedMerge(_) => {}
+        }
+        Access { read: self.dirs_read.clone(), changed }
+    }
+
+    /// Returns the access of the transaction that was planned or checked last. Its records are computed only after the
+    /// decision (R18), so everything that it has read counts as changed.
+    pub fn transaction_access(&self) -> Access {
+        Access { read: SmallVec::new(), changed: self.dirs_read.clone() }
+    }
+
+    pub(crate) fn cached_cover(&self, ino: Ino) -> Option<Ino> {
+        covering_dir(ino, self.cache.peek_inode(ino)?)
+    }
+
+    /// Notes that the result of the running operation depends on an inode.
+    pub(crate) fn note_read(&mut self, ino: Ino, inode: &InodeRecord) {
+        if let Some(dir) = covering_dir(ino, inode).filter(|dir| self.dirs_read.last() != Some(dir)) {
+            self.dirs_read.push(dir);
+        }
+    }
+}

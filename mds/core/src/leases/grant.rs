@@ -1,0 +1,128 @@
+//! Records that a client gets with a lease (R28).
+
+use bytes::Bytes;
+use pando_proto::mds::{Acquire, DirectoryLease, Grant, LeasedInode, LeasedName, WantedRecords};
+use pando_proto::{Errno, Ino, MAX_NAME_BYTES};
+use smallvec::SmallVec;
+
+use super::covering_dir;
+use crate::Namespace;
+use crate::api::{Context, Fetch, Reads};
+use crate::data::check_writable;
+use crate::inode::{Dentry, Inode, encode, encode_body, encode_dentry, in_objects, is_dir, is_file};
+use crate::interrupt::{Interrupt, OpResult};
+use crate::ops::create::spread_levels;
+use crate::view::{SMALL_DIRECTORY, View};
+
+/// A grant takes the inodes of directory entries until their records have so many bytes.
+const MAX_INODE_BYTES: usize = 256 << 10;
+
+/// Result of [`Namespace::offer`].
+#[derive(Debug)]
+#[allow(clippy::large_enum_variant)]
+pub enum Offer {
+    /// These records are not in memory: fetch and install them, then ask again.
+    Missing(SmallVec<[Fetch; 2]>),
+    /// The answer if no other lease conflicts. The answer leaves when the batches are durable (I2).
+    Ready(Grant, Reads),
+}
+
+impl Namespace {
+    /// Collects the answer to a request for a lease. After any error the answer has no lease, and the client gets the
+    /// error from the ordinary request that it sends instead.
+    pub fn offer(&mut self, request: &Acquire, ctx: &Context) -> Offer {
+        let mut view = View::new(self, ctx);
+        let grant = collect(&mut view, request);
+        if matches!(grant, Err(Interrupt::Missing)) {
+            return Offer::Missing(view.missing);
+        }
+        view.forget_foreign();
+        Offer::Ready(grant.unwrap_or_default(), view.reads)
+    }
+}
+
+fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
+    let ino = Ino(request.ino);
+    if let Some(subtree) = view.owner(ino)? {
+        return Ok(Grant { elsewhere: subtree.0, ..Grant::default() });
+    }
+    let inode = view.inode(ino)?;
+    let dir = covering_dir(ino, &inode).ok_or(Errno::ESTALE)?;
+    // The end of a spill changes the inode without a recall.
+    check_writable(view, ino)?;
+    if request.exclusive {
+        check_no_other_writer(view, dir)?;
+    }
+    let (inline_limit, spread_levels) = (view.inline_limit(dir)?, spread_levels(view, dir)?);
+    let mut grant = Grant {
+        lease: Some(DirectoryLease { dir: dir.0, exclusive: request.exclusive, inline_limit, spread_levels }),
+        inodes: vec![LeasedInode { ino: ino.0, record: encode(&*inode) }],
+        ..Grant::default()
+    };
+    add_wanted(view, request, &inode, &mut grant)?;
+    Ok(grant)
+}
+
+/// Refuses an exclusive lease while another session may write objects of a file in the directory (R34).
+fn check_no_other_writer(view: &mut View<'_>, dir: Ino) -> OpResult<()> {
+    let reads = view.reads.clone();
+    for ino in view.ns.handles.granted_to_others(view.ctx.client) {
+        if view.try_inode(ino).is_ok_and(|inode| inode.is_some_and(|inode| covering_dir(ino, &inode) == Some(dir))) {
+            return Err(Errno::EBUSY.into());
+        }
+    }
+    // The grant reveals nothing of these files.
+    view.reads = reads;
+    if view.missing.is_empty() { Ok(()) } else { Err(Interrupt::Missing) }
+}
+
+fn add_wanted(view: &mut View<'_>, request: &Acquire, inode: &Inode, grant: &mut Grant) -> OpResult<()> {
+    let (ino, name) = (Ino(request.ino), &request.name);
+    let names_entry = is_dir(inode) && name.len() <= MAX_NAME_BYTES;
+    let entries = match request.wanted() {
+        WantedRecords::Unspecified => Vec::new(),
+        WantedRecords::Body if is_file(inode) && !in_objects(inode) => {
+            grant.body = Some(encode_body(inode.inline_version, view.body(ino, inode)?).0);
+            Vec::new()
+        }
+        WantedRecords::Name if names_entry => {
+            Vec::from_iter(view.lookup(ino, inode, name)?.map(|dentry| (name.clone(), dentry)))
+        }
+        WantedRecords::Names if names_entry => {
+            let page = view.page(ino, inode, name, SMALL_DIRECTORY as usize)?;
+            grant.end = page.end;
+            page.entries
+        }
+        WantedRecords::Links if !is_dir(inode) && name.len() <= size_of::<Ino>() + MAX_NAME_BYTES => {
+            let page = view.link_page(ino, name)?;
+            grant.end = page.end;
+            page.entries
+        }
+        _ => return Err(Errno::EINVAL.into()),
+    };
+    if is_dir(inode) {
+        add_inodes(view, ino, &entries, grant)?;
+    }
+    grant.names =
+        entries.into_iter().map(|(name, dentry)| LeasedName { name, record: encode_dentry(dentry) }).collect();
+    Ok(())
+}
+
+/// Adds the inodes of directory entries, as far as the lease on the directory covers them.
+fn add_inodes(view: &mut View<'_>, dir: Ino, entries: &[(Bytes, Dentry)], grant: &mut Grant) -> OpResult<()> {
+    let mut bytes = 0;
+    for (_, Dentry { ino, kind }) in entries {
+        if *kind == pando_proto::mds::FileKind::Directory || view.ns.is_blocked(*ino) || bytes >= MAX_INODE_BYTES {
+            continue;
+        }
+        let Ok(Some(inode)) = view.try_inode(*ino) else { continue };
+        if covering_dir(*ino, &inode) == Some(dir) {
+            let record = encode(&*inode);
+            bytes += record.len();
+            grant.inodes.push(LeasedInode { ino: ino.0, record });
+        } else if !view.is_only_subtree() {
+            view.foreign_inodes.push(*ino);
+        }
+    }
+    if view.missing.is_empty() { Ok(()) } else { Err(Interrupt::Missing) }
+}

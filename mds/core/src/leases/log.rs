@@ -1,0 +1,140 @@
+//! Entries of a client's log. The client runs each entry on its copy, and the rank runs it again (R37, R38).
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pando_proto::mds::log_entry::Action;
+use pando_proto::mds::operation_result::Result as Reply;
+use pando_proto::mds::{LogEntry, LogRecord, ObjectsWritten, OperationResult, ReserveObjects, StatResponse, StoreBody};
+use pando_proto::{ClientId, Errno, Ino, MAX_INLINE_BYTES, ShardId};
+
+use crate::Namespace;
+use crate::api::{ClientChoices, Context, Outcome};
+use crate::data::{self, check_readable, check_writable};
+use crate::inode::{Inode, encode, in_objects, is_file, placement, touch_content};
+use crate::interrupt::{Interrupt, OpResult, invalid};
+use crate::view::View;
+
+/// Encodes the `w/` record of a log: its position, and its unused inode numbers in the record's shard (R36).
+pub fn log_record(position: u64, inos: &Range<u64>) -> Bytes {
+    encode(&LogRecord { position, next_ino: inos.start, end_ino: inos.end })
+}
+
+impl Context {
+    /// Returns the context in which an entry of a session's log runs.
+    pub fn of_entry(client: ClientId, entry: &LogEntry) -> Self {
+        let choices =
+            ClientChoices { new_ino: Ino(entry.new_ino), inline_limit: entry.inline_limit.min(MAX_INLINE_BYTES) };
+        Self { now: entry.now, client, choices: Some(choices), ..Self::default() }
+    }
+}
+
+impl Namespace {
+    /// Decides an entry of a log, as [`apply`](Self::apply) decides an operation. The result of `get_placement` is that
+    /// of a stat. `take_inos` needs [`take_inos`](Self::take_inos) in addition.
+    pub fn apply_entry(&mut self, entry: &LogEntry, ctx: &Context) -> Outcome {
+        let mut view = View::new(self, ctx);
+        let mut reply = StatResponse::default();
+        let step = match &entry.action {
+            Some(Action::Operation(operation)) if !operation.opens_handles() => {
+                drop(view);
+                return self.apply(operation, ctx);
+            }
+            Some(Action::StoreBody(request)) => store_body(&mut view, request),
+            Some(Action::ReserveObjects(request)) => reserve_objects(&mut view, request),
+            Some(Action::ObjectsWritten(request)) => report_objects(&mut view, request),
+            Some(Action::GetPlacement(ino)) => get_placement(&mut view, Ino(*ino), &mut reply),
+            Some(Action::TakeInos(shard)) => check_inos(&view, *shard),
+            Some(Action::Operation(_)) | None => Err(invalid("a log cannot contain this kind of entry")),
+        };
+        view.finish(step.map(|()| OperationResult { result: Some(Reply::Stat(reply)) }), &Bytes::new())
+    }
+
+    /// Takes up to `count` consecutive free inode numbers of a shard, for a log.
+    pub fn take_inos(&mut self, shard: ShardId, count: u64) -> Range<u64> {
+        self.inos.take_range(shard, count)
+    }
+}
+
+fn check_inos(view: &View<'_>, shard: u32) -> OpResult<()> {
+    if shard >= pando_proto::ids::SHARDS {
+        return Err(invalid("the log asks for inode numbers of a shard that does not exist"));
+    }
+    let shard = ShardId(shard as u16);
+    if view.ns.inos.left(shard) == 0 { Err(Interrupt::NeedInos(shard)) } else { Ok(()) }
+}
+
+/// Reads an inode of this subtree.
+fn own_inode(view: &mut View<'_>, ino: Ino) -> OpResult<Arc<Inode>> {
+    if view.owner(ino)?.is_some() { Err(Errno::ESTALE.into()) } else { view.inode(ino) }
+}
+
+fn get_placement(view: &mut View<'_>, ino: Ino, reply: &mut StatResponse) -> OpResult<()> {
+    check_readable(view, ino)?;
+    match own_inode(view, ino) {
+        Ok(inode) => reply.placement = placement(&inode),
+        // The client repeats the entry if the answer was lost. The file may have been removed since.
+        Err(Interrupt::Posix(Errno::ESTALE)) => {}
+        Err(stop) => return Err(stop),
+    }
+    Ok(())
+}
+
+fn writable_file(view: &mut View<'_>, ino: Ino) -> OpResult<Inode> {
+    let inode = own_inode(view, ino)?;
+    if !is_file(&inode) || inode.dead {
+        return Err(invalid("a log writes only to regular files that have a name"));
+    }
+    check_writable(view, ino)?;
+    Ok((*inode).clone())
+}
+
+fn store_body(view: &mut View<'_>, request: &StoreBody) -> OpResult<()> {
+    let ino = Ino(request.ino);
+    let mut inode = writable_file(view, ino)?;
+    inode.size = request.data.len() as u64;
+    if in_objects(&inode) || !(1..=MAX_INLINE_BYTES).contains(&inode.size) {
+        return Err(invalid("the file is in objects, or the body is empty or too large"));
+    }
+    touch_content(&mut inode, view.now());
+    view.put_body(ino, Some(request.data.clone()));
+    view.put_inode(ino, Arc::new(inode));
+    Ok(())
+}
+
+fn reserve_objects(view: &mut View<'_>, request: &ReserveObjects) -> OpResult<()> {
+    let ino = Ino(request.ino);
+    let mut inode = writable_file(view, ino)?;
+    if !in_objects(&inode) {
+        if inode.size > 0 {
+            return Err(data::need_spill(view, ino, &inode));
+        }
+        data::use_objects(view, &mut inode);
+    }
+    if !request.continues && inode.max_size > inode.size {
+        return Err(Interrupt::TruncateFirst(ino));
+    }
+    // R34: another session may have overwritten a part of the file, and wait with its report for the lease. The data of
+    // this entry are older, but reach the objects later. So that session has to write again.
+    data::invalidate_size_reports(view, ino, &mut inode);
+    data::grant(view, ino, &mut inode, request.size, false)?;
+    touch_content(&mut inode, view.now());
+    view.put_inode(ino, Arc::new(inode));
+    Ok(())
+}
+
+fn report_objects(view: &mut View<'_>, request: &ObjectsWritten) -> OpResult<()> {
+    let ino = Ino(request.ino);
+    let mut inode = writable_file(view, ino)?;
+    if !in_objects(&inode) || request.size > inode.max_size {
+        return Err(invalid("the log reports objects that it has not reserved"));
+    }
+    let before = (inode.size, inode.hole_bytes);
+    data::set_size_and_holes(&mut inode, before.0.max(request.size), request.written);
+    if before != (inode.size, inode.hole_bytes) {
+        inode.version += 1;
+        view.put_inode(ino, Arc::new(inode));
+    }
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! Lease stream between a session and the actor of one subtree (R30).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::Addr;
+use pando_proto::mds::lease_request::Request as Incoming;
+use pando_proto::mds::lease_service_server::{LeaseService, LeaseServiceServer};
+use pando_proto::mds::{LeaseEvent, LeaseRequest, LogEntry};
+use pando_proto::{ClientId, Error, MAX_MESSAGE_BYTES, Reason, SubtreeId};
+
+use prost::Message as _;
+use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::client_stream::handshake;
+use crate::registry::SubtreeRegistry;
+use crate::results::not_served;
+use crate::subtree::{AttachHolder, HolderRequest, Subtree};
+
+/// Longest wait for the first message.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Events that may wait to be sent. A client that does not read loses its stream.
+const MAX_QUEUED_EVENTS: usize = 8192;
+/// Bytes of log entries of all sessions that wait to run (I8). Beyond the limit, the streams wait.
+const MAX_QUEUED_LOG_BYTES: usize = 64 << 20;
+
+/// Service for the lease streams of clients.
+pub(crate) struct LeaseStreams {
+    registry: Arc<SubtreeRegistry>,
+    log_bytes: Arc<Semaphore>,
+}
+
+pub(crate) fn service(registry: &Arc<SubtreeRegistry>) -> LeaseServiceServer<LeaseStreams> {
+    let log_bytes = Arc::new(Semaphore::new(MAX_QUEUED_LOG_BYTES));
+    LeaseServiceServer::new(LeaseStreams { registry: Arc::clone(registry), log_bytes })
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES)
+}
+
+#[tonic::async_trait]
+impl LeaseService for LeaseStreams {
+    type StreamStream = ReceiverStream<Result<LeaseEvent, Status>>;
+
+    async fn stream(&self, request: Request<Streaming<LeaseRequest>>) -> Result<Response<Self::StreamStream>, Status> {
+        let mut incoming = request.into_inner();
+        let first = tokio::time::timeout(ATTACH_TIMEOUT, incoming.message()).await;
+        let Ok(Ok(Some(LeaseRequest { request: Some(Incoming::Attach(mut attach)) }))) = first else {
+            return Err(Error::new(Reason::InvalidRequest, "a lease stream begins with `attach`").into());
+        };
+        let client = handshake(&self.registry, &attach.hello.take().unwrap_or_default()).await?;
+        let actor = self.registry.served(SubtreeId(attach.subtree)).ok_or_else(not_served)?.address;
+        let (events, outgoing) = mpsc::channel(MAX_QUEUED_EVENTS);
+        let (stream, stop_guard) = (attach.stream, self.registry.lease_holders.subscribe());
+        actor.send(AttachHolder { client, attach, events, stop_guard }).await.map_err(|_| not_served())?;
+        let forwarding = forward(incoming, actor, client, stream, Arc::clone(&self.log_bytes));
+        let shutdown = self.registry.shutdown.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = forwarding => {}
+                () = shutdown.stopped() => {}
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(outgoing)))
+    }
+}
+
+/// Passes requests to the actor, until the stream or the actor ends.
+async fn forward(
+    mut incoming: Streaming<LeaseRequest>,
+    actor: Addr<Subtree>,
+    client: ClientId,
+    stream: u64,
+    log_bytes: Arc<Semaphore>,
+) {
+    while let Ok(Some(LeaseRequest { request: Some(request) })) = incoming.message().await {
+        let mut memory = None;
+        if let Incoming::Log(log) = &request {
+            let bytes = (log.encoded_len() + log.entries.len() * size_of::<LogEntry>()).min(MAX_QUEUED_LOG_BYTES);
+            memory = Arc::clone(&log_bytes).acquire_many_owned(bytes as u32).await.ok();
+        }
+        if actor.send(HolderRequest { client, stream, request, memory }).await.is_err() {
+            return;
+        }
+    }
+}

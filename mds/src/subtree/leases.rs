@@ -1,0 +1,15 @@
+//! Leases of clients on the directories of the subtree (docs/LEASES.md).
+//!
+//! | module | contents |
+//! |---|---|
+//! | `holder` | state of one session that uses leases |
+//! | `streams` | begin and end of lease streams, renewals, timeouts |
+//! | `recalls` | grants, conflicts and recalls |
+//! | `log` | the logs of sessions with exclusive leases |
+
+mod holder;
+mod log;
+mod recalls;
+mod streams;
+
+pub(super) use holder::Leases;

@@ -1,0 +1,217 @@
+//! Begin and end of lease streams, renewals and timeouts (R31, R36, R40).
+
+use std::time::Duration;
+
+use pando_mds_core::api::Reads;
+use pando_mds_core::leases::{EXCLUSIVE_LEASE_TIME, MAX_EXCLUSIVE_LEASES, MAX_LOG_ENTRIES};
+use pando_proto::mds::lease_event::Event as Outgoing;
+use pando_proto::mds::lease_request::Request;
+use pando_proto::mds::{Renew, Renewed};
+use pando_proto::{ClientId, Ino};
+
+use crate::subtree::actor::Subtree;
+use crate::subtree::commits::OnDurable;
+use crate::subtree::jobs::WaitFor;
+use crate::subtree::messages::{AttachHolder, Event, HolderRequest};
+
+/// Time between two checks for leases that have ended.
+const TIMER_INTERVAL: Duration = Duration::from_millis(100);
+/// A timer that is so late shows that the rank did not run, and could not hear its clients.
+const PAUSE_TIME: Duration = Duration::from_secs(1);
+/// Longest time that a client gets for a recall, although it answers.
+const MAX_RECALL_TIME: Duration = Duration::from_secs(120);
+
+impl Subtree {
+    /// Begins a lease stream. The session keeps the exclusive leases that it names, and no others (R36).
+    pub(in crate::subtree) fn attach_holder(&mut self, message: AttachHolder) {
+        let AttachHolder { client, attach, events, stop_guard } = message;
+        let is_meant = (attach.subtree, attach.subtree_epoch) == (self.own.subtree.0, self.own.epoch.0);
+        let is_late = self.leases.holders.get(&client).is_some_and(|holder| attach.stream <= holder.stream);
+        if !is_meant || is_late || self.stop_reason.is_some() || self.check_session(client).is_err() {
+            return;
+        }
+        let holder = self.leases.holders.entry(client).or_default();
+        (holder.stream, holder.events, holder.stop_guard) = (attach.stream, Some(events), Some(stop_guard));
+        holder.outbox.clear();
+        holder.log.queue.clear();
+        holder.log.acks.clear();
+        let (table, is_awaited) = (&self.leases.table, self.leases.awaited.contains(&client));
+        // Directories of entries that have not arrived yet are not in the table.
+        let may_continue = !holder.is_revoked
+            && !holder.log.shards.is_empty()
+            && attach.exclusive.len() <= MAX_EXCLUSIVE_LEASES
+            && !attach.exclusive.iter().any(|dir| table.is_leased_to_other(client, Ino(*dir)));
+        if !attach.exclusive.is_empty() && !may_continue {
+            return self.revoke(client, "the rank has not heard this client for too long");
+        }
+        // Entries without changes are acknowledged, but not stored.
+        let stored = if attach.exclusive.is_empty() { 0 } else { holder.log.position };
+        holder.log.position = attach.position.min(u64::MAX / 2).max(stored);
+        (holder.is_revoked, holder.heard) = (false, self.clock.boottime());
+        let (position, reads) = (holder.log.position, holder.log.last_batch.into_iter().collect());
+        tracing::debug!(%client, position, is_awaited, "a lease stream begins");
+        self.leases.send(client, reads, Outgoing::Attached(position));
+        self.end_leases_of(client);
+        attach.exclusive.iter().for_each(|dir| self.leases.table.insert(client, Ino(*dir), true));
+        self.close_log_if_unused(client);
+    }
+
+    /// Handles a message of a lease stream.
+    pub(in crate::subtree) fn receive_holder_request(&mut self, message: HolderRequest) {
+        let HolderRequest { client, stream, request, memory } = message;
+        let Some(holder) = self.leases.holders.get(&client).filter(|holder| holder.stream == stream) else { return };
+        if self.stop_reason.is_some() || holder.is_revoked {
+            return;
+        }
+        match request {
+            _ if holder.outbox.len() + holder.log.acks.len() > 4 * MAX_LOG_ENTRIES => {
+                self.revoke(client, "too many requests wait for their answers");
+            }
+            Request::Renew(renew) => self.renew_leases(client, renew),
+            Request::Acquire(acquire) => self.queue_acquire(client, acquire),
+            Request::GiveBack(wish) => self.recall_on_request(client, wish),
+            Request::Release(id) => self.end_recall(client, id),
+            Request::Log(log) => self.queue_entries(client, log.entries, memory),
+            Request::Detach(_) => self.remove_holder(client),
+            Request::Attach(_) => self.revoke(client, "the stream was attached twice"),
+        }
+    }
+
+    /// Extends the leases of a client that has received the open recalls (R31).
+    fn renew_leases(&mut self, client: ClientId, renew: Renew) {
+        let (now, is_ours) = (self.clock.boottime(), self.is_still_ours());
+        let Some(holder) = self.leases.holders.get_mut(&client) else { return };
+        if let Some((id, recall)) = holder.recalls.first_key_value() {
+            let may_be_lost =
+                renew.last_recall < *id && holder.outbox.is_empty() && now > recall.began + PAUSE_TIME / 2;
+            if may_be_lost || now > recall.began + MAX_RECALL_TIME {
+                return;
+            }
+        }
+        holder.heard = now;
+        let remaining = self.lease.remaining();
+        if is_ours && !remaining.is_zero() {
+            holder.shared_until = holder.shared_until.max(now + remaining);
+            let renewed = Renewed { sent: renew.sent, remaining: remaining.as_nanos() as u64 };
+            self.leases.send(client, Reads::new(), Outgoing::Renewed(renewed));
+        }
+    }
+
+    /// Refuses the rest of a session's log, and all its later requests (R40).
+    pub(super) fn revoke(&mut self, client: ClientId, reason: &str) {
+        let Some(holder) = self.leases.holders.get_mut(&client) else { return };
+        if !std::mem::replace(&mut holder.is_revoked, true) && !holder.log.shards.is_empty() {
+            let subtree = self.own.subtree;
+            tracing::warn!(%client, %subtree, reason, "a client loses its leases, and the changes that it has not sent");
+        }
+        holder.log.queue.clear();
+        let reads = holder.log.last_batch.into_iter().collect();
+        self.leases.send(client, reads, Outgoing::Revoked(reason.to_owned()));
+    }
+
+    /// Removes all leases of a session from the table, and resumes the operations that wait for them.
+    fn end_leases_of(&mut self, client: ClientId) {
+        self.leases.holders.entry(client).and_modify(|holder| holder.recalls.clear());
+        for dir in self.leases.table.dirs_of(client).collect::<Vec<_>>() {
+            self.leases.table.remove(client, dir);
+            self.resume_after_recall(dir);
+        }
+        if self.leases.awaited.remove(&client) && self.leases.awaited.is_empty() {
+            self.jobs.resume_all(WaitFor::LeaseHolders).into_iter().for_each(|job| self.requeue(job));
+        }
+    }
+
+    /// Ends the leases of a session that does not use them any more. The `w/` records are deleted first. Otherwise the
+    /// next owner could accept the rest of the log, after other sessions have changed the directories.
+    fn remove_holder(&mut self, client: ClientId) {
+        self.close_log(client);
+        let Some(holder) = self.leases.holders.get_mut(&client) else { return };
+        holder.is_revoked = true;
+        holder.log.queue.clear();
+        // The timer need not call this function again.
+        holder.heard = self.clock.boottime();
+        let stream = holder.stream;
+        match holder.log.last_batch.filter(|batch| !self.pipeline.is_durable(*batch)) {
+            Some(batch) => self.commits.when_durable(batch, OnDurable::LogClosed(client, stream)),
+            None => self.forget_holder(client, stream),
+        }
+    }
+
+    /// Forgets a session whose log is durably closed, unless it has begun another stream.
+    pub(in crate::subtree) fn forget_holder(&mut self, client: ClientId, stream: u64) {
+        if self.leases.holders.get(&client).is_some_and(|holder| holder.stream == stream) {
+            self.end_leases_of(client);
+            self.leases.holders.remove(&client);
+        }
+    }
+
+    /// Sends events, starts jobs for logs, and keeps the timer running. Called at the end of each turn.
+    pub(in crate::subtree) fn flush_leases(&mut self) {
+        if self.leases.holders.is_empty() {
+            return;
+        }
+        if self.leases.timer_started.is_none() {
+            self.leases.timer_started = Some(self.clock.boottime());
+            self.spawn(async {
+                tokio::time::sleep(TIMER_INTERVAL).await;
+                Event::LeaseTimer
+            });
+        }
+        if self.stop_reason.is_some() {
+            return self.leases.holders.values_mut().for_each(|holder| holder.events = None);
+        }
+        if self.leases.active.is_empty() || !self.lease.is_valid() || !self.is_still_ours() {
+            return;
+        }
+        for client in std::mem::take(&mut self.leases.active) {
+            self.start_log_job(client);
+            let Some(holder) = self.leases.holders.get_mut(&client) else { continue };
+            holder.send_durable(&self.pipeline);
+            if !(holder.outbox.is_empty() && holder.log.acks.is_empty() && holder.log.queue.is_empty()) {
+                self.leases.active.insert(client);
+            }
+        }
+    }
+
+    /// Ends leases whose holders are silent.
+    pub(in crate::subtree) fn check_lease_timeouts(&mut self) {
+        let now = self.clock.boottime();
+        let was_paused = self.leases.timer_started.take().is_some_and(|started| now > started + PAUSE_TIME);
+        if self.stop_reason.is_some() {
+            return;
+        }
+        let could_hear = !was_paused && self.lease.is_valid();
+        for client in self.leases.holders.keys().copied().collect::<Vec<_>>() {
+            self.check_holder(client, now, could_hear);
+        }
+        if !self.grants_leases() {
+            self.recall_all_leases();
+        }
+        self.leases.table.forget_backoffs(now);
+        self.namespace.set_lease_bytes(self.leases.table.bytes());
+    }
+
+    fn check_holder(&mut self, client: ClientId, now: Duration, could_hear: bool) {
+        let Some(holder) = self.leases.holders.get_mut(&client) else { return };
+        holder.log.is_paused = false;
+        // Renewals wait in the stream while the rank is behind with the log.
+        if !could_hear || !holder.log.queue.is_empty() {
+            holder.heard = now;
+        }
+        let is_awaited = self.leases.awaited.contains(&client);
+        let has_ended = !self.map.session_is_live(client);
+        let is_needed = is_awaited || holder.is_revoked || holder.recalls.values().any(|it| it.deadline.is_none());
+        let is_silent = now > (holder.heard + EXCLUSIVE_LEASE_TIME).max(holder.shared_until);
+        if is_needed && is_silent || is_awaited && has_ended {
+            self.revoke(client, "the rank has not heard this client for too long");
+            return self.remove_holder(client);
+        }
+        if has_ended && !holder.is_revoked {
+            return self.revoke(client, "the session has ended");
+        }
+        let expired = holder.recalls.iter().filter(|(_, recall)| recall.deadline.is_some_and(|end| now > end));
+        for id in expired.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.end_recall(client, id);
+        }
+    }
+}
