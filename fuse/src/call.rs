@@ -1,6 +1,7 @@
 //! One request of the kernel: its user, the thread on which it runs, and its end by a deadline or a signal.
 
 use std::collections::HashMap;
+use std::hash::RandomState;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -32,6 +33,8 @@ pub struct Mounted {
     pub files: Handles<MountedFile>,
     pub directories: Handles<MountedDirectory>,
     pub locks: Locks,
+    /// The hash function for positions in directories.
+    pub hasher: RandomState,
     /// The last attributes of inodes other than files. The kernel may use them after their removal, for example as a
     /// working directory.
     pub last_attributes: Mutex<LruCache<u64, FileAttr>>,
@@ -98,6 +101,7 @@ impl Mounted {
             files: Handles::default(),
             directories: Handles::default(),
             locks: Locks::default(),
+            hasher: RandomState::new(),
             last_attributes: Mutex::new(LruCache::new(MAX_LAST_ATTRIBUTES)),
             retrying: Mutex::new(LruCache::new(MAX_RETRYING_THREADS)),
             waiting: Mutex::default(),

@@ -33,9 +33,7 @@ fn is_direct(flags: OpenFlags) -> bool {
 impl Call {
     /// Registers an open file. `found` has its attributes if it can be read.
     pub fn opened(&self, file: CachedFile, flags: OpenFlags, found: Option<&Covered<Metadata>>) -> Opened {
-        let open_pages = |found: &Covered<Metadata>| {
-            self.mount.kernel.pages(|pages| pages.open(&found.value, file.cache().still_covers(found.coverage)))
-        };
+        let open_pages = |found| self.mount.kernel.open_pages(file.cache(), found);
         let mut answer = FopenFlags::empty();
         answer.set(FopenFlags::FOPEN_KEEP_CACHE, found.is_none_or(open_pages));
         answer.set(FopenFlags::FOPEN_DIRECT_IO, is_direct(flags));

@@ -9,15 +9,15 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig, LockOwner,
-    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
-    ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxAttr,
-    StatxMask, TimeOrNow, WriteFlags,
+    BsdFileFlags, Errno, FileHandle, Filesystem, Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags,
+    Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxAttr, StatxMask,
+    TimeOrNow, WriteFlags,
 };
 use pando_client::{AttributeChanges, FileKind, FileLock};
 
 use crate::call::Mounted;
-use crate::directory::MountedDirectory;
+use crate::data::Opened;
 use crate::locks::END_OF_FILE;
 use crate::names::Entry;
 use crate::{Result, convert};
@@ -48,6 +48,10 @@ fn empty(reply: ReplyEmpty) -> impl FnOnce(Result<()>) {
 
 fn entry(reply: ReplyEntry) -> impl FnOnce(Result<Entry>) {
     answer!(reply, |it| reply.entry_with_ttls(&it.attribute_timeout, &it.name_timeout, &it.attributes, GENERATION))
+}
+
+fn opened(reply: ReplyOpen) -> impl FnOnce(Result<Opened>) {
+    answer!(reply, |it| reply.opened(it.handle, it.flags))
 }
 
 fn data(reply: ReplyData) -> impl FnOnce(Result<Bytes>) {
@@ -173,7 +177,7 @@ impl Filesystem for MountedFilesystem {
         _: Owner,
         reply: ReplyCreate,
     ) {
-        let answer = answer!(reply, |(entry, crate::data::Opened { handle, flags })| {
+        let answer = answer!(reply, |(entry, Opened { handle, flags })| {
             let Entry { attributes, attribute_timeout, name_timeout } = entry;
             reply.created_with_ttls(&attribute_timeout, &name_timeout, &attributes, GENERATION, handle, flags);
         });
@@ -204,12 +208,7 @@ impl Filesystem for MountedFilesystem {
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
-        self.0.serve(
-            request,
-            (ino, &[]),
-            |call| call.open(flags),
-            answer!(reply, |it| reply.opened(it.handle, it.flags)),
-        );
+        self.0.serve(request, (ino, &[]), |call| call.open(flags), opened(reply));
     }
 
     fn read(
@@ -282,8 +281,8 @@ impl Filesystem for MountedFilesystem {
         self.0.serve(request, (ino, &[]), |call| call.lseek(handle, offset, whence), answer);
     }
 
-    fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        reply.opened(self.0.directories.add(MountedDirectory::default()), FopenFlags::empty());
+    fn opendir(&self, request: &Request, dir: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        self.0.serve(request, (dir, &[]), |call| call.opendir(), opened(reply));
     }
 
     fn readdir(&self, request: &Request, dir: INodeNo, handle: FileHandle, offset: u64, reply: ReplyDirectory) {
@@ -296,9 +295,8 @@ impl Filesystem for MountedFilesystem {
         );
     }
 
-    fn releasedir(&self, _: &Request, _: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
-        self.0.directories.remove(handle);
-        reply.ok();
+    fn releasedir(&self, request: &Request, dir: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+        self.0.serve(request, (dir, &[]), |call| call.releasedir(handle), empty(reply));
     }
 
     fn fsyncdir(&self, request: &Request, dir: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {

@@ -151,6 +151,11 @@ impl KernelCache {
         change(&mut lock(&self.tables).pages)
     }
 
+    /// Counts an open that can read pages. Returns false if the kernel has to remove the pages at this open.
+    pub fn open_pages(&self, cache: &Cache, found: &Covered<Metadata>) -> bool {
+        self.pages(|pages| pages.open(&found.value, cache.still_covers(found.coverage)))
+    }
+
     /// Returns the time for which the kernel may keep attributes.
     pub fn keep_attributes(&self, cache: &Cache, found: &Covered<Metadata>) -> Duration {
         let mut tables = lock(&self.tables);
@@ -164,7 +169,9 @@ impl KernelCache {
         let Some(staleness) = self.pages(|pages| pages.staleness(ino)) else { return };
         let this = Arc::clone(self);
         // The kernel waits for reads and writes of these pages.
-        let _ = tokio::task::spawn_blocking(move || this.notify(|kernel| kernel.inval_inode(INodeNo(ino), 0, 0))).await;
+        let _ =
+            tokio::task::spawn_blocking(move || this.notify(|kernel| kernel.inval_inode(this.to_kernel(ino), 0, 0)))
+                .await;
         self.pages(|pages| pages.dropped(ino, staleness));
     }
 

@@ -202,6 +202,22 @@ impl Daemons {
         Ok(daemons)
     }
 
+    /// Kills all daemons with SIGKILL.
+    pub fn kill_all(&mut self) {
+        self.mds.values_mut().chain(self.osds.values_mut()).chain([&mut self.mon]).for_each(Process::kill);
+    }
+
+    /// Starts all daemons again after [`kill_all`](Self::kill_all). The mon keeps its address.
+    ///
+    /// # Errors
+    /// A daemon does not start.
+    pub fn restart_all(&mut self) -> io::Result<()> {
+        let flags = with_data(&format!("--listen {}", self.address), self.dir.path(), "mon");
+        self.mon = start(self.dir.path(), "pando-mon", "mon", &flags)?.0;
+        std::mem::take(&mut self.osds).into_keys().try_for_each(|osd| self.start_osd(osd))?;
+        std::mem::take(&mut self.mds).into_keys().try_for_each(|rank| self.start_mds(rank))
+    }
+
     /// Starts an OSD on its directory. A running process of this OSD is killed before.
     ///
     /// # Errors

@@ -23,6 +23,8 @@ pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
     if args.background && std::env::var_os(BACKGROUND).is_none() {
         return start_in_background();
     }
+    // With huge pages, the allocator holds much more memory than the budget of the mount.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     let (mons, source) = args.mons_and_path();
     let mons = mons.unwrap_or_else(|| session.mons());
     let mut interrupts = Interrupts::watch()?;

@@ -2,6 +2,7 @@
 
 mod bench;
 mod fsck;
+mod mount;
 mod subtrees;
 mod transfers;
 mod trees;

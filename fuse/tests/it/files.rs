@@ -178,3 +178,37 @@ fn a_directory_and_a_fifo_have_attributes_after_their_removal() {
         fs::metadata(dir.join("dir")).unwrap_err();
     });
 }
+
+#[test]
+fn holes_of_a_huge_file_are_found_and_punched() {
+    use rustix::fs::SeekFrom::{Data, Hole};
+    with_two_mounts(|dir, _| {
+        let file = File::create_new(dir.join("file")).unwrap();
+        file.write_all_at(b"data", 1 << 40).unwrap();
+        let seek = |from| rustix::fs::seek(&file, from);
+        assert_eq!([Hole(0), Data(0), Hole(1 << 40)].map(seek), [Ok(0), Ok(1 << 40), Ok((1 << 40) + 4)]);
+        assert_eq!(seek(Data(1 << 41)), Err(rustix::io::Errno::NXIO));
+        rustix::fs::fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, (1 << 40) + 2).unwrap();
+        let mut bytes = [1; 4];
+        file.read_exact_at(&mut bytes, 1 << 40).unwrap();
+        assert_eq!(&bytes, b"\0\0ta");
+    });
+}
+
+#[test]
+fn enormous_arguments_get_errors_and_lose_nothing() {
+    with_two_mounts(|dir, other| {
+        let file = File::create_new(dir.join("file")).unwrap();
+        file.write_all_at(b"kept", 0).unwrap();
+        for offset in [1 << 50, i64::MAX as u64 - 2] {
+            assert_eq!(file.write_at(b"x", offset).unwrap_err().kind(), std::io::ErrorKind::FileTooLarge);
+            assert_eq!(file.set_len(offset + 1).unwrap_err().kind(), std::io::ErrorKind::FileTooLarge);
+            assert_eq!(file.read_at(&mut [0], offset).unwrap(), 0);
+        }
+        let set = |name| rustix::fs::fsetxattr(&file, name, &[0; 65_536], rustix::fs::XattrFlags::empty());
+        assert_eq!(["user.a", "odd"].map(set), [rustix::io::Errno::NOSPC, rustix::io::Errno::OPNOTSUPP].map(Err));
+        let listed = File::open(&dir).unwrap();
+        assert_eq!(list(&listed, i64::MAX as u64), []);
+        assert_eq!(fs::read(other.join("file")).unwrap(), b"kept");
+    });
+}
