@@ -3,14 +3,12 @@
 //! The cluster ends a session that it does not hear for a minute, for example while a notebook sleeps. The mount then
 //! registers a new session, so that it need not be mounted again.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_client::{Cache, CacheOptions, Client, Error, OuterCache};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
-
-use crate::lock;
 
 /// The pause between two attempts to register a session.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -45,8 +43,6 @@ impl SessionSettings {
 #[derive(Clone, Debug)]
 pub struct Connection {
     current: watch::Receiver<Cache>,
-    /// The loss of changes with an earlier session, until a sync has reported it.
-    loss: Arc<Mutex<Option<Error>>>,
     renewal: AbortHandle,
 }
 
@@ -57,9 +53,9 @@ impl Connection {
     /// The mons cannot be reached.
     pub async fn start(client: Client, settings: SessionSettings, kernel: Arc<dyn OuterCache>) -> Result<Self, Error> {
         let (sender, current) = watch::channel(Cache::start(client, settings.cache, Some(Arc::clone(&kernel))).await?);
-        let loss = Arc::default();
-        let renewal = tokio::spawn(renew(settings, kernel, sender, Arc::clone(&loss))).abort_handle();
-        Ok(Self { current, loss, renewal })
+
+        let renewal = tokio::spawn(renew(settings, kernel, sender)).abort_handle();
+        Ok(Self { current, renewal })
     }
 
     /// Returns the cache of the present session. If the cluster has ended it, this call waits for the next one.
@@ -71,41 +67,23 @@ impl Connection {
         self.current.borrow().clone()
     }
 
-    /// Waits until all earlier changes are durable.
-    ///
-    /// # Errors
-    /// Changes were lost since the last call.
-    pub async fn sync(&self) -> Result<(), Error> {
-        self.cache().await.sync().await?;
-        lock(&self.loss).take().map_or(Ok(()), Err)
-    }
-
     /// Waits until all changes are durable, and ends the session.
     ///
     /// # Errors
-    /// As [`sync`](Self::sync).
+    /// Changes were lost since the last sync.
     pub async fn close(self) -> Result<(), Error> {
         self.renewal.abort();
         let cache = self.current.borrow().clone();
-        cache.close().await?;
-        lock(&self.loss).take().map_or(Ok(()), Err)
+        cache.close().await
     }
 }
 
 /// Replaces the session each time the cluster has ended it.
-async fn renew(
-    settings: SessionSettings,
-    kernel: Arc<dyn OuterCache>,
-    sender: watch::Sender<Cache>,
-    loss: Arc<Mutex<Option<Error>>>,
-) {
+async fn renew(settings: SessionSettings, kernel: Arc<dyn OuterCache>, sender: watch::Sender<Cache>) {
     loop {
         let ended = sender.borrow().clone();
         ended.client().ended().await;
         tracing::warn!("the cluster has ended the session of this mount: registering a new one");
-        if let Err(error) = ended.sync().await {
-            *lock(&loss) = Some(error);
-        }
         let start = || async {
             let client = settings.connect().await?;
             // R47: the inode numbers that the kernel knows mean other files in another cluster.
@@ -113,7 +91,9 @@ async fn renew(
                 let message = "the mons belong to another cluster now: unmount, and mount again";
                 return Err(pando_proto::Error::new(pando_proto::Reason::WrongCluster, message).into());
             }
-            Cache::start(client, settings.cache, Some(Arc::clone(&kernel))).await
+            let cache = Cache::start(client, settings.cache, Some(Arc::clone(&kernel))).await?;
+            cache.inherit_losses(&ended).await;
+            Ok::<_, Error>(cache)
         };
         while let Err(error) = start().await.map(|cache| sender.send_replace(cache)) {
             tracing::warn!(%error, "cannot register a session: trying again");

@@ -101,14 +101,12 @@ impl Call {
     }
 
     pub async fn fsync(self, handle: FileHandle) -> Result<()> {
-        let (open, file) = self.file(handle).await?;
-        file.sync().await.map_err(errno)?;
-        open.check_losses()
+        self.file(handle).await?.1.sync().await.map_err(errno)
     }
 
     /// Waits until all changes of the mount are durable.
     pub async fn sync_all(self) -> Result<()> {
-        self.mount.connection.sync().await.map_err(errno)
+        self.mount.connection.cache().await.sync().await.map_err(errno)
     }
 
     pub async fn fallocate(self, handle: FileHandle, offset: u64, length: u64, mode: i32) -> Result<()> {

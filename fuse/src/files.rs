@@ -47,15 +47,13 @@ pub struct MountedFile {
     pub flags: OpenFlags,
     /// The open file, which belongs to the session that has opened it.
     file: Mutex<Arc<CachedFile>>,
-    /// Changes were lost with an earlier session, and no call has reported that.
-    has_lost_changes: AtomicBool,
     /// A program may rely on locks that it has taken through this file.
     has_locks: AtomicBool,
 }
 
 impl MountedFile {
     pub fn new(file: CachedFile, flags: OpenFlags) -> Self {
-        Self { flags, file: Mutex::new(Arc::new(file)), has_lost_changes: false.into(), has_locks: false.into() }
+        Self { flags, file: Mutex::new(Arc::new(file)), has_locks: false.into() }
     }
 
     pub fn set_has_locks(&self, has_locks: bool) {
@@ -76,7 +74,6 @@ impl MountedFile {
             return Ok(file);
         }
         let cache = connection.cache().await;
-        self.has_lost_changes.fetch_or(file.check_losses().is_err(), Ordering::Relaxed);
         let reopened = Arc::new(Box::pin(file.reopen(&cache)).await.map_err(errno)?);
         *lock(&self.file) = Arc::clone(&reopened);
         Ok(reopened)
@@ -84,7 +81,6 @@ impl MountedFile {
 
     /// Reports lost changes of the file, once (R42).
     pub fn check_losses(&self) -> Result<()> {
-        lock(&self.file).check_losses().map_err(errno)?;
-        if self.has_lost_changes.swap(false, Ordering::Relaxed) { Err(Errno::EIO) } else { Ok(()) }
+        lock(&self.file).check_losses().map_err(errno)
     }
 }

@@ -17,6 +17,7 @@ use lru::LruCache;
 use pando_client::{Cache, Caller, Coverage, Covered, Metadata, OuterCache};
 use tokio::sync::{Notify, Semaphore};
 
+use crate::connection::Connection;
 use crate::lock;
 use crate::pages::Pages;
 
@@ -33,6 +34,8 @@ const REPEAT_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// An expiry that waits so long for the lock of a directory is taken for a deadlock.
 const DEADLOCK_TIME: Duration = Duration::from_secs(1);
+/// Time between two checks of the open files that no lease covers.
+const PAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Directories whose names expire at the same time, each on a thread.
 const MAX_THREADS: usize = 8;
 /// Names that are compared with the cluster at the same time.
@@ -173,6 +176,20 @@ impl KernelCache {
             tokio::task::spawn_blocking(move || this.notify(|kernel| kernel.inval_inode(this.to_kernel(ino), 0, 0)))
                 .await;
         self.pages(|pages| pages.dropped(ino, staleness));
+    }
+
+    /// Keeps removing stale pages of open files. mmap(2) and splice(2) use pages without asking for attributes.
+    pub async fn watch_pages(self: Arc<Self>, connection: Connection) {
+        loop {
+            tokio::time::sleep(PAGE_CHECK_INTERVAL).await;
+            let cache = connection.cache().await;
+            for ino in self.pages(|pages| pages.uncovered()) {
+                if let Ok(found) = cache.inode(ino, Caller::default()).metadata().await {
+                    self.keep_attributes(&cache, &found);
+                    self.drop_stale_pages(ino).await;
+                }
+            }
+        }
     }
 
     /// Returns the time for which the kernel may keep a name, or its absence, and remembers the name.

@@ -104,6 +104,10 @@ impl Call {
             for Holder { owner, is_flock, .. } in
                 holders.extract_if(.., |holder| is_released(holder)).collect::<Vec<_>>()
             {
+                // The close of a file that was only read may be noticed late, when the owner has new locks.
+                if holders.iter().any(|other| (other.owner, other.is_flock) == (owner, is_flock)) {
+                    continue;
+                }
                 let unlock = FileLock { owner: owner.0, is_flock, end: END_OF_FILE, ..FileLock::default() };
                 // The call fails only if the file or the session has ended, and with it the lock.
                 let _ = mount.connection.cache().await.inode(ino, Caller::default()).lock(unlock, false).await;

@@ -114,7 +114,9 @@ impl Mount {
         kernel.connect(session.notifier());
         let unmounter = session.unmount_callable();
         let ended = tokio::spawn(async move {
+            let watching = tokio::spawn(kernel.watch_pages(connection.clone()));
             let served = joined(tokio::task::spawn_blocking(move || session.run()).await);
+            watching.abort();
             connection.close().await.map_err(Error::into_io_with_message).and(served)
         });
         Ok(Self { unmounter, ended })

@@ -57,6 +57,15 @@ impl Pages {
         self.get(ino).into_iter().for_each(|file| file.is_covered = false);
     }
 
+    /// Returns the open files whose pages are stale, or may become so without a recall.
+    pub fn uncovered(&self) -> Vec<u64> {
+        self.open
+            .iter()
+            .filter(|(_, file)| !file.is_covered || file.changes.0 > file.changes.1)
+            .map(|(ino, _)| *ino)
+            .collect()
+    }
+
     /// Notes a write that has bypassed the pages.
     pub fn bypass(&mut self, ino: u64) {
         self.get(ino).into_iter().for_each(|file| file.changes.0 += 1);

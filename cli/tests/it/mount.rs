@@ -131,6 +131,8 @@ fn r42_a_mount_that_was_stopped_reports_its_lost_changes_and_continues() {
     assert_eq!(stdout(&pando(&mons, &["cat", "/file"])), "synced");
     mount.process.signal(Signal::CONT);
     let file = File::open(mount.dir.join("file")).unwrap();
+    let renamed = fs::rename(mount.dir.join("file"), mount.dir.join("final"));
+    assert!(renamed.is_err(), "R41: an incomplete file gets no new name");
     assert_eq!(file.sync_all().unwrap_err().raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()));
     file.sync_all().unwrap();
     assert_eq!(io::read_to_string(file).unwrap(), "synced");

@@ -195,10 +195,22 @@ impl CachedFile {
         if !self.is_writable {
             return Err(Error::posix(Errno::EBADF));
         }
-        let buffer = |state: &mut State| self.cache.buffer_write(state, self.ino, offset, &data);
-        if data.is_empty() || self.cache.locally(self.ino, buffer).await.is_some() {
+        if data.is_empty() {
             return Ok(());
         }
+        let mut had_lost_locks = None;
+        let buffering = self.cache.locally(self.ino, |state| {
+            // R49: the caller may rely on a lock that is lost while the write waits.
+            let has_lost_locks = state.open.get(&self.ino).is_some_and(|open| open.has_lost_locks);
+            if *had_lost_locks.get_or_insert(has_lost_locks) != has_lost_locks {
+                return Ok(Err(lost_changes(Errno::EIO)));
+            }
+            self.cache.buffer_write(state, self.ino, offset, &data).map(Ok)
+        });
+        if let Some(outcome) = buffering.await {
+            return outcome;
+        }
+        self.cache.prepare_request(&[self.ino], false).await;
         let file = self.uncached().await?;
         match offset {
             Some(offset) => Box::pin(file.write_bytes_at(offset, data)).await,
@@ -242,7 +254,7 @@ impl Drop for CachedFile {
         let Some(open) = state.open.get_mut(&self.ino) else { return };
         open.count -= 1;
         if open.count == 0 {
-            if let Some((_, errno)) = open.losses.filter(|(count, _)| *count > open.reported_losses) {
+            if let Some((_, errno)) = open.unreported_loss() {
                 state.closed_losses.put(self.ino, errno);
             }
             state.open.remove(&self.ino);

@@ -54,7 +54,9 @@ impl Log {
     /// Returns the next entries to send, and counts them as sent.
     pub fn next_group(&mut self) -> Option<Vec<LogEntry>> {
         let (mut group, mut bytes) = (Vec::new(), 0);
-        while let Some((_, entry)) = self.entries.get(self.sent).filter(|_| bytes < GROUP_BYTES) {
+        while let Some((_, entry)) =
+            self.entries.get(self.sent).filter(|_| bytes < GROUP_BYTES && group.len() < MAX_LOG_ENTRIES)
+        {
             bytes += bytes_of(entry);
             group.push(entry.clone());
             self.sent += 1;

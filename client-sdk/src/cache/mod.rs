@@ -108,6 +108,17 @@ impl Cache {
         Ok(cache)
     }
 
+    /// Takes over the duty to report the lost changes of a cache whose session has ended (R42).
+    pub async fn inherit_losses(&self, ended: &Self) {
+        ended.wait_until(|state| state.is_closed && state.streams.is_empty()).await;
+        let (ended, mut state) = (ended.lock(), self.lock());
+        let open = ended.open.iter().filter_map(|(ino, open)| Some((*ino, open.unreported_loss()?.1)));
+        for (ino, errno) in ended.closed_losses.iter().map(|(ino, errno)| (*ino, *errno)).chain(open) {
+            state.note_loss(ino, errno);
+        }
+        state.unreported_loss = ended.unreported_loss;
+    }
+
     /// Returns the client of the session.
     pub fn client(&self) -> &Client {
         &self.0.client

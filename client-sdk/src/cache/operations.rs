@@ -6,11 +6,11 @@ use pando_mds_core::spread_shard;
 use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
-use pando_proto::mds::{Attr, DirectoryLease, FileKind, LogEntry, Operation};
+use pando_proto::mds::{Attr, DirectoryLease, FileKind, InodeRecord, LogEntry, Operation, StatRequest, Target};
 use pando_proto::{ClientId, Ino, ShardId, SubtreeId};
 
 use super::state::{Lease, Need, State};
-use super::{Cache, Coverage, Covered};
+use super::{Cache, Coverage, Covered, lost_changes};
 use crate::session::Destination;
 use crate::{Error, Result};
 
@@ -78,6 +78,11 @@ impl Cache {
     }
 
     pub(super) async fn run_at_rank(&self, bases: &[Ino], op: Op) -> Result<Answer> {
+        match &op {
+            Op::Rename(request) => self.check_complete(bases[0], request.from.clone()).await?,
+            Op::Link(request) => self.check_complete(bases[0], request.existing.clone()).await?,
+            _ => {}
+        }
         let operation = Operation { op: Some(op) };
         let start = self.prepare_request(bases, !operation.is_read()).await;
         let mut result =
@@ -88,10 +93,33 @@ impl Cache {
         Ok(result.answer)
     }
 
+    /// Waits until the data of a file that is about to get a new name are durable, and fails if they were lost (R41).
+    async fn check_complete(&self, base: Ino, target: Option<Target>) -> Result<()> {
+        let dirty: Vec<Ino> = {
+            let state = self.lock();
+            state
+                .dirty
+                .keys()
+                .copied()
+                .filter(|ino| *ino == base || state.copy.covering_dir(*ino) == Some(base))
+                .collect()
+        };
+        self.write_back(&dirty).await;
+        self.prepare_request(&[base], true).await;
+        if !self.lock().has_had_losses {
+            return Ok(());
+        }
+        let stat = Op::Stat(StatRequest { target, ..StatRequest::default() });
+        let ino = attr_of(&mut Box::pin(self.run_at_rank(&[base], stat)).await?).map_or(0, |attr| attr.ino);
+        self.lock().report_loss(Ino(ino)).map_or(Ok(()), |errno| Err(lost_changes(errno)))
+    }
+
     /// Runs an operation on the copy, and appends a change to the log.
     pub(super) fn run_on_copy(&self, state: &mut State, base: Ino, op: &Op) -> Result<LocalResult, Need> {
         if changes_size(op) {
             self.check_written_back(state, base)?;
+        } else if matches!(op, Op::SetAttr(_)) {
+            self.seal(state, base);
         }
         let (entry, new_shard) = state.entry_for(base, op);
         let (outcome, mut access) = state.copy.decide(&entry);
@@ -114,14 +142,12 @@ impl Cache {
                 }
                 (state.check_inodes(change)?, change.new_dir())
             }
-            Outcome::NeedInos(_) | Outcome::NeedSpill(_) | Outcome::TruncateFirst(..) => (Duties::default(), None),
+            Outcome::NeedInos(_) | Outcome::TruncateFirst(..) => (Duties::default(), None),
             _ => return Err(Need::Rank),
         };
         let subtree = state.check_change(&access.read)?;
-        match (&outcome, new_shard) {
-            (Outcome::NeedInos(_), Some(shard)) => return Err(state.request_inos(subtree, shard)),
-            (Outcome::NeedSpill(_), _) if state.is_space_low => return Err(Need::Rank),
-            _ => {}
+        if let (Outcome::NeedInos(_), Some(shard)) = (&outcome, new_shard) {
+            return Err(state.request_inos(subtree, shard));
         }
         if let Some(dir) = new_dir {
             state.lease_new_dir(base, dir)?;
@@ -136,9 +162,13 @@ impl Cache {
     /// Orders a change after the buffered writes to its files (R41). Returns true if that has changed the copy.
     fn seal_changed_files(&self, state: &mut State, op: &Op, change: &Change) -> Result<bool, Need> {
         let before = state.last_batch;
-        for (ino, _) in change.inodes() {
+        let is_file = |inode: &InodeRecord| inode.kind() == FileKind::File;
+        for (ino, after) in change.inodes() {
             match op {
                 Op::Lock(_) => {}
+                Op::Rename(_) | Op::Link(_) if after.is_some_and(is_file) && state.has_unreported_loss(ino) => {
+                    return Err(Need::Rank);
+                }
                 Op::Rename(_) | Op::Link(_) | Op::Unlink(_) => self.check_written_back(state, ino)?,
                 _ => self.seal(state, ino),
             }

@@ -53,13 +53,19 @@ pub(super) struct OpenInode {
     /// The number of opens.
     pub count: usize,
     /// The handle that keeps the file after its removal, once no lease does that (R33).
-    pub handle: Option<ReadHandle>,
+    pub handle: Option<Arc<ReadHandle>>,
     /// The number of times that changes were lost, and the last reason (R42).
     pub losses: Option<(u64, Errno)>,
     /// The value of `losses` that a caller has seen. Later opens do not report these losses.
     pub reported_losses: u64,
     /// A lock on the file was lost with a log.
     pub has_lost_locks: bool,
+}
+
+impl OpenInode {
+    pub fn unreported_loss(&self) -> Option<(u64, Errno)> {
+        self.losses.filter(|(count, _)| *count > self.reported_losses)
+    }
 }
 
 /// State of a cache. All calls and tasks share it under one lock.
@@ -96,6 +102,8 @@ pub(super) struct State {
     pub closed_losses: LruCache<Ino, Errno>,
     /// The reason of a loss that no sync of the whole cache has reported.
     pub unreported_loss: Option<Errno>,
+    /// Changes were lost at some time.
+    pub has_had_losses: bool,
     /// The data pool may refuse writes soon, so they are not buffered (R42).
     pub is_space_low: bool,
     /// The cache has given up its leases for good.
@@ -122,6 +130,7 @@ impl State {
             dirty_bytes: 0,
             closed_losses: LruCache::new(MAX_CLOSED_LOSSES),
             unreported_loss: None,
+            has_had_losses: false,
             is_space_low: false,
             is_closed: false,
         }
@@ -163,10 +172,10 @@ impl State {
         for dir in dirs {
             let lease = self.leases.get_mut(dir).ok_or(Need::Rank)?;
             let stream = self.streams.get(&lease.subtree).ok_or(Need::Rank)?;
-            if lease.ends_at.is_some_and(|end| now >= end) {
+            if lease.ends_at.is_some_and(|end| now >= end) || lease.grant.exclusive && now >= stream.exclusive_until {
                 return Err(Need::Progress);
             }
-            if now >= if lease.grant.exclusive { stream.exclusive_until } else { stream.shared_until } {
+            if !lease.grant.exclusive && now >= stream.shared_until {
                 return Err(Need::Rank);
             }
             lease.used_at = now;
@@ -212,9 +221,25 @@ impl State {
         self.copy.body(ino).ok_or(Need::Lease(request))
     }
 
+    /// Returns true if changes of an inode were lost, and no call has reported that.
+    pub fn has_unreported_loss(&self, ino: Ino) -> bool {
+        self.has_had_losses
+            && (self.closed_losses.contains(&ino)
+                || self.open.get(&ino).is_some_and(|open| open.unreported_loss().is_some()))
+    }
+
+    /// Returns the reason of an inode's unreported loss, and counts the loss as reported.
+    pub fn report_loss(&mut self, ino: Ino) -> Option<Errno> {
+        let Some(open) = self.open.get_mut(&ino) else { return self.closed_losses.pop(&ino) };
+        let (count, errno) = open.unreported_loss()?;
+        open.reported_losses = count;
+        Some(errno)
+    }
+
     /// Records that changes of an inode were lost (R42).
     pub fn note_loss(&mut self, ino: Ino, errno: Errno) {
         self.unreported_loss = Some(errno);
+        self.has_had_losses = true;
         match self.open.get_mut(&ino) {
             Some(open) => open.losses = Some((open.losses.map_or(1, |(count, _)| count + 1), errno)),
             None => drop(self.closed_losses.put(ino, errno)),

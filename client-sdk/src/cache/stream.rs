@@ -22,7 +22,7 @@ use super::log::Log;
 use super::state::{Lease, State};
 
 /// Longest time that an entry of the log waits for further entries, if no call waits for it.
-const SEND_DELAY: Duration = Duration::from_millis(10);
+const SEND_DELAY: Duration = Duration::from_millis(50);
 /// Time for which the cache does not repeat a request for a lease that was denied.
 const DENIAL_TIME: Duration = Duration::from_millis(100);
 /// Longest wait for a rank to accept a stream.

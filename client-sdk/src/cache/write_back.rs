@@ -122,7 +122,8 @@ impl State {
         let dirty = self.dirty.get_mut(&ino)?;
         let (done, next, subtree) = (dirty.sealed.pop_front()?, dirty.sealed.front().cloned(), dirty.subtree);
         self.dirty_bytes -= done.bytes;
-        let report = ObjectsWritten { ino: ino.0, size: done.end, written: length_of(&done.parts) };
+        let written = done.parts.iter().map(|(_, bytes)| bytes.len() as u64).sum();
+        let report = ObjectsWritten { ino: ino.0, size: done.end, written };
         if self.commit_data(subtree, 0, Action::ObjectsWritten(report)).is_none() {
             self.lose_data(ino, Errno::EIO);
             return None;
@@ -130,10 +131,6 @@ impl State {
         self.forget_if_clean(ino);
         next
     }
-}
-
-fn length_of(parts: &[(u64, Bytes)]) -> u64 {
-    parts.iter().map(|(_, bytes)| bytes.len() as u64).sum()
 }
 
 impl Cache {
@@ -149,8 +146,12 @@ impl Cache {
         let size = state.dirty.get(&ino).map_or(inode.size, |dirty| dirty.size);
         let offset = offset.unwrap_or(size);
         let size = size.max(offset.saturating_add(data.len() as u64));
-        let fits_inline = LeasedCopy::stays_inline(&inode, state.leases[&dir].grant.inline_limit, size, size);
-        if LeasedCopy::has_privileges(&inode) || size > state.copy.max_file_size() || state.is_space_low && !fits_inline
+        let fits_inline = LeasedCopy::fits_inline(&inode, state.leases[&dir].grant.inline_limit, size);
+        // A spill can fail for lack of space, and an entry of the log must not fail (R42).
+        let has_body = inode.size > 0 && LeasedCopy::object_placement(&inode).is_none();
+        if LeasedCopy::has_privileges(&inode)
+            || size > state.copy.max_file_size()
+            || !fits_inline && (has_body || state.is_space_low)
         {
             return Err(Need::Rank);
         }
@@ -202,7 +203,7 @@ impl Cache {
         let (subtree, size, now, continues) = (dirty.subtree, dirty.size, dirty.modified, !dirty.sealed.is_empty());
         let (parts, bytes) = (std::mem::take(&mut dirty.buffer).into_parts(), std::mem::take(&mut dirty.buffer_bytes));
         state.dirty_bytes -= bytes;
-        if LeasedCopy::stays_inline(&inode, limit, size, if state.is_space_low { size } else { length_of(&parts) }) {
+        if LeasedCopy::fits_inline(&inode, limit, size) {
             let data = overlay(0..size, state.inline_body(ino, &inode).ok()?, &parts);
             state.commit_data(subtree, now, Action::StoreBody(StoreBody { ino: ino.0, data }))?;
             state.forget_if_clean(ino);

@@ -14,6 +14,8 @@ use super::{CallResult, Destination, Session, lock};
 
 /// Time limit for the close of a handle.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest time that the end of a lease waits for the registration. A longer wait would endanger the log (R40).
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle that keeps a file after its removal. Dropping it closes the handle in the background.
 pub(crate) struct ReadHandle {
@@ -25,26 +27,32 @@ impl Session {
     /// Opens a handle for each inode, and registers the handles as after a takeover (R19).
     ///
     /// The requests do not count for the limit of open requests, because others may wait for the end of the lease.
-    pub async fn open_read_handles(self: &Arc<Self>, subtree: SubtreeId, inodes: &[Ino]) -> Vec<ReadHandle> {
+    pub async fn open_read_handles(self: &Arc<Self>, subtree: SubtreeId, inodes: &[Ino]) -> Vec<Arc<ReadHandle>> {
         let open = |ino: &Ino| {
             let record = ReclaimedHandle { handle: self.new_handle(), ino: ino.0, flags: OpenFlag::Read as u32 };
             lock(&self.handles).insert(record, subtree);
-            ReadHandle { session: Arc::clone(self), record }
+            Arc::new(ReadHandle { session: Arc::clone(self), record })
         };
-        let opened: Vec<ReadHandle> = inodes.iter().map(open).collect();
-        for part in opened.chunks(HANDLES_PER_RECLAIM) {
-            let request = ReclaimRequest { handles: part.iter().map(|handle| handle.record).collect() };
-            let operation = Operation { op: Some(Op::Reclaim(request)) };
-            match Call::new(Arc::clone(self), operation, Destination::Subtree(subtree)).beyond_limit().run().await {
+        let opened: Vec<_> = inodes.iter().map(open).collect();
+        if !opened.is_empty() {
+            let registering = Arc::clone(self).register(subtree, opened.clone());
+            let _ = tokio::time::timeout(REGISTER_TIMEOUT, tokio::spawn(registering)).await;
+        }
+        opened
+    }
+
+    /// Registers handles. They stay open meanwhile, so that no close overtakes the request.
+    async fn register(self: Arc<Self>, subtree: SubtreeId, handles: Vec<Arc<ReadHandle>>) {
+        for part in handles.chunks(HANDLES_PER_RECLAIM) {
+            let handles = part.iter().map(|handle| handle.record).collect();
+            let operation = Operation { op: Some(Op::Reclaim(ReclaimRequest { handles })) };
+            match Call::new(Arc::clone(&self), operation, Destination::Subtree(subtree)).beyond_limit().run().await {
                 Ok(CallResult { answer: Answer::Reclaim(answer), subtree, .. }) => {
                     self.apply_reclaim_response(subtree, answer)
                 }
-                other => {
-                    tracing::warn!(error = ?other.err(), "open files have no handles: a removal makes them unreadable")
-                }
+                other => tracing::warn!(error = ?other.err(), "open files have no handles, and end with their names"),
             }
         }
-        opened
     }
 
     /// Notes the epoch in which the session has shared leases in a subtree, or that it has none. After that epoch,

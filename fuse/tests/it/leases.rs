@@ -128,3 +128,33 @@ fn r40_changes_continue_without_the_rank_also_in_an_old_directory() {
         world.end().await;
     });
 }
+
+#[test]
+fn r41_a_restored_time_outlasts_a_buffered_write() {
+    with_two_mounts(|one, other| {
+        let [dir, seen] = new_case([&one, &other], "dir", b"old");
+        let file = File::options().write(true).open(dir.join("file")).unwrap();
+        let time = file.metadata().unwrap().modified().unwrap();
+        file.write_all_at(b"new", 0).and_then(|()| file.set_modified(time)).unwrap();
+        assert_eq!(fs::metadata(seen.join("file")).unwrap().modified().unwrap(), time);
+    });
+}
+
+#[test]
+fn r44_sendfile_sees_a_change_without_a_new_open() {
+    with_two_mounts(|one, other| {
+        let [dir, seen] = new_case([&one, &other], "dir", b"a");
+        let (file, copy) = (File::open(seen.join("file")).unwrap(), tempfile::tempfile().unwrap());
+        let send = || {
+            let mut byte = [0];
+            rustix::fs::sendfile(&copy, &file, Some(&mut 0), 1).unwrap();
+            copy.read_exact_at(&mut byte, copy.metadata().unwrap().len() - 1).map(|()| byte).unwrap()
+        };
+        assert_eq!(&send(), b"a");
+        File::options().write(true).open(dir.join("file")).unwrap().write_all_at(b"b", 0).unwrap();
+        // The deadline of the test ends the loop.
+        while &send() != b"b" {
+            std::thread::yield_now();
+        }
+    });
+}

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
+use pando_mds_core::leases::MAX_LOG_ENTRIES;
 use pando_proto::mds::lease_request::Request as Incoming;
 use pando_proto::mds::lease_service_server::{LeaseService, LeaseServiceServer};
 use pando_proto::mds::{LeaseEvent, LeaseRequest, LogEntry};
@@ -23,8 +24,10 @@ use crate::subtree::{AttachHolder, HolderRequest, Subtree};
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Events that may wait to be sent. A client that does not read loses its stream.
 const MAX_QUEUED_EVENTS: usize = 8192;
-/// Bytes of log entries of all sessions that wait to run (I8). Beyond the limit, the streams wait.
+/// Bytes of log entries of all sessions that wait to run (I8). Beyond the limit, each stream has one message.
 const MAX_QUEUED_LOG_BYTES: usize = 64 << 20;
+/// Largest size of a request. Decoded entries can take a hundred times as much memory.
+const MAX_REQUEST_BYTES: usize = 1 << 20;
 
 /// Service for the lease streams of clients.
 pub(crate) struct LeaseStreams {
@@ -35,7 +38,7 @@ pub(crate) struct LeaseStreams {
 pub(crate) fn service(registry: &Arc<SubtreeRegistry>) -> LeaseServiceServer<LeaseStreams> {
     let log_bytes = Arc::new(Semaphore::new(MAX_QUEUED_LOG_BYTES));
     LeaseServiceServer::new(LeaseStreams { registry: Arc::clone(registry), log_bytes })
-        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_decoding_message_size(MAX_REQUEST_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES)
 }
 
@@ -74,11 +77,20 @@ async fn forward(
     stream: u64,
     log_bytes: Arc<Semaphore>,
 ) {
+    // With this permit, logs that are stuck in one subtree do not stop the streams of others.
+    let own = Arc::new(Semaphore::new(1));
     while let Ok(Some(LeaseRequest { request: Some(request) })) = incoming.message().await {
         let mut memory = None;
         if let Incoming::Log(log) = &request {
-            let bytes = (log.encoded_len() + log.entries.len() * size_of::<LogEntry>()).min(MAX_QUEUED_LOG_BYTES);
-            memory = Arc::clone(&log_bytes).acquire_many_owned(bytes as u32).await.ok();
+            if log.entries.len() > MAX_LOG_ENTRIES {
+                return;
+            }
+            let bytes = log.encoded_len() + log.entries.len() * size_of::<LogEntry>();
+            memory = tokio::select! {
+                biased;
+                permit = Arc::clone(&log_bytes).acquire_many_owned(bytes as u32) => permit.ok(),
+                permit = Arc::clone(&own).acquire_owned() => permit.ok(),
+            };
         }
         if actor.send(HolderRequest { client, stream, request, memory }).await.is_err() {
             return;

@@ -108,19 +108,11 @@ impl LeasedCopy {
 
     /// Makes the change of an entry that was just decided. Returns the final outcome, without its change.
     ///
-    /// If the entry needs a spill or a truncate first, the rank does that work when it runs the entry. The copy only
+    /// If the entry needs a truncate first, the rank does that work when it runs the entry. The copy only
     /// takes the result.
     pub fn commit(&mut self, entry: &LogEntry, mut outcome: Outcome, batch: BatchId) -> Outcome {
         loop {
             match outcome {
-                Outcome::NeedSpill(ino) => {
-                    let Ok((intent, _)) = self.namespace.begin_spill(ino, 0, &Context::default()) else {
-                        return outcome;
-                    };
-                    self.namespace.commit(intent, batch);
-                    let Ok(end) = self.namespace.finish_spill(ino) else { return outcome };
-                    self.namespace.commit(end, batch);
-                }
                 Outcome::TruncateFirst(_, change) => self.commit_change(change, batch),
                 Outcome::Done(mut done) => {
                     done.change.take().into_iter().for_each(|change| self.commit_change(change, batch));
@@ -173,9 +165,9 @@ impl LeasedCopy {
         });
     }
 
-    /// Returns true if an inline file stays inline when `written` bytes leave it with `size` bytes.
-    pub fn stays_inline(inode: &InodeRecord, limit: u64, size: u64, written: u64) -> bool {
-        !inode::in_objects(inode) && data::stays_inline(limit.max(inode.size), size, written)
+    /// Returns true if a file is inline, and can stay so with `size` bytes.
+    pub fn fits_inline(inode: &InodeRecord, limit: u64, size: u64) -> bool {
+        !inode::in_objects(inode) && size <= limit.max(inode.size)
     }
 
     /// Returns the placement of a file whose data are in objects.

@@ -108,7 +108,7 @@ fn reserve_objects(view: &mut View<'_>, request: &ReserveObjects) -> OpResult<()
     let mut inode = writable_file(view, ino)?;
     if !in_objects(&inode) {
         if inode.size > 0 {
-            return Err(data::need_spill(view, ino, &inode));
+            return Err(invalid("a log cannot move an inline body to objects"));
         }
         data::use_objects(view, &mut inode);
     }

@@ -102,6 +102,17 @@ impl LeaseTable {
         self.by_holder.entry((holder, is_exclusive)).or_default().insert(dir);
     }
 
+    /// Adds the exclusive lease on a directory that a log has created. The session may have named the directory already
+    /// when it began its stream. Claims of other sessions are false.
+    pub fn insert_new(&mut self, holder: ClientId, dir: Ino) {
+        if !self.has(holder, dir, true) {
+            for (other, _) in self.on(dir).collect::<Vec<_>>() {
+                self.remove(other, dir);
+            }
+            self.insert(holder, dir, true);
+        }
+    }
+
     /// Removes a lease. Returns false if the session had none.
     pub fn remove(&mut self, holder: ClientId, dir: Ino) -> bool {
         let Some(lease) = self.leases.remove(&(dir, holder)) else { return false };
@@ -159,9 +170,23 @@ impl LeaseTable {
         Some(conflicts)
     }
 
+    /// Lets the limits for new leases on a directory count from the end of a recall, which was needed since `since`.
+    pub fn delay_backoff(&mut self, dir: Ino, since: Duration, now: Duration) {
+        let Some(backoff) = self.backoffs.get_mut(&dir) else { return };
+        for until in [&mut backoff.no_lease_until, &mut backoff.no_exclusive_until, &mut backoff.reserved.1] {
+            if *until > since {
+                *until = now + (*until - since).min(CHANGE_BACKOFF);
+            }
+        }
+    }
+
     /// Forgets conflicts that limit no lease any more.
     pub fn forget_backoffs(&mut self, now: Duration) {
-        self.backoffs.retain(|_, it| now < it.no_lease_until.max(it.no_exclusive_until).max(it.reserved.1));
+        let mut backoffs = std::mem::take(&mut self.backoffs);
+        backoffs.retain(|dir, it| {
+            now < it.no_lease_until.max(it.no_exclusive_until).max(it.reserved.1) || self.is_recalled(*dir)
+        });
+        self.backoffs = backoffs;
     }
 }
 

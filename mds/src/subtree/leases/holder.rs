@@ -49,6 +49,8 @@ pub(super) struct Holder {
     pub recalls: BTreeMap<u64, OpenRecall>,
     /// The rank accepts no more requests. The leases end when the client confirms that, or by time.
     pub is_revoked: bool,
+    /// The time of the last warning that a recall takes long.
+    pub warned_at: Duration,
     pub log: Log,
 }
 
@@ -57,6 +59,8 @@ pub(super) struct OpenRecall {
     pub dirs: Vec<Ino>,
     pub keeps_shared: bool,
     pub began: Duration,
+    /// The time since which something waits for the recall. `None` if only the client has asked for it.
+    pub needed_since: Option<Duration>,
     /// The time at which the leases end without an answer. `None` if one of them is exclusive.
     pub deadline: Option<Duration>,
 }
@@ -120,13 +124,19 @@ impl Holder {
         self.outbox.len() + self.events.as_ref().map_or(0, |events| events.max_capacity() - events.capacity())
     }
 
+    /// Moves the first acknowledgements to the outbox.
+    pub fn queue_acks(&mut self, count: usize) {
+        self.outbox.extend(self.log.acks.drain(..count).map(|(reads, ack)| (reads, Event::Durable(ack))));
+    }
+
     /// Sends the events and acknowledgements whose batches are durable.
     pub fn send_durable(&mut self, pipeline: &Pipeline) {
         let is_durable = |reads: &Reads| pipeline.first_undurable(reads).is_none();
         let acks = self.log.acks.iter().take_while(|(reads, _)| is_durable(reads)).count();
-        let others = self.outbox.iter().take_while(|(reads, _)| is_durable(reads)).count();
-        let acks = self.log.acks.drain(..acks).map(|(_, ack)| Event::Durable(ack));
-        for event in acks.chain(self.outbox.drain(..others).map(|(_, event)| event)) {
+        // An acknowledgement must not overtake a grant that was decided before its entry ran (R30).
+        self.queue_acks(acks);
+        let ready = self.outbox.iter().take_while(|(reads, _)| is_durable(reads)).count();
+        for (_, event) in self.outbox.drain(..ready) {
             self.events.take_if(|events| events.try_send(Ok(LeaseEvent { event: Some(event) })).is_err());
         }
     }

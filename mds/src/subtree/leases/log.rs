@@ -105,6 +105,15 @@ impl Subtree {
                 self.start_log_job(client);
                 return None;
             }
+            // A new shard would stay in the map and in the shard list for good. So the log gets no numbers.
+            Outcome::NeedInos(shard)
+                if u32::from(shard.0) >= self.map.spread_shards()
+                    && table.dirs_of(client).all(|dir| dir.shard() != shard) =>
+            {
+                self.end_log_job(&job);
+                self.commit_entry(client, None, Reads::new(), None);
+                return None;
+            }
             waiting => return Some((job, waiting)),
         };
         self.end_log_job(&job);
@@ -145,7 +154,7 @@ impl Subtree {
             log.shards.entry(ino.shard()).and_modify(|inos| inos.start = ino.0 + 1);
         }
         match (entry.action, reply, change) {
-            (Some(Action::TakeInos(shard)), ..) => {
+            (Some(Action::TakeInos(shard)), Some(_), _) => {
                 let shard = ShardId(shard as u16);
                 let inos = self.namespace.take_inos(shard, INOS_PER_RANGE);
                 (ack.first_ino, ack.end_ino) = (inos.start, inos.end);
@@ -158,7 +167,7 @@ impl Subtree {
             _ => {}
         }
         let log = &mut self.leases.holders.get_mut(&client)?.log;
-        // A placement may stem from a spill, whose batch is not part of the log.
+        // A placement may stem from a truncate, whose batch is not part of the log.
         let reads: Reads =
             log.last_batch.into_iter().chain(reads.into_iter().filter(|_| ack.placement.is_some())).collect();
         if log
@@ -181,9 +190,8 @@ impl Subtree {
         for FollowUp::Purge(ino, record) in std::mem::take(&mut change.follow_up) {
             self.commits.when_durable(batch, OnDurable::Purge(ino, record));
         }
-        // The client may have named the directory already when it began this stream.
-        if let Some(dir) = change.new_dir().filter(|dir| !self.leases.table.has(client, *dir, true)) {
-            self.leases.table.insert(client, dir, true);
+        if let Some(dir) = change.new_dir() {
+            self.leases.table.insert_new(client, dir);
         }
         self.namespace.commit(change, batch);
     }

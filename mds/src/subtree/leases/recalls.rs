@@ -1,5 +1,7 @@
 //! Grants of leases, conflicts and recalls (R28, R29, R32, R39).
 
+use std::collections::BTreeSet;
+
 use pando_mds_core::api::{Outcome, Reads};
 use pando_mds_core::leases::{Conflict, MAX_EXCLUSIVE_LEASES, MAX_LOG_ENTRIES, Offer};
 use pando_proto::mds::lease_event::Event;
@@ -44,7 +46,11 @@ impl Subtree {
         if self.leases.table.is_empty() || !is_ordinary || matches!(outcome, Outcome::Missing(_)) {
             return None;
         }
-        let access = self.namespace.access(outcome);
+        let mut access = self.namespace.access(outcome);
+        if matches!(job.work, Work::Operation(Operation { op: Some(Op::ReportSize(_) | Op::Close(_)) })) {
+            // A report that is ignored changes nothing, but its client needs time to write again (R34).
+            access.changed.append(&mut access.read);
+        }
         let conflicts = self.leases.table.conflicts(job.client, &access, self.clock.boottime());
         self.recall_conflicts(&conflicts)
     }
@@ -78,11 +84,23 @@ impl Subtree {
 
     /// Recalls leases that the client wants to give back. The recall orders their end with grants that are under way.
     pub(super) fn recall_on_request(&mut self, client: ClientId, wish: Recall) {
-        self.recall(client, wish.dirs.into_iter().map(Ino).collect(), wish.keeps_shared);
+        self.send_recall(client, wish.dirs.into_iter().map(Ino).collect(), wish.keeps_shared);
+    }
+
+    /// Recalls leases for which something waits.
+    fn recall(&mut self, client: ClientId, dirs: Vec<Ino>, keeps_shared: bool) {
+        let needed: BTreeSet<Ino> = dirs.iter().copied().collect();
+        self.send_recall(client, dirs, keeps_shared);
+        let Some(holder) = self.leases.holders.get_mut(&client) else { return };
+        for recall in holder.recalls.values_mut() {
+            if recall.needed_since.is_none() && recall.dirs.iter().any(|dir| needed.contains(dir)) {
+                recall.needed_since = Some(self.clock.boottime());
+            }
+        }
     }
 
     /// Sends one recall for those of the leases that exist, and are not recalled yet.
-    fn recall(&mut self, client: ClientId, mut dirs: Vec<Ino>, keeps_shared: bool) {
+    fn send_recall(&mut self, client: ClientId, mut dirs: Vec<Ino>, keeps_shared: bool) {
         let leases = &mut self.leases;
         dirs.retain(|dir| leases.table.begin_recall(client, *dir));
         let Some(holder) = leases.holders.get_mut(&client).filter(|_| !dirs.is_empty()) else { return };
@@ -90,7 +108,10 @@ impl Subtree {
         let recall = Recall { id: leases.last_recall, dirs: dirs.iter().map(|dir| dir.0).collect(), keeps_shared };
         // Later renewals do not extend a recalled lease, because the client receives them after the recall.
         let deadline = dirs.iter().all(|dir| !leases.table.has(client, *dir, true)).then_some(holder.shared_until);
-        holder.recalls.insert(recall.id, OpenRecall { dirs, keeps_shared, began: self.clock.boottime(), deadline });
+        holder.recalls.insert(
+            recall.id,
+            OpenRecall { dirs, keeps_shared, began: self.clock.boottime(), needed_since: None, deadline },
+        );
         leases.send(client, Reads::new(), Event::Recall(recall));
     }
 
@@ -100,6 +121,9 @@ impl Subtree {
         for dir in recall.dirs {
             if self.leases.table.remove(client, dir) && recall.keeps_shared {
                 self.leases.table.insert(client, dir, false);
+            }
+            if let Some(since) = recall.needed_since {
+                self.leases.table.delay_backoff(dir, since, self.clock.boottime());
             }
             self.resume_after_recall(dir);
         }

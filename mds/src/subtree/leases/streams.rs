@@ -18,8 +18,8 @@ use crate::subtree::messages::{AttachHolder, Event, HolderRequest};
 const TIMER_INTERVAL: Duration = Duration::from_millis(100);
 /// A timer that is so late shows that the rank did not run, and could not hear its clients.
 const PAUSE_TIME: Duration = Duration::from_secs(1);
-/// Longest time that a client gets for a recall, although it answers.
-const MAX_RECALL_TIME: Duration = Duration::from_secs(120);
+/// Time after which the rank reports a client that answers, but does not end a recalled lease.
+const SLOW_RECALL_TIME: Duration = Duration::from_secs(30);
 
 impl Subtree {
     /// Begins a lease stream. The session keeps the exclusive leases that it names, and no others (R36).
@@ -84,7 +84,7 @@ impl Subtree {
         if let Some((id, recall)) = holder.recalls.first_key_value() {
             let may_be_lost =
                 renew.last_recall < *id && holder.outbox.is_empty() && now > recall.began + PAUSE_TIME / 2;
-            if may_be_lost || now > recall.began + MAX_RECALL_TIME {
+            if may_be_lost {
                 return;
             }
         }
@@ -104,6 +104,7 @@ impl Subtree {
             let subtree = self.own.subtree;
             tracing::warn!(%client, %subtree, reason, "a client loses its leases, and the changes that it has not sent");
         }
+        holder.queue_acks(holder.log.acks.len());
         holder.log.queue.clear();
         let reads = holder.log.last_batch.into_iter().collect();
         self.leases.send(client, reads, Outgoing::Revoked(reason.to_owned()));
@@ -200,7 +201,13 @@ impl Subtree {
         }
         let is_awaited = self.leases.awaited.contains(&client);
         let has_ended = !self.map.session_is_live(client);
-        let is_needed = is_awaited || holder.is_revoked || holder.recalls.values().any(|it| it.deadline.is_none());
+        let needed_since =
+            holder.recalls.values().filter(|it| it.deadline.is_none()).filter_map(|it| it.needed_since).min();
+        if needed_since.is_some_and(|since| now > since.max(holder.warned_at) + SLOW_RECALL_TIME) {
+            holder.warned_at = now;
+            tracing::warn!(%client, "operations wait for the changes of a client: check the OSDs, or evict the session");
+        }
+        let is_needed = is_awaited || holder.is_revoked || needed_since.is_some();
         let is_silent = now > (holder.heard + EXCLUSIVE_LEASE_TIME).max(holder.shared_until);
         if is_needed && is_silent || is_awaited && has_ended {
             self.revoke(client, "the rank has not heard this client for too long");
