@@ -449,7 +449,8 @@ impl<'a> View<'a> {
         }
         writes.extend(self.records.drain(..).map(|(key, value)| Write { key, value }));
         let follow_up = std::mem::take(&mut self.follow_up);
-        let idle = writes.is_empty() && memory.handles.is_empty() && memory.blocked.is_empty() && follow_up.is_empty();
+        let keeps_memory = memory.handles.is_empty() && memory.blocked.is_empty() && memory.deferred_orphans.is_empty();
+        let idle = writes.is_empty() && keeps_memory && follow_up.is_empty();
         (!idle).then_some(Change { writes, memory, follow_up })
     }
 }
