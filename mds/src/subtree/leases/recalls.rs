@@ -84,19 +84,26 @@ impl Subtree {
 
     /// Recalls leases that the client wants to give back. The recall orders their end with grants that are under way.
     pub(super) fn recall_on_request(&mut self, client: ClientId, wish: Recall) {
-        self.send_recall(client, wish.dirs.into_iter().map(Ino).collect(), wish.keeps_shared);
+        self.send_recalls(client, wish.dirs.into_iter().map(Ino).collect(), wish.keeps_shared);
     }
 
     /// Recalls leases for which something waits.
     fn recall(&mut self, client: ClientId, dirs: Vec<Ino>, keeps_shared: bool) {
         let needed: BTreeSet<Ino> = dirs.iter().copied().collect();
-        self.send_recall(client, dirs, keeps_shared);
+        self.send_recalls(client, dirs, keeps_shared);
         let Some(holder) = self.leases.holders.get_mut(&client) else { return };
         for recall in holder.recalls.values_mut() {
             if recall.needed_since.is_none() && recall.dirs.iter().any(|dir| needed.contains(dir)) {
                 recall.needed_since = Some(self.clock.boottime());
             }
         }
+    }
+
+    /// Recalls shared leases apart from exclusive ones, because only the shared ones end by time (R31).
+    fn send_recalls(&mut self, client: ClientId, dirs: Vec<Ino>, keeps_shared: bool) {
+        let (exclusive, shared) = dirs.into_iter().partition(|dir| self.leases.table.has(client, *dir, true));
+        self.send_recall(client, exclusive, keeps_shared);
+        self.send_recall(client, shared, keeps_shared);
     }
 
     /// Sends one recall for those of the leases that exist, and are not recalled yet.
