@@ -113,6 +113,8 @@ struct World {
     settled: BTreeSet<BatchId>,
     forgotten: BTreeSet<u64>,
     fences: Vec<ShardId>,
+    /// The last operation of each log.
+    log_ends: BTreeMap<u8, u64>,
 }
 
 impl World {
@@ -127,10 +129,11 @@ impl World {
             settled: BTreeSet::new(),
             forgotten: BTreeSet::new(),
             fences: Vec::new(),
+            log_ends: BTreeMap::new(),
         }
     }
 
-    fn operate(&mut self, shards: BTreeSet<u16>, slot: u64, looks: &[prop::sample::Index]) {
+    fn operate(&mut self, shards: BTreeSet<u16>, slot: u64, looks: &[prop::sample::Index], log: Option<u8>) {
         let id = self.ops.len() as u64;
         let shards: Vec<_> = shards.into_iter().map(ShardId).collect();
         let mut saw: Vec<u64> = Vec::new();
@@ -149,7 +152,15 @@ impl World {
             self.last_writer.insert((*shard, slot), id);
         }
         let completed = Completed { client_id: 1, request: id, result: Bytes::from_static(b"done") };
-        let batch = self.pipeline.admit(&writes, &reads, Some(completed));
+        let batch = if let Some(log) = log {
+            // R38: an entry of a log needs the entry before it, and has no `q/` record.
+            let previous = self.log_ends.insert(log, id);
+            saw.extend(previous);
+            self.forgotten.insert(id);
+            self.pipeline.admit_after(previous.map(|op| self.ops[op as usize].batch), &writes, &reads)
+        } else {
+            self.pipeline.admit(&writes, &reads, Some(completed))
+        };
         self.ops.push(Op { shards, slot, saw, batch });
     }
 
@@ -258,7 +269,7 @@ impl World {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Operate(BTreeSet<u16>, u64, Vec<prop::sample::Index>),
+    Operate(BTreeSet<u16>, u64, Vec<prop::sample::Index>, Option<u8>),
     Send { held: BTreeSet<u16> },
     Apply(usize),
     Acknowledge(usize),
@@ -274,7 +285,8 @@ fn step() -> impl Strategy<Value = Step> {
     ];
     let index = any::<prop::sample::Index>();
     prop_oneof![
-        6 => (shards, 0..3_u64, prop::collection::vec(index, 0..3)).prop_map(|(a, b, c)| Step::Operate(a, b, c)),
+        8 => (shards, 0..3_u64, prop::collection::vec(index, 0..3), prop::option::of(0..2_u8))
+            .prop_map(|(shards, slot, looks, log)| Step::Operate(shards, slot, looks, log)),
         5 => prop::collection::btree_set(0..SHARDS, 0..3).prop_map(|held| Step::Send { held }),
         2 => (0..4_usize).prop_map(Step::Apply),
         5 => (0..4_usize).prop_map(Step::Acknowledge),
@@ -295,7 +307,7 @@ proptest! {
         let mut world = World::new(Limits { bytes: 1 << 20, operations });
         for step in steps {
             match step {
-                Step::Operate(shards, slot, looks) => world.operate(shards, slot, &looks),
+                Step::Operate(shards, slot, looks, log) => world.operate(shards, slot, &looks, log),
                 Step::Send { held } => world.send(&held),
                 Step::Apply(index) => world.apply(index),
                 Step::Acknowledge(index) => world.acknowledge(index),
@@ -314,7 +326,7 @@ proptest! {
         }
         // The next batch of each shard contains the deletes of q/ and r/.
         for shard in 0..SHARDS {
-            world.operate(BTreeSet::from([shard]), 0, &[]);
+            world.operate(BTreeSet::from([shard]), 0, &[], None);
         }
         world.drain();
         prop_assert!(world.store.completed().iter().all(|op| *op >= all), "R9: forgotten requests are trimmed");
@@ -374,6 +386,27 @@ fn a_batch_waits_for_what_it_saw_in_another_shard() {
     let second = pipeline.admit(&[write(1, 2)], &[first], None);
     let commits = pipeline.next_commits();
     assert_eq!(commits.iter().map(|commit| commit.batch).collect::<Vec<_>>(), [first], "R6");
+    pipeline.committed(ShardId(0), first);
+    assert_eq!(pipeline.next_commits()[0].batch, second);
+}
+
+#[test]
+fn r38_a_log_that_alternates_between_shards_stays_in_one_batch() {
+    let mut pipeline = ready_pipeline();
+    let batch = pipeline.admit_after(None, &[write(1, 0)], &[]);
+    for number in 1..9 {
+        assert_eq!(pipeline.admit_after(Some(batch), &[write(number % 3, number.into())], &[]), batch);
+    }
+    assert_eq!(pipeline.ready_shards().collect::<Vec<_>>(), [ShardId(1)]);
+}
+
+#[test]
+fn r38_an_entry_waits_for_the_sent_batch_of_its_log_in_another_shard() {
+    let mut pipeline = ready_pipeline();
+    let first = pipeline.admit_after(None, &[write(0, 1)], &[]);
+    pipeline.next_commits();
+    let second = pipeline.admit_after(Some(first), &[write(1, 2)], &[]);
+    assert_eq!(pipeline.next_commits(), []);
     pipeline.committed(ShardId(0), first);
     assert_eq!(pipeline.next_commits()[0].batch, second);
 }
