@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::Duration;
 
-use pando_client::Client;
+use pando_client::{CacheOptions, Client};
 use pando_cluster_map::settings;
 use pando_mon_client::MonClient;
 use pando_rpc::Env;
@@ -21,6 +21,9 @@ use crate::duplicates::with_duplicates;
 use crate::dying_client::{self, DyingClient};
 use crate::faults::{DYING_CLIENT, Fault, Hosts, Schedule};
 use crate::load::{DIRS, Load, MOVING_DIRS, SCRATCH, Tally};
+use crate::machine::Machine;
+use crate::mount::{Mount, NO_DEADLINE};
+use crate::mount_load::{self, MountLoad};
 use crate::process::{Processes, WALL_START_NANOS};
 use crate::shared_state::{Replacing, SharedState, lock};
 use crate::verify::verify;
@@ -60,6 +63,9 @@ pub struct Plan {
     pub clients: u64,
     /// Number of clients that work on the same names.
     pub hot_clients: u64,
+    /// Number of mounts that take turns in the same trees. If there are any, all clients on the same names but the last
+    /// one are mounts too.
+    pub mounts: u64,
     /// Number of operations of each client.
     pub steps: u64,
     /// Number of random faults. The administrator causes further ones.
@@ -82,6 +88,7 @@ impl Plan {
             ranks: 3,
             clients: 2,
             hot_clients: 2,
+            mounts: 0,
             steps: 100,
             faults: 4,
             moves: 20,
@@ -112,8 +119,22 @@ impl Plan {
         if seed.is_multiple_of(4) { Self::storm(seed) } else { Self::short(seed) }
     }
 
+    /// The plan for a seed with clients that use leases. The longer pauses leave time to get leases.
+    pub fn with_mounts(seed: u64) -> Self {
+        let plan = Self::of(seed);
+        Self {
+            clients: 0,
+            hot_clients: 3,
+            mounts: 3,
+            steps: plan.steps * 2 / 3,
+            moves: plan.moves / 2,
+            pause: plan.pause * 3,
+            ..plan
+        }
+    }
+
     fn hosts(&self) -> Hosts {
-        Hosts { mons: MONS, osds: OSDS, ranks: self.ranks, clients: self.clients + self.hot_clients }
+        Hosts { mons: MONS, osds: OSDS, ranks: self.ranks, clients: self.clients + self.hot_clients + self.mounts }
     }
 }
 
@@ -142,7 +163,12 @@ impl Outcome {
 
     /// Number of operations on shared names in two subtrees (R18).
     pub fn across(&self) -> u64 {
-        self.tallies.values().filter_map(|tally| tally.done.get(ACROSS)).sum()
+        self.count(ACROSS)
+    }
+
+    /// Number of operations that all clients have counted under a name.
+    pub fn count(&self, name: &str) -> u64 {
+        self.tallies.values().filter_map(|tally| tally.done.get(name)).sum()
     }
 }
 
@@ -247,7 +273,17 @@ impl Cluster {
         F: Future<Output = turmoil::Result> + 'static,
     {
         let (processes, control) = (Rc::clone(&self.processes), self.shared.control(&host));
+        let (shared, name) = (Arc::clone(&self.shared), host.clone());
+        let main = move |env: Env| {
+            lock(&shared.machines).insert(name.clone(), Machine::current(env.clone(), shared.control(&name)));
+            main(env)
+        };
         self.sim.host(host.clone(), move || Rc::clone(&processes).run(host.clone(), control.clone(), main.clone()));
+    }
+
+    /// Adds a host whose process only runs the work of [`Machine::run`].
+    pub fn idle_host(&mut self, host: &str) {
+        self.host(host.to_owned(), |_| std::future::pending());
     }
 
     /// Adds a host for whose end the run waits.
@@ -290,16 +326,19 @@ fn run_here(plan: &Plan) -> Result<Outcome, String> {
     let hosts = plan.hosts();
     let latency = Duration::from_millis(dice.random_range(2..20));
     let names = host_names(&hosts, &["admin", "verifier", DYING_CLIENT]);
-    let workers = hosts.clients + 1;
-    let mut shared = SharedState::new(plan.seed, MONS, OSDS, &names, workers, hosts.clients);
+    let checkers = plan.clients + plan.hot_clients + plan.mounts.min(1);
+    let mut shared = SharedState::new(plan.seed, MONS, OSDS, &names, checkers + 1, checkers);
     shared.repeats = Some(plan.seed);
     let mut cluster = Cluster::new(plan.seed, plan.limit, TICK, latency, hosts, shared);
     cluster.schedule = Schedule::new(plan.faults, &hosts, &mut dice);
     for client in 0..plan.clients {
         add_load(&mut cluster, plan, client);
     }
-    for client in plan.clients..hosts.clients {
+    for client in plan.clients..plan.clients + plan.hot_clients {
         add_hot(&mut cluster, plan, client);
+    }
+    if plan.mounts > 0 {
+        add_mounts(&mut cluster, plan);
     }
     add_mortal(&mut cluster, plan.seed);
     add_administrator(&mut cluster, plan);
@@ -452,18 +491,39 @@ fn add_load(cluster: &mut Cluster, plan: &Plan, number: u64) {
 
 fn add_hot(cluster: &mut Cluster, plan: &Plan, number: u64) {
     let (shared, seed, steps, host) = (Arc::clone(&cluster.shared), plan.seed, plan.steps, format!("client-{number}"));
-    let last = number + 1 == plan.hosts().clients;
+    let last = number + 1 == plan.clients + plan.hot_clients;
+    let is_mount = plan.mounts > 0 && !last;
     cluster.client(&host.clone(), move |env| async move {
         let client = connect(&env, CALL_DEADLINE).await?;
         // The last client sometimes gives up.
         let hasty = if last { SHORT_DEADLINE } else { CALL_DEADLINE };
         let mut hot = ContendingClient::new(client.with_deadline(hasty), number, seed, Arc::clone(&shared));
+        if is_mount {
+            hot.mount =
+                Some(Mount::start(Machine::current(env, shared.control(&host)), CacheOptions::default()).await?);
+        }
         hot.run(steps).await?;
         shared.worker_done();
         shared.wait_until_healed().await;
         hot.read_all().await?;
+        hot.unmount(&host).await?;
         lock(&shared.tallies).insert(host, hot.tally.clone());
         drop(hot);
+        client.close().await?;
+        shared.checker_done();
+        Ok(())
+    });
+}
+
+fn add_mounts(cluster: &mut Cluster, plan: &Plan) {
+    let (shared, seed, rows) = (Arc::clone(&cluster.shared), plan.seed, plan.steps / 2);
+    let numbers = plan.clients + plan.hot_clients..plan.hosts().clients;
+    let hosts: Vec<_> = numbers.map(|number| format!("client-{number}")).collect();
+    hosts.iter().for_each(|host| cluster.idle_host(host));
+    cluster.client("mounts", move |env| async move {
+        let client = connect(&env, NO_DEADLINE).await?;
+        let tally = MountLoad::run(&shared, client.clone(), hosts, seed, rows).await?;
+        lock(&shared.tallies).insert("mounts".to_owned(), tally);
         client.close().await?;
         shared.checker_done();
         Ok(())
@@ -504,6 +564,7 @@ fn add_administrator(cluster: &mut Cluster, plan: &Plan) {
                 DIRS.iter().chain([&SCRATCH]).chain(&MOVING_DIRS).map(move |dir| format!("/load-{number}/{dir}"));
             std::iter::once(format!("/load-{number}")).chain(below)
         });
+        let loads = loads.chain(mount_load::dirs().filter(|_| plan.mounts > 0));
         let mut administrator = Administrator {
             client: client.with_deadline(Duration::from_secs(10)),
             net: env.net,

@@ -11,6 +11,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::history::{Answer, Call, Event};
 use crate::load::Tally;
+use crate::mount::{Mount, PlainClient, Syscall};
 use crate::shared_state::{SharedState, lock};
 
 /// Directories in which the clients meet. Those of [`APART`] are usually different subtrees.
@@ -42,6 +43,8 @@ const SPACE_WEIGHTS: [usize; 8] = [0, 1, 2, 2, 2, 3, 3, 3];
 
 /// Name under which operations on two subtrees are counted.
 pub(crate) const ACROSS: &str = "hot: across subtrees";
+/// Signal that a mount has lost changes to the shared names (R40). The histories cannot be checked then.
+pub(crate) const HAS_LOST_CHANGES: &str = "hot: lost changes";
 /// Deadline for the creation of the directories at the beginning.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(90);
 /// Longest pause between two operations.
@@ -49,7 +52,9 @@ const MAX_PAUSE_MILLIS: u64 = 250;
 
 /// A client that works on shared names.
 pub(crate) struct ContendingClient {
-    client: Client,
+    plain: PlainClient,
+    /// The mount through which the operations run instead.
+    pub mount: Option<Mount>,
     number: u64,
     dice: ChaCha8Rng,
     counter: u64,
@@ -81,15 +86,14 @@ fn are_apart(map: &ClusterMap) -> bool {
     one != other
 }
 
-fn value_of(text: &[u8]) -> Result<u64, String> {
-    let text = String::from_utf8_lossy(text);
+fn value_of(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("I1: a name holds {text:?}, which nobody wrote"))
 }
 
 impl ContendingClient {
     pub fn new(client: Client, number: u64, seed: u64, shared: Arc<SharedState>) -> Self {
         let dice = ChaCha8Rng::seed_from_u64(seed.rotate_left(17) ^ number.wrapping_mul(0x85eb_ca6b));
-        Self { client, number, dice, counter: 0, shared, tally: Tally::default() }
+        Self { plain: PlainClient::new(client), mount: None, number, dice, counter: 0, shared, tally: Tally::default() }
     }
 
     /// Creates the directories, then runs `steps` random operations.
@@ -98,7 +102,7 @@ impl ContendingClient {
     /// An answer that is wrong whatever the other clients do.
     pub async fn run(&mut self, steps: u64) -> Result<(), String> {
         for dir in SHARED_DIRS {
-            let made = self.client.with_deadline(SETUP_TIMEOUT).create_dir_all(dir).await;
+            let made = self.plain.client.with_deadline(SETUP_TIMEOUT).create_dir_all(dir).await;
             made.map_err(|error| format!("mkdir {dir}: {error}"))?;
         }
         for _ in 0..steps {
@@ -135,7 +139,14 @@ impl ContendingClient {
 
     /// Runs an operation, and records its answer.
     async fn step(&mut self, space: &Space, call: Call) -> Result<(), String> {
-        let were_apart = are_apart(&self.client.map());
+        let call = match call {
+            _ if self.mount.is_none() => call,
+            // On a mount, these operations have several steps.
+            Call::Put(at, _) | Call::Link(at, _) => Call::Count(at),
+            Call::Read(at) if !space.links => Call::Count(at),
+            _ => call,
+        };
+        let were_apart = are_apart(&self.plain.client.map());
         let begun = self.shared.next_timestamp();
         let answer = self.call(space, call).await;
         let ended = match answer {
@@ -147,6 +158,14 @@ impl ContendingClient {
                 }
                 None
             }
+            // `unmount` checks whether the session was allowed to end.
+            Ok(Err(_)) if self.mount.as_ref().is_some_and(|mount| mount.cache.client().is_ended()) => return Ok(()),
+            // Another client has removed the symlink after the mount's lookup.
+            Ok(Err(error))
+                if self.mount.is_some() && matches!((call, error.errno()), (Call::Read(_), Errno::ESTALE)) =>
+            {
+                return Ok(());
+            }
             // The request was never sent.
             Ok(Err(error)) if error.is_retryable() => return Ok(()),
             Ok(Err(error)) => return Err(format!("{call:?} of {}: {error}", space.title)),
@@ -157,7 +176,7 @@ impl ContendingClient {
             (call, ended)
             && space.dir(one) != space.dir(other)
             && were_apart
-            && are_apart(&self.client.map())
+            && are_apart(&self.plain.client.map())
         {
             self.tally.count(ACROSS);
         }
@@ -167,47 +186,50 @@ impl ContendingClient {
     }
 
     async fn call(&self, space: &Space, call: Call) -> Result<Result<Answer, Error>, String> {
-        let (path, client) = (|at: usize| space.names[at], &self.client);
-        let done = match call {
-            Call::Create(at, value) => client.symlink(value.to_string(), path(at)).await,
-            Call::Put(at, value) => client.write(path(at), value.to_string()).await,
-            Call::Remove(at) => client.remove_file(path(at)).await,
-            Call::Rename(from, to) => client.rename(path(from), path(to)).await,
-            Call::Exchange(one, other) => client.exchange(path(one), path(other)).await,
-            Call::Link(old, new) => client.hard_link(path(old), path(new)).await,
-            Call::Read(at) if space.links => match client.read_link(path(at)).await {
-                Ok(target) => return value_of(target.as_os_str().as_encoded_bytes()).map(|v| Ok(Answer::Value(v))),
-                Err(error) => Err(error),
-            },
-            Call::Read(at) => match client.read(path(at)).await {
-                Ok(data) => return value_of(&data).map(|value| Ok(Answer::Value(value))),
-                Err(error) => Err(error),
-            },
-            Call::Count(at) => match client.symlink_metadata(path(at)).await {
-                Ok(found) => return Ok(Ok(Answer::Count(found.nlink()))),
-                Err(error) => Err(error),
-            },
-            Call::List(of) => match self.list(space, of).await {
-                Ok(names) => return Ok(Ok(Answer::Names(names))),
-                Err(error) => Err(error),
-            },
+        let path = |at: usize| space.names[at];
+        let value = if let Call::Create(_, value) | Call::Put(_, value) = call { value } else { 0 }.to_string();
+        let syscall = match call {
+            Call::Create(at, _) => Syscall::Symlink(path(at), &value),
+            Call::Put(at, _) => Syscall::Put(path(at), &value),
+            Call::Remove(at) => Syscall::Unlink(path(at)),
+            Call::Rename(from, to) => Syscall::Rename(path(from), path(to)),
+            Call::Exchange(one, other) => Syscall::Exchange(path(one), path(other)),
+            Call::Link(old, new) => Syscall::Link(path(old), path(new)),
+            Call::Read(at) if space.links => Syscall::ReadLink(path(at)),
+            Call::Read(at) => Syscall::Get(path(at)),
+            Call::Count(at) => Syscall::Stat(path(at)),
+            Call::List(of) => Syscall::List(space.dir(of.trailing_zeros() as usize)),
         };
-        Ok(match done {
-            Ok(()) => Ok(Answer::Done),
-            Err(error) if error.errno() == Errno::ENOENT => Ok(Answer::Absent),
-            Err(error) if error.errno() == Errno::EEXIST => Ok(Answer::Exists),
-            Err(error) => Err(error),
-        })
+        let answer = match &self.mount {
+            Some(mount) => mount.call(syscall).await,
+            None => self.plain.call(syscall).await,
+        };
+        Ok(Ok(match (answer, syscall) {
+            (Ok(text), Syscall::Get(_) | Syscall::ReadLink(_)) => Answer::Value(value_of(&text)?),
+            (Ok(text), Syscall::Stat(_)) => Answer::Count(value_of(text.split(' ').next().unwrap_or(""))? as u32),
+            (Ok(text), Syscall::List(dir)) => {
+                let index = |name| space.names.iter().position(|path| *path == format!("{dir}/{name}"));
+                Answer::Names(text.split(' ').filter_map(index).fold(0, |bits, at| bits | 1 << at))
+            }
+            (Ok(_), _) => Answer::Done,
+            (Err(error), _) if error.errno() == Errno::ENOENT => Answer::Absent,
+            (Err(error), _) if error.errno() == Errno::EEXIST => Answer::Exists,
+            (Err(error), _) => return Ok(Err(error)),
+        }))
     }
 
-    async fn list(&self, space: &Space, of: u8) -> Result<u8, Error> {
-        let dir = space.dir(of.trailing_zeros() as usize);
-        let (mut listing, mut found) = (self.client.read_dir(dir).await?, 0);
-        while let Some(entry) = listing.next_entry().await? {
-            let path = format!("{dir}/{}", String::from_utf8_lossy(entry.name()));
-            found |= space.names.iter().position(|name| *name == path).map_or(0, |at| 1 << at);
+    /// Ends the mount, if there is one.
+    ///
+    /// # Errors
+    /// The mount has lost changes or its session without a reason.
+    pub async fn unmount(&self, host: &str) -> Result<(), String> {
+        if let Some(mount) = &self.mount
+            && (mount.cache.client().is_ended() || mount.unmount().await.is_err())
+        {
+            self.shared.check_loss_is_allowed(host)?;
+            self.shared.signal(HAS_LOST_CHANGES);
         }
-        Ok(found)
+        Ok(())
     }
 
     /// Reads all names at the end of the run, so that the history contains the final state.

@@ -8,7 +8,7 @@ use rand_chacha::ChaCha8Rng;
 use turmoil::Sim;
 
 use crate::process::Processes;
-use crate::shared_state::SharedState;
+use crate::shared_state::{SharedState, lock};
 
 /// The first fault begins after this time, because the cluster has to start first.
 const QUIET: Duration = Duration::from_millis(2500);
@@ -211,7 +211,8 @@ pub(crate) fn between((one, other): (String, String), length: Duration, dice: &m
 /// The faults of a run in the order of time.
 #[derive(Default)]
 pub(crate) struct Schedule {
-    coming: BTreeMap<(Duration, u64), Fault>,
+    /// The faults that have not begun, each with its length.
+    coming: BTreeMap<(Duration, u64), (Fault, Duration)>,
     next: u64,
     done: Vec<Fault>,
     down: BTreeSet<String>,
@@ -234,19 +235,20 @@ impl Schedule {
         schedule.push(
             QUIET + Duration::from_millis(dice.random_range(DEATH_MILLIS)),
             Fault::Crash(DYING_CLIENT.to_owned()),
+            Duration::ZERO,
         );
         schedule
     }
 
     pub(crate) fn add(&mut self, at: Duration, (begin, end): Window) {
-        self.push(at, begin);
+        self.push(at, begin, end.as_ref().map_or(Duration::ZERO, |(length, _)| *length));
         if let Some((length, end)) = end {
-            self.push(at + length, end);
+            self.push(at + length, end, Duration::ZERO);
         }
     }
 
-    fn push(&mut self, at: Duration, fault: Fault) {
-        self.coming.insert((at, self.next), fault);
+    fn push(&mut self, at: Duration, fault: Fault, length: Duration) {
+        self.coming.insert((at, self.next), (fault, length));
         self.next += 1;
     }
 
@@ -255,7 +257,8 @@ impl Schedule {
         while let Some(entry) = self.coming.first_entry()
             && entry.key().0 <= sim.elapsed()
         {
-            let fault = entry.remove();
+            let (fault, length) = entry.remove();
+            lock(&shared.begun_faults).push((fault.clone(), length));
             self.apply(fault, sim, processes, shared);
         }
     }

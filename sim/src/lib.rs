@@ -8,6 +8,8 @@
 //! | `admin` | an administrator who splits, moves and merges subtrees during the run |
 //! | [`load`] | clients that work in their own directories |
 //! | `contention` | clients that work on the same names |
+//! | [`mount`], [`machine`] | clients with leases and a model of the kernel, each on its own host |
+//! | [`mount_load`] | mounts and a plain client that take turns in the same trees |
 //! | `dying_client` | a client that crashes with open files |
 //! | `duplicates` | requests that arrive a second time, late |
 //! | [`model`], [`history`], `verify` | checks: file contents, linearizability, records and objects |
@@ -25,7 +27,10 @@ pub mod faults;
 pub mod history;
 pub mod host_control;
 pub mod load;
+pub mod machine;
 pub mod model;
+pub mod mount;
+pub mod mount_load;
 mod net;
 mod process;
 pub mod script;

@@ -11,6 +11,7 @@ use pando_rpc::{Env, Shutdown};
 use crate::admin;
 use crate::cluster::{Cluster, MONS, OSDS, REPLICAS, connect, host_names, on_a_fresh_thread};
 use crate::faults::{self, Fault, Hosts};
+use crate::machine::Machine;
 use crate::shared_state::SharedState;
 use crate::verify::verify_records;
 
@@ -67,7 +68,7 @@ pub fn run_scripts(seed: u64, scripts: Vec<Script>) -> Result<(), String> {
 /// # Errors
 /// As [`run_scripts`].
 pub fn run_scripts_with_replicas(replicas: u32, seed: u64, scripts: Vec<Script>) -> Result<(), String> {
-    run(TIME_LIMIT, replicas, seed, scripts)
+    Setup { replicas, ..Setup::default() }.run(seed, scripts)
 }
 
 /// Runs scripts with another limit of virtual time.
@@ -75,25 +76,52 @@ pub fn run_scripts_with_replicas(replicas: u32, seed: u64, scripts: Vec<Script>)
 /// # Errors
 /// As [`run_scripts`].
 pub fn run_scripts_within(limit: Duration, seed: u64, scripts: Vec<Script>) -> Result<(), String> {
-    run(limit, REPLICAS, seed, scripts)
+    Setup { limit, ..Setup::default() }.run(seed, scripts)
 }
 
-fn run(limit: Duration, replicas: u32, seed: u64, scripts: Vec<Script>) -> Result<(), String> {
-    on_a_fresh_thread(format!("play-{seed}"), move || {
-        let hosts = Hosts { mons: MONS, osds: OSDS, ranks: RANKS, clients: 0 };
-        let others: Vec<&str> = scripts.iter().map(|(host, _)| *host).collect();
-        let mut shared = SharedState::new(seed, MONS, OSDS, &host_names(&hosts, &others), 1, 0);
-        shared.replicas = replicas;
-        let mut cluster = Cluster::new(seed, limit, TICK, LATENCY, hosts, shared);
-        for (name, script) in scripts {
-            let shared = Arc::clone(&cluster.shared);
-            cluster.client(name, move |env| async move {
-                script(ScriptHost { shared, env }).await.map_err(|error| format!("{name}: {error}"))?;
-                Ok(())
-            });
-        }
-        cluster.drive()
-    })
+/// Parameters of a scripted test.
+#[derive(Clone, Copy, Debug)]
+pub struct Setup {
+    /// Maximum virtual time.
+    pub limit: Duration,
+    /// Time for which each host runs before the next one does. Long waits cost less with a longer tick.
+    pub tick: Duration,
+    /// Number of replicas in both pools.
+    pub replicas: u32,
+    /// Further hosts without a script, for [`ScriptHost::machine`].
+    pub idle_hosts: &'static [&'static str],
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        Self { limit: TIME_LIMIT, tick: TICK, replicas: REPLICAS, idle_hosts: &[] }
+    }
+}
+
+impl Setup {
+    /// Runs scripts on one cluster until all have ended.
+    ///
+    /// # Errors
+    /// As [`run_scripts`].
+    pub fn run(self, seed: u64, scripts: Vec<Script>) -> Result<(), String> {
+        let Self { limit, tick, replicas, idle_hosts } = self;
+        on_a_fresh_thread(format!("play-{seed}"), move || {
+            let hosts = Hosts { mons: MONS, osds: OSDS, ranks: RANKS, clients: 0 };
+            let others: Vec<&str> = scripts.iter().map(|(host, _)| *host).chain(idle_hosts.iter().copied()).collect();
+            let mut shared = SharedState::new(seed, MONS, OSDS, &host_names(&hosts, &others), 1, 0);
+            shared.replicas = replicas;
+            let mut cluster = Cluster::new(seed, limit, tick, LATENCY, hosts, shared);
+            idle_hosts.iter().for_each(|host| cluster.idle_host(host));
+            for (name, script) in scripts {
+                let shared = Arc::clone(&cluster.shared);
+                cluster.client(name, move |env| async move {
+                    script(ScriptHost { shared, env }).await.map_err(|error| format!("{name}: {error}"))?;
+                    Ok(())
+                });
+            }
+            cluster.drive()
+        })
+    }
 }
 
 fn text(error: impl std::fmt::Display) -> String {
@@ -121,6 +149,11 @@ impl ScriptHost {
     /// Network and clocks of this host.
     pub fn env(&self) -> Env {
         Env { shutdown: Shutdown::default(), ..self.env.clone() }
+    }
+
+    /// Returns the present process of a daemon or of an idle host.
+    pub fn machine(&self, host: &str) -> Machine {
+        self.shared.machine(host)
     }
 
     /// Injects a fault now.

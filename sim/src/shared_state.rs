@@ -11,10 +11,11 @@ use pando_osd::engine::memory::MemoryEngine;
 
 use crate::cluster::REPLICAS;
 use crate::disk::SimDisk;
-use crate::faults::Window;
+use crate::faults::{Fault, Window};
 use crate::history::Event;
 use crate::host_control::HostControl;
 use crate::load::Tally;
+use crate::machine::Machine;
 
 const ENGINE_BYTES: u64 = 1 << 30;
 /// Time between two checks of a condition.
@@ -22,6 +23,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum error of a clock's speed, in millionths. Two clocks then differ by less than the 5 % that leases allow for
 /// (R13).
 const MAX_DRIFT_PPM: i64 = 20_000;
+/// Time after which a client replaces a lease stream that the rank does not read.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shortest sum of faults after which a rank may not have heard a client for 10 s (R40). It is longer than each single
+/// random fault; the rest is the time for a new connection.
+const MIN_SILENCE: Duration = Duration::from_secs(7);
 
 /// State that all hosts of a run share.
 pub(crate) struct SharedState {
@@ -30,6 +36,10 @@ pub(crate) struct SharedState {
     /// The engines in `engines`, with access to their simulated disks.
     osd_disks: Vec<Arc<MemoryEngine>>,
     controls: BTreeMap<String, HostControl>,
+    /// The last process of each host that can crash.
+    pub machines: Mutex<BTreeMap<String, Machine>>,
+    /// The faults that have begun, each with its length.
+    pub begun_faults: Mutex<Vec<(Fault, Duration)>>,
     is_created: AtomicBool,
     replacing: Mutex<Replacing>,
     boots: AtomicU64,
@@ -88,6 +98,8 @@ impl SharedState {
             engines: osd_disks.iter().map(|disk| Arc::clone(disk) as Arc<dyn Engine>).collect(),
             osd_disks,
             controls: hosts.iter().enumerate().map(|(at, host)| (host.clone(), HostControl::new(drift(at)))).collect(),
+            machines: Mutex::default(),
+            begun_faults: Mutex::default(),
             is_created: AtomicBool::new(false),
             replacing: Mutex::new(Replacing::Unjoined),
             boots: AtomicU64::new(seed << 16),
@@ -109,6 +121,26 @@ impl SharedState {
 
     pub fn control(&self, host: &str) -> HostControl {
         self.controls.get(host).cloned().unwrap_or_default()
+    }
+
+    pub fn machine(&self, host: &str) -> Machine {
+        lock(&self.machines)[host].clone()
+    }
+
+    /// Checks that the faults so far can explain that a mount has lost changes (R40).
+    pub fn check_loss_is_allowed(&self, host: &str) -> Result<(), String> {
+        let silence = |(fault, length): &(Fault, Duration)| match fault {
+            Fault::Freeze(one) if one == host => *length,
+            Fault::Cut(a, b) | Fault::CutOneWay(a, b) | Fault::Hold(a, b) if a == host || b == host => *length,
+            Fault::PauseReads(daemon, _) if daemon.starts_with("mds") => STREAM_TIMEOUT.min(*length),
+            _ => Duration::ZERO,
+        };
+        match lock(&self.begun_faults).iter().map(silence).sum() {
+            sum if MIN_SILENCE > sum => {
+                Err(format!("R42: {host} has lost changes, but was silent for {sum:?} at most"))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub fn power_cut(&self, host: &str) {

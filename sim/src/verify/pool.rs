@@ -91,7 +91,8 @@ impl Pool {
                 self.lists.insert(subtree, list.shards.into_iter().collect());
             }
             Some(key @ Key::Transaction(..)) => self.transactions.push(key),
-            Some(Key::BackLink(..) | Key::Body(_) | Key::Completed(..) | Key::Log(..)) => {}
+            Some(Key::BackLink(..) | Key::Body(_) | Key::Completed(..)) => {}
+            Some(key @ Key::Log(..)) => return Err(format!("R36: {key:?} is left")),
             None => self.add_fence(shard, &key, value)?,
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! Runs of the whole cluster, each decided by a seed.
 
 mod full;
+mod leases;
 mod partitions;
 mod scenarios;
 mod sweep;
@@ -11,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use pando_sim::cluster::{Outcome, Plan, run};
+use pando_sim::mount_load::{LOCAL_CALLS, LOSSES};
 
 /// Number of seeds in the short suite. These variables change it:
 /// - PANDO_SIM_SEEDS=N runs N seeds, from PANDO_SIM_FIRST=S on.
@@ -20,8 +22,10 @@ use pando_sim::cluster::{Outcome, Plan, run};
 ///
 /// `--profile sim` is several times as fast.
 const SEEDS: u64 = 4;
-/// Name of the test below, for child processes.
-const NAME: &str = "every_seed_keeps_what_was_acknowledged";
+/// Number of seeds with mounts in the short suite. The same variables change it.
+const SEEDS_WITH_MOUNTS: u64 = 2;
+/// Smallest average number of calls in a run that mounts answer without the cluster.
+const LEAST_LOCAL_CALLS: u64 = 50;
 /// Longest real time of a run. A longer run is stuck.
 const LIMIT: Duration = Duration::from_secs(300);
 /// Largest percentage of histories that the checker may leave undecided.
@@ -48,6 +52,10 @@ struct Sum {
     across: u64,
     /// Number of runs in which a client crashed with an open file without a name.
     bereft: u64,
+    /// Number of calls that mounts have answered without the cluster.
+    local: u64,
+    /// Number of times that a mount has reported lost changes.
+    losses: u64,
 }
 
 impl Sum {
@@ -61,22 +69,28 @@ impl Sum {
             seconds: outcome.elapsed.as_secs(),
             across: outcome.across(),
             bereft: u64::from(outcome.died_with_open_orphan),
+            local: outcome.count(LOCAL_CALLS),
+            losses: outcome.count(LOSSES),
         }
     }
 
     fn say(&self) -> String {
-        let Self { runs, operations, faults, histories, undecided, seconds, across, bereft } = self;
-        format!("{SAID} {runs} {operations} {faults} {histories} {undecided} {seconds} {across} {bereft}")
+        let Self { runs, operations, faults, histories, undecided, seconds, across, bereft, local, losses } = self;
+        format!(
+            "{SAID} {runs} {operations} {faults} {histories} {undecided} {seconds} {across} {bereft} {local} {losses}"
+        )
     }
 
     /// Parses the report of a child process.
     fn heard(text: &str) -> Option<Self> {
         let line = text.lines().find_map(|line| line.strip_prefix(SAID))?;
         let figures: Vec<u64> = line.split_whitespace().map_while(|figure| figure.parse().ok()).collect();
-        let &[runs, operations, faults, histories, undecided, seconds, across, bereft] = figures.as_slice() else {
+        let &[runs, operations, faults, histories, undecided, seconds, across, bereft, local, losses] =
+            figures.as_slice()
+        else {
             return None;
         };
-        Some(Self { runs, operations, faults, histories, undecided, seconds, across, bereft })
+        Some(Self { runs, operations, faults, histories, undecided, seconds, across, bereft, local, losses })
     }
 
     fn add(&mut self, other: &Self) {
@@ -88,16 +102,32 @@ impl Sum {
         self.seconds += other.seconds;
         self.across += other.across;
         self.bereft += other.bereft;
+        self.local += other.local;
+        self.losses += other.losses;
     }
 }
 
 #[test]
 fn every_seed_keeps_what_was_acknowledged() {
+    run_seeds("every_seed_keeps_what_was_acknowledged", Plan::of, SEEDS);
+}
+
+#[test]
+fn every_seed_shows_all_mounts_the_same_state() {
+    let Sum { runs, local, losses, .. } =
+        run_seeds("every_seed_shows_all_mounts_the_same_state", Plan::with_mounts, SEEDS_WITH_MOUNTS);
+    println!("{local} calls did not wait for the cluster; mounts have reported {losses} losses");
+    assert!(local >= runs * LEAST_LOCAL_CALLS, "R37: the mounts have hardly used their leases");
+}
+
+/// Runs the plans of many seeds. `test` is the name of the calling test, for child processes. Returns their sums.
+fn run_seeds(test: &'static str, plan: fn(u64) -> Plan, seeds: u64) -> Sum {
     if let Some(seed) = number("PANDO_SIM_SEED") {
-        return run_one(seed);
+        run_one(test, plan(seed));
+        return Sum::default();
     }
     let first = number("PANDO_SIM_FIRST").unwrap_or(1);
-    let end = first + number("PANDO_SIM_SEEDS").unwrap_or(SEEDS);
+    let end = first + number("PANDO_SIM_SEEDS").unwrap_or(seeds);
     let seconds = Duration::from_secs(number("PANDO_SIM_SECONDS").unwrap_or(u64::from(u32::MAX)));
     let (next, failed, sum) = (AtomicU64::new(first), Mutex::new(Vec::new()), Mutex::new(Sum::default()));
     let begun = Instant::now();
@@ -111,7 +141,7 @@ fn every_seed_keeps_what_was_acknowledged() {
                     if seed >= end || begun.elapsed() > seconds {
                         return;
                     }
-                    match in_a_child(seed) {
+                    match in_a_child(test, seed) {
                         Ok(one) => sum.lock().unwrap().add(&one),
                         Err(output) => {
                             println!("{output}");
@@ -138,7 +168,7 @@ fn every_seed_keeps_what_was_acknowledged() {
         sum.bereft
     );
     failed.sort_unstable();
-    let again: Vec<String> = failed.iter().map(|seed| format!("  {}", to_repeat(*seed))).collect();
+    let again: Vec<String> = failed.iter().map(|seed| format!("  {}", to_repeat(test, *seed))).collect();
     assert!(failed.is_empty(), "seeds that failed: {failed:?}. To repeat them:\n{}", again.join("\n"));
     let most = (sum.histories * MOST_UNDECIDED_PERCENT).div_ceil(100);
     assert!(sum.undecided <= most, "I5: {} of {} histories could not be judged", sum.undecided, sum.histories);
@@ -146,25 +176,27 @@ fn every_seed_keeps_what_was_acknowledged() {
     assert!(sum.bereft * 2 >= sum.runs, "R19: only {} of {} clients died with files open", sum.bereft, sum.runs);
     let least = number("PANDO_SIM_LEAST").unwrap_or(0);
     assert!(sum.runs >= least, "only {} seeds in {:?}; at least {least} are wanted", sum.runs, begun.elapsed());
+    sum
 }
 
 /// Runs a seed in this process, and prints the result.
-fn run_one(seed: u64) {
+fn run_one(test: &'static str, plan: Plan) {
+    let seed = plan.seed;
     // The thread ends with the process.
     std::thread::spawn(move || {
         std::thread::sleep(LIMIT);
-        eprintln!("seed {seed} does not end; {}", to_repeat(seed));
+        eprintln!("seed {seed} does not end; {}", to_repeat(test, seed));
         std::process::exit(3);
     });
-    match run(Plan::of(seed)) {
+    match run(plan) {
         Ok(outcome) => println!("seed {seed}: {outcome:?}\n{}", Sum::of(&outcome).say()),
-        Err(error) => panic!("{error}\nto repeat it: {}", to_repeat(seed)),
+        Err(error) => panic!("{error}\nto repeat it: {}", to_repeat(test, seed)),
     }
 }
 
 /// Returns the command that repeats a seed with the current build profile.
-fn to_repeat(seed: u64) -> String {
-    to_repeat_with(&format!("PANDO_SIM_SEED={seed}"), NAME)
+fn to_repeat(test: &str, seed: u64) -> String {
+    to_repeat_with(&format!("PANDO_SIM_SEED={seed}"), test)
 }
 
 fn to_repeat_with(variables: &str, test: &str) -> String {
@@ -179,10 +211,10 @@ fn to_repeat_with(variables: &str, test: &str) -> String {
 }
 
 /// Runs a seed in a child process. The error contains the whole output of the child.
-fn in_a_child(seed: u64) -> Result<Sum, String> {
+fn in_a_child(test: &str, seed: u64) -> Result<Sum, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut child = Command::new(program);
-    child.args([NAME, "--exact", "--nocapture"]).env("PANDO_SIM_SEED", seed.to_string());
+    child.args([test, "--exact", "--nocapture"]).env("PANDO_SIM_SEED", seed.to_string());
     let output = child.output().map_err(|error| error.to_string())?;
     let [out, err] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
     match Sum::heard(&out).filter(|_| output.status.success()) {

@@ -16,8 +16,8 @@ use pando_sim::script::{Script, ScriptHost, run_scripts, script};
 const LONG: Duration = Duration::from_secs(4);
 /// Time that is longer than the delivery of a message, with its immediate effects.
 const SHORT: Duration = Duration::from_millis(60);
-const MONS: [&str; 3] = ["mon-1", "mon-2", "mon-3"];
-const OSDS: [&str; 3] = ["osd-1", "osd-2", "osd-3"];
+pub(crate) const MONS: [&str; 3] = ["mon-1", "mon-2", "mon-3"];
+pub(crate) const OSDS: [&str; 3] = ["osd-1", "osd-2", "osd-3"];
 
 pub(crate) type Scene = Result<(), String>;
 
@@ -60,7 +60,7 @@ async fn comes_true(client: &Client, path: &str, want: &str) -> Scene {
 }
 
 /// Crashes the owner of a subtree. The next owner has an empty cache.
-async fn with_a_cold_cache(cluster: &ScriptHost, client: &Client, subtree: SubtreeId) -> Scene {
+pub(crate) async fn with_a_cold_cache(cluster: &ScriptHost, client: &Client, subtree: SubtreeId) -> Scene {
     let before = owner(client, subtree);
     cluster.inject(Fault::Crash(format!("mds-{}", before.0))).await;
     cluster.until("somebody else owns it", || owner(client, subtree) != before).await?;

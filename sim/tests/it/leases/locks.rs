@@ -1,0 +1,57 @@
+//! File locks (R49).
+
+use pando_client::{FileLock, LockKind};
+
+use super::*;
+
+/// Asks for a write lock. Returns the session whose lock prevents that.
+async fn try_lock(mount: &Mount, path: &str, is_flock: bool) -> Option<u64> {
+    let lock = FileLock { owner: 1, kind: LockKind::Write.into(), end: u64::MAX, is_flock, ..FileLock::default() };
+    mount.with_inode(path, async |file| file.lock(lock, false).await).await.unwrap().map(|held| held.client_id)
+}
+
+async fn try_both_locks(mount: &Mount, path: &str) -> [Option<u64>; 2] {
+    [try_lock(mount, path, false).await, try_lock(mount, path, true).await]
+}
+
+#[test]
+fn s26_locks_survive_failover_move_and_rename_and_end_with_the_session() {
+    scenario(async |world @ World { a, b, c, .. }| {
+        let holder = &mount(&world.cluster, "others").await;
+        let refused = [Some(holder.cache.client().id().0); 2];
+        lease_exclusively(holder, D).await;
+        assert_eq!(try_both_locks(holder, X).now_or_never(), Some([None; 2]));
+        // The locks are unsent at the first failover, and durable at the second one.
+        for _ in 0..2 {
+            world.fail_over().await;
+            assert_eq!(try_both_locks(b, X).await, refused);
+        }
+        world.move_to((owner(c, world.subtree).0 + 1) % 3).await;
+        assert_eq!(try_both_locks(b, X).await, refused);
+        c.rename(X, "/x").await.unwrap();
+        cache_path(b, "/x").await;
+        assert_eq!(try_both_locks(b, "/x").now_or_never(), Some(refused));
+        holder.unmount().await.unwrap();
+        let locking = async {
+            while try_both_locks(b, "/x").await != [None; 2] {
+                sleep(TICK).await
+            }
+        };
+        takes(..SECOND, locking).await;
+        assert_eq!(try_both_locks(a, "/x").await, [Some(b.cache.client().id().0); 2]);
+    });
+}
+
+#[test]
+fn s26_locks_of_a_killed_client_end_with_its_session() {
+    scenario_with(4 * TICK, async |world @ World { b, .. }| {
+        let holder = &mount(&world.cluster, "others").await;
+        assert_eq!(try_lock(holder, X, true).await, None);
+        assert!(try_lock(b, X, true).await.is_some());
+        world.inject(Fault::Crash, "others").await;
+        while try_lock(b, X, true).await.is_some() {
+            sleep(CALL_TIME).await;
+        }
+        assert!(world.c.map().session_has_ended(holder.cache.client().id()));
+    });
+}
