@@ -86,6 +86,8 @@ struct Shard {
     open: Option<BatchId>,
     /// Batches with a part that is not in the shard yet, in order.
     queue: VecDeque<BatchId>,
+    /// The last batch that has left `queue`. The shard ignores commits with lower numbers (R2).
+    last_committed: Option<BatchId>,
     /// A commit to this shard was sent and not answered.
     in_flight: bool,
     /// Bytes of batches that were begun in another shard and have a part for this one (see [`MAX_REDO_BYTES`]).
@@ -199,7 +201,7 @@ impl Pipeline {
     /// Adds a shard to an open batch, if the batches of the shard stay in the order of their numbers (R2).
     fn extend(&mut self, id: BatchId, shard: ShardId) {
         let (Some(batch), Some(state)) = (self.batches.get_mut(&id), self.shards.get_mut(&shard)) else { return };
-        let is_last = state.queue.back().is_none_or(|last| *last < id);
+        let is_last = state.queue.back().copied().or(state.last_committed) < Some(id);
         if batch.stage != Stage::Open || batch.is_full(&self.limits) || !state.is_ready() || !is_last {
             return;
         }
@@ -239,6 +241,7 @@ impl Pipeline {
     pub fn committed(&mut self, shard: ShardId, id: BatchId) -> Progress {
         let state = self.shards.get_mut(&shard).expect("R3: commits go to known shards");
         assert_eq!(state.queue.pop_front(), Some(id), "R2: batches enter a shard in order");
+        assert!(state.last_committed.replace(id) < Some(id), "R2: the numbers of batches rise in each shard");
         state.in_flight = false;
         if state.queue.is_empty() {
             self.shards_with_queue.remove(&shard);

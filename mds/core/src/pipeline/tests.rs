@@ -197,6 +197,15 @@ impl World {
         }
     }
 
+    fn overtake(&mut self, slow: u16) {
+        loop {
+            self.raise_fence(0);
+            self.send(&BTreeSet::from([slow]));
+            let Some(index) = self.in_flight.iter().position(|(commit, _)| commit.shard.0 != slow) else { return };
+            self.acknowledge(index);
+        }
+    }
+
     fn forget(&mut self, op: u64) {
         let batch = self.ops[op as usize].batch;
         if self.pipeline.is_durable(batch) && self.forgotten.insert(op) {
@@ -270,7 +279,13 @@ impl World {
 #[derive(Clone, Debug)]
 enum Step {
     Operate(BTreeSet<u16>, u64, Vec<prop::sample::Index>, Option<u8>),
-    Send { held: BTreeSet<u16> },
+    Send {
+        held: BTreeSet<u16>,
+    },
+    /// Sends and answers all commits, except those for one slow shard.
+    Overtake {
+        slow: u16,
+    },
     Apply(usize),
     Acknowledge(usize),
     Fence(usize),
@@ -288,6 +303,7 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (shards, 0..3_u64, prop::collection::vec(index, 0..3), prop::option::of(0..2_u8))
             .prop_map(|(shards, slot, looks, log)| Step::Operate(shards, slot, looks, log)),
         5 => prop::collection::btree_set(0..SHARDS, 0..3).prop_map(|held| Step::Send { held }),
+        4 => (0..SHARDS).prop_map(|slow| Step::Overtake { slow }),
         2 => (0..4_usize).prop_map(Step::Apply),
         5 => (0..4_usize).prop_map(Step::Acknowledge),
         2 => (0..4_usize).prop_map(Step::Fence),
@@ -309,6 +325,7 @@ proptest! {
             match step {
                 Step::Operate(shards, slot, looks, log) => world.operate(shards, slot, &looks, log),
                 Step::Send { held } => world.send(&held),
+                Step::Overtake { slow } => world.overtake(slow),
                 Step::Apply(index) => world.apply(index),
                 Step::Acknowledge(index) => world.acknowledge(index),
                 Step::Fence(pick) => world.raise_fence(pick),
@@ -409,6 +426,16 @@ fn r38_an_entry_waits_for_the_sent_batch_of_its_log_in_another_shard() {
     assert_eq!(pipeline.next_commits(), []);
     pipeline.committed(ShardId(0), first);
     assert_eq!(pipeline.next_commits()[0].batch, second);
+}
+
+#[test]
+fn r2_an_open_batch_does_not_grow_into_a_shard_that_has_a_later_batch() {
+    let mut pipeline = ready_pipeline();
+    let open = pipeline.admit_after(None, &[write(0, 1)], &[]);
+    let later = pipeline.admit(&[write(1, 2)], &[], None);
+    pipeline.next_commit(ShardId(1));
+    pipeline.committed(ShardId(1), later);
+    assert!(pipeline.admit_after(Some(open), &[write(1, 3)], &[]) > later);
 }
 
 #[test]
