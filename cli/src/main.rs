@@ -122,7 +122,8 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
 fn log_to_stderr(command: &Command, verbose: bool) {
     let default = match (command, verbose) {
         (_, true) => "info,pando=debug,fjall=warn,lsm_tree=warn",
-        (Command::Up(_) | Command::Mount(_), false) => "warn",
+        // fuser warns of each optional request that the mount leaves to the kernel.
+        (Command::Up(_) | Command::Mount(_), false) => "warn,fuser=error",
         _ => "error",
     };
     pando_rpc::log_to_stderr(default);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use pando_local_cluster::process::{Daemons, Process, program};
 use rustix::process::Signal;
 
-use crate::{LIMIT, failure, pando, stdout};
+use crate::{LIMIT, failure, objects, pando, stdout};
 
 struct Mounted {
     process: Process,
@@ -115,7 +115,12 @@ fn synced_files_survive_the_death_of_any_process_during_a_build() {
         check_build(&observer.dir.join(victim), synced);
         mount.process.end_by(Signal::TERM, LIMIT).unwrap();
     }
-    println!("{}", stdout(&pando(&mons, &["fsck"])));
+    // The files that the killed mounts had open are removed soon after their sessions have ended.
+    let (begin, report) = (Instant::now(), || objects(&stdout(&pando(&mons, &["--json", "fsck"]))).pop().unwrap());
+    while report()["open_without_name"] != 0 {
+        assert!(begin.elapsed() < LIMIT, "inodes have leaked: {}", report());
+    }
+    assert_eq!(report()["verdict"], "clean");
 }
 
 #[test]

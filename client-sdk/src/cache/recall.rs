@@ -15,7 +15,7 @@ use super::Cache;
 use super::state::{Lease, State};
 
 /// Time between two checks for leases that have ended by time.
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Time between two searches for leases that are not needed.
 const GIVE_BACK_INTERVAL: Duration = Duration::from_secs(1);
 /// An exclusive lease becomes a shared lease after this time without a change (R35).

@@ -14,6 +14,7 @@ use pando_proto::mds::{Acquire, DirectoryLease, InodeRecord, WantedRecords};
 use pando_proto::{Errno, Ino, Rank, SubtreeId};
 use tonic::transport::Channel;
 
+use super::recall::CHECK_INTERVAL;
 use super::stream::Stream;
 use super::write_back::DirtyFile;
 use super::{CacheOptions, Coverage};
@@ -179,7 +180,7 @@ impl State {
                 return Err(Need::Rank);
             }
             lease.used_at = now;
-            is_covered &= lease.ends_at.is_none() && now < stream.shared_until;
+            is_covered &= lease.ends_at.is_none() && now + CHECK_INTERVAL < stream.shared_until;
         }
         if dirs.is_empty() { Err(Need::Rank) } else { Ok(is_covered.then_some(Coverage(self.invalidations))) }
     }
