@@ -529,3 +529,18 @@ async fn every_file_is_there_once_whichever_rank_dies() {
     .await;
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_rename_between_two_names_of_one_file_needs_no_permission() {
+    let cluster = with_cluster(ranks(3), |cluster, client| async move {
+        two(&cluster, &client).await;
+        client.write("/a/file", "content").await.unwrap();
+        client.hard_link("/a/file", "/b/link").await.unwrap();
+        let stranger = client.as_user(54_321, 54_321, []);
+        stranger.rename("/a/file", "/b/link").await.unwrap();
+        assert_eq!(stranger.rename("/a/file", "/b/other").await.unwrap_err().errno(), Errno::EACCES);
+        assert_eq!(client.metadata("/a/file").await.unwrap().nlink(), 2);
+        cluster
+    });
+    cluster.await.shutdown().await;
+}

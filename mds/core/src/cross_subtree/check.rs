@@ -102,10 +102,11 @@ fn check_name(
     if entry.slash && last != Some(FileKind::Directory) {
         return Err(Errno::ENOTDIR.into());
     }
-    check_refusal(op, CheckStage::Slash)?;
+    // Both names belong to one inode, so nothing is done, not even a check of permissions (rename(2)).
     if entry.found.is_some_and(|other| other.ino.0 == insertion.ino) {
         return Ok(false);
     }
+    check_refusal(op, CheckStage::Slash)?;
     who.check(&entry.dir_inode, WRITE | EXECUTE)?;
     check_refusal(op, CheckStage::Permission)?;
     prepared.insertion = Some(NameInsertion { replaces: 0, replaced_is_remote: false, ..insertion.clone() });

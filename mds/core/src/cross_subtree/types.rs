@@ -133,7 +133,7 @@ pub enum CheckStage {
     Path,
     /// The kind of the name, and the removal of the directory.
     Name,
-    /// The slash after the name.
+    /// The slash after the name, and the comparison of the inodes of both names.
     Slash,
     /// The permission to write to the directory.
     Permission,

@@ -98,7 +98,7 @@ impl Subtree {
         if let Some(request) = &mut round.request {
             request.probe = true;
         }
-        let (refusal, directory) = (op.refusal, op.directory);
+        let (refusal, directory, reply) = (op.refusal, op.directory, op.reply.clone());
         let (control, maps) = (self.control.clone(), self.maps.clone());
         let id = job.id;
         self.jobs.park(job);
@@ -108,6 +108,9 @@ impl Subtree {
                     Err(SplitFailure::Refused(error))
                 }
                 (RoundOutcome::Elsewhere(crossing, _), _) => Err(SplitFailure::Elsewhere(crossing)),
+                (RoundOutcome::Unchanged(_), Some(_)) => {
+                    Err(SplitFailure::Unchanged(Box::new(OperationResult { result: reply })))
+                }
                 // The operation is tried again.
                 (RoundOutcome::Busy(_) | RoundOutcome::Unchanged(_), _) => Ok(()),
                 (RoundOutcome::Prepared(_), Some(refusal)) => Err(SplitFailure::Refused(Error::posix(refusal.errno))),
@@ -127,6 +130,10 @@ impl Subtree {
             Ok(()) => self.retry_later(job),
             Err(SplitFailure::Refused(error)) => self.fail_when_durable(job, error, reads),
             Err(SplitFailure::Elsewhere(crossing)) => self.redirect_to(job, &crossing, reads),
+            Err(SplitFailure::Unchanged(result)) => {
+                self.release_job(&job);
+                self.reply_when_durable(job, *result, reads, None);
+            }
         }
     }
 

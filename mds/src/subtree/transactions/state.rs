@@ -26,6 +26,8 @@ pub(crate) enum Step {
 
 /// Why a directory did not become a subtree.
 pub(crate) enum SplitFailure {
+    /// Both names belong to one inode, so the operation succeeds without a change.
+    Unchanged(Box<pando_proto::mds::OperationResult>),
     /// The operation is refused.
     Refused(Error),
     /// The new name is in another subtree.
