@@ -53,7 +53,7 @@ pub enum MountError {
     )]
     NoFuse,
     /// This user may not mount.
-    #[error("this user may not mount {0}: run as root, or install the package fuse3")]
+    #[error("this user may not mount {0}: run as root, or install fuse3 and give the user access to /dev/fuse")]
     NotPermitted(PathBuf),
     /// Any other error of the operating system.
     #[error("cannot mount {0}: {1}")]
