@@ -6,6 +6,7 @@ mod files;
 mod find;
 mod fsck;
 mod mount;
+mod pool;
 mod setting;
 mod size;
 mod subtree;
@@ -22,6 +23,7 @@ pub use files::{
 pub use find::{Comparison, FileType, FindArgs, with_long_flags};
 pub use fsck::FsckArgs;
 pub use mount::{MountArgs, UmountArgs};
+pub use pool::{PoolCommand, PoolName};
 pub use setting::{InlineCommand, SettingCommand};
 pub use subtree::{BalancerCommand, SubtreeArgs, SubtreeCommand, SubtreeName};
 pub use up::{Engine, UpArgs};
@@ -113,6 +115,9 @@ pub enum Command {
     /// Object storage daemons.
     #[command(subcommand)]
     Osd(OsdCommand),
+    /// Pools, and the stores that hold them.
+    #[command(subcommand)]
+    Pool(PoolCommand),
     /// Placement groups.
     #[command(subcommand)]
     Pg(PgCommand),

@@ -109,6 +109,7 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Inline(command) => verbs::inline::run(session, command).await,
         Command::Osd(command) => verbs::osd::run(session, command).await.map_err(Failure::by_state),
         Command::Pg(command) => verbs::pg::run(session, command).await.map_err(Failure::by_state),
+        Command::Pool(command) => verbs::pool::run(session, command).await,
         Command::Mon(command) => verbs::mon::run(session, command).await,
         Command::Rank(command) => verbs::rank::run(session, command).await.map_err(Failure::by_state),
         Command::Cache(args) => verbs::cache::run(session, args).await.map_err(Failure::by_state),
@@ -123,7 +124,7 @@ fn log_to_stderr(command: &Command, verbose: bool) {
     let default = match (command, verbose) {
         (_, true) => "info,pando=debug,fjall=warn,lsm_tree=warn",
         // fuser warns of each optional request that the mount leaves to the kernel.
-        (Command::Up(_) | Command::Mount(_), false) => "warn,fuser=error",
+        (Command::Up(_) | Command::Mount(_), false) => "warn,fuser=error,slatedb=error",
         _ => "error",
     };
     pando_rpc::log_to_stderr(default);

@@ -64,13 +64,17 @@ impl Session {
 
     /// Connects to the mons only, without a session.
     pub fn admin(&self) -> Result<AdminClient, Failure> {
-        let mon = MonClient::new(Arc::new(TcpNet), self.mons.clone())?;
-        Ok(mon.with_limit(self.connect_limit()).admin())
+        Ok(self.mon()?.admin())
+    }
+
+    /// Creates a client of the mons.
+    pub fn mon(&self) -> Result<MonClient, Failure> {
+        Ok(MonClient::new(Arc::new(TcpNet), self.mons.clone())?.with_limit(self.connect_limit()))
     }
 
     /// Connects to the mons only, and follows the cluster map until `shutdown`.
     pub async fn watch_map(&self, shutdown: Shutdown) -> Result<MapWatch, Failure> {
-        let mon = MonClient::new(Arc::new(TcpNet), self.mons.clone())?.with_limit(self.connect_limit());
+        let mon = self.mon()?;
         let map = mon.get_map(Epoch(0)).await.map_err(|error| self.unreachable(error))?;
         Ok(mon.watch(map, shutdown))
     }

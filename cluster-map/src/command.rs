@@ -157,13 +157,19 @@ pub enum Command {
     /// Stores the inline limits that the roots of child subtrees inherit.
     #[prost(message, tag = "37")]
     SetInheritedLimits(SetInheritedLimits),
+    /// Replaces the external stores, if the new version follows the one in the map.
+    #[prost(message, tag = "38")]
+    SetStores(pando_proto::mon::Stores),
+    /// Makes a placement group a shared one, because its primary has copied all content to the bucket (R53).
+    #[prost(message, tag = "39")]
+    ConfirmUpload(ConfirmMember),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Envelope {
     #[prost(
         oneof = "Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39"
     )]
     command: Option<Command>,
 }

@@ -124,6 +124,7 @@ impl ClusterMap {
             rank_incarnation_floor: self.rank_incarnation_floor,
             transactions: self.transactions.iter().map(|(id, known)| known.to_proto(*id)).collect(),
             longer_lease: self.longer_lease.map(PreviousLeaseLength::to_proto),
+            stores: (self.stores.version > 0).then(|| self.stores.clone()),
         }
     }
 
@@ -141,6 +142,7 @@ impl ClusterMap {
             expected_osds: proto.expected_osds,
             rank_incarnation_floor: proto.rank_incarnation_floor,
             longer_lease: proto.longer_lease.as_ref().map(PreviousLeaseLength::from_proto),
+            stores: proto.stores.clone().unwrap_or_default(),
             lineage: proto.lineage.iter().map(Lineage::from_proto).collect(),
             ino_grants: proto.ino_grants.iter().map(InoGrant::from_proto).collect::<Result<_, _>>()?,
             ..Self::default()
@@ -316,6 +318,7 @@ impl Pg {
             absent: raw(&self.absent),
             leaving: raw(&self.leaving),
             forgiven: self.forgiven,
+            is_shared: self.is_shared,
         }
     }
 
@@ -327,6 +330,7 @@ impl Pg {
             absent: typed(&proto.absent),
             leaving: typed(&proto.leaving),
             forgiven: proto.forgiven,
+            is_shared: proto.is_shared,
         }
     }
 }

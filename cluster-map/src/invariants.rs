@@ -72,7 +72,7 @@ fn check_pg(map: &ClusterMap, id: PgId, pg: &Pg) -> Check {
     require(all().all(|osd| map.osds.contains_key(osd)), "members are known OSDs", detail)?;
     require(pg.leaving.iter().all(|osd| pg.members.contains(osd)), "only members leave", detail)?;
     require(pg.leaving.len() <= pg.joining.len() + pg.absent.len(), "who leaves is replaced", detail)?;
-    let size = map.pools.get(&id.pool).map_or(0, |pool| pool.size as usize);
+    let size = map.pg_size(id);
     require(pg.members.len() <= size && placement::places(pg).count() <= size, "no more places than the size", detail)?;
     require((pg.config == 0) == pg.members.is_empty(), "a configuration has members", detail)?;
     require(pg.forgiven <= pg.config, "what is given up is of the past (R26)", detail)?;
@@ -188,8 +188,10 @@ fn check_pg_step(id: PgId, before: &Pg, after: &ClusterMap) -> Check {
     let kept = pg.members == before.members || pg.config > before.config;
     require(kept, "other members are another configuration (R25)", detail)?;
     require(before.members.is_empty() || !pg.members.is_empty(), "a PG never loses its last member (R26)", detail)?;
+    require(pg.is_shared || !before.is_shared, "a shared PG stays in the bucket (R52)", detail)?;
     // R26: one of the new members was a member or a joining OSD before.
     let continued = before.members.is_empty()
+        || pg.is_shared
         || pg.members.iter().any(|osd| before.members.contains(osd) || before.joining.contains(osd));
     require(continued, "a configuration continues the one before (R26)", detail)
 }

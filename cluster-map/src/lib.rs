@@ -14,6 +14,7 @@
 //! | `reachability` | choice of the member that leaves a placement group because others cannot reach it |
 //! | `invariants` | conditions that hold after every command |
 //! | `settings` | names, defaults and ranges of settings |
+//! | `store` | URLs of external stores |
 
 #![forbid(unsafe_code)]
 
@@ -26,6 +27,7 @@ mod map;
 pub mod placement;
 pub mod reachability;
 pub mod settings;
+mod store;
 
 pub use command::{
     AllocateInos, Assignment, CancelMove, Command, CommandError, CommandResult, CommandValue, CommitMove,
@@ -39,3 +41,4 @@ pub use map::{
     ClusterMap, Decision, InoGrant, Lineage, Mon, Osd, Pg, PgState, Pool, PreviousLeaseLength, RankInfo, Session,
     Subtree, Transaction, TransactionId,
 };
+pub use store::Store;

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pando_proto::ids::{DATA_POOL, METADATA_POOL, ROOT_SUBTREE};
+use pando_proto::ids::{BUCKET_POOL, DATA_POOL, METADATA_POOL, MIGRATION_SUBTREE, ROOT_SUBTREE};
+use pando_proto::mon::Stores;
 use pando_proto::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, ShardId, SubtreeId};
 
 /// The replicated record of all members of the cluster, of the owners of subtrees, and of the settings. Only a
@@ -15,7 +16,7 @@ pub struct ClusterMap {
     pub epoch: Epoch,
     /// All OSDs that have registered and were not removed.
     pub osds: BTreeMap<OsdId, Osd>,
-    /// The two pools: `metadata` (1) and `data` (2).
+    /// The pools: `metadata` (1), `data` (2), and `bucket` (3) after a migration of the data.
     pub pools: BTreeMap<PoolId, Pool>,
     /// The placement groups of all pools.
     pub pgs: BTreeMap<PgId, Pg>,
@@ -52,6 +53,8 @@ pub struct ClusterMap {
     pub transactions: BTreeMap<TransactionId, Transaction>,
     /// Set for a while after `lease_millis` was lowered, because daemons may still hold longer leases (R13).
     pub longer_lease: Option<PreviousLeaseLength>,
+    /// The external stores, and the pools that use them.
+    pub stores: Stores,
 }
 
 /// The longest lease that was granted before `lease_millis` was lowered. The mon leader waits until all such leases
@@ -178,7 +181,7 @@ impl Osd {
 /// A set of placement groups with one policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pool {
-    /// Name of the pool: `metadata` or `data`.
+    /// Name of the pool: `metadata`, `data` or `bucket`.
     pub name: String,
     /// Number of replicas: 1 to 3.
     pub size: u32,
@@ -204,6 +207,8 @@ pub struct Pg {
     /// Last configuration that began with the override of an administrator; 0 if there was none. Acknowledged writes of
     /// earlier configurations are lost if its primary did not have them (R26).
     pub forgiven: u64,
+    /// The content is in the bucket. The placement group has one member, and any OSD can take its place (R52).
+    pub is_shared: bool,
 }
 
 /// Availability of a placement group.
@@ -354,12 +359,50 @@ impl ClusterMap {
         PgId { pool, index: (mixed % u64::from(count)) as u32 }
     }
 
+    /// Number of members that a placement group should have.
+    pub fn pg_size(&self, id: PgId) -> usize {
+        let is_shared = self.pgs.get(&id).is_some_and(|pg| pg.is_shared);
+        if is_shared { 1 } else { self.pools.get(&id.pool).map_or(0, |pool| pool.size as usize) }
+    }
+
+    /// True if a placement group is on the disks of its members, and has to be copied to the bucket (R53).
+    pub fn needs_upload(&self, id: PgId) -> bool {
+        let stores = &self.stores;
+        let in_bucket = if id.pool == METADATA_POOL { stores.metadata_in_bucket } else { stores.data_in_bucket };
+        in_bucket && self.pgs.get(&id).is_some_and(|pg| !pg.is_shared)
+    }
+
+    /// The shards that can contain records: that of the root, and those with allocated inode numbers (R20).
+    pub fn used_shards(&self) -> BTreeSet<ShardId> {
+        self.ino_cursors.keys().copied().chain([Ino::ROOT.shard()]).collect()
+    }
+
+    /// True if the bucket may have content of this cluster.
+    pub fn is_bucket_in_use(&self) -> bool {
+        self.pgs.iter().any(|(id, pg)| pg.config > 0 && (pg.is_shared || self.needs_upload(*id)))
+    }
+
+    /// True if the database has the records of files, so that an empty database is the wrong one.
+    pub fn is_database_in_use(&self) -> bool {
+        self.stores.metadata_in_database && !self.ino_cursors.is_empty()
+    }
+
+    /// True if this subtree epoch was given to somebody (R2). A fence with another epoch would lock the owner out for
+    /// good. All epochs of subtrees that have left the map are accepted.
+    pub fn has_granted(&self, subtree: SubtreeId, epoch: u64) -> bool {
+        match self.subtrees.get(&subtree) {
+            Some(found) => epoch <= found.epoch.0,
+            None if subtree == MIGRATION_SUBTREE => self.stores.migration != 0 && epoch <= self.stores.version,
+            None => subtree.0 < self.next_subtree_id,
+        }
+    }
+
     /// Availability of a placement group. An unknown one is down.
     pub fn pg_state(&self, id: PgId) -> PgState {
         let (Some(pg), Some(pool)) = (self.pgs.get(&id), self.pools.get(&id.pool)) else { return PgState::Down };
         let live = pg.members.iter().filter(|osd| self.osds.get(osd).is_some_and(|osd| osd.up)).count() as u64;
         match live {
-            live if live >= u64::from(pool.size) => PgState::Healthy,
+            live if live >= self.pg_size(id) as u64 => PgState::Healthy,
             live if live >= u64::from(pool.min_size.max(1)) => PgState::Degraded,
             _ => PgState::Down,
         }
@@ -522,7 +565,7 @@ impl ClusterMap {
 
     /// Pool for the objects of new files.
     pub fn data_pool(&self) -> PoolId {
-        DATA_POOL
+        if self.pools.contains_key(&BUCKET_POOL) { BUCKET_POOL } else { DATA_POOL }
     }
 }
 

@@ -87,26 +87,40 @@ fn add(loads: &mut BTreeMap<OsdId, Load>, osd: OsdId) {
 /// Chooses the first members of all PGs, when `expected_osds` OSDs are up.
 pub(crate) fn place_new_pgs(map: &mut ClusterMap) {
     let up = map.osds.values().filter(|osd| osd.up).count();
-    if up < map.expected_osds as usize {
+    // A pool that is added later does not wait for OSDs.
+    if up < map.expected_osds as usize && map.pgs.values().all(|pg| pg.config == 0) {
         return;
     }
     for pool in map.pools.keys().copied().collect::<Vec<_>>() {
-        let size = map.pools[&pool].size as usize;
         let mut loads = loads(map, pool);
         for id in pgs_of_pool(map, pool) {
             if !map.pgs[&id].members.is_empty() {
                 continue;
             }
-            let mut members = Vec::with_capacity(size);
-            while members.len() < size {
+            let mut members = Vec::new();
+            while members.len() < map.pg_size(id) {
                 let Some(osd) = choose_osd(map, &loads, id, &members) else { break };
                 add(&mut loads, osd);
                 members.push(osd);
             }
             choose_primary(map, &mut loads, &mut members);
             if !members.is_empty() {
-                map.pgs.insert(id, Pg { config: 1, members, ..Pg::default() });
+                map.pgs.insert(id, Pg { config: 1, members, is_shared: map.pgs[&id].is_shared, ..Pg::default() });
             }
+        }
+    }
+}
+
+/// Gives each shared PG whose member is down to another OSD. The lease of the member has ended (R52).
+pub(crate) fn take_over_shared_pgs(map: &mut ClusterMap) {
+    let is_unserved = |(id, pg): &(&PgId, &Pg)| pg.is_shared && pg.config > 0 && map.primary(**id).is_none();
+    for id in map.pgs.iter().filter(is_unserved).map(|(id, _)| *id).collect::<Vec<_>>() {
+        let next = map.pgs[&id].joining.first().copied().or_else(|| choose_osd(map, &loads(map, id.pool), id, &[]));
+        if let (Some(next), Some(pg)) = (next, map.pgs.get_mut(&id)) {
+            pg.config += 1;
+            pg.members = vec![next];
+            pg.joining.clear();
+            pg.leaving.clear();
         }
     }
 }
@@ -132,10 +146,9 @@ fn pgs_of_pool(map: &ClusterMap, pool: PoolId) -> Vec<PgId> {
 pub(crate) fn fill_free_places(map: &mut ClusterMap) -> bool {
     let mut changed = false;
     for pool in map.pools.keys().copied().collect::<Vec<_>>() {
-        let size = map.pools[&pool].size as usize;
         let mut loads = loads(map, pool);
         for id in pgs_of_pool(map, pool) {
-            while !map.pgs[&id].members.is_empty() && places(&map.pgs[&id]).count() < size {
+            while !map.pgs[&id].members.is_empty() && places(&map.pgs[&id]).count() < map.pg_size(id) {
                 let taken = all_osds(&map.pgs[&id]);
                 let Some(osd) = choose_osd(map, &loads, id, &taken) else { break };
                 add(&mut loads, osd);
@@ -190,7 +203,7 @@ pub(crate) fn empty_osds(map: &mut ClusterMap) {
         return;
     }
     for id in map.pgs.keys().copied().collect::<Vec<_>>() {
-        let (pg, size) = (&map.pgs[&id], map.pools[&id.pool].size as usize);
+        let (pg, size) = (&map.pgs[&id], map.pg_size(id));
         if !is_stable(map, pg, size) {
             continue;
         }
@@ -228,13 +241,12 @@ fn is_stable(map: &ClusterMap, pg: &Pg, size: usize) -> bool {
 
 /// The best replacement of a member: from the OSD with the highest load for its weight to the one with the lowest.
 fn next_move(map: &ClusterMap, loads: &BTreeMap<OsdId, Load>, pool: PoolId) -> Option<(PgId, OsdId, OsdId)> {
-    let size = map.pools[&pool].size as usize;
     let weight = |osd: OsdId| map.osds[&osd].weight;
     let mut osds: Vec<OsdId> =
         map.osds.iter().filter(|(_, osd)| osd.up && osd.takes_data()).map(|(id, _)| *id).collect();
     osds.sort_by(|a, b| compare_ratio(loads[a].pool, weight(*a), loads[b].pool, weight(*b)).then(a.cmp(b)));
     let pgs: Vec<(PgId, &Pg)> = (map.pgs.iter())
-        .filter(|(id, pg)| id.pool == pool && is_stable(map, pg, size))
+        .filter(|(id, pg)| id.pool == pool && is_stable(map, pg, map.pg_size(**id)))
         .map(|(id, pg)| (*id, pg))
         .collect();
     for from in osds.iter().rev().copied() {

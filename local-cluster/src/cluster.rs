@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_cluster_map::Store;
 use pando_mon_client::MonClient;
 use pando_osd::engine::commit::Stats as CommitStats;
 use pando_proto::{Epoch, Error, Reason};
@@ -88,6 +89,7 @@ impl LocalCluster {
             self.until_all_mons_vote().await?;
         }
         self.learn_id().await?;
+        self.update_urls().await?;
         let starting: Vec<_> = (0..self.options.osds).map(|osd| self.osd(osd)).collect();
         for (osd, started) in (0..).zip(join(starting).await) {
             let started = started.map_err(|error| in_directory(&self.dir(&format!("osd.{osd}")), error))?;
@@ -114,6 +116,34 @@ impl LocalCluster {
                 return Err(Error::new(Reason::Timeout, "the mons did not join each other in time: see their log"));
             }
             tokio::time::sleep(JOIN_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Compares the stores of the options with those of the map. A URL may differ, for example after a typing error.
+    async fn update_urls(&self) -> Result<(), Error> {
+        let map = self.admin.get_map(Epoch(1)).await?;
+        let mut stores = map.stores.clone();
+        let metadata = ("metadata", &self.options.metadata_store, Store::of_metadata(&stores));
+        for (pool, wanted, current) in [metadata, ("data", &self.options.data_store, Store::of_data(&stores))] {
+            match (wanted.as_ref().filter(|wanted| **wanted != current), &current) {
+                (None, _) => {}
+                (Some(Store::Bucket(url)), Store::Bucket(_)) => stores.bucket.clone_from(url),
+                (Some(Store::Database(url)), Store::Database(_)) => {
+                    pando_metadata_pool::connect_database(url, &map).await?;
+                    stores.database.clone_from(url);
+                }
+                (Some(wanted), _) => {
+                    let message = format!(
+                        "the {pool} store of this cluster is {current}: start without --{pool}-store, and run `pando pool \
+                         migrate {pool} {wanted}`"
+                    );
+                    return Err(Error::new(Reason::InvalidRequest, message));
+                }
+            }
+        }
+        if stores != map.stores {
+            self.admin.admin().set_stores(&mut stores).await?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! A whole cluster in one process, for `pando up`, tests and loadgen.
 //!
 //! Each daemon has its own thread, runtime, sockets and data directory, as in a process of its own. [`process`] starts
-//! real processes instead, for tests that kill them.
+//! real processes instead, for tests that kill them. [`servers`] starts PostgreSQL and an S3 server for tests.
 
 #![forbid(unsafe_code)]
 
@@ -11,6 +11,7 @@ mod layout;
 mod lock;
 mod options;
 pub mod process;
+pub mod servers;
 mod start;
 
 pub use cluster::LocalCluster;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use pando_cluster_map::settings;
+use pando_cluster_map::{Store, settings};
 use pando_osd::engine::EngineKind;
 use pando_proto::{Error, Reason};
 
@@ -39,6 +39,10 @@ pub struct Options {
     pub metadata_pgs: u32,
     /// Number of placement groups in the data pool. It is fixed when the cluster is created.
     pub data_pgs: u32,
+    /// Store of the records. `None` keeps that of an existing cluster, and means the OSDs for a new one.
+    pub metadata_store: Option<Store>,
+    /// Store of the objects, with the same meaning of `None`.
+    pub data_store: Option<Store>,
 }
 
 impl Default for Options {
@@ -56,6 +60,8 @@ impl Default for Options {
             lease_millis: None,
             metadata_pgs: 16,
             data_pgs: 32,
+            metadata_store: None,
+            data_store: None,
         }
     }
 }
@@ -66,6 +72,11 @@ impl Options {
     pub fn memory(mut self) -> Self {
         self.engine = EngineKind::Memory;
         self
+    }
+
+    /// Returns the stores of the records and of the objects for a new cluster.
+    pub(crate) fn stores(&self) -> [Store; 2] {
+        [&self.metadata_store, &self.data_store].map(|store| store.clone().unwrap_or_default())
     }
 
     /// Checks the numbers. The error says which are possible.
@@ -91,6 +102,8 @@ impl Options {
             let given = self.mds_cache_bytes;
             return refuse(format!("{given} bytes of cache for a rank: use at least {MIN_MDS_CACHE_BYTES} (1M)"));
         }
+        let [metadata, data] = self.stores();
+        Store::combine(&metadata, &data)?;
         // The mons would refuse these values too, but only after all daemons have started.
         check_setting(settings::INLINE_LIMIT, self.inline_limit)?;
         check_setting(settings::LEASE_MILLIS, self.lease_millis)

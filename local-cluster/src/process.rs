@@ -176,6 +176,8 @@ pub struct Daemons {
     pub osds: BTreeMap<u32, Process>,
     /// Running ranks.
     pub mds: BTreeMap<u32, Process>,
+    /// Further environment variables of OSDs and ranks.
+    environment: Vec<(&'static str, String)>,
     // This field is the last one, because the directory is removed after all processes have ended.
     dir: tempfile::TempDir,
 }
@@ -186,13 +188,21 @@ impl Daemons {
     /// # Errors
     /// A daemon does not start. Its log has the reason.
     pub fn start(ranks: u32) -> io::Result<Self> {
+        Self::start_with(ranks, "--replicas 3", Vec::new())
+    }
+
+    /// Starts the cluster with flags of `pando-mon` for its pools, and with environment variables for the other daemons.
+    ///
+    /// # Errors
+    /// A daemon does not start. Its log has the reason.
+    pub fn start_with(ranks: u32, pool_flags: &str, environment: Vec<(&'static str, String)>) -> io::Result<Self> {
         let dir = tempfile::tempdir()?;
-        let flags = "--listen 127.0.0.1:0 --expected-osds 3 --replicas 3 --metadata-pgs 4 --data-pgs 4";
-        let flags = with_data(flags, dir.path(), "mon");
+        let flags = format!("--listen 127.0.0.1:0 --expected-osds 3 --metadata-pgs 4 --data-pgs 4 {pool_flags}");
+        let flags = with_data(&flags, dir.path(), "mon");
         create_cluster(&flags)?;
-        let (mon, address) = start(dir.path(), "pando-mon", "mon", &flags)?;
+        let (mon, address) = start(dir.path(), "pando-mon", "mon", &flags, &[])?;
         let (osds, mds) = Default::default();
-        let mut daemons = Self { address, mon, osds, mds, dir };
+        let mut daemons = Self { address, mon, osds, mds, environment, dir };
         for osd in 1..=3 {
             daemons.start_osd(osd)?;
         }
@@ -213,7 +223,7 @@ impl Daemons {
     /// A daemon does not start.
     pub fn restart_all(&mut self) -> io::Result<()> {
         let flags = with_data(&format!("--listen {}", self.address), self.dir.path(), "mon");
-        self.mon = start(self.dir.path(), "pando-mon", "mon", &flags)?.0;
+        self.mon = start(self.dir.path(), "pando-mon", "mon", &flags, &[])?.0;
         std::mem::take(&mut self.osds).into_keys().try_for_each(|osd| self.start_osd(osd))?;
         std::mem::take(&mut self.mds).into_keys().try_for_each(|rank| self.start_mds(rank))
     }
@@ -226,7 +236,7 @@ impl Daemons {
         drop(self.osds.remove(&osd));
         let part = format!("osd-{osd}");
         let flags = with_data(&format!("--mons {} --host host-{osd}", self.address), self.dir.path(), &part);
-        self.osds.insert(osd, start(self.dir.path(), "pando-osd", &part, &flags)?.0);
+        self.osds.insert(osd, start(self.dir.path(), "pando-osd", &part, &flags, &self.environment)?.0);
         Ok(())
     }
 
@@ -237,7 +247,10 @@ impl Daemons {
     pub fn start_mds(&mut self, rank: u32) -> io::Result<()> {
         drop(self.mds.remove(&rank));
         let flags = format!("--mons {} --rank {rank} --stop-with-stdin", self.address);
-        self.mds.insert(rank, start(self.dir.path(), "pando-mds", &format!("mds-{rank}"), &words(&flags))?.0);
+        self.mds.insert(
+            rank,
+            start(self.dir.path(), "pando-mds", &format!("mds-{rank}"), &words(&flags), &self.environment)?.0,
+        );
         Ok(())
     }
 }
@@ -265,10 +278,16 @@ pub fn create_cluster(mon_flags: &[String]) -> io::Result<()> {
 }
 
 /// Starts a daemon, and waits until it prints its address.
-fn start(dir: &Path, name: &str, part: &str, flags: &[String]) -> io::Result<(Process, SocketAddr)> {
+fn start(
+    dir: &Path,
+    name: &str,
+    part: &str,
+    flags: &[String],
+    environment: &[(&str, String)],
+) -> io::Result<(Process, SocketAddr)> {
     let log = dir.join(format!("{part}.log"));
     let mut command = Command::new(program(name)?);
-    command.args(flags).stderr(File::options().create(true).append(true).open(&log)?);
+    command.args(flags).envs(environment.to_vec()).stderr(File::options().create(true).append(true).open(&log)?);
     if std::env::var_os("RUST_LOG").is_none() {
         command.env("RUST_LOG", "warn");
     }

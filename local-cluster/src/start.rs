@@ -24,7 +24,11 @@ const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4
 
 /// Creates the cluster in the directory of its first mon, unless an earlier start has done so.
 pub(crate) fn create_cluster(peers: &[SocketAddr], dir: PathBuf, options: &Options) -> Result<(), Error> {
-    match pando_mon::bootstrap(mon_config(0, peers, dir, options, None), &pando_rpc::SystemClock) {
+    let (mut config, [metadata, data]) = (mon_config(0, peers, dir, options, None), options.stores());
+    config.metadata_pool = pando_mon::PoolSpec::new(options.replicas, metadata.pg_count(options.metadata_pgs));
+    config.data_pool = pando_mon::PoolSpec::new(options.replicas, data.pg_count(options.data_pgs));
+    config.stores = pando_cluster_map::Store::combine(&metadata, &data)?;
+    match pando_mon::bootstrap(config, &pando_rpc::SystemClock) {
         Ok(_) | Err(pando_mon::Error::Exists { .. }) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -56,7 +60,7 @@ fn mon_config(
     config.peers = (1..).zip(peers).map(|(id, address)| (id, address.to_string())).collect();
     config.cluster_id = cluster_id;
     config.expected_osds = options.osds;
-    config.metadata_pool = pando_mon::PoolSpec::new(options.replicas, options.metadata_pgs);
+
     config.data_pool = pando_mon::PoolSpec::new(options.replicas, options.data_pgs);
     config
 }

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use pando_cluster_map::{Decision, TransactionId};
+use pando_metadata_pool::MetadataPool;
 use pando_mon_client::{ClusterStamp, MonClient, MoveOutcome};
-use pando_osd_client::{ObjectClient, RecordClient};
+use pando_osd_client::ObjectClient;
 use pando_proto::mds::namespace_service_client::NamespaceServiceClient;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
 use pando_proto::mds::{
@@ -132,25 +133,21 @@ pub struct Backends {
     pub peers: Rc<dyn Peers>,
 }
 
-impl Records for RecordClient {
+impl Records for MetadataPool {
     fn commit(&self, request: CommitRequest) -> Io<CommitResponse> {
-        let client = self.clone();
-        Box::pin(async move { RecordClient::commit(&client, request).await })
+        Box::pin(self.clone().commit(request))
     }
 
     fn raise_fence(&self, shard: ShardId, subtree: SubtreeId, epoch: Epoch) -> Io<RaiseFenceResponse> {
-        let client = self.clone();
-        Box::pin(async move { RecordClient::raise_fence(&client, shard, subtree, epoch).await })
+        Box::pin(self.clone().raise_fence(shard, subtree, epoch))
     }
 
     fn get(&self, shard: ShardId, keys: Vec<Bytes>) -> Io<Vec<Option<Bytes>>> {
-        let client = self.clone();
-        Box::pin(async move { RecordClient::get(&client, shard, keys).await })
+        Box::pin(self.clone().get(shard, keys))
     }
 
     fn scan(&self, shard: ShardId, start: Bytes, end: Bytes, limit: u32) -> Io<Page> {
-        let client = self.clone();
-        Box::pin(async move { RecordClient::scan(&client, shard, start, end, limit).await })
+        Box::pin(self.clone().scan(shard, start, end, limit))
     }
 }
 

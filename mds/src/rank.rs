@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use pando_cluster_map::{ClusterMap, settings};
 use pando_mds_core::api::CacheUsage;
+use pando_metadata_pool::MetadataPool;
 use pando_mon_client::{Daemon, MonClient};
 use pando_osd_client::{ObjectClient, RecordClient};
 use pando_proto::mon::RegisterRankRequest;
@@ -112,6 +113,11 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
     };
     let (cluster_id, boot_id) = (config.cluster()?, config.boot_id().into());
     let request = RegisterRankRequest { cluster_id, rank: rank.0, boot_id, address };
+    // A rank that cannot use the database must not get subtrees.
+    let map = mons.get_map(pando_proto::Epoch(0)).await?;
+    if request.cluster_id.is_empty() || request.cluster_id == map.cluster_id[..] {
+        MetadataPool::check(&map).await?;
+    }
     let registered = mons.register_rank(request).await?;
     let incarnation = registered.incarnation;
     let (session, map) = mons.register_rank_session(rank, incarnation).await?;
@@ -133,8 +139,10 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
     end_former_sessions(&mons, &map, session, rank).await?;
     let watch = mons.watch(map, env.shutdown.clone());
     let (net, links) = (Arc::clone(&env.net), mons.osd_links());
+    let osds = RecordClient::of_daemon(net, watch.clone(), env.shutdown.clone(), links.clone());
+    let pool = MetadataPool::new(osds, watch.clone(), Arc::clone(&lease));
     let backends = Backends {
-        records: Rc::new(RecordClient::of_daemon(net, watch.clone(), env.shutdown.clone(), links.clone())),
+        records: Rc::new(pool.clone()),
         objects: Rc::new(ObjectClient::of_session(
             Arc::clone(&env.net),
             watch.clone(),
@@ -163,7 +171,11 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
     handle.tasks.push(spawn_watched(&registry, "the task that spreads directories", spread_all(Arc::clone(&registry))));
     let shutdown = env.shutdown.clone();
     handle.tasks.push(tokio::task::spawn_local(async move {
-        shutdown.stopped().await;
+        tokio::select! {
+            biased;
+            () = shutdown.stopped() => {}
+            () = pool.follow_stores(mons.clone()) => {}
+        }
         let remaining = lease.remaining();
         lease.give_up();
         // R32: the next owners must not serve while clients use leases of this rank.

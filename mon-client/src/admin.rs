@@ -204,6 +204,18 @@ impl AdminClient {
         self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
     }
 
+    /// Stores the changes of `stores`, which the caller has read from the map, and raises its version.
+    ///
+    /// Errors: `STALE_EPOCH` if somebody else has changed the stores since.
+    pub async fn set_stores(&self, stores: &mut mon::Stores) -> Result<Epoch, Error> {
+        stores.version += 1;
+        let call = |channel| {
+            let request = mon::SetStoresRequest { stores: Some(stores.clone()) };
+            async move { service(channel).set_stores(request).await }
+        };
+        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+    }
+
     /// Declares the data directory of a mon lost, so that the mon can join with an empty one (R45). Idempotent.
     ///
     /// Errors: `IN_USE` while the mon runs with that directory; `UNKNOWN_ID` for an unknown mon.

@@ -48,6 +48,8 @@ struct Inner {
     limit: Duration,
     /// The connections to OSDs that are broken. Each heartbeat reports them.
     links: OsdLinks,
+    /// The state of the external store. Each heartbeat reports it.
+    store: tokio::sync::watch::Sender<mon::StoreReport>,
     /// The epoch of the newest map that the watch has received. 0 without a watch. A lease that was granted under a
     /// newer map does not count yet (R13).
     seen_epoch: AtomicU64,
@@ -64,7 +66,13 @@ impl MonClient {
     pub fn new(net: Arc<dyn Net>, mons: Vec<String>) -> Result<Self, Error> {
         let targets = Targets::new(net, mons)?;
         let links = OsdLinks::default();
-        Ok(Self(Arc::new(Inner { targets, limit: CALL_TIMEOUT, links, seen_epoch: AtomicU64::new(0) })))
+        Ok(Self(Arc::new(Inner {
+            targets,
+            limit: CALL_TIMEOUT,
+            links,
+            store: Default::default(),
+            seen_epoch: AtomicU64::new(0),
+        })))
     }
 
     /// Sets the time limit for calls. Must be called before the first clone.
@@ -88,6 +96,22 @@ impl MonClient {
     /// then remove unreachable members from placement groups (R26).
     pub fn osd_links(&self) -> &OsdLinks {
         &self.0.links
+    }
+
+    /// Sets the state of the external store for the next heartbeats.
+    pub fn report_store(&self, report: mon::StoreReport) {
+        self.0.store.send_replace(report);
+    }
+
+    pub(crate) fn store_report(&self) -> Option<mon::StoreReport> {
+        Some(self.0.store.borrow().clone()).filter(|report| report.version > 0)
+    }
+
+    /// Reports that the primary `osd` has copied a placement group to the bucket (R53). Idempotent.
+    pub async fn confirm_upload(&self, pg: PgId, config: u64, osd: OsdId) -> Result<Epoch, Error> {
+        let request = mon::ConfirmMemberRequest { pool: pg.pool.0, index: pg.index, config, osd_id: osd.0 };
+        let call = |channel| async move { service(channel).confirm_upload(request).await };
+        self.targets().call(self.limit(), call).await.map(|response| Epoch(response.map_epoch))
     }
 
     pub(crate) fn record_epoch(&self, epoch: Epoch) {

@@ -235,6 +235,7 @@ impl HeartbeatTask {
             disk,
             load,
             unreachable_osds: self.client.osd_links().unreachable().into_iter().map(|osd| osd.0).collect(),
+            store: self.client.store_report(),
             // Older mons know only these two fields.
             total_bytes: disk.map_or(0, |disk| disk.total_bytes),
             used_bytes: disk.map_or(0, |disk| disk.used_bytes),

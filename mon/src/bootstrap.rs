@@ -43,6 +43,7 @@ fn new_map(config: &Config, cluster_id: [u8; 16]) -> Result<ClusterMap, Error> {
         let (name, value) = (settings::INLINE_LIMIT.to_owned(), settings::NEW_CLUSTER_INLINE_LIMIT.to_string());
         map.apply(&Command::SetSetting(SetSetting { name, value }))
     })
+    .and_then(|_| map.apply(&Command::SetStores(config.stores.clone())))
     .map_err(|error| Error::Config(format!("no cluster can be made with these settings: {error}")))?;
     Ok(map)
 }

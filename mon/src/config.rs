@@ -39,6 +39,8 @@ pub struct Config {
     pub metadata_pool: PoolSpec,
     /// For the creation of a cluster: the data pool.
     pub data_pool: PoolSpec,
+    /// For the creation of a cluster: the external stores; see [`Store::combine`](pando_cluster_map::Store::combine).
+    pub stores: pando_proto::mon::Stores,
     /// Length of a Raft tick. An election takes 10 to 20 ticks.
     pub tick: Duration,
     /// Number of log entries between snapshots.
@@ -60,6 +62,7 @@ impl Config {
             expected_osds: 1,
             metadata_pool: PoolSpec::new(1, 16),
             data_pool: PoolSpec::new(1, 32),
+            stores: Default::default(),
             tick: Duration::from_millis(50),
             compact_every: 1000,
             election_seed: None,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pando_cluster_map::reachability::Reporter;
 use pando_cluster_map::{ClusterMap, Command, CommandResult, ConfirmMember};
 use pando_mon_client::Daemon;
-use pando_proto::mon::{Decision, DiskUsage, RankLoad, RankLoadOf};
+use pando_proto::mon::{Decision, DiskUsage, RankLoad, RankLoadOf, StoreReport};
 use pando_proto::{ClientId, Error, OsdId};
 use raft::eraftpb::Message;
 use tokio::sync::oneshot;
@@ -70,8 +70,10 @@ pub(crate) struct ReceivedHeartbeat {
     pub(crate) disk: Option<DiskUsage>,
     /// The load. Only ranks report it.
     pub(crate) load: Option<Box<RankLoad>>,
+    /// The state of the external store.
+    pub(crate) store: Option<Box<StoreReport>>,
     /// The OSDs that the daemon cannot reach.
-    pub(crate) unreachable: Vec<OsdId>,
+    pub(crate) unreachable: Box<[OsdId]>,
 }
 
 /// The answer to a heartbeat.
@@ -92,6 +94,8 @@ pub(crate) struct HeartbeatReply {
 pub(crate) struct Status {
     /// The disk usage of each OSD.
     pub(crate) disks: BTreeMap<OsdId, DiskUsage>,
+    /// The state of the external store, as each daemon sees it.
+    pub(crate) stores: BTreeMap<Daemon, StoreReport>,
     /// The state of the mons.
     pub(crate) mons: MonStates,
     /// Daemons and clients that cannot reach an OSD for longer than a lease.

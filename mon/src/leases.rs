@@ -8,7 +8,7 @@ use pando_cluster_map::{
     ClusterMap, Command, DaemonState, ForgetLongerLease, PreviousLeaseLength, RankDown, placement, settings,
 };
 use pando_mon_client::Daemon;
-use pando_proto::mon::DiskUsage;
+use pando_proto::mon::{DiskUsage, StoreReport};
 use pando_proto::{OsdId, Rank};
 
 /// Largest difference in speed between the clocks of two machines, in percent.
@@ -56,6 +56,8 @@ pub(crate) struct Leases {
     frozen: BTreeSet<Daemon>,
     /// The disk usage that each OSD has reported.
     disks: BTreeMap<OsdId, DiskUsage>,
+    /// The last report of each daemon about its external store.
+    pub(crate) stores: BTreeMap<Daemon, StoreReport>,
     /// The time since when an OSD is down, as this leader knows it.
     down_since: BTreeMap<OsdId, Duration>,
     /// The previous lease length, while leases of that length may still be held.

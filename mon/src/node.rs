@@ -245,7 +245,12 @@ impl Node {
             Input::Status { reply } => {
                 let disks = self.leases.disks().clone();
                 let broken_links = self.broken_links();
-                let _ = reply.send(Status { disks, mons: self.mon_states(), broken_links });
+                let _ = reply.send(Status {
+                    disks,
+                    stores: self.leases.stores.clone(),
+                    mons: self.mon_states(),
+                    broken_links,
+                });
             }
             Input::Decisions { limit, reply } => drop(reply.send(self.balancer.decisions(limit))),
             Input::Loads { reply } => drop(reply.send(self.balancer.loads(self.clock.boottime()))),

@@ -229,7 +229,8 @@ impl ObjectClient {
     ) -> Result<T, Error> {
         let map = self.0.map.current();
         let pg = target.pg(&map);
-        if !map.pgs.contains_key(&pg) && !map.pools.contains_key(&pg.pool) {
+        // A newer map may have the pool in the bucket.
+        if !map.pools.contains_key(&pg.pool) && pg.pool != pando_proto::ids::BUCKET_POOL {
             return Err(Error::new(Reason::InvalidRequest, format!("there is no pool {}", pg.pool.0)));
         }
         let Some((osd, address)) = map.primary(pg) else {

@@ -66,6 +66,8 @@ pub struct Config {
     pub header_cache: usize,
     /// The percentage of the disk in use from which on only deletes are accepted (I9).
     pub full_ratio_percent: u8,
+    /// The bucket to use instead of the one that the map names, for tests and simulation.
+    pub bucket: Option<Arc<dyn crate::bucket::Bucket>>,
 }
 
 impl Config {
@@ -84,6 +86,7 @@ impl Config {
             read_threads: 2,
             header_cache: 4096,
             full_ratio_percent: 95,
+            bucket: None,
         }
     }
 }

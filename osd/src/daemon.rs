@@ -15,9 +15,11 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use crate::bucket;
 use crate::config::{Config, Storage};
 use crate::engine::commit::StatsReader;
-use crate::engine::{self, Directory, Engine, EngineError, EngineOptions, GroupCommit, ReadPool};
+use crate::engine::{self, Directory, Engine, EngineError, EngineOptions};
+use crate::engine_io::EngineIo;
 use crate::links::Links;
 use crate::pg::MapView;
 use crate::pgs::{Osd, REQUEST_MEMORY_KIB};
@@ -30,6 +32,8 @@ const HELD_BYTES_INTERVAL: Duration = Duration::from_secs(2);
 const HELD_BYTES_REST_FACTOR: u32 = 20;
 /// The time between two looks at the free space of the disk.
 const USAGE_INTERVAL: Duration = Duration::from_millis(200);
+/// Placement groups that an OSD copies to the bucket at the same time.
+const MAX_UPLOADS: usize = 4;
 /// The time for giving the lease back.
 const LEASE_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -111,22 +115,17 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         .await
         .map_err(|error| Error::new(Reason::Unavailable, error.to_string()))?;
     let address = listener.local;
-    let reads = if config.inline_io {
-        ReadPool::inline(Arc::clone(&engine))
-    } else {
-        ReadPool::threaded(&engine, config.read_threads).map_err(storage_error)?
-    };
-    let commits = if config.inline_io {
-        GroupCommit::inline(Arc::clone(&engine), config.inline_sync)
-    } else {
-        let limits = engine::commit::Limits::default();
-        GroupCommit::threaded(Arc::clone(&engine), limits, reads.counter()).map_err(storage_error)?
-    };
-    let commit_stats = commits.stats_reader();
+    let disk = EngineIo::start(&engine, &config, config.read_threads).map_err(storage_error)?;
+    let commit_stats = disk.commits.stats_reader();
     let usage = engine.usage().map_err(storage_error)?;
     let space = Arc::new(Space::new(usage, config.full_ratio_percent, disk_id(&config)));
 
     let mon = MonClient::new(Arc::clone(&env.net), config.mons.clone())?;
+    // An OSD that cannot use the bucket must not get placement groups.
+    let map = mon.get_map(pando_proto::Epoch(0)).await?;
+    if directory.cluster().or(config.cluster).is_none_or(|own| own == map.cluster_id) {
+        bucket::check_at_start(&config, &map).await?;
+    }
     let advertised = config.advertise.clone().unwrap_or_else(|| address.to_string());
     let registered = mon.register_osd(registration(&config, &directory, advertised, usage.total_bytes)).await?;
     bind_to_cluster(&config, &directory, &registered.cluster_id)?;
@@ -137,21 +136,25 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
 
     let osd = Arc::new(Osd {
         me,
-        commits,
-        reads,
+        config,
+        disk,
+        bucket: tokio::sync::watch::Sender::new(bucket::unchecked()),
+        bucket_bytes: Default::default(),
+        bucket_problems: Default::default(),
+        uploads: Arc::new(Semaphore::new(MAX_UPLOADS)),
         lease: Arc::clone(&lease),
         space: Arc::clone(&space),
         map: mon.watch(Arc::clone(&map), env.shutdown.clone()),
         mon: mon.clone(),
         links: Links::new(Arc::clone(&env.net)),
         shutdown: env.shutdown.clone(),
-        header_cache: config.header_cache,
+
         request_memory: Arc::new(Semaphore::new(REQUEST_MEMORY_KIB)),
         failure: Arc::default(),
         pgs: dashmap::DashMap::default(),
         view: Mutex::new(MapView::new(Arc::clone(&map))),
     });
-    let stored = osd.reads.run(|engine| engine.pgs()).await.map_err(storage_error)?;
+    let stored = osd.disk.reads.run(|engine| engine.pgs()).await.map_err(storage_error)?;
     // Leftover copies are opened too, so that their content is deleted.
     stored.into_iter().for_each(|pg| drop(osd.open(pg)));
     osd.map_changed(MapView::new(map)).await;
@@ -169,7 +172,11 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         let serving = tokio::spawn(pando_rpc::serve(listener, routes, env.shutdown.clone()));
         let following = tokio::spawn(follow_map(Arc::clone(&osd)));
         let watching = tokio::spawn(watch_space(Arc::clone(&osd)));
-        env.shutdown.stopped().await;
+        tokio::select! {
+            biased;
+            () = env.shutdown.stopped() => {}
+            () = bucket::watch(&osd) => {}
+        }
         // The OSD refuses everything from here on, before the mon may give its work to others (R13).
         osd.lease.give_up();
         let release = osd.mon.release_lease(Daemon::Osd(osd.me), registered.incarnation);
@@ -183,8 +190,8 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         if let Ok(Err(error)) = serving.await {
             tracing::warn!(%error, "the listener failed");
         }
-        osd.commits.close().await;
-        osd.reads.close().await;
+        osd.disk.commits.close().await;
+        osd.disk.reads.close().await;
         drop(directory);
     });
     Ok(Handle { address, id: me, failure, commit_stats, stopped })
@@ -248,15 +255,15 @@ async fn watch_space(osd: Arc<Osd>) {
         loop {
             if Instant::now() >= next_held {
                 let begin = Instant::now();
-                match osd.reads.run(|engine| engine.held_bytes()).await {
-                    Ok(held) => osd.space.set_held(held),
+                match osd.disk.reads.run(|engine| engine.held_bytes()).await {
+                    Ok(held) => osd.space.set_held(held + osd.bucket_bytes.iter().map(|bytes| *bytes).sum::<u64>()),
                     Err(error) => tracing::debug!(%error, "cannot measure the space of the stored data"),
                 }
                 // The measurement takes long if the engine has many files.
                 next_held = Instant::now() + HELD_BYTES_INTERVAL + begin.elapsed() * HELD_BYTES_REST_FACTOR;
             }
-            let committed = osd.commits.stats().bytes;
-            match osd.reads.run(|engine| engine.usage()).await {
+            let committed = osd.disk.commits.stats().bytes;
+            match osd.disk.reads.run(|engine| engine.usage()).await {
                 Ok(usage) => {
                     osd.space.update(usage, committed);
                     let is_full = osd.is_full();

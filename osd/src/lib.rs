@@ -2,8 +2,9 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `engine` | storage engines and group commit |
+//! | `engine`, `engine_io` | storage engines and group commit |
 //! | `config`, `daemon` | configuration and life cycle of an OSD |
+//! | `bucket` | the bucket of shared placement groups, and its checks |
 //! | `space` | space of the disk, and when it is full |
 //! | `pgs` | state that all parts of an OSD share, and the tasks of its placement groups |
 //! | `pg` | the task that owns one placement group |
@@ -13,9 +14,11 @@
 
 #![forbid(unsafe_code)]
 
+pub mod bucket;
 mod config;
 mod daemon;
 pub mod engine;
+mod engine_io;
 mod links;
 mod pg;
 mod pgs;

@@ -5,7 +5,9 @@ mod damage;
 pub(crate) mod fetch;
 pub(crate) mod input;
 mod jobs;
+mod shared;
 mod task;
+mod upload;
 
 pub(crate) use input::{Answer, Call, Client, Input, MapView, MemoryPermit, Responder};
 pub(crate) use task::spawn;

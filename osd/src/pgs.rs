@@ -9,9 +9,11 @@ use pando_proto::mon::DemoteMemberRequest;
 use pando_proto::{Epoch, Error, OsdId, PgId, PoolId, Reason};
 use pando_rpc::{Lease, Shutdown};
 use rustc_hash::FxBuildHasher;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 
-use crate::engine::{GroupCommit, ReadPool};
+use crate::Config;
+use crate::bucket::BucketState;
+use crate::engine_io::EngineIo;
 use crate::links::Links;
 use crate::pg::{self, Client, Input, MapView, MemoryPermit};
 use crate::space::Space;
@@ -24,10 +26,18 @@ pub(crate) const REQUEST_MEMORY_KIB: usize = 256 << 10;
 pub(crate) struct Osd {
     /// The id of this OSD.
     pub me: OsdId,
-    /// The queue of commits to the engine.
-    pub commits: GroupCommit,
-    /// The threads that read from the engine.
-    pub reads: ReadPool,
+    /// The configuration with which the OSD was started.
+    pub config: Config,
+    /// The engine on the own disk.
+    pub disk: EngineIo,
+    /// The bucket of the shared placement groups if it works, or else its problem.
+    pub bucket: watch::Sender<BucketState>,
+    /// The bytes that each shared placement group of this OSD takes in the bucket.
+    pub bucket_bytes: DashMap<PgId, u64, FxBuildHasher>,
+    /// The errors of placement groups whose database cannot be opened or uploaded, for `pando status`.
+    pub bucket_problems: DashMap<PgId, String, FxBuildHasher>,
+    /// The free places for placement groups that are copied to the bucket.
+    pub uploads: Arc<Semaphore>,
     /// The lease from the mon. Without it, the OSD answers no clients (R13).
     pub lease: Arc<Lease>,
     /// The space of the disk.
@@ -40,8 +50,7 @@ pub(crate) struct Osd {
     pub links: Links,
     /// The signal to stop.
     pub shutdown: Shutdown,
-    /// Object headers that each placement group keeps in memory.
-    pub header_cache: usize,
+
     /// The free memory for requests, in units of 1 KiB.
     pub request_memory: Arc<Semaphore>,
     /// The error that has stopped the OSD.
@@ -67,8 +76,8 @@ impl Osd {
     /// Returns whether requests that need space are refused (I9). Accepted writes that wait for the disk count as
     /// stored.
     pub fn is_full(&self) -> bool {
-        let accepted = self.commits.stats().bytes + self.commits.waiting().1 as u64;
-        self.commits.is_full() || self.space.is_full(accepted)
+        let accepted = self.disk.commits.stats().bytes + self.disk.commits.waiting().1 as u64;
+        self.disk.commits.is_full() || self.space.is_full(accepted)
     }
 
     /// Reserves memory for requests of this size.
@@ -169,7 +178,7 @@ impl Osd {
         if here { self.open(pg) } else { None }
     }
 
-    fn refuse(&self, pg: PgId, requests: Vec<Client>) {
+    pub fn refuse(&self, pg: PgId, requests: Vec<Client>) {
         let view = self.view();
         let error = if view.map.pgs.contains_key(&pg) {
             let message = format!("placement group {pg} is not on this OSD");

@@ -85,6 +85,10 @@ pub const INO_NUMBER_BITS: u32 = 48;
 pub const METADATA_POOL: PoolId = PoolId(1);
 /// The pool that holds objects.
 pub const DATA_POOL: PoolId = PoolId(2);
+/// The pool for the objects of new files, in a cluster that began to use a bucket after its creation.
+pub const BUCKET_POOL: PoolId = PoolId(3);
+/// The id under which a migration commits its batches (R51). No subtree has this id.
+pub const MIGRATION_SUBTREE: SubtreeId = SubtreeId(i64::MAX as u64);
 /// The subtree of the root directory.
 pub const ROOT_SUBTREE: SubtreeId = SubtreeId(1);
 

@@ -76,6 +76,8 @@ pub struct Plan {
     pub pause: Duration,
     /// Value of the setting [`settings::BALANCER_MODE`].
     pub balancer: u64,
+    /// The pools move to a bucket during the run, and their placement groups then move between the OSDs.
+    pub uses_bucket: bool,
     /// Maximum virtual time of the run.
     pub limit: Duration,
 }
@@ -98,6 +100,7 @@ impl Plan {
                 1 => settings::BALANCER_MANUAL,
                 _ => settings::BALANCER_OFF,
             },
+            uses_bucket: seed % 5 == 2 || std::env::var_os("PANDO_SIM_BUCKET").is_some(),
             limit: Duration::from_secs(900),
         }
     }
@@ -405,6 +408,7 @@ fn add_osd(cluster: &mut Cluster, osd: u64) {
         config.advertise = Some(format!("{host}:{DAEMON_PORT}"));
         config.host.clone_from(&host);
         config.inline_io = true;
+        config.bucket = Some(shared.bucket.clone());
         async move {
             pando_osd::start(config, env).await?.join().await;
             Ok(())
@@ -577,7 +581,10 @@ fn add_administrator(cluster: &mut Cluster, plan: &Plan) {
             tally: Tally::default(),
         };
         administrator.begin().await;
-        administrator.run(plan.moves, plan.pause).await;
+        let bucket = futures_util::future::OptionFuture::from(
+            plan.uses_bucket.then(|| crate::bucket::administer(&client, &shared)),
+        );
+        tokio::join!(administrator.run(plan.moves, plan.pause), bucket);
         shared.worker_done();
         shared.wait_until_healed().await;
         lock(&shared.tallies).insert("admin".to_owned(), administrator.tally.clone());

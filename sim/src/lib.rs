@@ -18,6 +18,7 @@
 #![forbid(unsafe_code)]
 
 mod admin;
+mod bucket;
 pub mod cluster;
 mod contention;
 pub mod disk;

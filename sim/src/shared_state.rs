@@ -33,6 +33,8 @@ const MIN_SILENCE: Duration = Duration::from_secs(7);
 pub(crate) struct SharedState {
     pub mon_disks: Vec<SimDisk>,
     pub engines: Vec<Arc<dyn Engine>>,
+    /// The bucket that all OSDs reach.
+    pub(crate) bucket: Arc<crate::bucket::SimBucket>,
     /// The engines in `engines`, with access to their simulated disks.
     osd_disks: Vec<Arc<MemoryEngine>>,
     controls: BTreeMap<String, HostControl>,
@@ -109,6 +111,7 @@ impl SharedState {
             unchecked: AtomicU64::new(checkers),
             healed: AtomicBool::new(false),
             replicas: REPLICAS,
+            bucket: Arc::new(crate::bucket::SimBucket::new(seed)),
             repeats: None,
             write_fault: Mutex::default(),
             signals: Mutex::default(),
@@ -135,7 +138,7 @@ impl SharedState {
             Fault::PauseReads(daemon, _) if daemon.starts_with("mds") => STREAM_TIMEOUT.min(*length),
             _ => Duration::ZERO,
         };
-        match lock(&self.begun_faults).iter().map(silence).sum() {
+        match lock(&self.begun_faults).iter().map(silence).sum::<Duration>() {
             sum if MIN_SILENCE > sum => {
                 Err(format!("R42: {host} has lost changes, but was silent for {sum:?} at most"))
             }

@@ -88,6 +88,11 @@ fn check_nothing_under_way(map: &ClusterMap) -> Result<(), String> {
     if let Some((id, known)) = map.transactions.first_key_value() {
         return Err(format!("R18: {id:?} is still known: {known:?}"));
     }
+    if let Some((id, pg)) =
+        map.pgs.iter().find(|(id, pg)| map.needs_upload(**id) || pg.is_shared && !pg.joining.is_empty())
+    {
+        return Err(format!("R53: PG {id} is still moving: {pg:?}"));
+    }
     match map.subtrees.iter().find(|(_, subtree)| subtree.move_id != 0) {
         Some((id, subtree)) => Err(format!("R12: {id} is still moving: {subtree:?}")),
         None => Ok(()),

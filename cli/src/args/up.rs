@@ -36,6 +36,12 @@ pub struct UpArgs {
     /// Copies of all data, 1 to 3 [default: as many as there are OSDs, at most 3].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3))]
     pub replicas: Option<u32>,
+    /// Store of names and small files: `osds`, postgres://USER@HOST/DATABASE or s3://BUCKET/PREFIX [default: osds].
+    #[arg(long, value_name = "URL")]
+    pub metadata_store: Option<String>,
+    /// Store of larger files: `osds` or s3://BUCKET/PREFIX [default: osds].
+    #[arg(long, value_name = "URL")]
+    pub data_store: Option<String>,
     /// Storage engine of the OSDs.
     #[arg(long, value_enum, default_value_t = Engine::Fjall)]
     pub engine: Engine,
@@ -58,6 +64,14 @@ impl UpArgs {
     pub fn checked(self, mons: Option<&str>) -> Result<Self, String> {
         if mons.is_some() {
             return Err("`up` starts its own mons: --mons-count is their number, 1, 3 or 5".to_owned());
+        }
+        let is_external =
+            [&self.metadata_store, &self.data_store].map(|url| url.as_ref().is_some_and(|url| url != "osds"));
+        if is_external == [true; 2] && self.replicas.is_some() {
+            return Err("no pool is on the disks of the OSDs: leave --replicas out".to_owned());
+        }
+        if is_external.contains(&true) && self.engine == Engine::Memory {
+            return Err("an external store is useless without the cluster map: leave `--engine memory` out".to_owned());
         }
         if self.replicas() > self.osds {
             let (replicas, osds) = (self.replicas(), self.osds);

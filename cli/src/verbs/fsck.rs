@@ -1,6 +1,6 @@
 //! `pando fsck`: check of the whole tree and of all objects while the cluster works.
 //!
-//! The command reads all records from the OSDs, then lists all objects, and compares them
+//! The command reads all records from their store, then lists all objects, and compares them
 //! ([`TreeCheck`]). It changes nothing, and needs no metadata server.
 //!
 //! Files change meanwhile, so each contradiction is only a suspicion. [`recheck`] reads the records in question again,
@@ -18,7 +18,6 @@
 mod recheck;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,12 +25,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressStyle};
-use pando_cluster_map::ClusterMap;
 use pando_mds_core::check::{Finding, TreeCheck};
 use pando_mds_core::records::Key;
+use pando_metadata_pool::{RecordStore, connect_database};
 use pando_mon_client::MapWatch;
 use pando_osd_client::{ObjectClient, RecordClient};
-use pando_proto::ids::DATA_POOL;
+use pando_proto::ids::METADATA_POOL;
 use pando_proto::osd::ObjectId;
 use pando_proto::{ClientId, Error, Ino, PgId, Reason, ShardId};
 use pando_rpc::{Shutdown, TcpNet};
@@ -63,7 +62,7 @@ enum Suspicion {
 /// Connections to the OSDs.
 struct Pools {
     map: MapWatch,
-    records: RecordClient,
+    records: RecordStore,
     objects: ObjectClient,
     /// Time limit for an answer about objects. Records have their own.
     timeout: Duration,
@@ -79,8 +78,14 @@ impl Pools {
 pub async fn run(session: &Session, args: &FsckArgs) -> Result<(), Failure> {
     let shutdown = Shutdown::default();
     let map = session.watch_map(shutdown.clone()).await?;
+    let current = map.current();
+    let records = if current.stores.metadata_in_database {
+        connect_database(&current.stores.database, &current).await?
+    } else {
+        RecordStore::Osds(RecordClient::new(Arc::new(TcpNet), map.clone(), shutdown.clone()))
+    };
     let pools = Pools {
-        records: RecordClient::new(Arc::new(TcpNet), map.clone(), shutdown.clone()),
+        records,
         // Only mutations need a session.
         objects: ObjectClient::new(Arc::new(TcpNet), map.clone(), ClientId(0), shutdown.clone()),
         map,
@@ -90,6 +95,9 @@ pub async fn run(session: &Session, args: &FsckArgs) -> Result<(), Failure> {
     let outcome = check(&pools, args, &bar).await;
     bar.finish_and_clear();
     shutdown.stop();
+    if pools.map.current().stores.metadata_in_database != current.stores.metadata_in_database {
+        return Err(Failure::Local("the records were migrated during the check: run it again".to_owned()));
+    }
     outcome?.print(session.json)
 }
 
@@ -103,8 +111,9 @@ fn progress_bar(is_quiet: bool) -> ProgressBar {
 
 async fn check(pools: &Pools, args: &FsckArgs, bar: &ProgressBar) -> Result<Report, Failure> {
     let tree = RefCell::new(TreeCheck::default());
-    let groups: Vec<PgId> = pools.map.current().pgs.keys().copied().filter(|pg| pg.pool == DATA_POOL).collect();
-    let shards = used_shards(&pools.map.current());
+    let groups: Vec<PgId> = pools.map.current().pgs.keys().copied().filter(|pg| pg.pool != METADATA_POOL).collect();
+    // A shard may get its first inode during the check. Its name is then a suspicion, which the recheck drops.
+    let shards = pools.map.current().used_shards();
     bar.set_length((shards.len() + groups.len()) as u64);
     let suspicions = RefCell::new(Vec::new());
     let shards = stream::iter(shards).map(Ok::<_, Error>);
@@ -135,14 +144,6 @@ async fn check(pools: &Pools, args: &FsckArgs, bar: &ProgressBar) -> Result<Repo
     bar.set_message(format!("{} suspicions are checked again", suspicions.len()));
     let outcome = recheck::recheck(pools, suspicions).await?;
     Ok(Report { outcome, inodes, orphans, objects: object_count.get() })
-}
-
-/// Returns the shards that can contain inodes: that of the root, and those with allocated inode numbers (R20).
-///
-/// A shard may get its first inode during the check. The name of that inode is then a suspicion, which [`recheck`]
-/// drops.
-fn used_shards(map: &ClusterMap) -> BTreeSet<ShardId> {
-    map.ino_cursors.keys().copied().chain([Ino::ROOT.shard()]).collect()
 }
 
 /// Reads the records of a shard page by page.

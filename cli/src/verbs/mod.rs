@@ -22,6 +22,7 @@ pub mod mount;
 pub mod mv;
 pub mod osd;
 pub mod pg;
+pub mod pool;
 pub mod put;
 pub mod rank;
 pub mod rm;

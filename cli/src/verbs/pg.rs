@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use pando_proto::ids::{DATA_POOL, METADATA_POOL};
+use pando_proto::ids::{BUCKET_POOL, DATA_POOL, METADATA_POOL};
 use pando_proto::mon::OsdState;
 use pando_proto::{OsdId, PgId};
 use serde_json::json;
@@ -38,7 +38,10 @@ async fn ls(session: &Session, pool: Option<String>) -> Result<(), Failure> {
         None => None,
         Some("metadata") => Some(METADATA_POOL),
         Some("data") => Some(DATA_POOL),
-        Some(other) => return Err(Failure::Usage(format!("`{other}` is no pool: there are `metadata` and `data`"))),
+        Some("bucket") => Some(BUCKET_POOL),
+        Some(other) => {
+            return Err(Failure::Usage(format!("`{other}` is no pool: there are `metadata`, `data` and `bucket`")));
+        }
     };
     let pgs = session.admin()?.list_pgs(pool).await?;
     let osds = session.admin()?.list_osds().await?;

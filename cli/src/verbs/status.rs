@@ -1,8 +1,10 @@
 //! `pando status`. JSON: `cluster_id` (hex), `map_epoch`, `leader`, `mons` (with `id` and `address`), `osds_up`,
 //! `osds_total`, `ranks_up`, `ranks_total`, `pgs_healthy`, `pgs_degraded`, `pgs_down`, `total_bytes`, `used_bytes`
-//! (with all copies), `writable_bytes` (of files), `sessions`, `warnings`.
+//! (with all copies), `writable_bytes` (of files), `sessions`, `warnings`, `metadata_store`, `data_store`,
+//! `database_copies` (null without a database), `pgs_to_upload`, `bucket_reads` and `bucket_writes` (requests of all running OSDs).
 
-use pando_proto::mon::GetStatusResponse;
+use pando_cluster_map::Store;
+use pando_proto::mon::{GetStatusResponse, StoreReport};
 use serde_json::json;
 
 use crate::failure::Failure;
@@ -20,6 +22,7 @@ fn hex(bytes: &[u8]) -> String {
 
 fn json_line(status: &GetStatusResponse) -> Result<(), Failure> {
     let mons: Vec<_> = status.mons.iter().map(|mon| json!({"id": mon.id, "address": mon.address})).collect();
+    let stores = status.stores.clone().unwrap_or_default();
     let fields = json!({
         "cluster_id": hex(&status.cluster_id),
         "map_epoch": status.map_epoch,
@@ -37,19 +40,47 @@ fn json_line(status: &GetStatusResponse) -> Result<(), Failure> {
         "writable_bytes": status.writable_bytes,
         "sessions": status.sessions,
         "warnings": status.warnings,
+        "metadata_store": Store::of_metadata(&stores).to_string(),
+        "data_store": Store::of_data(&stores).to_string(),
+        "database_copies": database(status).map(|report| report.copies),
+        "pgs_to_upload": status.pgs_to_upload,
+        "bucket_reads": status.bucket_reports.iter().map(|report| report.reads).sum::<u64>(),
+        "bucket_writes": status.bucket_reports.iter().map(|report| report.writes).sum::<u64>(),
     });
     output::line(fields.to_string())
+}
+
+/// Returns the report of a rank that reaches the database.
+fn database(status: &GetStatusResponse) -> Option<&StoreReport> {
+    status.database_reports.iter().find(|report| report.copies > 0)
+}
+
+fn describe(store: &Store, status: &GetStatusResponse) -> String {
+    let detail = match (store, database(status)) {
+        (Store::Osds, _) => return store.to_string(),
+        (Store::Database(_), None) => "no rank is connected".to_owned(),
+        (Store::Database(_), Some(StoreReport { server, copies: 1, .. })) => format!("primary {server}, 1 copy"),
+        (Store::Database(_), Some(StoreReport { server, copies, .. })) => {
+            format!("primary {server}, {copies} synchronous copies")
+        }
+        (Store::Bucket(_), _) if status.pgs_to_upload == 0 => "the bucket keeps the copies".to_owned(),
+        (Store::Bucket(_), _) => format!("{} placement groups are still on the OSDs", status.pgs_to_upload),
+    };
+    format!("{store}, {detail}")
 }
 
 fn text(session: &Session, status: &GetStatusResponse) -> Result<(), Failure> {
     let mons: Vec<_> = status.mons.iter().map(|mon| mon.address.as_str()).collect();
     let asked = session.mons();
+    let stores = status.stores.clone().unwrap_or_default();
     let rows = [
         ("cluster", hex(&status.cluster_id)),
         ("asked", asked),
         ("mons", format!("{}, leader {}, map epoch {}", mons.join(", "), status.leader_id, status.map_epoch)),
         ("osds", format!("{} of {} up", status.osds_up, status.osds_total)),
         ("ranks", format!("{} of {} up", status.ranks_up, status.ranks_total)),
+        ("metadata", describe(&Store::of_metadata(&stores), status)),
+        ("data", describe(&Store::of_data(&stores), status)),
         ("pgs", format!("{} healthy, {} degraded, {} down", status.pgs_healthy, status.pgs_degraded, status.pgs_down)),
         (
             "space",

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use pando_cluster_map::Store;
 use pando_fuse::MountOptions;
 use pando_local_cluster::{EngineKind, LocalCluster, Options};
 use pando_proto::{Error, Reason};
@@ -15,13 +16,14 @@ use crate::failure::Failure;
 use crate::interrupts::Interrupts;
 use crate::output;
 use crate::verbs::mount;
+use crate::verbs::pool::parse_store;
 
 /// Time between two checks whether a daemon has ended by itself.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
     let mut interrupts = Interrupts::watch()?;
-    let starting = LocalCluster::start(options(&args));
+    let starting = LocalCluster::start(options(&args)?);
     let cluster = tokio::select! {
         started = starting => started.map_err(|error| cannot_start(&error))?,
         _ = interrupts.next() => return Ok(()),
@@ -36,7 +38,7 @@ pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
         }
     }
     if outcome.is_ok() {
-        outcome = if json { json_line(&args, &cluster) } else { announce(&args, &cluster) };
+        outcome = if json { json_line(&args, &cluster) } else { announce(&args, &cluster).await };
     }
     if outcome.is_ok() {
         tokio::select! {
@@ -69,8 +71,10 @@ fn what_stays(args: &UpArgs) -> String {
     }
 }
 
-fn options(args: &UpArgs) -> Options {
-    Options {
+fn options(args: &UpArgs) -> Result<Options, Failure> {
+    Ok(Options {
+        metadata_store: args.metadata_store.as_deref().map(parse_store).transpose()?,
+        data_store: args.data_store.as_deref().map(parse_store).transpose()?,
         data: args.data(),
         mons: args.mons_count,
         osds: args.osds,
@@ -85,7 +89,7 @@ fn options(args: &UpArgs) -> Options {
         mon_port: args.mon_port,
         inline_limit: args.inline_limit,
         ..Options::default()
-    }
+    })
 }
 
 /// Reports daemons that end by themselves. Never returns.
@@ -119,7 +123,7 @@ fn json_line(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> {
     output::line(fields.to_string())
 }
 
-fn announce(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> {
+async fn announce(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> {
     let mons = cluster.mon_addresses().join(",");
     let osds: Vec<_> = cluster.osd_addresses().values().map(ToString::to_string).collect();
     let mds = mds(cluster);
@@ -135,7 +139,13 @@ fn announce(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> {
     };
     // The default address needs no option.
     let flag = if mons == "127.0.0.1:7100" { String::new() } else { format!(" --mons {mons}") };
-    output::line(format!("Pando is up. {place}, {copies} of everything."))?;
+    let stores = cluster.admin().admin().status().await?.stores.unwrap_or_default();
+    output::line(match (Store::of_metadata(&stores), Store::of_data(&stores)) {
+        (Store::Osds, Store::Osds) => format!("Pando is up. {place}, {copies} of everything."),
+        (metadata, data) => {
+            format!("Pando is up. Metadata store {metadata}, data store {data}.\n{place} are needed too.")
+        }
+    })?;
     output::line(format!("  mons  {mons}"))?;
     output::line(format!("  mds   {}", mds.join(" ")))?;
     output::line(format!("  osds  {}", osds.join(" ")))?;

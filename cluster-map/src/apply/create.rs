@@ -46,7 +46,7 @@ pub(super) fn create_cluster(map: &mut ClusterMap, command: &CreateCluster) -> A
     Ok(CHANGED)
 }
 
-fn add_pool(map: &mut ClusterMap, id: PoolId, pool: Pool) {
+pub(super) fn add_pool(map: &mut ClusterMap, id: PoolId, pool: Pool) {
     map.pgs.extend((0..pool.pg_count).map(|index| (PgId { pool: id, index }, Pg::default())));
     map.pools.insert(id, pool);
 }

@@ -11,6 +11,7 @@ mod osd;
 mod pg;
 mod rank;
 mod setting;
+mod stores;
 mod subtree;
 mod transaction;
 
@@ -74,6 +75,8 @@ impl ClusterMap {
             Command::PinSubtree(command) => subtree::pin(self, *command),
             Command::SpreadSubtree(command) => subtree::spread(self, *command),
             Command::SetInheritedLimits(command) => subtree::set_inherited_limits(self, command),
+            Command::SetStores(stores) => stores::set(self, stores),
+            Command::ConfirmUpload(command) => stores::confirm_upload(self, *command),
             Command::DrainRank(command) => rank::drain(self, *command),
             Command::DecideTransaction(command) => transaction::decide(self, command),
             Command::FinishTransactions(command) => transaction::finish(self, command),

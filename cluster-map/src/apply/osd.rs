@@ -120,6 +120,7 @@ pub(super) fn drain(map: &mut ClusterMap, command: DrainOsd) -> Applied {
     if command.draining {
         placement::empty_osds(map);
     } else {
+        placement::take_over_shared_pgs(map);
         placement::place_new_pgs(map);
         placement::fill_free_places(map);
         placement::rebalance(map);

@@ -32,6 +32,7 @@ pub(super) fn on_osd_up(map: &mut ClusterMap, osd: OsdId) {
             pg.joining.push(osd);
         }
     }
+    placement::take_over_shared_pgs(map);
     placement::place_new_pgs(map);
     placement::fill_free_places(map);
     placement::empty_osds(map);
@@ -59,6 +60,7 @@ pub(super) fn on_osd_down(map: &mut ClusterMap, osd: OsdId) {
             remove_down_members(pg, |id| is_up(osds, id));
         }
     }
+    placement::take_over_shared_pgs(map);
 }
 
 /// Removes all members that are down, unless all of them are.
@@ -87,7 +89,7 @@ pub(super) fn on_osd_removed(map: &mut ClusterMap, osd: OsdId) {
 }
 
 /// Checks that a command was made for the current configuration.
-fn check_config(id: PgId, pg: &Pg, given: u64) -> Result<(), CommandError> {
+pub(super) fn check_config(id: PgId, pg: &Pg, given: u64) -> Result<(), CommandError> {
     if pg.config == given {
         return Ok(());
     }
@@ -98,7 +100,7 @@ pub(super) fn confirm_member(map: &mut ClusterMap, command: ConfirmMember) -> Ap
     let id = PgId { pool: PoolId(command.pool), index: command.index };
     let osd = OsdId(command.osd_id);
     let osds = &map.osds;
-    let size = map.pools.get(&id.pool).map_or(usize::MAX, |pool| pool.size as usize);
+    let size = map.pg_size(id);
     let pg = map.pgs.get_mut(&id).ok_or_else(|| CommandError::Unknown(format!("PG {id}")))?;
     // This is a repeated command: the answer to the first one was lost.
     if pg.members.contains(&osd) && pg.config == command.config + 1 {
@@ -199,6 +201,9 @@ pub(super) fn override_pg(map: &mut ClusterMap, command: ConfirmMember) -> Appli
         return Ok(UNCHANGED);
     }
     check_config(id, pg, command.config)?;
+    if pg.is_shared {
+        return Err(CommandError::Invalid(format!("PG {id} is in the bucket, and has no copies to choose from")));
+    }
     if !is_up(osds, osd) {
         return Err(CommandError::Invalid(format!("{osd} is down: start it first, or choose another copy of PG {id}")));
     }

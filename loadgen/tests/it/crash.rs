@@ -15,7 +15,7 @@ use loadgen::trace::{self, PhaseName, Trace};
 use pando_local_cluster::process::{Daemons, Process, START, program};
 
 const CLIENTS: usize = 3;
-const LIMIT: Duration = Duration::from_secs(120);
+pub const LIMIT: Duration = Duration::from_secs(120);
 
 /// Trace that creates files, grows them beyond the inline limit, links, renames, truncates and removes them.
 pub fn trace_text(rounds: usize) -> String {
@@ -50,7 +50,7 @@ pub fn trace_text(rounds: usize) -> String {
 }
 
 /// Running replay.
-struct Run {
+pub struct Run {
     mons: String,
     trace: PathBuf,
     list: PathBuf,
@@ -58,7 +58,7 @@ struct Run {
 }
 
 impl Run {
-    fn start(dir: &Path, mons: &str, rounds: usize, deadline: Duration) -> Self {
+    pub fn start(dir: &Path, mons: &str, rounds: usize, deadline: Duration) -> Self {
         let (trace_file, list) = (dir.join("trace"), dir.join("acks"));
         std::fs::write(&trace_file, trace_text(rounds)).unwrap();
         // The test must not read the file of an earlier run.
@@ -77,7 +77,7 @@ impl Run {
     }
 
     /// Waits until this number of mutations was acknowledged.
-    fn wait_for(&self, acknowledged: usize) {
+    pub fn wait_for(&self, acknowledged: usize) {
         let start = Instant::now();
         loop {
             let text = std::fs::read(&self.list).unwrap_or_default();
@@ -90,7 +90,7 @@ impl Run {
         }
     }
 
-    fn finish(self) -> (Report, Report) {
+    pub fn finish(self) -> (Report, Report) {
         let report = self.replay.join().unwrap();
         assert_eq!((report.mismatches, &report.first_mismatches[..]), (0, &[][..]), "in the replay");
         (report, check(&self.mons, &self.trace, &self.list))
@@ -101,7 +101,7 @@ fn load(file: &Path) -> Trace {
     trace::load(&trace::Source::File(file.to_owned())).unwrap()
 }
 
-fn check(mons: &str, trace: &Path, list: &Path) -> Report {
+pub fn check(mons: &str, trace: &Path, list: &Path) -> Report {
     let acks = Acks::read(list).unwrap();
     let target = Pando::new(mons).with_deadline(LIMIT);
     let report = verify::run(&target, &load(trace), &acks, 1).unwrap();

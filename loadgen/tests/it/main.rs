@@ -11,5 +11,6 @@ mod pando;
 mod parse;
 mod ranks;
 mod replay;
+mod stores;
 mod usage;
 mod yardstick;

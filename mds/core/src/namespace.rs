@@ -112,6 +112,11 @@ impl Namespace {
         }
     }
 
+    /// Sets the pool for files that get their first objects from now on.
+    pub fn set_data_pool(&mut self, pool: pando_proto::PoolId) {
+        self.config.data_pool = pool;
+    }
+
     /// Sets the memory budget, in bytes. [`evict`](Self::evict) frees memory after the budget was lowered.
     pub fn set_budget(&mut self, bytes: u64) {
         self.config.budget_bytes = bytes;

@@ -322,6 +322,7 @@ impl Subtree {
         self.namespace.set_inline_limit(self.map.inline_limit());
         self.namespace.set_spread_shards(self.map.spread_shards());
         self.namespace.set_object_size(self.map.object_size());
+        self.namespace.set_data_pool(self.map.data_pool());
         let known = self.dedup.clients().chain(self.reclaims.clients());
         let known = known.chain(self.namespace.sessions_with_handles());
         let mut ended_sessions: Vec<ClientId> = known.filter(|client| !self.map.session_is_live(*client)).collect();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_proto::Error;
+use pando_proto::{Error, PgId};
 
 use super::actor::Subtree;
 use super::job::Job;
@@ -34,7 +34,7 @@ impl Subtree {
             Ok((held, writable)) => {
                 self.usage_known_at = Some(self.clock.boottime());
                 // With n replicas, one byte of a file takes n bytes of the pool.
-                let replicas = self.map.pools.get(&self.map.data_pool()).map_or(1, |pool| u64::from(pool.size.max(1)));
+                let replicas = self.map.pg_size(PgId { pool: self.map.data_pool(), index: 0 }).max(1) as u64;
                 let used = held / replicas;
                 self.namespace.set_space(used + writable, used);
                 waiting.into_iter().for_each(|job| self.jobs.push(job));

@@ -12,5 +12,6 @@ mod merges;
 mod moves;
 mod once;
 mod prepare;
+mod records;
 mod splits;
 mod takeover;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Parser;
+use pando_cluster_map::Store;
 use pando_mon::{Config, PoolSpec, Storage};
 use pando_mon_client::{MonClient, is_address};
 use pando_proto::Epoch;
@@ -73,6 +74,12 @@ struct Creation {
     /// With --bootstrap: placement groups of the data pool.
     #[arg(long)]
     data_pgs: Option<u32>,
+    /// With --bootstrap: store of names and small files: `osds`, postgres://USER@HOST/DATABASE or s3://BUCKET/PREFIX.
+    #[arg(long, value_name = "URL")]
+    metadata_store: Option<String>,
+    /// With --bootstrap: store of larger files: `osds` or s3://BUCKET/PREFIX.
+    #[arg(long, value_name = "URL")]
+    data_store: Option<String>,
 }
 
 #[derive(Deserialize, Debug, Default)]
@@ -88,6 +95,8 @@ struct File {
     replicas: Option<u32>,
     metadata_pgs: Option<u32>,
     data_pgs: Option<u32>,
+    metadata_store: Option<String>,
+    data_store: Option<String>,
 }
 
 fn read_file(path: &PathBuf) -> anyhow::Result<File> {
@@ -131,10 +140,19 @@ fn config(flags: Flags) -> anyhow::Result<Config> {
     config.peers = peers(&flags.peers, file.peers)?;
     config.cluster_id = flags.cluster_id.or(file.cluster_id).as_deref().map(parse_cluster_id).transpose()?;
     let creation = flags.creation;
+    let store = |url: Option<String>| url.map_or(Ok(Store::Osds), |url| url.parse());
+    let metadata = store(creation.metadata_store.or(file.metadata_store))?;
+    let data = store(creation.data_store.or(file.data_store))?;
+    config.stores = Store::combine(&metadata, &data)?;
+    ensure!(
+        creation.replicas.or(file.replicas).is_none() || metadata == Store::Osds || data == Store::Osds,
+        "no pool is on the disks of the OSDs: leave --replicas out, the external stores keep the copies"
+    );
     let replicas = creation.replicas.or(file.replicas).unwrap_or(1);
     config.expected_osds = creation.expected_osds.or(file.expected_osds).unwrap_or(replicas.max(1));
-    config.metadata_pool = PoolSpec::new(replicas, creation.metadata_pgs.or(file.metadata_pgs).unwrap_or(16));
-    config.data_pool = PoolSpec::new(replicas, creation.data_pgs.or(file.data_pgs).unwrap_or(32));
+    config.metadata_pool =
+        PoolSpec::new(replicas, creation.metadata_pgs.or(file.metadata_pgs).unwrap_or(metadata.pg_count(16)));
+    config.data_pool = PoolSpec::new(replicas, creation.data_pgs.or(file.data_pgs).unwrap_or(data.pg_count(32)));
     Ok(config)
 }
 

@@ -192,6 +192,7 @@ impl Node {
             Daemon::Rank(rank) => Reporter::Rank(rank),
         };
         self.reachability.report(reporter, &heartbeat.unreachable, heartbeat.arrived, &self.map);
+        self.leases.stores.insert(heartbeat.daemon, *heartbeat.store.unwrap_or_default());
         let (hints, removals) = match heartbeat.daemon {
             Daemon::Osd(osd) => {
                 if let Some(disk) = heartbeat.disk {

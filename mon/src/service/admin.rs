@@ -201,6 +201,11 @@ impl AdminService for Admin {
         Ok(Response::new(mon::DrainOsdResponse { map_epoch: result.epoch.0 }))
     }
 
+    async fn set_stores(&self, request: Request<mon::SetStoresRequest>) -> Answer<mon::SetStoresResponse> {
+        let result = self.propose(Command::SetStores(request.into_inner().stores.unwrap_or_default())).await?;
+        Ok(Response::new(mon::SetStoresResponse { map_epoch: result.epoch.0 }))
+    }
+
     async fn list_decisions(&self, request: Request<mon::ListDecisionsRequest>) -> Answer<mon::ListDecisionsResponse> {
         let message = *request.get_ref();
         if let Some((mut client, request)) = self.forward(&request, message) {

@@ -148,6 +148,7 @@ impl ClusterService for Cluster {
             arrived,
             disk: request.disk.or_else(|| of_older_osd(daemon, request.total_bytes, request.used_bytes)),
             load: request.load.map(Box::new),
+            store: request.store.map(sanitize_report),
             unreachable: request.unreachable_osds.into_iter().map(OsdId).collect(),
         };
         let answer = self.0.ask_node(|reply| Input::Heartbeat { heartbeat, reply }).await?;
@@ -160,6 +161,13 @@ impl ClusterService for Cluster {
             merges: granted.hints.merges,
             removals: granted.removals.into_iter().map(removal).collect(),
         }))
+    }
+
+    async fn confirm_upload(&self, request: Request<mon::ConfirmMemberRequest>) -> Answer<mon::ConfirmMemberResponse> {
+        let mon::ConfirmMemberRequest { pool, index, config, osd_id } = request.into_inner();
+        let proposed = self.0.propose(Command::ConfirmUpload(ConfirmMember { pool, index, config, osd_id })).await;
+        let map_epoch = proposed.map_err(|error| self.0.to_status(error))?.epoch.0;
+        Ok(Response::new(mon::ConfirmMemberResponse { map_epoch }))
     }
 
     async fn release_lease(&self, request: Request<mon::ReleaseLeaseRequest>) -> Answer<mon::ReleaseLeaseResponse> {
@@ -313,4 +321,13 @@ impl ClusterService for Cluster {
         let result = self.propose(subtree::finish(&request.into_inner())?).await?;
         Ok(Response::new(mon::FinishTransactionsResponse { map_epoch: result.epoch.0 }))
     }
+}
+
+/// Shortens the texts of a report, and removes line breaks and control codes for terminals.
+fn sanitize_report(mut report: mon::StoreReport) -> Box<mon::StoreReport> {
+    const MAX_TEXT_CHARS: usize = 1000;
+    for text in [&mut report.daemon, &mut report.problem, &mut report.server] {
+        *text = text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_TEXT_CHARS).collect();
+    }
+    Box::new(report)
 }

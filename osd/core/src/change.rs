@@ -27,7 +27,7 @@ impl ObjectKey {
     }
 
     /// Returns the last key before this one.
-    pub(crate) fn previous(self) -> Option<Self> {
+    pub fn previous(self) -> Option<Self> {
         match self.index.checked_sub(1) {
             Some(index) => Some(Self { index, ..self }),
             None => self.ino.0.checked_sub(1).map(|ino| Self::floor(Ino(ino))),

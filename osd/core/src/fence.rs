@@ -17,7 +17,7 @@ pub struct Fence {
 
 /// Decision on a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Admission {
+pub enum Admission {
     /// The batch comes from an old owner, and is refused.
     Refused,
     /// The batch was applied before.
@@ -28,7 +28,7 @@ pub(crate) enum Admission {
 
 impl Fence {
     /// Decides on a batch. The fence must include the writes under way.
-    pub(crate) fn admit(self, epoch: u64, batch: u64) -> Admission {
+    pub fn admit(self, epoch: u64, batch: u64) -> Admission {
         if epoch < self.epoch {
             Admission::Refused
         } else if (epoch, batch) <= self.applied {

@@ -14,7 +14,7 @@ pub const POSITION: Bytes = Bytes::from_static(b"\0position");
 pub const REPLICATED: Bytes = Bytes::from_static(&[SESSION]);
 /// First key after the windows of the sessions.
 pub const SESSIONS_END: Bytes = Bytes::from_static(&[SHARD]);
-/// First byte of a fence record's key within its shard. Clients may read fence records, but not write them.
+/// First byte of a fence record's key within its shard. Only a migration may write such records (R51).
 pub const FENCE: u8 = b'f';
 
 const SESSION: u8 = 1;
@@ -60,4 +60,9 @@ pub fn fence(shard: ShardId, subtree: SubtreeId) -> Bytes {
     let mut key = [FENCE; 9];
     key[1..].copy_from_slice(&subtree.0.to_be_bytes());
     record(shard, &key)
+}
+
+/// Returns the subtree of a fence record's key within its shard.
+pub fn parse_fence(key: &[u8]) -> Option<SubtreeId> {
+    key.strip_prefix(&[FENCE])?.try_into().ok().map(|number| SubtreeId(u64::from_be_bytes(number)))
 }

@@ -28,10 +28,12 @@ mod request;
 mod session;
 
 pub use change::{Change, ObjectHeader, ObjectKey};
-pub use fence::Fence;
-pub use message::{Body, CopyStatus, Cursor, Entry, Message, ObjectCopy, Page, PageQuery, PageRange, Part};
+pub use fence::{Admission, Fence};
+pub use message::{
+    Body, CopyStatus, Cursor, Entry, Message, ObjectCopy, Page, PageQuery, PageRange, Part, change_object,
+};
 pub use object::{check_read_generation, effective_header};
-pub use pg::{FailureScope, Pg, Status};
+pub use pg::{FailureScope, Pg, Status, install_changes};
 pub use position::{Position, Stored};
 pub use request::{
     Action, Batch, Configuration, Load, Loaded, Mutation, MutationKind, Purge, Reads, Reply, Request, Sessions, Token,

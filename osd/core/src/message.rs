@@ -154,7 +154,7 @@ impl PageRange {
 }
 
 /// Returns the object that a change concerns.
-pub(crate) fn change_object(change: &Change) -> Option<ObjectKey> {
+pub fn change_object(change: &Change) -> Option<ObjectKey> {
     match change {
         Change::Put { .. } | Change::Delete { .. } | Change::DeleteRange { .. } => None,
         Change::Write { object, .. } | Change::Zero { object, .. } | Change::Truncate { object, .. } => Some(*object),

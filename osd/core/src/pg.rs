@@ -44,6 +44,7 @@ use crate::session::Window;
 use crate::{ObjectHeader, ObjectKey};
 
 use member::Member;
+pub use member::install_changes;
 use peers::Peer;
 use purge::Listing;
 use unreadable::RetryState;

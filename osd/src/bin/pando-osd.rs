@@ -14,7 +14,7 @@ use pando_rpc::{Env, StopSignals};
 use serde::Deserialize;
 
 /// The default log filter, if `RUST_LOG` is not set. The engine logs only warnings.
-const LOG: &str = "info,fjall=warn,lsm_tree=warn";
+const LOG: &str = "info,fjall=warn,lsm_tree=warn,slatedb=error,object_store=warn";
 
 /// Each request needs many small buffers, which other threads free. glibc's allocator needs much more time for them.
 #[global_allocator]

@@ -1,4 +1,4 @@
-//! Storage engines: one trait, three implementations, and one test suite for all.
+//! Storage engines: one trait, four implementations, and one test suite for all.
 //!
 //! An engine stores, for each placement group, *records* (an ordered map of bytes) and *objects* (sparse byte arrays
 //! with a header). All changes enter through [`Engine::commit`]: a list of transactions, each of them atomic, all
@@ -18,6 +18,8 @@ mod position;
 pub mod read_pool;
 mod reopen;
 mod sealed;
+#[cfg(feature = "s3")]
+mod slate;
 mod stage;
 mod view;
 
@@ -33,6 +35,8 @@ use pando_proto::PgId;
 pub use commit::{CommitError, GroupCommit};
 pub use directory::{Directory, DirectoryError};
 pub use read_pool::ReadPool;
+#[cfg(feature = "s3")]
+pub(crate) use slate::SlateEngine;
 
 pub use pando_osd_core::{Change, ObjectHeader, ObjectKey};
 
@@ -148,7 +152,8 @@ pub trait Engine: Send + Sync + 'static {
         false
     }
 
-    /// Returns whether a write failed on a full disk, so that the engine accepts no writes until it is opened again.
+    /// Returns whether the engine accepts no writes until it is opened again: a write failed on a full disk, or another
+    /// OSD has opened the same database.
     fn needs_reopening(&self) -> bool {
         false
     }

@@ -10,10 +10,12 @@ use pando_rpc::{Lease, Shutdown, SystemClock, TcpNet};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::*;
+use crate::engine::Engine;
 use crate::engine::memory::MemoryEngine;
-use crate::engine::{Engine, GroupCommit, ReadPool};
+use crate::engine_io::EngineIo;
 use crate::pg::MapView;
 use crate::space::Space;
+use crate::{Config, Storage};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 const PG: PgId = PgId { pool: PoolId(1), index: 0 };
@@ -33,17 +35,23 @@ fn osd(other: &str) -> Arc<Osd> {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new(1 << 20));
     let space = Space::new(engine.usage().unwrap(), 95, 1);
     let net: Arc<dyn Net> = Arc::new(TcpNet);
+    let storage = Storage::Engine { engine: Arc::clone(&engine), uuid: [1; 16] };
+    let config = Config { inline_io: true, ..Config::new(Vec::new(), ([127, 0, 0, 1], 0).into(), storage) };
     Arc::new(Osd {
         me: ME,
-        commits: GroupCommit::inline(Arc::clone(&engine), Duration::ZERO),
-        reads: ReadPool::inline(engine),
+        disk: EngineIo::start(&engine, &config, 1).unwrap(),
+        config,
+        bucket: tokio::sync::watch::Sender::new(crate::bucket::unchecked()),
+        bucket_bytes: Default::default(),
+        bucket_problems: Default::default(),
+        uploads: Arc::new(tokio::sync::Semaphore::new(0)),
         lease: Arc::new(Lease::new(Arc::new(SystemClock))),
         space: Arc::new(space),
         map: MapWatch::fixed(Arc::clone(&map)).0,
         mon: MonClient::new(Arc::clone(&net), vec!["127.0.0.1:1".to_owned()]).unwrap(),
         links: Links::new(net),
         shutdown: Shutdown::default(),
-        header_cache: 16,
+
         request_memory: Arc::new(tokio::sync::Semaphore::new(1024)),
         failure: Arc::new(OnceLock::new()),
         pgs: dashmap::DashMap::default(),

@@ -11,6 +11,7 @@ use super::MapView;
 use super::fetch::engine_error;
 use super::task::Task;
 use crate::engine::{CommitError, EngineError};
+use crate::engine_io::EngineIo;
 use crate::pgs::Osd;
 
 /// The OSD stops after this many repairs in a row that end with new damage, because the disk is not reliable.
@@ -23,11 +24,11 @@ const READ_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// configuration. The promises of the copy are lost then, but they do not count any more after this OSD has registered
 /// (R25). Other copies of the OSD continue.
 pub(super) async fn load_copy(osd: &Osd, id: PgId, view: &MapView) -> Result<Pg, Error> {
-    match stored(osd, id).await {
-        Ok(stored) => Ok(Pg::new(id, osd.me, stored, osd.header_cache)),
+    match stored(&osd.disk, id).await {
+        Ok(stored) => Ok(Pg::new(id, osd.me, stored, osd.config.header_cache)),
         Err(error) if error.reason == Reason::Corrupt => {
             tracing::error!(pg = %id, %error, "the state record of this copy is damaged: another member replaces the copy");
-            Ok(Pg::damaged(id, osd.me, UNKNOWN_POSITION, osd.header_cache, view.configuration(id).number))
+            Ok(Pg::damaged(id, osd.me, UNKNOWN_POSITION, osd.config.header_cache, view.configuration(id).number))
         }
         Err(error) => Err(error),
     }
@@ -42,8 +43,8 @@ const UNKNOWN_POSITION: Stored = Stored {
 };
 
 /// Reads the state record of a copy.
-async fn stored(osd: &Osd, id: PgId) -> Result<Stored, Error> {
-    let read = async || osd.reads.run(move |engine| engine.get(id, &keys::POSITION)).await.map_err(engine_error);
+pub(super) async fn stored(io: &EngineIo, id: PgId) -> Result<Stored, Error> {
+    let read = async || io.reads.run(move |engine| engine.get(id, &keys::POSITION)).await.map_err(engine_error);
     let mut tries = 1;
     let stored = loop {
         match read().await {
@@ -86,13 +87,14 @@ impl Task {
         }
         // The results of these jobs belong to the old state machine.
         self.jobs.clear();
+        self.upload = None;
         self.discarding = false;
-        let stored = match stored(&self.osd, self.id).await {
+        let stored = match stored(&self.io, self.id).await {
             Err(error) if error.reason == Reason::Corrupt => UNKNOWN_POSITION,
             stored => stored?,
         };
-        self.osd.commits.heal(self.id);
-        let (id, me, headers) = (self.id, self.osd.me, self.osd.header_cache);
+        self.io.commits.heal(self.id);
+        let (id, me, headers) = (self.id, self.osd.me, self.osd.config.header_cache);
         let config = self.pg.status().config;
         self.pg = match failure_scope {
             FailureScope::Request(_) => Pg::new(id, me, stored, headers),

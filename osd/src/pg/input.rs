@@ -48,7 +48,7 @@ impl MapView {
                 number: found.config,
                 members: found.members.clone(),
                 joining: found.joining.clone(),
-                min_size,
+                min_size: if found.is_shared { 1 } else { min_size },
                 loss_accepted_at: found.forgiven,
             },
             None => Configuration { min_size, ..Configuration::default() },

@@ -38,13 +38,13 @@ pub(super) enum Done {
 
 impl Task {
     pub(super) fn fetch(&mut self, reads: Vec<(Token, Arc<Fetch>)>) {
-        let (osd, pg) = (Arc::clone(&self.osd), self.id);
+        let (pool, pg) = (self.io.reads.clone(), self.id);
         let tokens: Vec<_> = reads.iter().map(|(token, _)| *token).collect();
         self.jobs.push(Box::pin(async move {
             let evaluate = move |engine: &dyn Engine| {
                 Ok(reads.into_iter().map(|(token, fetch)| (token, fetch.evaluate(engine, pg))).collect())
             };
-            match osd.reads.run(evaluate).await {
+            match pool.run(evaluate).await {
                 Ok(results) => Done::Fetched(results),
                 Err(error) => {
                     let error = engine_error(error);
@@ -55,18 +55,18 @@ impl Task {
     }
 
     pub(super) fn load(&mut self, ticket: u64, load: Load) {
-        let (osd, pg) = (Arc::clone(&self.osd), self.id);
+        let (pool, pg) = (self.io.reads.clone(), self.id);
         self.jobs.push(Box::pin(async move {
             let read = move |engine: &dyn Engine| match load {
                 Load::Fence(shard, subtree) => engine.get(pg, &keys::fence(shard, subtree)).map(Loaded::Fence),
                 Load::Header(object) => engine.header(pg, object).map(Loaded::Header),
             };
-            Done::Loaded(ticket, load, osd.reads.run(read).await.map_err(engine_error))
+            Done::Loaded(ticket, load, pool.run(read).await.map_err(engine_error))
         }));
     }
 
     pub(super) fn load_sessions(&mut self, ticket: u64) {
-        let (osd, pg) = (Arc::clone(&self.osd), self.id);
+        let (pool, pg) = (self.io.reads.clone(), self.id);
         self.jobs.push(Box::pin(async move {
             let read = move |engine: &dyn Engine| {
                 let (mut records, mut start) = (Vec::new(), keys::REPLICATED);
@@ -79,15 +79,15 @@ impl Task {
                     }
                 }
             };
-            Done::Sessions(ticket, osd.reads.run(read).await.map_err(engine_error))
+            Done::Sessions(ticket, pool.run(read).await.map_err(engine_error))
         }));
     }
 
     pub(super) fn list_tombstones(&mut self, ticket: u64, after: Option<ObjectKey>) {
-        let (osd, pg) = (Arc::clone(&self.osd), self.id);
+        let (pool, pg) = (self.io.reads.clone(), self.id);
         self.jobs.push(Box::pin(async move {
             let list = move |engine: &dyn Engine| engine.list_objects(pg, after, MAX_LISTED_OBJECTS);
-            let listed = osd.reads.run(list).await.map_err(engine_error).map(|objects| {
+            let listed = pool.run(list).await.map_err(engine_error).map(|objects| {
                 let next =
                     (objects.len() == MAX_LISTED_OBJECTS).then(|| objects.last().map(|(object, _)| *object)).flatten();
                 let tombstones = objects.into_iter().filter(|(_, header)| header.deleted);
@@ -98,10 +98,10 @@ impl Task {
     }
 
     pub(super) fn list_objects(&mut self, ticket: u64, after: Option<ObjectKey>) {
-        let (osd, pg) = (Arc::clone(&self.osd), self.id);
+        let (pool, pg) = (self.io.reads.clone(), self.id);
         self.jobs.push(Box::pin(async move {
             let list = move |engine: &dyn Engine| engine.list_objects(pg, after, MAX_PURGED_OBJECTS);
-            let listed = osd.reads.run(list).await.map_err(engine_error).map(|objects| {
+            let listed = pool.run(list).await.map_err(engine_error).map(|objects| {
                 let more = objects.len() == MAX_PURGED_OBJECTS;
                 (objects, more)
             });
@@ -110,9 +110,9 @@ impl Task {
     }
 
     pub(super) fn page(&mut self, ticket: u64, query: PageQuery) {
-        let (osd, pg, me) = (Arc::clone(&self.osd), self.id, self.osd.me);
+        let (pool, pg, me) = (self.io.reads.clone(), self.id, self.osd.me);
         self.jobs.push(Box::pin(async move {
-            let page = osd.reads.run(move |engine| content::page(engine, pg, me, &query)).await;
+            let page = pool.run(move |engine| content::page(engine, pg, me, &query)).await;
             if let Err(error) = &page {
                 tracing::error!(%pg, %error, "cannot read the content of this copy to compare it with another copy");
             }
@@ -193,7 +193,7 @@ impl Task {
     }
 
     pub(super) fn list_leftover(&mut self) {
-        let (osd, pg) = (Arc::clone(&self.osd), self.id);
+        let (pool, pg) = (self.io.reads.clone(), self.id);
         self.jobs.push(Box::pin(async move {
             let list = move |engine: &dyn Engine| {
                 let mut objects = Vec::new();
@@ -206,7 +206,7 @@ impl Task {
                     }
                 }
             };
-            Done::Leftover(osd.reads.run(list).await.map_err(engine_error))
+            Done::Leftover(pool.run(list).await.map_err(engine_error))
         }));
     }
 }

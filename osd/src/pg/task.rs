@@ -17,9 +17,12 @@ use tokio::time::Instant;
 
 use super::fetch::Fetch;
 use super::jobs::Done;
+use super::shared::Database;
+use super::upload::{self, Upload};
 use super::{Answer, Call, Client, Input, MapView, MemoryPermit, Responder};
 use crate::engine::commit::Submitted;
 use crate::engine::{CommitError, Transaction};
+use crate::engine_io::EngineIo;
 use crate::pgs::Osd;
 
 /// Inputs that may wait for a placement group. Then their senders wait.
@@ -51,57 +54,18 @@ pub(crate) fn spawn(osd: &Arc<Osd>, id: PgId, view: Arc<MapView>) -> mpsc::Sende
     sender
 }
 
+/// Serves a placement group from the own disk until it is a shared one, and from then on from the bucket.
 async fn run(osd: Arc<Osd>, id: PgId, view: Arc<MapView>, mut inputs: mpsc::Receiver<Input>) {
-    let pg = match super::damage::load_copy(&osd, id, &view).await {
-        Ok(pg) => pg,
-        Err(error) => return osd.fail(error),
-    };
-    let mut task = Task {
-        pg,
-        id,
-        osd,
-        view: Arc::clone(&view),
-        commits: VecDeque::new(),
-        jobs: FuturesUnordered::new(),
-        open: FxHashMap::default(),
-        next_token: 0,
-        waiting_for_map: VecDeque::new(),
-        probes: BTreeMap::new(),
-        discarding: false,
-        damage_count: 0,
-        removal_requested_in: 0,
-    };
-    task.map(view);
-    task.run_actions().await;
-    let mut tick = tokio::time::interval(TICK_INTERVAL);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut turn = Vec::with_capacity(MAX_INPUTS_PER_TURN);
-    loop {
-        tokio::select! {
-            biased;
-            committed = next_commit(&mut task.commits) => {
-                let outcome = match committed.and_then(|()| task.committed()) {
-                    Err(CommitError::Damaged(error)) => task.damaged(error).await,
-                    outcome => outcome.map_err(|error| Error::new(Reason::Storage, error.to_string())),
-                };
-                if let Err(error) = outcome {
-                    return task.osd.fail(error);
-                }
-            }
-            Some(done) = task.jobs.next(), if !task.jobs.is_empty() => task.done(done),
-            count = inputs.recv_many(&mut turn, MAX_INPUTS_PER_TURN) => {
-                if count == 0 {
-                    return;
-                }
-                task.pg.set_full(task.osd.is_full());
-                for input in turn.drain(..) {
-                    task.input(input);
-                }
-            }
-            _ = tick.tick() => task.tick(),
+    if !view.map.pgs.get(&id).is_some_and(|pg| pg.is_shared) {
+        let serving = async {
+            let pg = super::damage::load_copy(&osd, id, &view).await?;
+            Task::new(&osd, id, pg, view, None).serve(&mut inputs).await
+        };
+        if let Err(error) = serving.await {
+            return osd.fail(error);
         }
-        task.run_actions().await;
     }
+    super::shared::run(&osd, id, &mut inputs).await;
 }
 
 /// Returns the outcome of the oldest commit. Without a commit, the future never ends.
@@ -148,9 +112,85 @@ pub(super) struct Task {
     pub(super) damage_count: u32,
     /// The last configuration in which the mon was asked to remove an unreachable member.
     pub(super) removal_requested_in: u64,
+    /// The engine of this copy: that of the OSD's disk, or that of `database`.
+    pub(super) io: EngineIo,
+    /// The database in the bucket, if the placement group is a shared one.
+    database: Option<Database>,
+    /// The copy of the content to the bucket, while it runs.
+    pub(super) upload: Option<Upload>,
+    /// The time before which no upload begins, because the last one has failed.
+    pub(super) next_upload: Instant,
+    /// The engine does not have the valid content any more, so that the task has to end.
+    pub(super) is_outdated: bool,
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        // Each request may have been done or not, so the clients repeat them.
+        let error = Error::new(Reason::Unavailable, format!("placement group {} was closed here: try again", self.id));
+        let waiting = self.waiting_for_map.drain(..).map(|(_, client)| client.responder);
+        for responder in self.open.drain().map(|(_, open)| open.responder).chain(waiting) {
+            responder.answer(Err(error.clone()));
+        }
+    }
 }
 
 impl Task {
+    pub(super) fn new(osd: &Arc<Osd>, id: PgId, pg: Pg, view: Arc<MapView>, database: Option<Database>) -> Self {
+        Self {
+            pg,
+            id,
+            osd: Arc::clone(osd),
+            view,
+            commits: VecDeque::new(),
+            jobs: FuturesUnordered::new(),
+            open: FxHashMap::default(),
+            next_token: 0,
+            waiting_for_map: VecDeque::new(),
+            probes: BTreeMap::new(),
+            discarding: false,
+            damage_count: 0,
+            removal_requested_in: 0,
+            io: database.as_ref().map_or(&osd.disk, |database| &database.io).clone(),
+            database,
+            upload: None,
+            next_upload: Instant::now(),
+            is_outdated: false,
+        }
+    }
+
+    /// Handles inputs until the engine is outdated, or fails.
+    pub(super) async fn serve(mut self, inputs: &mut mpsc::Receiver<Input>) -> Result<(), Error> {
+        self.map(Arc::clone(&self.view));
+        let mut tick = tokio::time::interval(TICK_INTERVAL);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut turn = Vec::with_capacity(MAX_INPUTS_PER_TURN);
+        while !self.is_outdated {
+            self.run_actions().await;
+            tokio::select! {
+                biased;
+                committed = next_commit(&mut self.commits) => match committed.and_then(|()| self.committed()) {
+                    Err(CommitError::Damaged(error)) => self.damaged(error).await?,
+                    outcome => outcome.map_err(|error| Error::new(Reason::Storage, error.to_string()))?,
+                },
+                Some(done) = self.jobs.next(), if !self.jobs.is_empty() => self.done(done),
+                copied = upload::next_round(&mut self.upload) => self.continue_upload(copied).await,
+                1.. = inputs.recv_many(&mut turn, MAX_INPUTS_PER_TURN) => {
+                    self.update_space();
+                    for input in turn.drain(..) {
+                        self.input(input);
+                    }
+                }
+                _ = tick.tick() => self.tick(),
+            }
+        }
+        Ok(())
+    }
+
+    fn update_space(&mut self) {
+        self.pg.set_full(self.database.is_none() && self.osd.is_full());
+    }
+
     fn input(&mut self, input: Input) {
         match input {
             Input::Requests(requests) => {
@@ -159,6 +199,8 @@ impl Task {
                     self.client(request, lease);
                 }
             }
+            // A shared placement group has no other copies.
+            Input::Message(..) | Input::Remove(..) if self.database.is_some() => {}
             Input::Message(from, message) => self.message(from, message),
             Input::Peer(osd, true) => self.pg.peer_connected(osd),
             Input::Peer(osd, false) => self.pg.peer_disconnected(osd),
@@ -170,6 +212,13 @@ impl Task {
     /// Passes a newer map to the core, and continues requests that waited for it.
     fn map(&mut self, view: Arc<MapView>) {
         if view.map.epoch < self.view.map.epoch {
+            return;
+        }
+        self.is_outdated |= view.map.pgs.get(&self.id).is_some_and(|pg| match &self.database {
+            Some(database) => pg.config != database.config || !pg.joining.is_empty(),
+            None => pg.is_shared,
+        });
+        if self.is_outdated {
             return;
         }
         self.pg.set_sessions(Arc::clone(&view.sessions));
@@ -232,9 +281,8 @@ impl Task {
         self.pg.request(token, request);
     }
 
-    /// Returns an error if the map has not given this subtree epoch to any rank (R2): a fence with such an epoch would
-    /// lock the owner out for good. The sender knows no newer map than this OSD, so there is nothing to wait for (R14).
-    /// Epochs of subtrees that have left the map are accepted.
+    /// Returns an error if the map has not given this subtree epoch to any rank (R2). The sender knows no newer map than
+    /// this OSD, so there is nothing to wait for (R14).
     fn unknown_owner(&self, call: &Call) -> Option<Error> {
         let (subtree, epoch) = match call {
             Call::Write(Request::Commit(batch)) => (batch.subtree, batch.epoch),
@@ -242,10 +290,7 @@ impl Task {
             _ => return None,
         };
         let map = &self.view.map;
-        let known = match map.subtrees.get(&subtree) {
-            Some(found) => epoch <= found.epoch.0,
-            None => subtree.0 < map.next_subtree_id,
-        };
+        let known = map.has_granted(subtree, epoch);
         let message = || format!("the map has no epoch {epoch} of {subtree}: fetch a newer map and try again");
         (!known).then(|| Error::new(Reason::Unavailable, message()).with_epoch(map.epoch.0))
     }
@@ -272,7 +317,11 @@ impl Task {
                 client.responder.answer(Err(Error::new(Reason::Unavailable, message)));
             }
         }
-        self.pg.set_full(self.osd.is_full());
+        self.update_space();
+        match &self.database {
+            Some(database) => self.is_outdated |= !database.check(&self.osd, self.id),
+            None => self.update_upload(),
+        }
         if !self.pg.status().incomplete {
             self.damage_count = 0;
         }
@@ -296,7 +345,7 @@ impl Task {
         let size = map.pools.get(&self.id.pool).map_or(usize::MAX, |pool| pool.size as usize);
         let up = |osd: &OsdId| map.osds.get(osd).is_some_and(|osd| osd.up);
         let place = pg.members.iter().chain(&pg.joining).chain(&pg.absent).any(|osd| *osd == self.osd.me);
-        !place && pg.members.len() >= size && pg.members.iter().all(up) && !self.is_behind()
+        !place && !pg.is_shared && pg.members.len() >= size && pg.members.iter().all(up) && !self.is_behind()
     }
 
     /// The oldest commit is durable, and perhaps some of the next ones. A failed commit stays the oldest.
@@ -375,6 +424,14 @@ impl Task {
         }
     }
 
+    /// Returns true if another OSD may serve this shared placement group, and never read the commits of this one (R52).
+    fn may_have_successor(&self) -> bool {
+        self.database.as_ref().is_some_and(|database| {
+            !self.osd.lease.is_valid()
+                || self.osd.map.current().pgs.get(&self.id).is_none_or(|pg| pg.config != database.config)
+        })
+    }
+
     /// Executes the actions of the core, until there are no more.
     async fn run_actions(&mut self) {
         let mut reads = Vec::new();
@@ -391,6 +448,9 @@ impl Task {
                         self.submit(changes, commits).await;
                     }
                     Action::Send(to, message) => self.osd.send(self.id, to, message),
+                    Action::Reply(token, _) if self.may_have_successor() => {
+                        self.answer(token, Err(Error::new(Reason::Unavailable, "this OSD lost its lease: try again")));
+                    }
                     Action::Reply(token, result) => self.answer(token, result.map(to_answer)),
                     Action::Fetch(token) => {
                         if let Some(fetch) = self.open.get(&token).and_then(|open| open.fetch.clone()) {
@@ -415,12 +475,18 @@ impl Task {
 
     async fn submit(&mut self, changes: Vec<Change>, number: usize) {
         let bytes: usize = changes.iter().map(change_bytes).sum();
-        let commits = &self.osd.commits;
-        if bytes >= LARGE_COMMIT_BYTES || number.is_multiple_of(MAX_INPUTS_PER_TURN) || commits.is_over_limit() {
-            // The submission reports the same error.
-            let _ = self.osd.commits.ready().await;
+        if let Some(upload) = &mut self.upload {
+            upload.note(&changes);
         }
-        self.commits.push_back(self.osd.commits.submit(Transaction { pg: self.id, changes }));
+        let commits = &self.io.commits;
+        let may_overflow =
+            bytes >= LARGE_COMMIT_BYTES || number.is_multiple_of(MAX_INPUTS_PER_TURN) || commits.is_over_limit();
+        // A bucket can be away for hours. Its queue belongs to this placement group alone, so the core limits it.
+        if may_overflow && self.database.is_none() {
+            // The submission reports the same error.
+            let _ = commits.ready().await;
+        }
+        self.commits.push_back(commits.submit(Transaction { pg: self.id, changes }));
     }
 }
 

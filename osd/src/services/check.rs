@@ -49,9 +49,9 @@ fn key(key: &Bytes) -> Result<(), Error> {
     Ok(())
 }
 
-fn writable(bytes: &Bytes) -> Result<(), Error> {
+fn writable(bytes: &Bytes, subtree: u64) -> Result<(), Error> {
     key(bytes)?;
-    if bytes.first() == Some(&keys::FENCE) {
+    if bytes.first() == Some(&keys::FENCE) && subtree != pando_proto::ids::MIGRATION_SUBTREE.0 {
         return Err(invalid("records of fences are written by the OSD only (R2)"));
     }
     Ok(())
@@ -78,12 +78,12 @@ pub(crate) fn commit(map: &ClusterMap, request: CommitRequest) -> Result<Checked
     let mut bytes = 0;
     let mut changes = Vec::with_capacity(request.puts.len() + request.deletes.len() + 1);
     for record in request.puts {
-        writable(&record.key)?;
+        writable(&record.key, request.subtree)?;
         bytes += record.key.len() + record.value.len();
         changes.push(Change::Put { key: keys::record(shard, &record.key), value: record.value });
     }
     for deleted in request.deletes {
-        writable(&deleted)?;
+        writable(&deleted, request.subtree)?;
         bytes += deleted.len();
         changes.push(Change::Delete { key: keys::record(shard, &deleted) });
     }

@@ -1,5 +1,6 @@
 //! One test suite for all storage engines, and tests of the modules that use them.
 
+mod bucket;
 mod commit;
 mod corruption;
 mod crash;

@@ -66,8 +66,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     )
 }
 
-fn run(kind: EngineKind, steps: Vec<Step>) {
-    let mut store = Store::new(kind);
+fn run(mut store: Store, steps: Vec<Step>) {
     let mut model = Model::default();
     for step in steps {
         match step {
@@ -92,7 +91,7 @@ proptest! {
     #![proptest_config(cases(256))]
     #[test]
     fn memory_behaves_like_the_model(steps in steps()) {
-        run(EngineKind::Memory, steps);
+        run(Store::new(EngineKind::Memory), steps);
     }
 }
 
@@ -100,11 +99,16 @@ proptest! {
     #![proptest_config(cases(48))]
     #[test]
     fn fjall_behaves_like_the_model(steps in steps()) {
-        run(EngineKind::Fjall, steps);
+        run(Store::new(EngineKind::Fjall), steps);
+    }
+
+    #[test]
+    fn slatedb_behaves_like_the_model(steps in steps()) {
+        run(Store::in_bucket(), steps);
     }
 
     #[test]
     fn file_behaves_like_the_model(steps in steps()) {
-        run(EngineKind::File, steps);
+        run(Store::new(EngineKind::File), steps);
     }
 }

@@ -13,8 +13,7 @@ fn keys(store: &Store) -> Vec<Bytes> {
     store.engine().scan(PG, b"", b"", 1000, usize::MAX).unwrap().records.into_iter().map(|(key, _)| key).collect()
 }
 
-fn an_invalid_transaction_leaves_no_trace_of_its_commit(kind: EngineKind) {
-    let store = Store::new(kind);
+fn an_invalid_transaction_leaves_no_trace_of_its_commit(store: Store) {
     let too_long = vec![0; MAX_KEY_BYTES + 1];
     let invalid = [
         put(&too_long, b""),
@@ -31,8 +30,7 @@ fn an_invalid_transaction_leaves_no_trace_of_its_commit(kind: EngineKind) {
     assert_eq!(keys(&store), ["a"]);
 }
 
-fn transactions_of_one_commit_see_each_other(kind: EngineKind) {
-    let mut store = Store::new(kind);
+fn transactions_of_one_commit_see_each_other(mut store: Store) {
     let commit = [
         transaction(vec![put(b"a", b"1"), put(b"b", b"1"), write(object(0), 10, b"first")]),
         transaction(vec![delete_range(b"a", b"b"), put(b"b", b"2"), write(object(0), 13, b"second")]),
@@ -50,8 +48,7 @@ fn transactions_of_one_commit_see_each_other(kind: EngineKind) {
     }
 }
 
-fn scans_come_in_pages_in_key_order(kind: EngineKind) {
-    let store = Store::new(kind);
+fn scans_come_in_pages_in_key_order(store: Store) {
     store.commit(["d", "a", "c", "b", "\u{7f}"].iter().map(|key| put(key.as_bytes(), b"12345")).collect());
     let scan = |start: &[u8], end: &[u8], limit, bytes| store.engine().scan(PG, start, end, limit, bytes).unwrap();
     let page = scan(b"", b"", 2, usize::MAX);
@@ -68,8 +65,7 @@ fn scans_come_in_pages_in_key_order(kind: EngineKind) {
     assert_eq!(scan(b"x", b"x", 10, 10), Default::default());
 }
 
-fn a_range_is_deleted_up_to_its_end_and_within_its_pg(kind: EngineKind) {
-    let mut store = Store::new(kind);
+fn a_range_is_deleted_up_to_its_end_and_within_its_pg(mut store: Store) {
     let all: [&[u8]; 5] = [b"a", b"b", b"b\0", b"c", b"\xff\xff"];
     store.commit(all.iter().map(|key| put(key, b"")).collect());
     store.engine().commit(&[Transaction { pg: OTHER_PG, changes: vec![put(b"b", b"")] }]).unwrap();
@@ -83,8 +79,7 @@ fn a_range_is_deleted_up_to_its_end_and_within_its_pg(kind: EngineKind) {
     assert!(store.engine().get(OTHER_PG, b"b").unwrap().is_some(), "another pg is not touched");
 }
 
-fn holes_read_as_zeros_and_are_not_stored(kind: EngineKind) {
-    let mut store = Store::new(kind);
+fn holes_read_as_zeros_and_are_not_stored(mut store: Store) {
     store.commit(vec![write(object(0), 10 * BLOCK + 5, b"end")]);
     for _ in 0..2 {
         assert_eq!(store.size(object(0)), 10 * BLOCK + 8);
@@ -99,8 +94,7 @@ fn holes_read_as_zeros_and_are_not_stored(kind: EngineKind) {
     assert_eq!(store.read(object(1), 0, 10), "");
 }
 
-fn an_overwrite_keeps_the_bytes_around_it(kind: EngineKind) {
-    let mut store = Store::new(kind);
+fn an_overwrite_keeps_the_bytes_around_it(mut store: Store) {
     for (number, size) in [1, 2, 100, BLOCK - 1, BLOCK, BLOCK + 1, 2 * BLOCK, 2 * BLOCK + 1].into_iter().enumerate() {
         for (edge, (from, to)) in [(0, size - 1), (1, size), (1, size - 1), (0, size)].into_iter().enumerate() {
             let object = object(number as u64 * 4 + edge as u64);
@@ -117,8 +111,7 @@ fn an_overwrite_keeps_the_bytes_around_it(kind: EngineKind) {
     assert_eq!(store.read(object(2 * 4 + 2), 98, 9), [2, 1][..]);
 }
 
-fn a_truncated_object_that_grows_again_reads_as_zeros(kind: EngineKind) {
-    let mut store = Store::new(kind);
+fn a_truncated_object_that_grows_again_reads_as_zeros(mut store: Store) {
     store.commit(vec![write(object(0), 0, &vec![7; 3 * BLOCK_BYTES])]);
     store.commit(vec![Change::Truncate { object: object(0), size: BLOCK + 10 }]);
     assert_eq!(store.stored(object(0)), BLOCK + 10);
@@ -138,8 +131,7 @@ fn a_truncated_object_that_grows_again_reads_as_zeros(kind: EngineKind) {
     assert_eq!(store.read(object(0), 0, u64::MAX), &b"\x08\0\0\0x"[..]);
 }
 
-fn zeroing_frees_whole_blocks_and_keeps_the_size(kind: EngineKind) {
-    let mut store = Store::new(kind);
+fn zeroing_frees_whole_blocks_and_keeps_the_size(mut store: Store) {
     store.commit(vec![write(object(0), 0, &vec![9; 4 * BLOCK_BYTES])]);
     store.commit(vec![Change::Zero { object: object(0), offset: 100, length: 2 * BLOCK }]);
     store.reopen();
@@ -154,15 +146,13 @@ fn zeroing_frees_whole_blocks_and_keeps_the_size(kind: EngineKind) {
     assert_eq!(store.engine().header(PG, object(1)).unwrap(), None, "zeroing makes no object");
 }
 
-fn an_object_can_be_created_without_bytes(kind: EngineKind) {
-    let store = Store::new(kind);
+fn an_object_can_be_created_without_bytes(store: Store) {
     store.commit(vec![write(object(0), 500, b""), Change::Truncate { object: object(1), size: 0 }]);
     let expected = vec![(object(0), ObjectHeader::default()), (object(1), ObjectHeader::default())];
     assert_eq!(store.engine().list_objects(PG, None, 10).unwrap(), expected);
 }
 
-fn a_tombstone_keeps_the_generation_and_nothing_else(kind: EngineKind) {
-    let mut store = Store::new(kind);
+fn a_tombstone_keeps_the_generation_and_nothing_else(mut store: Store) {
     store.commit(vec![write(object(0), 0, &vec![1; 2 * BLOCK_BYTES]), write(object(1), 0, b"stays")]);
     let tombstone = Change::SetHeader { object: object(0), generation: 4, deleted: true, sessions_before: 9 };
     store.commit(vec![tombstone]);
@@ -178,8 +168,7 @@ fn a_tombstone_keeps_the_generation_and_nothing_else(kind: EngineKind) {
     assert_eq!(store.engine().pgs().unwrap(), []);
 }
 
-fn a_forgotten_object_keeps_no_old_bytes_when_it_is_created_again(kind: EngineKind) {
-    let mut store = Store::new(kind);
+fn a_forgotten_object_keeps_no_old_bytes_when_it_is_created_again(mut store: Store) {
     store.commit(vec![write(object(0), 0, &vec![1; 3 * BLOCK_BYTES])]);
     store.commit(vec![Change::Forget { object: object(0) }, write(object(0), BLOCK, b"new")]);
     store.reopen();
@@ -191,8 +180,7 @@ fn a_forgotten_object_keeps_no_old_bytes_when_it_is_created_again(kind: EngineKi
     assert_eq!(store.read(object(0), 0, u64::MAX), &b"\0\0newer"[..]);
 }
 
-fn large_reads_are_refused_and_large_objects_are_not(kind: EngineKind) {
-    let store = Store::new(kind);
+fn large_reads_are_refused_and_large_objects_are_not(store: Store) {
     store.commit(vec![write(object(0), MAX_OBJECT_BYTES - 1, b"x")]);
     assert!(matches!(store.engine().read(PG, object(0), 0, u64::MAX), Err(EngineError::Invalid(_))));
     let tail = store.read(object(0), MAX_OBJECT_BYTES - MAX_READ_BYTES, u64::MAX);
@@ -201,8 +189,7 @@ fn large_reads_are_refused_and_large_objects_are_not(kind: EngineKind) {
     assert_eq!(store.stored(object(0)), 0);
 }
 
-fn many_objects_survive_a_restart(kind: EngineKind) {
-    let mut store = Store::new(kind);
+fn many_objects_survive_a_restart(mut store: Store) {
     for round in 0..4u8 {
         store.commit((0..50).map(|index| write(object(index), 0, &[round; 9000])).collect());
     }
@@ -212,8 +199,7 @@ fn many_objects_survive_a_restart(kind: EngineKind) {
     assert!((1..50).step_by(2).all(|index| store.read(object(index), 0, u64::MAX) == [3; 9000][..]));
 }
 
-fn usage_includes_the_stored_bytes(kind: EngineKind) {
-    let store = Store::new(kind);
+fn usage_includes_the_stored_bytes(store: Store) {
     let bytes = vec![0x5a; 64 * BLOCK_BYTES];
     store.commit(vec![write(object(0), 0, &bytes)]);
     let (held, usage) = (store.engine().held_bytes().unwrap(), store.engine().usage().unwrap());
@@ -235,9 +221,10 @@ fn a_full_memory_engine_refuses_writes_and_still_deletes() {
 
 macro_rules! suite {
     ($($test:ident)*) => {
-        mod memory { $(#[test] fn $test() { super::$test(super::EngineKind::Memory); })* }
-        mod fjall { $(#[test] fn $test() { super::$test(super::EngineKind::Fjall); })* }
-        mod file { $(#[test] fn $test() { super::$test(super::EngineKind::File); })* }
+        mod memory { $(#[test] fn $test() { super::$test(super::Store::new(super::EngineKind::Memory)); })* }
+        mod fjall { $(#[test] fn $test() { super::$test(super::Store::new(super::EngineKind::Fjall)); })* }
+        mod slatedb { $(#[test] fn $test() { super::$test(super::Store::in_bucket()); })* }
+        mod file { $(#[test] fn $test() { super::$test(super::Store::new(super::EngineKind::File)); })* }
     };
 }
 

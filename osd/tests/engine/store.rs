@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use pando_osd::bucket::S3Bucket;
 use pando_osd::engine::{
     self, Change, Directory, DirectoryError, Engine, EngineError, EngineKind, EngineOptions, ObjectKey, Transaction,
 };
@@ -22,18 +23,31 @@ const DEADLINE: Duration = Duration::from_secs(20);
 pub struct Store {
     kind: EngineKind,
     dir: TempDir,
+    /// The bucket of the engine, which then ignores `kind`.
+    bucket: Option<Arc<S3Bucket>>,
     open: Option<(Arc<dyn Engine>, Directory)>,
 }
 
 impl Store {
     pub fn new(kind: EngineKind) -> Self {
-        let mut store = Self { kind, dir: tempfile::tempdir().unwrap(), open: None };
+        let mut store = Self { kind, bucket: None, dir: tempfile::tempdir().unwrap(), open: None };
+        store.reopen();
+        store
+    }
+
+    /// Creates a SlateDB engine in a bucket in memory.
+    pub fn in_bucket() -> Self {
+        let mut store = Self { bucket: Some(crate::bucket::in_memory()), ..Self::new(EngineKind::Memory) };
         store.reopen();
         store
     }
 
     /// Closes and opens the engine. A memory engine stays open.
     pub fn reopen(&mut self) {
+        if let Some(bucket) = &self.bucket {
+            // The former engine is still open, as after a crash.
+            self.open = Some((crate::bucket::open(bucket), Directory::in_memory()));
+        }
         if self.kind == EngineKind::Memory && self.open.is_some() {
             return;
         }

@@ -7,7 +7,7 @@ use pando_cluster_map::ClusterMap;
 use pando_mds_core::check::{Finding, TreeCheck};
 use pando_mds_core::pipeline::redo::{Position, decode_record};
 use pando_mds_core::records::Key;
-use pando_proto::ids::{DATA_POOL, METADATA_POOL};
+use pando_proto::ids::METADATA_POOL;
 use pando_proto::mds::{DentryRecord, FenceRecord, InodeRecord, RedoRecord, ShardListRecord};
 use pando_proto::{Epoch, Ino, ShardId, SubtreeId};
 
@@ -51,11 +51,12 @@ impl Pool {
         for (id, pg) in &map.pgs {
             let primary = pg.members.first().ok_or_else(|| format!("{id} has no members"))?;
             let engine = engine_of(shared, map, *primary).ok_or_else(|| format!("{id}: there is no {primary}"))?;
+            let engine: &dyn pando_osd::engine::Engine = if pg.is_shared { &shared.bucket.content } else { &**engine };
             if id.pool == METADATA_POOL {
-                for (key, value) in &records(&**engine, *id, &[RECORD])? {
+                for (key, value) in &records(engine, *id, &[RECORD])? {
                     pool.add(key, value)?;
                 }
-            } else if id.pool == DATA_POOL {
+            } else {
                 let listed = engine.list_objects(*id, None, usize::MAX).map_err(|error| error.to_string())?;
                 let alive = listed.iter().filter(|(_, header)| !header.deleted && header.size > 0);
                 pool.objects.extend(alive.map(|(object, _)| (object.ino, object.index)));

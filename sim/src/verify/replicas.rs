@@ -37,6 +37,9 @@ pub(super) fn records(engine: &dyn Engine, pg: PgId, from: &[u8]) -> Result<Vec<
 /// The first difference.
 pub(super) fn compare(shared: &SharedState, map: &ClusterMap) -> Result<(), String> {
     for (id, pg) in &map.pgs {
+        if pg.is_shared && shared.engines.iter().any(|disk| disk.pgs().is_ok_and(|pgs| pgs.contains(id))) {
+            return Err(format!("R53: a disk still has a copy of the shared PG {id}"));
+        }
         let mut members = pg.members.iter().filter_map(|osd| Some((osd, engine_of(shared, map, *osd)?)));
         let Some((first, primary)) = members.next() else { return Err(format!("{id} has no members")) };
         for (other, member) in members {

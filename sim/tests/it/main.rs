@@ -18,6 +18,7 @@ use pando_sim::mount_load::{LOCAL_CALLS, LOSSES};
 /// - PANDO_SIM_SEEDS=N runs N seeds, from PANDO_SIM_FIRST=S on.
 /// - PANDO_SIM_SECONDS=T starts no further seed after T seconds of real time.
 /// - PANDO_SIM_LEAST=N fails if fewer than N seeds were run.
+/// - PANDO_SIM_BUCKET=1 uses a bucket with all seeds, and not only with every fifth one.
 /// - PANDO_SIM_SEED=S runs only this seed, in this process.
 ///
 /// `--profile sim` is several times as fast.

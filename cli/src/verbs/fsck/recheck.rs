@@ -24,7 +24,7 @@ use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_proto::mds::{DataHome, DentryRecord, InodeRecord};
 use pando_proto::osd::ObjectId;
-use pando_proto::{Epoch, Error, Ino, SubtreeId};
+use pando_proto::{Epoch, Error, Ino, PoolId, SubtreeId};
 
 use super::{PARALLEL_READS, Pools, Suspicion};
 
@@ -191,8 +191,11 @@ async fn directory_loop(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Err
 }
 
 async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Versions>, Error> {
-    let pool = pando_proto::ids::DATA_POOL.0;
-    let stat = pools.within(pools.objects.stat(ObjectId { pool, ino: ino.0, index })).await?;
+    let stat_in = |pool: PoolId| pools.within(pools.objects.stat(ObjectId { pool: pool.0, ino: ino.0, index }));
+    let mut stat = stat_in(pando_proto::ids::DATA_POOL).await?;
+    if !stat.exists {
+        stat = stat_in(pools.map.current().data_pool()).await?;
+    }
     let is_purged = get(pools, Key::Purge(ino)).await?.is_some();
     // Objects are written only after the inode allows them, so the inode is read last (R23).
     let inode = get_inode(pools, ino).await?;

@@ -1,5 +1,7 @@
 //! Any commands, one after the other.
 
+use pando_proto::mon::Stores;
+
 use super::*;
 
 fn any_command() -> impl Strategy<Value = Command> {
@@ -24,6 +26,13 @@ fn any_command() -> impl Strategy<Value = Command> {
             Command::OverridePg(ConfirmMember { pool, index, config, osd_id })
         }),
         1 => (0..3u32, 1..4u8).prop_map(|(rank, boot)| register_rank(rank, boot)),
+        1 => any::<bool>().prop_map(|metadata_in_bucket| {
+            let stores = Stores { version: 1, bucket: "s3://b".into(), data_in_bucket: true, ..Stores::default() };
+            Command::SetStores(Stores { metadata_in_bucket, ..stores })
+        }),
+        3 => (1..3u32, 0..4u32).prop_map(|(pool, index)| {
+            Command::ConfirmUpload(ConfirmMember { pool, index, config: 0, osd_id: 0 })
+        }),
         12 => subtrees::any_subtree_command(),
         1 => (0..3u32, 1..4u64).prop_map(|(id, incarnation)| Command::RankUp(daemon(id, incarnation))),
         1 => (0..6u32).prop_map(|id| Command::RemoveOsd(RemoveDaemon { id })),
@@ -84,6 +93,11 @@ proptest! {
                     let since = map.longer_lease.map_or(0, |longer| longer.since.0);
                     Command::ForgetLongerLease(ForgetLongerLease { since })
                 }
+                Command::ConfirmUpload(upload) => {
+                    let pg = &map.pgs[&PgId { pool: pando_proto::PoolId(upload.pool), index: upload.index }];
+                    let osd_id = pg.primary().map_or(0, |osd| osd.0);
+                    Command::ConfirmUpload(ConfirmMember { config: pg.config, osd_id, ..upload })
+                }
                 other => subtrees::aim(&map, other),
             };
             let reread = Command::from_bytes(&command.to_bytes()).unwrap();
@@ -91,6 +105,8 @@ proptest! {
             let result = step(&mut map, &command);
             prop_assert_eq!(twin.apply(&reread), result, "deterministic");
             prop_assert_eq!(&twin, &map);
+            let is_unserved = map.pgs.iter().any(|(id, pg)| pg.is_shared && pg.config > 0 && map.primary(*id).is_none());
+            prop_assert!(!is_unserved || map.osds.values().all(|osd| !osd.up), "R52: any OSD takes a shared PG over");
         }
         prop_assert_eq!(ClusterMap::from_proto(&map.to_proto()), Ok(map));
     }

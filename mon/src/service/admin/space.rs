@@ -6,6 +6,9 @@ use pando_cluster_map::ClusterMap;
 use pando_proto::OsdId;
 use pando_proto::mon::DiskUsage;
 
+/// Free space that is shown for a bucket, which has no size.
+const BUCKET_BYTES: u64 = 1 << 50;
+
 /// Space of all OSDs. A disk that several OSDs share counts once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Space {
@@ -47,6 +50,9 @@ impl Space {
             let disk = known.entry(usage.disk_id).or_insert(Disk { writable_bytes: u64::MAX, members: 0 });
             disk.writable_bytes = disk.writable_bytes.min(usage.writable_bytes);
             disk.members += members.get(id).copied().unwrap_or_default();
+        }
+        if map.stores.data_in_bucket {
+            return Self { free_bytes: BUCKET_BYTES, writable_bytes: BUCKET_BYTES, ..space };
         }
         space.free_bytes = known.values().fold(0, |sum, disk| disk.writable_bytes.saturating_add(sum));
         // Files are spread evenly over the placement groups. A disk with `members` copies gets this share of each new

@@ -1,8 +1,12 @@
 //! State of the cluster, with warnings for the administrator.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use pando_cluster_map::reachability::Reporter;
 use pando_cluster_map::{ClusterMap, Mon, Pg, PgState, settings};
+use pando_mon_client::Daemon;
+use pando_proto::ids::METADATA_POOL;
 use pando_proto::{OsdId, PgId, mon};
 
 use super::space::Space;
@@ -13,8 +17,16 @@ use crate::node::Leadership;
 const NEARLY_FULL_PERCENT: u64 = 85;
 
 pub(super) fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -> mon::GetStatusResponse {
-    let count = |state| map.pgs.keys().filter(|id| map.pg_state(**id) == state).count() as u32;
+    let count = |state| pgs_in_state(map, state).count() as u32;
     let space = Space::of(map, &known.disks);
+    let report = |daemon: Daemon| mon::StoreReport {
+        daemon: daemon.to_string(),
+        ..known.stores.get(&daemon).cloned().unwrap_or_default()
+    };
+    let ranks = map.ranks.iter().filter(|(_, rank)| rank.up);
+    let database_reports: Vec<_> = ranks.map(|(id, _)| report(Daemon::Rank(*id))).collect();
+    let osds = map.osds.iter().filter(|(_, osd)| osd.up);
+    let bucket_reports: Vec<_> = osds.map(|(id, _)| report(Daemon::Osd(*id))).collect();
     mon::GetStatusResponse {
         cluster_id: Bytes::copy_from_slice(&map.cluster_id),
         map_epoch: map.epoch.0,
@@ -32,9 +44,28 @@ pub(super) fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -
         used_bytes: space.held_bytes,
         writable_bytes: space.writable_bytes,
         sessions: map.sessions.len() as u32,
-        warnings: warnings(map, known),
+        warnings: [warnings(map, known), store_warnings(&database_reports), store_warnings(&bucket_reports)].concat(),
+        stores: Some(map.stores.clone()),
+        database_reports,
+        bucket_reports,
+        pgs_to_upload: map.pgs.keys().filter(|id| map.needs_upload(**id)).count() as u32,
         voting_mons: known.mons.voters.iter().copied().collect(),
     }
+}
+
+/// Returns the placement groups in a state. Those of the metadata pool do not count while the database has the records.
+fn pgs_in_state(map: &ClusterMap, state: PgState) -> impl Iterator<Item = PgId> {
+    let used = map.pgs.keys().copied().filter(|id| id.pool != METADATA_POOL || !map.stores.metadata_in_database);
+    used.filter(move |id| map.pg_state(*id) == state)
+}
+
+/// Returns each reported problem once, with the daemons that have it.
+fn store_warnings(reports: &[mon::StoreReport]) -> Vec<String> {
+    let mut daemons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for report in reports.iter().filter(|report| !report.problem.is_empty()) {
+        daemons.entry(&report.problem).or_default().push(&report.daemon);
+    }
+    daemons.into_iter().map(|(problem, daemons)| format!("{}: {problem}", daemons.join(", "))).collect()
 }
 
 fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
@@ -58,6 +89,9 @@ fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
     }
     osd_warnings(map, known, &mut warnings);
     pg_warnings(map, &mut warnings);
+    if map.stores.migration != 0 {
+        warnings.push("changes wait while `pando pool migrate` copies the records".to_owned());
+    }
     for (rank, info) in map.ranks.iter().filter(|(_, info)| !info.up) {
         let owns = map.subtrees.values().any(|subtree| subtree.owner == *rank);
         let rest = if owns {
@@ -152,7 +186,7 @@ fn pg_warnings(map: &ClusterMap, warnings: &mut Vec<String>) {
         ));
         return;
     }
-    let down: Vec<PgId> = map.pgs.keys().copied().filter(|id| map.pg_state(*id) == PgState::Down).collect();
+    let down: Vec<PgId> = pgs_in_state(map, PgState::Down).collect();
     if !down.is_empty() {
         let mut missing: Vec<String> = (down.iter())
             .flat_map(|id| map.pgs[id].members.iter().chain(&map.pgs[id].absent))
@@ -165,7 +199,7 @@ fn pg_warnings(map: &ClusterMap, warnings: &mut Vec<String>) {
             if missing.is_empty() { "wait for recovery".to_owned() } else { format!("start {}", missing.join(", ")) };
         warnings.push(format!("{} placement groups take no writes: {needed}", down.len()));
     }
-    let degraded = map.pgs.keys().filter(|id| map.pg_state(**id) == PgState::Degraded).count();
+    let degraded = pgs_in_state(map, PgState::Degraded).count();
     if degraded > 0 {
         warnings.push(format!("{degraded} placement groups have fewer copies than wanted until their OSDs are back"));
     }

@@ -257,7 +257,7 @@ impl Pg {
 }
 
 /// Returns the changes that replace a whole range. Content that the primary lacks is deleted (R26).
-fn install_changes(part: Part, present: &[ObjectKey]) -> Vec<Change> {
+pub fn install_changes(part: Part, present: &[ObjectKey]) -> Vec<Change> {
     let mut changes = Vec::new();
     if let PageRange::Records { start, end } = part.range {
         changes.push(Change::DeleteRange { start, end });

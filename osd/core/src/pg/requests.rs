@@ -127,9 +127,13 @@ impl Pg {
             Admission::Done => self.reply_after(last, token, Reply::Committed { fence_epoch }),
             Admission::Apply(_) if needs_space(&batch) && self.is_full() => self.reply(token, Err(Error::no_space())),
             Admission::Apply(after) => {
+                let copied_fences: Vec<_> = batch.changes.iter().filter_map(written_fence).collect();
                 let mut changes = batch.changes;
                 changes.push(Change::Put { key: keys::fence(batch.shard, batch.subtree), value: after.encode() });
                 let seq = self.submit(changes, Some((token, Reply::Committed { fence_epoch: after.epoch })));
+                for (subtree, fence) in copied_fences {
+                    self.set_fence(batch.shard, subtree, fence, seq);
+                }
                 self.set_fence(batch.shard, batch.subtree, after, seq);
             }
         }
@@ -303,6 +307,16 @@ impl Reads {
             _ => false,
         }
     }
+}
+
+/// Returns the fence that a change of a migration sets (R51).
+fn written_fence(change: &Change) -> Option<(SubtreeId, Fence)> {
+    let (key, value) = match change {
+        Change::Put { key, value } => (key, Some(&value[..])),
+        Change::Delete { key } => (key, None),
+        _ => return None,
+    };
+    Some((keys::parse_fence(key.get(keys::SHARD_PREFIX_BYTES..)?)?, Fence::decode(value)?))
 }
 
 /// Returns whether a batch needs space. Only batches that may use the reserve, or that only delete, help a full cluster

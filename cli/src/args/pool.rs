@@ -1,0 +1,24 @@
+//! Arguments of `pando pool`.
+
+use clap::{Subcommand, ValueEnum};
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum PoolCommand {
+    /// Move a pool to another store while the cluster runs.
+    ///
+    /// To and from PostgreSQL: changes wait during the copy, and an interrupted command changes nothing. To a bucket: the
+    /// OSDs copy in the background, also after the command has ended, and there is no way back.
+    Migrate {
+        pool: PoolName,
+        /// `osds`, postgres://USER@HOST/DATABASE or s3://BUCKET/PREFIX.
+        url: String,
+    },
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PoolName {
+    /// Names, attributes and small files.
+    Metadata,
+    /// The content of larger files.
+    Data,
+}

@@ -1,0 +1,103 @@
+//! `pando pool migrate`. JSON: lines with `pgs_to_upload` while the OSDs copy to a bucket; at the end `metadata_store`,
+//! `data_store` and `records` (copied to or from a database).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressStyle};
+use pando_cluster_map::Store;
+use pando_metadata_pool::migration::Migration;
+use pando_proto::{Error, Reason};
+use pando_rpc::TcpNet;
+use serde_json::json;
+
+use crate::args::{PoolCommand, PoolName};
+use crate::failure::Failure;
+use crate::interrupts::Interrupts;
+use crate::output;
+use crate::session::Session;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Reads the URL of a store. clap does not do this, because its error would show a password.
+pub fn parse_store(url: &str) -> Result<Store, Failure> {
+    url.parse::<Store>().map_err(|error| Failure::Usage(error.to_string()))
+}
+
+pub async fn run(session: &Session, PoolCommand::Migrate { pool, url }: PoolCommand) -> Result<(), Failure> {
+    let (store, mut interrupts) = (parse_store(&url)?, Interrupts::watch()?);
+    let migration = Migration::new(Arc::new(TcpNet), session.mon()?).await?;
+    let bar = if session.json { ProgressBar::hidden() } else { ProgressBar::no_length() };
+    bar.set_style(
+        ProgressStyle::with_template("{human_pos} records copied").unwrap_or(ProgressStyle::default_spinner()),
+    );
+    let migrating = async {
+        let changed = change_store(&migration, pool, &store, &|records| bar.inc(records as u64)).await;
+        bar.finish_and_clear();
+        changed.map_err(|error| match error.reason {
+            Reason::InvalidRequest => Failure::Usage(error.message),
+            _ => Failure::Local(format!("cannot migrate: {}", error.message)),
+        })?;
+        if matches!(store, Store::Bucket(_)) { follow_uploads(session).await } else { Ok(()) }
+    };
+    let outcome = tokio::select! {
+        outcome = migrating => outcome,
+        interrupted = interrupts.next() => Err(interrupted),
+    };
+    if outcome.is_err() {
+        // If this fails too, the ranks end the migration.
+        let _ = migration.cancel().await;
+        return outcome;
+    }
+    let stores = migration.stores();
+    let (metadata, data) = (Store::of_metadata(&stores).to_string(), Store::of_data(&stores).to_string());
+    output::line(match session.json {
+        true => json!({"metadata_store": metadata, "data_store": data, "records": bar.position()}).to_string(),
+        false => format!("metadata  {metadata}\ndata      {data}"),
+    })
+}
+
+async fn change_store(
+    migration: &Migration,
+    pool: PoolName,
+    store: &Store,
+    progress: &dyn Fn(usize),
+) -> Result<(), Error> {
+    let stores = migration.stores();
+    match (pool, store) {
+        (PoolName::Metadata, Store::Database(url)) => migration.move_records(Some(url), progress).await,
+        (PoolName::Metadata, Store::Osds) if !stores.metadata_in_bucket => migration.move_records(None, progress).await,
+        (PoolName::Metadata, Store::Bucket(url)) => {
+            migration.use_bucket(url, |stores| stores.metadata_in_bucket = true).await?;
+            migration.move_records(None, progress).await
+        }
+        (PoolName::Data, Store::Bucket(url)) => migration.use_bucket(url, |stores| stores.data_in_bucket = true).await,
+        (PoolName::Data, Store::Osds) if !stores.data_in_bucket => Ok(()),
+        (PoolName::Data, Store::Database(_)) => {
+            Err(Error::new(Reason::InvalidRequest, "a database stores only metadata: use s3://... for data"))
+        }
+        (_, Store::Osds) => {
+            Err(Error::new(Reason::InUse, "a pool cannot return from a bucket: copy the files to a new cluster"))
+        }
+    }
+}
+
+/// Prints the progress of the OSDs, until all placement groups are in the bucket.
+async fn follow_uploads(session: &Session) -> Result<(), Failure> {
+    let (admin, mut printed) = (session.admin()?, String::new());
+    loop {
+        let status = admin.status().await?;
+        let line = match status.pgs_to_upload {
+            0 => return Ok(()),
+            left if session.json => json!({"pgs_to_upload": left, "warnings": status.warnings}).to_string(),
+            left => [vec![format!("{left} placement groups left; the copy goes on after Ctrl-C")], status.warnings]
+                .concat()
+                .join("\n"),
+        };
+        if line != printed {
+            output::line(line.clone())?;
+            printed = line;
+        }
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+    }
+}

@@ -1,0 +1,18 @@
+//! Access to the metadata pool in the store that the map names, and its migration to another store (R51).
+//!
+//! | file | content |
+//! |---|---|
+//! | `store` | [`RecordStore`]: the records in the placement groups, or in a database |
+//! | `pool` | [`MetadataPool`]: the records as a rank uses them, also during a migration |
+//! | `migration` | the steps of `pando pool migrate` |
+//! | `copy` | the copy of one shard |
+
+#![forbid(unsafe_code)]
+
+mod copy;
+pub mod migration;
+mod pool;
+mod store;
+
+pub use pool::MetadataPool;
+pub use store::{RecordStore, connect_database};

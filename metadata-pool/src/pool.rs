@@ -1,0 +1,157 @@
+//! [`MetadataPool`]: the records as a rank uses them, also during a migration (R51).
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use pando_cluster_map::ClusterMap;
+use pando_mon_client::{MapWatch, MonClient};
+use pando_osd_client::RecordClient;
+use pando_proto::mon::{StoreReport, Stores};
+use pando_proto::osd::{CommitRequest, CommitResponse, RaiseFenceResponse};
+use pando_proto::{Epoch, Error, ShardId, SubtreeId};
+use pando_rpc::Lease;
+use pando_sql_records::{Database, Page};
+use tokio::time::{Instant, sleep};
+
+use crate::migration::{MIGRATION_TIMEOUT, without_migration};
+use crate::store::{RecordStore, open_database};
+
+/// Time between two checks of a lease that has ended.
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// Time between two updates of the report about the database.
+const REPORT_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The records in the store that the map names. Clones share the connections.
+#[derive(Clone)]
+pub struct MetadataPool(Rc<Shared>);
+
+struct Shared {
+    osds: RecordClient,
+    map: MapWatch,
+    /// The lease of the rank. While it is valid, the rank learns of a migration before the copy begins.
+    lease: Arc<Lease>,
+    /// The database of the map with its URL.
+    database: RefCell<Option<(String, Database)>>,
+}
+
+impl MetadataPool {
+    /// Creates the client of a rank. The rank has to run [`follow_stores`](Self::follow_stores).
+    pub fn new(osds: RecordClient, map: MapWatch, lease: Arc<Lease>) -> Self {
+        Self(Rc::new(Shared { osds, map, lease, database: RefCell::default() }))
+    }
+
+    /// Checks the database before a rank registers. A rank of a working cluster starts also during an outage.
+    ///
+    /// Errors: the rank cannot use the database; the message has the cure.
+    pub async fn check(map: &ClusterMap) -> Result<(), Error> {
+        if !map.stores.metadata_in_database {
+            return Ok(());
+        }
+        match open_database(&map.stores.database, map).connected().await {
+            Err(error) if error.is_retryable() && map.is_database_in_use() => {
+                tracing::warn!("{}; the rank waits for the database", error.message);
+                Ok(())
+            }
+            checked => checked,
+        }
+    }
+
+    /// Reports the state of the database, and ends a migration whose command has died. Never returns.
+    pub async fn follow_stores(self, mons: MonClient) {
+        let (mut maps, mut version, mut changed_at) = (self.0.map.clone(), 0, Instant::now());
+        loop {
+            let map = maps.current();
+            if version != map.stores.version {
+                (version, changed_at) = (map.stores.version, Instant::now());
+            }
+            let report = self.database(&map).map(|database| database.report()).unwrap_or_default();
+            mons.report_store(StoreReport { version, ..report });
+            if map.stores.migration != 0 && changed_at.elapsed() > MIGRATION_TIMEOUT {
+                let outcome = mons.admin().set_stores(&mut without_migration(map.stores.clone())).await;
+                tracing::warn!(?outcome, "`pando pool migrate` is silent: the records stay in their old store");
+            }
+            tokio::select! {
+                biased;
+                _ = maps.changed() => {}
+                () = sleep(REPORT_INTERVAL), if !map.stores.database.is_empty() => {}
+            }
+        }
+    }
+
+    fn database(&self, map: &ClusterMap) -> Option<Database> {
+        let (mut known, url) = (self.0.database.borrow_mut(), &map.stores.database);
+        if known.as_ref().map_or("", |(url, _)| url) != url {
+            *known = (!url.is_empty()).then(|| (url.clone(), open_database(url, map)));
+        }
+        known.as_ref().map(|(_, database)| database.clone())
+    }
+
+    /// Commits a batch. Returns only when the outcome is definite (R7).
+    pub async fn commit(self, request: CommitRequest) -> Result<CommitResponse, Error> {
+        self.run(Some((SubtreeId(request.subtree), request.epoch)), async |store| store.commit(&request).await).await
+    }
+
+    /// Raises a subtree's fence in a shard.
+    pub async fn raise_fence(
+        self,
+        shard: ShardId,
+        subtree: SubtreeId,
+        epoch: Epoch,
+    ) -> Result<RaiseFenceResponse, Error> {
+        self.run(Some((subtree, epoch.0)), async |store| store.raise_fence(shard, subtree, epoch).await).await
+    }
+
+    /// Returns the values of `keys`, in the same order.
+    pub async fn get(self, shard: ShardId, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>, Error> {
+        self.run(None, async |store| store.get(shard, keys.clone()).await).await
+    }
+
+    /// Returns records from `start` to before `end`.
+    pub async fn scan(self, shard: ShardId, start: Bytes, end: Bytes, limit: u32) -> Result<Page, Error> {
+        self.run(None, async |store| store.scan(shard, start.clone(), end.clone(), limit).await).await
+    }
+
+    /// Runs a call until it has a result from the current store. `writer` is the subtree epoch of a write.
+    async fn run<T>(&self, writer: Option<(SubtreeId, u64)>, call: impl AsyncFn(RecordStore) -> T) -> T {
+        loop {
+            let may_run = |map: &ClusterMap| {
+                writer.is_none_or(|(subtree, epoch)| map.stores.migration == 0 && map.has_granted(subtree, epoch))
+            };
+            let map = self.wait_for_map(may_run).await;
+            let database = self.database(&map).filter(|_| map.stores.metadata_in_database);
+            let store = database.map_or_else(|| RecordStore::Osds(self.0.osds.clone()), RecordStore::Database);
+            // A migration may have missed a write. The fences are copied too, so the write can be repeated (R2).
+            let is_outdated = |newer: &ClusterMap| match writer {
+                Some(_) => newer.stores.version != map.stores.version,
+                None => location(&newer.stores) != location(&map.stores),
+            };
+            let result = tokio::select! {
+                biased;
+                result = call(store) => result,
+                _ = self.wait_for_map(is_outdated) => continue,
+            };
+            while !self.0.lease.is_valid() {
+                sleep(LEASE_CHECK_INTERVAL).await;
+            }
+            if !is_outdated(&self.0.map.current()) {
+                return result;
+            }
+        }
+    }
+
+    async fn wait_for_map(&self, is_wanted: impl Fn(&ClusterMap) -> bool) -> Arc<ClusterMap> {
+        let (mut maps, mut map) = (self.0.map.clone(), self.0.map.current());
+        while !is_wanted(&map) {
+            map = maps.changed().await;
+        }
+        map
+    }
+}
+
+/// Returns the URL of the database if the records are there.
+fn location(stores: &Stores) -> Option<&str> {
+    stores.metadata_in_database.then_some(&stores.database)
+}

@@ -1,0 +1,107 @@
+//! The bucket of the shared placement groups: each of them is one database there (R52).
+
+#[cfg(feature = "s3")]
+mod client;
+#[cfg(feature = "s3")]
+mod s3;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use pando_cluster_map::ClusterMap;
+use pando_proto::mon::StoreReport;
+use pando_proto::{Error, PgId, Reason};
+use pando_rpc::Shutdown;
+use tokio::time::Instant;
+
+#[cfg(feature = "s3")]
+pub use self::s3::S3Bucket;
+use crate::Config;
+use crate::engine::Engine;
+use crate::pgs::Osd;
+
+/// Time between two checks of a bucket that works. A check is one GET and one PUT.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Time between two reports, and between two checks of a bucket that does not work.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A store that all OSDs reach.
+pub trait Bucket: std::fmt::Debug + Send + Sync + 'static {
+    /// Checks that the bucket belongs to this cluster and takes writes. Unless `is_in_use`, an empty bucket is claimed.
+    ///
+    /// Errors: the problem with its cure. The error is retryable unless an administrator has to change the setup.
+    fn check(self: Arc<Self>, is_in_use: bool) -> BoxFuture<'static, Result<(), Error>>;
+
+    /// Opens the database of a placement group. From then on, all commits of engines that were opened earlier fail.
+    /// Calls of the engine that wait for the bucket fail after `closed`.
+    fn open(self: Arc<Self>, pg: PgId, closed: Shutdown) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>>;
+
+    /// Returns the numbers of GET requests, and of PUT and LIST requests.
+    fn requests(&self) -> (u64, u64);
+}
+
+/// The bucket if it works, or else its problem.
+pub(crate) type BucketState = Result<Arc<dyn Bucket>, Error>;
+
+/// Returns the state before the first check.
+pub(crate) fn unchecked() -> BucketState {
+    Err(Error::new(Reason::Unavailable, "this OSD has not checked the bucket yet: try again"))
+}
+
+fn connect(config: &Config, map: &ClusterMap) -> BucketState {
+    let url = &map.stores.bucket;
+    match &config.bucket {
+        Some(bucket) => Ok(Arc::clone(bucket)),
+        #[cfg(feature = "s3")]
+        None => Ok(Arc::new(S3Bucket::from_env(url, map.cluster_id)?)),
+        #[cfg(not(feature = "s3"))]
+        None => Err(Error::new(Reason::Storage, format!("cannot use {url}: build this program with `--features s3`"))),
+    }
+}
+
+/// Checks the bucket before an OSD registers. An OSD of a working cluster starts also during an outage.
+pub(crate) async fn check_at_start(config: &Config, map: &ClusterMap) -> Result<(), Error> {
+    if !map.stores.metadata_in_bucket && !map.stores.data_in_bucket {
+        return Ok(());
+    }
+    match connect(config, map)?.check(map.is_bucket_in_use()).await {
+        Err(error) if error.is_retryable() && map.is_bucket_in_use() => Ok(()),
+        checked => checked,
+    }
+}
+
+/// Checks the bucket of the map regularly, and reports its state to the placement groups and the mons.
+pub(crate) async fn watch(osd: &Osd) {
+    let (mut maps, mut url, mut bucket) = (osd.map.clone(), String::new(), unchecked());
+    let (mut next_check, mut report) = (Instant::now(), StoreReport::default());
+    loop {
+        let map = maps.current();
+        if url != map.stores.bucket {
+            (url, next_check, report) = (map.stores.bucket.clone(), Instant::now(), StoreReport::default());
+            bucket = if url.is_empty() { unchecked() } else { connect(&osd.config, &map) };
+            drop(osd.bucket.send_replace(unchecked()));
+        }
+        if !url.is_empty() && Instant::now() >= next_check {
+            let state = async { bucket.clone()?.check(map.is_bucket_in_use()).await.and(bucket.clone()) }.await;
+            let problem = state.as_ref().err().map(|error| error.message.clone()).unwrap_or_default();
+            if state.is_err() && problem != report.problem {
+                tracing::warn!(osd = %osd.me, "{problem}");
+            }
+            next_check = Instant::now() + if state.is_ok() { CHECK_INTERVAL } else { REPORT_INTERVAL };
+            (report.is_usable, report.problem) = (state.is_ok(), problem);
+            drop(osd.bucket.send_replace(state));
+        }
+        let (reads, writes) = bucket.as_ref().map_or((0, 0), |bucket| bucket.requests());
+        let mut current = StoreReport { version: map.stores.version, reads, writes, ..report.clone() };
+        if let Some(first) = osd.bucket_problems.iter().min_by_key(|entry| *entry.key()).filter(|_| report.is_usable) {
+            current.problem = format!("PG {}: {}", first.key(), first.value());
+        }
+        osd.mon.report_store(current);
+        tokio::select! {
+            biased;
+            _ = maps.changed() => {}
+            () = tokio::time::sleep(REPORT_INTERVAL), if !url.is_empty() => {}
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! [`S3Bucket`]: a prefix in a bucket of an S3 server.
+//!
+//! | object | content |
+//! |---|---|
+//! | `cluster` | the id of the cluster that owns the prefix |
+//! | `<cluster id>/<pool>.<pg>/` | the SlateDB database of a placement group |
+//! | `<cluster id>/checks/` | objects with which the OSDs test the bucket |
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use object_store::aws::AmazonS3Builder;
+use object_store::path::Path;
+use object_store::{Error as StoreError, ObjectStore, ObjectStoreExt as _, PutMode, PutResult, RetryConfig};
+use pando_proto::{Error, PgId, Reason};
+use pando_rpc::Shutdown;
+use tokio::runtime::Runtime;
+
+use super::Bucket;
+use super::client::Client;
+use crate::engine::{Engine, SlateEngine};
+
+const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
+/// Retries of one HTTP request. SlateDB repeats failed requests itself, without limit.
+const MAX_RETRIES: usize = 3;
+
+/// Threads for all requests and compactions of this process, which must not delay the heartbeats of an OSD.
+static RUNTIME: LazyLock<std::io::Result<Runtime>> =
+    LazyLock::new(|| tokio::runtime::Builder::new_multi_thread().thread_name("pando-bucket").enable_all().build());
+
+/// A prefix in a bucket of an S3 server.
+#[derive(Debug)]
+pub struct S3Bucket {
+    url: String,
+    client: Arc<Client>,
+    /// The id of the cluster in hexadecimal digits.
+    cluster: String,
+    /// The server has passed the test of conditional writes.
+    obeys_conditions: AtomicBool,
+}
+
+/// Returns the bucket and the prefix of a URL.
+fn split(url: &str) -> (&str, &str) {
+    let rest = url.trim_start_matches("s3://");
+    rest.split_once('/').unwrap_or((rest, ""))
+}
+
+impl S3Bucket {
+    /// Creates a client with the endpoint and the keys in the variables `AWS_*`.
+    pub(super) fn from_env(url: &str, cluster_id: [u8; 16]) -> Result<Self, Error> {
+        // The error means that the process has a provider already.
+        #[allow(deprecated, reason = "aws-lc, which has post-quantum algorithms, adds minutes to a build")]
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let retry = RetryConfig { max_retries: MAX_RETRIES, ..RetryConfig::default() };
+        // Only an endpoint that the administrator has named can begin with `http://`.
+        let built =
+            AmazonS3Builder::from_env().with_bucket_name(split(url).0).with_allow_http(true).with_retry(retry).build();
+        let invalid =
+            |error| Error::new(Reason::Storage, format!("cannot use {url}: {error}: check the variables AWS_*"));
+        Ok(Self::new(Arc::new(built.map_err(invalid)?), url, cluster_id))
+    }
+
+    /// Uses the prefix of `url` in a given store.
+    pub fn new(store: Arc<dyn ObjectStore>, url: &str, cluster_id: [u8; 16]) -> Self {
+        let cluster = format!("{:032x}", u128::from_be_bytes(cluster_id));
+        Self { url: url.to_owned(), client: Arc::new(Client::new(store)), cluster, obeys_conditions: false.into() }
+    }
+
+    fn own_path(&self, name: &str) -> Path {
+        Path::from(format!("{}/{}/{name}", split(&self.url).1, self.cluster))
+    }
+
+    /// Writes an object. `None` means that the server has refused the condition.
+    async fn put(&self, path: &Path, content: &str, mode: PutMode) -> Result<Option<PutResult>, Error> {
+        match self.client.put_opts(path, content.to_owned().into(), mode.into()).await {
+            Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(None),
+            written => written.map(Some).map_err(explain),
+        }
+    }
+
+    async fn run_checks(&self, is_in_use: bool) -> Result<(), Error> {
+        if self.obeys_conditions.load(Relaxed) {
+            self.put(&self.own_path("checks/write"), "", PutMode::Overwrite).await?;
+        } else {
+            // Some servers create a missing bucket at the first write, which would hide a typing error.
+            self.client.list_with_delimiter(Some(&self.own_path("checks"))).await.map_err(explain)?;
+            let path = self.own_path(&format!("checks/{}", uuid::Uuid::new_v4()));
+            let obeys_conditions = self.test_conditions(&path).await?;
+            self.client.delete(&path).await.map_err(explain)?;
+            if !obeys_conditions {
+                let message = "the server ignores conditional writes, so two OSDs could overwrite each other: use a server \
+                               with If-None-Match and If-Match";
+                return Err(Error::new(Reason::Storage, message));
+            }
+            self.obeys_conditions.store(true, Relaxed);
+        }
+        self.check_owner(is_in_use).await
+    }
+
+    /// Returns true if the server accepts writes whose condition holds, and refuses the others.
+    async fn test_conditions(&self, path: &Path) -> Result<bool, Error> {
+        let Some(first) = self.put(path, "1", PutMode::Create).await? else { return Ok(false) };
+        if self.put(path, "2", PutMode::Create).await?.is_some() {
+            return Ok(false);
+        }
+        for is_bare in [false, true] {
+            self.client.needs_bare_etags.store(is_bare, Relaxed);
+            if self.put(path, "3", PutMode::Update(first.clone().into())).await?.is_some() {
+                return Ok(self.put(path, "4", PutMode::Update(first.into())).await?.is_none());
+            }
+        }
+        Ok(false)
+    }
+
+    async fn check_owner(&self, is_in_use: bool) -> Result<(), Error> {
+        let path = Path::from(format!("{}/cluster", split(&self.url).1));
+        if !is_in_use {
+            self.put(&path, &self.cluster, PutMode::Create).await?;
+        }
+        let message = match self.client.get_range(&path, 0..self.cluster.len() as u64).await {
+            Ok(owner) if owner == self.cluster => return Ok(()),
+            Ok(owner) => format!(
+                "the prefix belongs to cluster {}, and this is cluster {}: use another prefix",
+                owner.escape_ascii(),
+                self.cluster
+            ),
+            Err(StoreError::NotFound { .. }) => {
+                "the data of this cluster are not there: check $AWS_ENDPOINT, or restore the bucket".to_owned()
+            }
+            Err(error) => return Err(explain(error)),
+        };
+        Err(Error::new(Reason::WrongCluster, message))
+    }
+}
+
+impl Bucket for S3Bucket {
+    fn check(self: Arc<Self>, is_in_use: bool) -> BoxFuture<'static, Result<(), Error>> {
+        spawn(async move {
+            let silent = |_| {
+                Err(Error::new(Reason::Unavailable, "the server does not answer: check it and the variables AWS_*"))
+            };
+            let checked = tokio::time::timeout(CHECK_TIMEOUT, self.run_checks(is_in_use)).await.unwrap_or_else(silent);
+            checked.map_err(|error| Error::new(error.reason, format!("cannot use {}: {}", self.url, error.message)))
+        })
+    }
+
+    fn open(self: Arc<Self>, pg: PgId, closed: Shutdown) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>> {
+        spawn(async move {
+            let path = self.own_path(&format!("{}.{}", pg.pool.0, pg.index));
+            let opened = SlateEngine::open(self.client.clone(), path, closed).await;
+            Ok(Arc::new(opened.map_err(|error| Error::new(Reason::Storage, error.to_string()))?) as Arc<dyn Engine>)
+        })
+    }
+
+    fn requests(&self) -> (u64, u64) {
+        (self.client.reads.load(Relaxed), self.client.writes.load(Relaxed))
+    }
+}
+
+/// Runs a call on the threads of the bucket. The call goes on if the result is dropped.
+fn spawn<T: Send + 'static>(
+    call: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> BoxFuture<'static, Result<T, Error>> {
+    let failed = |cause: String| Error::new(Reason::Internal, format!("a call to the bucket failed: {cause}"));
+    Box::pin(async move {
+        let runtime = RUNTIME.as_ref().map_err(|error| failed(error.to_string()))?;
+        runtime.spawn(call).await.map_err(|error| failed(error.to_string()))?
+    })
+}
+
+/// Adds the cure to an error. The library has no types for the errors of a listing, so the text has to decide.
+fn explain(error: StoreError) -> Error {
+    let text = error.to_string();
+    if text.contains("NoSuchBucket") {
+        return Error::new(Reason::Storage, "the bucket does not exist: create it");
+    }
+    if ["403 Forbidden", "401 Unauthorized", "AccessDenied"].iter().any(|code| text.contains(code)) {
+        let message = "access is denied: set $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY to a key that may list, read, \
+                       write and delete objects";
+        return Error::new(Reason::Storage, message);
+    }
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
+    let cause = causes.last().map_or(text, ToString::to_string);
+    Error::new(
+        Reason::Unavailable,
+        format!("{cause}: check that the server runs and has space, and the variables AWS_*"),
+    )
+}

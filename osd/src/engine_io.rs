@@ -1,0 +1,62 @@
+//! [`EngineIo`]: the commit queue and the read threads of one engine.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pando_proto::{Error, PgId, Reason};
+
+use crate::Config;
+use crate::engine::commit::Limits;
+use crate::engine::{Change, Engine, EngineError, GroupCommit, ReadPool, Transaction};
+use crate::pg::fetch::engine_error;
+
+/// Objects that one commit of [`EngineIo::forget_objects`] deletes.
+const MAX_FORGOTTEN_OBJECTS: usize = 64;
+
+/// Access to an engine from the network thread.
+#[derive(Clone)]
+pub(crate) struct EngineIo {
+    /// The queue of commits to the engine.
+    pub commits: GroupCommit,
+    /// The threads that read from the engine.
+    pub reads: ReadPool,
+}
+
+impl EngineIo {
+    pub fn start(engine: &Arc<dyn Engine>, config: &Config, read_threads: usize) -> Result<Self, EngineError> {
+        if config.inline_io {
+            let commits = GroupCommit::inline(Arc::clone(engine), config.inline_sync);
+            return Ok(Self { commits, reads: ReadPool::inline(Arc::clone(engine)) });
+        }
+        let reads = ReadPool::threaded(engine, read_threads)?;
+        Ok(Self { commits: GroupCommit::threaded(Arc::clone(engine), Limits::default(), reads.counter())?, reads })
+    }
+
+    /// Commits changes that do not come from the core of a placement group.
+    pub async fn commit(&self, pg: PgId, changes: Vec<Change>) -> Result<(), Error> {
+        // The submission reports the same error.
+        let _ = self.commits.ready().await;
+        self.commits
+            .submit(Transaction { pg, changes })
+            .await
+            .map_err(|error| Error::new(Reason::Storage, error.to_string()))
+    }
+
+    /// Waits until reads show all commits that were submitted before.
+    pub async fn wait_for_commits(&self, pg: PgId) -> Result<(), Error> {
+        // Commits keep their order, and no record has this key.
+        self.commit(pg, vec![Change::Delete { key: Bytes::from_static(&[0]) }]).await
+    }
+
+    /// Deletes all objects of a placement group.
+    pub async fn forget_objects(&self, pg: PgId) -> Result<(), Error> {
+        let mut after = None;
+        loop {
+            let listing = self.reads.run(move |engine| engine.list_objects(pg, after, MAX_FORGOTTEN_OBJECTS));
+            let objects = listing.await.map_err(engine_error)?;
+            let Some((last, _)) = objects.last() else { return Ok(()) };
+            after = Some(*last);
+            self.commit(pg, objects.into_iter().map(|(object, _)| Change::Forget { object }).collect()).await?;
+        }
+    }
+}

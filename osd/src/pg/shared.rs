@@ -1,0 +1,148 @@
+//! A shared placement group: the OSD that the map names opens its database in the bucket (R52).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use pando_cluster_map::Pg as MapPg;
+use pando_osd_core::{Change, Pg, Stored, keys};
+use pando_proto::{Error, PgId, Reason};
+use pando_rpc::Shutdown;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use super::Input;
+use super::fetch::engine_error;
+use super::task::Task;
+use crate::engine::Engine;
+use crate::engine_io::EngineIo;
+use crate::pgs::Osd;
+
+/// Reads of one database at the same time. Each may wait tens of milliseconds for the bucket.
+const READ_THREADS: usize = 8;
+/// Time between two checks of lease and bucket, and between two requests to the mon.
+pub(super) const WAIT_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause before a database is opened again after an error.
+const REOPEN_DELAY: Duration = Duration::from_secs(1);
+
+/// The open database of a placement group. Its waiting calls fail when this value is dropped.
+pub(super) struct Database {
+    pub io: EngineIo,
+    /// The configuration in which this OSD may write to the database.
+    pub config: u64,
+    engine: Arc<dyn Engine>,
+    closed: Shutdown,
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        self.closed.stop();
+    }
+}
+
+impl Database {
+    /// Opens the database as soon as the OSD has a lease and the bucket works. Returns it with its state record.
+    pub async fn open(osd: &Osd, id: PgId, config: u64) -> Result<(Self, Stored), Error> {
+        let bucket = loop {
+            let state = osd.bucket.borrow().clone();
+            match state {
+                Ok(bucket) if osd.lease.is_valid() => break bucket,
+                _ => sleep(WAIT_INTERVAL).await,
+            }
+        };
+        let closed = Shutdown::default();
+        let engine = bucket.open(id, closed.clone()).await?;
+        let io = EngineIo::start(&engine, &osd.config, READ_THREADS).map_err(engine_error)?;
+        let database = Self { io, config, engine, closed };
+        let stored = super::damage::stored(&database.io, id).await?;
+        // The last OSD to open a database wins, also if it is a late one. So the stored configuration decides (R25).
+        if stored.promised > config {
+            let message = format!("the bucket has configuration {}, the map only {config}", stored.promised);
+            return Err(Error::new(Reason::StaleEpoch, message));
+        }
+        Ok((database, stored))
+    }
+
+    /// Reports the size of the database. Returns false if the database has to be closed. That is also the case during
+    /// an outage, in which repeated requests would otherwise use up the memory of the OSD.
+    pub fn check(&self, osd: &Osd, id: PgId) -> bool {
+        osd.bucket_bytes.insert(id, self.engine.held_bytes().unwrap_or_default());
+        osd.bucket.borrow().is_ok() && !self.engine.needs_reopening()
+    }
+}
+
+/// Serves a shared placement group whenever the map names this OSD. Never returns.
+pub(super) async fn run(osd: &Arc<Osd>, id: PgId, inputs: &mut mpsc::Receiver<Input>) {
+    let disk = osd.disk.clone();
+    tokio::spawn(async move {
+        if let Err(error) = delete_copy(&disk, id).await {
+            tracing::warn!(pg = %id, %error, "the former copy on the disk stays until the next start");
+        }
+    });
+    let mut delay = Duration::ZERO;
+    loop {
+        osd.bucket_bytes.remove(&id);
+        let entry = osd.view().map.pgs.get(&id).cloned().unwrap_or_default();
+        let opened = tokio::select! {
+            biased;
+            () = refuse_requests(osd, id, &entry, inputs) => None,
+            opened = open_if_primary(osd, id, &entry, std::mem::take(&mut delay)) => Some(opened),
+        };
+        osd.bucket_problems.remove(&id);
+        let served = match opened {
+            Some(Ok((database, stored))) => {
+                let pg = Pg::new(id, osd.me, stored, osd.config.header_cache);
+                Task::new(osd, id, pg, osd.view(), Some(database)).serve(inputs).await
+            }
+            Some(Err(error)) => Err(error),
+            None => Ok(()),
+        };
+        if let Err(error) = served {
+            tracing::warn!(pg = %id, %error, "the database is closed; it is opened again if the map still names this OSD");
+            osd.bucket_problems.insert(id, error.message);
+            delay = REOPEN_DELAY;
+        }
+    }
+}
+
+/// Opens the database if this OSD has to serve it. Otherwise the future never ends.
+async fn open_if_primary(osd: &Osd, id: PgId, entry: &MapPg, delay: Duration) -> Result<(Database, Stored), Error> {
+    sleep(delay).await;
+    if entry.is_shared && entry.primary() == Some(osd.me) {
+        let Some(next) = entry.joining.first() else { return Database::open(osd, id, entry.config).await };
+        // This OSD serves nothing any more in this configuration, so the next one need not wait for the lease.
+        while osd.mon.confirm_member(id, entry.config, *next).await.is_err() {
+            sleep(WAIT_INTERVAL).await;
+        }
+    }
+    osd.bucket_problems.remove(&id);
+    std::future::pending().await
+}
+
+/// Refuses all requests until the map has another entry for the placement group.
+async fn refuse_requests(osd: &Osd, id: PgId, entry: &MapPg, inputs: &mut mpsc::Receiver<Input>) {
+    while let Some(input) = inputs.recv().await {
+        match input {
+            Input::Map(_) if osd.view().map.pgs.get(&id) != Some(entry) => return,
+            Input::Requests(requests) if entry.primary() == Some(osd.me) => {
+                let problem = osd.bucket.borrow().as_ref().err().map(|error| error.message.clone());
+                let message = problem.unwrap_or_else(|| format!("placement group {id} is being opened: try again"));
+                for request in requests {
+                    request.responder.answer(Err(Error::new(Reason::Unavailable, message.clone())));
+                }
+            }
+            Input::Requests(requests) => osd.refuse(id, requests),
+            _ => {}
+        }
+    }
+}
+
+/// Deletes the copy on the own disk from before the upload. The state record is the last to go.
+async fn delete_copy(disk: &EngineIo, id: PgId) -> Result<(), Error> {
+    if matches!(disk.reads.run(move |engine| engine.get(id, &keys::POSITION)).await, Ok(None)) {
+        return Ok(());
+    }
+    disk.wait_for_commits(id).await?;
+    disk.forget_objects(id).await?;
+    disk.commit(id, vec![Change::DeleteRange { start: Bytes::new(), end: Bytes::new() }]).await
+}

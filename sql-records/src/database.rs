@@ -1,0 +1,251 @@
+//! [`Database`]: calls that are repeated until their outcome is definite (R7), and the task that reconnects.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use pando_osd_core::Admission;
+use pando_proto::mon::StoreReport;
+use pando_proto::osd::{CommitOutcome, CommitRequest, CommitResponse, RaiseFenceResponse};
+use pando_proto::{Epoch, Error, Reason, ShardId, SubtreeId};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_postgres::error::Severity;
+
+use crate::server::{Connections, Owner, Server, explain};
+use crate::statements::{self, Batch, Writer};
+
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Pause before the next connection after an error that an administrator has to repair.
+const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Time between two questions about the state of the server.
+const STATE_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which the report names a full disk after a refused statement.
+const FULL_REPORT_TIME: Duration = Duration::from_secs(30);
+/// Time for all attempts of a read, as at an OSD.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which [`Database::connected`] waits for a synchronous standby.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Largest number of records in a page.
+const MAX_PAGE_RECORDS: u32 = 4096;
+
+/// Records of one page of a scan, and the start of the next page.
+pub type Page = (Vec<(Bytes, Bytes)>, Option<Bytes>);
+
+#[derive(Default)]
+struct State {
+    /// The connections, while the server is usable.
+    connections: Option<Arc<Connections>>,
+    /// The reason why the last server was given up, until there are connections again.
+    failure: Option<Error>,
+    /// The state of the current server.
+    server: StoreReport,
+    /// The last time at which the server had no space.
+    full_at: Option<Instant>,
+}
+
+/// The records in one database. Clones share the connections, which end with the last clone.
+#[derive(Clone)]
+pub struct Database {
+    state: watch::Sender<State>,
+    /// The task that reconnects ends when no receiver is left.
+    changes: watch::Receiver<State>,
+}
+
+impl Database {
+    /// Begins to connect. Calls wait until there are connections.
+    pub fn new(url: &str, owner: Owner) -> Self {
+        let (state, changes) = watch::channel(State::default());
+        let (url, shared) = (url.to_owned(), state.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                () = shared.closed() => {}
+                () = keep_connected(&url, owner, &shared) => {}
+            }
+        });
+        Self { state, changes }
+    }
+
+    /// Waits for the outcome of the first attempt to connect.
+    ///
+    /// Errors: the problem with its cure. The error is retryable unless an administrator has to change the setup.
+    pub async fn connected(&self) -> Result<(), Error> {
+        let mut changes = self.changes.clone();
+        let has_outcome = |state: &State| state.connections.is_some() || state.failure.is_some();
+        if tokio::time::timeout(CONNECT_TIMEOUT, changes.wait_for(has_outcome)).await.is_err() {
+            return Err(self.silence());
+        }
+        self.state.borrow().failure.clone().map_or(Ok(()), Err)
+    }
+
+    fn silence(&self) -> Error {
+        Error::new(Reason::Timeout, format!("the database does not answer in time; {}", self.report().problem))
+    }
+
+    /// Returns the state of the database for `pando status`.
+    pub fn report(&self) -> StoreReport {
+        let state = self.state.borrow();
+        let mut report = StoreReport { is_usable: state.connections.is_some(), ..state.server.clone() };
+        if let Some(failure) = state.failure.as_ref().filter(|_| report.server.is_empty()) {
+            report.problem.clone_from(&failure.message);
+        } else if state.full_at.is_some_and(|at| at.elapsed() < FULL_REPORT_TIME) {
+            report.problem = "the disk of the database is full: give it more space".to_owned();
+        }
+        report
+    }
+
+    /// Commits a batch, and repeats it until it is done or fenced.
+    ///
+    /// Errors: nothing was written.
+    pub async fn commit(&self, request: &CommitRequest) -> Result<CommitResponse, Error> {
+        let batch = &Batch::new(request)?;
+        let answer = |outcome: CommitOutcome, fence_epoch| Ok(CommitResponse { outcome: outcome.into(), fence_epoch });
+        loop {
+            // R5: a full disk must not refuse the later parts of a batch. The database has no reserve, so they wait.
+            let commit = |all: Arc<Connections>| async move { all.writer(batch.shard).commit(batch).await };
+            if self.until_definite(request.uses_reserve, commit).await? {
+                return answer(CommitOutcome::Done, request.epoch);
+            }
+            // R50: neither the commit statement nor a read can tell why the batch was not applied.
+            let fence = self.raise(batch.shard, batch.writer).await?;
+            match fence.admit(request.epoch, request.batch) {
+                Admission::Done => return answer(CommitOutcome::Done, fence.epoch),
+                Admission::Refused => return answer(CommitOutcome::Fenced, fence.epoch),
+                // A failover has lost the earlier copy of the batch, which nobody had acknowledged.
+                Admission::Apply(_) => {}
+            }
+        }
+    }
+
+    /// Raises a subtree's fence in a shard, and repeats that until there is an answer.
+    pub async fn raise_fence(
+        &self,
+        shard: ShardId,
+        subtree: SubtreeId,
+        epoch: Epoch,
+    ) -> Result<RaiseFenceResponse, Error> {
+        let fence = self.raise(shard, Writer::new(shard, subtree.0, epoch.0)?).await?;
+        Ok(RaiseFenceResponse {
+            fence_epoch: fence.epoch,
+            applied_epoch: fence.applied.0,
+            applied_batch: fence.applied.1,
+        })
+    }
+
+    async fn raise(&self, shard: ShardId, writer: Writer) -> Result<pando_osd_core::Fence, Error> {
+        self.until_definite(true, |all| async move { all.writer(shard).raise_fence(writer).await }).await
+    }
+
+    /// Returns the values of `keys`, in the same order.
+    ///
+    /// Errors: `Timeout` after 30 s without an answer; `Corrupt`; `TooLarge`.
+    pub async fn get(&self, shard: ShardId, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
+        statements::to_values(&self.read(|all| async move { all.reader().get(shard, keys).await }).await?, keys)
+    }
+
+    /// Returns records from `start` to before `end`, without fences. An empty `end` and the limit 0 mean no bound.
+    pub async fn scan(&self, shard: ShardId, start: &[u8], end: &[u8], limit: u32) -> Result<Page, Error> {
+        let limit = if limit == 0 { MAX_PAGE_RECORDS } else { limit.min(MAX_PAGE_RECORDS) };
+        let records = self.read(|all| async move { all.reader().scan(shard, start, end, limit).await }).await?;
+        statements::to_page(&records, limit)
+    }
+
+    /// Returns all fences of a shard, as the records that an OSD has for them.
+    pub async fn fences(&self, shard: ShardId) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        self.read(|all| async move { all.reader().fences(shard).await }).await
+    }
+
+    async fn read<T, F>(&self, call: impl Fn(Arc<Connections>) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, tokio_postgres::Error>>,
+    {
+        tokio::time::timeout(READ_TIMEOUT, self.until_definite(true, call)).await.map_err(|_| self.silence())?
+    }
+
+    async fn until_definite<T, F>(
+        &self,
+        waits_for_space: bool,
+        call: impl Fn(Arc<Connections>) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, tokio_postgres::Error>>,
+    {
+        let mut changes = self.changes.clone();
+        loop {
+            let Some(connections) = changes.borrow_and_update().connections.clone() else {
+                let _ = changes.changed().await;
+                continue;
+            };
+            let error = match call(Arc::clone(&connections)).await {
+                Ok(result) => return Ok(result),
+                Err(error) => error,
+            };
+            // Only the severity ERROR proves a rollback. The codes are in appendix A of the PostgreSQL manual.
+            let rolled_back = error.as_db_error().filter(|error| error.parsed_severity() == Some(Severity::Error));
+            let refusal =
+                |reason| Error::new(reason, format!("the database refuses: {}", crate::address::describe(&error)));
+            match rolled_back.map_or("", |error| error.code().code()) {
+                "53100" => {
+                    self.state.send_modify(|state| state.full_at = Some(Instant::now()));
+                    if !waits_for_space {
+                        return Err(Error::no_space());
+                    }
+                }
+                "XX001" | "XX002" => return Err(refusal(Reason::Corrupt)),
+                code if matches!(code.get(..2), Some("21" | "22" | "23" | "54")) => {
+                    return Err(refusal(Reason::InvalidRequest));
+                }
+                // The statement has lost a conflict with another one.
+                "40001" | "40P01" => {}
+                _ => connections.failure.send_modify(|failure| _ = failure.get_or_insert(explain(error))),
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+async fn keep_connected(url: &str, mut owner: Owner, state: &watch::Sender<State>) {
+    loop {
+        let Err(error) = use_server(url, &mut owner, state).await;
+        let error = Error::new(error.reason, format!("cannot use {url}: {}", error.message));
+        let delay = if error.is_retryable() { RETRY_DELAY } else { REFUSED_RETRY_DELAY };
+        let before = state.send_replace(State { failure: Some(error.clone()), ..State::default() });
+        // The caller of `connected` reports the outcome of the first attempt.
+        if before.connections.is_some() || before.failure.is_some_and(|known| known.message != error.message) {
+            tracing::warn!("{}", error.message);
+        }
+        sleep(delay).await;
+    }
+}
+
+/// Offers connections to one server, until one of them ends or the server fails a check. A statement may wait for any
+/// time meanwhile: a new connection would wait too, and leave a waiting process on the server (R50).
+async fn use_server(url: &str, owner: &mut Owner, state: &watch::Sender<State>) -> Result<Infallible, Error> {
+    let server = Server::find(url).await?;
+    let mut failure = server.failure.subscribe();
+    let serving = async {
+        let connections = Arc::new(server.open_connections(*owner).await?);
+        owner.has_records = true;
+        state.send_modify(|state| (state.connections, state.failure) = (Some(connections), None));
+        tracing::info!(url, "connected to the database");
+        loop {
+            if let Some(error) = failure.borrow_and_update().clone() {
+                return Err(error);
+            }
+            let _ = failure.changed().await;
+        }
+    };
+    let checking = async {
+        loop {
+            let report = server.state().await?;
+            state.send_modify(|state| state.server = report);
+            sleep(STATE_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        failed = serving => failed,
+        failed = checking => failed,
+    }
+}

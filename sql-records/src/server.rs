@@ -1,0 +1,252 @@
+//! Connections to one PostgreSQL server, and the checks of that server (R50).
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, SystemTime};
+
+use pando_proto::mon::StoreReport;
+use pando_proto::{Error, Reason, ShardId};
+use tokio::sync::watch;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::{AsyncMessage, Client};
+
+use crate::address::{self, Address, describe};
+use crate::statements::{Connection, SCHEMA};
+
+/// Connections for commits and fences. The statements of one connection run one after the other.
+const WRITERS: usize = 8;
+/// Connections for reads, which must not wait behind commits.
+const READERS: usize = 4;
+/// Time limit for a new connection, and for a question about the state of the server.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Version of the tables.
+const FORMAT: i32 = 1;
+
+/// Settings of each connection. A plan is made once, perhaps for empty tables, and has to use the index anyway.
+const SETTINGS: &str = "set synchronous_commit = on; set default_transaction_isolation = 'read committed';
+    set statement_timeout = 0; set lock_timeout = 0; set client_min_messages = warning; set jit = off;
+    set plan_cache_mode = force_generic_plan; set enable_seqscan = off; set enable_bitmapscan = off";
+/// Question about the state of the server. A user without the role `pg_monitor` sees no `sync_state`.
+const STATE: &str = "select current_setting('transaction_read_only')::bool, current_setting('fsync')::bool,
+    current_setting('synchronous_standby_names'),
+    (select count(*) from pg_stat_replication where coalesce(sync_state, 'sync') in ('sync', 'quorum'))";
+
+/// The cluster to which a database has to belong.
+#[derive(Clone, Copy, Debug)]
+pub struct Owner {
+    /// The id of the cluster.
+    pub cluster_id: [u8; 16],
+    /// The cluster has records in this database, so that missing tables mean a wrong database.
+    pub has_records: bool,
+}
+
+/// A server that accepts writes. All its connections end together, at the latest when this value is dropped.
+pub(crate) struct Server {
+    address: Address,
+    /// The reason why the connections have ended.
+    pub failure: watch::Sender<Option<Error>>,
+    /// The connection for questions about the state. It never waits for a lock or a standby.
+    monitor: Client,
+    /// The start of the server's process, which tells servers behind one address apart.
+    started: SystemTime,
+}
+
+/// The connections for the records.
+pub(crate) struct Connections {
+    all: Vec<Connection>,
+    next_reader: AtomicUsize,
+    pub failure: watch::Sender<Option<Error>>,
+}
+
+impl Connections {
+    pub fn writer(&self, shard: ShardId) -> &Connection {
+        &self.all[usize::from(shard.0) % WRITERS]
+    }
+
+    pub fn reader(&self) -> &Connection {
+        &self.all[WRITERS + self.next_reader.fetch_add(1, Ordering::Relaxed) % READERS]
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.failure.send_replace(Some(Error::new(Reason::Unavailable, "the connections were closed")));
+    }
+}
+
+impl Server {
+    /// Connects to the first server of a URL that passes the checks.
+    pub async fn find(url: &str) -> Result<Self, Error> {
+        let (mut reason, mut messages) = (Reason::Storage, Vec::new());
+        for address in address::parse(url)? {
+            let name = address.name.clone();
+            let error = match Self::connect(address).await {
+                Ok(server) => return Ok(server),
+                Err(error) => error,
+            };
+            if error.is_retryable() {
+                reason = Reason::Unavailable;
+            }
+            messages.push(format!("{name}: {}", error.message));
+        }
+        Err(Error::new(reason, messages.join("; ")))
+    }
+
+    async fn connect(address: Address) -> Result<Self, Error> {
+        let failure = watch::Sender::default();
+        let (monitor, started) = open(&address, &failure).await?;
+        let server = Self { address, failure, monitor, started };
+        server.state().await?;
+        Ok(server)
+    }
+
+    /// Checks the settings of the server, which can change at any time, and returns the state of its standbys.
+    pub async fn state(&self) -> Result<StoreReport, Error> {
+        let (is_read_only, has_fsync, names, standbys): (bool, bool, String, i64) = in_time(async {
+            let row = self.monitor.query_one(STATE, &[]).await?;
+            Ok((row.try_get(0)?, row.try_get(1)?, row.try_get(2)?, row.try_get(3)?))
+        })
+        .await?;
+        if is_read_only {
+            let message = "the server is read-only: name the primary in the URL, or promote this server";
+            return Err(Error::new(Reason::Unavailable, message));
+        }
+        if !has_fsync {
+            return Err(Error::new(Reason::Storage, "fsync is off, so a power cut would lose files: set `fsync = on`"));
+        }
+        let needed = needed_standbys(&names);
+        let problem = match needed {
+            0 => "the database keeps one copy only: add a standby, and set `synchronous_standby_names`",
+            _ if standbys < i64::from(needed) => {
+                "commits wait, because a synchronous standby of the database is down: start it"
+            }
+            _ => "",
+        };
+        let (server, copies) = (self.address.name.clone(), u32::from(needed) + 1);
+        Ok(StoreReport { problem: problem.to_owned(), server, copies, ..StoreReport::default() })
+    }
+
+    /// Checks the tables, and opens the connections for the records. Waits while a synchronous standby is down.
+    pub async fn open_connections(&self, owner: Owner) -> Result<Connections, Error> {
+        let mut all = Vec::new();
+        while all.len() < WRITERS + READERS {
+            let (client, started) = open(&self.address, &self.failure).await?;
+            if started != self.started {
+                return Err(Error::new(
+                    Reason::Unavailable,
+                    "the address leads to several servers: name each in the URL",
+                ));
+            }
+            if all.is_empty() {
+                claim_tables(&client, owner).await?;
+            }
+            all.push(Connection::prepare(client).await.map_err(explain)?);
+        }
+        Ok(Connections { all, next_reader: AtomicUsize::new(0), failure: self.failure.clone() })
+    }
+}
+
+/// Opens a connection that ends with `failure`, and sets `failure` if it ends first.
+async fn open(address: &Address, failure: &watch::Sender<Option<Error>>) -> Result<(Client, SystemTime), Error> {
+    let (client, mut connection) = in_time(address.config.connect(address.tls.clone())).await?;
+    let (failure, mut failed) = (failure.clone(), failure.subscribe());
+    let driving = async move {
+        let error = loop {
+            match std::future::poll_fn(|cx| connection.poll_message(cx)).await {
+                // The success that follows this warning must not reach the caller: the standby may lack the commit.
+                Some(Ok(AsyncMessage::Notice(notice))) if notice.routine() == Some("SyncRepWaitForLSN") => {
+                    break Error::new(Reason::Unavailable, notice.message());
+                }
+                Some(Ok(AsyncMessage::Notice(notice))) => tracing::warn!(%notice, "the database warns"),
+                Some(Ok(_)) => {}
+                Some(Err(error)) => break explain(error),
+                None => return,
+            }
+        };
+        failure.send_replace(Some(error));
+    };
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            _ = failed.wait_for(Option::is_some) => {}
+            () = driving => {}
+        }
+    });
+    let started = in_time(async {
+        client.batch_execute(SETTINGS).await?;
+        client.query_one("select pg_postmaster_start_time()", &[]).await?.try_get(0)
+    });
+    let started = started.await?;
+    Ok((client, started))
+}
+
+/// Creates the tables if that is allowed, and checks that they belong to the cluster.
+///
+/// The check is a write. Its commit waits until the standby has all earlier commits, so that no read shows a record that a
+/// failover can lose (I2).
+async fn claim_tables(client: &Client, owner: Owner) -> Result<(), Error> {
+    let own = format!("{:032x}", u128::from_be_bytes(owner.cluster_id));
+    if !owner.has_records {
+        // One statement holds the lock, so that a client which stops here blocks nobody.
+        let create = format!(
+            "do $$ begin perform pg_advisory_xact_lock(hashtext('pando_cluster'));
+             if to_regclass('pando_cluster') is null then {SCHEMA}; insert into pando_cluster values ('{own}', {FORMAT});
+             end if; end $$"
+        );
+        client.batch_execute(&create).await.map_err(explain)?;
+    }
+    let row = client
+        .query_one("update pando_cluster set format = format returning id, format", &[])
+        .await
+        .map_err(explain)?;
+    let (id, format): (String, i32) = (row.try_get(0).map_err(explain)?, row.try_get(1).map_err(explain)?);
+    if id != own {
+        let message = format!("the tables belong to cluster {id}, and this is cluster {own}: use another database");
+        return Err(Error::new(Reason::WrongCluster, message));
+    }
+    if format != FORMAT {
+        return Err(Error::new(Reason::NewerFormat, format!("the tables have format {format}: update this program")));
+    }
+    Ok(())
+}
+
+async fn in_time<T>(call: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T, Error> {
+    let silent = |_| Error::new(Reason::Unavailable, "the server does not answer: check it and the network");
+    tokio::time::timeout(ANSWER_TIMEOUT, call).await.map_err(silent)?.map_err(explain)
+}
+
+/// Adds the cure to an error. The result is retryable unless an administrator has to change the setup.
+pub(crate) fn explain(error: tokio_postgres::Error) -> Error {
+    let text = describe(&error);
+    let (reason, cure) = match error.code() {
+        Some(&SqlState::INVALID_PASSWORD) => {
+            (Reason::Storage, "put the password into ~/.pgpass, $PGPASSFILE or $PGPASSWORD")
+        }
+        Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION) => {
+            (Reason::Storage, "check the user and pg_hba.conf; for TLS, add ?sslmode=require to the URL")
+        }
+        Some(&SqlState::INVALID_CATALOG_NAME) => (Reason::Storage, "create it with `createdb`"),
+        Some(&SqlState::INSUFFICIENT_PRIVILEGE) => (Reason::Storage, "make the user the owner of the database"),
+        Some(&SqlState::UNDEFINED_TABLE) => (Reason::Storage, "name the database that has the records of this cluster"),
+        Some(&SqlState::TOO_MANY_CONNECTIONS) => (Reason::Unavailable, "raise `max_connections`; each rank needs 13"),
+        Some(&SqlState::DISK_FULL) => (Reason::Unavailable, "give the database more space"),
+        None if text.contains("TLS") => {
+            (Reason::Unavailable, "check the certificate, and name its issuer in $SSL_CERT_FILE")
+        }
+        _ => (Reason::Unavailable, "check that the server runs, and see its log"),
+    };
+    Error::new(reason, format!("{text}: {cure}"))
+}
+
+/// Returns the number of standbys for which a commit waits. The setting is `[FIRST | ANY] n (names)`, or only names.
+fn needed_standbys(setting: &str) -> u16 {
+    let number = setting.split_once('(').and_then(|(method, _)| method.split_whitespace().last()?.parse().ok());
+    number.unwrap_or(u16::from(!setting.is_empty()))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_setting_names_the_number_of_synchronous_standbys() {
+        assert_eq!(["", "*", "a, b", "2 (a, b)", "ANY 3(*)"].map(super::needed_standbys), [0, 1, 1, 2, 3]);
+    }
+}
