@@ -319,6 +319,7 @@ impl Pg {
             leaving: raw(&self.leaving),
             forgiven: self.forgiven,
             is_shared: self.is_shared,
+            has_database: self.has_database,
         }
     }
 
@@ -331,6 +332,7 @@ impl Pg {
             leaving: typed(&proto.leaving),
             forgiven: proto.forgiven,
             is_shared: proto.is_shared,
+            has_database: proto.has_database,
         }
     }
 }

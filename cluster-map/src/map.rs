@@ -209,6 +209,8 @@ pub struct Pg {
     pub forgiven: u64,
     /// The content is in the bucket. The placement group has one member, and any OSD can take its place (R52).
     pub is_shared: bool,
+    /// The database in the bucket was created. An OSD that does not find it serves nothing.
+    pub has_database: bool,
 }
 
 /// Availability of a placement group.

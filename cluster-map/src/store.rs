@@ -3,13 +3,16 @@
 use std::fmt;
 use std::str::FromStr;
 
-use pando_proto::mon::Stores;
+use pando_proto::OsdId;
+use pando_proto::mon::{StoreReport, Stores};
 
-use crate::CommandError;
+use crate::{ClusterMap, CommandError, ReplaceMember, placement};
 
 /// Default number of placement groups of a pool in a bucket. Each one sends requests also while it is idle.
 pub const SHARED_PGS: u32 = 8;
 const MAX_URL_BYTES: usize = 1024;
+/// Age from which on a report about the bucket counts. All OSDs notice an outage of the bucket within less time.
+const LASTING_SECONDS: u64 = 40;
 
 /// The place of a pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,6 +72,32 @@ impl Store {
     }
 }
 
+impl ClusterMap {
+    /// Returns a move of a shared placement group from an OSD that cannot use the bucket to one that can.
+    pub fn move_to_usable_osd<'a>(
+        &self,
+        from: OsdId,
+        report: impl Fn(OsdId) -> Option<&'a StoreReport>,
+    ) -> Option<ReplaceMember> {
+        let is_usable = |osd| {
+            report(osd).filter(|report| report.unchanged_seconds >= LASTING_SECONDS).map(|report| report.is_usable)
+        };
+        if is_usable(from)? {
+            return None;
+        }
+        let (id, pg) = self.pgs.iter().find(|(_, pg)| pg.is_shared && pg.members == [from] && pg.joining.is_empty())?;
+        let unsuitable: Vec<_> = self.osds.keys().copied().filter(|osd| is_usable(*osd) != Some(true)).collect();
+        let to = placement::choose_spare(self, *id, &unsuitable)?;
+        Some(ReplaceMember {
+            pool: id.pool.0,
+            index: id.index,
+            config: pg.config,
+            leaving_osd: from.0,
+            joining_osd: to.0,
+        })
+    }
+}
+
 fn invalid(message: &str) -> CommandError {
     CommandError::Invalid(message.to_owned())
 }
@@ -117,6 +146,28 @@ impl fmt::Display for Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pg_leaves_an_osd_that_alone_cannot_use_the_bucket() {
+        let mut map = ClusterMap::default();
+        map.osds.extend([0, 1].map(|id| (OsdId(id), crate::Osd { up: true, weight: 1, ..Default::default() })));
+        let pg = crate::Pg { config: 1, members: vec![OsdId(0)], is_shared: true, ..Default::default() };
+        map.pgs.insert(pando_proto::PgId { pool: pando_proto::ids::DATA_POOL, index: 0 }, pg);
+        let moves = |states: [(bool, u64); 2]| {
+            let reports = states.map(|(is_usable, unchanged_seconds)| StoreReport {
+                is_usable,
+                unchanged_seconds,
+                ..Default::default()
+            });
+            map.move_to_usable_osd(OsdId(0), |osd| reports.get(osd.0 as usize)).is_some()
+        };
+        assert!(moves([(false, 60), (true, 60)]) && !moves([(true, 60), (true, 60)]));
+        // These are the start, the middle and the end of an outage for all OSDs.
+        assert_eq!(
+            [[(false, 5), (true, 60)], [(false, 60), (false, 60)], [(false, 60), (true, 1)]].map(moves),
+            [false; 3]
+        );
+    }
 
     #[test]
     fn urls_with_secrets_or_an_unknown_form_are_refused() {

@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_mon_client::{MapWatch, MonClient};
 use pando_osd_client::RecordClient;
+use pando_proto::ids::MIGRATION_SUBTREE;
 use pando_proto::mon::{GetStatusResponse, StoreReport, Stores};
-use pando_proto::{Epoch, Error, Reason};
+use pando_proto::{Epoch, Error, Reason, ShardId};
 use pando_rpc::{Net, Shutdown};
 use tokio::time::{Instant, sleep};
 
@@ -79,23 +80,21 @@ impl Migration {
         self.map.wait_for(epoch, STEP_TIMEOUT).await.map(drop)
     }
 
-    /// Moves the records to a database, or with `None` to the placement groups. If the records are in a database already,
-    /// the URL has to be another address of that one. `progress` gets the number of records of each copied page.
+    /// Moves the records to a database, or with `None` to the placement groups.
+    /// `progress` gets the number of records of each copied page.
     ///
     /// Errors: the caller should [`cancel`](Self::cancel) the migration.
     pub async fn move_records(&self, url: Option<&str>, progress: &dyn Fn(usize)) -> Result<(), Error> {
         let mut stores = self.stores();
-        match url {
-            Some(url) => url.clone_into(&mut stores.database),
-            None if stores.metadata_in_database => {}
-            None => return Ok(()),
-        }
-        let database = connect_database(&stores.database, &self.map.current()).await?;
-        self.set(&mut stores).await?;
         if stores.metadata_in_database == url.is_some() {
             return Ok(());
         }
+        if let Some(url) = url {
+            url.clone_into(&mut stores.database);
+        }
+        let database = connect_database(&stores.database, &self.map.current()).await?;
         if url.is_some() {
+            self.set(&mut stores).await?;
             self.wait_for_reports(stores.version, true, |status| status.database_reports).await?;
         }
         stores.migration = self.id;
@@ -115,6 +114,42 @@ impl Migration {
         }
         stores.metadata_in_database = url.is_some();
         self.set(&mut without_migration(stores)).await
+    }
+
+    /// Changes the address of the database that has the records. Unless `is_same_database` says so, a write through the
+    /// old address has to prove that the new one leads to the same database, and not to an outdated copy.
+    ///
+    /// Errors: the address is unchanged.
+    pub async fn change_address(&self, url: &str, is_same_database: bool) -> Result<(), Error> {
+        let (mut stores, map) = (self.stores(), self.map.current());
+        let new = connect_database(url, &map).await?;
+        if !is_same_database {
+            let unproven = |error: Error| {
+                Error::new(
+                    Reason::Storage,
+                    format!("{}; if only its address has changed, add --same-database", error.message),
+                )
+            };
+            let old = connect_database(&stores.database, &map).await.map_err(unproven)?;
+            // No copy has a fence with this new version.
+            self.set(&mut stores).await?;
+            old.raise_fence(ShardId(0), MIGRATION_SUBTREE, Epoch(stores.version)).await?;
+            if new.raise_fence(ShardId(0), MIGRATION_SUBTREE, Epoch(0)).await?.fence_epoch != stores.version {
+                return Err(Error::new(
+                    Reason::InUse,
+                    "this is another database: migrate to `osds` first, and then to it",
+                ));
+            }
+        }
+        let old_url = std::mem::replace(&mut stores.database, url.to_owned());
+        self.set(&mut stores).await?;
+        if self.map.current().ranks.values().any(|rank| rank.up)
+            && let Err(error) = self.wait_for_reports(stores.version, true, |status| status.database_reports).await
+        {
+            self.set(&mut Stores { database: old_url, ..stores }).await?;
+            return Err(error);
+        }
+        Ok(())
     }
 
     async fn copy_shards(

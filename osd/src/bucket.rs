@@ -34,8 +34,13 @@ pub trait Bucket: std::fmt::Debug + Send + Sync + 'static {
     fn check(self: Arc<Self>, is_in_use: bool) -> BoxFuture<'static, Result<(), Error>>;
 
     /// Opens the database of a placement group. From then on, all commits of engines that were opened earlier fail.
-    /// Calls of the engine that wait for the bucket fail after `closed`.
-    fn open(self: Arc<Self>, pg: PgId, closed: Shutdown) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>>;
+    /// Calls of the engine that wait for the bucket fail after `closed`. A missing database is created unless it `must_exist`.
+    fn open(
+        self: Arc<Self>,
+        pg: PgId,
+        must_exist: bool,
+        closed: Shutdown,
+    ) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>>;
 
     /// Returns the numbers of GET requests, and of PUT and LIST requests.
     fn requests(&self) -> (u64, u64);
@@ -60,13 +65,13 @@ fn connect(config: &Config, map: &ClusterMap) -> BucketState {
     }
 }
 
-/// Checks the bucket before an OSD registers. An OSD of a working cluster starts also during an outage.
-pub(crate) async fn check_at_start(config: &Config, map: &ClusterMap) -> Result<(), Error> {
+/// Checks the bucket before an OSD registers. An OSD that the map knows starts also during an outage.
+pub(crate) async fn check_at_start(config: &Config, map: &ClusterMap, uuid: [u8; 16]) -> Result<(), Error> {
     if !map.stores.metadata_in_bucket && !map.stores.data_in_bucket {
         return Ok(());
     }
     match connect(config, map)?.check(map.is_bucket_in_use()).await {
-        Err(error) if error.is_retryable() && map.is_bucket_in_use() => Ok(()),
+        Err(error) if error.is_retryable() && map.osds.values().any(|osd| osd.uuid == uuid) => Ok(()),
         checked => checked,
     }
 }
@@ -75,6 +80,7 @@ pub(crate) async fn check_at_start(config: &Config, map: &ClusterMap) -> Result<
 pub(crate) async fn watch(osd: &Osd) {
     let (mut maps, mut url, mut bucket) = (osd.map.clone(), String::new(), unchecked());
     let (mut next_check, mut report) = (Instant::now(), StoreReport::default());
+    let mut changed_at = Instant::now();
     loop {
         let map = maps.current();
         if url != map.stores.bucket {
@@ -89,9 +95,13 @@ pub(crate) async fn watch(osd: &Osd) {
                 tracing::warn!(osd = %osd.me, "{problem}");
             }
             next_check = Instant::now() + if state.is_ok() { CHECK_INTERVAL } else { REPORT_INTERVAL };
+            if report.is_usable != state.is_ok() {
+                changed_at = Instant::now();
+            }
             (report.is_usable, report.problem) = (state.is_ok(), problem);
             drop(osd.bucket.send_replace(state));
         }
+        report.unchanged_seconds = changed_at.elapsed().as_secs();
         let (reads, writes) = bucket.as_ref().map_or((0, 0), |bucket| bucket.requests());
         let mut current = StoreReport { version: map.stores.version, reads, writes, ..report.clone() };
         if let Some(first) = osd.bucket_problems.iter().min_by_key(|entry| *entry.key()).filter(|_| report.is_usable) {

@@ -84,7 +84,7 @@ fn storage_error(error: EngineError) -> Error {
         EngineError::Corrupt { .. } => Reason::Corrupt,
         EngineError::Full => Reason::NoSpace,
         EngineError::Invalid(_) => Reason::InvalidRequest,
-        EngineError::Io(_) => Reason::Storage,
+        EngineError::Io(_) | EngineError::Closed => Reason::Storage,
     };
     Error::new(reason, error.to_string())
 }
@@ -124,7 +124,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     // An OSD that cannot use the bucket must not get placement groups.
     let map = mon.get_map(pando_proto::Epoch(0)).await?;
     if directory.cluster().or(config.cluster).is_none_or(|own| own == map.cluster_id) {
-        bucket::check_at_start(&config, &map).await?;
+        bucket::check_at_start(&config, &map, directory.uuid()).await?;
     }
     let advertised = config.advertise.clone().unwrap_or_else(|| address.to_string());
     let registered = mon.register_osd(registration(&config, &directory, advertised, usage.total_bytes)).await?;

@@ -33,6 +33,9 @@ pub(crate) fn parse(url: &str) -> Result<Vec<Address>, Error> {
     let (Some(user), Some(database), [_, ..]) = (all.get_user(), all.get_dbname(), all.get_hosts()) else {
         return Err(invalid("the URL lacks the user, the host or the database"));
     };
+    if url.contains("sslmode=prefer") {
+        return Err(Error::new(Reason::InvalidRequest, "choose sslmode=require or sslmode=disable"));
+    }
     let ssl_mode = if all.get_ssl_mode() == SslMode::Require { SslMode::Require } else { SslMode::Disable };
     let tls = tls(ssl_mode)?;
     let address = |(index, host): (usize, &Host)| {

@@ -24,7 +24,8 @@ const FORMAT: i32 = 1;
 /// Settings of each connection. A plan is made once, perhaps for empty tables, and has to use the index anyway.
 const SETTINGS: &str = "set synchronous_commit = on; set default_transaction_isolation = 'read committed';
     set statement_timeout = 0; set lock_timeout = 0; set client_min_messages = warning; set jit = off;
-    set plan_cache_mode = force_generic_plan; set enable_seqscan = off; set enable_bitmapscan = off";
+    set plan_cache_mode = force_generic_plan; set enable_seqscan = off; set enable_bitmapscan = off;
+    set tcp_keepalives_idle = 30; set tcp_keepalives_interval = 10; set tcp_keepalives_count = 3";
 /// Question about the state of the server. A user without the role `pg_monitor` sees no `sync_state`.
 const STATE: &str = "select current_setting('transaction_read_only')::bool, current_setting('fsync')::bool,
     current_setting('synchronous_standby_names'),
@@ -117,7 +118,8 @@ impl Server {
         let problem = match needed {
             0 => "the database keeps one copy only: add a standby, and set `synchronous_standby_names`",
             _ if standbys < i64::from(needed) => {
-                "commits wait, because a synchronous standby of the database is down: start it"
+                "commits wait, because a synchronous standby of the database is down: start it; if it was promoted, \
+                 stop the former primary"
             }
             _ => "",
         };

@@ -12,6 +12,9 @@ pub enum PoolCommand {
         pool: PoolName,
         /// `osds`, postgres://USER@HOST/DATABASE or s3://BUCKET/PREFIX.
         url: String,
+        /// The URL is a new address of the current database, whose old address does not work any more.
+        #[arg(long)]
+        same_database: bool,
     },
 }
 

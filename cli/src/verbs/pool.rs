@@ -24,7 +24,10 @@ pub fn parse_store(url: &str) -> Result<Store, Failure> {
     url.parse::<Store>().map_err(|error| Failure::Usage(error.to_string()))
 }
 
-pub async fn run(session: &Session, PoolCommand::Migrate { pool, url }: PoolCommand) -> Result<(), Failure> {
+pub async fn run(
+    session: &Session,
+    PoolCommand::Migrate { pool, url, same_database }: PoolCommand,
+) -> Result<(), Failure> {
     let (store, mut interrupts) = (parse_store(&url)?, Interrupts::watch()?);
     let migration = Migration::new(Arc::new(TcpNet), session.mon()?).await?;
     let bar = if session.json { ProgressBar::hidden() } else { ProgressBar::no_length() };
@@ -32,7 +35,7 @@ pub async fn run(session: &Session, PoolCommand::Migrate { pool, url }: PoolComm
         ProgressStyle::with_template("{human_pos} records copied").unwrap_or(ProgressStyle::default_spinner()),
     );
     let migrating = async {
-        let changed = change_store(&migration, pool, &store, &|records| bar.inc(records as u64)).await;
+        let changed = change_store(&migration, pool, &store, same_database, &|records| bar.inc(records as u64)).await;
         bar.finish_and_clear();
         changed.map_err(|error| match error.reason {
             Reason::InvalidRequest => Failure::Usage(error.message),
@@ -61,10 +64,14 @@ async fn change_store(
     migration: &Migration,
     pool: PoolName,
     store: &Store,
+    is_same_database: bool,
     progress: &dyn Fn(usize),
 ) -> Result<(), Error> {
     let stores = migration.stores();
     match (pool, store) {
+        (PoolName::Metadata, Store::Database(url)) if stores.metadata_in_database => {
+            migration.change_address(url, is_same_database).await
+        }
         (PoolName::Metadata, Store::Database(url)) => migration.move_records(Some(url), progress).await,
         (PoolName::Metadata, Store::Osds) if !stores.metadata_in_bucket => migration.move_records(None, progress).await,
         (PoolName::Metadata, Store::Bucket(url)) => {

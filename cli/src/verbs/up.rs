@@ -143,7 +143,9 @@ async fn announce(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> 
     output::line(match (Store::of_metadata(&stores), Store::of_data(&stores)) {
         (Store::Osds, Store::Osds) => format!("Pando is up. {place}, {copies} of everything."),
         (metadata, data) => {
-            format!("Pando is up. Metadata store {metadata}, data store {data}.\n{place} are needed too.")
+            format!(
+                "Pando is up. Metadata store {metadata}, data store {data}.\n{place} include the cluster map: keep them."
+            )
         }
     })?;
     output::line(format!("  mons  {mons}"))?;

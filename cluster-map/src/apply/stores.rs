@@ -61,14 +61,25 @@ pub(super) fn confirm_upload(map: &mut ClusterMap, command: ConfirmMember) -> Ap
     let needs_upload = map.needs_upload(id);
     let pg = map.pgs.get_mut(&id).ok_or_else(|| CommandError::Unknown(format!("PG {id}")))?;
     // This is a repeated command: the answer to the first one was lost.
-    if pg.is_shared {
+    if pg.has_database {
         return Ok(UNCHANGED);
     }
     check_config(id, pg, command.config)?;
-    if !needs_upload || pg.primary() != Some(osd) {
+    if !(needs_upload || pg.is_shared) || pg.primary() != Some(osd) {
         return Err(CommandError::Invalid(format!("{osd} does not have to copy PG {id} to a bucket")));
     }
-    *pg = Pg { config: pg.config + 1, members: vec![osd], forgiven: pg.forgiven, is_shared: true, ..Pg::default() };
+    if pg.is_shared {
+        pg.has_database = true;
+        return Ok(CHANGED);
+    }
+    *pg = Pg {
+        config: pg.config + 1,
+        members: vec![osd],
+        forgiven: pg.forgiven,
+        is_shared: true,
+        has_database: true,
+        ..Pg::default()
+    };
     placement::take_over_shared_pgs(map);
     placement::empty_osds(map);
     Ok(CHANGED)

@@ -177,6 +177,13 @@ fn r51_an_interrupted_migration_changes_nothing() {
     }
     database.sql("insert into gate default values");
     cluster.pando(&migrate).unwrap();
+    cluster.pando(&migrate.replace("127.0.0.1", "localhost")).unwrap();
+    database.sql(
+        "create schema copy; create table copy.pando_cluster as table pando_cluster;
+         create table copy.pando_record (like pando_record including all);
+         create table copy.pando_fence (like pando_fence including all); insert into copy.pando_fence table pando_fence",
+);
+    assert_refused(cluster.pando(&format!("{migrate}?options=-csearch_path%3Dcopy")), "this is another database");
     cluster.verify(run);
     assert_refused(cluster.pando("stat /old"), "/old");
 }

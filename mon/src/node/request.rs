@@ -198,7 +198,9 @@ impl Node {
                 if let Some(disk) = heartbeat.disk {
                     self.leases.report_disk(osd, disk);
                 }
-                for replacement in self.reachability.replacements(osd, heartbeat.arrived, &self.map) {
+                let mut replacements = self.reachability.replacements(osd, heartbeat.arrived, &self.map);
+                replacements.extend(self.map.move_to_usable_osd(osd, |osd| self.leases.stores.get(&Daemon::Osd(osd))));
+                for replacement in replacements {
                     self.propose(&Command::ReplaceMember(replacement), None);
                 }
                 (Hints::default(), self.reachability.removals(osd, &self.map))

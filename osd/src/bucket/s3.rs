@@ -147,9 +147,20 @@ impl Bucket for S3Bucket {
         })
     }
 
-    fn open(self: Arc<Self>, pg: PgId, closed: Shutdown) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>> {
+    fn open(
+        self: Arc<Self>,
+        pg: PgId,
+        must_exist: bool,
+        closed: Shutdown,
+    ) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>> {
         spawn(async move {
             let path = self.own_path(&format!("{}.{}", pg.pool.0, pg.index));
+            if must_exist
+                && self.client.list_with_delimiter(Some(&path)).await.map_err(explain)?.common_prefixes.is_empty()
+            {
+                let message = format!("the bucket lacks {path}: give all OSDs the same $AWS_ENDPOINT, or restore it");
+                return Err(Error::new(Reason::Storage, message));
+            }
             let opened = SlateEngine::open(self.client.clone(), path, closed).await;
             Ok(Arc::new(opened.map_err(|error| Error::new(Reason::Storage, error.to_string()))?) as Arc<dyn Engine>)
         })

@@ -91,6 +91,9 @@ pub enum EngineError {
     /// The disk is full. The caller may repeat the same commit, which was applied completely or not at all.
     #[error("the disk of the data directory is full: free some space on it")]
     Full,
+    /// The OSD has closed the database in the bucket while the call waited. A commit may have been applied.
+    #[error("the database in the bucket was closed")]
+    Closed,
     /// The request exceeds the limits of the disk format ([`format`](mod@format)). Nothing was done.
     #[error("refused {0}")]
     Invalid(String),

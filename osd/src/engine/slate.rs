@@ -40,6 +40,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Largest GET for the blocks of an object, and for other ranges.
 const BLOCKS_READ_AHEAD_BYTES: usize = 8 << 20;
 const READ_AHEAD_BYTES: usize = 256 << 10;
+/// A read that reaches a multiple of this size fetches the object up to the next multiple into the cache. A mount reads
+/// 128 KiB at a time, which would be a GET each.
+const PREFETCH_BYTES: u64 = 1 << 20;
 const CACHE_BYTES: u64 = 256 << 20;
 
 /// The cache of all databases of this process for parts of tables.
@@ -105,7 +108,7 @@ impl SlateEngine {
         self.runtime.block_on(async {
             tokio::select! {
                 biased;
-                () = self.closed.stopped() => Err(EngineError::Io("the database in the bucket was closed".to_owned())),
+                () = self.closed.stopped() => Err(EngineError::Closed),
                 result = call => result.map_err(engine_error),
             }
         })
@@ -261,8 +264,12 @@ impl Engine for SlateEngine {
     fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
         let (mut view, mut blocks) = (self.view(), BTreeMap::new());
         let key = |offset: u64| format::block_key(pg, object, format::block_of(offset.min(MAX_OBJECT_BYTES)));
+        let mut last = offset.saturating_add(length.clamp(1, MAX_READ_BYTES) - 1);
+        if last - last % PREFETCH_BYTES >= offset {
+            last |= PREFETCH_BYTES - 1;
+        }
         // The smallest key after that of the last block has a zero byte at its end.
-        let end = [key(offset.saturating_add(length.clamp(1, MAX_READ_BYTES) - 1)), vec![0]].concat();
+        let end = [key(last), vec![0]].concat();
         view.0.range(Space::Blocks, &key(offset), Some(&end), &mut |key, value| {
             blocks.insert(key, value);
             Ok(true)

@@ -131,6 +131,7 @@ pub(crate) fn engine_error(error: EngineError) -> Error {
             Reason::Corrupt
         }
         EngineError::Invalid(_) => Reason::InvalidRequest,
+        EngineError::Closed => Reason::Unavailable,
         EngineError::Full => Reason::NoSpace,
         EngineError::Io(_) | EngineError::Directory(_) => {
             tracing::error!(%error, "the engine failed");

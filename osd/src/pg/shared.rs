@@ -51,7 +51,8 @@ impl Database {
             }
         };
         let closed = Shutdown::default();
-        let engine = bucket.open(id, closed.clone()).await?;
+        let must_exist = osd.view().map.pgs.get(&id).is_some_and(|pg| pg.has_database);
+        let engine = bucket.open(id, must_exist, closed.clone()).await?;
         let io = EngineIo::start(&engine, &osd.config, READ_THREADS).map_err(engine_error)?;
         let database = Self { io, config, engine, closed };
         let stored = super::damage::stored(&database.io, id).await?;
@@ -109,7 +110,13 @@ pub(super) async fn run(osd: &Arc<Osd>, id: PgId, inputs: &mut mpsc::Receiver<In
 async fn open_if_primary(osd: &Osd, id: PgId, entry: &MapPg, delay: Duration) -> Result<(Database, Stored), Error> {
     sleep(delay).await;
     if entry.is_shared && entry.primary() == Some(osd.me) {
-        let Some(next) = entry.joining.first() else { return Database::open(osd, id, entry.config).await };
+        let Some(next) = entry.joining.first() else {
+            let opened = Database::open(osd, id, entry.config).await?;
+            if !entry.has_database {
+                osd.mon.confirm_upload(id, entry.config, osd.me).await?;
+            }
+            return Ok(opened);
+        };
         // This OSD serves nothing any more in this configuration, so the next one need not wait for the lease.
         while osd.mon.confirm_member(id, entry.config, *next).await.is_err() {
             sleep(WAIT_INTERVAL).await;
@@ -119,11 +126,12 @@ async fn open_if_primary(osd: &Osd, id: PgId, entry: &MapPg, delay: Duration) ->
     std::future::pending().await
 }
 
-/// Refuses all requests until the map has another entry for the placement group.
+/// Refuses all requests until the placement group has another configuration, or begins to move.
 async fn refuse_requests(osd: &Osd, id: PgId, entry: &MapPg, inputs: &mut mpsc::Receiver<Input>) {
+    let is_same = |pg: &MapPg| pg.config == entry.config && pg.joining == entry.joining;
     while let Some(input) = inputs.recv().await {
         match input {
-            Input::Map(_) if osd.view().map.pgs.get(&id) != Some(entry) => return,
+            Input::Map(_) if !osd.view().map.pgs.get(&id).is_some_and(is_same) => return,
             Input::Requests(requests) if entry.primary() == Some(osd.me) => {
                 let problem = osd.bucket.borrow().as_ref().err().map(|error| error.message.clone());
                 let message = problem.unwrap_or_else(|| format!("placement group {id} is being opened: try again"));

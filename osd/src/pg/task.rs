@@ -174,7 +174,7 @@ impl Task {
                     outcome => outcome.map_err(|error| Error::new(Reason::Storage, error.to_string()))?,
                 },
                 Some(done) = self.jobs.next(), if !self.jobs.is_empty() => self.done(done),
-                copied = upload::next_round(&mut self.upload) => self.continue_upload(copied).await,
+                copied = upload::next_round(&mut self.upload) => self.continue_upload(copied, inputs).await,
                 1.. = inputs.recv_many(&mut turn, MAX_INPUTS_PER_TURN) => {
                     self.update_space();
                     for input in turn.drain(..) {
@@ -191,7 +191,7 @@ impl Task {
         self.pg.set_full(self.database.is_none() && self.osd.is_full());
     }
 
-    fn input(&mut self, input: Input) {
+    pub(super) fn input(&mut self, input: Input) {
         match input {
             Input::Requests(requests) => {
                 let lease = self.osd.lease.is_valid();

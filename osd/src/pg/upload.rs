@@ -9,27 +9,34 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use pando_osd_core::{Change, Cursor, ObjectKey, PageQuery, PageRange, Stored, change_object, install_changes, keys};
+use pando_osd_core::{
+    Change, Cursor, ObjectKey, PageQuery, PageRange, Part, Stored, change_object, install_changes, keys,
+};
 use pando_proto::{Error, PgId, Reason};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 
-use super::content;
 use super::fetch::engine_error;
 use super::shared::{Database, WAIT_INTERVAL};
 use super::task::Task;
+use super::{Input, content};
 use crate::engine::Engine;
 use crate::pgs::Osd;
 
 /// Changed records in one commit.
 const RECORDS_PER_COMMIT: usize = 256;
-/// The next round is the last one if it needs at most so many commits, or after so many rounds.
-const MAX_LAST_COMMITS: usize = 8;
+/// Bytes of changed objects from which on they make a commit.
+const COMMIT_BYTES: usize = 8 << 20;
+/// The next round is the last one if at most so many objects and groups of records have changed, or after so many rounds.
+const MAX_LAST_CHANGES: usize = 8;
 const MAX_ROUNDS: u32 = 20;
-/// Time limit for the last round. Afterwards the primary serves again from its disk.
+/// Time limit for the last round. Afterwards the primary serves again, and further rounds follow.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed upload.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Pause after an upload that has met damaged content, because each attempt copies everything before that again.
+const DAMAGE_RETRY_DELAY: Duration = Duration::from_secs(3600);
 
 /// A running upload.
 pub(super) struct Upload {
@@ -89,32 +96,48 @@ impl Task {
     }
 
     /// Begins the next round, or finishes the upload.
-    pub(super) async fn continue_upload(&mut self, copied: Result<Copier, Error>) {
+    pub(super) async fn continue_upload(&mut self, copied: Result<Copier, Error>, inputs: &mut mpsc::Receiver<Input>) {
         let status = self.pg.status();
         let Some(mut upload) = self.upload.take().filter(|upload| status.active && upload.config == status.config)
         else {
             return;
         };
-        let changed = std::mem::take(&mut upload.changed);
-        let commits = changed.objects.len() + changed.records.len() / RECORDS_PER_COMMIT;
-        let finished = match copied {
-            Ok(copier) if commits > MAX_LAST_COMMITS && upload.rounds < MAX_ROUNDS => {
-                (upload.round, upload.rounds) = (Box::pin(copier.copy_changes(changed)), upload.rounds + 1);
-                self.upload = Some(upload);
-                return;
-            }
-            Ok(copier) => copier.finish(changed).await,
-            Err(error) => Err(error),
+        let copier = match copied {
+            Ok(copier) => copier,
+            Err(error) => return self.upload_failed(&error),
         };
-        match finished {
-            Ok(is_shared) => self.is_outdated = is_shared,
-            Err(error) => {
-                tracing::warn!(pg = %self.id, %error, "the copy to the bucket has failed, and begins again");
-                self.osd
-                    .bucket_problems
-                    .insert(self.id, format!("the copy to the bucket is repeated: {}", error.message));
-                self.next_upload = Instant::now() + RETRY_DELAY;
+        let (changed, mut held) = (std::mem::take(&mut upload.changed), Vec::new());
+        upload.rounds += 1;
+        let is_small = changed.objects.len() + changed.records.len() / RECORDS_PER_COMMIT <= MAX_LAST_CHANGES;
+        let mut is_shared = None;
+        if is_small || upload.rounds.is_multiple_of(MAX_ROUNDS) {
+            let mut finishing = std::pin::pin!(copier.finish(&changed));
+            // A full queue would keep new maps from other placement groups. The memory for requests limits `held`.
+            is_shared = loop {
+                tokio::select! {
+                    biased;
+                    is_shared = &mut finishing => break is_shared,
+                    Some(input) = inputs.recv() => held.push(input),
+                }
+            };
+        }
+        match is_shared {
+            Some(is_shared) => self.is_outdated = is_shared,
+            None => {
+                upload.round = Box::pin(async move { copier.copy_changes(&changed).await.map(|()| copier) });
+                self.upload = Some(upload);
             }
+        }
+        held.into_iter().for_each(|input| self.input(input));
+    }
+
+    fn upload_failed(&mut self, error: &Error) {
+        tracing::warn!(pg = %self.id, %error, "the copy to the bucket has failed, and begins again");
+        self.osd.bucket_problems.insert(self.id, format!("the copy to the bucket is repeated: {}", error.message));
+        let is_damaged = error.reason == Reason::Corrupt;
+        self.next_upload = Instant::now() + if is_damaged { DAMAGE_RETRY_DELAY } else { RETRY_DELAY };
+        if is_damaged && self.view.configuration(self.id).members.len() > 1 && self.pg.step_down() {
+            self.demote(self.osd.me);
         }
     }
 }
@@ -135,7 +158,9 @@ impl Copier {
         copier.osd.disk.wait_for_commits(id).await?;
         let mut cursor = Cursor::Records(keys::REPLICATED);
         while cursor != Cursor::End {
-            cursor = copier.copy_page(PageQuery::From { cursor, content: true }, &[]).await?;
+            let part = copier.read(PageQuery::From { cursor, content: true }).await?;
+            cursor = part.range.next();
+            copier.database.io.commit(id, install_changes(part, &[])).await?;
         }
         Ok(copier)
     }
@@ -145,24 +170,28 @@ impl Copier {
         self.database.io.commit(self.id, vec![stored.to_change()]).await
     }
 
-    /// Copies a page in place of the objects `replaced`. Returns the start of the next page.
-    async fn copy_page(&self, query: PageQuery, replaced: &[ObjectKey]) -> Result<Cursor, Error> {
+    async fn read(&self, query: PageQuery) -> Result<Part, Error> {
         let (id, me) = (self.id, self.osd.me);
         let page =
             self.osd.disk.reads.run(move |engine| content::page(engine, id, me, &query)).await.map_err(engine_error)?;
-        let part = page.part.expect("the query asks for the content");
-        self.database.io.commit(id, install_changes(part, replaced)).await?;
-        Ok(page.range.next())
+        Ok(page.part.expect("the query asks for the content"))
     }
 
-    async fn copy_changes(self, changed: Changed) -> Result<Self, Error> {
+    async fn copy_changes(&self, changed: &Changed) -> Result<(), Error> {
         let id = self.id;
         self.osd.disk.wait_for_commits(id).await?;
-        for object in changed.objects {
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        for &object in &changed.objects {
             let range = PageRange::Objects { after: object.previous(), through: Some(object) };
-            self.copy_page(PageQuery::Range { range, content: true }, &[object]).await?;
+            let part = self.read(PageQuery::Range { range, content: true }).await?;
+            bytes += part.weight();
+            changes.extend(install_changes(part, &[object]));
+            if bytes >= COMMIT_BYTES || changed.objects.last() == Some(&object) {
+                self.database.io.commit(id, std::mem::take(&mut changes)).await?;
+                bytes = 0;
+            }
         }
-        for keys in Vec::from_iter(changed.records).chunks(RECORDS_PER_COMMIT) {
+        for keys in Vec::from_iter(changed.records.iter().cloned()).chunks(RECORDS_PER_COMMIT) {
             let keys = keys.to_vec();
             let read = move |engine: &dyn Engine| {
                 let change = |key: Bytes| match engine.get(id, &key)? {
@@ -173,19 +202,22 @@ impl Copier {
             };
             self.database.io.commit(id, self.osd.disk.reads.run(read).await.map_err(engine_error)?).await?;
         }
-        Ok(self)
+        Ok(())
     }
 
-    /// Runs the last round, and asks the mon to make the placement group a shared one. Returns whether it is one.
-    async fn finish(self, changed: Changed) -> Result<bool, Error> {
-        let (osd, id, config) = (Arc::clone(&self.osd), self.id, self.database.config);
-        let copying = async { self.copy_changes(changed).await?.store_state(false).await };
-        let too_slow = |_| Error::new(Reason::Timeout, "clients write faster than the bucket");
-        tokio::time::timeout(LAST_ROUND_TIMEOUT, copying).await.map_err(too_slow)??;
+    /// Runs the last round, and asks the mon to make the placement group a shared one. Returns whether it is one,
+    /// or `None` if the round has failed or taken too long.
+    async fn finish(&self, changed: &Changed) -> Option<bool> {
+        let (osd, id, config) = (&self.osd, self.id, self.database.config);
+        let copying = async {
+            self.copy_changes(changed).await?;
+            self.store_state(false).await
+        };
+        tokio::time::timeout(LAST_ROUND_TIMEOUT, copying).await.ok()?.ok()?;
         // A request without an answer can take effect as long as the configuration is the same.
         loop {
             if let Some(pg) = osd.map.current().pgs.get(&id).filter(|pg| pg.config != config) {
-                return Ok(pg.is_shared);
+                return Some(pg.is_shared);
             }
             match osd.mon.confirm_upload(id, config, osd.me).await {
                 Ok(epoch) => drop(osd.map.wait_for(epoch, WAIT_INTERVAL).await),

@@ -18,7 +18,7 @@ pub fn in_memory() -> Arc<S3Bucket> {
 
 pub fn open(bucket: &Arc<S3Bucket>) -> Arc<dyn Engine> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    runtime.block_on(Arc::clone(bucket).open(PG, Shutdown::default())).unwrap()
+    runtime.block_on(Arc::clone(bucket).open(PG, false, Shutdown::default())).unwrap()
 }
 
 #[test]
@@ -29,6 +29,14 @@ fn r52_an_engine_cannot_commit_after_another_one_has_opened() {
     let _second = open(&bucket);
     assert!(matches!(first.commit(&[transaction(vec![put(b"key", b"late")])]), Err(EngineError::Io(_))));
     assert_eq!(open(&bucket).get(PG, b"key").unwrap().unwrap(), "in time");
+}
+
+#[tokio::test]
+async fn a_lost_database_is_not_replaced_by_an_empty_one() {
+    let bucket = in_memory();
+    for (must_exist, opens) in [(true, false), (true, false), (false, true), (true, true)] {
+        assert_eq!(Arc::clone(&bucket).open(PG, must_exist, Shutdown::default()).await.is_ok(), opens);
+    }
 }
 
 #[tokio::test]

@@ -240,7 +240,9 @@ fn commit_transactions(shared: &Shared, engine: &dyn Engine, transactions: &[Tra
         Err(EngineError::Full) => Err(CommitError::Failed(EngineError::Full)),
         Err(error @ (EngineError::Corrupt { .. } | EngineError::Invalid(_))) => Err(CommitError::Damaged(error)),
         Err(error) => {
-            tracing::error!(%error, transactions = transactions.len(), "commit failed: nothing more is written");
+            if error != EngineError::Closed {
+                tracing::error!(%error, transactions = transactions.len(), "commit failed: nothing more is written");
+            }
             shared.lock().poisoned = Some(error.clone());
             shared.room.notify_waiters();
             Err(CommitError::Failed(error))
