@@ -68,7 +68,8 @@ fn each_grpcurl_line_names_a_method_and_its_fields() {
 
 #[test]
 fn source_files_that_the_documents_name_exist() {
-    const PAGES: [&str; 4] = ["README.md", "ARCHITECTURE.md", "docs/DESIGN.md", "docs/PROTOCOL.md"];
+    const PAGES: [&str; 6] =
+        ["README.md", "docs/LEASES.md", "docs/engines.md", "ARCHITECTURE.md", "docs/DESIGN.md", "docs/PROTOCOL.md"];
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut seen = 0;
     for page in PAGES {
