@@ -124,7 +124,7 @@ fn log_to_stderr(command: &Command, verbose: bool) {
     let default = match (command, verbose) {
         (_, true) => "info,pando=debug,fjall=warn,lsm_tree=warn",
         // fuser warns of each optional request that the mount leaves to the kernel.
-        (Command::Up(_) | Command::Mount(_), false) => "warn,fuser=error,slatedb=error",
+        (Command::Up(_) | Command::Mount(_), false) => "warn,fuser=error,slatedb=error,slatedb::dispatcher=off",
         _ => "error",
     };
     pando_rpc::log_to_stderr(default);

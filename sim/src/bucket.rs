@@ -60,7 +60,7 @@ impl Bucket for SimBucket {
     }
 
     fn open(self: Arc<Self>, pg: PgId, _: bool, _: Shutdown) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>> {
-        // As in a real bucket, an open that nobody waits for any more still fences the current OSD.
+        // An open that nobody waits for any more still fences the current OSD, as in a real bucket.
         let opening = tokio::spawn(async move {
             self.pause(if self.random(10) == 0 { 3000 } else { 200 }).await;
             let number = *lock(&self.opens).entry(pg).and_modify(|opens| *opens += 1).or_default();

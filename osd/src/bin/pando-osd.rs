@@ -13,8 +13,9 @@ use pando_proto::ids::parse_cluster_id;
 use pando_rpc::{Env, StopSignals};
 use serde::Deserialize;
 
-/// The default log filter, if `RUST_LOG` is not set. The engine logs only warnings.
-const LOG: &str = "info,fjall=warn,lsm_tree=warn,slatedb=error,object_store=warn";
+/// The default log filter, if `RUST_LOG` is not set. The engine logs only warnings. The dispatcher of SlateDB logs each
+/// planned move of a placement group as an error.
+const LOG: &str = "info,fjall=warn,lsm_tree=warn,slatedb=error,slatedb::dispatcher=off,object_store=warn";
 
 /// Each request needs many small buffers, which other threads free. glibc's allocator needs much more time for them.
 #[global_allocator]

@@ -68,7 +68,11 @@ impl Database {
     /// an outage, in which repeated requests would otherwise use up the memory of the OSD.
     pub fn check(&self, osd: &Osd, id: PgId) -> bool {
         osd.bucket_bytes.insert(id, self.engine.held_bytes().unwrap_or_default());
-        osd.bucket.borrow().is_ok() && !self.engine.needs_reopening()
+        if self.engine.needs_reopening() {
+            tracing::warn!(pg = %id, "the database was fenced or has failed; RUST_LOG=slatedb=info shows the cause");
+            return false;
+        }
+        osd.bucket.borrow().is_ok()
     }
 }
 

@@ -33,7 +33,7 @@ pub fn acquire_for(fetch: &Fetch) -> Option<Acquire> {
     Some(Acquire { ino: ino.0, exclusive: false, wanted: wanted.into(), name })
 }
 
-/// See the [module](self). The caller checks that its leases allow each use.
+/// The records of leased directories in a client's memory (R37). The caller checks that its leases allow each use.
 #[derive(Debug)]
 pub struct LeasedCopy {
     client: ClientId,
