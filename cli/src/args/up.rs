@@ -33,13 +33,13 @@ pub struct UpArgs {
     /// Number of metadata servers.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_MDS)))]
     pub mds: u32,
-    /// Copies of all data, 1 to 3 [default: as many as there are OSDs, at most 3].
+    /// Copies of the data on the disks of the OSDs, 1 to 3 [default: as many as there are OSDs, at most 3].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3))]
     pub replicas: Option<u32>,
-    /// Store of names and small files: `osds`, postgres://USER@HOST/DATABASE or s3://BUCKET/PREFIX [default: osds].
+    /// Store of names and small files: `osds`, postgres://USER@HOST/DATABASE or s3://BUCKET/PREFIX [default: unchanged, or osds].
     #[arg(long, value_name = "URL")]
     pub metadata_store: Option<String>,
-    /// Store of larger files: `osds` or s3://BUCKET/PREFIX [default: osds].
+    /// Store of larger files: `osds` or s3://BUCKET/PREFIX [default: unchanged, or osds].
     #[arg(long, value_name = "URL")]
     pub data_store: Option<String>,
     /// Storage engine of the OSDs.
@@ -84,7 +84,7 @@ impl UpArgs {
         Ok(self)
     }
 
-    /// Copies of all data.
+    /// Copies of the data on the disks of the OSDs.
     pub fn replicas(&self) -> u32 {
         self.replicas.unwrap_or(self.osds.min(3))
     }

@@ -65,7 +65,7 @@ struct Creation {
     /// With --bootstrap: placement groups get their members when so many OSDs are up.
     #[arg(long)]
     expected_osds: Option<u32>,
-    /// With --bootstrap: copies of all data, 1 to 3.
+    /// With --bootstrap: copies of the data on the disks of the OSDs, 1 to 3.
     #[arg(long)]
     replicas: Option<u32>,
     /// With --bootstrap: placement groups of the metadata pool.
