@@ -11,6 +11,8 @@
 //! - A large commit goes directly to the tree. If one of its keys has a pending change, the pending changes are written
 //!   first, because the log would bring back the older value after a crash.
 //! - Reads combine the tree with the pending changes.
+//! - Only commits use the log. The thread has no access to it, so a commit may wait for the thread while it holds the
+//!   log.
 
 mod flusher;
 mod log;
@@ -41,7 +43,7 @@ pub struct LoggedEngine {
     _flusher: Flusher,
     shared: Arc<Shared>,
     /// The lock allows one commit at a time.
-    log: Arc<Mutex<WriteAheadLog>>,
+    log: Mutex<WriteAheadLog>,
 }
 
 impl LoggedEngine {
@@ -53,9 +55,8 @@ impl LoggedEngine {
         let tree = FjallEngine::open(&dir.join("fjall"), options)?;
         let (log, entries) = WriteAheadLog::open(dir, tree.log_number()?)?;
         let shared = Arc::new(Shared::new(tree, entries, log.last()));
-        let log = Arc::new(Mutex::new(log));
-        let flusher = Flusher::start(Arc::clone(&shared), Arc::clone(&log), options.idle_flush_delay)?;
-        Ok(Self { _flusher: flusher, shared, log })
+        let flusher = Flusher::start(Arc::clone(&shared), options.idle_flush_delay)?;
+        Ok(Self { _flusher: flusher, shared, log: Mutex::new(log) })
     }
 
     fn lock(&self) -> Result<MutexGuard<'_, WriteAheadLog>, EngineError> {
@@ -64,12 +65,12 @@ impl LoggedEngine {
 
     /// Writes a log entry, after a change to the other segment if necessary.
     fn append(&self, log: &mut WriteAheadLog, changes: &SealedChanges) -> Result<(), EngineError> {
-        let has_room = log.has_room(changes.buffer.len());
-        if !has_room {
-            self.shared.wait_for_flush()?;
-        }
-        if !has_room || self.shared.pending().newest.len() >= MAX_PENDING && !self.shared.is_flushing() {
-            self.shared.begin_flush(log);
+        if !log.has_room(changes.buffer.len()) {
+            self.shared.flush_through(log.last_in_other_segment())?;
+            log.switch_segment();
+            self.shared.request_flush(log.last());
+        } else if self.shared.pending().newest.len() >= MAX_PENDING {
+            self.shared.request_flush(log.last());
         }
         log.append(changes)
     }
@@ -105,7 +106,7 @@ impl Engine for LoggedEngine {
         if changes.buffer.len() <= MAX_ENTRY_BYTES {
             match self.append(&mut log, &changes) {
                 Ok(()) => {
-                    self.shared.add(changes);
+                    self.shared.add(changes, log.last());
                     return Ok(());
                 }
                 // The log cannot grow. The tree has a reserve for deletes.
@@ -114,7 +115,7 @@ impl Engine for LoggedEngine {
             }
         }
         if has_pending_key {
-            self.shared.flush_all(&mut log)?;
+            self.shared.flush_through(log.last())?;
         }
         self.shared.tree.apply(changes.changes.iter(), changes.replaced_bytes, None)
     }

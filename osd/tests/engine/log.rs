@@ -3,9 +3,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
 
 use pando_osd::engine::logged::LoggedEngine;
-use pando_osd::engine::{Change, DirectoryError, Engine, EngineError};
+use pando_osd::engine::{Change, DirectoryError, Engine, EngineError, EngineOptions};
 
 use crate::store::{PG, delete_range, object, options, put, transaction, write};
 use crate::torn::copy;
@@ -158,6 +160,26 @@ fn a_large_commit_replaces_logged_values_also_after_a_crash() {
         let bytes = engine.read(PG, object(0), 0, u64::MAX).unwrap();
         assert!(bytes[..7] == *b"changed" && bytes[7..] == large[7..]);
     }
+}
+
+/// The idle timer is so short that it ends while each large commit holds the log.
+#[test]
+fn a_large_commit_ends_although_the_idle_timer_fires_meanwhile() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = EngineOptions { idle_flush_delay: Duration::from_micros(200), ..options() };
+    let engine = LoggedEngine::open(dir.path(), &options).unwrap();
+    let (done, result) = mpsc::channel();
+    std::thread::spawn(move || {
+        let large = vec![7; 2 << 20];
+        for round in 0..20u8 {
+            // The large commit has to wait for the flush thread, because it replaces a pending value.
+            let replacing = [transaction(vec![put(b"key", &[round]), write(object(0), 0, &large)])];
+            engine.commit(&[transaction(vec![put(b"key", b"pending")])]).unwrap();
+            engine.commit(&replacing).unwrap();
+        }
+        done.send(engine.get(PG, b"key").unwrap().unwrap()).unwrap();
+    });
+    assert_eq!(result.recv_timeout(Duration::from_secs(60)).expect("the commits hang"), [19][..]);
 }
 
 /// The log has two segments of 4 MiB, which are used again and again.

@@ -1,10 +1,14 @@
 //! Thread that writes pending changes into the tree.
+//!
+//! Commits and the thread share two locks, `pending` and `progress`. Nobody takes one while it holds the other, and
+//! nobody waits for another thread while it holds `pending`.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::log::{Entries, WriteAheadLog};
+use super::log::Entries;
 use super::pending::{Changes, Pending};
 use crate::engine::fjall::FjallEngine;
 use crate::engine::sealed::{SealedChange, SealedChanges};
@@ -18,13 +22,19 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 /// State of the thread.
 #[derive(Default)]
 struct Progress {
-    /// Changes wait for the thread, or are being written. The other log segment contains them.
-    is_flushing: bool,
-    /// Number of the last log entry whose changes wait for the thread.
-    log_number: u64,
+    /// A commit has asked for all log entries up to this number to be written into the tree.
+    requested: u64,
+    /// The tree contains all log entries up to this number.
+    written: u64,
     /// The error of the last attempt.
     error: Option<EngineError>,
     is_stopping: bool,
+}
+
+impl Progress {
+    fn has_work(&self) -> bool {
+        self.written < self.requested
+    }
 }
 
 /// The tree with its pending changes.
@@ -39,11 +49,13 @@ pub(super) struct Shared {
 impl Shared {
     /// Creates the state after a start. The log had these entries, up to this number.
     pub fn new(tree: FjallEngine, entries: Entries, log_number: u64) -> Self {
-        let mut changes = Changes::default();
-        entries.into_iter().for_each(|entry| changes.add(entry));
-        let is_flushing = changes.len() > 0;
-        let pending = Pending { newest: Changes::default(), flushing: is_flushing.then(|| Arc::new(changes)) };
-        let progress = Progress { is_flushing, log_number, ..Progress::default() };
+        let written = log_number - entries.len() as u64;
+        let mut pending = Pending::default();
+        for entry in entries {
+            pending.newest.add(entry);
+        }
+        pending.newest.log_number = log_number;
+        let progress = Progress { requested: log_number, written, ..Progress::default() };
         Self { tree, pending: RwLock::new(pending), progress: Mutex::new(progress), changed: Condvar::new() }
     }
 
@@ -60,9 +72,11 @@ impl Shared {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds the changes of a durable log entry.
-    pub fn add(&self, entry: SealedChanges) {
-        self.pending_mut().newest.add(entry);
+    /// Adds the changes of the durable log entry with this number.
+    pub fn add(&self, entry: SealedChanges, log_number: u64) {
+        let mut pending = self.pending_mut();
+        pending.newest.add(entry);
+        pending.newest.log_number = log_number;
     }
 
     /// Checks whether a commit may write into the log.
@@ -77,49 +91,37 @@ impl Shared {
         }
     }
 
-    /// Returns whether the thread has work, so that the other log segment is in use.
+    /// Returns whether the thread has work.
     pub fn is_flushing(&self) -> bool {
-        self.progress().is_flushing
+        self.progress().has_work()
     }
 
-    /// Waits until the thread has no work.
-    ///
-    /// # Errors
-    /// The last attempt has failed.
-    pub fn wait_for_flush(&self) -> Result<(), EngineError> {
-        let waits = |progress: &mut Progress| progress.is_flushing && progress.error.is_none();
-        let progress = self.changed.wait_while(self.progress(), waits).unwrap_or_else(PoisonError::into_inner);
-        progress.error.clone().map_or(Ok(()), Err)
-    }
-
-    /// Gives the newest changes to the thread, and lets the log continue in the other segment. The thread must have no
-    /// work.
-    pub fn begin_flush(&self, log: &mut WriteAheadLog) {
-        let mut pending = self.pending_mut();
-        pending.flushing = Some(Arc::new(std::mem::take(&mut pending.newest)));
-        drop(pending);
-        log.switch_segment();
+    /// Asks the thread to write all log entries up to this number into the tree. The entries must have been added.
+    pub fn request_flush(&self, log_number: u64) {
         let mut progress = self.progress();
-        (progress.is_flushing, progress.log_number) = (true, log.last());
-        self.changed.notify_all();
+        if log_number > progress.requested {
+            progress.requested = log_number;
+            self.changed.notify_all();
+        }
     }
 
-    /// Writes all pending changes into the tree.
+    /// Waits until the tree contains all log entries up to this number.
     ///
     /// # Errors
     /// The tree refuses the changes, as in [`Engine::commit`](crate::engine::Engine::commit).
-    pub fn flush_all(&self, log: &mut WriteAheadLog) -> Result<(), EngineError> {
-        self.wait_for_flush()?;
-        if self.pending().newest.len() == 0 {
-            return Ok(());
+    pub fn flush_through(&self, log_number: u64) -> Result<(), EngineError> {
+        self.request_flush(log_number);
+        let waits = |progress: &mut Progress| progress.written < log_number && progress.error.is_none();
+        let progress = self.changed.wait_while(self.progress(), waits).unwrap_or_else(PoisonError::into_inner);
+        match &progress.error {
+            Some(error) if progress.written < log_number => Err(error.clone()),
+            _ => Ok(()),
         }
-        self.begin_flush(log);
-        self.wait_for_flush()
     }
 
     /// Writes the changes into the tree, deletes first. An interrupted attempt does no harm: the log still contains all
     /// changes, and reads find them here.
-    fn write(&self, changes: &Changes, log_number: u64) -> Result<(), EngineError> {
+    fn write(&self, changes: &Changes) -> Result<(), EngineError> {
         let deletes = changes.iter().filter(|change| change.value.is_none());
         let ordered: Vec<&SealedChange> =
             deletes.chain(changes.iter().filter(|change| change.value.is_some())).collect();
@@ -133,7 +135,7 @@ impl Shared {
             };
             let (batch, later) = rest.split_at(rest.iter().take_while(fits).count().max(1).min(rest.len()));
             rest = later;
-            let log_number = rest.is_empty().then_some(log_number);
+            let log_number = rest.is_empty().then_some(changes.log_number);
             self.tree.apply(batch.iter().copied(), std::mem::take(&mut replaced_bytes), log_number)?;
             if rest.is_empty() {
                 return Ok(());
@@ -141,18 +143,32 @@ impl Shared {
         }
     }
 
-    /// Writes the changes that wait for the thread into the tree.
+    /// Returns the changes of a failed attempt, or else takes the newest ones. Reads still find them.
+    fn take_changes(&self) -> Arc<Changes> {
+        let mut guard = self.pending_mut();
+        let pending = &mut *guard;
+        Arc::clone(pending.flushing.get_or_insert_with(|| Arc::new(std::mem::take(&mut pending.newest))))
+    }
+
+    /// Writes the oldest pending changes into the tree.
     fn flush(&self) -> Result<(), EngineError> {
-        let (changes, log_number) = (self.pending().flushing.clone(), self.progress().log_number);
-        let outcome = changes.map_or(Ok(()), |changes| self.write(&changes, log_number));
-        if outcome.is_ok() {
-            self.pending_mut().flushing = None;
+        let changes = self.take_changes();
+        if let Err(error) = self.write(&changes) {
+            self.fail(error.clone());
+            return Err(error);
         }
+        self.pending_mut().flushing = None;
         let mut progress = self.progress();
-        progress.is_flushing = outcome.is_err();
-        progress.error = outcome.clone().err();
+        progress.written = changes.log_number;
+        progress.error = None;
         self.changed.notify_all();
-        outcome
+        Ok(())
+    }
+
+    /// Ends the waits of commits with an error.
+    fn fail(&self, error: EngineError) {
+        self.progress().error = Some(error);
+        self.changed.notify_all();
     }
 }
 
@@ -165,15 +181,15 @@ pub(super) struct Flusher {
 impl Flusher {
     /// Starts the thread. It also writes pending changes into the tree after a time without commits, so that the space of
     /// deleted data can be freed.
-    pub fn start(
-        shared: Arc<Shared>,
-        log: Arc<Mutex<WriteAheadLog>>,
-        idle_delay: Duration,
-    ) -> Result<Self, EngineError> {
+    pub fn start(shared: Arc<Shared>, idle_delay: Duration) -> Result<Self, EngineError> {
         let of_thread = Arc::clone(&shared);
         let thread = std::thread::Builder::new()
             .name("pando-flush".to_owned())
-            .spawn(move || run(&of_thread, &log, idle_delay))
+            .spawn(move || {
+                if catch_unwind(AssertUnwindSafe(|| run(&of_thread, idle_delay))).is_err() {
+                    of_thread.fail(EngineError::Io("the thread that writes into the tree has panicked".to_owned()));
+                }
+            })
             .map_err(|e| EngineError::Io(format!("cannot start the thread that writes into the tree: {e}")))?;
         Ok(Self { shared, thread: Some(thread) })
     }
@@ -181,6 +197,8 @@ impl Flusher {
 
 impl Drop for Flusher {
     fn drop(&mut self) {
+        let log_number = self.shared.pending().newest.log_number;
+        self.shared.request_flush(log_number);
         self.shared.progress().is_stopping = true;
         self.shared.changed.notify_all();
         if let Some(thread) = self.thread.take() {
@@ -190,17 +208,19 @@ impl Drop for Flusher {
     }
 }
 
-fn run(shared: &Shared, log: &Mutex<WriteAheadLog>, idle_delay: Duration) {
+fn run(shared: &Shared, idle_delay: Duration) {
+    // The newest log entry at the end of the previous idle wait.
     let mut seen = 0;
     loop {
-        let is_idle = |progress: &mut Progress| !progress.is_flushing && !progress.is_stopping;
+        let is_idle = |progress: &mut Progress| !progress.has_work() && !progress.is_stopping;
         let waited = shared.changed.wait_timeout_while(shared.progress(), idle_delay, is_idle);
-        let (progress, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-        let (is_flushing, is_stopping) = (progress.is_flushing, progress.is_stopping);
+        let (progress, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let has_work = progress.has_work();
+        let is_stopping = progress.is_stopping;
         drop(progress);
-        if is_flushing {
+        if has_work {
             match shared.flush() {
-                Ok(()) => continue,
+                Ok(()) => {}
                 // The log has all changes for the next start.
                 Err(_) if is_stopping => return,
                 Err(EngineError::Full) => std::thread::sleep(FULL_RETRY_DELAY),
@@ -209,15 +229,14 @@ fn run(shared: &Shared, log: &Mutex<WriteAheadLog>, idle_delay: Duration) {
                     return;
                 }
             }
-            continue;
-        }
-        let Ok(mut log) = log.lock() else { return };
-        let is_unchanged = std::mem::replace(&mut seen, log.last()) == log.last();
-        let has_pending = shared.pending().newest.len() > 0;
-        if has_pending && !shared.is_flushing() && (is_stopping || timeout.timed_out() && is_unchanged) {
-            shared.begin_flush(&mut log);
         } else if is_stopping {
             return;
+        } else {
+            let newest = shared.pending().newest.log_number;
+            if newest == seen {
+                shared.request_flush(newest);
+            }
+            seen = newest;
         }
     }
 }

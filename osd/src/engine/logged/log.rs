@@ -50,6 +50,8 @@ pub(super) struct WriteAheadLog {
     secret: u64,
     /// Number of the last entry.
     last: u64,
+    /// The other segment contains no entry with a higher number than this one.
+    last_in_other_segment: u64,
     /// The segment that new entries go to: 0 or 1.
     segment: usize,
     /// Offset of the next entry within the segment.
@@ -90,13 +92,28 @@ impl WriteAheadLog {
         let file = open_direct(&path).map_err(io)?;
         let position = PositionFile::open(&dir.join(POSITION_FILE)).map_err(io)?;
         // The entries may be in both segments. The first one is used again when their changes are in the tree.
-        let log = Self { file, position, secret, last, segment: 1, offset: SEGMENT_BYTES, length, buffer: Vec::new() };
+        let log = Self {
+            file,
+            position,
+            secret,
+            last,
+            last_in_other_segment: last,
+            segment: 1,
+            offset: SEGMENT_BYTES,
+            length,
+            buffer: Vec::new(),
+        };
         Ok((log, entries.into_iter().map(|(_, changes)| changes).collect()))
     }
 
     /// Returns the number of the last entry.
     pub fn last(&self) -> u64 {
         self.last
+    }
+
+    /// Returns the number of the entry that the tree must contain before [`switch_segment`](Self::switch_segment).
+    pub fn last_in_other_segment(&self) -> u64 {
+        self.last_in_other_segment
     }
 
     /// Returns whether an entry with so many bytes of items fits into the segment.
@@ -106,7 +123,9 @@ impl WriteAheadLog {
 
     /// Begins the other segment. All changes in it must be in the tree.
     pub fn switch_segment(&mut self) {
-        (self.segment, self.offset) = (1 - self.segment, 0);
+        self.segment = 1 - self.segment;
+        self.offset = 0;
+        self.last_in_other_segment = self.last;
     }
 
     /// Writes an entry. The entry is durable on return.

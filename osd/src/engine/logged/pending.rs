@@ -26,6 +26,8 @@ pub(super) struct Changes {
     pub bytes: usize,
     /// Bytes of blocks in the tree that the changes delete or replace.
     pub replaced_bytes: u64,
+    /// Number of the last of the log entries, or 0 if there is none.
+    pub log_number: u64,
 }
 
 impl Changes {
@@ -77,9 +79,9 @@ impl Changes {
 /// All pending changes, in two steps.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
-    /// Changes of the current log segment.
+    /// Changes that the flush thread has not taken yet.
     pub newest: Changes,
-    /// Changes of the other log segment, while they are written into the tree.
+    /// Earlier changes, while they are written into the tree.
     pub flushing: Option<Arc<Changes>>,
 }
 
