@@ -7,8 +7,8 @@ use pando_osd::engine::fjall::FjallEngine;
 use pando_osd::engine::{self, DirectoryError, Engine, EngineError, EngineKind};
 
 use crate::corruption::files;
+use crate::snapshot::copy;
 use crate::store::{PG, Store, object, options, put, write};
-use crate::torn::copy;
 
 const COUNT: u8 = 20;
 const ROUNDS: u8 = 3;
@@ -69,7 +69,7 @@ fn i1_an_engine_with_a_damaged_file_has_all_data_or_refuses_to_open() {
         let name = file.strip_prefix(store.path()).unwrap();
         for damage in [Damage::Missing, Damage::Flipped, Damage::Half, Damage::Empty] {
             let dir = tempfile::tempdir().unwrap();
-            copy(store.path(), dir.path(), Path::new(""));
+            copy(store.path(), dir.path());
             damage.apply(&dir.path().join(name));
             match engine::open(EngineKind::Fjall, dir.path(), &options()) {
                 Ok((engine, _directory)) => assert_eq!(lost(&*engine), 0, "{damage:?} {}", name.display()),

@@ -9,8 +9,8 @@ use std::time::Duration;
 use pando_osd::engine::logged::LoggedEngine;
 use pando_osd::engine::{Change, DirectoryError, Engine, EngineError, EngineOptions};
 
+use crate::snapshot::copy;
 use crate::store::{PG, delete_range, object, options, put, transaction, write};
-use crate::torn::copy;
 
 const BLOCK: usize = 4096;
 const COMMITS: u8 = 6;
@@ -52,7 +52,7 @@ impl Crashed {
         }
         entries.insert(0, 2 * entries[0] - entries[1]);
         // The files of a killed process are those that it had at that time.
-        copy(original.path(), dir.path(), Path::new(""));
+        copy(original.path(), dir.path());
         Self { dir, entries }
     }
 
@@ -67,7 +67,7 @@ impl Crashed {
     /// Opens a copy with another content of the log.
     fn open_with(&self, log: &[u8]) -> Result<(), EngineError> {
         let dir = tempfile::tempdir().unwrap();
-        copy(self.path(), dir.path(), &self.log());
+        copy(self.path(), dir.path());
         fs::write(dir.path().join(LOG), log).unwrap();
         let last = check(&open(dir.path())?);
         // The changes are in the tree now, and nothing is lost with the log.
@@ -116,7 +116,7 @@ fn i1_a_log_entry_that_was_being_written_is_lost_completely_and_no_earlier_one()
         let mut torn = log.clone();
         torn[missing..missing + BLOCK].fill(0);
         let dir = tempfile::tempdir().unwrap();
-        copy(crashed.path(), dir.path(), &crashed.log());
+        copy(crashed.path(), dir.path());
         fs::write(dir.path().join(LOG), torn).unwrap();
         assert_eq!(check(&open(dir.path()).unwrap()), COMMITS - 2, "without the block at {missing}");
     }
@@ -153,7 +153,7 @@ fn a_large_commit_replaces_logged_values_also_after_a_crash() {
     let large = vec![7; 2 << 20];
     engine.commit(&[transaction(vec![put(b"replaced", b"new"), write(object(0), 0, &large)])]).unwrap();
     engine.commit(&[transaction(vec![put(b"small", b"later"), write(object(0), 0, b"changed")])]).unwrap();
-    copy(original.path(), dir.path(), Path::new(""));
+    copy(original.path(), dir.path());
     for engine in [engine, open(dir.path()).unwrap()] {
         assert_eq!(engine.get(PG, b"replaced").unwrap().unwrap(), "new");
         assert_eq!(engine.get(PG, b"kept").unwrap().unwrap(), "value");
@@ -193,7 +193,7 @@ fn the_log_stays_small_and_keeps_the_newest_values() {
     }
     assert!(fs::metadata(dir.path().join(LOG)).unwrap().len() < 10 << 20);
     let copied = tempfile::tempdir().unwrap();
-    copy(dir.path(), copied.path(), Path::new(""));
+    copy(dir.path(), copied.path());
     for engine in [engine, open(copied.path()).unwrap()] {
         for key in 0..4u8 {
             assert!(engine.get(PG, &[key]).unwrap().unwrap() == vec![119; 60_000]);

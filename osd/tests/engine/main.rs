@@ -1,5 +1,6 @@
 //! One test suite for all storage engines, and tests of the modules that use them.
 
+#[cfg(feature = "s3")]
 mod bucket;
 mod commit;
 mod corruption;
@@ -14,5 +15,6 @@ mod model;
 mod random;
 mod read_pool;
 mod semantics;
+mod snapshot;
 mod store;
 mod torn;

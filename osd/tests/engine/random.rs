@@ -102,6 +102,7 @@ proptest! {
         run(Store::new(EngineKind::Fjall), steps);
     }
 
+    #[cfg(feature = "s3")]
     #[test]
     fn slatedb_behaves_like_the_model(steps in steps()) {
         run(Store::in_bucket(), steps);

@@ -223,6 +223,7 @@ macro_rules! suite {
     ($($test:ident)*) => {
         mod memory { $(#[test] fn $test() { super::$test(super::Store::new(super::EngineKind::Memory)); })* }
         mod fjall { $(#[test] fn $test() { super::$test(super::Store::new(super::EngineKind::Fjall)); })* }
+        #[cfg(feature = "s3")]
         mod slatedb { $(#[test] fn $test() { super::$test(super::Store::in_bucket()); })* }
         mod file { $(#[test] fn $test() { super::$test(super::Store::new(super::EngineKind::File)); })* }
     };

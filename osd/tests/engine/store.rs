@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use pando_osd::bucket::S3Bucket;
 use pando_osd::engine::{
     self, Change, Directory, DirectoryError, Engine, EngineError, EngineKind, EngineOptions, ObjectKey, Transaction,
 };
 use pando_proto::{Ino, PgId, PoolId};
 use tempfile::TempDir;
 
-use crate::torn::copy;
+use crate::snapshot::copy;
 
 pub const PG: PgId = PgId { pool: PoolId(2), index: 5 };
 pub const OTHER_PG: PgId = PgId { pool: PoolId(1), index: u32::MAX };
@@ -23,30 +22,33 @@ const DEADLINE: Duration = Duration::from_secs(20);
 pub struct Store {
     kind: EngineKind,
     dir: TempDir,
-    /// The bucket of the engine, which then ignores `kind`.
-    bucket: Option<Arc<S3Bucket>>,
+    /// Opens the engine in a bucket. The store then ignores `kind`.
+    open_in_bucket: Option<Box<dyn Fn() -> Arc<dyn Engine>>>,
     open: Option<(Arc<dyn Engine>, Directory)>,
 }
 
 impl Store {
     pub fn new(kind: EngineKind) -> Self {
-        let mut store = Self { kind, bucket: None, dir: tempfile::tempdir().unwrap(), open: None };
+        let mut store = Self { kind, open_in_bucket: None, dir: tempfile::tempdir().unwrap(), open: None };
         store.reopen();
         store
     }
 
     /// Creates a SlateDB engine in a bucket in memory.
+    #[cfg(feature = "s3")]
     pub fn in_bucket() -> Self {
-        let mut store = Self { bucket: Some(crate::bucket::in_memory()), ..Self::new(EngineKind::Memory) };
+        let bucket = crate::bucket::in_memory();
+        let mut store = Self::new(EngineKind::Memory);
+        store.open_in_bucket = Some(Box::new(move || crate::bucket::open(&bucket)));
         store.reopen();
         store
     }
 
     /// Closes and opens the engine. A memory engine stays open.
     pub fn reopen(&mut self) {
-        if let Some(bucket) = &self.bucket {
+        if let Some(open_in_bucket) = &self.open_in_bucket {
             // The former engine is still open, as after a crash.
-            self.open = Some((crate::bucket::open(bucket), Directory::in_memory()));
+            self.open = Some((open_in_bucket(), Directory::in_memory()));
         }
         if self.kind == EngineKind::Memory && self.open.is_some() {
             return;
@@ -68,7 +70,7 @@ impl Store {
     pub fn crash(&mut self) {
         if self.kind != EngineKind::Memory {
             let copied = tempfile::tempdir().unwrap();
-            copy(self.dir.path(), copied.path(), Path::new(""));
+            copy(self.dir.path(), copied.path());
             self.close();
             self.dir = copied;
         }
@@ -104,7 +106,7 @@ impl Store {
     }
 }
 
-/// Returns options for small databases. The engine writes nothing between commits, so that tests can copy its files.
+/// Returns options for small databases. Logged changes stay pending, so that a crash finds them in the log.
 pub fn options() -> EngineOptions {
     let idle_flush_delay = Duration::from_secs(3600);
     EngineOptions { cache_bytes: 4 << 20, memtable_bytes: 1 << 20, idle_flush_delay, ..EngineOptions::default() }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use pando_osd::engine::fjall::FjallEngine;
 use pando_osd::engine::{Change, Engine};
 
+use crate::snapshot::copy;
 use crate::store::{PG, object, options, put, transaction, write};
 
 const SECTOR: usize = 512;
@@ -59,29 +60,12 @@ fn database(dir: &Path) -> (Vec<u8>, usize, usize) {
     (bytes, begin, end)
 }
 
-pub fn copy(from: &Path, to: &Path, skip: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let path = entry.unwrap().path();
-        let target = to.join(path.file_name().unwrap());
-        if path.is_dir() {
-            copy(&path, &target, skip);
-        } else if path != skip {
-            // Journals end with many zeros, which take no space.
-            let bytes = fs::read(&path).unwrap();
-            let mut file = File::create(target).unwrap();
-            file.write_all(&bytes[..used(&bytes)]).unwrap();
-            file.set_len(bytes.len() as u64).unwrap();
-        }
-    }
-}
-
 /// Opens the database with this content of its journal, and zeros up to `length`. Returns whether the last commit
 /// exists, and makes another commit.
 fn open_with(original: &Path, content: &[u8], length: u64, what: &str) -> bool {
     let dir = tempfile::tempdir().unwrap();
     let journal = journal(original);
-    copy(original, dir.path(), &journal);
+    copy(original, dir.path());
     let mut file = File::create(dir.path().join(journal.file_name().unwrap())).unwrap();
     file.write_all(content).unwrap();
     file.set_len(length).unwrap();

@@ -2,7 +2,6 @@
 //! (I1, R26).
 
 use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 
 use pando_osd::engine::fjall::FjallEngine;
@@ -13,6 +12,7 @@ use pando_rpc::Env;
 use tempfile::TempDir;
 
 use crate::cluster::{Cluster, DEADLINE, batch, bytes};
+use crate::snapshot::copy;
 
 const OSDS: usize = 3;
 const BATCHES: u64 = 60;
@@ -68,19 +68,6 @@ async fn kill_all(cluster: &mut Cluster) {
         }
     };
     tokio::time::timeout(DEADLINE, closed).await.expect("the databases are closed");
-}
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), target).unwrap();
-        }
-    }
 }
 
 /// After the restart, a disk has an earlier state, as if it had confirmed commits that it did not keep. This happens to

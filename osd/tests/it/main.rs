@@ -11,3 +11,5 @@ mod losses;
 mod objects;
 mod records;
 mod replication;
+#[path = "../engine/snapshot.rs"]
+mod snapshot;
