@@ -3,8 +3,9 @@
 mod check;
 mod inline_limit;
 mod ranks;
+mod torture;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::Duration;
@@ -50,6 +51,13 @@ enum Command {
     Failover(ranks::FailoverArgs),
     /// Measures renames of a very large and of an empty directory to another rank.
     Rename(ranks::RenameArgs),
+    /// Runs real daemons, mounts and clients under random faults, and checks bytes, stalls and `pando status`.
+    ///
+    /// Needs root, /dev/fuse, loop devices, and the packages util-linux, mount, e2fsprogs, iproute2 and nftables.
+    Torture(torture::TortureArgs),
+    /// Runs the clients of `torture`, which starts this process itself.
+    #[command(hide = true)]
+    TortureClients,
     /// Prints the ratios of two reports.
     Compare {
         /// The report to compare with.
@@ -149,13 +157,18 @@ struct OutputArgs {
 
 impl OutputArgs {
     fn finish(&self, report: &Report) -> anyhow::Result<ExitCode> {
-        report.print();
-        if let Some(file) = &self.json {
-            report.write(file)?;
-        }
-        let clean = report.mismatches == 0 && !report.interrupted;
-        Ok(if clean { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        publish(report, self.json.as_deref())
     }
+}
+
+/// Prints a report, and writes its JSON form if a file is named. Returns the exit code of the run.
+fn publish(report: &Report, json: Option<&Path>) -> anyhow::Result<ExitCode> {
+    report.print();
+    if let Some(file) = json {
+        report.write(file)?;
+    }
+    let clean = report.mismatches == 0 && !report.interrupted;
+    Ok(if clean { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 #[derive(Args)]
@@ -270,6 +283,8 @@ impl Cli {
             Command::Migrate(args) => args.run(),
             Command::Failover(args) => args.run(),
             Command::Rename(args) => args.run(),
+            Command::Torture(args) => args.run(),
+            Command::TortureClients => crate::torture::clients::serve().map(|()| ExitCode::SUCCESS),
             Command::Compare { a, b } => {
                 print!("{}", compare::compare(&Report::read(&a)?, &Report::read(&b)?));
                 Ok(ExitCode::SUCCESS)

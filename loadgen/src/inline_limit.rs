@@ -15,7 +15,6 @@ mod cell;
 mod counters;
 mod files;
 mod page;
-mod random;
 mod steps;
 
 use std::path::Path;

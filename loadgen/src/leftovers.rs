@@ -1,4 +1,4 @@
-//! Cleanup of child processes, cgroups and directories when a signal ends this process.
+//! Cleanup of child processes, mounts, cgroups and directories when a signal ends this process.
 //!
 //! A signal ends a process without running destructors. So everything that destructors would clean up is also listed
 //! here, and is cleaned up on SIGINT, SIGTERM and SIGHUP. After SIGKILL, child processes end with their standard input
@@ -6,15 +6,17 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{ChildStdin, ChildStdout, Command};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use pando_local_cluster::process::Process;
 use pando_rpc::StopSignals;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::mount::{UnmountFlags, unmount};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 /// Time for which a removal is repeated. A cgroup may be busy for a moment after its last process has ended, and a
 /// directory may get new files while it is removed.
@@ -34,9 +36,12 @@ pub(crate) fn undisturbed<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Kinds of entries in the order of their removal: a cgroup must be empty, and a program may use a directory.
+/// Kinds of entries in the order of their removal: a process cannot end while it waits for a frozen disk or for a FUSE
+/// mount, a cgroup must be empty, and a program may use a directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Leftover {
+    Frozen(PathBuf),
+    Mount(PathBuf),
     Process(u32),
     Group(PathBuf),
     Directory(PathBuf),
@@ -45,6 +50,13 @@ enum Leftover {
 impl Leftover {
     fn remove(&self) {
         let outcome = match self {
+            Self::Frozen(dir) => run_tool(Command::new("fsfreeze").arg("--unfreeze").arg(dir)),
+            // The forced unmount ends all waiting calls of a FUSE mount.
+            Self::Mount(dir) => match unmount(dir, UnmountFlags::FORCE | UnmountFlags::DETACH) {
+                // Nothing is mounted there.
+                Err(rustix::io::Errno::INVAL) => Ok(()),
+                outcome => outcome.map_err(io::Error::from),
+            },
             // Nobody waits for the process while it is listed, so its number cannot belong to another process.
             Self::Process(id) => {
                 let id = i32::try_from(*id).ok().and_then(Pid::from_raw);
@@ -57,6 +69,18 @@ impl Leftover {
             tracing::warn!(%error, leftover = ?self, "cannot remove what was only for this run");
         }
     }
+}
+
+/// Runs a short program to its end. Ctrl-C in the terminal does not reach the program.
+///
+/// # Errors
+/// The program fails. The error has its message.
+pub(crate) fn run_tool(command: &mut Command) -> io::Result<()> {
+    let output = command.process_group(0).output()?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(io::Error::other(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim())))
 }
 
 fn patiently(remove: impl Fn() -> io::Result<()>) -> io::Result<()> {
@@ -140,6 +164,41 @@ impl Group {
     }
 }
 
+/// Frozen file system: all writes to it wait. It is thawed when this guard is dropped.
+#[derive(Debug)]
+pub(crate) struct Frozen {
+    _entry: Entry,
+}
+
+impl Frozen {
+    /// Freezes the file system that contains `dir`.
+    pub fn new(dir: &Path) -> io::Result<Self> {
+        let ((), entry) = Entry::new(|| {
+            run_tool(Command::new("fsfreeze").arg("--freeze").arg(dir))?;
+            Ok(((), Leftover::Frozen(dir.to_owned())))
+        })?;
+        Ok(Self { _entry: entry })
+    }
+}
+
+/// Mount point. Whatever is mounted there is unmounted by force when this guard is dropped.
+#[derive(Debug)]
+pub(crate) struct MountPoint {
+    _entry: Entry,
+}
+
+impl MountPoint {
+    /// Creates the directory, and runs `mount`. A signal takes effect only after both.
+    pub fn new(dir: &Path, mount: impl FnOnce() -> io::Result<()>) -> io::Result<Self> {
+        let ((), entry) = Entry::new(|| {
+            std::fs::create_dir(dir)?;
+            mount()?;
+            Ok(((), Leftover::Mount(dir.to_owned())))
+        })?;
+        Ok(Self { _entry: entry })
+    }
+}
+
 /// Child process, killed when it is dropped.
 pub(crate) struct Program {
     // This field is before `process`, so that the entry is removed before anybody waits for the process.
@@ -158,8 +217,26 @@ impl Program {
         Ok(Self { _entry: entry, process })
     }
 
+    /// Starts a program, and returns the pipes to its standard input and from its standard output.
+    pub fn start_with_pipes(command: &mut Command) -> io::Result<(Self, ChildStdin, ChildStdout)> {
+        let ((mut process, output), entry) = Entry::new(|| {
+            let (process, output) = Process::spawn_with_output(command)?;
+            let leftover = Leftover::Process(process.id());
+            Ok(((process, output), leftover))
+        })?;
+        let input = process.take_stdin().expect("nobody has taken the standard input of a new process");
+        Ok((Self { _entry: entry, process }, input, output))
+    }
+
     pub fn process(&self) -> &Process {
         &self.process
+    }
+
+    /// Returns true if the process has ended. Its number stays reserved until the program is dropped.
+    pub fn has_ended(&self) -> bool {
+        let Some(id) = i32::try_from(self.process.id()).ok().and_then(Pid::from_raw) else { return true };
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        !matches!(waitid(WaitId::Pid(id), options), Ok(None))
     }
 }
 

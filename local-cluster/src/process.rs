@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -68,16 +68,28 @@ impl Process {
     /// # Errors
     /// The program cannot be started.
     pub fn spawn(command: &mut Command) -> io::Result<Self> {
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let output = child.stdout.take();
+        let (mut process, output) = Self::spawn_with_output(command)?;
         let (sender, lines) = mpsc::sync_channel(LINES);
+        process.lines = lines;
         // The thread ends with the process.
         std::thread::spawn(move || {
-            for line in output.into_iter().flat_map(|output| BufReader::new(output).lines()).map_while(Result::ok) {
+            for line in BufReader::new(output).lines().map_while(Result::ok) {
                 let _ = sender.try_send(line);
             }
         });
-        Ok(Self { child, lines, ended: false })
+        Ok(process)
+    }
+
+    /// Starts a program as [`spawn`](Self::spawn) does, but returns its standard output, for a caller that needs each
+    /// line. [`wait_for_line`](Self::wait_for_line) gets no lines then.
+    ///
+    /// # Errors
+    /// The program cannot be started.
+    pub fn spawn_with_output(command: &mut Command) -> io::Result<(Self, ChildStdout)> {
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let output = child.stdout.take().expect("the standard output is a pipe");
+        let (_, lines) = mpsc::sync_channel(0);
+        Ok((Self { child, lines, ended: false }, output))
     }
 
     /// Waits for an output line for which `look` returns a value.

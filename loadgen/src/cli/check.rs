@@ -58,7 +58,8 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> anyhow::Result<(
         Command::Experiment(ExperimentCommand::MultiMds(args)) => multi_mds(args, &given)?,
         Command::Experiment(ExperimentCommand::InlineLimit(args)) => inline_limit(args, &given)?,
         Command::Rename(args) => rename(args, &given)?,
-        Command::Migrate(_) | Command::Failover(_) | Command::Compare { .. } => {}
+        Command::Torture(args) => args.check()?,
+        Command::TortureClients | Command::Migrate(_) | Command::Failover(_) | Command::Compare { .. } => {}
     }
     files(&given)
 }

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use super::random::Random;
 use crate::content::mix;
+use crate::random::Random;
 use crate::target::Body;
 
 const KIB: f64 = 1024.0;

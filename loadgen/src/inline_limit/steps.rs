@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::files::{File, Tree};
-use super::random::{Random, Zipf};
 use crate::clients;
 use crate::content::{generated, mix};
+use crate::random::{Random, Zipf};
 use crate::replay::Mismatches;
 use crate::report::Mismatch;
 use crate::small_files::check;

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::cluster::Cluster;
 use super::tree::{Tree, is_passing};
 use crate::content::mix;
+use crate::random::Random;
 
 /// Shortest and longest pause between two moves, in milliseconds.
 const MOVES: (u64, u64) = (100, 600);
@@ -98,31 +99,6 @@ fn is_refusal(error: &Error) -> bool {
     is_passing(error) || matches!(error.reason, Reason::Posix | Reason::InvalidRequest | Reason::UnknownId)
 }
 
-/// Random numbers from a seed.
-struct Dice {
-    seed: u64,
-    thrown: u64,
-}
-
-impl Dice {
-    fn new(seed: u64, use_of_it: u64) -> Self {
-        Self { seed: mix(seed, use_of_it), thrown: 0 }
-    }
-
-    fn below(&mut self, end: u64) -> u64 {
-        self.thrown += 1;
-        mix(self.seed, self.thrown) % end.max(1)
-    }
-
-    fn millis(&mut self, (least, most): (u64, u64)) -> Duration {
-        Duration::from_millis(least + self.below(most - least))
-    }
-
-    fn pick<'a, T>(&mut self, of: &'a [T]) -> Option<&'a T> {
-        of.get(self.below(of.len() as u64) as usize)
-    }
-}
-
 /// Disturbance that runs until [`finish`](Self::finish).
 pub struct Chaos {
     shutdown: Shutdown,
@@ -147,13 +123,13 @@ impl Chaos {
         if moves || splits {
             let (mons, stop) = (mons.to_owned(), shutdown.clone());
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let moving = Moving { dice: Dice::new(seed, 1), moves, splits, clients, deeds: Deeds::default() };
+            let moving = Moving { random: Random::new(mix(seed, 1)), moves, splits, clients, deeds: Deeds::default() };
             threads.push(named("chaos-moves").spawn(move || runtime.block_on(moving.run(&mons, stop)))?);
         }
         if kinds.contains(&Kind::Kill) {
             let cluster = cluster.context("only ranks of a cluster that loadgen started can be killed")?;
-            let (cluster, dice) = (Arc::clone(cluster), Dice::new(seed, 2));
-            threads.push(named("chaos-kills").spawn(move || kill(&cluster, dice, &stopped))?);
+            let (cluster, random) = (Arc::clone(cluster), Random::new(mix(seed, 2)));
+            threads.push(named("chaos-kills").spawn(move || kill(&cluster, random, &stopped))?);
         }
         Ok(Self { shutdown, stop, threads })
     }
@@ -175,18 +151,18 @@ fn lock(cluster: &Mutex<Cluster>) -> MutexGuard<'_, Cluster> {
     cluster.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn kill(cluster: &Mutex<Cluster>, mut dice: Dice, stop: &mpsc::Receiver<()>) -> Deeds {
+fn kill(cluster: &Mutex<Cluster>, mut random: Random, stop: &mpsc::Receiver<()>) -> Deeds {
     let mut deeds = Deeds::default();
-    while stop.recv_timeout(dice.millis(KILLS)) == Err(RecvTimeoutError::Timeout) {
+    while stop.recv_timeout(random.millis(KILLS)) == Err(RecvTimeoutError::Timeout) {
         let ranks = lock(cluster).ranks();
-        let Some(rank) = dice.pick(&ranks).copied() else { continue };
+        let Some(rank) = random.pick(&ranks).copied() else { continue };
         if let Err(error) = lock(cluster).kill_rank(rank) {
             deeds.wrong(format!("kill of rank {rank}: {error:#}"));
             continue;
         }
         deeds.kills += 1;
         // The rank is also started again when the run ends.
-        let _ = stop.recv_timeout(dice.millis(AWAY));
+        let _ = stop.recv_timeout(random.millis(AWAY));
         let start = Instant::now();
         while let Err(error) = lock(cluster).start_rank(rank) {
             if start.elapsed() > RETURN {
@@ -200,7 +176,7 @@ fn kill(cluster: &Mutex<Cluster>, mut dice: Dice, stop: &mpsc::Receiver<()>) -> 
 }
 
 struct Moving {
-    dice: Dice,
+    random: Random,
     moves: bool,
     splits: bool,
     clients: usize,
@@ -217,7 +193,7 @@ impl Moving {
             }
         };
         loop {
-            let pause = self.dice.millis(MOVES);
+            let pause = self.random.millis(MOVES);
             tokio::select! {
                 () = stop.stopped() => break,
                 () = tokio::time::sleep(pause) => {}
@@ -233,8 +209,8 @@ impl Moving {
 
     async fn step(&mut self, tree: &Tree) {
         let map = tree.client.map();
-        if self.splits && (!self.moves || self.dice.below(3) == 0) {
-            if map.subtrees.len() >= MOST_SUBTREES || self.dice.below(2) == 0 {
+        if self.splits && (!self.moves || self.random.below(3) == 0) {
+            if map.subtrees.len() >= MOST_SUBTREES || self.random.below(2) == 0 {
                 self.merge(tree, &map).await;
             } else {
                 self.split(tree).await;
@@ -246,11 +222,11 @@ impl Moving {
 
     async fn move_one(&mut self, tree: &Tree, map: &ClusterMap) {
         let subtrees: Vec<(SubtreeId, Rank)> = map.subtrees.iter().map(|(id, found)| (*id, found.owner)).collect();
-        let Some((subtree, owner)) = self.dice.pick(&subtrees).copied() else { return };
+        let Some((subtree, owner)) = self.random.pick(&subtrees).copied() else { return };
         let ranks = map.ranks.iter().filter(|(rank, info)| info.up && **rank != owner).map(|(rank, _)| *rank);
-        let Some(rank) = self.dice.pick(&ranks.collect::<Vec<_>>()).copied() else { return };
+        let Some(rank) = self.random.pick(&ranks.collect::<Vec<_>>()).copied() else { return };
         // Without waiting, the next action may run during this move.
-        let wait = self.dice.below(2) == 0;
+        let wait = self.random.below(2) == 0;
         let moved = match tokio::time::timeout(LIMIT, tree.admin.move_subtree(subtree, rank, wait)).await {
             Ok(moved) => moved.map(drop),
             // The move may still succeed. With its rank down, it takes longer.
@@ -267,8 +243,8 @@ impl Moving {
 
     /// Chooses a random directory in the tree of a random client.
     async fn directory(&mut self, tree: &Tree) -> Option<String> {
-        let mut path = format!("/client-{}", self.dice.below(self.clients as u64));
-        for _ in 0..1 + self.dice.below(DEPTH) {
+        let mut path = format!("/client-{}", self.random.below(self.clients as u64));
+        for _ in 0..1 + self.random.below(DEPTH) {
             let mut listing = tree.client.read_dir(&path).await.ok()?;
             let mut names = Vec::new();
             while let Ok(Some(entry)) = listing.next_entry().await {
@@ -276,7 +252,7 @@ impl Moving {
                     names.push(String::from_utf8_lossy(entry.name()).into_owned());
                 }
             }
-            let Some(name) = self.dice.pick(&names) else { break };
+            let Some(name) = self.random.pick(&names) else { break };
             path = format!("{path}/{name}");
         }
         Some(path)
@@ -290,7 +266,7 @@ impl Moving {
             .filter(|(id, _)| !parents.contains(id))
             .filter_map(|(id, subtree)| Some((*id, subtree.parent?)))
             .collect();
-        let Some((subtree, parent)) = self.dice.pick(&leaves).copied() else { return };
+        let Some((subtree, parent)) = self.random.pick(&leaves).copied() else { return };
         let owner = |of| map.subtrees.get(&of).map(|subtree| subtree.owner);
         let (Some(own), Some(to)) = (owner(subtree), owner(parent)) else { return };
         let merged = async {
@@ -307,17 +283,6 @@ impl Moving {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_same_seed_throws_the_same_dice() {
-        let throw = |seed| {
-            let mut dice = Dice::new(seed, 1);
-            (0..20).map(|_| dice.below(100)).collect::<Vec<_>>()
-        };
-        assert_eq!(throw(7), throw(7));
-        assert_ne!(throw(7), throw(8));
-        assert!(throw(7).iter().collect::<BTreeSet<_>>().len() > 10, "they fall differently");
-    }
 
     #[test]
     fn a_broken_cluster_is_no_refusal() {

@@ -12,5 +12,6 @@ mod parse;
 mod ranks;
 mod replay;
 mod stores;
+mod torture;
 mod usage;
 mod yardstick;

@@ -1,0 +1,71 @@
+//! Options of `torture`.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::ensure;
+use clap::{Args, ValueEnum as _};
+
+use crate::torture::{self, FaultKind, Pace, ProgramDir, Programs};
+
+#[derive(Args)]
+pub(super) struct TortureArgs {
+    /// Duration of the load. The start of the cluster and the last check take further time.
+    #[arg(long, default_value_t = 3.0)]
+    minutes: f64,
+    /// Seed of the faults, the calls and the file contents. The timing differs from run to run.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Kinds of faults.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = FaultKind::value_variants().to_vec())]
+    faults: Vec<FaultKind>,
+    /// Runs the load without faults.
+    #[arg(long, conflicts_with = "faults")]
+    no_faults: bool,
+    /// Paces of the load, which take turns.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Pace::value_variants().to_vec())]
+    paces: Vec<Pace>,
+    /// Longest time for a call while enough copies work. Long faults last 5 s longer.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=600))]
+    stall_seconds: u64,
+    /// Number of OSDs. Each has a disk of its own, and three of them have a copy of each byte.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(4..=16))]
+    osds: u32,
+    /// Directory with pando, pando-mon, pando-osd and pando-mds [default: that of loadgen]. With `mon=`, `osd=`,
+    /// `mds=` or `mount=`, it applies to these processes only. The option can be repeated.
+    #[arg(long, value_name = "[KIND=]DIR")]
+    programs: Vec<ProgramDir>,
+    /// Directory for the disk images, and for the logs of a failed run [default: the system's temporary directory].
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// After a failed check, leaves the cluster and the fault as they are until Ctrl-C.
+    #[arg(long)]
+    hold: bool,
+    /// Writes the report as JSON at the end of the run.
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+}
+
+impl TortureArgs {
+    pub(super) fn check(&self) -> anyhow::Result<()> {
+        let minutes = self.minutes;
+        ensure!(minutes > 0.0 && minutes <= 10_080.0, "--minutes is {minutes}: use more than 0, at most 10080");
+        Ok(())
+    }
+
+    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        let report = torture::run(&torture::Options {
+            duration: Duration::from_secs_f64(self.minutes * 60.0),
+            seed: self.seed,
+            faults: if self.no_faults { Vec::new() } else { self.faults },
+            paces: self.paces,
+            stall_limit: Duration::from_secs(self.stall_seconds),
+            osds: self.osds,
+            programs: Programs::find(&self.programs)?,
+            data: self.data,
+            holds_after_failure: self.hold,
+        })?;
+        super::publish(&report, self.json.as_deref())
+    }
+}
