@@ -304,9 +304,14 @@ fn is_empty(dir: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
+/// Returns the bytes that a file takes on the disk. Holes do not count.
+pub(super) fn allocated_bytes(metadata: &fs::Metadata) -> u64 {
+    const BLOCK_BYTES: u64 = 512;
+    metadata.blocks() * BLOCK_BYTES
+}
+
 /// Returns the bytes that all files below a directory take on the disk. Files that disappear meanwhile do not count.
 pub(crate) fn bytes_below(dir: &Path) -> Result<u64, EngineError> {
-    const BLOCK_BYTES: u64 = 512;
     let (mut bytes, mut open) = (0, vec![dir.to_owned()]);
     while let Some(dir) = open.pop() {
         let entries = match std::fs::read_dir(&dir) {
@@ -319,7 +324,7 @@ pub(crate) fn bytes_below(dir: &Path) -> Result<u64, EngineError> {
             if metadata.is_dir() {
                 open.push(entry.path());
             }
-            bytes += metadata.blocks() * BLOCK_BYTES;
+            bytes += allocated_bytes(&metadata);
         }
     }
     Ok(bytes)

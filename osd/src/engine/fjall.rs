@@ -4,16 +4,19 @@
 //! before it becomes visible. So commits are atomic and durable, and no reader sees what can still be lost. Blocks are
 //! stored apart from their keys (key-value separation), so that compaction does not rewrite file data.
 
+mod collection;
 mod collector;
 mod files;
 mod garbage;
 mod reserve;
+mod rewrite;
 mod store;
 
+use std::io::ErrorKind;
 use std::ops::Bound;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -49,8 +52,11 @@ const MAX_JOURNAL_BYTES: u64 = 256 << 20;
 const MARGIN_BYTES: u64 = 2 << 20;
 /// The time for which commits leave the space alone that merges need.
 const MERGE_SPACE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A disk has little space if less than this part of it is free.
-const LOW_SPACE_DIVISOR: u64 = 4;
+
+/// A journal of at least this size is replaced by a new one when the database is opened.
+const MIN_SEALED_JOURNAL_BYTES: u64 = 2 << 20;
+/// Free bytes with which the database is opened, if the reserve has them. fjall writes what it recovers into tables.
+const OPEN_BYTES: u64 = 8 << 20;
 
 /// A merge of tables rewrites at most this part of the value files that contain many deleted values. A full disk has no
 /// space for more.
@@ -81,13 +87,10 @@ pub struct FjallEngine {
     collector: Collector,
     /// The open database.
     store: Store,
-    /// The file with the last synced position. The lock allows one commit at a time, because a commit reads the state
-    /// that it changes.
-    committing: Mutex<JournalPosition>,
+    /// The directory of the database.
+    dir: PathBuf,
     /// The time since which commits are refused for lack of space.
     full_since: Mutex<Option<Instant>>,
-    /// The reserved space for deletes.
-    reserve: Arc<Reserve>,
 }
 
 impl FjallEngine {
@@ -101,7 +104,17 @@ impl FjallEngine {
         // fjall syncs the entries in `dir`, but not the entry of `dir` in its parent directory.
         create_data_directory(dir).map_err(io)?;
         files::check(dir)?;
-        journal::check(dir)?;
+        let is_whole = journal::check(dir)?;
+        let reserve = Arc::new(Reserve::open(dir));
+        reserve.provide(OPEN_BYTES)?;
+        let seals_journal = is_whole && journal::newest_bytes(dir).map_err(io)? >= MIN_SEALED_JOURNAL_BYTES;
+        // A full disk may lack the space for an empty file. The database then opens with the old journal.
+        if seals_journal
+            && let Err(error) = journal::seal(dir)
+            && error.kind() != ErrorKind::StorageFull
+        {
+            return Err(io(error).into());
+        }
         let database = Database::builder(dir)
             .cache_size(options.cache_bytes)
             .worker_threads(WORKER_THREADS)
@@ -120,18 +133,23 @@ impl FjallEngine {
             .compression(CompressionType::None)
             .file_target_size(sizes.value_file)
             .age_cutoff(MAX_MOVED_FRACTION);
+        let position = journal::newest(dir).and_then(|journal| JournalPosition::open(dir, journal)).map_err(io)?;
         let store = Store {
             records: keyspace("records", KeyspaceCreateOptions::default())?,
             headers: keyspace("headers", KeyspaceCreateOptions::default())?,
             blocks: keyspace("blocks", KeyspaceCreateOptions::default().with_kv_separation(Some(separate)))?,
             database,
+            reserve,
+            table_bytes: sizes.table,
+            committing: Arc::new(Mutex::new(position)),
         };
         // fjall does not sync the directories of new keyspaces either.
         sync(&dir.join("keyspaces")).map_err(io)?;
-        let position = journal::newest(dir).and_then(|journal| JournalPosition::open(dir, journal)).map_err(io)?;
-        let reserve = Arc::new(Reserve::open(dir));
-        let collector = Collector::start(store.clone(), Arc::clone(&reserve), dir.to_owned())?;
-        Ok(Self { collector, store, committing: Mutex::new(position), full_since: Mutex::default(), reserve })
+        if seals_journal && let Err(error) = store.flush() {
+            tracing::warn!(%error, "the old journal stays until its content can be written into tables");
+        }
+        let collector = Collector::start(store.clone())?;
+        Ok(Self { collector, store, dir: dir.to_owned(), full_since: Mutex::default() })
     }
 
     /// Writes the memtables into tables now, so that later reads come from there. For tests and measurements.
@@ -170,7 +188,7 @@ impl FjallEngine {
         replaced_bytes: u64,
         log_number: Option<u64>,
     ) -> Result<(), EngineError> {
-        self.write(&mut *self.lock()?, changes, replaced_bytes, log_number)
+        self.write(&mut *self.store.lock_commits()?, changes, replaced_bytes, log_number)
     }
 
     fn write<'c>(
@@ -227,28 +245,25 @@ impl FjallEngine {
         Ok(stored.and_then(|bytes| bytes[..].try_into().ok()).map_or(0, u64::from_be_bytes))
     }
 
-    fn lock(&self) -> Result<MutexGuard<'_, JournalPosition>, EngineError> {
-        self.committing.lock().map_err(|_| EngineError::Io("an earlier commit panicked".to_owned()))
-    }
-
     /// Refuses a commit of so many bytes if fjall's workers would lack space after it. A failed write of a worker makes
     /// the database unusable until it is opened again.
     fn check_space(&self, bytes: u64) -> Result<(), EngineError> {
         self.store.wait_for_workers()?;
-        let usage = self.usage()?;
+        let free_bytes = self.store.reserve.usage()?.free_bytes();
         // The data is written into the journal, and later into a table.
         let commit = 2 * bytes + MARGIN_BYTES;
+        let wanted = commit + self.store.worker_bytes();
         let mut full_since = self.full_since.lock().unwrap_or_else(PoisonError::into_inner);
-        if usage.free_bytes() >= commit + usage.needed_bytes {
+        if free_bytes >= wanted {
             *full_since = None;
-            return self.reserve.provide(commit + usage.needed_bytes);
+            return self.store.reserve.provide(wanted);
         }
         self.collector.request_collection();
         // A merge that lacks space can be repeated, and deletes may free space for it.
         let has_waited = full_since.get_or_insert_with(Instant::now).elapsed() >= MERGE_SPACE_TIMEOUT;
         let least = commit + self.store.database.write_buffer_size();
-        if has_waited && usage.free_bytes() >= least {
-            return self.reserve.provide(least);
+        if has_waited && free_bytes >= least {
+            return self.store.reserve.provide(least);
         }
         Err(EngineError::Full)
     }
@@ -322,7 +337,7 @@ fn key_and_length(view: &FjallView<'_>, space: Space, guard: fjall::Guard) -> fj
 
 impl Engine for FjallEngine {
     fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
-        let mut position = self.lock()?;
+        let mut position = self.store.lock_commits()?;
         let changes = SealedChanges::new(&stage(&self.view(), transactions)?);
         self.write(&mut position, changes.changes.iter(), changes.replaced_bytes, None)
     }
@@ -375,16 +390,24 @@ impl Engine for FjallEngine {
     }
 
     fn usage(&self) -> Result<Usage, EngineError> {
-        let usage = self.reserve.usage()?;
-        Ok(Usage { needed_bytes: self.store.needed_bytes(), ..usage })
+        self.store.usage()
     }
 
     fn is_busy(&self) -> bool {
-        self.committing.try_lock().is_err() || self.store.is_busy()
+        self.store.committing.try_lock().is_err() || self.store.is_busy()
     }
 
     fn needs_reopening(&self) -> bool {
         self.store.check().is_err()
+    }
+
+    /// fjall lets a journal grow to 64 MB, also by deletes. That may be more than a full disk has left.
+    fn frees_space_by_reopening(&self) -> bool {
+        let (Ok(usage), Ok(journal_bytes)) = (self.store.reserve.usage(), journal::newest_bytes(&self.dir)) else {
+            return false;
+        };
+        let spare_bytes = usage.free_bytes().saturating_sub(self.store.worker_bytes());
+        self.collector.needs_restart() || journal_bytes >= MIN_SEALED_JOURNAL_BYTES.max(spare_bytes / 3)
     }
 }
 
@@ -394,6 +417,10 @@ fn value_error(space: Space, key: &[u8], error: fjall::Error) -> EngineError {
         EngineError::Corrupt { .. } => format::corrupt(space, key),
         other => other,
     }
+}
+
+fn tree_error(error: LsmError) -> EngineError {
+    engine_error(error.into())
 }
 
 fn engine_error(error: fjall::Error) -> EngineError {

@@ -1,4 +1,4 @@
-//! Check of fjall's journals, before fjall opens them.
+//! Check and sealing of fjall's journals, before fjall opens them.
 //!
 //! fjall truncates a journal at the first invalid batch, without an error. That is right for the batch that was being
 //! written when the process died. Anywhere else the disk has lost acknowledged commits. The three keyspaces are written
@@ -20,9 +20,11 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use pando_rpc::directory::sync as sync_directory;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::DirectoryError;
+use super::directory::allocated_bytes;
 use super::position::Position;
 
 const START: u8 = 1;
@@ -40,20 +42,22 @@ const ZERO_STEP_BYTES: usize = 4096;
 /// The smallest unit that a disk writes.
 const SECTOR_BYTES: usize = 512;
 
-/// Refuses a database that has lost more than the batch that was being written, and truncates that batch.
+/// Refuses a database that has lost more than the batch that was being written, and truncates that batch. Returns
+/// whether the newest journal ends with a complete batch now.
 ///
 /// # Errors
 /// [`DirectoryError::DamagedStore`], or an error of the operating system.
-pub(super) fn check(dir: &Path) -> Result<(), DirectoryError> {
+pub(super) fn check(dir: &Path) -> Result<bool, DirectoryError> {
     let io = |error: io::Error| DirectoryError::from_io(dir, &error);
     let journals = journals(dir).map_err(io)?;
     let position = Position::read(dir).map_err(io)?;
     if let Some(position) = position
         && journals.last().is_none_or(|(newest, _)| *newest < position.journal)
     {
-        let file = dir.join(format!("{}.jnl", position.journal));
+        let file = path(dir, position.journal);
         return Err(DirectoryError::damaged_store(dir, &file, "is missing, and commits with it".to_owned()));
     }
+    let mut is_whole = false;
     for (index, (number, journal)) in journals.iter().enumerate() {
         let bytes = std::fs::read(journal).map_err(io)?;
         let sealed = index + 1 < journals.len();
@@ -70,8 +74,29 @@ pub(super) fn check(dir: &Path) -> Result<(), DirectoryError> {
         if let JournalEnd::Torn(at) = found {
             truncate_journal(journal, at).map_err(io)?;
         }
+        is_whole = found != JournalEnd::Invalid;
     }
-    Ok(())
+    Ok(is_whole)
+}
+
+/// Begins a new journal, as fjall does only after 64 MB. fjall deletes the old one when its content is in tables. The
+/// database must be closed, and its newest journal must end with a complete batch.
+pub(super) fn seal(dir: &Path) -> io::Result<()> {
+    let number = newest(dir)?;
+    // A killed process may have left a batch that is not synced. A sealed journal must never be torn.
+    File::open(path(dir, number))?.sync_all()?;
+    File::create_new(path(dir, number + 1))?.sync_all()?;
+    sync_directory(dir)
+}
+
+/// Returns the bytes that the newest journal takes on the disk.
+pub(super) fn newest_bytes(dir: &Path) -> io::Result<u64> {
+    let Some((_, journal)) = journals(dir)?.pop() else { return Ok(0) };
+    Ok(allocated_bytes(&std::fs::metadata(journal)?))
+}
+
+fn path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{number}.jnl"))
 }
 
 /// Returns whether a journal contains this batch or a later one.

@@ -19,13 +19,14 @@ mod log;
 mod pending;
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use pando_proto::PgId;
 
 use self::flusher::{Flusher, Shared};
-use self::log::{MAX_ENTRY_BYTES, WriteAheadLog};
+use self::log::{MAX_ENTRY_BYTES, MAX_FILE_BYTES, WriteAheadLog};
 use self::pending::{KeyRange, Merged};
 use super::fjall::FjallEngine;
 use super::format::{self, Space};
@@ -44,6 +45,8 @@ pub struct LoggedEngine {
     shared: Arc<Shared>,
     /// The lock allows one commit at a time.
     log: Mutex<WriteAheadLog>,
+    /// Length of the log's file, for callers that must not wait for a commit.
+    log_bytes: AtomicU64,
 }
 
 impl LoggedEngine {
@@ -56,7 +59,7 @@ impl LoggedEngine {
         let (log, entries) = WriteAheadLog::open(dir, tree.log_number()?)?;
         let shared = Arc::new(Shared::new(tree, entries, log.last()));
         let flusher = Flusher::start(Arc::clone(&shared), options.idle_flush_delay)?;
-        Ok(Self { _flusher: flusher, shared, log: Mutex::new(log) })
+        Ok(Self { _flusher: flusher, shared, log_bytes: AtomicU64::new(log.file_bytes()), log: Mutex::new(log) })
     }
 
     fn lock(&self) -> Result<MutexGuard<'_, WriteAheadLog>, EngineError> {
@@ -72,7 +75,9 @@ impl LoggedEngine {
         } else if self.shared.pending().newest.len() >= MAX_PENDING {
             self.shared.request_flush(log.last());
         }
-        log.append(changes)
+        log.append(changes)?;
+        self.log_bytes.store(log.file_bytes(), Ordering::Relaxed);
+        Ok(())
     }
 
     /// Passes one state of these ranges to `read`.
@@ -176,9 +181,10 @@ impl Engine for LoggedEngine {
 
     fn usage(&self) -> Result<Usage, EngineError> {
         let usage = self.shared.tree.usage()?;
-        // Pending changes still have to be written into fjall's journal.
+        // Pending changes still have to be written into fjall's journal, and then into a table.
         let pending = self.shared.pending().bytes() as u64;
-        Ok(Usage { needed_bytes: usage.needed_bytes + pending, ..usage })
+        let log_growth = MAX_FILE_BYTES.saturating_sub(self.log_bytes.load(Ordering::Relaxed));
+        Ok(Usage { needed_bytes: usage.needed_bytes + 2 * pending + log_growth, ..usage })
     }
 
     fn is_busy(&self) -> bool {
@@ -187,5 +193,9 @@ impl Engine for LoggedEngine {
 
     fn needs_reopening(&self) -> bool {
         self.shared.tree.needs_reopening()
+    }
+
+    fn frees_space_by_reopening(&self) -> bool {
+        self.shared.tree.frees_space_by_reopening()
     }
 }

@@ -40,6 +40,9 @@ pub(crate) use slate::SlateEngine;
 
 pub use pando_osd_core::{Change, ObjectHeader, ObjectKey};
 
+/// A disk is nearly full if less than this part of it is free, beside the space that the engine needs.
+const NEARLY_FULL_DIVISOR: u64 = 10;
+
 /// Changes of one PG that become durable together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
@@ -73,6 +76,15 @@ impl Usage {
     /// Bytes that can still be written.
     pub fn free_bytes(&self) -> u64 {
         self.total_bytes.saturating_sub(self.used_bytes)
+    }
+
+    /// Returns whether the OSD refuses writes, or soon will. Freeing space is then worth almost any cost.
+    fn is_nearly_full(&self) -> bool {
+        self.bytes_until_nearly_full() == 0
+    }
+
+    fn bytes_until_nearly_full(&self) -> u64 {
+        self.free_bytes().saturating_sub(self.needed_bytes + self.total_bytes / NEARLY_FULL_DIVISOR)
     }
 }
 
@@ -158,6 +170,11 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns whether the engine accepts no writes until it is opened again: a write failed on a full disk, or another
     /// OSD has opened the same database.
     fn needs_reopening(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the engine holds much space that it frees only when it is opened again (I9).
+    fn frees_space_by_reopening(&self) -> bool {
         false
     }
 }
@@ -246,7 +263,7 @@ pub fn open(
             EngineKind::Memory => unreachable!("returned above"),
         })
     };
-    Ok((Arc::new(reopen::ReopeningEngine::new(open)?), directory))
+    Ok((Arc::new(reopen::ReopeningEngine::new(Box::new(open))?), directory))
 }
 
 /// Converts an error of the operating system.

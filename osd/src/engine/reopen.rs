@@ -1,10 +1,15 @@
-//! Engine that is opened again after its disk was full.
+//! Engine that is opened again after its disk was full, or to free space.
 //!
 //! After a write has failed on a full disk, a store accepts no writes until it is opened again. Reads use the old
-//! handle until the next commit.
+//! handle until then. Both engines also have space that they free only when they are opened. A full disk may get no
+//! further commit, so a thread checks for both cases.
+//!
+//! The order of the locks is `commits`, then `engine`. The threads of an engine take neither.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use pando_proto::PgId;
@@ -15,53 +20,87 @@ use super::{DirectoryError, Engine, EngineError, ObjectHeader, ObjectKey, ScanPa
 const AMPLE_SPACE_DIVISOR: u64 = 8;
 /// Writes that may fail in a row although the disk has space. Other programs may have filled the disk for a moment.
 const MAX_FAILURES: u32 = 5;
+/// The time between two checks whether the engine should be opened again.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Reads and commits wait while the thread opens the engine. The thread then pauses for this multiple of that time.
+const REST_FACTOR: u32 = 3;
+
+type Open = Box<dyn Fn() -> Result<Box<dyn Engine>, EngineError> + Send + Sync>;
 
 /// See the [module](self).
-pub(super) struct ReopeningEngine<F> {
-    /// The open engine; `None` if the last attempt to open it failed.
-    engine: RwLock<Option<Box<dyn Engine>>>,
-    /// The last commit failed because the disk was full.
-    is_full: AtomicBool,
-    /// Writes that have failed in a row although the disk had space.
-    failures: AtomicU32,
-    open: F,
+pub(super) struct ReopeningEngine {
+    slot: Arc<EngineSlot>,
+    /// The thread, and a channel whose end stops it.
+    thread: Option<(JoinHandle<()>, mpsc::Sender<()>)>,
 }
 
-impl<F: Fn() -> Result<Box<dyn Engine>, EngineError>> ReopeningEngine<F> {
-    pub fn new(open: F) -> Result<Self, EngineError> {
-        Ok(Self {
-            engine: RwLock::new(Some(open()?)),
-            is_full: AtomicBool::new(false),
-            failures: AtomicU32::new(0),
-            open,
-        })
+/// The current engine, which commits and the thread may replace.
+struct EngineSlot {
+    /// The open engine; `None` if the last attempt to open it failed.
+    engine: RwLock<Option<Box<dyn Engine>>>,
+    /// The lock is held during a commit, and while the engine is replaced.
+    commits: Mutex<LastCommits>,
+    open: Open,
+}
+
+/// Outcomes of the last commits.
+#[derive(Default)]
+struct LastCommits {
+    /// The last commit failed because the disk was full.
+    is_full: bool,
+    /// Writes that have failed in a row although the disk had space.
+    failures: u32,
+}
+
+impl ReopeningEngine {
+    pub fn new(open: Open) -> Result<Self, EngineError> {
+        let slot = Arc::new(EngineSlot { engine: RwLock::new(Some(open()?)), commits: Mutex::default(), open });
+        let (stop, stopped) = mpsc::channel();
+        let of_thread = Arc::clone(&slot);
+        let thread = std::thread::Builder::new()
+            .name("pando-reopen".to_owned())
+            .spawn(move || run(&of_thread, &stopped))
+            .map_err(|e| EngineError::Io(format!("cannot start the thread that opens the engine again: {e}")))?;
+        Ok(Self { slot, thread: Some((thread, stop)) })
     }
 
     fn with<T>(&self, call: impl FnOnce(&dyn Engine) -> Result<T, EngineError>) -> Result<T, EngineError> {
-        self.read().as_deref().map_or(Err(EngineError::Full), call)
+        self.slot.read().as_deref().map_or(Err(EngineError::Full), call)
     }
 
+    /// Returns whether a write has failed for another reason than a full disk.
+    fn has_failed_with_space(&self) -> bool {
+        let has_space =
+            |usage: Usage| usage.free_bytes() > usage.needed_bytes + usage.total_bytes / AMPLE_SPACE_DIVISOR;
+        self.slot
+            .read()
+            .as_deref()
+            .is_some_and(|engine| engine.needs_reopening() && engine.usage().is_ok_and(has_space))
+    }
+}
+
+impl Drop for ReopeningEngine {
+    fn drop(&mut self) {
+        if let Some((thread, stop)) = self.thread.take() {
+            drop(stop);
+            // The engine is closed next, also if the thread panicked.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl EngineSlot {
     fn read(&self) -> RwLockReadGuard<'_, Option<Box<dyn Engine>>> {
         // A panic leaves no half-written state, because the handle is replaced as a whole.
         self.engine.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives up a store whose writes fail repeatedly, for another reason than a full disk.
-    fn check_failures(&self, outcome: Result<(), EngineError>) -> Result<(), EngineError> {
-        let has_space =
-            |usage: Usage| usage.free_bytes() > usage.needed_bytes + usage.total_bytes / AMPLE_SPACE_DIVISOR;
-        let has_failed = || self.read().as_deref().is_some_and(Engine::needs_reopening);
-        match &outcome {
-            Ok(()) => self.failures.store(0, Ordering::Relaxed),
-            Err(EngineError::Full) if has_failed() && self.with(|engine| engine.usage()).is_ok_and(has_space) => {
-                if self.failures.fetch_add(1, Ordering::Relaxed) >= MAX_FAILURES {
-                    let text = "writes fail although the disk has space: look at the disk and at the kernel's log";
-                    return Err(EngineError::Io(text.to_owned()));
-                }
-            }
-            Err(_) => {}
-        }
-        outcome
+    fn lock_commits(&self) -> MutexGuard<'_, LastCommits> {
+        self.commits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn should_reopen(&self) -> bool {
+        self.read().as_deref().is_none_or(|engine| engine.needs_reopening() || engine.frees_space_by_reopening())
     }
 
     fn reopen(&self) -> Result<(), EngineError> {
@@ -71,24 +110,52 @@ impl<F: Fn() -> Result<Box<dyn Engine>, EngineError>> ReopeningEngine<F> {
         *engine = Some((self.open)().map_err(|error| match error {
             EngineError::Full | EngineError::Directory(DirectoryError::Full { .. }) => EngineError::Full,
             // Only staging may say that something is corrupt and nothing was done.
-            other => EngineError::Io(format!("cannot open the store again after the disk was full: {other}")),
+            other => EngineError::Io(format!("cannot open the store again: {other}")),
         })?);
-        tracing::info!("opened the storage engine again, after its disk was full");
+        tracing::info!("opened the storage engine again, to free space on its disk");
         Ok(())
     }
 }
 
-impl<F> Engine for ReopeningEngine<F>
-where
-    F: Fn() -> Result<Box<dyn Engine>, EngineError> + Send + Sync + 'static,
-{
+fn run(slot: &EngineSlot, stopped: &mpsc::Receiver<()>) {
+    let mut pause = CHECK_INTERVAL;
+    while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+        pause = CHECK_INTERVAL;
+        if !slot.should_reopen() {
+            continue;
+        }
+        let commits = slot.lock_commits();
+        // The caller of a failed commit asks `needs_reopening` whether the commit may be on the disk. The repetition of
+        // that commit opens the engine.
+        if commits.is_full || !slot.should_reopen() {
+            continue;
+        }
+        let began = Instant::now();
+        if let Err(error) = slot.reopen() {
+            tracing::warn!(%error, "the storage engine is closed: the OSD tries again to open it");
+        }
+        pause += began.elapsed() * REST_FACTOR;
+    }
+}
+
+impl Engine for ReopeningEngine {
     fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
-        if self.is_full.load(Ordering::Relaxed) && self.needs_reopening() {
-            self.reopen()?;
+        let mut commits = self.slot.lock_commits();
+        if commits.is_full && self.slot.should_reopen() {
+            self.slot.reopen()?;
         }
         let outcome = self.with(|engine| engine.commit(transactions));
-        self.is_full.store(outcome == Err(EngineError::Full), Ordering::Relaxed);
-        self.check_failures(outcome)
+        commits.is_full = outcome == Err(EngineError::Full);
+        if outcome.is_ok() {
+            commits.failures = 0;
+        } else if commits.is_full && self.has_failed_with_space() {
+            commits.failures += 1;
+            if commits.failures > MAX_FAILURES {
+                let text = "writes fail although the disk has space: look at the disk and at the kernel's log";
+                return Err(EngineError::Io(text.to_owned()));
+            }
+        }
+        outcome
     }
 
     fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -141,10 +208,10 @@ where
 
     fn is_busy(&self) -> bool {
         // A commit would wait while another thread opens the engine.
-        self.engine.try_read().map_or(true, |engine| engine.as_deref().is_none_or(Engine::is_busy))
+        self.slot.engine.try_read().map_or(true, |engine| engine.as_deref().is_none_or(Engine::is_busy))
     }
 
     fn needs_reopening(&self) -> bool {
-        self.read().as_deref().is_none_or(Engine::needs_reopening)
+        self.slot.read().as_deref().is_none_or(Engine::needs_reopening)
     }
 }

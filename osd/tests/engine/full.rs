@@ -13,18 +13,27 @@ use crate::store::{PG, object, put, transaction, write};
 
 const MIB: u64 = 1 << 20;
 /// The time in which the space of deleted data becomes free.
-const DEADLINE: Duration = Duration::from_secs(60);
+pub const DEADLINE: Duration = Duration::from_secs(60);
 /// Bytes that may stay in use: a journal whose content is in tables, and a few small tables.
 const OVERHEAD: u64 = 80 * MIB;
 
 /// Returns one MiB that cannot be compressed, different for each number.
 fn random_mib(number: u64) -> Vec<u8> {
+    random_bytes(number, MIB)
+}
+
+/// Returns bytes that cannot be compressed, different for each number. The length is a multiple of 8.
+pub fn random_bytes(number: u64, length: u64) -> Vec<u8> {
     let mut dice = number;
     let mut next = || {
         dice = dice.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-        (dice >> 24).to_le_bytes()
+        (dice ^ dice >> 29).to_le_bytes()
     };
-    (0..MIB / 8).flat_map(|_| next()).collect()
+    let mut bytes = Vec::with_capacity(length as usize);
+    for _ in 0..length / 8 {
+        bytes.extend_from_slice(&next());
+    }
+    bytes
 }
 
 /// The kind of data that fills the disk.
@@ -64,7 +73,7 @@ fn used(engine: &dyn Engine) -> u64 {
 fn fill(engine: &dyn Engine, kind: Kind, percent: u64) -> u64 {
     let total = engine.usage().unwrap().total_bytes;
     let written = |count: &u64| {
-        engine.commit(&[transaction(kind.put(*count))]).unwrap();
+        commit_when_possible(engine, kind.put(*count), "a write");
         used(engine) < total * percent / 100
     };
     (1..).take_while(written).count() as u64 + 1
@@ -84,7 +93,7 @@ fn delete_all(mib: u64, kind: Kind, restart: Restart) {
     engine.commit(&[transaction(vec![put(b"small", b"file")])]).unwrap();
     let count = fill(&engine, kind, 65);
     for number in 1..=count {
-        engine.commit(&[transaction(kind.delete(number))]).unwrap();
+        commit_when_possible(&engine, kind.delete(number), "a delete");
     }
     if restart == Restart::AfterDeletes {
         drop(engine);
@@ -109,7 +118,7 @@ fn fill_up(disk: &SmallDisk) -> PathBuf {
 }
 
 /// Repeats a commit until there is space, as the group commit does.
-fn commit_when_possible(engine: &dyn Engine, changes: Vec<Change>, what: &str) {
+pub fn commit_when_possible(engine: &dyn Engine, changes: Vec<Change>, what: &str) {
     let begin = Instant::now();
     let transaction = [transaction(changes)];
     loop {

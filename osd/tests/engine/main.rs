@@ -14,6 +14,7 @@ mod log;
 mod model;
 mod random;
 mod read_pool;
+mod reclaim;
 mod semantics;
 mod snapshot;
 mod store;

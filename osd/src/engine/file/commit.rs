@@ -152,21 +152,32 @@ fn plan(view: &FileView<'_>, staged: &Staged) -> Result<Plan, EngineError> {
 
 fn put_values(writers: &mut Writers<'_>, staged: &Staged) -> Result<(), redb::StorageError> {
     for ((pg, key), value) in &staged.records {
-        put_value(&mut writers.records, Space::Records, &format::record_key(*pg, key), value.as_deref())?;
+        writers.growth_bytes +=
+            put_value(&mut writers.records, Space::Records, &format::record_key(*pg, key), value.as_deref())?;
     }
     for ((pg, object), header) in &staged.headers {
         let header = header.as_ref().map(format::encode_header);
         let value = header.as_ref().map(|bytes| &bytes[..]);
-        put_value(&mut writers.headers, Space::Headers, &format::object_key(*pg, *object), value)?;
+        writers.growth_bytes +=
+            put_value(&mut writers.headers, Space::Headers, &format::object_key(*pg, *object), value)?;
     }
     Ok(())
 }
 
-fn put_value(table: &mut Writer<'_>, space: Space, key: &[u8], value: Option<&[u8]>) -> Result<(), redb::StorageError> {
-    match value {
-        Some(value) => table.insert(key, &format::seal(space, key, value)[..]).map(drop),
-        None => table.remove(key).map(drop),
-    }
+/// Stores or removes a value. Returns the bytes by which the keys and values of the table have grown.
+fn put_value(
+    table: &mut Writer<'_>,
+    space: Space,
+    key: &[u8],
+    value: Option<&[u8]>,
+) -> Result<i64, redb::StorageError> {
+    let bytes = |value: &[u8]| (key.len() + value.len()) as i64;
+    let sealed = value.map(|value| format::seal(space, key, value));
+    let old = match &sealed {
+        Some(sealed) => table.insert(key, &sealed[..])?,
+        None => table.remove(key)?,
+    };
+    Ok(sealed.as_deref().map_or(0, bytes) - old.map_or(0, |old| bytes(old.value())))
 }
 
 fn put_blocks(writers: &mut Writers<'_>, plan: &Plan) -> Result<(), redb::StorageError> {

@@ -135,10 +135,14 @@ impl Engine for FileEngine {
     }
 
     fn usage(&self) -> Result<Usage, EngineError> {
-        super::directory::disk_usage(self.files.root())
+        self.tables.usage()
     }
 
     fn needs_reopening(&self) -> bool {
         self.lock().is_ok_and(|committing| committing.is_full)
+    }
+
+    fn frees_space_by_reopening(&self) -> bool {
+        self.tables.is_worth_compacting()
     }
 }

@@ -1,17 +1,19 @@
 //! Database of the file engine: its tables, and a view of one state of them.
 
 use std::ops::Bound;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, BufMut, Bytes};
 use pando_proto::PgId;
 use pando_rpc::directory::sync as sync_directory;
-use redb::{Database, ReadOnlyTable, ReadableDatabase, Table, TableDefinition, WriteTransaction};
+use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable as _, Table, TableDefinition, WriteTransaction};
 
 use super::files::Files;
+use crate::engine::directory::{allocated_bytes, disk_usage};
 use crate::engine::format::{self, Space};
 use crate::engine::view::{KeyValues, KvView, View};
-use crate::engine::{DirectoryError, EngineError, ObjectHeader, ObjectKey, io_error};
+use crate::engine::{DirectoryError, EngineError, ObjectHeader, ObjectKey, Usage, io_error};
 
 const DATABASE: &str = "records.redb";
 
@@ -25,9 +27,21 @@ const HEADERS: Definition = TableDefinition::new("headers");
 const BLOCKS: Definition = TableDefinition::new("blocks");
 /// The bytes of blocks that are not in their file yet.
 const DEFERRED: Definition = TableDefinition::new("deferred");
+/// The unused bytes of the database, as its only value.
+const UNUSED: TableDefinition<'static, (), u64> = TableDefinition::new("unused");
+
+/// Free bytes that the engine needs: for deferred blocks, and for the pages that a commit copies.
+const NEEDED_BYTES: u64 = 12 << 20;
+/// The database is compacted if at least so many bytes, and one part in so many, are unused.
+const COMPACTION_THRESHOLD: (u64, u64) = (16 << 20, 4);
+/// The same bounds on a disk that is nearly full.
+const NEARLY_FULL_COMPACTION_THRESHOLD: (u64, u64) = (1 << 20, 64);
 
 pub(super) struct Tables {
     database: Database,
+    path: PathBuf,
+    /// Bytes of deleted values whose place no new value has taken. Only a compaction returns them to the file system.
+    unused_bytes: AtomicU64,
 }
 
 /// All tables, open for one atomic and durable change.
@@ -36,6 +50,8 @@ pub(super) struct Writers<'t> {
     pub headers: Writer<'t>,
     pub blocks: Writer<'t>,
     pub deferred: Writer<'t>,
+    /// Bytes by which the change makes the keys and values larger, without deferred blocks.
+    pub growth_bytes: i64,
 }
 
 impl Tables {
@@ -49,12 +65,54 @@ impl Tables {
             }
             other => redb_error(other),
         })?;
-        let tables = Self { database };
-        // Creates the tables, so that readers always find them.
-        tables.change(|_| Ok(()))?;
+        let mut tables = Self { database, path, unused_bytes: AtomicU64::default() };
+        tables.create_tables()?;
         // The database may exist, but not durably, after an interrupted start.
         sync_directory(dir).map_err(|e| io_error(&e))?;
+        if tables.is_worth_compacting() {
+            tables.compact()?;
+        }
         Ok(tables)
+    }
+
+    /// Creates the tables, so that readers always find them, and reads the unused bytes.
+    fn create_tables(&mut self) -> Result<(), EngineError> {
+        let transaction = self.database.begin_write().map_err(redb_error)?;
+        drop(writers(&transaction).map_err(redb_error)?);
+        let unused = transaction.open_table(UNUSED).map_err(redb_error)?;
+        let stored = unused.get(()).map_err(redb_error)?.map(|bytes| bytes.value());
+        drop(unused);
+        // An older version did not count. Its database is compacted when the disk is nearly full.
+        let suspected = self.file_bytes() / (2 * COMPACTION_THRESHOLD.1);
+        self.unused_bytes = AtomicU64::new(stored.unwrap_or(suspected));
+        transaction.commit().map_err(redb_error)
+    }
+
+    fn file_bytes(&self) -> u64 {
+        self.path.metadata().map_or(0, |metadata| allocated_bytes(&metadata))
+    }
+
+    /// Returns the space of the disk.
+    pub fn usage(&self) -> Result<Usage, EngineError> {
+        Ok(Usage { needed_bytes: NEEDED_BYTES, ..disk_usage(&self.path)? })
+    }
+
+    /// Returns whether a compaction frees enough. It needs the database for itself, so it runs when that is opened.
+    pub fn is_worth_compacting(&self) -> bool {
+        let is_nearly_full = self.usage().is_ok_and(|usage| usage.is_nearly_full());
+        let (min_bytes, divisor) = if is_nearly_full { NEARLY_FULL_COMPACTION_THRESHOLD } else { COMPACTION_THRESHOLD };
+        self.unused_bytes.load(Ordering::Relaxed) >= min_bytes.max(self.file_bytes() / divisor)
+    }
+
+    /// Moves pages from the end of the file into unused places, and truncates the file.
+    fn compact(&mut self) -> Result<(), EngineError> {
+        // The counter is reset first, so that a compaction that fails does not prevent the next start.
+        let unused_bytes = self.unused_bytes.load(Ordering::Relaxed);
+        self.change(|writers| {
+            writers.growth_bytes = i64::try_from(unused_bytes).unwrap_or(i64::MAX);
+            Ok(())
+        })?;
+        self.database.compact().map(drop).map_err(redb_error)
     }
 
     /// Runs `change`, and commits its changes atomically and durably.
@@ -65,9 +123,16 @@ impl Tables {
         let transaction = self.database.begin_write().map_err(redb_error)?;
         let mut writers = writers(&transaction).map_err(redb_error)?;
         change(&mut writers).map_err(redb_error)?;
+        let unused_before = self.unused_bytes.load(Ordering::Relaxed);
+        let unused_bytes = unused_before.saturating_add_signed(-writers.growth_bytes);
         drop(writers);
+        if unused_bytes != unused_before {
+            transaction.open_table(UNUSED).map_err(redb_error)?.insert((), unused_bytes).map_err(redb_error)?;
+        }
         // The default durability is `Immediate`: synced on return.
-        transaction.commit().map_err(redb_error)
+        transaction.commit().map_err(redb_error)?;
+        self.unused_bytes.store(unused_bytes, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns one record, without opening the other tables.
@@ -98,6 +163,7 @@ fn writers(transaction: &WriteTransaction) -> Result<Writers<'_>, redb::TableErr
         headers: transaction.open_table(HEADERS)?,
         blocks: transaction.open_table(BLOCKS)?,
         deferred: transaction.open_table(DEFERRED)?,
+        growth_bytes: 0,
     })
 }
 

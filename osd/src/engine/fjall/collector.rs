@@ -1,53 +1,43 @@
 //! Thread that returns the space of deleted data to the file system.
 //!
 //! fjall writes memtables into tables, and merges tables, only when more data is written. Until then deleted values
-//! stay on disk. A full disk refuses writes, so the values would stay there for ever. So this thread does both when
-//! data was deleted and little is written. A disk with many writes needs no help.
+//! stay on disk. A full disk refuses writes, so the values would stay there for ever. So this thread starts a
+//! [`Collection`] when data was deleted, and little is written or little space is left. A disk with many writes and much
+//! space needs no help.
 
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use fjall::compaction::Leveled;
-use fjall::{AbstractTree as _, Keyspace};
-
+use super::collection::Collection;
 use super::garbage::{Counters, DeletedData};
-use super::reserve::Reserve;
 use super::store::{MARKER_BYTES, OWN_KEYS, Store};
-use super::{LOW_SPACE_DIVISOR, engine_error};
-use crate::engine::EngineError;
-use crate::engine::directory::disk_usage;
+use crate::engine::{EngineError, Usage};
 
 /// The time between two checks whether there is garbage to collect.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(5);
+/// The same time on a disk with little space.
+const LOW_SPACE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two checks whether the disk has little space. Then the thread deletes replaced files.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(100);
+/// A disk has little space if less than this part of it is free, beside the space that the engine needs.
+const LOW_SPACE_DIVISOR: u64 = 4;
 /// Deleted bytes that start a collection: this part of the disk, within these bounds.
 const MIN_GARBAGE_DIVISOR: u64 = 1024;
 const MIN_GARBAGE_BYTES: std::ops::RangeInclusive<u64> = 1 << 20..=16 << 20;
-/// The pause after a collection, as a multiple of its duration.
+/// The pause after a collection, as a multiple of its duration, and the longest pause.
 const REST_FACTOR: u32 = 2;
-/// A disk with more written bytes within a [`COLLECT_INTERVAL`] is not idle.
+const MAX_REST_TIME: Duration = Duration::from_secs(10);
+/// A disk with more written bytes between two checks is not idle.
 const IDLE_BYTES: u64 = 8 << 20;
-/// All tables of a keyspace are merged if they have at most this multiple of the deleted bytes.
-const MAX_MERGE_COST: u64 = 8;
-/// Free bytes that a merge of tables leaves.
-const MARGIN_BYTES: u64 = 8 << 20;
-/// Merges of a few tables in one collection.
-const MAX_SMALL_MERGES: usize = 256;
-/// Size of the tables that such a merge writes, and of the data that it leaves in the upper levels.
-const SMALL_TABLE_BYTES: u64 = 2 << 20;
-/// Merges of all tables in one collection. Each of them moves the remaining values out of a part of the old files.
-const MAX_FULL_MERGES: usize = 64;
 
 /// Statistics of the commits.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     /// Everything that was deleted since the database was created.
     deleted: Mutex<DeletedData>,
-    /// Bytes that were written since the last check.
+    /// Bytes that were written since the database was opened.
     pub written_bytes: AtomicU64,
 }
 
@@ -68,20 +58,21 @@ fn estimate_bytes(garbage: DeletedData, store: &Store) -> u64 {
 }
 
 /// Returns the counters with which the collector begins. An earlier process may have deleted data and not collected it.
-fn initial_counters(store: &Store, path: &Path) -> Counters {
+fn initial_counters(store: &Store) -> Counters {
     let stored = Counters::load(store).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read how much deleted data is on the disk: the engine estimates it");
         None
     });
     let Counters { deleted, collected } = stored.unwrap_or_default();
     let known = deleted.minus(collected);
-    let suspected = if is_low(path) {
+    let usage = store.usage().unwrap_or_default();
+    let suspected = if usage.is_nearly_full() {
         // Deleted data may fill the disk, also if an earlier collection did not find all of it.
         DeletedData { block_bytes: store.blocks.disk_space(), records: store.records.approximate_len() as u64 }
     } else if stored.is_none() {
         // An older version did not count. One collection of a few files finds out.
         let held = store.blocks.disk_space() + store.records.disk_space();
-        DeletedData { block_bytes: held.min(min_garbage_bytes(path)), records: 0 }
+        DeletedData { block_bytes: held.min(min_garbage_bytes(&usage)), records: 0 }
     } else {
         DeletedData::default()
     };
@@ -92,6 +83,8 @@ fn initial_counters(store: &Store, path: &Path) -> Counters {
 struct Shared {
     activity: Activity,
     is_urgent: AtomicBool,
+    /// A merge of the collector has run out of space. fjall deletes its output only when the database is opened.
+    has_leftovers: AtomicBool,
     is_stopping: Mutex<bool>,
     stop: Condvar,
 }
@@ -103,14 +96,14 @@ pub(super) struct Collector {
 }
 
 impl Collector {
-    pub fn start(store: Store, reserve: Arc<Reserve>, path: PathBuf) -> Result<Self, EngineError> {
+    pub fn start(store: Store) -> Result<Self, EngineError> {
         let shared = Arc::new(Shared::default());
-        let Counters { deleted, collected } = initial_counters(&store, &path);
+        let Counters { deleted, collected } = initial_counters(&store);
         shared.activity.set_deleted(deleted);
         let of_thread = Arc::clone(&shared);
         let thread = std::thread::Builder::new()
             .name("pando-collect".to_owned())
-            .spawn(move || run(&store, &reserve, &path, &of_thread, collected))
+            .spawn(move || run(&store, &of_thread, collected))
             .map_err(|e| EngineError::Io(format!("cannot start the thread that frees space: {e}")))?;
         Ok(Self { shared, thread: Some(thread) })
     }
@@ -118,6 +111,11 @@ impl Collector {
     /// Starts a collection soon, also if the disk is not idle, because commits wait for space.
     pub fn request_collection(&self) {
         self.shared.is_urgent.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the disk has files of a failed merge, or the thread has panicked.
+    pub fn needs_restart(&self) -> bool {
+        self.shared.has_leftovers.load(Ordering::Relaxed) || self.thread.as_ref().is_some_and(JoinHandle::is_finished)
     }
 
     pub fn activity(&self) -> &Activity {
@@ -148,127 +146,92 @@ impl Shared {
         !*waited.unwrap_or_else(PoisonError::into_inner).0
     }
 
-    /// Waits until the next check for garbage. Returns false when the thread has to end.
-    fn wait_for_turn(&self, store: &Store, reserve: &Reserve, path: &Path) -> bool {
-        let turn = Instant::now() + COLLECT_INTERVAL;
-        while Instant::now() < turn && !self.is_urgent.load(Ordering::Relaxed) {
-            if is_low(path) {
+    /// Waits until the next check for garbage, but at least for `rest`. Returns false when the thread has to end.
+    fn wait_for_turn(&self, store: &Store, rest: Duration) -> bool {
+        let began = Instant::now();
+        while self.wait(RELEASE_INTERVAL) {
+            let mut interval = COLLECT_INTERVAL;
+            if store.usage().is_ok_and(|usage| is_low(&usage)) {
                 // fjall's workers do not wait for space.
-                let _ = reserve.provide(store.needed_bytes() + MARKER_BYTES);
+                let _ = store.reserve.provide(store.worker_bytes() + MARKER_BYTES);
                 store.release_replaced();
+                interval = LOW_SPACE_INTERVAL;
             }
-            if !self.wait(RELEASE_INTERVAL) {
-                return false;
+            if began.elapsed() >= interval.max(rest) {
+                return true;
             }
         }
-        true
+        false
     }
 }
 
-fn run(store: &Store, reserve: &Reserve, path: &Path, shared: &Shared, mut collected: DeletedData) {
+/// The values of the [`Activity`] at one time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Totals {
+    deleted: DeletedData,
+    written_bytes: u64,
+}
+
+fn run(store: &Store, shared: &Shared, collected: DeletedData) {
     let activity = &shared.activity;
-    let mut rest_until = Instant::now();
-    while shared.wait_for_turn(store, reserve, path) {
-        if let Err(error) = reserve.refill() {
+    // The totals at the start of the last complete collection, and at the last check.
+    let mut collected = Totals { deleted: collected, written_bytes: 0 };
+    let mut checked = collected;
+    let mut rest = Duration::ZERO;
+    while shared.wait_for_turn(store, std::mem::take(&mut rest)) {
+        let Ok(usage) = store.usage() else { continue };
+        if let Err(error) = store.reserve.refill(usage.needed_bytes) {
             tracing::warn!(%error, "cannot look after the reserve");
         }
-        let is_idle = activity.written_bytes.swap(0, Ordering::Relaxed) < IDLE_BYTES;
-        let is_urgent = shared.is_urgent.load(Ordering::Relaxed);
-        let deleted = activity.deleted();
-        let garbage_bytes = estimate_bytes(deleted.minus(collected), store);
-        let is_due = is_urgent || is_idle && garbage_bytes >= min_garbage_bytes(path);
-        if !is_due || Instant::now() < rest_until {
+        let now = Totals { deleted: activity.deleted(), written_bytes: activity.written_bytes.load(Ordering::Relaxed) };
+        let is_idle = now.written_bytes - checked.written_bytes < IDLE_BYTES;
+        checked = now;
+        let mut garbage_bytes = estimate_bytes(now.deleted.minus(collected.deleted), store);
+        let mut is_due = shared.is_urgent.swap(false, Ordering::Relaxed);
+        is_due |= (is_idle || is_low(&usage)) && garbage_bytes >= min_garbage_bytes(&usage);
+        if usage.is_nearly_full() && now != collected {
+            // The estimate knows neither replaced records, nor the sizes of the deleted ones.
+            garbage_bytes = garbage_bytes.saturating_add(now.written_bytes - collected.written_bytes);
+            is_due = true;
+        }
+        if !is_due {
             store.release_replaced();
-            if !shared.wait(RELEASE_INTERVAL) {
-                return;
-            }
             continue;
         }
-        shared.is_urgent.store(false, Ordering::Relaxed);
-        let begin = Instant::now();
-        match collect(store, path, garbage_bytes, shared) {
-            // The collection was cut short. The next process repeats it.
-            Ok(()) if shared.is_stopping() => return,
-            Ok(()) => {
-                collected = deleted;
-                if let Err(error) = store.put_own(OWN_KEYS.collected, &collected.encode()) {
-                    tracing::debug!(%error, "cannot store how much was collected: a restart collects it again");
-                }
-                tracing::debug!(bytes = garbage_bytes, took = ?begin.elapsed(), "gave back the space of deleted data");
+        let began = Instant::now();
+        if collect(store, shared, garbage_bytes, is_low(&usage)) {
+            collected = now;
+            if let Err(error) = store.put_own(OWN_KEYS.collected, &now.deleted.encode()) {
+                tracing::debug!(%error, "cannot store how much was collected: a restart collects it again");
             }
-            Err(error) => tracing::warn!(%error, "cannot give the space of deleted data back yet"),
         }
-        rest_until = Instant::now() + begin.elapsed() * REST_FACTOR;
+        rest = (began.elapsed() * REST_FACTOR).min(MAX_REST_TIME);
     }
 }
 
-fn is_low(path: &Path) -> bool {
-    disk_usage(path).is_ok_and(|usage| usage.free_bytes() < usage.total_bytes / LOW_SPACE_DIVISOR)
-}
-
-fn min_garbage_bytes(path: &Path) -> u64 {
-    let total = disk_usage(path).map_or(u64::MAX, |usage| usage.total_bytes);
-    (total / MIN_GARBAGE_DIVISOR).clamp(*MIN_GARBAGE_BYTES.start(), *MIN_GARBAGE_BYTES.end())
-}
-
-/// Returns the space of `freed` bytes of deleted values to the file system.
-fn collect(store: &Store, path: &Path, freed: u64, shared: &Shared) -> Result<(), EngineError> {
-    store.flush()?;
-    for keyspace in store.keyspaces() {
-        let tables = Store::table_bytes(keyspace);
-        if tables <= freed.saturating_mul(MAX_MERGE_COST)
-            && tables.saturating_sub(freed) + MARGIN_BYTES <= disk_usage(path)?.free_bytes()
-        {
-            keyspace.major_compact().map_err(engine_error)?;
-        } else {
-            merge_some(store, keyspace, shared)?;
+/// Runs one collection. Returns false if it has to be repeated.
+fn collect(store: &Store, shared: &Shared, garbage_bytes: u64, is_low: bool) -> bool {
+    let began = Instant::now();
+    let is_stopping = || shared.is_stopping();
+    let collection = Collection::new(store, is_low, &is_stopping);
+    let outcome = collection.run(garbage_bytes);
+    shared.has_leftovers.fetch_or(collection.has_failed_merge(), Ordering::Relaxed);
+    match outcome {
+        Ok(is_complete) => {
+            tracing::debug!(garbage_bytes, is_complete, took = ?began.elapsed(), "gave back the space of deleted data");
+            is_complete
         }
-        store.release_replaced();
+        Err(error) => {
+            tracing::warn!(%error, "cannot give the space of deleted data back yet");
+            false
+        }
     }
-    collect_values(store, path, shared)
 }
 
-/// Merges a few tables at a time, so that deletes reach the values that they hide.
-fn merge_some(store: &Store, keyspace: &Keyspace, shared: &Shared) -> Result<(), EngineError> {
-    let strategy = Leveled::default()
-        .with_l0_threshold(1)
-        .with_table_target_size(SMALL_TABLE_BYTES)
-        .with_level_ratio_policy(vec![0.01]);
-    let strategy = Arc::new(strategy);
-    for _ in 0..MAX_SMALL_MERGES {
-        let before = keyspace.tree.current_version().id();
-        let watermark = store.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-        keyspace.tree.compact(strategy.clone(), watermark).map_err(|error| engine_error(error.into()))?;
-        if keyspace.tree.current_version().id() == before || shared.is_stopping() {
-            break;
-        }
-        store.release_replaced();
-    }
-    Ok(())
+fn is_low(usage: &Usage) -> bool {
+    usage.free_bytes() < usage.needed_bytes + usage.total_bytes / LOW_SPACE_DIVISOR
 }
 
-/// Deletes value files without live values, and moves the live values out of others. One merge finds these files, the
-/// next one deletes them.
-fn collect_values(store: &Store, path: &Path, shared: &Shared) -> Result<(), EngineError> {
-    let blocks = &store.blocks;
-    let moved_part = blocks.config.kv_separation_opts.as_ref().map_or(0.0, |options| f64::from(options.age_cutoff));
-    let mut before = u64::MAX;
-    for _ in 0..MAX_FULL_MERGES {
-        let stale = blocks.fragmented_blob_bytes();
-        if stale < *MIN_GARBAGE_BYTES.start() || stale >= before || shared.is_stopping() {
-            break;
-        }
-        before = stale;
-        let live = blocks.disk_space().saturating_sub(stale);
-        let is_cheap = Store::table_bytes(blocks) <= stale.saturating_mul(MAX_MERGE_COST);
-        if is_cheap && (live as f64 * moved_part) as u64 + MARGIN_BYTES <= disk_usage(path)?.free_bytes() {
-            blocks.major_compact().map_err(engine_error)?;
-        } else {
-            // The smallest possible merge, of the markers, also deletes files, and moves almost nothing.
-            store.flush()?;
-            merge_some(store, blocks, shared)?;
-        }
-        store.release_replaced();
-    }
-    Ok(())
+fn min_garbage_bytes(usage: &Usage) -> u64 {
+    (usage.total_bytes / MIN_GARBAGE_DIVISOR).clamp(*MIN_GARBAGE_BYTES.start(), *MIN_GARBAGE_BYTES.end())
 }

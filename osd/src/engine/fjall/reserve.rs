@@ -13,8 +13,8 @@ const FILE_NAME: &str = "reserve";
 /// Size of the file. A small disk keeps a part of its size.
 const RESERVE_BYTES: u64 = 16 << 20;
 const RESERVE_DIVISOR: u64 = 16;
-/// The file is created only if this multiple of its size is free.
-const MIN_FREE_FACTOR: u64 = 8;
+/// The file is created only if this multiple of its size is free, beside the space that the engine needs.
+const MIN_FREE_FACTOR: u64 = 3;
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl Reserve {
     pub fn provide(&self, bytes: u64) -> Result<(), EngineError> {
         let held = self.held_bytes.load(Ordering::Relaxed);
         if held > 0 && self.usage()?.free_bytes() < bytes.saturating_add(held) {
-            tracing::warn!("the disk has little space left: using the reserve, so that deletes go on");
+            tracing::info!("the disk has little space left: using the reserve, so that deletes go on");
             self.held_bytes.store(0, Ordering::Relaxed);
             // If this fails, the disk is as full as before.
             let _ = fs::remove_file(&self.path);
@@ -52,10 +52,10 @@ impl Reserve {
     }
 
     /// Creates the file if there is none, and enough space for it.
-    pub fn refill(&self) -> Result<(), EngineError> {
+    pub fn refill(&self, needed_bytes: u64) -> Result<(), EngineError> {
         let usage = self.usage()?;
         let bytes = RESERVE_BYTES.min(usage.total_bytes / RESERVE_DIVISOR);
-        if self.held_bytes.load(Ordering::Relaxed) > 0 || usage.free_bytes() < MIN_FREE_FACTOR * bytes {
+        if self.held_bytes.load(Ordering::Relaxed) > 0 || usage.free_bytes() < needed_bytes + MIN_FREE_FACTOR * bytes {
             return Ok(());
         }
         let made = File::create(&self.path).and_then(|file| Ok(fallocate(file, FallocateFlags::empty(), 0, bytes)?));

@@ -1,12 +1,14 @@
 //! The open database with its three keyspaces.
 
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
 
 use super::engine_error;
-use crate::engine::EngineError;
-use crate::engine::directory::disk_usage;
+use super::reserve::Reserve;
+use crate::engine::position::JournalPosition;
+use crate::engine::{EngineError, Usage};
 
 /// Keys of the engine's own values.
 pub(super) struct OwnKeys {
@@ -34,6 +36,11 @@ const MAX_SEALED: usize = 1;
 const MAX_NEW_RUNS: usize = 20;
 /// Free bytes that a marker needs. After a failed write, fjall accepts no more writes.
 pub(super) const MARKER_BYTES: u64 = 1 << 20;
+/// Tables that one merge between two levels writes: each level is ten times as large as the one above it. The collector
+/// needs that much space before it frees any.
+pub(super) const MERGE_TABLES: u64 = 12;
+/// Tables that fjall keeps in the first level below the new tables.
+const FIRST_LEVEL_TABLES: u64 = 4;
 
 /// Handles of one open database. Clones share it, and it closes when the last clone is dropped.
 #[derive(Clone)]
@@ -42,9 +49,20 @@ pub(super) struct Store {
     pub records: Keyspace,
     pub headers: Keyspace,
     pub blocks: Keyspace,
+    /// The reserved space for deletes.
+    pub reserve: Arc<Reserve>,
+    /// Size of the tables that merges write.
+    pub table_bytes: u64,
+    /// The file with the last synced position. The lock allows one commit at a time, because a commit reads the state
+    /// that it changes. The holder may wait for fjall's workers, which never take the lock.
+    pub committing: Arc<Mutex<JournalPosition>>,
 }
 
 impl Store {
+    pub fn lock_commits(&self) -> Result<MutexGuard<'_, JournalPosition>, EngineError> {
+        self.committing.lock().map_err(|_| EngineError::Io("an earlier commit panicked".to_owned()))
+    }
+
     pub fn keyspaces(&self) -> [&Keyspace; 3] {
         [&self.records, &self.headers, &self.blocks]
     }
@@ -94,12 +112,17 @@ impl Store {
         for _ in 0..SNAPSHOTS_PER_CLEANUP {
             drop(self.database.snapshot());
         }
-        let oldest = self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+        let oldest = self.oldest_snapshot();
         for keyspace in self.keyspaces() {
             if let Err(error) = keyspace.tree.get_version_history_lock().maintenance(keyspace.path(), oldest) {
                 tracing::warn!(%error, "cannot delete files that are not needed any more");
             }
         }
+    }
+
+    /// Returns the number of a batch that all open snapshots contain. A merge may drop what this batch has replaced.
+    pub fn oldest_snapshot(&self) -> u64 {
+        self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
     }
 
     /// Stores one of the engine's own values.
@@ -149,26 +172,38 @@ impl Store {
 
     /// Returns the free bytes that fjall's workers need: to write memtables into tables, and for the next merge of each
     /// keyspace.
-    pub fn needed_bytes(&self) -> u64 {
-        self.database.write_buffer_size() + self.keyspaces().into_iter().map(merge_bytes).sum::<u64>()
+    pub fn worker_bytes(&self) -> u64 {
+        let merges = self.keyspaces().map(|keyspace| self.first_merge_bytes(keyspace));
+        self.database.write_buffer_size() + merges.iter().sum::<u64>()
+    }
+
+    /// Returns the space of the disk. The needed bytes include those of the collector.
+    pub fn usage(&self) -> Result<Usage, EngineError> {
+        let stored_bytes: u64 = self.keyspaces().into_iter().map(Keyspace::disk_space).sum();
+        let needed_bytes = self.worker_bytes() + stored_bytes.min(MERGE_TABLES * self.table_bytes);
+        Ok(Usage { needed_bytes, ..self.reserve.usage()? })
     }
 
     /// Returns whether the disk has space for a marker.
     fn has_space(&self) -> bool {
-        disk_usage(self.headers.path()).is_ok_and(|usage| usage.free_bytes() >= MARKER_BYTES)
+        let wanted = MARKER_BYTES + self.database.write_buffer_size();
+        self.reserve.provide(wanted).is_ok() && self.reserve.usage().is_ok_and(|it| it.free_bytes() >= MARKER_BYTES)
     }
 
-    /// Returns the bytes of the tables of a keyspace, without separated values.
-    pub fn table_bytes(keyspace: &Keyspace) -> u64 {
-        keyspace.tree.current_version().iter_levels().map(|level| level.size()).sum()
+    /// Returns the bytes that the next merge of new tables reads, and at most writes: the new tables and the first level
+    /// below them.
+    pub fn first_merge_bytes(&self, keyspace: &Keyspace) -> u64 {
+        let version = keyspace.tree.current_version();
+        let mut levels = version.iter_levels().map(|level| level.size());
+        let new = levels.next().unwrap_or_default();
+        let first = levels.find(|bytes| *bytes > 0).unwrap_or_default();
+        // If all tables are in one level, and that is too large for a first level, fjall begins a level above it.
+        let is_only_level = levels.all(|bytes| bytes == 0);
+        if is_only_level && first > FIRST_LEVEL_TABLES * self.table_bytes { new } else { new + first }
     }
 }
 
-/// Returns the bytes that the next merge of new tables reads, and at most writes: the new tables and the first level
-/// below them.
-fn merge_bytes(keyspace: &Keyspace) -> u64 {
-    let version = keyspace.tree.current_version();
-    let mut levels = version.iter_levels().map(|level| level.size());
-    let new = levels.next().unwrap_or_default();
-    new + levels.find(|bytes| *bytes > 0).unwrap_or_default()
+/// Returns the bytes of the tables of a keyspace, without separated values.
+pub(super) fn bytes_of_tables(keyspace: &Keyspace) -> u64 {
+    keyspace.tree.current_version().iter_levels().map(|level| level.size()).sum()
 }

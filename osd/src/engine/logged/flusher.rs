@@ -18,6 +18,9 @@ use crate::engine::{Engine as _, EngineError};
 const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Changes that are written into the tree at once. A full disk may have space for a few, and deletes free more.
 const MAX_BATCH_BYTES: usize = 1 << 20;
+/// Idle delays after which pending changes are written although commits go on. A slow stream of commits would otherwise
+/// keep deletes from the tree until a segment is full.
+const MAX_PENDING_DELAYS: u32 = 5;
 
 /// State of the thread.
 #[derive(Default)]
@@ -211,6 +214,8 @@ impl Drop for Flusher {
 fn run(shared: &Shared, idle_delay: Duration) {
     // The newest log entry at the end of the previous idle wait.
     let mut seen = 0;
+    // Idle waits since the last write into the tree.
+    let mut delays = 0;
     loop {
         let is_idle = |progress: &mut Progress| !progress.has_work() && !progress.is_stopping;
         let waited = shared.changed.wait_timeout_while(shared.progress(), idle_delay, is_idle);
@@ -219,6 +224,7 @@ fn run(shared: &Shared, idle_delay: Duration) {
         let is_stopping = progress.is_stopping;
         drop(progress);
         if has_work {
+            delays = 0;
             match shared.flush() {
                 Ok(()) => {}
                 // The log has all changes for the next start.
@@ -233,7 +239,8 @@ fn run(shared: &Shared, idle_delay: Duration) {
             return;
         } else {
             let newest = shared.pending().newest.log_number;
-            if newest == seen {
+            delays = MAX_PENDING_DELAYS.min(delays + 1);
+            if newest == seen || delays == MAX_PENDING_DELAYS {
                 shared.request_flush(newest);
             }
             seen = newest;

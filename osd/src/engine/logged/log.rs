@@ -42,6 +42,8 @@ const GROWTH_BYTES: usize = 1 << 20;
 pub(super) const MAX_ENTRY_BYTES: usize = 512 << 10;
 /// Size of a segment.
 pub(super) const SEGMENT_BYTES: usize = 4 << 20;
+/// Length of the file when both segments were used.
+pub(super) const MAX_FILE_BYTES: u64 = (BLOCK_BYTES + 2 * SEGMENT_BYTES) as u64;
 
 /// See the [module](self).
 pub(super) struct WriteAheadLog {
@@ -109,6 +111,11 @@ impl WriteAheadLog {
     /// Returns the number of the last entry.
     pub fn last(&self) -> u64 {
         self.last
+    }
+
+    /// Returns the length of the file.
+    pub fn file_bytes(&self) -> u64 {
+        self.length
     }
 
     /// Returns the number of the entry that the tree must contain before [`switch_segment`](Self::switch_segment).
