@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, Osd, placement};
 use pando_proto::OsdId;
 use pando_proto::mon::DiskUsage;
 
@@ -23,38 +23,43 @@ pub(super) struct Space {
 /// One disk with all its OSDs.
 struct Disk {
     writable_bytes: u64,
-    /// Number of copies of data placement groups on this disk.
+    /// Number of copies of data placement groups that belong on this disk.
     members: u64,
+    /// One of the OSDs is up. Its report replaces the old reports of the others.
+    is_up: bool,
 }
 
 impl Space {
     /// Adds up the space. `disks` are the last reports of the OSDs. For an OSD without a report, the map has its
     /// capacity.
+    ///
+    /// The copies on an OSD that is down count too, because the OSD gets all new data when it returns.
     pub fn of(map: &ClusterMap, disks: &BTreeMap<OsdId, DiskUsage>) -> Self {
         let data = map.data_pool();
-        let mut members: BTreeMap<OsdId, u64> = BTreeMap::new();
-        for (_, pg) in map.pgs.iter().filter(|(id, _)| id.pool == data) {
-            pg.members.iter().for_each(|osd| *members.entry(*osd).or_default() += 1);
-        }
+        let loads = placement::loads(map, data);
         let mut space = Self::default();
         let mut known: BTreeMap<u64, Disk> = BTreeMap::new();
         for (id, osd) in &map.osds {
-            let unheard = DiskUsage {
-                held_bytes: osd.used_bytes,
-                writable_bytes: osd.total_bytes.saturating_sub(osd.used_bytes),
-                disk_id: u64::from(id.0),
-                ..DiskUsage::default()
-            };
-            let usage = disks.get(id).copied().unwrap_or(unheard);
+            let usage = disks.get(id).copied().unwrap_or_else(|| guess_usage(map, disks, *id, osd));
             space.held_bytes = space.held_bytes.saturating_add(usage.held_bytes);
-            let disk = known.entry(usage.disk_id).or_insert(Disk { writable_bytes: u64::MAX, members: 0 });
-            disk.writable_bytes = disk.writable_bytes.min(usage.writable_bytes);
-            disk.members += members.get(id).copied().unwrap_or_default();
+            let disk =
+                known.entry(usage.disk_id).or_insert(Disk { writable_bytes: u64::MAX, members: 0, is_up: false });
+            if osd.up == disk.is_up {
+                disk.writable_bytes = disk.writable_bytes.min(usage.writable_bytes);
+            } else if osd.up {
+                disk.writable_bytes = usage.writable_bytes;
+                disk.is_up = true;
+            }
+            disk.members += loads.get(id).map_or(0, |load| load.pool);
         }
         if map.stores.data_in_bucket {
             return Self { free_bytes: BUCKET_BYTES, writable_bytes: BUCKET_BYTES, ..space };
         }
-        space.free_bytes = known.values().fold(0, |sum, disk| disk.writable_bytes.saturating_add(sum));
+        if !known.values().any(|disk| disk.is_up) {
+            return space;
+        }
+        space.free_bytes =
+            known.values().filter(|disk| disk.is_up).fold(0, |sum, disk| disk.writable_bytes.saturating_add(sum));
         // Files are spread evenly over the placement groups. A disk with `members` copies gets this share of each new
         // byte.
         let groups = map.pools.get(&data).map_or(0, |pool| u64::from(pool.pg_count));
@@ -64,9 +69,23 @@ impl Space {
     }
 }
 
+/// Returns the usage of an OSD that has not reported to this mon. An OSD with the host and the capacity of another one
+/// is taken to share its disk.
+fn guess_usage(map: &ClusterMap, disks: &BTreeMap<OsdId, DiskUsage>, id: OsdId, osd: &Osd) -> DiskUsage {
+    let is_neighbour = |(other, usage): &(&OsdId, &DiskUsage)| {
+        usage.total_bytes == osd.total_bytes && map.osds.get(other).is_some_and(|other| other.host == osd.host)
+    };
+    DiskUsage {
+        held_bytes: osd.used_bytes,
+        writable_bytes: osd.total_bytes.saturating_sub(osd.used_bytes),
+        disk_id: disks.iter().find(is_neighbour).map_or(u64::from(id.0), |(_, usage)| usage.disk_id),
+        ..DiskUsage::default()
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use pando_cluster_map::{Osd, Pg, Pool};
+    use pando_cluster_map::{Pg, Pool};
     use pando_proto::PgId;
     use pando_proto::ids::DATA_POOL;
 
@@ -107,6 +126,29 @@ mod tests {
         let space = Space::of(&map(), &disks([30 * GIB, GIB, 20 * GIB], [1, 2, 3]));
         assert_eq!(space, Space { held_bytes: 3 * GIB, free_bytes: 51 * GIB, writable_bytes: GIB });
         assert_eq!(Space::of(&map(), &disks([30 * GIB, 0, 20 * GIB], [1, 2, 3])).writable_bytes, 0, "ENOSPC");
+    }
+
+    /// Marks an OSD as down, as the map does.
+    fn fail(map: &mut ClusterMap, osd: OsdId) {
+        map.osds.get_mut(&osd).unwrap().up = false;
+        for pg in map.pgs.values_mut() {
+            pg.members.retain(|member| *member != osd);
+            pg.absent.push(osd);
+        }
+    }
+
+    #[test]
+    fn the_writable_space_does_not_grow_when_an_osd_fails() {
+        let mut map = map();
+        fail(&mut map, OsdId(2));
+        let mut shared = disks([30 * GIB; 3], [7; 3]);
+        assert_eq!(Space::of(&map, &shared).writable_bytes, 10 * GIB);
+        let separate = Space::of(&map, &disks([30 * GIB, GIB, 20 * GIB], [1, 2, 3]));
+        assert_eq!((separate.writable_bytes, separate.free_bytes), (GIB, 50 * GIB));
+        // A new leader of the mons has no report of the failed OSD.
+        shared.remove(&OsdId(2));
+        map.osds.values_mut().for_each(|osd| osd.total_bytes = 100 * GIB);
+        assert_eq!(Space::of(&map, &shared).writable_bytes, 10 * GIB);
     }
 
     #[test]
