@@ -1,14 +1,15 @@
 //! Commands of the map, their results, and the encoding of both. The Raft log contains commands; mons send each other
 //! results.
 //!
-//! An encoded command is a format byte and a protobuf message. New versions only add fields. All mons of one version
-//! refuse an unknown command in the same way.
+//! An encoded command is a format byte and a protobuf message. All mons must apply a command in the same way. So a new
+//! command, field or effect belongs to a [`Feature`], and is used only when the map supports that (R56).
 //!
 //! The files are the same as in `apply/`.
 
 mod client;
 mod create;
 mod error;
+mod features;
 mod inos;
 mod mon;
 mod osd;
@@ -19,11 +20,14 @@ mod setting;
 mod subtree;
 mod transaction;
 
-pub use client::{EndSession, EndSessions, RegisterClient};
+use crate::features::{FEATURE_LEVEL, Feature};
+
+pub use client::{EndSession, EndSessions, FenceSession, RegisterClient};
 pub use create::{CreateCluster, PoolSpec};
 pub use error::CommandError;
+pub use features::RaiseFeatureLevel;
 pub use inos::AllocateInos;
-pub use mon::{MonDirectory, SetMon};
+pub use mon::{BeginEra, MonDirectory, SetMon};
 pub use osd::{DaemonState, DrainOsd, RegisterOsd, RemoveDaemon};
 pub use pg::{ConfirmMember, ReplaceMember};
 pub use rank::{Assignment, DrainRank, RankDown, RegisterRank};
@@ -163,18 +167,44 @@ pub enum Command {
     /// Makes a placement group a shared one, because its primary has copied all content to the bucket (R53).
     #[prost(message, tag = "39")]
     ConfirmUpload(ConfirmMember),
+    /// Raises the feature level, because all daemons support the new one (R56).
+    #[prost(message, tag = "40")]
+    RaiseFeatureLevel(RaiseFeatureLevel),
+    /// Begins the era of a new leader of the mons (R57).
+    #[prost(message, tag = "41")]
+    BeginEra(BeginEra),
+    /// Makes the OSDs refuse the object writes that a session has begun until now.
+    #[prost(message, tag = "42")]
+    FenceSession(FenceSession),
+    /// Adds a mon that has no data directory yet.
+    #[prost(message, tag = "43")]
+    AddMon(SetMon),
+    /// Removes a mon. If the mon has a data directory, the command is part of the Raft change that removes the
+    /// directory from the group (R45).
+    #[prost(message, tag = "44")]
+    RemoveMon(MonDirectory),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Envelope {
     #[prost(
         oneof = "Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44"
     )]
     command: Option<Command>,
 }
 
 impl Command {
+    /// The feature that the map must support for this command.
+    pub fn required_feature(&self) -> Option<Feature> {
+        match self {
+            Self::BeginEra(_) => Some(Feature::History),
+            Self::FenceSession(_) => Some(Feature::SessionFence),
+            Self::AddMon(_) | Self::RemoveMon(_) => Some(Feature::MonChanges),
+            _ => None,
+        }
+    }
+
     /// Encodes the command for the Raft log.
     pub fn to_bytes(&self) -> Vec<u8> {
         encode_message(&Envelope { command: Some(self.clone()) })
@@ -197,7 +227,11 @@ impl Command {
     /// The bytes are damaged, or the command is from a newer version.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, CommandError> {
         let envelope: Envelope = decode_message(bytes)?;
-        envelope.command.ok_or(CommandError::Unreadable)
+        match envelope.command {
+            // Later commands would use features that this program does not know.
+            Some(Self::RaiseFeatureLevel(raise)) if raise.level > FEATURE_LEVEL => Err(CommandError::Unreadable),
+            command => command.ok_or(CommandError::Unreadable),
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use pando_proto::ids::{METADATA_POOL, SHARDS};
 use pando_proto::{ClientId, Epoch, Error, Ino, OsdId, PgId, PoolId, Rank, Reason, ShardId, SubtreeId, mon};
 
+use crate::history::History;
 use crate::map::{
     ClusterMap, Decision, InoGrant, Lineage, Mon, Osd, Pg, Pool, PreviousLeaseLength, RankInfo, Session, Subtree,
     Transaction, TransactionId, rank_in_description,
@@ -125,6 +126,8 @@ impl ClusterMap {
             transactions: self.transactions.iter().map(|(id, known)| known.to_proto(*id)).collect(),
             longer_lease: self.longer_lease.map(PreviousLeaseLength::to_proto),
             stores: (self.stores.version > 0).then(|| self.stores.clone()),
+            feature_level: self.feature_level,
+            history: self.history.to_proto(),
         }
     }
 
@@ -143,6 +146,8 @@ impl ClusterMap {
             rank_incarnation_floor: proto.rank_incarnation_floor,
             longer_lease: proto.longer_lease.as_ref().map(PreviousLeaseLength::from_proto),
             stores: proto.stores.clone().unwrap_or_default(),
+            feature_level: proto.feature_level,
+            history: proto.history.as_ref().map(History::from_proto).unwrap_or_default(),
             lineage: proto.lineage.iter().map(Lineage::from_proto).collect(),
             ino_grants: proto.ino_grants.iter().map(InoGrant::from_proto).collect::<Result<_, _>>()?,
             ..Self::default()
@@ -428,6 +433,8 @@ impl Session {
             kind: if self.is_of_rank() { mon::SessionKind::Rank } else { mon::SessionKind::Client }.into(),
             rank: self.rank.map_or(0, |rank| rank.0),
             without_handles: self.without_handles,
+            feature_level: self.feature_level,
+            fenced_at: self.fenced_at.0,
             address: self.address.clone(),
         }
     }
@@ -444,6 +451,8 @@ impl Session {
                 Err(_) => return Err(bad_state("session kind", proto.kind)),
             },
             without_handles: proto.without_handles,
+            feature_level: proto.feature_level,
+            fenced_at: Epoch(proto.fenced_at),
             address: proto.address.clone(),
         })
     }

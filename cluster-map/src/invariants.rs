@@ -116,6 +116,10 @@ pub fn check_step(before: &ClusterMap, after: &ClusterMap) -> Check {
     require(rise == u64::from(!same), "the epoch rises with each change", || format!("{rise}"))?;
     let fixed = !before.exists() || before.cluster_id == after.cluster_id;
     require(fixed, "the cluster id is fixed", || format!("{:?}", after.cluster_id))?;
+    let level = || after.feature_level.to_string();
+    require(before.feature_level <= after.feature_level, "the feature level never falls (R56)", level)?;
+    let history = || format!("{:?}", after.history);
+    require(after.continues(before.version()), "a map continues the one before (R57)", history)?;
     for (id, pg) in &before.pgs {
         check_pg_step(*id, pg, after)?;
     }

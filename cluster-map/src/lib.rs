@@ -10,6 +10,9 @@
 //! | `command`, `command/` | commands, their results, and the encoding of both |
 //! | `apply/` | the effect of each command |
 //! | `balancer/` | decisions to move, split and merge subtrees |
+//! | `features` | feature levels, for updates of one daemon after the other |
+//! | `history` | the check that a map continues an earlier one |
+//! | `recovery` | the saved copy of the map, and the map after the loss of the mons |
 //! | `placement` | choice of the OSDs that store a placement group |
 //! | `reachability` | choice of the member that leaves a placement group because others cannot reach it |
 //! | `invariants` | conditions that hold after every command |
@@ -22,23 +25,30 @@ mod apply;
 pub mod balancer;
 mod command;
 mod convert;
+mod features;
+mod history;
 pub mod invariants;
 mod map;
 pub mod placement;
 pub mod reachability;
+mod recovery;
 pub mod settings;
 mod store;
 
 pub use command::{
-    AllocateInos, Assignment, CancelMove, Command, CommandError, CommandResult, CommandValue, CommitMove,
+    AllocateInos, Assignment, BeginEra, CancelMove, Command, CommandError, CommandResult, CommandValue, CommitMove,
     ConfirmMember, CreateCluster, DaemonState, DecideTransaction, DrainOsd, DrainRank, EndSession, EndSessions,
-    FinishTransactions, ForgetLongerLease, InheritedLimit, MergeSubtree, MonDirectory, Participant, PinSubtree,
-    PoolSpec, RaiseRoutes, RankDown, RegisterClient, RegisterOsd, RegisterRank, RemoveDaemon, RenewSubtree, Reparent,
-    ReplaceMember, SetInheritedLimits, SetMon, SetSetting, SplitSubtree, SpreadSubtree, StartMove, TransactionName,
+    FenceSession, FinishTransactions, ForgetLongerLease, InheritedLimit, MergeSubtree, MonDirectory, Participant,
+    PinSubtree, PoolSpec, RaiseFeatureLevel, RaiseRoutes, RankDown, RegisterClient, RegisterOsd, RegisterRank,
+    RemoveDaemon, RenewSubtree, Reparent, ReplaceMember, SetInheritedLimits, SetMon, SetSetting, SplitSubtree,
+    SpreadSubtree, StartMove, TransactionName,
 };
 pub use convert::MapError;
+pub use features::{FEATURE_LEVEL, Feature};
+pub use history::{History, MapVersion};
 pub use map::{
     ClusterMap, Decision, InoGrant, Lineage, Mon, Osd, Pg, PgState, Pool, PreviousLeaseLength, RankInfo, Session,
     Subtree, Transaction, TransactionId,
 };
+pub use recovery::{MapRecords, SavedMap};
 pub use store::Store;

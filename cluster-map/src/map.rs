@@ -6,6 +6,8 @@ use pando_proto::ids::{BUCKET_POOL, DATA_POOL, METADATA_POOL, MIGRATION_SUBTREE,
 use pando_proto::mon::Stores;
 use pando_proto::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, ShardId, SubtreeId};
 
+use crate::history::History;
+
 /// The replicated record of all members of the cluster, of the owners of subtrees, and of the settings. Only a
 /// [`Command`](crate::Command) changes the map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,6 +57,10 @@ pub struct ClusterMap {
     pub longer_lease: Option<PreviousLeaseLength>,
     /// The external stores, and the pools that use them.
     pub stores: Stores,
+    /// All daemons support the features up to this level. The level never falls (R56).
+    pub feature_level: u32,
+    /// The eras through which the map has passed (R57).
+    pub history: History,
 }
 
 /// The longest lease that was granted before `lease_millis` was lowered. The mon leader waits until all such leases
@@ -311,6 +317,10 @@ pub struct Session {
     pub without_handles: bool,
     /// Address from which the session was registered; empty if not known.
     pub address: String,
+    /// Feature level of the client's program; 0 if the program or the cluster had none at the registration.
+    pub feature_level: u32,
+    /// OSDs refuse object writes of this session whose token is older than this epoch; 0 if there is no fence.
+    pub fenced_at: Epoch,
 }
 
 /// A split or merge. Older sessions may still send requests to the subtrees of before (R10).

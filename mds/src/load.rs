@@ -30,6 +30,8 @@ pub(crate) struct Gauge {
     heat: Mutex<BTreeMap<Ino, (Bytes, f64)>>,
     /// Sessions that have not registered their handles yet (R19).
     awaited: Mutex<BTreeSet<ClientId>>,
+    /// The holder of a lease for which operations have waited longest, and the beginning of that wait.
+    awaited_holder: Mutex<Option<(ClientId, Duration)>>,
     /// Busy time that an operation counts as at least.
     min_operation_time: Duration,
 }
@@ -55,6 +57,11 @@ impl Gauge {
     /// Sets the sessions that have not registered their handles since the subtree was opened (R19).
     pub fn awaits(&self, sessions: impl Iterator<Item = ClientId>) {
         *lock(&self.awaited) = sessions.take(MAX_AWAITED).collect();
+    }
+
+    /// Sets the holder of a lease for which operations have waited longest, and the beginning of that wait (R59).
+    pub fn awaits_holder(&self, holder: Option<(ClientId, Duration)>) {
+        *lock(&self.awaited_holder) = holder;
     }
 
     /// Adds the number of operations in each directory since the last call.
@@ -147,6 +154,14 @@ impl Loads {
             cpu_millis: if self.runtime.is_some() { cpu_millis() } else { 0 },
             awaited: awaited.into_iter().take(MAX_AWAITED).collect(),
         }
+    }
+
+    /// Returns the holder of a lease for which operations have waited longest, and the length of that wait.
+    pub(crate) fn oldest_client_wait(&self) -> Option<(ClientId, Duration)> {
+        let state = lock(&self.state);
+        let waits = state.gauges.values().filter_map(|gauge| *lock(&gauge.awaited_holder));
+        let (client, since) = waits.min_by_key(|(_, since)| *since)?;
+        Some((client, self.clock.boottime().saturating_sub(since)))
     }
 
     fn busy(&self) -> Duration {

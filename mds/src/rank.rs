@@ -9,11 +9,11 @@ use futures_util::future::LocalBoxFuture;
 use pando_cluster_map::{ClusterMap, settings};
 use pando_mds_core::api::CacheUsage;
 use pando_metadata_pool::MetadataPool;
-use pando_mon_client::{Daemon, MonClient};
+use pando_mon_client::{Daemon, MonClient, RankReport};
 use pando_osd_client::{ObjectClient, RecordClient};
 use pando_proto::mon::RegisterRankRequest;
 use pando_proto::{ClientId, Error, Rank, Reason};
-use pando_rpc::{Env, Lease, Listener};
+use pando_rpc::{Clock, Env, Lease, Listener};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tonic::service::interceptor::InterceptedService;
@@ -112,7 +112,7 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
         advertised => advertised.to_owned(),
     };
     let (cluster_id, boot_id) = (config.cluster()?, config.boot_id().into());
-    let request = RegisterRankRequest { cluster_id, rank: rank.0, boot_id, address };
+    let request = RegisterRankRequest { cluster_id, rank: rank.0, boot_id, address, version: None };
     // A rank that cannot use the database must not get subtrees.
     let map = mons.get_map(pando_proto::Epoch(0)).await?;
     if request.cluster_id.is_empty() || request.cluster_id == map.cluster_id[..] {
@@ -126,13 +126,13 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
     let runtime = config.boot_seed.is_none().then(tokio::runtime::Handle::current);
     let loads = Arc::new(Loads::new(Arc::clone(&env.clock), runtime));
     let (hint_sender, hints) = mpsc::unbounded_channel();
-    let reported_loads = Arc::clone(&loads);
+    let sessions = Sessions::default();
     mons.heartbeat_rank(
         rank,
         incarnation,
         Arc::clone(&lease),
         &env,
-        Arc::new(move || reported_loads.report()),
+        Arc::new(reporter(Arc::clone(&loads), sessions.clone(), Arc::clone(&env.clock))),
         // The receiver is dropped only when the rank ends.
         Arc::new(move |splits, merges| drop(hint_sender.send((splits, merges)))),
     );
@@ -140,7 +140,7 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
     let watch = mons.watch(map, env.shutdown.clone());
     let (net, links) = (Arc::clone(&env.net), mons.osd_links());
     let osds = RecordClient::of_daemon(net, watch.clone(), env.shutdown.clone(), links.clone());
-    let pool = MetadataPool::new(osds, watch.clone(), Arc::clone(&lease));
+    let pool = MetadataPool::new(osds, watch.clone(), Arc::clone(&lease), mons.waits().clone());
     let backends = Backends {
         records: Rc::new(pool.clone()),
         objects: Rc::new(ObjectClient::of_session(
@@ -162,7 +162,7 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
         cache_bytes: config.cache_bytes,
         loads,
     };
-    let (mut handle, registry) = serve_with_registry(deps, listener, env.clone()).await;
+    let (mut handle, registry) = serve_with_registry(deps, sessions, listener, env.clone()).await;
     handle.tasks.push(spawn_watched(
         &registry,
         "the task for hints of the balancer",
@@ -181,12 +181,22 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
         // R32: the next owners must not serve while clients use leases of this rank.
         let _ = tokio::time::timeout(remaining, registry.lease_holders.closed()).await;
         let last_calls = async {
-            let _ = mons.release_lease(Daemon::Rank(rank), incarnation).await;
+            let _ = mons.release_lease_after(registry.failure.get(), Daemon::Rank(rank), incarnation).await;
             let _ = mons.end_session(session, false).await;
         };
         let _ = tokio::time::timeout(SHUTDOWN_RPC_TIMEOUT, last_calls).await;
     }));
     Ok(handle)
+}
+
+/// Returns the function that makes the rank's part of each heartbeat.
+fn reporter(loads: Arc<Loads>, sessions: Sessions, clock: Arc<dyn Clock>) -> impl Fn() -> RankReport {
+    let started = clock.boottime();
+    move || RankReport {
+        load: loads.report(),
+        client_wait: loads.oldest_client_wait(),
+        client_silence: clock.boottime().saturating_sub(sessions.last_message().unwrap_or(started)),
+    }
 }
 
 /// Ends the sessions of earlier processes of this rank, so that their late writes are refused (R22).
@@ -201,17 +211,22 @@ async fn end_former_sessions(mons: &MonClient, map: &ClusterMap, own: ClientId, 
 
 /// Serves with given connections on a bound listener. See [`start`] for the runtime that this needs.
 pub async fn serve(deps: RankDeps, listener: Listener, env: Env) -> Handle {
-    serve_with_registry(deps, listener, env).await.0
+    serve_with_registry(deps, Sessions::default(), listener, env).await.0
 }
 
-async fn serve_with_registry(deps: RankDeps, listener: Listener, env: Env) -> (Handle, Arc<SubtreeRegistry>) {
+async fn serve_with_registry(
+    deps: RankDeps,
+    sessions: Sessions,
+    listener: Listener,
+    env: Env,
+) -> (Handle, Arc<SubtreeRegistry>) {
     let address = listener.local;
     let registry = Arc::new(SubtreeRegistry {
         rank: deps.rank,
         incarnation: deps.incarnation,
         map: deps.map.clone(),
         clock: Arc::clone(&env.clock),
-        sessions: Sessions::default(),
+        sessions,
         lease_holders: watch::Sender::new(()),
         queued_bytes: Arc::default(),
         shutdown: env.shutdown.clone(),

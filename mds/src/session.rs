@@ -135,6 +135,8 @@ impl QueuedBytes {
 struct SessionState {
     /// Time of the last message of the client. `None` before the first message and the first scan.
     heard: Option<Duration>,
+    /// Time of the last message of the client. In contrast to `heard`, nothing but a message sets it.
+    last_message: Option<Duration>,
     /// The newest stream of the session.
     stream: Weak<Connection>,
     /// Remote end of the connection that carries the stream.
@@ -162,7 +164,15 @@ impl Sessions {
     }
 
     pub fn heard(&self, client: ClientId, now: Duration) {
-        self.lock().entry(client).or_default().heard = Some(now);
+        let mut sessions = self.lock();
+        let state = sessions.entry(client).or_default();
+        state.heard = Some(now);
+        state.last_message = Some(now);
+    }
+
+    /// Returns the time of the last message of any client.
+    pub fn last_message(&self) -> Option<Duration> {
+        self.lock().values().filter_map(|state| state.last_message).max()
     }
 
     /// Attaches a new stream to its session, and ends the earlier stream. A stream that the client has already given

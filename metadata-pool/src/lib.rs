@@ -12,6 +12,7 @@
 mod copy;
 pub mod migration;
 mod pool;
+mod saved_map;
 mod store;
 
 pub use pool::MetadataPool;

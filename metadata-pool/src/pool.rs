@@ -7,16 +7,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
-use pando_mon_client::{MapWatch, MonClient};
+use pando_mon_client::{Awaited, MapWatch, MonClient, Waits};
 use pando_osd_client::RecordClient;
 use pando_proto::mon::{StoreReport, Stores};
 use pando_proto::osd::{CommitRequest, CommitResponse, RaiseFenceResponse};
 use pando_proto::{Epoch, Error, ShardId, SubtreeId};
 use pando_rpc::Lease;
 use pando_sql_records::{Database, Page};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::migration::{MIGRATION_TIMEOUT, without_migration};
+use crate::saved_map::{self, Clearance};
 use crate::store::{RecordStore, open_database};
 
 /// Time between two checks of a lease that has ended.
@@ -35,12 +37,16 @@ struct Shared {
     lease: Arc<Lease>,
     /// The database of the map with its URL.
     database: RefCell<Option<(String, Database)>>,
+    /// The state of the saved map in the database, for which calls wait (R57, R58).
+    clearance: watch::Sender<Clearance>,
+    /// The waits of the rank, for `pando status`.
+    waits: Waits,
 }
 
 impl MetadataPool {
     /// Creates the client of a rank. The rank has to run [`follow_stores`](Self::follow_stores).
-    pub fn new(osds: RecordClient, map: MapWatch, lease: Arc<Lease>) -> Self {
-        Self(Rc::new(Shared { osds, map, lease, database: RefCell::default() }))
+    pub fn new(osds: RecordClient, map: MapWatch, lease: Arc<Lease>, waits: Waits) -> Self {
+        Self(Rc::new(Shared { osds, map, lease, database: RefCell::default(), clearance: Default::default(), waits }))
     }
 
     /// Checks the database before a rank registers. A rank of a working cluster starts also during an outage.
@@ -59,15 +65,38 @@ impl MetadataPool {
         }
     }
 
-    /// Reports the state of the database, and ends a migration whose command has died. Never returns.
+    /// Saves the map in the database, reports the state of the database, and ends a migration whose command has died.
+    /// Never returns.
     pub async fn follow_stores(self, mons: MonClient) {
+        tokio::join!(self.save_maps(&mons), self.report_stores(&mons));
+    }
+
+    /// Saves the maps while the records are in a database.
+    async fn save_maps(&self, mons: &MonClient) {
+        loop {
+            let map = self.wait_for_map(|map| map.stores.metadata_in_database).await;
+            let has_moved = |newer: &ClusterMap| location(&newer.stores) != location(&map.stores);
+            let Some(database) = self.database(&map) else { return };
+            tokio::select! {
+                biased;
+                _ = self.wait_for_map(has_moved) => {}
+                () = saved_map::keep(database, mons, self.0.map.clone(), &self.0.clearance) => {}
+            }
+            self.0.clearance.send_replace(Clearance::default());
+        }
+    }
+
+    async fn report_stores(&self, mons: &MonClient) {
         let (mut maps, mut version, mut changed_at) = (self.0.map.clone(), 0, Instant::now());
         loop {
             let map = maps.current();
             if version != map.stores.version {
                 (version, changed_at) = (map.stores.version, Instant::now());
             }
-            let report = self.database(&map).map(|database| database.report()).unwrap_or_default();
+            let mut report = self.database(&map).map(|database| database.report()).unwrap_or_default();
+            if let Some(refusal) = &self.0.clearance.borrow().refusal {
+                report.problem.clone_from(refusal);
+            }
             mons.report_store(StoreReport { version, ..report });
             if map.stores.migration != 0 && changed_at.elapsed() > MIGRATION_TIMEOUT {
                 let outcome = mons.admin().set_stores(&mut without_migration(map.stores.clone())).await;
@@ -91,7 +120,9 @@ impl MetadataPool {
 
     /// Commits a batch. Returns only when the outcome is definite (R7).
     pub async fn commit(self, request: CommitRequest) -> Result<CommitResponse, Error> {
-        self.run(Some((SubtreeId(request.subtree), request.epoch)), async |store| store.commit(&request).await).await
+        let shard = ShardId(request.shard as u16);
+        self.run(shard, Some((SubtreeId(request.subtree), request.epoch)), async |store| store.commit(&request).await)
+            .await
     }
 
     /// Raises a subtree's fence in a shard.
@@ -101,21 +132,27 @@ impl MetadataPool {
         subtree: SubtreeId,
         epoch: Epoch,
     ) -> Result<RaiseFenceResponse, Error> {
-        self.run(Some((subtree, epoch.0)), async |store| store.raise_fence(shard, subtree, epoch).await).await
+        self.run(shard, Some((subtree, epoch.0)), async |store| store.raise_fence(shard, subtree, epoch).await).await
     }
 
     /// Returns the values of `keys`, in the same order.
     pub async fn get(self, shard: ShardId, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>, Error> {
-        self.run(None, async |store| store.get(shard, keys.clone()).await).await
+        self.run(shard, None, async |store| store.get(shard, keys.clone()).await).await
     }
 
     /// Returns records from `start` to before `end`.
     pub async fn scan(self, shard: ShardId, start: Bytes, end: Bytes, limit: u32) -> Result<Page, Error> {
-        self.run(None, async |store| store.scan(shard, start.clone(), end.clone(), limit).await).await
+        self.run(shard, None, async |store| store.scan(shard, start.clone(), end.clone(), limit).await).await
     }
 
     /// Runs a call until it has a result from the current store. `writer` is the subtree epoch of a write.
-    async fn run<T>(&self, writer: Option<(SubtreeId, u64)>, call: impl AsyncFn(RecordStore) -> T) -> T {
+    async fn run<T>(
+        &self,
+        shard: ShardId,
+        writer: Option<(SubtreeId, u64)>,
+        call: impl AsyncFn(RecordStore) -> T,
+    ) -> T {
+        let _waiting = self.0.waits.begin(awaited(&self.0.map.current(), shard));
         loop {
             let may_run = |map: &ClusterMap| {
                 writer.is_none_or(|(subtree, epoch)| map.stores.migration == 0 && map.has_granted(subtree, epoch))
@@ -128,9 +165,17 @@ impl MetadataPool {
                 Some(_) => newer.stores.version != map.stores.version,
                 None => location(&newer.stores) != location(&map.stores),
             };
+            let calling = async {
+                if matches!(store, RecordStore::Database(_)) {
+                    let needed = if writer.is_some() { map.epoch } else { Epoch(1) };
+                    // The sender lives as long as this pool.
+                    let _ = self.0.clearance.subscribe().wait_for(|clearance| clearance.epoch >= needed).await;
+                }
+                call(store).await
+            };
             let result = tokio::select! {
                 biased;
-                result = call(store) => result,
+                result = calling => result,
                 _ = self.wait_for_map(is_outdated) => continue,
             };
             while !self.0.lease.is_valid() {
@@ -149,6 +194,11 @@ impl MetadataPool {
         }
         map
     }
+}
+
+/// Returns the store that has the records of a shard.
+fn awaited(map: &ClusterMap, shard: ShardId) -> Awaited {
+    if map.stores.metadata_in_database { Awaited::Database } else { Awaited::Pg(map.pg_of_shard(shard)) }
 }
 
 /// Returns the URL of the database if the records are there.

@@ -227,6 +227,25 @@ impl AdminClient {
         self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
     }
 
+    /// Adds a mon, which joins when it starts with an empty data directory. Idempotent.
+    ///
+    /// Errors: `IN_USE` if another mon has the number or the address.
+    pub async fn add_mon(&self, mon_id: u64, address: &str) -> Result<Epoch, Error> {
+        let call = |channel| {
+            let request = mon::AddMonRequest { mon_id, address: address.to_owned() };
+            async move { service(channel).add_mon(request).await }
+        };
+        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+    }
+
+    /// Removes a mon. Idempotent.
+    ///
+    /// Errors: `IN_USE` if the other mons that run would be no majority.
+    pub async fn remove_mon(&self, mon_id: u64) -> Result<Epoch, Error> {
+        let call = |channel| async move { service(channel).remove_mon(mon::RemoveMonRequest { mon_id }).await };
+        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+    }
+
     /// Ends the session of a client. Idempotent. Returns an epoch in which the session has ended.
     ///
     /// Errors: `UNKNOWN_ID` for an id that no session ever had; `IN_USE` for the session of a rank that is up.

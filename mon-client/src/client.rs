@@ -1,11 +1,10 @@
 //! [`MonClient`]: calls of `pando.mon.v1.ClusterService`.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_cluster_map::{ClusterMap, Decision, Session, TransactionId};
+use pando_cluster_map::{ClusterMap, Decision, MapVersion, Session, TransactionId};
 use pando_proto::mon::cluster_service_client::ClusterServiceClient;
 use pando_proto::mon::{
     self, RegisterClientRequest, RegisterOsdRequest, RegisterOsdResponse, RegisterRankRequest, RegisterRankResponse,
@@ -15,7 +14,7 @@ use pando_rpc::Net;
 use tokio::time::Instant;
 
 use crate::targets::{MonChannel, Targets};
-use crate::{Daemon, OsdLinks};
+use crate::{Daemon, OsdLinks, Waits};
 
 /// Time limit for a call with its retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,9 +49,9 @@ struct Inner {
     links: OsdLinks,
     /// The state of the external store. Each heartbeat reports it.
     store: tokio::sync::watch::Sender<mon::StoreReport>,
-    /// The epoch of the newest map that the watch has received. 0 without a watch. A lease that was granted under a
-    /// newer map does not count yet (R13).
-    seen_epoch: AtomicU64,
+    /// The newest map that the watch has received. `None` without a watch. A lease that was granted under a newer map
+    /// does not count yet (R13).
+    seen_map: Mutex<Option<MapVersion>>,
 }
 
 pub(crate) fn service(channel: MonChannel) -> ClusterServiceClient<MonChannel> {
@@ -71,7 +70,7 @@ impl MonClient {
             limit: CALL_TIMEOUT,
             links,
             store: Default::default(),
-            seen_epoch: AtomicU64::new(0),
+            seen_map: Mutex::default(),
         })))
     }
 
@@ -98,6 +97,11 @@ impl MonClient {
         &self.0.links
     }
 
+    /// The requests of this process that wait. Heartbeats and the reports of clients name the oldest ones (R59).
+    pub fn waits(&self) -> &Waits {
+        self.0.links.waits()
+    }
+
     /// Sets the state of the external store for the next heartbeats.
     pub fn report_store(&self, report: mon::StoreReport) {
         self.0.store.send_replace(report);
@@ -114,16 +118,28 @@ impl MonClient {
         self.targets().call(self.limit(), call).await.map(|response| Epoch(response.map_epoch))
     }
 
-    pub(crate) fn record_epoch(&self, epoch: Epoch) {
-        self.0.seen_epoch.fetch_max(epoch.0, Ordering::Relaxed);
+    /// Notes a map that a watch has published, and learns the addresses of the mons from it.
+    pub(crate) fn record_map(&self, map: &ClusterMap) {
+        self.0.targets.learn(map.mons.values().map(|mon| mon.address.as_str()));
+        // Code that runs under this lock cannot panic.
+        let mut seen = self.0.seen_map.lock().unwrap_or_else(PoisonError::into_inner);
+        if seen.is_none_or(|seen| seen.epoch < map.epoch) {
+            *seen = Some(map.version());
+        }
     }
 
+    pub(crate) fn seen_map(&self) -> Option<MapVersion> {
+        *self.0.seen_map.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The epoch of the newest map that the watch has received. 0 without a watch.
     pub(crate) fn newest_epoch(&self) -> u64 {
-        self.0.seen_epoch.load(Ordering::Relaxed)
+        self.seen_map().map_or(0, |seen| seen.epoch.0)
     }
 
     /// Registers the process of an OSD. Idempotent for one `boot_id`.
-    pub async fn register_osd(&self, request: RegisterOsdRequest) -> Result<RegisterOsdResponse, Error> {
+    pub async fn register_osd(&self, mut request: RegisterOsdRequest) -> Result<RegisterOsdResponse, Error> {
+        request.version = Some(crate::version());
         let call = |channel| {
             let request = request.clone();
             async move { service(channel).register_osd(request).await }
@@ -132,7 +148,8 @@ impl MonClient {
     }
 
     /// Registers the process of a rank. Waits until no other process can hold the rank's lease.
-    pub async fn register_rank(&self, request: RegisterRankRequest) -> Result<RegisterRankResponse, Error> {
+    pub async fn register_rank(&self, mut request: RegisterRankRequest) -> Result<RegisterRankResponse, Error> {
+        request.version = Some(crate::version());
         let call = |channel| {
             let request = request.clone();
             async move { service(channel).register_rank(request).await }
@@ -403,6 +420,16 @@ impl MonClient {
         self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
     }
 
+    /// Makes the OSDs refuse the object writes that a session has begun until now. Returns the epoch of a map in which
+    /// the session is fenced or has ended.
+    ///
+    /// Errors: `STALE_EPOCH` if the subtree of the caller has another epoch.
+    pub async fn fence_session(&self, client: ClientId, subtree: SubtreeId, epoch: Epoch) -> Result<Epoch, Error> {
+        let request = mon::FenceSessionRequest { client_id: client.0, subtree: subtree.0, subtree_epoch: epoch.0 };
+        let call = |channel| async move { service(channel).fence_session(request).await };
+        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+    }
+
     /// Returns the map after a linearizable read. The map has at least the epoch `min_epoch`.
     pub async fn get_map(&self, min_epoch: Epoch) -> Result<Arc<ClusterMap>, Error> {
         let request = mon::GetMapRequest { min_epoch: min_epoch.0 };
@@ -415,12 +442,27 @@ impl MonClient {
     /// Returns a lease to the mon when a daemon stops. The daemon must have called
     /// [`Lease::give_up`](pando_rpc::Lease::give_up) before.
     pub async fn release_lease(&self, daemon: Daemon, incarnation: u64) -> Result<(), Error> {
+        self.release_lease_after(None, daemon, incarnation).await
+    }
+
+    /// Returns a lease like [`release_lease`](Self::release_lease). `pando status` shows the failure that has ended the
+    /// daemon.
+    pub async fn release_lease_after(
+        &self,
+        failure: Option<&Error>,
+        daemon: Daemon,
+        incarnation: u64,
+    ) -> Result<(), Error> {
         let holder = match daemon {
             Daemon::Osd(osd) => mon::release_lease_request::Daemon::OsdId(osd.0),
             Daemon::Rank(rank) => mon::release_lease_request::Daemon::Rank(rank.0),
         };
-        let request = mon::ReleaseLeaseRequest { daemon: Some(holder), incarnation };
-        let call = |channel| async move { service(channel).release_lease(request).await };
+        let failure = failure.map(|error| error.message.clone()).unwrap_or_default();
+        let request = mon::ReleaseLeaseRequest { daemon: Some(holder), incarnation, failure };
+        let call = |channel| {
+            let request = request.clone();
+            async move { service(channel).release_lease(request).await }
+        };
         self.0.targets.call(self.0.limit, call).await.map(drop)
     }
 }
@@ -428,7 +470,7 @@ impl MonClient {
 /// A new session request. Its random nonce lets the mons recognize a repeated call. The nonce decides nothing, so it
 /// does not make a simulation random.
 fn new_session() -> RegisterClientRequest {
-    RegisterClientRequest { nonce: nonce(), ..RegisterClientRequest::default() }
+    RegisterClientRequest { nonce: nonce(), version: Some(crate::version()), ..RegisterClientRequest::default() }
 }
 
 fn nonce() -> Bytes {

@@ -1,15 +1,15 @@
-//! Heartbeats: they renew the lease of a daemon (R13), and report its state. Also reports of clients about OSDs.
+//! Heartbeats: they renew the lease of a daemon (R13), and report its state. Also the reports of clients.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_cluster_map::settings;
+use pando_cluster_map::{MapVersion, settings};
 use pando_proto::{ClientId, Error, OsdId, Rank, Reason, mon};
 use pando_rpc::{Env, Lease, Shutdown};
 use tokio::time::Instant;
 
 use crate::client::service;
-use crate::{Daemon, MonClient};
+use crate::{Awaited, Daemon, MonClient};
 
 /// Pause before a retry.
 const HEARTBEAT_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -21,19 +21,38 @@ const MAP_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Time limit for one attempt. The next attempt goes to another mon.
 const MAX_ATTEMPT_TIME: Duration = Duration::from_secs(2);
 
-/// Interval of a client's reports about OSDs that it cannot reach.
+/// Interval of a client's reports about its waits, and about OSDs that it cannot reach.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The part of a heartbeat that an OSD supplies.
+pub struct OsdReport {
+    /// The space of the disk.
+    pub disk: mon::DiskUsage,
+    /// The time for which the disk has completed nothing, although it had work.
+    pub disk_wait: Duration,
+}
+
+/// The part of a heartbeat that a rank supplies.
+#[derive(Default)]
+pub struct RankReport {
+    /// The load of the rank and of its subtrees.
+    pub load: mon::RankLoad,
+    /// The oldest wait for a client that holds a lease.
+    pub client_wait: Option<(ClientId, Duration)>,
+    /// The time since the last message of any client.
+    pub client_silence: Duration,
+}
 
 /// Content of a heartbeat, and receivers for the requests in the answer.
 enum Report {
-    /// An OSD reports its disk usage. It gets the members that have to leave its placement groups.
+    /// An OSD reports on its disk. It gets the members that have to leave its placement groups.
     Usage {
-        usage: Arc<dyn Fn() -> mon::DiskUsage + Send + Sync>,
+        usage: Arc<dyn Fn() -> OsdReport + Send + Sync>,
         removals: Arc<dyn Fn(Vec<mon::DemoteMemberRequest>) + Send + Sync>,
     },
     /// A rank reports its load. It gets the splits and merges that the balancer requests.
     Load {
-        load: Arc<dyn Fn() -> mon::RankLoad + Send + Sync>,
+        load: Arc<dyn Fn() -> RankReport + Send + Sync>,
         hints: Arc<dyn Fn(Vec<mon::SplitRequest>, Vec<u64>) + Send + Sync>,
     },
 }
@@ -60,6 +79,7 @@ impl MonClient {
         env: &Env,
         usage: Arc<dyn Fn() -> mon::DiskUsage + Send + Sync>,
     ) {
+        let usage = Arc::new(move || OsdReport { disk: usage(), disk_wait: Duration::ZERO });
         let report = Report::Usage { usage, removals: Arc::new(drop) };
         spawn(self.clone(), daemon, incarnation, lease, env.clone(), report);
     }
@@ -73,7 +93,7 @@ impl MonClient {
         incarnation: u64,
         lease: Arc<Lease>,
         env: &Env,
-        usage: Arc<dyn Fn() -> mon::DiskUsage + Send + Sync>,
+        usage: Arc<dyn Fn() -> OsdReport + Send + Sync>,
         removals: Arc<dyn Fn(Vec<mon::DemoteMemberRequest>) + Send + Sync>,
     ) {
         let report = Report::Usage { usage, removals };
@@ -88,32 +108,32 @@ impl MonClient {
         incarnation: u64,
         lease: Arc<Lease>,
         env: &Env,
-        load: Arc<dyn Fn() -> mon::RankLoad + Send + Sync>,
+        load: Arc<dyn Fn() -> RankReport + Send + Sync>,
         hints: Arc<dyn Fn(Vec<mon::SplitRequest>, Vec<u64>) + Send + Sync>,
     ) {
         let report = Report::Load { load, hints };
         spawn(self.clone(), Daemon::Rank(rank), incarnation, lease, env.clone(), report);
     }
 
-    /// Spawns a task that reports the broken [`osd_links`](Self::osd_links) of a client, until `shutdown`. Daemons
-    /// report theirs with heartbeats.
+    /// Spawns a task that reports the broken [`osd_links`](Self::osd_links) and the [`waits`](Self::waits) of a client,
+    /// until `shutdown`. Daemons report theirs with heartbeats.
     pub fn report_links(&self, client: ClientId, shutdown: Shutdown) {
         let this = self.clone();
         let reporting = async move {
             loop {
-                this.osd_links().wait_for_broken().await;
                 tokio::time::sleep(REPORT_INTERVAL).await;
                 let osds: Vec<u32> = this.osd_links().unreachable().into_iter().map(|osd| osd.0).collect();
-                if osds.is_empty() {
+                let waits = this.waits().report();
+                if osds.is_empty() && waits.is_empty() {
                     continue;
                 }
-                let request = mon::ReportUnreachableRequest { client_id: client.0, osds };
+                let request = mon::ReportUnreachableRequest { client_id: client.0, osds, waits };
                 let call = |channel| {
                     let request = request.clone();
                     async move { service(channel).report_unreachable(request).await }
                 };
                 if let Err(error) = this.targets().call(this.limit(), call).await {
-                    tracing::debug!(%error, "the mons do not hear that OSDs cannot be reached");
+                    tracing::debug!(%error, "the mons did not get the report of this client");
                 }
             }
         };
@@ -220,25 +240,39 @@ impl HeartbeatTask {
     }
 
     fn request(&self) -> mon::HeartbeatRequest {
-        let (disk, load) = match &self.report {
-            Report::Usage { usage, .. } => (Some(usage()), None),
-            Report::Load { load, .. } => (None, Some(load())),
-        };
         let daemon = match self.daemon {
             Daemon::Osd(osd) => mon::heartbeat_request::Daemon::OsdId(osd.0),
             Daemon::Rank(rank) => mon::heartbeat_request::Daemon::Rank(rank.0),
         };
-        mon::HeartbeatRequest {
+        let mut request = mon::HeartbeatRequest {
             daemon: Some(daemon),
             incarnation: self.incarnation,
             map_epoch: self.client.newest_epoch(),
-            disk,
-            load,
             unreachable_osds: self.client.osd_links().unreachable().into_iter().map(|osd| osd.0).collect(),
             store: self.client.store_report(),
-            // Older mons know only these two fields.
-            total_bytes: disk.map_or(0, |disk| disk.total_bytes),
-            used_bytes: disk.map_or(0, |disk| disk.used_bytes),
+            version: Some(crate::version()),
+            seen_map: self.client.seen_map().map(MapVersion::to_proto),
+            waits: self.client.waits().report(),
+            ..mon::HeartbeatRequest::default()
+        };
+        match &self.report {
+            Report::Usage { usage, .. } => {
+                let OsdReport { disk, disk_wait } = usage();
+                request.disk = Some(disk);
+                // Older mons know only these two fields.
+                request.total_bytes = disk.total_bytes;
+                request.used_bytes = disk.used_bytes;
+                request.waits.insert(0, Awaited::Disk.to_proto(disk_wait));
+            }
+            Report::Load { load, .. } => {
+                let RankReport { load, client_wait, client_silence } = load();
+                request.load = Some(load);
+                request.client_silence_millis = u64::try_from(client_silence.as_millis()).unwrap_or(u64::MAX);
+                if let Some((client, age)) = client_wait {
+                    request.waits.insert(0, Awaited::Client(client).to_proto(age));
+                }
+            }
         }
+        request
     }
 }

@@ -10,16 +10,26 @@ mod admin;
 mod client;
 mod heartbeat;
 mod links;
+mod recovery;
 mod stamp;
 mod targets;
+mod waits;
 mod watch;
 
 pub use address::{check_mons, is_address};
 pub use admin::AdminClient;
 pub use client::{MonClient, MoveOutcome};
+pub use heartbeat::{OsdReport, RankReport};
 pub use links::OsdLinks;
 pub use stamp::ClusterStamp;
+pub use waits::{Awaited, MAX_REPORTED_WAITS, Waiting, Waits};
 pub use watch::MapWatch;
+
+/// The version of this program, as daemons and clients report it to the mons (R56).
+pub fn version() -> pando_proto::mon::Version {
+    let number = env!("CARGO_PKG_VERSION").to_owned();
+    pando_proto::mon::Version { number, feature_level: pando_cluster_map::FEATURE_LEVEL }
+}
 
 /// A daemon that holds a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

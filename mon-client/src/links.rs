@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use pando_proto::OsdId;
 use pando_rpc::Keepalive;
-use tokio::sync::Notify;
 use tokio::time::Instant;
+
+use crate::Waits;
 
 /// Time after which a broken connection is reported, if it does not open again. When a network fails, its connections
 /// break at different times, up to one keepalive interval apart. They must be reported together. Otherwise the mons
@@ -22,8 +23,8 @@ pub struct OsdLinks(Arc<Shared>);
 struct Shared {
     /// The time since when an OSD has no connection.
     broken: Mutex<BTreeMap<OsdId, Instant>>,
-    /// This signal reports a new broken connection.
-    link_broken: Notify,
+    /// The requests of this process that wait, which are reported together with the connections.
+    waits: Waits,
 }
 
 impl OsdLinks {
@@ -37,7 +38,6 @@ impl OsdLinks {
         let mut broken = self.broken();
         let is_new = !broken.contains_key(&osd);
         broken.entry(osd).or_insert_with(Instant::now);
-        self.0.link_broken.notify_waiters();
         is_new
     }
 
@@ -51,15 +51,9 @@ impl OsdLinks {
         self.broken().keys().copied().collect()
     }
 
-    /// Waits until a connection is broken.
-    pub(crate) async fn wait_for_broken(&self) {
-        loop {
-            let link_broken = self.0.link_broken.notified();
-            if !self.broken().is_empty() {
-                return;
-            }
-            link_broken.await;
-        }
+    /// Returns the waits of this process.
+    pub fn waits(&self) -> &Waits {
+        &self.0.waits
     }
 
     /// Returns the OSDs to report: those whose connection has been broken for long enough, and those whose connection

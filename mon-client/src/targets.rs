@@ -14,7 +14,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use crate::{ClusterStamp, LEADER_HINT, check_mons};
+use crate::{ClusterStamp, LEADER_HINT, check_mons, is_address};
 
 /// Time limit for one attempt. The next attempt goes to another mon.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -25,7 +25,7 @@ const SWITCH_DELAY: Duration = Duration::from_millis(100);
 /// Pauses between retries.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// Largest number of known mons, including those from leader hints.
+/// Largest number of known mons, including those from leader hints and from the map.
 const MAX_TARGETS: usize = 16;
 
 /// A connection to a mon. Each call names the cluster of the caller.
@@ -41,6 +41,8 @@ pub(crate) struct Targets {
 struct State {
     known: Vec<(String, Channel)>,
     current: usize,
+    /// The number of mons that the caller has named. They are the first ones in `known`, and are never forgotten.
+    named: usize,
 }
 
 impl Targets {
@@ -49,12 +51,38 @@ impl Targets {
         let connect =
             |address: String| pando_rpc::channel_with(&net, &address, Keepalive::MON).map(|channel| (address, channel));
         let known = mons.into_iter().take(MAX_TARGETS).map(connect).collect::<Result<Vec<_>, _>>()?;
-        Ok(Self { net, stamp: ClusterStamp::default(), state: Mutex::new(State { known, current: 0 }) })
+        Ok(Self {
+            net,
+            stamp: ClusterStamp::default(),
+            state: Mutex::new(State { named: known.len(), known, current: 0 }),
+        })
     }
 
     /// Sets the cluster. Mons of other clusters refuse all later calls.
     pub(crate) fn bind(&self, cluster: &[u8; 16]) {
         self.stamp.bind(cluster);
+    }
+
+    /// Adds the mons of a map, so that the process goes on when those that it was given are gone. Mons that were learnt
+    /// earlier and have left the map are forgotten.
+    pub(crate) fn learn<'m>(&self, addresses: impl Iterator<Item = &'m str>) {
+        let addresses: Vec<&str> = addresses.filter(|address| is_address(address)).collect();
+        let mut state = self.state();
+        for index in (state.named..state.known.len()).rev() {
+            if index != state.current && !addresses.contains(&state.known[index].0.as_str()) {
+                state.known.remove(index);
+                state.current -= usize::from(index < state.current);
+            }
+        }
+        for address in addresses {
+            let is_new = state.known.iter().all(|(known, _)| known != address);
+            if is_new
+                && state.known.len() < MAX_TARGETS
+                && let Ok(channel) = pando_rpc::channel_with(&self.net, address, Keepalive::MON)
+            {
+                state.known.push((address.to_owned(), channel));
+            }
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -123,6 +151,11 @@ impl Targets {
             Ok(first) = another => first,
             else => std::future::pending().await,
         }
+    }
+
+    /// Returns the connections to all known mons.
+    pub(crate) fn channels(&self) -> Vec<Channel> {
+        self.state().known.iter().map(|(_, channel)| channel.clone()).collect()
     }
 
     pub(crate) fn count(&self) -> usize {

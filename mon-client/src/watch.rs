@@ -79,7 +79,7 @@ impl MonClient {
 }
 
 fn spawn(client: MonClient, initial: Arc<ClusterMap>, shutdown: Shutdown) -> MapWatch {
-    client.record_epoch(initial.epoch);
+    client.record_map(&initial);
     client.targets().bind(&initial.cluster_id);
     let (sender, receiver) = watch::channel(initial);
     let lost = Arc::new(OnceLock::new());
@@ -155,21 +155,27 @@ async fn one_stream(
 }
 
 fn install(client: &MonClient, sender: &watch::Sender<Arc<ClusterMap>>, map: ClusterMap) -> Result<(), Error> {
-    let mut foreign = false;
-    let epoch = map.epoch;
-    sender.send_if_modified(|current| {
-        // In tests, the first map may have no cluster id. It may be followed by a map of any cluster.
-        foreign = current.cluster_id != map.cluster_id && current.cluster_id != [0; 16];
-        let newer = map.epoch > current.epoch && !foreign;
-        if newer {
-            *current = Arc::new(map);
-        }
-        newer
-    });
-    if foreign {
+    let current = Arc::clone(&sender.borrow());
+    // In tests, the first map may have no cluster id. It may be followed by a map of any cluster.
+    if current.exists() && current.cluster_id != map.cluster_id {
         return Err(Error::new(Reason::WrongCluster, "the mon belongs to another cluster: check the mon addresses"));
     }
+    if map.epoch <= current.epoch {
+        return Ok(());
+    }
+    // R57. A recovery has ended all sessions and epochs of before, so its map may replace any older one.
+    let is_recovered = current.epoch < map.history.recovered_at;
+    if current.exists()
+        && !is_recovered
+        && let Err(error) = map.check_continues(current.version(), "this process")
+    {
+        tracing::warn!("{}", error.message);
+        // The right mons may come back, so this is no reason to stop.
+        return Err(Error::new(Reason::Unavailable, error.message));
+    }
+    let map = Arc::new(map);
+    sender.send_replace(Arc::clone(&map));
     // This happens after the map is published, because leases that were granted under it count from now on.
-    client.record_epoch(epoch);
+    client.record_map(&map);
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pando_cluster_map::{ClusterMap, Command, CreateCluster, SetMon, SetSetting, settings};
+use pando_cluster_map::{ClusterMap, Command, CreateCluster, FEATURE_LEVEL, SetMon, SetSetting, settings};
 use pando_rpc::Clock;
 
 use crate::start::new_raft_id;
@@ -16,9 +16,15 @@ use crate::{Config, Error, Storage};
 /// Errors: invalid settings; a data directory that is in use or already has a cluster.
 pub fn bootstrap(mut config: Config, clock: &dyn Clock) -> Result<[u8; 16], Error> {
     config.check()?;
+    if !matches!(config.peers.len(), 0 | 1 | 3 | 5) {
+        return Err(Error::Config("a cluster has 1, 3 or 5 mons".to_owned()));
+    }
     let cluster_id = config.cluster_id.unwrap_or_else(|| new_cluster_id(config.election_seed));
     let mut map = new_map(&config, cluster_id)?;
     let raft_id = new_raft_id(&config, clock);
+    // R57: the history of a new cluster continues no other one, also if the cluster gets an old id.
+    map.feature_level = FEATURE_LEVEL;
+    map.history.era = raft_id;
     for (id, mon) in &mut map.mons {
         mon.raft_id = if *id == config.id { raft_id } else { 0 };
     }

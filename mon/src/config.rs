@@ -29,7 +29,8 @@ pub struct Config {
     pub advertise: Option<String>,
     /// Place of the data.
     pub data: Storage,
-    /// All members of the group (1, 3 or 5), including this mon: number and `host:port`. May be empty for a single mon.
+    /// Members of the group, including this mon: number and `host:port`. A new cluster has 1, 3 or 5. The map names the
+    /// mons that were added later.
     pub peers: BTreeMap<u64, String>,
     /// If set, the mon refuses a data directory of any other cluster.
     pub cluster_id: Option<[u8; 16]>,
@@ -80,8 +81,8 @@ impl Config {
                 self.id
             )));
         }
-        if !matches!(self.peers.len(), 0 | 1 | 3 | 5) {
-            return refuse("a cluster has 1, 3 or 5 mons");
+        if let Some((id, address)) = self.peers.iter().find(|(_, address)| !pando_mon_client::is_address(address)) {
+            return Err(Error::Config(format!("`{address}` of mon {id} is no address of the form host:port")));
         }
         if self.cluster_id == Some([0; 16]) {
             return refuse("a cluster id must not be zero");

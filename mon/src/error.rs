@@ -68,6 +68,22 @@ pub enum Error {
         /// Highest format that this program knows.
         known: u32,
     },
+    /// The Raft group has committed a command that this program cannot decode (R56).
+    #[error(
+        "log entry {index} is a command that this pando-mon does not know, and skipping it would give this mon another \
+         cluster map than the others have: update this pando-mon to the version of the other mons. If it has that \
+         version, its data directory is damaged: remove the directory, start this mon, and run `pando mon replace`"
+    )]
+    UnknownCommand {
+        /// Index of the entry in the log.
+        index: u64,
+    },
+    /// The cluster uses features that this program does not know (R56).
+    #[error("the cluster uses feature level {0}, which this pando-mon does not know: update it")]
+    NewerFeatures(u32),
+    /// The cluster map cannot be recovered. The text has the cause and the cure.
+    #[error("{0}")]
+    Recovery(String),
     /// The data directory is damaged, or does not belong to a mon.
     #[error(
         "the data directory is damaged or no mon's: {0}; give this mon its own newest directory back. {after}",
@@ -76,8 +92,8 @@ pub enum Error {
     Damaged(String),
     /// The data directory is missing or empty, and there is no other mon to join. Only `--bootstrap` creates a cluster.
     #[error(
-        "there is no cluster in the data directory: start this mon with its own directory, or make a new cluster with \
-         `pando-mon --bootstrap` and the same flags"
+        "there is no cluster in the data directory: start this mon with its own directory; make a new cluster with \
+         `pando-mon --bootstrap` and the same flags; or, if the cluster has lost its mons, run `pando-mon --recover`"
     )]
     NoCluster,
     /// A cluster cannot be created, because the data directory already has one.
@@ -104,9 +120,9 @@ impl From<Error> for pando_proto::Error {
             }
             Error::Listen(_) | Error::InUse => Reason::Unavailable,
             Error::WrongCluster { .. } => Reason::WrongCluster,
-            Error::NewerFormat { .. } => Reason::NewerFormat,
+            Error::NewerFormat { .. } | Error::UnknownCommand { .. } | Error::NewerFeatures(_) => Reason::NewerFormat,
             Error::Damaged(_) => Reason::Corrupt,
-            Error::Directory { .. } | Error::Disk(_) | Error::NoCluster => Reason::Storage,
+            Error::Directory { .. } | Error::Disk(_) | Error::NoCluster | Error::Recovery(_) => Reason::Storage,
             Error::Raft(_) => Reason::Internal,
         };
         Self::new(reason, error.to_string())

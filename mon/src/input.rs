@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_cluster_map::reachability::Reporter;
-use pando_cluster_map::{ClusterMap, Command, CommandResult, ConfirmMember};
+use pando_cluster_map::{ClusterMap, Command, CommandResult, ConfirmMember, MapVersion};
 use pando_mon_client::Daemon;
-use pando_proto::mon::{Decision, DiskUsage, RankLoad, RankLoadOf, StoreReport};
+use pando_proto::mon::{DaemonVersion, Decision, DiskUsage, RankLoad, RankLoadOf, StoreReport, Version, Wait};
 use pando_proto::{ClientId, Error, OsdId};
 use raft::eraftpb::Message;
 use tokio::sync::oneshot;
 
 use crate::balancer::Hints;
+use crate::progress::ReportedWait;
 
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
@@ -33,9 +34,13 @@ pub(crate) enum Input {
     /// A linearizable read of the cluster map.
     Read { reply: Reply<Arc<ClusterMap>> },
     /// A heartbeat of a daemon, which asks for a lease.
-    Heartbeat { heartbeat: ReceivedHeartbeat, reply: Reply<HeartbeatReply> },
-    /// The OSDs that a client cannot reach.
-    ReportUnreachable { client: ClientId, osds: Vec<OsdId>, reply: Reply<()> },
+    Heartbeat { heartbeat: Box<ReceivedHeartbeat>, reply: Reply<HeartbeatReply> },
+    /// The OSDs that a client cannot reach, and its waits.
+    ReportOfClient { client: ClientId, osds: Vec<OsdId>, waits: Vec<Wait>, reply: Reply<()> },
+    /// The error with which a daemon has ended.
+    Failure { daemon: Daemon, message: String },
+    /// The address of a mon that has sent a message, and that this mon does not know.
+    Stranger { mon: u64, address: String },
     /// A question for the state that only the leader has.
     Status { reply: oneshot::Sender<Status> },
     /// A question for the newest decisions of the balancer. `limit` 0 asks for all.
@@ -74,6 +79,14 @@ pub(crate) struct ReceivedHeartbeat {
     pub(crate) store: Option<Box<StoreReport>>,
     /// The OSDs that the daemon cannot reach.
     pub(crate) unreachable: Box<[OsdId]>,
+    /// The program of the daemon.
+    pub(crate) version: Version,
+    /// The newest map of the daemon.
+    pub(crate) seen_map: Option<MapVersion>,
+    /// The oldest waits of the daemon.
+    pub(crate) waits: Vec<Wait>,
+    /// The time since the last message of any client. Only ranks report it.
+    pub(crate) client_silence: Duration,
 }
 
 /// The answer to a heartbeat.
@@ -90,7 +103,7 @@ pub(crate) struct HeartbeatReply {
 }
 
 /// The state that the leader has beside the map.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Status {
     /// The disk usage of each OSD.
     pub(crate) disks: BTreeMap<OsdId, DiskUsage>,
@@ -100,6 +113,14 @@ pub(crate) struct Status {
     pub(crate) mons: MonStates,
     /// Daemons and clients that cannot reach an OSD for longer than a lease.
     pub(crate) broken_links: Vec<(Reporter, OsdId)>,
+    /// The waits that daemons and clients report.
+    pub(crate) waits: Vec<ReportedWait>,
+    /// Daemons that get no lease for lack of progress.
+    pub(crate) suspended: Vec<Daemon>,
+    /// The errors with which daemons have ended.
+    pub(crate) failures: BTreeMap<Daemon, String>,
+    /// The programs of all daemons.
+    pub(crate) versions: Vec<DaemonVersion>,
 }
 
 /// State of the mons, as the leader knows it.

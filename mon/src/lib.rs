@@ -5,19 +5,23 @@
 //! | `config` | configuration of a mon |
 //! | `start` | start of a mon |
 //! | `bootstrap` | creation of a cluster |
+//! | `recovery` | continuation of a cluster that has lost its mons (R58) |
 //! | `registration` | registration of a started mon with its group |
 //! | `node` | the task that owns the Raft state, the cluster map and the leases |
 //! | `input` | requests to that task |
 //! | `storage` | superblock, Raft log, hard state and snapshot in redb |
 //! | `leases` | leases of all daemons, as the leader knows them (R13) |
+//! | `progress` | reported waits, and daemons that lose their lease for lack of progress (R59) |
+//! | `versions` | versions of the daemons, and the feature level (R56) |
 //! | `balancer` | load reports, moves, hints for ranks, and past decisions |
 //! | `reads` | linearizable reads |
-//! | `peers` | messages to the other mons |
+//! | `peers`, `addresses` | messages to the other mons, and the choice of their addresses |
 //! | `mon` | proposals and reads for the services, forwarded to the leader if needed |
 //! | `service/` | the gRPC services |
 
 #![forbid(unsafe_code)]
 
+mod addresses;
 mod balancer;
 mod bootstrap;
 mod config;
@@ -28,14 +32,18 @@ mod logger;
 mod mon;
 mod node;
 mod peers;
+mod progress;
 mod reads;
+mod recovery;
 mod registration;
 mod service;
 mod start;
 mod storage;
+mod versions;
 
 pub use bootstrap::bootstrap;
 pub use config::{Config, Storage};
 pub use error::Error;
 pub use pando_cluster_map::PoolSpec;
+pub use recovery::{Recovered, RecoveryOptions, recover};
 pub use start::{Handle, start};

@@ -1,11 +1,10 @@
 //! [`Mon`]: proposals and reads for the services. Another mon does them if it leads.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_cluster_map::{ClusterMap, Command, CommandResult};
+use pando_cluster_map::{ClusterMap, Command, CommandResult, FEATURE_LEVEL};
 use pando_mon_client::LEADER_HINT;
 use pando_proto::mon::ProposeRequest;
 use pando_proto::mon::raft_service_client::RaftServiceClient;
@@ -18,6 +17,7 @@ use tonic::transport::Channel;
 
 use crate::input::Input;
 use crate::node::Leadership;
+use crate::peers::Channels;
 
 /// Time limit for a proposal or read of a service. Clients repeat the call.
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -36,10 +36,10 @@ pub(crate) struct Mon {
     pub(crate) leadership: watch::Receiver<Leadership>,
     /// The id of the cluster. All bytes are 0 until the mon knows it.
     pub(crate) cluster: watch::Receiver<[u8; 16]>,
-    /// The connections to the other mons, by number.
-    pub(crate) channels: Arc<BTreeMap<u64, Channel>>,
-    /// The addresses of all mons, by number.
-    pub(crate) addresses: BTreeMap<u64, String>,
+    /// The connections to the other mons.
+    pub(crate) channels: watch::Receiver<Channels>,
+    /// The address at which others reach this mon.
+    pub(crate) address: String,
     /// The clock for the arrival of heartbeats.
     pub(crate) clock: Arc<dyn Clock>,
     /// The signal that stops this mon.
@@ -71,9 +71,9 @@ impl Mon {
         let deadline = Instant::now() + SERVICE_TIMEOUT;
         loop {
             let leader = self.leader(deadline).await?;
-            let result = match self.channels.get(&leader) {
+            let result = match self.channel_to(leader) {
                 None => self.propose_here(command.clone()).await,
-                Some(channel) => self.forward(channel.clone(), &command, deadline).await,
+                Some(channel) => self.forward(channel, &command, deadline).await,
             };
             match result {
                 Err(error) if error.reason == Reason::NotOwner && Instant::now() + LEADER_RETRY_DELAY < deadline => {
@@ -96,7 +96,12 @@ impl Mon {
         command: &Command,
         deadline: Instant,
     ) -> Result<CommandResult, Error> {
-        let request = ProposeRequest { cluster_id: self.cluster_id_bytes(), command: Bytes::from(command.to_bytes()) };
+        let request = ProposeRequest {
+            cluster_id: self.cluster_id_bytes(),
+            command: Bytes::from(command.to_bytes()),
+            feature_level: FEATURE_LEVEL,
+            map_epoch: self.map.borrow().epoch.0,
+        };
         let mut client = RaftServiceClient::new(channel);
         let called = self.wait_for_leader_answer(client.propose(request));
         let called = tokio::time::timeout_at(deadline, called).await.map_err(|_| no_answer())?;
@@ -106,7 +111,6 @@ impl Mon {
 
     /// Waits for an answer of the leader. Returns an error when another mon leads, because the former leader may never
     /// answer.
-    /// again.
     pub(crate) async fn wait_for_leader_answer<T>(
         &self,
         call: impl Future<Output = Result<T, Status>>,
@@ -136,7 +140,13 @@ impl Mon {
 
     /// The connection to the leader. `None` if this mon leads or there is no leader.
     pub(crate) fn remote_leader(&self) -> Option<Channel> {
-        self.channels.get(&self.leadership.borrow().leader).cloned()
+        let leader = self.leadership.borrow().leader;
+        self.channel_to(leader)
+    }
+
+    /// The connection to another mon.
+    pub(crate) fn channel_to(&self, mon: u64) -> Option<Channel> {
+        self.channels.borrow().get(&mon).map(|(_, channel)| channel.clone())
     }
 
     /// Returns the cluster map after a linearizable read.
@@ -185,7 +195,7 @@ impl Mon {
         let leader = self.leadership.borrow().leader;
         if error.reason == Reason::NotOwner
             && leader != self.id
-            && let Some(address) = self.addresses.get(&leader).and_then(|address| address.parse().ok())
+            && let Some(address) = self.channels.borrow().get(&leader).and_then(|(address, _)| address.parse().ok())
         {
             status.metadata_mut().insert(LEADER_HINT, address);
         }

@@ -5,6 +5,7 @@
 
 mod apply;
 mod check;
+mod heartbeat;
 mod members;
 mod raft_state;
 mod request;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_cluster_map::reachability::Reachability;
-use pando_cluster_map::{ClusterMap, CommandResult};
+use pando_cluster_map::{ClusterMap, CommandResult, FEATURE_LEVEL};
 use pando_mon_client::Daemon;
 use pando_proto::{Error, Reason};
 use pando_rpc::{Clock, Shutdown};
@@ -23,12 +24,16 @@ use raft::{RawNode, SnapshotStatus, StateRole};
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
+pub(crate) use self::apply::decode_entry;
+use crate::addresses::Addresses;
 use crate::balancer::Balancer;
 use crate::input::{Input, Reply, Status};
 use crate::leases::Leases;
 use crate::peers::Peers;
+use crate::progress::Progress;
 use crate::reads::{Reads, Waiter};
 use crate::storage::{Position, RaftStorage};
+use crate::versions::Versions;
 
 /// Largest number of inputs that wait for the node.
 pub(crate) const MAX_QUEUED_INPUTS: usize = 4096;
@@ -69,6 +74,7 @@ pub(crate) struct NodeParts {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) storage: RaftStorage,
     pub(crate) peers: Peers,
+    pub(crate) addresses: Addresses,
     pub(crate) map: watch::Sender<Arc<ClusterMap>>,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) cluster: watch::Sender<[u8; 16]>,
@@ -88,6 +94,8 @@ pub(crate) struct Node {
     clock: Arc<dyn Clock>,
     /// The queues for messages to the other mons.
     peers: Peers,
+    /// The addresses of the other mons.
+    addresses: Addresses,
     /// The sender that gives each new map to the services.
     published: watch::Sender<Arc<ClusterMap>>,
     /// The sender that gives each change of the leadership to the services.
@@ -116,6 +124,14 @@ pub(crate) struct Node {
     balancer: Balancer,
     /// The reports about OSDs that cannot be reached. Only the leader's are valid.
     reachability: Reachability,
+    /// The reported waits and the stalled daemons. Only the leader's are valid.
+    progress: Progress,
+    /// The versions of OSDs and ranks. Only the leader's are valid.
+    versions: Versions,
+    /// The errors with which daemons have ended, as far as they were reported to this mon.
+    failures: BTreeMap<Daemon, String>,
+    /// The last term in which this mon has proposed the beginning of an era (R57).
+    era_term: u64,
     /// The term in which this mon leads. `None` while another mon leads.
     leading: Option<u64>,
     /// The state of the group's members that is not in the map.
@@ -154,6 +170,7 @@ impl Node {
             election_seed: parts.election_seed,
             clock: parts.clock,
             peers: parts.peers,
+            addresses: parts.addresses,
             published: parts.map,
             leadership: parts.leadership,
             cluster: parts.cluster,
@@ -168,11 +185,16 @@ impl Node {
             leases: Leases::default(),
             balancer: Balancer::default(),
             reachability: Reachability::default(),
+            progress: Progress::default(),
+            versions: Versions::default(),
+            failures: BTreeMap::new(),
+            era_term: 0,
             leading: None,
             members: members::Members::default(),
             last_refusal: None,
         };
         node.leases.observe_map(&node.map, node.clock.boottime());
+        node.connect_peers();
         node.seed_election_timeout();
         if node.raw.raft.prs().conf().voters().ids().len() == 1 && node.raw.raft.promotable() {
             // This mon is the only voter, and need not wait for an election timeout.
@@ -214,9 +236,11 @@ impl Node {
             self.raw.tick();
         }
         self.seed_election_timeout();
+        self.connect_peers();
         self.ask_peers();
         self.reads.tick();
         self.reachability.expire(now, &self.map);
+        self.progress.expire(now);
         if self.is_ready_leader() {
             for (daemon, command) in self.leases.due_commands(now, &self.map) {
                 let command = self.with_assignments(command);
@@ -227,6 +251,14 @@ impl Node {
                 self.propose(&command, None);
             }
             for command in self.balancer.due_commands(now, self.clock.wall_nanos(), &self.map) {
+                self.propose(&command, None);
+            }
+            // Pending commands may register daemons whose versions are not known yet.
+            if self.map.feature_level < FEATURE_LEVEL
+                && self.pending.is_empty()
+                && let Some(command) = self.versions.due_command(&self.map, &self.peers.versions())
+            {
+                tracing::info!("all daemons are updated: the feature level rises");
                 self.propose(&command, None);
             }
             self.promote_learners();
@@ -241,17 +273,15 @@ impl Node {
             Input::Propose { command, reply } => self.on_propose(&command, reply),
             Input::Read { reply } => self.wait_for_read(Waiter::Map(reply)),
             Input::Heartbeat { heartbeat, reply } => self.wait_for_read(Waiter::Heartbeat(heartbeat, reply)),
-            Input::ReportUnreachable { client, osds, reply } => drop(reply.send(self.report_client(client, &osds))),
-            Input::Status { reply } => {
-                let disks = self.leases.disks().clone();
-                let broken_links = self.broken_links();
-                let _ = reply.send(Status {
-                    disks,
-                    stores: self.leases.stores.clone(),
-                    mons: self.mon_states(),
-                    broken_links,
-                });
+            Input::ReportOfClient { client, osds, waits, reply } => {
+                let _ = reply.send(self.report_client(client, &osds, &waits));
             }
+            Input::Failure { daemon, message } => drop(self.failures.insert(daemon, message)),
+            Input::Stranger { mon, address } => {
+                self.addresses.add_stranger(mon, address);
+                self.connect_peers();
+            }
+            Input::Status { reply } => drop(reply.send(self.status())),
             Input::Decisions { limit, reply } => drop(reply.send(self.balancer.decisions(limit))),
             Input::Loads { reply } => drop(reply.send(self.balancer.loads(self.clock.boottime()))),
             Input::MonUnreachable(mon) => {
@@ -265,6 +295,19 @@ impl Node {
                     self.raw.report_snapshot(raft_id, status);
                 }
             }
+        }
+    }
+
+    fn status(&self) -> Status {
+        Status {
+            disks: self.leases.disks().clone(),
+            stores: self.leases.stores.clone(),
+            mons: self.mon_states(),
+            broken_links: self.broken_links(),
+            waits: self.progress.waits().collect(),
+            suspended: self.progress.suspended(self.clock.boottime()),
+            failures: self.failures.clone(),
+            versions: self.versions.list(&self.map, &self.peers.versions()),
         }
     }
 

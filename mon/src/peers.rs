@@ -5,18 +5,18 @@
 //! knows whether the snapshot arrived. So all code that drops messages looks for snapshots.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use pando_cluster_map::FEATURE_LEVEL;
 use pando_proto::mon::raft_service_client::RaftServiceClient;
-use pando_proto::mon::{DeliverRequest, GetRaftStateRequest};
+use pando_proto::mon::{DeliverRequest, GetRaftStateRequest, Version};
 use pando_proto::{MAX_MESSAGE_BYTES, Reason};
-use pando_rpc::Shutdown;
+use pando_rpc::{Keepalive, Net, Shutdown};
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 use crate::input::{Input, RaftState};
@@ -31,17 +31,30 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause after a failed call. It limits the cost of a mon that is down.
 const PEER_RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// The addresses of the other mons with their connections, by number.
+pub(crate) type Channels = Arc<BTreeMap<u64, (String, Channel)>>;
+
 struct Peer {
+    address: String,
+    channel: Channel,
+    /// The queue of the task. The task ends when this sender is dropped.
     queue: mpsc::Sender<Message>,
     question: Arc<Notify>,
-    problem: Problem,
+    last_call: LastCall,
 }
 
-/// Error of the last call to a mon. `None` after a success, `Some(None)` if the mon gave no reason.
-type Problem = Arc<Mutex<Option<Option<String>>>>;
+/// Outcome of a call: the version of the mon, or the reason for its refusal if the mon gave one.
+type Outcome = Result<Version, Option<String>>;
+/// Outcome of the last call to a mon. `None` before the first call.
+type LastCall = Arc<Mutex<Option<Outcome>>>;
 
 /// The queues for all other mons.
-pub(crate) struct Peers(BTreeMap<u64, Peer>);
+pub(crate) struct Peers {
+    senders: Senders,
+    peers: BTreeMap<u64, Peer>,
+    /// The sender that gives the connections to the services.
+    channels: watch::Sender<Channels>,
+}
 
 /// State that the tasks of all mons share.
 #[derive(Clone)]
@@ -50,36 +63,70 @@ pub(crate) struct Senders {
     pub(crate) id: u64,
     /// Raft id of this mon's data directory.
     pub(crate) raft_id: u64,
-    pub(crate) channels: Arc<BTreeMap<u64, Channel>>,
+    /// Address of this mon.
+    pub(crate) address: String,
+    pub(crate) net: Arc<dyn Net>,
     pub(crate) cluster: watch::Receiver<[u8; 16]>,
     pub(crate) inputs: mpsc::Sender<Input>,
     pub(crate) shutdown: Shutdown,
 }
 
-impl Peers {
-    /// Starts a task for each channel.
-    pub(crate) fn spawn(senders: &Senders, tasks: &mut JoinSet<()>) -> Self {
-        let start = |(id, channel): (&u64, &Channel)| {
-            let (queue, receiver) = mpsc::channel(MAX_QUEUED_MESSAGES);
-            let problem = Problem::default();
-            let question = Arc::new(Notify::new());
-            let sender = Sender {
-                to: *id,
-                client: RaftServiceClient::new(channel.clone()).max_encoding_message_size(MAX_MESSAGE_BYTES),
-                senders: senders.clone(),
-                question: Arc::clone(&question),
-                problem: Arc::clone(&problem),
-            };
-            tasks.spawn(sender.run(receiver));
-            (*id, Peer { queue, question, problem })
+impl Peer {
+    /// Starts the task for a mon. `None` if the address is invalid.
+    fn spawn(to: u64, address: &str, senders: &Senders) -> Option<Self> {
+        let channel = pando_rpc::channel_with(&senders.net, address, Keepalive::DAEMON).ok()?;
+        let (queue, receiver) = mpsc::channel(MAX_QUEUED_MESSAGES);
+        let last_call = LastCall::default();
+        let question = Arc::new(Notify::new());
+        let sender = Sender {
+            to,
+            client: RaftServiceClient::new(channel.clone()).max_encoding_message_size(MAX_MESSAGE_BYTES),
+            senders: senders.clone(),
+            question: Arc::clone(&question),
+            last_call: Arc::clone(&last_call),
         };
-        Self(senders.channels.iter().map(start).collect())
+        tokio::spawn(sender.run(receiver));
+        Some(Self { address: address.to_owned(), channel, queue, question, last_call })
+    }
+
+    fn last_call(&self) -> Option<Outcome> {
+        self.last_call.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl Peers {
+    /// Creates the queues without any mon.
+    pub(crate) fn new(senders: Senders) -> Self {
+        Self { senders, peers: BTreeMap::new(), channels: watch::Sender::default() }
+    }
+
+    /// Returns a receiver of the connections.
+    pub(crate) fn channels(&self) -> watch::Receiver<Channels> {
+        self.channels.subscribe()
+    }
+
+    /// Starts and ends tasks, so that there is one for each of these mons and addresses.
+    pub(crate) fn connect(&mut self, addresses: &BTreeMap<u64, &str>) {
+        let present = self.peers.iter().map(|(id, peer)| (*id, peer.address.as_str()));
+        if present.eq(addresses.iter().map(|(id, address)| (*id, *address))) {
+            return;
+        }
+        self.peers.retain(|id, peer| addresses.get(id) == Some(&peer.address.as_str()));
+        for (id, address) in addresses {
+            if !self.peers.contains_key(id)
+                && let Some(peer) = Peer::spawn(*id, address, &self.senders)
+            {
+                self.peers.insert(*id, peer);
+            }
+        }
+        let channels = self.peers.iter().map(|(id, peer)| (*id, (peer.address.clone(), peer.channel.clone())));
+        self.channels.send_replace(Arc::new(channels.collect()));
     }
 
     /// Queues a message for a mon. Returns false if the message was dropped.
     #[must_use]
     pub(crate) fn send(&self, mon: u64, message: Message) -> bool {
-        let is_queued = self.0.get(&mon).is_some_and(|peer| peer.queue.try_send(message).is_ok());
+        let is_queued = self.peers.get(&mon).is_some_and(|peer| peer.queue.try_send(message).is_ok());
         if !is_queued {
             tracing::debug!(mon, "a message to another mon was dropped: its queue is full");
         }
@@ -88,15 +135,20 @@ impl Peers {
 
     /// Asks a mon for its state in the Raft group. The node gets the answer as [`Input::PeerState`], unless it gets lost.
     pub(crate) fn ask_state(&self, mon: u64) {
-        if let Some(peer) = self.0.get(&mon) {
+        if let Some(peer) = self.peers.get(&mon) {
             peer.question.notify_one();
         }
     }
 
     /// Mons that did not accept the last message, with their reason if they gave one.
     pub(crate) fn unreachable(&self) -> BTreeMap<u64, Option<String>> {
-        let problem = |peer: &Peer| peer.problem.lock().ok().and_then(|problem| problem.clone());
-        self.0.iter().filter_map(|(id, peer)| Some((*id, problem(peer)?))).collect()
+        self.peers.iter().filter_map(|(id, peer)| Some((*id, peer.last_call()?.err()?))).collect()
+    }
+
+    /// The versions of this mon, and of the mons that accepted the last message.
+    pub(crate) fn versions(&self) -> BTreeMap<u64, Version> {
+        let others = self.peers.iter().filter_map(|(id, peer)| Some((*id, peer.last_call()?.ok()?)));
+        others.chain([(self.senders.id, pando_mon_client::version())]).collect()
     }
 }
 
@@ -107,7 +159,7 @@ struct Sender {
     senders: Senders,
     /// Notified when the node asks for the state of the mon.
     question: Arc<Notify>,
-    problem: Problem,
+    last_call: LastCall,
 }
 
 impl Sender {
@@ -138,13 +190,13 @@ impl Sender {
                 }
             }
             let (batch, mut has_snapshot) = take_batch(&mut waiting);
-            let problem = self.send_batch(batch).await.err();
-            let sent = problem.is_none();
+            let outcome = self.send_batch(batch).await;
+            let sent = outcome.is_ok();
             if !sent {
                 // The other messages of this batch are dropped too.
                 has_snapshot |= waiting.drain(..).any(|message| is_snapshot(&message));
             }
-            self.report_result(problem, has_snapshot).await;
+            self.report_result(outcome, has_snapshot).await;
             if !sent {
                 tokio::time::sleep(PEER_RETRY_DELAY).await;
             }
@@ -175,14 +227,20 @@ impl Sender {
     /// Sends messages in one call.
     ///
     /// Errors: the mon did not accept the messages. The error has the reason if the mon gave one.
-    async fn send_batch(&mut self, messages: Vec<Bytes>) -> Result<(), Option<String>> {
-        let request = DeliverRequest { cluster_id: self.cluster_id(), messages, mon_id: self.senders.id };
+    async fn send_batch(&mut self, messages: Vec<Bytes>) -> Outcome {
+        let request = DeliverRequest {
+            cluster_id: self.cluster_id(),
+            messages,
+            mon_id: self.senders.id,
+            feature_level: FEATURE_LEVEL,
+            address: self.senders.address.clone(),
+        };
         let call = self.client.deliver(request);
         match tokio::time::timeout(CALL_TIMEOUT, call).await {
-            Ok(Ok(_)) => Ok(()),
+            Ok(Ok(answer)) => Ok(answer.into_inner().version.unwrap_or_default()),
             Ok(Err(status)) => {
                 let error = pando_proto::Error::from_tonic(&status);
-                let is_refusal = matches!(error.reason, Reason::WrongCluster | Reason::Corrupt);
+                let is_refusal = matches!(error.reason, Reason::WrongCluster | Reason::Corrupt | Reason::NewerFormat);
                 if error.reason == Reason::WrongCluster {
                     tracing::error!(mon = self.to, %error, "another mon refuses this one");
                 } else {
@@ -195,11 +253,9 @@ impl Sender {
     }
 
     /// Reports the result of a call to the node.
-    async fn report_result(&self, problem: Option<Option<String>>, has_snapshot: bool) {
-        let sent = problem.is_none();
-        if let Ok(mut last) = self.problem.lock() {
-            *last = problem;
-        }
+    async fn report_result(&self, outcome: Outcome, has_snapshot: bool) {
+        let sent = outcome.is_ok();
+        *self.last_call.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome);
         if has_snapshot {
             // Raft sends nothing to this mon until it knows the result, so this report must not be lost.
             let _ = self.senders.inputs.send(Input::SnapshotSent { to: self.to, arrived: sent }).await;

@@ -20,7 +20,7 @@ pub(crate) enum Waiter {
     /// A read of the map.
     Map(Reply<Arc<ClusterMap>>),
     /// A heartbeat, which gets a lease after the confirmation (R13).
-    Heartbeat(ReceivedHeartbeat, Reply<HeartbeatReply>),
+    Heartbeat(Box<ReceivedHeartbeat>, Reply<HeartbeatReply>),
 }
 
 impl Waiter {

@@ -1,5 +1,6 @@
 //! Registration of a started mon with its group: admission of a new data directory, and the mon's address (R45).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_cluster_map::{Command, MonDirectory, SetMon};
@@ -22,7 +23,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Keeps this data directory and this address in the cluster map. Does not end, because an administrator may replace a
 /// mon that is running but unreachable.
 pub(crate) async fn keep_registered(mon: &Mon, raft_id: u64) {
-    let own_address = &mon.addresses[&mon.id];
+    let own_address = &mon.address;
     let mut refusals: u64 = 0;
     loop {
         // A mon without a map has not joined yet. A mon that was replaced cannot read the map. Both ask for admission.
@@ -57,7 +58,8 @@ pub(crate) async fn keep_registered(mon: &Mon, raft_id: u64) {
 async fn ask_for_admission(mon: &Mon, raft_id: u64) -> Result<(), Error> {
     let command = Command::AdmitMon(MonDirectory { id: mon.id, raft_id });
     let mut answer = Err(Error::new(Reason::Unavailable, "no other mon answers"));
-    for channel in mon.channels.values() {
+    let channels = Arc::clone(&mon.channels.borrow());
+    for (_, channel) in channels.values() {
         match mon.forward(channel.clone(), &command, Instant::now() + ANSWER_TIMEOUT).await {
             Ok(_) => return Ok(()),
             Err(error) if error.reason == Reason::NotOwner => {}

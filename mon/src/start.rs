@@ -1,15 +1,15 @@
 //! Start of a mon: opens its storage, and starts its node and services.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use pando_cluster_map::ClusterMap;
-use pando_rpc::{Clock, Env, Keepalive, Listener, Shutdown};
+use pando_rpc::{Clock, Env, Listener, Shutdown};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
+use crate::addresses::Addresses;
 use crate::mon::Mon;
 use crate::node::{Leadership, MAX_QUEUED_INPUTS, Node, NodeParts};
 use crate::peers::{Peers, Senders};
@@ -49,13 +49,11 @@ async fn start_mon(mut config: Config, env: Env) -> Result<Handle, Error> {
     let listener = pando_rpc::bind(&env.net, config.listen).await.map_err(Error::Listen)?;
     let address = listener.local;
     let advertised = advertised(&config, address)?;
-    let mut addresses = config.peers.clone();
-    addresses.insert(config.id, advertised);
     let data = std::mem::replace(&mut config.data, Storage::Dir(std::path::PathBuf::new()));
     let storage = RaftStorage::open(&config, data, || new_raft_id(&config, &*env.clock))?;
     let raft_id = storage.raft_id();
     let mut tasks = JoinSet::new();
-    let (mon, node, inputs) = assemble(&config, storage, addresses, &env, &mut tasks)?;
+    let (mon, node, inputs) = assemble(&config, storage, advertised, &env)?;
     let stop = StopAtEnd(env.shutdown.clone());
     tasks.spawn(async move {
         if let Err(error) = node.run(inputs, stop.0.clone()).await {
@@ -77,7 +75,7 @@ impl Drop for StopAtEnd {
 }
 
 /// The address that other processes use for this mon.
-fn advertised(config: &Config, bound: SocketAddr) -> Result<String, Error> {
+pub(crate) fn advertised(config: &Config, bound: SocketAddr) -> Result<String, Error> {
     let named = config.advertise.as_ref().or_else(|| config.peers.get(&config.id));
     match named {
         Some(address) => Ok(address.clone()),
@@ -102,33 +100,24 @@ pub(crate) fn new_raft_id(config: &Config, clock: &dyn Clock) -> u64 {
 
 type MonParts = (Arc<Mon>, Node, mpsc::Receiver<crate::input::Input>);
 
-/// Connects the parts of a mon, and starts the tasks that send messages to the other mons.
-fn assemble(
-    config: &Config,
-    storage: RaftStorage,
-    addresses: BTreeMap<u64, String>,
-    env: &Env,
-    tasks: &mut JoinSet<()>,
-) -> Result<MonParts, Error> {
+/// Connects the parts of a mon that has this address.
+fn assemble(config: &Config, storage: RaftStorage, address: String, env: &Env) -> Result<MonParts, Error> {
     let (inputs, receiver) = mpsc::channel(MAX_QUEUED_INPUTS);
     let (_, stored) = storage.applied();
     let (map_sender, map) = watch::channel::<Arc<ClusterMap>>(stored);
     let (leadership_sender, leadership) = watch::channel(Leadership::default());
     let (cluster_sender, cluster) = watch::channel(storage.cluster_id().unwrap_or_default());
-    let others = addresses.iter().filter(|(id, _)| **id != config.id);
-    let connect = |(id, address): (&u64, &String)| {
-        pando_rpc::channel_with(&env.net, address, Keepalive::DAEMON).map(|channel| (*id, channel))
-    };
-    let channels = others.map(connect).collect::<Result<BTreeMap<_, _>, _>>();
-    let channels = Arc::new(channels.map_err(|error| Error::Config(error.to_string()))?);
     let senders = Senders {
         id: config.id,
         raft_id: storage.raft_id(),
-        channels: Arc::clone(&channels),
+        address: address.clone(),
+        net: Arc::clone(&env.net),
         cluster: cluster.clone(),
         inputs: inputs.clone(),
         shutdown: env.shutdown.clone(),
     };
+    let peers = Peers::new(senders);
+    let channels = peers.channels();
     let parts = NodeParts {
         id: config.id,
         tick: config.tick,
@@ -136,7 +125,8 @@ fn assemble(
         election_seed: config.election_seed,
         clock: Arc::clone(&env.clock),
         storage,
-        peers: Peers::spawn(&senders, tasks),
+        peers,
+        addresses: Addresses::new(config.peers.clone()),
         map: map_sender,
         leadership: leadership_sender,
         cluster: cluster_sender,
@@ -149,7 +139,7 @@ fn assemble(
         leadership,
         cluster,
         channels,
-        addresses,
+        address,
         clock: Arc::clone(&env.clock),
         shutdown: env.shutdown.clone(),
     };

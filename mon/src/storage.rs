@@ -8,7 +8,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, FEATURE_LEVEL, Feature};
 use pando_rpc::directory::{create_data_directory, sync};
 use prost::Message as _;
 use protobuf::Message as _;
@@ -22,10 +22,11 @@ use crate::{Config, Error, Storage};
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 /// Log entries by index.
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
-const DATABASE_FILE: &str = "mon.redb";
+pub(crate) const DATABASE_FILE: &str = "mon.redb";
 const MAGIC: &[u8] = b"pando-mon";
-/// Version of the format of the superblock and all tables.
-const FORMAT_VERSION: u32 = 1;
+/// Version of the format of the superblock and all tables. Format 2 is format 1 with a feature level above 0. Programs
+/// without feature levels would skip the commands that they do not know; they refuse format 2 (R56).
+const FORMAT_VERSION: u32 = 2;
 /// Index and term at which the log of a new group begins.
 const FIRST_POSITION: u64 = 1;
 
@@ -41,6 +42,9 @@ struct Superblock {
     /// `mon_id`.
     #[prost(uint64, tag = "3")]
     raft_id: u64,
+    /// The highest feature level of a map that this mon has applied.
+    #[prost(uint32, tag = "4")]
+    feature_level: u32,
 }
 
 /// The newest snapshot: the state after one log entry.
@@ -178,7 +182,32 @@ impl RaftStorage {
             truncated_term: FIRST_POSITION,
             learners: Vec::new(),
         };
-        format(&database, &superblock(config, Some(map.cluster_id), raft_id), &record)
+        let superblock = superblock(config, Some(map.cluster_id), raft_id);
+        format(&database, &Superblock { feature_level: map.feature_level, ..superblock }, &record)
+    }
+
+    /// Reads the newest map that a data directory knows to be committed. `None` if the directory has no cluster.
+    ///
+    /// Errors: the directory is in use or damaged.
+    pub(crate) fn read_committed_map(dir: &std::path::Path) -> Result<Option<ClusterMap>, Error> {
+        let data = Storage::Dir(dir.to_owned());
+        if is_missing(&data) {
+            return Ok(None);
+        }
+        let database = open_database(data)?;
+        if is_unformatted(&database)? {
+            return Ok(None);
+        }
+        let storage = Self::load(database)?;
+        let mut map = ClusterMap::clone(&storage.map);
+        let committed = storage.applied.index + 1..=storage.hard_state.commit;
+        for entry in storage.log.iter().filter(|entry| committed.contains(&entry.index)) {
+            if let Some(command) = crate::node::decode_entry(entry)?.command {
+                // A command that failed for the group fails here too.
+                let _ = map.apply(&command);
+            }
+        }
+        Ok(map.exists().then_some(map))
     }
 
     /// Reads the whole state from the database.
@@ -224,6 +253,9 @@ impl RaftStorage {
 
     /// Checks that the directory belongs to the configured mon, cluster and group.
     fn check(&self, config: &Config) -> Result<(), Error> {
+        if self.superblock.feature_level > FEATURE_LEVEL {
+            return Err(Error::NewerFeatures(self.superblock.feature_level));
+        }
         if self.superblock.mon_id != config.id {
             return Err(Error::WrongMon { found: self.superblock.mon_id, wanted: config.id });
         }
@@ -238,7 +270,9 @@ impl RaftStorage {
             // The directory is older than Raft ids and has no snapshot with a map, or the mon has not joined yet.
             self.conf_state.voters.clone()
         };
-        if !members.is_empty() && members != config.members() {
+        // If mons can be added and removed, the configuration may name those of another time.
+        let is_fixed = self.superblock.feature_level == 0 && !self.map.supports(Feature::MonChanges);
+        if is_fixed && !members.is_empty() && members != config.members() {
             return Err(Error::OtherMembers { found: members, wanted: config.members() });
         }
         Ok(())
@@ -254,9 +288,13 @@ impl RaftStorage {
         self.superblock.cluster_id.as_slice().try_into().ok()
     }
 
-    /// Binds the directory to a cluster.
-    pub(crate) fn set_cluster_id(&mut self, id: [u8; 16]) -> Result<(), Error> {
-        self.superblock.cluster_id = id.to_vec();
+    /// Binds the directory to the cluster and to the feature level of a map, unless that was done before.
+    pub(crate) fn bind(&mut self, map: &ClusterMap) -> Result<(), Error> {
+        if self.cluster_id() == Some(map.cluster_id) && self.superblock.feature_level >= map.feature_level {
+            return Ok(());
+        }
+        self.superblock.cluster_id = map.cluster_id.to_vec();
+        self.superblock.feature_level = self.superblock.feature_level.max(map.feature_level);
         let transaction = self.database.begin_write()?;
         transaction.open_table(META)?.insert("superblock", write_superblock(&self.superblock).as_slice())?;
         transaction.commit()?;
@@ -444,7 +482,8 @@ impl SnapshotRecord {
 }
 
 fn superblock(config: &Config, cluster_id: Option<[u8; 16]>, raft_id: u64) -> Superblock {
-    Superblock { mon_id: config.id, cluster_id: cluster_id.map(|id| id.to_vec()).unwrap_or_default(), raft_id }
+    let cluster_id = cluster_id.map(|id| id.to_vec()).unwrap_or_default();
+    Superblock { mon_id: config.id, cluster_id, raft_id, feature_level: 0 }
 }
 
 /// Returns whether the data directory does not exist or has no database.
@@ -481,7 +520,8 @@ fn encode(message: &impl protobuf::Message) -> Result<Vec<u8>, Error> {
 }
 
 fn write_superblock(superblock: &Superblock) -> Vec<u8> {
-    [MAGIC, &FORMAT_VERSION.to_le_bytes(), &superblock.encode_to_vec()].concat()
+    let format = if superblock.feature_level == 0 { 1 } else { FORMAT_VERSION };
+    [MAGIC, &format.to_le_bytes(), &superblock.encode_to_vec()].concat()
 }
 
 fn read_superblock(bytes: &[u8]) -> Result<Superblock, Error> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use pando_cluster_map::ClusterMap;
-use pando_mon_client::{Daemon, MonClient};
+use pando_mon_client::{Daemon, MonClient, OsdReport};
 use pando_proto::mon::RegisterOsdRequest;
 use pando_proto::{Error, OsdId, Reason};
 use pando_rpc::{Env, Lease};
@@ -23,6 +23,7 @@ use crate::engine_io::EngineIo;
 use crate::links::Links;
 use crate::pg::MapView;
 use crate::pgs::{Osd, REQUEST_MEMORY_KIB};
+use crate::saved_map::{self, MapSaver};
 use crate::services;
 use crate::space::Space;
 
@@ -121,16 +122,30 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     let space = Arc::new(Space::new(usage, config.full_ratio_percent, disk_id(&config)));
 
     let mon = MonClient::new(Arc::clone(&env.net), config.mons.clone())?;
-    // An OSD that cannot use the bucket must not get placement groups.
-    let map = mon.get_map(pando_proto::Epoch(0)).await?;
+    let saved = saved_map::load(&*engine)?;
+    let stored = disk.reads.run(|engine| engine.pgs()).await.map_err(storage_error)?;
+    let map = saved_map::fetch_map(&mon, directory.uuid(), saved.as_ref()).await?;
+    // The mons refuse the registration of another cluster's OSD.
     if directory.cluster().or(config.cluster).is_none_or(|own| own == map.cluster_id) {
+        if saved.is_none() {
+            saved_map::check_known(&map, directory.uuid(), &stored)?;
+        }
+        // An OSD that cannot use the bucket must not get placement groups.
         bucket::check_at_start(&config, &map, directory.uuid()).await?;
     }
     let advertised = config.advertise.clone().unwrap_or_else(|| address.to_string());
-    let registered = mon.register_osd(registration(&config, &directory, advertised, usage.total_bytes)).await?;
+    let mut request = registration(&config, &directory, advertised, usage.total_bytes);
+    request.seen_map = saved.as_ref().map(|saved| saved.version().to_proto());
+    let registered = mon.register_osd(request).await?;
     bind_to_cluster(&config, &directory, &registered.cluster_id)?;
     let map = registered.map.as_ref().ok_or_else(|| Error::new(Reason::Internal, "the mon sent no map"))?;
     let map = Arc::new(ClusterMap::from_proto(map)?);
+    // Older mons do not compare the maps.
+    if let Some(saved) = &saved {
+        map.check_continues(saved.version(), "this OSD")?;
+    }
+    let mut saver = MapSaver::default();
+    saver.save(&disk, &map).await;
     let me = OsdId(registered.osd_id);
     let lease = Arc::new(Lease::new(Arc::clone(&env.clock)));
 
@@ -154,7 +169,6 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         pgs: dashmap::DashMap::default(),
         view: Mutex::new(MapView::new(Arc::clone(&map))),
     });
-    let stored = osd.disk.reads.run(|engine| engine.pgs()).await.map_err(storage_error)?;
     // Leftover copies are opened too, so that their content is deleted.
     stored.into_iter().for_each(|pg| drop(osd.open(pg)));
     osd.map_changed(MapView::new(map)).await;
@@ -163,14 +177,15 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         let osd = Arc::clone(&asked);
         tokio::spawn(async move { osd.remove_unreachable(members).await });
     };
-    let usage = Arc::new(move || space.report());
+    let watched = osd.disk.clone();
+    let usage = Arc::new(move || OsdReport { disk: space.report(), disk_wait: watched.stalled_for() });
     mon.heartbeat_osd(me, registered.incarnation, lease, &env, usage, Arc::new(removals));
 
     let routes = services::routes(&osd).await;
     let failure = Arc::clone(&osd.failure);
     let stopped = tokio::spawn(async move {
         let serving = tokio::spawn(pando_rpc::serve(listener, routes, env.shutdown.clone()));
-        let following = tokio::spawn(follow_map(Arc::clone(&osd)));
+        let following = tokio::spawn(follow_map(Arc::clone(&osd), saver));
         let watching = tokio::spawn(watch_space(Arc::clone(&osd)));
         tokio::select! {
             biased;
@@ -179,7 +194,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         }
         // The OSD refuses everything from here on, before the mon may give its work to others (R13).
         osd.lease.give_up();
-        let release = osd.mon.release_lease(Daemon::Osd(osd.me), registered.incarnation);
+        let release = osd.mon.release_lease_after(osd.failure.get(), Daemon::Osd(osd.me), registered.incarnation);
         if let Ok(Err(error)) = tokio::time::timeout(LEASE_RELEASE_TIMEOUT, release).await {
             tracing::debug!(%error, "the lease was not given back: the mon waits for its end");
         }
@@ -207,6 +222,7 @@ fn registration(config: &Config, directory: &Directory, address: String, total_b
         weight: config.weight,
         total_bytes,
         weighs_nothing: config.weight == 0,
+        ..RegisterOsdRequest::default()
     }
 }
 
@@ -221,15 +237,16 @@ fn bind_to_cluster(config: &Config, directory: &Directory, cluster: &Bytes) -> R
     directory.set_cluster(cluster).map_err(|error| storage_error(error.into()))
 }
 
-async fn follow_map(osd: Arc<Osd>) {
+async fn follow_map(osd: Arc<Osd>, mut saver: MapSaver) {
     let stopped = osd.shutdown.clone();
-    let mut map = osd.map.clone();
-    // Maps may have arrived before this task began.
-    osd.map_changed(MapView::new(map.current())).await;
+    let mut maps = osd.map.clone();
     let following = async {
+        // Maps may have arrived before this task began.
+        let mut map = maps.current();
         loop {
-            let newer = map.changed().await;
-            osd.map_changed(MapView::new(newer)).await;
+            saver.save(&osd.disk, &map).await;
+            osd.map_changed(MapView::new(map)).await;
+            map = maps.changed().await;
         }
     };
     tokio::select! {

@@ -1,6 +1,7 @@
 //! [`EngineIo`]: the commit queue and the read threads of one engine.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use pando_proto::{Error, PgId, Reason};
@@ -30,6 +31,11 @@ impl EngineIo {
         }
         let reads = ReadPool::threaded(engine, read_threads)?;
         Ok(Self { commits: GroupCommit::threaded(Arc::clone(engine), Limits::default(), reads.counter())?, reads })
+    }
+
+    /// Returns the time for which the engine has completed no commit, or no read, although it had one to do (R59).
+    pub fn stalled_for(&self) -> Duration {
+        self.commits.committing_for().max(self.reads.blocked_for())
     }
 
     /// Commits changes that do not come from the core of a placement group.

@@ -22,6 +22,7 @@ mod engine_io;
 mod links;
 mod pg;
 mod pgs;
+mod saved_map;
 mod services;
 mod space;
 mod wire;

@@ -89,6 +89,10 @@ pub const DATA_POOL: PoolId = PoolId(2);
 pub const BUCKET_POOL: PoolId = PoolId(3);
 /// The id under which a migration commits its batches (R51). No subtree has this id.
 pub const MIGRATION_SUBTREE: SubtreeId = SubtreeId(i64::MAX as u64);
+/// The id under which ranks save the cluster map in the database (R58). No subtree has this id.
+pub const SAVED_MAP_SUBTREE: SubtreeId = SubtreeId(MIGRATION_SUBTREE.0 - 1);
+/// The shard of the saved cluster map in the database. No inode is in this shard.
+pub const SAVED_MAP_SHARD: ShardId = ShardId((SHARDS - 1) as u16);
 /// The subtree of the root directory.
 pub const ROOT_SUBTREE: SubtreeId = SubtreeId(1);
 

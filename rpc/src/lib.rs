@@ -32,7 +32,7 @@ pub use hold_open::HoldOpenNet;
 pub use log::log_to_stderr;
 pub use net::{BoxIo, Listener, Net, TcpNet};
 pub use server::{Peer, Shutdown, bind, serve, standard_routes};
-pub use signals::StopSignals;
+pub use signals::{StopSignals, limit_stop_time};
 
 /// The environment of a daemon.
 #[derive(Clone)]

@@ -1,8 +1,16 @@
 //! Signals that stop a program: SIGINT, SIGTERM and SIGHUP.
 
 use std::io;
+use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::Shutdown;
+
+/// Time for a clean stop of a daemon. An end without one loses nothing, but others have to wait for the end of its lease.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for the last message. Standard error may be a file on the disk that hangs.
+const LAST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Receiver of the signals. While it exists, the signals do not end the process.
 #[derive(Debug)]
@@ -41,6 +49,33 @@ impl StopSignals {
         };
         kind.as_raw_value()
     }
+}
+
+/// Ends the process with exit code 1 if it still runs 15 s after a stop signal or after `shutdown`. A thread of its own
+/// watches both, because the thread of a stuck daemon may wait for a disk.
+///
+/// Errors: the operating system does not allow the thread or the signals.
+pub fn limit_stop_time(shutdown: Shutdown) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut signals = {
+        let _entered = runtime.enter();
+        StopSignals::watch()?
+    };
+    let watch = move || {
+        runtime.block_on(async {
+            tokio::select! {
+                _ = signals.next() => {}
+                () = shutdown.stopped() => {}
+            }
+        });
+        std::thread::sleep(STOP_TIMEOUT);
+        std::thread::spawn(|| {
+            tracing::error!("the stop takes more than {STOP_TIMEOUT:?}, so the process ends now: check its disk")
+        });
+        std::thread::sleep(LAST_MESSAGE_TIMEOUT);
+        std::process::exit(1);
+    };
+    std::thread::Builder::new().name("pando-stop".to_owned()).spawn(watch).map(drop)
 }
 
 /// Returns whether a signal is ignored, according to `/proc/self/status` (proc(5)). The field `SigIgn` is a mask whose

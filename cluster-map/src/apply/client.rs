@@ -1,9 +1,10 @@
 //! Commands for sessions (R9).
 
-use pando_proto::{ClientId, Rank};
+use pando_proto::{ClientId, Epoch, Rank};
 
 use super::{Applied, CHANGED, MAX_TEXT, UNCHANGED, check_text, check_token, rank, subtree};
-use crate::command::{CommandError, CommandValue, EndSession, EndSessions, RegisterClient};
+use crate::command::{CommandError, CommandValue, EndSession, EndSessions, FenceSession, RegisterClient};
+use crate::features::Feature;
 use crate::map::{ClusterMap, Session, rank_in_description};
 
 /// Maximum number of sessions. The map must stay small, because every process receives all of it.
@@ -32,9 +33,16 @@ pub(super) fn register(map: &mut ClusterMap, command: &RegisterClient) -> Applie
     let rank = rank_of(map, command, &description)?;
     let id = ClientId(map.next_client_id);
     map.next_client_id += 1;
-    let (since, nonce) = (map.next_epoch(), command.nonce.clone());
-    let (without_handles, address) = (command.without_handles, command.address.clone());
-    let session = Session { description, since, nonce, rank, without_handles, address };
+    let session = Session {
+        description,
+        since: map.next_epoch(),
+        nonce: command.nonce.clone(),
+        rank,
+        without_handles: command.without_handles,
+        address: command.address.clone(),
+        feature_level: if map.supports(Feature::ClientLevels) { command.feature_level } else { 0 },
+        fenced_at: Epoch(0),
+    };
     map.sessions.insert(id, session);
     Ok((true, CommandValue::Client(id)))
 }
@@ -62,6 +70,16 @@ fn sanitize_description(description: &str) -> String {
         kept.pop();
     }
     kept
+}
+
+/// Raises the fence of a session to the new epoch. A session that has ended needs no fence.
+pub(super) fn fence(map: &mut ClusterMap, command: FenceSession) -> Applied {
+    let (id, owned) = subtree::find(map, command.subtree)?;
+    subtree::check_epoch(id, owned, command.subtree_epoch)?;
+    let now = map.next_epoch();
+    let Some(session) = map.sessions.get_mut(&ClientId(command.client_id)) else { return Ok(UNCHANGED) };
+    session.fenced_at = now;
+    Ok(CHANGED)
 }
 
 pub(super) fn end(map: &mut ClusterMap, command: EndSession) -> Applied {

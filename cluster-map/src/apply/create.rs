@@ -4,11 +4,10 @@ use pando_proto::PgId;
 use pando_proto::PoolId;
 use pando_proto::ids::{DATA_POOL, METADATA_POOL};
 
-use super::{Applied, CHANGED, UNCHANGED, check_address};
+use super::{Applied, CHANGED, MAX_MONS, UNCHANGED, check_address};
 use crate::command::{CommandError, CreateCluster, PoolSpec};
 use crate::map::{ClusterMap, Mon, Pg, Pool};
 
-const MAX_MONS: usize = 7;
 const MAX_PGS: u32 = 4096;
 const MAX_EXPECTED_OSDS: u32 = 1024;
 

@@ -1,10 +1,11 @@
 //! Effects of the commands on the map. Each file contains the commands for one kind of entry.
 //!
 //! A command either fails and changes nothing, or it succeeds. If the map has changed, its epoch rises by one. Every
-//! command can be repeated: the second copy changes nothing.
+//! command can be repeated without harm.
 
 mod client;
 mod create;
+mod features;
 mod inos;
 mod mon;
 mod osd;
@@ -20,6 +21,8 @@ use pando_proto::Epoch;
 use crate::command::{Command, CommandError, CommandResult, CommandValue};
 use crate::map::ClusterMap;
 
+/// Largest number of mons.
+const MAX_MONS: usize = 7;
 /// Longest address, host name and the like, in bytes.
 const MAX_TEXT: usize = 255;
 /// Longest boot id or nonce, in bytes.
@@ -40,6 +43,7 @@ impl ClusterMap {
         if !self.exists() && !matches!(command, Command::CreateCluster(_)) {
             return Err(CommandError::NoCluster);
         }
+        self.check_supported(command)?;
         let (changed, value) = match command {
             Command::CreateCluster(command) => create::create_cluster(self, command),
             Command::RegisterOsd(command) => osd::register(self, command),
@@ -80,11 +84,25 @@ impl ClusterMap {
             Command::DrainRank(command) => rank::drain(self, *command),
             Command::DecideTransaction(command) => transaction::decide(self, command),
             Command::FinishTransactions(command) => transaction::finish(self, command),
+            Command::RaiseFeatureLevel(command) => features::raise_level(self, *command),
+            Command::BeginEra(command) => mon::begin_era(self, *command),
+            Command::FenceSession(command) => client::fence(self, *command),
+            Command::AddMon(command) => mon::add(self, command),
+            Command::RemoveMon(command) => mon::remove(self, *command),
         }?;
         if changed {
             self.epoch = self.next_epoch();
         }
         Ok(CommandResult { epoch: self.epoch, value })
+    }
+
+    /// Checks that all daemons know a command (R56).
+    ///
+    /// # Errors
+    /// [`CommandError::Unsupported`].
+    pub fn check_supported(&self, command: &Command) -> Result<(), CommandError> {
+        let is_supported = command.required_feature().is_none_or(|feature| self.supports(feature));
+        if is_supported { Ok(()) } else { Err(CommandError::Unsupported) }
     }
 
     /// Epoch of the map after the command that is being applied.

@@ -14,7 +14,7 @@ const MAX_MERGES: usize = 4096;
 /// Maximum length of a stored path hint in bytes.
 const MAX_HINT: usize = 512;
 
-fn find(map: &ClusterMap, id: u64) -> Result<(SubtreeId, &Subtree), CommandError> {
+pub(super) fn find(map: &ClusterMap, id: u64) -> Result<(SubtreeId, &Subtree), CommandError> {
     let id = SubtreeId(id);
     let subtree = map.subtrees.get(&id).ok_or_else(|| CommandError::Unknown(id.to_string()))?;
     Ok((id, subtree))
@@ -25,7 +25,7 @@ fn find_mut(map: &mut ClusterMap, id: u64) -> Result<&mut Subtree, CommandError>
     map.subtrees.get_mut(&id).ok_or_else(|| CommandError::Unknown(id.to_string()))
 }
 
-fn check_epoch(id: SubtreeId, subtree: &Subtree, given: u64) -> Result<(), CommandError> {
+pub(super) fn check_epoch(id: SubtreeId, subtree: &Subtree, given: u64) -> Result<(), CommandError> {
     if subtree.epoch.0 == given {
         return Ok(());
     }
@@ -66,7 +66,7 @@ impl Subtree {
     }
 
     /// Ends a move without a change of owner.
-    pub(super) fn clear_move(&mut self) {
+    pub(crate) fn clear_move(&mut self) {
         (self.move_id, self.moving_to) = (0, Rank(0));
     }
 }

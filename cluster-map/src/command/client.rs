@@ -24,6 +24,23 @@ pub struct RegisterClient {
     /// Address of the client's machine; empty if not known.
     #[prost(string, tag = "6")]
     pub address: String,
+    /// Feature level of the client's program.
+    #[prost(uint32, tag = "7")]
+    pub feature_level: u32,
+}
+
+/// See [`Command::FenceSession`](super::Command::FenceSession).
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct FenceSession {
+    /// Session to fence.
+    #[prost(uint64, tag = "1")]
+    pub client_id: u64,
+    /// Subtree whose owner proposes the command.
+    #[prost(uint64, tag = "2")]
+    pub subtree: u64,
+    /// Epoch of that subtree. The command fails if the epoch has changed.
+    #[prost(uint64, tag = "3")]
+    pub subtree_epoch: u64,
 }
 
 /// See [`Command::EndSessions`](super::Command::EndSessions).

@@ -13,6 +13,9 @@ pub enum CommandError {
     /// The bytes are damaged, or the command is from a newer version.
     #[error("the command cannot be read: it is damaged or from a newer version of pando-mon; update this mon")]
     Unreadable,
+    /// The command belongs to a feature that not all daemons support (R56).
+    #[error("this needs all daemons to be updated: `pando status` names the older ones")]
+    Unsupported,
     /// The cluster was not created yet.
     #[error("the cluster is not ready yet: its first mon has not created it")]
     NoCluster,
@@ -57,7 +60,7 @@ pub enum CommandError {
 impl From<CommandError> for Error {
     fn from(error: CommandError) -> Self {
         let reason = match &error {
-            CommandError::Unreadable | CommandError::Invalid(_) => Reason::InvalidRequest,
+            CommandError::Unreadable | CommandError::Unsupported | CommandError::Invalid(_) => Reason::InvalidRequest,
             CommandError::NoCluster => Reason::Unavailable,
             CommandError::ClusterExists => Reason::WrongCluster,
             CommandError::Unknown(_) => Reason::UnknownId,

@@ -1,6 +1,6 @@
 //! Commands for mons.
 
-/// See [`Command::SetMon`](super::Command::SetMon).
+/// See [`Command::SetMon`](super::Command::SetMon) and [`Command::AddMon`](super::Command::AddMon).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetMon {
     /// Number of the mon.
@@ -11,7 +11,8 @@ pub struct SetMon {
     pub address: String,
 }
 
-/// See [`Command::AdmitMon`](super::Command::AdmitMon) and [`Command::ReplaceMon`](super::Command::ReplaceMon).
+/// See [`Command::AdmitMon`](super::Command::AdmitMon), [`Command::ReplaceMon`](super::Command::ReplaceMon) and
+/// [`Command::RemoveMon`](super::Command::RemoveMon).
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct MonDirectory {
     /// Number of the mon.
@@ -20,4 +21,12 @@ pub struct MonDirectory {
     /// Raft id of the new or lost data directory.
     #[prost(uint64, tag = "2")]
     pub raft_id: u64,
+}
+
+/// See [`Command::BeginEra`](super::Command::BeginEra).
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct BeginEra {
+    /// Random id of the era; not 0.
+    #[prost(fixed64, tag = "1")]
+    pub era: u64,
 }

@@ -142,6 +142,7 @@ async fn run(config: Config, stdin: Option<Receiver<()>>) -> anyhow::Result<()> 
         () = &mut stdin => return Ok(()),
     };
     let signals = StopSignals::watch()?;
+    pando_rpc::limit_stop_time(env.shutdown.clone())?;
     println!("pando-mds: rank {rank} listens on {}", handle.address());
     tokio::task::spawn_local(stop_on_signal(env.shutdown, signals, stdin));
     Ok(handle.outcome().await?)

@@ -112,7 +112,13 @@ async fn check_store(store: Store) {
     let map = cluster.admin().watch(cluster.admin().get_map(Epoch(0)).await.unwrap(), Shutdown::default());
     let lease = Arc::new(Lease::new(Arc::new(SystemClock)));
     lease.renew(SystemClock.boottime(), LIMIT);
-    check(&MetadataPool::new(RecordClient::new(Arc::new(TcpNet), map.clone(), Shutdown::default()), map, lease)).await;
+    check(&MetadataPool::new(
+        RecordClient::new(Arc::new(TcpNet), map.clone(), Shutdown::default()),
+        map,
+        lease,
+        Default::default(),
+    ))
+    .await;
     cluster.shutdown().await;
 }
 

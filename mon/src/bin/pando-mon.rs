@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use clap::Parser;
 use pando_cluster_map::Store;
-use pando_mon::{Config, PoolSpec, Storage};
+use pando_mon::{Config, PoolSpec, RecoveryOptions, Storage};
 use pando_mon_client::{MonClient, is_address};
 use pando_proto::Epoch;
 use pando_rpc::{Env, StopSignals};
@@ -55,6 +55,15 @@ struct Flags {
     /// Create a new cluster in the data directory, and end without starting it.
     #[arg(long)]
     bootstrap: bool,
+    /// Rebuild the data directory after the loss of all mons, or of their majority, and end without starting it.
+    ///
+    /// Stop all daemons first. The recovery waits until each OSD has started and handed in its saved map. Afterwards this
+    /// mon is the only one; `pando mon add` adds others.
+    #[arg(long, conflicts_with = "bootstrap")]
+    recover: bool,
+    /// With --recover: go on without OSDs that do not start within 15 s. Changes that only these OSDs have are lost.
+    #[arg(long, requires = "recover")]
+    accept_data_loss: bool,
     #[command(flatten)]
     creation: Creation,
 }
@@ -161,9 +170,14 @@ async fn main() -> ExitCode {
     pando_rpc::log_to_stderr("info");
     let flags = Flags::parse();
     let is_bootstrap = flags.bootstrap;
+    let recovery = flags.recover.then_some(RecoveryOptions { accept_data_loss: flags.accept_data_loss });
     let outcome = match config(flags) {
         Ok(config) if is_bootstrap => bootstrap(config).await.map_err(|error| (exit_code(&error), error)),
-        Ok(config) => run(config).await.map_err(|error| (exit_code(&error), error)),
+        Ok(config) => match recovery {
+            Some(options) => recover(config, options).await,
+            None => run(config).await,
+        }
+        .map_err(|error| (exit_code(&error), error)),
         Err(error) => Err((USAGE, error)),
     };
     match outcome {
@@ -184,6 +198,20 @@ async fn bootstrap(config: Config) -> anyhow::Result<()> {
     let (id, env) = (config.id, Env::system());
     let cluster = pando_mon::bootstrap(config, &*env.clock)?;
     println!("created cluster {:032x}: now start mon {id} without --bootstrap", u128::from_be_bytes(cluster));
+    Ok(())
+}
+
+async fn recover(config: Config, options: RecoveryOptions) -> anyhow::Result<()> {
+    let id = config.id;
+    let recovered = pando_mon::recover(config, Env::system(), options).await?;
+    let cluster = u128::from_be_bytes(recovered.cluster_id);
+    for osd in &recovered.missing_osds {
+        println!("{osd} was left out; if it has a newer map, it refuses to start");
+    }
+    println!(
+        "recovered cluster {cluster:032x} from map epoch {}: now start mon {id} without --recover",
+        recovered.epoch
+    );
     Ok(())
 }
 
@@ -211,10 +239,11 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let (id, env) = (config.id, Env::system());
     let handle = pando_mon::start(config, env.clone()).await?;
     let mut signals = StopSignals::watch()?;
+    pando_rpc::limit_stop_time(env.shutdown.clone())?;
     println!("pando-mon {id} serves on {}", handle.address());
     let mut joined = std::pin::pin!(handle.join());
     tokio::select! {
-        // Without a signal, the mon stops only if its disk failed or is damaged.
+        // Without a signal, the mon stops only if its disk failed, or its log has a command that it does not know.
         () = &mut joined => bail!("the mon has stopped by itself: see its log"),
         _ = signals.next() => {}
     }

@@ -4,14 +4,39 @@
 use std::sync::Arc;
 
 use pando_cluster_map::reachability::Reachability;
-use pando_cluster_map::{Command, CommandError, CommandResult, CommandValue, invariants};
+use pando_cluster_map::{Command, CommandError, CommandResult, CommandValue, FEATURE_LEVEL, invariants};
 use pando_mon_client::Daemon;
 use pando_proto::{Error, Rank, Reason, SubtreeId};
 use raft::SnapshotStatus;
-use raft::eraftpb::{Entry, EntryType, Message, MessageType};
+use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
 
 use super::{Leadership, Node, Pending};
+use crate::progress::Progress;
 use crate::storage::Position;
+
+/// The content of a log entry. The first entry of a term has none.
+pub(crate) struct DecodedEntry {
+    /// The command for the map.
+    pub(crate) command: Option<Command>,
+    /// The change of the Raft group.
+    members: Option<ConfChangeV2>,
+}
+
+/// Decodes a committed log entry.
+///
+/// Errors: the entry is damaged or from a newer version. The mon must stop, because other mons may apply it (R56).
+pub(crate) fn decode_entry(entry: &Entry) -> Result<DecodedEntry, crate::Error> {
+    let unknown = || crate::Error::UnknownCommand { index: entry.index };
+    let members: Option<ConfChangeV2> = match entry.get_entry_type() {
+        EntryType::EntryNormal => None,
+        EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
+            Some(protobuf::Message::parse_from_bytes(&entry.data).map_err(|_| unknown())?)
+        }
+    };
+    let bytes = members.as_ref().map_or(&entry.data, |change| &change.context);
+    let command = if bytes.is_empty() { None } else { Some(Command::from_bytes(bytes).map_err(|_| unknown())?) };
+    Ok(DecodedEntry { command, members })
+}
 
 impl Node {
     /// Processes everything that Raft has ready, and publishes the results.
@@ -28,8 +53,8 @@ impl Node {
         // A message may change the leadership without a `Ready`.
         self.update_leadership();
         if self.map.epoch != epoch {
+            self.bind_directory()?;
             self.published.send_replace(Arc::clone(&self.map));
-            self.store_cluster_id()?;
         }
         self.answer_reads();
         if self.raw.store().entries_since_snapshot() >= self.compact_every {
@@ -57,14 +82,14 @@ impl Node {
             // The hard state has only a higher commit index, which need not be durable.
             self.raw.mut_store().set_commit(hard_state.commit);
         }
-        self.apply_all(ready.take_committed_entries());
+        self.apply_all(ready.take_committed_entries())?;
         self.send(ready.take_persisted_messages());
         let mut light = self.raw.advance(ready);
         if let Some(commit) = light.commit_index() {
             self.raw.mut_store().set_commit(commit);
         }
         self.send(light.take_messages());
-        self.apply_all(light.take_committed_entries());
+        self.apply_all(light.take_committed_entries())?;
         self.raw.advance_apply();
         Ok(())
     }
@@ -79,23 +104,25 @@ impl Node {
         }
     }
 
-    fn apply_all(&mut self, entries: Vec<Entry>) {
+    fn apply_all(&mut self, entries: Vec<Entry>) -> Result<(), crate::Error> {
         if entries.is_empty() {
-            return;
+            return Ok(());
         }
         for entry in entries {
+            let DecodedEntry { command, members } = decode_entry(&entry)?;
             self.applied = Position { index: entry.index, term: entry.term };
-            let result = match entry.get_entry_type() {
-                // The first entry of a term is empty.
-                EntryType::EntryNormal if entry.data.is_empty() => continue,
-                EntryType::EntryNormal => {
-                    Command::from_bytes(&entry.data).and_then(|command| self.apply_command(&command))
-                }
-                EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => self.apply_members(&entry),
+            let result = match &command {
+                Some(command) => self.apply_command(command),
+                None => Ok(CommandResult { epoch: self.map.epoch, value: CommandValue::Done }),
             };
+            // If the command fails, the members stay the same.
+            if let Some(change) = members.filter(|_| result.is_ok()) {
+                self.apply_members(&change);
+            }
             self.complete(&entry, result);
         }
         self.raw.mut_store().set_applied(self.applied, Arc::clone(&self.map));
+        Ok(())
     }
 
     pub(super) fn apply_command(&mut self, command: &Command) -> Result<CommandResult, CommandError> {
@@ -122,6 +149,9 @@ impl Node {
         if let (Command::StartMove(start), CommandValue::Move(move_id)) = (command, result.value) {
             self.balancer.on_move_started(SubtreeId(start.subtree), Rank(start.to), move_id);
         }
+        if matches!(command, Command::AddMon(_) | Command::RemoveMon(_) | Command::SetMon(_)) {
+            self.connect_peers();
+        }
         let daemon = match (command, result.value) {
             (_, CommandValue::Osd(osd, _)) => Daemon::Osd(osd),
             (Command::RegisterRank(register), _) => Daemon::Rank(Rank(register.rank)),
@@ -129,6 +159,7 @@ impl Node {
             (Command::RankUp(state), _) => Daemon::Rank(Rank(state.id)),
             _ => return,
         };
+        self.failures.remove(&daemon);
         let now = self.clock.boottime();
         self.leases.grant(daemon, now, &self.map);
     }
@@ -158,6 +189,7 @@ impl Node {
                 self.leases.on_elected(self.clock.boottime());
                 self.balancer.on_elected();
                 self.reachability = Reachability::default();
+                self.progress = Progress::default();
             }
         }
         let now =
@@ -175,14 +207,19 @@ impl Node {
         }
     }
 
-    /// Stores the id of the cluster, when the first map arrives.
-    fn store_cluster_id(&mut self) -> Result<(), crate::Error> {
-        let id = self.map.cluster_id;
-        if !self.map.exists() || self.raw.store().cluster_id() == Some(id) {
+    /// Stores the id of the cluster and its feature level in the data directory.
+    ///
+    /// Errors: a snapshot has brought a map with features that this program does not know.
+    fn bind_directory(&mut self) -> Result<(), crate::Error> {
+        if !self.map.exists() {
             return Ok(());
         }
-        self.raw.mut_store().set_cluster_id(id)?;
-        self.cluster.send_replace(id);
+        self.raw.mut_store().bind(&self.map)?;
+        if self.map.feature_level > FEATURE_LEVEL {
+            return Err(crate::Error::NewerFeatures(self.map.feature_level));
+        }
+        let id = self.map.cluster_id;
+        self.cluster.send_if_modified(|known| std::mem::replace(known, id) != id);
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Checks of Raft messages from outside (R45). The `raft` crate panics on invalid values, so it must not see them.
 
-use pando_cluster_map::{ClusterMap, invariants};
+use pando_cluster_map::{ClusterMap, Feature, invariants};
 use raft::eraftpb::{ConfState, Message, MessageType};
 use raft::{INVALID_ID, RawNode, StateRole};
 
@@ -142,7 +142,8 @@ fn check_snapshot(message: &Message, own: &ClusterMap, cluster: Option<[u8; 16]>
     if cluster.or(own.exists().then_some(own.cluster_id)).is_some_and(|own| own != map.cluster_id) {
         return Err("its snapshot is of another cluster");
     }
-    if own.exists() && (map.epoch < own.epoch || !map.mons.keys().eq(own.mons.keys())) {
+    let has_valid_mons = map.supports(Feature::MonChanges) || map.mons.keys().eq(own.mons.keys());
+    if own.exists() && (map.epoch < own.epoch || map.feature_level < own.feature_level || !has_valid_mons) {
         return Err("its snapshot's map is older than the map of this mon, or has other mons");
     }
     invariants::check(&map).map_err(|_| "its snapshot's map is not consistent")

@@ -9,18 +9,20 @@
 //! 2. An administrator declares the old directory lost (`ReplaceMon`). This removes it from the group.
 //! 3. The new directory is admitted as a learner, which has no vote. It gets a snapshot, and becomes a voter when it
 //!    has almost all log entries.
+//!
+//! A mon that an administrator has added (`AddMon`) has no directory in the map, and needs only steps 1 and 3.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pando_cluster_map::{Command, CommandError, CommandResult, CommandValue, MonDirectory};
 use pando_proto::{Error, Reason};
-use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, Message, MessageType};
+use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Message, MessageType};
 use raft::{INVALID_ID, Raft, StateRole};
 
 use super::Node;
 use crate::input::{MonStates, Reply};
-use crate::storage::{Position, RaftStorage};
+use crate::storage::RaftStorage;
 
 /// Largest number of log entries that a learner may lack when it becomes a voter.
 const MAX_LEARNER_LAG: u64 = 100;
@@ -148,6 +150,7 @@ impl Node {
                 return;
             }
         };
+        self.begin_era();
         let change = ConfChangeV2 { context: command.to_bytes().into(), ..change };
         self.append(Some(reply), None, |raw, context| raw.propose_conf_change(context, change));
     }
@@ -182,6 +185,10 @@ impl Node {
                 }
                 Ok(Some(change(ConfChangeType::RemoveNode, raft_id)))
             }
+            Command::RemoveMon(MonDirectory { id, raft_id }) => {
+                self.check_majority_without(id)?;
+                Ok(Some(change(ConfChangeType::RemoveNode, raft_id)))
+            }
             _ => Err(Error::new(Reason::Internal, "this command does not change the members of the group")),
         }
     }
@@ -213,22 +220,36 @@ impl Node {
         }
     }
 
-    /// Applies a change of members and its command. If the command fails, the members stay the same.
-    pub(super) fn apply_members(&mut self, entry: &Entry) -> Result<CommandResult, CommandError> {
-        let mut change = ConfChangeV2::default();
-        protobuf::Message::merge_from_bytes(&mut change, &entry.data).map_err(|_| CommandError::Unreadable)?;
-        let mut result = CommandResult { epoch: self.map.epoch, value: CommandValue::Done };
-        if !change.context.is_empty() {
-            result = self.apply_command(&Command::from_bytes(&change.context)?)?;
-        }
-        match self.raw.apply_conf_change(&change) {
-            Ok(members) => {
-                let applied = Position { index: entry.index, term: entry.term };
-                self.raw.mut_store().set_members(applied, self.map.clone(), members);
-            }
+    /// Applies the change of members in the last applied entry.
+    pub(super) fn apply_members(&mut self, change: &ConfChangeV2) {
+        match self.raw.apply_conf_change(change) {
+            Ok(members) => self.raw.mut_store().set_members(self.applied, self.map.clone(), members),
             Err(error) => tracing::error!(%error, "a change of the mons makes no group and was left out"),
         }
-        Ok(result)
+    }
+
+    /// Refuses the removal of a mon after which the group would have no running majority.
+    fn check_majority_without(&self, id: u64) -> Result<(), Error> {
+        let MonStates { mut voters, unreachable, .. } = self.mon_states();
+        voters.remove(&id);
+        let running = voters.iter().filter(|mon| !unreachable.contains_key(mon)).count();
+        if 2 * running > voters.len() {
+            return Ok(());
+        }
+        let message = format!(
+            "without mon {id}, only {running} of {} voting mons would run, which is no majority: start or remove the \
+             others first",
+            voters.len()
+        );
+        Err(Error::new(Reason::InUse, message))
+    }
+
+    /// Connects to the other mons at their present addresses.
+    pub(super) fn connect_peers(&mut self) {
+        let silent = self.peers.unreachable();
+        let addresses =
+            self.addresses.choose(self.id, &self.map, |mon| silent.contains_key(&mon), self.clock.boottime());
+        self.peers.connect(&addresses);
     }
 }
 

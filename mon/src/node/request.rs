@@ -1,23 +1,21 @@
-//! Requests to the node: proposals, reads and heartbeats.
+//! Requests to the node: proposals and reads.
 
 use std::time::Duration;
 
 use pando_cluster_map::invariants::{self, Violation};
-use pando_cluster_map::reachability::Reporter;
-use pando_cluster_map::{ClusterMap, Command, CommandResult, DaemonState, RankDown, settings};
+use pando_cluster_map::{BeginEra, ClusterMap, Command, CommandResult, Feature, MonDirectory, RankDown};
 use pando_mon_client::Daemon;
-use pando_proto::{ClientId, Error, OsdId, Rank, Reason};
+use pando_proto::{Error, Rank, Reason};
 use raft::RawNode;
 
 use super::{MAX_PENDING, Node, Pending};
-use crate::balancer::Hints;
-use crate::input::{HeartbeatReply, ReceivedHeartbeat, Reply};
+use crate::input::Reply;
 use crate::leases;
 use crate::reads::Waiter;
 use crate::storage::RaftStorage;
 
 /// Retry hint while another command for the same daemon is under way.
-const RETRY_HINT: Duration = Duration::from_millis(20);
+pub(super) const RETRY_HINT: Duration = Duration::from_millis(20);
 
 impl Node {
     pub(super) fn on_propose(&mut self, command: &Command, reply: Reply<CommandResult>) {
@@ -25,7 +23,8 @@ impl Node {
             let _ = reply.send(Err(error));
             return;
         }
-        if matches!(command, Command::AdmitMon(_) | Command::ReplaceMon(_)) {
+        let removes_member = matches!(command, Command::RemoveMon(MonDirectory { raft_id: 1.., .. }));
+        if removes_member || matches!(command, Command::AdmitMon(_) | Command::ReplaceMon(_)) {
             self.propose_members(command, reply);
             return;
         }
@@ -53,6 +52,7 @@ impl Node {
             let error = Error::new(Reason::Unavailable, "this mon was elected a moment ago and is catching up");
             return Err(error.retry_after(RETRY_HINT));
         }
+        self.map.check_supported(command)?;
         if self.pending.len() >= MAX_PENDING {
             return Err(
                 Error::new(Reason::Overloaded, "too many changes of the cluster map at once").retry_after(RETRY_HINT)
@@ -77,6 +77,7 @@ impl Node {
 
     /// Appends a command to the log. The caller has checked that this mon leads.
     pub(super) fn propose(&mut self, command: &Command, reply: Option<Reply<CommandResult>>) {
+        self.begin_era();
         if let Err(violation) = self.check_result(command) {
             tracing::error!(%violation, ?command, "a command would damage the cluster map and is refused: report this bug");
             // Tests and the simulator must not overlook the bug.
@@ -89,6 +90,17 @@ impl Node {
         }
         let frozen = leases::ends_lease_of(command);
         self.append(reply, frozen, |raw, context| raw.propose(context, command.to_bytes()));
+    }
+
+    /// Proposes a new era before the first change of the map in this term (R57).
+    pub(super) fn begin_era(&mut self) {
+        let term = self.raw.raft.term;
+        if !self.map.supports(Feature::History) || std::mem::replace(&mut self.era_term, term) == term {
+            return;
+        }
+        // The nonce differs between two starts from the same backup.
+        let era = (self.process_nonce ^ term.rotate_left(20) ^ self.raw.raft.id).max(1);
+        self.propose(&Command::BeginEra(BeginEra { era }), None);
     }
 
     /// Checks the map that a command would cause. Other mons could not load a map that breaks an invariant, and refuse
@@ -163,100 +175,10 @@ impl Node {
             match waiter {
                 Waiter::Map(reply) => drop(reply.send(Ok(self.map.clone()))),
                 Waiter::Heartbeat(heartbeat, reply) => {
-                    let answer = self.grant_lease(heartbeat);
+                    let answer = self.grant_lease(*heartbeat);
                     let _ = reply.send(answer);
                 }
             }
         }
-    }
-
-    /// Grants a lease (R13). A quorum has confirmed the leadership of this mon after the heartbeat arrived.
-    fn grant_lease(&mut self, heartbeat: ReceivedHeartbeat) -> Result<HeartbeatReply, Error> {
-        if !self.is_ready_leader() {
-            return Err(self.not_leader());
-        }
-        let up = check_incarnation(&self.map, &heartbeat)?;
-        if self.leases.is_frozen(heartbeat.daemon) {
-            let error = Error::new(Reason::Unavailable, format!("a change of {} is under way", heartbeat.daemon));
-            return Err(error.retry_after(RETRY_HINT));
-        }
-        if !up {
-            // The daemon is still the same process, but its lease had ended.
-            self.propose(&up_command(&heartbeat), None);
-            let error = Error::new(Reason::Unavailable, format!("{} was down and is coming back", heartbeat.daemon));
-            return Err(error.retry_after(RETRY_HINT));
-        }
-        let lease = self.leases.grant(heartbeat.daemon, heartbeat.arrived, &self.map);
-        let reporter = match heartbeat.daemon {
-            Daemon::Osd(osd) => Reporter::Osd(osd),
-            Daemon::Rank(rank) => Reporter::Rank(rank),
-        };
-        self.reachability.report(reporter, &heartbeat.unreachable, heartbeat.arrived, &self.map);
-        self.leases.stores.insert(heartbeat.daemon, *heartbeat.store.unwrap_or_default());
-        let (hints, removals) = match heartbeat.daemon {
-            Daemon::Osd(osd) => {
-                if let Some(disk) = heartbeat.disk {
-                    self.leases.report_disk(osd, disk);
-                }
-                let mut replacements = self.reachability.replacements(osd, heartbeat.arrived, &self.map);
-                replacements.extend(self.map.move_to_usable_osd(osd, |osd| self.leases.stores.get(&Daemon::Osd(osd))));
-                for replacement in replacements {
-                    self.propose(&Command::ReplaceMember(replacement), None);
-                }
-                (Hints::default(), self.reachability.removals(osd, &self.map))
-            }
-            Daemon::Rank(rank) => {
-                if let Some(load) = heartbeat.load {
-                    self.balancer.report(rank, *load, heartbeat.arrived);
-                }
-                (self.balancer.take_hints(rank), Vec::new())
-            }
-        };
-        Ok(HeartbeatReply { lease, epoch: self.map.epoch.0, hints, removals })
-    }
-
-    /// Records which OSDs a client cannot reach.
-    pub(super) fn report_client(&mut self, client: ClientId, osds: &[OsdId]) -> Result<(), Error> {
-        if !self.is_ready_leader() {
-            return Err(self.not_leader());
-        }
-        if !self.map.session_is_live(client) {
-            return Err(Error::new(Reason::StaleSession, format!("session {client} has ended or was evicted")));
-        }
-        self.reachability.report(Reporter::Client(client), osds, self.clock.boottime(), &self.map);
-        Ok(())
-    }
-
-    /// Broken connections that `pando status` reports. Connections to an OSD that has died are not among them, because
-    /// the OSD is down after the time of a lease.
-    pub(super) fn broken_links(&self) -> Vec<(Reporter, OsdId)> {
-        let (now, lease) = (self.clock.boottime(), self.map.setting_u64(settings::LEASE_MILLIS));
-        let is_old = |since: Duration| now.saturating_sub(since) > Duration::from_millis(lease);
-        let pairs = self.reachability.pairs(&self.map).into_iter();
-        pairs.filter(|(_, _, since)| is_old(*since)).map(|(reporter, osd, _)| (reporter, osd)).collect()
-    }
-}
-
-/// Returns whether the daemon is up. Refuses heartbeats of older incarnations (R13).
-fn check_incarnation(map: &ClusterMap, heartbeat: &ReceivedHeartbeat) -> Result<bool, Error> {
-    let known = match heartbeat.daemon {
-        Daemon::Osd(osd) => map.osds.get(&osd).map(|osd| (osd.up, osd.incarnation)),
-        Daemon::Rank(rank) => map.ranks.get(&rank).map(|rank| (rank.up, rank.incarnation)),
-    };
-    let daemon = heartbeat.daemon;
-    let Some((up, incarnation)) = known else {
-        return Err(Error::new(Reason::UnknownId, format!("the cluster map knows no {daemon}: register first")));
-    };
-    if incarnation != heartbeat.incarnation {
-        let message = format!("a newer process of {daemon} has registered: this one has to stop");
-        return Err(Error::new(Reason::StaleEpoch, message).with_epoch(incarnation));
-    }
-    Ok(up)
-}
-
-fn up_command(heartbeat: &ReceivedHeartbeat) -> Command {
-    match heartbeat.daemon {
-        Daemon::Osd(OsdId(id)) => Command::OsdUp(DaemonState { id, incarnation: heartbeat.incarnation }),
-        Daemon::Rank(Rank(id)) => Command::RankUp(DaemonState { id, incarnation: heartbeat.incarnation }),
     }
 }

@@ -3,7 +3,6 @@ use pando_rpc::SystemClock;
 use proptest::prelude::*;
 use raft::Storage as _;
 use raft::eraftpb::{Entry, HardState, Message, MessageType, Snapshot};
-use tokio::task::JoinSet;
 
 use super::*;
 use crate::Config;
@@ -43,7 +42,8 @@ fn node_on(storage: RaftStorage, dir: &std::path::Path) -> Node {
     let senders = Senders {
         id: 1,
         raft_id: 1,
-        channels: Arc::default(),
+        address: String::new(),
+        net: Arc::new(pando_rpc::TcpNet),
         cluster: watch::channel([5; 16]).1,
         inputs: mpsc::channel(1).0,
         shutdown: Shutdown::default(),
@@ -56,7 +56,8 @@ fn node_on(storage: RaftStorage, dir: &std::path::Path) -> Node {
         election_seed: Some(1),
         clock: Arc::new(SystemClock),
         storage,
-        peers: Peers::spawn(&senders, &mut JoinSet::new()),
+        peers: Peers::new(senders),
+        addresses: Addresses::default(),
         map: watch::Sender::default(),
         leadership: watch::Sender::default(),
         cluster: watch::Sender::default(),
@@ -112,6 +113,30 @@ async fn r45_a_mon_that_lacks_confirmed_entries_does_not_vote() {
     (0..100).for_each(|_| node.on_tick());
     deliver(&mut node, campaign);
     assert_eq!(node.raw.raft.vote, 3);
+}
+
+#[tokio::test]
+async fn r56_a_mon_stops_at_a_committed_command_that_it_does_not_know() {
+    let raise = Command::RaiseFeatureLevel(pando_cluster_map::RaiseFeatureLevel { level: FEATURE_LEVEL + 1 });
+    for data in [vec![1, 0xfa, 0x3f, 0], raise.to_bytes()] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut node = node(dir.path());
+        let entries = vec![Entry { index: 6, term: 2, data: data.into(), ..Entry::default() }].into();
+        let append = Message { index: 5, log_term: 2, commit: 6, entries, ..message(MessageType::MsgAppend, 2, 2) };
+        node.handle(Input::Message { message: append, sender: 2 });
+        let error = node.process_ready().unwrap_err();
+        assert!(matches!(error, crate::Error::UnknownCommand { index: 6 }), "{error}");
+        assert_eq!(node.applied.index, 5);
+    }
+}
+
+#[tokio::test]
+async fn without_a_feature_level_the_configuration_has_to_name_the_mons_of_the_map() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(node(dir.path()));
+    let alone = Config { peers: BTreeMap::new(), ..config(dir.path()) };
+    let opened = RaftStorage::open(&alone, crate::Storage::Dir(dir.path().to_owned()), || 1);
+    assert!(matches!(opened, Err(crate::Error::OtherMembers { .. })));
 }
 
 /// Such a heartbeat once stopped all mons of a cluster, also after a restart.

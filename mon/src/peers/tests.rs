@@ -7,18 +7,21 @@ const LIMIT: Duration = Duration::from_secs(20);
 const PEER: u64 = 2;
 
 /// A queue to a mon that does not listen. Its task does not run before the test waits.
-fn to_nobody(tasks: &mut JoinSet<()>) -> (Peers, mpsc::Receiver<Input>) {
+fn to_nobody() -> (Peers, mpsc::Receiver<Input>) {
     let net: Arc<dyn Net> = Arc::new(TcpNet);
     let (inputs, reports) = mpsc::channel(MAX_QUEUED_MESSAGES);
     let senders = Senders {
         id: 1,
         raft_id: 1,
-        channels: Arc::new(BTreeMap::from([(PEER, pando_rpc::channel(&net, "127.0.0.1:1").unwrap())])),
+        address: String::new(),
+        net,
         cluster: watch::channel([0; 16]).1,
         inputs,
         shutdown: Shutdown::default(),
     };
-    (Peers::spawn(&senders, tasks), reports)
+    let mut peers = Peers::new(senders);
+    peers.connect(&BTreeMap::from([(PEER, "127.0.0.1:1")]));
+    (peers, reports)
 }
 
 fn append() -> Message {
@@ -45,8 +48,7 @@ async fn lost(reports: &mut mpsc::Receiver<Input>) -> u64 {
 
 #[tokio::test]
 async fn a_snapshot_that_meets_a_full_queue_is_reported() {
-    let mut tasks = JoinSet::new();
-    let (peers, _reports) = to_nobody(&mut tasks);
+    let (peers, _reports) = to_nobody();
     for _ in 0..MAX_QUEUED_MESSAGES {
         assert!(peers.send(PEER, append()));
     }
@@ -56,8 +58,7 @@ async fn a_snapshot_that_meets_a_full_queue_is_reported() {
 
 #[tokio::test]
 async fn a_snapshot_dropped_with_an_earlier_call_is_reported() {
-    let mut tasks = JoinSet::new();
-    let (peers, mut reports) = to_nobody(&mut tasks);
+    let (peers, mut reports) = to_nobody();
     // Both messages leave the queue together, but the snapshot does not fit into the call of the first one.
     assert!(peers.send(PEER, append()));
     assert!(peers.send(PEER, snapshot(MAX_CALL_BYTES)));
@@ -66,8 +67,7 @@ async fn a_snapshot_dropped_with_an_earlier_call_is_reported() {
 
 #[tokio::test]
 async fn a_snapshot_whose_call_fails_is_reported() {
-    let mut tasks = JoinSet::new();
-    let (peers, mut reports) = to_nobody(&mut tasks);
+    let (peers, mut reports) = to_nobody();
     assert!(peers.send(PEER, snapshot(8)));
     assert_eq!(lost(&mut reports).await, PEER);
 }

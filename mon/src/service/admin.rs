@@ -1,6 +1,7 @@
 //! `AdminService`: calls for administrators and tools.
 
 mod explain;
+mod health;
 mod pg;
 mod session;
 mod space;
@@ -9,8 +10,8 @@ mod status;
 use std::sync::Arc;
 
 use pando_cluster_map::{
-    ClusterMap, Command, CommandResult, CommandValue, DrainOsd, EndSession, MonDirectory, RemoveDaemon, SetSetting,
-    Subtree, settings,
+    ClusterMap, Command, CommandResult, CommandValue, DrainOsd, EndSession, MonDirectory, RemoveDaemon, SetMon,
+    SetSetting, Subtree, settings,
 };
 use pando_mon_client::CLUSTER_HEADER;
 use pando_proto::mon::admin_service_client::AdminServiceClient;
@@ -258,6 +259,19 @@ impl AdminService for Admin {
         let directory = MonDirectory { id, raft_id };
         let result = self.propose(Command::ReplaceMon(directory)).await?;
         Ok(Response::new(mon::ReplaceMonResponse { map_epoch: result.epoch.0 }))
+    }
+
+    async fn add_mon(&self, request: Request<mon::AddMonRequest>) -> Answer<mon::AddMonResponse> {
+        let mon::AddMonRequest { mon_id: id, address } = request.into_inner();
+        let result = self.propose(Command::AddMon(SetMon { id, address })).await?;
+        Ok(Response::new(mon::AddMonResponse { map_epoch: result.epoch.0 }))
+    }
+
+    async fn remove_mon(&self, request: Request<mon::RemoveMonRequest>) -> Answer<mon::RemoveMonResponse> {
+        let id = request.into_inner().mon_id;
+        let raft_id = self.read().await?.mons.get(&id).map_or(0, |mon| mon.raft_id);
+        let result = self.propose(Command::RemoveMon(MonDirectory { id, raft_id })).await?;
+        Ok(Response::new(mon::RemoveMonResponse { map_epoch: result.epoch.0 }))
     }
 
     async fn evict_session(&self, request: Request<mon::EvictSessionRequest>) -> Answer<mon::EvictSessionResponse> {

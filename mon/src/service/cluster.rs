@@ -2,11 +2,12 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::Stream;
 use pando_cluster_map::{
     AllocateInos, ClusterMap, Command, CommandResult, CommandValue, ConfirmMember, DaemonState, EndSession,
-    EndSessions, RankDown, RegisterClient, RegisterOsd, RegisterRank,
+    EndSessions, FenceSession, MapVersion, RankDown, RegisterClient, RegisterOsd, RegisterRank,
 };
 use pando_mon_client::Daemon;
 use pando_proto::mon::cluster_service_server::ClusterService;
@@ -18,6 +19,7 @@ use tonic::{Request, Response, Status};
 use super::{subtree, watch};
 use crate::input::{Input, ReceivedHeartbeat};
 use crate::mon::Mon;
+use crate::versions::check_level;
 
 pub(super) struct Cluster(pub(super) Arc<Mon>);
 
@@ -42,6 +44,22 @@ impl Cluster {
         self.0.propose(command).await.map_err(|error| self.0.to_status(error))
     }
 
+    /// Refuses an OSD whose data directory has seen a map that the newest one does not continue (R57).
+    fn check_history(&self, map: &ClusterMap, seen: MapVersion, uuid: &[u8]) -> Result<(), Error> {
+        let known = map.osds.iter().find(|(_, osd)| osd.uuid == uuid).map(|(id, _)| *id);
+        let checked = map.check_continues(seen, &known.map_or_else(|| "this OSD".to_owned(), |id| id.to_string()));
+        if let (Err(error), Some(osd)) = (&checked, known) {
+            self.note_failure(Daemon::Osd(osd), &error.message);
+        }
+        checked
+    }
+
+    /// Keeps the error that has ended a daemon for `pando status`.
+    fn note_failure(&self, daemon: Daemon, message: &str) {
+        // The log of the daemon has the error too, so a busy node may drop it.
+        let _ = self.0.inputs.try_send(Input::Failure { daemon, message: sanitize(message) });
+    }
+
     /// Applies a command, and waits until this mon has the map with its result.
     async fn propose_for_map(&self, command: Command) -> Result<(CommandValue, Arc<ClusterMap>), Status> {
         let result = self.propose(command).await?;
@@ -61,6 +79,11 @@ impl ClusterService for Cluster {
     async fn register_osd(&self, request: Request<mon::RegisterOsdRequest>) -> Answer<mon::RegisterOsdResponse> {
         let request = request.into_inner();
         self.0.check_cluster(&request.cluster_id)?;
+        let map = self.0.read().await.map_err(|error| self.0.to_status(error))?;
+        check_level(&map, "pando-osd", request.version.unwrap_or_default().feature_level)?;
+        if let Some(seen) = request.seen_map.filter(|_| map.exists()) {
+            self.check_history(&map, MapVersion::from_proto(seen), &request.uuid)?;
+        }
         let command = Command::RegisterOsd(RegisterOsd {
             uuid: request.uuid.to_vec(),
             boot_id: request.boot_id.to_vec(),
@@ -84,6 +107,7 @@ impl ClusterService for Cluster {
     async fn register_rank(&self, request: Request<mon::RegisterRankRequest>) -> Answer<mon::RegisterRankResponse> {
         let request = request.into_inner();
         self.0.check_cluster(&request.cluster_id)?;
+        check_level(&self.0.map.borrow(), "pando-mds", request.version.unwrap_or_default().feature_level)?;
         let command = Command::RegisterRank(RegisterRank {
             rank: request.rank,
             boot_id: request.boot_id.to_vec(),
@@ -113,6 +137,7 @@ impl ClusterService for Cluster {
             of_rank: request.of_rank.map(|of| DaemonState { id: of.rank, incarnation: of.incarnation }),
             without_handles: request.without_handles,
             address,
+            feature_level: request.version.unwrap_or_default().feature_level,
         });
         let (CommandValue::Client(client), map) = self.propose_for_map(command).await? else {
             return Err(unexpected().into());
@@ -142,7 +167,8 @@ impl ClusterService for Cluster {
             heartbeat_request::Daemon::OsdId(id) => Daemon::Osd(OsdId(id)),
             heartbeat_request::Daemon::Rank(rank) => Daemon::Rank(Rank(rank)),
         };
-        let heartbeat = ReceivedHeartbeat {
+        let version = request.version.unwrap_or_default();
+        let heartbeat = Box::new(ReceivedHeartbeat {
             daemon,
             incarnation: request.incarnation,
             arrived,
@@ -150,7 +176,11 @@ impl ClusterService for Cluster {
             load: request.load.map(Box::new),
             store: request.store.map(sanitize_report),
             unreachable: request.unreachable_osds.into_iter().map(OsdId).collect(),
-        };
+            version: mon::Version { number: sanitize(&version.number), ..version },
+            seen_map: request.seen_map.map(MapVersion::from_proto),
+            waits: request.waits,
+            client_silence: Duration::from_millis(request.client_silence_millis),
+        });
         let answer = self.0.ask_node(|reply| Input::Heartbeat { heartbeat, reply }).await?;
         let granted = answer.map_err(|error| self.0.to_status(error))?;
         let lease_millis = u64::try_from(granted.lease.as_millis()).unwrap_or(u64::MAX);
@@ -179,8 +209,14 @@ impl ClusterService for Cluster {
                 Command::RankDown(RankDown { id, incarnation, assignments: Vec::new() })
             }
         };
+        let daemon = crate::leases::ends_lease_of(&command);
         let map_epoch = match self.0.propose(command).await {
-            Ok(result) => result.epoch.0,
+            Ok(result) => {
+                if let Some(daemon) = daemon.filter(|_| !request.failure.is_empty()) {
+                    self.note_failure(daemon, &request.failure);
+                }
+                result.epoch.0
+            }
             // A newer process has the lease, so there is nothing to release.
             Err(error) if error.reason == Reason::StaleEpoch => self.0.map.borrow().epoch.0,
             Err(error) => return Err(self.0.to_status(error)),
@@ -193,8 +229,10 @@ impl ClusterService for Cluster {
         request: Request<mon::ReportUnreachableRequest>,
     ) -> Answer<mon::ReportUnreachableResponse> {
         let request = request.into_inner();
-        let (client, osds) = (ClientId(request.client_id), request.osds.into_iter().map(OsdId).collect());
-        let answer = self.0.ask_node(|reply| Input::ReportUnreachable { client, osds, reply }).await?;
+        let client = ClientId(request.client_id);
+        let osds = request.osds.into_iter().map(OsdId).collect();
+        let waits = request.waits;
+        let answer = self.0.ask_node(|reply| Input::ReportOfClient { client, osds, waits, reply }).await?;
         answer.map_err(|error| self.0.to_status(error))?;
         Ok(Response::new(mon::ReportUnreachableResponse {}))
     }
@@ -321,13 +359,23 @@ impl ClusterService for Cluster {
         let result = self.propose(subtree::finish(&request.into_inner())?).await?;
         Ok(Response::new(mon::FinishTransactionsResponse { map_epoch: result.epoch.0 }))
     }
+
+    async fn fence_session(&self, request: Request<mon::FenceSessionRequest>) -> Answer<mon::FenceSessionResponse> {
+        let mon::FenceSessionRequest { client_id, subtree, subtree_epoch } = request.into_inner();
+        let result = self.propose(Command::FenceSession(FenceSession { client_id, subtree, subtree_epoch })).await?;
+        Ok(Response::new(mon::FenceSessionResponse { map_epoch: result.epoch.0 }))
+    }
 }
 
-/// Shortens the texts of a report, and removes line breaks and control codes for terminals.
-fn sanitize_report(mut report: mon::StoreReport) -> Box<mon::StoreReport> {
+/// Shortens a text from a daemon, and removes line breaks and control codes for terminals.
+fn sanitize(text: &str) -> String {
     const MAX_TEXT_CHARS: usize = 1000;
+    text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_TEXT_CHARS).collect()
+}
+
+fn sanitize_report(mut report: mon::StoreReport) -> Box<mon::StoreReport> {
     for text in [&mut report.daemon, &mut report.problem, &mut report.server] {
-        *text = text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_TEXT_CHARS).collect();
+        *text = sanitize(text);
     }
     Box::new(report)
 }

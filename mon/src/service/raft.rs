@@ -14,14 +14,35 @@ use tonic::{Request, Response, Status};
 
 use crate::input::Input;
 use crate::mon::Mon;
+use crate::versions::check_level;
 
 pub(super) struct Group(pub(super) Arc<Mon>);
+
+impl Group {
+    /// Refuses the proposals of a mon that must not join: an older program (R56), or a data directory from before the
+    /// last recovery (R58).
+    fn check_sender(&self, request: &ProposeRequest) -> Result<(), Error> {
+        let map = self.0.map.borrow();
+        check_level(&map, "pando-mon", request.feature_level)?;
+        if (1..map.history.recovered_at.0).contains(&request.map_epoch) {
+            let message = "the data directory of this mon is from before `pando-mon --recover`: stop the mon, remove the \
+                 directory, and run `pando mon add`";
+            return Err(Error::new(Reason::WrongCluster, message));
+        }
+        Ok(())
+    }
+}
 
 #[tonic::async_trait]
 impl RaftService for Group {
     async fn deliver(&self, request: Request<DeliverRequest>) -> Result<Response<DeliverResponse>, Status> {
         let request = request.into_inner();
         self.0.check_cluster(&request.cluster_id)?;
+        check_level(&self.0.map.borrow(), "pando-mon", request.feature_level)?;
+        if self.0.channel_to(request.mon_id).is_none() && pando_mon_client::is_address(&request.address) {
+            // The next message repeats the address.
+            let _ = self.0.inputs.try_send(Input::Stranger { mon: request.mon_id, address: request.address });
+        }
         let lacks_confirmed_entries = self.0.leadership.borrow().lacks_confirmed_entries;
         for bytes in &request.messages {
             let message = Message::parse_from_bytes(bytes)
@@ -39,7 +60,7 @@ impl RaftService for Group {
             );
             return Err(Error::new(Reason::Corrupt, message).into());
         }
-        Ok(Response::new(DeliverResponse {}))
+        Ok(Response::new(DeliverResponse { version: Some(pando_mon_client::version()) }))
     }
 
     async fn get_raft_state(
@@ -55,6 +76,7 @@ impl RaftService for Group {
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeResponse>, Status> {
         let request = request.into_inner();
         self.0.check_cluster(&request.cluster_id)?;
+        self.check_sender(&request)?;
         let command = Command::from_bytes(&request.command).map_err(Error::from)?;
         let result = self.0.propose_here(command).await.map_err(|error| self.0.to_status(error))?;
         Ok(Response::new(ProposeResponse { result: result.to_bytes().into() }))

@@ -24,7 +24,7 @@ async fn forge_heartbeats(group: &Group, mon: u64, heartbeats: impl IntoIterator
     };
     let messages = heartbeats.into_iter().map(encode).collect();
     let channel = pando_rpc::channel(&Env::system().net, &group.mons[&mon].address()).unwrap();
-    let request = DeliverRequest { cluster_id: Bytes::copy_from_slice(&map.cluster_id), messages, mon_id: 3 };
+    let request = DeliverRequest { cluster_id: Bytes::copy_from_slice(&map.cluster_id), messages, ..delivery(3) };
     RaftServiceClient::new(channel).deliver(request).await.unwrap();
 }
 

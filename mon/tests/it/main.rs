@@ -3,6 +3,7 @@
 mod forged_messages;
 mod group;
 mod leases;
+mod members;
 mod refusals;
 mod simulated;
 mod simulated_moves;

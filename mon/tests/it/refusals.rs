@@ -30,10 +30,6 @@ async fn directories_of_others_are_refused() {
     let error = start(other_cluster).await.err().unwrap();
     assert!(matches!(error, Error::WrongCluster { .. }));
     assert_eq!(pando_proto::Error::from(error).reason, Reason::WrongCluster);
-
-    let mut other_group = single(dir.path());
-    other_group.peers = (1..=3).map(|id| (id, format!("127.0.0.1:{}", 9200 + id))).collect();
-    assert!(matches!(start(other_group).await, Err(Error::OtherMembers { .. })));
 }
 
 /// A new cluster has the addresses of an old one. Its rank 0 is not the rank 0 of the old cluster, and its clients are
@@ -49,7 +45,7 @@ async fn r47_daemons_of_a_deleted_cluster_are_refused_and_stop() {
     let (watched, session_over) = watch(&client).await;
     let env = Env::system();
     let lease = Arc::new(Lease::new(Arc::clone(&env.clock)));
-    let (load, hints) = (Arc::new(mon::RankLoad::default), Arc::new(|_: Vec<mon::SplitRequest>, _: Vec<u64>| {}));
+    let (load, hints) = (Arc::new(Default::default), Arc::new(|_: Vec<mon::SplitRequest>, _: Vec<u64>| {}));
     client.heartbeat_rank(Rank(0), old.incarnation, Arc::clone(&lease), &env, load, hints);
     within(async {
         while !lease.is_valid() {
@@ -124,9 +120,9 @@ async fn a_newer_format_and_a_damaged_directory_are_refused() {
         transaction.open_table(META).unwrap().insert("superblock", value).unwrap();
         transaction.commit().unwrap();
     };
-    overwrite(b"pando-mon\x02\0\0\0whatever comes");
+    overwrite(b"pando-mon\x03\0\0\0whatever comes");
     let error = pando_mon::start(single(dir.path()), Env::system()).await.err().unwrap();
-    assert!(matches!(error, Error::NewerFormat { found: 2, known: 1 }));
+    assert!(matches!(error, Error::NewerFormat { found: 3, known: 2 }));
     assert!(error.to_string().contains("at least as new"), "{error}");
     overwrite(b"something else");
     let error = pando_mon::start(single(dir.path()), Env::system()).await.err().unwrap();
@@ -143,8 +139,9 @@ async fn invalid_configurations_are_refused() {
     };
     assert!(matches!(refused(&|config| config.id = 0).await, Error::Config(_)));
     assert!(matches!(refused(&|config| config.listen = "0.0.0.0:0".parse().unwrap()).await, Error::Config(_)));
-    let two = |config: &mut pando_mon::Config| config.peers = [(1, "a:1".to_owned()), (2, "b:1".to_owned())].into();
-    assert!(matches!(refused(&two).await, Error::Config(_)));
+    let peers = [(1, "127.0.0.1:1".to_owned()), (2, "127.0.0.1:2".to_owned())].into();
+    let two = pando_mon::Config { peers, ..single(&dir.path().join("x")) };
+    assert!(matches!(pando_mon::bootstrap(two, &pando_rpc::SystemClock), Err(Error::Config(_))));
     let not_me = |config: &mut pando_mon::Config| config.peers = [(7, "a:1".to_owned())].into();
     assert!(matches!(refused(&not_me).await, Error::Config(_)));
     let taken = std::net::TcpListener::bind(any_port()).unwrap();
@@ -181,19 +178,18 @@ async fn invalid_requests_get_typed_errors() {
     assert_eq!(reason(service.heartbeat(unknown).await.unwrap_err()), Reason::UnknownId);
 
     let mut raft = RaftServiceClient::new(channel);
-    let garbage =
-        DeliverRequest { cluster_id: Bytes::new(), messages: vec![Bytes::from_static(b"\xff\xff\xff")], mon_id: 2 };
+    let garbage = DeliverRequest { messages: vec![Bytes::from_static(b"\xff\xff\xff")], ..delivery(2) };
     assert_eq!(reason(raft.deliver(garbage).await.unwrap_err()), Reason::InvalidRequest);
     // A valid message from a sender that is not a member.
-    let stranger = DeliverRequest {
-        cluster_id: Bytes::new(),
-        messages: vec![Bytes::from_static(b"\x08\x00\x10\x01\x18\x09")],
-        mon_id: 2,
-    };
+    let stranger = DeliverRequest { messages: vec![Bytes::from_static(b"\x08\x00\x10\x01\x18\x09")], ..delivery(2) };
     raft.deliver(stranger).await.unwrap();
-    let foreign = DeliverRequest { cluster_id: vec![9; 16].into(), messages: vec![], mon_id: 2 };
+    let foreign = DeliverRequest { cluster_id: vec![9; 16].into(), ..delivery(2) };
     assert_eq!(reason(raft.deliver(foreign).await.unwrap_err()), Reason::WrongCluster);
-    let garbage = ProposeRequest { cluster_id: Bytes::new(), command: Bytes::from_static(b"\x63") };
+    let garbage = ProposeRequest {
+        command: Bytes::from_static(b"\x63"),
+        feature_level: pando_cluster_map::FEATURE_LEVEL,
+        ..ProposeRequest::default()
+    };
     assert_eq!(reason(raft.propose(garbage).await.unwrap_err()), Reason::InvalidRequest);
     client.register_osd(osd(1, 1)).await.unwrap();
     mon.stop().await;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use pando_cluster_map::ClusterMap;
 use pando_mon_client::{MonClient, MoveOutcome};
 use pando_proto::ids::ROOT_SUBTREE;
-use pando_proto::mon::RankLoad;
 use pando_proto::{Epoch, Rank, Reason};
 use pando_rpc::Lease;
 
@@ -28,7 +27,7 @@ async fn live(number: u32) -> turmoil::Result {
     };
     let lease = Arc::new(Lease::new(Arc::clone(&env.clock)));
     let hints = Arc::new(|_, _| ());
-    client().heartbeat_rank(Rank(number), registered.incarnation, lease, &env, Arc::new(RankLoad::default), hints);
+    client().heartbeat_rank(Rank(number), registered.incarnation, lease, &env, Arc::new(Default::default), hints);
     std::future::pending().await
 }
 

@@ -26,8 +26,14 @@ async fn a_restart_keeps_the_state() {
     let mon = TestMon::start(single(dir.path())).await;
     let client = mon.client();
     let after = client.get_map(before.epoch).await.unwrap();
-    let own = |map: &ClusterMap| ClusterMap { mons: Default::default(), epoch: Epoch(0), ..map.clone() };
+    let own = |map: &ClusterMap| ClusterMap {
+        mons: Default::default(),
+        history: Default::default(),
+        epoch: Epoch(0),
+        ..map.clone()
+    };
     assert_eq!(own(&before), own(&after), "all but the mon's new port");
+    assert!(after.continues(before.version()), "R57");
     assert_eq!(after.inline_limit(), 1024);
     let (second, map) = client.register_client("two").await.unwrap();
     assert!(second > first && map.session_is_live(first) && map.session_is_live(second));

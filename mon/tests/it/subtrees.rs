@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use pando_cluster_map::ClusterMap;
-use pando_mon_client::{Daemon, MonClient, MoveOutcome};
+use pando_mon_client::{Daemon, MonClient, MoveOutcome, RankReport};
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mon::{RankLoad, RegisterRankRequest, SplitRequest, SplitSubtreeRequest, SubtreeLoad};
 use pando_proto::{Epoch, Ino, Rank, Reason, SubtreeId, mon};
@@ -221,7 +221,10 @@ impl FakeRank {
         let (asked, mut asks) = tokio::sync::mpsc::unbounded_channel::<SplitRequest>();
         let load = {
             let (current, wanted) = (Arc::clone(&current), Arc::clone(wanted));
-            Arc::new(move || load_of(&current.lock().unwrap(), Rank(number), &wanted))
+            Arc::new(move || RankReport {
+                load: load_of(&current.lock().unwrap(), Rank(number), &wanted),
+                ..RankReport::default()
+            })
         };
         let hints = Arc::new(move |splits: Vec<SplitRequest>, _: Vec<u64>| {
             for split in splits {

@@ -88,13 +88,24 @@ fn own_host() -> Ipv4Addr {
 /// Three mons on free ports.
 pub struct Group {
     dir: tempfile::TempDir,
-    peers: BTreeMap<u64, String>,
+    pub peers: BTreeMap<u64, String>,
     pub mons: BTreeMap<u64, TestMon>,
     pub compact_every: u64,
 }
 
 impl Group {
     pub async fn start(compact_every: u64) -> Self {
+        let mut group = Self::stopped(compact_every);
+        create_cluster(&group.config(1));
+        for id in 1..=3 {
+            group.start_mon(id).await;
+        }
+        group.until_all_vote().await;
+        group
+    }
+
+    /// Chooses addresses and directories, but starts nothing.
+    pub fn stopped(compact_every: u64) -> Self {
         // All ports stay bound until all are known, so that they differ.
         let host = own_host();
         let held: Vec<TcpListener> = (0..3).map(|_| TcpListener::bind((host, 0)).unwrap()).collect();
@@ -102,13 +113,7 @@ impl Group {
         let peers: BTreeMap<u64, String> = (1..).zip(held.iter().map(address)).collect();
         drop(held);
         let dir = tempfile::tempdir().unwrap();
-        let mut group = Self { dir, peers, mons: BTreeMap::new(), compact_every };
-        create_cluster(&group.config(1));
-        for id in 1..=3 {
-            group.start_mon(id).await;
-        }
-        group.until_all_vote().await;
-        group
+        Self { dir, peers, mons: BTreeMap::new(), compact_every }
     }
 
     pub fn config(&self, id: u64) -> Config {
@@ -175,8 +180,13 @@ pub fn osd(number: u8, boot: u8) -> RegisterOsdRequest {
         host: format!("host{number}"),
         weight: 1000,
         total_bytes: 1 << 40,
-        weighs_nothing: false,
+        ..RegisterOsdRequest::default()
     }
+}
+
+/// A call of another mon, without messages.
+pub fn delivery(mon_id: u64) -> pando_proto::mon::DeliverRequest {
+    pando_proto::mon::DeliverRequest { mon_id, feature_level: pando_cluster_map::FEATURE_LEVEL, ..Default::default() }
 }
 
 pub fn rank(boot: u8) -> RegisterRankRequest {
@@ -185,6 +195,7 @@ pub fn rank(boot: u8) -> RegisterRankRequest {
         rank: 0,
         boot_id: vec![boot; 16].into(),
         address: "127.0.0.1:9100".into(),
+        version: Some(pando_mon_client::version()),
     }
 }
 

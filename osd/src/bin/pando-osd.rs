@@ -171,6 +171,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let shutdown = env.shutdown.clone();
     let handle = pando_osd::start(config, env).await?;
     let mut signals = StopSignals::watch()?;
+    pando_rpc::limit_stop_time(shutdown.clone())?;
     println!("{} listens on {}", handle.id(), handle.address());
     tokio::spawn(async move {
         signals.next().await;

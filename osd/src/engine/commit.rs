@@ -16,7 +16,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pando_proto::PgId;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -125,8 +125,8 @@ struct Queue {
     is_full: bool,
     /// A write of the first batch failed, but the batch may be on disk. So exactly the same batch has to be repeated.
     repeats_batch: bool,
-    /// A commit runs, on the commit thread or in place.
-    is_committing: bool,
+    /// The beginning of the commit that runs, on the commit thread or in place.
+    committing_since: Option<Instant>,
     /// The last commits, if they had one transaction each.
     lone_commits: LoneCommits,
     /// The last commit is done, and the engine was released.
@@ -304,6 +304,11 @@ impl GroupCommit {
     /// Returns whether transactions wait because the disk is full.
     pub fn is_full(&self) -> bool {
         self.handle.shared.lock().is_full
+    }
+
+    /// Returns the age of the commit that runs. Zero if none runs.
+    pub fn committing_for(&self) -> Duration {
+        self.handle.shared.lock().committing_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Returns the numbers of transactions and bytes that wait for the next commit.

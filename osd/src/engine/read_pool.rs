@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Semaphore, oneshot};
 
@@ -19,6 +20,10 @@ struct Jobs {
     waiting: VecDeque<Job>,
     closed: bool,
     threads: usize,
+    /// The number of threads that run a read.
+    busy: usize,
+    /// The time since which all threads are busy, and none has ended a read.
+    blocked_since: Option<Instant>,
 }
 
 struct Shared {
@@ -132,6 +137,12 @@ impl ReadPool {
         outcome.await.map_err(|_| EngineError::Io("the storage engine panicked in a read".to_owned()))?
     }
 
+    /// Returns the time for which all threads have been busy with the same reads. Zero if a thread is free.
+    pub fn blocked_for(&self) -> Duration {
+        let Kind::Threads(shared) = &*self.0 else { return Duration::ZERO };
+        shared.lock().blocked_since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     /// Returns a counter of the reads, which does not keep the pool open.
     pub fn counter(&self) -> ReadCounter {
         match &*self.0 {
@@ -158,16 +169,24 @@ impl ReadPool {
 }
 
 fn serve(shared: &Shared, engine: Arc<dyn Engine>) {
+    let mut jobs = shared.lock();
     loop {
-        let mut jobs = shared.lock();
         while jobs.waiting.is_empty() && !jobs.closed {
             jobs = shared.work.wait(jobs).unwrap_or_else(PoisonError::into_inner);
         }
         let Some(job) = jobs.waiting.pop_front() else { break };
+        jobs.busy += 1;
+        if jobs.busy == jobs.threads {
+            jobs.blocked_since = Some(Instant::now());
+        }
         drop(jobs);
         // A panic drops the sender in the job, so that the caller gets an error.
         let _ = catch_unwind(AssertUnwindSafe(|| job(&*engine)));
+        jobs = shared.lock();
+        jobs.busy -= 1;
+        jobs.blocked_since = None;
     }
+    drop(jobs);
     drop(engine);
     shared.lock().threads -= 1;
     shared.ended.notify_waiters();

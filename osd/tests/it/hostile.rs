@@ -232,6 +232,7 @@ async fn r2_a_subtree_epoch_that_the_map_does_not_have_is_refused() {
     let cluster = Cluster::new(1, 1).await;
     let registered = |boot: u8| {
         let rank = RegisterRankRequest {
+            version: None,
             cluster_id: Bytes::new(),
             rank: 0,
             boot_id: Bytes::from(vec![boot]),

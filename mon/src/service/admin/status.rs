@@ -9,6 +9,7 @@ use pando_mon_client::Daemon;
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::{OsdId, PgId, mon};
 
+use super::health;
 use super::space::Space;
 use crate::input::{MonStates, Status};
 use crate::node::Leadership;
@@ -27,6 +28,8 @@ pub(super) fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -
     let database_reports: Vec<_> = ranks.map(|(id, _)| report(Daemon::Rank(*id))).collect();
     let osds = map.osds.iter().filter(|(_, osd)| osd.up);
     let bucket_reports: Vec<_> = osds.map(|(id, _)| report(Daemon::Osd(*id))).collect();
+    let problems = [warnings(map, known), store_warnings(&database_reports), store_warnings(&bucket_reports)].concat();
+    let health = health::judge(map, known, problems);
     mon::GetStatusResponse {
         cluster_id: Bytes::copy_from_slice(&map.cluster_id),
         map_epoch: map.epoch.0,
@@ -44,7 +47,10 @@ pub(super) fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -
         used_bytes: space.held_bytes,
         writable_bytes: space.writable_bytes,
         sessions: map.sessions.len() as u32,
-        warnings: [warnings(map, known), store_warnings(&database_reports), store_warnings(&bucket_reports)].concat(),
+        warnings: health.problems.clone(),
+        health: Some(health),
+        feature_level: map.feature_level,
+        versions: known.versions.clone(),
         stores: Some(map.stores.clone()),
         database_reports,
         bucket_reports,
@@ -74,7 +80,8 @@ fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
         warnings.push("these mons hold no cluster: make one with `pando-mon --bootstrap`".to_owned());
         return warnings;
     }
-    warnings.extend(map.mons.iter().filter_map(|(id, mon)| mon_warning(*id, mon, &known.mons)));
+    // The first warning becomes the verdict, so those that stop requests come first.
+    pg_warnings(map, &mut warnings);
     for (reporter, osd) in &known.broken_links {
         let (one, other) = (place(map, *reporter), place(map, Reporter::Osd(*osd)));
         let waiting = pgs_without_writes(map, *reporter, *osd);
@@ -88,13 +95,16 @@ fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
         ));
     }
     osd_warnings(map, known, &mut warnings);
-    pg_warnings(map, &mut warnings);
     if map.stores.migration != 0 {
         warnings.push("changes wait while `pando pool migrate` copies the records".to_owned());
     }
     for (rank, info) in map.ranks.iter().filter(|(_, info)| !info.up) {
         let owns = map.subtrees.values().any(|subtree| subtree.owner == *rank);
-        let rest = if owns {
+        let rest = if let Some(failure) = known.failures.get(&Daemon::Rank(*rank)) {
+            format!("it has ended: {failure}")
+        } else if known.suspended.contains(&Daemon::Rank(*rank)) {
+            "the mons reach it, but no client did: check the network and its --advertise address".to_owned()
+        } else if owns {
             "start its pando-mds; its files wait".to_owned()
         } else {
             format!("it owns nothing: start its pando-mds, or `pando rank rm {}` if it was a mistake", rank.0)
@@ -103,6 +113,11 @@ fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
     }
     if map.ranks.is_empty() {
         warnings.push("no metadata server has registered: start a pando-mds".to_owned());
+    }
+    warnings.extend(map.mons.iter().filter_map(|(id, mon)| mon_warning(*id, mon, &known.mons)));
+    let degraded = pgs_in_state(map, PgState::Degraded).count();
+    if degraded > 0 {
+        warnings.push(format!("{degraded} placement groups have fewer copies than wanted until their OSDs are back"));
     }
     warnings
 }
@@ -141,15 +156,16 @@ fn mon_warning(id: u64, mon: &Mon, states: &MonStates) -> Option<String> {
 }
 
 /// The name of a daemon or client, with its address if the map has one.
-fn place(map: &ClusterMap, who: Reporter) -> String {
+pub(super) fn place(map: &ClusterMap, who: Reporter) -> String {
     let address = match who {
         Reporter::Osd(osd) => map.osds.get(&osd).map(|osd| osd.address.clone()),
         Reporter::Rank(rank) => map.ranks.get(&rank).map(|rank| rank.address.clone()),
         // The description is free text from the client. It must not contain line breaks or control codes for a
         // terminal.
-        Reporter::Client(client) => {
-            map.sessions.get(&client).map(|session| session.description.escape_debug().to_string())
-        }
+        Reporter::Client(client) => map.sessions.get(&client).map(|session| match session.address.as_str() {
+            "" => session.description.escape_debug().to_string(),
+            host => format!("{}, host {host}", session.description.escape_debug()),
+        }),
     };
     address.map_or_else(|| who.to_string(), |address| format!("{who} ({address})"))
 }
@@ -160,7 +176,11 @@ fn osd_warnings(map: &ClusterMap, known: &Status, warnings: &mut Vec<String>) {
         if !osd.up {
             let (address, host) = (&osd.address, &osd.host);
             let places = map.pgs.values().any(|pg| pg.members.contains(id) || pg.absent.contains(id));
-            let rest = if places {
+            let rest = if let Some(failure) = known.failures.get(&Daemon::Osd(*id)) {
+                format!("it has ended: {failure}")
+            } else if known.suspended.contains(&Daemon::Osd(*id)) {
+                "its disk did not answer; the OSD returns by itself when the disk works".to_owned()
+            } else if places {
                 format!("start it; after {minutes} minutes other OSDs take its places")
             } else {
                 format!("it holds nothing that is needed: start it, or `pando osd rm {}` if it is gone for good", id.0)
@@ -198,9 +218,5 @@ fn pg_warnings(map: &ClusterMap, warnings: &mut Vec<String>) {
         let needed =
             if missing.is_empty() { "wait for recovery".to_owned() } else { format!("start {}", missing.join(", ")) };
         warnings.push(format!("{} placement groups take no writes: {needed}", down.len()));
-    }
-    let degraded = pgs_in_state(map, PgState::Degraded).count();
-    if degraded > 0 {
-        warnings.push(format!("{degraded} placement groups have fewer copies than wanted until their OSDs are back"));
     }
 }

@@ -12,6 +12,9 @@ const MAX_BYTES: usize = 64 << 10;
 const MAX_COMMIT_TIME: Duration = Duration::from_millis(1);
 /// Quick commits of lone transactions before the first one in place.
 const MIN_STREAK: u32 = 16;
+/// A commit in place that takes longer could cost the OSD its lease, because no heartbeat leaves meanwhile. After such a
+/// commit, the disk is not trusted any more.
+const MAX_SAFE_COMMIT_TIME: Duration = Duration::from_millis(500);
 
 /// The last commits that were quick and had one transaction each.
 #[derive(Debug, Default)]
@@ -20,6 +23,8 @@ pub(super) struct LoneCommits {
     streak: u32,
     /// Reads that had started at the end of the last commit.
     reads: u64,
+    /// A commit has taken longer than [`MAX_SAFE_COMMIT_TIME`].
+    has_stalled: bool,
 }
 
 impl LoneCommits {
@@ -28,11 +33,13 @@ impl LoneCommits {
         let continues = transactions == 1 && took <= MAX_COMMIT_TIME;
         self.streak = if continues { self.streak.saturating_add(1) } else { 0 };
         self.reads = reads;
+        self.has_stalled |= took > MAX_SAFE_COMMIT_TIME;
     }
 
     /// Returns whether the next commit, with these transactions, may run in place.
     pub fn may_continue(&self, transactions: usize, bytes: usize, reads: u64) -> bool {
-        self.streak >= MIN_STREAK && transactions == 1 && bytes <= MAX_BYTES && reads == self.reads
+        let is_quick = self.streak >= MIN_STREAK && !self.has_stalled;
+        is_quick && transactions == 1 && bytes <= MAX_BYTES && reads == self.reads
     }
 }
 
@@ -63,6 +70,16 @@ mod tests {
         assert!(!commits.may_continue(1, 100, 1));
         commits.count(1, Duration::from_micros(200), 1);
         assert!(commits.may_continue(1, 100, 1));
+    }
+
+    #[test]
+    fn a_disk_that_has_stalled_gets_no_more_commits_in_place() {
+        let mut commits = after_quick_commits();
+        commits.count(1, 2 * MAX_SAFE_COMMIT_TIME, 0);
+        for _ in 0..10 * MIN_STREAK {
+            commits.count(1, Duration::from_micros(200), 0);
+        }
+        assert!(!commits.may_continue(1, 100, 0));
     }
 
     #[test]

@@ -54,21 +54,21 @@ pub(super) async fn start_commits(shared: Arc<Shared>, engine: Weak<dyn Engine>)
 /// Commits a lone transaction on this thread, if that is allowed. Returns false if the commit thread has work.
 fn commit_in_place(shared: &Shared, engine: &Weak<dyn Engine>) -> bool {
     let mut queue = shared.lock();
-    let is_normal = !queue.is_committing && !queue.is_full && !queue.closed;
+    let is_normal = queue.committing_since.is_none() && !queue.is_full && !queue.closed;
     let (waiting, bytes) = (queue.waiting.len(), queue.bytes);
     if !is_normal || !queue.lone_commits.may_continue(waiting, bytes, shared.reads.started()) {
         return false;
     }
     let Some(engine) = engine.upgrade().filter(|engine| !engine.is_busy()) else { return false };
     let Some(batch) = take(&mut queue, shared) else { return false };
-    queue.is_committing = true;
+    queue.committing_since = Some(Instant::now());
     drop(queue);
     let outcomes = commit_alone(shared, &*engine, batch);
     drop(engine);
     outcomes.deliver();
     let mut queue = shared.lock();
     // The commit thread may end from here on, so the engine was released before.
-    queue.is_committing = false;
+    queue.committing_since = None;
     queue.waiting.is_empty() && !queue.closed
 }
 
@@ -81,14 +81,14 @@ pub(super) fn thread(shared: &Shared, engine: Arc<dyn Engine>, outcomes: &mpsc::
             let waited = shared.work.wait_timeout(queue, FULL_RETRY_DELAY);
             queue = waited.unwrap_or_else(std::sync::PoisonError::into_inner).0;
         }
-        while queue.is_committing || queue.waiting.is_empty() && !queue.closed {
+        while queue.committing_since.is_some() || queue.waiting.is_empty() && !queue.closed {
             queue = shared.work.wait(queue).unwrap_or_else(std::sync::PoisonError::into_inner);
         }
         let Some(batch) = take(&mut queue, shared) else { break };
-        queue.is_committing = true;
+        queue.committing_since = Some(Instant::now());
         drop(queue);
         let outcomes_of_batch = commit_alone(shared, &*engine, batch);
-        shared.lock().is_committing = false;
+        shared.lock().committing_since = None;
         if let Err(mpsc::error::SendError(outcomes_of_batch)) = outcomes.send(outcomes_of_batch) {
             outcomes_of_batch.deliver();
         }

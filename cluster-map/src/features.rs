@@ -1,0 +1,37 @@
+//! Feature levels: the commands and fields that daemons may use, although some were updated later than others (R56).
+
+use crate::map::ClusterMap;
+
+/// The highest feature level that this program supports.
+pub const FEATURE_LEVEL: u32 = 1;
+
+/// A change of the protocols that older daemons do not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// OSDs refuse the late object writes of a fenced session.
+    SessionFence,
+    /// The map has a [`History`](crate::History) (R57).
+    History,
+    /// Mons can be added and removed.
+    MonChanges,
+    /// The map knows the feature level of each client.
+    ClientLevels,
+    /// The map forgets old merges, also while an older session lives (R10).
+    BoundedLineage,
+}
+
+impl Feature {
+    /// The first feature level that has the feature. The features of a released level never change.
+    fn level(self) -> u32 {
+        match self {
+            Self::SessionFence | Self::History | Self::MonChanges | Self::ClientLevels | Self::BoundedLineage => 1,
+        }
+    }
+}
+
+impl ClusterMap {
+    /// True if all daemons know the feature, so that it may be used.
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.feature_level >= feature.level()
+    }
+}

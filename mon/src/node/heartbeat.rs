@@ -1,0 +1,121 @@
+//! Heartbeats of daemons and reports of clients, as the leader handles them.
+
+use std::time::Duration;
+
+use pando_cluster_map::reachability::Reporter;
+use pando_cluster_map::{ClusterMap, Command, DaemonState, settings};
+use pando_mon_client::Daemon;
+use pando_proto::mon::Wait;
+use pando_proto::{ClientId, Error, OsdId, Rank, Reason};
+
+use super::Node;
+use super::request::RETRY_HINT;
+use crate::balancer::Hints;
+use crate::input::{HeartbeatReply, ReceivedHeartbeat};
+use crate::versions::check_level;
+
+/// Retry hint for a daemon that gets no lease for lack of progress.
+const SUSPENDED_RETRY_HINT: Duration = Duration::from_millis(500);
+
+impl Node {
+    /// Grants a lease (R13). A quorum has confirmed the leadership of this mon after the heartbeat arrived.
+    pub(super) fn grant_lease(&mut self, heartbeat: ReceivedHeartbeat) -> Result<HeartbeatReply, Error> {
+        if !self.is_ready_leader() {
+            return Err(self.not_leader());
+        }
+        if let Some(seen) = heartbeat.seen_map {
+            self.map.check_continues(seen, &heartbeat.daemon.to_string())?;
+        }
+        let up = check_incarnation(&self.map, &heartbeat)?;
+        check_level(&self.map, "daemon", heartbeat.version.feature_level)?;
+        self.versions.report(heartbeat.daemon, heartbeat.incarnation, heartbeat.version.clone());
+        let reporter = match heartbeat.daemon {
+            Daemon::Osd(osd) => Reporter::Osd(osd),
+            Daemon::Rank(rank) => Reporter::Rank(rank),
+        };
+        self.progress.report(reporter, &heartbeat.waits, heartbeat.arrived);
+        if self.progress.withholds_lease(heartbeat.daemon, heartbeat.client_silence, heartbeat.arrived, &self.map) {
+            let error = Error::new(Reason::Unavailable, format!("{} has made no progress", heartbeat.daemon));
+            return Err(error.retry_after(SUSPENDED_RETRY_HINT));
+        }
+        if self.leases.is_frozen(heartbeat.daemon) {
+            let error = Error::new(Reason::Unavailable, format!("a change of {} is under way", heartbeat.daemon));
+            return Err(error.retry_after(RETRY_HINT));
+        }
+        if !up {
+            // The daemon is still the same process, but its lease had ended.
+            self.propose(&up_command(&heartbeat), None);
+            let error = Error::new(Reason::Unavailable, format!("{} was down and is coming back", heartbeat.daemon));
+            return Err(error.retry_after(RETRY_HINT));
+        }
+        let lease = self.leases.grant(heartbeat.daemon, heartbeat.arrived, &self.map);
+        self.reachability.report(reporter, &heartbeat.unreachable, heartbeat.arrived, &self.map);
+        self.leases.stores.insert(heartbeat.daemon, *heartbeat.store.unwrap_or_default());
+        let (hints, removals) = match heartbeat.daemon {
+            Daemon::Osd(osd) => {
+                if let Some(disk) = heartbeat.disk {
+                    self.leases.report_disk(osd, disk);
+                }
+                let mut replacements = self.reachability.replacements(osd, heartbeat.arrived, &self.map);
+                replacements.extend(self.map.move_to_usable_osd(osd, |osd| self.leases.stores.get(&Daemon::Osd(osd))));
+                for replacement in replacements {
+                    self.propose(&Command::ReplaceMember(replacement), None);
+                }
+                (Hints::default(), self.reachability.removals(osd, &self.map))
+            }
+            Daemon::Rank(rank) => {
+                if let Some(load) = heartbeat.load {
+                    self.balancer.report(rank, *load, heartbeat.arrived);
+                }
+                (self.balancer.take_hints(rank), Vec::new())
+            }
+        };
+        Ok(HeartbeatReply { lease, epoch: self.map.epoch.0, hints, removals })
+    }
+
+    /// Records which OSDs a client cannot reach, and for what it waits.
+    pub(super) fn report_client(&mut self, client: ClientId, osds: &[OsdId], waits: &[Wait]) -> Result<(), Error> {
+        if !self.is_ready_leader() {
+            return Err(self.not_leader());
+        }
+        if !self.map.session_is_live(client) {
+            return Err(Error::new(Reason::StaleSession, format!("session {client} has ended or was evicted")));
+        }
+        self.reachability.report(Reporter::Client(client), osds, self.clock.boottime(), &self.map);
+        self.progress.report(Reporter::Client(client), waits, self.clock.boottime());
+        Ok(())
+    }
+
+    /// Broken connections that `pando status` reports. Connections to an OSD that has died are not among them, because
+    /// the OSD is down after the time of a lease.
+    pub(super) fn broken_links(&self) -> Vec<(Reporter, OsdId)> {
+        let (now, lease) = (self.clock.boottime(), self.map.setting_u64(settings::LEASE_MILLIS));
+        let is_old = |since: Duration| now.saturating_sub(since) > Duration::from_millis(lease);
+        let pairs = self.reachability.pairs(&self.map).into_iter();
+        pairs.filter(|(_, _, since)| is_old(*since)).map(|(reporter, osd, _)| (reporter, osd)).collect()
+    }
+}
+
+/// Returns whether the daemon is up. Refuses heartbeats of older incarnations (R13).
+fn check_incarnation(map: &ClusterMap, heartbeat: &ReceivedHeartbeat) -> Result<bool, Error> {
+    let known = match heartbeat.daemon {
+        Daemon::Osd(osd) => map.osds.get(&osd).map(|osd| (osd.up, osd.incarnation)),
+        Daemon::Rank(rank) => map.ranks.get(&rank).map(|rank| (rank.up, rank.incarnation)),
+    };
+    let daemon = heartbeat.daemon;
+    let Some((up, incarnation)) = known else {
+        return Err(Error::new(Reason::UnknownId, format!("the cluster map knows no {daemon}: register first")));
+    };
+    if incarnation != heartbeat.incarnation {
+        let message = format!("a newer process of {daemon} has registered: this one has to stop");
+        return Err(Error::new(Reason::StaleEpoch, message).with_epoch(incarnation));
+    }
+    Ok(up)
+}
+
+fn up_command(heartbeat: &ReceivedHeartbeat) -> Command {
+    match heartbeat.daemon {
+        Daemon::Osd(OsdId(id)) => Command::OsdUp(DaemonState { id, incarnation: heartbeat.incarnation }),
+        Daemon::Rank(Rank(id)) => Command::RankUp(DaemonState { id, incarnation: heartbeat.incarnation }),
+    }
+}

@@ -1,0 +1,86 @@
+use pando_cluster_map::{Osd, Pg, Pool, RankInfo, Subtree};
+use pando_proto::ids::{DATA_POOL, ROOT_SUBTREE};
+use pando_proto::{ClientId, PgId};
+
+use super::*;
+
+const PG: PgId = PgId { pool: DATA_POOL, index: 0 };
+
+fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+/// Three OSDs with one placement group of three replicas, and two ranks. Rank 0 owns the root.
+fn cluster() -> ClusterMap {
+    let mut map = ClusterMap::default();
+    map.osds.extend((1..=3).map(|id| (OsdId(id), Osd { up: true, ..Osd::default() })));
+    map.pools.insert(DATA_POOL, Pool { size: 3, min_size: 2, pg_count: 1, ..Pool::default() });
+    map.pgs.insert(PG, Pg { config: 1, members: (1..=3).map(OsdId).collect(), ..Pg::default() });
+    map.ranks.extend((0..2).map(|id| (Rank(id), RankInfo { up: true, ..RankInfo::default() })));
+    map.subtrees.insert(ROOT_SUBTREE, Subtree::default());
+    map
+}
+
+/// The three OSDs report these waits of their disks. Returns the OSDs that get no lease.
+fn beat(progress: &mut Progress, map: &ClusterMap, now: u64, waits: [u64; 3]) -> Vec<u32> {
+    for (osd, wait) in (1..).zip(waits) {
+        progress.report(Reporter::Osd(OsdId(osd)), &[Awaited::Disk.to_proto(seconds(wait))], seconds(now));
+    }
+    (1..=3)
+        .filter(|osd| progress.withholds_lease(Daemon::Osd(OsdId(*osd)), Duration::ZERO, seconds(now), map))
+        .collect()
+}
+
+#[test]
+fn r59_a_hanging_disk_loses_its_lease_and_a_slow_one_does_not() {
+    let (mut progress, map) = (Progress::default(), cluster());
+    assert_eq!(beat(&mut progress, &map, 100, [7, 0, 0]), [0; 0]);
+    assert_eq!(beat(&mut progress, &map, 101, [8, 0, 0]), [1]);
+    assert_eq!(beat(&mut progress, &map, 102, [9, 5, 5]), [1], "the decision stands");
+}
+
+#[test]
+fn r59_no_osd_loses_its_lease_if_the_others_cannot_go_on() {
+    let (mut progress, map) = (Progress::default(), cluster());
+    assert_eq!(beat(&mut progress, &map, 100, [30, 30, 30]), [0; 0], "overload");
+    assert_eq!(beat(&mut progress, &map, 101, [30, 3, 0]), [0; 0], "one working copy is too few");
+}
+
+#[test]
+fn r59_each_stall_doubles_the_time_until_the_osd_returns() {
+    let (mut progress, map) = (Progress::default(), cluster());
+    let mut now = 100;
+    for probation in [5, 10, 20] {
+        assert_eq!(beat(&mut progress, &map, now, [8, 0, 0]), [1]);
+        assert_eq!(beat(&mut progress, &map, now + probation - 1, [0, 0, 0]), [1]);
+        assert_eq!(beat(&mut progress, &map, now + probation, [0, 0, 0]), [0; 0]);
+        now += 100;
+    }
+}
+
+#[test]
+fn r59_an_osd_on_probation_returns_at_once_if_it_is_needed() {
+    let (mut progress, mut map) = (Progress::default(), cluster());
+    assert_eq!(beat(&mut progress, &map, 100, [8, 0, 0]), [1]);
+    map.pgs.insert(PG, Pg { config: 3, members: vec![OsdId(3)], absent: vec![OsdId(1), OsdId(2)], ..Pg::default() });
+    assert_eq!(beat(&mut progress, &map, 101, [0, 0, 0]), [0; 0]);
+}
+
+#[test]
+fn r59_a_rank_loses_its_lease_only_if_clients_wait_and_none_reaches_it() {
+    let (mut progress, mut map) = (Progress::default(), cluster());
+    let withholds = |progress: &mut Progress, rank, silence, map: &ClusterMap| {
+        progress.withholds_lease(Daemon::Rank(Rank(rank)), seconds(silence), seconds(100), map)
+    };
+    assert!(!withholds(&mut progress, 0, 50, &map), "no client needs the rank");
+    progress.report(
+        Reporter::Client(ClientId(9)),
+        &[Awaited::Subtree(ROOT_SUBTREE).to_proto(seconds(8))],
+        seconds(100),
+    );
+    assert!(!withholds(&mut progress, 0, 1, &map), "other clients reach the rank");
+    assert!(!withholds(&mut progress, 1, 50, &map), "the client waits for another rank");
+    assert!(withholds(&mut progress, 0, 8, &map));
+    map.subtrees.insert(ROOT_SUBTREE, Subtree { owner: Rank(1), ..Subtree::default() });
+    assert!(!withholds(&mut progress, 1, 50, &map), "the last rank stays");
+}

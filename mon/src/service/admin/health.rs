@@ -1,0 +1,156 @@
+//! The verdict about the cluster: long waits with their causes, and notes about work under way (R59).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use pando_cluster_map::reachability::Reporter;
+use pando_cluster_map::{ClusterMap, FEATURE_LEVEL, PgState, Store};
+use pando_mon_client::Awaited;
+use pando_proto::{PgId, mon};
+
+use super::status::place;
+use crate::input::Status;
+use crate::progress::ReportedWait;
+
+/// A wait of this length is a problem. A failover ends sooner, and a report of it arrives long before 10 s have passed.
+const LONG_WAIT: Duration = Duration::from_secs(5);
+/// A shorter wait does not explain another one.
+const MIN_CAUSE_WAIT: Duration = Duration::from_secs(2);
+/// Largest number of sentences about waits.
+const MAX_WAIT_PROBLEMS: usize = 8;
+/// Largest number of names in one sentence.
+const MAX_NAMES: usize = 5;
+
+/// Draws the verdict from the reported waits and from the other problems, which are ordered by their weight.
+pub(super) fn judge(map: &ClusterMap, known: &Status, others: Vec<String>) -> mon::Health {
+    let problems = [wait_problems(map, &known.waits), others].concat();
+    let verdict = match &problems[..] {
+        [] => "Healthy: all daemons work, and no request waits.".to_owned(),
+        [only] => format!("Not healthy: {only}."),
+        [first, _] => format!("Not healthy: {first} (and 1 more problem)."),
+        [first, rest @ ..] => format!("Not healthy: {first} (and {} more problems).", rest.len()),
+    };
+    let notes = [copy_notes(map), version_notes(map, &known.versions)].concat();
+    mon::Health { is_healthy: problems.is_empty(), verdict, problems, notes }
+}
+
+/// Returns one sentence for each cause of long waits, with its oldest wait. The oldest wait of all is first.
+fn wait_problems(map: &ClusterMap, waits: &[ReportedWait]) -> Vec<String> {
+    let mut long: Vec<&ReportedWait> = waits.iter().filter(|wait| wait.age >= LONG_WAIT).collect();
+    long.sort_by_key(|wait| std::cmp::Reverse(wait.age));
+    let mut causes = BTreeSet::new();
+    let mut problems = Vec::new();
+    for wait in long {
+        let cause = describe_cause(map, root_cause(map, waits, wait));
+        if problems.len() < MAX_WAIT_PROBLEMS && causes.insert(cause.clone()) {
+            problems.push(format!("{} has waited {} s for {cause}", place(map, wait.reporter), wait.age.as_secs()));
+        }
+    }
+    problems
+}
+
+/// Follows a wait to the process that does not answer: a client may wait for a rank, which waits for a placement group,
+/// one of whose OSDs waits for its disk.
+fn root_cause<'w>(map: &ClusterMap, waits: &'w [ReportedWait], wait: &'w ReportedWait) -> &'w ReportedWait {
+    let oldest_of = |is_awaited: &dyn Fn(Reporter) -> bool| {
+        let of_awaited = waits.iter().filter(|other| is_awaited(other.reporter) && other.age >= MIN_CAUSE_WAIT);
+        of_awaited.max_by_key(|other| other.age)
+    };
+    let mut wait = wait;
+    if let Awaited::Subtree(subtree) = wait.awaited
+        && let Some((owner, _)) = map.successor(subtree).and_then(|id| map.owner(id))
+    {
+        wait = oldest_of(&|reporter| reporter == Reporter::Rank(owner)).unwrap_or(wait);
+    }
+    if let Awaited::Pg(id) = wait.awaited
+        && let Some(pg) = map.pgs.get(&id)
+    {
+        let has_copy = |reporter| pg.members.iter().chain(&pg.joining).any(|osd| reporter == Reporter::Osd(*osd));
+        wait = oldest_of(&has_copy).unwrap_or(wait);
+    }
+    wait
+}
+
+fn describe_cause(map: &ClusterMap, wait: &ReportedWait) -> String {
+    match wait.awaited {
+        Awaited::Disk => format!("the disk of {}, which completes nothing: check that disk", place(map, wait.reporter)),
+        Awaited::Pg(id) => describe_pg(map, id),
+        Awaited::Subtree(subtree) => match map.successor(subtree).and_then(|id| map.owner(id)) {
+            Some((owner, _)) => {
+                format!("{}, which does not answer: check its log, and the network", place(map, Reporter::Rank(owner)))
+            }
+            None => "a subtree that no running rank owns: start a pando-mds".to_owned(),
+        },
+        Awaited::Client(client) => format!(
+            "{}, which does not return a lease: check that machine, or run `pando session evict {}`",
+            place(map, Reporter::Client(client)),
+            client.0
+        ),
+        Awaited::Database => format!("the database {}: check its server", Store::of_metadata(&map.stores)),
+    }
+}
+
+fn describe_pg(map: &ClusterMap, id: PgId) -> String {
+    let Some((primary, _)) = map.primary(id).filter(|_| map.pg_state(id) != PgState::Down) else {
+        return "placement groups with too few running OSDs".to_owned();
+    };
+    let primary = place(map, Reporter::Osd(primary));
+    if map.pgs.get(&id).is_some_and(|pg| pg.is_shared) {
+        format!("{primary} or its bucket {}: check the log of the OSD", map.stores.bucket)
+    } else {
+        format!("{primary}, which does not answer: check its log, and the network")
+    }
+}
+
+/// Describes drains and recovery.
+fn copy_notes(map: &ClusterMap) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (id, _) in map.osds.iter().filter(|(_, osd)| osd.draining) {
+        notes.push(match map.pgs_of_osd(*id).len() {
+            0 => format!("{id} is drained: stop it, and run `pando osd rm {}`", id.0),
+            left => format!("{id} is being drained: {left} placement groups are left"),
+        });
+    }
+    for (rank, _) in map.ranks.iter().filter(|(_, info)| info.draining) {
+        notes.push(match map.subtrees.values().filter(|subtree| subtree.owner == *rank).count() {
+            0 => format!("{rank} is drained: it can be stopped"),
+            left => format!("{rank} is being drained: {left} subtrees are left"),
+        });
+    }
+    let copying = map.pgs.values().filter(|pg| !pg.joining.is_empty()).count();
+    if copying > 0 {
+        let targets: BTreeSet<_> = map.pgs.values().flat_map(|pg| &pg.joining).collect();
+        let targets = names(targets.iter().map(ToString::to_string));
+        notes.push(format!("recovery: {copying} placement groups are being copied to {targets}"));
+    }
+    notes
+}
+
+/// Names the daemons that keep the feature level down, and the clients that lack features of the cluster (R56).
+fn version_notes(map: &ClusterMap, versions: &[mon::DaemonVersion]) -> Vec<String> {
+    let mut notes = Vec::new();
+    let is_older =
+        |daemon: &&mon::DaemonVersion| daemon.version.as_ref().is_none_or(|it| it.feature_level < FEATURE_LEVEL);
+    let older = names(versions.iter().filter(is_older).map(|daemon| daemon.daemon.clone()));
+    if map.feature_level < FEATURE_LEVEL && !older.is_empty() {
+        notes.push(format!("new features are off until these daemons run the new version, or are removed: {older}"));
+    }
+    let clients = map.sessions.iter().filter(|(_, it)| !it.is_of_rank() && it.feature_level < map.feature_level);
+    let older = names(clients.map(|(id, _)| place(map, Reporter::Client(*id))));
+    if !older.is_empty() {
+        notes.push(format!("these clients are older than the cluster, or connected before its update: {older}"));
+    }
+    notes
+}
+
+/// Joins the first few names, and counts the rest.
+fn names(mut all: impl Iterator<Item = String>) -> String {
+    let first: Vec<String> = all.by_ref().take(MAX_NAMES).collect();
+    match all.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,61 @@
+use pando_cluster_map::{Osd, Pg, Pool, RankInfo, Session, Subtree};
+use pando_proto::ids::{METADATA_POOL, ROOT_SUBTREE};
+use pando_proto::{ClientId, OsdId, Rank};
+
+use super::*;
+
+const PG: PgId = PgId { pool: METADATA_POOL, index: 0 };
+const CLIENT: Reporter = Reporter::Client(ClientId(7));
+const RANK: Reporter = Reporter::Rank(Rank(0));
+
+fn cluster() -> ClusterMap {
+    let mut map = ClusterMap { feature_level: FEATURE_LEVEL, ..ClusterMap::default() };
+    map.osds.extend((1..=2).map(|id| (OsdId(id), Osd { up: true, ..Osd::default() })));
+    map.pools.insert(METADATA_POOL, Pool { size: 2, min_size: 2, pg_count: 1, ..Pool::default() });
+    map.pgs.insert(PG, Pg { config: 1, members: vec![OsdId(1), OsdId(2)], ..Pg::default() });
+    map.ranks.insert(Rank(0), RankInfo { up: true, ..RankInfo::default() });
+    map.subtrees.insert(ROOT_SUBTREE, Subtree::default());
+    for (id, description) in [(7, "job on alpha"), (8, "mount /mnt on beta")] {
+        let session = Session { description: description.into(), feature_level: FEATURE_LEVEL, ..Session::default() };
+        map.sessions.insert(ClientId(id), session);
+    }
+    map
+}
+
+fn health(map: &ClusterMap, waits: &[(Reporter, Awaited, u64)]) -> mon::Health {
+    let wait = |&(reporter, awaited, seconds)| ReportedWait { reporter, awaited, age: Duration::from_secs(seconds) };
+    judge(map, &Status { waits: waits.iter().map(wait).collect(), ..Status::default() }, Vec::new())
+}
+
+#[test]
+fn r59_the_verdict_names_the_oldest_wait_and_its_root_cause() {
+    let map = cluster();
+    let of_client = (CLIENT, Awaited::Subtree(ROOT_SUBTREE), 12);
+    let of_rank = (RANK, Awaited::Pg(PG), 11);
+    for (waits, cause) in [
+        (vec![of_client], "for mds.0"),
+        (vec![of_client, of_rank], "for osd.1"),
+        (vec![of_client, of_rank, (Reporter::Osd(OsdId(2)), Awaited::Disk, 10)], "for the disk of osd.2"),
+        (vec![of_client, (RANK, Awaited::Client(ClientId(8)), 9)], "(mount /mnt on beta)"),
+        (vec![of_client, (RANK, Awaited::Database, 9)], "for the database"),
+    ] {
+        let health = health(&map, &waits);
+        assert!(
+            health.verdict.contains("(job on alpha) has waited 12 s") && health.verdict.contains(cause),
+            "{health:?}"
+        );
+        assert!(!health.is_healthy && health.problems.len() == 1, "{health:?}");
+    }
+}
+
+#[test]
+fn short_waits_drains_and_older_clients_are_no_problems() {
+    let mut map = cluster();
+    map.osds.get_mut(&OsdId(2)).unwrap().draining = true;
+    map.sessions.get_mut(&ClientId(8)).unwrap().feature_level = 0;
+    let health = health(&map, &[(CLIENT, Awaited::Subtree(ROOT_SUBTREE), 4)]);
+    assert!(health.is_healthy && health.verdict.starts_with("Healthy"), "{health:?}");
+    let [drain, older] = &health.notes[..] else { panic!("{health:?}") };
+    assert_eq!(drain, "osd.2 is being drained: 1 placement groups are left");
+    assert!(older.contains("beta") && !older.contains("alpha"), "{older}");
+}
