@@ -35,7 +35,7 @@ pub use up::{Engine, UpArgs};
 #[derive(Parser, Clone, Debug)]
 #[command(version)]
 pub struct Args {
-    /// Mons of the cluster, HOST:PORT separated by commas [default: $PANDO_MONS, else 127.0.0.1:7100].
+    /// Mons of the cluster, HOST:PORT separated by commas; for `up` their number [default: $PANDO_MONS, else 127.0.0.1:7100].
     #[arg(long, global = true, value_name = "HOST:PORT,…")]
     pub mons: Option<String>,
     /// Print JSON: one object per line. Later versions keep the fields.
@@ -102,6 +102,10 @@ pub enum Command {
     Xattr(XattrCommand),
     /// Show the state of the cluster.
     Status,
+    /// Say in one sentence whether the cluster works.
+    ///
+    /// Exit codes: 0 healthy, 1 something is wrong, also if no mon answers.
+    Health,
     /// Check the whole tree and all objects, while the cluster works.
     ///
     /// Exit codes: 0 clean, 1 damaged, 3 the cluster cannot be reached.

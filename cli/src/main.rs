@@ -105,6 +105,7 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Xattr(command) => verbs::xattr::run(session, command).await,
         Command::Fsck(args) => verbs::fsck::run(session, &args).await,
         Command::Status => verbs::status::run(session).await,
+        Command::Health => verbs::health::run(session).await,
         Command::Setting(command) => verbs::setting::run(session, command).await,
         Command::Inline(command) => verbs::inline::run(session, command).await,
         Command::Osd(command) => verbs::osd::run(session, command).await.map_err(Failure::by_state),

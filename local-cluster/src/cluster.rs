@@ -39,7 +39,7 @@ pub struct LocalCluster {
     mds: BTreeMap<u32, Daemon>,
     peers: Vec<SocketAddr>,
     admin: MonClient,
-    osd_stats: start::OsdStats,
+    started_osds: start::StartedOsds,
 }
 
 impl LocalCluster {
@@ -58,8 +58,8 @@ impl LocalCluster {
         let addresses = peers.iter().map(ToString::to_string).collect();
         let admin = MonClient::new(Arc::new(TcpNet), addresses)?;
         let (mons, osds, mds) = Default::default();
-        let osd_stats = start::OsdStats::default();
-        let mut cluster = Self { options, data, mons, osds, mds, peers, admin, osd_stats };
+        let started_osds = start::StartedOsds::default();
+        let mut cluster = Self { options, data, mons, osds, mds, peers, admin, started_osds };
         match cluster.start_all().await {
             Ok(()) => Ok(cluster),
             Err(error) => {
@@ -91,7 +91,9 @@ impl LocalCluster {
         self.learn_id().await?;
         self.update_urls().await?;
         let starting: Vec<_> = (0..self.options.osds).map(|osd| self.osd(osd)).collect();
-        for (osd, started) in (0..).zip(join(starting).await) {
+        // New OSDs get their ids in the order of their directories.
+        let started = if is_new { in_sequence(starting).await } else { join(starting).await };
+        for (osd, started) in (0..).zip(started) {
             let started = started.map_err(|error| in_directory(&self.dir(&format!("osd.{osd}")), error))?;
             self.osds.insert(osd, started);
         }
@@ -167,7 +169,7 @@ impl LocalCluster {
     }
 
     fn osd(&self, osd: u32) -> start::Starting {
-        let (dir, stats) = (self.dir(&format!("osd.{osd}")), self.osd_stats.clone());
+        let (dir, stats) = (self.dir(&format!("osd.{osd}")), self.started_osds.clone());
         start::osd(osd, &self.mon_addresses(), dir, &self.options, stats)
     }
 
@@ -204,7 +206,7 @@ impl LocalCluster {
 
     /// Counters of an OSD's commits, for measurements.
     pub fn commit_stats(&self, osd: u32) -> Option<CommitStats> {
-        self.osd_stats.lock().ok()?.get(&osd).map(|stats| stats.read())
+        self.started_osds.lock().ok()?.get(&osd).map(|osd| osd.commits.read())
     }
 
     /// A client of the mons, for administration.
@@ -219,6 +221,18 @@ impl LocalCluster {
             dead.map(|(number, _)| format!("{kind}.{number}")).collect::<Vec<_>>()
         };
         [named("mon", &self.mons), named("osd", &self.osds), named("mds", &self.mds)].concat()
+    }
+
+    /// Returns the name that `pando status` uses for a daemon of this cluster, such as `osd.0`. Directories and the
+    /// methods of this type count mons and OSDs from 0, but the cluster map counts them from 1.
+    pub fn name_in_status(&self, daemon: &str) -> String {
+        let number = |prefix: &str| daemon.strip_prefix(prefix)?.parse::<u32>().ok();
+        let osd = number("osd.").and_then(|osd| Some(self.started_osds.lock().ok()?.get(&osd)?.id));
+        match (osd, number("mon.")) {
+            (Some(id), _) => format!("{id} (directory {daemon})"),
+            (None, Some(mon)) => format!("mon {} (directory {daemon})", u64::from(mon) + 1),
+            (None, None) => daemon.to_owned(),
+        }
     }
 
     /// Stops an OSD like a crash: the OSD does not return its lease.
@@ -313,6 +327,15 @@ async fn join(starting: Vec<start::Starting>) -> Vec<Result<Daemon, Error>> {
     let mut results = Vec::with_capacity(running.len());
     for task in running {
         results.push(task.await.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string()))));
+    }
+    results
+}
+
+/// Runs the futures one after the other, and returns their results.
+async fn in_sequence(starting: Vec<start::Starting>) -> Vec<Result<Daemon, Error>> {
+    let mut results = Vec::with_capacity(starting.len());
+    for daemon in starting {
+        results.push(daemon.await);
     }
     results
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use pando_osd::engine::EngineOptions;
 use pando_osd::engine::commit::StatsReader;
-use pando_proto::Error;
+use pando_proto::{Error, OsdId};
 
 use crate::Options;
 use crate::daemon::{Daemon, Joined};
@@ -17,8 +17,16 @@ use crate::daemon::{Daemon, Joined};
 /// Daemon that is starting.
 pub(crate) type Starting = Pin<Box<dyn Future<Output = Result<Daemon, Error>> + Send>>;
 
-/// Access to the commit counters of each OSD, by its number in this cluster.
-pub(crate) type OsdStats = Arc<Mutex<BTreeMap<u32, StatsReader>>>;
+/// An OSD that has started.
+pub(crate) struct StartedOsd {
+    /// The id of the OSD in the map.
+    pub(crate) id: OsdId,
+    /// The counters of its commits.
+    pub(crate) commits: StatsReader,
+}
+
+/// The OSDs that have started, by their number in this cluster.
+pub(crate) type StartedOsds = Arc<Mutex<BTreeMap<u32, StartedOsd>>>;
 
 const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
@@ -65,15 +73,15 @@ fn mon_config(
     config
 }
 
-pub(crate) fn osd(osd: u32, mons: &[String], path: PathBuf, options: &Options, stats: OsdStats) -> Starting {
+pub(crate) fn osd(osd: u32, mons: &[String], path: PathBuf, options: &Options, started: StartedOsds) -> Starting {
     let storage = pando_osd::Storage::Directory { path, engine: options.engine, options: EngineOptions::default() };
     let mut config = pando_osd::Config::new(mons.to_vec(), LOOPBACK, storage);
     // Each OSD gets its own host name, because replicas must be on different hosts.
     config.host = format!("host-{osd}");
     Box::pin(Daemon::start(format!("osd.{osd}"), move |env| async move {
         let handle = pando_osd::start(config, env).await?;
-        if let Ok(mut stats) = stats.lock() {
-            stats.insert(osd, handle.commit_stats());
+        if let Ok(mut started) = started.lock() {
+            started.insert(osd, StartedOsd { id: handle.id(), commits: handle.commit_stats() });
         }
         Ok((handle.address(), Box::pin(handle.join()) as Joined))
     }))

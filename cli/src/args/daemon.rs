@@ -51,8 +51,23 @@ pub enum PgCommand {
     },
 }
 
-#[derive(Subcommand, Clone, Copy, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum MonCommand {
+    /// Add a mon. It joins when it starts with an empty data directory. Use 3 or 5 mons in the end.
+    Add {
+        /// Number of the new mon.
+        #[arg(value_name = "MON")]
+        mon: u64,
+        /// Address at which the other daemons and the clients reach the mon.
+        #[arg(value_name = "HOST:PORT")]
+        address: String,
+    },
+    /// Remove a mon from the cluster. The other mons that run must be a majority.
+    Rm {
+        /// Number of the mon.
+        #[arg(value_name = "MON")]
+        mon: u64,
+    },
     /// Declare the data directory of a mon lost, so that the mon joins again with an empty one.
     Replace {
         /// Number of the mon.

@@ -24,7 +24,7 @@ pub struct UpArgs {
     /// Data directory [default: ./pando-data, with `--engine memory` a temporary directory].
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Number of mons: 1, 3 or 5.
+    /// Number of mons: 1, 3 or 5. `--mons N` means the same.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = parse_mon_count)]
     pub mons_count: u32,
     /// Number of OSDs.
@@ -60,10 +60,15 @@ pub struct UpArgs {
 }
 
 impl UpArgs {
-    /// Checks flags that contradict each other. `--mons` names the mons of a running cluster, so `up` refuses it.
-    pub fn checked(self, mons: Option<&str>) -> Result<Self, String> {
-        if mons.is_some() {
-            return Err("`up` starts its own mons: --mons-count is their number, 1, 3 or 5".to_owned());
+    /// Checks flags that contradict each other. For `up`, the value of `--mons` is a number of mons.
+    pub fn checked(mut self, mons: Option<&str>) -> Result<Self, String> {
+        if let Some(mons) = mons {
+            let count = parse_mon_count(mons)
+                .map_err(|_| "`up` starts its own mons: --mons or --mons-count is their number, 1, 3 or 5")?;
+            if self.mons_count != 1 && self.mons_count != count {
+                return Err("--mons and --mons-count contradict each other: leave one out".to_owned());
+            }
+            self.mons_count = count;
         }
         let is_external =
             [&self.metadata_store, &self.data_store].map(|url| url.as_ref().is_some_and(|url| url != "osds"));
@@ -140,7 +145,9 @@ mod tests {
         };
         assert_eq!(mons(&["up"]), Ok(1));
         assert_eq!(mons(&["up", "--mons-count", "3"]), Ok(3));
-        assert!(mons(&["up", "--mons", "3"]).unwrap_err().contains("--mons-count"));
+        assert_eq!(mons(&["up", "--mons", "3"]), Ok(3));
+        assert!(mons(&["up", "--mons", "2"]).unwrap_err().contains("1, 3 or 5"));
+        assert!(mons(&["up", "--mons", "3", "--mons-count", "5"]).is_err());
         assert!(mons(&["--mons", "10.0.0.1:7100", "up"]).is_err());
     }
 

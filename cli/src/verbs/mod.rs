@@ -13,6 +13,7 @@ pub mod explain;
 pub mod find;
 pub mod fsck;
 pub mod get;
+pub mod health;
 pub mod inline;
 pub mod ln;
 pub mod ls;

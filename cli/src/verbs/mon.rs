@@ -1,5 +1,6 @@
-//! `pando mon replace`. JSON: `mon`, `map_epoch`.
+//! `pando mon add|rm|replace`. JSON: `mon`, `map_epoch`.
 
+use pando_mon_client::{AdminClient, is_address};
 use serde_json::json;
 
 use crate::args::MonCommand;
@@ -8,10 +9,40 @@ use crate::output;
 use crate::session::Session;
 
 pub async fn run(session: &Session, command: MonCommand) -> Result<(), Failure> {
-    let MonCommand::Replace { mon } = command;
-    let epoch = session.admin()?.replace_mon(mon).await?;
-    if session.json {
-        return output::line(json!({"mon": mon, "map_epoch": epoch.0}).to_string());
-    }
-    output::line(format!("mon {mon} joins as soon as it runs with an empty data directory; `pando status` says when"))
+    let admin = session.admin()?;
+    let (mon, epoch, text) = match command {
+        MonCommand::Add { mon, address } => {
+            if !is_address(&address) {
+                return Err(Failure::Usage(format!(
+                    "`{}` is no address of the form HOST:PORT",
+                    address.escape_debug()
+                )));
+            }
+            let epoch = admin.add_mon(mon, &address).await.map_err(|error| Failure::from(error).by_state())?;
+            (mon, epoch, start_advice(&admin, mon, &address).await?)
+        }
+        MonCommand::Rm { mon } => {
+            let epoch = admin.remove_mon(mon).await.map_err(|error| Failure::from(error).by_state())?;
+            (mon, epoch, format!("mon {mon} is not in the cluster any more: stop it, and remove its data directory"))
+        }
+        MonCommand::Replace { mon } => {
+            let text =
+                format!("mon {mon} joins as soon as it runs with an empty data directory; `pando status` says when");
+            (mon, admin.replace_mon(mon).await?, text)
+        }
+    };
+    output::line(if session.json { json!({"mon": mon, "map_epoch": epoch.0}).to_string() } else { text })
+}
+
+/// Returns the command line that starts an added mon.
+async fn start_advice(admin: &AdminClient, mon: u64, address: &str) -> Result<String, Failure> {
+    let mons = admin.status().await?.mons;
+    let peers: Vec<String> = mons.iter().map(|peer| format!("--peer {}={}", peer.id, peer.address)).collect();
+    let port = address.rsplit(':').next().unwrap_or_default();
+    let listen =
+        address.parse::<std::net::SocketAddr>().map_or_else(|_| format!("0.0.0.0:{port}"), |at| at.to_string());
+    Ok(format!(
+        "mon {mon} joins when it starts with an empty data directory:\n  pando-mon --id {mon} --listen {listen} --data-dir DIR {}",
+        peers.join(" ")
+    ))
 }

@@ -1,15 +1,18 @@
 //! `pando status`. JSON: `cluster_id` (hex), `map_epoch`, `leader`, `mons` (with `id` and `address`), `osds_up`,
 //! `osds_total`, `ranks_up`, `ranks_total`, `pgs_healthy`, `pgs_degraded`, `pgs_down`, `total_bytes`, `used_bytes`
 //! (with all copies), `writable_bytes` (of files), `sessions`, `warnings`, `metadata_store`, `data_store`,
-//! `database_copies` (null without a database), `pgs_to_upload`, `bucket_reads` and `bucket_writes` (requests of all running OSDs).
+//! `database_copies` (null without a database), `pgs_to_upload`, `bucket_reads` and `bucket_writes` (requests of all running OSDs),
+//! `health` (as `pando health` prints it), `feature_level`, `versions` (with `daemon`, and with `version` and
+//! `feature_level`, which are null if the daemon has reported none).
 
 use pando_cluster_map::Store;
-use pando_proto::mon::{GetStatusResponse, StoreReport};
+use pando_proto::mon::{DaemonVersion, GetStatusResponse, StoreReport};
 use serde_json::json;
 
 use crate::failure::Failure;
 use crate::output::{self, bytes_text};
 use crate::session::Session;
+use crate::verbs::health;
 
 pub async fn run(session: &Session) -> Result<(), Failure> {
     let status = session.admin()?.status().await?;
@@ -46,8 +49,20 @@ fn json_line(status: &GetStatusResponse) -> Result<(), Failure> {
         "pgs_to_upload": status.pgs_to_upload,
         "bucket_reads": status.bucket_reports.iter().map(|report| report.reads).sum::<u64>(),
         "bucket_writes": status.bucket_reports.iter().map(|report| report.writes).sum::<u64>(),
+        "health": health::to_json(&health::of(status)),
+        "feature_level": status.feature_level,
+        "versions": status.versions.iter().map(version_json).collect::<Vec<_>>(),
     });
     output::line(fields.to_string())
+}
+
+fn version_json(daemon: &DaemonVersion) -> serde_json::Value {
+    let version = daemon.version.as_ref();
+    json!({
+        "daemon": daemon.daemon,
+        "version": version.map(|version| &version.number),
+        "feature_level": version.map(|version| version.feature_level),
+    })
 }
 
 /// Returns the report of a rank that reaches the database.
@@ -92,6 +107,9 @@ fn text(session: &Session, status: &GetStatusResponse) -> Result<(), Failure> {
         ),
         ("sessions", status.sessions.to_string()),
     ];
+    let health = health::of(status);
+    output::line(&health.verdict)?;
     rows.iter().try_for_each(|(word, value)| output::line(format!("{word:<9} {value}")))?;
-    status.warnings.iter().try_for_each(|warning| output::line(format!("warning   {warning}")))
+    status.warnings.iter().try_for_each(|warning| output::line(format!("warning   {warning}")))?;
+    health.notes.iter().try_for_each(|note| output::line(format!("note      {note}")))
 }

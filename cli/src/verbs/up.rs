@@ -54,6 +54,9 @@ pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
     if !json {
         eprintln!("pando: stopping; {}", what_stays(&args));
     }
+    let stopping = pando_rpc::Shutdown::default();
+    stopping.stop();
+    pando_rpc::limit_stop_time(stopping).map_err(|error| Failure::local("the timer for the stop", &error))?;
     cluster.shutdown().await;
     outcome
 }
@@ -98,9 +101,10 @@ async fn watch(cluster: &LocalCluster) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         for daemon in cluster.dead_daemons() {
+            let daemon = cluster.name_in_status(&daemon);
             if told.insert(daemon.clone()) {
                 eprintln!(
-                    "pando: {daemon} has ended by itself; its log says why, a new start of `pando up` starts it again"
+                    "pando: {daemon} has ended by itself; its log and `pando status` say why, a new start of `pando up` starts it again"
                 );
             }
         }
@@ -125,7 +129,6 @@ fn json_line(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> {
 
 async fn announce(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> {
     let mons = cluster.mon_addresses().join(",");
-    let osds: Vec<_> = cluster.osd_addresses().values().map(ToString::to_string).collect();
     let mds = mds(cluster);
     let copies = match args.replicas() {
         1 => "1 copy".to_owned(),
@@ -150,7 +153,9 @@ async fn announce(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> 
     })?;
     output::line(format!("  mons  {mons}"))?;
     output::line(format!("  mds   {}", mds.join(" ")))?;
-    output::line(format!("  osds  {}", osds.join(" ")))?;
+    for (number, address) in cluster.osd_addresses() {
+        output::line(format!("  osd   {address}  {}", cluster.name_in_status(&format!("osd.{number}"))))?;
+    }
     // The command is named as the user has called it, because `cargo run` does not add it to PATH.
     let pando = std::env::args().next().unwrap_or_else(|| "pando".to_owned());
     if let Some(dir) = &args.mount {

@@ -30,7 +30,7 @@ fn wrong_usage_is_told_with_a_way_out() {
     usage("no address", &["ls"], "$PANDO_MONS takes HOST:PORT");
     usage("", &["--timeout", "0", "ls"], "1..=86400");
     for (flags, told) in [
-        (&["--mons", "3"][..], "--mons-count"),
+        (&["--mons", "10.0.0.1:7100"][..], "--mons-count"),
         (&["--mons-count", "4"], "1, 3 or 5"),
         (&["--replicas", "3", "--osds", "2"], "--osds 3 or --replicas 2"),
         (&["--inline-limit", "99G"], "at most 256K"),

@@ -1,0 +1,37 @@
+//! `pando health`. JSON: `is_healthy`, `verdict` (one sentence), `problems` and `notes` (lists of sentences).
+
+use pando_proto::mon::{GetStatusResponse, Health};
+use serde_json::{Value, json};
+
+use crate::failure::Failure;
+use crate::output;
+use crate::session::Session;
+
+/// Exit code if something is wrong.
+const UNHEALTHY: u8 = 1;
+
+pub async fn run(session: &Session) -> Result<(), Failure> {
+    let health = match session.admin()?.status().await {
+        Ok(status) => of(&status),
+        Err(error) => with_problems(vec![format!("the mons at {} give no status: {}", session.mons(), error.message)]),
+    };
+    output::line(if session.json { to_json(&health).to_string() } else { health.verdict })?;
+    if health.is_healthy { Ok(()) } else { Err(Failure::Printed(UNHEALTHY)) }
+}
+
+/// Returns the verdict in a status. Older mons send only warnings, and know nothing of waits.
+pub fn of(status: &GetStatusResponse) -> Health {
+    status.health.clone().unwrap_or_else(|| with_problems(status.warnings.clone()))
+}
+
+fn with_problems(problems: Vec<String>) -> Health {
+    let verdict = match problems.first() {
+        Some(first) => format!("Not healthy: {first}."),
+        None => "No warnings, but these mons are too old to know whether requests wait.".to_owned(),
+    };
+    Health { is_healthy: problems.is_empty(), verdict, problems, notes: Vec::new() }
+}
+
+pub fn to_json(health: &Health) -> Value {
+    json!({"is_healthy": health.is_healthy, "verdict": health.verdict, "problems": health.problems, "notes": health.notes})
+}
