@@ -22,7 +22,7 @@ mod transaction;
 
 use crate::features::{FEATURE_LEVEL, Feature};
 
-pub use client::{EndSession, EndSessions, FenceSession, RegisterClient};
+pub use client::{BeginTokenPeriod, EndSession, EndSessions, FenceSession, RegisterClient};
 pub use create::{CreateCluster, PoolSpec};
 pub use error::CommandError;
 pub use features::RaiseFeatureLevel;
@@ -183,13 +183,16 @@ pub enum Command {
     /// directory from the group (R45).
     #[prost(message, tag = "44")]
     RemoveMon(MonDirectory),
+    /// Begins a new period, so that the object tokens of the last but one expire (R55).
+    #[prost(message, tag = "45")]
+    BeginTokenPeriod(BeginTokenPeriod),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Envelope {
     #[prost(
         oneof = "Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45"
     )]
     command: Option<Command>,
 }
@@ -200,6 +203,8 @@ impl Command {
         match self {
             Self::BeginEra(_) => Some(Feature::History),
             Self::FenceSession(_) => Some(Feature::SessionFence),
+            Self::BeginTokenPeriod(_) => Some(Feature::TokenExpiry),
+            Self::SetSetting(set) if set.name == crate::settings::TOKEN_LIFETIME_MILLIS => Some(Feature::TokenExpiry),
             Self::AddMon(_) | Self::RemoveMon(_) => Some(Feature::MonChanges),
             _ => None,
         }

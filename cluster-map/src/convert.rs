@@ -12,6 +12,7 @@ use crate::map::{
     ClusterMap, Decision, InoGrant, Lineage, Mon, Osd, Pg, Pool, PreviousLeaseLength, RankInfo, Session, Subtree,
     Transaction, TransactionId, rank_in_description,
 };
+use crate::token_expiry::TokenExpiry;
 
 /// Reason why a received map is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -128,6 +129,7 @@ impl ClusterMap {
             stores: (self.stores.version > 0).then(|| self.stores.clone()),
             feature_level: self.feature_level,
             history: self.history.to_proto(),
+            token_expiry: self.token_expiry.to_proto(),
         }
     }
 
@@ -148,6 +150,7 @@ impl ClusterMap {
             stores: proto.stores.clone().unwrap_or_default(),
             feature_level: proto.feature_level,
             history: proto.history.as_ref().map(History::from_proto).unwrap_or_default(),
+            token_expiry: proto.token_expiry.map(TokenExpiry::from_proto).unwrap_or_default(),
             lineage: proto.lineage.iter().map(Lineage::from_proto).collect(),
             ino_grants: proto.ino_grants.iter().map(InoGrant::from_proto).collect::<Result<_, _>>()?,
             ..Self::default()

@@ -1,6 +1,6 @@
 //! Feature levels: the commands and fields that daemons may use, although some were updated later than others (R56).
 
-use crate::map::ClusterMap;
+use crate::map::{ClusterMap, Session};
 
 /// The highest feature level that this program supports.
 pub const FEATURE_LEVEL: u32 = 1;
@@ -18,14 +18,28 @@ pub enum Feature {
     ClientLevels,
     /// The map forgets old merges, also while an older session lives (R10).
     BoundedLineage,
+    /// Requests for objects carry tokens, which expire (R55).
+    TokenExpiry,
 }
 
 impl Feature {
     /// The first feature level that has the feature. The features of a released level never change.
     fn level(self) -> u32 {
         match self {
-            Self::SessionFence | Self::History | Self::MonChanges | Self::ClientLevels | Self::BoundedLineage => 1,
+            Self::SessionFence
+            | Self::History
+            | Self::MonChanges
+            | Self::ClientLevels
+            | Self::BoundedLineage
+            | Self::TokenExpiry => 1,
         }
+    }
+}
+
+impl Session {
+    /// True if the program of the client is known to have the feature.
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.feature_level >= feature.level()
     }
 }
 

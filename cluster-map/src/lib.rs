@@ -13,6 +13,7 @@
 //! | `features` | feature levels, for updates of one daemon after the other |
 //! | `history` | the check that a map continues an earlier one |
 //! | `recovery` | the saved copy of the map, and the map after the loss of the mons |
+//! | `token_expiry` | the periods after which object tokens and tombstones expire |
 //! | `placement` | choice of the OSDs that store a placement group |
 //! | `reachability` | choice of the member that leaves a placement group because others cannot reach it |
 //! | `invariants` | conditions that hold after every command |
@@ -34,14 +35,15 @@ pub mod reachability;
 mod recovery;
 pub mod settings;
 mod store;
+mod token_expiry;
 
 pub use command::{
-    AllocateInos, Assignment, BeginEra, CancelMove, Command, CommandError, CommandResult, CommandValue, CommitMove,
-    ConfirmMember, CreateCluster, DaemonState, DecideTransaction, DrainOsd, DrainRank, EndSession, EndSessions,
-    FenceSession, FinishTransactions, ForgetLongerLease, InheritedLimit, MergeSubtree, MonDirectory, Participant,
-    PinSubtree, PoolSpec, RaiseFeatureLevel, RaiseRoutes, RankDown, RegisterClient, RegisterOsd, RegisterRank,
-    RemoveDaemon, RenewSubtree, Reparent, ReplaceMember, SetInheritedLimits, SetMon, SetSetting, SplitSubtree,
-    SpreadSubtree, StartMove, TransactionName,
+    AllocateInos, Assignment, BeginEra, BeginTokenPeriod, CancelMove, Command, CommandError, CommandResult,
+    CommandValue, CommitMove, ConfirmMember, CreateCluster, DaemonState, DecideTransaction, DrainOsd, DrainRank,
+    EndSession, EndSessions, FenceSession, FinishTransactions, ForgetLongerLease, InheritedLimit, MergeSubtree,
+    MonDirectory, Participant, PinSubtree, PoolSpec, RaiseFeatureLevel, RaiseRoutes, RankDown, RegisterClient,
+    RegisterOsd, RegisterRank, RemoveDaemon, RenewSubtree, Reparent, ReplaceMember, SetInheritedLimits, SetMon,
+    SetSetting, SplitSubtree, SpreadSubtree, StartMove, TransactionName,
 };
 pub use convert::MapError;
 pub use features::{FEATURE_LEVEL, Feature};
@@ -52,3 +54,4 @@ pub use map::{
 };
 pub use recovery::{MapRecords, SavedMap};
 pub use store::Store;
+pub use token_expiry::{PeriodStart, TokenExpiry};

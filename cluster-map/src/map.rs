@@ -7,6 +7,7 @@ use pando_proto::mon::Stores;
 use pando_proto::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, ShardId, SubtreeId};
 
 use crate::history::History;
+use crate::token_expiry::TokenExpiry;
 
 /// The replicated record of all members of the cluster, of the owners of subtrees, and of the settings. Only a
 /// [`Command`](crate::Command) changes the map.
@@ -61,6 +62,8 @@ pub struct ClusterMap {
     pub feature_level: u32,
     /// The eras through which the map has passed (R57).
     pub history: History,
+    /// The periods whose object tokens are valid (R55).
+    pub token_expiry: TokenExpiry,
 }
 
 /// The longest lease that was granted before `lease_millis` was lowered. The mon leader waits until all such leases

@@ -74,6 +74,8 @@ fn has_decisions(map: &ClusterMap, saved: &ClusterMap) -> bool {
         epoch: map.epoch,
         next_client_id: map.next_client_id,
         lineage: map.lineage.clone(),
+        // The tokens of all sessions end with the recovery.
+        token_expiry: map.token_expiry,
         ..saved.clone()
     };
     has_new_lineage || *map != expected

@@ -11,6 +11,8 @@ pub const OBJECT_SIZE: &str = "object_size";
 pub const LEASE_MILLIS: &str = "lease_millis";
 /// A session ends when its client was silent for this time, in milliseconds.
 pub const SESSION_TIMEOUT_MILLIS: &str = "session_timeout_millis";
+/// Time for which an object token is valid at least, in milliseconds (R55).
+pub const TOKEN_LIFETIME_MILLIS: &str = "token_lifetime_millis";
 /// When an OSD was down for this time, other OSDs take its places, in milliseconds.
 pub const DOWN_OUT_MILLIS: &str = "down_out_millis";
 /// Mode of the balancer: [`BALANCER_OFF`], [`BALANCER_MANUAL`] or [`BALANCER_AUTO`].
@@ -61,7 +63,7 @@ impl Definition {
 }
 
 /// All settings.
-pub const ALL: [Definition; 9] = [
+pub const ALL: [Definition; 10] = [
     Definition {
         name: INLINE_LIMIT,
         default: 4096,
@@ -133,6 +135,15 @@ pub const ALL: [Definition; 9] = [
         max: 4096,
         help: "subtrees that the cluster may have; with as many, a directory that would have to become one does not move \
                to another subtree",
+        words: &[],
+    },
+    Definition {
+        name: TOKEN_LIFETIME_MILLIS,
+        default: 60_000,
+        min: 2_000,
+        max: 86_400_000,
+        help: "how long a client may use objects without asking a rank, in milliseconds; OSDs remember deleted objects \
+               for up to twice as long",
         words: &[],
     },
 ];

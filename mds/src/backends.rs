@@ -54,7 +54,7 @@ pub trait Records {
 /// The data pool.
 pub trait Objects {
     /// Writes durably (R22).
-    fn write(&self, object: ObjectId, generation: u64, offset: u64, data: Bytes) -> Io<()>;
+    fn write(&self, object: ObjectId, generation: u64, token: Epoch, offset: u64, data: Bytes) -> Io<()>;
     /// Truncates or deletes an object durably.
     fn trim(&self, object: ObjectId, generation: u64, kind: TrimKind, offset: u64) -> Io<()>;
     /// Returns the index of the first object of a file in each placement group, if the range has more objects than
@@ -70,6 +70,12 @@ pub trait Mons {
     fn usage(&self) -> Io<(u64, u64)>;
     /// Evicts sessions.
     fn evict(&self, clients: Vec<ClientId>) -> Io<()>;
+    /// Makes the OSDs refuse the present tokens of a session, if the subtree still has this epoch (R54). Returns the
+    /// epoch of a map with the fence.
+    fn fence_session(&self, client: ClientId, subtree: SubtreeId, epoch: Epoch) -> Io<Epoch> {
+        let _ = (client, subtree, epoch);
+        Box::pin(async { Err(Error::new(Reason::InvalidRequest, "no session has leases here")) })
+    }
     /// Makes a directory a subtree (R11). Returns its id and the epoch of the map.
     fn split(&self, request: SplitSubtreeRequest) -> Io<(SubtreeId, Epoch)>;
     /// Merges a subtree into its parent (R11).
@@ -152,8 +158,8 @@ impl Records for MetadataPool {
 }
 
 impl Objects for ObjectClient {
-    fn write(&self, object: ObjectId, generation: u64, offset: u64, data: Bytes) -> Io<()> {
-        let client = self.clone();
+    fn write(&self, object: ObjectId, generation: u64, token: Epoch, offset: u64, data: Bytes) -> Io<()> {
+        let client = self.with_token(token);
         Box::pin(async move { ObjectClient::write(&client, object, generation, offset, data).await.map(|_| ()) })
     }
 
@@ -191,6 +197,11 @@ impl Mons for RankMons {
     fn evict(&self, clients: Vec<ClientId>) -> Io<()> {
         let client = self.client.clone();
         Box::pin(async move { client.evict_sessions(&clients).await.map(|_| ()) })
+    }
+
+    fn fence_session(&self, session: ClientId, subtree: SubtreeId, epoch: Epoch) -> Io<Epoch> {
+        let client = self.client.clone();
+        Box::pin(async move { client.fence_session(session, subtree, epoch).await })
     }
 
     fn split(&self, request: SplitSubtreeRequest) -> Io<(SubtreeId, Epoch)> {

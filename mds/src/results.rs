@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::api::Crossings;
-use pando_proto::mds::{Crossing, OpenResponse, OperationResult, Redirect, operation_result};
-use pando_proto::{Error, Rank, Reason, SubtreeId};
+use pando_proto::mds::{Crossing, DataHome, OpenResponse, OperationResult, Placement, Redirect, operation_result};
+use pando_proto::{Epoch, Error, Rank, Reason, SubtreeId};
 use prost::Message as _;
 
 /// Converts crossings for the client.
@@ -79,6 +79,33 @@ pub(crate) fn encode_remembered(result: &OperationResult) -> Bytes {
             encode(&OperationResult { result: Some(operation_result::Result::Open(opened)) })
         }
         _ => encode(result),
+    }
+}
+
+/// Adds a token to each placement of objects in a result (R54).
+pub(crate) fn add_tokens(result: &mut OperationResult, token: impl Fn() -> Epoch) {
+    use operation_result::Result as Reply;
+    let add = |placement: &mut Option<Placement>| {
+        if let Some(placement) = placement.as_mut().filter(|placement| placement.home() == DataHome::Objects) {
+            placement.token_epoch = token().0;
+        }
+    };
+    match &mut result.result {
+        Some(Reply::Stat(reply)) => add(&mut reply.placement),
+        Some(Reply::SetAttr(reply)) => add(&mut reply.placement),
+        Some(Reply::Open(reply)) => add(&mut reply.placement),
+        Some(Reply::Close(reply)) => add(&mut reply.placement),
+        Some(Reply::ReadFile(reply)) => add(&mut reply.placement),
+        Some(Reply::Read(reply)) => add(&mut reply.placement),
+        Some(Reply::Write(reply)) => add(&mut reply.placement),
+        Some(Reply::GrantSize(reply)) => add(&mut reply.placement),
+        Some(Reply::ReportSize(reply)) => add(&mut reply.placement),
+        Some(Reply::Readdir(reply)) => {
+            for entry in &mut reply.entries {
+                add(&mut entry.placement);
+            }
+        }
+        _ => {}
     }
 }
 

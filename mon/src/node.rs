@@ -33,6 +33,7 @@ use crate::peers::Peers;
 use crate::progress::Progress;
 use crate::reads::{Reads, Waiter};
 use crate::storage::{Position, RaftStorage};
+use crate::token_periods::TokenPeriods;
 use crate::versions::Versions;
 
 /// Largest number of inputs that wait for the node.
@@ -128,6 +129,8 @@ pub(crate) struct Node {
     progress: Progress,
     /// The versions of OSDs and ranks. Only the leader's are valid.
     versions: Versions,
+    /// The timer for the expiry of object tokens. Only the leader uses it.
+    token_periods: TokenPeriods,
     /// The errors with which daemons have ended, as far as they were reported to this mon.
     failures: BTreeMap<Daemon, String>,
     /// The last term in which this mon has proposed the beginning of an era (R57).
@@ -187,6 +190,7 @@ impl Node {
             reachability: Reachability::default(),
             progress: Progress::default(),
             versions: Versions::default(),
+            token_periods: TokenPeriods::default(),
             failures: BTreeMap::new(),
             era_term: 0,
             leading: None,
@@ -248,6 +252,9 @@ impl Node {
                 self.propose(&command, None);
             }
             if let Some(command) = self.leases.forget_previous_length(now) {
+                self.propose(&command, None);
+            }
+            if let Some(command) = self.token_periods.due_command(now, &self.map) {
                 self.propose(&command, None);
             }
             for command in self.balancer.due_commands(now, self.clock.wall_nanos(), &self.map) {

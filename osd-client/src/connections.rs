@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::StreamExt as _;
+use pando_cluster_map::ClusterMap;
 use pando_mon_client::ClusterStamp;
 use pando_proto::osd::record_service_client::RecordServiceClient;
 use pando_proto::osd::{RecordFrame, RecordRequest, record_reply, record_request};
@@ -50,13 +51,16 @@ impl Connections {
         self.by_address.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    fn connection(&self, address: &str) -> Result<Arc<Connection>, Error> {
+    fn connection(&self, address: &str, map: &ClusterMap) -> Result<Arc<Connection>, Error> {
         if let Some(known) = self.lock().get(address) {
             return Ok(Arc::clone(known));
         }
         let channel = pando_rpc::channel_with(&self.net, address, self.keepalive)?;
         let connection = Arc::new(Connection { channel, pipe: PipeSlot::default() });
-        Ok(Arc::clone(self.lock().entry(address.to_owned()).or_insert(connection)))
+        let mut by_address = self.lock();
+        // An OSD may get another address with each start. Running calls keep their connection.
+        by_address.retain(|known, _| map.osds.values().any(|osd| osd.address == *known));
+        Ok(Arc::clone(by_address.entry(address.to_owned()).or_insert(connection)))
     }
 
     fn stamped(&self, channel: &Channel, cluster: &[u8; 16]) -> OsdChannel {
@@ -64,20 +68,20 @@ impl Connections {
         InterceptedService::new(channel.clone(), self.stamp.clone())
     }
 
-    /// Returns the channel to an OSD of `cluster`, for unary calls.
-    pub(crate) fn channel(&self, address: &str, cluster: &[u8; 16]) -> Result<OsdChannel, Error> {
-        Ok(self.stamped(&self.connection(address)?.channel, cluster))
+    /// Returns the channel to an OSD of `map`, for unary calls.
+    pub(crate) fn channel(&self, address: &str, map: &ClusterMap) -> Result<OsdChannel, Error> {
+        Ok(self.stamped(&self.connection(address, map)?.channel, &map.cluster_id))
     }
 
-    /// Returns the record stream to an OSD of `cluster`. A new stream is opened if there is none, or if the last one
+    /// Returns the record stream to an OSD of `map`. A new stream is opened if there is none, or if the last one
     /// broke.
-    pub(crate) async fn records(&self, address: &str, cluster: &[u8; 16]) -> Result<RecordPipe, Error> {
-        let connection = self.connection(address)?;
+    pub(crate) async fn records(&self, address: &str, map: &ClusterMap) -> Result<RecordPipe, Error> {
+        let connection = self.connection(address, map)?;
         let mut slot = connection.pipe.lock().await;
         if let Some(open) = slot.as_ref().filter(|open| !open.is_closed()) {
             return Ok(open.clone());
         }
-        let opened = open_stream(self.stamped(&connection.channel, cluster)).await?;
+        let opened = open_stream(self.stamped(&connection.channel, &map.cluster_id)).await?;
         *slot = Some(opened.clone());
         Ok(opened)
     }

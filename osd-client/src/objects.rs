@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::future::Future;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,9 +12,10 @@ use pando_cluster_map::ClusterMap;
 use pando_mon_client::{MapWatch, OsdLinks};
 use pando_proto::osd::object_service_client::ObjectServiceClient;
 use pando_proto::osd::{
-    ListRequest, Mutation, ObjectId, ReadRequest, StatRequest, StatResponse, TrimKind, TrimRequest, WriteRequest,
+    ListRequest, Mutation, ObjectId, ObjectToken, ReadRequest, StatRequest, StatResponse, TrimKind, TrimRequest,
+    WriteRequest,
 };
-use pando_proto::{ClientId, Error, Ino, MAX_MESSAGE_BYTES, PgId, PoolId, Reason};
+use pando_proto::{ClientId, Epoch, Error, Ino, MAX_MESSAGE_BYTES, PgId, PoolId, Reason};
 use pando_rpc::{Keepalive, Net, Shutdown};
 use rustc_hash::FxHashSet;
 use tonic::{Response, Status};
@@ -30,6 +32,8 @@ pub(crate) struct Shared {
     connections: Connections,
     reachability: Reachability,
     map: MapWatch,
+    /// The newest map epoch that a rank has named. The own map may be older.
+    barrier: AtomicU64,
     session: ClientId,
     shutdown: Shutdown,
     pub(crate) sequences: Sequences,
@@ -37,7 +41,11 @@ pub(crate) struct Shared {
 
 /// Reads and changes objects for one session. Clones share the sequence numbers.
 #[derive(Clone)]
-pub struct ObjectClient(pub(crate) Arc<Shared>);
+pub struct ObjectClient {
+    pub(crate) shared: Arc<Shared>,
+    /// The token that reads and mutations carry.
+    pub(crate) token: Option<ObjectToken>,
+}
 
 impl ObjectClient {
     /// Creates a client for `session` that follows `map`. `shutdown` means that the session is over: nothing is
@@ -60,7 +68,27 @@ impl ObjectClient {
     fn start(net: Arc<dyn Net>, map: MapWatch, session: ClientId, shutdown: Shutdown, links: Option<OsdLinks>) -> Self {
         let reachability = Reachability::new(&net, &map, &shutdown, links);
         let connections = Connections::new(net, Keepalive::BULK);
-        Self(Arc::new(Shared { connections, reachability, map, session, shutdown, sequences: Sequences::default() }))
+        let barrier = AtomicU64::new(0);
+        let sequences = Sequences::default();
+        let shared = Shared { connections, reachability, map, barrier, session, shutdown, sequences };
+        Self { shared: Arc::new(shared), token: None }
+    }
+
+    /// Returns a clone whose reads and mutations carry the token of this epoch. They fail with [`Reason::StaleEpoch`]
+    /// if the token is too old, and then have no effect (R54, R55).
+    pub fn with_token(&self, epoch: Epoch) -> Self {
+        Self { shared: Arc::clone(&self.shared), token: Some(ObjectToken { epoch: epoch.0 }) }
+    }
+
+    /// Makes OSDs wait for the map of this epoch before they serve later calls. Then they know all fences and ended
+    /// sessions that a rank with this map has relied on (R54).
+    pub fn raise_barrier(&self, epoch: Epoch) {
+        self.shared.barrier.fetch_max(epoch.0, Ordering::Relaxed);
+    }
+
+    /// Waits until no dropped or failed mutation can change an object of the file any more, or the session is over.
+    pub async fn wait_for_cancellations(&self, ino: Ino) {
+        self.shared.sequences.wait_for_cancellations(ino, &self.shared.shutdown, || self.cancel_abandoned()).await;
     }
 
     /// Writes `data` at `offset` of an object, and returns the object's size. The data is durable on all members then.
@@ -100,7 +128,7 @@ impl ObjectClient {
     /// Returns the first index in each placement group, if there are more objects than groups. One
     /// [`TrimKind::DeleteFrom`] for each returned index deletes all these objects, and the later objects of the file.
     pub fn first_index_per_pg(&self, pool: u32, ino: u64, indexes: Range<u64>) -> Option<Vec<u64>> {
-        let map = self.0.map.current();
+        let map = self.shared.map.current();
         // An unknown pool has no groups, and a group without a request would keep its objects.
         let groups = map.pools.get(&PoolId(pool))?.pg_count.max(1) as usize;
         if indexes.end.saturating_sub(indexes.start) <= groups as u64 {
@@ -116,7 +144,15 @@ impl ObjectClient {
     /// Errors: [`Reason::StaleGeneration`], [`Reason::Corrupt`].
     pub async fn read(&self, object: ObjectId, generation: u64, offset: u64, length: u64) -> Result<Bytes, Error> {
         let reply = self.until_definite(object, |channel, map_epoch| {
-            let request = ReadRequest { object: Some(object), offset, length, map_epoch, generation };
+            let request = ReadRequest {
+                object: Some(object),
+                offset,
+                length,
+                map_epoch,
+                generation,
+                token: self.token,
+                session: self.shared.session.0,
+            };
             async move { client(channel).read(request).await.map(Response::into_inner) }
         });
         let data = reply.await?.data;
@@ -157,8 +193,8 @@ impl ObjectClient {
         generation: u64,
         call: impl Fn(OsdChannel, Mutation) -> F,
     ) -> Result<T, Error> {
-        let shutdown = &self.0.shutdown;
-        let number = self.0.sequences.begin(object, shutdown, || self.cancel_abandoned()).await?;
+        let shutdown = &self.shared.shutdown;
+        let number = self.shared.sequences.begin(object, shutdown, || self.cancel_abandoned()).await?;
         let mut pending = PendingMutation::new(self, NumberedMutation { number, object, generation });
         let result = self
             .until_definite(object, |channel, map_epoch| {
@@ -166,32 +202,45 @@ impl ObjectClient {
                 call(channel, self.mutation(pending.numbered, map_epoch))
             })
             .await;
-        pending.record_outcome(result.as_ref().err());
+        // All copies of the mutation have the same token, so none of them is applied after a refusal.
+        pending.record_outcome(result.as_ref().err().filter(|error| !self.is_token_refused(error)));
         result
+    }
+
+    /// Returns true if only a newer token helps. A call without a token is repeated with a newer map instead.
+    fn is_token_refused(&self, error: &Error) -> bool {
+        self.token.is_some() && error.reason == Reason::StaleEpoch
     }
 
     fn mutation(&self, numbered: NumberedMutation, map_epoch: u64) -> Mutation {
         let NumberedMutation { number, object, generation } = numbered;
-        let map = self.0.map.current();
+        let map = self.shared.map.current();
         let pg = |object: ObjectId| map.pg_of_object(PoolId(object.pool), Ino(object.ino), object.index);
         // Each PG has its own low-water mark, so a slow write in another PG does not hold this one back.
-        let low_water = self.0.sequences.lowest_open(|other| pg(other) == pg(object)).unwrap_or(number);
-        Mutation { session: self.0.session.0, sequence: number, low_water, generation, map_epoch }
+        let low_water = self.shared.sequences.lowest_open(|other| pg(other) == pg(object)).unwrap_or(number);
+        Mutation {
+            session: self.shared.session.0,
+            sequence: number,
+            low_water,
+            generation,
+            map_epoch,
+            token: self.token,
+        }
     }
 
     pub(crate) fn sequences(&self) -> &Sequences {
-        &self.0.sequences
+        &self.shared.sequences
     }
 
     /// Starts the cancellation of abandoned mutations. Without a runtime, the next mutation does this.
     pub(crate) fn cancel_abandoned(&self) {
-        if !self.0.sequences.has_uncancelled() || self.0.shutdown.is_stopping() {
+        if !self.shared.sequences.has_uncancelled() || self.shared.shutdown.is_stopping() {
             return;
         }
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        for numbered in self.0.sequences.take_uncancelled() {
-            let cancellation = Cancellation::new(Arc::downgrade(&self.0), numbered);
-            runtime.spawn(cancellation.run(self.0.map.clone(), self.0.shutdown.clone()));
+        for numbered in self.shared.sequences.take_uncancelled() {
+            let cancellation = Cancellation::new(Arc::downgrade(&self.shared), numbered);
+            runtime.spawn(cancellation.run(self.shared.map.clone(), self.shared.shutdown.clone()));
         }
     }
 
@@ -214,10 +263,10 @@ impl ObjectClient {
         loop {
             let error = match self.attempt(target, &call).await {
                 Ok(result) => return Ok(result),
-                Err(error) if is_definite(&error) => return Err(error),
+                Err(error) if is_definite(&error) || self.is_token_refused(&error) => return Err(error),
                 Err(error) => error,
             };
-            let new = || Backoff::new(self.0.map.clone(), self.0.shutdown.clone());
+            let new = || Backoff::new(self.shared.map.clone(), self.shared.shutdown.clone());
             backoff.get_or_insert_with(new).wait(&target, &error).await?;
         }
     }
@@ -227,7 +276,7 @@ impl ObjectClient {
         target: impl Target,
         call: &impl Fn(OsdChannel, u64) -> F,
     ) -> Result<T, Error> {
-        let map = self.0.map.current();
+        let map = self.shared.map.current();
         let pg = target.pg(&map);
         // A newer map may have the pool in the bucket.
         if !map.pools.contains_key(&pg.pool) && pg.pool != pando_proto::ids::BUCKET_POOL {
@@ -236,16 +285,17 @@ impl ObjectClient {
         let Some((osd, address)) = map.primary(pg) else {
             return Err(Error::new(Reason::Unavailable, format!("placement group {pg} has no live primary")));
         };
-        let channel = self.0.connections.channel(address, &map.cluster_id)?;
+        let channel = self.shared.connections.channel(address, &map)?;
+        let map_epoch = map.epoch.0.max(self.shared.barrier.load(Ordering::Relaxed));
         let answer = tokio::select! {
             biased;
-            answer = tokio::time::timeout(ATTEMPT_TIMEOUT, call(channel, map.epoch.0)) => answer,
-            error = self.0.reachability.wait_until_replaced(pg, osd) => return Err(error),
+            answer = tokio::time::timeout(ATTEMPT_TIMEOUT, call(channel, map_epoch)) => answer,
+            error = self.shared.reachability.wait_until_replaced(pg, osd) => return Err(error),
         };
         match answer {
             Ok(result) => result.map_err(|status| {
                 if !Error::is_from_peer(&status) {
-                    self.0.reachability.suspect(osd);
+                    self.shared.reachability.suspect(osd);
                 }
                 osd_error(&status)
             }),

@@ -172,7 +172,7 @@ impl RecordClient {
         let attempt = async {
             let opened = tokio::select! {
                 biased;
-                opened = self.0.connections.records(address, &map.cluster_id) => opened,
+                opened = self.0.connections.records(address, &map) => opened,
                 error = self.0.reachability.wait_until_replaced(pg, osd) => Err(error),
             };
             let pipe = opened.inspect_err(|_| self.0.reachability.suspect(osd))?;

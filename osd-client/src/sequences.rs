@@ -20,8 +20,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 
 use pando_mon_client::MapWatch;
-use pando_proto::Error;
 use pando_proto::osd::ObjectId;
+use pando_proto::{Error, Ino};
 use pando_rpc::Shutdown;
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
@@ -44,7 +44,7 @@ struct State {
     last: u64,
     /// The numbers whose outcome is not known yet, with their objects.
     open: BTreeMap<u64, ObjectId>,
-    /// The count of abandoned open numbers of each object. This map is never iterated, so its order does not matter.
+    /// The count of abandoned open numbers of each object. No result depends on the order of this map.
     abandoned: FxHashMap<ObjectId, u32>,
     /// Abandoned mutations that no task cancels yet.
     uncancelled: Vec<NumberedMutation>,
@@ -69,13 +69,30 @@ impl Sequences {
     ///
     /// Errors: the session is over, so the cancellation will not finish.
     pub async fn begin(&self, object: ObjectId, shutdown: &Shutdown, cancel: impl Fn()) -> Result<u64, Stopped> {
+        self.wait_for(shutdown, cancel, || self.try_begin(object)).await
+    }
+
+    /// Waits until no abandoned mutation can change an object of the file, or the session is over.
+    pub async fn wait_for_cancellations(&self, ino: Ino, shutdown: &Shutdown, cancel: impl Fn()) {
+        let has_abandoned = || self.lock().abandoned.keys().any(|object| object.ino == ino.0);
+        // OSDs refuse the late copies of a session that is over.
+        let _ = self.wait_for(shutdown, cancel, || (!has_abandoned()).then_some(())).await;
+    }
+
+    /// Repeats `attempt` after each cancellation, until it has a result.
+    async fn wait_for<T>(
+        &self,
+        shutdown: &Shutdown,
+        cancel: impl Fn(),
+        attempt: impl Fn() -> Option<T>,
+    ) -> Result<T, Stopped> {
         loop {
             let cancelled = self.cancelled.notified();
             tokio::pin!(cancelled);
             cancelled.as_mut().enable();
             cancel();
-            if let Some(number) = self.try_begin(object) {
-                return Ok(number);
+            if let Some(result) = attempt() {
+                return Ok(result);
             }
             tokio::select! {
                 biased;
@@ -186,7 +203,7 @@ impl Cancellation {
     pub async fn run(mut self, map: MapWatch, shutdown: Shutdown) {
         let mut backoff = Backoff::new(map, shutdown);
         while let (Some(numbered), Some(shared)) = (self.numbered, self.shared.upgrade()) {
-            let client = ObjectClient(shared);
+            let client = ObjectClient { shared, token: None };
             match client.attempt_empty_mutation(numbered).await {
                 Err(error) if !applies_to_all_copies(&error) => {
                     // The task does not keep the client alive while it waits.

@@ -96,6 +96,9 @@ impl Mons for DuplicatedMons {
     fn evict(&self, clients: Vec<ClientId>) -> Io<()> {
         self.again.send(OTHERS_ONE_IN, || self.inner.evict(clients.clone()))
     }
+    fn fence_session(&self, client: ClientId, subtree: SubtreeId, epoch: Epoch) -> Io<Epoch> {
+        self.again.send(OTHERS_ONE_IN, || self.inner.fence_session(client, subtree, epoch))
+    }
     fn split(&self, request: SplitSubtreeRequest) -> Io<(SubtreeId, Epoch)> {
         self.again.send(OTHERS_ONE_IN, || self.inner.split(request.clone()))
     }

@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use pando_mds_core::leases::LeasedCopy;
 use pando_proto::mds::{Caller, FileKind, Placement};
 use pando_proto::{Errno, Ino, Reason};
 use tokio::sync::OnceCell;
@@ -13,7 +12,7 @@ use super::extents::{overlap, overlay};
 use super::inode::metadata_of;
 use super::state::{Need, State};
 use super::{Cache, Covered, Inode, lost_changes};
-use crate::file::{OpenFile, read_objects};
+use crate::file::{FileObjects, OpenFile};
 use crate::path::{Base, Checked};
 use crate::{Error, File, Metadata, OpenOptions, Result};
 
@@ -133,8 +132,8 @@ impl State {
         let parts = dirty.map(|dirty| dirty.parts_within(&range)).unwrap_or_default();
         let stored = range.end.min(inode.size).saturating_sub(range.start);
         let is_replaced = parts.iter().any(|(start, bytes)| *start == range.start && bytes.len() as u64 >= stored);
-        let objects = LeasedCopy::object_placement(&inode).filter(|_| stored > 0 && !is_replaced);
         let subtree = self.leases[&dir].subtree;
+        let objects = self.object_placement(subtree, &inode).filter(|_| stored > 0 && !is_replaced);
         if objects.is_some() && self.awaits_placement(subtree, ino) {
             self.send_log(subtree);
             return Err(Need::Progress);
@@ -176,7 +175,7 @@ impl CachedFile {
             let session = self.cache.client().session();
             let stored = match plan.objects {
                 Some((placement, length)) => {
-                    Box::pin(read_objects(session, self.ino.0, &placement, offset, length)).await
+                    Box::pin(FileObjects::under_lease(session, self.ino.0, placement).read(offset, length)).await
                 }
                 None => Ok(plan.inline),
             };

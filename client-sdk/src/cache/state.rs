@@ -10,7 +10,7 @@ use lru::LruCache;
 use pando_mds_core::api::BatchId;
 use pando_mds_core::leases::{LeasedCopy, covering_dir};
 use pando_proto::ids::ROOT_SUBTREE;
-use pando_proto::mds::{Acquire, DirectoryLease, InodeRecord, WantedRecords};
+use pando_proto::mds::{Acquire, DirectoryLease, InodeRecord, Placement, WantedRecords};
 use pando_proto::{Errno, Ino, Rank, SubtreeId};
 use tonic::transport::Channel;
 
@@ -211,6 +211,13 @@ impl State {
         let dir = covering_dir(ino, &inode).ok_or(Need::Rank)?;
         self.check_read(&[dir])?;
         Ok((inode, dir))
+    }
+
+    /// Returns the placement of a file in objects, with the token of the stream whose lease covers the file (R54).
+    pub fn object_placement(&self, subtree: SubtreeId, inode: &InodeRecord) -> Option<Placement> {
+        let placement = LeasedCopy::object_placement(inode)?;
+        let token_epoch = self.streams.get(&subtree).map_or(0, |stream| stream.token_epoch);
+        Some(Placement { token_epoch, ..placement })
     }
 
     /// Returns the inline body of a file. The body of a file in objects is empty.

@@ -49,6 +49,8 @@ pub(super) struct Stream {
     /// The time until which exclusive leases may be used.
     pub exclusive_until: Duration,
     pub exclusive_leases: usize,
+    /// The token for the objects of the files that the leases cover (R54).
+    pub token_epoch: u64,
     /// The id of the last recall on the present stream.
     last_recall: u64,
     /// The requests for leases without an answer.
@@ -101,6 +103,7 @@ impl Stream {
         let (sent, remaining) = (Duration::from_nanos(renewed.sent), Duration::from_nanos(renewed.remaining));
         self.shared_until = sent + remaining * 9 / 10;
         self.exclusive_until = sent + remaining.max(EXCLUSIVE_LEASE_TIME) * 9 / 10;
+        self.token_epoch = renewed.token_epoch;
     }
 }
 
@@ -270,8 +273,11 @@ impl Cache {
                 message = events.message() => message?,
                 _ = &mut sending => None,
             };
-            let event =
-                message.and_then(|message| message.event).ok_or_else(|| unavailable("the rank ended the stream"))?;
+            let Some(LeaseEvent { event: Some(event), map_epoch }) = message else {
+                return Err(unavailable("the rank ended the stream"));
+            };
+            // R54: a grant may rely on the end of another session, or of its leases.
+            self.client().session().objects.raise_barrier(Epoch(map_epoch));
             self.update(|state| self.receive(state, subtree, event, &requests))?;
         }
     }

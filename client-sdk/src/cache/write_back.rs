@@ -21,7 +21,7 @@ use super::Cache;
 use super::extents::{Extents, overlap, overlay};
 use super::state::{Need, State};
 use crate::Result;
-use crate::file::write_objects;
+use crate::file::FileObjects;
 
 /// A buffer is sealed when it has so many bytes.
 const MAX_BUFFER_BYTES: usize = 4 << 20;
@@ -115,6 +115,20 @@ impl State {
 
     fn has_exclusive_time(&self, subtree: SubtreeId) -> bool {
         self.streams.get(&subtree).is_some_and(|stream| self.now() < stream.exclusive_until)
+    }
+
+    /// Returns the placement and the token for a sealed buffer, if it may be written now.
+    fn placement_for(&mut self, ino: Ino, sealed: &Arc<SealedBuffer>) -> Option<Placement> {
+        let dirty = self.dirty.get(&ino)?;
+        let subtree = dirty.subtree;
+        // R54: a buffer that was lost with its lease must not get the token of a later lease.
+        let is_next = dirty.sealed.front().is_some_and(|first| Arc::ptr_eq(first, sealed));
+        let is_reserved = self.streams.get(&subtree)?.log.has_passed(sealed.reservation);
+        if !is_next || !is_reserved || self.awaits_placement(subtree, ino) || !self.has_exclusive_time(subtree) {
+            return None;
+        }
+        let inode = self.copy.inode(ino)?;
+        self.object_placement(subtree, &inode)
     }
 
     /// Reports the first sealed buffer of a file as written. Returns the next one.
@@ -251,10 +265,7 @@ impl Cache {
         loop {
             let mut placement = None;
             self.wait_until(|state| {
-                let is_reserved = state.streams.get(&subtree).is_some_and(|it| it.log.has_passed(sealed.reservation));
-                if is_reserved && !state.awaits_placement(subtree, ino) && state.has_exclusive_time(subtree) {
-                    placement = state.copy.inode(ino).and_then(|inode| LeasedCopy::object_placement(&inode));
-                }
+                placement = state.placement_for(ino, &sealed);
                 placement.is_some()
             })
             .await;
@@ -269,8 +280,13 @@ impl Cache {
                     Some(next) => sealed = next,
                     None => return,
                 },
+                // The next renewal of the leases replaces a token that is too old.
                 Err(error) if error.is_retryable() => tokio::time::sleep(RETRY_DELAY).await,
-                Err(error) => return self.fail_write_back(subtree, ino, error.errno() == Errno::ENOSPC),
+                Err(error) => {
+                    // R54: other parts may still be on their way, and a lease that the client releases has no fence.
+                    self.client().session().objects.wait_for_cancellations(ino).await;
+                    return self.fail_write_back(subtree, ino, error.errno() == Errno::ENOSPC);
+                }
             }
         }
     }
@@ -286,7 +302,8 @@ impl Cache {
     }
 
     async fn write_parts(&self, ino: Ino, placement: Placement, parts: &[(u64, Bytes)]) -> Result<()> {
-        let write = |at: usize| write_objects(self.client().session(), ino.0, &placement, parts[at].0, &parts[at].1);
+        let objects = FileObjects::under_lease(self.client().session(), ino.0, placement);
+        let write = |at: usize| objects.write(parts[at].0, &parts[at].1);
         futures_util::stream::iter(0..parts.len()).map(write).buffer_unordered(MAX_PARALLEL_RANGES).try_collect().await
     }
 

@@ -17,7 +17,7 @@ use pando_proto::mds::{
 };
 use pando_proto::{Errno, Reason};
 
-use super::objects::{check_placement, read_objects, write_objects};
+use super::objects::{FileObjects, PlacementSource, check_placement};
 use crate::client::{call, wrong_answer};
 use crate::path::by_ino;
 use crate::{Client, Error, Metadata, Result};
@@ -102,6 +102,10 @@ impl OpenFile {
         (state.placement, state.attr.size)
     }
 
+    pub(super) fn objects(&self, placement: &Placement) -> FileObjects<'_> {
+        FileObjects::new(self.client.session(), self.ino(), *placement, self)
+    }
+
     /// Records the state in an answer, if it is newer than the known state.
     fn update_state(&self, attr: Option<Attr>, placement: Option<Placement>) -> Result<()> {
         let placement = check_placement(placement)?;
@@ -147,8 +151,8 @@ impl OpenFile {
         let answering = self.request_read(request);
         let (data, objects) = if expects_objects {
             let length = length.min(size.saturating_sub(offset));
-            let reading = read_objects(self.client.session(), self.ino(), &placement, offset, length);
-            let (asked, read) = tokio::join!(answering, reading);
+            let objects = self.objects(&placement);
+            let (asked, read) = tokio::join!(answering, objects.read(offset, length));
             (asked?, Some(read))
         } else {
             (answering.await?, None)
@@ -170,7 +174,7 @@ impl OpenFile {
                 Ok(Some(data))
             }
             // The answer was given during this call, so its placement may be used for the read.
-            _ => read_objects(self.client.session(), self.ino(), &fresh, offset, wanted).await.map(Some),
+            _ => self.objects(&fresh).read(offset, wanted).await.map(Some),
         }
     }
 
@@ -258,14 +262,14 @@ impl OpenFile {
         if !closes {
             return self.write_and_report(&placement, offset, data, end).await;
         }
-        write_objects(self.client.session(), self.ino(), &placement, offset, data).await?;
+        self.objects(&placement).write(offset, data).await?;
         self.report_and_close(self.size_report(&placement, data, end)).await
     }
 
     /// Writes to objects, and reports the new size. Returns false if the file was truncated after `placement` was
     /// given.
     async fn write_and_report(&self, placement: &Placement, offset: u64, data: &Bytes, end: u64) -> Result<bool> {
-        write_objects(self.client.session(), self.ino(), placement, offset, data).await?;
+        self.objects(placement).write(offset, data).await?;
         // The owner ignores the report if the file was truncated (R23). The written bytes may be gone then, and the
         // caller writes again.
         self.report(self.size_report(placement, data, end)).await
@@ -455,6 +459,15 @@ impl OpenFile {
         }
         self.client.session().start_closing(self.handle);
         Some(CloseRequest { handle: self.handle, report: None, ino: state.attr.ino })
+    }
+}
+
+impl PlacementSource for OpenFile {
+    fn fetch_placement(&self) -> BoxFuture<'_, Result<Placement>> {
+        Box::pin(async {
+            self.refresh().await?;
+            Ok(self.snapshot().0)
+        })
     }
 }
 

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_proto::mds::{DataHome, Placement};
-use pando_proto::osd::{ObjectId, TrimKind};
+use pando_proto::osd::ObjectId;
 use pando_proto::{Errno, PgId, PoolId, Reason};
 
 use super::data::{MAX_ATTEMPTS, MAX_INLINE_BYTES, OpenFile, concurrent_change};
@@ -88,13 +88,13 @@ impl OpenFile {
             self.ensure_grant(MAX_INLINE_BYTES + 1).await?;
             return Ok(false);
         }
+        let objects = self.objects(&placement);
         let mut scan = ObjectScan::new(self, placement, offset..end);
         while let Some(page) = scan.next_page().await? {
             let trims = stream::iter(page).map(|index| {
                 let start = index * placement.object_size;
                 let (from, to) = (offset.saturating_sub(start), (end - start).min(placement.object_size));
-                let objects = &self.client.session().objects;
-                objects.trim(scan.object(index), placement.generation, TrimKind::Zero, from, to - from)
+                objects.zero(index, from, to - from)
             });
             trims.buffer_unordered(MAX_PARALLEL_REQUESTS).try_collect::<()>().await?;
         }

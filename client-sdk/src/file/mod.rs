@@ -9,6 +9,6 @@ mod xattr;
 
 pub(crate) use data::OpenFile;
 pub use io::File;
-pub(crate) use objects::{check_placement, read_objects, write_objects};
+pub(crate) use objects::{FileObjects, PlacementSource, check_placement, stale_generation};
 pub(crate) use open::FILE_MODE;
 pub use open::OpenOptions;

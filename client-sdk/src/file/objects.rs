@@ -1,16 +1,22 @@
 //! Reads and writes of a file's objects, with parallel requests to OSDs.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use pando_osd_client::ObjectClient;
 use pando_proto::mds::{DataHome, Placement};
-use pando_proto::osd::ObjectId;
+use pando_proto::osd::{ObjectId, TrimKind};
+use pando_proto::{Epoch, Reason};
 
 use crate::session::Session;
 use crate::stripe::{Piece, pieces};
 use crate::{Error, Result};
 
+/// Pause before the owner of a file is asked again for a token, if its map is older than that of the OSD.
+const RENEWAL_DELAY: Duration = Duration::from_millis(20);
 /// Largest number of requests to OSDs that one call has under way.
 pub(super) const MAX_PARALLEL_REQUESTS: usize = 16;
 
@@ -24,45 +30,136 @@ pub(crate) fn check_placement(placement: Option<Placement>) -> Result<Placement>
     }
 }
 
-/// The id of the object that contains a piece of a file.
-fn object(ino: u64, placement: &Placement, piece: Piece) -> ObjectId {
-    ObjectId { pool: placement.pool, ino, index: piece.index }
+/// A way to ask the owner of a file for a new token (R54).
+pub(crate) trait PlacementSource: Sync {
+    /// Returns the present placement of the file.
+    fn fetch_placement(&self) -> BoxFuture<'_, Result<Placement>>;
 }
 
-/// Reads `[offset, offset + length)`, which must lie below the file's size. Holes are read as zeros.
+/// The objects of one generation of a file.
 ///
-/// Errors: StaleGeneration if the file was truncated, moved or purged after the placement was given.
-pub(crate) async fn read_objects(
-    session: &Arc<Session>,
+/// All calls fail with StaleGeneration if the file was truncated, moved or purged after the placement was given.
+pub(crate) struct FileObjects<'a> {
+    session: &'a Session,
     ino: u64,
-    placement: &Placement,
-    offset: u64,
-    length: u64,
-) -> Result<Bytes> {
-    let generation = placement.generation;
-    let read = |piece: Piece| async move {
-        let data = session.objects.read(object(ino, placement, piece), generation, piece.offset, piece.length).await?;
-        Ok::<_, Error>((piece, data))
-    };
-    let mut parts = pieces(offset, length, placement.object_size);
-    let (first, second) = (parts.next(), parts.next());
-    let Some(first) = first else { return Ok(Bytes::new()) };
-    if second.is_none() {
-        let (_, data) = read(first).await?;
-        if data.len() as u64 == length {
-            return Ok(data);
+    placement: Placement,
+    /// The newest token for the generation of `placement`.
+    token_epoch: AtomicU64,
+    /// The source of newer tokens. Without one, calls with an old token fail with StaleEpoch.
+    source: Option<&'a dyn PlacementSource>,
+}
+
+impl<'a> FileObjects<'a> {
+    /// Returns objects whose calls replace an old token, and go on.
+    pub fn new(session: &'a Session, ino: u64, placement: Placement, source: &'a dyn PlacementSource) -> Self {
+        Self { source: Some(source), ..Self::under_lease(session, ino, placement) }
+    }
+
+    /// Returns objects whose calls use only the token of `placement`. Only the lease stream may renew the token of
+    /// buffered data: a token from an ordinary request would let them replace newer data after the lease (R54).
+    pub fn under_lease(session: &'a Session, ino: u64, placement: Placement) -> Self {
+        Self { session, ino, placement, token_epoch: AtomicU64::new(placement.token_epoch), source: None }
+    }
+
+    /// Reads `[offset, offset + length)`, which must lie below the file's size. Holes are read as zeros.
+    pub async fn read(&self, offset: u64, length: u64) -> Result<Bytes> {
+        let mut parts = pieces(offset, length, self.placement.object_size);
+        let Some(first) = parts.next() else { return Ok(Bytes::new()) };
+        if parts.next().is_none() {
+            let (_, data) = self.read_piece(first).await?;
+            if data.len() as u64 == length {
+                return Ok(data);
+            }
+            return Ok(padded(&data, length).freeze());
         }
-        return Ok(padded(&data, length).freeze());
+        let mut whole = padded(&[], length);
+        let reads = pieces(offset, length, self.placement.object_size).map(|piece| self.read_piece(piece));
+        let mut reading = futures_util::stream::iter(reads).buffer_unordered(MAX_PARALLEL_REQUESTS);
+        while let Some((piece, data)) = reading.try_next().await? {
+            let at = piece.at as usize;
+            // `ObjectClient` has checked that `data` is not longer than the piece.
+            whole[at..at + data.len()].copy_from_slice(&data);
+        }
+        Ok(whole.freeze())
     }
-    let mut whole = padded(&[], length);
-    let mut reading = futures_util::stream::iter(pieces(offset, length, placement.object_size).map(read))
-        .buffer_unordered(MAX_PARALLEL_REQUESTS);
-    while let Some((piece, data)) = reading.try_next().await? {
-        let at = piece.at as usize;
-        // `ObjectClient` has checked that `data` is not longer than the piece.
-        whole[at..at + data.len()].copy_from_slice(&data);
+
+    async fn read_piece(&self, piece: Piece) -> Result<(Piece, Bytes)> {
+        let object = self.object(piece.index);
+        let generation = self.placement.generation;
+        let read = |osds: ObjectClient| async move { osds.read(object, generation, piece.offset, piece.length).await };
+        Ok((piece, self.with_token(read).await?))
     }
-    Ok(whole.freeze())
+
+    /// Writes `data` at `offset`. The end must lie below the placement's `max_size` (R23). The data are durable when
+    /// this call returns. After an error, a part of the data may have been written.
+    pub async fn write(&self, offset: u64, data: &Bytes) -> Result<()> {
+        let pieces = pieces(offset, data.len() as u64, self.placement.object_size);
+        let writes = pieces.map(|piece| self.write_piece(piece, data));
+        futures_util::stream::iter(writes).buffer_unordered(MAX_PARALLEL_REQUESTS).try_collect().await
+    }
+
+    async fn write_piece(&self, piece: Piece, data: &Bytes) -> Result<()> {
+        let object = self.object(piece.index);
+        let generation = self.placement.generation;
+        let write = |osds: ObjectClient| {
+            let part = data.slice(piece.at as usize..(piece.at + piece.length) as usize);
+            async move { osds.write(object, generation, piece.offset, part).await }
+        };
+        self.with_token(write).await.map(drop)
+    }
+
+    /// Zeroes `length` bytes from `offset` in the object with this index.
+    pub async fn zero(&self, index: u64, offset: u64, length: u64) -> Result<()> {
+        let object = self.object(index);
+        let generation = self.placement.generation;
+        let zero =
+            |osds: ObjectClient| async move { osds.trim(object, generation, TrimKind::Zero, offset, length).await };
+        self.with_token(zero).await
+    }
+
+    fn object(&self, index: u64) -> ObjectId {
+        ObjectId { pool: self.placement.pool, ino: self.ino, index }
+    }
+
+    /// Runs a request to an OSD, and repeats it while its token is too old. Only the refused request is repeated, so a
+    /// call that takes longer than a token lives still ends, and an append keeps its range.
+    async fn with_token<T, F>(&self, request: impl Fn(ObjectClient) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T, pando_proto::Error>>,
+    {
+        loop {
+            let token = Epoch(self.token_epoch.load(Ordering::Relaxed));
+            match (request(self.session.objects.with_token(token)).await, self.source) {
+                (Err(error), Some(source)) if error.reason == Reason::StaleEpoch => {
+                    let needed = error.epoch.unwrap_or(0).max(token.0.saturating_add(1));
+                    self.renew_token(source, needed).await?;
+                }
+                (result, _) => return Ok(result?),
+            }
+        }
+    }
+
+    /// Gets a token of at least this epoch, unless a parallel request has done that. The caller has a deadline.
+    async fn renew_token(&self, source: &dyn PlacementSource, needed: u64) -> Result<()> {
+        while self.token_epoch.load(Ordering::Relaxed) < needed {
+            let fresh = source.fetch_placement().await?;
+            // A token vouches only for the generation that it came with. The tombstones of an older one may be gone.
+            if fresh.home() != DataHome::Objects || fresh.generation != self.placement.generation {
+                return Err(stale_generation());
+            }
+            self.token_epoch.fetch_max(fresh.token_epoch, Ordering::Relaxed);
+            if fresh.token_epoch < needed {
+                tokio::time::sleep(RENEWAL_DELAY).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the error for a placement that is out of date.
+pub(crate) fn stale_generation() -> Error {
+    pando_proto::Error::new(Reason::StaleGeneration, "the file was truncated or replaced: fetch its layout again")
+        .into()
 }
 
 /// Copies data into a buffer of `length` bytes, and fills the rest with zeros.
@@ -70,27 +167,4 @@ fn padded(data: &[u8], length: u64) -> BytesMut {
     let mut whole = BytesMut::zeroed(length as usize);
     whole[..data.len()].copy_from_slice(data);
     whole
-}
-
-/// Writes `data` at `offset`. The end must lie below the placement's `max_size` (R23). The data are durable when this
-/// call returns.
-///
-/// Errors: StaleGeneration, as [`read_objects`]. A part of the data may have been written.
-pub(crate) async fn write_objects(
-    session: &Arc<Session>,
-    ino: u64,
-    placement: &Placement,
-    offset: u64,
-    data: &Bytes,
-) -> Result<()> {
-    let write = |piece: Piece| async move {
-        let (from, to) = (piece.at as usize, (piece.at + piece.length) as usize);
-        let part = data.slice(from..to);
-        session.objects.write(object(ino, placement, piece), placement.generation, piece.offset, part).await?;
-        Ok::<_, Error>(())
-    };
-    let mut writing = futures_util::stream::iter(pieces(offset, data.len() as u64, placement.object_size).map(write))
-        .buffer_unordered(MAX_PARALLEL_REQUESTS);
-    while writing.try_next().await?.is_some() {}
-    Ok(())
 }

@@ -4,11 +4,12 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use bytes::Bytes;
-use pando_proto::mds::{OpenFlag, ReadFileRequest, WriteFileRequest};
+use futures_util::future::BoxFuture;
+use pando_proto::mds::{OpenFlag, Placement, ReadFileRequest, WriteFileRequest};
 use pando_proto::{Errno, Reason};
 
 use crate::client::call;
-use crate::file::{FILE_MODE, OpenFile, OpenOptions, check_placement, read_objects};
+use crate::file::{FILE_MODE, FileObjects, OpenFile, OpenOptions, PlacementSource, check_placement, stale_generation};
 use crate::path::{self, Checked};
 use crate::{Client, Error, Metadata, Result};
 
@@ -18,6 +19,28 @@ const MAX_ATTEMPTS: usize = 16;
 const READ_STEP_BYTES: u64 = 32 << 20;
 /// Bytes that a copy reads and writes at a time.
 const COPY_STEP_BYTES: usize = 16 << 20;
+
+/// A file that is read without a handle.
+struct FileAtPath<'a> {
+    client: &'a Client,
+    path: &'a Checked,
+    no_follow: bool,
+    ino: u64,
+}
+
+impl PlacementSource for FileAtPath<'_> {
+    fn fetch_placement(&self) -> BoxFuture<'_, Result<Placement>> {
+        Box::pin(async {
+            let Self { client, path, no_follow, ino } = *self;
+            let request = ReadFileRequest { caller: client.caller(), target: Some(path.target()), no_follow };
+            let answer = call!(client, path, ReadFile, request)?;
+            if answer.body.is_some() || answer.attr.is_none_or(|attr| attr.ino != ino) {
+                return Err(stale_generation());
+            }
+            check_placement(answer.placement)
+        })
+    }
+}
 
 impl Client {
     /// Reads a whole file. The rank gets one request; objects are read from the OSDs.
@@ -38,7 +61,9 @@ impl Client {
             let attr = answer.attr.ok_or_else(|| Error::protocol("no attributes"))?;
             let placement = check_placement(answer.placement)?;
             let deadline = self.deadline();
-            let reading = self.read_whole_objects(attr.ino, placement, attr.size);
+            let file = FileAtPath { client: self, path, no_follow, ino: attr.ino };
+            let objects = FileObjects::new(self.session(), attr.ino, placement, &file);
+            let reading = Self::read_whole_objects(&objects, attr.size);
             let timeout = |_| Error::timeout(deadline, false, None).at(path.original());
             match tokio::time::timeout(deadline, reading).await.map_err(timeout)? {
                 // The file was truncated, moved or removed after the answer. The next answer says which.
@@ -94,10 +119,9 @@ impl Client {
         Ok(offset)
     }
 
-    async fn read_whole_objects(&self, ino: u64, placement: pando_proto::mds::Placement, size: u64) -> Result<Bytes> {
-        let session = self.session();
+    async fn read_whole_objects(objects: &FileObjects<'_>, size: u64) -> Result<Bytes> {
         if size <= READ_STEP_BYTES {
-            return read_objects(session, ino, &placement, 0, size).await;
+            return objects.read(0, size).await;
         }
         let mut whole = Vec::new();
         let reserved = usize::try_from(size).ok().and_then(|size| whole.try_reserve_exact(size).ok());
@@ -106,7 +130,7 @@ impl Client {
         let mut offset = 0;
         while offset < size {
             let length = READ_STEP_BYTES.min(size - offset);
-            whole.extend_from_slice(&read_objects(session, ino, &placement, offset, length).await?);
+            whole.extend_from_slice(&objects.read(offset, length).await?);
             offset += length;
         }
         Ok(whole.into())

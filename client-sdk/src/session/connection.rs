@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pando_proto::mds::session_service_client::SessionServiceClient;
 use pando_proto::mds::{Hello, OperationResult, ServerFrame, Welcome, server_frame};
-use pando_proto::{Error, MAX_MESSAGE_BYTES, Rank, Reason};
+use pando_proto::{Epoch, Error, MAX_MESSAGE_BYTES, Rank, Reason};
 use pando_rpc::pipe::{self, Pipe, PipeReplies};
 use pando_rpc::{HoldOpenNet, Net};
 use tokio::sync::watch;
@@ -183,8 +183,15 @@ impl ConnectionTask {
             loop {
                 match frames.message().await {
                     Ok(Some(frame)) => {
-                        if let Some(server_frame::Frame::KeepAlive(keep_alive)) = &frame.frame {
-                            self.session.on_awaited(&keep_alive.awaiting);
+                        match &frame.frame {
+                            Some(server_frame::Frame::KeepAlive(keep_alive)) => {
+                                self.session.on_awaited(&keep_alive.awaiting);
+                            }
+                            // R54: a reply may rely on the end of another session, or of its leases.
+                            Some(server_frame::Frame::Replies(frame)) => {
+                                self.session.objects.raise_barrier(Epoch(frame.map_epoch));
+                            }
+                            _ => {}
                         }
                         if let Err(error) = dispatch_frame(frame, &replies) {
                             return error;

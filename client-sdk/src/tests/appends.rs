@@ -106,6 +106,7 @@ pub fn state(cuts: u64, size: u64) -> (Option<Attr>, Option<Placement>) {
         object_size: 1 << 20,
         max_size: 1 << 20,
         truncate_seq: cuts,
+        token_epoch: 1,
     };
     (Some(Attr { size, version: 1 + cuts, ..attr() }), Some(placement))
 }

@@ -5,6 +5,7 @@ mod directories;
 mod faults;
 mod holes;
 mod large;
+mod late_writes;
 mod names;
 mod ownership_changes;
 mod posix;

@@ -3,9 +3,12 @@
 use pando_proto::{ClientId, Epoch, Rank};
 
 use super::{Applied, CHANGED, MAX_TEXT, UNCHANGED, check_text, check_token, rank, subtree};
-use crate::command::{CommandError, CommandValue, EndSession, EndSessions, FenceSession, RegisterClient};
+use crate::command::{
+    BeginTokenPeriod, CommandError, CommandValue, EndSession, EndSessions, FenceSession, RegisterClient,
+};
 use crate::features::Feature;
 use crate::map::{ClusterMap, Session, rank_in_description};
+use crate::token_expiry::{PeriodStart, TokenExpiry};
 
 /// Maximum number of sessions. The map must stay small, because every process receives all of it.
 const MAX_SESSIONS: usize = 20_000;
@@ -79,6 +82,18 @@ pub(super) fn fence(map: &mut ClusterMap, command: FenceSession) -> Applied {
     let now = map.next_epoch();
     let Some(session) = map.sessions.get_mut(&ClientId(command.client_id)) else { return Ok(UNCHANGED) };
     session.fenced_at = now;
+    Ok(CHANGED)
+}
+
+pub(super) fn begin_token_period(map: &mut ClusterMap, command: BeginTokenPeriod) -> Applied {
+    let previous = map.token_expiry.current;
+    if previous.epoch.0 != command.after {
+        return Ok(UNCHANGED);
+    }
+    let current = PeriodStart { epoch: map.next_epoch(), next_client_id: map.next_client_id };
+    map.token_expiry = TokenExpiry { previous, current };
+    // No session gets this id. So the tombstones of the new period differ from all earlier ones (R55).
+    map.next_client_id += 1;
     Ok(CHANGED)
 }
 

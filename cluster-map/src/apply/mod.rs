@@ -87,6 +87,7 @@ impl ClusterMap {
             Command::RaiseFeatureLevel(command) => features::raise_level(self, *command),
             Command::BeginEra(command) => mon::begin_era(self, *command),
             Command::FenceSession(command) => client::fence(self, *command),
+            Command::BeginTokenPeriod(command) => client::begin_token_period(self, *command),
             Command::AddMon(command) => mon::add(self, command),
             Command::RemoveMon(command) => mon::remove(self, *command),
         }?;

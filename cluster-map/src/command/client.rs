@@ -43,6 +43,14 @@ pub struct FenceSession {
     pub subtree_epoch: u64,
 }
 
+/// See [`Command::BeginTokenPeriod`](super::Command::BeginTokenPeriod).
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct BeginTokenPeriod {
+    /// First epoch of the period that ends. The command has no effect if another period has begun.
+    #[prost(uint64, tag = "1")]
+    pub after: u64,
+}
+
 /// See [`Command::EndSessions`](super::Command::EndSessions).
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct EndSessions {

@@ -90,6 +90,8 @@ pub(crate) fn placement(inode: &Inode) -> Option<Placement> {
         object_size: inode.object_size,
         max_size: inode.max_size,
         truncate_seq: inode.truncate_seq,
+        // The rank issues tokens.
+        token_epoch: 0,
     })
 }
 

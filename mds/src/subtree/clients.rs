@@ -304,6 +304,13 @@ impl Subtree {
             || ownership(&newest, self.own.subtree, self.rank, self.incarnation) == Some(self.own)
     }
 
+    /// Returns the token for the present placements of this actor's files (R54). By a map that names another owner,
+    /// the placements may be out of date, so the token is the oldest possible one.
+    pub(super) fn token(&self) -> Epoch {
+        let is_owner = ownership(&self.map, self.own.subtree, self.rank, self.incarnation) == Some(self.own);
+        if is_owner { self.map.epoch } else { Epoch(0) }
+    }
+
     /// Uses a newer cluster map from now on, and ends the sessions that are no longer in the map.
     pub(super) fn update_map(&mut self, map: Arc<ClusterMap>) {
         if map.epoch <= self.map.epoch {

@@ -6,7 +6,9 @@
 //! | `streams` | begin and end of lease streams, renewals, timeouts |
 //! | `recalls` | grants, conflicts and recalls |
 //! | `log` | the logs of sessions with exclusive leases |
+//! | `fence` | the fence for a session that loses exclusive leases |
 
+mod fence;
 mod holder;
 mod log;
 mod recalls;

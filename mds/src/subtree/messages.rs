@@ -201,6 +201,8 @@ pub(crate) enum Event {
     LimitsChecked(bool),
     /// The next check for leases that have ended is due.
     LeaseTimer,
+    /// The rank has a map in which this session is fenced (R54).
+    SessionFenced(ClientId),
 }
 
 macro_rules! messages {

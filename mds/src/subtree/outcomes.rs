@@ -7,7 +7,7 @@ use pando_proto::{Error, Reason};
 use super::actor::Subtree;
 use super::job::{Job, ReplyTo, Work};
 use super::replies::{Remember, Reply, refuse};
-use crate::results::{error_result, redirect};
+use crate::results::{add_tokens, error_result, redirect};
 
 impl Subtree {
     /// Commits the change of an operation, if it has one, and answers the client.
@@ -17,10 +17,12 @@ impl Subtree {
         if let Work::RemoveOrphan(_) = job.work {
             self.orphan_removed();
         }
-        let result = match done.result {
+        let mut result = match done.result {
             Ok(result) => result,
             Err(error) => error_result(&self.with_origin(error)),
         };
+        // R55: a token is issued when the operation runs. The file may be truncated while the reply waits.
+        add_tokens(&mut result, || self.token());
         match done.change {
             None => self.reply_when_durable(job, result, done.reads, None),
             Some(change) => self.commit_change(job, result, done.reads, change),

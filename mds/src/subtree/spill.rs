@@ -11,7 +11,7 @@ use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_proto::mds::PurgeRecord;
 use pando_proto::osd::ObjectId;
-use pando_proto::{Error, Ino, Reason};
+use pando_proto::{Epoch, Error, Ino, Reason};
 
 use super::actor::Subtree;
 use super::background::Spill;
@@ -79,7 +79,8 @@ impl Subtree {
     /// Writes the objects of a spill whose intent is durable.
     pub(super) fn write_spill(&mut self, ino: Ino) {
         let Some(spill) = self.spills.get(&ino) else { return };
-        let writing = write_body(Rc::clone(&self.backends.objects), ino, spill.layout, spill.body.clone());
+        let writing =
+            write_body(Rc::clone(&self.backends.objects), ino, spill.layout, self.token(), spill.body.clone());
         self.spawn(async move { Event::Spilled(ino, writing.await) });
     }
 
@@ -115,8 +116,14 @@ impl Subtree {
     }
 }
 
-/// Writes an inline body to objects.
-async fn write_body(objects: Rc<dyn Objects>, ino: Ino, layout: PurgeRecord, body: Bytes) -> Result<(), Error> {
+/// Writes an inline body to objects. If the token expires (R55), the spill fails, and the client repeats its request.
+async fn write_body(
+    objects: Rc<dyn Objects>,
+    ino: Ino,
+    layout: PurgeRecord,
+    token: Epoch,
+    body: Bytes,
+) -> Result<(), Error> {
     let size = usize::try_from(layout.object_size.max(1)).unwrap_or(usize::MAX);
     // The spill has its own generation, above that of all earlier writes. The purge record contains the next
     // generation.
@@ -126,9 +133,9 @@ async fn write_body(objects: Rc<dyn Objects>, ino: Ino, layout: PurgeRecord, bod
         let object = ObjectId { pool: layout.pool, ino: ino.0, index: index as u64 };
         let data = body.slice(offset..body.len().min(offset.saturating_add(size)));
         loop {
-            match objects.write(object, generation, 0, data.clone()).await {
+            match objects.write(object, generation, token, 0, data.clone()).await {
                 Ok(()) => break,
-                Err(error) if error.is_retryable() => {
+                Err(error) if error.is_retryable() && error.reason != Reason::StaleEpoch => {
                     tracing::debug!(%ino, %error, "repeating a write of a spill");
                     tokio::time::sleep(backoff).await;
                     backoff = (backoff * 2).min(BACKOFF_MAX);

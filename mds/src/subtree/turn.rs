@@ -154,6 +154,7 @@ impl Subtree {
             Event::FinishAcknowledged(reported) => self.finish_acknowledged(reported),
             Event::RetryOrphanRemovals => self.retry_orphan_removals(),
             Event::LeaseTimer => self.check_lease_timeouts(),
+            Event::SessionFenced(client) => self.end_holder(client),
             Event::LimitsChecked(succeeded) => self.limits_checked(succeeded),
         }
     }

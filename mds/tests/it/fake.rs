@@ -344,7 +344,7 @@ impl FakeObjects {
 }
 
 impl Objects for FakeObjects {
-    fn write(&self, object: ObjectId, generation: u64, offset: u64, data: Bytes) -> Io<()> {
+    fn write(&self, object: ObjectId, generation: u64, _: Epoch, offset: u64, data: Bytes) -> Io<()> {
         let this = self.clone();
         Box::pin(async move {
             if *this.full.borrow() {

@@ -51,8 +51,8 @@ pub struct ObjectHeader {
     pub generation: u64,
     /// The object is deleted, and this header is its tombstone.
     pub deleted: bool,
-    /// For a tombstone: the next client id of the map when the object was deleted. The tombstone may be deleted when no
-    /// session with a lower id lives (R22).
+    /// For a tombstone: the next client id of the map when the object was deleted. The tombstone may be deleted when
+    /// all sessions with a lower id have ended, or their tokens of that time have expired (R55).
     pub sessions_before: u64,
 }
 

@@ -11,10 +11,13 @@
 //! | `log` | undecided and recent entries of the log |
 //! | `fence` | which batches enter a shard (R2) |
 //! | `session`, `object` | which mutations of objects are applied (R22) |
+//! | `access` | which sessions and tokens may use objects (R54, R55) |
+//! | `tombstones` | which tombstones are deleted next |
 //! | `cache` | bounded cache for fences and headers |
 
 #![forbid(unsafe_code)]
 
+mod access;
 mod cache;
 mod change;
 mod fence;
@@ -26,7 +29,9 @@ mod pg;
 mod position;
 mod request;
 mod session;
+mod tombstones;
 
+pub use access::{ObjectToken, Sessions};
 pub use change::{Change, ObjectHeader, ObjectKey};
 pub use fence::{Admission, Fence};
 pub use message::{
@@ -36,6 +41,5 @@ pub use object::{check_read_generation, effective_header};
 pub use pg::{FailureScope, Pg, Status, install_changes};
 pub use position::{Position, Stored};
 pub use request::{
-    Action, Batch, Configuration, Load, Loaded, Mutation, MutationKind, Purge, Reads, Reply, Request, Sessions, Token,
-    Verdict,
+    Action, Batch, Configuration, Load, Loaded, Mutation, MutationKind, Purge, Reads, Reply, Request, Token, Verdict,
 };

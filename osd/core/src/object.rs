@@ -94,8 +94,8 @@ pub(crate) fn plan(mutation: Mutation, header: Option<ObjectHeader>, next_client
     })
 }
 
-/// Replaces an object by a tombstone with its generation. The tombstone is needed while an older session may send late
-/// writes.
+/// Replaces an object by a tombstone with its generation. The tombstone is needed while an older token is valid
+/// (R55).
 fn tombstone(object: crate::ObjectKey, generation: u64, next_client_id: u64) -> Plan {
     let header = ObjectHeader { size: 0, generation, deleted: true, sessions_before: next_client_id };
     let change = Change::SetHeader { object, generation, deleted: true, sessions_before: next_client_id };

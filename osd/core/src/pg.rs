@@ -39,9 +39,10 @@ use crate::cache::Cache;
 use crate::fence::Fence;
 use crate::log::Log;
 use crate::position::{Position, Stored};
-use crate::request::{Action, Configuration, Load, Purge, Reads, Reply, Request, Sessions, Token};
+use crate::request::{Action, Configuration, Load, Purge, Reads, Reply, Request, Token};
 use crate::session::Window;
-use crate::{ObjectHeader, ObjectKey};
+use crate::tombstones::Tombstones;
+use crate::{ObjectHeader, ObjectKey, Sessions};
 
 use member::Member;
 pub use member::install_changes;
@@ -131,22 +132,10 @@ struct Primary {
     headers: Cache<ObjectKey, Option<ObjectHeader>>,
     /// The window of each session, with the number of the last write that changed it. `None` until the windows are loaded.
     windows: Option<BTreeMap<ClientId, (Window, u64)>>,
-    /// Known tombstones. A tombstone may be deleted when all sessions below this client id have ended.
-    tombstones: BTreeMap<ObjectKey, u64>,
-    /// The search for tombstones that were written before this copy became primary.
-    tombstone_scan: TombstoneScan,
+    /// The tombstones that are deleted next.
+    tombstones: Tombstones,
     /// Purges whose objects the shell lists at the moment, by ticket.
     purges: BTreeMap<u64, Listing>,
-}
-
-/// Progress of a scan over all objects for tombstones. Each new primary makes one scan.
-enum TombstoneScan {
-    /// The next page begins after this object, and is read at the next tick.
-    At(Option<ObjectKey>),
-    /// The page with this ticket is being read.
-    Reading(u64),
-    /// All objects were scanned.
-    Done,
 }
 
 /// An action that follows when a write is decided.
@@ -449,8 +438,7 @@ impl Primary {
             fences: Cache::new(MAX_CACHED_FENCES),
             headers: Cache::new(headers),
             windows: None,
-            tombstones: BTreeMap::new(),
-            tombstone_scan: TombstoneScan::At(None),
+            tombstones: Tombstones::new(),
             purges: BTreeMap::new(),
         }
     }

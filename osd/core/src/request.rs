@@ -1,13 +1,11 @@
 //! Inputs of a PG from clients and from the map, and the actions that it wants from the shell.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
-use pando_proto::{ClientId, Epoch, Error, OsdId, ShardId, SubtreeId};
+use pando_proto::{ClientId, Error, OsdId, ShardId, SubtreeId};
 
 use crate::fence::Fence;
 use crate::message::{Message, PageQuery};
-use crate::{Change, ObjectHeader, ObjectKey};
+use crate::{Change, ObjectHeader, ObjectKey, ObjectToken};
 
 /// Identifier of a request until it is answered. Requests of the state machine itself have the token 0.
 pub type Token = u64;
@@ -26,17 +24,6 @@ pub struct Configuration {
     /// An administrator has accepted the loss of writes that were acknowledged before this configuration and are not on
     /// its members (R26).
     pub loss_accepted_at: u64,
-}
-
-/// The sessions of a map.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sessions {
-    /// The epoch of the map.
-    pub epoch: Epoch,
-    /// The sessions that have not ended.
-    pub live: BTreeSet<ClientId>,
-    /// The client id that the next session will get.
-    pub next_client_id: u64,
 }
 
 /// A request of a client, whose form is valid.
@@ -92,10 +79,19 @@ pub struct Mutation {
     pub low_water: u64,
     /// The data generation of the file.
     pub generation: u64,
+    /// The permission of a rank to change the object.
+    pub token: ObjectToken,
     /// The object.
     pub object: ObjectKey,
     /// The kind of change.
     pub kind: MutationKind,
+}
+
+impl Mutation {
+    /// Returns true if the mutation only uses up its number, to cancel an earlier one.
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(self.kind, MutationKind::Zero { length: 0, .. })
+    }
 }
 
 /// Kind of change of an object.

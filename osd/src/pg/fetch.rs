@@ -1,11 +1,11 @@
 //! Reads of clients, and their evaluation on the engine.
 
 use bytes::Bytes;
-use pando_osd_core::{ObjectHeader, ObjectKey, Reads, check_read_generation, effective_header, keys};
+use pando_osd_core::{ObjectHeader, ObjectKey, Reads, Sessions, check_read_generation, effective_header, keys};
 use pando_proto::osd::{
     GetResponse, ListResponse, MaybeRecord, ObjectId, ReadResponse, Record, ScanResponse, StatResponse,
 };
-use pando_proto::{Error, PgId, Reason};
+use pando_proto::{ClientId, Epoch, Error, PgId, Reason};
 
 use super::Answer;
 use crate::engine::{Engine, EngineError};
@@ -20,7 +20,7 @@ const SCAN_BYTES: usize = 2 << 20;
 pub(crate) enum Fetch {
     Get { keys: Vec<Bytes> },
     Scan { start: Bytes, end: Bytes, limit: usize },
-    Read { object: ObjectKey, offset: u64, length: u64, generation: u64 },
+    Read { object: ObjectKey, offset: u64, length: u64, generation: u64, token: Option<(ClientId, Epoch)> },
     Stat { object: ObjectKey },
     List { pool: u32, after: Option<ObjectKey>, limit: usize },
 }
@@ -36,12 +36,20 @@ impl Fetch {
         }
     }
 
+    /// Checks the session and the token of a read, if it has them (R55).
+    pub fn check_token(&self, sessions: &Sessions) -> Result<(), Error> {
+        match self {
+            Self::Read { token: Some((session, epoch)), .. } => sessions.check_read(*session, *epoch),
+            _ => Ok(()),
+        }
+    }
+
     /// Evaluates the read on the engine. Blocks.
     pub fn evaluate(&self, engine: &dyn Engine, pg: PgId) -> Result<Answer, Error> {
         match self {
             Self::Get { keys } => get(engine, pg, keys),
             Self::Scan { start, end, limit } => scan(engine, pg, start, end, *limit),
-            Self::Read { object, offset, length, generation } => {
+            Self::Read { object, offset, length, generation, .. } => {
                 let header = header(engine, pg, *object).map_err(engine_error)?;
                 check_read_generation(header, *generation)?;
                 let object_size = header.filter(|header| !header.deleted).map_or(0, |header| header.size);

@@ -36,8 +36,15 @@ pub(crate) struct MapView {
 
 impl MapView {
     pub fn new(map: Arc<ClusterMap>) -> Arc<Self> {
-        let live = map.sessions.keys().copied().collect();
-        let sessions = Sessions { epoch: map.epoch, live, next_client_id: map.next_client_id };
+        let fenced = map.sessions.iter().filter(|(_, session)| session.fenced_at > Epoch(0));
+        let sessions = Sessions {
+            epoch: map.epoch,
+            live: map.sessions.keys().copied().collect(),
+            next_client_id: map.next_client_id,
+            fences: fenced.map(|(client, session)| (*client, session.fenced_at)).collect(),
+            oldest_token: map.token_expiry.oldest_token(),
+            covered_tombstones: map.covered_tombstones(),
+        };
         Arc::new(Self { map, sessions: Arc::new(sessions) })
     }
 

@@ -409,7 +409,9 @@ impl Task {
             Verdict::Drop => {}
             Verdict::Send => {
                 let result = if lease && !self.is_behind() {
-                    result
+                    // The token is checked after the evaluation, because a tombstone may have expired during it (R55).
+                    let fetch = self.open.get(&token).and_then(|open| open.fetch.as_ref());
+                    fetch.map_or(Ok(()), |fetch| fetch.check_token(&self.view.sessions)).and(result)
                 } else {
                     Err(Error::new(Reason::Unavailable, "this OSD lost its lease: try again"))
                 };

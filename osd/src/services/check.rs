@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
-use pando_osd_core::{Batch, Change, Mutation, MutationKind, ObjectKey, Purge, Request, keys};
+use pando_osd_core::{Batch, Change, Mutation, MutationKind, ObjectKey, ObjectToken, Purge, Request, keys};
 use pando_proto::osd::{
     CommitRequest, GetRequest, ListRequest, Mutation as ProtoMutation, ObjectId, RaiseFenceRequest, ReadRequest,
     ScanRequest, StatRequest, TrimKind, TrimRequest, WriteRequest, record_request,
@@ -180,15 +180,21 @@ fn mutation(
     if mutation.sequence == 0 {
         return Err(invalid("mutations of a session count from 1"));
     }
+    let map_epoch = Epoch(mutation.map_epoch);
+    let token = match mutation.token {
+        Some(token) => ObjectToken::Issued(Epoch(token.epoch)),
+        None => ObjectToken::Missing { map_epoch },
+    };
     let checked = Mutation {
         session: ClientId(mutation.session),
         sequence: mutation.sequence,
         low_water: mutation.low_water,
         generation: mutation.generation,
+        token,
         object,
         kind,
     };
-    Ok((pg, Epoch(mutation.map_epoch), checked))
+    Ok((pg, map_epoch, checked))
 }
 
 fn too_large() -> Error {
@@ -226,7 +232,9 @@ pub(crate) fn read(map: &ClusterMap, request: &ReadRequest) -> Result<Checked, E
         return Err(Error::new(Reason::TooLarge, format!("a read has at most {MAX_OBJECT_BYTES} bytes")));
     }
     let (pg, object) = object(map, request.object)?;
-    let fetch = Fetch::Read { object, offset: request.offset, length: request.length, generation: request.generation };
+    let token = request.token.map(|token| (ClientId(request.session), Epoch(token.epoch)));
+    let ReadRequest { offset, length, generation, .. } = *request;
+    let fetch = Fetch::Read { object, offset, length, generation, token };
     let bytes = request.length as usize;
     Ok(Checked { pg, map_epoch: Epoch(request.map_epoch), call: Call::Read(fetch), bytes })
 }

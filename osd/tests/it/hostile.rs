@@ -57,7 +57,7 @@ async fn invalid_requests_get_typed_errors() {
 
     let mut service = ObjectServiceClient::new(channel.clone()).max_encoding_message_size(MAX_MESSAGE_BYTES * 2);
     let object = Some(ObjectId { pool: 2, ino: 9, index: 0 });
-    let mutation = Some(Mutation { session: cluster.client.0, sequence: 1, low_water: 1, generation: 0, map_epoch: 0 });
+    let mutation = Some(Mutation { session: cluster.client.0, sequence: 1, low_water: 1, ..Mutation::default() });
     let good = WriteRequest { object, mutation, offset: 0, data: bytes("x") };
     for (request, expected) in [
         (WriteRequest { object: None, ..good.clone() }, Reason::InvalidRequest),
@@ -74,7 +74,7 @@ async fn invalid_requests_get_typed_errors() {
     ] {
         assert_eq!(reason(service.write(request).await), expected);
     }
-    let read = ReadRequest { object, offset: 0, length: u64::MAX, map_epoch: 0, generation: 0 };
+    let read = ReadRequest { object, offset: 0, length: u64::MAX, ..ReadRequest::default() };
     assert_eq!(reason(service.read(read).await), Reason::TooLarge);
     let trim = TrimRequest { object, mutation, kind: 77, offset: 0, length: 0 };
     assert_eq!(reason(service.trim(trim).await), Reason::InvalidRequest);
@@ -101,7 +101,7 @@ async fn calls_that_name_another_cluster_or_none_are_refused() {
     // No cluster has this id. Calls without a cluster id are refused too.
     for other in [[7; 16], [0; 16]] {
         let channel = cluster.channel_of(&address, &other);
-        let mutation = Mutation { session: cluster.client.0, sequence: 9, low_water: 9, generation: 0, map_epoch: 0 };
+        let mutation = Mutation { session: cluster.client.0, sequence: 9, low_water: 9, ..Mutation::default() };
         let (id, mutation) = (Some(object), Some(mutation));
         let mut objects = ObjectServiceClient::new(channel.clone());
         let write = WriteRequest { object: id, mutation, offset: 0, data: bytes("evil") };

@@ -59,7 +59,13 @@ async fn r22_a_repeated_write_is_applied_once_and_an_ended_session_is_refused() 
     let mut service = ObjectServiceClient::new(channel);
     let write = |sequence, data: &str, map_epoch| WriteRequest {
         object: Some(id),
-        mutation: Some(Mutation { session: cluster.client.0, sequence, low_water: 1, generation: 0, map_epoch }),
+        mutation: Some(Mutation {
+            session: cluster.client.0,
+            sequence,
+            low_water: 1,
+            map_epoch,
+            ..Mutation::default()
+        }),
         offset: 0,
         data: bytes(data),
     };

@@ -7,6 +7,7 @@
 
 mod data;
 mod exclusive;
+mod fence;
 mod hostile;
 mod locks;
 mod shared;

@@ -9,7 +9,7 @@ use pando_mds_core::leases::LeaseTable;
 use pando_mds_core::pipeline::Pipeline;
 use pando_proto::mds::lease_event::Event;
 use pando_proto::mds::{LeaseEvent, LogDurable, LogEntry, LogRecord};
-use pando_proto::{ClientId, Ino, ShardId};
+use pando_proto::{ClientId, Epoch, Ino, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tonic::Status;
 
@@ -49,6 +49,8 @@ pub(super) struct Holder {
     pub recalls: BTreeMap<u64, OpenRecall>,
     /// The rank accepts no more requests. The leases end when the client confirms that, or by time.
     pub is_revoked: bool,
+    /// The leases end as soon as the session is fenced (R54). Until then, the rank accepts no new stream.
+    pub awaits_fence: bool,
     /// The time of the last warning that a recall takes long.
     pub warned_at: Duration,
     pub log: Log,
@@ -82,6 +84,8 @@ pub(super) struct Log {
     pub has_job: bool,
     /// The first entry of the queue could not run, and is tried again after a pause.
     pub is_paused: bool,
+    /// The client may write objects, because the open log has reserved some, or stems from an earlier owner.
+    pub may_write_objects: bool,
 }
 
 impl Leases {
@@ -91,6 +95,7 @@ impl Leases {
         for (shard, client, record) in records {
             let holder = leases.holders.entry(client).or_default();
             holder.heard = now;
+            holder.log.may_write_objects = true;
             holder.log.position = holder.log.position.max(record.position);
             holder.log.shards.insert(shard, record.next_ino..record.end_ino);
             leases.awaited.insert(client);
@@ -129,15 +134,16 @@ impl Holder {
         self.outbox.extend(self.log.acks.drain(..count).map(|(reads, ack)| (reads, Event::Durable(ack))));
     }
 
-    /// Sends the events and acknowledgements whose batches are durable.
-    pub fn send_durable(&mut self, pipeline: &Pipeline) {
+    /// Sends the events and acknowledgements whose batches are durable. `map_epoch` is that of the rank's newest map.
+    pub fn send_durable(&mut self, pipeline: &Pipeline, map_epoch: Epoch) {
         let is_durable = |reads: &Reads| pipeline.first_undurable(reads).is_none();
         let acks = self.log.acks.iter().take_while(|(reads, _)| is_durable(reads)).count();
         // An acknowledgement must not overtake a grant that was decided before its entry ran (R30).
         self.queue_acks(acks);
         let ready = self.outbox.iter().take_while(|(reads, _)| is_durable(reads)).count();
         for (_, event) in self.outbox.drain(..ready) {
-            self.events.take_if(|events| events.try_send(Ok(LeaseEvent { event: Some(event) })).is_err());
+            let event = LeaseEvent { event: Some(event), map_epoch: map_epoch.0 };
+            self.events.take_if(|events| events.try_send(Ok(event)).is_err());
         }
     }
 }

@@ -37,6 +37,7 @@ impl Subtree {
     pub(super) fn close_log(&mut self, client: ClientId) {
         let Some(log) = self.leases.holders.get_mut(&client).map(|holder| &mut holder.log) else { return };
         let shards = std::mem::take(&mut log.shards);
+        log.may_write_objects = false;
         let delete = |shard: &ShardId| Write { key: Key::Log(*shard, self.own.subtree, client), value: None };
         let writes: Vec<Write> = shards.keys().map(delete).collect();
         if !writes.is_empty() {
@@ -148,6 +149,7 @@ impl Subtree {
         let log = &mut self.leases.holders.get_mut(&client)?.log;
         let (entry, _) = log.queue.pop_front()?;
         log.position += 1;
+        log.may_write_objects |= matches!(entry.action, Some(Action::ReserveObjects(_)));
         let mut ack = LogDurable { position: log.position, ..LogDurable::default() };
         let new_ino = Some(Ino(entry.new_ino)).filter(|ino| ino.0 != 0);
         if let Some(ino) = new_ino {

@@ -1,7 +1,9 @@
-//! Begin and end of lease streams, renewals and timeouts (R31, R36, R40).
+//! Begin and end of lease streams, renewals and timeouts (R31, R36, R40, R54).
 
+use std::rc::Rc;
 use std::time::Duration;
 
+use pando_cluster_map::Feature;
 use pando_mds_core::api::Reads;
 use pando_mds_core::leases::{EXCLUSIVE_LEASE_TIME, MAX_EXCLUSIVE_LEASES, MAX_LOG_ENTRIES};
 use pando_proto::mds::lease_event::Event as Outgoing;
@@ -9,6 +11,7 @@ use pando_proto::mds::lease_request::Request;
 use pando_proto::mds::{Renew, Renewed};
 use pando_proto::{ClientId, Ino};
 
+use super::fence::fence_session;
 use crate::subtree::actor::Subtree;
 use crate::subtree::commits::OnDurable;
 use crate::subtree::jobs::WaitFor;
@@ -30,7 +33,15 @@ impl Subtree {
         if !is_meant || is_late || self.stop_reason.is_some() || self.check_session(client).is_err() {
             return;
         }
+        // A client that names no exclusive lease may have lost its log, and its writes may still be on their way. The
+        // client tries again after the fence.
+        if attach.exclusive.is_empty() && self.needs_fence(client) {
+            self.remove_holder(client);
+        }
         let holder = self.leases.holders.entry(client).or_default();
+        if holder.awaits_fence {
+            return;
+        }
         (holder.stream, holder.events, holder.stop_guard) = (attach.stream, Some(events), Some(stop_guard));
         holder.outbox.clear();
         holder.log.queue.clear();
@@ -80,6 +91,8 @@ impl Subtree {
     /// Extends the leases of a client that has received the open recalls (R31).
     fn renew_leases(&mut self, client: ClientId, renew: Renew) {
         let (now, is_ours) = (self.clock.boottime(), self.is_still_ours());
+        // R54: the token is issued now. The answer may wait in the outbox until after a fence.
+        let token_epoch = self.token().0;
         let Some(holder) = self.leases.holders.get_mut(&client) else { return };
         if let Some((id, recall)) = holder.recalls.first_key_value() {
             let may_be_lost =
@@ -92,7 +105,7 @@ impl Subtree {
         let remaining = self.lease.remaining();
         if is_ours && !remaining.is_zero() {
             holder.shared_until = holder.shared_until.max(now + remaining);
-            let renewed = Renewed { sent: renew.sent, remaining: remaining.as_nanos() as u64 };
+            let renewed = Renewed { sent: renew.sent, remaining: remaining.as_nanos() as u64, token_epoch };
             self.leases.send(client, Reads::new(), Outgoing::Renewed(renewed));
         }
     }
@@ -122,14 +135,38 @@ impl Subtree {
         }
     }
 
-    /// Ends the leases of a session that does not use them any more. The `w/` records are deleted first. Otherwise the
-    /// next owner could accept the rest of the log, after other sessions have changed the directories.
+    /// Returns true if object writes of a session could arrive after its exclusive leases have ended (R54). The end of
+    /// a session has the effect of a fence.
+    fn needs_fence(&self, client: ClientId) -> bool {
+        self.leases.holders.get(&client).is_some_and(|holder| holder.log.may_write_objects)
+            && self.map.session_is_live(client)
+            && self.map.supports(Feature::SessionFence)
+    }
+
+    /// Ends the leases of a session that does not use them any more, after a fence if it needs one.
     fn remove_holder(&mut self, client: ClientId) {
-        self.close_log(client);
-        let Some(holder) = self.leases.holders.get_mut(&client) else { return };
+        let needs_fence = self.needs_fence(client);
+        let Some(holder) = self.leases.holders.get_mut(&client).filter(|holder| !holder.awaits_fence) else { return };
         holder.is_revoked = true;
         holder.log.queue.clear();
-        // The timer need not call this function again.
+        if !needs_fence {
+            return self.end_holder(client);
+        }
+        holder.awaits_fence = true;
+        let fencing = fence_session(Rc::clone(&self.backends.mons), self.maps.clone(), self.own, client);
+        self.spawn(async move {
+            fencing.await;
+            Event::SessionFenced(client)
+        });
+    }
+
+    /// Ends the leases of a session that cannot write under them any more. The `w/` records are deleted first.
+    /// Otherwise the next owner could accept the rest of the log, after other sessions have changed the directories.
+    pub(in crate::subtree) fn end_holder(&mut self, client: ClientId) {
+        self.close_log(client);
+        let Some(holder) = self.leases.holders.get_mut(&client) else { return };
+        holder.awaits_fence = false;
+        // The timer need not remove the holder again.
         holder.heard = self.clock.boottime();
         let stream = holder.stream;
         match holder.log.last_batch.filter(|batch| !self.pipeline.is_durable(*batch)) {
@@ -164,10 +201,11 @@ impl Subtree {
         if self.leases.active.is_empty() || !self.lease.is_valid() || !self.is_still_ours() {
             return;
         }
+        let map_epoch = self.maps.current().epoch;
         for client in std::mem::take(&mut self.leases.active) {
             self.start_log_job(client);
             let Some(holder) = self.leases.holders.get_mut(&client) else { continue };
-            holder.send_durable(&self.pipeline);
+            holder.send_durable(&self.pipeline, map_epoch);
             if !(holder.outbox.is_empty() && holder.log.acks.is_empty() && holder.log.queue.is_empty()) {
                 self.leases.active.insert(client);
             }

@@ -7,7 +7,15 @@ use crate::ObjectKey;
 const OBJECT: ObjectKey = ObjectKey { ino: Ino(7), index: 1 };
 
 fn mutation(generation: u64, kind: MutationKind) -> Mutation {
-    Mutation { session: ClientId(1), sequence: 1, low_water: 1, generation, object: OBJECT, kind }
+    Mutation {
+        session: ClientId(1),
+        sequence: 1,
+        low_water: 1,
+        generation,
+        token: Default::default(),
+        object: OBJECT,
+        kind,
+    }
 }
 
 fn write(generation: u64, offset: u64) -> Mutation {

@@ -7,8 +7,8 @@ use pando_proto::Error;
 use super::member::Member;
 use super::unreadable::RetryState;
 use super::{Damage, OnDurable, Pg, Primary, Role, Stage, Waiter};
-use crate::Body;
-use crate::request::{Action, Configuration, Sessions};
+use crate::request::{Action, Configuration};
+use crate::{Body, Sessions};
 
 impl Pg {
     /// Sets the sessions of the map. The caller does this before it calls [`configure`](Self::configure) with the same

@@ -12,7 +12,7 @@
 //! Writes to objects that still exist are accepted meanwhile, and are deleted with their object.
 //!
 //! A purge that is repeated, here or at the next primary, continues with the objects that are left. The floor is
-//! deleted like every tombstone, when all older sessions have ended.
+//! deleted like every tombstone (R55).
 
 use std::collections::BTreeSet;
 
@@ -35,8 +35,8 @@ impl Pg {
     /// Runs the next step of a purge.
     pub(super) fn run_purge(&mut self, token: Token, mut purge: Box<Purge>) {
         let (session, sequence) = (purge.mutation.session, purge.mutation.sequence);
-        if !self.sessions.live.contains(&session) {
-            return self.reply(token, Err(super::requests::stale_session(session)));
+        if let Err(error) = self.sessions.check_live(session) {
+            return self.reply(token, Err(error));
         }
         let Some(primary) = self.primary() else { return };
         let (window, last) = primary.window(session);
@@ -173,7 +173,6 @@ impl Pg {
         let Some(primary) = self.primary() else { return };
         for object in to_delete {
             primary.headers.put(object, None, seq, durable);
-            primary.tombstones.remove(&object);
         }
         if last {
             primary.set_window(session, window, seq);

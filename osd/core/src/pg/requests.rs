@@ -152,9 +152,10 @@ impl Pg {
     }
 
     fn run_mutation(&mut self, token: Token, mutation: Mutation) {
-        if !self.sessions.live.contains(&mutation.session) {
-            return self.reply(token, Err(stale_session(mutation.session)));
+        if let Err(error) = self.sessions.check_live(mutation.session) {
+            return self.reply(token, Err(error));
         }
+        let access = self.sessions.check_write(mutation.session, mutation.token);
         let (full, next_client_id) = (self.is_full(), self.sessions.next_client_id);
         let durable = self.durable;
         let Some(primary) = self.primary() else { return };
@@ -169,6 +170,13 @@ impl Pg {
             }
             session::Admission::Full => return self.reply(token, Err(window_full())),
             session::Admission::Apply => {}
+        }
+        // The token is checked after the window, so a refusal says that no copy of the mutation was applied. A fenced
+        // session must still be able to cancel its writes (R54).
+        if let Err(error) = access
+            && !mutation.is_empty()
+        {
+            return self.reply(token, Err(error));
         }
         if full && matches!(mutation.kind, crate::MutationKind::Write { .. }) {
             return self.reply(token, Err(Error::no_space()));
@@ -187,10 +195,9 @@ impl Pg {
         let Some(primary) = self.primary() else { return };
         primary.set_window(session, window, seq);
         primary.headers.put(key, plan.header, seq, durable);
-        match plan.header {
-            Some(header) if header.deleted => primary.tombstones.insert(key, header.sessions_before),
-            _ => primary.tombstones.remove(&key),
-        };
+        if let Some(header) = plan.header.filter(|header| header.deleted) {
+            primary.tombstones.insert(key, header.sessions_before);
+        }
     }
 
     fn fence(&mut self, shard: ShardId, subtree: SubtreeId) -> Option<(Fence, u64)> {
@@ -323,10 +330,6 @@ fn written_fence(change: &Change) -> Option<(SubtreeId, Fence)> {
 /// (I9).
 fn needs_space(batch: &Batch) -> bool {
     !batch.uses_reserve && batch.changes.iter().any(|change| matches!(change, Change::Put { .. }))
-}
-
-pub(super) fn stale_session(session: ClientId) -> Error {
-    Error::new(Reason::StaleSession, format!("session {session} has ended or was evicted"))
 }
 
 pub(super) fn window_full() -> Error {

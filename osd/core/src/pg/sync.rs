@@ -15,6 +15,7 @@ use super::{Pg, Primary, Role, Stage};
 use crate::message::{Cursor, Page, PageQuery, PageRange};
 use crate::position::Position;
 use crate::request::Action;
+use crate::tombstones::Tombstones;
 use crate::{Body, keys};
 
 /// A sync blocks new writes when writes have overtaken the read of a range this many times.
@@ -265,6 +266,6 @@ impl Primary {
         self.fences.clear();
         self.headers.clear();
         self.windows = None;
-        self.tombstones.clear();
+        self.tombstones = Tombstones::new();
     }
 }

@@ -116,7 +116,7 @@ fn a_primary_stops_when_a_member_promised_a_higher_configuration() {
 fn r22_tombstones_and_windows_are_deleted_after_the_last_older_session() {
     let sessions_of = |epoch, live: &[u64]| {
         let live = live.iter().copied().map(ClientId).collect();
-        Arc::new(Sessions { epoch: Epoch(epoch), live, next_client_id: 3 })
+        Arc::new(Sessions { epoch: Epoch(epoch), live, next_client_id: 3, ..Sessions::default() })
     };
     let object = ObjectKey { ino: Ino(9), index: 0 };
     let mut pg = alone();

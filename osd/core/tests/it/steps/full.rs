@@ -30,11 +30,19 @@ fn report_space(pg: &mut Pg, full: bool) {
 fn write(sequence: u64) -> Request {
     let object = ObjectKey { ino: Ino(7), index: 0 };
     let kind = MutationKind::Write { offset: 0, data: Bytes::from_static(b"data") };
-    Request::Mutate(Mutation { session: ClientId(1), sequence, low_water: 0, generation: 0, object, kind })
+    Request::Mutate(Mutation {
+        session: ClientId(1),
+        sequence,
+        low_water: 0,
+        generation: 0,
+        token: Default::default(),
+        object,
+        kind,
+    })
 }
 
 fn with_session(pg: &mut Pg) {
-    let sessions = Sessions { epoch: Epoch(1), live: [ClientId(1)].into(), next_client_id: 2 };
+    let sessions = Sessions { epoch: Epoch(1), live: [ClientId(1)].into(), next_client_id: 2, ..Sessions::default() };
     pg.set_sessions(Arc::new(sessions));
 }
 

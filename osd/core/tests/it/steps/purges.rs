@@ -1,6 +1,6 @@
-//! Purges (R22, R23).
+//! Purges, and writes that arrive late (R22, R23, R54, R55).
 
-use pando_osd_core::{Mutation, MutationKind, Purge};
+use pando_osd_core::{Mutation, MutationKind, ObjectToken, Purge};
 
 use super::*;
 
@@ -17,11 +17,19 @@ fn alive(generation: u64) -> ObjectHeader {
 
 fn sessions_of(live: &[u64]) -> Arc<Sessions> {
     let live = live.iter().copied().map(ClientId).collect();
-    Arc::new(Sessions { epoch: Epoch(1), live, next_client_id: 3 })
+    Arc::new(Sessions { epoch: Epoch(1), live, next_client_id: 3, ..Sessions::default() })
 }
 
 fn mutation(sequence: u64, generation: u64, index: u64, kind: MutationKind) -> Mutation {
-    Mutation { session: ClientId(1), sequence, low_water: 1, generation, object: object(index), kind }
+    Mutation {
+        session: ClientId(1),
+        sequence,
+        low_water: 1,
+        generation,
+        token: Default::default(),
+        object: object(index),
+        kind,
+    }
 }
 
 fn purge(sequence: u64, generation: u64, index: u64) -> Request {
@@ -207,4 +215,47 @@ fn r22_the_purge_of_an_ended_session_is_refused() {
     rig.settle(|_| {});
     assert_eq!(rig.ask(purge(1, 2, 0)), Err(Reason::StaleSession));
     assert_eq!(rig.left(), [object(5)]);
+}
+
+/// Returns a write of generation 1 to the object 5.
+fn write_with(sequence: u64, token: ObjectToken) -> Request {
+    let kind = MutationKind::Write { offset: 0, data: Bytes::from_static(b"late") };
+    Request::Mutate(Mutation { token, ..mutation(sequence, 1, 5, kind) })
+}
+
+#[test]
+fn r54_a_fenced_session_writes_only_with_newer_tokens_but_may_cancel() {
+    const WRITTEN: Result<Reply, Reason> = Ok(Reply::Written { size: 4 });
+    let (old, new) = (ObjectToken::Issued(Epoch(6)), ObjectToken::Issued(Epoch(7)));
+    let mut rig = Rig::new(&[(5, 1)]);
+    assert_eq!(rig.ask(write_with(1, old)), WRITTEN);
+    rig.pg
+        .set_sessions(Arc::new(Sessions { fences: [(ClientId(1), Epoch(7))].into(), ..(*sessions_of(&[1])).clone() }));
+    assert_eq!(rig.ask(write_with(1, old)), WRITTEN, "a copy of a write that was done before the fence");
+    assert_eq!(rig.ask(write_with(2, old)), Err(Reason::StaleEpoch));
+    let zero = |length| {
+        Request::Mutate(Mutation { token: old, ..mutation(2, 1, 5, MutationKind::Zero { offset: 0, length }) })
+    };
+    assert_eq!(rig.ask(zero(1)), Err(Reason::StaleEpoch));
+    assert_eq!(rig.ask(zero(0)), Ok(Reply::Trimmed), "the cancellation");
+    assert_eq!(rig.ask(write_with(3, new)), WRITTEN);
+    // For a client without tokens, the epoch of its map counts.
+    assert_eq!(rig.ask(write_with(4, ObjectToken::Missing { map_epoch: Epoch(6) })), Err(Reason::StaleEpoch));
+    assert_eq!(rig.ask(write_with(4, ObjectToken::Missing { map_epoch: Epoch(7) })), WRITTEN);
+}
+
+#[test]
+fn r55_the_floor_is_deleted_when_the_older_tokens_have_expired() {
+    let expired = |covered_tombstones| {
+        Arc::new(Sessions { oldest_token: Epoch(7), covered_tombstones, ..(*sessions_of(&[1])).clone() })
+    };
+    let mut rig = Rig::new(&[(5, 1)]);
+    assert_eq!(rig.ask(purge(1, 2, 0)), Ok(Reply::Trimmed));
+    rig.pg.set_sessions(expired(2));
+    rig.settle(|_| {});
+    assert_eq!(rig.left(), [FLOOR]);
+    rig.pg.set_sessions(expired(3));
+    rig.settle(|_| {});
+    assert_eq!(rig.ask(write_with(2, ObjectToken::Issued(Epoch(6)))), Err(Reason::StaleEpoch));
+    assert_eq!(rig.left(), []);
 }

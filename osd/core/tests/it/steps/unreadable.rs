@@ -187,10 +187,18 @@ fn asks_for_list(pg: &mut Pg) -> u64 {
 
 /// Runs a purge up to its list. Its floor is the first entry of the log.
 fn purge(pg: &mut Pg, token: Token) -> u64 {
-    let sessions = Sessions { epoch: Epoch(1), live: [ClientId(1)].into(), next_client_id: 2 };
+    let sessions = Sessions { epoch: Epoch(1), live: [ClientId(1)].into(), next_client_id: 2, ..Sessions::default() };
     pg.set_sessions(Arc::new(sessions));
     let (object, kind) = (ObjectKey { ino: Ino(0), index: 0 }, MutationKind::Delete);
-    let first = Mutation { session: ClientId(1), sequence: 1, low_water: 1, generation: 2, object, kind };
+    let first = Mutation {
+        session: ClientId(1),
+        sequence: 1,
+        low_water: 1,
+        generation: 2,
+        token: Default::default(),
+        object,
+        kind,
+    };
     pg.request(token, Request::Purge(Box::new(Purge::new(first))));
     let actions = pg.take_actions();
     let [Action::Load { ticket, load: load @ Load::Header(_) }] = actions[..] else { panic!("{actions:?}") };

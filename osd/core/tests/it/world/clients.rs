@@ -74,6 +74,7 @@ impl World {
                 sequence,
                 low_water: state.write_acked.min(sequence),
                 generation: 0,
+                token: Default::default(),
                 object: object(client),
                 kind: MutationKind::Write { offset: 0, data: number(sequence) },
             }),

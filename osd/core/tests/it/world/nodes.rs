@@ -139,6 +139,7 @@ impl World {
             epoch: Epoch(self.map.epoch),
             live: (1..=2 * CLIENTS as u64).map(ClientId).collect(),
             next_client_id: 2 * CLIENTS as u64 + 1,
+            ..Sessions::default()
         };
         let configuration = Configuration {
             number: self.map.config,

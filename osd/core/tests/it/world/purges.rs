@@ -61,7 +61,15 @@ impl World {
         let file = &mut self.clients[client].file;
         file.sequence += 1;
         let (session, sequence) = (session(client), file.sequence);
-        Mutation { session, sequence, low_water: 0, generation, object: key(client, index), kind }
+        Mutation {
+            session,
+            sequence,
+            low_water: 0,
+            generation,
+            token: Default::default(),
+            object: key(client, index),
+            kind,
+        }
     }
 
     pub(super) fn used_file(&mut self, client: usize, operation: Operation, result: Result<Reply, pando_proto::Error>) {
