@@ -46,4 +46,6 @@ pub const MAX_INLINE_BYTES: u64 = 256 << 10;
 pub const AUTOMATIC_INLINE_LIMIT: u64 = u64::MAX - 1;
 
 #[cfg(test)]
+mod compatibility;
+#[cfg(test)]
 mod readme;

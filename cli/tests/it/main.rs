@@ -3,6 +3,7 @@
 mod bench;
 mod fsck;
 mod mount;
+mod old_command_lines;
 mod subtrees;
 mod transfers;
 mod trees;

@@ -5,6 +5,7 @@ mod failures;
 mod handles;
 mod inline_limits;
 mod old_directory;
+mod old_program;
 mod processes;
 mod rank_processes;
 mod sparse;
