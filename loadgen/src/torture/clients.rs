@@ -32,6 +32,10 @@ const SDK_DEADLINE: Duration = Duration::from_secs(3600);
 const STEP_PAUSE_MILLIS: (u64, u64) = (0, 300);
 /// Shortest and longest period of [`Pace::Tick`], in milliseconds. The calls drift slowly against timers of a second.
 const TICK_PERIOD_MILLIS: (u64, u64) = (1000, 1013);
+/// Clients of [`Pace::Turns`], one for each second. A mount gets an exclusive lease only after a second alone (R35).
+const TURNS: [usize; 10] = [0, 0, 0, 0, 2, 1, 1, 1, 1, 3];
+/// Shortest and longest pause between two steps of a turn, in milliseconds.
+const TURN_PAUSE_MILLIS: (u64, u64) = (0, 40);
 /// Time after which a worker without work looks at the phase again.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -88,6 +92,10 @@ pub fn serve() -> anyhow::Result<()> {
 /// Sends an event to the run. The event is dropped if the run has ended.
 fn report(event: &Event) {
     let _ = messages::send(io::stdout().lock(), event);
+}
+
+fn client_in_turn(time: Duration) -> usize {
+    TURNS[time.as_secs() as usize % TURNS.len()]
 }
 
 impl Load {
@@ -166,7 +174,11 @@ impl Load {
                     steps::tick(worker, random).await?;
                     random.millis(TICK_PERIOD_MILLIS).saturating_sub(began.elapsed())
                 }
-                Pace::Tick | Pace::Idle => IDLE_POLL_INTERVAL,
+                Pace::Turns if is_writer && client == client_in_turn(self.start.elapsed()) => {
+                    steps::take_turn(worker, random).await?;
+                    random.millis(TURN_PAUSE_MILLIS)
+                }
+                Pace::Tick | Pace::Turns | Pace::Idle => IDLE_POLL_INTERVAL,
             };
             tokio::time::sleep(pause).await;
         }

@@ -18,6 +18,8 @@ pub enum Pace {
     Idle,
     /// One client makes a large and a small overwrite about once a second, so that they meet the timers.
     Tick,
+    /// The clients overwrite the same files in turns, so that a mount buffers its writes, and the next client needs them.
+    Turns,
 }
 
 impl Pace {
@@ -28,6 +30,7 @@ impl Pace {
             Self::Burst => (3000, 8000),
             Self::Idle => (1000, 7000),
             Self::Tick => (8000, 16_000),
+            Self::Turns => (15_000, 30_000),
         }
     }
 }

@@ -4,6 +4,7 @@ use super::files::{self, MAX_FILE_BYTES, RANKS, SHARED_FILE_BYTES, choose_size};
 use super::worker::Worker;
 use crate::random::Random;
 use crate::target::{Body, Outcome, Session};
+use crate::torture::messages::MOUNTS;
 use crate::trace::OpenFlags;
 
 /// Names in a directory that get their files by renames.
@@ -17,6 +18,11 @@ const MAX_RECORD_BYTES: u64 = 8 << 10;
 const MAX_RECORDS_PER_STEP: u64 = 8;
 /// Sizes of the overwrites of a tick.
 const TICK_BYTES: [u64; 2] = [4 << 20, 4 << 10];
+/// Number and size of the files that the clients overwrite in turns. The files are too large to be inline.
+const TURN_FILES: u64 = 4;
+const TURN_FILE_BYTES: u64 = 100 << 10;
+/// Bytes at the start of these files that each turn overwrites.
+const TURN_WRITE_BYTES: u64 = 1000;
 
 /// Makes one random change.
 pub async fn change<S: Session>(worker: &mut Worker<'_, S>, random: &mut Random) -> Outcome<()> {
@@ -63,6 +69,29 @@ pub async fn tick<S: Session>(worker: &mut Worker<'_, S>, random: &mut Random) -
         worker.sync(&mut file).await?;
     }
     worker.close(file).await
+}
+
+/// Checks and overwrites the start of some shared files, mostly without a sync. If this client is cut off meanwhile, its
+/// writes are on their way while the next client syncs newer ones.
+pub async fn take_turn<S: Session>(worker: &mut Worker<'_, S>, random: &mut Random) -> Outcome<()> {
+    let syncs = random.below(4) == 0;
+    for number in 0..TURN_FILES {
+        let path = format!("{}/turn-{number}", files::shared_dir(0));
+        create_if_missing(worker, &path).await?;
+        worker.verify(&path).await?;
+        let is_short = worker.ledger().view(&path).min_size() < TURN_FILE_BYTES;
+        let size = if is_short { TURN_FILE_BYTES } else { TURN_WRITE_BYTES };
+        let mut file = worker.open(&path, OpenFlags::WRITE).await?;
+        worker.write(&mut file, 0, Body { seed: random.below(u64::MAX), size }).await?;
+        // Each call of the SDK is durable.
+        if syncs || is_short || worker.id().client >= MOUNTS {
+            worker.sync(&mut file).await?;
+        } else {
+            worker.skip_sync();
+        }
+        worker.close(file).await?;
+    }
+    Ok(())
 }
 
 /// Reads and checks a random file, which another client may be changing.
