@@ -16,4 +16,5 @@ mod start;
 
 pub use cluster::LocalCluster;
 pub use options::{MAX_MDS, MIN_MDS_CACHE_BYTES, Options};
+pub use pando_cluster_map::Store;
 pub use pando_osd::engine::EngineKind;

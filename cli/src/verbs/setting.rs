@@ -1,4 +1,5 @@
-//! `pando setting`. JSON: `name`, `value`; in the list also `default`, `min`, `max`, `help`; after `set` also `map_epoch`.
+//! `pando setting`. JSON: `name`, `value`, `number` (the value as a number, also if it has a name); in the list also
+//! `default`, `min`, `max`, `help`; after `set` also `map_epoch`.
 
 use pando_cluster_map::settings;
 use serde_json::json;
@@ -16,10 +17,15 @@ pub async fn run(session: &Session, command: SettingCommand) -> Result<(), Failu
     }
 }
 
+/// Returns the number that a value stands for. `None` means that only a newer program knows the name of the value.
+fn number(name: &str, value: &str) -> Option<u64> {
+    value.parse().ok().or_else(|| settings::find(name)?.parse(value))
+}
+
 async fn get(session: &Session, name: &str) -> Result<(), Failure> {
     let value = session.admin()?.get_setting(name).await?;
     if session.json {
-        return output::line(json!({"name": name, "value": value}).to_string());
+        return output::line(json!({"name": name, "value": value, "number": number(name, &value)}).to_string());
     }
     output::line(value)
 }
@@ -27,7 +33,8 @@ async fn get(session: &Session, name: &str) -> Result<(), Failure> {
 async fn set(session: &Session, name: &str, value: &str) -> Result<(), Failure> {
     let epoch = session.admin()?.set_setting(name, value).await?;
     if session.json {
-        return output::line(json!({"name": name, "value": value, "map_epoch": epoch.0}).to_string());
+        let fields = json!({"name": name, "value": value, "number": number(name, value), "map_epoch": epoch.0});
+        return output::line(fields.to_string());
     }
     Ok(())
 }
@@ -41,6 +48,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
             let fields = json!({
                 "name": setting.name,
                 "value": setting.value,
+                "number": number(&setting.name, &setting.value),
                 "default": known.map(|known| known.text(known.default)),
                 "min": known.map(|known| known.text(known.min)),
                 "max": known.map(|known| known.text(known.max)),

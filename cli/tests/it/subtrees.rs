@@ -31,6 +31,7 @@ fn subtrees_are_split_moved_explained_and_merged() {
     // The balancer must not move anything.
     run(&["balancer", "off"]);
     assert_eq!(run(&["setting", "get", "balancer_mode"]), "off\n");
+    assert_eq!(crate::objects(&run(&["--json", "setting", "get", "balancer_mode"]))[0]["number"], 0);
     run(&["mkdir", "-p", "/a/b/c", "/a/d"]);
     run(&["ln", "-s", "/a", "/link"]);
     let local = dir.path().join("local");

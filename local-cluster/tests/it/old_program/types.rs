@@ -10,7 +10,7 @@ use pando_client::{
     DirectoryLimit, Epoch, Errno, Error, File, FileKind, FsStats, InlineLimit, InlineLimitSource, Ino, Inode, Location,
     LockKind, Metadata, OpenOptions, Rank, ReadDir, ReadDirOptions, Reason, RenameMode, SetTime, SubtreeId, XattrMode,
 };
-use pando_local_cluster::{EngineKind, LocalCluster, Options};
+use pando_local_cluster::{EngineKind, LocalCluster, Options, Store};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 
 /// Compiles if the pattern covers all variants of the type.
@@ -42,8 +42,7 @@ assert_exhaustive!(RenameMode: RenameMode::Replace | RenameMode::NoReplace | Ren
 assert_exhaustive!(XattrMode: XattrMode::Set | XattrMode::Create | XattrMode::Replace);
 assert_exhaustive!(LockKind: LockKind::Unspecified | LockKind::Read | LockKind::Write);
 assert_exhaustive!(EngineKind: EngineKind::Fjall | EngineKind::File | EngineKind::Memory);
-assert_exhaustive!(pando_cluster_map::Store: pando_cluster_map::Store::Osds
-    | pando_cluster_map::Store::Database(String { .. }) | pando_cluster_map::Store::Bucket(String { .. }));
+assert_exhaustive!(Store: Store::Osds | Store::Database(String { .. }) | Store::Bucket(String { .. }));
 assert_exhaustive!(Reason: Reason::Posix | Reason::InvalidRequest | Reason::UnknownId | Reason::TooLarge
     | Reason::TooLargeForInline | Reason::WrongCluster | Reason::InUse | Reason::NewerFormat | Reason::NotOwner
     | Reason::StaleEpoch | Reason::StaleGeneration | Reason::StaleSession | Reason::Unavailable | Reason::StaleRoute
