@@ -131,3 +131,24 @@ async fn read_replies(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use pando_cluster_map::Osd;
+    use pando_proto::OsdId;
+    use pando_rpc::TcpNet;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connections_to_former_addresses_of_osds_are_dropped() {
+        let connections = Connections::new(Arc::new(TcpNet), Keepalive::BULK);
+        let mut map = ClusterMap::default();
+        // A channel connects only for its first call.
+        for (osd, address) in [(1, "one.invalid:1"), (2, "two.invalid:1"), (2, "two.invalid:2")] {
+            map.osds.insert(OsdId(osd), Osd { address: address.to_owned(), ..Osd::default() });
+            connections.channel(address, &map).unwrap();
+        }
+        assert_eq!(Vec::from_iter(connections.lock().keys()), ["one.invalid:1", "two.invalid:2"]);
+    }
+}

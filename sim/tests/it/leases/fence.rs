@@ -217,6 +217,50 @@ fn s33_a_new_stream_without_the_exclusive_leases_fences_the_session() {
 }
 
 #[test]
+fn r22_a_lease_is_not_released_while_a_part_of_a_failed_write_is_on_its_way() {
+    const OBJECT_BYTES: usize = 64 << 10;
+    scenario_with(LONG_TICK, async |world @ World { a, b, c, .. }| {
+        set(c, "object_size", OBJECT_BYTES).await;
+        lease_exclusively(a, D).await;
+        for call in [Unlink(X), Put(X, &"o".repeat(8 * OBJECT_BYTES)), Sync, Open(0, X)] {
+            ok(a, call).await;
+        }
+        let map = c.map();
+        let ino = Ino(c.metadata(X).await.unwrap().ino());
+        let host_of = |index| map.primary(map.pg_of_object(map.data_pool(), ino, index)).unwrap().1.split(':').next();
+        let other = (1..8).find(|index| host_of(*index) != host_of(0)).unwrap();
+        let delaying = host_of(0).unwrap();
+        let refusing = host_of(other).unwrap();
+        lease_exclusively(a, D).await;
+        world.inject_between(Fault::PauseReadsFrom, delaying, "a").await;
+        world.inject_between(Fault::Hold, refusing, "a").await;
+        local(a, Write(0, Some(0), "aaaa"));
+        local(a, Write(0, Some(other * OBJECT_BYTES as u64), "aaaa"));
+
+        let disk_fills_up = async {
+            sleep(CALL_TIME).await;
+            world.inject(Fault::FillDisk, refusing).await;
+            sleep(2 * SECOND).await;
+            // The first OSD will get the write, but not yet the messages with which A gives it up.
+            world.inject_between(Fault::Hold, delaying, "a").await;
+            world.inject_between(Fault::Release, refusing, "a").await;
+            sleep(CALL_TIME).await;
+            world.inject(Fault::FreeDisk, refusing).await;
+            sleep(2 * SECOND).await;
+            let delivery = async {
+                sleep(2 * SECOND).await;
+                world.deliver_requests().await;
+                world.inject_between(Fault::Release, delaying, "a").await;
+            };
+            tokio::join!(overwrite_x(b), delivery);
+        };
+        tokio::join!(fails(a, Fsync(0), Errno::ENOSPC), disk_fills_up);
+        fails(a, Sync, Errno::ENOSPC).await;
+        assert_eq!(world.start_of_x().await, "bbbb");
+    });
+}
+
+#[test]
 fn s34_a_write_of_an_ended_session_does_not_follow_the_next_holder_of_its_lock() {
     async fn try_lock(mount: &Mount, kind: LockKind) -> bool {
         let lock = FileLock { owner: 1, kind: kind.into(), end: u64::MAX, ..FileLock::default() };
