@@ -9,6 +9,7 @@ use pando_proto::mon::GetStatusRequest;
 use pando_proto::mon::admin_service_client::AdminServiceClient;
 use pando_proto::{Errno, Error, Reason};
 use pando_rpc::{Keepalive, Net};
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -22,6 +23,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 const HEALTH_CHECK_DELAY: Duration = Duration::from_millis(200);
 /// Time that the present mon gets to answer after another mon has answered such a check.
 const SWITCH_DELAY: Duration = Duration::from_millis(100);
+/// Longest wait for the name servers before the first call. The system gives each silent one 5 s.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 /// Pauses between retries.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -36,6 +39,8 @@ pub(crate) struct Targets {
     net: Arc<dyn Net>,
     stamp: ClusterStamp,
     state: Mutex<State>,
+    /// Set when the name of one mon has been looked up, or those of all have failed.
+    first_lookup: OnceCell<()>,
 }
 
 struct State {
@@ -54,6 +59,7 @@ impl Targets {
         Ok(Self {
             net,
             stamp: ClusterStamp::default(),
+            first_lookup: OnceCell::new(),
             state: Mutex::new(State { named: known.len(), known, current: 0 }),
         })
     }
@@ -231,6 +237,12 @@ impl Targets {
         self.retry_loop(limit, attempt_limit, true, call).await
     }
 
+    /// Waits until the address of one mon is known. The first attempt reports a failure.
+    async fn look_up_any(&self) {
+        let lookups: Vec<_> = self.state().known.iter().map(|(address, _)| self.net.look_up(address.clone())).collect();
+        let _ = tokio::time::timeout(LOOKUP_TIMEOUT, select_ok(lookups)).await;
+    }
+
     async fn retry_loop<T, F>(
         &self,
         limit: Duration,
@@ -241,6 +253,7 @@ impl Targets {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
+        self.first_lookup.get_or_init(|| self.look_up_any()).await;
         let deadline = Instant::now() + limit;
         let mut backoff = BACKOFF_MIN;
         let mut hops = 0;

@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`net`] | sockets behind a trait, so that a simulation can replace them |
+//! | [`resolver`] | connections to host names |
 //! | [`hold_open`] | connections of clients that stay open when the server is silent |
 //! | [`clock`] | clocks behind a trait, and leases |
 //! | [`server`], [`mod@channel`] | servers and client connections with common limits |
@@ -21,6 +22,7 @@ pub mod log;
 pub mod net;
 pub mod pipe;
 pub mod queue;
+pub mod resolver;
 pub mod server;
 pub mod signals;
 

@@ -9,6 +9,8 @@ use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::resolver::{connect_to_any, resolve};
+
 /// A byte stream in both directions.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
@@ -78,6 +80,11 @@ pub trait Net: Send + Sync + 'static {
     fn bind(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Listener>>;
     /// Connects to `host:port`.
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<BoxIo>>;
+    /// Looks up the name in `host:port` ahead of a connection. Callers do this outside their time limits.
+    fn look_up(&self, address: String) -> BoxFuture<'static, io::Result<()>> {
+        drop(address);
+        Box::pin(std::future::ready(Ok(())))
+    }
 }
 
 /// The TCP network of the machine. Both ends of a connection set TCP_NODELAY. Without it, a unary call takes 44 ms,
@@ -109,10 +116,14 @@ impl Net for TcpNet {
 
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<BoxIo>> {
         Box::pin(async move {
-            let stream = tokio::net::TcpStream::connect(address).await?;
+            let stream = connect_to_any(resolve(&address).await?).await?;
             stream.set_nodelay(true)?;
             Ok(BoxIo::new(stream))
         })
+    }
+
+    fn look_up(&self, address: String) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(async move { resolve(&address).await.map(drop) })
     }
 }
 

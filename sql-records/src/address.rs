@@ -1,9 +1,11 @@
 //! Addresses of the servers in a URL, with their passwords and TLS.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use pando_proto::{Error, Reason};
+use pando_rpc::resolver::{connect_to_any, resolve};
 use tokio_postgres::Config;
 use tokio_postgres::config::{Host, SslMode};
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -20,6 +22,22 @@ pub(crate) struct Address {
     pub name: String,
     pub config: Config,
     pub tls: MakeRustlsConnect,
+}
+
+impl Address {
+    /// Replaces the name of the host by one of its addresses that accepts connections. The library would look the name
+    /// up for each connection, and wait for a silent address.
+    pub async fn resolve(&mut self, limit: Duration) -> Result<(), Error> {
+        let ([Host::Tcp(host)], [port]) = (self.config.get_hosts(), self.config.get_ports()) else { return Ok(()) };
+        if host.parse::<IpAddr>().is_ok() {
+            return Ok(());
+        }
+        let finding = async { connect_to_any(resolve(&format!("{host}:{port}")).await?).await?.peer_addr() };
+        let found = tokio::time::timeout(limit, finding).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let unreachable = |error| Error::new(Reason::Unavailable, format!("{error}: check the server and the network"));
+        self.config.hostaddr(found.map_err(unreachable)?.ip());
+        Ok(())
+    }
 }
 
 /// Returns the servers of a URL. The passwords are read now, so that a new password needs no restart.

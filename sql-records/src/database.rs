@@ -91,6 +91,7 @@ impl Database {
             report.problem.clone_from(&failure.message);
         } else if state.full_at.is_some_and(|at| at.elapsed() < FULL_REPORT_TIME) {
             report.problem = "the disk of the database is full: give it more space".to_owned();
+            report.is_advice = false;
         }
         report
     }

@@ -18,6 +18,8 @@ const WRITERS: usize = 8;
 const READERS: usize = 4;
 /// Time limit for a new connection, and for a question about the state of the server.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for finding an address of a name. The system gives each silent name server 5 s.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 /// Version of the tables.
 const FORMAT: i32 = 1;
 
@@ -92,7 +94,8 @@ impl Server {
         Err(Error::new(reason, messages.join("; ")))
     }
 
-    async fn connect(address: Address) -> Result<Self, Error> {
+    async fn connect(mut address: Address) -> Result<Self, Error> {
+        address.resolve(LOOKUP_TIMEOUT).await?;
         let failure = watch::Sender::default();
         let (monitor, started) = open(&address, &failure).await?;
         let server = Self { address, failure, monitor, started };
@@ -124,7 +127,13 @@ impl Server {
             _ => "",
         };
         let (server, copies) = (self.address.name.clone(), u32::from(needed) + 1);
-        Ok(StoreReport { problem: problem.to_owned(), server, copies, ..StoreReport::default() })
+        Ok(StoreReport {
+            problem: problem.to_owned(),
+            is_advice: needed == 0,
+            server,
+            copies,
+            ..StoreReport::default()
+        })
     }
 
     /// Checks the tables, and opens the connections for the records. Waits while a synchronous standby is down.
