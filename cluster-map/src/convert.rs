@@ -523,6 +523,7 @@ impl Lineage {
             merged: self.merged,
             child_fence: self.child_fence.0,
             child_root: self.child_root.0,
+            is_settled: self.is_settled,
         }
     }
 
@@ -534,6 +535,7 @@ impl Lineage {
             merged: proto.merged,
             child_fence: Epoch(proto.child_fence),
             child_root: Ino(proto.child_root),
+            is_settled: proto.is_settled,
         }
     }
 }

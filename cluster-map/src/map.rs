@@ -342,6 +342,9 @@ pub struct Lineage {
     pub child_fence: Epoch,
     /// For a merge: root directory of `child`. Its shard contains the shard list of `child` (R3).
     pub child_root: Ino,
+    /// For a merge: `child` is fenced, and has no records left in the pool. Only clients still need the entry, until they
+    /// have seen it.
+    pub is_settled: bool,
 }
 
 impl Session {
@@ -494,6 +497,11 @@ impl ClusterMap {
             subtree = self.lineage.iter().find(|lineage| lineage.merged && lineage.child == subtree)?.parent;
         }
         None
+    }
+
+    /// True if a subtree was merged so long ago that the map does not know into what (R10).
+    pub fn has_forgotten(&self, subtree: SubtreeId) -> bool {
+        subtree != ROOT_SUBTREE && subtree.0 < self.next_subtree_id && self.successor(subtree).is_none()
     }
 
     /// The given subtrees and all subtrees below them, without those that do not exist.

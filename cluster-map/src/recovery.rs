@@ -58,12 +58,29 @@ impl SavedMap {
     /// The values are damaged.
     pub fn decode(values: &[Option<Bytes>]) -> Result<Option<ClusterMap>, Error> {
         let [Some(map), Some(epoch)] = values else { return Ok(None) };
-        let damaged = || Error::new(Reason::Corrupt, "the saved cluster map cannot be read");
-        let proto = mon::ClusterMap::decode(map.clone()).map_err(|_| damaged())?;
-        let map = ClusterMap::from_proto(&proto).map_err(|_| damaged())?;
         let epoch = u64::from_be_bytes(epoch[..].try_into().map_err(|_| damaged())?);
-        Ok(Some(ClusterMap { epoch: Epoch(epoch), ..map }))
+        Ok(Some(ClusterMap { epoch: Epoch(epoch), ..Self::decode_map(map.clone())? }))
     }
+
+    /// Decodes the [`whole_map`](MapRecords::whole_map) of some records.
+    ///
+    /// # Errors
+    /// The value is damaged.
+    pub fn decode_map(value: Bytes) -> Result<ClusterMap, Error> {
+        let proto = mon::ClusterMap::decode(value).map_err(|_| damaged())?;
+        ClusterMap::from_proto(&proto).map_err(|_| damaged())
+    }
+}
+
+impl MapRecords {
+    /// The encoded map, if the records have decisions. A store without records saves only this value.
+    pub fn whole_map(&self) -> Option<Bytes> {
+        self.records.iter().find(|(key, _)| *key == MAP_KEY).map(|(_, value)| value.clone())
+    }
+}
+
+fn damaged() -> Error {
+    Error::new(Reason::Corrupt, "the saved cluster map cannot be read")
 }
 
 /// True if two maps without sessions differ in more than what the beginning and the end of a session change.

@@ -211,10 +211,7 @@ impl Mons for RankMons {
 
     fn merge(&self, request: MergeSubtreeRequest) -> Io<Epoch> {
         let client = self.client.clone();
-        Box::pin(async move {
-            let (child, child_epoch, parent_epoch) = (request.child, request.child_epoch, request.parent_epoch);
-            client.merge_subtree(SubtreeId(child), Epoch(child_epoch), Epoch(parent_epoch)).await
-        })
+        Box::pin(async move { client.merge_subtree(request).await })
     }
 
     fn renew(&self, subtree: SubtreeId, epoch: Epoch) -> Io<Epoch> {

@@ -54,6 +54,7 @@ const MAX_PENDING_COMMANDS: usize = 16;
 pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, deps: RankDeps, memory: Memory) {
     let pending = Arc::clone(&registry);
     let context = RankContext {
+        settled_merges: Rc::default(),
         registry,
         deps: Rc::new(deps),
         memory,
@@ -231,6 +232,7 @@ impl SubtreeSupervisor {
                 return tokio::time::sleep(TAKEOVER_RETRY_DELAY).await;
             }
         };
+        self.context.settled_merges.borrow_mut().extend(&opened.settled);
         let imported = registry.imports.take(own.subtree, map);
         let own_cache = self.warm.take().filter(|warm| warm.epoch == own.epoch).map(|warm| warm.namespace);
         let warm = own_cache.or(imported);

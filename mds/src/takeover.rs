@@ -44,6 +44,8 @@ pub(crate) struct Opened {
     pub transactions: Vec<TransactionRecord>,
     /// Records of the sessions that have exclusive leases (R36).
     pub logs: Vec<(ShardId, ClientId, LogRecord)>,
+    /// Merged subtrees that have no records left, so that the map may forget them (R10).
+    pub settled: BTreeSet<SubtreeId>,
     pub timings: TakeoverTimings,
 }
 
@@ -297,9 +299,12 @@ impl Takeover {
             pipeline.adopt_redo(*shard, own.subtree, *epoch, *batch);
         }
         // R11: merged subtrees were drained, so that all their parts are in place.
+        // Each subtree that still has a record is removed from this set.
+        let mut settled: BTreeSet<SubtreeId> = merged.iter().map(|lineage| lineage.child).collect();
         for (shard, key, _) in scanned.redos_of_merged {
             self.yield_periodically().await;
             if let Some(Key::Redo(_, child, epoch, batch)) = Key::decode(shard, &key) {
+                settled.remove(&child);
                 pipeline.adopt_redo(shard, child, epoch, batch);
             }
         }
@@ -307,6 +312,7 @@ impl Takeover {
         for (shard, key, value) in scanned.completed.into_iter().flatten() {
             self.yield_periodically().await;
             if let Some(Key::Completed(_, subtree, epoch, batch)) = Key::decode(shard, &key) {
+                settled.remove(&subtree);
                 let record: CompletedRecord = redo::decode_record(&value)?;
                 let reference = CompletedRef { subtree, epoch, batch: BatchId(batch) };
                 let repeatable = adopt_completed(&mut dedup, record, reference, map);
@@ -327,6 +333,7 @@ impl Takeover {
         for (shard, key, value) in scanned.orphans {
             self.yield_periodically().await;
             let record: OrphanRecord = redo::decode_record(&value)?;
+            settled.remove(&SubtreeId(record.subtree));
             if let Some(Key::Orphan(ino)) = Key::decode(shard, &key).filter(|_| may_remove(record.subtree)) {
                 orphans.insert(ino);
             }
@@ -334,6 +341,7 @@ impl Takeover {
         for (shard, key, value) in scanned.purges {
             self.yield_periodically().await;
             let record: PurgeRecord = redo::decode_record(&value)?;
+            settled.remove(&SubtreeId(record.subtree));
             if let Some(Key::Purge(ino)) = Key::decode(shard, &key).filter(|_| may_remove(record.subtree)) {
                 purges.push((ino, record));
             }
@@ -347,7 +355,7 @@ impl Takeover {
             }
         }
         let (shards, timings) = (self.listed.len(), TakeoverTimings::default());
-        Ok(Opened { pipeline, shards, dedup, orphans, purges, transactions, logs, timings })
+        Ok(Opened { pipeline, shards, dedup, orphans, purges, transactions, logs, settled, timings })
     }
 
     /// Lets other tasks of this thread run after every few records (R27).
@@ -402,15 +410,14 @@ pub(crate) fn also_fenced(map: &ClusterMap, own: Ownership) -> Vec<(SubtreeId, E
     map.subtrees.get(&own.subtree).and_then(|subtree| subtree.split_from).into_iter().collect()
 }
 
-/// Returns the subtrees that were merged into this one, directly or through others.
+/// Returns the subtrees that were merged into this one, directly or through others, and that may still have records.
 fn merged_into(map: &ClusterMap, subtree: SubtreeId) -> Vec<Lineage> {
-    let (mut found, mut parents): (Vec<Lineage>, _) = (Vec::new(), vec![subtree]);
-    while let Some(parent) = parents.pop() {
-        for lineage in map.lineage.iter().filter(|lineage| lineage.merged && lineage.parent == parent) {
-            if found.iter().all(|known| known.child != lineage.child) {
-                found.push(lineage.clone());
-                parents.push(lineage.child);
-            }
+    let mut members = BTreeSet::from([subtree]);
+    let mut found = Vec::new();
+    // A subtree is merged after all those that were merged into it.
+    for lineage in map.lineage.iter().rev().filter(|lineage| lineage.merged) {
+        if members.contains(&lineage.parent) && members.insert(lineage.child) && !lineage.is_settled {
+            found.push(lineage.clone());
         }
     }
     found

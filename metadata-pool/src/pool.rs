@@ -96,6 +96,7 @@ impl MetadataPool {
             let mut report = self.database(&map).map(|database| database.report()).unwrap_or_default();
             if let Some(refusal) = &self.0.clearance.borrow().refusal {
                 report.problem.clone_from(refusal);
+                report.is_advice = false;
             }
             mons.report_store(StoreReport { version, ..report });
             if map.stores.migration != 0 && changed_at.elapsed() > MIGRATION_TIMEOUT {

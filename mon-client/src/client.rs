@@ -321,15 +321,11 @@ impl MonClient {
     /// Errors: `STALE_EPOCH` if one of them has another epoch or is moving; `IN_USE` if the subtree has child subtrees
     /// or another owner than its parent; `INVALID_REQUEST` for the root subtree. After other errors, the merge may have
     /// happened. A refusal concerns only this call, as in `split_subtree`.
-    pub async fn merge_subtree(
-        &self,
-        child: SubtreeId,
-        child_epoch: Epoch,
-        parent_epoch: Epoch,
-    ) -> Result<Epoch, Error> {
-        let request =
-            mon::MergeSubtreeRequest { child: child.0, child_epoch: child_epoch.0, parent_epoch: parent_epoch.0 };
-        let call = |channel| async move { service(channel).merge_subtree(request).await };
+    pub async fn merge_subtree(&self, request: mon::MergeSubtreeRequest) -> Result<Epoch, Error> {
+        let call = |channel| {
+            let request = request.clone();
+            async move { service(channel).merge_subtree(request).await }
+        };
         self.0.targets.call_with_open_refusals(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
     }
 

@@ -103,7 +103,7 @@ impl Mons for DuplicatedMons {
         self.again.send(OTHERS_ONE_IN, || self.inner.split(request.clone()))
     }
     fn merge(&self, request: MergeSubtreeRequest) -> Io<Epoch> {
-        self.again.send(OTHERS_ONE_IN, || self.inner.merge(request))
+        self.again.send(OTHERS_ONE_IN, || self.inner.merge(request.clone()))
     }
     fn renew(&self, subtree: SubtreeId, epoch: Epoch) -> Io<Epoch> {
         self.again.send(OTHERS_ONE_IN, || self.inner.renew(subtree, epoch))

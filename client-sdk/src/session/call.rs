@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pando_mon_client::{Awaited, Waiting};
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{
     CloseRequest, Operation, OperationResult, ReclaimedHandle, Redirect, Request, operation_result::Result as Answer,
@@ -95,6 +96,8 @@ pub(crate) struct Call {
     is_cleanup: bool,
     /// True if nobody waits for the result, so that the request may wait for another one and share its frame.
     is_deferrable: bool,
+    /// The entry of the running call in the report to the mons (R59).
+    waiting: Option<Waiting>,
 }
 
 /// Result of one attempt to send an operation.
@@ -128,6 +131,7 @@ impl Call {
             last_error: None,
             is_cleanup: false,
             is_deferrable: false,
+            waiting: None,
         }
     }
 
@@ -146,10 +150,12 @@ impl Call {
     /// Sends the operation until its outcome is known. The caller has to limit the time.
     pub async fn run(&mut self) -> crate::Result<CallResult> {
         let mut pause = MIN_RETRY_DELAY;
+        self.waiting = self.session.mon.as_ref().map(|mon| mon.waits().begin(Awaited::Subtree(ROOT_SUBTREE)));
         loop {
             match self.attempt().await {
                 Attempt::Done(answer) => {
                     self.number = None;
+                    self.waiting = None;
                     return Ok(answer?);
                 }
                 Attempt::RetryNow => {}
@@ -286,6 +292,19 @@ impl Call {
     /// wait.
     async fn find_owner(&mut self) -> Result<ConnectedOwner, Error> {
         let mut subtree = self.subtree_to_ask()?;
+        if self.session.map.current().has_forgotten(subtree) {
+            if self.sent.is_some() {
+                // R10: no other subtree would recognize the request, so it must not be repeated.
+                let message = format!("{subtree} was merged long ago: the request may or may not have been done");
+                return Err(Error { message, ..Error::posix(Errno::EIO) });
+            }
+            if matches!(self.to, Destination::Subtree(_)) {
+                subtree = ROOT_SUBTREE;
+            }
+        }
+        if let Some(waiting) = &self.waiting {
+            waiting.set_cause(Awaited::Subtree(subtree));
+        }
         if self.sent.is_none() && matches!(self.to, Destination::Path(_)) && subtree != ROOT_SUBTREE {
             let map = self.session.map.current();
             if !map.subtrees.contains_key(&subtree) {

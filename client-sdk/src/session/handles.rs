@@ -8,6 +8,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use pando_cluster_map::ClusterMap;
+use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::ReclaimedHandle;
 use pando_proto::{ClientId, Epoch, Errno, Error, Rank, Reason, SubtreeId};
 use tokio::sync::{Notify, watch};
@@ -232,7 +233,9 @@ impl Handles {
         let mut last = None;
         while let Some(subtree) = self.subtree_after(last) {
             last = Some(subtree);
-            let Some(to) = map.successor(subtree).filter(|to| *to != subtree) else { continue };
+            // The root subtree names the present subtree of each handle.
+            let successor = if map.has_forgotten(subtree) { Some(ROOT_SUBTREE) } else { map.successor(subtree) };
+            let Some(to) = successor.filter(|to| *to != subtree) else { continue };
             let moving: Vec<u64> = self.numbers(subtree).collect();
             moving.into_iter().for_each(|handle| self.transfer(handle, to));
         }

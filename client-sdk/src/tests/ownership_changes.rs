@@ -91,6 +91,21 @@ async fn r10_requests_follow_a_moved_subtree_with_their_numbers() {
 }
 
 #[tokio::test]
+async fn r10_a_request_to_a_forgotten_subtree_fails_and_is_not_repeated() {
+    let one = Fake::start(|seen| vec![Act::Answer(into_two(seen))]).await;
+    let two = Fake::start_rank(1, 64, |_| vec![]).await;
+    let (client, map) = fake::client(fake::map(1, &[&one, &two], &[Owned::root(), OTHER]));
+    let removal = tokio::spawn(async move { client.remove_file("/a/x").await });
+    two.wait_seen(|seen| seen.len() == 1).await;
+    let mut next = fake::map(9000, &[&one, &two], &[Owned { epoch: 3000, ..Owned::root() }]);
+    next.next_subtree_id = 2000;
+    map.send_replace(Arc::new(next));
+    two.kill();
+    assert_eq!(removal.await.unwrap().unwrap_err().errno(), pando_proto::Errno::EIO);
+    assert_eq!(one.seen().len(), 1);
+}
+
+#[tokio::test]
 async fn r10_a_request_to_a_merged_subtree_goes_to_the_successor() {
     let merged = Arc::new(AtomicBool::new(false));
     let now = Arc::clone(&merged);
@@ -120,6 +135,7 @@ async fn r10_a_request_to_a_merged_subtree_goes_to_the_successor() {
         merged: true,
         child_fence: Epoch(8),
         child_root: Ino(200),
+        is_settled: false,
     });
     map.send_replace(Arc::new(next));
     two.kill();

@@ -70,7 +70,7 @@ impl ClusterMap {
             Command::RemoveOsd(command) => osd::remove(self, *command),
             Command::RemoveRank(command) => rank::remove(self, *command),
             Command::SplitSubtree(command) => subtree::split(self, command),
-            Command::MergeSubtree(command) => subtree::merge(self, *command),
+            Command::MergeSubtree(command) => subtree::merge(self, command),
             Command::StartMove(command) => subtree::start_move(self, *command),
             Command::CommitMove(command) => subtree::commit_move(self, *command),
             Command::CancelMove(command) => subtree::cancel_move(self, *command),

@@ -1,5 +1,7 @@
 //! Commands for subtrees: split and merge (R11), move (R12), route versions (R16), pins, spreads and inline limits.
 
+use std::collections::BTreeSet;
+
 use pando_proto::{AUTOMATIC_INLINE_LIMIT, Epoch, Ino, MAX_INLINE_BYTES, Rank, SubtreeId, is_file_name};
 
 use super::{Applied, CHANGED, UNCHANGED};
@@ -7,10 +9,15 @@ use crate::command::{
     CancelMove, CommandError, CommandValue, CommitMove, MergeSubtree, PinSubtree, RaiseRoutes, RenewSubtree,
     SetInheritedLimits, SplitSubtree, SpreadSubtree, StartMove,
 };
+use crate::features::Feature;
 use crate::map::{ClusterMap, Lineage, Subtree};
 
-/// Maximum number of remembered merges. The map must stay small, because every process receives all of it.
+/// Maximum number of remembered merges that are not settled. The map must stay small, because every process receives all
+/// of it.
 const MAX_MERGES: usize = 4096;
+/// Number of the latest settled merges that the map remembers. A client that misses so many has been silent for longer
+/// than its session lasts.
+const MAX_SETTLED_MERGES: usize = 1024;
 /// Maximum length of a stored path hint in bytes.
 const MAX_HINT: usize = 512;
 
@@ -153,6 +160,7 @@ fn add_child(map: &mut ClusterMap, command: &SplitSubtree, parent_id: SubtreeId,
         merged: false,
         child_fence: Epoch(0),
         child_root: Ino::default(),
+        is_settled: false,
     };
     map.lineage.push(split);
     id
@@ -166,7 +174,7 @@ pub(super) fn trim_lineage(map: &mut ClusterMap) {
     map.lineage.retain(|lineage| oldest.is_some_and(|oldest| oldest < lineage.epoch));
 }
 
-pub(super) fn merge(map: &mut ClusterMap, command: MergeSubtree) -> Applied {
+pub(super) fn merge(map: &mut ClusterMap, command: &MergeSubtree) -> Applied {
     let child_id = SubtreeId(command.child);
     let fence = Epoch(command.child_epoch.wrapping_add(1));
     let repeated = |entry: &Lineage| entry.merged && entry.child == child_id && entry.child_fence == fence;
@@ -193,18 +201,47 @@ pub(super) fn merge(map: &mut ClusterMap, command: MergeSubtree) -> Applied {
         let message = format!("{child_id} has {count} child subtrees ({below} is one): merge those first");
         return Err(CommandError::InUse(message));
     }
+    let settled = command.settled.iter().copied().filter(|_| map.supports(Feature::BoundedLineage)).map(SubtreeId);
+    let settled: BTreeSet<SubtreeId> = settled.collect();
+    check_merge_count(map, &settled)?;
+    settle_merges(map, &settled);
     remove_child(map, child_id, parent_id, fence)
 }
 
-fn remove_child(map: &mut ClusterMap, child_id: SubtreeId, parent_id: SubtreeId, fence: Epoch) -> Applied {
-    let keep_for = map.lineage.iter().filter(|entry| entry.merged).count();
-    if keep_for >= MAX_MERGES {
+/// Refuses a merge while the map has to remember too many others.
+fn check_merge_count(map: &mut ClusterMap, settled: &BTreeSet<SubtreeId>) -> Result<(), CommandError> {
+    let is_full = |map: &ClusterMap| {
+        let open =
+            map.lineage.iter().filter(|entry| entry.merged && !entry.is_settled && !settled.contains(&entry.child));
+        open.count() >= MAX_MERGES
+    };
+    if is_full(map) {
         trim_lineage(map);
-        if map.lineage.iter().filter(|entry| entry.merged).count() >= MAX_MERGES {
-            let message = format!("a session is older than {MAX_MERGES} merges, which is the limit: end it first");
-            return Err(CommandError::InUse(message));
+    }
+    if is_full(map) {
+        let message = format!("a session is older than {MAX_MERGES} merges, which is the limit: end it first");
+        return Err(CommandError::InUse(message));
+    }
+    Ok(())
+}
+
+/// Marks merges as settled, and forgets the oldest settled ones.
+fn settle_merges(map: &mut ClusterMap, settled: &BTreeSet<SubtreeId>) {
+    for entry in map.lineage.iter_mut().filter(|entry| entry.merged && settled.contains(&entry.child)) {
+        entry.is_settled = true;
+    }
+    let surplus = map.lineage.iter().filter(|entry| entry.is_settled).count().saturating_sub(MAX_SETTLED_MERGES);
+    for _ in 0..surplus {
+        let Some(oldest) = map.lineage.iter().position(|entry| entry.is_settled) else { break };
+        let forgotten = map.lineage.remove(oldest);
+        // Subtrees that were merged into the forgotten one keep their successor.
+        for entry in map.lineage.iter_mut().filter(|entry| entry.merged && entry.parent == forgotten.child) {
+            entry.parent = forgotten.parent;
         }
     }
+}
+
+fn remove_child(map: &mut ClusterMap, child_id: SubtreeId, parent_id: SubtreeId, fence: Epoch) -> Applied {
     let Some(child) = map.subtrees.remove(&child_id) else { return Ok(UNCHANGED) };
     super::transaction::remove_finished(map);
     let epoch = map.next_epoch();
@@ -214,8 +251,15 @@ fn remove_child(map: &mut ClusterMap, child_id: SubtreeId, parent_id: SubtreeId,
     // The split of the child is not needed any more: the child's requests are now served by the parent again.
     map.lineage.retain(|entry| entry.merged || entry.child != child_id);
     trim_lineage(map);
-    let merge =
-        Lineage { child: child_id, parent: parent_id, epoch, merged: true, child_fence: fence, child_root: child.root };
+    let merge = Lineage {
+        child: child_id,
+        parent: parent_id,
+        epoch,
+        merged: true,
+        child_fence: fence,
+        child_root: child.root,
+        is_settled: false,
+    };
     map.lineage.push(merge);
     Ok(CHANGED)
 }

@@ -180,7 +180,12 @@ impl World {
         for id in decision.merges.iter().filter(|_| mode == Mode::Auto) {
             let child = self.map.subtrees[id].clone();
             let parent_epoch = self.map.subtrees[&child.parent.unwrap()].epoch.0;
-            self.apply(Command::MergeSubtree(MergeSubtree { child: id.0, child_epoch: child.epoch.0, parent_epoch }));
+            self.apply(Command::MergeSubtree(MergeSubtree {
+                child: id.0,
+                child_epoch: child.epoch.0,
+                parent_epoch,
+                settled: Vec::new(),
+            }));
         }
         decision
     }

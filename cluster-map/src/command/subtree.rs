@@ -30,7 +30,7 @@ pub struct SplitSubtree {
 }
 
 /// See [`Command::MergeSubtree`](super::Command::MergeSubtree).
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct MergeSubtree {
     /// Subtree that becomes part of its parent.
     #[prost(uint64, tag = "1")]
@@ -41,6 +41,9 @@ pub struct MergeSubtree {
     /// Epoch of the parent. The command fails if the epoch has changed.
     #[prost(uint64, tag = "3")]
     pub parent_epoch: u64,
+    /// Subtrees that were merged earlier, and have no records left in the pool.
+    #[prost(uint64, repeated, tag = "4")]
+    pub settled: Vec<u64>,
 }
 
 /// See [`Command::StartMove`](super::Command::StartMove).

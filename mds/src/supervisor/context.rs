@@ -1,8 +1,11 @@
 //! State that the supervisors of all subtrees of a rank share.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
+
+use pando_proto::SubtreeId;
 
 use super::takeover_limiter::TakeoverLimiter;
 use super::warm_caches::{WarmCache, WarmCaches};
@@ -26,6 +29,8 @@ pub(crate) struct RankContext {
     /// Number of the last transaction of this process.
     pub transaction_counter: Rc<Cell<u64>>,
     pub full_pgs: Rc<FullPgs>,
+    /// Merged subtrees of which a takeover has found no records. The next merge reports them to the map (R10).
+    pub settled_merges: Rc<RefCell<BTreeSet<SubtreeId>>>,
 }
 
 /// Result of a split, merge or move for the subtree where it began.

@@ -49,6 +49,7 @@ fn merge(map: &mut ClusterMap) {
         merged: true,
         child_fence: Epoch(child.epoch.0 + 1),
         child_root: child.root,
+        is_settled: false,
     });
 }
 

@@ -41,6 +41,10 @@ async fn with_ranks(dir: &std::path::Path, ranks: u32) -> (TestMon, MonClient) {
 }
 
 /// R11, R12.
+fn merge(child: pando_proto::SubtreeId, child_epoch: u64, parent_epoch: u64) -> pando_proto::mon::MergeSubtreeRequest {
+    pando_proto::mon::MergeSubtreeRequest { child: child.0, child_epoch, parent_epoch, settled: Vec::new() }
+}
+
 #[tokio::test]
 async fn subtrees_are_split_moved_and_merged_by_compare_and_set() {
     let dir = tempfile::tempdir().unwrap();
@@ -76,7 +80,7 @@ async fn subtrees_are_split_moved_and_merged_by_compare_and_set() {
 
     let epoch = client.raise_routes(vec![child]).await.unwrap();
     assert_eq!(client.get_map(epoch).await.unwrap().subtrees[&child].route, 2);
-    let apart = client.merge_subtree(child, Epoch(2), Epoch(3)).await.unwrap_err();
+    let apart = client.merge_subtree(merge(child, 2, 3)).await.unwrap_err();
     assert!(apart.reason == Reason::InUse && apart.message.contains("one rank first"), "{apart}");
     let (move_id, _) = admin.move_subtree(child, Rank(0), false).await.unwrap();
     client.cancel_move(child, move_id).await.unwrap();
@@ -84,7 +88,7 @@ async fn subtrees_are_split_moved_and_merged_by_compare_and_set() {
     assert!(matches!(refused, MoveOutcome::Refused(_)), "R12: it was given up: {refused:?}");
     let (move_id, _) = admin.move_subtree(child, Rank(0), false).await.unwrap();
     client.commit_move(child, Rank(1), Epoch(2), move_id).await;
-    let epoch = client.merge_subtree(child, Epoch(3), Epoch(3)).await.unwrap();
+    let epoch = client.merge_subtree(merge(child, 3, 3)).await.unwrap();
     let map = client.get_map(epoch).await.unwrap();
     assert_eq!((map.subtrees.len(), map.root_subtree().unwrap().epoch), (1, Epoch(4)));
     mon.stop().await;
@@ -114,7 +118,7 @@ async fn invalid_pins_and_moves_are_refused() {
     assert_eq!(admin.drain_rank(Rank(9), true).await.unwrap_err().reason, Reason::UnknownId);
     assert_eq!(client.raise_routes(vec![SubtreeId(9)]).await.unwrap_err().reason, Reason::UnknownId);
     assert_eq!(client.raise_routes(vec![ROOT_SUBTREE; 5000]).await.unwrap_err().reason, Reason::InvalidRequest);
-    let error = client.merge_subtree(ROOT_SUBTREE, Epoch(1), Epoch(1)).await.unwrap_err();
+    let error = client.merge_subtree(merge(ROOT_SUBTREE, 1, 1)).await.unwrap_err();
     assert_eq!(error.reason, Reason::InvalidRequest);
     for (name, bad) in
         [("balancer_mode", "3"), ("balancer_interval_millis", "1"), ("balancer_saturation_permille", "0")]

@@ -15,6 +15,9 @@ use crate::subtree::{MapChanged, Release, Released, Subtree, ask};
 use crate::supervisor::context::ChangeResult;
 use crate::supervisor::warm_caches::WarmCache;
 
+/// Largest number of settled merges in one proposal.
+const MAX_REPORTED_MERGES: usize = 4096;
+
 /// Merges the subtree into its parent, and sends the result to the requester.
 pub(crate) async fn merge(change: OwnershipChange, reply: CommandReply) -> ChangeResult {
     let result = change.merge().await;
@@ -58,6 +61,8 @@ impl OwnershipChange {
             child: self.own.subtree.0,
             child_epoch: self.own.epoch.0,
             parent_epoch: parent_epoch.0,
+            // If this merge is refused, the next takeover of each parent finds the subtrees again.
+            settled: self.context.settled_merges.take().into_iter().take(MAX_REPORTED_MERGES).map(|id| id.0).collect(),
         };
         let mons = Rc::clone(&self.context.deps.backends.mons);
         // The parent's supervisor may see the outcome in the map first. The guard makes it wait for the joined cache.
@@ -65,7 +70,7 @@ impl OwnershipChange {
         self.committing.set(true);
         child_guard.commit_freeze();
         parent_guard.commit_freeze();
-        match self.propose_fenced(|| mons.merge(request)).await {
+        match self.propose_fenced(|| mons.merge(request.clone())).await {
             Ok(epoch) => {
                 self.await_map(epoch).await;
                 if let Some(warm) = self.join_caches(&parent_handle.address, parent_epoch).await {

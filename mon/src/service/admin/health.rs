@@ -43,7 +43,8 @@ fn wait_problems(map: &ClusterMap, waits: &[ReportedWait]) -> Vec<String> {
     for wait in long {
         let cause = describe_cause(map, root_cause(map, waits, wait));
         if problems.len() < MAX_WAIT_PROBLEMS && causes.insert(cause.clone()) {
-            problems.push(format!("{} has waited {} s for {cause}", place(map, wait.reporter), wait.age.as_secs()));
+            let waiter = if wait.awaited == Awaited::Disk { "a request".to_owned() } else { place(map, wait.reporter) };
+            problems.push(format!("{waiter} has waited {} s for {cause}", wait.age.as_secs()));
         }
     }
     problems

@@ -28,8 +28,9 @@ pub(super) fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -
     let database_reports: Vec<_> = ranks.map(|(id, _)| report(Daemon::Rank(*id))).collect();
     let osds = map.osds.iter().filter(|(_, osd)| osd.up);
     let bucket_reports: Vec<_> = osds.map(|(id, _)| report(Daemon::Osd(*id))).collect();
-    let problems = [warnings(map, known), store_warnings(&database_reports), store_warnings(&bucket_reports)].concat();
-    let health = health::judge(map, known, problems);
+    let (advice, faults): (Vec<_>, Vec<_>) =
+        database_reports.iter().chain(&bucket_reports).partition(|it| it.is_advice);
+    let health = health::judge(map, known, [warnings(map, known), store_warnings(&faults)].concat());
     mon::GetStatusResponse {
         cluster_id: Bytes::copy_from_slice(&map.cluster_id),
         map_epoch: map.epoch.0,
@@ -47,7 +48,7 @@ pub(super) fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -
         used_bytes: space.held_bytes,
         writable_bytes: space.writable_bytes,
         sessions: map.sessions.len() as u32,
-        warnings: health.problems.clone(),
+        warnings: [health.problems.clone(), store_warnings(&advice)].concat(),
         health: Some(health),
         feature_level: map.feature_level,
         versions: known.versions.clone(),
@@ -66,7 +67,7 @@ fn pgs_in_state(map: &ClusterMap, state: PgState) -> impl Iterator<Item = PgId> 
 }
 
 /// Returns each reported problem once, with the daemons that have it.
-fn store_warnings(reports: &[mon::StoreReport]) -> Vec<String> {
+fn store_warnings(reports: &[&mon::StoreReport]) -> Vec<String> {
     let mut daemons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for report in reports.iter().filter(|report| !report.problem.is_empty()) {
         daemons.entry(&report.problem).or_default().push(&report.daemon);

@@ -119,6 +119,7 @@ fn a_merge_raises_the_parent_and_leaves_its_fence_in_the_lineage() {
         merged: true,
         child_fence: Epoch(3),
         child_root: Ino(60),
+        is_settled: false,
     };
     assert_eq!(map.lineage.last(), Some(&expected));
     assert_eq!(map.lineage.len(), 2, "its split is of no use any more");
@@ -213,6 +214,29 @@ fn the_number_of_remembered_merges_is_limited() {
     step(&mut map, &merge(child, 1, 2)).unwrap();
 }
 
+#[test]
+fn r10_settled_merges_are_forgotten_although_an_old_session_lives() {
+    let mut map = with_ranks(1);
+    map.feature_level = crate::FEATURE_LEVEL;
+    step(&mut map, &client(1)).unwrap();
+    // The subtree 100 still has records. It was merged into 101, and all others were merged into the root.
+    let entry = |child| {
+        let parent = SubtreeId(if child == 100 { 101 } else { 1 });
+        Lineage { merged: true, child: SubtreeId(child), parent, epoch: map.epoch, ..lineage() }
+    };
+    map.lineage = (100..100 + 4096).map(entry).collect();
+    map.next_subtree_id = 5000;
+    map.sessions.values_mut().for_each(|session| session.since = Epoch(1));
+    let child = split_off(&mut map, ROOT, 50);
+    let settled = (101..100 + 4096).collect();
+    step(&mut map, &Command::MergeSubtree(MergeSubtree { child, child_epoch: 1, parent_epoch: 2, settled })).unwrap();
+    assert_eq!(map.lineage.len(), 1 + 1024 + 1);
+    assert!(map.has_forgotten(SubtreeId(101)));
+    for remembered in [100, 4195, child] {
+        assert_eq!(map.successor(SubtreeId(remembered)), Some(SubtreeId(ROOT)), "{remembered}");
+    }
+}
+
 fn lineage() -> Lineage {
     Lineage {
         child: SubtreeId(0),
@@ -221,5 +245,6 @@ fn lineage() -> Lineage {
         merged: false,
         child_fence: Epoch(0),
         child_root: Ino(0),
+        is_settled: false,
     }
 }
