@@ -236,8 +236,44 @@ impl Daemons {
     pub fn restart_all(&mut self) -> io::Result<()> {
         let flags = with_data(&format!("--listen {}", self.address), self.dir.path(), "mon");
         self.mon = start(self.dir.path(), "pando-mon", "mon", &flags, &[])?.0;
-        std::mem::take(&mut self.osds).into_keys().try_for_each(|osd| self.start_osd(osd))?;
+        self.osds.keys().copied().collect::<Vec<_>>().into_iter().try_for_each(|osd| self.start_osd(osd))?;
         std::mem::take(&mut self.mds).into_keys().try_for_each(|rank| self.start_mds(rank))
+    }
+
+    /// Returns the data directory of the mon (`mon`) or of an OSD (`osd-1`).
+    pub fn data_dir(&self, part: &str) -> PathBuf {
+        self.dir.path().join(part)
+    }
+
+    /// Kills all daemons, runs `pando-mon --recover` with further flags while the OSDs start, and starts the mon and the
+    /// ranks afterwards. Returns the last line of the recovery.
+    ///
+    /// # Errors
+    /// The recovery fails, or a daemon does not start.
+    pub fn recover_mon(&mut self, flags: &[&str]) -> io::Result<String> {
+        self.kill_all();
+        let dir = self.dir.path();
+        let mon_flags = with_data(&format!("--listen {}", self.address), dir, "mon");
+        let all_flags = [mon_flags.clone(), words(&[&["--recover"], flags].concat().join(" "))].concat();
+        let mut recovery = spawn(dir, "pando-mon", "recovery", &all_flags, &self.environment)?;
+        for osd in self.osds.keys().copied().collect::<Vec<_>>() {
+            let process = spawn(dir, "pando-osd", &format!("osd-{osd}"), &self.osd_flags(osd), &self.environment)?;
+            self.osds.insert(osd, process);
+        }
+        let summary = recovery.wait_for_line(START, |line| line.starts_with("recovered").then(|| line.to_owned()));
+        let summary = summary
+            .map_err(|_| io::Error::other(std::fs::read_to_string(dir.join("recovery.log")).unwrap_or_default()))?;
+        recovery.wait(START)?;
+        self.mon = start(dir, "pando-mon", "mon", &mon_flags, &[])?.0;
+        for osd in self.osds.values() {
+            osd.wait_for_line(START, |_| Some(()))?;
+        }
+        std::mem::take(&mut self.mds).into_keys().try_for_each(|rank| self.start_mds(rank))?;
+        Ok(summary)
+    }
+
+    fn osd_flags(&self, osd: u32) -> Vec<String> {
+        with_data(&format!("--mons {} --host host-{osd}", self.address), self.dir.path(), &format!("osd-{osd}"))
     }
 
     /// Starts an OSD on its directory. A running process of this OSD is killed before.
@@ -245,9 +281,11 @@ impl Daemons {
     /// # Errors
     /// The OSD does not start.
     pub fn start_osd(&mut self, osd: u32) -> io::Result<()> {
-        drop(self.osds.remove(&osd));
+        if let Some(running) = self.osds.get_mut(&osd) {
+            running.kill();
+        }
         let part = format!("osd-{osd}");
-        let flags = with_data(&format!("--mons {} --host host-{osd}", self.address), self.dir.path(), &part);
+        let flags = self.osd_flags(osd);
         self.osds.insert(osd, start(self.dir.path(), "pando-osd", &part, &flags, &self.environment)?.0);
         Ok(())
     }
@@ -289,6 +327,17 @@ pub fn create_cluster(mon_flags: &[String]) -> io::Result<()> {
     Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()))
 }
 
+/// Starts a daemon whose log is in `dir`.
+fn spawn(dir: &Path, name: &str, part: &str, flags: &[String], environment: &[(&str, String)]) -> io::Result<Process> {
+    let log = File::options().create(true).append(true).open(dir.join(format!("{part}.log")))?;
+    let mut command = Command::new(program(name)?);
+    command.args(flags).envs(environment.to_vec()).stderr(log);
+    if std::env::var_os("RUST_LOG").is_none() {
+        command.env("RUST_LOG", "warn");
+    }
+    Process::spawn(&mut command)
+}
+
 /// Starts a daemon, and waits until it prints its address.
 fn start(
     dir: &Path,
@@ -298,12 +347,7 @@ fn start(
     environment: &[(&str, String)],
 ) -> io::Result<(Process, SocketAddr)> {
     let log = dir.join(format!("{part}.log"));
-    let mut command = Command::new(program(name)?);
-    command.args(flags).envs(environment.to_vec()).stderr(File::options().create(true).append(true).open(&log)?);
-    if std::env::var_os("RUST_LOG").is_none() {
-        command.env("RUST_LOG", "warn");
-    }
-    let process = Process::spawn(&mut command)?;
+    let process = spawn(dir, name, part, flags, environment)?;
     let address = |line: &str| line.split_whitespace().last()?.parse().ok();
     let address = process
         .wait_for_line(START, address)

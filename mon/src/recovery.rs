@@ -1,6 +1,7 @@
 //! Continuation of a cluster that has lost all its mons, or the majority of them (R58).
 //!
-//! 1. The recovery listens at the address of the mon. Each OSD that starts hands in the map that it has saved.
+//! 1. The recovery listens at the address of the mon. Each OSD that starts hands in the map that it has saved, and the
+//!    newest one in the bucket.
 //! 2. When all OSDs of the newest map have done so, the recovery also reads the map that the database has saved, and that
 //!    of the own data directory, if it has survived.
 //! 3. The recovery writes a data directory in which this mon is the only one. Its map follows the newest of all maps.
@@ -62,7 +63,7 @@ pub async fn recover(mut config: Config, env: Env, options: RecoveryOptions) -> 
     };
     let listener = pando_rpc::bind(&env.net, config.listen).await.map_err(Error::Listen)?;
     let address = advertised(&config, listener.local)?;
-    let offers = watch::Sender::new(Offers::new(config.cluster_id, own_map));
+    let offers = watch::Sender::new(Offers::new(config.cluster_id, own_map, config.stores.bucket.clone()));
     let service = RecoveryServiceServer::new(Receiver(offers.clone())).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let routes = pando_rpc::standard_routes("pando.mon.v1").await.add_service(service);
     let stop = Shutdown::default();
@@ -93,12 +94,17 @@ async fn collect(offers: &watch::Sender<Offers>, options: RecoveryOptions) -> Re
         let offers = changes.borrow_and_update();
         let Some(newest) = offers.newest()? else {
             if is_quiet {
-                tracing::warn!("no OSD has handed in a saved map: start the OSDs with this address in --mons");
+                tracing::warn!(
+                    "no OSD has handed in a saved map: start the OSDs with this address in --mons; if their \
+                     data directories are lost too, name the bucket with --data-store, and start a new OSD"
+                );
             }
             continue;
         };
         let Some(risk) = offers.risk(newest) else { return Ok(newest.clone()) };
-        if is_quiet && options.accept_data_loss {
+        if is_quiet && offers.can_spare_missing(newest) {
+            return Ok(newest.clone());
+        } else if is_quiet && options.accept_data_loss {
             tracing::warn!("{risk}; the recovery goes on, as --accept-data-loss allows");
             return Ok(newest.clone());
         } else if is_quiet {
@@ -169,16 +175,19 @@ struct Receiver(watch::Sender<Offers>);
 #[tonic::async_trait]
 impl RecoveryService for Receiver {
     async fn offer_map(&self, request: Request<OfferMapRequest>) -> Result<Response<OfferMapResponse>, Status> {
-        let OfferMapRequest { uuid, map } = request.into_inner();
+        let OfferMapRequest { uuid, map, bucket_map } = request.into_inner();
         let invalid = |_| pando_proto::Error::new(Reason::InvalidRequest, "the OSD's uuid has to have 16 bytes");
         let uuid = uuid[..].try_into().map_err(invalid)?;
-        let map = map.as_ref().map(ClusterMap::from_proto).transpose().map_err(pando_proto::Error::from)?;
+        let decode =
+            |map: Option<_>| map.as_ref().map(ClusterMap::from_proto).transpose().map_err(pando_proto::Error::from);
+        let map = decode(map)?;
+        let bucket_map = decode(bucket_map)?;
         let mut outcome = Ok(false);
         self.0.send_if_modified(|offers| {
-            outcome = offers.add(uuid, map);
+            outcome = offers.add(uuid, map, bucket_map);
             outcome == Ok(true)
         });
         outcome?;
-        Ok(Response::new(OfferMapResponse {}))
+        Ok(Response::new(OfferMapResponse { bucket: self.0.borrow().wanted_bucket() }))
     }
 }

@@ -8,8 +8,9 @@ mod s3;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, SavedMap};
 use pando_proto::mon::StoreReport;
 use pando_proto::{Error, PgId, Reason};
 use pando_rpc::Shutdown;
@@ -42,6 +43,12 @@ pub trait Bucket: std::fmt::Debug + Send + Sync + 'static {
         closed: Shutdown,
     ) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>>;
 
+    /// Replaces the copy of the cluster map that the OSD with this data directory keeps in the bucket (R58).
+    fn save_map(self: Arc<Self>, uuid: [u8; 16], map: Bytes) -> BoxFuture<'static, Result<(), Error>>;
+
+    /// Returns the copies of the cluster map of all OSDs. The bucket may belong to any cluster.
+    fn saved_maps(self: Arc<Self>) -> BoxFuture<'static, Result<Vec<Bytes>, Error>>;
+
     /// Returns the numbers of GET requests, and of PUT and LIST requests.
     fn requests(&self) -> (u64, u64);
 }
@@ -55,11 +62,22 @@ pub(crate) fn unchecked() -> BucketState {
 }
 
 fn connect(config: &Config, map: &ClusterMap) -> BucketState {
-    let url = &map.stores.bucket;
+    connect_to(config, &map.stores.bucket, map.cluster_id)
+}
+
+/// Returns the newest cluster map that any OSD has saved in a bucket.
+pub(crate) async fn newest_saved_map(config: &Config, url: &str) -> Result<Option<ClusterMap>, Error> {
+    let saved = connect_to(config, url, [0; 16])?.saved_maps().await?;
+    let maps: Vec<ClusterMap> = saved.into_iter().map(SavedMap::decode_map).collect::<Result<_, _>>()?;
+    Ok(maps.into_iter().max_by_key(|map| map.epoch))
+}
+
+#[cfg_attr(not(feature = "s3"), expect(unused_variables))]
+fn connect_to(config: &Config, url: &str, cluster_id: [u8; 16]) -> BucketState {
     match &config.bucket {
         Some(bucket) => Ok(Arc::clone(bucket)),
         #[cfg(feature = "s3")]
-        None => Ok(Arc::new(S3Bucket::from_env(url, map.cluster_id)?)),
+        None => Ok(Arc::new(S3Bucket::from_env(url, cluster_id)?)),
         #[cfg(not(feature = "s3"))]
         None => Err(Error::new(Reason::Storage, format!("cannot use {url}: build this program with `--features s3`"))),
     }

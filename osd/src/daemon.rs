@@ -124,7 +124,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     let mon = MonClient::new(Arc::clone(&env.net), config.mons.clone())?;
     let saved = saved_map::load(&*engine)?;
     let stored = disk.reads.run(|engine| engine.pgs()).await.map_err(storage_error)?;
-    let map = saved_map::fetch_map(&mon, directory.uuid(), saved.as_ref()).await?;
+    let map = saved_map::fetch_map(&config, &mon, directory.uuid(), saved.as_ref()).await?;
     // The mons refuse the registration of another cluster's OSD.
     if directory.cluster().or(config.cluster).is_none_or(|own| own == map.cluster_id) {
         if saved.is_none() {
@@ -132,6 +132,9 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         }
         // An OSD that cannot use the bucket must not get placement groups.
         bucket::check_at_start(&config, &map, directory.uuid()).await?;
+        if saved.is_none() && map.osds.values().all(|osd| osd.uuid != directory.uuid()) {
+            saved_map::check_bucket(&config, &mon, &map).await?;
+        }
     }
     let advertised = config.advertise.clone().unwrap_or_else(|| address.to_string());
     let mut request = registration(&config, &directory, advertised, usage.total_bytes);
@@ -145,7 +148,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         map.check_continues(saved.version(), "this OSD")?;
     }
     let mut saver = MapSaver::default();
-    saver.save(&disk, &map).await;
+    saver.save(&disk, &map, false).await;
     let me = OsdId(registered.osd_id);
     let lease = Arc::new(Lease::new(Arc::clone(&env.clock)));
 
@@ -185,12 +188,14 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     let failure = Arc::clone(&osd.failure);
     let stopped = tokio::spawn(async move {
         let serving = tokio::spawn(pando_rpc::serve(listener, routes, env.shutdown.clone()));
+        let saving = saver.bucket_writer(directory.uuid(), osd.bucket.subscribe());
         let following = tokio::spawn(follow_map(Arc::clone(&osd), saver));
         let watching = tokio::spawn(watch_space(Arc::clone(&osd)));
         tokio::select! {
             biased;
             () = env.shutdown.stopped() => {}
             () = bucket::watch(&osd) => {}
+            () = saving => {}
         }
         // The OSD refuses everything from here on, before the mon may give its work to others (R13).
         osd.lease.give_up();
@@ -244,7 +249,8 @@ async fn follow_map(osd: Arc<Osd>, mut saver: MapSaver) {
         // Maps may have arrived before this task began.
         let mut map = maps.current();
         loop {
-            saver.save(&osd.disk, &map).await;
+            let is_bucket_usable = osd.bucket.borrow().is_ok();
+            saver.save(&osd.disk, &map, is_bucket_usable).await;
             osd.map_changed(MapView::new(map)).await;
             map = maps.changed().await;
         }

@@ -29,6 +29,8 @@ pub(crate) struct SimBucket {
     pub content: MemoryEngine,
     /// The number of times that each database was opened. Only the last engine may commit.
     opens: Mutex<BTreeMap<PgId, u64>>,
+    /// The cluster maps that the OSDs have saved.
+    maps: Mutex<BTreeMap<[u8; 16], Bytes>>,
     is_away: AtomicBool,
     dice: Mutex<ChaCha8Rng>,
 }
@@ -36,7 +38,13 @@ pub(crate) struct SimBucket {
 impl SimBucket {
     pub fn new(seed: u64) -> Self {
         let dice = Mutex::new(ChaCha8Rng::seed_from_u64(!seed));
-        Self { content: MemoryEngine::new(u64::MAX), opens: Mutex::default(), is_away: false.into(), dice }
+        Self {
+            content: MemoryEngine::new(u64::MAX),
+            opens: Mutex::default(),
+            maps: Mutex::default(),
+            is_away: false.into(),
+            dice,
+        }
     }
 
     fn random(&self, below: u64) -> u64 {
@@ -67,6 +75,15 @@ impl Bucket for SimBucket {
             Arc::new(Database { bucket: self, pg, number, promised: u64::MAX.into() }) as Arc<dyn Engine>
         });
         Box::pin(async { opening.await.map_err(|error| Error::new(Reason::Storage, error.to_string())) })
+    }
+
+    fn save_map(self: Arc<Self>, uuid: [u8; 16], map: Bytes) -> BoxFuture<'static, Result<(), Error>> {
+        lock(&self.maps).insert(uuid, map);
+        Box::pin(async { Ok(()) })
+    }
+
+    fn saved_maps(self: Arc<Self>) -> BoxFuture<'static, Result<Vec<Bytes>, Error>> {
+        Box::pin(async move { Ok(lock(&self.maps).values().cloned().collect()) })
     }
 
     fn requests(&self) -> (u64, u64) {

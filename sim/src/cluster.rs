@@ -389,7 +389,12 @@ fn add_mon(cluster: &mut Cluster, seed: u64, id: u64) {
             config
         };
         let is_creator = id == 1 && shared.creates_cluster();
+        let shared = Arc::clone(&shared);
         async move {
+            if id == 1 && shared.needs_recovery.load(Ordering::Relaxed) {
+                pando_mon::recover(config(), env.clone(), pando_mon::RecoveryOptions::default()).await?;
+                shared.needs_recovery.store(false, Ordering::Relaxed);
+            }
             if is_creator {
                 pando_mon::bootstrap(config(), &*env.clock)?;
             }

@@ -163,6 +163,19 @@ impl ScriptHost {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 
+    /// Cuts the power of all daemons at one moment, and erases the disks of all mons. The first mon recovers the cluster
+    /// when it starts again (R58).
+    pub async fn lose_all_mons(&self) {
+        for host in host_names(&Hosts { mons: MONS, osds: OSDS, ranks: RANKS, clients: 0 }, &[]) {
+            self.shared.schedule_fault(Duration::ZERO, (Fault::Crash(host), None));
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        for disk in &self.shared.mon_disks {
+            disk.wipe();
+        }
+        self.shared.needs_recovery.store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Makes a host fail just before its write number `writes`, counted from now. The fault lasts for `length`.
     pub fn set_write_fault(&self, host: &str, writes: u64, harm: WriteFault, length: Duration) {
         let window = match harm {

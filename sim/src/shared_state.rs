@@ -43,6 +43,8 @@ pub(crate) struct SharedState {
     /// The faults that have begun, each with its length.
     pub begun_faults: Mutex<Vec<(Fault, Duration)>>,
     is_created: AtomicBool,
+    /// The first mon runs `--recover` at each start, until that has ended once.
+    pub needs_recovery: AtomicBool,
     replacing: Mutex<Replacing>,
     boots: AtomicU64,
     timestamps: AtomicU64,
@@ -103,6 +105,7 @@ impl SharedState {
             machines: Mutex::default(),
             begun_faults: Mutex::default(),
             is_created: AtomicBool::new(false),
+            needs_recovery: AtomicBool::new(false),
             replacing: Mutex::new(Replacing::Unjoined),
             boots: AtomicU64::new(seed << 16),
             timestamps: AtomicU64::new(0),

@@ -7,6 +7,7 @@ mod content;
 mod crash;
 mod inline_limit;
 mod interrupted;
+mod lost_mons;
 mod pando;
 mod parse;
 mod ranks;

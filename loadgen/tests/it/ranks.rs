@@ -197,7 +197,7 @@ fn a_share_of_a_cpu_is_kept_or_said_to_be_impossible() {
     let err = String::from_utf8_lossy(&output.stderr);
     if output.status.code() == Some(2) {
         assert!(err.contains("--rank-cpu needs a cgroup directory"), "{err}");
-        return;
+        return pando_test_support::skip("a cgroup directory with the CPU controller");
     }
     assert!(output.status.success(), "{err}");
     let report = Report::read(&dir.path().join("report.json")).unwrap();

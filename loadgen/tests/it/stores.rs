@@ -10,16 +10,16 @@ use tempfile::TempDir;
 
 use crate::crash::{LIMIT, Run, check};
 
-const BUCKET: &str = "s3://pando/prefix";
+pub(crate) const BUCKET: &str = "s3://pando/prefix";
 
-struct Cluster {
-    daemons: Daemons,
+pub(crate) struct Cluster {
+    pub daemons: Daemons,
     mons: String,
     dir: TempDir,
 }
 
 impl Cluster {
-    fn start(pool_flags: &str, s3: Option<&S3Server>) -> Self {
+    pub fn start(pool_flags: &str, s3: Option<&S3Server>) -> Self {
         let daemons = Daemons::start_with(2, pool_flags, s3.map(S3Server::environment).unwrap_or_default()).unwrap();
         let cluster = Self { mons: daemons.address.to_string(), daemons, dir: tempfile::tempdir().unwrap() };
         // Most files of the replay are to be in objects.
@@ -33,31 +33,47 @@ impl Cluster {
         command
     }
 
-    fn pando(&self, words: &str) -> Result<String, String> {
+    pub fn pando(&self, words: &str) -> Result<String, String> {
         output(&self.command(words))
     }
 
-    fn status(&self) -> Value {
+    pub fn status(&self) -> Value {
         serde_json::from_str(&self.pando("status --json").unwrap()).unwrap()
     }
 
-    fn wait_for_status(&self, text: &str) {
+    pub fn wait_for_status(&self, text: &str) {
         wait_until(text, || self.pando("status").unwrap().contains(text));
     }
 
     /// Starts a replay with about 20 acknowledged changes for each round.
-    fn replay(&self, rounds: usize) -> Run {
+    pub fn replay(&self, rounds: usize) -> Run {
         Run::start(self.dir.path(), &self.mons, rounds, LIMIT)
     }
 
     /// Waits for the end of a replay, and checks its changes again with daemons that have nothing in memory.
-    fn verify(&mut self, run: Run) {
+    pub fn verify(&mut self, run: Run) {
+        self.verify_after(run, |cluster| {
+            cluster.daemons.kill_all();
+            cluster.daemons.restart_all().unwrap();
+        });
+    }
+
+    /// Waits for the end of a replay, and checks its changes again after `restart`.
+    pub fn verify_after(&mut self, run: Run, restart: impl FnOnce(&mut Self)) {
         assert!(!run.finish().0.interrupted, "the replay goes on by itself");
-        self.daemons.kill_all();
-        self.daemons.restart_all().unwrap();
+        restart(self);
         check(&self.mons, &self.dir.path().join("trace"), &self.dir.path().join("acks"));
         self.pando("fsck").unwrap();
     }
+}
+
+/// Starts an S3 server, if it is installed and the daemons can use it.
+pub(crate) fn start_s3() -> Option<S3Server> {
+    if !cfg!(feature = "s3") {
+        pando_test_support::skip("`cargo test --workspace --features s3`");
+        return None;
+    }
+    S3Server::start()
 }
 
 /// Runs a command with a time limit, and returns all its output.
@@ -77,7 +93,7 @@ fn assert_refused(outcome: Result<String, String>, cure: &str) {
 
 #[test]
 fn the_small_trace_has_no_mismatch_on_any_store() {
-    let (Some(database), Some(s3)) = (Postgres::start(), S3Server::start()) else { return };
+    let (Some(database), Some(s3)) = (Postgres::start(), start_s3()) else { return };
     for stores in
         [format!("{} --data-store s3://pando/a", database.url(&[])), format!("{BUCKET} --data-store {BUCKET}")]
     {
@@ -114,7 +130,7 @@ fn a_failover_of_the_database_and_killed_ranks_lose_nothing() {
 
 #[test]
 fn killed_paused_and_drained_osds_and_a_killed_s3_server_lose_nothing() {
-    let Some(mut s3) = S3Server::start() else { return };
+    let Some(mut s3) = start_s3() else { return };
     let mut cluster = Cluster::start(&format!("--metadata-store {BUCKET} --data-store {BUCKET}"), Some(&s3));
     let run = cluster.replay(50);
     run.wait_for(100);
@@ -190,7 +206,7 @@ fn r51_an_interrupted_migration_changes_nothing() {
 
 #[test]
 fn r53_both_pools_move_to_a_bucket_during_a_replay() {
-    let Some(s3) = S3Server::start() else { return };
+    let Some(s3) = start_s3() else { return };
     let mut cluster = Cluster::start("--replicas 3", Some(&s3));
     assert_refused(cluster.pando("pool migrate data s3://missing"), "the bucket does not exist");
     let run = cluster.replay(60);
@@ -208,7 +224,7 @@ fn r53_both_pools_move_to_a_bucket_during_a_replay() {
 
 #[test]
 fn up_names_the_cure_for_a_wrong_store_and_starts_after_it() {
-    let (Some(database), Some(s3)) = (Postgres::start(), S3Server::start()) else { return };
+    let (Some(database), Some(s3)) = (Postgres::start(), start_s3()) else { return };
     let (dir, url) = (tempfile::tempdir().unwrap(), database.url(&[]));
     let up = |name: &str, metadata: &str, data: &str| {
         let mut command = Command::new(program("pando").unwrap());

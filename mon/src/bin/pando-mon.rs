@@ -86,7 +86,8 @@ struct Creation {
     /// With --bootstrap: store of names and small files: `osds`, postgres://USER@HOST/DATABASE or s3://BUCKET/PREFIX.
     #[arg(long, value_name = "URL")]
     metadata_store: Option<String>,
-    /// With --bootstrap: store of larger files: `osds` or s3://BUCKET/PREFIX.
+    /// With --bootstrap: store of larger files: `osds` or s3://BUCKET/PREFIX. With --recover: the bucket, if the data
+    /// directories of the OSDs are lost too.
     #[arg(long, value_name = "URL")]
     data_store: Option<String>,
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use pando_cluster_map::ClusterMap;
-use pando_proto::{OsdId, Reason};
+use pando_proto::ids::METADATA_POOL;
+use pando_proto::{OsdId, PgId, Reason};
 
 use crate::Error;
 use crate::storage::hex;
@@ -20,16 +21,25 @@ pub(super) struct Offers {
     own: Option<ClusterMap>,
     /// The saved map of each OSD, by the id of its data directory. Directories of older programs have none.
     saved: BTreeMap<[u8; 16], Option<ClusterMap>>,
+    /// The newest map in the bucket, as an OSD has read it.
+    of_bucket: Option<ClusterMap>,
+    /// The URL of the bucket, if the administrator has named it.
+    named_bucket: String,
 }
 
 impl Offers {
-    pub(super) fn new(cluster_id: Option<[u8; 16]>, own: Option<ClusterMap>) -> Self {
-        Self { cluster_id, own, saved: BTreeMap::new() }
+    pub(super) fn new(cluster_id: Option<[u8; 16]>, own: Option<ClusterMap>, named_bucket: String) -> Self {
+        Self { cluster_id, own, saved: BTreeMap::new(), of_bucket: None, named_bucket }
     }
 
-    /// Stores the map of an OSD. Returns false if the OSD has handed it in before.
-    pub(super) fn add(&mut self, uuid: [u8; 16], map: Option<ClusterMap>) -> Result<bool, pando_proto::Error> {
-        if let Some(map) = &map {
+    /// Stores the maps that an OSD has found. Returns false if they were handed in before.
+    pub(super) fn add(
+        &mut self,
+        uuid: [u8; 16],
+        map: Option<ClusterMap>,
+        of_bucket: Option<ClusterMap>,
+    ) -> Result<bool, pando_proto::Error> {
+        for map in map.iter().chain(&of_bucket) {
             let cluster = *self.cluster_id.get_or_insert(map.cluster_id);
             if cluster != map.cluster_id {
                 let message = format!(
@@ -40,7 +50,25 @@ impl Offers {
                 return Err(pando_proto::Error::new(Reason::WrongCluster, message));
             }
         }
-        Ok(self.saved.len() < MAX_OFFERS && self.saved.insert(uuid, map).is_none())
+        let is_new_bucket = self.of_bucket.is_none() && of_bucket.is_some();
+        if is_new_bucket {
+            self.of_bucket = of_bucket;
+        }
+        let is_new_osd = self.saved.len() < MAX_OFFERS && self.saved.insert(uuid, map).is_none();
+        Ok(is_new_osd || is_new_bucket)
+    }
+
+    /// Returns the URL of the bucket while its map is still needed, and otherwise an empty text.
+    pub(super) fn wanted_bucket(&self) -> String {
+        let named_by_map = self.newest().ok().flatten().map(|map| &map.stores.bucket);
+        let url = Some(&self.named_bucket).filter(|url| !url.is_empty()).or(named_by_map);
+        url.filter(|_| self.of_bucket.is_none()).cloned().unwrap_or_default()
+    }
+
+    /// True if the missing OSDs can have nothing that the external stores lack.
+    pub(super) fn can_spare_missing(&self, newest: &ClusterMap) -> bool {
+        let is_unused = |id: &PgId| id.pool == METADATA_POOL && newest.stores.metadata_in_database;
+        self.of_bucket.is_some() && newest.pgs.iter().all(|(id, pg)| pg.is_shared || is_unused(id))
     }
 
     /// Returns the map that continues those of all OSDs. `None` if no map was found yet.
@@ -48,7 +76,9 @@ impl Offers {
     /// Errors: the maps of two OSDs are from different histories.
     pub(super) fn newest(&self) -> Result<Option<&ClusterMap>, Error> {
         let own = self.own.as_ref().filter(|own| self.cluster_id.is_none_or(|id| id == own.cluster_id));
-        let Some(newest) = self.saved.values().flatten().max_by_key(|map| map.epoch) else { return Ok(own) };
+        let Some(newest) = self.saved.values().flatten().chain(&self.of_bucket).max_by_key(|map| map.epoch) else {
+            return Ok(own);
+        };
         for (uuid, map) in &self.saved {
             // An earlier recovery has already given up the maps that it did not get.
             let Some(map) = map.as_ref().filter(|map| map.epoch >= newest.history.recovered_at) else { continue };
@@ -78,7 +108,7 @@ impl Offers {
         if !missing.is_empty() {
             return Some(format!("these OSDs may have a newer map, and have not started: {}", missing.join(", ")));
         }
-        let has_saved_map = self.saved.values().any(Option::is_some);
+        let has_saved_map = self.saved.values().any(Option::is_some) || self.of_bucket.is_some();
         (!has_saved_map).then(|| "no OSD has a saved map, and that of this mon may be old".to_owned())
     }
 }
@@ -100,10 +130,10 @@ mod tests {
     #[test]
     fn r58_the_recovery_waits_for_all_osds_and_takes_the_newest_map() {
         for (own, expected) in [(map(2, 15), 30), (map(2, 35), 35), (map(3, 99), 30)] {
-            let mut offers = Offers::new(None, Some(own));
-            assert_eq!(offers.add([1; 16], Some(map(2, 20))), Ok(true));
+            let mut offers = Offers::new(None, Some(own), String::new());
+            assert_eq!(offers.add([1; 16], Some(map(2, 20)), None), Ok(true));
             assert!(offers.risk(offers.newest().unwrap().unwrap()).unwrap().contains("osd.2"));
-            offers.add([2; 16], Some(map(2, 30))).unwrap();
+            offers.add([2; 16], Some(map(2, 30)), None).unwrap();
             let newest = offers.newest().unwrap().unwrap();
             assert_eq!((newest.epoch.0, offers.risk(newest)), (expected, None));
         }
@@ -111,11 +141,11 @@ mod tests {
 
     #[test]
     fn r58_maps_of_other_clusters_and_histories_are_refused() {
-        let mut offers = Offers::new(None, None);
-        offers.add([1; 16], Some(map(2, 20))).unwrap();
+        let mut offers = Offers::new(None, None, String::new());
+        offers.add([1; 16], Some(map(2, 20)), None).unwrap();
         let foreign = ClusterMap { cluster_id: [8; 16], ..map(2, 50) };
-        assert_eq!(offers.add([3; 16], Some(foreign)).unwrap_err().reason, Reason::WrongCluster);
-        offers.add([2; 16], Some(map(3, 30))).unwrap();
+        assert_eq!(offers.add([3; 16], Some(foreign), None).unwrap_err().reason, Reason::WrongCluster);
+        offers.add([2; 16], Some(map(3, 30)), None).unwrap();
         assert!(offers.newest().unwrap_err().to_string().contains("osd.1"));
     }
 }

@@ -3,6 +3,7 @@
 //! | object | content |
 //! |---|---|
 //! | `cluster` | the id of the cluster that owns the prefix |
+//! | `maps/<id of a data directory>` | the cluster map that an OSD has saved, for `pando-mon --recover` |
 //! | `<cluster id>/<pool>.<pg>/` | the SlateDB database of a placement group |
 //! | `<cluster id>/checks/` | objects with which the OSDs test the bucket |
 
@@ -11,6 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use object_store::aws::AmazonS3Builder;
 use object_store::path::Path;
@@ -71,6 +73,19 @@ impl S3Bucket {
 
     fn own_path(&self, name: &str) -> Path {
         Path::from(format!("{}/{}/{name}", split(&self.url).1, self.cluster))
+    }
+
+    /// The folder of the saved maps. A recovery finds it without the id of the cluster.
+    fn maps_folder(&self) -> String {
+        format!("{}/maps", split(&self.url).1)
+    }
+
+    async fn read_maps(&self) -> Result<Vec<Bytes>, StoreError> {
+        let mut maps = Vec::new();
+        for object in self.client.list_with_delimiter(Some(&Path::from(self.maps_folder()))).await?.objects {
+            maps.push(self.client.get(&object.location).await?.bytes().await?);
+        }
+        Ok(maps)
     }
 
     /// Writes an object. `None` means that the server has refused the condition.
@@ -163,6 +178,20 @@ impl Bucket for S3Bucket {
             }
             let opened = SlateEngine::open(self.client.clone(), path, closed).await;
             Ok(Arc::new(opened.map_err(|error| Error::new(Reason::Storage, error.to_string()))?) as Arc<dyn Engine>)
+        })
+    }
+
+    fn save_map(self: Arc<Self>, uuid: [u8; 16], map: Bytes) -> BoxFuture<'static, Result<(), Error>> {
+        spawn(async move {
+            let path = Path::from(format!("{}/{:032x}", self.maps_folder(), u128::from_be_bytes(uuid)));
+            self.client.put(&path, map.into()).await.map(drop).map_err(explain)
+        })
+    }
+
+    fn saved_maps(self: Arc<Self>) -> BoxFuture<'static, Result<Vec<Bytes>, Error>> {
+        spawn(async move {
+            let maps = self.read_maps().await.map_err(explain);
+            maps.map_err(|error| Error::new(error.reason, format!("cannot use {}: {}", self.url, error.message)))
         })
     }
 

@@ -2,6 +2,7 @@
 
 mod full;
 mod leases;
+mod lost_mons;
 mod partitions;
 mod scenarios;
 mod sweep;
@@ -15,7 +16,7 @@ use pando_sim::cluster::{Outcome, Plan, run};
 use pando_sim::mount_load::{LOCAL_CALLS, LOSSES};
 
 /// Number of seeds in the short suite. These variables change it:
-/// - PANDO_SIM_SEEDS=N runs N seeds, from PANDO_SIM_FIRST=S on.
+/// - PANDO_SIM_SEEDS=N runs N seeds, from PANDO_SIM_FIRST=S on. S also chooses the crash points of `sweep` and `lost_mons`.
 /// - PANDO_SIM_SECONDS=T starts no further seed after T seconds of real time.
 /// - PANDO_SIM_LEAST=N fails if fewer than N seeds were run.
 /// - PANDO_SIM_BUCKET=1 uses a bucket with all seeds, and not only with every fifth one.

@@ -324,14 +324,15 @@ fn sweep(case: Case, first: u64, stride: u64) -> Result<u64, String> {
 fn a_change_survives_a_crash_at_each_of_its_steps() {
     let wanted = number("PANDO_SIM_STRIDE");
     let stride = wanted.unwrap_or(STRIDE).max(1);
+    let first = number("PANDO_SIM_FIRST").unwrap_or(0);
     let mut all = cases();
     if let Ok(name) = std::env::var(CASE) {
         let (at, case) = all.iter().enumerate().find(|(_, case)| name_of(**case) == name).expect("no such case");
-        match sweep(*case, 1 + at as u64 * 5 % stride, stride) {
+        match sweep(*case, 1 + (first + at as u64 * 5) % stride, stride) {
             Ok(steps) => println!("{SAID} {steps}"),
             Err(error) => panic!(
                 "{name}: {error}\nto repeat it: {}",
-                to_repeat_with(&format!("{CASE}={name} PANDO_SIM_STRIDE={stride}"), NAME)
+                to_repeat_with(&format!("{CASE}={name} PANDO_SIM_STRIDE={stride} PANDO_SIM_FIRST={first}"), NAME)
             ),
         }
         return;
