@@ -1,6 +1,6 @@
 //! PostgreSQL and SeaweedFS as child processes, for tests of external stores. All functions panic if a step fails.
 //!
-//! A test is skipped if its server is not installed, unless `$PANDO_REQUIRE_SERVERS` is set.
+//! A test is skipped if its server is not installed, unless `$PANDO_NO_SKIP` or `$PANDO_REQUIRE_SERVERS` is set.
 
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
@@ -45,8 +45,7 @@ fn find_directory(program: &str) -> Option<PathBuf> {
         .find(|dir| dir.join(program).is_file());
     if found.is_none() {
         assert!(std::env::var_os("PANDO_REQUIRE_SERVERS").is_none(), "`{program}` is not installed");
-        // The test harness hides only the output of the print macros.
-        let _ = writeln!(std::io::stderr(), "!!! SKIPPED: this test needs `{program}`; see .ci/servers");
+        pando_test_support::skip(format_args!("`{program}`; see .ci/servers"));
     }
     found
 }

@@ -46,7 +46,7 @@ impl Drop for Mounted {
 /// Starts a cluster, unless this machine cannot mount it.
 fn start_cluster(ranks: u32) -> Option<Daemons> {
     if File::open("/dev/fuse").is_err() || !rustix::process::geteuid().is_root() {
-        io::stderr().write_all(b"\n!!! SKIPPED: tests of mount processes need root and /dev/fuse\n").unwrap();
+        pando_test_support::skip("root and /dev/fuse");
         return None;
     }
     Some(Daemons::start(ranks).unwrap())

@@ -26,6 +26,7 @@ fn an_ignored_hangup_ends_nothing() {
     assert_eq!(objects(&stdout(&pando(&up.mons, &["status", "--json"]))).len(), 1);
     assert_eq!(up.stop(), Some(0));
     if ignores_hangups() {
+        pando_test_support::skip("a test process that does not ignore SIGHUP");
         return;
     }
     let mut up = Up::start(&dir.path().join("data"));

@@ -103,7 +103,7 @@ fn r43_a_recall_leaves_file_systems_below_the_mount_attached() {
         let ([dir, seen], local) = (new_case([&one, &other], "dir", b""), tempfile::tempdir().unwrap());
         fs::create_dir(dir.join("below")).unwrap();
         if let Err(error) = mount_bind(local.path(), dir.join("below")) {
-            return crate::print_skip(error);
+            return pando_test_support::skip(format_args!("root for a bind mount ({error})"));
         }
         fs::remove_file(seen.join("file")).unwrap();
         assert!(!dir.join("file").exists());

@@ -7,7 +7,6 @@ mod leases;
 mod locks;
 mod outages;
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -39,7 +38,7 @@ impl World {
             match Mount::start(&mons, Path::new("/"), dir.path(), &MountOptions::default()).await {
                 Ok(mount) => world.mounts.push((mount, dir)),
                 Err(error @ (MountError::NoFuse | MountError::NotPermitted(_))) => {
-                    print_skip(error);
+                    pando_test_support::skip(format_args!("FUSE ({error})"));
                     world.end().await;
                     return None;
                 }
@@ -89,10 +88,4 @@ fn with_two_mounts(code: impl FnOnce(PathBuf, PathBuf) + Send + 'static) {
 fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(test);
-}
-
-/// Prints that a test is skipped, so that the test runner shows it.
-fn print_skip(error: impl std::fmt::Display) {
-    let test = std::thread::current().name().unwrap_or_default().to_owned();
-    std::io::stderr().write_all(format!("\n!!! SKIPPED {test}: {error}\n").as_bytes()).unwrap();
 }

@@ -145,6 +145,7 @@ fn no_cgroup_is_left_behind_for_long() {
         if !loadgen.wait_until(|_| acknowledged() > 10_000) {
             let log = std::fs::read_to_string(dir.path().join("log")).unwrap();
             assert!(log.contains("--rank-cpu needs a cgroup directory"), "{log}");
+            pando_test_support::skip("a cgroup directory with the CPU controller");
             return None;
         }
         let ranks = loadgen.ranks();

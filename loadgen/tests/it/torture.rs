@@ -1,6 +1,5 @@
 //! Ends of `loadgen torture`: the report of a failed check, and the state of the machine afterwards.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -30,7 +29,7 @@ impl Torture {
         }
         let message = torture.messages();
         assert!(message.contains("torture needs"), "{message}");
-        write!(std::io::stderr(), "\n!!! SKIPPED: {message}").unwrap();
+        pando_test_support::skip(format_args!("what torture needs: {}", message.trim()));
         None
     }
 

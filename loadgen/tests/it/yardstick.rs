@@ -1,6 +1,5 @@
 //! Programs on the file system of `loadgen floor --fuse`.
 
-use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -22,7 +21,7 @@ impl Yardstick {
     /// Mounts a yardstick. Returns `None` without FUSE, and prints a message that the test runner shows.
     fn start() -> Option<Self> {
         if !Path::new("/dev/fuse").exists() || !rustix::process::geteuid().is_root() {
-            std::io::stderr().write_all(b"\n!!! SKIPPED a test of the yardstick: needs /dev/fuse and root\n").unwrap();
+            pando_test_support::skip("root and /dev/fuse");
             return None;
         }
         let dir = tempfile::tempdir().unwrap();

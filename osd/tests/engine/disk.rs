@@ -1,6 +1,5 @@
 //! A disk of a fixed size, for tests that fill it.
 
-use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -19,9 +18,7 @@ impl SmallDisk {
             Ok(done) if done.status.success() => Some(Self(dir)),
             failed => {
                 let why = failed.map_or_else(|e| e.to_string(), |done| String::from_utf8_lossy(&done.stderr).into());
-                let test = std::thread::current().name().unwrap_or_default().to_owned();
-                let text = format!("\n!!! SKIPPED {test}: run as root, who can mount a tmpfs ({})\n", why.trim());
-                std::io::stderr().write_all(text.as_bytes()).unwrap();
+                pando_test_support::skip(format_args!("root, who can mount a tmpfs ({})", why.trim()));
                 None
             }
         }

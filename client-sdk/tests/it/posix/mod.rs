@@ -23,6 +23,7 @@ use std::env;
 use std::os::unix::fs::PermissionsExt as _;
 
 use pando_client::{Client, Errno};
+use pando_test_support::skip;
 use tokio::runtime::Runtime;
 
 use crate::{end, small};
@@ -92,20 +93,18 @@ fn users(abilities: Abilities) -> Vec<User> {
 fn abilities() -> Abilities {
     let is_root = rustix::process::getuid().is_root();
     if !is_root {
-        eprintln!("SKIPPED: calls of a second user, `..` and absolute paths: only root can compare them");
+        skip("root to compare calls of a second user, `..` and absolute paths");
     }
     let probe = tempfile::NamedTempFile::new().expect("a temporary file");
     let flags = rustix::fs::XattrFlags::empty();
     let xattrs = rustix::fs::setxattr(probe.path(), "user.a", b"1", flags).is_ok();
     if !xattrs {
-        eprintln!("SKIPPED: extended attributes: the file system of {:?} has none", probe.path());
+        skip(format_args!("extended attributes in {:?} to compare them", probe.path()));
     }
     let setting = std::fs::read_to_string("/proc/sys/fs/protected_symlinks").unwrap_or_default();
     let sticky = setting.trim() == "0";
     if !sticky {
-        eprintln!(
-            "SKIPPED: sticky directories that all may write: fs.protected_symlinks of this machine decides there"
-        );
+        skip("fs.protected_symlinks = 0 to compare sticky directories that all may write");
     }
     Abilities { users: if is_root { 2 } else { 1 }, climb: is_root, xattrs, sticky }
 }

@@ -1,0 +1,15 @@
+//! Switches that all tests of Pando have in common. This crate is internal.
+
+use std::fmt::Display;
+use std::io::Write as _;
+
+/// Reports that the running test, or a part of it, cannot run on this machine. `need` says what is missing.
+///
+/// # Panics
+/// `$PANDO_NO_SKIP` is set, as in CI.
+pub fn skip(need: impl Display) {
+    let test = std::thread::current().name().unwrap_or("a test").to_owned();
+    assert!(std::env::var_os("PANDO_NO_SKIP").is_none(), "{test} needs {need}, and $PANDO_NO_SKIP forbids to skip it");
+    // The test harness hides only the output of the print macros.
+    let _ = std::io::stderr().write_all(format!("\n!!! SKIPPED {test}: needs {need}\n").as_bytes());
+}
