@@ -170,6 +170,11 @@ impl Sessions {
         state.last_message = Some(now);
     }
 
+    /// Notes a message on a lease stream. It shows that clients reach this rank, but does not extend the session.
+    pub fn note_lease_message(&self, client: ClientId, now: Duration) {
+        self.lock().entry(client).or_default().last_message = Some(now);
+    }
+
     /// Returns the time of the last message of any client.
     pub fn last_message(&self) -> Option<Duration> {
         self.lock().values().filter_map(|state| state.last_message).max()

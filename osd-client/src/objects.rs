@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
-use pando_mon_client::{MapWatch, OsdLinks};
+use pando_mon_client::{Awaited, MapWatch, OsdLinks, Waits};
 use pando_proto::osd::object_service_client::ObjectServiceClient;
 use pando_proto::osd::{
     ListRequest, Mutation, ObjectId, ObjectToken, ReadRequest, StatRequest, StatResponse, TrimKind, TrimRequest,
@@ -37,6 +37,8 @@ pub(crate) struct Shared {
     session: ClientId,
     shutdown: Shutdown,
     pub(crate) sequences: Sequences,
+    /// The waits of the process, for `pando status`.
+    waits: Waits,
 }
 
 /// Reads and changes objects for one session. Clones share the sequence numbers.
@@ -66,11 +68,12 @@ impl ObjectClient {
     }
 
     fn start(net: Arc<dyn Net>, map: MapWatch, session: ClientId, shutdown: Shutdown, links: Option<OsdLinks>) -> Self {
+        let waits = links.as_ref().map(|links| links.waits().clone()).unwrap_or_default();
         let reachability = Reachability::new(&net, &map, &shutdown, links);
         let connections = Connections::new(net, Keepalive::BULK);
         let barrier = AtomicU64::new(0);
         let sequences = Sequences::default();
-        let shared = Shared { connections, reachability, map, barrier, session, shutdown, sequences };
+        let shared = Shared { connections, reachability, map, barrier, session, shutdown, sequences, waits };
         Self { shared: Arc::new(shared), token: None }
     }
 
@@ -259,6 +262,7 @@ impl ObjectClient {
         target: impl Target,
         call: impl Fn(OsdChannel, u64) -> F,
     ) -> Result<T, Error> {
+        let _waiting = self.shared.waits.begin(Awaited::Pg(target.pg(&self.shared.map.current())));
         let mut backoff = None;
         loop {
             let error = match self.attempt(target, &call).await {

@@ -5,12 +5,14 @@ use std::ops::Range;
 
 use pando_mds_core::api::{BatchId, Done, Outcome};
 use pando_mds_core::leases::{LeasedCopy, MAX_LOG_ENTRIES};
+use pando_mon_client::Waiting;
 use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::{LogDurable, LogEntry};
 use pando_proto::{Ino, ShardId, SubtreeId};
 
 use super::Cache;
 use super::state::{Need, State};
+use crate::session::Session;
 
 /// Largest size of all logs, in bytes (R42).
 const MAX_LOG_BYTES: usize = 16 << 20;
@@ -34,6 +36,8 @@ pub(super) struct Log {
     awaited_inos: BTreeSet<ShardId>,
     /// The files whose objects must not be used until the rank has answered this entry with their placement.
     pub awaited_placements: BTreeMap<Ino, BatchId>,
+    /// The wait for the next acknowledgement (R59).
+    waiting: Option<Waiting>,
 }
 
 fn bytes_of(entry: &LogEntry) -> usize {
@@ -70,10 +74,18 @@ impl Log {
         (self.sent, self.unsent_bytes) = (0, self.bytes);
     }
 
+    /// Begins the wait for the next acknowledgement, if there are entries and it has not begun.
+    fn keep_waiting(&mut self, session: &Session, subtree: SubtreeId) {
+        if self.waiting.is_none() && !self.entries.is_empty() {
+            self.waiting = session.begin_wait(subtree);
+        }
+    }
+
     /// Removes the first entry, if it is not after this position.
     fn pop_up_to(&mut self, position: u64) -> Option<(BatchId, LogEntry)> {
         let first = if self.durable < position { self.entries.pop_front()? } else { return None };
         self.durable += 1;
+        self.waiting = None;
         self.sent = self.sent.saturating_sub(1);
         self.bytes -= bytes_of(&first.1);
         Some(first)
@@ -112,6 +124,7 @@ impl State {
             stream.has_unsent.notify_one();
         }
         log.entries.push_back((self.last_batch, entry));
+        log.keep_waiting(&self.session, subtree);
         log.bytes += bytes;
         log.unsent_bytes += bytes;
         if log.unsent_bytes >= GROUP_BYTES {
@@ -168,6 +181,7 @@ impl State {
                 _ => {}
             }
         }
+        self.streams.entry(subtree).and_modify(|stream| stream.log.keep_waiting(&self.session, subtree));
         // These answers were lost with a stream.
         unanswered.into_iter().for_each(|ino| self.request_placement(subtree, ino));
     }
@@ -182,6 +196,9 @@ impl Cache {
             state.last_batch
         };
         let has_passed = |state: &State, subtree| state.streams.get(subtree).is_none_or(|it| it.log.has_passed(last));
-        self.wait_until(|state| subtrees.iter().all(|subtree| has_passed(state, subtree))).await;
+        for subtree in subtrees {
+            let _waiting = self.client().session().begin_wait(*subtree);
+            self.wait_until(|state| has_passed(state, subtree)).await;
+        }
     }
 }

@@ -218,6 +218,7 @@ impl Cache {
             }
             subtree
         };
+        let _waiting = self.client().session().begin_wait(subtree);
         self.wait_until(|state| !state.streams.get(&subtree).is_some_and(is_open)).await;
         Some(())
     }

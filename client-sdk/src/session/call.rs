@@ -150,7 +150,7 @@ impl Call {
     /// Sends the operation until its outcome is known. The caller has to limit the time.
     pub async fn run(&mut self) -> crate::Result<CallResult> {
         let mut pause = MIN_RETRY_DELAY;
-        self.waiting = self.session.mon.as_ref().map(|mon| mon.waits().begin(Awaited::Subtree(ROOT_SUBTREE)));
+        self.waiting = self.session.begin_wait(ROOT_SUBTREE);
         loop {
             match self.attempt().await {
                 Attempt::Done(answer) => {

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pando_cluster_map::Subtree;
-use pando_mon_client::{MapWatch, MonClient};
+use pando_mon_client::{Awaited, MapWatch, MonClient, Waiting};
 use pando_osd_client::ObjectClient;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{CloseRequest, Operation, operation::Op};
@@ -187,6 +187,11 @@ impl Session {
         };
         let outcome = tokio::time::timeout(limit, echoing).await;
         outcome.unwrap_or_else(|_| Err(crate::Error::timeout(limit, false, None)))
+    }
+
+    /// Tells the mons that a request waits for the owner of a subtree, until the result is dropped (R59).
+    pub fn begin_wait(&self, subtree: SubtreeId) -> Option<Waiting> {
+        self.mon.as_ref().map(|mon| mon.waits().begin(Awaited::Subtree(subtree)))
     }
 
     /// Returns the number for a new handle.

@@ -57,7 +57,8 @@ impl LeaseService for LeaseStreams {
         let (events, outgoing) = mpsc::channel(MAX_QUEUED_EVENTS);
         let (stream, stop_guard) = (attach.stream, self.registry.lease_holders.subscribe());
         actor.send(AttachHolder { client, attach, events, stop_guard }).await.map_err(|_| not_served())?;
-        let forwarding = forward(incoming, actor, client, stream, Arc::clone(&self.log_bytes));
+        let forwarding =
+            forward(incoming, actor, client, stream, Arc::clone(&self.log_bytes), Arc::clone(&self.registry));
         let shutdown = self.registry.shutdown.clone();
         tokio::spawn(async move {
             tokio::select! {
@@ -76,10 +77,14 @@ async fn forward(
     client: ClientId,
     stream: u64,
     log_bytes: Arc<Semaphore>,
+    registry: Arc<SubtreeRegistry>,
 ) {
     // With this permit, logs that are stuck in one subtree do not stop the streams of others.
     let own = Arc::new(Semaphore::new(1));
     while let Ok(Some(LeaseRequest { request: Some(request) })) = incoming.message().await {
+        if matches!(request, Incoming::Renew(_)) {
+            registry.sessions.note_lease_message(client, registry.clock.boottime());
+        }
         let mut memory = None;
         if let Incoming::Log(log) = &request {
             if log.entries.len() > MAX_LOG_ENTRIES {

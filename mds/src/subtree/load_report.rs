@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_mds_core::Namespace;
+use pando_proto::ClientId;
 
 use super::reclaims::Reclaims;
 use crate::load::Gauge;
@@ -22,6 +23,11 @@ pub(super) struct LoadReport {
 impl LoadReport {
     pub fn new(gauge: Arc<Gauge>) -> Self {
         Self { gauge, heat_reported_at: Duration::ZERO, awaited_sessions: None }
+    }
+
+    /// Reports the holder of a lease for which operations have waited longest, and the beginning of that wait (R59).
+    pub fn awaits_holder(&self, holder: Option<(ClientId, Duration)>) {
+        self.gauge.awaits_holder(holder);
     }
 
     /// Reports a turn that began and ended at these times, and ran so many operations.

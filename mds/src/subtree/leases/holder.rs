@@ -24,6 +24,8 @@ pub(in crate::subtree) struct Leases {
     pub(super) active: BTreeSet<ClientId>,
     /// The id of the last recall.
     pub(super) last_recall: u64,
+    /// The time of the takeover.
+    restored_at: Duration,
     /// The time at which the running timer was started.
     pub(super) timer_started: Option<Duration>,
 }
@@ -91,7 +93,7 @@ pub(super) struct Log {
 impl Leases {
     /// Creates the state after a takeover, from the `w/` records.
     pub fn restore(records: Vec<(ShardId, ClientId, LogRecord)>, now: Duration) -> Self {
-        let mut leases = Self::default();
+        let mut leases = Self { restored_at: now, ..Self::default() };
         for (shard, client, record) in records {
             let holder = leases.holders.entry(client).or_default();
             holder.heard = now;
@@ -114,6 +116,13 @@ impl Leases {
         self.holders.iter().any(|(client, holder)| now < holder.shared_until && has_leases(client))
     }
 
+    /// Returns the holder for which operations have waited longest, and the beginning of that wait.
+    pub(super) fn oldest_wait(&self) -> Option<(ClientId, Duration)> {
+        let since_takeover = self.awaited.first().map(|client| (*client, self.restored_at));
+        let recalled = self.holders.iter().filter_map(|(client, holder)| Some((*client, holder.needed_since()?)));
+        recalled.chain(since_takeover).min_by_key(|(_, since)| *since)
+    }
+
     /// Queues an event for a client.
     pub(super) fn send(&mut self, client: ClientId, reads: Reads, event: Event) {
         if let Some(holder) = self.holders.get_mut(&client).filter(|holder| holder.events.is_some()) {
@@ -124,6 +133,11 @@ impl Leases {
 }
 
 impl Holder {
+    /// Returns the time since which something waits for an exclusive lease of the client.
+    pub fn needed_since(&self) -> Option<Duration> {
+        self.recalls.values().filter(|it| it.deadline.is_none()).filter_map(|it| it.needed_since).min()
+    }
+
     /// Returns the number of events that the client has not received yet.
     pub fn backlog(&self) -> usize {
         self.outbox.len() + self.events.as_ref().map_or(0, |events| events.max_capacity() - events.capacity())

@@ -226,6 +226,7 @@ impl Subtree {
         if !self.grants_leases() {
             self.recall_all_leases();
         }
+        self.load.awaits_holder(self.leases.oldest_wait());
         self.leases.table.forget_backoffs(now);
         self.namespace.set_lease_bytes(self.leases.table.bytes());
     }
@@ -239,8 +240,7 @@ impl Subtree {
         }
         let is_awaited = self.leases.awaited.contains(&client);
         let has_ended = !self.map.session_is_live(client);
-        let needed_since =
-            holder.recalls.values().filter(|it| it.deadline.is_none()).filter_map(|it| it.needed_since).min();
+        let needed_since = holder.needed_since();
         if needed_since.is_some_and(|since| now > since.max(holder.warned_at) + SLOW_RECALL_TIME) {
             holder.warned_at = now;
             tracing::warn!(%client, "operations wait for the changes of a client: check the OSDs, or evict the session");
