@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use pando_cluster_map::{Decision, TransactionId};
 use pando_metadata_pool::MetadataPool;
-use pando_mon_client::{ClusterStamp, MonClient, MoveOutcome};
+use pando_mon_client::{ClusterStamp, MapWatch, MonClient, MoveOutcome};
 use pando_osd_client::ObjectClient;
 use pando_proto::mds::namespace_service_client::NamespaceServiceClient;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
@@ -173,9 +174,13 @@ impl Objects for ObjectClient {
     }
 }
 
+/// Longest wait for a map that the mons have named.
+const MAP_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Calls to the mons on behalf of one incarnation of a rank.
 pub(crate) struct RankMons {
     pub client: MonClient,
+    pub map: MapWatch,
     pub rank: Rank,
     pub incarnation: u64,
 }
@@ -183,7 +188,13 @@ pub(crate) struct RankMons {
 impl Mons for RankMons {
     fn allocate_inos(&self, shard: ShardId, count: u64) -> Io<(Ino, u64)> {
         let (client, rank, incarnation) = (self.client.clone(), self.rank, self.incarnation);
-        Box::pin(async move { client.allocate_inos(shard, rank, incarnation, count).await })
+        let map = self.map.clone();
+        Box::pin(async move {
+            let (first, count, epoch) = client.allocate_inos(shard, rank, incarnation, count).await?;
+            // R57: commits name the rank's map. So the stores save the grant before the first inode from it.
+            map.wait_for(epoch, MAP_TIMEOUT).await?;
+            Ok((first, count))
+        })
     }
 
     fn usage(&self) -> Io<(u64, u64)> {

@@ -150,7 +150,7 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
             env.shutdown.clone(),
             links.clone(),
         )),
-        mons: Rc::new(RankMons { client: mons.clone(), rank, incarnation }),
+        mons: Rc::new(RankMons { client: mons.clone(), map: watch.clone(), rank, incarnation }),
         peers: Rc::new(RankPeers::new(Arc::clone(&env.net), &watch.current().cluster_id)),
     };
     let deps = RankDeps {

@@ -253,8 +253,8 @@ impl MonClient {
         self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
     }
 
-    /// Allocates a range of inode numbers of a shard for a rank's process (R20). Returns the first number and the
-    /// length, which may be less than `count`.
+    /// Allocates a range of inode numbers of a shard for a rank's process (R20). Returns the first number, the
+    /// length, which may be less than `count`, and the epoch of a map that has handed them out.
     ///
     /// Errors: `STALE_EPOCH` if the rank has a newer process.
     pub async fn allocate_inos(
@@ -263,7 +263,7 @@ impl MonClient {
         rank: Rank,
         incarnation: u64,
         count: u64,
-    ) -> Result<(Ino, u64), Error> {
+    ) -> Result<(Ino, u64, Epoch), Error> {
         let request =
             mon::AllocateInosRequest { shard: u32::from(shard.0), rank: rank.0, incarnation, count, nonce: nonce() };
         let call = |channel| {
@@ -277,7 +277,7 @@ impl MonClient {
         {
             return Err(Error::new(Reason::Internal, "the mon handed out a range of inos that makes no sense"));
         }
-        Ok((first, response.count))
+        Ok((first, response.count, Epoch(response.map_epoch)))
     }
 
     /// Reports that a joining OSD holds everything that the primary holds (R26).

@@ -267,9 +267,10 @@ impl ClusterService for Cluster {
             count: request.count,
             nonce: request.nonce.to_vec(),
         });
-        match self.propose(command).await?.value {
+        let result = self.propose(command).await?;
+        match result.value {
             CommandValue::Inos(first, count) => {
-                Ok(Response::new(mon::AllocateInosResponse { first_ino: first.0, count }))
+                Ok(Response::new(mon::AllocateInosResponse { first_ino: first.0, count, map_epoch: result.epoch.0 }))
             }
             _ => Err(unexpected().into()),
         }

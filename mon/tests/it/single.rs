@@ -18,7 +18,7 @@ async fn a_restart_keeps_the_state() {
     client.register_rank(rank(1)).await.unwrap();
     let (first, _) = client.register_client("one").await.unwrap();
     client.admin().set_setting("inline_limit", "1024").await.unwrap();
-    let (ino, _) = client.allocate_inos(ShardId(3), Rank(0), 1, 1000).await.unwrap();
+    let (ino, ..) = client.allocate_inos(ShardId(3), Rank(0), 1, 1000).await.unwrap();
     assert_eq!(ino, Ino::new(ShardId(3), 16).unwrap());
     let before = client.get_map(Epoch(0)).await.unwrap();
     mon.stop().await;
@@ -37,7 +37,7 @@ async fn a_restart_keeps_the_state() {
     assert_eq!(after.inline_limit(), 1024);
     let (second, map) = client.register_client("two").await.unwrap();
     assert!(second > first && map.session_is_live(first) && map.session_is_live(second));
-    let (next, _) = client.allocate_inos(ShardId(3), Rank(0), 1, 1).await.unwrap();
+    let (next, ..) = client.allocate_inos(ShardId(3), Rank(0), 1, 1).await.unwrap();
     assert_eq!(next.number(), ino.number() + 1000, "R20");
     mon.stop().await;
 }
