@@ -2,6 +2,7 @@
 
 mod bench;
 mod fsck;
+mod health;
 mod mount;
 mod old_command_lines;
 mod subtrees;

@@ -1,5 +1,7 @@
 //! Wrong options of daemons. A daemon must refuse them at once with exit code 2, and create nothing.
 
+use std::io::Write as _;
+use std::os::fd::AsRawFd as _;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -91,4 +93,23 @@ fn a_hangup_stops_a_daemon_cleanly() {
     mon.wait_for_line(AT_ONCE, |line| line.contains("serves on").then_some(())).expect("it serves");
     let signal = if ignores_hangups() { Signal::TERM } else { Signal::HUP };
     assert_eq!(mon.end_by(signal, AT_ONCE).expect("it ends").code(), Some(0));
+}
+
+/// The daemon is stuck in a write to its log, as on a disk that hangs.
+#[test]
+fn sigterm_ends_a_stuck_daemon() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags =
+        ["--listen", "127.0.0.1:0", "--data-dir", &dir.path().join("data").display().to_string()].map(str::to_owned);
+    create_cluster(&flags).expect("a new cluster");
+    let (_unread, log) = std::io::pipe().unwrap();
+    let mut command = Command::new(program("pando-mon").expect("it is built"));
+    command.args(&flags).env("RUST_LOG", "debug").stderr(log.try_clone().unwrap());
+    let mut mon = Process::spawn(&mut command).expect("it starts");
+    mon.wait_for_line(AT_ONCE, |line| line.contains("serves on").then_some(())).expect("it serves");
+    // A second opening of the pipe leaves that of the daemon blocking.
+    let mut filler = std::fs::File::options().write(true).open(format!("/proc/self/fd/{}", log.as_raw_fd())).unwrap();
+    rustix::io::ioctl_fionbio(&filler, true).unwrap();
+    while filler.write(b" ").is_ok() {}
+    assert_eq!(mon.end_by(Signal::TERM, Duration::from_secs(60)).expect("it ends").code(), Some(1));
 }
