@@ -19,6 +19,8 @@
 //! | `invariants` | conditions that hold after every command |
 //! | `settings` | names, defaults and ranges of settings |
 //! | `store` | URLs of external stores |
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 

@@ -13,6 +13,8 @@
 //! | `convert.rs` | attributes, flags and errors in the form of the kernel |
 //!
 //! Leases and write-back are in [`pando_client::Cache`].
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 #![forbid(unsafe_code)]
 
 mod attributes;

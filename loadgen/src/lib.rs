@@ -1,5 +1,7 @@
 //! Load generator for file systems: replays of recorded builds, small files, and limits of the machine.
 //! `loadgen/README.md` describes the commands and the reports.
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 

@@ -21,6 +21,8 @@
 //! stays on that thread (a hop to another costs more than most operations). A
 //! `LocalSet` on a current-thread runtime works too, but costs more CPU time: the
 //! runtime looks for network events each time before the `LocalSet` runs.
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 

@@ -6,6 +6,8 @@
 //! | `pool` | [`MetadataPool`]: the records as a rank uses them, also during a migration |
 //! | `migration` | the steps of `pando pool migrate` |
 //! | `copy` | the copy of one shard |
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 

@@ -2,6 +2,8 @@
 //!
 //! [`MonClient`] sends each call to the mon that answered last. If that mon names another leader, or does not answer,
 //! the next attempt goes to another mon. [`MapWatch`] always has the newest map that any mon has sent.
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 

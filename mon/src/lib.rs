@@ -19,6 +19,8 @@
 //! | `peers`, `addresses` | messages to the other mons, and the choice of their addresses |
 //! | `mon` | proposals and reads for the services, forwarded to the leader if needed |
 //! | `service/` | the gRPC services |
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 

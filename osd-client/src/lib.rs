@@ -1,5 +1,7 @@
 //! Clients of the OSDs. Records use one stream per OSD, objects use unary calls. The cluster map names the OSD of each
 //! call, and calls are repeated until their outcome is known.
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 

@@ -11,6 +11,8 @@
 //! | `services` | gRPC services for clients and other OSDs |
 //! | `links` | streams to other OSDs |
 //! | `wire` | conversion of messages between the core and protobuf |
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 

@@ -3,6 +3,8 @@
 //! The generated modules mirror the proto packages: [`mon`], [`mds`], [`osd`].
 //! [`ids`] holds the newtypes that the rest of Pando uses, [`error`] the one
 //! error type that crosses process borders.
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 

@@ -11,6 +11,8 @@
 //! | [`directory`] | data directories that survive a power failure |
 //! | [`log`] | log output of programs |
 //! | [`signals`] | signals that stop a daemon |
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 

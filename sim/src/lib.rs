@@ -14,6 +14,8 @@
 //! | `duplicates` | requests that arrive a second time, late |
 //! | [`model`], [`history`], `verify` | checks: file contents, linearizability, records and objects |
 //! | [`host_control`], `process`, `net`, [`disk`] | the simulated machine: freezes, clocks, connections, power cuts |
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 

@@ -6,6 +6,8 @@
 //! | `statements` | the statements for commits, fences and reads; keys and checksums |
 //! | `server` | the connections to one server, and the checks of that server |
 //! | `address` | the URL, passwords and TLS |
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 

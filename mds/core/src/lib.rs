@@ -20,6 +20,8 @@
 //! | `check` | contradictions between records, for `pando fsck` and the simulator |
 //!
 //! Access times change only when a client sets them. So a read never writes, and is answered at once.
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 

@@ -14,6 +14,8 @@
 //! | `access` | which sessions and tokens may use objects (R54, R55) |
 //! | `tombstones` | which tombstones are deleted next |
 //! | `cache` | bounded cache for fences and headers |
+//!
+//! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 
