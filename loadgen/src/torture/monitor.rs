@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pando_proto::Errno;
 
-use super::messages::{Event, Operation, WorkerId, client_name};
+use super::messages::{CLIENTS, Event, Operation, WorkerId, client_name};
 use crate::measure::Recorder;
 use crate::report::{Mismatch, Report};
 
@@ -60,6 +60,8 @@ struct Call {
 pub struct Monitor {
     stall_limit: Duration,
     running_calls: BTreeMap<WorkerId, Call>,
+    /// Each client has begun so many writes.
+    write_counts: [u64; CLIENTS],
     impacts: Vec<ImpactPeriod>,
     /// `pando status` named a problem, or got no answer, at this time at the latest.
     last_unhealthy: Duration,
@@ -79,6 +81,7 @@ impl Monitor {
         Self {
             stall_limit,
             running_calls: BTreeMap::new(),
+            write_counts: [0; CLIENTS],
             impacts: Vec::new(),
             last_unhealthy: Duration::ZERO,
             latencies: Recorder::default(),
@@ -99,6 +102,11 @@ impl Monitor {
     /// Returns the number of orders that the clients have carried out.
     pub fn done_orders(&self) -> usize {
         self.done_orders
+    }
+
+    /// Returns the number of writes that a client has begun.
+    pub fn write_count(&self, client: usize) -> u64 {
+        self.write_counts[client]
     }
 
     /// Records a failed check. A check that concerns no client has the client 0.
@@ -134,6 +142,9 @@ impl Monitor {
     pub fn handle_event(&mut self, now: Duration, event: Event) {
         match event {
             Event::CallBegan { worker, operation, path } => {
+                if operation == Operation::Write {
+                    self.write_counts[worker.client] += 1;
+                }
                 self.running_calls.insert(worker, Call { operation, path, start: now, is_overdue: false });
             }
             Event::CallReturned { worker } => {

@@ -24,7 +24,8 @@ use crate::report::Report;
 /// Longest time from the end of a fault until all copies are complete, and `pando status` names no problem.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 const FSCK_TIMEOUT: Duration = Duration::from_secs(120);
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_WAIT_FOR_WRITE: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const STATUS_INTERVAL: Duration = Duration::from_millis(700);
 
 /// Reason why a run ends early.
@@ -148,9 +149,19 @@ impl<'a> Run<'a> {
                 break;
             }
             self.wait_until(|run| run.shared.now() >= start)?;
+            if let Fault::CutOff(client) | Fault::PauseMount(client) = planned.fault {
+                self.wait_for_write(client)?;
+            }
             self.cause_fault(planned.fault, planned.duration.min(end - start))?;
         }
         self.wait_until(|run| run.shared.now() >= end)
+    }
+
+    /// Waits until a client writes, so that a fault meets unsent changes. The wait ends earlier if the client is idle.
+    fn wait_for_write(&self, client: usize) -> Result<(), Abort> {
+        let count_before = self.shared.lock().write_count(client);
+        let deadline = self.shared.now() + MAX_WAIT_FOR_WRITE;
+        self.wait_until(|run| run.shared.lock().write_count(client) > count_before || run.shared.now() > deadline)
     }
 
     /// Causes a fault, ends it, and waits until the cluster has recovered. So the next fault meets all copies.

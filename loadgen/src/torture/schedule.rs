@@ -136,6 +136,8 @@ impl Schedule {
                 let left_bytes = LEFT_BYTES[choice as usize % LEFT_BYTES.len()];
                 Fault::DiskFull { osd: self.choose_daemons(1, is_osd)[0], left_bytes }
             }
+            // Mounts are chosen more often, because only they have unsent changes.
+            (FaultKind::CutOff, choice @ 0..4) => Fault::CutOff(choice as usize % MOUNTS),
             (FaultKind::CutOff, choice) => Fault::CutOff(choice as usize % CLIENTS),
             (FaultKind::BusyCpu, _) => Fault::BusyCpu,
         }
