@@ -224,10 +224,8 @@ impl Session for PosixSession {
     }
 
     async fn close(&mut self, handle: OwnedFd) -> Outcome<()> {
-        // close(2) reports errors of earlier writes only on some network file systems, and not after fsync. The checks
-        // of later reads find lost writes.
-        drop(handle);
-        Ok(())
+        // A network file system may report lost writes only here (R42). Dropping the handle would ignore that error.
+        nix::unistd::close(handle).map_err(|errno| Errno::from_raw_os_error(errno as i32).into())
     }
 
     async fn read_at(&mut self, handle: &mut OwnedFd, offset: u64, count: u64) -> Outcome<&[u8]> {

@@ -2,12 +2,12 @@
 //!
 //! The monitor does no I/O. All times are arguments, and count from the start of the load.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pando_proto::Errno;
 
-use super::messages::{CLIENTS, Event, Operation, WorkerId, client_name};
+use super::messages::{CLIENTS, Event, MOUNTS, Operation, WorkerId, client_name};
 use crate::measure::Recorder;
 use crate::report::{Mismatch, Report};
 
@@ -63,6 +63,8 @@ pub struct Monitor {
     /// Each client has begun so many writes.
     write_counts: [u64; CLIENTS],
     impacts: Vec<ImpactPeriod>,
+    /// A fault may have made a mount lose changes with an errno. The mount has reported that for these paths since.
+    reported_losses: BTreeMap<(usize, i32), BTreeSet<String>>,
     /// `pando status` named a problem, or got no answer, at this time at the latest.
     last_unhealthy: Duration,
     latencies: Recorder,
@@ -83,6 +85,7 @@ impl Monitor {
             running_calls: BTreeMap::new(),
             write_counts: [0; CLIENTS],
             impacts: Vec::new(),
+            reported_losses: BTreeMap::new(),
             last_unhealthy: Duration::ZERO,
             latencies: Recorder::default(),
             mismatches: Vec::new(),
@@ -123,6 +126,13 @@ impl Monitor {
         if self.impacts.len() == MAX_KEPT_IMPACTS {
             self.impacts.remove(0);
         }
+        for mount in 0..MOUNTS {
+            if impact.isolates(mount) {
+                self.reported_losses.insert((mount, Errno::EIO.0), BTreeSet::new());
+            } else if impact == Impact::NoSpace {
+                self.reported_losses.insert((mount, Errno::ENOSPC.0), BTreeSet::new());
+            }
+        }
         self.impacts.push(ImpactPeriod { impact, end: Duration::MAX });
     }
 
@@ -152,7 +162,7 @@ impl Monitor {
             }
             Event::CallFailed { worker, errno, message } => {
                 let Some(call) = self.end_call(now, worker) else { return };
-                if self.accepts_error(now, worker.client, call.operation, Errno(errno)) {
+                if self.accepts_error(now, worker.client, &call, Errno(errno)) {
                     self.accepted_errors += 1;
                 } else {
                     self.fail(now, worker.client, &describe(worker, &call), "success", message);
@@ -178,12 +188,20 @@ impl Monitor {
         Some(call)
     }
 
-    fn accepts_error(&self, now: Duration, client: usize, operation: Operation, errno: Errno) -> bool {
-        if errno == Errno::ENOSPC {
+    fn accepts_error(&mut self, now: Duration, client: usize, call: &Call, errno: Errno) -> bool {
+        let is_during_fault = if errno == Errno::ENOSPC {
             let was_full = self.time_since(now, |impact| impact == Impact::NoSpace) <= SPACE_RETURN_TIME;
-            return was_full && operation.needs_space();
+            was_full && call.operation.needs_space()
+        } else {
+            self.time_since(now, |impact| impact.isolates(client)) <= self.stall_limit
+        };
+        if is_during_fault {
+            return true;
         }
-        self.time_since(now, |impact| impact.isolates(client)) <= self.stall_limit
+        // R42: each file reports its lost changes once, at its next use. That may be much later.
+        let Some(reported) = self.reported_losses.get_mut(&(client, errno.0)) else { return false };
+        let reports_losses = matches!(call.operation, Operation::Sync | Operation::Close | Operation::Rename);
+        reports_losses && reported.insert(call.path.clone())
     }
 
     /// Fails for each call that has waited too long while its client could reach enough copies.

@@ -137,6 +137,7 @@ impl<'a> Run<'a> {
                 }
             }
         }
+        self.shared.log("all processes are killed now, so further calls fail");
         Ok(report)
     }
 

@@ -60,6 +60,20 @@ fn an_error_needs_a_fault_that_explains_it() {
 }
 
 #[test]
+fn a_mount_may_report_a_loss_late_but_only_once() {
+    for (impact, Errno(errno)) in [(Impact::CutOff(1), Errno::EIO), (Impact::NoSpace, Errno::ENOSPC)] {
+        let mut monitor = waiting(Operation::Sync, Some(impact));
+        monitor.end_impact(at(100));
+        for (second, is_accepted) in [(500, true), (600, false)] {
+            let close = Event::CallBegan { worker: WORKER, operation: Operation::Close, path: "f".into() };
+            monitor.handle_event(at(second), close);
+            monitor.handle_event(at(second), Event::CallFailed { worker: WORKER, errno, message: String::new() });
+            assert_eq!(monitor.has_failed(), !is_accepted, "{impact:?}");
+        }
+    }
+}
+
+#[test]
 fn only_a_paused_mount_may_read_wrong_bytes() {
     for (impact, is_accepted) in [(Impact::Paused(1), true), (Impact::Paused(0), false), (Impact::CutOff(1), false)] {
         let mut monitor = waiting(Operation::Read, Some(impact));
