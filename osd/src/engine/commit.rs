@@ -24,6 +24,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use self::in_place::LoneCommits;
 use super::read_pool::ReadCounter;
 use super::{Engine, EngineError, Transaction};
+use crate::saved_map::SAVED_MAP_PG;
 
 mod in_place;
 mod run;
@@ -364,7 +365,8 @@ fn admit(queue: &mut Queue, limits: &Limits, pg: PgId) -> Result<(), CommitError
     // On a full disk, the primaries limit the queue, because they accept few writes.
     let full = queue.waiting.len() >= limits.queue_transactions.saturating_mul(OVERCOMMIT_FACTOR)
         || queue.bytes >= limits.queue_bytes.saturating_mul(OVERCOMMIT_FACTOR);
-    if full && !queue.is_full {
+    // Later commits of all placement groups rely on a saved map (R57).
+    if full && !queue.is_full && pg != SAVED_MAP_PG {
         queue.overflowed.insert(pg);
     }
     if queue.overflowed.contains(&pg) { Err(CommitError::Busy) } else { Ok(()) }

@@ -192,10 +192,10 @@ impl Engine for LoggedEngine {
     }
 
     fn needs_reopening(&self) -> bool {
-        self.shared.tree.needs_reopening()
+        !self.shared.has_final_error() && self.shared.tree.needs_reopening()
     }
 
     fn frees_space_by_reopening(&self) -> bool {
-        self.shared.tree.frees_space_by_reopening()
+        !self.shared.has_final_error() && self.shared.tree.frees_space_by_reopening()
     }
 }

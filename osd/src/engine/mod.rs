@@ -103,8 +103,9 @@ pub enum EngineError {
     /// The disk is full. The caller may repeat the same commit, which was applied completely or not at all.
     #[error("the disk of the data directory is full: free some space on it")]
     Full,
-    /// The OSD has closed the database in the bucket while the call waited. A commit may have been applied.
-    #[error("the database in the bucket was closed")]
+    /// The OSD has closed the database in the bucket while the call waited, so a commit may have been applied. Or a read
+    /// has found the engine closed, because its disk is too full to open it again.
+    #[error("the storage engine is closed at the moment")]
     Closed,
     /// The request exceeds the limits of the disk format ([`format`](mod@format)). Nothing was done.
     #[error("refused {0}")]

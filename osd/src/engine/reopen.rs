@@ -48,6 +48,8 @@ struct EngineSlot {
 struct LastCommits {
     /// The last commit failed because the disk was full.
     is_full: bool,
+    /// A commit has failed for good. A new handle could take its unsynced bytes in the page cache for durable.
+    has_io_error: bool,
     /// Writes that have failed in a row although the disk had space.
     failures: u32,
 }
@@ -65,17 +67,7 @@ impl ReopeningEngine {
     }
 
     fn with<T>(&self, call: impl FnOnce(&dyn Engine) -> Result<T, EngineError>) -> Result<T, EngineError> {
-        self.slot.read().as_deref().map_or(Err(EngineError::Full), call)
-    }
-
-    /// Returns whether a write has failed for another reason than a full disk.
-    fn has_failed_with_space(&self) -> bool {
-        let has_space =
-            |usage: Usage| usage.free_bytes() > usage.needed_bytes + usage.total_bytes / AMPLE_SPACE_DIVISOR;
-        self.slot
-            .read()
-            .as_deref()
-            .is_some_and(|engine| engine.needs_reopening() && engine.usage().is_ok_and(has_space))
+        self.slot.read().as_deref().map_or(Err(EngineError::Closed), call)
     }
 }
 
@@ -101,6 +93,13 @@ impl EngineSlot {
 
     fn should_reopen(&self) -> bool {
         self.read().as_deref().is_none_or(|engine| engine.needs_reopening() || engine.frees_space_by_reopening())
+    }
+
+    /// Returns whether a write has failed for another reason than a full disk.
+    fn has_failed_with_space(&self) -> bool {
+        let has_space =
+            |usage: Usage| usage.free_bytes() > usage.needed_bytes + usage.total_bytes / AMPLE_SPACE_DIVISOR;
+        self.read().as_deref().is_some_and(|engine| engine.needs_reopening() && engine.usage().is_ok_and(has_space))
     }
 
     fn reopen(&self) -> Result<(), EngineError> {
@@ -130,6 +129,10 @@ fn run(slot: &EngineSlot, stopped: &mpsc::Receiver<()>) {
         if commits.is_full || !slot.should_reopen() {
             continue;
         }
+        // Other failures than a full disk must reach the next commit, which counts them or ends the OSD (R46).
+        if commits.has_io_error || slot.has_failed_with_space() {
+            continue;
+        }
         let began = Instant::now();
         if let Err(error) = slot.reopen() {
             tracing::warn!(%error, "the storage engine is closed: the OSD tries again to open it");
@@ -144,11 +147,12 @@ impl Engine for ReopeningEngine {
         if commits.is_full && self.slot.should_reopen() {
             self.slot.reopen()?;
         }
-        let outcome = self.with(|engine| engine.commit(transactions));
+        let outcome = self.slot.read().as_deref().map_or(Err(EngineError::Full), |engine| engine.commit(transactions));
+        commits.has_io_error |= matches!(outcome, Err(EngineError::Io(_)));
         commits.is_full = outcome == Err(EngineError::Full);
         if outcome.is_ok() {
             commits.failures = 0;
-        } else if commits.is_full && self.has_failed_with_space() {
+        } else if commits.is_full && self.slot.has_failed_with_space() {
             commits.failures += 1;
             if commits.failures > MAX_FAILURES {
                 let text = "writes fail although the disk has space: look at the disk and at the kernel's log";

@@ -239,6 +239,19 @@ async fn a_full_queue_delays_callers_and_then_refuses_transactions() {
 }
 
 #[tokio::test]
+async fn r57_a_full_queue_still_takes_the_saved_map() {
+    let (commit, _, gate) = gated(Limits { queue_transactions: 2, ..Limits::default() });
+    let _first = commit.submit(numbered(0));
+    gate.asked(1).await;
+    let _waiting: Vec<_> = (1..=9).map(|number| commit.submit(numbered(number))).collect();
+    let mut map = numbered(10);
+    map.pg = pando_proto::PgId { pool: pando_proto::PoolId(0), index: 0 };
+    let saving = commit.submit(map);
+    gate.allow(10);
+    assert_eq!(timeout(DEADLINE, saving).await.unwrap(), Ok(()));
+}
+
+#[tokio::test]
 async fn waiting_transactions_are_committed_before_the_end() {
     let (commit, engine, gate) = gated(Limits::default());
     let first = commit.submit(numbered(0));

@@ -189,8 +189,9 @@ impl<'s> Collection<'s> {
             if (self.is_stopping)() || began.elapsed() > REWRITE_TIME {
                 return Ok(!has_rewritten);
             }
-            let Some(bytes) = rewrite::range_cost(keyspace, &range, self.garbage_divisor)? else { continue };
-            if bytes <= MAX_REWRITE_BYTES && self.claim(bytes * REWRITE_COPIES)? {
+            let gives_up = |bytes| bytes > MAX_REWRITE_BYTES || (self.is_stopping)();
+            let Some(bytes) = rewrite::range_cost(keyspace, &range, self.garbage_divisor, gives_up)? else { continue };
+            if self.claim(bytes * REWRITE_COPIES)? {
                 rewrite::rewrite_range(self.store, keyspace, &range)?;
                 self.flush()?;
                 has_rewritten = true;

@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 
 use fjall::{AbstractTree as _, Keyspace, PersistMode, UserKey};
 use lsm_tree::{InternalValue, KeyRange, Table, ValueType};
@@ -54,32 +55,36 @@ pub(super) fn ranges_with_deletes(keyspace: &Keyspace) -> Result<Vec<KeyRange>, 
 }
 
 /// Passes all entries of a key range in all tables to `visit`, newer tables first. The flag says whether the table lies
-/// completely within the range.
+/// completely within the range. Returns false if `visit` has ended the walk.
 fn visit_range(
     keyspace: &Keyspace,
     range: &KeyRange,
-    mut visit: impl FnMut(InternalValue, bool),
-) -> Result<(), EngineError> {
+    mut visit: impl FnMut(InternalValue, bool) -> ControlFlow<()>,
+) -> Result<bool, EngineError> {
     let version = keyspace.tree.current_version();
     for table in version.iter_tables().filter(|table| table.metadata.key_range.overlaps_with_key_range(range)) {
         let is_within = range.contains_range(&table.metadata.key_range);
         for entry in table.range(range.min().clone()..=range.max().clone()) {
-            visit(entry.map_err(tree_error)?, is_within);
+            if visit(entry.map_err(tree_error)?, is_within).is_break() {
+                return Ok(false);
+            }
         }
     }
-    Ok(())
+    Ok(true)
 }
 
-/// Returns the bytes that a rewrite of this range writes, or `None` if it frees less than one part in `garbage_divisor`.
+/// Returns the bytes that a rewrite of this range writes. `None` if it frees less than one part in `garbage_divisor`, or
+/// if `gives_up` returns true for the bytes so far.
 pub(super) fn range_cost(
     keyspace: &Keyspace,
     range: &KeyRange,
     garbage_divisor: u64,
+    gives_up: impl Fn(u64) -> bool,
 ) -> Result<Option<u64>, EngineError> {
     let mut seen = BTreeSet::new();
     let mut written_bytes = 0;
     let mut garbage_bytes = 0;
-    visit_range(keyspace, range, |entry, is_within| {
+    let is_complete = visit_range(keyspace, range, |entry, is_within| {
         // A copy, because the key would keep its whole block in memory.
         let is_newest = seen.insert(entry.key.user_key.to_vec());
         if is_newest {
@@ -87,9 +92,10 @@ pub(super) fn range_cost(
         } else if is_within {
             garbage_bytes += entry.value.len() as u64;
         }
+        if gives_up(written_bytes) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     let is_worth_it = garbage_bytes >= MIN_GARBAGE_BYTES.max((written_bytes + garbage_bytes) / garbage_divisor);
-    Ok(is_worth_it.then_some(written_bytes))
+    Ok((is_complete && is_worth_it).then_some(written_bytes))
 }
 
 /// Commits the current state of each key of a range again, and deletes all tables within the range. The keyspace must
@@ -106,6 +112,7 @@ pub(super) fn rewrite_range(store: &Store, keyspace: &Keyspace, range: &KeyRange
         if !entry.key.is_tombstone() {
             keys.insert(UserKey::from(&entry.key.user_key[..]));
         }
+        ControlFlow::Continue(())
     })?;
     commit_again(store, keyspace, keys)?;
     drop(commits);

@@ -94,6 +94,11 @@ impl Shared {
         }
     }
 
+    /// Returns whether a write into the tree has failed for good. The engine must not be opened again then.
+    pub fn has_final_error(&self) -> bool {
+        self.progress().error.as_ref().is_some_and(|error| *error != EngineError::Full)
+    }
+
     /// Returns whether the thread has work.
     pub fn is_flushing(&self) -> bool {
         self.progress().has_work()
