@@ -11,6 +11,7 @@ use pando_proto::mon::{
 };
 use pando_proto::{ClientId, Epoch, Error, Ino, MAX_MESSAGE_BYTES, OsdId, PgId, Rank, Reason, ShardId, SubtreeId};
 use pando_rpc::Net;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::targets::{MonChannel, Targets};
@@ -52,6 +53,8 @@ struct Inner {
     /// The newest map that the watch has received. `None` without a watch. A lease that was granted under a newer map
     /// does not count yet (R13).
     seen_map: Mutex<Option<MapVersion>>,
+    /// The signal that the leader has a map which the watch has not received in time.
+    late_map: Notify,
 }
 
 pub(crate) fn service(channel: MonChannel) -> ClusterServiceClient<MonChannel> {
@@ -71,6 +74,7 @@ impl MonClient {
             links,
             store: Default::default(),
             seen_map: Mutex::default(),
+            late_map: Notify::new(),
         })))
     }
 
@@ -126,6 +130,10 @@ impl MonClient {
         if seen.is_none_or(|seen| seen.epoch < map.epoch) {
             *seen = Some(map.version());
         }
+    }
+
+    pub(crate) fn late_map(&self) -> &Notify {
+        &self.0.late_map
     }
 
     pub(crate) fn seen_map(&self) -> Option<MapVersion> {

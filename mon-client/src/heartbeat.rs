@@ -230,7 +230,11 @@ impl HeartbeatTask {
     async fn wait_for_map(&self, epoch: u64, sent: Duration, granted: Duration) -> Result<(), Error> {
         let is_outdated = |newest_epoch: u64| newest_epoch != 0 && newest_epoch < epoch;
         while is_outdated(self.client.newest_epoch()) {
-            if self.env.clock.boottime().saturating_sub(sent) >= granted / 2 {
+            let waited = self.env.clock.boottime().saturating_sub(sent);
+            if waited >= granted / 4 {
+                self.client.late_map().notify_waiters();
+            }
+            if waited >= granted / 2 {
                 let message = "the map of the time of the grant has not come";
                 return Err(Error::new(Reason::Unavailable, message).retry_after(MAP_CHECK_INTERVAL));
             }

@@ -112,6 +112,7 @@ async fn follow(client: MonClient, sender: watch::Sender<Arc<ClusterMap>>) -> Op
         let ended = tokio::select! {
             ended = one_stream(&client, &address, channel, &sender) => ended,
             () = sender.closed() => return None,
+            () = falls_behind(&client, &address) => Ok(()),
         };
         if sender.borrow().epoch > before {
             backoff = BACKOFF_MIN;
@@ -134,6 +135,17 @@ async fn follow(client: MonClient, sender: watch::Sender<Arc<ClusterMap>>) -> Op
         }
         tokio::time::sleep(backoff).await;
         backoff = (backoff * 2).min(BACKOFF_MAX);
+    }
+}
+
+/// Waits until a map is late, while heartbeats go to another mon than this one. A mon that has left the group keeps its
+/// streams open, but gets no more maps.
+async fn falls_behind(client: &MonClient, address: &str) {
+    loop {
+        client.late_map().notified().await;
+        if client.targets().current().0 != address {
+            return;
+        }
     }
 }
 

@@ -120,9 +120,12 @@ impl Node {
         self.map.mons.get(&mon).map(|mon| mon.raft_id).filter(|raft_id| *raft_id != INVALID_ID)
     }
 
-    /// The number of the leading mon. 0 if there is no leader.
+    /// The number of the leading mon. 0 if there is no leader, or if this mon was removed and hears of none any more.
     pub(super) fn leader(&self) -> u64 {
         let raft = &self.raw.raft;
+        if self.map.exists() && self.map.mon_with_raft_id(raft.id).is_none() {
+            return 0;
+        }
         if raft.state == StateRole::Leader { self.id } else { self.mon_of(raft.leader_id).unwrap_or(0) }
     }
 

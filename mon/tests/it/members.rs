@@ -3,7 +3,8 @@
 use pando_mon::Config;
 use pando_proto::mon::RegisterRankRequest;
 use pando_proto::mon::cluster_service_client::ClusterServiceClient;
-use pando_proto::{Error, Reason};
+use pando_proto::{Epoch, Error, Reason};
+use pando_rpc::Shutdown;
 
 use crate::support::*;
 
@@ -56,6 +57,24 @@ async fn three_mons_become_one_but_never_lose_their_majority() {
     group.start_mon(last).await;
     let (_, map) = within(group.client().register_client("with one mon")).await.unwrap();
     assert!(map.mons.keys().eq([&last]));
+    group.stop().await;
+}
+
+#[tokio::test]
+async fn a_watch_leaves_a_removed_mon_that_still_runs() {
+    let group = Group::start(1000).await;
+    let admin = group.client().admin();
+    let leader = admin.status().await.unwrap().leader_id;
+    let follower = if leader == 1 { 2 } else { 1 };
+    // The first call of this client is the watch, so it goes to the follower.
+    let (first, stop) = (group.client().get_map(Epoch(0)).await.unwrap(), Shutdown::default());
+    let mut maps = group.mons[&follower].client().watch(first, stop.clone());
+    let (session, _) = within(group.client().register_client("before")).await.unwrap();
+    map_when(&mut maps, |map| map.session_is_live(session)).await;
+    admin.remove_mon(follower).await.unwrap();
+    let (session, _) = within(group.mons[&leader].client().register_client("after")).await.unwrap();
+    map_when(&mut maps, |map| map.session_is_live(session)).await;
+    stop.stop();
     group.stop().await;
 }
 
