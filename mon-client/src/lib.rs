@@ -24,7 +24,7 @@ pub use client::{MonClient, MoveOutcome};
 pub use heartbeat::{OsdReport, RankReport};
 pub use links::OsdLinks;
 pub use stamp::ClusterStamp;
-pub use waits::{Awaited, MAX_REPORTED_WAITS, Waiting, Waits};
+pub use waits::{Awaited, MAX_REPORTED_WAITS, MIN_REPORTED_WAIT, Waiting, Waits};
 pub use watch::MapWatch;
 
 /// The version of this program, as daemons and clients report it to the mons (R56).

@@ -9,7 +9,7 @@ use pando_proto::{ClientId, PgId, PoolId, SubtreeId};
 use tokio::time::Instant;
 
 /// Shorter waits are not reported.
-const MIN_REPORTED_WAIT: Duration = Duration::from_secs(1);
+pub const MIN_REPORTED_WAIT: Duration = Duration::from_secs(1);
 /// Largest number of waits in one report. The oldest ones are reported.
 pub const MAX_REPORTED_WAITS: usize = 16;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pando_cluster_map::reachability::Reporter;
 use pando_cluster_map::{ClusterMap, PgState};
-use pando_mon_client::{Awaited, Daemon, MAX_REPORTED_WAITS};
+use pando_mon_client::{Awaited, Daemon, MAX_REPORTED_WAITS, MIN_REPORTED_WAIT};
 use pando_proto::{OsdId, Rank, mon};
 
 /// A daemon without progress for this time is stalled. Its lease ends about 2 s later.
@@ -56,6 +56,8 @@ struct Suspension {
 pub(crate) struct Progress {
     reports: BTreeMap<Reporter, Report>,
     suspensions: BTreeMap<Daemon, Suspension>,
+    /// For each rank for which a client waits: the first and the last heartbeat in this state.
+    awaited_ranks: BTreeMap<Rank, (Duration, Duration)>,
 }
 
 impl Progress {
@@ -71,6 +73,7 @@ impl Progress {
     /// Forgets old reports and stalls.
     pub(crate) fn expire(&mut self, now: Duration) {
         self.reports.retain(|_, report| now.saturating_sub(report.at) < REPORT_TTL);
+        self.awaited_ranks.retain(|_, (_, last)| now.saturating_sub(*last) < REPORT_TTL);
         self.suspensions.retain(|_, suspension| now.saturating_sub(suspension.stalled_at) < STALL_MEMORY);
     }
 
@@ -100,7 +103,7 @@ impl Progress {
             // The lease stays withheld while the disk hangs, also when the OSD has left all placement groups.
             Daemon::Osd(osd) if is_suspended => self.disk_wait(osd).is_some_and(|wait| wait >= STALL_TIMEOUT),
             Daemon::Osd(osd) => self.is_osd_stalled(osd, map),
-            Daemon::Rank(rank) => client_silence >= STALL_TIMEOUT && self.is_rank_awaited(rank, now, map),
+            Daemon::Rank(rank) => self.is_rank_stalled(rank, client_silence, now, map),
         };
         if is_stalled {
             self.suspend(daemon, now);
@@ -157,19 +160,27 @@ impl Progress {
         })
     }
 
-    /// True if a client has long waited for a subtree of the rank, and another rank could take over.
-    fn is_rank_awaited(&self, rank: Rank, now: Duration, map: &ClusterMap) -> bool {
+    /// True if a client has long waited for a rank that hears no client, and another rank could take over.
+    fn is_rank_stalled(&mut self, rank: Rank, client_silence: Duration, now: Duration, map: &ClusterMap) -> bool {
         let is_owned = |wait: &ReportedWait| match wait.awaited {
             Awaited::Subtree(subtree) => {
                 map.successor(subtree).and_then(|id| map.owner(id)).is_some_and(|(owner, _)| owner == rank)
             }
             _ => false,
         };
+        let Some(longest) = self.waits().filter(is_owned).map(|wait| wait.age).max() else {
+            self.awaited_ranks.remove(&rank);
+            return false;
+        };
+        // A wait keeps its age when the subtree gets another owner, which must get the full time too.
+        let (first, last) = self.awaited_ranks.entry(rank).or_insert((now, now));
+        *last = now;
+        let own_wait = longest.min(now.saturating_sub(*first) + MIN_REPORTED_WAIT);
         let can_take_over = |other: &Rank| *other != rank && !self.is_suspended(Daemon::Rank(*other), now);
         let has_successor = map.ranks.iter().any(|(other, info)| info.up && can_take_over(other));
         // A rank that waits for others may have stopped reading from its clients.
         let is_blocked = self.waits().any(|wait| wait.reporter == Reporter::Rank(rank));
-        has_successor && !is_blocked && self.waits().any(|wait| wait.age >= STALL_TIMEOUT && is_owned(&wait))
+        has_successor && !is_blocked && own_wait.min(client_silence) >= STALL_TIMEOUT
     }
 }
 

@@ -1,3 +1,5 @@
+use std::ops::Range;
+
 use pando_cluster_map::{Osd, Pg, Pool, RankInfo, Subtree};
 use pando_proto::ids::{DATA_POOL, ROOT_SUBTREE};
 use pando_proto::{ClientId, PgId};
@@ -66,21 +68,35 @@ fn r59_an_osd_on_probation_returns_at_once_if_it_is_needed() {
     assert_eq!(beat(&mut progress, &map, 101, [0, 0, 0]), [0; 0]);
 }
 
+/// A client waits for the root from the first to the last of these seconds. Returns the first one in which the rank gets
+/// no lease.
+fn first_refusal(progress: &mut Progress, map: &ClusterMap, rank: u32, silence: u64, times: Range<u64>) -> Option<u64> {
+    times.into_iter().find(|now| {
+        let wait = Awaited::Subtree(ROOT_SUBTREE).to_proto(seconds(now - 100));
+        progress.expire(seconds(*now));
+        progress.report(Reporter::Client(ClientId(9)), &[wait], seconds(*now));
+        progress.withholds_lease(Daemon::Rank(Rank(rank)), seconds(silence), seconds(*now), map)
+    })
+}
+
 #[test]
 fn r59_a_rank_loses_its_lease_only_if_clients_wait_and_none_reaches_it() {
+    let mut map = cluster();
+    let refusal =
+        |map: &ClusterMap, rank, silence| first_refusal(&mut Progress::default(), map, rank, silence, 101..130);
+    assert!(!Progress::default().withholds_lease(Daemon::Rank(Rank(0)), seconds(50), seconds(100), &map), "idle");
+    assert_eq!(refusal(&map, 0, 1), None, "other clients reach the rank");
+    assert_eq!(refusal(&map, 1, 50), None, "the client waits for another rank");
+    assert_eq!(refusal(&map, 0, 50), Some(108));
+    map.ranks.remove(&Rank(1));
+    assert_eq!(refusal(&map, 0, 50), None, "the last rank stays");
+}
+
+#[test]
+fn r59_a_new_owner_is_not_blamed_for_the_wait_before_it() {
     let (mut progress, mut map) = (Progress::default(), cluster());
-    let withholds = |progress: &mut Progress, rank, silence, map: &ClusterMap| {
-        progress.withholds_lease(Daemon::Rank(Rank(rank)), seconds(silence), seconds(100), map)
-    };
-    assert!(!withholds(&mut progress, 0, 50, &map), "no client needs the rank");
-    progress.report(
-        Reporter::Client(ClientId(9)),
-        &[Awaited::Subtree(ROOT_SUBTREE).to_proto(seconds(8))],
-        seconds(100),
-    );
-    assert!(!withholds(&mut progress, 0, 1, &map), "other clients reach the rank");
-    assert!(!withholds(&mut progress, 1, 50, &map), "the client waits for another rank");
-    assert!(withholds(&mut progress, 0, 8, &map));
+    map.ranks.insert(Rank(2), RankInfo { up: true, ..RankInfo::default() });
+    assert_eq!(first_refusal(&mut progress, &map, 0, 50, 101..130), Some(108));
     map.subtrees.insert(ROOT_SUBTREE, Subtree { owner: Rank(1), ..Subtree::default() });
-    assert!(!withholds(&mut progress, 1, 50, &map), "the last rank stays");
+    assert_eq!(first_refusal(&mut progress, &map, 1, 50, 110..130), Some(117));
 }
