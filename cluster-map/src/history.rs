@@ -55,8 +55,8 @@ impl ClusterMap {
         }
         let message = if seen.epoch < self.history.recovered_at {
             format!(
-                "{holder} has seen a cluster map (epoch {}) that the recovery of the mons did not get: empty its data \
-                 directory, or run `pando-mon --recover` again with all OSDs",
+                "{holder} has seen a cluster map (epoch {}) that the recovery of the mons did not get, so its data do \
+                 not fit the cluster any more: empty its data directory",
                 seen.epoch
             )
         } else {

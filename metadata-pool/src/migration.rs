@@ -14,7 +14,7 @@ use pando_rpc::{Net, Shutdown};
 use tokio::time::{Instant, sleep};
 
 use crate::copy::ShardCopy;
-use crate::{RecordStore, connect_database};
+use crate::{RecordStore, connect_database, saved_map};
 
 /// Time without a renewal after which the ranks end a migration.
 pub(crate) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -94,6 +94,7 @@ impl Migration {
         }
         let database = connect_database(&stores.database, &self.map.current()).await?;
         if url.is_some() {
+            saved_map::replace(&database, &self.map.current()).await?;
             self.set(&mut stores).await?;
             self.wait_for_reports(stores.version, true, |status| status.database_reports).await?;
         }

@@ -10,6 +10,8 @@ use pando_proto::{Epoch, Error};
 use pando_sql_records::Database;
 use tokio::sync::watch;
 
+use crate::RecordStore;
+
 /// Pause before the next comparison of the maps, after one has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -60,6 +62,12 @@ pub(crate) async fn keep(
         allow();
         map = maps.changed().await;
     }
+}
+
+/// Saves a map in a database that has no current records. An older map from an earlier use would lock the ranks out,
+/// once the history has forgotten its era.
+pub(crate) async fn replace(database: &RecordStore, map: &ClusterMap) -> Result<(), Error> {
+    database.commit(&request(map, SavedMap::default().update(map).records)).await.map(drop)
 }
 
 /// The commit has the epoch of the map. So the fence refuses it if another rank has saved a newer map (R2).

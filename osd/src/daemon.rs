@@ -148,7 +148,8 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         map.check_continues(saved.version(), "this OSD")?;
     }
     let mut saver = MapSaver::default();
-    saver.save(&disk, &map, false).await;
+    let bucket = tokio::sync::watch::Sender::new(bucket::unchecked());
+    saver.save(&disk, &map, bucket.subscribe()).await;
     let me = OsdId(registered.osd_id);
     let lease = Arc::new(Lease::new(Arc::clone(&env.clock)));
 
@@ -156,7 +157,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         me,
         config,
         disk,
-        bucket: tokio::sync::watch::Sender::new(bucket::unchecked()),
+        bucket,
         bucket_bytes: Default::default(),
         bucket_problems: Default::default(),
         uploads: Arc::new(Semaphore::new(MAX_UPLOADS)),
@@ -249,8 +250,7 @@ async fn follow_map(osd: Arc<Osd>, mut saver: MapSaver) {
         // Maps may have arrived before this task began.
         let mut map = maps.current();
         loop {
-            let is_bucket_usable = osd.bucket.borrow().is_ok();
-            saver.save(&osd.disk, &map, is_bucket_usable).await;
+            saver.save(&osd.disk, &map, osd.bucket.subscribe()).await;
             osd.map_changed(MapView::new(map)).await;
             map = maps.changed().await;
         }

@@ -18,7 +18,7 @@ use crate::pg::fetch::engine_error;
 
 /// The records of the map are stored like those of a placement group. No map has this one.
 pub(crate) const SAVED_MAP_PG: PgId = PgId { pool: PoolId(0), index: 0 };
-/// Longest wait of the shared placement groups for a saved map. They must go on also while the own disk is full.
+/// Longest wait of the shared placement groups for the map on the own disk. They must go on also while the own disk is full.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before a map is written to the bucket again.
 const BUCKET_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -120,7 +120,7 @@ pub(crate) struct MapSaver {
 impl MapSaver {
     /// Submits a map to the engine. The caller gives the map to the placement groups afterwards. Commits keep their
     /// order, so nothing that follows from the map becomes durable before it, and nobody has to wait.
-    pub(crate) async fn save(&mut self, disk: &EngineIo, map: &ClusterMap, is_bucket_usable: bool) {
+    pub(crate) async fn save(&mut self, disk: &EngineIo, map: &ClusterMap, mut bucket: watch::Receiver<BucketState>) {
         if std::mem::replace(&mut self.epoch, map.epoch) == map.epoch {
             return;
         }
@@ -134,13 +134,16 @@ impl MapSaver {
         }
         self.for_bucket.send_replace(whole_map);
         // Placement groups in the bucket have their own commits, which do not wait for those of the disk.
-        let saving = async {
-            let _ = on_disk.await;
-            if map.stores.metadata_in_bucket && is_bucket_usable {
-                let _ = self.for_bucket.subscribe().wait_for(Option::is_none).await;
+        let _ = tokio::time::timeout(SAVE_TIMEOUT, on_disk).await;
+        if map.stores.metadata_in_bucket {
+            // The bucket may be all that is left for a recovery.
+            let mut unsaved = self.for_bucket.subscribe();
+            tokio::select! {
+                biased;
+                _ = unsaved.wait_for(Option::is_none) => {}
+                _ = bucket.wait_for(Result::is_err) => {}
             }
-        };
-        let _ = tokio::time::timeout(SAVE_TIMEOUT, saving).await;
+        }
     }
 
     /// Returns the task that writes the maps to the bucket. The task never ends.
@@ -168,8 +171,10 @@ impl MapSaver {
                     Ok(()) => {
                         waiting.send_if_modified(|newest| newest.take_if(|newest| *newest == map).is_some());
                     }
-                    // `pando status` has the problem of the bucket.
-                    Err(_) => tokio::time::sleep(BUCKET_RETRY_DELAY).await,
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot save the cluster map in the bucket: the OSD tries again");
+                        tokio::time::sleep(BUCKET_RETRY_DELAY).await;
+                    }
                 }
             }
         }
