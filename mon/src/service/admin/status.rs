@@ -48,7 +48,7 @@ pub(super) fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -
         used_bytes: space.held_bytes,
         writable_bytes: space.writable_bytes,
         sessions: map.sessions.len() as u32,
-        warnings: [health.problems.clone(), store_warnings(&advice)].concat(),
+        warnings: [health.problems.clone(), disk_advice(map, known), store_warnings(&advice)].concat(),
         health: Some(health),
         feature_level: map.feature_level,
         versions: known.versions.clone(),
@@ -188,14 +188,21 @@ fn osd_warnings(map: &ClusterMap, known: &Status, warnings: &mut Vec<String>) {
             };
             warnings.push(format!("{id} ({address} on {host}) is down: {rest}"));
         }
-        let Some(disk) = known.disks.get(id).filter(|disk| osd.up && disk.total_bytes > 0) else { continue };
-        let percent = disk.used_bytes.saturating_mul(100) / disk.total_bytes;
-        if disk.writable_bytes == 0 {
+        if osd.up && known.disks.get(id).is_some_and(|disk| disk.total_bytes > 0 && disk.writable_bytes == 0) {
             warnings.push(format!("{id} is full and takes deletes only: add OSDs, or delete something"));
-        } else if percent >= NEARLY_FULL_PERCENT {
-            warnings.push(format!("the disk of {id} is {percent} % full: add OSDs, or delete something"));
         }
     }
+}
+
+/// Names the disks that are nearly full. They still work, so the cluster counts as healthy.
+fn disk_advice(map: &ClusterMap, known: &Status) -> Vec<String> {
+    let advice = map.osds.iter().filter(|(_, osd)| osd.up).filter_map(|(id, _)| {
+        let disk = known.disks.get(id).filter(|disk| disk.writable_bytes > 0)?;
+        let percent = disk.used_bytes.saturating_mul(100).checked_div(disk.total_bytes)?;
+        (percent >= NEARLY_FULL_PERCENT)
+            .then(|| format!("the disk of {id} is {percent} % full: add OSDs, or delete something"))
+    });
+    advice.collect()
 }
 
 fn pg_warnings(map: &ClusterMap, warnings: &mut Vec<String>) {
