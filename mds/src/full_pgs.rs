@@ -1,44 +1,200 @@
 //! Placement groups of the metadata pool that have no space, as far as this rank knows.
 //!
-//! R7: when the pool refuses a batch, later batches already depend on it, and the subtree must be opened again. So a
-//! rank remembers which placement groups are full, and refuses new writes to them before these change the state in
-//! memory. I9: changes that delete something are sent all the same.
+//! R7: when the pool refuses a batch, later batches already depend on it, and the subtree must be opened again. So an
+//! OSD reports that it is full before it refuses batches, and the rank then refuses new writes before these change the
+//! state in memory. I9: changes that delete something are sent all the same.
+//!
+//! [`WatchedRecords`] takes the reports from all answers of the pool, and [`watch`] asks the full placement groups until
+//! they have space again.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
-use pando_proto::PgId;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use pando_cluster_map::ClusterMap;
+use pando_mon_client::MapWatch;
+use pando_proto::ids::ROOT_SUBTREE;
+use pando_proto::osd::{CommitRequest, CommitResponse, Fullness, RaiseFenceResponse};
+use pando_proto::{Epoch, PgId, Reason, ShardId, SubtreeId};
+use pando_rpc::Clock;
+use tokio::sync::Notify;
 
-/// A placement group counts as full for so long. Then the next change tries again, because nobody reports free space.
-const ENOSPC_TTL: Duration = Duration::from_secs(1);
+use crate::backends::{Io, Page, Records};
+
+/// A placement group that refused a batch counts as exhausted for so long, whatever it reports. A database reports
+/// nothing, so the next change then tries again.
+const REFUSAL_TTL: Duration = Duration::from_secs(2);
+/// Time between two questions to a full placement group, and the time for its answer.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time without client leases after a placement group was full (R42).
 const NO_LEASES_TIME: Duration = Duration::from_secs(30);
+/// The logs of all ranks together may use this part of the smallest disk after it is exhausted, but each rank at least
+/// so many bytes (R42).
+const LOG_RESERVE_DIVISOR: u64 = 256;
+const MIN_LOG_RESERVE_BYTES: u64 = 2 << 20;
 
-/// Full placement groups. All subtrees of a rank share them, and they survive the actors. There is at most one entry
-/// for each placement group.
+/// Full placement groups. All subtrees of a rank share them, and they survive the actors.
 #[derive(Default)]
-pub(crate) struct FullPgs(RefCell<BTreeMap<PgId, Duration>>);
+pub(crate) struct FullPgs {
+    pgs: RefCell<BTreeMap<PgId, FullPg>>,
+    /// The last time at which a placement group was full.
+    last_full: Cell<Option<Duration>>,
+    /// Bytes of the reserve that logs have used since no placement group was full.
+    log_bytes: Cell<u64>,
+    /// Signals that a placement group is full.
+    filled: Notify,
+}
+
+struct FullPg {
+    fullness: Fullness,
+    /// A shard of the placement group, to which questions are addressed.
+    shard: ShardId,
+    /// Reports of more space are ignored until this time.
+    held_until: Duration,
+}
 
 impl FullPgs {
-    /// Records that a placement group refused a batch for lack of space.
-    pub fn mark_full(&self, pg: PgId, now: Duration) {
-        self.0.borrow_mut().insert(pg, now);
+    /// Stores the fullness that the placement group of a shard has reported.
+    fn note_report(&self, pg: PgId, shard: ShardId, fullness: Fullness, now: Duration) {
+        let mut pgs = self.pgs.borrow_mut();
+        if fullness != Fullness::NotFull || pgs.contains_key(&pg) {
+            self.last_full.set(Some(now));
+        }
+        if pgs.get(&pg).is_some_and(|known| now < known.held_until) {
+            return;
+        }
+        if fullness != Fullness::NotFull {
+            pgs.insert(pg, FullPg { fullness, shard, held_until: now });
+            self.filled.notify_one();
+        } else if pgs.remove(&pg).is_some() && pgs.is_empty() {
+            self.log_bytes.set(0);
+        }
     }
 
-    /// Returns true if no placement group has refused a batch, which is the usual case.
+    /// Stores that the placement group of a shard has refused a batch for lack of space.
+    fn note_refusal(&self, pg: PgId, shard: ShardId, now: Duration) {
+        let exhausted = FullPg { fullness: Fullness::Exhausted, shard, held_until: now + REFUSAL_TTL };
+        self.pgs.borrow_mut().insert(pg, exhausted);
+        self.last_full.set(Some(now));
+        self.filled.notify_one();
+    }
+
+    /// Returns true if no placement group is full, which is the usual case.
     pub fn is_empty(&self) -> bool {
-        self.0.borrow().is_empty()
+        self.pgs.borrow().is_empty()
     }
 
     /// Returns true if a placement group was full so recently that clients should get no leases.
     pub fn was_any_full(&self, now: Duration) -> bool {
-        self.0.borrow().values().any(|at| now.saturating_sub(*at) < NO_LEASES_TIME)
+        self.last_full.get().is_some_and(|at| now.saturating_sub(at) < NO_LEASES_TIME)
     }
 
-    /// Returns true if the placement group would probably refuse a change for lack of space.
-    pub fn is_full(&self, pg: PgId, now: Duration) -> bool {
-        self.0.borrow().get(&pg).is_some_and(|at| now.saturating_sub(*at) < ENOSPC_TTL)
+    /// Returns the last known fullness of a placement group.
+    pub fn fullness(&self, pg: PgId) -> Fullness {
+        self.pgs.borrow().get(&pg).map_or(Fullness::NotFull, |known| known.fullness)
+    }
+
+    /// Counts bytes of a log that an exhausted placement group has to take. Returns false if logs have used their part
+    /// of the reserve.
+    pub fn claim_reserve_for_log(&self, bytes: u64, map: &ClusterMap) -> bool {
+        let smallest_disk = map.osds.values().filter(|osd| osd.up).map(|osd| osd.total_bytes).min().unwrap_or(0);
+        let share = smallest_disk / LOG_RESERVE_DIVISOR / map.ranks.len().max(1) as u64;
+        let used = self.log_bytes.get() + bytes;
+        let fits = used <= share.max(MIN_LOG_RESERVE_BYTES);
+        if fits {
+            self.log_bytes.set(used);
+        }
+        fits
+    }
+}
+
+/// The metadata pool, whose answers update the [`FullPgs`].
+#[derive(Clone)]
+pub(crate) struct WatchedRecords(Rc<Watcher>);
+
+struct Watcher {
+    pool: Rc<dyn Records>,
+    full_pgs: Rc<FullPgs>,
+    map: MapWatch,
+    clock: Arc<dyn Clock>,
+}
+
+impl Watcher {
+    fn note_report(&self, shard: ShardId, fullness: Fullness) {
+        if fullness != Fullness::NotFull || !self.full_pgs.is_empty() {
+            self.full_pgs.note_report(self.map.current().pg_of_shard(shard), shard, fullness, self.clock.boottime());
+        }
+    }
+}
+
+impl WatchedRecords {
+    pub fn new(pool: Rc<dyn Records>, full_pgs: Rc<FullPgs>, map: MapWatch, clock: Arc<dyn Clock>) -> Self {
+        Self(Rc::new(Watcher { pool, full_pgs, map, clock }))
+    }
+
+    /// Asks a placement group for its fullness.
+    async fn probe(&self, pg: PgId, shard: ShardId) {
+        let Watcher { pool, full_pgs, map, clock } = &*self.0;
+        let mut fullness = Fullness::NotFull;
+        if !map.current().stores.metadata_in_database {
+            // No fence is below epoch 0, so the request writes nothing.
+            let asking = pool.raise_fence(shard, ROOT_SUBTREE, Epoch(0));
+            let Ok(Ok(answer)) = tokio::time::timeout(PROBE_TIMEOUT, asking).await else { return };
+            fullness = answer.fullness();
+        }
+        full_pgs.note_report(pg, shard, fullness, clock.boottime());
+    }
+}
+
+/// Asks the full placement groups regularly whether they have space again. Never returns.
+pub(crate) async fn watch(records: WatchedRecords) {
+    let full_pgs = &records.0.full_pgs;
+    loop {
+        if full_pgs.is_empty() {
+            full_pgs.filled.notified().await;
+        }
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        let full: Vec<_> = full_pgs.pgs.borrow().iter().map(|(pg, known)| (*pg, known.shard)).collect();
+        join_all(full.into_iter().map(|(pg, shard)| records.probe(pg, shard))).await;
+    }
+}
+
+impl Records for WatchedRecords {
+    fn commit(&self, request: CommitRequest) -> Io<CommitResponse> {
+        let watcher = Rc::clone(&self.0);
+        let shard = ShardId(request.shard as u16);
+        let committing = watcher.pool.commit(request);
+        Box::pin(async move {
+            let outcome = committing.await;
+            match &outcome {
+                Ok(response) => watcher.note_report(shard, response.fullness()),
+                Err(error) if error.reason == Reason::NoSpace => {
+                    let pg = watcher.map.current().pg_of_shard(shard);
+                    watcher.full_pgs.note_refusal(pg, shard, watcher.clock.boottime());
+                }
+                Err(_) => {}
+            }
+            outcome
+        })
+    }
+
+    fn raise_fence(&self, shard: ShardId, subtree: SubtreeId, epoch: Epoch) -> Io<RaiseFenceResponse> {
+        let watcher = Rc::clone(&self.0);
+        let raising = watcher.pool.raise_fence(shard, subtree, epoch);
+        Box::pin(async move { raising.await.inspect(|response| watcher.note_report(shard, response.fullness())) })
+    }
+
+    fn get(&self, shard: ShardId, keys: Vec<Bytes>) -> Io<Vec<Option<Bytes>>> {
+        self.0.pool.get(shard, keys)
+    }
+
+    fn scan(&self, shard: ShardId, start: Bytes, end: Bytes, limit: u32) -> Io<Page> {
+        self.0.pool.scan(shard, start, end, limit)
     }
 }
 
@@ -48,16 +204,30 @@ mod tests {
 
     use super::*;
 
+    const PG: PgId = PgId { pool: METADATA_POOL, index: 0 };
+    const SHARD: ShardId = ShardId(0);
+    const START: Duration = Duration::from_secs(9);
+
     #[test]
-    fn i9_a_placement_group_counts_as_full_for_a_limited_time() {
+    fn i9_a_refusal_outweighs_reports_of_space_for_a_limited_time() {
         let full = FullPgs::default();
-        let [one, other] = [0, 1].map(|index| PgId { pool: METADATA_POOL, index });
-        let at = Duration::from_secs(9);
-        assert!(!full.is_full(one, at));
-        full.mark_full(one, at);
-        assert!(full.is_full(one, at) && !full.is_full(other, at));
-        assert!(!full.is_full(one, at + ENOSPC_TTL));
-        full.mark_full(one, at + ENOSPC_TTL);
-        assert!(full.is_full(one, at + ENOSPC_TTL));
+        full.note_refusal(PG, SHARD, START);
+        full.note_report(PG, SHARD, Fullness::NotFull, START + REFUSAL_TTL / 2);
+        assert_eq!(full.fullness(PG), Fullness::Exhausted);
+        assert_eq!(full.fullness(PgId { index: 1, ..PG }), Fullness::NotFull);
+        full.note_report(PG, SHARD, Fullness::NotFull, START + REFUSAL_TTL);
+        assert!(full.is_empty() && full.was_any_full(START + NO_LEASES_TIME));
+        assert!(!full.was_any_full(START + REFUSAL_TTL + NO_LEASES_TIME));
+    }
+
+    #[test]
+    fn r42_logs_get_their_part_of_the_reserve_once_until_there_is_space() {
+        let (full, map) = (FullPgs::default(), ClusterMap::default());
+        full.note_report(PG, SHARD, Fullness::Exhausted, START);
+        assert!(full.claim_reserve_for_log(MIN_LOG_RESERVE_BYTES, &map));
+        full.note_report(PG, SHARD, Fullness::Full, START);
+        assert!(!full.claim_reserve_for_log(1, &map));
+        full.note_report(PG, SHARD, Fullness::NotFull, START);
+        assert!(full.claim_reserve_for_log(1, &map));
     }
 }

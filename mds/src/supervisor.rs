@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 use crate::command::SubtreeCommand;
 use crate::deps::RankDeps;
+use crate::full_pgs::{self, FullPgs, WatchedRecords};
 use crate::memory::Memory;
 use crate::ownership::{Ownership, ownership};
 use crate::registry::{SubtreeHandle, SubtreeRegistry};
@@ -51,7 +52,13 @@ const BUDGET_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_PENDING_COMMANDS: usize = 16;
 
 /// Runs a supervisor for each subtree that this process owns, until the rank stops.
-pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, deps: RankDeps, memory: Memory) {
+pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: RankDeps, memory: Memory) {
+    let full_pgs = Rc::<FullPgs>::default();
+    let pool = Rc::clone(&deps.backends.records);
+    let records = WatchedRecords::new(pool, Rc::clone(&full_pgs), deps.map.clone(), Arc::clone(&registry.clock));
+    deps.backends.records = Rc::new(records.clone());
+    let watching_space = full_pgs::watch(records);
+    tokio::pin!(watching_space);
     let pending = Arc::clone(&registry);
     let context = RankContext {
         settled_merges: Rc::default(),
@@ -62,7 +69,7 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, deps: RankDe
         takeovers: TakeoverLimiter::new(move |subtree| pending.pending_count(subtree)),
         warm_caches: WarmCaches::default(),
         transaction_counter: Rc::default(),
-        full_pgs: Rc::default(),
+        full_pgs,
     };
     let mut map = context.deps.map.clone();
     let mut supervisors = JoinSet::new();
@@ -93,6 +100,7 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, deps: RankDe
         tokio::select! {
             _ = map.changed() => {}
             () = context.warm_caches.changed() => {}
+            () = &mut watching_space => {}
             Some(ended) = supervisors.join_next() => {
                 match ended {
                     Ok(subtree) => drop(owned.remove(&subtree)),

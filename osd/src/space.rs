@@ -1,17 +1,22 @@
 //! Space of an OSD's disk, and when it is full (I9).
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use pando_proto::mon::DiskUsage;
+use pando_proto::osd::Fullness;
 
-use crate::engine::Usage;
+use crate::engine::{GroupCommit, Usage};
 
-/// Free bytes that only deletes, and writes that were accepted before the disk was full, may use. On a small disk, this
-/// part of the disk is reserved instead.
+/// Free bytes of a full disk. On a small disk, this part of the disk is reserved instead. One half is for batches that
+/// ranks had accepted before they knew that the disk is full, the other half for deletes.
 const RESERVE_BYTES: u64 = 64 << 20;
 const RESERVE_DIVISOR: u64 = 16;
 /// Bytes on the disk for each written byte, until the journal that contains it is deleted.
 const WRITE_AMPLIFICATION: u64 = 2;
+/// A full disk stays full until this part of the reserve has been free in addition, at so many measurements in a row.
+/// Merges take and free space all the time, and each gap would let a burst of retrying writers in.
+const RECOVERY_DIVISOR: u64 = 4;
+const RECOVERY_MEASUREMENTS: u32 = 5;
 
 /// The space of the disk at the last measurement.
 pub(crate) struct Space {
@@ -22,6 +27,8 @@ pub(crate) struct Space {
     committed_bytes: AtomicU64,
     /// Bytes that the data directory takes on the disk.
     held_bytes: AtomicU64,
+    /// Measurements with enough space that are missing until the disk is no longer full; 0 if it is not full.
+    missing_measurements: AtomicU32,
     /// The percentage of the disk in use from which on the disk is full.
     full_ratio_percent: u64,
     /// A number that OSDs on the same disk have in common.
@@ -36,6 +43,7 @@ impl Space {
             needed_bytes: AtomicU64::default(),
             committed_bytes: AtomicU64::default(),
             held_bytes: AtomicU64::default(),
+            missing_measurements: AtomicU32::default(),
             full_ratio_percent: full_ratio_percent.into(),
             disk_id,
         };
@@ -49,6 +57,12 @@ impl Space {
         self.used_bytes.store(usage.used_bytes, Ordering::Relaxed);
         self.needed_bytes.store(usage.needed_bytes, Ordering::Relaxed);
         self.committed_bytes.store(committed_bytes, Ordering::Relaxed);
+        let missing = self.missing_measurements.load(Ordering::Relaxed);
+        if missing > 0 {
+            let has_space = self.fullness_after(self.reserve_bytes() / RECOVERY_DIVISOR) == Fullness::NotFull;
+            let missing = if has_space { missing - 1 } else { RECOVERY_MEASUREMENTS };
+            self.missing_measurements.store(missing, Ordering::Relaxed);
+        }
     }
 
     /// Stores the bytes that the data directory takes.
@@ -62,14 +76,18 @@ impl Space {
         let by_ratio = (total_bytes / 100).saturating_mul(self.full_ratio_percent).saturating_sub(used_bytes);
         let by_reserve = total_bytes.saturating_sub(used_bytes).saturating_sub(self.reserved_bytes());
         let held_bytes = self.held_bytes.load(Ordering::Relaxed);
-        let writable_bytes = by_ratio.min(by_reserve);
+        let writable_bytes = if self.is_recovering() { 0 } else { by_ratio.min(by_reserve) };
         DiskUsage { total_bytes, used_bytes, held_bytes, writable_bytes, disk_id: self.disk_id }
+    }
+
+    /// Returns the free bytes at which the disk is full, beside those that the engine needs.
+    fn reserve_bytes(&self) -> u64 {
+        RESERVE_BYTES.min(self.total_bytes.load(Ordering::Relaxed) / RESERVE_DIVISOR)
     }
 
     /// Returns the free bytes that writes may not use.
     fn reserved_bytes(&self) -> u64 {
-        let reserve = RESERVE_BYTES.min(self.total_bytes.load(Ordering::Relaxed) / RESERVE_DIVISOR);
-        self.needed_bytes.load(Ordering::Relaxed) + reserve
+        self.needed_bytes.load(Ordering::Relaxed) + self.reserve_bytes()
     }
 
     /// Returns the total and the used bytes.
@@ -77,13 +95,51 @@ impl Space {
         (self.total_bytes.load(Ordering::Relaxed), self.used_bytes.load(Ordering::Relaxed))
     }
 
-    /// Returns whether only deletes are accepted, when so many bytes were accepted since the start of the OSD.
+    /// Returns how full the disk is. Accepted writes that wait for the disk count as stored.
+    pub fn fullness_with(&self, commits: &GroupCommit) -> Fullness {
+        if commits.is_full() {
+            return Fullness::Exhausted;
+        }
+        self.fullness(commits.stats().bytes + commits.waiting().1 as u64)
+    }
+
+    /// Returns whether writes are refused, when so many bytes were accepted since the start of the OSD.
     pub fn is_full(&self, accepted_bytes: u64) -> bool {
-        let (total, used) = self.totals();
+        self.fullness(accepted_bytes) != Fullness::NotFull
+    }
+
+    /// Returns how full the disk is, when so many bytes were accepted since the start of the OSD.
+    fn fullness(&self, accepted_bytes: u64) -> Fullness {
         let coming = accepted_bytes.saturating_sub(self.committed_bytes.load(Ordering::Relaxed)) * WRITE_AMPLIFICATION;
-        let free = total.saturating_sub(used);
-        free < self.reserved_bytes() + coming
-            || (used + coming).saturating_mul(100) >= total.saturating_mul(self.full_ratio_percent)
+        let fullness = self.fullness_after(coming);
+        if fullness == Fullness::NotFull {
+            return if self.is_recovering() { Fullness::Full } else { fullness };
+        }
+        // A burst that only might fill the disk refuses writes no longer than it lasts.
+        if self.fullness_after(0) != Fullness::NotFull {
+            self.missing_measurements.store(RECOVERY_MEASUREMENTS, Ordering::Relaxed);
+        }
+        fullness
+    }
+
+    fn is_recovering(&self) -> bool {
+        self.missing_measurements.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns how full the disk of the last measurement is with so many further bytes.
+    fn fullness_after(&self, bytes: u64) -> Fullness {
+        let (total, used) = self.totals();
+        let free = total.saturating_sub(used).saturating_sub(bytes);
+        // The full ratio and the reserve are two bounds for the free bytes.
+        let by_ratio = (total / 100).saturating_mul(100u64.saturating_sub(self.full_ratio_percent));
+        let needed = self.needed_bytes.load(Ordering::Relaxed);
+        if free <= (by_ratio / 2).max(needed + self.reserve_bytes() / 2) {
+            Fullness::Exhausted
+        } else if free <= by_ratio.max(self.reserved_bytes()) {
+            Fullness::Full
+        } else {
+            Fullness::NotFull
+        }
     }
 }
 
@@ -95,6 +151,28 @@ mod tests {
 
     fn space(total_bytes: u64, used_bytes: u64, needed_bytes: u64) -> Space {
         Space::new(Usage { total_bytes, used_bytes, needed_bytes }, 95, 1)
+    }
+
+    #[test]
+    fn i9_a_disk_is_exhausted_when_half_of_its_reserve_is_spent() {
+        assert_eq!(space(100 * GIB, 97 * GIB, 0).fullness(0), Fullness::Full);
+        assert_eq!(space(100 * GIB, 98 * GIB, 0).fullness(0), Fullness::Exhausted);
+        let small = space(GIB, GIB - (140 << 20), 100 << 20);
+        assert_eq!((small.fullness(0), small.fullness(4 << 20)), (Fullness::Full, Fullness::Exhausted));
+    }
+
+    #[test]
+    fn i9_a_full_disk_accepts_writes_again_when_it_has_had_some_space_for_a_while() {
+        let space = space(100 * GIB, 95 * GIB, 0);
+        let is_full_with = |freed_bytes: u64| {
+            space.update(Usage { total_bytes: 100 * GIB, used_bytes: 95 * GIB - freed_bytes, needed_bytes: 0 }, 0);
+            space.is_full(0)
+        };
+        assert!(is_full_with(0));
+        assert!((0..20).all(|_| is_full_with(1 << 20)), "too little was freed");
+        assert_eq!(space.report().writable_bytes, 0);
+        assert!((1..RECOVERY_MEASUREMENTS).all(|_| is_full_with(GIB)));
+        assert!(!is_full_with(GIB));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use pando_osd_core::{
     Body, Change, CopyStatus, Entry, Message, ObjectCopy, ObjectHeader, ObjectKey, PageRange, Part, Position,
 };
+use pando_proto::osd::Fullness;
 use pando_proto::osd::{self as proto, content_range, replica_message, stored_change};
 use pando_proto::{Error, Ino, OsdId, PgId, PoolId, Reason};
 
@@ -35,9 +36,14 @@ pub(crate) fn to_proto(pg: PgId, from: OsdId, to: OsdId, message: Message) -> pr
             position: position_to_proto(status.position),
             incomplete: status.incomplete,
             decided: position_to_proto(status.decided),
-            full: status.full,
+            full: status.fullness >= Fullness::Full,
+            exhausted: status.fullness == Fullness::Exhausted,
         }),
-        Body::Ack { position, full } => Out::Ack(proto::ReplicaAck { position: position_to_proto(position), full }),
+        Body::Ack { position, fullness } => Out::Ack(proto::ReplicaAck {
+            position: position_to_proto(position),
+            full: fullness >= Fullness::Full,
+            exhausted: fullness == Fullness::Exhausted,
+        }),
         Body::Synced { ticket, equal } => Out::Synced(proto::ReplicaSynced { ticket, equal }),
         Body::Entries { ticket, entries } => {
             Out::Entries(proto::ReplicaEntries { ticket, entries: entries.iter().map(entry_to_proto).collect() })
@@ -90,10 +96,13 @@ pub(crate) fn from_proto(message: proto::ReplicaMessage) -> Result<Envelope, Err
                 position: position_from_proto(position.position),
                 decided: position_from_proto(position.decided),
                 incomplete: position.incomplete,
-                full: position.full,
+                fullness: fullness_from_proto(position.full, position.exhausted),
             },
         },
-        In::Ack(ack) => Body::Ack { position: position_from_proto(ack.position), full: ack.full },
+        In::Ack(ack) => Body::Ack {
+            position: position_from_proto(ack.position),
+            fullness: fullness_from_proto(ack.full, ack.exhausted),
+        },
         In::Synced(synced) => Body::Synced { ticket: synced.ticket, equal: synced.equal },
         In::Entries(entries) => Body::Entries {
             ticket: entries.ticket,
@@ -115,6 +124,14 @@ fn missing(what: &str) -> Error {
 
 fn position_to_proto(position: Position) -> Option<proto::LogPosition> {
     Some(proto::LogPosition { config: position.config, sequence: position.seq })
+}
+
+fn fullness_from_proto(is_full: bool, is_exhausted: bool) -> Fullness {
+    match (is_full, is_exhausted) {
+        (_, true) => Fullness::Exhausted,
+        (true, false) => Fullness::Full,
+        (false, false) => Fullness::NotFull,
+    }
 }
 
 fn position_from_proto(position: Option<proto::LogPosition>) -> Position {

@@ -101,7 +101,9 @@ impl Database {
     /// Errors: nothing was written.
     pub async fn commit(&self, request: &CommitRequest) -> Result<CommitResponse, Error> {
         let batch = &Batch::new(request)?;
-        let answer = |outcome: CommitOutcome, fence_epoch| Ok(CommitResponse { outcome: outcome.into(), fence_epoch });
+        let answer = |outcome: CommitOutcome, fence_epoch| {
+            Ok(CommitResponse { outcome: outcome.into(), fence_epoch, ..CommitResponse::default() })
+        };
         loop {
             // R5: a full disk must not refuse the later parts of a batch. The database has no reserve, so they wait.
             let commit = |all: Arc<Connections>| async move { all.writer(batch.shard).commit(batch).await };
@@ -131,6 +133,7 @@ impl Database {
             fence_epoch: fence.epoch,
             applied_epoch: fence.applied.0,
             applied_batch: fence.applied.1,
+            ..RaiseFenceResponse::default()
         })
     }
 

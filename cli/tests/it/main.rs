@@ -1,7 +1,10 @@
 //! Tests of the command as a user runs it, with real processes and data.
 
 mod bench;
+#[path = "../../../osd/tests/engine/disk.rs"]
+mod disk;
 mod fsck;
+mod full;
 mod health;
 mod mount;
 mod old_command_lines;

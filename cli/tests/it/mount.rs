@@ -13,16 +13,21 @@ use rustix::process::Signal;
 
 use crate::{LIMIT, failure, objects, pando, stdout};
 
-struct Mounted {
+pub struct Mounted {
     process: Process,
-    dir: PathBuf,
+    pub dir: PathBuf,
 }
 
 impl Mounted {
     fn start(daemons: &Daemons, options: &str) -> Self {
+        Self::at(&daemons.address.to_string(), options)
+    }
+
+    /// Mounts the cluster of these mons.
+    pub fn at(mons: &str, options: &str) -> Self {
         let dir = tempfile::tempdir().unwrap().keep();
         let mut command = Command::new(program("pando").unwrap());
-        command.args(["mount", "-o", options, &format!("{}:/", daemons.address)]).arg(&dir);
+        command.args(["mount", "-o", options, &format!("{mons}:/")]).arg(&dir);
         let mounted = Self { process: Process::spawn(&mut command).unwrap(), dir };
         mounted.process.wait_for_line(LIMIT, |line| line.contains("is mounted").then_some(())).unwrap();
         mounted
@@ -43,13 +48,18 @@ impl Drop for Mounted {
     }
 }
 
+/// Returns whether this machine can mount. If not, the test is reported as skipped.
+pub fn can_mount() -> bool {
+    let can_mount = File::open("/dev/fuse").is_ok() && rustix::process::geteuid().is_root();
+    if !can_mount {
+        pando_test_support::skip("root and /dev/fuse");
+    }
+    can_mount
+}
+
 /// Starts a cluster, unless this machine cannot mount it.
 fn start_cluster(ranks: u32) -> Option<Daemons> {
-    if File::open("/dev/fuse").is_err() || !rustix::process::geteuid().is_root() {
-        pando_test_support::skip("root and /dev/fuse");
-        return None;
-    }
-    Some(Daemons::start(ranks).unwrap())
+    can_mount().then(|| Daemons::start(ranks).unwrap())
 }
 
 fn setting(name: &str, default: u64) -> u64 {

@@ -16,6 +16,8 @@ use crate::session::Session;
 
 /// Largest size of all logs, in bytes (R42).
 const MAX_LOG_BYTES: usize = 16 << 20;
+/// The same limit while the cluster has little space. The logs have to fit into the reserve of a full disk (R42).
+const LOW_SPACE_LOG_BYTES: usize = 1 << 20;
 /// Entries leave without delay when they have so many bytes.
 const GROUP_BYTES: usize = 512 << 10;
 
@@ -97,7 +99,8 @@ impl State {
     pub fn check_log_room(&self) -> Result<(), Need> {
         let logs = self.streams.values().map(|stream| (stream.log.entries.len(), stream.log.bytes));
         let (entries, bytes) = logs.fold((0, 0), |sum, log| (sum.0 + log.0, sum.1 + log.1));
-        let has_room = entries < MAX_LOG_ENTRIES && bytes <= MAX_LOG_BYTES.min(self.eighth_of_budget());
+        let max_bytes = if self.is_space_low { LOW_SPACE_LOG_BYTES } else { MAX_LOG_BYTES };
+        let has_room = entries < MAX_LOG_ENTRIES && bytes <= max_bytes.min(self.eighth_of_budget());
         if has_room { Ok(()) } else { Err(Need::Progress) }
     }
 

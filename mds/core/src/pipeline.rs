@@ -50,7 +50,7 @@ pub struct Commit {
     pub puts: Vec<Record>,
     /// Keys to delete.
     pub deletes: Vec<Bytes>,
-    /// The commit may use the reserved space of full pools, because one of its operations frees space (I9), or because
+    /// The commit may use the reserved space of full pools, because all its operations free space (I9), or because
     /// it is a later part of a batch, which cannot fail any more (R5). Deletes of obsolete records do not count,
     /// because nearly every commit has some.
     pub uses_reserve: bool,
@@ -216,8 +216,13 @@ impl Pipeline {
     /// Lets a batch that was not sent yet use the reserved space of full pools (I9).
     pub fn allow_reserve(&mut self, id: BatchId) {
         if let Some(batch) = self.batches.get_mut(&id) {
-            batch.frees_space = true;
+            batch.may_use_reserve = true;
         }
+    }
+
+    /// True if one of the changes of a batch frees space (I9).
+    pub fn frees_space(&self, id: BatchId) -> bool {
+        self.batches.get(&id).is_some_and(|batch| batch.frees_space)
     }
 
     /// Shards to which a commit may be sent now. An open batch still takes changes until [`next_commit`] returns it.
@@ -445,7 +450,7 @@ impl Pipeline {
         let (mut puts, mut deletes, mut uses_reserve) = (Vec::new(), Vec::new(), false);
         if let Some(batch) = self.batches.get_mut(&id) {
             batch.stage = Stage::Sent;
-            uses_reserve = batch.frees_space;
+            uses_reserve = batch.may_use_reserve || !batch.needs_space;
             (puts, deletes) = batch.take_part(shard);
             for other in batch.shards().filter(|other| *other != shard) {
                 if let Some(state) = self.shards.get_mut(&other) {

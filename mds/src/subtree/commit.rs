@@ -2,11 +2,11 @@
 
 use pando_cluster_map::Pg;
 use pando_mds_core::Namespace;
-use pando_mds_core::api::{BatchId, Change, FollowUp, Reads};
+use pando_mds_core::api::{BatchId, Change, FollowUp, Reads, Write};
 use pando_mds_core::pipeline::{CompletedRef, frees_space};
 use pando_mds_core::records::Key;
 use pando_proto::mds::{Completed, OperationResult};
-use pando_proto::osd::{CommitOutcome, CommitRequest};
+use pando_proto::osd::{CommitOutcome, CommitRequest, Fullness};
 use pando_proto::{Error, Reason, ShardId};
 use smallvec::SmallVec;
 
@@ -67,17 +67,41 @@ impl Subtree {
     /// True if the pool would refuse the change for lack of space, as far as this rank knows (R7). The pool accepts
     /// changes that free space (I9).
     pub(super) fn lacks_space(&self, change: &Change) -> bool {
-        self.targets_full_pg(change) && !change.writes.iter().any(frees_space)
+        self.targets_full_pg(change) && !frees_space(&change.writes)
     }
 
     /// True if the change writes to a placement group that is known to be full.
     pub(super) fn targets_full_pg(&self, change: &Change) -> bool {
+        self.fullness_for(&change.writes) != Fullness::NotFull
+    }
+
+    /// True if the placement group of the home shard is known to be full.
+    pub(super) fn is_home_full(&self) -> bool {
+        self.full_pgs.fullness(self.map.pg_of_shard(self.own.root.shard())) != Fullness::NotFull
+    }
+
+    /// Returns the fullness of the fullest placement group that the writes concern.
+    fn fullness_for(&self, writes: &[Write]) -> Fullness {
         if self.full_pgs.is_empty() {
-            return false;
+            return Fullness::NotFull;
         }
-        let now = self.clock.boottime();
-        let is_full = |shard: ShardId| self.full_pgs.is_full(self.map.pg_of_shard(shard), now);
-        change.writes.iter().any(|write| is_full(write.key.shard()))
+        let of_write = |write: &Write| self.full_pgs.fullness(self.map.pg_of_shard(write.key.shard()));
+        writes.iter().map(of_write).max().unwrap_or_default()
+    }
+
+    /// True if these writes of a log fit only into the reserve for deletes (R42).
+    pub(super) fn log_needs_reserve(&self, writes: &[Write]) -> bool {
+        self.fullness_for(writes) == Fullness::Exhausted && !frees_space(writes)
+    }
+
+    /// Finds space for a change of a log. Returns false if the change would take the last space from the deletes (R42).
+    pub(super) fn claim_space_for_log(&self, change: &Change) -> bool {
+        // A database has no reserve. The commit waits there until it has space.
+        if !self.log_needs_reserve(&change.writes) || self.map.stores.metadata_in_database {
+            return true;
+        }
+        let bytes = change.writes.iter().filter_map(|write| write.value.as_ref()).map(|value| value.len() as u64).sum();
+        self.full_pgs.claim_reserve_for_log(bytes, &self.map)
     }
 
     /// Adds a change to a batch, and applies it to the state in memory.
@@ -169,8 +193,8 @@ impl Subtree {
         let response = match outcome {
             Ok(response) => response,
             Err(error) => {
-                if error.reason == Reason::NoSpace {
-                    self.full_pgs.mark_full(self.map.pg_of_shard(shard), self.clock.boottime());
+                // The clients of a batch with deletes repeat their requests. The next actor accepts only the deletes.
+                if error.reason == Reason::NoSpace && !self.pipeline.frees_space(batch) {
                     self.commits.refuse(batch);
                 }
                 return self.reload(error);

@@ -13,7 +13,9 @@ use pando_mds::backends::{Io, Mons, Objects, Page, Peers, Records};
 use pando_mds_core::records::Key;
 use pando_proto::mds::{ImportFrame, ImportResponse, InodeRecord, PrepareRequest, PrepareResponse};
 use pando_proto::mon::{CommitMoveRequest, DecideTransactionRequest, MergeSubtreeRequest, SplitSubtreeRequest};
-use pando_proto::osd::{CommitOutcome, CommitRequest, CommitResponse, ObjectId, RaiseFenceResponse, TrimKind};
+use pando_proto::osd::{
+    CommitOutcome, CommitRequest, CommitResponse, Fullness, ObjectId, RaiseFenceResponse, TrimKind,
+};
 use pando_proto::{ClientId, Epoch, Error, Ino, Reason, ShardId, SubtreeId};
 use prost::Message as _;
 use tokio::sync::watch;
@@ -49,8 +51,8 @@ struct Store {
     refuse: Option<Error>,
     /// The next commit panics.
     panics: bool,
-    /// Refuses commits that only put records, as a full OSD does.
-    full: bool,
+    /// The reported fullness. An exhausted pool refuses commits that only put records, as an OSD does.
+    fullness: Fullness,
     /// (epoch, batch) of the refused commits.
     refused: BTreeSet<(u64, u64)>,
 }
@@ -142,7 +144,11 @@ impl FakeRecords {
     }
 
     pub fn set_full(&self, full: bool) {
-        self.store.borrow_mut().full = full;
+        self.set_fullness(if full { Fullness::Exhausted } else { Fullness::NotFull });
+    }
+
+    pub fn set_fullness(&self, fullness: Fullness) {
+        self.store.borrow_mut().fullness = fullness;
     }
 
     /// Waits until so many commits are at the gate.
@@ -204,7 +210,8 @@ impl FakeRecords {
         let mut store = self.store.borrow_mut();
         let number = (request.epoch, request.batch);
         assert!(!store.refused.contains(&number), "R4: a refused number is not used again");
-        let full = store.full && !request.puts.is_empty() && !request.uses_reserve;
+        let fullness = store.fullness.into();
+        let full = store.fullness == Fullness::Exhausted && !request.puts.is_empty() && !request.uses_reserve;
         let full = full.then(|| Error::new(Reason::NoSpace, "full"));
         if let Some(error) = store.refuse.take().or(full) {
             store.refused.insert(number);
@@ -213,7 +220,7 @@ impl FakeRecords {
         let shard = ShardId(request.shard as u16);
         let fence = store.fences.entry((shard, request.subtree)).or_default();
         let fence_epoch = fence.0;
-        let answer = |outcome: CommitOutcome| Ok(CommitResponse { outcome: outcome.into(), fence_epoch });
+        let answer = |outcome: CommitOutcome| Ok(CommitResponse { outcome: outcome.into(), fence_epoch, fullness });
         if request.epoch < fence.0 {
             return answer(CommitOutcome::Fenced);
         }
@@ -251,7 +258,9 @@ impl Records for FakeRecords {
     fn raise_fence(&self, shard: ShardId, subtree: SubtreeId, epoch: Epoch) -> Io<RaiseFenceResponse> {
         self.raise(shard, subtree, epoch.0);
         let fence = self.store.borrow().fences[&(shard, subtree.0)];
-        let response = RaiseFenceResponse { fence_epoch: fence.0, applied_epoch: fence.1, applied_batch: fence.2 };
+        let fullness = self.store.borrow().fullness.into();
+        let response =
+            RaiseFenceResponse { fence_epoch: fence.0, applied_epoch: fence.1, applied_batch: fence.2, fullness };
         Box::pin(async move { Ok(response) })
     }
 

@@ -1,9 +1,12 @@
 //! A full metadata pool (I9, R5, R7).
 
+use std::time::Duration;
+
 use pando_mds_core::records::Key;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{GrantSizeRequest, OpenFlag, SetAttrRequest, WriteRequest};
+use pando_proto::osd::Fullness;
 use pando_proto::{Errno, Error, Reason, ShardId};
 
 use crate::fake::Gate;
@@ -137,10 +140,53 @@ fn i9_writes_to_a_full_pool_are_refused_before_they_change_memory() {
             client.call(stat(&format!("old{number}"))).await.expect("I9: it is read");
             client.call(unlink(&format!("old{number}"))).await.expect("I9: it is deleted");
         }
-        // Once a second, one change is sent to check whether there is space.
-        assert!(world.records.refusals() < MANY / 2, "R7: the subtree is not opened anew for each");
+        assert_eq!(world.records.refusals(), 1, "R7: the subtree is opened anew only once");
         world.records.set_full(false);
         client.call_when_there_is_room(write_file("new", b"1")).await.expect("I9: it recovers");
+        rank.stop().await;
+    });
+}
+
+#[test]
+fn r7_a_pool_that_reports_to_be_full_has_to_refuse_no_batch() {
+    run(async {
+        let world = World::default();
+        let rank = TestRank::start(&world, 1, CACHE).await;
+        let mut client = rank.connect(1).await;
+        client.call(write_file("old", b"")).await.unwrap();
+        world.records.set_fullness(Fullness::Full);
+        client.call(write_file("last", b"1")).await.expect("the rank does not know yet");
+        world.records.set_fullness(Fullness::Exhausted);
+        // Time passes, in which the rank has to keep its knowledge.
+        for _ in 0..30 {
+            assert_eq!(client.call(write_file("new", b"1")).await.unwrap_err().reason, Reason::NoSpace);
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        client.call(unlink("old")).await.expect("I9: it is deleted");
+        assert_eq!(world.records.refusals(), 0);
+        world.records.set_fullness(Fullness::NotFull);
+        client.call_when_there_is_room(write_file("new", b"1")).await.expect("I9: it recovers");
+        rank.stop().await;
+    });
+}
+
+#[test]
+fn i9_a_delete_in_a_refused_batch_is_repeated_and_succeeds() {
+    run(async {
+        let world = World::default();
+        let rank = TestRank::start(&world, 1, CACHE).await;
+        let mut client = rank.connect(1).await;
+        client.call(write_file("old", b"")).await.unwrap();
+        world.records.set_full(true);
+        let ids = client.send(vec![write_file("new", b"1"), unlink("old")]).await;
+        for (id, op, errno) in [(ids[0], write_file("new", b"1"), Some(Errno::ENOSPC)), (ids[1], unlink("old"), None)] {
+            let mut reply = result(client.reply(id).await);
+            while reply.as_ref().is_err_and(Error::is_retryable) {
+                client.repeat(id, op.clone()).await;
+                reply = result(client.reply(id).await);
+            }
+            assert_eq!(reply.err().map(|error| error.errno), errno);
+        }
         rank.stop().await;
     });
 }

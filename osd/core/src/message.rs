@@ -1,5 +1,6 @@
 //! Messages between the copies of a placement group.
 
+use pando_proto::osd::Fullness;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -62,8 +63,8 @@ pub enum Body {
     },
     Ack {
         position: Position,
-        /// The disk of the sender is full.
-        full: bool,
+        /// The fullness of the sender's disk.
+        fullness: Fullness,
     },
     Synced {
         ticket: u64,
@@ -87,8 +88,8 @@ pub struct CopyStatus {
     pub decided: Position,
     /// The content is damaged, or partly overwritten by another copy.
     pub incomplete: bool,
-    /// The disk is full.
-    pub full: bool,
+    /// The fullness of the disk.
+    pub fullness: Fullness,
 }
 
 impl Body {

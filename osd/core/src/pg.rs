@@ -32,6 +32,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pando_proto::osd::Fullness;
 use pando_proto::{ClientId, Error, OsdId, PgId, Reason, ShardId, SubtreeId};
 use rustc_hash::FxHashMap;
 
@@ -203,8 +204,8 @@ pub struct Pg {
     log: Log,
     /// The role in the current configuration.
     role: Role,
-    /// The own disk is full.
-    full: bool,
+    /// The fullness of the own disk.
+    own_fullness: Fullness,
     /// Known damage of the own content.
     damage: Damage,
     /// The configuration in which the damage was found. Up to that one, this copy serves nothing as primary.
@@ -267,7 +268,7 @@ impl Pg {
             pending: VecDeque::new(),
             log: Log::default(),
             role: Role::NonMember,
-            full: false,
+            own_fullness: Fullness::NotFull,
             damage: Damage::None,
             damaged_in_config: 0,
             stepped_down_for_format: false,
@@ -309,10 +310,9 @@ impl Pg {
         std::mem::take(&mut self.actions)
     }
 
-    /// Sets whether the own disk is full. While the disk of any copy that receives writes is full, requests that need
-    /// space are refused (I9).
-    pub fn set_full(&mut self, full: bool) {
-        if std::mem::replace(&mut self.full, full) != full {
+    /// Sets the fullness of the own disk. The fullest copy that receives writes decides which requests are refused (I9).
+    pub fn set_fullness(&mut self, fullness: Fullness) {
+        if std::mem::replace(&mut self.own_fullness, fullness) != fullness {
             self.report_space();
         }
     }
@@ -342,7 +342,7 @@ impl Pg {
                 Some(OnDurable::Send(to, mut message)) => {
                     if let crate::Body::Position { status, .. } = &mut message.body {
                         // The disk may have become full, or free, since the commit.
-                        status.full = self.full;
+                        status.fullness = self.own_fullness;
                     }
                     self.actions.push(Action::Send(to, message));
                 }
@@ -354,8 +354,8 @@ impl Pg {
         }
         if let Some((from, position)) = applied {
             // One acknowledgement covers all earlier entries.
-            let full = self.full;
-            self.answer(from, crate::Body::Ack { position, full });
+            let fullness = self.own_fullness;
+            self.answer(from, crate::Body::Ack { position, fullness });
         }
         self.resume_blocked();
         self.advance();

@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use pando_cluster_map::Pg as MapPg;
 use pando_osd_core::{Action, Body, Change, Message, Pg, Reply, Request, Token, Verdict};
-use pando_proto::osd::{CommitOutcome, CommitResponse, RaiseFenceResponse, TrimResponse, WriteResponse};
+use pando_proto::osd::{CommitOutcome, CommitResponse, Fullness, RaiseFenceResponse, TrimResponse, WriteResponse};
 use pando_proto::{Error, OsdId, PgId, Reason};
 use rustc_hash::FxHashMap;
 use tokio::sync::mpsc;
@@ -188,7 +188,10 @@ impl Task {
     }
 
     fn update_space(&mut self) {
-        self.pg.set_full(self.database.is_none() && self.osd.is_full());
+        // A bucket has no size.
+        let fullness =
+            if self.database.is_some() { Fullness::NotFull } else { self.osd.space.fullness_with(&self.io.commits) };
+        self.pg.set_fullness(fullness);
     }
 
     pub(super) fn input(&mut self, input: Input) {
@@ -453,7 +456,10 @@ impl Task {
                     Action::Reply(token, _) if self.may_have_successor() => {
                         self.answer(token, Err(Error::new(Reason::Unavailable, "this OSD lost its lease: try again")));
                     }
-                    Action::Reply(token, result) => self.answer(token, result.map(to_answer)),
+                    Action::Reply(token, result) => {
+                        let fullness = self.pg.fullness();
+                        self.answer(token, result.map(|reply| to_answer(reply, fullness)));
+                    }
                     Action::Fetch(token) => {
                         if let Some(fetch) = self.open.get(&token).and_then(|open| open.fetch.clone()) {
                             reads.push((token, fetch));
@@ -500,18 +506,20 @@ fn change_bytes(change: &Change) -> usize {
     }
 }
 
-fn to_answer(reply: Reply) -> Answer {
+fn to_answer(reply: Reply, fullness: Fullness) -> Answer {
+    let fullness = fullness.into();
     match reply {
         Reply::Committed { fence_epoch } => {
-            Answer::Commit(CommitResponse { outcome: CommitOutcome::Done.into(), fence_epoch })
+            Answer::Commit(CommitResponse { outcome: CommitOutcome::Done.into(), fence_epoch, fullness })
         }
         Reply::Fenced { fence_epoch } => {
-            Answer::Commit(CommitResponse { outcome: CommitOutcome::Fenced.into(), fence_epoch })
+            Answer::Commit(CommitResponse { outcome: CommitOutcome::Fenced.into(), fence_epoch, fullness })
         }
         Reply::Raised(fence) => Answer::RaiseFence(RaiseFenceResponse {
             fence_epoch: fence.epoch,
             applied_epoch: fence.applied.0,
             applied_batch: fence.applied.1,
+            fullness,
         }),
         Reply::Written { size } => Answer::Write(WriteResponse { size }),
         Reply::Trimmed => Answer::Trim(TrimResponse {}),

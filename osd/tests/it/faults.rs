@@ -113,7 +113,7 @@ async fn i9_a_full_osd_refuses_writes_and_still_deletes() {
     let (records, objects) = (cluster.records(), cluster.objects());
     records.commit(batch(0, 1, 1, &[("k", "v")])).await.unwrap();
     objects.write(object(0), 0, 0, bytes("data")).await.unwrap();
-    faulty.used_percent.store(97, Ordering::SeqCst);
+    faulty.used_percent.store(98, Ordering::SeqCst);
     let refused = async {
         let mut number = 1;
         loop {

@@ -43,10 +43,14 @@ pub(super) enum Stage {
 /// The records for one shard: the last write of each key.
 type Part = BTreeMap<Bytes, Option<Bytes>>;
 
-/// True if a write frees space, or is necessary before space can be freed (I9). These are deletes, and three kinds of
-/// small records: shard lists, transactions and purges.
-pub fn frees_space(write: &Write) -> bool {
-    write.value.is_none() || matches!(write.key, Key::ShardList(..) | Key::Transaction(..) | Key::Purge(_))
+/// True if the writes of a change free space, or are necessary before space can be freed (I9). These are changes with a
+/// delete, with one of three kinds of small records (shard lists, transactions and purges), or with nothing but the
+/// position of a log.
+pub fn frees_space(writes: &[Write]) -> bool {
+    let frees = |write: &Write| {
+        write.value.is_none() || matches!(write.key, Key::ShardList(..) | Key::Transaction(..) | Key::Purge(_))
+    };
+    writes.iter().any(frees) || writes.iter().all(|write| matches!(write.key, Key::Log(..)))
 }
 
 /// Batch that is not settled.
@@ -62,8 +66,12 @@ pub(super) struct Batch {
     pub outstanding: usize,
     /// Bytes of keys, values and results.
     pub bytes: usize,
-    /// One of the writes frees space (I9).
+    /// One of the changes frees space (I9).
     pub frees_space: bool,
+    /// One of the changes frees no space.
+    pub needs_space: bool,
+    /// The batch may use the reserved space, whatever its changes are.
+    pub may_use_reserve: bool,
     operations: usize,
     parts: SmallVec<[(ShardId, Part); 1]>,
     completed: Vec<Completed>,
@@ -85,6 +93,8 @@ impl Batch {
             outstanding: shards.len(),
             bytes: 0,
             frees_space: false,
+            needs_space: false,
+            may_use_reserve: false,
             operations: 0,
             parts: shards.iter().map(|shard| (*shard, Part::new())).collect(),
             completed: Vec::new(),
@@ -121,10 +131,14 @@ impl Batch {
                 self.needs.push(*need);
             }
         }
+        if frees_space(writes) {
+            self.frees_space = true;
+        } else {
+            self.needs_space = true;
+        }
         let mut bytes = 0;
         for write in writes {
             let (shard, key) = (write.key.shard(), write.key.encode());
-            self.frees_space |= frees_space(write);
             bytes += key.len() + write.value.as_ref().map_or(0, Bytes::len);
             if let Some((_, part)) = self.parts.iter_mut().find(|(known, _)| *known == shard) {
                 part.insert(key, write.value.clone());

@@ -549,6 +549,14 @@ fn i9_what_only_adds_does_not_use_the_reserve_whatever_is_trimmed_along_with_it(
     assert!(first.uses_reserve && first.shard == ShardId(0), "something is removed");
 }
 
+#[test]
+fn i9_a_delete_does_not_open_the_reserve_to_the_other_changes_of_its_batch() {
+    let mut pipeline = ready_pipeline();
+    let batch = pipeline.admit(&[write(0, 1)], &[], None);
+    assert_eq!(pipeline.admit(&[Write { value: None, ..write(0, 2) }], &[], None), batch);
+    assert!(!pipeline.next_commits()[0].uses_reserve);
+}
+
 /// Shard lists and records of transactions are written before deletes.
 #[test]
 fn i9_what_a_removal_needs_first_uses_the_reserve() {

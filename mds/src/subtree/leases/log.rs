@@ -100,6 +100,9 @@ impl Subtree {
                 "the log creates an inode without a number".to_owned()
             }
             Outcome::Done(Done { result: Err(error), .. }) => format!("an entry of the log has failed: {error}"),
+            Outcome::Done(Done { change: Some(ref change), .. }) if !self.claim_space_for_log(change) => {
+                "the cluster is full: delete something, or add an OSD".to_owned()
+            }
             Outcome::Done(Done { result: Ok(result), reads, change }) => {
                 self.end_log_job(&job);
                 self.commit_entry(client, result.result, reads, change);
@@ -211,8 +214,7 @@ impl Subtree {
         writes.push(Write { key: Key::Log(shard, self.own.subtree, client), value });
         let batch = self.pipeline.admit_after(log.last_batch, &writes, reads);
         log.last_batch = Some(batch);
-        // R42: all leases are being recalled then, so the rest of the log is short.
-        if self.full_pgs.was_any_full(self.clock.boottime()) {
+        if self.log_needs_reserve(&writes) {
             self.pipeline.allow_reserve(batch);
         }
         self.commits.set_due();

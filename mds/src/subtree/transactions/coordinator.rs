@@ -45,6 +45,10 @@ impl Subtree {
             let error = overloaded("too many operations between subtrees are under way");
             return self.fail_when_durable(job, error, Reads::new());
         }
+        // I9: the records of a transaction may use the reserve. So a new link has to be refused before it begins.
+        if matches!(op.reply, Some(OpReply::Link(_))) && op.refusal.is_none() && self.is_home_full() {
+            return self.fail_when_durable(job, Error::no_space(), reads);
+        }
         let to = op.remote_name.as_ref().map_or(self.own.subtree, |there| there.subtree);
         match self.is_descendant(op.directory, to) {
             Ok(true) if op.refusal.is_none() => {

@@ -82,7 +82,7 @@ impl Pg {
     pub(super) fn position_reply(&self, ticket: u64) -> Message {
         let incomplete = self.stored.incomplete || self.damage != Damage::None;
         let (position, decided) = (self.stored.position, self.stored.decided);
-        let status = CopyStatus { position, decided, incomplete, full: self.full };
+        let status = CopyStatus { position, decided, incomplete, fullness: self.own_fullness };
         let body = Body::Position { ticket, status };
         Message { config: self.stored.promised, body }
     }
@@ -92,7 +92,7 @@ impl Pg {
     pub(super) fn report_space(&mut self) {
         if let Role::Member(Member { primary: Some(primary), .. }) = self.role {
             let nothing = Position::default();
-            self.answer(primary, Body::Ack { position: nothing, full: self.full });
+            self.answer(primary, Body::Ack { position: nothing, fullness: self.own_fullness });
         }
     }
 

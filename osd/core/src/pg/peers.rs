@@ -1,6 +1,7 @@
 //! The primary's view of the other copies.
 
 use pando_proto::OsdId;
+use pando_proto::osd::Fullness;
 
 use super::sync::Sync;
 use super::{Pg, Role};
@@ -22,8 +23,8 @@ pub(super) struct Peer {
     pub confirmation_requested: bool,
     /// The mon was asked to make the member a joiner.
     pub demotion_requested: bool,
-    /// The disk of the copy was full when it last reported.
-    pub full: bool,
+    /// The fullness of the copy's disk at its last report.
+    pub fullness: Fullness,
 }
 
 /// The way in which a copy gets the primary's content.
@@ -49,7 +50,7 @@ impl Peer {
             is_required: false,
             confirmation_requested: false,
             demotion_requested: false,
-            full: false,
+            fullness: Fullness::NotFull,
         }
     }
 
@@ -67,7 +68,7 @@ impl Peer {
     /// gets them in spite of the full disk: else an OSD that was away for a moment would never get the deletes that
     /// free its space (I9).
     pub(super) fn is_blocked_by_space(&self) -> bool {
-        self.full && !self.is_member && !self.confirmation_requested
+        self.fullness != Fullness::NotFull && !self.is_member && !self.confirmation_requested
     }
 
     /// Returns whether writes wait for the copy.
@@ -182,9 +183,9 @@ impl Pg {
         }
         match message.body {
             Body::Position { ticket, status } => self.peer_position(from, ticket, status),
-            Body::Ack { position, full } => {
+            Body::Ack { position, fullness } => {
                 self.peer_acked(from, position);
-                self.peer_space(from, full);
+                self.peer_space(from, fullness);
             }
             Body::Synced { ticket, equal } => self.synced(from, ticket, equal),
             Body::Refused { .. } => {
@@ -205,7 +206,7 @@ impl Pg {
         let Some(peer) = primary.peers.get_mut(&from) else { return };
         match &peer.state {
             State::Probing(asked) if *asked == ticket => {
-                peer.full = status.full;
+                peer.fullness = status.fullness;
                 peer.state = State::Known(status);
                 self.reconcile();
             }
@@ -229,10 +230,10 @@ impl Pg {
     }
 
     /// The disk of another copy has become full, or has space again.
-    fn peer_space(&mut self, from: OsdId, full: bool) {
+    fn peer_space(&mut self, from: OsdId, fullness: Fullness) {
         let Some(primary) = self.primary() else { return };
         let Some(peer) = primary.peers.get_mut(&from) else { return };
-        if std::mem::replace(&mut peer.full, full) == full {
+        if std::mem::replace(&mut peer.fullness, fullness) == fullness {
             return;
         }
         match &peer.state {
@@ -247,10 +248,11 @@ impl Pg {
         }
     }
 
-    /// Returns whether the disk of any copy that receives writes is full (I9).
-    pub(super) fn is_full(&self) -> bool {
-        let Role::Primary(primary) = &self.role else { return self.full };
-        self.full || primary.peers.values().any(|peer| peer.full && (peer.must_acknowledge() || peer.receives_writes()))
+    /// Returns the fullness of the fullest copy that receives writes (I9).
+    pub fn fullness(&self) -> Fullness {
+        let Role::Primary(primary) = &self.role else { return self.own_fullness };
+        let writing = primary.peers.values().filter(|peer| peer.must_acknowledge() || peer.receives_writes());
+        writing.map(|peer| peer.fullness).fold(self.own_fullness, Ord::max)
     }
 
     /// Asks the mon to make joiners members, if they hold all decided writes and new writes wait for them (R26).

@@ -1,5 +1,6 @@
 //! Requests of clients at the primary: order of writes, fences, session windows, reads.
 
+use pando_proto::osd::Fullness;
 use pando_proto::{ClientId, Error, Reason, ShardId, SubtreeId};
 
 use super::unreadable::RetryState;
@@ -125,7 +126,9 @@ impl Pg {
             // The answer reveals the fence. So it waits until the write that set the fence is decided.
             Admission::Refused => self.reply_after(last, token, Reply::Fenced { fence_epoch }),
             Admission::Done => self.reply_after(last, token, Reply::Committed { fence_epoch }),
-            Admission::Apply(_) if needs_space(&batch) && self.is_full() => self.reply(token, Err(Error::no_space())),
+            Admission::Apply(_) if needs_space(&batch) && self.fullness() == Fullness::Exhausted => {
+                self.reply(token, Err(Error::no_space()))
+            }
             Admission::Apply(after) => {
                 let copied_fences: Vec<_> = batch.changes.iter().filter_map(written_fence).collect();
                 let mut changes = batch.changes;
@@ -156,7 +159,7 @@ impl Pg {
             return self.reply(token, Err(error));
         }
         let access = self.sessions.check_write(mutation.session, mutation.token);
-        let (full, next_client_id) = (self.is_full(), self.sessions.next_client_id);
+        let (full, next_client_id) = (self.fullness() != Fullness::NotFull, self.sessions.next_client_id);
         let durable = self.durable;
         let Some(primary) = self.primary() else { return };
         let header = match primary.header_for(&mutation) {
@@ -326,8 +329,8 @@ fn written_fence(change: &Change) -> Option<(SubtreeId, Fence)> {
     Some((keys::parse_fence(key.get(keys::SHARD_PREFIX_BYTES..)?)?, Fence::decode(value)?))
 }
 
-/// Returns whether a batch needs space. Only batches that may use the reserve, or that only delete, help a full cluster
-/// (I9).
+/// Returns whether a batch needs space. Only batches that may use the reserve, or that only delete, help an exhausted
+/// disk (I9).
 fn needs_space(batch: &Batch) -> bool {
     !batch.uses_reserve && batch.changes.iter().any(|change| matches!(change, Change::Put { .. }))
 }

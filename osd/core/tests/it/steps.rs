@@ -18,6 +18,7 @@ use pando_osd_core::{
     Sessions, Stored, Token, Verdict, keys,
 };
 use pando_proto::ids::METADATA_POOL;
+use pando_proto::osd::Fullness;
 use pando_proto::{ClientId, Epoch, Error, Ino, OsdId, PgId, Reason, ShardId, SubtreeId};
 
 const PG: PgId = PgId { pool: METADATA_POOL, index: 0 };
@@ -34,11 +35,14 @@ fn stored(promised: u64, config: u64, seq: u64) -> Stored {
 }
 
 fn position_reply(ticket: u64, position: Position, incomplete: bool) -> Body {
-    Body::Position { ticket, status: CopyStatus { position, decided: Position::default(), incomplete, full: false } }
+    Body::Position {
+        ticket,
+        status: CopyStatus { position, decided: Position::default(), incomplete, fullness: Fullness::NotFull },
+    }
 }
 
 fn acked(position: Position) -> Body {
-    Body::Ack { position, full: false }
+    Body::Ack { position, fullness: Fullness::NotFull }
 }
 
 fn append(entry: Entry) -> Body {

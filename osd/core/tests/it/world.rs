@@ -15,6 +15,7 @@ use pando_osd_core::{
     PageQuery, Pg, Purge, Reads, Reply, Request, Sessions, Token, Verdict, keys,
 };
 use pando_proto::ids::METADATA_POOL;
+use pando_proto::osd::Fullness;
 use pando_proto::{ClientId, Epoch, Error, Ino, OsdId, PgId, Reason, ShardId, SubtreeId};
 
 use crate::disk::Disk;
@@ -210,7 +211,7 @@ impl World {
         self.ending = true;
         for node in 0..NODES {
             self.heal(node);
-            self.nodes[node].pg.set_full(false);
+            self.nodes[node].pg.set_fullness(Fullness::NotFull);
             self.act(node);
         }
         for round in 0.. {

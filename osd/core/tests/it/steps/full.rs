@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn i9_a_full_disk_refuses_batches_that_free_no_space() {
     let mut pg = alone();
-    pg.set_full(true);
+    pg.set_fullness(Fullness::Exhausted);
     pg.request(1, Request::Commit(batch(1, b"a")));
     no_fence(&mut pg);
     let actions = pg.take_actions();
@@ -21,9 +21,27 @@ fn i9_a_full_disk_refuses_batches_that_free_no_space() {
     assert!(matches!(pg.take_actions()[..], [Action::Commit(_)]));
 }
 
+#[test]
+fn i9_a_disk_that_is_full_and_not_exhausted_accepts_batches_and_no_objects() {
+    let mut pg = alone();
+    with_session(&mut pg);
+    pg.take_actions();
+    pg.set_fullness(Fullness::Full);
+    pg.request(1, write(1));
+    no_header(&mut pg);
+    assert_no_space(&mut pg, 1);
+    pg.request(2, Request::Commit(batch(1, b"a")));
+    no_fence(&mut pg);
+    assert!(matches!(pg.take_actions()[..], [Action::Commit(_)]));
+}
+
+fn fullness(is_exhausted: bool) -> Fullness {
+    if is_exhausted { Fullness::Exhausted } else { Fullness::NotFull }
+}
+
 /// The member reports its space, without a new acknowledgement.
 fn report_space(pg: &mut Pg, full: bool) {
-    let body = Body::Ack { position: Position::default(), full };
+    let body = Body::Ack { position: Position::default(), fullness: fullness(full) };
     pg.message(OsdId(1), Message { config: 1, body });
 }
 
@@ -85,7 +103,7 @@ fn i9_the_primary_refuses_writes_while_the_disk_of_a_member_is_full() {
     pg.request(4, Request::RaiseFence { shard: SHARD, subtree: ONE, epoch: 2 });
     assert_accepted(&mut pg);
     pg.committed(2);
-    let full = |seq| Body::Ack { position: Position { config: 1, seq }, full: true };
+    let full = |seq| Body::Ack { position: Position { config: 1, seq }, fullness: Fullness::Exhausted };
     pg.message(OsdId(1), Message { config: 1, body: full(2) });
     assert_eq!(pg.take_actions().len(), 2, "both are answered");
     report_space(&mut pg, false);
@@ -100,7 +118,8 @@ fn i9_the_primary_refuses_writes_while_the_disk_of_a_member_is_full() {
     let actions = pg.take_actions();
     let [Action::Send(_, Message { body: Body::Probe { ticket }, .. })] = actions[..] else { panic!("{actions:?}") };
     let position = Position { config: 1, seq: 3 };
-    let status = CopyStatus { position, decided: Position::default(), incomplete: false, full: true };
+    let status =
+        CopyStatus { position, decided: Position::default(), incomplete: false, fullness: Fullness::Exhausted };
     pg.message(OsdId(1), Message { config: 1, body: Body::Position { ticket, status } });
     pg.take_actions();
     pg.request(7, write(4));
@@ -111,21 +130,22 @@ fn i9_the_primary_refuses_writes_while_the_disk_of_a_member_is_full() {
 fn a_member_reports_a_full_disk_at_once_and_with_each_acknowledgement() {
     let mut pg = member();
     // The disk becomes full before the promise is durable. The answer must show the newest state.
-    pg.set_full(true);
-    let nothing = |full| send(0, 4, Body::Ack { position: Position::default(), full });
+    pg.set_fullness(Fullness::Exhausted);
+    let nothing = |full| send(0, 4, Body::Ack { position: Position::default(), fullness: fullness(full) });
     assert_eq!(pg.take_actions(), [nothing(true)]);
     pg.committed(1);
     let position = Position { config: 3, seq: 7 };
-    let status = CopyStatus { position, decided: Position::default(), incomplete: false, full: true };
+    let status =
+        CopyStatus { position, decided: Position::default(), incomplete: false, fullness: Fullness::Exhausted };
     assert_eq!(pg.take_actions(), [send(0, 4, Body::Position { ticket: 9, status })]);
     pg.message(OsdId(0), Message { config: 4, body: append(entry(4, 8, (3, 7), changes(1, b"a"))) });
     pg.committed(1);
     let actions = pg.take_actions();
     let position = Position { config: 4, seq: 8 };
-    assert_eq!(actions.last(), Some(&send(0, 4, Body::Ack { position, full: true })));
-    pg.set_full(true);
+    assert_eq!(actions.last(), Some(&send(0, 4, Body::Ack { position, fullness: Fullness::Exhausted })));
+    pg.set_fullness(Fullness::Exhausted);
     assert_eq!(pg.take_actions(), []);
-    pg.set_full(false);
+    pg.set_fullness(Fullness::NotFull);
     assert_eq!(pg.take_actions(), [nothing(false)], "nobody would hear of it otherwise: nothing is written any more");
 }
 
@@ -142,7 +162,7 @@ fn a_joiner_with_a_full_disk_is_not_synced_and_blocks_no_writes() {
     let tell = |pg: &mut Pg, ticket, incomplete, full| {
         // The log does not reach back so far.
         let position = Position { config: 1, seq: 9 };
-        let status = CopyStatus { position, decided: Position::default(), incomplete, full };
+        let status = CopyStatus { position, decided: Position::default(), incomplete, fullness: fullness(full) };
         pg.message(OsdId(1), Message { config: 1, body: Body::Position { ticket, status } });
     };
     let begins = |pg: &mut Pg| {
@@ -190,14 +210,15 @@ fn i9_a_joiner_with_a_full_disk_still_gets_log_entries() {
             panic!("{actions:?}")
         };
         let position = if seq == 0 { Position::default() } else { Position { config: 1, seq } };
-        let status = CopyStatus { position, decided: Position::default(), incomplete: false, full: true };
+        let status =
+            CopyStatus { position, decided: Position::default(), incomplete: false, fullness: Fullness::Exhausted };
         pg.message(OsdId(1), Message { config: 1, body: Body::Position { ticket, status } });
         let mut actions = pg.take_actions();
         if seq == 0 {
             let [Action::Send(OsdId(1), Message { body: Body::Append(..), .. })] = actions[..] else {
                 panic!("{actions:?}")
             };
-            let body = Body::Ack { position: Position { config: 1, seq: 1 }, full: true };
+            let body = Body::Ack { position: Position { config: 1, seq: 1 }, fullness: Fullness::Exhausted };
             pg.message(OsdId(1), Message { config: 1, body });
             actions = pg.take_actions();
         }

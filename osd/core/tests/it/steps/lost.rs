@@ -186,7 +186,12 @@ fn i1_members_store_the_decided_position_of_the_last_append() {
     assert_eq!(pg.take_actions(), [with(changes(2, b"b"), known)]);
     pg.message(OsdId(0), Message { config: 1, body: Body::Probe { ticket: 5 } });
     pg.committed(2);
-    let status = CopyStatus { position: Position { config: 1, seq: 2 }, decided, incomplete: false, full: false };
+    let status = CopyStatus {
+        position: Position { config: 1, seq: 2 },
+        decided,
+        incomplete: false,
+        fullness: Fullness::NotFull,
+    };
     assert!(pg.take_actions().contains(&send(0, 1, Body::Position { ticket: 5, status })));
 }
 
@@ -209,7 +214,7 @@ fn i1_a_primary_stops_when_another_copy_knows_a_write_that_it_lost() {
         };
         pg.request(2, Request::Read(Reads::Objects));
         assert_eq!(pg.take_actions(), [Action::Fetch(2)]);
-        let status = CopyStatus { position, decided, incomplete: false, full: false };
+        let status = CopyStatus { position, decided, incomplete: false, fullness: Fullness::NotFull };
         pg.message(OsdId(1), Message { config: 1, body: Body::Position { ticket, status } });
         let actions = pg.take_actions();
         if !found {

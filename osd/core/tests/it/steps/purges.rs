@@ -203,7 +203,7 @@ fn r22_the_floor_is_deleted_after_the_last_older_session() {
 #[test]
 fn i9_a_purge_works_on_a_full_disk() {
     let mut rig = Rig::new(&[(5, 1)]);
-    rig.pg.set_full(true);
+    rig.pg.set_fullness(Fullness::Exhausted);
     assert_eq!(rig.ask(purge(1, 2, 0)), Ok(Reply::Trimmed));
     assert_eq!(rig.left(), [FLOOR]);
 }

@@ -11,8 +11,8 @@ impl World {
         match self.dice.below(10) {
             9 => self.remove_unreachable(node),
             8 => {
-                let full = self.dice.one_in(2);
-                self.nodes[node].pg.set_full(full);
+                let fullness = if self.dice.one_in(2) { Fullness::Exhausted } else { Fullness::NotFull };
+                self.nodes[node].pg.set_fullness(fullness);
                 self.act(node);
             }
             6 => self.lose(node),
