@@ -196,7 +196,6 @@ impl Setup {
         let filled_bytes = writers.written_bytes();
         assert!(filled_bytes > (self.disk_mib << 20) / 16, "only {filled_bytes} bytes fit");
         let reopenings = epoch() - first_epoch;
-        eprintln!("MEASURE filled {filled_bytes} reopenings {reopenings}");
         assert!(reopenings <= MAX_REOPENINGS, "R7: the subtree was opened {reopenings} times");
         let mut files = writers.stop();
         // A mount may lose what its program has not synced.

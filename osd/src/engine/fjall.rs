@@ -6,6 +6,7 @@
 
 mod collection;
 mod collector;
+mod disk_share;
 mod files;
 mod garbage;
 mod reserve;
@@ -29,6 +30,7 @@ use pando_proto::PgId;
 use pando_rpc::directory::{create_data_directory, sync};
 
 use self::collector::Collector;
+use self::disk_share::DiskShare;
 use self::files::open_error;
 use self::garbage::DeletedData;
 use self::reserve::Reserve;
@@ -140,6 +142,7 @@ impl FjallEngine {
             blocks: keyspace("blocks", KeyspaceCreateOptions::default().with_kv_separation(Some(separate)))?,
             database,
             reserve,
+            disk: Arc::new(DiskShare::register(dir)),
             table_bytes: sizes.table,
             committing: Arc::new(Mutex::new(position)),
         };
@@ -406,7 +409,7 @@ impl Engine for FjallEngine {
         let (Ok(usage), Ok(journal_bytes)) = (self.store.reserve.usage(), journal::newest_bytes(&self.dir)) else {
             return false;
         };
-        let spare_bytes = usage.free_bytes().saturating_sub(self.store.worker_bytes());
+        let spare_bytes = (usage.free_bytes() / self.store.disk.databases()).saturating_sub(self.store.worker_bytes());
         self.collector.needs_restart() || journal_bytes >= MIN_SEALED_JOURNAL_BYTES.max(spare_bytes / 3)
     }
 }

@@ -99,8 +99,11 @@ impl<'s> Collection<'s> {
     fn spare_bytes(&self) -> Result<u64, EngineError> {
         let usage = self.store.usage()?;
         let kept_bytes = MERGE_TABLES * self.store.table_bytes + usage.total_bytes / KEPT_SPACE_DIVISOR;
-        let unneeded_bytes = usage.free_bytes().saturating_sub(self.store.database.write_buffer_size() + MARGIN_BYTES);
-        Ok(unneeded_bytes.min(kept_bytes + usage.bytes_until_nearly_full() / 2))
+        // The other databases on the disk may begin a step at the same time.
+        let databases = self.store.disk.databases();
+        let unneeded_bytes =
+            (usage.free_bytes() / databases).saturating_sub(self.store.database.write_buffer_size() + MARGIN_BYTES);
+        Ok(unneeded_bytes.min(kept_bytes + usage.bytes_until_nearly_full() / (2 * databases)))
     }
 
     /// Returns whether a step may write so many bytes. The reserve is used if necessary.

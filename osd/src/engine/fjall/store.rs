@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
 
+use super::disk_share::DiskShare;
 use super::engine_error;
 use super::reserve::Reserve;
 use crate::engine::position::JournalPosition;
@@ -51,6 +52,8 @@ pub(super) struct Store {
     pub blocks: Keyspace,
     /// The reserved space for deletes.
     pub reserve: Arc<Reserve>,
+    /// The databases that share the free space of the disk.
+    pub disk: Arc<DiskShare>,
     /// Size of the tables that merges write.
     pub table_bytes: u64,
     /// The file with the last synced position. The lock allows one commit at a time, because a commit reads the state
@@ -177,11 +180,12 @@ impl Store {
         self.database.write_buffer_size() + merges.iter().sum::<u64>()
     }
 
-    /// Returns the space of the disk. The needed bytes include those of the collector.
+    /// Returns the space of the disk. The needed bytes include those of the collector, and the same amount for
+    /// each other database on the disk.
     pub fn usage(&self) -> Result<Usage, EngineError> {
         let stored_bytes: u64 = self.keyspaces().into_iter().map(Keyspace::disk_space).sum();
         let needed_bytes = self.worker_bytes() + stored_bytes.min(MERGE_TABLES * self.table_bytes);
-        Ok(Usage { needed_bytes, ..self.reserve.usage()? })
+        Ok(Usage { needed_bytes: needed_bytes * self.disk.databases(), ..self.reserve.usage()? })
     }
 
     /// Returns whether the disk has space for a marker.
