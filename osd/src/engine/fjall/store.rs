@@ -40,6 +40,9 @@ pub(super) const MARKER_BYTES: u64 = 1 << 20;
 /// Tables that one merge between two levels writes: each level is ten times as large as the one above it. The collector
 /// needs that much space before it frees any.
 pub(super) const MERGE_TABLES: u64 = 12;
+/// Tables that such a merge writes at most: 50 of the lower level, and those above them. A table with scattered keys needs
+/// that many. fjall begins the merge whatever space is free, and repeats it after each failure.
+const MAX_MERGE_TABLES: u64 = 56;
 /// Tables that fjall keeps in the first level below the new tables.
 const FIRST_LEVEL_TABLES: u64 = 4;
 
@@ -184,7 +187,10 @@ impl Store {
     /// each other database on the disk.
     pub fn usage(&self) -> Result<Usage, EngineError> {
         let stored_bytes: u64 = self.keyspaces().into_iter().map(Keyspace::disk_space).sum();
-        let needed_bytes = self.worker_bytes() + stored_bytes.min(MERGE_TABLES * self.table_bytes);
+        let collector_bytes = stored_bytes.min(MERGE_TABLES * self.table_bytes);
+        let largest_keyspace = self.keyspaces().into_iter().map(bytes_of_tables).max().unwrap_or_default();
+        let merge_bytes = largest_keyspace.min(MAX_MERGE_TABLES * self.table_bytes);
+        let needed_bytes = self.worker_bytes() + collector_bytes.max(merge_bytes);
         Ok(Usage { needed_bytes: needed_bytes * self.disk.databases(), ..self.reserve.usage()? })
     }
 
