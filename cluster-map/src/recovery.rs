@@ -14,7 +14,7 @@ use crate::map::{ClusterMap, Mon};
 /// The amount by which a recovery raises each counter. The lost mons may have handed out higher numbers than any saved
 /// map shows, but not so many.
 const JUMP: u64 = 1 << 32;
-/// The same for ids of OSDs, which have 32 bits.
+/// The amount by which a recovery raises the next id of an OSD, which has only 32 bits.
 const OSD_ID_JUMP: u32 = 1000;
 
 /// Key of the record with the saved map.

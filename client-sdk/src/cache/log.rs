@@ -16,7 +16,7 @@ use crate::session::Session;
 
 /// Largest size of all logs, in bytes (R42).
 const MAX_LOG_BYTES: usize = 16 << 20;
-/// The same limit while the cluster has little space. The logs have to fit into the reserve of a full disk (R42).
+/// Largest size of all logs while the cluster has little space. They have to fit into the reserve of a full disk (R42).
 const LOW_SPACE_LOG_BYTES: usize = 1 << 20;
 /// Entries leave without delay when they have so many bytes.
 const GROUP_BYTES: usize = 512 << 10;

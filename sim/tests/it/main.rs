@@ -21,8 +21,6 @@ use pando_sim::mount_load::{LOCAL_CALLS, LOSSES};
 /// - PANDO_SIM_LEAST=N fails if fewer than N seeds were run.
 /// - PANDO_SIM_BUCKET=1 uses a bucket with all seeds, and not only with every fifth one.
 /// - PANDO_SIM_SEED=S runs only this seed, in this process.
-///
-/// `--profile sim` is several times as fast.
 const SEEDS: u64 = 4;
 /// Number of seeds with mounts in the short suite. The same variables change it. These first seeds have fewer steps.
 const SEEDS_WITH_MOUNTS: u64 = 2;

@@ -34,7 +34,7 @@ const UNUSED: TableDefinition<'static, (), u64> = TableDefinition::new("unused")
 const NEEDED_BYTES: u64 = 12 << 20;
 /// The database is compacted if at least so many bytes, and one part in so many, are unused.
 const COMPACTION_THRESHOLD: (u64, u64) = (16 << 20, 4);
-/// The same bounds on a disk that is nearly full.
+/// The threshold for a compaction on a disk that is nearly full.
 const NEARLY_FULL_COMPACTION_THRESHOLD: (u64, u64) = (1 << 20, 64);
 
 pub(super) struct Tables {

@@ -17,7 +17,7 @@ use crate::engine::{EngineError, Usage};
 
 /// The time between two checks whether there is garbage to collect.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(5);
-/// The same time on a disk with little space.
+/// The time between two checks on a disk with little space.
 const LOW_SPACE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two checks whether the disk has little space. Then the thread deletes replaced files.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(100);

@@ -35,7 +35,7 @@ fn s10_a_file_that_was_opened_locally_outlives_its_name() {
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s10_the_file_also_outlives_a_broken_stream_a_move_and_a_failover() {
     scenario(async |world| {
         read_after_delete(world, false, world.inject(Fault::Reset, "a")).await;
@@ -112,19 +112,19 @@ async fn append_together(World { a, b, c, .. }: &World, start: &str, counts: [us
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s12_two_mounts_append_to_a_file_that_outgrows_its_inode() {
     scenario(async |world| append_together(world, &"-".repeat(INLINE_BYTES - 600), [100, 100, 0]).await);
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s27_three_clients_append_to_a_file_in_objects() {
     scenario(async |world| append_together(world, &large("-"), [40, 40, 20]).await);
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s29_a_cache_that_is_smaller_than_the_tree_gives_the_same_answers() {
     scenario(async |world| {
         let options = CacheOptions { bytes: 16 << 10, ..CacheOptions::default() };

@@ -45,7 +45,7 @@ async fn kill_during(world: &World, work: impl AsyncFn(&Mount, &str)) -> Vec<Str
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s15_a_killed_client_leaves_its_first_changes() {
     scenario_with(LONG_TICK, async |world| {
         let written = std::cell::Cell::new(0);
@@ -62,7 +62,7 @@ fn s15_a_killed_client_leaves_its_first_changes() {
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s16_a_file_that_replaces_another_one_is_complete_after_a_kill() {
     scenario_with(LONG_TICK, async |world| {
         let contents = ["old".to_owned(), large("a"), "small".to_owned(), large("b")];
@@ -118,7 +118,7 @@ async fn stop_with_unsent_changes(world @ World { a, .. }: &World) {
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s19_a_stopped_writer_loses_nothing_if_nobody_needs_its_lease() {
     scenario_with(LONG_TICK, async |world| {
         stop_with_unsent_changes(world).await;
@@ -130,7 +130,7 @@ fn s19_a_stopped_writer_loses_nothing_if_nobody_needs_its_lease() {
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s19_a_writer_that_stops_during_its_own_downgrade_loses_nothing() {
     scenario_with(LONG_TICK, async |world @ World { a, .. }| {
         lease_exclusively(a, D).await;
@@ -253,19 +253,19 @@ fn survive_outage(daemons: Vec<&'static str>, length: Duration) {
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s28_unsent_changes_survive_ten_minutes_without_any_daemon() {
     survive_outage([MONS, OSDS, ["mds-0", "mds-1", "mds-2"]].concat(), 600 * SECOND);
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s28_an_open_recall_survives_an_outage_of_the_osds() {
     survive_outage(OSDS.into(), 135 * SECOND);
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s28_an_open_recall_survives_an_outage_of_the_mons() {
     survive_outage([&MONS[..], &OSDS[..2]].concat(), 135 * SECOND);
 }

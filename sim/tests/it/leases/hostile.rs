@@ -33,7 +33,7 @@ async fn refusal(world: &World, stream: u64, exclusive: Vec<u64>, dir: u64, op: 
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s25_a_rank_refuses_foreign_leases_and_inode_numbers() {
     scenario_with(4 * TICK, async |world @ World { a, c, .. }| {
         let ino = async |path| c.metadata(path).await.unwrap().ino();

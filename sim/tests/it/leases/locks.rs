@@ -15,7 +15,7 @@ async fn try_both_locks(mount: &Mount, path: &str) -> [Option<u64>; 2] {
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s26_locks_survive_failover_move_and_rename_and_end_with_the_session() {
     scenario(async |world @ World { a, b, c, .. }| {
         let holder = &mount(&world.cluster, "others").await;
@@ -44,7 +44,7 @@ fn s26_locks_survive_failover_move_and_rename_and_end_with_the_session() {
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s26_locks_of_a_killed_client_end_with_its_session() {
     scenario_with(4 * TICK, async |world @ World { b, .. }| {
         let holder = &mount(&world.cluster, "others").await;

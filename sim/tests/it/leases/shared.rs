@@ -112,7 +112,7 @@ fn s07_leases_of_a_dead_rank_end_before_the_next_owner_serves() {
 }
 
 #[test]
-#[ignore = "slow without --profile sim"]
+#[ignore = "slow: .ci/run runs it"]
 fn s08_a_move_ends_the_leases_of_all_readers() {
     scenario(async |world| {
         let readers = join_all((0..50).map(|_| mount(&world.cluster, "others"))).await;
