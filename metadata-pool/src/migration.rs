@@ -94,7 +94,6 @@ impl Migration {
         }
         let database = connect_database(&stores.database, &self.map.current()).await?;
         if url.is_some() {
-            saved_map::replace(&database, &self.map.current()).await?;
             self.set(&mut stores).await?;
             self.wait_for_reports(stores.version, true, |status| status.database_reports).await?;
         }
@@ -164,7 +163,11 @@ impl Migration {
         let map_epoch = self.wait_for_reports(epoch.0, false, |status| status.database_reports).await?;
         let shards = self.map.wait_for(map_epoch, STEP_TIMEOUT).await?.used_shards();
         let copy = |shard| ShardCopy { source, destination, shard, epoch, batch: 0, progress }.run();
-        stream::iter(shards).map(Ok).try_for_each_concurrent(PARALLEL_SHARDS, copy).await
+        stream::iter(shards).map(Ok).try_for_each_concurrent(PARALLEL_SHARDS, copy).await?;
+        if matches!(destination, RecordStore::Database(_)) {
+            saved_map::replace(destination, &self.map.current()).await?;
+        }
+        Ok(())
     }
 
     /// Lets all OSDs check a bucket, and then makes the change with which they begin to copy a pool there.
