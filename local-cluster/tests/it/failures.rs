@@ -84,6 +84,13 @@ async fn an_old_copy_counts_once_an_administrator_says_so() {
         for number in 0..20u8 {
             client.write(format!("/d/new-{number}"), vec![number; 100]).await.unwrap();
         }
+        // Placement groups without new writes lose the member only when its lease has ended.
+        let has_left = async {
+            while cluster.admin().get_map(Default::default()).await.unwrap().osds[&old].up {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), has_left).await.expect("the OSD is known to be down in time");
         cluster.kill_osd(0).await.unwrap();
         cluster.kill_osd(1).await.unwrap();
         cluster.restart_osd(2).await.unwrap();

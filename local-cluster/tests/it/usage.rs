@@ -1,6 +1,6 @@
 //! Wrong options of daemons. A daemon must refuse them at once with exit code 2, and create nothing.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::path::Path;
 use std::process::Command;
@@ -106,10 +106,14 @@ fn sigterm_ends_a_stuck_daemon() {
     let mut command = Command::new(program("pando-mon").expect("it is built"));
     command.args(&flags).env("RUST_LOG", "debug").stderr(log.try_clone().unwrap());
     let mut mon = Process::spawn(&mut command).expect("it starts");
-    mon.wait_for_line(AT_ONCE, |line| line.contains("serves on").then_some(())).expect("it serves");
+    let address = mon.wait_for_line(AT_ONCE, |line| Some(line.split_once("serves on ")?.1.to_owned())).unwrap();
     // A second opening of the pipe leaves that of the daemon blocking.
     let mut filler = std::fs::File::options().write(true).open(format!("/proc/self/fd/{}", log.as_raw_fd())).unwrap();
     rustix::io::ioctl_fionbio(&filler, true).unwrap();
     while filler.write(b" ").is_ok() {}
+    // The daemon logs the greeting of a connection before it sends it.
+    let mut connection = std::net::TcpStream::connect(address).unwrap();
+    connection.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
+    connection.read(&mut [0]).expect_err("the daemon is stuck");
     assert_eq!(mon.end_by(Signal::TERM, Duration::from_secs(60)).expect("it ends").code(), Some(1));
 }

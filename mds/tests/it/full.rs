@@ -110,6 +110,7 @@ fn r5_later_parts_and_repairs_use_the_reserve() {
         // A new epoch of the subtree would end the stream.
         client.call(unlink("file")).await.expect("R5: no later part is refused");
         world.records.set_full(false);
+        client.call_when_there_is_room(write_file("file", b"")).await.unwrap();
         let name = mkdir_with_missing_part(&world, &mut client).await;
         rank.stop().await;
         world.records.set_full(true);

@@ -112,13 +112,12 @@ async fn check_store(store: Store) {
     let map = cluster.admin().watch(cluster.admin().get_map(Epoch(0)).await.unwrap(), Shutdown::default());
     let lease = Arc::new(Lease::new(Arc::new(SystemClock)));
     lease.renew(SystemClock.boottime(), LIMIT);
-    check(&MetadataPool::new(
-        RecordClient::new(Arc::new(TcpNet), map.clone(), Shutdown::default()),
-        map,
-        lease,
-        Default::default(),
-    ))
-    .await;
+    let osds = RecordClient::new(Arc::new(TcpNet), map.clone(), Shutdown::default());
+    let pool = MetadataPool::new(osds, map, lease, Default::default());
+    tokio::select! {
+        () = check(&pool) => {}
+        () = pool.clone().follow_stores(cluster.admin().clone()) => unreachable!("it never returns"),
+    }
     cluster.shutdown().await;
 }
 
@@ -136,5 +135,5 @@ async fn records_on_osds_follow_the_model() {
 async fn records_in_postgres_follow_the_model() {
     let Some(server) = Postgres::start() else { return };
     check_store(Store::Database(server.url(&[]))).await;
-    assert_eq!(server.sql("select count(*) from pando_fence"), "4");
+    assert_eq!(server.sql("select count(*) from pando_fence"), "5", "four shards and the saved map");
 }

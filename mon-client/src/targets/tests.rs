@@ -21,7 +21,7 @@ async fn call_strictly(answers: impl IntoIterator<Item = Option<Reason>>) -> Err
 }
 
 async fn call_as(strictly: bool, answers: impl IntoIterator<Item = Option<Reason>>) -> Error {
-    let targets = Targets::new(Env::system().net, vec!["a:1".into(), "b:1".into()]).unwrap();
+    let targets = Targets::new(Env::system().net, vec!["127.0.0.1:1".into(), "127.0.0.1:2".into()]).unwrap();
     let answers = RefCell::new(answers.into_iter().collect::<VecDeque<_>>());
     let next = || {
         let mut answers = answers.borrow_mut();
