@@ -144,6 +144,6 @@ impl Engine for FileEngine {
 
     fn frees_space_by_reopening(&self) -> bool {
         // All reads and commits wait for a compaction, so a disk with space does without one until the next start.
-        self.tables.usage().is_ok_and(|usage| usage.is_nearly_full()) && self.tables.is_worth_compacting()
+        self.tables.is_space_needed() && self.tables.is_worth_compacting()
     }
 }

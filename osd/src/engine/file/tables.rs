@@ -97,6 +97,11 @@ impl Tables {
         Ok(Usage { needed_bytes: NEEDED_BYTES, ..disk_usage(&self.path)? })
     }
 
+    /// Returns whether the disk has less room for writes than a compaction would free.
+    pub fn is_space_needed(&self) -> bool {
+        self.usage().is_ok_and(|usage| usage.bytes_until_nearly_full() <= self.unused_bytes.load(Ordering::Relaxed))
+    }
+
     /// Returns whether a compaction frees enough. It needs the database for itself, so it runs when that is opened.
     pub fn is_worth_compacting(&self) -> bool {
         let is_nearly_full = self.usage().is_ok_and(|usage| usage.is_nearly_full());
