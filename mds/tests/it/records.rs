@@ -99,7 +99,7 @@ async fn check_large_answers(records: &dyn Records) {
 }
 
 async fn check(records: &dyn Records) {
-    let shards = [255, 256, 32_767].map(|shard| check_random_calls(records, ShardId(shard)));
+    let shards = [255, 256, 32_766].map(|shard| check_random_calls(records, ShardId(shard)));
     let all = async { tokio::join!(futures_util::future::join_all(shards), check_large_answers(records)) };
     tokio::time::timeout(LIMIT, all).await.unwrap();
 }
