@@ -136,14 +136,17 @@ async fn transactions_that_arrive_during_a_sync_share_the_next_one() {
 #[tokio::test]
 async fn transactions_of_tasks_that_run_in_one_round_share_a_commit() {
     let (commit, _, gate) = gated(Limits::default());
-    gate.allow(1);
+    gate.allow(2);
+    // A commit thread that is still awake takes whatever it finds. No event shows that it has begun to wait.
+    timeout(DEADLINE, commit.submit(numbered(20))).await.unwrap().unwrap();
+    tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     let tasks = (0..20).map(|number| {
         let commit = commit.clone();
         tokio::spawn(async move { commit.submit(numbered(number)).await })
     });
     let outcomes = timeout(DEADLINE, join_all(tasks)).await.unwrap();
     assert!(outcomes.into_iter().all(|outcome| outcome.unwrap().is_ok()));
-    assert_eq!(gate.sizes(), [20]);
+    assert_eq!(gate.sizes(), [1, 20]);
 }
 
 #[tokio::test]
