@@ -16,7 +16,7 @@ const MAX_PID_DIGITS: u64 = 20;
 /// Lock that is held while the cluster runs. The kernel releases it when the process ends for any reason.
 #[derive(Debug)]
 pub(crate) struct Lock {
-    _file: File,
+    file: File,
 }
 
 impl Lock {
@@ -35,7 +35,14 @@ impl Lock {
         }
         let written = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
         written.map_err(|error| unusable(&path, &error))?;
-        Ok(Self { _file: file })
+        Ok(Self { file })
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // A process that another thread is starting has a copy of the descriptor, which would keep the lock.
+        let _ = self.file.unlock();
     }
 }
 
@@ -49,4 +56,19 @@ fn in_use(dir: &Path, file: &File) -> Error {
         dir.display()
     );
     Error::new(Reason::InUse, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_the_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = Lock::take(dir.path()).unwrap();
+        let _inherited = lock.file.try_clone().unwrap();
+        assert!(Lock::take(dir.path()).is_err());
+        drop(lock);
+        Lock::take(dir.path()).unwrap();
+    }
 }

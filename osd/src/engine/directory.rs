@@ -142,7 +142,7 @@ pub struct Directory {
     path: PathBuf,
     superblock: Mutex<Superblock>,
     /// The lock file; `None` for an engine in memory.
-    locked: Option<File>,
+    locked: Option<HeldLock>,
 }
 
 impl Directory {
@@ -162,6 +162,7 @@ impl Directory {
         }
         let lock = File::options().create(true).truncate(false).write(true).open(dir.join(LOCK)).map_err(io)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|e| io(e.into()))?;
+        let lock = HeldLock(lock);
         // The superblock is read again under the lock, because another process may just have written it.
         let superblock = match read_superblock(dir)? {
             Some(found) => upgrade(dir, check(dir, found, engine, cluster)?).map_err(io)?,
@@ -223,6 +224,17 @@ impl Directory {
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Superblock> {
         self.superblock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A file that this process has locked.
+#[derive(Debug)]
+struct HeldLock(File);
+
+impl Drop for HeldLock {
+    fn drop(&mut self) {
+        // A process that another thread is starting has a copy of the descriptor, which would keep the lock.
+        let _ = flock(&self.0, FlockOperation::Unlock);
     }
 }
 
@@ -344,4 +356,18 @@ pub(crate) fn disk_usage(path: &Path) -> Result<Usage, EngineError> {
     let total_bytes = stat.f_blocks.saturating_mul(stat.f_frsize);
     let free = stat.f_bavail.saturating_mul(stat.f_frsize);
     Ok(Usage { total_bytes, used_bytes: total_bytes.saturating_sub(free), needed_bytes: 0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_the_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::open(dir.path(), EngineKind::Fjall, None).unwrap();
+        let _inherited = directory.locked.as_ref().unwrap().0.try_clone().unwrap();
+        drop(directory);
+        Directory::open(dir.path(), EngineKind::Fjall, None).unwrap();
+    }
 }

@@ -2,12 +2,10 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use pando_osd::engine::{
-    self, Change, Directory, DirectoryError, Engine, EngineError, EngineKind, EngineOptions, ObjectKey, Transaction,
-};
+use pando_osd::engine::{self, Change, Directory, Engine, EngineKind, EngineOptions, ObjectKey, Transaction};
 use pando_proto::{Ino, PgId, PoolId};
 use tempfile::TempDir;
 
@@ -15,9 +13,6 @@ use crate::snapshot::copy;
 
 pub const PG: PgId = PgId { pool: PoolId(2), index: 5 };
 pub const OTHER_PG: PgId = PgId { pool: PoolId(1), index: u32::MAX };
-
-/// The time in which other processes release a directory.
-const DEADLINE: Duration = Duration::from_secs(20);
 
 pub struct Store {
     kind: EngineKind,
@@ -54,16 +49,7 @@ impl Store {
             return;
         }
         self.close();
-        let began = Instant::now();
-        self.open = loop {
-            match engine::open(self.kind, self.dir.path(), &options()) {
-                // Another test may start a process at this moment, which inherits the lock until its program runs.
-                Err(EngineError::Directory(DirectoryError::Locked { .. })) if began.elapsed() < DEADLINE => {
-                    std::thread::sleep(Duration::from_millis(1));
-                }
-                opened => break Some(opened.unwrap()),
-            }
-        };
+        self.open = Some(engine::open(self.kind, self.dir.path(), &options()).unwrap());
     }
 
     /// Opens the engine with the files that a killed process would leave.
