@@ -1,7 +1,7 @@
 //! Queue of the tombstones that a primary deletes next (R22, R55).
 //!
 //! Memory and idle work do not depend on the number of stored tombstones. The queue holds only those that expire first.
-//! Of all others it knows the earliest expiry, and then finds them by a scan over the objects.
+//! A scan over the objects finds the others, when the first of them has expired.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,7 @@ impl Tombstones {
         if self.queue.len() > MAX_QUEUED_TOMBSTONES
             && let Some((last, _)) = self.queue.pop_last()
         {
-            self.first_overflow = Some(self.first_overflow.map_or(last, |first| first.min(last)));
+            self.note_overflow(last);
         }
     }
 
@@ -91,6 +91,19 @@ impl Tombstones {
         for (object, expiry) in found {
             self.insert(object, expiry);
         }
+    }
+
+    /// Ends a scan whose page could not be read. The scan is repeated when further tombstones expire, and not at once,
+    /// because damage lasts.
+    pub fn fail_page(&mut self, ticket: u64, expired: u64) {
+        if self.scan == Scan::Reading(ticket) {
+            self.scan = Scan::Idle;
+            self.note_overflow(expired.saturating_add(1));
+        }
+    }
+
+    fn note_overflow(&mut self, expiry: u64) {
+        self.first_overflow = Some(self.first_overflow.map_or(expiry, |first| first.min(expiry)));
     }
 }
 
@@ -143,6 +156,17 @@ mod tests {
             assert_eq!(stored.len(), left);
             assert_eq!(collect(&mut tombstones, &mut stored, expired), 0);
         }
+    }
+
+    #[test]
+    fn a_failed_scan_is_repeated_when_further_tombstones_expire() {
+        let mut tombstones = Tombstones::new();
+        let mut stored = BTreeMap::from([(object(1), 3)]);
+        assert_eq!(tombstones.next_page(5, 0, 0, 7), Some(None));
+        tombstones.fail_page(7, 5);
+        assert_eq!(collect(&mut tombstones, &mut stored, 5), 0);
+        assert_eq!(collect(&mut tombstones, &mut stored, 6), 1);
+        assert!(stored.is_empty());
     }
 
     #[test]

@@ -386,7 +386,7 @@ impl Task {
             Done::Tombstones(ticket, Ok((found, next))) => self.pg.tombstones_listed(ticket, found, next),
             Done::Tombstones(ticket, Err(error)) => {
                 tracing::warn!(pg = %self.id, %error, "cannot list objects to find old tombstones");
-                self.pg.tombstones_listed(ticket, Vec::new(), None);
+                self.pg.tombstones_unreadable(ticket);
             }
             Done::Objects(ticket, listed) => self.pg.objects_listed(ticket, listed),
             Done::Leftover(listed) => {

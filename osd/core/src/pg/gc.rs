@@ -83,4 +83,12 @@ impl Pg {
             primary.tombstones.add_page(ticket, found, next);
         }
     }
+
+    /// The shell could not list a page of objects.
+    pub fn tombstones_unreadable(&mut self, ticket: u64) {
+        let expired = self.sessions.expired_tombstones();
+        if let Some(primary) = self.primary() {
+            primary.tombstones.fail_page(ticket, expired);
+        }
+    }
 }
