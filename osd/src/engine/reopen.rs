@@ -219,3 +219,6 @@ impl Engine for ReopeningEngine {
         self.slot.read().as_deref().is_none_or(Engine::needs_reopening)
     }
 }
+
+#[cfg(test)]
+mod tests;
