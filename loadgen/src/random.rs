@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn popular_items_are_chosen_more_often() {
-        let (zipf, mut random) = (Zipf::new(100, 1), Random::new(2));
+        let zipf = Zipf::new(100, 1);
+        let mut random = Random::new(2);
         let mut chosen = [0; 100];
         (0..50_000).for_each(|_| chosen[zipf.choose(&mut random).unwrap()] += 1);
         chosen.sort_unstable_by(|a, b| b.cmp(a));

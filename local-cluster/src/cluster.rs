@@ -169,7 +169,8 @@ impl LocalCluster {
     }
 
     fn osd(&self, osd: u32) -> start::Starting {
-        let (dir, stats) = (self.dir(&format!("osd.{osd}")), self.started_osds.clone());
+        let dir = self.dir(&format!("osd.{osd}"));
+        let stats = self.started_osds.clone();
         start::osd(osd, &self.mon_addresses(), dir, &self.options, stats)
     }
 

@@ -222,7 +222,8 @@ mod tests {
 
     #[test]
     fn r42_logs_get_their_part_of_the_reserve_once_until_there_is_space() {
-        let (full, map) = (FullPgs::default(), ClusterMap::default());
+        let full = FullPgs::default();
+        let map = ClusterMap::default();
         full.note_report(PG, SHARD, Fullness::Exhausted, START);
         assert!(full.claim_reserve_for_log(MIN_LOG_RESERVE_BYTES, &map));
         full.note_report(PG, SHARD, Fullness::Full, START);

@@ -71,7 +71,8 @@ mod tests {
         let mut map = ClusterMap::default();
         map.mons.extend([1, 2].map(|id| (id, Mon::legacy(id, String::new()))));
         map.osds.insert(OsdId(1), Osd { incarnation: 5, ..Osd::default() });
-        let (osd, new) = (Daemon::Osd(OsdId(1)), pando_mon_client::version);
+        let osd = Daemon::Osd(OsdId(1));
+        let new = pando_mon_client::version;
         let mut mons = BTreeMap::from([(1, new()), (2, new())]);
         let mut versions = Versions::default();
         assert_eq!(versions.due_command(&map, &mons), None, "the OSD has not reported");

@@ -91,7 +91,8 @@ impl Writers {
     fn start(accesses: &[Access], sizes: &'static [usize], first: usize) -> Self {
         let progress = Arc::<Progress>::default();
         let spawn = |(writer, access): (usize, &Access)| {
-            let (access, progress) = (access.clone(), Arc::clone(&progress));
+            let access = access.clone();
+            let progress = Arc::clone(&progress);
             std::thread::spawn(move || write_files(&access, writer, first, sizes, &progress))
         };
         let threads = accesses.iter().enumerate().map(spawn).collect();

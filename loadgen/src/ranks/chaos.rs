@@ -128,7 +128,8 @@ impl Chaos {
         }
         if kinds.contains(&Kind::Kill) {
             let cluster = cluster.context("only ranks of a cluster that loadgen started can be killed")?;
-            let (cluster, random) = (Arc::clone(cluster), Random::new(mix(seed, 2)));
+            let cluster = Arc::clone(cluster);
+            let random = Random::new(mix(seed, 2));
             threads.push(named("chaos-kills").spawn(move || kill(&cluster, random, &stopped))?);
         }
         Ok(Self { shutdown, stop, threads })

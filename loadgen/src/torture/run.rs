@@ -69,7 +69,8 @@ impl SharedMonitor {
     /// Adds a line to the log of the run. The line begins with the time of day in UTC, as those of the daemons do.
     fn log(&self, text: &str) {
         let second = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
-        let (hour, minute) = (second as u64 / 3600 % 24, second as u64 / 60 % 60);
+        let hour = second as u64 / 3600 % 24;
+        let minute = second as u64 / 60 % 60;
         let line = format!("{hour:02}:{minute:02}:{:06.3} {:7.1} s  {text}\n", second % 60.0, self.now().as_secs_f64());
         let _ = (&self.timeline).write_all(line.as_bytes());
     }

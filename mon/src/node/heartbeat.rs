@@ -89,7 +89,8 @@ impl Node {
     /// Broken connections that `pando status` reports. Connections to an OSD that has died are not among them, because
     /// the OSD is down after the time of a lease.
     pub(super) fn broken_links(&self) -> Vec<(Reporter, OsdId)> {
-        let (now, lease) = (self.clock.boottime(), self.map.setting_u64(settings::LEASE_MILLIS));
+        let now = self.clock.boottime();
+        let lease = self.map.setting_u64(settings::LEASE_MILLIS);
         let is_old = |since: Duration| now.saturating_sub(since) > Duration::from_millis(lease);
         let pairs = self.reachability.pairs(&self.map).into_iter();
         pairs.filter(|(_, _, since)| is_old(*since)).map(|(reporter, osd, _)| (reporter, osd)).collect()

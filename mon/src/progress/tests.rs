@@ -35,7 +35,8 @@ fn beat(progress: &mut Progress, map: &ClusterMap, now: u64, waits: [u64; 3]) ->
 
 #[test]
 fn r59_a_hanging_disk_loses_its_lease_and_a_slow_one_does_not() {
-    let (mut progress, map) = (Progress::default(), cluster());
+    let mut progress = Progress::default();
+    let map = cluster();
     assert_eq!(beat(&mut progress, &map, 100, [7, 0, 0]), [0; 0]);
     assert_eq!(beat(&mut progress, &map, 101, [8, 0, 0]), [1]);
     assert_eq!(beat(&mut progress, &map, 102, [9, 5, 5]), [1], "the decision stands");
@@ -43,14 +44,16 @@ fn r59_a_hanging_disk_loses_its_lease_and_a_slow_one_does_not() {
 
 #[test]
 fn r59_no_osd_loses_its_lease_if_the_others_cannot_go_on() {
-    let (mut progress, map) = (Progress::default(), cluster());
+    let mut progress = Progress::default();
+    let map = cluster();
     assert_eq!(beat(&mut progress, &map, 100, [30, 30, 30]), [0; 0], "overload");
     assert_eq!(beat(&mut progress, &map, 101, [30, 3, 0]), [0; 0], "one working copy is too few");
 }
 
 #[test]
 fn r59_each_stall_doubles_the_time_until_the_osd_returns() {
-    let (mut progress, map) = (Progress::default(), cluster());
+    let mut progress = Progress::default();
+    let map = cluster();
     let mut now = 100;
     for probation in [5, 10, 20] {
         assert_eq!(beat(&mut progress, &map, now, [8, 0, 0]), [1]);
@@ -62,7 +65,8 @@ fn r59_each_stall_doubles_the_time_until_the_osd_returns() {
 
 #[test]
 fn r59_an_osd_on_probation_returns_at_once_if_it_is_needed() {
-    let (mut progress, mut map) = (Progress::default(), cluster());
+    let mut progress = Progress::default();
+    let mut map = cluster();
     assert_eq!(beat(&mut progress, &map, 100, [8, 0, 0]), [1]);
     map.pgs.insert(PG, Pg { config: 3, members: vec![OsdId(3)], absent: vec![OsdId(1), OsdId(2)], ..Pg::default() });
     assert_eq!(beat(&mut progress, &map, 101, [0, 0, 0]), [0; 0]);
@@ -94,7 +98,8 @@ fn r59_a_rank_loses_its_lease_only_if_clients_wait_and_none_reaches_it() {
 
 #[test]
 fn r59_a_new_owner_is_not_blamed_for_the_wait_before_it() {
-    let (mut progress, mut map) = (Progress::default(), cluster());
+    let mut progress = Progress::default();
+    let mut map = cluster();
     map.ranks.insert(Rank(2), RankInfo { up: true, ..RankInfo::default() });
     assert_eq!(first_refusal(&mut progress, &map, 0, 50, 101..130), Some(108));
     map.subtrees.insert(ROOT_SUBTREE, Subtree { owner: Rank(1), ..Subtree::default() });

@@ -67,7 +67,8 @@ async fn a_watch_leaves_a_removed_mon_that_still_runs() {
     let leader = admin.status().await.unwrap().leader_id;
     let follower = if leader == 1 { 2 } else { 1 };
     // The first call of this client is the watch, so it goes to the follower.
-    let (first, stop) = (group.client().get_map(Epoch(0)).await.unwrap(), Shutdown::default());
+    let first = group.client().get_map(Epoch(0)).await.unwrap();
+    let stop = Shutdown::default();
     let mut maps = group.mons[&follower].client().watch(first, stop.clone());
     let (session, _) = within(group.client().register_client("before")).await.unwrap();
     map_when(&mut maps, |map| map.session_is_live(session)).await;

@@ -45,7 +45,8 @@ async fn r47_daemons_of_a_deleted_cluster_are_refused_and_stop() {
     let (watched, session_over) = watch(&client).await;
     let env = Env::system();
     let lease = Arc::new(Lease::new(Arc::clone(&env.clock)));
-    let (load, hints) = (Arc::new(Default::default), Arc::new(|_: Vec<mon::SplitRequest>, _: Vec<u64>| {}));
+    let load = Arc::new(Default::default);
+    let hints = Arc::new(|_: Vec<mon::SplitRequest>, _: Vec<u64>| {});
     client.heartbeat_rank(Rank(0), old.incarnation, Arc::clone(&lease), &env, load, hints);
     within(async {
         while !lease.is_valid() {

@@ -159,7 +159,8 @@ impl Pg {
             return self.reply(token, Err(error));
         }
         let access = self.sessions.check_write(mutation.session, mutation.token);
-        let (full, next_client_id) = (self.fullness() != Fullness::NotFull, self.sessions.next_client_id);
+        let full = self.fullness() != Fullness::NotFull;
+        let next_client_id = self.sessions.next_client_id;
         let durable = self.durable;
         let Some(primary) = self.primary() else { return };
         let header = match primary.header_for(&mutation) {

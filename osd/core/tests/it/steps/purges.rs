@@ -226,7 +226,8 @@ fn write_with(sequence: u64, token: ObjectToken) -> Request {
 #[test]
 fn r54_a_fenced_session_writes_only_with_newer_tokens_but_may_cancel() {
     const WRITTEN: Result<Reply, Reason> = Ok(Reply::Written { size: 4 });
-    let (old, new) = (ObjectToken::Issued(Epoch(6)), ObjectToken::Issued(Epoch(7)));
+    let old = ObjectToken::Issued(Epoch(6));
+    let new = ObjectToken::Issued(Epoch(7));
     let mut rig = Rig::new(&[(5, 1)]);
     assert_eq!(rig.ask(write_with(1, old)), WRITTEN);
     rig.pg
