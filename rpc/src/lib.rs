@@ -9,6 +9,7 @@
 //! | [`server`], [`mod@channel`] | servers and client connections with common limits |
 //! | [`pipe`], [`queue`] | many requests on one stream |
 //! | [`directory`] | data directories that survive a power failure |
+//! | [`awaited`] | what a slow call waits for |
 //! | [`log`] | log output of programs |
 //! | [`signals`] | signals that stop a daemon |
 //!
@@ -16,6 +17,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod awaited;
 pub mod channel;
 pub mod clock;
 pub mod directory;
@@ -30,6 +32,7 @@ pub mod signals;
 
 use std::sync::Arc;
 
+pub use awaited::waiting_for;
 pub use channel::{Keepalive, answers, channel, channel_with};
 pub use clock::{Clock, Lease, SystemClock, TokioClock};
 pub use hold_open::HoldOpenNet;

@@ -1,12 +1,71 @@
 //! Log output of programs.
 
-use std::io::IsTerminal as _;
+use std::io::{self, IsTerminal as _};
+use std::os::unix::net::UnixDatagram;
+use std::sync::OnceLock;
 
+use tracing::{Level, Metadata};
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::prelude::*;
 
 /// Environment variable that selects what is logged, such as `info,pando_mds=debug`.
 const VARIABLE: &str = "RUST_LOG";
+/// The socket of the machine's log daemon.
+pub const SYSLOG_PATH: &str = "/dev/log";
+/// The facility `daemon` in the priority of a message (RFC 3164).
+const SYSLOG_DAEMON: u8 = 3 << 3;
+
+/// The socket that sends to syslog, after [`switch_to_syslog`].
+static SYSLOG: OnceLock<UnixDatagram> = OnceLock::new();
+
+/// The writer for lines of a level. Each line arrives in one call.
+#[derive(Clone, Copy)]
+struct Output(Level);
+
+impl MakeWriter<'_> for Output {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        *self
+    }
+
+    fn make_writer_for(&self, metadata: &Metadata<'_>) -> Self {
+        Self(*metadata.level())
+    }
+}
+
+impl io::Write for Output {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let Some(socket) = SYSLOG.get() else { return io::stderr().write_all(line).map(|()| line.len()) };
+        let severity = match self.0 {
+            Level::ERROR => 3,
+            Level::WARN => 4,
+            Level::INFO => 6,
+            _ => 7,
+        };
+        let header = format!("<{}>pando[{}]: ", SYSLOG_DAEMON | severity, std::process::id());
+        // A log daemon that is away or slow must not stop the program.
+        let _ = socket.send_to(&[header.as_bytes(), line.trim_ascii_end()].concat(), SYSLOG_PATH);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Sends the log, and the messages of panics, to syslog from now on.
+///
+/// # Errors
+/// The process cannot open a socket.
+pub fn switch_to_syslog() -> io::Result<()> {
+    let socket = UnixDatagram::unbound()?;
+    socket.set_nonblocking(true)?;
+    let _ = SYSLOG.set(socket);
+    std::panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
+    Ok(())
+}
 
 /// Logs to standard error. `RUST_LOG` selects the content, otherwise `default` does. Both are lists of levels, or of
 /// `target=level`.
@@ -14,7 +73,7 @@ pub fn log_to_stderr(default: &'static str) {
     let (targets, refused) = targets(std::env::var(VARIABLE).ok().as_deref(), default);
     // Colours are for terminals, not for log files.
     let colours = std::io::stderr().is_terminal();
-    let output = tracing_subscriber::fmt::layer().with_ansi(colours).with_writer(std::io::stderr);
+    let output = tracing_subscriber::fmt::layer().with_ansi(colours).with_writer(Output(Level::INFO));
     // Tests of one process may call this several times. The first call counts.
     let _ = tracing_subscriber::registry().with(output).with(targets).try_init();
     if let Some(error) = refused {
@@ -34,8 +93,6 @@ fn targets(chosen: Option<&str>, default: &str) -> (Targets, Option<String>) {
 
 #[cfg(test)]
 mod tests {
-    use tracing::Level;
-
     use super::*;
 
     #[test]
