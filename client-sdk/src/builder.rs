@@ -53,7 +53,7 @@ impl ClientBuilder {
     /// Sets the user on whose behalf calls are made. The default is root. The cluster trusts this value, and checks
     /// permission bits against it.
     pub fn user(mut self, uid: u32, gid: u32, groups: impl IntoIterator<Item = u32>) -> Self {
-        self.caller = Caller { uid, gid, groups: groups.into_iter().collect() };
+        self.caller = Caller { uid, gid, groups: groups.into_iter().collect(), is_privileged: false };
         self
     }
 

@@ -81,7 +81,10 @@ impl Client {
 
     /// Returns a client for the same session on behalf of another user.
     pub fn as_user(&self, uid: u32, gid: u32, groups: impl IntoIterator<Item = u32>) -> Self {
-        let caller = Caller { uid, gid, groups: groups.into_iter().collect() };
+        self.with_caller(Caller { uid, gid, groups: groups.into_iter().collect(), is_privileged: false })
+    }
+
+    pub(crate) fn with_caller(&self, caller: Caller) -> Self {
         Self { caller: Arc::new(caller), ..self.clone() }
     }
 

@@ -20,6 +20,8 @@ pub enum Feature {
     BoundedLineage,
     /// Requests for objects carry tokens, which expire (R55).
     TokenExpiry,
+    /// Ranks know the field `is_privileged` of callers (R62).
+    PrivilegedCallers,
 }
 
 impl Feature {
@@ -31,7 +33,8 @@ impl Feature {
             | Self::MonChanges
             | Self::ClientLevels
             | Self::BoundedLineage
-            | Self::TokenExpiry => 1,
+            | Self::TokenExpiry
+            | Self::PrivilegedCallers => 1,
         }
     }
 }

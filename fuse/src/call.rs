@@ -82,7 +82,7 @@ impl Call {
         let MountOptions { uids, gids, .. } = &self.mount.options;
         let mut groups = if has_groups { caller::groups(self.pid) } else { Vec::new() };
         groups.iter_mut().for_each(|group| *group = gids.to_cluster(*group));
-        Caller { uid: uids.to_cluster(self.uid), gid: gids.to_cluster(self.gid), groups }
+        Caller { uid: uids.to_cluster(self.uid), gid: gids.to_cluster(self.gid), groups, is_privileged: false }
     }
 
     /// Returns true if the process has got a signal while the request waited.

@@ -29,6 +29,7 @@ const MAX_QUEUED_BYTES_TOTAL: usize = 32 << 20;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A message to a client.
+#[allow(clippy::large_enum_variant, reason = "nearly all messages are replies")]
 pub(crate) enum OutgoingMessage {
     /// A reply with its encoded size.
     Reply(Reply, usize),

@@ -9,9 +9,13 @@ use pando_proto::{Errno, Ino, Reason};
 use tokio::sync::OnceCell;
 
 use super::extents::{overlap, overlay};
-use super::inode::metadata_of;
-use super::state::{Need, State};
-use super::{Cache, Covered, Inode, lost_changes};
+use super::handle::Cache;
+use super::inode::{Inode, metadata_of};
+use super::losses::lost_changes;
+use super::operations::RequestKind;
+use super::state::State;
+use super::sync::SYNC_PATIENCE;
+use super::types::{Covered, Need};
 use crate::file::{FileObjects, OpenFile};
 use crate::path::{Base, Checked};
 use crate::{Error, File, Metadata, OpenOptions, Result};
@@ -61,7 +65,7 @@ impl Inode<'_> {
             };
             Ok(allowed.map(|()| self.opened(state, self.ino, is_writable, None)))
         });
-        if let Some(file) = local.await {
+        if let Some(file) = local.await? {
             return file;
         }
         if mask != 0 {
@@ -81,7 +85,7 @@ impl Inode<'_> {
             let created = metadata_of(self.cache.run_on_copy(state, self.ino, &op)?.answer);
             Ok(created.map(|created| (self.opened(state, Ino(created.value.ino()), true, None), created)))
         });
-        if let Some(created) = local.await {
+        if let Some(created) = local.await? {
             return created;
         }
         let mut options = reopen_options(true);
@@ -92,10 +96,11 @@ impl Inode<'_> {
 
     /// Opens this inode, or an entry of it, with a handle.
     async fn open_at_rank(&self, name: Option<&[u8]>, options: &OpenOptions) -> Result<(Box<File>, Metadata)> {
-        let subtree = self.cache.prepare_request(&[self.ino], name.is_some()).await;
+        let kind = if name.is_some() { RequestKind::Change } else { RequestKind::Read };
+        let subtree = self.cache.prepare_request(&[self.ino], kind).await?;
         let path = Checked::default().relative_to(Base { ino: self.ino.0, subtree });
         let path = name.map(|name| path.join(name)).unwrap_or(path);
-        let client = self.cache.client().as_user(self.caller.uid, self.caller.gid, self.caller.groups.clone());
+        let client = self.cache.client().with_caller(self.caller.clone());
         let (open, subtree) = OpenFile::open_with_subtree(&client, &path, options).await?;
         let metadata = open.last_metadata()?;
         self.cache.lock().hints.put(Ino(metadata.ino()), subtree);
@@ -103,11 +108,15 @@ impl Inode<'_> {
     }
 
     fn opened(&self, state: &mut State, ino: Ino, is_writable: bool, remote: Option<Box<File>>) -> CachedFile {
-        let open = state.open.entry(ino).or_default();
-        open.count += 1;
-        open.losses = open.losses.or_else(|| state.closed_losses.pop(&ino).map(|errno| (1, errno)));
-        let (cache, caller, remote) = (self.cache.clone(), self.caller.clone(), OnceCell::new_with(remote));
-        CachedFile { cache, ino, caller, is_writable, remote, reported_losses: open.reported_losses.into() }
+        state.open.entry(ino).or_default().count += 1;
+        CachedFile {
+            cache: self.cache.clone(),
+            ino,
+            caller: self.caller.clone(),
+            is_writable,
+            remote: OnceCell::new_with(remote),
+            reported_losses: state.losses.open(ino).into(),
+        }
     }
 }
 
@@ -123,20 +132,29 @@ impl State {
         if has_room { Ok(()) } else { Err(Error::posix(Errno::ENFILE)) }
     }
 
+    /// Fails for a file whose data were discarded with its name (R61).
+    fn check_not_discarded(&self, ino: Ino) -> Result<(), Need> {
+        if self.open.get(&ino).is_some_and(|open| open.is_discarded) { Err(Need::Space) } else { Ok(()) }
+    }
+
     fn plan_read(&mut self, ino: Ino, offset: u64, length: usize) -> Result<ReadPlan, Need> {
-        let (inode, dir) = self.leased_inode(ino)?;
+        self.check_not_discarded(ino)?;
+        let (inode, lease) = self.leased_inode(ino)?;
         let body = self.inline_body(ino, &inode)?;
-        let dirty = self.dirty.get(&ino);
-        let size = dirty.map_or(inode.size, |dirty| dirty.size);
+        let size = self.buffers.size_of(ino).unwrap_or(inode.size);
         let range = offset.min(size)..offset.saturating_add(length as u64).min(size);
-        let parts = dirty.map(|dirty| dirty.parts_within(&range)).unwrap_or_default();
+        let parts = self.buffers.parts_within(ino, &range);
         let stored = range.end.min(inode.size).saturating_sub(range.start);
         let is_replaced = parts.iter().any(|(start, bytes)| *start == range.start && bytes.len() as u64 >= stored);
-        let subtree = self.leases[&dir].subtree;
+        let subtree = lease.subtree;
         let objects = self.object_placement(subtree, &inode).filter(|_| stored > 0 && !is_replaced);
         if objects.is_some() && self.awaits_placement(subtree, ino) {
+            if self.buffers.waits_for_space_in(subtree) && self.log(subtree).is_some_and(|log| log.holds_placement(ino))
+            {
+                return Err(Need::Space);
+            }
             self.send_log(subtree);
-            return Err(Need::Progress);
+            return Err(Need::Progress("the placement of the file"));
         }
         let inline = body.slice(overlap(0, body.len(), &range).unwrap_or_default());
         Ok(ReadPlan { range, inline, objects: objects.map(|placement| (placement, stored)), parts })
@@ -171,7 +189,7 @@ impl CachedFile {
 
     /// Reads up to `length` bytes from `offset`. Returns fewer bytes only at the end of the file.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
-        if let Some(plan) = self.cache.locally(self.ino, |state| state.plan_read(self.ino, offset, length)).await {
+        if let Some(plan) = self.cache.locally(self.ino, |state| state.plan_read(self.ino, offset, length)).await? {
             let session = self.cache.client().session();
             let stored = match plan.objects {
                 Some((placement, length)) => {
@@ -204,12 +222,13 @@ impl CachedFile {
             if *had_lost_locks.get_or_insert(has_lost_locks) != has_lost_locks {
                 return Ok(Err(lost_changes(Errno::EIO)));
             }
+            state.check_not_discarded(self.ino)?;
             self.cache.buffer_write(state, self.ino, offset, &data).map(Ok)
         });
-        if let Some(outcome) = buffering.await {
+        if let Some(outcome) = buffering.await? {
             return outcome;
         }
-        self.cache.prepare_request(&[self.ino], false).await;
+        Box::pin(self.cache.prepare_request(&[self.ino], RequestKind::Change)).await?;
         let file = self.uncached().await?;
         match offset {
             Some(offset) => Box::pin(file.write_bytes_at(offset, data)).await,
@@ -219,22 +238,34 @@ impl CachedFile {
 
     /// Waits until the file's data, and all earlier changes in its subtree, are durable (R41).
     ///
-    /// Errors: as [`check_losses`](Self::check_losses).
+    /// Errors: as [`check_losses`](Self::check_losses). ENOSPC as long as these changes wait for space; they are kept
+    /// (R61).
     pub async fn sync(&self) -> Result<()> {
         let subtree = self.cache.lock().subtree_of(&[self.ino]);
-        self.cache.write_back(&[self.ino]).await;
-        self.cache.sync_logs(&[subtree]).await;
+        self.cache.write_back(&[self.ino], SYNC_PATIENCE).await?;
+        self.cache.sync_logs(&[subtree], SYNC_PATIENCE).await?;
         self.check_losses()
+    }
+
+    /// Orders all later changes in the file's subtree after the data that were written so far, as dropping the file does
+    /// (R41). The call does not wait, and must happen within the runtime.
+    pub fn order_later_changes(&self) {
+        if self.is_writable {
+            self.cache.seal_at_close(&mut self.cache.lock(), self.ino);
+        }
+    }
+
+    /// Returns the attributes from the last request through the handle of [`uncached`](Self::uncached). Each write to a
+    /// file with setuid or setgid bits is such a request.
+    pub fn last_uncached_metadata(&self) -> Option<Metadata> {
+        self.remote.get()?.last_metadata().ok()
     }
 
     /// Reports lost changes of the file, once for each open (R42).
     ///
     /// Errors: EIO or ENOSPC.
     pub fn check_losses(&self) -> Result<()> {
-        let mut state = self.cache.lock();
-        let Some(open) = state.open.get_mut(&self.ino) else { return Ok(()) };
-        let Some((count, errno)) = open.losses else { return Ok(()) };
-        open.reported_losses = count;
+        let Some((count, errno)) = self.cache.lock().losses.report_open(self.ino) else { return Ok(()) };
         if self.reported_losses.swap(count, Ordering::Relaxed) == count { Ok(()) } else { Err(lost_changes(errno)) }
     }
 
@@ -248,14 +279,12 @@ impl Drop for CachedFile {
     fn drop(&mut self) {
         let state = &mut *self.cache.lock();
         if self.is_writable && tokio::runtime::Handle::try_current().is_ok() {
-            self.cache.seal(state, self.ino);
+            self.cache.seal_at_close(state, self.ino);
         }
         let Some(open) = state.open.get_mut(&self.ino) else { return };
         open.count -= 1;
         if open.count == 0 {
-            if let Some((_, errno)) = open.unreported_loss() {
-                state.closed_losses.put(self.ino, errno);
-            }
+            state.losses.close(self.ino);
             state.open.remove(&self.ino);
         }
     }

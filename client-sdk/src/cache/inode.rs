@@ -6,8 +6,9 @@ use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{self, Caller, OpenFlag, Target};
 use pando_proto::{Errno, Ino};
 
+use super::handle::Cache;
 use super::operations::attr_of;
-use super::{Cache, Covered};
+use super::types::Covered;
 use crate::client::wrong_answer;
 use crate::{AttributeChanges, DirEntry, Error, FileKind, Metadata, RenameMode, Result, XattrMode, path};
 
@@ -37,6 +38,13 @@ macro_rules! call {
 pub(super) fn metadata_of(answer: Covered<Result<Answer>>) -> Result<Covered<Metadata>> {
     let value = Metadata::from_proto(attr_of(&mut answer.value?).copied())?;
     Ok(Covered { value, coverage: answer.coverage })
+}
+
+impl Cache {
+    /// Returns the inode with this number, for calls on behalf of a user.
+    pub fn inode(&self, ino: u64, caller: Caller) -> Inode<'_> {
+        Inode { cache: self, ino: Ino(ino), caller }
+    }
 }
 
 impl Inode<'_> {
@@ -183,7 +191,15 @@ impl Inode<'_> {
     ///
     /// Errors: ENOLCK if the file has too many locked ranges.
     pub async fn lock(&self, lock: mds::FileLock, is_test: bool) -> Result<Option<mds::FileLock>> {
-        Ok(call!(self, Lock, mds::LockRequest { target: self.itself(), lock: Some(lock), is_test })?.conflict)
+        let request = mds::LockRequest { target: self.itself(), lock: Some(lock), is_test, announces_close: false };
+        Ok(call!(self, Lock, request)?.conflict)
+    }
+
+    /// Sets `may_be_closed` for all locks of the owner of `lock`, because their release may follow at once (R49).
+    pub async fn announce_close(&self, lock: mds::FileLock) -> Result<()> {
+        let request =
+            mds::LockRequest { target: self.itself(), lock: Some(lock), is_test: true, announces_close: true };
+        call!(self, Lock, request).map(drop)
     }
 }
 

@@ -1,207 +1,350 @@
 //! Log of the changes in one subtree that the rank has not acknowledged (R38).
+//!
+//! The close of a file whose data are on their way to objects puts a *barrier* into the log (R41). Later entries are
+//! *held*: they are not sent before the report of the file's size. So that report has to go *ahead* of them. The copy
+//! needs its changes acknowledged in their own order, and therefore a *stand-in* without effect takes the place of each
+//! entry that goes ahead.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use pando_mds_core::api::{BatchId, Done, Outcome};
-use pando_mds_core::leases::{LeasedCopy, MAX_LOG_ENTRIES};
-use pando_mon_client::Waiting;
+use pando_mds_core::api::BatchId;
+use pando_mds_core::leases::MAX_LOG_ENTRIES;
 use pando_proto::mds::log_entry::Action;
-use pando_proto::mds::{LogDurable, LogEntry};
-use pando_proto::{Ino, ShardId, SubtreeId};
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::{LogDurable, LogEntry, Operation, Placement};
+use pando_proto::{Ino, ShardId};
 
-use super::Cache;
-use super::state::{Need, State};
-use crate::session::Session;
-
-/// Largest size of all logs, in bytes (R42).
-const MAX_LOG_BYTES: usize = 16 << 20;
-/// Largest size of all logs while the cluster has little space. They have to fit into the reserve of a full disk (R42).
-const LOW_SPACE_LOG_BYTES: usize = 1 << 20;
 /// Entries leave without delay when they have so many bytes.
 const GROUP_BYTES: usize = 512 << 10;
+
+struct Entry {
+    /// The number of the change in the copy.
+    batch: BatchId,
+    message: LogEntry,
+    /// The entry has overtaken entries with lower numbers.
+    is_ahead: bool,
+}
+
+/// A closed file whose data are not reported yet.
+struct Barrier {
+    ino: Ino,
+    /// The last entry before the close.
+    closed_at: BatchId,
+    /// The reservation of the last buffer before the close.
+    reservation: BatchId,
+    /// The reports of the buffers that are written. They wait for the earlier barriers.
+    reports: Vec<Entry>,
+    /// No further report follows.
+    is_complete: bool,
+}
+
+/// The effects of an acknowledgement on the copy.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Acknowledged {
+    /// The changes that are durable, in their order.
+    pub batches: Vec<BatchId>,
+    /// The files whose placement was asked for, each with the answer. An answer may have been lost with a stream.
+    pub placements: Vec<(Ino, Option<Placement>)>,
+}
 
 /// The client's side of a log.
 #[derive(Default)]
 pub(super) struct Log {
-    /// The entries after `durable`, each with its number in the copy.
-    pub entries: VecDeque<(BatchId, LogEntry)>,
+    /// The entries after `position` whose order is final.
+    released: VecDeque<Entry>,
+    /// The entries that wait for barriers.
+    held: VecDeque<Entry>,
+    barriers: VecDeque<Barrier>,
+    /// The number of the newest report whose barrier has ended.
+    last_report: BatchId,
     /// The position up to which the log is durable.
-    pub durable: u64,
-    /// The number of `entries` that were sent on the present stream.
+    position: u64,
+    /// The number of released entries that were sent on the present stream.
     sent: usize,
+    /// The memory of all entries.
     bytes: usize,
+    /// The memory of the released entries that were not sent.
     unsent_bytes: usize,
     /// The unused inode numbers by shard.
-    pub inos: BTreeMap<ShardId, Range<u64>>,
+    inos: BTreeMap<ShardId, Range<u64>>,
     /// The shards for which an entry asks for inode numbers.
     awaited_inos: BTreeSet<ShardId>,
     /// The files whose objects must not be used until the rank has answered this entry with their placement.
-    pub awaited_placements: BTreeMap<Ino, BatchId>,
-    /// The wait for the next acknowledgement (R59).
-    waiting: Option<Waiting>,
+    awaited_placements: BTreeMap<Ino, BatchId>,
 }
 
-fn bytes_of(entry: &LogEntry) -> usize {
-    size_of::<LogEntry>() + prost::Message::encoded_len(entry)
+fn bytes_of(message: &LogEntry) -> usize {
+    size_of::<LogEntry>() + prost::Message::encoded_len(message)
+}
+
+/// Returns the entry that asks for the placement of a file. The entry changes nothing, also if the file is gone.
+fn get_placement(ino: Ino) -> LogEntry {
+    LogEntry { action: Some(Action::GetPlacement(ino.0)), ..LogEntry::default() }
+}
+
+/// Returns the inode that an entry creates, or whose attributes it changes without a change of names or content.
+fn subject_of(message: &LogEntry) -> Option<Ino> {
+    let target = match message.action.as_ref()? {
+        Action::ReserveObjects(request) => return Some(Ino(request.ino)),
+        Action::Operation(Operation { op: Some(Op::WriteFile(_)) }) => return Some(Ino(message.new_ino)),
+        Action::Operation(Operation { op: Some(Op::SetAttr(request)) }) if request.size.is_none() => &request.target,
+        Action::Operation(Operation { op: Some(Op::SetXattr(request)) }) => &request.target,
+        _ => return None,
+    };
+    target.as_ref().map(|target| Ino(target.base))
 }
 
 impl Log {
+    pub fn position(&self) -> u64 {
+        self.position
+    }
+
+    pub fn len(&self) -> usize {
+        self.released.len() + self.held.len()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns true if entries wait for the rank, and not only for barriers.
+    pub fn awaits_rank(&self) -> bool {
+        !self.released.is_empty()
+    }
+
+    pub fn has_unsent(&self) -> bool {
+        self.sent < self.released.len()
+    }
+
+    /// Returns true if so many entries can be sent that they need not wait for further ones.
+    pub fn has_full_group(&self) -> bool {
+        self.unsent_bytes >= GROUP_BYTES
+    }
+
     /// Returns the number for the next new inode in a shard.
     pub fn next_ino(&self, shard: ShardId) -> Option<u64> {
         self.inos.get(&shard)?.clone().next()
     }
 
-    /// Returns true if no entry up to this number waits for its acknowledgement.
-    pub fn has_passed(&self, batch: BatchId) -> bool {
-        self.entries.front().is_none_or(|(first, _)| *first > batch)
+    /// Forgets the unused inode numbers, because the rank has closed the log since it gave them.
+    pub fn forget_inos(&mut self) {
+        self.inos.clear();
+    }
+
+    pub fn awaits_inos(&self, shard: ShardId) -> bool {
+        self.awaited_inos.contains(&shard)
+    }
+
+    /// Returns true if the objects of a file must not be used yet.
+    pub fn awaits_placement(&self, ino: Ino) -> bool {
+        self.awaited_placements.contains_key(&ino)
+    }
+
+    /// Returns true if a barrier holds the request for the placement of a file.
+    pub fn holds_placement(&self, ino: Ino) -> bool {
+        self.awaited_placements.get(&ino).is_some_and(|batch| self.holds_up_to(*batch))
+    }
+
+    /// Returns true if all changes up to this number are durable.
+    pub fn is_durable(&self, batch: BatchId) -> bool {
+        let first = self.released.iter().chain(&self.held).find(|entry| !entry.is_ahead);
+        first.is_none_or(|entry| entry.batch > batch)
+    }
+
+    /// Returns true if a file that was closed before the change after this number has unreported data.
+    pub fn has_barrier_up_to(&self, batch: BatchId) -> bool {
+        self.barriers.front().is_some_and(|barrier| barrier.closed_at <= batch)
+    }
+
+    /// Returns the number of the newest report whose barrier has ended.
+    pub fn last_report(&self) -> BatchId {
+        self.last_report
+    }
+
+    /// Returns true if a barrier holds an entry up to this number.
+    pub fn holds_up_to(&self, batch: BatchId) -> bool {
+        self.held.front().is_some_and(|entry| entry.batch <= batch)
+    }
+
+    pub fn has_barrier_of(&self, ino: Ino) -> bool {
+        self.barriers.iter().any(|barrier| barrier.ino == ino)
+    }
+
+    /// Returns true if a report about the data of a file is not released yet. A report may leave the inode as it is.
+    pub fn holds_report_of(&self, ino: Ino) -> bool {
+        let mut waiting = self.held.iter().chain(self.barriers.iter().flat_map(|barrier| &barrier.reports));
+        waiting
+            .any(|entry| matches!(&entry.message.action, Some(Action::ObjectsWritten(report)) if report.ino == ino.0))
+    }
+
+    /// Returns true if a held entry changes the attributes of an inode.
+    pub fn holds_change_of(&self, ino: Ino) -> bool {
+        self.held.iter().any(|entry| subject_of(&entry.message) == Some(ino))
+    }
+
+    /// Appends an entry. [`release`](Self::release) has to follow, as after each of the calls below.
+    pub fn append(&mut self, batch: BatchId, message: LogEntry) {
+        if let Some(inos) = self.inos.get_mut(&Ino(message.new_ino).shard()).filter(|_| message.new_ino != 0) {
+            inos.start += 1;
+        }
+        if let Some(Action::TakeInos(shard)) = message.action {
+            self.awaited_inos.insert(ShardId(shard as u16));
+        }
+        self.bytes += bytes_of(&message);
+        self.held.push_back(Entry { batch, message, is_ahead: false });
+    }
+
+    /// Appends a request for the placement of a file.
+    pub fn request_placement(&mut self, batch: BatchId, ino: Ino) {
+        self.awaited_placements.insert(ino, batch);
+        self.append(batch, get_placement(ino));
+    }
+
+    /// Repeats a request for a placement ahead of the held entries, because a barrier may wait for the answer.
+    pub fn repeat_placement_request(&mut self, batch: BatchId, ino: Ino) {
+        self.awaited_placements.insert(ino, batch);
+        let entry = self.entry_ahead(batch, get_placement(ino));
+        self.push_released(entry);
+    }
+
+    /// Adds a change of the file `ino` ahead of the held entries. The change must not depend on them, nor they on it.
+    pub fn append_ahead(&mut self, batch: BatchId, ino: Ino, message: LogEntry) {
+        let entry = self.entry_ahead(batch, message);
+        self.push_released(entry);
+        self.append(batch, get_placement(ino));
+    }
+
+    /// Adds the report that the buffer with this reservation is in objects.
+    pub fn append_report(&mut self, batch: BatchId, ino: Ino, reservation: BatchId, message: LogEntry) {
+        let awaits_it = |barrier: &Barrier| barrier.ino == ino && barrier.reservation >= reservation;
+        let Some(index) = self.barriers.iter().position(awaits_it) else { return self.append(batch, message) };
+        let report = self.entry_ahead(batch, message);
+        let barrier = &mut self.barriers[index];
+        barrier.reports.push(report);
+        barrier.is_complete = barrier.reservation == reservation;
+        self.append(batch, get_placement(ino));
+    }
+
+    /// Holds the entries after `closed_at` until the buffer with this reservation is reported.
+    pub fn add_barrier(&mut self, ino: Ino, reservation: BatchId, closed_at: BatchId) {
+        if !self.barriers.iter().rev().any(|barrier| barrier.reservation == reservation) {
+            self.barriers.push_back(Barrier { ino, closed_at, reservation, reports: Vec::new(), is_complete: false });
+        }
+    }
+
+    /// Stops waiting for the data of a file, because they were discarded.
+    pub fn cancel_barriers(&mut self, ino: Ino) {
+        for barrier in self.barriers.iter_mut().filter(|barrier| barrier.ino == ino) {
+            barrier.is_complete = true;
+        }
+    }
+
+    fn entry_ahead(&mut self, batch: BatchId, message: LogEntry) -> Entry {
+        self.bytes += bytes_of(&message);
+        Entry { batch, message, is_ahead: true }
+    }
+
+    fn push_released(&mut self, entry: Entry) {
+        self.unsent_bytes += bytes_of(&entry.message);
+        self.released.push_back(entry);
+    }
+
+    /// Releases the entries that no barrier holds. `is_in_flight` tells if an empty file has data on their way to objects.
+    /// Returns true if a barrier has ended.
+    pub fn release(&mut self, is_in_flight: impl Fn(Ino) -> bool) -> bool {
+        let mut has_ended_barrier = false;
+        loop {
+            while let Some(entry) = self.pop_held(&is_in_flight) {
+                self.push_released(entry);
+            }
+            if !self.barriers.front().is_some_and(|barrier| barrier.is_complete) {
+                return has_ended_barrier;
+            }
+            for report in self.barriers.pop_front().into_iter().flat_map(|barrier| barrier.reports) {
+                self.last_report = self.last_report.max(report.batch);
+                self.push_released(report);
+            }
+            has_ended_barrier = true;
+        }
+    }
+
+    /// Takes the first held entry, if it may pass the barriers.
+    fn pop_held(&mut self, is_in_flight: impl Fn(Ino) -> bool) -> Option<Entry> {
+        let entry = self.held.front()?;
+        let may_pass = match entry.message.action {
+            _ if self.barriers.front().is_none_or(|barrier| entry.batch <= barrier.closed_at) => true,
+            Some(Action::TakeInos(_)) => true,
+            // A stand-in must not become durable before the report for which it stands.
+            Some(Action::GetPlacement(_)) => {
+                !self.barriers.iter().flat_map(|barrier| &barrier.reports).any(|report| report.batch == entry.batch)
+            }
+            // The objects of many files are written at the same time. These files stay empty until their turn.
+            _ => subject_of(&entry.message).is_some_and(is_in_flight),
+        };
+        if may_pass { self.held.pop_front() } else { None }
     }
 
     /// Returns the next entries to send, and counts them as sent.
     pub fn next_group(&mut self) -> Option<Vec<LogEntry>> {
-        let (mut group, mut bytes) = (Vec::new(), 0);
-        while let Some((_, entry)) =
-            self.entries.get(self.sent).filter(|_| bytes < GROUP_BYTES && group.len() < MAX_LOG_ENTRIES)
-        {
-            bytes += bytes_of(entry);
-            group.push(entry.clone());
-            self.sent += 1;
+        let mut group = Vec::new();
+        let mut bytes = 0;
+        for entry in self.released.range(self.sent..).take(MAX_LOG_ENTRIES) {
+            if bytes >= GROUP_BYTES {
+                break;
+            }
+            bytes += bytes_of(&entry.message);
+            group.push(entry.message.clone());
         }
+        self.sent += group.len();
         self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
         (!group.is_empty()).then_some(group)
     }
 
     /// Counts all entries as not sent, for a new stream.
     pub fn rewind(&mut self) {
-        (self.sent, self.unsent_bytes) = (0, self.bytes);
-    }
-
-    /// Begins the wait for the next acknowledgement, if there are entries and it has not begun.
-    fn keep_waiting(&mut self, session: &Session, subtree: SubtreeId) {
-        if self.waiting.is_none() && !self.entries.is_empty() {
-            self.waiting = session.begin_wait(subtree);
-        }
-    }
-
-    /// Removes the first entry, if it is not after this position.
-    fn pop_up_to(&mut self, position: u64) -> Option<(BatchId, LogEntry)> {
-        let first = if self.durable < position { self.entries.pop_front()? } else { return None };
-        self.durable += 1;
-        self.waiting = None;
-        self.sent = self.sent.saturating_sub(1);
-        self.bytes -= bytes_of(&first.1);
-        Some(first)
-    }
-}
-
-impl State {
-    /// Checks that the logs can take another change.
-    pub fn check_log_room(&self) -> Result<(), Need> {
-        let logs = self.streams.values().map(|stream| (stream.log.entries.len(), stream.log.bytes));
-        let (entries, bytes) = logs.fold((0, 0), |sum, log| (sum.0 + log.0, sum.1 + log.1));
-        let max_bytes = if self.is_space_low { LOW_SPACE_LOG_BYTES } else { MAX_LOG_BYTES };
-        let has_room = entries < MAX_LOG_ENTRIES && bytes <= max_bytes.min(self.eighth_of_budget());
-        if has_room { Ok(()) } else { Err(Need::Progress) }
-    }
-
-    /// Makes the change of a decided entry in the copy, and appends the entry to the log.
-    pub fn commit(&mut self, subtree: SubtreeId, entry: LogEntry, outcome: Outcome) -> Outcome {
-        let outcome = self.copy.commit(&entry, outcome, BatchId(self.last_batch.0 + 1));
-        if matches!(outcome, Outcome::Done(Done { result: Ok(_), .. })) {
-            self.append(subtree, entry);
-        }
-        outcome
-    }
-
-    fn append(&mut self, subtree: SubtreeId, entry: LogEntry) {
-        self.last_batch.0 += 1;
-        let Some(stream) = self.streams.get_mut(&subtree) else { return };
-        let (log, bytes) = (&mut stream.log, bytes_of(&entry));
-        if entry.new_ino != 0 {
-            log.inos.entry(Ino(entry.new_ino).shard()).and_modify(|inos| inos.start += 1);
-        }
-        if let Some(Action::GetPlacement(ino)) = entry.action {
-            log.awaited_placements.insert(Ino(ino), self.last_batch);
-        }
-        if log.sent == log.entries.len() {
-            stream.has_unsent.notify_one();
-        }
-        log.entries.push_back((self.last_batch, entry));
-        log.keep_waiting(&self.session, subtree);
-        log.bytes += bytes;
-        log.unsent_bytes += bytes;
-        if log.unsent_bytes >= GROUP_BYTES {
-            stream.send_log();
-        }
-    }
-
-    /// Sends the entries of a log without delay, because a call waits for them.
-    pub fn send_log(&mut self, subtree: SubtreeId) {
-        self.streams.entry(subtree).and_modify(|stream| stream.send_log());
-    }
-
-    /// Asks the rank for inode numbers.
-    pub fn request_inos(&mut self, subtree: SubtreeId, shard: ShardId) -> Need {
-        if self.streams.get_mut(&subtree).is_some_and(|stream| stream.log.awaited_inos.insert(shard)) {
-            self.append(subtree, LogEntry { action: Some(Action::TakeInos(shard.0.into())), ..LogEntry::default() });
-            self.send_log(subtree);
-        }
-        Need::Progress
-    }
-
-    /// Asks the rank for the placement of a file after a change of its layout, if the file is in objects.
-    pub fn request_placement(&mut self, subtree: SubtreeId, ino: Ino) {
-        if self.copy.inode(ino).is_some_and(|inode| LeasedCopy::object_placement(&inode).is_some()) {
-            self.append(subtree, LogEntry { action: Some(Action::GetPlacement(ino.0)), ..LogEntry::default() });
-        }
-    }
-
-    /// Returns true if the objects of a file must not be used yet.
-    pub fn awaits_placement(&self, subtree: SubtreeId, ino: Ino) -> bool {
-        self.streams.get(&subtree).is_some_and(|stream| stream.log.awaited_placements.contains_key(&ino))
+        self.sent = 0;
+        self.unsent_bytes = self.released.iter().map(|entry| bytes_of(&entry.message)).sum();
     }
 
     /// Removes the entries that are durable.
-    pub fn acknowledge(&mut self, subtree: SubtreeId, ack: &LogDurable) {
-        let mut unanswered = Vec::new();
-        while let Some(log) = self.streams.get_mut(&subtree).map(|stream| &mut stream.log)
-            && let Some((batch, entry)) = log.pop_up_to(ack.position)
+    pub fn acknowledge(&mut self, ack: &LogDurable) -> Acknowledged {
+        let mut acknowledged = Acknowledged::default();
+        while self.position < ack.position
+            && let Some(entry) = self.released.pop_front()
         {
-            self.copy.durable(batch);
-            let is_answered = log.durable == ack.position;
-            match entry.action {
+            self.position += 1;
+            self.sent = self.sent.saturating_sub(1);
+            self.bytes -= bytes_of(&entry.message);
+            if !entry.is_ahead {
+                acknowledged.batches.push(entry.batch);
+            }
+            // An acknowledgement has the answer to its last entry only.
+            let is_answered = self.position == ack.position;
+            match entry.message.action {
                 Some(Action::TakeInos(shard)) => {
-                    log.awaited_inos.remove(&ShardId(shard as u16));
-                    log.inos.extend(is_answered.then_some((ShardId(shard as u16), ack.first_ino..ack.end_ino)));
-                }
-                Some(Action::GetPlacement(ino)) if log.awaited_placements.get(&Ino(ino)) == Some(&batch) => {
-                    log.awaited_placements.remove(&Ino(ino));
-                    match ack.placement.filter(|_| is_answered) {
-                        Some(placement) => self.copy.set_layout(Ino(ino), &placement),
-                        None => unanswered.push(Ino(ino)),
+                    let shard = ShardId(shard as u16);
+                    self.awaited_inos.remove(&shard);
+                    if is_answered {
+                        self.inos.insert(shard, ack.first_ino..ack.end_ino);
                     }
+                }
+                Some(Action::GetPlacement(ino)) if self.awaited_placements.get(&Ino(ino)) == Some(&entry.batch) => {
+                    self.awaited_placements.remove(&Ino(ino));
+                    acknowledged.placements.push((Ino(ino), ack.placement.filter(|_| is_answered)));
                 }
                 _ => {}
             }
         }
-        self.streams.entry(subtree).and_modify(|stream| stream.log.keep_waiting(&self.session, subtree));
-        // These answers were lost with a stream.
-        unanswered.into_iter().for_each(|ino| self.request_placement(subtree, ino));
+        acknowledged
+    }
+
+    /// Returns the changes that are not durable, in their order.
+    pub fn into_changes(self) -> impl Iterator<Item = (BatchId, LogEntry)> {
+        let in_order = self.released.into_iter().chain(self.held).filter(|entry| !entry.is_ahead);
+        in_order.map(|entry| (entry.batch, entry.message))
     }
 }
 
-impl Cache {
-    /// Waits until the present entries of the logs in these subtrees are durable, or lost.
-    pub(super) async fn sync_logs(&self, subtrees: &[SubtreeId]) {
-        let last = {
-            let mut state = self.lock();
-            subtrees.iter().for_each(|subtree| state.send_log(*subtree));
-            state.last_batch
-        };
-        let has_passed = |state: &State, subtree| state.streams.get(subtree).is_none_or(|it| it.log.has_passed(last));
-        for subtree in subtrees {
-            let _waiting = self.client().session().begin_wait(*subtree);
-            self.wait_until(|state| has_passed(state, subtree)).await;
-        }
-    }
-}
+#[cfg(test)]
+mod tests;

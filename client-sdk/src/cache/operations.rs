@@ -1,5 +1,7 @@
 //! Operations of a cache: each runs on the copy if the leases allow that, and else at the rank (R37).
 
+use std::time::Duration;
+
 use pando_mds_core::api::{Change, Done, Outcome};
 use pando_mds_core::leases::{MAX_EXCLUSIVE_LEASES, acquire_for};
 use pando_mds_core::spread_shard;
@@ -8,11 +10,30 @@ use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{Attr, DirectoryLease, FileKind, InodeRecord, LogEntry, Operation, StatRequest, Target};
 use pando_proto::{ClientId, Ino, ShardId, SubtreeId};
+use pando_rpc::waiting_for;
 
-use super::state::{Lease, Need, State};
-use super::{Cache, Coverage, Covered, lost_changes};
+use super::commit::Place;
+use super::handle::Cache;
+use super::leases::Lease;
+use super::losses::{LossReason, lost_changes};
+use super::state::State;
+use super::types::{Coverage, Covered, Need, NoSpace};
 use crate::session::Destination;
 use crate::{Error, Result};
+
+/// Requests for leases that one call makes before it asks the rank instead.
+const MAX_LEASE_ROUNDS: usize = 12;
+
+/// The relation of an ordinary request to the changes that the cache has not stored yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RequestKind {
+    /// The request only needs the rank to know its inodes.
+    Read,
+    /// The request must not become durable before earlier changes.
+    Change,
+    /// The request is a change that is allowed on a full cluster. It overtakes changes that wait for space (R61).
+    AllowedWhileFull,
+}
 
 /// Result of an operation on the copy.
 pub(super) struct LocalResult {
@@ -47,34 +68,100 @@ fn changes_size(op: &Op) -> bool {
     matches!(op, Op::SetAttr(request) if request.size.is_some())
 }
 
+/// Returns true if an operation deletes the content of a file that has one name.
+fn deletes_content(op: &Op) -> bool {
+    match op {
+        Op::Unlink(_) => true,
+        Op::SetAttr(request) => request.size == Some(0) && !request.extend_only,
+        _ => false,
+    }
+}
+
+/// Returns true if a full cluster accepts a change (I9).
+fn is_allowed_while_full(op: &Op) -> bool {
+    deletes_content(op) || matches!(op, Op::Rmdir(_) | Op::Lock(_))
+}
+
 impl Cache {
+    /// Repeats an attempt to answer a call about the inode `base` from the copy, until the attempt has all that it needs.
+    /// Returns `None` if the call has to go to the rank.
+    pub(super) async fn locally<T>(
+        &self,
+        base: Ino,
+        mut attempt: impl FnMut(&mut State) -> Result<T, Need>,
+    ) -> Result<Option<T>, NoSpace> {
+        let mut rounds = 0;
+        while rounds < MAX_LEASE_ROUNDS && !self.client().is_ended() {
+            let changed = self.changed();
+            let outcome = attempt(&mut self.lock());
+            match outcome {
+                Ok(answer) => return Ok(Some(answer)),
+                Err(Need::Rank) => break,
+                Err(Need::Space) => return Err(NoSpace),
+                Err(Need::Progress(work)) => waiting_for(work, changed).await,
+                Err(Need::Lease(request)) => {
+                    rounds += 1;
+                    if self.acquire(base, request).await.is_none() {
+                        break;
+                    }
+                }
+                Err(Need::Handle(subtree, ino)) => {
+                    // R61: the removal of the file goes on if the log waits for space.
+                    let _ = self.sync_logs(&[subtree], Duration::ZERO).await;
+                    Box::pin(self.register_open_files(subtree, vec![ino])).await;
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// Runs an operation whose targets begin at the inodes `bases`.
     pub(super) async fn run(&self, bases: &[Ino], op: Op) -> Covered<Result<Answer>> {
-        let local = self.locally(bases[0], |state| self.run_on_copy(state, bases[0], &op)).await;
-        let Some(LocalResult { answer, duties }) = local else {
-            return Covered { value: Box::pin(self.run_at_rank(bases, op)).await, coverage: None };
-        };
+        let LocalResult { answer, duties } =
+            match self.locally(bases[0], |state| self.run_on_copy(state, bases[0], &op)).await {
+                Ok(Some(local)) => local,
+                Ok(None) => return Covered { value: Box::pin(self.run_at_rank(bases, op)).await, coverage: None },
+                Err(no_space) => return Covered { value: Err(no_space.into()), coverage: None },
+            };
         if let Some(ino) = duties.orphan {
             self.invalidate(Vec::new(), vec![ino.0]).await;
         }
         if duties.awaits_log {
-            self.prepare_request(bases, true).await;
+            let subtree = self.lock().subtree_of(bases);
+            // The change is made. If it waits for space, no other client can see it yet.
+            let _ = Box::pin(self.sync_logs(&[subtree], Duration::ZERO)).await;
         }
         answer
     }
 
-    /// Waits until the rank knows the inodes of an ordinary request, and returns the subtree of the first one. A change
-    /// waits in any case, so that it does not become durable before earlier changes.
-    pub(super) async fn prepare_request(&self, bases: &[Ino], is_change: bool) -> SubtreeId {
-        let (subtrees, has_to_wait) = {
+    /// Waits until the rank knows the inodes of an ordinary request, and returns the subtree of the first one.
+    pub(super) async fn prepare_request(&self, bases: &[Ino], kind: RequestKind) -> Result<SubtreeId, NoSpace> {
+        let mut subtrees = Vec::new();
+        let mut exclusive = Vec::new();
+        let dirty = {
             let mut state = self.lock();
-            let subtrees: Vec<_> = bases.iter().map(|base| state.subtree_of(&[*base])).collect();
-            (subtrees, is_change || state.lease_of(bases[0]).is_some_and(|lease| lease.grant.exclusive))
+            if kind == RequestKind::Change && state.buffers.waits_for_space() {
+                return Err(NoSpace);
+            }
+            for base in bases {
+                subtrees.push(state.subtree_of(&[*base]));
+                if let Some(lease) = state.lease_of(*base).filter(|lease| lease.grant.exclusive) {
+                    exclusive.push(Ino(lease.grant.dir));
+                }
+            }
+            state.dirty_files_in(&exclusive)
         };
-        if has_to_wait {
-            self.sync_logs(&subtrees).await;
+        if kind == RequestKind::Read && exclusive.is_empty() {
+            return Ok(subtrees[0]);
         }
-        subtrees[0]
+        // R61: the request recalls the exclusive leases, which would destroy changes that wait for space.
+        self.write_back(&dirty, Duration::ZERO).await?;
+        if self.sync_logs(&subtrees, Duration::ZERO).await.is_err()
+            && (kind == RequestKind::Change || self.lock().has_unstored_changes(&exclusive))
+        {
+            return Err(NoSpace);
+        }
+        Ok(subtrees[0])
     }
 
     pub(super) async fn run_at_rank(&self, bases: &[Ino], op: Op) -> Result<Answer> {
@@ -83,8 +170,9 @@ impl Cache {
             Op::Link(request) => self.check_complete(bases[0], request.existing.clone()).await?,
             _ => {}
         }
+        let change = if is_allowed_while_full(&op) { RequestKind::AllowedWhileFull } else { RequestKind::Change };
         let operation = Operation { op: Some(op) };
-        let start = self.prepare_request(bases, !operation.is_read()).await;
+        let start = self.prepare_request(bases, if operation.is_read() { RequestKind::Read } else { change }).await?;
         let mut result =
             self.client().session().run(operation, Destination::Path(start), self.client().deadline()).await?;
         if let Some(attr) = attr_of(&mut result.answer) {
@@ -95,28 +183,19 @@ impl Cache {
 
     /// Waits until the data of a file that is about to get a new name are durable, and fails if they were lost (R41).
     async fn check_complete(&self, base: Ino, target: Option<Target>) -> Result<()> {
-        let dirty: Vec<Ino> = {
-            let state = self.lock();
-            state
-                .dirty
-                .keys()
-                .copied()
-                .filter(|ino| *ino == base || state.copy.covering_dir(*ino) == Some(base))
-                .collect()
-        };
-        self.write_back(&dirty).await;
-        self.prepare_request(&[base], true).await;
-        if !self.lock().has_had_losses {
+        self.prepare_request(&[base], RequestKind::Change).await?;
+        if self.lock().losses.is_empty() {
             return Ok(());
         }
         let stat = Op::Stat(StatRequest { target, ..StatRequest::default() });
         let ino = attr_of(&mut Box::pin(self.run_at_rank(&[base], stat)).await?).map_or(0, |attr| attr.ino);
-        self.lock().report_loss(Ino(ino)).map_or(Ok(()), |errno| Err(lost_changes(errno)))
+        self.lock().losses.report(Ino(ino)).map_or(Ok(()), |errno| Err(lost_changes(errno)))
     }
 
     /// Runs an operation on the copy, and appends a change to the log.
     pub(super) fn run_on_copy(&self, state: &mut State, base: Ino, op: &Op) -> Result<LocalResult, Need> {
-        if changes_size(op) {
+        let is_full = state.buffers.waits_for_space();
+        if changes_size(op) && !is_full {
             self.check_written_back(state, base)?;
         } else if matches!(op, Op::SetAttr(_)) {
             self.seal(state, base);
@@ -126,15 +205,31 @@ impl Cache {
         if let Outcome::Missing(fetches) = &outcome {
             return Err(fetches.first().and_then(acquire_for).map_or(Need::Rank, Need::Lease));
         }
-        if let Some(dir) = access.changed.iter().find(|dir| !state.leases.contains_key(dir)) {
+        if let Some(dir) = access.changed.iter().find(|dir| state.leases.get(**dir).is_none()) {
             return Err(Need::Lease(pando_proto::mds::Acquire { ino: dir.0, ..Default::default() }));
         }
         access.read.append(&mut access.changed);
         let coverage = state.check_read(&access.read)?;
         state.check_lock_holder(&outcome)?;
         let (duties, new_dir) = match &outcome {
+            // The copy does not know the size of the written data, so it may see no reason for a change.
+            Outcome::Done(Done { change: None, result: Ok(_), .. })
+                if changes_size(op) && state.buffers.contains(base) =>
+            {
+                return Err(Need::Space);
+            }
             Outcome::Done(Done { change: None, .. }) => {
                 return Ok(state.result_of(outcome, coverage, Duties::default()));
+            }
+            _ if is_full && !is_allowed_while_full(op) => return Err(Need::Space),
+            Outcome::Done(Done { change: Some(change), .. }) if is_full => {
+                let duties = state.check_inodes(change)?;
+                // The checks come first, because the data are discarded for good.
+                let subtree = state.check_change(&access.read)?;
+                let place = state.prepare_change_while_full(subtree, op, change);
+                let outcome = state.commit(subtree, &access.read, entry, outcome, place);
+                state.send_log(subtree);
+                return Ok(state.result_of(outcome, coverage, duties));
             }
             Outcome::Done(Done { change: Some(change), .. }) => {
                 if self.seal_changed_files(state, op, change)? {
@@ -151,8 +246,9 @@ impl Cache {
         }
         if let Some(dir) = new_dir {
             state.lease_new_dir(base, dir)?;
+            access.read.push(dir);
         }
-        let outcome = state.commit(subtree, entry, outcome);
+        let outcome = state.commit(subtree, &access.read, entry, outcome, Place::Last);
         if changes_size(op) {
             state.request_placement(subtree, base);
         }
@@ -166,7 +262,7 @@ impl Cache {
         for (ino, after) in change.inodes() {
             match op {
                 Op::Lock(_) => {}
-                Op::Rename(_) | Op::Link(_) if after.is_some_and(is_file) && state.has_unreported_loss(ino) => {
+                Op::Rename(_) | Op::Link(_) if after.is_some_and(is_file) && state.losses.is_unreported(ino) => {
                     return Err(Need::Rank);
                 }
                 Op::Rename(_) | Op::Link(_) | Op::Unlink(_) => self.check_written_back(state, ino)?,
@@ -194,8 +290,37 @@ impl State {
         };
         entry.now = self.session.clock.wall_nanos();
         entry.inline_limit = lease.grant.inline_limit;
-        entry.new_ino = shard.and_then(|shard| self.streams.get(&lease.subtree)?.log.next_ino(shard)).unwrap_or(0);
+        entry.new_ino = shard.and_then(|shard| self.log(lease.subtree)?.next_ino(shard)).unwrap_or(0);
         (entry, shard)
+    }
+
+    /// Discards the written data of a file that a change deletes while data wait for space. Returns the place of the
+    /// change in the log: a delete that nothing in the log depends on frees its space at once (R61).
+    fn prepare_change_while_full(&mut self, subtree: SubtreeId, op: &Op, change: &Change) -> Place {
+        if !deletes_content(op) {
+            return Place::Last;
+        }
+        let mut file = None;
+        let mut is_independent = true;
+        for (ino, after) in change.inodes() {
+            if after.is_some_and(|inode| inode.kind() == FileKind::Directory) {
+                // The delete may need a permission that a held entry gives.
+                is_independent &= self.log(subtree).is_none_or(|log| !log.holds_change_of(ino));
+                continue;
+            }
+            file = Some(ino);
+            is_independent &=
+                !self.copy.has_pending_change(ino) && self.log(subtree).is_none_or(|log| !log.holds_report_of(ino));
+            match after {
+                None if self.open.contains_key(&ino) && self.buffers.contains(ino) => {
+                    self.lose_data(ino, &LossReason::RemovedWhileFull);
+                    self.open.entry(ino).or_default().is_discarded = true;
+                }
+                Some(_) if matches!(op, Op::Unlink(_)) => {}
+                _ => drop(self.discard_data(ino)),
+            }
+        }
+        file.filter(|_| is_independent).map_or(Place::Last, Place::Ahead)
     }
 
     /// Leaves a conflict with the lock of an ended session to the rank, which removes the lock (R49).
@@ -239,15 +364,12 @@ impl State {
 
     /// Adds the exclusive lease on a directory that is about to be created (R35).
     fn lease_new_dir(&mut self, parent: Ino, dir: Ino) -> Result<(), Need> {
-        let parent = self.leases[&parent];
-        let stream = self.streams.get_mut(&parent.subtree).ok_or(Need::Rank)?;
-        if stream.exclusive_leases >= MAX_EXCLUSIVE_LEASES / 2 {
-            return Err(Need::Progress);
+        let parent = *self.leases.get(parent).ok_or(Need::Rank)?;
+        if self.leases.exclusive_count(parent.subtree) >= MAX_EXCLUSIVE_LEASES / 2 {
+            return Err(Need::Progress("the end of older leases"));
         }
-        stream.exclusive_leases += 1;
         let spread_levels = parent.grant.spread_levels.saturating_sub(1);
-        self.leases
-            .insert(dir, Lease { grant: DirectoryLease { dir: dir.0, spread_levels, ..parent.grant }, ..parent });
+        self.leases.insert(Lease { grant: DirectoryLease { dir: dir.0, spread_levels, ..parent.grant }, ..parent });
         Ok(())
     }
 
@@ -257,10 +379,8 @@ impl State {
             _ => Ok(None),
         };
         let mut value = answer.and_then(|answer| answer.ok_or_else(|| Error::protocol("records that disagree")));
-        if let Some(attr) = value.as_mut().ok().and_then(attr_of)
-            && let Some(dirty) = self.dirty.get(&Ino(attr.ino))
-        {
-            dirty.apply_to(attr);
+        if let Some(attr) = value.as_mut().ok().and_then(attr_of) {
+            self.buffers.apply_to(attr);
         }
         LocalResult { answer: Covered { value, coverage }, duties }
     }

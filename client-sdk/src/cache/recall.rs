@@ -1,7 +1,6 @@
 //! End of leases: by recall, by time, with a stream, or for lack of memory (R29, R31, R33, R40).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use pando_mds_core::leases::MAX_EXCLUSIVE_LEASES;
@@ -9,65 +8,92 @@ use pando_proto::mds::lease_request::Request;
 use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::{LockKind, LockRequest, Operation, Recall};
-use pando_proto::{Errno, Ino, SubtreeId};
+use pando_proto::{Ino, SubtreeId};
 
-use super::Cache;
-use super::state::{Lease, State};
+use super::handle::Cache;
+use super::losses::LossReason;
+use super::state::{CHECK_INTERVAL, State};
+use super::stream::Stream;
+use super::types::NoSpace;
 
-/// Time between two checks for leases that have ended by time.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Time between two searches for leases that are not needed.
-const GIVE_BACK_INTERVAL: Duration = Duration::from_secs(1);
 /// An exclusive lease becomes a shared lease after this time without a change (R35).
 const EXCLUSIVE_IDLE_TIME: Duration = Duration::from_secs(5);
 /// A lease ends after this time without a use.
 const SHARED_IDLE_TIME: Duration = Duration::from_secs(3600);
 /// A stream without leases ends after this time without a use.
 const STREAM_IDLE_TIME: Duration = Duration::from_secs(30);
+/// Longest time for which another client waits for changes that wait for space (R61).
+const RECALL_PATIENCE: Duration = Duration::from_secs(15);
 /// Leases that one request gives back (R27).
 const LEASES_PER_REQUEST: usize = 512;
 /// Memory of a lease, with the first node of its index.
 const LEASE_BYTES: usize = 320;
 
-impl State {
-    fn dirs_where(&self, is_wanted: impl Fn(&Lease) -> bool) -> Vec<Ino> {
-        self.leases.iter().filter(|(_, lease)| is_wanted(lease)).map(|(dir, _)| *dir).collect()
-    }
+/// A recall that the cache is working on.
+struct RunningRecall {
+    subtree: SubtreeId,
+    /// The number of the stream on which the recall has arrived.
+    stream: u64,
+    recall: Recall,
+    /// The directories of the recall on which the cache has leases.
+    held: Vec<Ino>,
+    /// Those of `held` whose leases are exclusive.
+    exclusive: Vec<Ino>,
+}
 
+fn oldest_quarter(mut times: Vec<Duration>) -> Duration {
+    times.sort_unstable();
+    times.get(times.len() / 4).copied().unwrap_or_default()
+}
+
+impl State {
     fn inodes_in(&self, dirs: &[Ino]) -> impl Iterator<Item = Ino> {
         dirs.iter().flat_map(|dir| self.copy.covered_by(*dir))
     }
 
-    /// Turns a lease into a shared one.
-    fn downgrade(&mut self, dir: Ino) {
-        if let Some(lease) = self.leases.get_mut(&dir).filter(|lease| lease.grant.exclusive) {
-            lease.grant.exclusive = false;
-            self.streams.entry(lease.subtree).and_modify(|stream| stream.exclusive_leases -= 1);
+    /// Returns the stream of a recall, unless it has ended.
+    fn stream_of(&self, running: &RunningRecall) -> Option<&Stream> {
+        self.streams.get(&running.subtree).filter(|present| present.number == running.stream)
+    }
+
+    /// Lets reads under these leases continue only for the time that the stream has now.
+    fn limit_reads(&mut self, subtree: SubtreeId, dirs: impl Iterator<Item = Ino>) {
+        let until = self.streams.get(&subtree).map_or(Duration::ZERO, |stream| stream.shared_until);
+        for dir in dirs {
+            self.leases.end_reads_at(dir, until);
         }
     }
 
-    /// Ends a recall. `stream` is the number of the stream on which it began.
-    fn finish_recall(&mut self, subtree: SubtreeId, stream: u64, recall: &Recall, held: &[Ino]) {
-        let present = self.streams.get(&subtree).filter(|present| present.number == stream);
-        let is_answered = present.inspect(|present| present.send(Request::Release(recall.id))).is_some();
+    /// Ends or downgrades the leases of a recall, and answers it.
+    fn finish_recall(&mut self, running: &RunningRecall) {
+        let RunningRecall { subtree, recall, held, .. } = running;
+        let stream = self.stream_of(running);
+        let is_answered = stream.is_some();
+        if let Some(stream) = stream {
+            stream.send(Request::Release(recall.id));
+        }
         for dir in held {
-            // A later stream has named the lease as an exclusive one, or will do so.
-            if is_answered || !recall.keeps_shared {
-                self.downgrade(*dir);
-            }
             if !recall.keeps_shared {
-                self.leases.remove(dir);
+                self.leases.remove(*dir);
                 self.copy.forget(*dir);
-                self.hints.put(*dir, subtree);
+                self.hints.put(*dir, *subtree);
+            } else if is_answered {
+                // Otherwise a later stream has named the lease as an exclusive one, or will do so.
+                self.leases.downgrade(*dir);
             }
         }
-        if !is_answered && !recall.keeps_shared {
-            self.streams.entry(subtree).and_modify(|present| present.give_back(held, false));
+        if !is_answered
+            && !recall.keeps_shared
+            && let Some(later) = self.streams.get(subtree)
+        {
+            later.give_back(held, false);
         }
-        for dir in recall.dirs.iter().map(|dir| Ino(*dir)) {
-            if let Some(count @ 2..) = self.recalls.remove(&dir) {
-                self.recalls.insert(dir, count - 1);
-            }
+        self.forget_recall(running);
+    }
+
+    fn forget_recall(&mut self, running: &RunningRecall) {
+        for dir in &running.recall.dirs {
+            self.leases.end_recall(Ino(*dir));
         }
     }
 
@@ -76,66 +102,69 @@ impl State {
     }
 
     fn has_too_many_exclusive(&self) -> bool {
-        self.streams.values().any(|stream| stream.exclusive_leases > MAX_EXCLUSIVE_LEASES / 4)
+        self.leases.max_exclusive_count() > MAX_EXCLUSIVE_LEASES / 4
+    }
+
+    /// Returns true if the cache has too many leases, and none of them is ending.
+    pub fn must_give_back_leases(&self) -> bool {
+        !self.leases.has_recalls() && (self.has_too_many_leases() || self.has_too_many_exclusive())
     }
 
     /// Asks the ranks to recall idle leases, and the oldest ones if there are too many.
-    fn give_back_leases(&mut self) {
+    pub fn give_back_leases(&mut self) {
         let now = self.now();
-        let oldest_quarter = |mut times: Vec<Duration>| {
-            times.sort_unstable();
-            times.get(times.len() / 4).copied().unwrap_or_default()
-        };
-        let (mut used, mut changed) = (now.saturating_sub(SHARED_IDLE_TIME), now.saturating_sub(EXCLUSIVE_IDLE_TIME));
+        let mut used = now.saturating_sub(SHARED_IDLE_TIME);
         if self.has_too_many_leases() {
-            used = oldest_quarter(self.leases.values().map(|lease| lease.used_at).collect());
+            used = oldest_quarter(self.leases.iter().map(|(_, lease)| lease.used_at).collect());
         }
+        let mut changed = now.saturating_sub(EXCLUSIVE_IDLE_TIME);
         if self.has_too_many_exclusive() {
-            changed =
-                oldest_quarter(self.leases.values().filter(|it| it.grant.exclusive).map(|it| it.changed_at).collect());
+            let exclusive = self.leases.iter().filter(|(_, lease)| lease.grant.exclusive);
+            changed = oldest_quarter(exclusive.map(|(_, lease)| lease.changed_at).collect());
         }
-        let (mut wishes, mut leased) = (BTreeMap::<_, Vec<Ino>>::new(), BTreeSet::new());
-        for (dir, lease) in &self.leases {
+        let mut wishes = BTreeMap::<_, Vec<Ino>>::new();
+        let mut leased = BTreeSet::new();
+        for (dir, lease) in self.leases.iter() {
             leased.insert(lease.subtree);
             let keeps_shared = lease.used_at > used;
-            if (!keeps_shared || lease.grant.exclusive && lease.changed_at <= changed)
-                && !self.recalls.contains_key(dir)
-            {
-                wishes.entry((lease.subtree, keeps_shared)).or_default().push(*dir);
+            let is_idle = !keeps_shared || lease.grant.exclusive && lease.changed_at <= changed;
+            // R61: the recall could not end, and the changes would be lost.
+            let is_needed = lease.grant.exclusive && self.buffers.waits_for_space_in(lease.subtree);
+            if is_idle && !is_needed && !self.leases.is_recalled(dir) {
+                wishes.entry((lease.subtree, keeps_shared)).or_default().push(dir);
             }
         }
         for ((subtree, keeps_shared), dirs) in wishes {
             let Some(stream) = self.streams.get(&subtree) else { continue };
-            dirs.chunks(LEASES_PER_REQUEST).for_each(|dirs| stream.give_back(dirs, keeps_shared));
+            for dirs in dirs.chunks(LEASES_PER_REQUEST) {
+                stream.give_back(dirs, keeps_shared);
+            }
         }
-        let idle = self.streams.iter_mut().filter(|(_, stream)| now > stream.used_at + STREAM_IDLE_TIME);
-        idle.filter(|(subtree, _)| !leased.contains(subtree)).for_each(|(_, stream)| stream.detach());
-        self.denials.retain(|_, until| now < *until);
+        for (subtree, stream) in &mut self.streams {
+            // R33: after a broken stream, the rank keeps removed files until the next one has begun.
+            if stream.is_attached() && now > stream.used_at + STREAM_IDLE_TIME && !leased.contains(subtree) {
+                stream.detach();
+            }
+        }
+        self.leases.forget_old_denials(now);
     }
 
     /// Returns the directories whose shared time ends before the next check.
-    fn take_expired(&mut self) -> Vec<Ino> {
-        let (next_check, mut expired) = (self.now() + CHECK_INTERVAL, Vec::new());
+    pub fn take_expired(&mut self) -> Vec<Ino> {
+        let next_check = self.now() + CHECK_INTERVAL;
+        let mut expired = Vec::new();
         for (subtree, stream) in &mut self.streams {
             if !stream.shared_until.is_zero() && stream.shared_until <= next_check {
                 stream.shared_until = Duration::ZERO;
                 expired.push(*subtree);
             }
         }
-        if expired.is_empty() { Vec::new() } else { self.dirs_where(|lease| expired.contains(&lease.subtree)) }
+        if expired.is_empty() { Vec::new() } else { self.leases.dirs_where(|lease| expired.contains(&lease.subtree)) }
     }
 }
 
 impl Cache {
-    /// Ends names and attributes in the outer cache, also those of answers that are on their way there.
-    pub(super) async fn invalidate(&self, dirs: Vec<u64>, inodes: Vec<u64>) {
-        self.lock().invalidations += 1;
-        if let Some(outer) = &self.0.outer {
-            Arc::clone(outer).invalidate(dirs, inodes).await;
-        }
-    }
-
-    async fn invalidate_dirs(&self, dirs: &[Ino]) {
+    pub(super) async fn invalidate_dirs(&self, dirs: &[Ino]) {
         if !dirs.is_empty() {
             let inodes = self.lock().inodes_in(dirs).map(|ino| ino.0).collect();
             self.invalidate(dirs.iter().map(|dir| dir.0).collect(), inodes).await;
@@ -149,29 +178,69 @@ impl Cache {
         subtree: SubtreeId,
         recall: Recall,
     ) -> impl Future<Output = ()> + use<> {
-        let (stream, until) = state.streams.get(&subtree).map(|it| (it.number, it.shared_until)).unwrap_or_default();
-        let (mut held, mut has_changes) = (Vec::new(), false);
+        let stream = state.streams.get(&subtree).map_or(0, |stream| stream.number);
+        let mut held = Vec::new();
+        let mut exclusive = Vec::new();
+        let mut shared = Vec::new();
         for dir in recall.dirs.iter().map(|dir| Ino(*dir)) {
-            *state.recalls.entry(dir).or_default() += 1;
-            let Some(lease) = state.leases.get_mut(&dir).filter(|lease| lease.subtree == subtree) else { continue };
+            state.leases.begin_recall(dir);
+            let Some(lease) = state.leases.get(dir).filter(|lease| lease.subtree == subtree) else { continue };
             held.push(dir);
-            has_changes |= lease.grant.exclusive;
-            if !recall.keeps_shared {
-                // Reads continue for a moment, because the outer cache may have to wait for them (R43).
-                lease.ends_at.get_or_insert(until);
+            if lease.grant.exclusive { exclusive.push(dir) } else { shared.push(dir) }
+        }
+        if !recall.keeps_shared {
+            // R31: later renewals do not extend these leases. Reads continue for a moment, because the outer cache may
+            // have to wait for them (R43).
+            state.limit_reads(subtree, shared.into_iter());
+        }
+        self.clone().run_recall(RunningRecall { subtree, stream, recall, held, exclusive })
+    }
+
+    async fn run_recall(self, running: RunningRecall) {
+        // Reads continue meanwhile, so that programs can find the files to delete if the data wait for space.
+        if !running.exclusive.is_empty()
+            && self.store_changes(&running).await.is_err()
+            && self.update(|state| self.decline_or_lose(state, &running))
+        {
+            return;
+        }
+        if !running.recall.keeps_shared {
+            self.lock().limit_reads(running.subtree, running.exclusive.iter().copied());
+            let open = self.stop_reads(&running.held).await;
+            self.register_open_files(running.subtree, open).await;
+        }
+        self.update(|state| state.finish_recall(&running));
+    }
+
+    /// Waits until the changes under the exclusive leases of a recall are durable, or lost (R39).
+    async fn store_changes(&self, running: &RunningRecall) -> Result<(), NoSpace> {
+        let RunningRecall { subtree, exclusive, .. } = running;
+        let dirty = self.lock().dirty_files_in(exclusive);
+        if self.write_back(&dirty, Duration::ZERO).await.is_ok() {
+            let _ = self.sync_logs(&[*subtree], Duration::ZERO).await;
+        }
+        // R61: if data wait for space, only the changes in these directories count. They may include later deletes.
+        let patience = if running.may_be_declined() { Duration::ZERO } else { RECALL_PATIENCE };
+        self.wait_unless_full(patience, |state| {
+            state.send_log(*subtree);
+            state.progress_in(*subtree, !state.has_unstored_changes(exclusive))
+        })
+        .await
+    }
+
+    /// Handles a recall whose changes wait for space (R61). Returns true if the cache keeps the leases.
+    fn decline_or_lose(&self, state: &mut State, running: &RunningRecall) -> bool {
+        match state.stream_of(running) {
+            Some(stream) if running.may_be_declined() => stream.send(Request::Keep(running.recall.id)),
+            // The recall has ended with its stream. The next owner recalls the leases again if it needs them.
+            None if running.exclusive.len() == running.held.len() => {}
+            _ => {
+                self.lose_log(state, running.subtree, &LossReason::RecalledWhileFull);
+                return false;
             }
         }
-        let is_held = |ino: &Ino| state.copy.covering_dir(*ino).is_some_and(|dir| held.contains(&dir));
-        let (dirty, cache) = (state.dirty.keys().copied().filter(is_held).collect::<Vec<_>>(), self.clone());
-        async move {
-            let open = if recall.keeps_shared { Vec::new() } else { cache.stop_reads(&held).await };
-            if has_changes {
-                cache.write_back(&dirty).await;
-                cache.sync_logs(&[subtree]).await;
-            }
-            cache.register_open_files(subtree, open).await;
-            cache.update(|state| state.finish_recall(subtree, stream, &recall, &held));
-        }
+        state.forget_recall(running);
+        true
     }
 
     /// Stops reads under these leases. Returns the open files that they have covered.
@@ -179,7 +248,7 @@ impl Cache {
         self.invalidate_dirs(dirs).await;
         let mut state = self.lock();
         for dir in dirs {
-            state.leases.entry(*dir).and_modify(|lease| lease.ends_at = Some(Duration::ZERO));
+            state.leases.end_reads_at(*dir, Duration::ZERO);
         }
         state.inodes_in(dirs).filter(|ino| state.open.get(ino).is_some_and(|open| open.handle.is_none())).collect()
     }
@@ -198,28 +267,28 @@ impl Cache {
     pub(super) async fn end_shared_leases(&self, subtree: SubtreeId) {
         let ending = {
             let mut state = self.lock();
-            let dirs = state.dirs_where(|lease| lease.subtree == subtree && !lease.grant.exclusive);
+            let dirs = state.leases.dirs_where(|lease| lease.subtree == subtree && !lease.grant.exclusive);
             let recall = Recall { dirs: dirs.iter().map(|dir| dir.0).collect(), ..Recall::default() };
             self.begin_recall(&mut state, subtree, recall)
         };
         ending.await;
     }
 
-    /// Discards the changes that the rank will not accept, and stops all use of the subtree's leases (R42).
-    pub(super) fn lose_log(&self, state: &mut State, subtree: SubtreeId, reason: &str) {
+    /// Discards the changes that the rank will not get, and stops all use of the subtree's leases (R42).
+    pub(super) fn lose_log(&self, state: &mut State, subtree: SubtreeId, reason: &LossReason) {
         state.disconnect(subtree);
-        for dir in state.dirs_where(|lease| lease.subtree == subtree) {
-            state.downgrade(dir);
-            state.leases.entry(dir).and_modify(|lease| lease.ends_at = Some(Duration::ZERO));
+        for dir in state.leases.dirs_where(|lease| lease.subtree == subtree) {
+            state.leases.downgrade(dir);
+            state.leases.end_reads_at(dir, Duration::ZERO);
         }
-        let dirty = state.dirty.iter().filter(|(_, dirty)| dirty.subtree == subtree).map(|(ino, _)| *ino);
-        dirty.collect::<Vec<_>>().into_iter().for_each(|ino| state.lose_data(ino, Errno::EIO));
-        let log = state.streams.get_mut(&subtree).map(|stream| std::mem::take(&mut stream.log)).unwrap_or_default();
-        if !log.entries.is_empty() {
-            tracing::error!(%subtree, changes = log.entries.len(), reason, "changes that were not synced may be lost");
+        let dirty = state.buffers.files().filter(|ino| state.buffers.subtree_of(*ino) == Some(subtree));
+        for ino in dirty.collect::<Vec<_>>() {
+            state.lose_data(ino, reason);
         }
-        for (batch, entry) in log.entries {
-            state.copy.discard(batch).into_iter().for_each(|ino| state.note_loss(ino, Errno::EIO));
+        let Some(stream) = state.streams.get_mut(&subtree) else { return };
+        stream.waiting = None;
+        for (batch, entry) in std::mem::take(&mut stream.log).into_changes() {
+            state.lose_change(batch, reason);
             if let Some(Action::Operation(Operation { op: Some(Op::Lock(request)) })) = entry.action {
                 self.lose_lock_request(state, request);
             }
@@ -228,39 +297,24 @@ impl Cache {
 
     /// Repeats an unlock of a lost log, or notes that a lock was not taken (R49).
     fn lose_lock_request(&self, state: &mut State, request: LockRequest) {
+        if request.announces_close {
+            return;
+        }
         let ino = Ino(request.target.as_ref().map_or(0, |target| target.base));
         // The repeated unlock may also end a lock that the owner takes meanwhile.
-        state.open.entry(ino).and_modify(|open| open.has_lost_locks = true);
+        if let Some(open) = state.open.get_mut(&ino) {
+            open.has_lost_locks = true;
+        }
         if request.lock.is_some_and(|lock| lock.kind() == LockKind::Unspecified) {
             let cache = self.clone();
             self.spawn(async move { drop(cache.run_at_rank(&[ino], Op::Lock(request)).await) });
         }
     }
+}
 
-    /// Does the periodic work of the cache, and ends all leases when the session ends.
-    pub(super) async fn maintain(self) {
-        let mut next_search = Duration::ZERO;
-        while tokio::time::timeout(CHECK_INTERVAL, self.client().ended()).await.is_err() {
-            let expired = self.update(|state| {
-                self.seal_old_buffers(state);
-                let is_urgent =
-                    state.recalls.is_empty() && (state.has_too_many_leases() || state.has_too_many_exclusive());
-                if is_urgent || state.now() >= next_search {
-                    next_search = state.now() + GIVE_BACK_INTERVAL;
-                    state.give_back_leases();
-                }
-                state.take_expired()
-            });
-            self.invalidate_dirs(&expired).await;
-        }
-        let dirs = self.update(|state| {
-            state.is_closed = true;
-            for subtree in state.streams.keys().copied().collect::<Vec<_>>() {
-                self.lose_log(state, subtree, "the session has ended");
-            }
-            state.dirs_where(|_| true)
-        });
-        self.invalidate_dirs(&dirs).await;
-        self.update(State::clear);
+impl RunningRecall {
+    /// Returns true if the cache may keep the leases. Reads under shared ones have begun to end.
+    fn may_be_declined(&self) -> bool {
+        self.recall.is_optional && self.exclusive.len() == self.held.len()
     }
 }

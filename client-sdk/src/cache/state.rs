@@ -8,45 +8,30 @@ use std::time::Duration;
 use bytes::Bytes;
 use lru::LruCache;
 use pando_mds_core::api::BatchId;
-use pando_mds_core::leases::{LeasedCopy, covering_dir};
+use pando_mds_core::leases::{LeasedCopy, MAX_LOG_ENTRIES, covering_dir};
 use pando_proto::ids::ROOT_SUBTREE;
-use pando_proto::mds::{Acquire, DirectoryLease, InodeRecord, Placement, WantedRecords};
-use pando_proto::{Errno, Ino, Rank, SubtreeId};
+use pando_proto::mds::{Acquire, InodeRecord, Placement, WantedRecords};
+use pando_proto::{Ino, Rank, SubtreeId};
 use tonic::transport::Channel;
 
-use super::recall::CHECK_INTERVAL;
+use super::buffers::WriteBuffers;
+use super::leases::{Lease, Leases};
+use super::log::Log;
+use super::losses::Losses;
 use super::stream::Stream;
-use super::write_back::DirtyFile;
-use super::{CacheOptions, Coverage};
+use super::types::{CacheOptions, Coverage, Need};
 use crate::session::{ReadHandle, Session};
 
+/// Time between two checks for leases that have ended by time.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of inodes whose subtree the cache remembers.
 const MAX_HINTS: NonZeroUsize = NonZeroUsize::new(16 * 1024).unwrap();
-/// Number of closed files whose lost changes the cache remembers.
-const MAX_CLOSED_LOSSES: NonZeroUsize = NonZeroUsize::new(16 * 1024).unwrap();
-
-/// Reason why a call cannot be answered from the copy now.
-pub(super) enum Need {
-    /// The call needs a lease or records.
-    Lease(Acquire),
-    /// The call waits for work that is under way.
-    Progress,
-    /// The rank has to know that this file is open (R33).
-    Handle(SubtreeId, Ino),
-    /// The call has to go to the rank.
-    Rank,
-}
-
-/// A lease on a directory.
-#[derive(Clone, Copy)]
-pub(super) struct Lease {
-    pub subtree: SubtreeId,
-    pub grant: DirectoryLease,
-    /// The lease is ending, and allows reads until this time at most.
-    pub ends_at: Option<Duration>,
-    pub used_at: Duration,
-    pub changed_at: Duration,
-}
+/// Largest size of all logs, in bytes (R42).
+const MAX_LOG_BYTES: usize = 16 << 20;
+/// Largest size of all logs while the cluster has little space. They have to fit into the reserve of a full disk (R42).
+const LOW_SPACE_LOG_BYTES: usize = 1 << 20;
+/// Largest number of entries in all logs while data wait for space. Only deletes and locks are added then (R61).
+const MAX_ENTRIES_WHILE_FULL: usize = 3 * MAX_LOG_ENTRIES;
 
 /// A file that is open through the cache.
 #[derive(Default)]
@@ -55,56 +40,37 @@ pub(super) struct OpenInode {
     pub count: usize,
     /// The handle that keeps the file after its removal, once no lease does that (R33).
     pub handle: Option<Arc<ReadHandle>>,
-    /// The number of times that changes were lost, and the last reason (R42).
-    pub losses: Option<(u64, Errno)>,
-    /// The value of `losses` that a caller has seen. Later opens do not report these losses.
-    pub reported_losses: u64,
     /// A lock on the file was lost with a log.
     pub has_lost_locks: bool,
-}
-
-impl OpenInode {
-    pub fn unreported_loss(&self) -> Option<(u64, Errno)> {
-        self.losses.filter(|(count, _)| *count > self.reported_losses)
-    }
+    /// The file was removed with data that waited for space. Its content is wrong, so reads and writes fail (R61).
+    pub is_discarded: bool,
 }
 
 /// State of a cache. All calls and tasks share it under one lock.
 pub(super) struct State {
+    /// The session of the cache.
     pub session: Arc<Session>,
-    pub options: CacheOptions,
+    options: CacheOptions,
     /// The records that the leases cover.
     pub copy: LeasedCopy,
-    /// The leases by directory.
-    pub leases: BTreeMap<Ino, Lease>,
-    /// The number of running recalls of each directory. Such a directory takes no changes and no grants.
-    pub recalls: BTreeMap<Ino, usize>,
-    /// The number of times that leases have stopped covering answers.
-    pub invalidations: u64,
-    /// The streams to the owners of subtrees.
+    /// The leases on directories.
+    pub leases: Leases,
+    /// The data that are neither in the log nor in objects.
+    pub buffers: WriteBuffers,
+    /// The changes that could not be stored.
+    pub losses: Losses,
+    /// The open files.
+    pub open: BTreeMap<Ino, OpenInode>,
+    /// The streams to the owners of subtrees, with their logs.
     pub streams: BTreeMap<SubtreeId, Stream>,
     /// The number of the last stream.
     pub last_stream: u64,
     /// The connections that carry the streams, each with the incarnation of its rank.
     pub channels: BTreeMap<Rank, (u64, Channel)>,
-    /// The time until which the cache does not ask again for a denied lease, by inode and exclusiveness.
-    pub denials: BTreeMap<(Ino, bool), Duration>,
     /// The subtrees in which inodes were seen last.
     pub hints: LruCache<Ino, SubtreeId>,
     /// The number of the last entry of all logs.
     pub last_batch: BatchId,
-    /// The open files.
-    pub open: BTreeMap<Ino, OpenInode>,
-    /// The files with data that are neither in the log nor in objects.
-    pub dirty: BTreeMap<Ino, DirtyFile>,
-    /// The bytes of these data.
-    pub dirty_bytes: usize,
-    /// Closed files with lost changes. The next open reports the loss.
-    pub closed_losses: LruCache<Ino, Errno>,
-    /// The reason of a loss that no sync of the whole cache has reported.
-    pub unreported_loss: Option<Errno>,
-    /// Changes were lost at some time.
-    pub has_had_losses: bool,
     /// The data pool may refuse writes soon, so they are not buffered (R42).
     pub is_space_low: bool,
     /// The cache has given up its leases for good.
@@ -117,21 +83,15 @@ impl State {
             copy: LeasedCopy::new(session.client, options.bytes / 2),
             session,
             options,
-            leases: BTreeMap::new(),
-            recalls: BTreeMap::new(),
-            invalidations: 0,
+            leases: Leases::default(),
+            buffers: WriteBuffers::default(),
+            losses: Losses::new(),
+            open: BTreeMap::new(),
             streams: BTreeMap::new(),
             last_stream: 0,
             channels: BTreeMap::new(),
-            denials: BTreeMap::new(),
             hints: LruCache::new(MAX_HINTS),
             last_batch: BatchId(0),
-            open: BTreeMap::new(),
-            dirty: BTreeMap::new(),
-            dirty_bytes: 0,
-            closed_losses: LruCache::new(MAX_CLOSED_LOSSES),
-            unreported_loss: None,
-            has_had_losses: false,
             is_space_low: false,
             is_closed: false,
         }
@@ -145,6 +105,20 @@ impl State {
         self.channels.clear();
     }
 
+    /// Gives up all leases for good.
+    pub fn detach_all(&mut self) {
+        self.is_closed = true;
+        self.streams.values_mut().for_each(Stream::detach);
+    }
+
+    /// Stops using the present stream to a subtree.
+    pub fn disconnect(&mut self, subtree: SubtreeId) {
+        let Some(stream) = self.streams.get_mut(&subtree) else { return };
+        for token in stream.disconnect() {
+            self.copy.end_fetch(token);
+        }
+    }
+
     pub fn now(&self) -> Duration {
         self.session.clock.boottime()
     }
@@ -154,9 +128,13 @@ impl State {
         usize::try_from(self.options.bytes / 8).unwrap_or(usize::MAX)
     }
 
+    pub fn log(&self, subtree: SubtreeId) -> Option<&Log> {
+        self.streams.get(&subtree).map(|stream| &stream.log)
+    }
+
     /// Returns the lease that covers an inode of the copy. The lease may have ended by time.
     pub fn lease_of(&self, ino: Ino) -> Option<Lease> {
-        self.leases.get(&self.copy.covering_dir(ino)?).copied()
+        self.leases.get(self.copy.covering_dir(ino)?).copied()
     }
 
     /// Returns the subtree of the first of these inodes whose subtree is known, or else the root subtree.
@@ -167,50 +145,84 @@ impl State {
         known.and_then(|subtree| self.session.map.current().successor(subtree)).unwrap_or(ROOT_SUBTREE)
     }
 
+    /// Returns the files in these directories that have written data.
+    pub fn dirty_files_in(&self, dirs: &[Ino]) -> Vec<Ino> {
+        let is_in_dirs = |ino: &Ino| self.copy.covering_dir(*ino).is_some_and(|dir| dirs.contains(&dir));
+        self.buffers.files().filter(is_in_dirs).collect()
+    }
+
+    /// Returns true if one of these directories has written data, or entries in the log that are not durable.
+    pub fn has_unstored_changes(&self, dirs: &[Ino]) -> bool {
+        let is_in_log = |lease: &Lease| self.log(lease.subtree).is_some_and(|log| !log.is_durable(lease.last_entry));
+        dirs.iter().filter_map(|dir| self.leases.get(*dir)).any(is_in_log) || !self.dirty_files_in(dirs).is_empty()
+    }
+
     /// Checks that the leases on these directories allow a read. The caller has read the copy before (R31).
     pub fn check_read(&mut self, dirs: &[Ino]) -> Result<Option<Coverage>, Need> {
-        let (now, mut is_covered) = (self.now(), true);
+        if dirs.is_empty() {
+            return Err(Need::Rank);
+        }
+        let now = self.now();
+        let mut is_covered = true;
         for dir in dirs {
-            let lease = self.leases.get_mut(dir).ok_or(Need::Rank)?;
+            let lease = self.leases.touch(*dir, now).ok_or(Need::Rank)?;
             let stream = self.streams.get(&lease.subtree).ok_or(Need::Rank)?;
-            if lease.ends_at.is_some_and(|end| now >= end) || lease.grant.exclusive && now >= stream.exclusive_until {
-                return Err(Need::Progress);
+            if lease.ends_at.is_some_and(|end| now >= end) {
+                return Err(Need::Progress("the end of a lease"));
+            }
+            if lease.grant.exclusive && now >= stream.exclusive_until {
+                return Err(Need::Progress("the renewal of a lease"));
             }
             if !lease.grant.exclusive && now >= stream.shared_until {
                 return Err(Need::Rank);
             }
-            lease.used_at = now;
+            // The outer cache may keep the answer only if the next check still comes in time.
             is_covered &= lease.ends_at.is_none() && now + CHECK_INTERVAL < stream.shared_until;
         }
-        if dirs.is_empty() { Err(Need::Rank) } else { Ok(is_covered.then_some(Coverage(self.invalidations))) }
+        Ok(is_covered.then_some(Coverage(self.leases.invalidations())))
     }
 
     /// Checks that the leases on these directories, and the log, allow a change. Returns the subtree of the log.
     pub fn check_change(&mut self, dirs: &[Ino]) -> Result<SubtreeId, Need> {
         self.check_read(dirs)?;
-        let subtree = self.leases[&dirs[0]].subtree;
-        if !self.options.writes_back || dirs.iter().any(|dir| self.leases[dir].subtree != subtree) {
+        let subtree = self.leases.get(dirs[0]).ok_or(Need::Rank)?.subtree;
+        let is_elsewhere = |dir: &Ino| self.leases.get(*dir).is_none_or(|lease| lease.subtree != subtree);
+        if !self.options.writes_back || dirs.iter().any(is_elsewhere) {
             return Err(Need::Rank);
         }
-        for dir in dirs {
-            let lease = self.leases.get_mut(dir).ok_or(Need::Rank)?;
-            if self.recalls.contains_key(dir) {
-                return Err(Need::Progress);
+        for &dir in dirs {
+            // R61: a recall that waits for space must not block the deletes that make space.
+            let waits_for_space = self.buffers.waits_for_space_in(subtree) && self.has_unstored_changes(&[dir]);
+            if self.leases.is_recalled(dir) && !waits_for_space {
+                return Err(Need::Progress("the recall of a lease"));
             }
-            if !lease.grant.exclusive {
+            if !self.leases.get(dir).is_some_and(|lease| lease.grant.exclusive) {
                 return Err(Need::Lease(Acquire { ino: dir.0, exclusive: true, ..Acquire::default() }));
             }
-            lease.changed_at = lease.used_at;
+            self.leases.touch_for_change(dir);
         }
-        self.check_log_room().map(|()| subtree)
+        self.check_log_room()?;
+        Ok(subtree)
     }
 
-    /// Returns an inode that a lease covers, and the leased directory.
-    pub fn leased_inode(&mut self, ino: Ino) -> Result<(Arc<InodeRecord>, Ino), Need> {
+    /// Checks that the logs can take another change.
+    fn check_log_room(&self) -> Result<(), Need> {
+        let entries: usize = self.streams.values().map(|stream| stream.log.len()).sum();
+        if self.buffers.waits_for_space() {
+            return if entries < MAX_ENTRIES_WHILE_FULL { Ok(()) } else { Err(Need::Space) };
+        }
+        let bytes: usize = self.streams.values().map(|stream| stream.log.bytes()).sum();
+        let max_bytes = if self.is_space_low { LOW_SPACE_LOG_BYTES } else { MAX_LOG_BYTES };
+        let has_room = entries < MAX_LOG_ENTRIES && bytes <= max_bytes.min(self.eighth_of_budget());
+        if has_room { Ok(()) } else { Err(Need::Progress("room in the log")) }
+    }
+
+    /// Returns an inode that a lease covers, and the lease.
+    pub fn leased_inode(&mut self, ino: Ino) -> Result<(Arc<InodeRecord>, Lease), Need> {
         let inode = self.copy.inode(ino).ok_or(Need::Lease(Acquire { ino: ino.0, ..Acquire::default() }))?;
         let dir = covering_dir(ino, &inode).ok_or(Need::Rank)?;
         self.check_read(&[dir])?;
-        Ok((inode, dir))
+        Ok((inode, *self.leases.get(dir).ok_or(Need::Rank)?))
     }
 
     /// Returns the placement of a file in objects, with the token of the stream whose lease covers the file (R54).
@@ -227,30 +239,5 @@ impl State {
         }
         let request = Acquire { ino: ino.0, wanted: WantedRecords::Body.into(), ..Acquire::default() };
         self.copy.body(ino).ok_or(Need::Lease(request))
-    }
-
-    /// Returns true if changes of an inode were lost, and no call has reported that.
-    pub fn has_unreported_loss(&self, ino: Ino) -> bool {
-        self.has_had_losses
-            && (self.closed_losses.contains(&ino)
-                || self.open.get(&ino).is_some_and(|open| open.unreported_loss().is_some()))
-    }
-
-    /// Returns the reason of an inode's unreported loss, and counts the loss as reported.
-    pub fn report_loss(&mut self, ino: Ino) -> Option<Errno> {
-        let Some(open) = self.open.get_mut(&ino) else { return self.closed_losses.pop(&ino) };
-        let (count, errno) = open.unreported_loss()?;
-        open.reported_losses = count;
-        Some(errno)
-    }
-
-    /// Records that changes of an inode were lost (R42).
-    pub fn note_loss(&mut self, ino: Ino, errno: Errno) {
-        self.unreported_loss = Some(errno);
-        self.has_had_losses = true;
-        match self.open.get_mut(&ino) {
-            Some(open) => open.losses = Some((open.losses.map_or(1, |(count, _)| count + 1), errno)),
-            None => drop(self.closed_losses.put(ino, errno)),
-        }
     }
 }

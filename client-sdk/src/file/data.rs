@@ -250,7 +250,7 @@ impl OpenFile {
     }
 
     async fn send_write(&self, offset: u64, data: Bytes) -> Result<bool> {
-        let request = WriteRequest { handle: self.handle, offset, data, append: false, ino: self.ino() };
+        let request = WriteRequest { handle: self.handle, offset, data, ino: self.ino(), ..WriteRequest::default() };
         let answer = call!(by self.handle, self.client, &self.path, Write, request)?;
         self.update_state(answer.attr, answer.placement)?;
         Ok(answer.written)
@@ -349,9 +349,11 @@ impl OpenFile {
     }
 
     async fn append_part(&self, part: Bytes) -> Result<u64> {
+        let mut append_millis = 0;
         for _ in 0..MAX_ATTEMPTS {
+            let data = part.clone();
             let request =
-                WriteRequest { handle: self.handle, offset: 0, data: part.clone(), append: true, ino: self.ino() };
+                WriteRequest { handle: self.handle, offset: 0, data, append: true, ino: self.ino(), append_millis };
             let answer = call!(by self.handle, self.client, &self.path, Write, request)?;
             self.update_state(answer.attr, answer.placement)?;
             if answer.written {
@@ -366,7 +368,15 @@ impl OpenFile {
             // The owner has reserved this range for the append, until the file is truncated (R23). So the write uses
             // the placement of this answer. Under a newer placement, the bytes would stay at an offset that is not the
             // end of the file any more (R22).
-            match self.write_and_report(&placement, answer.offset, &part, end).await {
+            let began = tokio::time::Instant::now();
+            let written = self.objects(&placement).write(answer.offset, &part).await;
+            // R60: the owner takes the range from a writer that is too slow. The next attempt asks for more time.
+            append_millis = u32::try_from(began.elapsed().as_millis() * 2).unwrap_or(u32::MAX).max(append_millis);
+            let reported = match written {
+                Ok(()) => self.report(self.size_report(&placement, &part, end)).await,
+                Err(error) => Err(error),
+            };
+            match reported {
                 Ok(true) => return Ok(answer.offset),
                 Ok(false) => {}
                 Err(error) if error.reason() == Reason::StaleGeneration => {}

@@ -244,6 +244,11 @@ impl File {
         std::future::poll_fn(|cx| self.poll_writing(cx)).await
     }
 
+    /// Returns the attributes in the newest answer, without a request.
+    pub(crate) fn last_metadata(&self) -> Result<Metadata> {
+        self.open.last_metadata()
+    }
+
     /// Inode number.
     pub fn ino(&self) -> u64 {
         self.open.ino()

@@ -10,6 +10,7 @@ use pando_osd_client::ObjectClient;
 use pando_proto::mds::{DataHome, Placement};
 use pando_proto::osd::{ObjectId, TrimKind};
 use pando_proto::{Epoch, Reason};
+use pando_rpc::waiting_for;
 
 use crate::session::Session;
 use crate::stripe::{Piece, pieces};
@@ -129,7 +130,8 @@ impl<'a> FileObjects<'a> {
     {
         loop {
             let token = Epoch(self.token_epoch.load(Ordering::Relaxed));
-            match (request(self.session.objects.with_token(token)).await, self.source) {
+            let result = waiting_for("an OSD", request(self.session.objects.with_token(token))).await;
+            match (result, self.source) {
                 (Err(error), Some(source)) if error.reason == Reason::StaleEpoch => {
                     let needed = error.epoch.unwrap_or(0).max(token.0.saturating_add(1));
                     self.renew_token(source, needed).await?;

@@ -143,7 +143,7 @@ impl Session {
         limit: Duration,
     ) -> crate::Result<CallResult> {
         let mut call = Call::new(Arc::clone(self), operation, to);
-        let outcome = tokio::time::timeout(limit, call.run()).await;
+        let outcome = tokio::time::timeout(limit, pando_rpc::waiting_for("a rank", call.run())).await;
         outcome.unwrap_or_else(|_| Err(call.timed_out(limit)))
     }
 

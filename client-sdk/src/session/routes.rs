@@ -182,7 +182,7 @@ mod tests {
     }
 
     fn user(uid: u32) -> Caller {
-        Caller { uid, gid: 7, groups: vec![1, 2] }
+        Caller { uid, gid: 7, groups: vec![1, 2], is_privileged: false }
     }
 
     #[test]

@@ -55,7 +55,7 @@ fn target(path: &str) -> Option<Target> {
 }
 
 fn caller() -> Option<Caller> {
-    Some(Caller { uid: 1000, gid: 1000, groups: vec![4, 24, 27] })
+    Some(Caller { uid: 1000, gid: 1000, groups: vec![4, 24, 27], is_privileged: false })
 }
 
 fn measure(what: &str, operations: &[Operation], rounds: usize, shell: &mut Shell) {

@@ -13,6 +13,8 @@
 //!
 //! Steps 1 and 3 happen in one turn of the actor, with nothing between them.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use pando_proto::mds::{OperationResult, PurgeRecord};
 use pando_proto::{ClientId, Error, Ino, ShardId, SubtreeId};
@@ -37,6 +39,8 @@ pub struct Context {
     pub awaited: bool,
     /// Sessions that have ended, among those with locks on the operation's inode (R49).
     pub ended_sessions: Vec<ClientId>,
+    /// The time since the operation first had the outcome [`Outcome::AwaitAppends`].
+    pub awaited_appends_for: Duration,
     /// Values that the client has chosen, if the operation is an entry of its log (R38).
     pub choices: Option<ClientChoices>,
 }
@@ -82,6 +86,9 @@ pub enum Outcome {
     Missing(SmallVec<[Fetch; 2]>),
     /// A spill, truncate or purge blocks the inode (R24), or a transaction locks it (R18): apply again when it is free.
     Wait(Ino),
+    /// A size report would cover earlier appends that are not reported yet (R60): apply again when the inode has
+    /// changed, and after this time at the latest.
+    AwaitAppends(Ino, Duration),
     /// The rank has no free inode number for this shard.
     NeedInos(ShardId),
     /// The file outgrows its inline body and has to move to objects first (R24).

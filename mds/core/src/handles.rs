@@ -1,6 +1,7 @@
 //! Open handles of sessions. They are in memory only; clients register them again after a restart (R19).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use pando_proto::{ClientId, Ino};
 use rustc_hash::FxHashMap;
@@ -31,6 +32,8 @@ struct InodeHandles {
     is_orphan: bool,
     /// End of the range that is reserved for appends to objects.
     append_end: u64,
+    /// The longest time that a client has asked for, since no range was reserved (R60).
+    append_millis: u32,
     /// No other ranges are reserved, also not from before a restart.
     appends_known: bool,
     /// A session has registered a handle from before a restart.
@@ -45,6 +48,8 @@ pub(crate) enum HandleChange {
     Granted(ClientId, u64),
     Orphan(Ino),
     ReserveAppend(Ino, u64),
+    /// Sets the time that the clients with reserved ranges have asked for, in milliseconds.
+    AppendTime(Ino, u32),
     /// The inode belongs to another subtree from now on, with its handles.
     Transferred(Ino),
 }
@@ -98,6 +103,11 @@ impl Handles {
         self.inodes.get(&ino).map_or(0, |count| count.append_end)
     }
 
+    /// Returns the time that the clients with reserved ranges have asked for (R60).
+    pub fn append_time(&self, ino: Ino) -> Duration {
+        Duration::from_millis(self.inodes.get(&ino).map_or(0, |count| count.append_millis.into()))
+    }
+
     /// True if ranges for appends may be reserved from before a restart, for sessions that have reclaimed their handles
     /// or still may (`grace`).
     pub fn appends_are_unknown(&self, ino: Ino, grace: bool) -> bool {
@@ -127,6 +137,11 @@ impl Handles {
                 if let Some(count) = self.inodes.get_mut(&ino) {
                     count.append_end = end;
                     count.appends_known = true;
+                }
+            }
+            HandleChange::AppendTime(ino, millis) => {
+                if let Some(count) = self.inodes.get_mut(&ino) {
+                    count.append_millis = millis;
                 }
             }
             HandleChange::Transferred(ino) => {

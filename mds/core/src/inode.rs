@@ -77,6 +77,7 @@ pub(crate) fn attr(ino: Ino, inode: &Inode) -> Attr {
         entries: inode.entries,
         device: inode.device,
         hole_bytes: inode.hole_bytes,
+        parent: if is_dir(inode) { inode.parent } else { 0 },
     }
 }
 

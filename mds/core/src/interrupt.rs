@@ -1,5 +1,7 @@
 //! Reasons for which an operation ends without a result.
 
+use std::time::Duration;
+
 use pando_proto::{Errno, Error, Ino, Reason, ShardId, SubtreeId};
 
 use crate::cross_subtree::types::CrossSubtreeOp;
@@ -11,6 +13,8 @@ pub(crate) enum Interrupt {
     Missing,
     /// The inode is blocked or locked.
     Wait(Ino),
+    /// Earlier appends are not reported yet, and have this time left (R60).
+    AwaitAppends(Ino, Duration),
     /// The shard has no free inode number.
     NeedInos(ShardId),
     /// The file has to move to objects first.

@@ -48,7 +48,9 @@ pub struct Namespace {
     pub(crate) grace: bool,
     /// Number of these sessions, for error messages.
     pub(crate) awaited_sessions: usize,
-    /// Orphans that lost their last handle during the grace period.
+    /// Leases have ended by time, and their holders may have files open without handles (R33).
+    has_silent_holders: bool,
+    /// Orphans that lost their last handle while files may have been open without one.
     deferred_orphans: BTreeSet<Ino>,
     /// Total and used bytes of the data pool, for statfs(2).
     pub(crate) space: (u64, u64),
@@ -77,6 +79,7 @@ impl Namespace {
             unblocked_by_batch: FxHashMap::default(),
             grace: false,
             awaited_sessions: 0,
+            has_silent_holders: false,
             deferred_orphans: BTreeSet::new(),
             space: (0, 0),
             bounds: SubtreeBounds::default(),
@@ -317,6 +320,7 @@ impl Namespace {
         debug_assert!(self.locks.is_empty(), "R18: transactions ended before the epoch changes");
         self.handles = Handles::default();
         self.grace = false;
+        self.has_silent_holders = false;
         self.deferred_orphans.clear();
         // Purges that are not finished are found by their records.
         self.blocked.clear();
@@ -370,6 +374,22 @@ impl Namespace {
         self.grace = true;
     }
 
+    /// Keeps removed inodes as orphans, as in the grace period, because the leases of a session have ended by time
+    /// (R33). [`end_grace`](Self::end_grace) ends that.
+    pub fn await_silent_holder(&mut self) {
+        self.has_silent_holders = true;
+    }
+
+    /// True if a session may have any file open without a handle.
+    pub(crate) fn may_lack_handles(&self) -> bool {
+        self.grace || self.has_silent_holders
+    }
+
+    /// Ends the grace period after a takeover, while orphans still wait for a silent holder of leases.
+    pub fn end_reclaims(&mut self) {
+        self.grace = false;
+    }
+
     /// Sets the number of sessions that have not reclaimed their handles, for error messages.
     pub fn set_awaited_sessions(&mut self, sessions: usize) {
         self.awaited_sessions = sessions;
@@ -379,6 +399,7 @@ impl Namespace {
     /// [`remove_orphan`](Self::remove_orphan), as well as those of the `o/` records that were found at the start.
     pub fn end_grace(&mut self) -> Vec<Ino> {
         self.grace = false;
+        self.has_silent_holders = false;
         std::mem::take(&mut self.deferred_orphans).into_iter().collect()
     }
 

@@ -57,6 +57,7 @@ impl View<'_> {
             }
             Err(Interrupt::Missing) => return Outcome::Missing(self.missing),
             Err(Interrupt::Wait(ino)) => return Outcome::Wait(ino),
+            Err(Interrupt::AwaitAppends(ino, remaining)) => return Outcome::AwaitAppends(ino, remaining),
             Err(Interrupt::NeedInos(shard)) => return Outcome::NeedInos(shard),
             Err(Interrupt::NeedSpill(ino)) => return Outcome::NeedSpill(ino),
             Err(Interrupt::TruncateFirst(ino)) => return self.truncate_first(ino),

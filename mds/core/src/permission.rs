@@ -16,19 +16,28 @@ pub(crate) struct Credentials<'a> {
     pub uid: u32,
     pub gid: u32,
     groups: &'a [u32],
+    /// The kernel of the client has allowed the operation (R62).
+    is_privileged: bool,
 }
 
 impl<'a> Credentials<'a> {
     /// Absent means root.
     pub fn new(caller: Option<&'a Caller>) -> Self {
-        caller.map_or(Self { uid: 0, gid: 0, groups: &[] }, |caller| Self {
+        caller.map_or(Self { uid: 0, gid: 0, groups: &[], is_privileged: false }, |caller| Self {
             uid: caller.uid,
             gid: caller.gid,
             groups: &caller.groups,
+            is_privileged: caller.is_privileged,
         })
     }
 
+    /// True if the caller passes all checks.
     pub fn is_root(&self) -> bool {
+        self.uid == 0 || self.is_privileged
+    }
+
+    /// True if a file keeps its setuid and setgid bits when the caller changes its content.
+    pub fn keeps_setuid(&self) -> bool {
         self.uid == 0
     }
 

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use crate::records::Key;
 
 /// Number of a batch of this subtree and epoch. A batch depends only on batches with lower numbers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BatchId(pub u64);
 
 /// Record to write, or to delete.

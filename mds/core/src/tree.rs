@@ -85,7 +85,7 @@ impl View<'_> {
 
     /// Finds the subtree of an inode without a path to a root: the inode is deleted, or an orphan.
     fn orphan_owner(&mut self, ino: Ino) -> OpResult<Option<SubtreeId>> {
-        let held = self.ns.handles.is_open(ino) || self.ns.grace || self.ctx.awaited;
+        let held = self.ns.handles.is_open(ino) || self.ns.may_lack_handles() || self.ctx.awaited;
         if let Some(orphan) = self.try_inode(ino)? {
             if let Some(owner) = self.foreign_orphan_owner(&orphan) {
                 self.foreign_inodes.push(ino);

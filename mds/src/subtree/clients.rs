@@ -331,7 +331,7 @@ impl Subtree {
         self.namespace.set_object_size(self.map.object_size());
         self.namespace.set_data_pool(self.map.data_pool());
         let known = self.dedup.clients().chain(self.reclaims.clients());
-        let known = known.chain(self.namespace.sessions_with_handles());
+        let known = known.chain(self.namespace.sessions_with_handles()).chain(self.leases.silent.clients());
         let mut ended_sessions: Vec<ClientId> = known.filter(|client| !self.map.session_is_live(*client)).collect();
         ended_sessions.sort_unstable();
         ended_sessions.dedup();
@@ -343,6 +343,7 @@ impl Subtree {
                 self.orphan_is_unused(ino);
             }
             self.stop_awaiting(client);
+            self.forget_silent_holder(client);
         }
     }
 }

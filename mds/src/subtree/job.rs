@@ -1,6 +1,7 @@
 //! Jobs: operations that the actor has accepted, and that have no outcome yet.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use pando_cluster_map::TransactionId;
 use pando_proto::mds::operation::Op;
@@ -71,6 +72,8 @@ pub(super) struct Job {
     pub addressed_subtree: u64,
     /// Subtrees whose route versions were raised for this operation (R16).
     pub raised_routes: SmallVec<[SubtreeId; 2]>,
+    /// The time at which the job began to wait for earlier appends (R60).
+    pub awaits_appends_since: Option<Duration>,
 }
 
 impl Job {
@@ -78,6 +81,11 @@ impl Job {
     pub fn locked_inode(&self) -> Option<Ino> {
         let Work::Operation(Operation { op: Some(Op::Lock(request)) }) = &self.work else { return None };
         request.target.as_ref().map(|target| Ino(target.base))
+    }
+
+    /// True if the job may contain a size report (R23).
+    pub fn reports_size(&self) -> bool {
+        matches!(self.work, Work::Operation(Operation { op: Some(Op::ReportSize(_) | Op::Close(_)) }))
     }
 
     /// True if the job applies a decision of the map. Such a job is never refused.

@@ -12,13 +12,17 @@ use super::messages::Event;
 const ORPHAN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Subtree {
-    /// Removes orphans from before the takeover, if no session is awaited that may have them open (R19).
+    /// Removes the orphans without handles, if no session is awaited that may have them open (R19, R33).
     pub(super) fn remove_orphans_after_grace(&mut self) {
-        if self.reclaims.is_empty() {
-            let deferred = self.namespace.end_grace();
-            self.orphans.end_grace(deferred);
-            self.start_orphan_removals();
+        if !self.reclaims.is_empty() {
+            return;
         }
+        if !self.leases.silent.is_empty() {
+            return self.namespace.end_reclaims();
+        }
+        let deferred = self.namespace.end_grace();
+        self.orphans.end_grace(deferred);
+        self.start_orphan_removals();
     }
 
     /// Queues the removal of an orphan that nobody has open any more.

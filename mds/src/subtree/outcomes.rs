@@ -1,6 +1,6 @@
 //! Outcomes of operations: the change is committed, and the reply waits until the change is durable.
 
-use pando_mds_core::api::{BatchId, Done, Reads};
+use pando_mds_core::api::{BatchId, Change, Done, Reads};
 use pando_proto::mds::OperationResult;
 use pando_proto::{Error, Reason};
 
@@ -23,6 +23,12 @@ impl Subtree {
         };
         // R55: a token is issued when the operation runs. The file may be truncated while the reply waits.
         add_tokens(&mut result, || self.token());
+        if job.reports_size() {
+            // R60: the reports of later appends may wait for this one.
+            for (ino, _) in done.change.iter().flat_map(Change::inodes) {
+                self.wake_inode(ino);
+            }
+        }
         match done.change {
             None => self.reply_when_durable(job, result, done.reads, None),
             Some(change) => self.commit_change(job, result, done.reads, change),

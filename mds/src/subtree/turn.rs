@@ -154,6 +154,7 @@ impl Subtree {
             Event::FinishAcknowledged(reported) => self.finish_acknowledged(reported),
             Event::RetryOrphanRemovals => self.retry_orphan_removals(),
             Event::LeaseTimer => self.check_lease_timeouts(),
+            Event::AppendTimer(ino) => self.wake_inode(ino),
             Event::SessionFenced(client) => self.end_holder(client),
             Event::LimitsChecked(succeeded) => self.limits_checked(succeeded),
         }
@@ -164,12 +165,14 @@ impl Subtree {
         let awaited = self.reclaims.contains(job.client);
         let holders = job.locked_inode().into_iter().flat_map(|ino| self.namespace.lock_holders(ino));
         let ended_sessions = holders.filter(|holder| self.map.session_has_ended(*holder)).collect();
+        let awaited_appends_for = job.awaits_appends_since.map(|since| self.clock.boottime().saturating_sub(since));
         Context {
             now: self.now,
             client: job.client,
             routes: job.raised_routes.clone(),
             awaited,
             ended_sessions,
+            awaited_appends_for: awaited_appends_for.unwrap_or_default(),
             choices: None,
         }
     }
@@ -200,6 +203,7 @@ impl Subtree {
             second_subtree: pando_proto::SubtreeId(0),
             addressed_subtree: self.own.subtree.0,
             raised_routes: SmallVec::new(),
+            awaits_appends_since: None,
         }
     }
 
@@ -278,6 +282,7 @@ impl Subtree {
                 self.fetch(job, fetches);
             }
             Outcome::Wait(ino) => self.wait_for_inode(job, ino),
+            Outcome::AwaitAppends(ino, remaining) => self.wait_for_appends(job, ino, remaining),
             Outcome::NeedInos(shard) => self.need_inos(job, shard),
             Outcome::NeedSpill(ino) => self.need_spill(job, ino),
             Outcome::TruncateFirst(ino, change) => self.truncate_first(job, ino, change),
@@ -303,6 +308,19 @@ impl Subtree {
     pub(super) fn wait_for_inode(&mut self, job: Job, ino: Ino) {
         if self.wait_for(WaitFor::Inode(ino), job) {
             self.prioritize_purge(ino);
+        }
+    }
+
+    /// Parks a size report until an earlier append to the file is reported, or for a time (R60).
+    fn wait_for_appends(&mut self, mut job: Job, ino: Ino, remaining: Duration) {
+        job.awaits_appends_since.get_or_insert(self.clock.boottime());
+        // The report that has waited longest runs first, and so sets the timer for all.
+        let has_timer = self.jobs.is_awaited(WaitFor::Inode(ino));
+        if self.wait_for(WaitFor::Inode(ino), job) && !has_timer {
+            self.spawn(async move {
+                tokio::time::sleep(remaining).await;
+                Event::AppendTimer(ino)
+            });
         }
     }
 

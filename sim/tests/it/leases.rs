@@ -5,12 +5,14 @@
 //!
 //! `cargo test -p pando-sim --test sim leases:: -- --include-ignored` also runs the slow scenarios.
 
+mod appends;
 mod data;
 mod exclusive;
 mod fence;
 mod hostile;
 mod locks;
 mod shared;
+mod unsynced;
 
 use std::time::Duration;
 

@@ -52,6 +52,7 @@ impl Namespace {
             Outcome::CrossSubtree(..) => return self.transaction_access(),
             Outcome::Missing(_)
             | Outcome::Wait(_)
+            | Outcome::AwaitAppends(..)
             | Outcome::NeedInos(_)
             | Outcome::Cross { .. }
             | Outcome::NeedRoutes(_)

@@ -79,6 +79,11 @@ impl LeasedCopy {
         self.namespace.cached_cover(ino)
     }
 
+    /// Returns true if an entry that is not durable has changed the inode.
+    pub fn has_pending_change(&self, ino: Ino) -> bool {
+        self.namespace.cache.peek(ino).is_some_and(|node| node.stamp.batch.is_some())
+    }
+
     /// Returns the inline body of a file, if the copy has it, and marks it as used.
     pub fn body(&mut self, ino: Ino) -> Option<Bytes> {
         match &self.namespace.cache.body(ino)?.data {
@@ -147,11 +152,15 @@ impl LeasedCopy {
         self.namespace.durable(batch);
     }
 
-    /// Forgets the inodes that a lost entry has changed, and returns them.
-    pub fn discard(&mut self, batch: BatchId) -> Vec<Ino> {
-        let inodes = self.namespace.cache.inodes_of(batch);
+    /// Forgets the inodes that a lost entry has changed, and returns them with their names, as far as these are known.
+    pub fn discard(&mut self, batch: BatchId) -> Vec<(Ino, Bytes)> {
+        let cache = &self.namespace.cache;
+        let named = |ino| (ino, cache.peek_inode(ino).map(|inode| inode.name.clone()).unwrap_or_default());
+        let inodes: Vec<_> = cache.inodes_of(batch).into_iter().map(named).collect();
         self.namespace.durable(batch);
-        inodes.iter().for_each(|ino| self.namespace.cache.remove_inode(*ino));
+        for (ino, _) in &inodes {
+            self.namespace.cache.remove_inode(*ino);
+        }
         inodes
     }
 

@@ -128,6 +128,13 @@ impl LeaseTable {
         self.leases.get_mut(&(dir, holder)).is_some_and(|lease| !std::mem::replace(&mut lease.is_recalled, true))
     }
 
+    /// Removes the mark of a recall that the holder has declined (R61).
+    pub fn cancel_recall(&mut self, holder: ClientId, dir: Ino) {
+        if let Some(lease) = self.leases.get_mut(&(dir, holder)) {
+            lease.is_recalled = false;
+        }
+    }
+
     /// Returns the leases that conflict with an ordinary request. Leases of the requesting session count too, because
     /// the request bypasses its copy.
     pub fn conflicts(&mut self, client: ClientId, access: &Access, now: Duration) -> Vec<Conflict> {

@@ -22,7 +22,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloseRequest) -> OpResult<Close
     view.check_not_locked(handle.ino)?;
     if view.ns.handles.is_last_of_orphan(handle) {
         match view.try_inode(handle.ino)? {
-            Some(_) if view.ns.grace => view.defer_orphan_removal(handle.ino),
+            Some(_) if view.ns.may_lack_handles() => view.defer_orphan_removal(handle.ino),
             Some(inode) => delete_inode_and_data(view, handle.ino, &inode, true)?,
             None => {}
         }
@@ -53,7 +53,7 @@ fn remove_orphan_step(view: &mut View<'_>, ino: Ino) -> OpResult<()> {
         Some(inode) if inode.nlink > 0 => Ok(()),
         // I7: a session may have the inode open in that subtree.
         Some(inode) if view.foreign_orphan_owner(&inode).is_some() => Ok(()),
-        Some(_) if view.ns.grace => {
+        Some(_) if view.ns.may_lack_handles() => {
             view.defer_orphan_removal(ino);
             Ok(())
         }

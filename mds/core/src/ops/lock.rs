@@ -27,6 +27,11 @@ pub(crate) fn run(view: &mut View<'_>, request: &LockRequest) -> OpResult<LockRe
     locks.retain(|lock| !view.ctx.ended_sessions.contains(&ClientId(lock.client_id)));
     let conflict = locks.iter().find(|held| conflicts(held, &wanted)).copied();
     match conflict {
+        _ if request.announces_close => {
+            for held in locks.iter_mut().filter(|held| has_same_owner(held, &wanted)) {
+                held.may_be_closed = true;
+            }
+        }
         _ if request.is_test => return Ok(LockResponse { conflict }),
         None => set_range(&mut locks, wanted),
         // As in Linux, a conversion drops the old lock first. Otherwise two readers that convert wait for each other.

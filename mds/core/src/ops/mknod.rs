@@ -27,7 +27,9 @@ pub(crate) fn run(view: &mut View<'_>, request: &MknodRequest) -> OpResult<Mknod
         return Err(Errno::ENOENT.into());
     }
     // A device gives access to the hardware of each machine that mounts the file system.
-    if is_device && !who.is_root() {
+    // The character device 0 is none: overlay file systems mark deleted names with it.
+    let is_whiteout = request.kind() == FileKind::CharDevice && request.device == 0;
+    if is_device && !is_whiteout && !who.is_root() {
         return Err(Errno::EPERM.into());
     }
     let (ino, mut inode) = create_inode(view, who, &entry, request.kind(), request.mode)?;

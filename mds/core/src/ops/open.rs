@@ -189,7 +189,7 @@ fn truncate_or_move(
     if truncate {
         set_size(view, ino, &mut changed, 0)?;
         touch_content(&mut changed, now);
-        clear_privileges(&mut changed, who.is_root());
+        clear_privileges(&mut changed, who.keeps_setuid());
     }
     if is_large && !in_objects(&changed) {
         check_writable(view, ino)?;
@@ -209,7 +209,7 @@ fn opened(
     inode: &Inode,
     reply: OpenResponse,
 ) -> OpenResponse {
-    let handle = Handle { ino, flags: request.flags, granted: false, privileged: who.is_root() };
+    let handle = Handle { ino, flags: request.flags, granted: false, privileged: who.keeps_setuid() };
     view.change_handle(HandleChange::Open(view.ctx.client, request.handle, handle));
     if reply.granted {
         view.change_handle(HandleChange::Granted(view.ctx.client, request.handle));

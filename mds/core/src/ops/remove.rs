@@ -50,10 +50,10 @@ pub(crate) fn drop_directory(view: &mut View<'_>, ino: Ino, inode: &Inode) -> Op
     remove_last_link(view, ino, inode)
 }
 
-/// Deletes an inode without names. If it is open, or may be open (R19), it becomes an orphan instead.
+/// Deletes an inode without names. If it is open, or may be open (R19, R33), it becomes an orphan instead.
 fn remove_last_link(view: &mut View<'_>, ino: Ino, inode: &Inode) -> OpResult<()> {
     let open = view.ns.handles.is_open(ino);
-    if !open && !view.ns.grace {
+    if !open && !view.ns.may_lack_handles() {
         return delete_inode_and_data(view, ino, inode, false);
     }
     let mut orphan = inode.clone();

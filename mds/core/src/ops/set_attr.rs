@@ -23,6 +23,9 @@ pub(crate) fn run(view: &mut View<'_>, request: &SetAttrRequest) -> OpResult<Set
     if let Some(size) = request.size.filter(|size| !request.extend_only || *size > inode.size) {
         change_size(view, who, request, ino, &inode, &mut changed, size)?;
     }
+    if request.extend_only && request.mode.is_none() && is_file(&inode) {
+        clear_privileges_of_allocation(view, who, request, ino, &mut changed)?;
+    }
     if changed == *inode && request.mode.is_none() && request.uid.is_none() && request.gid.is_none() {
         return Ok(SetAttrResponse { attr: Some(attr(ino, &inode)), placement: placement(&inode) });
     }
@@ -105,6 +108,31 @@ fn change_times(
     Ok(())
 }
 
+/// Removes the privileges of a file as fallocate(2) does, also if its size stays.
+fn clear_privileges_of_allocation(
+    view: &mut View<'_>,
+    who: Credentials<'_>,
+    request: &SetAttrRequest,
+    ino: Ino,
+    inode: &mut Inode,
+) -> OpResult<()> {
+    let may_write = if request.handle == 0 {
+        request.is_open || who.may(inode, WRITE)
+    } else {
+        let handle = view.handle(request.handle, request.handle_ino)?;
+        handle.ino == ino && handle.flags & flag::WRITE != 0
+    };
+    if !may_write {
+        return Ok(());
+    }
+    clear_privileges(inode, who.keeps_setuid());
+    // Without group execute, only members of the group keep the setgid bit.
+    if !who.keeps_setuid() && !who.in_group(inode.gid) {
+        inode.mode &= !S_ISGID;
+    }
+    Ok(())
+}
+
 fn change_size(
     view: &mut View<'_>,
     who: Credentials<'_>,
@@ -133,7 +161,7 @@ fn change_size(
         who.check(before, WRITE)?;
     }
     set_size(view, ino, inode, size)?;
-    clear_privileges(inode, who.is_root() || request.mode.is_some());
+    clear_privileges(inode, who.keeps_setuid() || request.mode.is_some());
     let explicit = request.mtime;
     touch_content(inode, view.now());
     if !request.mtime_now

@@ -1,16 +1,21 @@
 //! Grants of max_size and reports of size, for files in objects (R23).
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use pando_proto::Errno;
 use pando_proto::mds::{GrantSizeRequest, GrantSizeResponse, ReportSizeRequest, ReportSizeResponse, SizeReport};
+use pando_proto::{Errno, Ino};
 
 use super::flag;
 use crate::data::{check_writable, clear_privileges, need_spill, set_size_and_holes, use_objects};
 use crate::handles::{Handle, HandleChange};
 use crate::inode::{Inode, attr, in_objects, placement, touch};
-use crate::interrupt::{OpResult, invalid};
+use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::view::View;
+
+/// Bounds of the time for which a report waits for earlier appends (R60).
+const MIN_APPEND_TIME: Duration = Duration::from_secs(2);
+const MAX_APPEND_TIME: Duration = Duration::from_secs(30);
 
 fn writable_handle(view: &mut View<'_>, number: u64, ino: u64) -> OpResult<Handle> {
     let handle = view.handle(number, ino)?;
@@ -81,6 +86,7 @@ pub(crate) fn apply_report(
     if report.truncate_seq > inode.truncate_seq || report.size > inode.max_size {
         return Err(invalid("a size report stays below the granted max_size and names a truncate_seq that was given"));
     }
+    check_earlier_appends(view, handle.ino, inode, report)?;
     let now = view.now();
     let mut changed = inode.clone();
     set_size_and_holes(&mut changed, inode.size.max(report.size), report.written);
@@ -88,4 +94,25 @@ pub(crate) fn apply_report(
     touch(&mut changed, now);
     clear_privileges(&mut changed, handle.privileged);
     Ok(Some(changed))
+}
+
+/// Checks that the reported size covers no range that is reserved for an append, and may not be written (R60).
+fn check_earlier_appends(view: &View<'_>, ino: Ino, inode: &Inode, report: &SizeReport) -> OpResult<()> {
+    // Clients of 847f3f8 do not say how much they have written, so the start of their range is unknown.
+    let leaves_gap = report.written > 0 && report.size.saturating_sub(report.written) > inode.size;
+    if !leaves_gap {
+        return Ok(());
+    }
+    // The truncation voids all reports that are under way, this one too. Their clients write again.
+    if view.ns.appends_are_unknown(ino) {
+        return Err(Interrupt::TruncateFirst(ino));
+    }
+    if view.ns.handles.append_end(ino) <= inode.size {
+        return Ok(());
+    }
+    let allowed = view.ns.handles.append_time(ino).clamp(MIN_APPEND_TIME, MAX_APPEND_TIME);
+    match allowed.checked_sub(view.ctx.awaited_appends_for) {
+        Some(remaining) if !remaining.is_zero() => Err(Interrupt::AwaitAppends(ino, remaining)),
+        _ => Err(Interrupt::TruncateFirst(ino)),
+    }
 }

@@ -78,6 +78,9 @@ fn in_objects_at(
         view.change_handle(HandleChange::Granted(view.ctx.client, request.handle));
     }
     if append {
+        // R60: the slowest of the open reservations decides how long later ones wait.
+        let others_millis = if offset > inode.size { view.ns.handles.append_time(ino).as_millis() as u32 } else { 0 };
+        view.change_handle(HandleChange::AppendTime(ino, request.append_millis.max(others_millis)));
         view.change_handle(HandleChange::ReserveAppend(ino, end));
     }
     if !(moved || granted) {

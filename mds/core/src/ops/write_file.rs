@@ -97,7 +97,7 @@ fn overwrite(
     let mut changed = inode.clone();
     changed.size = body.len() as u64;
     touch_content(&mut changed, view.now());
-    clear_privileges(&mut changed, who.is_root());
+    clear_privileges(&mut changed, who.keeps_setuid());
     if changed.size > 0 || inode.size > 0 {
         view.put_body(ino, (changed.size > 0).then_some(body));
     }

@@ -131,8 +131,9 @@ fn r15_an_inode_follows_its_last_names() {
     rm(&mut f, "a/f");
     assert_eq!(home(&mut f, "c/f"), B, "R15: another name is the primary one");
     // R15: the handle moves with the inode.
-    let write =
-        |handle, ino| operation::Op::Write(WriteRequest { handle, ino, offset: 0, data: "x".into(), append: false });
+    let write = |handle, ino| {
+        operation::Op::Write(WriteRequest { handle, ino, offset: 0, data: "x".into(), ..Default::default() })
+    };
     f.run_held(1, 1, write).unwrap();
     f.model.write_at(f.now, (1, 1), 0, b"x").unwrap();
     assert_eq!(f.client.handles[&(1, 1)].subtree, B);

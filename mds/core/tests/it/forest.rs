@@ -72,6 +72,7 @@ pub struct Forest {
 }
 
 /// Answer of one subtree to an operation.
+#[allow(clippy::large_enum_variant)]
 pub enum Answer {
     Done(Result<Reply, Error>),
     Cross(Vec<pando_mds_core::api::Crossing>),

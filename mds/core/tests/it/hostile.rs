@@ -86,7 +86,7 @@ proptest! {
             Statfs: StatfsRequest {},
             Reclaim: ReclaimRequest { handles: vec![ReclaimedHandle { handle: a, ino: b, flags }] },
             Lock: pando_proto::mds::LockRequest {
-                target: target.clone(), is_test: a % 4 == 0,
+                target: target.clone(), is_test: a % 4 == 0, announces_close: a % 7 == 0,
                 lock: Some(pando_proto::mds::FileLock { kind: (a % 5) as i32, start: a, end: b, ..Default::default() }),
             },
         ];

@@ -39,7 +39,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 pub fn caller(uid: u32) -> Option<Caller> {
-    Some(Caller { uid, gid: uid, groups: Vec::new() })
+    Some(Caller { uid, gid: uid, ..Caller::default() })
 }
 
 pub fn bytes_of(x: u16, most: usize) -> Vec<u8> {

@@ -13,6 +13,8 @@ use pando_proto::{ClientId, Epoch, Ino, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tonic::Status;
 
+use super::silent::SilentHolders;
+
 /// The leases of a subtree, and their holders.
 #[derive(Default)]
 pub(in crate::subtree) struct Leases {
@@ -20,6 +22,8 @@ pub(in crate::subtree) struct Leases {
     pub(super) holders: BTreeMap<ClientId, Holder>,
     /// Sessions that had exclusive leases before the takeover, and have not named them yet. Operations wait (R36).
     pub(super) awaited: BTreeSet<ClientId>,
+    /// Sessions whose leases have ended by time. Removed files are kept for them (R33).
+    pub silent: SilentHolders,
     /// Holders with events to send or entries to run.
     pub(super) active: BTreeSet<ClientId>,
     /// The id of the last recall.
@@ -58,10 +62,22 @@ pub(super) struct Holder {
     pub log: Log,
 }
 
+/// The party that waits for a recall. A client whose written data wait for space declines it, unless others wait (R61).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RecallCause {
+    /// The pool is full, or the client wants to give the leases back.
+    Nobody,
+    /// A request of the holder needs the directory. It fails if the holder declines.
+    OwnRequest,
+    /// Another session, or the rank itself, needs the directories.
+    Others,
+}
+
 /// A recall without an answer.
 pub(super) struct OpenRecall {
     pub dirs: Vec<Ino>,
     pub keeps_shared: bool,
+    pub cause: RecallCause,
     pub began: Duration,
     /// The time since which something waits for the recall. `None` if only the client has asked for it.
     pub needed_since: Option<Duration>,

@@ -7,9 +7,9 @@ use pando_mds_core::leases::{Conflict, MAX_EXCLUSIVE_LEASES, MAX_LOG_ENTRIES, Of
 use pando_proto::mds::lease_event::Event;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::{Acquire, DirectoryLease, Grant, Operation, Recall};
-use pando_proto::{ClientId, Ino};
+use pando_proto::{ClientId, Error, Ino};
 
-use super::holder::OpenRecall;
+use super::holder::{OpenRecall, RecallCause};
 use crate::subtree::actor::Subtree;
 use crate::subtree::job::{Job, ReplyTo, Work};
 use crate::subtree::jobs::WaitFor;
@@ -19,6 +19,14 @@ use crate::subtree::run_state::RunState;
 const MAX_OPEN_GRANTS: usize = 128;
 /// The lease table may take one part in so many of the rank's memory.
 const TABLE_SHARE: u64 = 8;
+
+/// The way in which a recall ends leases.
+#[derive(Clone, Copy)]
+struct LeaseEnd {
+    /// The client keeps shared leases.
+    keeps_shared: bool,
+    cause: RecallCause,
+}
 
 impl Subtree {
     /// Returns false while all leases have to end: before a freeze (R32), and while the pool is full (R42).
@@ -47,23 +55,27 @@ impl Subtree {
             return None;
         }
         let mut access = self.namespace.access(outcome);
-        if matches!(job.work, Work::Operation(Operation { op: Some(Op::ReportSize(_) | Op::Close(_)) })) {
+        if job.reports_size() {
             // A report that is ignored changes nothing, but its client needs time to write again (R34).
             access.changed.append(&mut access.read);
         }
         let conflicts = self.leases.table.conflicts(job.client, &access, self.clock.boottime());
-        self.recall_conflicts(&conflicts)
+        self.recall_conflicts(job.client, &conflicts)
     }
 
     /// Recalls the leases that conflict with the prepare request that was checked last. Returns true if there are any.
     pub(in crate::subtree) fn recall_for_prepare(&mut self) -> bool {
         let access = self.namespace.transaction_access();
         let conflicts = self.leases.table.conflicts(ClientId(0), &access, self.clock.boottime());
-        self.recall_conflicts(&conflicts).is_some()
+        self.recall_conflicts(ClientId(0), &conflicts).is_some()
     }
 
-    fn recall_conflicts(&mut self, conflicts: &[Conflict]) -> Option<Ino> {
-        conflicts.iter().for_each(|conflict| self.recall(conflict.holder, vec![conflict.dir], conflict.keeps_shared));
+    fn recall_conflicts(&mut self, requester: ClientId, conflicts: &[Conflict]) -> Option<Ino> {
+        for conflict in conflicts {
+            let cause = if conflict.holder == requester { RecallCause::OwnRequest } else { RecallCause::Others };
+            let end = LeaseEnd { keeps_shared: conflict.keeps_shared, cause };
+            self.recall(conflict.holder, vec![conflict.dir], end);
+        }
         conflicts.first().map(|conflict| conflict.dir)
     }
 
@@ -79,18 +91,22 @@ impl Subtree {
     }
 
     fn recall_all_of(&mut self, client: ClientId) {
-        self.recall(client, self.leases.table.dirs_of(client).collect(), false);
+        // A subtree that is not about to be frozen recalls all leases because the pool is full.
+        let cause = if matches!(self.run_state, RunState::Running) { RecallCause::Nobody } else { RecallCause::Others };
+        let end = LeaseEnd { keeps_shared: false, cause };
+        self.recall(client, self.leases.table.dirs_of(client).collect(), end);
     }
 
     /// Recalls leases that the client wants to give back. The recall orders their end with grants that are under way.
     pub(super) fn recall_on_request(&mut self, client: ClientId, wish: Recall) {
-        self.send_recalls(client, wish.dirs.into_iter().map(Ino).collect(), wish.keeps_shared);
+        let end = LeaseEnd { keeps_shared: wish.keeps_shared, cause: RecallCause::Nobody };
+        self.send_recalls(client, wish.dirs.into_iter().map(Ino).collect(), end);
     }
 
     /// Recalls leases for which something waits.
-    fn recall(&mut self, client: ClientId, dirs: Vec<Ino>, keeps_shared: bool) {
+    fn recall(&mut self, client: ClientId, dirs: Vec<Ino>, end: LeaseEnd) {
         let needed: BTreeSet<Ino> = dirs.iter().copied().collect();
-        self.send_recalls(client, dirs, keeps_shared);
+        self.send_recalls(client, dirs, end);
         let Some(holder) = self.leases.holders.get_mut(&client) else { return };
         for recall in holder.recalls.values_mut() {
             if recall.needed_since.is_none() && recall.dirs.iter().any(|dir| needed.contains(dir)) {
@@ -100,24 +116,29 @@ impl Subtree {
     }
 
     /// Recalls shared leases apart from exclusive ones, because only the shared ones end by time (R31).
-    fn send_recalls(&mut self, client: ClientId, dirs: Vec<Ino>, keeps_shared: bool) {
+    fn send_recalls(&mut self, client: ClientId, dirs: Vec<Ino>, end: LeaseEnd) {
         let (exclusive, shared) = dirs.into_iter().partition(|dir| self.leases.table.has(client, *dir, true));
-        self.send_recall(client, exclusive, keeps_shared);
-        self.send_recall(client, shared, keeps_shared);
+        self.send_recall(client, exclusive, end);
+        self.send_recall(client, shared, end);
     }
 
     /// Sends one recall for those of the leases that exist, and are not recalled yet.
-    fn send_recall(&mut self, client: ClientId, mut dirs: Vec<Ino>, keeps_shared: bool) {
+    fn send_recall(&mut self, client: ClientId, mut dirs: Vec<Ino>, end: LeaseEnd) {
         let leases = &mut self.leases;
         dirs.retain(|dir| leases.table.begin_recall(client, *dir));
         let Some(holder) = leases.holders.get_mut(&client).filter(|_| !dirs.is_empty()) else { return };
         leases.last_recall += 1;
-        let recall = Recall { id: leases.last_recall, dirs: dirs.iter().map(|dir| dir.0).collect(), keeps_shared };
         // Later renewals do not extend a recalled lease, because the client receives them after the recall.
         let deadline = dirs.iter().all(|dir| !leases.table.has(client, *dir, true)).then_some(holder.shared_until);
+        let keeps_shared = end.keeps_shared;
+        // Shared leases hold no changes, so the client has no reason to keep them.
+        let cause = if deadline.is_none() { end.cause } else { RecallCause::Others };
+        let is_optional = cause != RecallCause::Others;
+        let numbers = dirs.iter().map(|dir| dir.0).collect();
+        let recall = Recall { id: leases.last_recall, dirs: numbers, keeps_shared, is_optional };
         holder.recalls.insert(
             recall.id,
-            OpenRecall { dirs, keeps_shared, began: self.clock.boottime(), needed_since: None, deadline },
+            OpenRecall { dirs, keeps_shared, cause, began: self.clock.boottime(), needed_since: None, deadline },
         );
         leases.send(client, Reads::new(), Event::Recall(recall));
     }
@@ -141,11 +162,35 @@ impl Subtree {
         }
     }
 
+    /// Ends an optional recall that the client has declined. Jobs of others that need a directory recall it again.
+    pub(super) fn cancel_recall(&mut self, client: ClientId, id: u64) {
+        let Some(holder) = self.leases.holders.get_mut(&client) else { return };
+        if holder.recalls.get(&id).is_none_or(|recall| recall.cause == RecallCause::Others) {
+            return self.revoke(client, "the client has declined a recall that is not optional");
+        }
+        let Some(recall) = holder.recalls.remove(&id) else { return };
+        for dir in recall.dirs {
+            self.leases.table.cancel_recall(client, dir);
+            for job in self.jobs.resume_all(WaitFor::Recall(dir)).into_iter().rev() {
+                let is_own = job.client == client && matches!(job.work, Work::Operation(_));
+                if is_own && recall.cause == RecallCause::OwnRequest {
+                    self.fail(job, Error::no_space());
+                } else {
+                    self.resume_first(job);
+                }
+            }
+        }
+    }
+
+    fn resume_first(&mut self, job: Job) {
+        if job.must_complete() { self.requeue(job) } else { self.jobs.push_front(job) }
+    }
+
     /// Resumes the jobs that wait for a directory. They run before later requests for leases.
     pub(super) fn resume_after_recall(&mut self, dir: Ino) {
         if self.jobs.is_awaited(WaitFor::Recall(dir)) && !self.leases.table.is_recalled(dir) {
             for job in self.jobs.resume_all(WaitFor::Recall(dir)).into_iter().rev() {
-                if job.must_complete() { self.requeue(job) } else { self.jobs.push_front(job) }
+                self.resume_first(job);
             }
         }
     }
@@ -179,7 +224,7 @@ impl Subtree {
                 self.deny_lease(job);
                 return None;
             };
-            if self.recall_conflicts(&conflicts).is_some() || self.leases.table.is_recalled(dir) {
+            if self.recall_conflicts(client, &conflicts).is_some() || self.leases.table.is_recalled(dir) {
                 self.wait_for(WaitFor::Recall(dir), job);
                 return None;
             }
@@ -204,8 +249,11 @@ impl Subtree {
         }
         let has_room = (table.bytes() as u64) < self.memory.budget() / TABLE_SHARE
             && (!lease.exclusive || table.exclusive_count(client) + MAX_LOG_ENTRIES < MAX_EXCLUSIVE_LEASES);
+        // R61: a client that keeps exclusive leases on a full pool cannot use ordinary requests for all its reads.
+        let waits_for_space =
+            !lease.exclusive && table.exclusive_count(client) > 0 && matches!(self.run_state, RunState::Running);
         // The decision of an open transaction is applied without recalls (R18).
-        if !has_room || !self.grants_leases() || self.transactions.is_busy() {
+        if !has_room || !(self.grants_leases() || waits_for_space) || self.transactions.is_busy() {
             return None;
         }
         self.leases.table.request(client, dir, lease.exclusive, self.clock.boottime())

@@ -62,6 +62,8 @@ impl Subtree {
         let (position, reads) = (holder.log.position, holder.log.last_batch.into_iter().collect());
         tracing::debug!(%client, position, is_awaited, "a lease stream begins");
         self.leases.send(client, reads, Outgoing::Attached(position));
+        // R33: a client registers its open files before it begins another stream.
+        self.forget_silent_holder(client);
         self.end_leases_of(client);
         attach.exclusive.iter().for_each(|dir| self.leases.table.insert(client, Ino(*dir), true));
         self.close_log_if_unused(client);
@@ -81,7 +83,13 @@ impl Subtree {
             Request::Renew(renew) => self.renew_leases(client, renew),
             Request::Acquire(acquire) => self.queue_acquire(client, acquire),
             Request::GiveBack(wish) => self.recall_on_request(client, wish),
-            Request::Release(id) => self.end_recall(client, id),
+            Request::Release(id) => {
+                self.end_recall(client, id);
+                if self.leases.silent.answer(client, id) {
+                    self.remove_orphans_after_grace();
+                }
+            }
+            Request::Keep(id) => self.cancel_recall(client, id),
             Request::Log(log) => self.queue_entries(client, log.entries, memory),
             Request::Detach(_) => self.remove_holder(client),
             Request::Attach(_) => self.revoke(client, "the stream was attached twice"),
@@ -249,6 +257,7 @@ impl Subtree {
         let is_silent = now > (holder.heard + EXCLUSIVE_LEASE_TIME).max(holder.shared_until);
         if is_needed && is_silent || is_awaited && has_ended {
             self.revoke(client, "the rank has not heard this client for too long");
+            self.await_silent_holder(client, None);
             return self.remove_holder(client);
         }
         if has_ended && !holder.is_revoked {
@@ -256,7 +265,23 @@ impl Subtree {
         }
         let expired = holder.recalls.iter().filter(|(_, recall)| recall.deadline.is_some_and(|end| now > end));
         for id in expired.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.await_silent_holder(client, Some(id));
             self.end_recall(client, id);
+        }
+    }
+
+    /// Keeps removed files for a session whose leases end by time: those of a recall, or all (R33).
+    fn await_silent_holder(&mut self, client: ClientId, recall: Option<u64>) {
+        if self.map.session_is_live(client) {
+            self.leases.silent.add(client, recall);
+            self.namespace.await_silent_holder();
+        }
+    }
+
+    /// Stops keeping removed files for a session.
+    pub(in crate::subtree) fn forget_silent_holder(&mut self, client: ClientId) {
+        if self.leases.silent.remove(client) {
+            self.remove_orphans_after_grace();
         }
     }
 }

@@ -20,11 +20,11 @@ const TOKEN_LIFETIME_MILLIS: usize = 2000;
 
 impl World {
     /// Keeps all that a host sends on its present connections in the sockets of the OSDs.
-    async fn hold_requests_of(&self, host: &str) {
+    pub(super) async fn hold_requests_of(&self, host: &str) {
         join_all(OSDS.map(|osd| self.inject_between(Fault::PauseReadsFrom, osd, host))).await;
     }
 
-    async fn deliver_requests(&self) {
+    pub(super) async fn deliver_requests(&self) {
         join_all(OSDS.map(|osd| self.inject(Fault::ResumeReads, osd))).await;
         sleep(CALL_TIME).await;
     }
@@ -255,7 +255,8 @@ fn r22_a_lease_is_not_released_while_a_part_of_a_failed_write_is_on_its_way() {
             tokio::join!(overwrite_x(b), delivery);
         };
         tokio::join!(fails(a, Fsync(0), Errno::ENOSPC), disk_fills_up);
-        fails(a, Sync, Errno::ENOSPC).await;
+        // R61: the refused data were kept, and are stored before B's.
+        ok(a, Sync).await;
         assert_eq!(world.start_of_x().await, "bbbb");
     });
 }

@@ -293,7 +293,13 @@ impl Forest {
         let (client, handle) = handle_of(x);
         let (offset, data) = (usize::from(x / 16 % 40), bytes_of(x, 20));
         let write = |handle, ino| {
-            Op::Write(WriteRequest { handle, ino, offset: offset as u64, data: data.clone().into(), append: false })
+            Op::Write(WriteRequest {
+                handle,
+                ino,
+                offset: offset as u64,
+                data: data.clone().into(),
+                ..Default::default()
+            })
         };
         let result = self.run_held(client, handle, write).map(|_| ()).map_err(|error| error.errno);
         let expected = match self.model.handles.get(&(client, handle)) {

@@ -1,0 +1,230 @@
+//! The leases that a cache holds, their running recalls, and denied requests.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pando_mds_core::api::BatchId;
+use pando_proto::mds::DirectoryLease;
+use pando_proto::{Ino, SubtreeId};
+
+/// Time for which the cache does not repeat a request for a lease that was denied.
+const DENIAL_TIME: Duration = Duration::from_millis(100);
+
+/// A lease on a directory.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lease {
+    /// The subtree whose owner has granted the lease.
+    pub subtree: SubtreeId,
+    /// The rights of the lease.
+    pub grant: DirectoryLease,
+    /// The lease is ending, and allows reads until this time at most.
+    pub ends_at: Option<Duration>,
+    /// The time of the last read or change.
+    pub used_at: Duration,
+    /// The time of the last change.
+    pub changed_at: Duration,
+    /// The last entry of the log that needs the lease.
+    pub last_entry: BatchId,
+}
+
+impl Lease {
+    pub fn new(subtree: SubtreeId, grant: DirectoryLease, now: Duration) -> Self {
+        Self { subtree, grant, ends_at: None, used_at: now, changed_at: now, last_entry: BatchId(0) }
+    }
+}
+
+/// See the [module](self).
+#[derive(Default)]
+pub(super) struct Leases {
+    by_dir: BTreeMap<Ino, Lease>,
+    /// The number of exclusive leases in each subtree that has some.
+    exclusive_counts: BTreeMap<SubtreeId, usize>,
+    /// The number of running recalls of each directory. Such a directory takes no changes and no grants.
+    recalls: BTreeMap<Ino, usize>,
+    /// The time until which the cache does not ask again for a denied lease, by inode and exclusiveness.
+    denials: BTreeMap<(Ino, bool), Duration>,
+    /// The number of times that leases have stopped covering answers.
+    invalidations: u64,
+}
+
+/// Lowers a count, and removes it at 0.
+fn decrement<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K) {
+    if let Some(count @ 2..) = counts.remove(&key) {
+        counts.insert(key, count - 1);
+    }
+}
+
+impl Leases {
+    pub fn get(&self, dir: Ino) -> Option<&Lease> {
+        self.by_dir.get(&dir)
+    }
+
+    pub fn len(&self) -> usize {
+        self.by_dir.len()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (Ino, &Lease)> {
+        self.by_dir.iter().map(|(dir, lease)| (*dir, lease))
+    }
+
+    pub fn dirs_where(&self, is_wanted: impl Fn(&Lease) -> bool) -> Vec<Ino> {
+        self.iter().filter(|(_, lease)| is_wanted(lease)).map(|(dir, _)| dir).collect()
+    }
+
+    pub fn exclusive_count(&self, subtree: SubtreeId) -> usize {
+        self.exclusive_counts.get(&subtree).copied().unwrap_or(0)
+    }
+
+    /// Returns the largest number of exclusive leases in one subtree.
+    pub fn max_exclusive_count(&self) -> usize {
+        self.exclusive_counts.values().copied().max().unwrap_or(0)
+    }
+
+    /// Adds a lease, or replaces the lease on its directory.
+    pub fn insert(&mut self, lease: Lease) {
+        let dir = Ino(lease.grant.dir);
+        self.downgrade(dir);
+        if lease.grant.exclusive {
+            *self.exclusive_counts.entry(lease.subtree).or_default() += 1;
+        }
+        self.by_dir.insert(dir, lease);
+    }
+
+    /// Turns a lease into a shared one.
+    pub fn downgrade(&mut self, dir: Ino) {
+        if let Some(lease) = self.by_dir.get_mut(&dir).filter(|lease| lease.grant.exclusive) {
+            lease.grant.exclusive = false;
+            decrement(&mut self.exclusive_counts, lease.subtree);
+        }
+    }
+
+    pub fn remove(&mut self, dir: Ino) {
+        self.downgrade(dir);
+        self.by_dir.remove(&dir);
+    }
+
+    /// Removes all leases. Answers that they have covered stay uncovered.
+    pub fn clear(&mut self) {
+        *self = Self { invalidations: self.invalidations + 1, ..Self::default() };
+    }
+
+    /// Notes a read under a lease, and returns the lease.
+    pub fn touch(&mut self, dir: Ino, now: Duration) -> Option<&Lease> {
+        let lease = self.by_dir.get_mut(&dir)?;
+        lease.used_at = now;
+        Some(lease)
+    }
+
+    /// Notes that a lease is in use for changes.
+    pub fn touch_for_change(&mut self, dir: Ino) {
+        if let Some(lease) = self.by_dir.get_mut(&dir) {
+            lease.changed_at = lease.used_at;
+        }
+    }
+
+    /// Notes an entry of the log that needs a lease.
+    pub fn note_entry(&mut self, dir: Ino, batch: BatchId) {
+        if let Some(lease) = self.by_dir.get_mut(&dir) {
+            lease.last_entry = batch;
+        }
+    }
+
+    /// Allows reads under a lease until this time at most. An earlier end stays.
+    pub fn end_reads_at(&mut self, dir: Ino, time: Duration) {
+        if let Some(lease) = self.by_dir.get_mut(&dir) {
+            lease.ends_at = Some(lease.ends_at.map_or(time, |earlier| earlier.min(time)));
+        }
+    }
+
+    pub fn begin_recall(&mut self, dir: Ino) {
+        *self.recalls.entry(dir).or_default() += 1;
+    }
+
+    pub fn end_recall(&mut self, dir: Ino) {
+        decrement(&mut self.recalls, dir);
+    }
+
+    pub fn is_recalled(&self, dir: Ino) -> bool {
+        self.recalls.contains_key(&dir)
+    }
+
+    pub fn has_recalls(&self) -> bool {
+        !self.recalls.is_empty()
+    }
+
+    pub fn deny(&mut self, ino: Ino, is_exclusive: bool, now: Duration) {
+        self.denials.insert((ino, is_exclusive), now + DENIAL_TIME);
+    }
+
+    pub fn is_denied(&self, ino: Ino, is_exclusive: bool, now: Duration) -> bool {
+        self.denials.get(&(ino, is_exclusive)).is_some_and(|until| now < *until)
+    }
+
+    pub fn forget_old_denials(&mut self, now: Duration) {
+        self.denials.retain(|_, until| now < *until);
+    }
+
+    pub fn invalidations(&self) -> u64 {
+        self.invalidations
+    }
+
+    pub fn count_invalidation(&mut self) {
+        self.invalidations += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SUBTREE: SubtreeId = SubtreeId(3);
+    const DIR: Ino = Ino(7);
+    const NOW: Duration = Duration::from_secs(5);
+
+    fn lease(dir: Ino, exclusive: bool) -> Lease {
+        Lease::new(SUBTREE, DirectoryLease { dir: dir.0, exclusive, ..DirectoryLease::default() }, NOW)
+    }
+
+    #[test]
+    fn each_exclusive_lease_counts_once() {
+        let mut leases = Leases::default();
+        for (dir, exclusive) in [(DIR, false), (DIR, true), (DIR, true), (Ino(8), true)] {
+            leases.insert(lease(dir, exclusive));
+        }
+        assert_eq!(leases.exclusive_count(SUBTREE), 2);
+        leases.downgrade(DIR);
+        leases.remove(DIR);
+        assert_eq!(leases.max_exclusive_count(), 1);
+        leases.remove(Ino(8));
+        assert_eq!((leases.max_exclusive_count(), leases.len()), (0, 0));
+    }
+
+    #[test]
+    fn a_directory_is_recalled_until_its_last_recall_ends() {
+        let mut leases = Leases::default();
+        leases.begin_recall(DIR);
+        leases.begin_recall(DIR);
+        leases.end_recall(DIR);
+        assert!(leases.is_recalled(DIR));
+        leases.end_recall(DIR);
+        assert!(!leases.has_recalls());
+    }
+
+    #[test]
+    fn the_end_of_reads_only_moves_closer() {
+        let mut leases = Leases::default();
+        leases.insert(lease(DIR, false));
+        leases.end_reads_at(DIR, NOW);
+        leases.end_reads_at(DIR, 2 * NOW);
+        assert_eq!(leases.get(DIR).unwrap().ends_at, Some(NOW));
+    }
+
+    #[test]
+    fn a_denial_concerns_one_kind_of_lease_for_a_while() {
+        let mut leases = Leases::default();
+        leases.deny(DIR, true, NOW);
+        assert!(leases.is_denied(DIR, true, NOW));
+        assert!(!leases.is_denied(DIR, false, NOW));
+        assert!(!leases.is_denied(DIR, true, NOW + DENIAL_TIME));
+    }
+}

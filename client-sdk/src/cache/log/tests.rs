@@ -1,0 +1,124 @@
+use pando_proto::mds::{ObjectsWritten, ReserveObjects, SetAttrRequest, Target, WriteFileRequest};
+
+use super::*;
+
+const LARGE: Ino = Ino(10);
+const OTHER_LARGE: Ino = Ino(11);
+const MARKER: Ino = Ino(12);
+
+fn entry(action: Action) -> LogEntry {
+    LogEntry { action: Some(action), ..LogEntry::default() }
+}
+
+fn create(ino: Ino) -> LogEntry {
+    let operation = Operation { op: Some(Op::WriteFile(WriteFileRequest::default())) };
+    LogEntry { new_ino: ino.0, ..entry(Action::Operation(operation)) }
+}
+
+fn reserve(ino: Ino) -> LogEntry {
+    entry(Action::ReserveObjects(ReserveObjects { ino: ino.0, ..ReserveObjects::default() }))
+}
+
+fn report(ino: Ino) -> LogEntry {
+    entry(Action::ObjectsWritten(ObjectsWritten { ino: ino.0, ..ObjectsWritten::default() }))
+}
+
+/// Creates, writes and closes a large file with the entries `first` and `first + 1`.
+fn close_large(log: &mut Log, ino: Ino, first: u64) {
+    log.append(BatchId(first), create(ino));
+    log.append(BatchId(first + 1), reserve(ino));
+    log.add_barrier(ino, BatchId(first + 1), BatchId(first + 1));
+}
+
+fn send(log: &mut Log) -> Vec<LogEntry> {
+    log.release(|ino| ino != MARKER);
+    log.next_group().unwrap_or_default()
+}
+
+fn acknowledge(log: &mut Log, position: u64) -> Acknowledged {
+    log.acknowledge(&LogDurable { position, ..LogDurable::default() })
+}
+
+#[test]
+fn r41_a_marker_follows_the_report_of_a_file_that_was_closed_before() {
+    let mut log = Log::default();
+    close_large(&mut log, LARGE, 1);
+    log.append(BatchId(3), create(MARKER));
+    assert_eq!(send(&mut log), [create(LARGE), reserve(LARGE)]);
+
+    log.append_report(BatchId(4), LARGE, BatchId(2), report(LARGE));
+    assert_eq!(send(&mut log), [report(LARGE), create(MARKER), get_placement(LARGE)]);
+    assert_eq!(acknowledge(&mut log, 3).batches, [BatchId(1), BatchId(2)]);
+    assert!(log.is_durable(BatchId(2)) && !log.is_durable(BatchId(3)));
+    assert_eq!(acknowledge(&mut log, 5).batches, [BatchId(3), BatchId(4)]);
+    assert_eq!((log.len(), log.bytes()), (0, 0));
+}
+
+#[test]
+fn r41_large_files_are_written_together_and_reported_in_order() {
+    let mut log = Log::default();
+    close_large(&mut log, LARGE, 1);
+    close_large(&mut log, OTHER_LARGE, 3);
+    assert_eq!(send(&mut log).len(), 4);
+
+    log.append_report(BatchId(5), OTHER_LARGE, BatchId(4), report(OTHER_LARGE));
+    assert_eq!(send(&mut log), []);
+    assert!(log.holds_report_of(OTHER_LARGE) && !log.holds_report_of(LARGE));
+    log.append_report(BatchId(6), LARGE, BatchId(2), report(LARGE));
+    assert_eq!(send(&mut log), [report(LARGE), report(OTHER_LARGE), get_placement(OTHER_LARGE), get_placement(LARGE)]);
+}
+
+#[test]
+fn r41_a_barrier_waits_for_the_last_buffer_before_the_close() {
+    let mut log = Log::default();
+    log.append(BatchId(1), reserve(LARGE));
+    close_large(&mut log, LARGE, 2);
+    log.append(BatchId(4), create(MARKER));
+    log.append_report(BatchId(5), LARGE, BatchId(1), report(LARGE));
+    assert!(!send(&mut log).contains(&create(MARKER)));
+    log.append_report(BatchId(6), LARGE, BatchId(3), report(LARGE));
+    assert_eq!(send(&mut log)[..3], [report(LARGE), report(LARGE), create(MARKER)]);
+}
+
+#[test]
+fn r41_the_truncation_of_a_large_file_does_not_pass_a_barrier() {
+    let mut log = Log::default();
+    close_large(&mut log, LARGE, 1);
+    let target = Some(Target { base: OTHER_LARGE.0, ..Target::default() });
+    let request = SetAttrRequest { target, size: Some(0), ..SetAttrRequest::default() };
+    log.append(BatchId(3), entry(Action::Operation(Operation { op: Some(Op::SetAttr(request)) })));
+    assert_eq!(send(&mut log), [create(LARGE), reserve(LARGE)]);
+}
+
+#[test]
+fn r38_a_new_stream_repeats_the_order_and_asks_for_a_lost_placement() {
+    let mut log = Log::default();
+    log.append(BatchId(1), reserve(LARGE));
+    log.request_placement(BatchId(2), LARGE);
+    log.add_barrier(LARGE, BatchId(1), BatchId(2));
+    log.append(BatchId(3), create(MARKER));
+    let first = send(&mut log);
+    log.rewind();
+    assert_eq!(send(&mut log), first);
+
+    assert_eq!(acknowledge(&mut log, 2).placements, [(LARGE, None)]);
+    log.repeat_placement_request(BatchId(4), LARGE);
+    assert_eq!(send(&mut log), [get_placement(LARGE)]);
+    assert!(log.awaits_placement(LARGE));
+}
+
+#[test]
+fn r61_a_delete_overtakes_held_entries_and_a_discard_ends_the_barrier() {
+    let mut log = Log::default();
+    close_large(&mut log, LARGE, 1);
+    log.append(BatchId(3), create(MARKER));
+    send(&mut log);
+    let delete = entry(Action::Operation(Operation { op: Some(Op::Unlink(Default::default())) }));
+    log.append_ahead(BatchId(4), OTHER_LARGE, delete.clone());
+    assert_eq!(send(&mut log), [delete]);
+
+    log.cancel_barriers(LARGE);
+    assert_eq!(send(&mut log), [create(MARKER), get_placement(OTHER_LARGE)]);
+    let changes: Vec<_> = log.into_changes().map(|(batch, _)| batch.0).collect();
+    assert_eq!(changes, [1, 2, 3, 4]);
+}

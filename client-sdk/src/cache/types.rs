@@ -1,0 +1,66 @@
+//! Plain types of the cache's interface, and the reasons for which a call cannot use the copy.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use pando_proto::mds::Acquire;
+use pando_proto::{Ino, SubtreeId};
+
+/// Settings of a [`Cache`](crate::Cache).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CacheOptions {
+    /// Memory for records, leases and unsent changes, in bytes.
+    pub bytes: u64,
+    /// Changes may return before they are durable. Without this option, the cache takes no exclusive leases.
+    pub writes_back: bool,
+}
+
+impl Default for CacheOptions {
+    fn default() -> Self {
+        Self { bytes: 256 << 20, writes_back: true }
+    }
+}
+
+/// A further cache that keeps answers of a [`Cache`](crate::Cache), such as that of the kernel (R43).
+pub trait OuterCache: Send + Sync + 'static {
+    /// Ends the cached names in `dirs`, and the cached attributes of `inodes`. The future must not wait for calls of the
+    /// [`Cache`](crate::Cache).
+    fn invalidate(self: Arc<Self>, dirs: Vec<u64>, inodes: Vec<u64>) -> BoxFuture<'static, ()>;
+}
+
+/// Proof that leases have covered an answer. See [`Cache::still_covers`](crate::Cache::still_covers).
+#[derive(Clone, Copy, Debug)]
+pub struct Coverage(pub(super) u64);
+
+/// An answer that an [`OuterCache`] may want to keep.
+#[derive(Clone, Debug)]
+pub struct Covered<T> {
+    /// The answer.
+    pub value: T,
+    /// `None` if no lease covers the answer.
+    pub coverage: Option<Coverage>,
+}
+
+/// Reason why a call cannot be answered from the copy now.
+pub(super) enum Need {
+    /// The call needs a lease or records.
+    Lease(Acquire),
+    /// The call waits for work that is under way. The text names the work in the log of slow calls.
+    Progress(&'static str),
+    /// The rank has to know that this file is open (R33).
+    Handle(SubtreeId, Ino),
+    /// The call has to go to the rank.
+    Rank,
+    /// The call fails, because written data wait for space (R61).
+    Space,
+}
+
+/// Written data wait for space, and so does everything that is ordered after them (R61).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct NoSpace;
+
+impl From<NoSpace> for crate::Error {
+    fn from(_: NoSpace) -> Self {
+        Self::with_message(pando_proto::Errno::ENOSPC, "written data wait for space: delete something, or add an OSD")
+    }
+}

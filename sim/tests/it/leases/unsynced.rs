@@ -1,0 +1,145 @@
+//! Changes that a mount has accepted and not stored, and files that it has open without a handle (R33, R41, R61).
+
+use futures_util::future::join_all;
+
+use super::*;
+
+const RESULT: &str = "/s/t/result";
+const MARKER: &str = "/s/t/done";
+const OLD: &str = "/s/t/old";
+
+impl World {
+    /// Lets A write a result and then a marker. The data of the result do not reach the OSDs.
+    async fn run_job_on_a(&self) {
+        let a = &self.a;
+        self.c.write(OLD, large("o")).await.unwrap();
+        lease_exclusively(a, T).await;
+        // The first object write opens the connections to the OSDs.
+        for call in [Put(RESULT, &large("o")), Sync, Unlink(RESULT), Sync, Stat(OLD)] {
+            ok(a, call).await;
+        }
+        join_all(OSDS.map(|osd| self.inject_between(Fault::Hold, "a", osd))).await;
+        local(a, Put(RESULT, &large("r")));
+        local(a, Put(MARKER, "ok"));
+        sleep(CALL_TIME).await;
+    }
+
+    async fn release_a(&self) {
+        join_all(OSDS.map(|osd| self.inject_between(Fault::Release, "a", osd))).await;
+    }
+
+    /// Fills the disks while the data of A's result are on their way.
+    async fn fill_disks_during_job(&self) {
+        self.run_job_on_a().await;
+        self.on_all_disks(Fault::FillDisk).await;
+        sleep(SECOND).await;
+        self.release_a().await;
+        sleep(2 * SECOND).await;
+    }
+
+    async fn on_all_disks(&self, fault: fn(String) -> Fault) {
+        join_all(OSDS.map(|osd| self.inject(fault, osd))).await;
+    }
+
+    /// Frees the disks, and waits until A's data are stored.
+    async fn make_space(&self) {
+        self.on_all_disks(Fault::FreeDisk).await;
+        sleep(4 * SECOND).await;
+    }
+}
+
+#[test]
+fn s38_a_marker_is_not_durable_before_the_data_of_a_closed_file() {
+    scenario(async |world @ World { a, b, .. }| {
+        world.run_job_on_a().await;
+        world.inject(Fault::Freeze, "a").await;
+        fails(b, Stat(MARKER), Errno::ENOENT).await;
+        world.inject(Fault::Thaw, "a").await;
+        world.release_a().await;
+        fails(a, Sync, Errno::EIO).await;
+    });
+}
+
+#[test]
+fn s38_a_marker_in_a_directory_without_a_lease_waits_for_the_data() {
+    scenario(async |world @ World { a, b, .. }| {
+        world.run_job_on_a().await;
+        let observer = async {
+            sleep(2 * SECOND).await;
+            fails(b, Stat("/s/d/done"), Errno::ENOENT).await;
+            world.release_a().await;
+        };
+        // B's change keeps A from getting a lease on D.
+        ok(b, Put("/s/d/other", "")).await;
+        ok(b, Sync).await;
+        world.c.write("/s/d/other", "").await.unwrap();
+        tokio::join!(ok(a, Put("/s/d/done", "ok")), observer);
+        assert_eq!(ok(b, Get(RESULT)).await, large("r"));
+    });
+}
+
+#[test]
+fn s39_data_wait_for_space_while_the_mount_reads_and_deletes() {
+    scenario(async |world @ World { a, b, .. }| {
+        world.fill_disks_during_job().await;
+        sleep(20 * SECOND).await;
+        fails(a, Sync, Errno::ENOSPC).await;
+        fails(a, Put("/s/t/next", ""), Errno::ENOSPC).await;
+        assert_eq!(ok(a, Get(RESULT)).await, large("r"));
+        takes(..SECOND, ok(a, Unlink(OLD))).await;
+        // The request needs A's own lease on T.
+        takes(..SECOND, a.call(Rmdir(T))).await.unwrap_err();
+        takes(..SECOND, ok(a, Unlink(X))).await;
+        takes(..SECOND, fails(b, Stat(X), Errno::ENOENT)).await;
+
+        world.make_space().await;
+        ok(a, Sync).await;
+        assert_eq!(ok(b, List(T)).await, "done result");
+        assert_eq!(ok(b, Get(RESULT)).await, large("r"));
+    });
+}
+
+#[test]
+fn s39_the_unlink_of_a_file_that_waits_for_space_discards_its_data() {
+    scenario(async |world @ World { a, b, .. }| {
+        world.fill_disks_during_job().await;
+        ok(a, Unlink(RESULT)).await;
+        ok(a, Sync).await;
+        assert_eq!(ok(b, List(T)).await, "done old");
+        world.make_space().await;
+    });
+}
+
+#[test]
+fn s40_data_that_wait_for_space_do_not_block_another_client_for_ever() {
+    scenario(async |world @ World { a, b, .. }| {
+        world.fill_disks_during_job().await;
+        takes(10 * SECOND..18 * SECOND, ok(b, Unlink(OLD))).await;
+        fails(b, Stat(MARKER), Errno::ENOENT).await;
+        fails(a, Sync, Errno::ENOSPC).await;
+        ok(a, Sync).await;
+        world.make_space().await;
+    });
+}
+
+#[test]
+fn s41_an_open_file_outlives_its_name_while_its_mount_is_paused() {
+    for is_exclusive in [false, true] {
+        scenario(async move |world @ World { a, c, .. }| {
+            c.write(X, large("o")).await.unwrap();
+            if is_exclusive {
+                lease_exclusively(a, D).await;
+            }
+            cache_path(a, X).await;
+            local(a, Open(0, X));
+            world.inject(Fault::Freeze, "a").await;
+            c.remove_file(X).await.unwrap();
+            sleep(SECOND).await;
+            world.inject(Fault::Thaw, "a").await;
+            for _ in 0..2 {
+                assert_eq!(ok(a, Read(0)).await, large("o"));
+                sleep(SECOND).await;
+            }
+        });
+    }
+}
