@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use fuser::{Errno, FileAttr};
+use fuser::{Errno, FileAttr, FileHandle, INodeNo};
 use pando_client::{AttributeChanges, Cache, Caller, Covered, FsStats, Metadata, XattrMode};
 use rustix::fs::XattrFlags;
+use rustix::thread::CapabilitySet;
 
-use crate::call::{Call, as_user};
+use crate::call::{Call, Rights, as_user};
 use crate::convert::{self, errno};
 use crate::{Result, lock};
 
@@ -19,20 +20,30 @@ impl Call {
         if !found.value.is_file() {
             lock(&mount.last_attributes).put(ino, attributes);
         }
+        if !self.is_visible() {
+            lock(&mount.shown_owners).put(ino, found.value.uid());
+        }
         (attributes, mount.kernel.keep_attributes(cache, found))
     }
 
-    pub async fn getattr(self) -> Result<(FileAttr, Duration)> {
-        let (cache, kernel) = (self.mount.connection.cache().await, &self.mount.kernel);
+    /// Returns the attributes. `handle` is the open file for which the kernel asks.
+    pub async fn getattr(self, handle: Option<FileHandle>) -> Result<(FileAttr, Duration)> {
+        let cache = self.mount.connection.cache().await;
+        let kernel = &self.mount.kernel;
         let (attributes, timeout) = match cache.inode(self.ino, Caller::default()).metadata().await.map_err(errno) {
             Err(Errno::ESTALE) => {
                 let last = lock(&self.mount.last_attributes).get(&self.ino).copied();
                 (FileAttr { nlink: 0, ..last.ok_or(Errno::ESTALE)? }, Duration::ZERO)
             }
-            found => self.attributes(&cache, &found?),
+            found => {
+                let found = found?;
+                let answer = self.attributes(&cache, &found);
+                let open = handle.filter(|_| found.value.is_file()).and_then(|handle| self.mount.files.get(handle));
+                kernel.update_pages(&cache, &found.value, open.map(|open| open.last_file()).as_deref()).await;
+                answer
+            }
         };
         if timeout.is_zero() {
-            kernel.drop_stale_pages(self.ino).await;
             kernel.wait_for_walk(&cache, self.ino).await;
         }
         Ok((attributes, timeout))
@@ -40,19 +51,67 @@ impl Call {
 
     /// Changes attributes. `is_open`: the right to change the size comes from an open file, as with ftruncate(2).
     pub async fn setattr(self, mut changes: AttributeChanges, is_open: bool) -> Result<(FileAttr, Duration)> {
-        let (cache, options) = (self.mount.connection.cache().await, &self.mount.options);
+        let cache = self.mount.connection.cache().await;
+        let options = &self.mount.options;
         changes.uid = changes.uid.map(|uid| options.uids.to_cluster(uid));
         changes.gid = changes.gid.map(|gid| options.gids.to_cluster(gid));
-        let found = as_user!(self, cache, changes.mode.unwrap_or(0), |inode| inode.set_attributes(changes, is_open))?;
-        Ok(self.attributes(&cache, &found))
+        let attempt = async |rights| {
+            cache.inode(self.ino, self.caller(&cache, rights)).set_attributes(changes, is_open).await.map_err(errno)
+        };
+        let mut outcome = attempt(Rights::to_create(changes.mode.unwrap_or(0))).await;
+        if matches!(outcome, Err(Errno::EACCES | Errno::EPERM)) {
+            outcome = Box::pin(attempt(Rights::Groups)).await;
+        }
+        // The cluster silently drops a setgid bit that needs a privilege.
+        let is_incomplete = |found: &Covered<Metadata>| changes.mode.is_some_and(|mode| mode != found.value.mode());
+        if (matches!(outcome, Err(Errno::EACCES | Errno::EPERM)) || outcome.as_ref().is_ok_and(is_incomplete))
+            && Box::pin(self.has_privileges_over_inode(&cache, &changes)).await?
+        {
+            outcome = Box::pin(attempt(Rights::All)).await;
+        }
+        let found = outcome?;
+        let answer = self.attributes(&cache, &found);
+        // During a truncation the kernel writes no pages, so their removal would wait for ever. It removes them itself.
+        if changes.size.is_none() && found.value.is_file() {
+            self.mount.kernel.update_pages(&cache, &found.value, None).await;
+        }
+        self.mount.kernel.pages(|pages| pages.set_size(self.ino, found.value.len()));
+        Ok(answer)
+    }
+
+    /// Returns true if the caller may make changes that its ids do not allow (R62). For these changes, the kernel has
+    /// checked the owner that it knows, which another mount may have replaced long ago.
+    async fn has_privileges_over_inode(&self, cache: &Cache, changes: &AttributeChanges) -> Result<bool> {
+        let present = cache.inode(self.ino, Caller::default()).metadata().await.map_err(errno)?.value;
+        if !self.is_visible() {
+            // The kernel repeats a call with a path after ESTALE, and gets the present owner for that.
+            let is_known = lock(&self.mount.shown_owners).get(&self.ino) == Some(&present.uid());
+            return if is_known { Ok(true) } else { Err(Errno::ESTALE) };
+        }
+        let needed = if changes.uid.is_some() || changes.gid.is_some() {
+            CapabilitySet::CHOWN
+        } else if changes.mode.is_some() {
+            if self.is_owner_of(&present) { CapabilitySet::FSETID } else { CapabilitySet::FOWNER }
+        } else {
+            CapabilitySet::FOWNER | CapabilitySet::DAC_OVERRIDE
+        };
+        Ok(self.mount.processes.has_capability_over(self.pid, needed, present.uid()))
     }
 
     pub async fn readlink(self) -> Result<Bytes> {
+        if let Some(target) = lock(&self.mount.link_targets).get(&self.ino) {
+            return Ok(target.clone());
+        }
         self.mount.connection.cache().await.inode(self.ino, Caller::default()).read_link().await.map_err(errno)
     }
 
     pub async fn statfs(self) -> Result<FsStats> {
-        self.mount.connection.cache().await.client().statfs().await.map_err(errno)
+        let cache = self.mount.connection.cache().await;
+        // With an absolute path, umount(8) calls no helper, and this request is the only one that it waits for (R41).
+        if self.mount.kernel.to_kernel(self.ino) == INodeNo::ROOT {
+            cache.flush().await;
+        }
+        cache.client().statfs().await.map_err(errno)
     }
 
     pub async fn setxattr(self, name: Vec<u8>, value: Vec<u8>, flags: i32) -> Result<()> {
@@ -64,18 +123,24 @@ impl Call {
         };
         let cache = self.mount.connection.cache().await;
         check_supported(&name)?;
-        as_user!(self, cache, 0, |inode| inode.set_xattr(&name, &value, mode))
+        if is_virtual(&name) {
+            let inode = cache.inode(self.ino, self.caller(&cache, Rights::Groups));
+            return inode.set_xattr(&name, &value, mode).await.map_err(errno);
+        }
+        as_user!(self, cache, Rights::Ids, |inode| inode.set_xattr(&name, &value, mode))
     }
 
     pub async fn getxattr(self, name: Vec<u8>) -> Result<Bytes> {
         let cache = self.mount.connection.cache().await;
         check_supported(&name)?;
-        as_user!(self, cache, 0, |inode| inode.get_xattr(&name))
+        // The cluster hides these attributes instead of refusing the call.
+        let rights = if name.starts_with(b"trusted.") { Rights::All } else { Rights::Ids };
+        as_user!(self, cache, rights, |inode| inode.get_xattr(&name))
     }
 
     pub async fn listxattr(self) -> Result<Bytes> {
         let cache = self.mount.connection.cache().await;
-        let names = as_user!(self, cache, 0, |inode| inode.list_xattr())?;
+        let names = as_user!(self, cache, Rights::Ids, |inode| inode.list_xattr())?;
         Ok(names.iter().flat_map(|name| name.iter().copied().chain([0])).collect())
     }
 
@@ -86,8 +151,16 @@ impl Call {
         if name == b"security.capability" {
             return cache.inode(self.ino, Caller::default()).remove_xattr(&name).await.map_err(errno);
         }
-        as_user!(self, cache, 0, |inode| inode.remove_xattr(&name))
+        if is_virtual(&name) {
+            return cache.inode(self.ino, self.caller(&cache, Rights::Groups)).remove_xattr(&name).await.map_err(errno);
+        }
+        as_user!(self, cache, Rights::Ids, |inode| inode.remove_xattr(&name))
     }
+}
+
+/// Returns true for the settings of a directory. The kernel does not know who may change them.
+fn is_virtual(name: &[u8]) -> bool {
+    name.starts_with(b"pando.")
 }
 
 /// Refuses access control lists. Programs like `cp -a` expect this error also for files that they may not write.

@@ -1,74 +1,61 @@
-//! One request of the kernel: its user, the thread on which it runs, and its end by a deadline or a signal.
+//! One request of the kernel, and the user on whose behalf it runs (R62).
 
-use std::collections::HashMap;
-use std::hash::RandomState;
-use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
-use fuser::{Errno, FileAttr, INodeNo, Request, RequestId};
-use lru::LruCache;
-use pando_client::Caller;
-use tokio::runtime::Handle;
-use tokio::sync::watch;
+use fuser::{Owner, Request, RequestId};
+use pando_client::{Cache, Caller, Metadata};
+use pando_cluster_map::Feature;
 
-use crate::connection::Connection;
-use crate::directory::MountedDirectory;
-use crate::files::{Handles, MountedFile};
-use crate::kernel_cache::KernelCache;
-use crate::locks::Locks;
-use crate::{MountOptions, Result, caller, lock};
+use crate::lock;
+use crate::mounted::Mounted;
 
-/// Number of inodes whose attributes the mount keeps for the time after their removal.
-const MAX_LAST_ATTRIBUTES: NonZeroUsize = NonZeroUsize::new(8192).unwrap();
-/// Number of threads whose last ESTALE the mount remembers.
-const MAX_RETRYING_THREADS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
+/// The user and the group of a request whose caller the kernel hides.
+const NOBODY: u32 = 65534;
 
-/// State of a mount, which all its requests share.
-pub struct Mounted {
-    pub options: MountOptions,
-    pub connection: Connection,
-    pub kernel: Arc<KernelCache>,
-    pub files: Handles<MountedFile>,
-    pub directories: Handles<MountedDirectory>,
-    pub locks: Locks,
-    /// The hash function for positions in directories.
-    pub hasher: RandomState,
-    /// The last attributes of inodes other than files. The kernel may use them after their removal, for example as a
-    /// working directory.
-    pub last_attributes: Mutex<LruCache<u64, FileAttr>>,
-    /// The time at which each thread last got ESTALE. The kernel then repeats the system call, but only once.
-    pub retrying: Mutex<LruCache<u32, Instant>>,
-    /// The requests that wait, each with whether its process has got a signal.
-    waiting: Mutex<HashMap<RequestId, watch::Sender<bool>>>,
-    /// The longest time that a request may wait.
-    deadline: Duration,
-    runtime: Handle,
-}
-
-/// One request. The modules `names`, `attributes`, `data` and `locks` have its methods.
+/// One request. The modules `names`, `directory`, `attributes`, `data` and `locks` have its methods.
 pub struct Call {
     pub mount: Arc<Mounted>,
     /// The inode to which the request is addressed, by its number in the cluster.
     pub ino: u64,
+    /// The thread that makes the request. 0 if it is outside the PID namespace of the mount.
     pub pid: u32,
     id: RequestId,
     uid: u32,
     gid: u32,
+    /// The kernel hides the caller, because the mount allows idmapped copies.
+    is_hidden: bool,
 }
 
-/// Runs a call of the cache on behalf of the request's user.
-///
-/// The kernel has checked the permissions, and it takes 20 µs to read the supplementary groups. So they are read only if
-/// the call fails without them, or if the new `mode` has the setgid bit, which the cluster would silently drop.
+/// The part of a caller's rights that the mount tells the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Rights {
+    /// The user and the group, which the request contains.
+    Ids,
+    /// Also the supplementary groups. It takes 20 µs to read them.
+    Groups,
+    /// Also the privileges by capabilities.
+    All,
+}
+
+impl Rights {
+    /// Returns the rights for a new inode with this mode. The cluster would silently drop a setgid bit without the
+    /// groups.
+    pub fn to_create(mode: u32) -> Self {
+        if mode & 0o2000 == 0 { Self::Ids } else { Self::Groups }
+    }
+}
+
+/// Runs a call of the cache on behalf of the request's user, first with the given rights. The kernel has checked the
+/// permissions, so a refused call is repeated with all rights.
 macro_rules! as_user {
-    ($call:expr, $cache:expr, $mode:expr, |$inode:ident| $work:expr) => {{
-        let mut has_groups = $mode & 0o2000_u32 != 0;
+    ($call:expr, $cache:expr, $rights:expr, |$inode:ident| $work:expr) => {{
+        let mut rights = $rights;
         loop {
-            let $inode = $cache.inode($call.ino, $call.caller(has_groups));
+            let $inode = $cache.inode($call.ino, $call.caller(&$cache, rights));
             match $work.await.map_err($crate::convert::errno) {
-                Err(fuser::Errno::EACCES | fuser::Errno::EPERM) if !has_groups => has_groups = true,
+                Err(fuser::Errno::EACCES | fuser::Errno::EPERM) if rights != $crate::call::Rights::All => {
+                    rights = $crate::call::Rights::All;
+                }
                 outcome => break outcome,
             }
         }
@@ -77,81 +64,58 @@ macro_rules! as_user {
 pub(crate) use as_user;
 
 impl Call {
+    pub fn new(mount: Arc<Mounted>, request: &Request, ino: u64) -> Self {
+        Self {
+            mount,
+            ino,
+            pid: request.pid(),
+            id: request.request_id(),
+            uid: request.uid().unwrap_or(NOBODY),
+            gid: request.gid().unwrap_or(NOBODY),
+            is_hidden: request.uid().is_none(),
+        }
+    }
+
+    /// Sets the owner of the inode that the request creates.
+    pub fn owned_by(self, owner: Owner) -> Self {
+        Self { uid: owner.uid, gid: owner.gid, ..self }
+    }
+
     /// Returns the user of the request, by the numbers of the cluster.
-    pub fn caller(&self, has_groups: bool) -> Caller {
-        let MountOptions { uids, gids, .. } = &self.mount.options;
-        let mut groups = if has_groups { caller::groups(self.pid) } else { Vec::new() };
-        groups.iter_mut().for_each(|group| *group = gids.to_cluster(*group));
-        Caller { uid: uids.to_cluster(self.uid), gid: gids.to_cluster(self.gid), groups, is_privileged: false }
+    pub fn caller(&self, cache: &Cache, rights: Rights) -> Caller {
+        let options = &self.mount.options;
+        let mut caller = Caller {
+            uid: options.uids.to_cluster(self.uid),
+            gid: options.gids.to_cluster(self.gid),
+            ..Caller::default()
+        };
+        if rights == Rights::Ids {
+            return caller;
+        }
+        // The groups of a process mean nothing behind an idmapped mount.
+        let found = if self.is_hidden { None } else { self.mount.processes.credentials(self.pid) };
+        if let Some(found) = &found {
+            caller.groups = found.groups.iter().map(|group| options.gids.to_cluster(*group)).collect();
+        }
+        // With `uid=` or `gid=`, the kernel has checked other numbers, and root must stay the user that it is mapped to.
+        caller.is_privileged = rights == Rights::All
+            && !options.maps_ids()
+            && found.map_or(!self.is_visible(), |found| found.has_capabilities)
+            && cache.client().map().supports(Feature::PrivilegedCallers);
+        caller
+    }
+
+    /// Returns true if `/proc` shows the rights of the caller.
+    pub fn is_visible(&self) -> bool {
+        !self.is_hidden && self.mount.processes.shows(self.pid)
+    }
+
+    pub fn is_owner_of(&self, found: &Metadata) -> bool {
+        self.mount.options.uids.to_cluster(self.uid) == found.uid()
     }
 
     /// Returns true if the process has got a signal while the request waited.
     pub fn is_interrupted(&self) -> bool {
         lock(&self.mount.waiting).get(&self.id).is_some_and(|signal| *signal.borrow())
-    }
-}
-
-impl Mounted {
-    /// Creates the state of a mount whose requests wait on the present runtime.
-    pub fn new(options: MountOptions, connection: Connection, kernel: Arc<KernelCache>, deadline: Duration) -> Self {
-        Self {
-            options,
-            connection,
-            kernel,
-            files: Handles::default(),
-            directories: Handles::default(),
-            locks: Locks::default(),
-            hasher: RandomState::new(),
-            last_attributes: Mutex::new(LruCache::new(MAX_LAST_ATTRIBUTES)),
-            retrying: Mutex::new(LruCache::new(MAX_RETRYING_THREADS)),
-            waiting: Mutex::default(),
-            deadline,
-            runtime: Handle::current(),
-        }
-    }
-
-    /// Notes that the process of a request has got a signal.
-    pub fn interrupt(&self, id: RequestId) {
-        lock(&self.waiting).get(&id).map(|signal| signal.send_replace(true));
-    }
-
-    /// Runs a request for the inode `ino`, for which the kernel may hold the locks of the directories `locked`.
-    ///
-    /// The work begins on the thread that has read the request, because a hop to another thread costs more than an answer
-    /// from the cache. Work that has to wait continues on the runtime.
-    pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
-        self: &Arc<Self>,
-        request: &Request,
-        (ino, locked): (INodeNo, &[INodeNo]),
-        work: impl FnOnce(Call) -> F,
-        reply: impl FnOnce(Result<T>) + Send + 'static,
-    ) {
-        let (id, pid, ino) = (request.request_id(), request.pid(), self.kernel.to_cluster(ino));
-        // The kernel only hides the user of an idmapped mount, which this mount does not offer.
-        let (uid, gid) = (request.uid().unwrap_or(u32::MAX), request.gid().unwrap_or(u32::MAX));
-        let _runtime = self.runtime.enter();
-        let mut work = Box::pin(work(Call { mount: Arc::clone(self), ino, pid, id, uid, gid }));
-        if let Poll::Ready(outcome) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            return reply(outcome);
-        }
-        let locked: Vec<u64> = locked.iter().map(|dir| self.kernel.to_cluster(*dir)).collect();
-        locked.iter().for_each(|dir| self.kernel.set_busy(*dir, true));
-        let (signal, signalled) = watch::channel(false);
-        lock(&self.waiting).insert(id, signal);
-        let mount = Arc::clone(self);
-        tokio::spawn(async move {
-            let outcome = tokio::select! {
-                biased;
-                outcome = work => outcome,
-                () = caller::killed(pid, signalled) => Err(Errno::EINTR),
-                () = tokio::time::sleep(mount.deadline) => Err(Errno::EIO),
-            };
-            lock(&mount.waiting).remove(&id);
-            if matches!(outcome, Err(Errno::ESTALE)) {
-                lock(&mount.retrying).put(pid, Instant::now());
-            }
-            reply(outcome);
-            locked.iter().for_each(|dir| mount.kernel.set_busy(*dir, false));
-        });
     }
 }

@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
+use rustix::thread::CapabilitySet;
 use tokio::sync::watch;
 
-/// The time between two checks whether the process was killed.
+/// The time between two checks whether the process was killed. The first check comes after this time too, so that the
+/// request of a killed process is completed if the cluster works, as on a local disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time after which any signal ends the request of a process that `/proc` does not show. The process may have been killed.
+const UNKNOWN_SIGNAL_TIME: Duration = Duration::from_secs(60);
 /// Bit of SIGKILL in the masks of `/proc`. The kernel sets it for each signal that ends the process.
 const SIGKILL_BIT: u64 = 1 << 8;
 
@@ -14,29 +18,86 @@ fn status_line<'s>(status: &'s str, name: &str) -> Option<&'s str> {
     status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
-/// Returns the supplementary groups of a process or thread. A process in another PID namespace has none.
-pub fn groups(pid: u32) -> Vec<u32> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let groups = status_line(&status, "Groups").unwrap_or_default();
-    groups.split_ascii_whitespace().filter_map(|group| group.parse().ok()).collect()
+/// Returns a mask of bits in `/proc/PID/status`.
+fn status_mask(status: &str, name: &str) -> u64 {
+    status_line(status, name).and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
 }
 
-/// Returns whether a signal is about to end the process.
-fn is_killed(pid: u32) -> bool {
-    let Ok(status) = std::fs::read_to_string(format!("/proc/{pid}/status")) else { return true };
-    let has_kill = |name| {
-        let mask = status_line(&status, name).and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-        mask.is_some_and(|mask| mask & SIGKILL_BIT != 0)
-    };
-    has_kill("SigPnd") || has_kill("ShdPnd")
+/// Returns true if the `uid_map` of another user namespace contains a user of this one (user_namespaces(7)).
+fn maps_user(map: &str, uid: u32) -> bool {
+    map.lines().any(|line| {
+        let numbers: Vec<u64> = line.split_ascii_whitespace().filter_map(|number| number.parse().ok()).collect();
+        matches!(numbers[..], [_, first, count] if (first..first + count).contains(&uid.into()))
+    })
 }
 
-/// Waits until a process is killed. Other signals do not end the wait, because programs do not expect EINTR from calls on
-/// files. The kernel reports only the first signal.
-pub async fn killed(pid: u32, mut signalled: watch::Receiver<bool>) {
-    let _ = signalled.wait_for(|is_signalled| *is_signalled).await;
-    while !is_killed(pid) {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+/// The rights of a thread that its requests do not contain.
+pub struct Credentials {
+    /// The supplementary groups.
+    pub groups: Vec<u32>,
+    /// The thread has capabilities, perhaps only in a user namespace.
+    pub has_capabilities: bool,
+}
+
+/// The processes of the machine.
+pub struct Processes {
+    /// `/proc` belongs to the PID namespace of the mount. Otherwise the numbers in requests mean other processes there.
+    has_own_numbers: bool,
+}
+
+impl Processes {
+    pub fn new() -> Self {
+        // The line has one number for each namespace, from that of `/proc` down to that of the process.
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let levels = status_line(&status, "NSpid").map_or(1, |numbers| numbers.split_ascii_whitespace().count());
+        Self { has_own_numbers: !status.is_empty() && levels == 1 }
+    }
+
+    /// Returns true if `/proc` has a thread under this number. A thread outside the PID namespace of the mount has 0.
+    pub fn shows(&self, pid: u32) -> bool {
+        self.has_own_numbers && pid != 0
+    }
+
+    fn status(&self, pid: u32) -> Option<String> {
+        if self.shows(pid) { std::fs::read_to_string(format!("/proc/{pid}/status")).ok() } else { None }
+    }
+
+    /// Returns the rights of a thread, if `/proc` shows it.
+    pub fn credentials(&self, pid: u32) -> Option<Credentials> {
+        let status = self.status(pid)?;
+        let groups = status_line(&status, "Groups").unwrap_or_default();
+        Some(Credentials {
+            groups: groups.split_ascii_whitespace().filter_map(|group| group.parse().ok()).collect(),
+            has_capabilities: status_mask(&status, "CapEff") != 0,
+        })
+    }
+
+    /// Returns true if a thread has one of these capabilities, and its user namespace contains the user `owner`.
+    pub fn has_capability_over(&self, pid: u32, capabilities: CapabilitySet, owner: u32) -> bool {
+        let user_map = |process: &str| std::fs::read_to_string(format!("/proc/{process}/uid_map")).unwrap_or_default();
+        let theirs = user_map(&pid.to_string());
+        self.status(pid).is_some_and(|status| status_mask(&status, "CapEff") & capabilities.bits() != 0)
+            && (theirs == user_map("self") || maps_user(&theirs, owner))
+    }
+
+    /// Returns whether a signal is about to end a thread, if `/proc` shows it.
+    fn is_killed(&self, pid: u32) -> Option<bool> {
+        let status = self.status(pid)?;
+        Some((status_mask(&status, "SigPnd") | status_mask(&status, "ShdPnd")) & SIGKILL_BIT != 0)
+    }
+
+    /// Waits until a process is killed. Other signals do not end the wait, because programs do not expect EINTR from
+    /// calls on files. The kernel reports only the first signal.
+    pub async fn killed(&self, pid: u32, mut signalled: watch::Receiver<bool>) {
+        let _ = signalled.wait_for(|is_signalled| *is_signalled).await;
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            match self.is_killed(pid) {
+                Some(true) => return,
+                Some(false) => {}
+                None => return tokio::time::sleep(UNKNOWN_SIGNAL_TIME).await,
+            }
+        }
     }
 }
 
@@ -52,8 +113,10 @@ mod tests {
     }
 
     #[test]
-    fn this_process_is_not_killed_and_an_ended_one_is() {
-        assert!(!is_killed(std::process::id()));
-        assert!(is_killed(u32::MAX));
+    fn this_process_is_not_killed_and_one_of_another_namespace_is_unknown() {
+        let processes = Processes::new();
+        assert_eq!(processes.is_killed(std::process::id()), Some(false));
+        assert_eq!(processes.is_killed(0), None);
+        assert_eq!(Processes { has_own_numbers: false }.is_killed(std::process::id()), None);
     }
 }

@@ -62,7 +62,9 @@ impl Connection {
     pub async fn cache(&self) -> Cache {
         if self.current.borrow().client().is_ended() {
             // The wait fails only after `close`.
-            let _ = Box::pin(self.current.clone().wait_for(|cache| !cache.client().is_ended())).await;
+            let mut current = self.current.clone();
+            let renewed = async { drop(current.wait_for(|cache| !cache.client().is_ended()).await) };
+            Box::pin(pando_rpc::waiting_for("a new session", renewed)).await;
         }
         self.current.borrow().clone()
     }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fuser::{Errno, FileHandle, FopenFlags, LockOwner, OpenFlags, WriteFlags};
+use fuser::{Errno, FileHandle, FopenFlags, InitFlags, LockOwner, OpenFlags, WriteFlags};
 use pando_client::{AttributeChanges, CachedFile, Covered, Metadata};
 use rustix::fs::{FallocateFlags, OFlags};
 
 use crate::Result;
-use crate::call::Call;
+use crate::call::{Call, Rights};
 use crate::convert::{self, errno};
-use crate::files::MountedFile;
+use crate::files::{MountedFile, OpenMode};
 
 /// Ranges up to this size are zeroed by a write, which the cache can buffer.
 const MAX_WRITTEN_ZEROS: u64 = 256 << 10;
@@ -24,29 +24,41 @@ pub struct Opened {
     pub flags: FopenFlags,
 }
 
-/// Returns true if the reads and writes of an open file bypass the kernel's pages. The kernel would split an append at
-/// page borders, and does not know the end of the file (R44).
-fn is_direct(flags: OpenFlags) -> bool {
-    !convert::reads(flags) || convert::flags(flags).contains(OFlags::APPEND)
-}
-
 impl Call {
-    /// Registers an open file. `found` has its attributes if it can be read.
-    pub fn opened(&self, file: CachedFile, flags: OpenFlags, found: Option<&Covered<Metadata>>) -> Opened {
+    /// Decides how the kernel uses a file that is opened with these flags (R44).
+    pub fn open_mode(&self, ino: u64, flags: OpenFlags) -> OpenMode {
+        let kernel = &self.mount.kernel;
+        // The kernel would split an append at page borders, and does not know the end of the file.
+        let appends = convert::flags(flags).contains(OFlags::APPEND);
+        // Direct writes save memory and time. But only writes through the pages always agree with a mapping.
+        let may_bypass_pages = !convert::reads(flags)
+            && kernel.offers(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP)
+            && !kernel.pages(|pages| pages.is_open(ino));
+        let is_direct = appends || may_bypass_pages;
+        OpenMode {
+            is_direct,
+            uses_pages: convert::reads(flags) || !is_direct,
+            is_flushed: convert::writes(flags) || self.mount.locks.get(ino).is_some(),
+        }
+    }
+
+    /// Registers an open file. `found` has its attributes if it uses pages.
+    pub fn opened(&self, file: CachedFile, mode: OpenMode, found: Option<&Covered<Metadata>>) -> Opened {
         let open_pages = |found| self.mount.kernel.open_pages(file.cache(), found);
         let mut answer = FopenFlags::empty();
         answer.set(FopenFlags::FOPEN_KEEP_CACHE, found.is_none_or(open_pages));
-        answer.set(FopenFlags::FOPEN_DIRECT_IO, is_direct(flags));
-        answer.set(FopenFlags::FOPEN_NOFLUSH, !convert::writes(flags) && !self.mount.locks.has(self.ino));
-        Opened { handle: self.mount.files.add(MountedFile::new(file, flags)), flags: answer }
+        answer.set(FopenFlags::FOPEN_DIRECT_IO, mode.is_direct);
+        answer.set(FopenFlags::FOPEN_NOFLUSH, !mode.is_flushed);
+        Opened { handle: self.mount.files.add(MountedFile::new(file, mode)), flags: answer }
     }
 
     pub async fn open(self, flags: OpenFlags) -> Result<Opened> {
         let cache = self.mount.connection.cache().await;
-        let inode = cache.inode(self.ino, self.caller(false));
+        let inode = cache.inode(self.ino, self.caller(&cache, Rights::Ids));
         let file = inode.open(convert::writes(flags), 0).await.map_err(errno)?;
-        let found = if convert::reads(flags) { Some(inode.metadata().await.map_err(errno)?) } else { None };
-        Ok(self.opened(file, flags, found.as_ref()))
+        let mode = self.open_mode(self.ino, flags);
+        let found = if mode.uses_pages { Some(inode.metadata().await.map_err(errno)?) } else { None };
+        Ok(self.opened(file, mode, found.as_ref()))
     }
 
     /// Returns an open file, and the file of the present session behind it.
@@ -58,14 +70,17 @@ impl Call {
 
     /// Handles a close(2).
     pub async fn flush(self, handle: FileHandle, owner: LockOwner) -> Result<()> {
+        // The data come first, because the next holder of a lock relies on them.
+        let flushed = self.mount.files.get(handle).ok_or(Errno::EBADF)?.flush();
         self.release_locks(move |held| held.owner == owner && !held.is_flock).await;
-        self.mount.files.get(handle).ok_or(Errno::EBADF)?.check_losses()
+        self.announce_close(handle).await;
+        flushed
     }
 
     /// Handles the end of the last use of an open file.
     pub async fn release(self, handle: FileHandle) -> Result<()> {
         let open = self.mount.files.remove(handle).ok_or(Errno::EBADF)?;
-        if convert::reads(open.flags) {
+        if open.mode.uses_pages {
             self.mount.kernel.pages(|pages| pages.close(self.ino));
         }
         self.release_locks(move |held| held.handle == handle).await;
@@ -88,14 +103,39 @@ impl Call {
         // Pages of a mapped file have a place, whatever the flags of the open file are.
         let is_page = kind.contains(WriteFlags::FUSE_WRITE_CACHE);
         let appends = !is_page && convert::flags(flags).contains(OFlags::APPEND);
-        file.write((!appends).then_some(offset), data).await.map_err(errno)?;
-        if is_page || !is_direct(open.flags) {
-            return Ok(());
+        let is_direct = !is_page && open.mode.is_direct;
+        self.mount.kernel.pages(|pages| pages.raise_size(self.ino, offset + data.len() as u64));
+        let writing = file.write((!appends).then_some(offset), data);
+        // Only writes that bypass the pages name an owner. Others may hold the lock of a page, also with `O_DIRECT`.
+        if kind.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
+            self.mount.kernel.write_past_pages(self.ino, writing).await.map_err(errno)?;
+        } else {
+            self.mount.kernel.pages(|pages| pages.note_fill(self.ino));
+            writing.await.map_err(errno)?;
         }
-        self.mount.kernel.pages(|pages| pages.bypass(self.ino));
+        // The cluster knows only the user who has opened the file, and not the groups.
+        if kind.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
+            && let Some(found) = file.last_uncached_metadata().filter(has_privileges)
+        {
+            Box::pin(self.allocate(&file, &found, 0)).await?;
+        }
         // The kernel sends an fsync only for writes through its pages.
-        if convert::flags(flags).intersects(OFlags::SYNC | OFlags::DSYNC) {
+        if is_direct && convert::flags(flags).intersects(OFlags::SYNC | OFlags::DSYNC) {
             return Box::pin(self.fsync(handle)).await;
+        }
+        Ok(())
+    }
+
+    /// Extends a file to at least `size` bytes, and clears the setuid and setgid bits that the caller may not keep.
+    async fn allocate(&self, file: &CachedFile, found: &Metadata, size: u64) -> Result<()> {
+        let rights = if has_privileges(found) { Rights::Groups } else { Rights::Ids };
+        let inode = file.cache().inode(self.ino, self.caller(file.cache(), rights));
+        let changes = AttributeChanges { min_size: Some(size), ..AttributeChanges::default() };
+        inode.set_attributes(changes, true).await.map_err(errno)?;
+        self.mount.kernel.pages(|pages| pages.raise_size(self.ino, size));
+        if has_privileges(found) {
+            // The kernel does not expect a new mode from a write.
+            self.mount.kernel.invalidate_attributes(self.ino);
         }
         Ok(())
     }
@@ -110,18 +150,20 @@ impl Call {
     }
 
     pub async fn fallocate(self, handle: FileHandle, offset: u64, length: u64, mode: i32) -> Result<()> {
-        let (mode, zeroing) =
-            (FallocateFlags::from_bits_retain(mode as u32), FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE);
+        let mode = FallocateFlags::from_bits_retain(mode as u32);
+        let zeroing = FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
         if !(zeroing | FallocateFlags::KEEP_SIZE).contains(mode) {
             return Err(Errno::EOPNOTSUPP);
         }
-        let ((_, file), end) = (self.file(handle).await?, offset.checked_add(length).ok_or(Errno::EFBIG)?);
+        let end = offset.checked_add(length).ok_or(Errno::EFBIG)?;
+        let (_, file) = self.file(handle).await?;
+        let found = file.inode().metadata().await.map_err(errno)?.value;
+        let keeps_size = mode.contains(FallocateFlags::KEEP_SIZE);
         if mode.intersects(zeroing) {
-            zero_range(&file, offset, end).await.map_err(errno)?;
+            zero_range(&file, offset, end.min(found.len()).saturating_sub(offset)).await.map_err(errno)?;
         }
-        if !mode.contains(FallocateFlags::KEEP_SIZE) {
-            let changes = AttributeChanges { min_size: Some(end), ..AttributeChanges::default() };
-            file.inode().set_attributes(changes, true).await.map_err(errno)?;
+        if !keeps_size || has_privileges(&found) {
+            self.allocate(&file, &found, if keeps_size { 0 } else { end }).await?;
         }
         Ok(())
     }
@@ -140,8 +182,11 @@ impl Call {
     }
 }
 
-async fn zero_range(file: &CachedFile, offset: u64, end: u64) -> pando_client::Result<()> {
-    let length = end.min(file.inode().metadata().await?.value.len()).saturating_sub(offset);
+fn has_privileges(found: &Metadata) -> bool {
+    found.mode() & 0o6000 != 0
+}
+
+async fn zero_range(file: &CachedFile, offset: u64, length: u64) -> pando_client::Result<()> {
     if length > MAX_WRITTEN_ZEROS {
         return file.uncached().await?.zero_range(offset, length).await;
     }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use fuser::{Errno, FileHandle, OpenFlags};
+use fuser::{Errno, FileHandle};
 use pando_client::CachedFile;
 
 use crate::connection::Connection;
@@ -40,11 +40,21 @@ impl<T> Handles<T> {
     }
 }
 
+/// The way in which the kernel uses an open file (R44).
+#[derive(Clone, Copy, Debug)]
+pub struct OpenMode {
+    /// Reads and writes bypass the kernel's pages.
+    pub is_direct: bool,
+    /// The open can fill pages: by reads, writes or a mapping.
+    pub uses_pages: bool,
+    /// The kernel reports each close(2).
+    pub is_flushed: bool,
+}
+
 /// An open file. A new session of the mount opens it again at the next use.
 #[derive(Debug)]
 pub struct MountedFile {
-    /// The flags of the open.
-    pub flags: OpenFlags,
+    pub mode: OpenMode,
     /// The open file, which belongs to the session that has opened it.
     file: Mutex<Arc<CachedFile>>,
     /// A program may rely on locks that it has taken through this file.
@@ -52,8 +62,8 @@ pub struct MountedFile {
 }
 
 impl MountedFile {
-    pub fn new(file: CachedFile, flags: OpenFlags) -> Self {
-        Self { flags, file: Mutex::new(Arc::new(file)), has_locks: false.into() }
+    pub fn new(file: CachedFile, mode: OpenMode) -> Self {
+        Self { mode, file: Mutex::new(Arc::new(file)), has_locks: false.into() }
     }
 
     pub fn set_has_locks(&self, has_locks: bool) {
@@ -66,7 +76,7 @@ impl MountedFile {
     /// ESTALE if the file was removed while the mount had no session. EIO if its locks were lost, because another machine
     /// may have them now (R49).
     pub async fn file(&self, connection: &Connection) -> Result<Arc<CachedFile>> {
-        let file = Arc::clone(&lock(&self.file));
+        let file = self.last_file();
         if self.has_locks.load(Ordering::Relaxed) && file.has_lost_locks() {
             return Err(Errno::EIO);
         }
@@ -79,8 +89,15 @@ impl MountedFile {
         Ok(reopened)
     }
 
-    /// Reports lost changes of the file, once (R42).
-    pub fn check_losses(&self) -> Result<()> {
-        lock(&self.file).check_losses().map_err(errno)
+    /// Returns the file of the session that has used it last.
+    pub fn last_file(&self) -> Arc<CachedFile> {
+        Arc::clone(&lock(&self.file))
+    }
+
+    /// Handles a close(2): orders later changes after the file's data (R41), and reports lost changes once (R42).
+    pub fn flush(&self) -> Result<()> {
+        let file = lock(&self.file);
+        file.order_later_changes();
+        file.check_losses().map_err(errno)
     }
 }

@@ -16,16 +16,19 @@ use fuser::{
 };
 use pando_client::{AttributeChanges, FileKind, FileLock};
 
-use crate::call::Mounted;
 use crate::data::Opened;
 use crate::locks::END_OF_FILE;
+use crate::mounted::Mounted;
 use crate::names::Entry;
+use crate::serve::{Target, serve};
 use crate::{Result, convert};
 
 /// Pando never uses an inode number again.
 const GENERATION: Generation = Generation(0);
 /// Unit of the sizes in a `statfs` answer.
 const STATFS_BLOCK_BYTES: u32 = 4096;
+/// Space that counts as one inode in a `statfs` answer. Only space limits their number.
+const STATFS_INODE_BYTES: u64 = 1024;
 /// Reads ahead and releases that the kernel may have open.
 const MAX_BACKGROUND_REQUESTS: u16 = 256;
 
@@ -40,6 +43,10 @@ macro_rules! answer {
             Err(errno) => $reply.error(errno),
         }
     };
+}
+
+fn target<'t>(operation: &'static str, ino: INodeNo, locked: &'t [INodeNo]) -> Target<'t> {
+    Target { operation, ino, locked }
 }
 
 fn empty(reply: ReplyEmpty) -> impl FnOnce(Result<()>) {
@@ -72,14 +79,22 @@ fn owned(name: &OsStr) -> Vec<u8> {
 
 impl Filesystem for MountedFilesystem {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        let wanted = InitFlags::FUSE_PARALLEL_DIROPS
+        let mut wanted = InitFlags::FUSE_PARALLEL_DIROPS
             | InitFlags::FUSE_AUTO_INVAL_DATA
             | InitFlags::FUSE_CACHE_SYMLINKS
             | InitFlags::FUSE_POSIX_LOCKS
             | InitFlags::FUSE_FLOCK_LOCKS
             // The ranks clear setuid and setgid bits themselves.
             | InitFlags::FUSE_HANDLE_KILLPRIV_V2
+            | InitFlags::FUSE_EXPORT_SUPPORT
             | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
+        if self.0.options.allows_idmap {
+            if !config.capabilities().contains(InitFlags::FUSE_ALLOW_IDMAP) {
+                return Err(io::Error::other("the option `idmap` needs Linux 6.12 or newer: leave it out"));
+            }
+            wanted |= InitFlags::FUSE_ALLOW_IDMAP;
+        }
+        self.0.kernel.set_capabilities(config.capabilities());
         let _ = config.set_max_background(MAX_BACKGROUND_REQUESTS);
         config
             .add_capabilities(wanted & config.capabilities())
@@ -92,18 +107,18 @@ impl Filesystem for MountedFilesystem {
     }
 
     fn lookup(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.0.serve(request, (dir, &[dir]), |call| call.lookup(owned(name)), entry(reply));
+        serve(&self.0, request, target("lookup", dir, &[dir]), |call| call.lookup(owned(name)), entry(reply));
     }
 
-    fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, request: &Request, ino: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
         let answer = answer!(reply, |(attributes, timeout)| reply.attr(&timeout, &attributes));
-        self.0.serve(request, (ino, &[]), |call| call.getattr(), answer);
+        serve(&self.0, request, target("getattr", ino, &[]), |call| call.getattr(handle), answer);
     }
 
     fn statx(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, _: u32, _: StatxMask, reply: ReplyStatx) {
         let with_birth = |found: fuser::FileAttr| StatxAttr { btime: Some(found.crtime), ..found.into() };
         let answer = answer!(reply, |(attributes, timeout)| reply.statx(&timeout, &with_birth(attributes)));
-        self.0.serve(request, (ino, &[]), |call| call.getattr(), answer);
+        serve(&self.0, request, target("statx", ino, &[]), |call| call.getattr(None), answer);
     }
 
     fn setattr(
@@ -130,11 +145,11 @@ impl Filesystem for MountedFilesystem {
         let (mode, accessed, modified) = (mode.map(|mode| mode & 0o7777), convert::time(atime), convert::time(mtime));
         let changes = AttributeChanges { mode, uid, gid, size, min_size: None, accessed, modified };
         let answer = answer!(reply, |(attributes, timeout)| reply.attr(&timeout, &attributes));
-        self.0.serve(request, (ino, &[ino]), |call| call.setattr(changes, handle.is_some()), answer);
+        serve(&self.0, request, target("setattr", ino, &[ino]), |call| call.setattr(changes, handle.is_some()), answer);
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
-        self.0.serve(request, (ino, &[]), |call| call.readlink(), data(reply));
+        serve(&self.0, request, target("readlink", ino, &[]), |call| call.readlink(), data(reply));
     }
 
     fn mknod(
@@ -145,24 +160,42 @@ impl Filesystem for MountedFilesystem {
         mode: u32,
         _umask: u32,
         device: u32,
-        _: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         let kind = convert::file_kind(mode);
-        self.0.serve(request, (dir, &[dir]), |call| call.create_node(owned(name), kind, mode, device), entry(reply));
+        serve(
+            &self.0,
+            request,
+            target("mknod", dir, &[dir]),
+            |call| call.owned_by(owner).create_node(owned(name), kind, mode, device),
+            entry(reply),
+        );
     }
 
-    fn mkdir(&self, request: &Request, dir: INodeNo, name: &OsStr, mode: u32, _: u32, _: Owner, reply: ReplyEntry) {
+    fn mkdir(&self, request: &Request, dir: INodeNo, name: &OsStr, mode: u32, _: u32, owner: Owner, reply: ReplyEntry) {
         let kind = Some(FileKind::Directory);
-        self.0.serve(request, (dir, &[dir]), |call| call.create_node(owned(name), kind, mode, 0), entry(reply));
+        serve(
+            &self.0,
+            request,
+            target("mkdir", dir, &[dir]),
+            |call| call.owned_by(owner).create_node(owned(name), kind, mode, 0),
+            entry(reply),
+        );
     }
 
-    fn symlink(&self, request: &Request, dir: INodeNo, name: &OsStr, target: &Path, _: Owner, reply: ReplyEntry) {
-        self.0.serve(request, (dir, &[dir]), |call| call.symlink(owned(name), owned(target.as_os_str())), entry(reply));
+    fn symlink(&self, request: &Request, dir: INodeNo, name: &OsStr, to: &Path, owner: Owner, reply: ReplyEntry) {
+        serve(
+            &self.0,
+            request,
+            target("symlink", dir, &[dir]),
+            |call| call.owned_by(owner).symlink(owned(name), owned(to.as_os_str())),
+            entry(reply),
+        );
     }
 
     fn link(&self, request: &Request, existing: INodeNo, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.0.serve(request, (dir, &[dir]), |call| call.link(owned(name), existing.0), entry(reply));
+        serve(&self.0, request, target("link", dir, &[dir]), |call| call.link(owned(name), existing.0), entry(reply));
     }
 
     fn create(
@@ -174,22 +207,28 @@ impl Filesystem for MountedFilesystem {
         _umask: u32,
         flags: i32,
         _kill_suid_gid: bool,
-        _: Owner,
+        owner: Owner,
         reply: ReplyCreate,
     ) {
         let answer = answer!(reply, |(entry, Opened { handle, flags })| {
             let Entry { attributes, attribute_timeout, name_timeout } = entry;
             reply.created_with_ttls(&attribute_timeout, &name_timeout, &attributes, GENERATION, handle, flags);
         });
-        self.0.serve(request, (dir, &[dir]), |call| call.create(owned(name), mode, OpenFlags(flags)), answer);
+        serve(
+            &self.0,
+            request,
+            target("create", dir, &[dir]),
+            |call| call.owned_by(owner).create(owned(name), mode, OpenFlags(flags)),
+            answer,
+        );
     }
 
     fn unlink(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.0.serve(request, (dir, &[dir]), |call| call.unlink(owned(name)), empty(reply));
+        serve(&self.0, request, target("unlink", dir, &[dir]), |call| call.unlink(owned(name)), empty(reply));
     }
 
     fn rmdir(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.0.serve(request, (dir, &[dir]), |call| call.rmdir(owned(name)), empty(reply));
+        serve(&self.0, request, target("rmdir", dir, &[dir]), |call| call.rmdir(owned(name)), empty(reply));
     }
 
     fn rename(
@@ -200,15 +239,21 @@ impl Filesystem for MountedFilesystem {
         new_dir: INodeNo,
         to: &OsStr,
         flags: RenameFlags,
-        _: Option<Owner>,
+        whiteout: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let (from, to_dir, to) = (owned(from), self.0.kernel.to_cluster(new_dir), owned(to));
-        self.0.serve(request, (dir, &[dir, new_dir]), |call| call.rename(from, to_dir, to, flags), empty(reply));
+        serve(
+            &self.0,
+            request,
+            target("rename", dir, &[dir, new_dir]),
+            |call| call.rename(from, to_dir, to, flags, whiteout),
+            empty(reply),
+        );
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
-        self.0.serve(request, (ino, &[]), |call| call.open(flags), opened(reply));
+        serve(&self.0, request, target("open", ino, &[]), |call| call.open(flags), opened(reply));
     }
 
     fn read(
@@ -219,10 +264,14 @@ impl Filesystem for MountedFilesystem {
         offset: u64,
         size: u32,
         _: OpenFlags,
-        _: Option<LockOwner>,
+        owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        self.0.serve(request, (ino, &[]), |call| call.read(handle, offset, size), data(reply));
+        // The kernel names an owner only for reads that bypass its pages.
+        if owner.is_none() {
+            self.0.kernel.pages(|pages| pages.note_fill(ino.0));
+        }
+        serve(&self.0, request, target("read", ino, &[]), |call| call.read(handle, offset, size), data(reply));
     }
 
     fn write(
@@ -239,11 +288,17 @@ impl Filesystem for MountedFilesystem {
     ) {
         let (length, data) = (data.len() as u32, Bytes::copy_from_slice(data));
         let answer = answer!(reply, |()| reply.written(length));
-        self.0.serve(request, (ino, &[]), |call| call.write(handle, offset, data, kind, flags), answer);
+        serve(
+            &self.0,
+            request,
+            target("write", ino, &[]),
+            |call| call.write(handle, offset, data, kind, flags),
+            answer,
+        );
     }
 
     fn flush(&self, request: &Request, ino: INodeNo, handle: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        self.0.serve(request, (ino, &[]), |call| call.flush(handle, owner), empty(reply));
+        serve(&self.0, request, target("flush", ino, &[]), |call| call.flush(handle, owner), empty(reply));
     }
 
     fn release(
@@ -256,11 +311,11 @@ impl Filesystem for MountedFilesystem {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        self.0.serve(request, (ino, &[]), |call| call.release(handle), empty(reply));
+        serve(&self.0, request, target("release", ino, &[]), |call| call.release(handle), empty(reply));
     }
 
     fn fsync(&self, request: &Request, ino: INodeNo, handle: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        self.0.serve(request, (ino, &[]), |call| call.fsync(handle), empty(reply));
+        serve(&self.0, request, target("fsync", ino, &[]), |call| call.fsync(handle), empty(reply));
     }
 
     fn fallocate(
@@ -273,12 +328,18 @@ impl Filesystem for MountedFilesystem {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        self.0.serve(request, (ino, &[]), |call| call.fallocate(handle, offset, length, mode), empty(reply));
+        serve(
+            &self.0,
+            request,
+            target("fallocate", ino, &[]),
+            |call| call.fallocate(handle, offset, length, mode),
+            empty(reply),
+        );
     }
 
     fn lseek(&self, request: &Request, ino: INodeNo, handle: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
         let answer = answer!(reply, |found| reply.offset(u64::cast_signed(found)));
-        self.0.serve(request, (ino, &[]), |call| call.lseek(handle, offset, whence), answer);
+        serve(&self.0, request, target("lseek", ino, &[]), |call| call.lseek(handle, offset, whence), answer);
     }
 
     fn ioctl(
@@ -296,37 +357,48 @@ impl Filesystem for MountedFilesystem {
     }
 
     fn opendir(&self, request: &Request, dir: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.0.serve(request, (dir, &[]), |call| call.opendir(), opened(reply));
+        serve(&self.0, request, target("opendir", dir, &[]), |call| call.opendir(), opened(reply));
     }
 
     fn readdir(&self, request: &Request, dir: INodeNo, handle: FileHandle, offset: u64, reply: ReplyDirectory) {
         let kernel = Arc::clone(&self.0.kernel);
-        self.0.serve(
+        serve(
+            &self.0,
             request,
-            (dir, &[dir]),
+            target("readdir", dir, &[dir]),
             |call| call.readdir(handle, offset),
             answer!(reply, |listing| listing.reply(&kernel, dir, offset, reply)),
         );
     }
 
     fn releasedir(&self, request: &Request, dir: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
-        self.0.serve(request, (dir, &[]), |call| call.releasedir(handle), empty(reply));
+        serve(&self.0, request, target("releasedir", dir, &[]), |call| call.releasedir(handle), empty(reply));
     }
 
     fn fsyncdir(&self, request: &Request, dir: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        self.0.serve(request, (dir, &[dir]), |call| call.sync_all(), empty(reply));
+        serve(&self.0, request, target("fsyncdir", dir, &[dir]), |call| call.sync_all(), empty(reply));
     }
 
     fn syncfs(&self, request: &Request, ino: INodeNo, reply: ReplyEmpty) {
-        self.0.serve(request, (ino, &[]), |call| call.sync_all(), empty(reply));
+        serve(&self.0, request, target("syncfs", ino, &[]), |call| call.sync_all(), empty(reply));
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let answer = answer!(reply, |pando_client::FsStats { total_bytes, free_bytes, max_name_bytes, .. }| {
             let [total, free] = [total_bytes, free_bytes].map(|bytes| bytes / u64::from(STATFS_BLOCK_BYTES));
-            reply.statfs(total, free, free, 0, 0, STATFS_BLOCK_BYTES, max_name_bytes, STATFS_BLOCK_BYTES);
+            let [inodes, free_inodes] = [total_bytes, free_bytes].map(|bytes| bytes / STATFS_INODE_BYTES);
+            reply.statfs(
+                total,
+                free,
+                free,
+                inodes,
+                free_inodes,
+                STATFS_BLOCK_BYTES,
+                max_name_bytes,
+                STATFS_BLOCK_BYTES,
+            );
         });
-        self.0.serve(request, (ino, &[]), |call| call.statfs(), answer);
+        serve(&self.0, request, target("statfs", ino, &[]), |call| call.statfs(), answer);
     }
 
     fn setxattr(
@@ -339,19 +411,25 @@ impl Filesystem for MountedFilesystem {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        self.0.serve(request, (ino, &[ino]), |call| call.setxattr(owned(name), value.to_vec(), flags), empty(reply));
+        serve(
+            &self.0,
+            request,
+            target("setxattr", ino, &[ino]),
+            |call| call.setxattr(owned(name), value.to_vec(), flags),
+            empty(reply),
+        );
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        self.0.serve(request, (ino, &[]), |call| call.getxattr(owned(name)), xattr(reply, size));
+        serve(&self.0, request, target("getxattr", ino, &[]), |call| call.getxattr(owned(name)), xattr(reply, size));
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        self.0.serve(request, (ino, &[]), |call| call.listxattr(), xattr(reply, size));
+        serve(&self.0, request, target("listxattr", ino, &[]), |call| call.listxattr(), xattr(reply, size));
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.0.serve(request, (ino, &[ino]), |call| call.removexattr(owned(name)), empty(reply));
+        serve(&self.0, request, target("removexattr", ino, &[ino]), |call| call.removexattr(owned(name)), empty(reply));
     }
 
     fn getlk(
@@ -371,7 +449,7 @@ impl Filesystem for MountedFilesystem {
             let held: FileLock = Option::unwrap_or_default(conflict);
             reply.locked(held.start, held.end, convert::lock_type(held.kind()), held.pid);
         });
-        self.0.serve(request, (ino, &[]), |call| call.test_lock(handle, wanted), answer);
+        serve(&self.0, request, target("getlk", ino, &[]), |call| call.test_lock(handle, wanted), answer);
     }
 
     fn setlk(
@@ -388,7 +466,7 @@ impl Filesystem for MountedFilesystem {
         reply: ReplyEmpty,
     ) {
         let wanted = convert::file_lock(owner, kind, pid).map(|lock| FileLock { start, end, ..lock });
-        self.0.serve(request, (ino, &[]), |call| call.set_lock(handle, wanted, waits), empty(reply));
+        serve(&self.0, request, target("setlk", ino, &[]), |call| call.set_lock(handle, wanted, waits), empty(reply));
     }
 
     fn flock(
@@ -404,6 +482,6 @@ impl Filesystem for MountedFilesystem {
     ) {
         let wanted =
             convert::file_lock(owner, kind, pid).map(|lock| FileLock { end: END_OF_FILE, is_flock: true, ..lock });
-        self.0.serve(request, (ino, &[]), |call| call.set_lock(handle, wanted, waits), empty(reply));
+        serve(&self.0, request, target("flock", ino, &[]), |call| call.set_lock(handle, wanted, waits), empty(reply));
     }
 }

@@ -3,13 +3,15 @@
 //! | file | contents |
 //! |---|---|
 //! | `mount.rs`, `options.rs` | [`Mount`]: start and end of a mount; its options |
+//! | `mount_table.rs` | [`MountEntry`]: the mounts of this machine |
 //! | `filesystem.rs` | the requests of the kernel, and their replies |
-//! | `call.rs` | one request: its user, its thread, its deadline |
-//! | `names.rs`, `attributes.rs`, `data.rs`, `locks.rs` | the work of the requests |
-//! | `kernel_cache.rs`, `pages.rs` | names, attributes and pages that the kernel keeps (R43, R44) |
+//! | `serve.rs` | the run of one request: its thread, its log, its end by a deadline or a signal |
+//! | `names.rs`, `directory.rs`, `attributes.rs`, `data.rs`, `locks.rs` | the work of the requests |
+//! | `call.rs`, `caller.rs` | the user of a request; its process, as `/proc` describes it |
+//! | `mounted.rs` | the state that all requests share |
+//! | `kernel_cache.rs`, `name_table.rs`, `pages.rs` | names, attributes and pages that the kernel keeps (R43, R44) |
 //! | `connection.rs` | the session with the cluster, which is replaced when the cluster has ended it |
-//! | `files.rs`, `directory.rs` | open files and directories |
-//! | `caller.rs` | the process that makes a request: its groups, and whether it was killed |
+//! | `files.rs`, `listing.rs`, `lock_table.rs` | open files, open directories, holders of locks |
 //! | `convert.rs` | attributes, flags and errors in the form of the kernel |
 //!
 //! Leases and write-back are in [`pando_client::Cache`].
@@ -27,15 +29,22 @@ mod directory;
 mod files;
 mod filesystem;
 mod kernel_cache;
+mod listing;
+mod lock_table;
 mod locks;
 mod mount;
+mod mount_table;
+mod mounted;
+mod name_table;
 mod names;
 mod options;
 mod pages;
+mod serve;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use mount::{Mount, MountError};
+pub use mount_table::MountEntry;
 pub use options::{IdMap, MountOptions};
 
 /// Result of a request of the kernel.

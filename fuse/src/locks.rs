@@ -1,104 +1,127 @@
 //! Requests about file locks (R49). The cluster decides; the mount waits, and releases locks when files are closed.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fuser::{Errno, FileHandle, LockOwner};
 use pando_client::{Caller, FileLock, LockKind};
-use tokio::sync::Notify;
+use pando_rpc::waiting_for;
 
+use crate::Result;
 use crate::call::Call;
 use crate::convert::errno;
-use crate::{Result, lock};
+use crate::lock_table::{FileLocks, Holder};
 
+/// The label of the wait for a lock.
+pub const LOCK_OF_ANOTHER_OWNER: &str = "a lock of another owner";
+/// Time for which a request waits for the release of a lock whose file may be closed on another mount. close(2) returns
+/// before the kernel reports the end of an open file.
+const RELEASE_TIME: Duration = Duration::from_millis(500);
 /// Bounds of the pause between two attempts of a waiting lock. An unlock on this mount ends the pause.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The last byte of a lock that reaches to the end of the file.
 pub const END_OF_FILE: u64 = i64::MAX as u64;
 
-/// An owner that may have locks on a file, and the open file through which it took them.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Holder {
-    pub owner: LockOwner,
-    pub is_flock: bool,
-    pub handle: FileHandle,
+/// The lock of another owner that prevents a request.
+struct Conflict {
+    held: FileLock,
+    is_of_this_mount: bool,
 }
 
-#[derive(Default)]
-struct FileLocks {
-    /// The mutex also keeps the requests in their order. The kernel does not wait for the release of an open file.
-    holders: tokio::sync::Mutex<Vec<Holder>>,
-    changed: Notify,
-}
-
-/// The files on which programs of this mount may have locks.
-#[derive(Default)]
-pub struct Locks(Mutex<HashMap<u64, Arc<FileLocks>>>);
-
-impl Locks {
-    pub fn has(&self, ino: u64) -> bool {
-        lock(&self.0).contains_key(&ino)
-    }
-
-    fn forget_if_unused(&self, ino: u64) {
-        let mut files = lock(&self.0);
-        let is_empty = |file: &Arc<FileLocks>| file.holders.try_lock().is_ok_and(|holders| holders.is_empty());
-        if files.get(&ino).is_some_and(|file| Arc::strong_count(file) == 1 && is_empty(file)) {
-            files.remove(&ino);
-        }
+impl Conflict {
+    /// Returns true if the release of the lock may be on its way. Releases on this mount precede the request.
+    fn may_end_soon(&self, began: Instant) -> bool {
+        self.held.may_be_closed && !self.is_of_this_mount && began.elapsed() < RELEASE_TIME
     }
 }
 
 impl Call {
     /// Returns a lock that prevents the wanted one.
     pub async fn test_lock(self, handle: FileHandle, wanted: Result<FileLock>) -> Result<Option<FileLock>> {
-        let (_, file) = self.file(handle).await?;
-        let conflict = file.inode().lock(wanted?, true).await.map_err(errno)?;
-        // The number of a process on another machine means nothing here.
-        let pid_of = |held: &FileLock| if held.client_id == file.cache().client().id().0 { held.pid } else { 0 };
-        Ok(conflict.map(|held| FileLock { pid: pid_of(&held), end: held.end.min(END_OF_FILE), ..held }))
+        let wanted = wanted?;
+        if let Some(locks) = self.mount.locks.get(self.ino) {
+            // Earlier releases come first.
+            drop(locks.holders.lock().await);
+        }
+        let began = Instant::now();
+        let mut pause = MIN_RETRY_DELAY;
+        while let Some(conflict) = self.request_lock(handle, wanted, true).await? {
+            if !conflict.may_end_soon(began) {
+                // The number of a process on another machine means nothing here.
+                let pid = if conflict.is_of_this_mount { conflict.held.pid } else { 0 };
+                return Ok(Some(FileLock { pid, end: conflict.held.end.min(END_OF_FILE), ..conflict.held }));
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(MAX_RETRY_DELAY);
+        }
+        Ok(None)
     }
 
     /// Takes, changes or releases a lock.
     pub async fn set_lock(self, handle: FileHandle, wanted: Result<FileLock>, waits: bool) -> Result<()> {
-        let (wanted, mut pause) = (wanted?, MIN_RETRY_DELAY);
-        let locks = Arc::clone(lock(&self.mount.locks.0).entry(self.ino).or_default());
+        let wanted = wanted?;
+        let locks = self.mount.locks.get_or_add(self.ino);
+        let began = Instant::now();
+        let mut pause = MIN_RETRY_DELAY;
         loop {
             let changed = locks.changed.notified();
-            match self.try_lock(&locks, handle, wanted).await {
-                Err(Errno::EAGAIN) if self.is_interrupted() && waits => return Err(Errno::EINTR),
-                Err(Errno::EAGAIN) if waits => drop(tokio::time::timeout(pause, changed).await),
-                outcome => return outcome,
+            let Some(conflict) = self.try_lock(&locks, handle, wanted).await? else { return Ok(()) };
+            if !waits && !conflict.may_end_soon(began) {
+                return Err(Errno::EAGAIN);
             }
+            if waits && self.is_interrupted() {
+                return Err(Errno::EINTR);
+            }
+            let _ = waiting_for(LOCK_OF_ANOTHER_OWNER, tokio::time::timeout(pause, changed)).await;
             pause = (pause * 2).min(MAX_RETRY_DELAY);
         }
     }
 
-    async fn try_lock(&self, locks: &FileLocks, handle: FileHandle, wanted: FileLock) -> Result<()> {
-        let mut holders = locks.holders.lock().await;
+    async fn request_lock(&self, handle: FileHandle, wanted: FileLock, is_test: bool) -> Result<Option<Conflict>> {
         let (open, file) = self.file(handle).await?;
+        // Without a flush, the mount cannot announce the close later.
+        let wanted = FileLock { may_be_closed: !open.mode.is_flushed, ..wanted };
+        let conflict = file.inode().lock(wanted, is_test).await.map_err(errno)?;
+        Ok(conflict.map(|held| Conflict { held, is_of_this_mount: held.client_id == file.cache().client().id().0 }))
+    }
+
+    async fn try_lock(&self, locks: &FileLocks, handle: FileHandle, wanted: FileLock) -> Result<Option<Conflict>> {
+        let mut holders = locks.holders.lock().await;
         let holder = Holder { owner: LockOwner(wanted.owner), is_flock: wanted.is_flock, handle };
         // The holder is noted first, because the request may take effect after the caller was killed.
         if !holders.contains(&holder) {
             holders.push(holder);
         }
-        if file.inode().lock(wanted, false).await.map_err(errno)?.is_some() {
-            return Err(Errno::EAGAIN);
+        if let Some(conflict) = self.request_lock(handle, wanted, false).await? {
+            return Ok(Some(conflict));
         }
         let ends_all = (wanted.kind(), wanted.start, wanted.end) == (LockKind::Unspecified, 0, END_OF_FILE);
-        open.set_has_locks(!ends_all);
+        if let Some(open) = self.mount.files.get(handle) {
+            open.set_has_locks(!ends_all);
+        }
         holders.retain(|other| !ends_all || *other != holder);
         locks.changed.notify_waiters();
-        Ok(())
+        Ok(None)
+    }
+
+    /// Marks the locks that end with an open file, because one of its descriptors is closed, perhaps the last one.
+    pub async fn announce_close(&self, handle: FileHandle) {
+        let Some(locks) = self.mount.locks.get(self.ino) else { return };
+        let holders = locks.holders.lock().await;
+        for holder in holders.iter().filter(|holder| holder.handle == handle) {
+            let lock = FileLock { owner: holder.owner.0, is_flock: holder.is_flock, ..FileLock::default() };
+            // Without the mark, the lock only ends a moment later for other mounts.
+            let _ = self.mount.connection.cache().await.inode(self.ino, Caller::default()).announce_close(lock).await;
+        }
     }
 
     /// Releases all locks of some holders. The work continues if the request ends early.
     pub async fn release_locks(&self, is_released: impl Fn(&Holder) -> bool + Send + Sync + 'static) {
-        let Some(locks) = lock(&self.mount.locks.0).get(&self.ino).cloned() else { return };
-        let (mount, ino) = (Arc::clone(&self.mount), self.ino);
+        let Some(locks) = self.mount.locks.get(self.ino) else { return };
+        let mount = Arc::clone(&self.mount);
+        let ino = self.ino;
         let mut releasing = Box::pin(async move {
             let mut holders = locks.holders.lock().await;
             for Holder { owner, is_flock, .. } in

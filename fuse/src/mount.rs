@@ -4,17 +4,18 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
-use pando_client::{CacheOptions, Error};
+use pando_client::{CacheOptions, Client, Error, Metadata, Reason};
 use tokio::task::JoinHandle;
 
-use crate::MountOptions;
-use crate::call::Mounted;
 use crate::connection::{Connection, SessionSettings, UNLIMITED};
 use crate::filesystem::MountedFilesystem;
 use crate::kernel_cache::KernelCache;
+use crate::mount_table::SUBTYPE;
+use crate::mounted::Mounted;
+use crate::options::MountOptions;
 
 /// The kernel's limits for one request, in seconds. A mount that exceeds one is aborted. 0 means no limit.
 const REQUEST_TIMEOUT_FILES: [&str; 2] =
@@ -23,6 +24,8 @@ const REQUEST_TIMEOUT_FILES: [&str; 2] =
 const REQUEST_TIMEOUT_MARGIN: Duration = Duration::from_secs(15);
 /// Longest wait for the directory to mount. A mount that was killed may still have its lease (R40).
 const ROOT_LIMIT: Duration = Duration::from_secs(20);
+/// Pause before the start is repeated, while the cluster cannot be reached.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Type of a FUSE file system in statfs(2).
 const FUSE_SUPER_MAGIC: rustix::fs::FsWord = 0x6573_5546;
 
@@ -85,14 +88,10 @@ impl Mount {
         let checked = tokio::task::spawn_blocking(move || Ok(check_mount_point(&path))).await;
         joined(checked).map_err(|error| mount_error(mount_point, error))??;
         // The rest of the memory is for the tables of the kernel's cache, for buffers, and for the allocator.
-        let cache = CacheOptions {
-            bytes: options.cache.bytes / 8 * 5,
-            writes_back: options.cache.writes_back && !options.read_only,
-        };
+        let cache = CacheOptions { bytes: options.cache.bytes / 8 * 5, ..options.cache };
         let description = format!("mount of {} on {}", source.display(), mount_point.display());
         let settings = SessionSettings { mons: mons.to_owned(), description, cache };
-        let client = settings.connect().await?;
-        let root = client.with_deadline(ROOT_LIMIT).metadata(source).await?;
+        let (client, root) = find_root(&settings, source, options.wait).await?;
         if !root.is_dir() {
             return Err(MountError::NotADirectory(source.to_owned()));
         }
@@ -114,9 +113,11 @@ impl Mount {
         kernel.connect(session.notifier());
         let unmounter = session.unmount_callable();
         let ended = tokio::spawn(async move {
-            let watching = tokio::spawn(kernel.watch_pages(connection.clone()));
+            let names = tokio::spawn(Arc::clone(&kernel).watch_names());
+            let pages = tokio::spawn(kernel.watch_pages(connection.clone()));
             let served = joined(tokio::task::spawn_blocking(move || session.run()).await);
-            watching.abort();
+            names.abort();
+            pages.abort();
             connection.close().await.map_err(Error::into_io_with_message).and(served)
         });
         Ok(Self { unmounter, ended })
@@ -141,6 +142,24 @@ impl Mount {
     }
 }
 
+/// Connects to the cluster, and finds the directory to mount. Tries again for the time `wait` if servers are away.
+async fn find_root(settings: &SessionSettings, source: &Path, wait: Duration) -> Result<(Client, Metadata), Error> {
+    let began = Instant::now();
+    let attempt = async || {
+        let client = settings.connect().await?;
+        let root = client.with_deadline(ROOT_LIMIT).metadata(source).await?;
+        Ok::<_, Error>((client, root))
+    };
+    loop {
+        match attempt().await {
+            Err(error) if matches!(error.reason(), Reason::Unavailable | Reason::Timeout) && began.elapsed() < wait => {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
 fn joined<T>(outcome: Result<io::Result<T>, tokio::task::JoinError>) -> io::Result<T> {
     outcome.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
@@ -148,8 +167,9 @@ fn joined<T>(outcome: Result<io::Result<T>, tokio::task::JoinError>) -> io::Resu
 fn config(options: &MountOptions, mons: &str, source: &Path) -> Config {
     let mut config = Config::default();
     config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
-    config.mount_options =
-        vec![MountOption::FSName(format!("{mons}:{}", source.display())), MountOption::Subtype("pando".to_owned())];
+    // fuser passes `MountOption::Subtype` only to fusermount3, and not to mount(2).
+    let subtype = MountOption::CUSTOM(format!("subtype={SUBTYPE}"));
+    config.mount_options = vec![MountOption::FSName(format!("{mons}:{}", source.display())), subtype];
     // The kernel checks permissions itself, because it walks through cached names without a request (R43).
     config.mount_options.push(MountOption::DefaultPermissions);
     // Only root may mount file systems with setuid programs and devices.

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use fuser::{Errno, FileAttr, OpenFlags, RenameFlags};
-use pando_client::{AttributeChanges, Cache, CachedFile, Caller, Covered, FileKind, Metadata, RenameMode};
+use bytes::Bytes;
+use fuser::{Errno, FileAttr, INodeNo, OpenFlags, Owner, RenameFlags};
+use pando_client::{AttributeChanges, Cache, CachedFile, Caller, Covered, FileKind, Ino, Metadata, RenameMode};
 use rustix::fs::OFlags;
 
-use crate::call::{Call, as_user};
+use crate::call::{Call, Rights, as_user};
 use crate::convert::{self, errno};
 use crate::data::Opened;
 use crate::{Result, lock};
@@ -29,27 +30,63 @@ fn in_directory(error: Errno) -> Errno {
 }
 
 impl Call {
-    fn entry(&self, cache: &Cache, name: &[u8], found: Covered<Option<Metadata>>) -> Entry {
-        let (kernel, Covered { value, coverage }) = (&self.mount.kernel, found);
-        let ino = Covered { value: value.as_ref().map(Metadata::ino), coverage };
-        let name_timeout = kernel.keep_name(cache, self.ino, name, ino);
+    async fn entry(&self, cache: &Cache, name: &[u8], found: Covered<Option<Metadata>>) -> Entry {
+        let kernel = &self.mount.kernel;
+        let Covered { value, coverage } = found;
         let Some(value) = value else {
+            let name_timeout = kernel.keep_name(cache, self.ino, name, Covered { value: None, coverage });
             return Entry { attributes: convert::ABSENT, attribute_timeout: Duration::ZERO, name_timeout };
         };
+        let found = Covered { value, coverage };
+        let (attributes, timeout) = self.attributes(cache, &found);
+        if found.value.is_file() {
+            kernel.update_pages(cache, &found.value, None).await;
+        }
+        let name_timeout =
+            kernel.keep_name(cache, self.ino, name, Covered { value: Some(found.value.ino()), coverage });
         // An invalidation misses an inode that the kernel is just creating. The expiry of the name repeats it, but only if
         // the same lease covers the name and the inode.
-        let has_same_lease = !value.is_dir() && value.nlink() == 1;
-        let (attributes, timeout) = self.attributes(cache, &Covered { value, coverage });
-        Entry { attributes, attribute_timeout: if has_same_lease { timeout } else { Duration::ZERO }, name_timeout }
+        let is_repeated = !found.value.is_dir() && found.value.nlink() == 1 && !name_timeout.is_zero();
+        Entry { attributes, attribute_timeout: if is_repeated { timeout } else { Duration::ZERO }, name_timeout }
     }
 
-    fn created(&self, cache: &Cache, name: &[u8], created: Covered<Metadata>) -> Entry {
+    async fn created(&self, cache: &Cache, name: &[u8], created: Covered<Metadata>) -> Entry {
         self.mount.kernel.forget_name(self.ino, name);
-        self.entry(cache, name, Covered { value: Some(created.value), coverage: created.coverage })
+        self.entry(cache, name, Covered { value: Some(created.value), coverage: created.coverage }).await
+    }
+
+    /// Answers the lookup of `.` or `..`, with which the kernel finds the inode of a file handle and its path.
+    async fn lookup_dots(&self, cache: &Cache, is_parent: bool) -> Result<Entry> {
+        let metadata = async |ino| cache.inode(ino, Caller::default()).metadata().await.map_err(errno);
+        let mut found = metadata(self.ino).await?;
+        if is_parent && self.mount.kernel.to_kernel(self.ino) != INodeNo::ROOT {
+            let parent = found.value.as_proto().parent;
+            // The root of the cluster lies outside a mount of another directory.
+            if parent == 0 || parent == Ino::ROOT.0 && self.mount.kernel.to_cluster(INodeNo::ROOT) != parent {
+                return Err(Errno::ESTALE);
+            }
+            found = metadata(parent).await?;
+        }
+        let (attributes, _) = self.attributes(cache, &found);
+        self.mount.kernel.update_pages(cache, &found.value, None).await;
+        Ok(Entry { attributes, attribute_timeout: Duration::ZERO, name_timeout: Duration::ZERO })
+    }
+
+    /// Reads the target of a symlink now, because the symlink may be replaced before the kernel asks for it.
+    async fn keep_link_target(&self, cache: &Cache, ino: u64) -> Result<()> {
+        if lock(&self.mount.link_targets).get(&ino).is_none() {
+            let target = cache.inode(ino, Caller::default()).read_link().await.map_err(errno)?;
+            // The copy does not keep the buffer of a larger message alive.
+            lock(&self.mount.link_targets).put(ino, Bytes::copy_from_slice(&target));
+        }
+        Ok(())
     }
 
     pub async fn lookup(self, name: Vec<u8>) -> Result<Entry> {
         let cache = self.mount.connection.cache().await;
+        if name == b"." || name == b".." {
+            return Box::pin(self.lookup_dots(&cache, name == b"..")).await;
+        }
         let is_retry = lock(&self.mount.retrying).peek(&self.pid).is_some_and(|at| at.elapsed() < RETRY_TIME);
         for _ in 0..MAX_OPEN_ATTEMPTS {
             let found =
@@ -63,41 +100,52 @@ impl Call {
                 }
                 lock(&self.mount.retrying).pop(&self.pid);
             }
-            return Ok(self.entry(&cache, &name, found));
+            if let Some(link) = found.value.as_ref().filter(|found| found.is_symlink()) {
+                match Box::pin(self.keep_link_target(&cache, link.ino())).await {
+                    Err(Errno::ESTALE) => continue,
+                    kept => kept?,
+                }
+            }
+            return Ok(self.entry(&cache, &name, found).await);
         }
         Err(Errno::ESTALE)
     }
 
     pub async fn create_node(self, name: Vec<u8>, kind: Option<FileKind>, mode: u32, device: u32) -> Result<Entry> {
         let (cache, kind) = (self.mount.connection.cache().await, kind.ok_or(Errno::EINVAL)?);
-        let created = as_user!(self, cache, mode, |dir| dir.create_node(&name, kind, mode & 0o7777, device));
-        Ok(self.created(&cache, &name, created.map_err(in_directory)?))
+        let created =
+            as_user!(self, cache, Rights::to_create(mode), |dir| dir.create_node(&name, kind, mode & 0o7777, device));
+        Ok(self.created(&cache, &name, created.map_err(in_directory)?).await)
     }
 
     pub async fn symlink(self, name: Vec<u8>, target: Vec<u8>) -> Result<Entry> {
         let cache = self.mount.connection.cache().await;
-        let created = as_user!(self, cache, 0, |dir| dir.create_symlink(&name, &target));
-        Ok(self.created(&cache, &name, created.map_err(in_directory)?))
+        let created =
+            as_user!(self, cache, Rights::Ids, |dir| dir.create_symlink(&name, &target)).map_err(in_directory)?;
+        lock(&self.mount.link_targets).put(created.value.ino(), target.into());
+        Ok(self.created(&cache, &name, created).await)
     }
 
     pub async fn link(self, name: Vec<u8>, existing: u64) -> Result<Entry> {
         let cache = self.mount.connection.cache().await;
-        let created = as_user!(self, cache, 0, |dir| dir.create_link(&name, existing))?;
-        Ok(self.created(&cache, &name, created))
+        let created = as_user!(self, cache, Rights::Ids, |dir| dir.create_link(&name, existing))?;
+        Ok(self.created(&cache, &name, created).await)
     }
 
     pub async fn create(self, name: Vec<u8>, mode: u32, flags: OpenFlags) -> Result<(Entry, Opened)> {
         let cache = self.mount.connection.cache().await;
         for _ in 0..MAX_OPEN_ATTEMPTS {
-            let opened = match as_user!(self, cache, mode, |dir| dir.create(&name, mode & 0o7777)) {
+            let opened = match as_user!(self, cache, Rights::to_create(mode), |dir| dir.create(&name, mode & 0o7777)) {
                 Err(Errno::EEXIST) if !convert::flags(flags).contains(OFlags::EXCL) => {
                     Box::pin(self.open_existing(&cache, &name, flags)).await?
                 }
                 created => Some(created.map_err(in_directory)?),
             };
             if let Some((file, found)) = opened {
-                let opened = self.opened(file, flags, convert::reads(flags).then_some(&found));
-                return Ok((self.created(&cache, &name, found), opened));
+                // The wait comes first, so that a request that ends early leaves no open file.
+                let entry = self.created(&cache, &name, found.clone()).await;
+                let mode = self.open_mode(found.value.ino(), flags);
+                return Ok((entry, self.opened(file, mode, mode.uses_pages.then_some(&found))));
             }
         }
         Err(Errno::ESTALE)
@@ -118,10 +166,13 @@ impl Call {
             // The kernel looks the name up again.
             return Err(Errno::ESTALE);
         }
-        let (inode, writes) = (cache.inode(found.ino(), self.caller(true)), convert::writes(flags));
+        let inode = cache.inode(found.ino(), self.caller(cache, Rights::Groups));
+        let writes = convert::writes(flags);
         let mask = 4 * u32::from(convert::reads(flags)) + 2 * u32::from(writes);
         let file = match inode.open(writes, mask).await.map_err(errno) {
             Err(Errno::ESTALE) => return Ok(None),
+            // Only the kernel knows all rights of the caller. It looks the name up again, and checks them.
+            Err(Errno::EACCES) => return Err(Errno::ESTALE),
             file => file?,
         };
         let size = convert::flags(flags).contains(OFlags::TRUNC).then_some(0);
@@ -131,25 +182,39 @@ impl Call {
 
     pub async fn unlink(self, name: Vec<u8>) -> Result<()> {
         let cache = self.mount.connection.cache().await;
-        as_user!(self, cache, 0, |dir| dir.remove_file(&name)).map(|()| self.mount.kernel.forget_name(self.ino, &name))
+        as_user!(self, cache, Rights::Ids, |dir| dir.remove_file(&name))
+            .map(|()| self.mount.kernel.forget_name(self.ino, &name))
     }
 
     pub async fn rmdir(self, name: Vec<u8>) -> Result<()> {
         let cache = self.mount.connection.cache().await;
-        as_user!(self, cache, 0, |dir| dir.remove_dir(&name)).map(|()| self.mount.kernel.forget_name(self.ino, &name))
+        as_user!(self, cache, Rights::Ids, |dir| dir.remove_dir(&name))
+            .map(|()| self.mount.kernel.forget_name(self.ino, &name))
     }
 
-    pub async fn rename(self, from: Vec<u8>, to_dir: u64, to: Vec<u8>, flags: RenameFlags) -> Result<()> {
-        let mode = match flags {
+    /// Renames an entry. With `whiteout`, the old name gets the mark of overlay file systems for a deleted name.
+    pub async fn rename(
+        self,
+        from: Vec<u8>,
+        to_dir: u64,
+        to: Vec<u8>,
+        flags: RenameFlags,
+        whiteout: Option<Owner>,
+    ) -> Result<()> {
+        let mode = match flags - RenameFlags::RENAME_WHITEOUT {
             flags if flags.is_empty() => RenameMode::Replace,
             RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
             RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
             _ => return Err(Errno::EINVAL),
         };
         let cache = self.mount.connection.cache().await;
-        let renamed = as_user!(self, cache, 0, |dir| dir.rename(&from, to_dir, &to, mode))?;
+        let renamed = as_user!(self, cache, Rights::Ids, |dir| dir.rename(&from, to_dir, &to, mode))?;
         let names = [(self.ino, &from[..]), (to_dir, &to[..])];
         self.mount.kernel.rename(&cache, names, mode == RenameMode::Exchange, renamed.coverage);
+        if let Some(owner) = whiteout {
+            let call = self.owned_by(owner);
+            as_user!(call, cache, Rights::Ids, |dir| dir.create_node(&from, FileKind::CharDevice, 0, 0))?;
+        }
         Ok(())
     }
 }

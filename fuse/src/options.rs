@@ -1,5 +1,7 @@
 //! Options of a mount.
 
+use std::time::Duration;
+
 use pando_client::CacheOptions;
 
 /// Options of a mount, with the names that other file systems use.
@@ -19,8 +21,19 @@ pub struct MountOptions {
     pub uids: IdMap,
     /// Groups whose numbers differ between this machine and the cluster.
     pub gids: IdMap,
+    /// Allow idmapped copies of the mount. The kernel then hides the user of most requests (R62).
+    pub allows_idmap: bool,
+    /// The time for which the start is repeated while the cluster cannot be reached.
+    pub wait: Duration,
     /// The memory of the mount, and whether changes may return before they are durable.
     pub cache: CacheOptions,
+}
+
+impl MountOptions {
+    /// Returns true if users or groups have other numbers in the cluster.
+    pub fn maps_ids(&self) -> bool {
+        !self.uids.0.is_empty() || !self.gids.0.is_empty()
+    }
 }
 
 /// Pairs of a number on this machine and a number in the cluster. Other numbers are the same on both sides.

@@ -3,6 +3,7 @@
 //! A recall leaves the pages alone, and invalidates only the attributes. The kernel asks for them before the next read.
 //! If they show a change, the mount removes the pages before it answers.
 
+use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
 
@@ -22,7 +23,26 @@ struct FilePages {
     changes: (u64, u64),
     /// The kernel has removed the pages from before this entry.
     is_known: bool,
+    /// The size that the kernel has, as far as the mount knows.
+    kernel_size: u64,
+    /// The kernel may have filled a page since this entry began.
+    is_filled: bool,
     opens: usize,
+}
+
+/// The work that has to precede an answer with the size of a file.
+///
+/// A notification about an inode makes the kernel ignore the attributes in all answers that are under way. So if the
+/// mount removes the pages, it has to change the size by itself.
+#[derive(Debug, PartialEq, Eq)]
+pub enum PageUpdate {
+    /// The answer is enough. If the file has shrunk, the kernel removes the pages itself.
+    Nothing,
+    /// The pages have to be removed, if they are stale.
+    Drop,
+    /// The pages have to be removed, and the size raised. In the other order, the zeros at the end of the last page would
+    /// become part of the file for a moment.
+    DropAndGrow,
 }
 
 /// See the [module](self).
@@ -32,12 +52,14 @@ pub struct Pages {
     /// A file that has left this table loses its pages at the next open.
     closed: LruCache<u64, FilePages>,
     max_closed: NonZeroUsize,
+    /// The number of running writes that bypass the pages, by file.
+    direct_writes: HashMap<u64, usize>,
 }
 
 impl Pages {
     pub fn new(budget_bytes: usize) -> Self {
         let max_closed = NonZeroUsize::MIN.saturating_add(budget_bytes / FILE_BYTES);
-        Self { open: HashMap::new(), closed: LruCache::unbounded(), max_closed }
+        Self { open: HashMap::new(), closed: LruCache::unbounded(), max_closed, direct_writes: HashMap::new() }
     }
 
     fn get(&mut self, ino: u64) -> Option<&mut FilePages> {
@@ -49,7 +71,12 @@ impl Pages {
         let Some(file) = self.get(found.ino()) else { return };
         let version = (found.version(), found.as_proto().ctime);
         file.changes.0 += u64::from(!file.is_covered && file.version != version);
-        (file.version, file.is_covered) = (version, is_covered);
+        file.version = version;
+        file.is_covered = is_covered;
+        // For open files, `plan_update` decides how the kernel gets the size.
+        if file.opens == 0 {
+            file.kernel_size = found.len();
+        }
     }
 
     /// Notes that other clients may change a file from now on.
@@ -66,14 +93,74 @@ impl Pages {
             .collect()
     }
 
-    /// Notes a write that has bypassed the pages.
+    pub fn is_open(&self, ino: u64) -> bool {
+        self.open.contains_key(&ino)
+    }
+
+    pub fn kernel_size(&self, ino: u64) -> u64 {
+        self.open.get(&ino).map_or(0, |file| file.kernel_size)
+    }
+
+    /// Decides how the kernel gets the present size of a file.
+    pub fn plan_update(&mut self, ino: u64, size: u64) -> PageUpdate {
+        let Some(file) = self.open.get_mut(&ino) else { return PageUpdate::Nothing };
+        match size.cmp(&file.kernel_size) {
+            Ordering::Greater => PageUpdate::DropAndGrow,
+            Ordering::Equal => PageUpdate::Drop,
+            Ordering::Less => {
+                file.kernel_size = size;
+                PageUpdate::Nothing
+            }
+        }
+    }
+
+    /// Notes that the kernel has at least this size, or gets it with the answer to a write.
+    pub fn raise_size(&mut self, ino: u64, size: u64) {
+        if let Some(file) = self.get(ino) {
+            file.kernel_size = file.kernel_size.max(size);
+        }
+    }
+
+    /// Notes the size in an answer that the kernel takes in any case.
+    pub fn set_size(&mut self, ino: u64, size: u64) {
+        if let Some(file) = self.get(ino) {
+            file.kernel_size = size;
+        }
+    }
+
+    /// Notes a read or write that fills pages.
+    pub fn note_fill(&mut self, ino: u64) {
+        if let Some(file) = self.get(ino) {
+            file.is_filled = true;
+        }
+    }
+
+    /// Notes the start of a write that bypasses the pages. They count as stale until its end, because other requests may
+    /// see the new size earlier.
+    pub fn begin_direct_write(&mut self, ino: u64) {
+        *self.direct_writes.entry(ino).or_default() += 1;
+    }
+
+    /// Notes the end of such a write, whatever its outcome is.
+    pub fn end_direct_write(&mut self, ino: u64) {
+        if let Some(count @ 2..) = self.direct_writes.remove(&ino) {
+            self.direct_writes.insert(ino, count - 1);
+        }
+        if self.get(ino).is_some_and(|file| file.is_filled) {
+            self.bypass(ino);
+        }
+    }
+
+    /// Notes a change that has bypassed the pages.
     pub fn bypass(&mut self, ino: u64) {
         self.get(ino).into_iter().for_each(|file| file.changes.0 += 1);
     }
 
     /// Returns the number of the last change, if the pages of an open file have missed changes.
     pub fn staleness(&self, ino: u64) -> Option<u64> {
-        self.open.get(&ino).filter(|file| file.changes.0 > file.changes.1).map(|file| file.changes.0)
+        let file = self.open.get(&ino)?;
+        let is_stale = file.changes.0 > file.changes.1 || file.is_filled && self.direct_writes.contains_key(&ino);
+        is_stale.then_some(file.changes.0)
     }
 
     /// Notes that the pages were removed after this change.
@@ -103,5 +190,24 @@ impl Pages {
         } else if self.closed.put(ino, file).is_none() && self.closed.len() > self.max_closed.get() {
             self.closed.pop_lru();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn r44_filled_pages_are_stale_from_the_start_of_a_direct_write() {
+        let mut pages = Pages::new(0);
+        pages.open.insert(7, FilePages::default());
+        pages.begin_direct_write(7);
+        assert_eq!(pages.staleness(7), None, "the kernel has no pages");
+        pages.note_fill(7);
+        pages.dropped(7, pages.staleness(7).unwrap());
+        assert!(pages.staleness(7).is_some(), "the write may take effect after the removal");
+        pages.end_direct_write(7);
+        pages.dropped(7, pages.staleness(7).unwrap());
+        assert_eq!(pages.staleness(7), None);
     }
 }

@@ -3,6 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use pando_fuse::MountOptions;
 
@@ -14,12 +15,18 @@ pub struct MountArgs {
     /// Local directory that shows the files from now on.
     pub dir: PathBuf,
     /// Options separated by commas: `ro`, `allow_other`, `sync`, `nosuid`, `noexec`, `nodev`, `subdir=PATH`,
-    /// `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `cache_bytes=SIZE`.
+    /// `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`, `wait[=SECONDS]`, `log_file=PATH`, `remount`.
     #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Return when the file system is mounted, and serve it in the background.
     #[arg(short, long)]
     pub background: bool,
+    /// Ignore unknown options.
+    #[arg(short, long)]
+    pub sloppy: bool,
+    /// Succeed without a change if the same source is mounted on the directory already.
+    #[arg(long)]
+    pub if_not_mounted: bool,
     /// Memory for cached names, attributes, small files and unsent changes.
     #[arg(long, value_name = "SIZE", default_value = "256M", value_parser = parse_cache_bytes)]
     pub cache_bytes: u64,
@@ -38,10 +45,40 @@ pub struct UmountArgs {
 }
 
 /// Options of mount(8) and of fstab(5) that concern other programs, or ask for what every mount does.
-const IGNORED_OPTIONS: [&str; 16] = [
-    "defaults", "rw", "suid", "exec", "dev", "auto", "noauto", "nofail", "_netdev", "user", "nouser", "users", "async",
-    "atime", "noatime", "relatime",
+const IGNORED_OPTIONS: &[&str] = &[
+    "defaults",
+    "auto",
+    "noauto",
+    "nofail",
+    "user",
+    "nouser",
+    "users",
+    "owner",
+    "group",
+    "comment",
+    "atime",
+    "noatime",
+    "diratime",
+    "nodiratime",
+    "relatime",
+    "norelatime",
+    "strictatime",
+    "nostrictatime",
+    "lazytime",
+    "nolazytime",
+    "iversion",
+    "noiversion",
+    "silent",
+    "loud",
+    "nomand",
+    "seclabel",
+    "default_permissions",
+    "user_id",
+    "group_id",
 ];
+
+/// Time for which a mount with `_netdev` waits for the cluster. systemd ends a mount after 90 s.
+const NETDEV_WAIT: Duration = Duration::from_secs(60);
 
 /// Smallest memory with which a mount can cache a directory.
 const MIN_CACHE_BYTES: u64 = 16 << 20;
@@ -62,27 +99,55 @@ fn parse_ids(text: &str, own: u32) -> Result<(u32, u32), String> {
 }
 
 impl MountArgs {
-    /// Returns the options, or the name of an unknown one.
+    fn each_option(&self) -> impl Iterator<Item = &str> {
+        self.options.iter().map(|option| option.trim()).filter(|option| !option.is_empty())
+    }
+
+    /// Returns the options, or the name of an unknown one. Of two options that contradict each other, the last one counts.
     pub fn mount_options(&self) -> Result<MountOptions, String> {
         let mut options = MountOptions::default();
         options.cache.bytes = self.cache_bytes;
-        for option in self.options.iter().map(|option| option.trim()).filter(|option| !option.is_empty()) {
+        if self.each_option().any(|option| option == "_netdev") {
+            options.wait = NETDEV_WAIT;
+        }
+        for option in self.each_option() {
             match option.split_once('=').unwrap_or((option, "")) {
-                ("ro", "") => options.read_only = true,
+                ("ro" | "rw", "") => options.read_only = option == "ro",
+                ("nosuid" | "suid", "") => options.no_suid = option == "nosuid",
+                ("noexec" | "exec", "") => options.no_exec = option == "noexec",
+                ("nodev" | "dev", "") => options.no_dev = option == "nodev",
+                ("sync" | "dirsync" | "async", "") => options.cache.writes_back = option == "async",
                 ("allow_other", "") => options.allow_other = true,
-                ("nosuid", "") => options.no_suid = true,
-                ("noexec", "") => options.no_exec = true,
-                ("nodev", "") => options.no_dev = true,
-                ("sync", "") => options.cache.writes_back = false,
+                ("idmap", "") => options.allows_idmap = true,
                 ("cache_bytes", size) => options.cache.bytes = parse_cache_bytes(size)?,
                 ("uid", ids) => options.uids.0.push(parse_ids(ids, rustix::process::geteuid().as_raw())?),
                 ("gid", ids) => options.gids.0.push(parse_ids(ids, rustix::process::getegid().as_raw())?),
-                ("subdir", path) if !path.is_empty() => {}
-                _ if IGNORED_OPTIONS.contains(&option) || option.starts_with("x-") => {}
+                _ if option == "wait" => options.wait = Duration::MAX,
+                ("wait", seconds) => {
+                    let seconds = seconds.parse().map_err(|_| format!("`{option}` needs seconds, like wait=120"))?;
+                    options.wait = Duration::from_secs(seconds);
+                }
+                ("subdir" | "log_file", path) if !path.is_empty() => {}
+                ("subdir" | "log_file", _) => return Err(format!("`{option}` needs a path, like NAME=/a/b")),
+                ("remount" | "_netdev", "") => {}
+                (name, _) if IGNORED_OPTIONS.contains(&name) || name.starts_with("x-") || name.starts_with("X-") => {}
+                _ if self.sloppy => {}
                 _ => return Err(format!("unknown mount option `{option}`: see `pando mount --help`")),
             }
         }
+        if options.allows_idmap && (!options.allow_other || options.maps_ids()) {
+            return Err("the option `idmap` needs `allow_other`, and excludes `uid` and `gid`".to_owned());
+        }
         Ok(options)
+    }
+
+    pub fn is_remount(&self) -> bool {
+        self.each_option().any(|option| option == "remount")
+    }
+
+    /// Returns the file for the log, if an option names one.
+    pub fn log_file(&self) -> Option<PathBuf> {
+        self.each_option().filter_map(|option| option.strip_prefix("log_file=")).last().map(PathBuf::from)
     }
 
     /// Returns the mons, if the source names any, and the path in the cluster.
@@ -136,7 +201,7 @@ mod tests {
         assert_eq!((options.uids.0, options.gids.0), (vec![(1, 2), (3, 4)], vec![(5, 6)]));
         assert_eq!((options.cache.bytes, options.cache.writes_back), (1 << 30, false));
         assert_eq!(args.mons_and_path().1, PathBuf::from("/a/b"));
-        for bad in ["uid=me", "gid=1:", "cache_bytes=1", "subdir", "ro=1"] {
+        for bad in ["uid=me", "gid=1:", "cache_bytes=1", "subdir", "ro=1", "wait=soon", "log_file", "idmap"] {
             assert!(parse(&["/", "/mnt", "-o", bad]).mount_options().is_err(), "{bad}");
         }
     }
@@ -144,7 +209,18 @@ mod tests {
     #[test]
     fn options_of_fstab_are_accepted_and_unknown_ones_are_not() {
         let options = parse(&["/", "/mnt", "-o", "defaults,ro,_netdev,x-systemd.automount,nosuid"]).mount_options();
-        assert_eq!(options, Ok(MountOptions { read_only: true, no_suid: true, ..MountOptions::default() }));
+        assert_eq!(
+            options,
+            Ok(MountOptions { read_only: true, no_suid: true, wait: NETDEV_WAIT, ..MountOptions::default() })
+        );
         assert!(parse(&["/", "/mnt", "-o", "r0"]).mount_options().unwrap_err().contains("`r0`"));
+        assert!(parse(&["/", "/mnt", "-s", "-o", "r0"]).mount_options().is_ok());
+    }
+
+    #[test]
+    fn the_last_of_two_opposite_options_counts() {
+        let line = "ro,nosuid,nodev,noexec,sync,wait,nodiratime,lazytime,default_permissions,rw,suid,dev,exec,async,wait=0,_netdev";
+        assert_eq!(parse(&["/", "/mnt", "-o", line]).mount_options(), Ok(MountOptions::default()));
+        assert!(parse(&["/", "/mnt", "-o", "rw,ro"]).mount_options().unwrap().read_only);
     }
 }

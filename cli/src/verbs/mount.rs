@@ -1,17 +1,22 @@
 //! `pando mount`: the files of a cluster in a local directory.
 
+use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};
-use std::os::unix::process::CommandExt as _;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use pando_fuse::{Mount, MountError, MountOptions};
+use pando_fuse::{Mount, MountEntry, MountError, MountOptions};
+use pando_rpc::log::{SYSLOG_PATH, switch_to_syslog};
+use rustix::fs::{StatVfs, StatVfsMountFlags};
 
 use crate::args::MountArgs;
 use crate::failure::Failure;
 use crate::interrupts::Interrupts;
 use crate::output;
 use crate::session::Session;
+use crate::verbs::umount;
 
 /// Set for the process that serves a mount in the background.
 const BACKGROUND: &str = "PANDO_MOUNT_IN_BACKGROUND";
@@ -20,35 +25,100 @@ const UNMOUNT_NOTICE_DELAY: std::time::Duration = std::time::Duration::from_secs
 
 pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
     let options = args.mount_options().map_err(Failure::Usage)?;
-    if args.background && std::env::var_os(BACKGROUND).is_none() {
-        return start_in_background();
+    if args.is_remount() {
+        return remount(&args.dir, &options);
     }
-    // With huge pages, the allocator holds much more memory than the budget of the mount.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
     let (mons, source) = args.mons_and_path();
     let mons = mons.unwrap_or_else(|| session.mons());
+    if args.if_not_mounted && is_mounted(&mons, &source, &args.dir, &options) {
+        return Ok(());
+    }
+    if args.background && std::env::var_os(BACKGROUND).is_none() {
+        return start_in_background(&args);
+    }
+    let log_file = args.log_file().map(|path| open_for_log(&path)).transpose()?;
+    // With huge pages, the allocator holds much more memory than the budget of the mount.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     let mut interrupts = Interrupts::watch()?;
     let mut mount = tokio::select! {
         mount = start(&mons, &source, &args.dir, &options) => mount?,
         interrupted = interrupts.next() => return Err(interrupted),
     };
-    let dir = output::shown(args.dir.as_os_str().as_encoded_bytes());
+    if let Some(file) = &log_file {
+        rustix::stdio::dup2_stderr(file).map_err(|error| Failure::local("the log file", &error.into()))?;
+    }
     if args.background {
-        // The process that waits for this line ends now, and with it the other ends of both pipes.
-        output::line("mounted")?;
-        let null =
-            std::fs::File::options().write(true).open("/dev/null").map_err(|e| Failure::local("/dev/null", &e))?;
-        for redirect in [rustix::stdio::dup2_stdout, rustix::stdio::dup2_stderr] {
-            redirect(&null).map_err(|error| Failure::local("/dev/null", &error.into()))?;
-        }
+        detach_from_caller(log_file.is_some())?;
     } else {
+        let dir = output::shown(args.dir.as_os_str().as_encoded_bytes());
         output::line(format!("{} is mounted on {dir}. Ctrl-C ends the mount.", source.display()))?;
+    }
+    if let Err(error) = notify_service_manager() {
+        tracing::warn!(%error, "cannot tell systemd that the file system is mounted");
     }
     let ended = tokio::select! {
         ended = mount.ended() => ended,
         _ = interrupts.next() => unmount(mount, &mut interrupts).await,
     };
+    if let (Err(error), true) = (&ended, args.background && log_file.is_none()) {
+        tracing::error!(dir = %args.dir.display(), %error, "the mount has ended with an error");
+    }
     ended.map_err(|error| Failure::local(&args.dir, &error))
+}
+
+/// Returns true if a working mount shows this source on `dir`, and is as writable as the options say.
+fn is_mounted(mons: &str, source: &Path, dir: &Path, options: &MountOptions) -> bool {
+    let Ok(Some(entry)) = MountEntry::at(dir) else { return false };
+    let has_source =
+        entry.source.strip_prefix(mons).and_then(|rest| rest.strip_prefix(':')).map(Path::new) == Some(source);
+    let is_read_only = |found: StatVfs| found.f_flag.contains(StatVfsMountFlags::RDONLY);
+    entry.is_pando() && has_source && rustix::fs::statvfs(dir).map(is_read_only) == Ok(options.read_only)
+}
+
+fn remount(dir: &Path, options: &MountOptions) -> Result<(), Failure> {
+    umount::check_is_pando(dir)?;
+    MountEntry::remount(dir, options).map_err(|error| match error.kind() {
+        std::io::ErrorKind::ResourceBusy => {
+            let dir = dir.display();
+            Failure::Local(format!("{dir} has files that are open for writing: end their programs (`fuser -vm {dir}`)"))
+        }
+        _ => Failure::local(dir, &error),
+    })?;
+    if options.read_only {
+        // As on a local disk, all changes are durable afterwards. A later fsync reports lost ones.
+        let _ = rustix::fs::statfs(dir);
+    }
+    Ok(())
+}
+
+fn open_for_log(path: &Path) -> Result<File, Failure> {
+    File::options().create(true).append(true).open(path).map_err(|error| Failure::local(path, &error))
+}
+
+/// Lets the process that has started this one end, and gives up what belongs to it: the terminal, the working directory,
+/// and the pipes of the output.
+fn detach_from_caller(has_log_file: bool) -> Result<(), Failure> {
+    // The call fails only for the leader of a process group, which this process is not.
+    let _ = rustix::process::setsid();
+    std::env::set_current_dir("/").map_err(|error| Failure::local("/", &error))?;
+    let null = open_for_log(Path::new("/dev/null"))?;
+    let failed = |error: rustix::io::Errno| Failure::local("/dev/null", &error.into());
+    if !has_log_file {
+        switch_to_syslog().map_err(|error| Failure::local(SYSLOG_PATH, &error))?;
+        rustix::stdio::dup2_stderr(&null).map_err(failed)?;
+    }
+    output::line("mounted")?;
+    rustix::stdio::dup2_stdout(&null).map_err(failed)
+}
+
+/// Tells systemd that the service has started, if the process is one (sd_notify(3)).
+fn notify_service_manager() -> std::io::Result<()> {
+    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let address = match path.as_encoded_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(&path)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(b"READY=1", &address).map(drop)
 }
 
 /// Ends a mount. Another signal ends the wait for programs and for the cluster.
@@ -74,7 +144,7 @@ pub async fn start(mons: &str, source: &Path, dir: &Path, options: &MountOptions
 }
 
 /// Starts this program again, and waits until that process has mounted the file system, or has failed.
-fn start_in_background() -> Result<(), Failure> {
+fn start_in_background(args: &MountArgs) -> Result<(), Failure> {
     let local = |error| Failure::local("pando", &error);
     let program = std::env::current_exe().map_err(local)?;
     let mut child = Command::new(program)
@@ -83,8 +153,6 @@ fn start_in_background() -> Result<(), Failure> {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        // Ctrl-C in the terminal must not reach the mount.
-        .process_group(0)
         .spawn()
         .map_err(local)?;
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
@@ -93,6 +161,11 @@ fn start_in_background() -> Result<(), Failure> {
         BufReader::new(stdout).read_line(&mut line).map_err(local)?;
     }
     if !line.is_empty() {
+        if args.log_file().is_none() && !Path::new(SYSLOG_PATH).exists() {
+            eprintln!(
+                "pando: this machine has no {SYSLOG_PATH}, so the log of the mount is lost: add `-o log_file=PATH`"
+            );
+        }
         return Ok(());
     }
     let status = child.wait().map_err(local)?;

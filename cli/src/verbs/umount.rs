@@ -1,8 +1,10 @@
 //! `pando umount`: ends a mount.
 
 use std::io;
+use std::path::Path;
 use std::process::Command;
 
+use pando_fuse::MountEntry;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
@@ -11,17 +13,47 @@ use crate::args::UmountArgs;
 use crate::failure::Failure;
 
 pub fn run(args: &UmountArgs) -> Result<(), Failure> {
-    // The kernel does not wait for a FUSE file system at an unmount, but passes the fsync of a directory on (R41).
-    let opened = (!args.force).then(|| rustix::fs::open(&args.dir, OFlags::DIRECTORY, Mode::empty()).ok()).flatten();
-    let synced = opened.map(rustix::fs::fsync);
-    detach(args)?;
-    if let Some(Err(Errno::IO | Errno::NOSPC)) = synced {
-        let dir = args.dir.display();
+    check_is_pando(&args.dir)?;
+    let dir = args.dir.display();
+    let synced = if args.force { Ok(()) } else { sync(&args.dir) };
+    // A loss is reported once. Data that wait for space are reported until they are stored (R61).
+    let waits_for_space = synced == Err(Errno::NOSPC) && sync(&args.dir) == Err(Errno::NOSPC);
+    if waits_for_space && !args.lazy {
         return Err(Failure::Local(format!(
-            "{dir} is unmounted, but some changes were not stored: check the newest files"
+            "{dir} stays mounted, because its newest files wait for space (ENOSPC): delete something, or add --lazy"
         )));
     }
-    Ok(())
+    detach(args)?;
+    let problem = match synced {
+        _ if waits_for_space => "its process keeps the newest files until the cluster has space (ENOSPC)",
+        Err(Errno::NOSPC) => "some changes were not stored for lack of space (ENOSPC): check the newest files",
+        Err(Errno::IO) => "some changes were not stored: check the newest files",
+        _ => return Ok(()),
+    };
+    Err(Failure::Local(format!("{dir} is unmounted, but {problem}")))
+}
+
+/// Refuses a directory that is not the mount point of a Pando file system.
+pub fn check_is_pando(dir: &Path) -> Result<(), Failure> {
+    let shown = dir.display();
+    match MountEntry::at(dir).map_err(|error| Failure::local(dir, &error))? {
+        Some(entry) if entry.is_pando() => Ok(()),
+        Some(other) => Err(Failure::Local(format!(
+            "{shown} is a file system of the type {}, not Pando: use mount(8) or umount(8)",
+            other.kind
+        ))),
+        None => Err(Failure::Local(format!("{shown} is not mounted"))),
+    }
+}
+
+/// Waits until all changes of a mount are durable. The kernel does not wait for a FUSE file system at an unmount, but
+/// passes the fsync of a directory on (R41).
+fn sync(dir: &Path) -> Result<(), Errno> {
+    match rustix::fs::open(dir, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()) {
+        Ok(opened) => rustix::fs::fsync(opened),
+        // The caller may not read the directory. A statfs waits too, but reports no loss.
+        Err(_) => rustix::fs::statfs(dir).map(drop),
+    }
 }
 
 fn detach(args: &UmountArgs) -> Result<(), Failure> {

@@ -6,6 +6,8 @@ mod histories;
 mod leases;
 mod locks;
 mod outages;
+mod pages;
+mod walks;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

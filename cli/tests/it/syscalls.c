@@ -1,0 +1,94 @@
+// System calls for the tests of mounts, which neither a shell nor safe Rust can make. Exit code 0 is success.
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <sys/time.h>
+#include <signal.h>
+#include <stdint.h>
+#include <unistd.h>
+
+#define CHECK(condition) \
+  if (!(condition)) { perror(#condition); exit(1); }
+
+// mapping FILE: writes through write-only descriptors agree with a shared mapping, as LMDB needs it.
+static void mapping(const char *path) {
+  char page[4096] = {0};
+  int writer = open(path, O_CREAT | O_WRONLY, 0644), appender = open(path, O_WRONLY | O_APPEND);
+  CHECK(write(writer, page, 2000) == 2000);
+  int mapped = open(path, O_RDWR);
+  volatile char *map = mmap(0, sizeof page, PROT_READ | PROT_WRITE, MAP_SHARED, mapped, 0);
+  CHECK(map != MAP_FAILED && map[0] == 0);
+  for (char value = 1; value <= 20; value++) {
+    CHECK(pwrite(writer, &value, 1, 0) == 1 && map[0] == value);
+  }
+  map[1] = 'M';
+  CHECK(pwrite(writer, "W", 1, 100) == 1 && fsync(writer) == 0);
+  map[2] = 'N';
+  CHECK(write(appender, "A", 1) == 1 && map[2000] == 'A');
+  CHECK(munmap((void *)map, sizeof page) == 0 && close(mapped) == 0);
+  CHECK(read(open(path, O_RDONLY), page, sizeof page) == 2001);
+  CHECK(page[0] == 20 && page[1] == 'M' && page[2] == 'N' && page[100] == 'W' && page[2000] == 'A');
+}
+
+// handle PATH MOUNT: opens PATH by its handle through another mount, and prints the path that the kernel finds.
+static void handle(const char *path, const char *mount) {
+  struct file_handle *found = malloc(sizeof *found + MAX_HANDLE_SZ);
+  found->handle_bytes = MAX_HANDLE_SZ;
+  int id;
+  CHECK(name_to_handle_at(AT_FDCWD, path, found, &id, 0) == 0);
+  int opened = open_by_handle_at(open(mount, O_RDONLY), found, O_RDONLY);
+  CHECK(opened >= 0);
+  char link[64], target[4096] = {0};
+  snprintf(link, sizeof link, "/proc/self/fd/%d", opened);
+  CHECK(readlink(link, target, sizeof target - 1) > 0);
+  puts(target);
+}
+
+// idmap DIR USER_NAMESPACE TARGET: mounts an idmapped copy of DIR on TARGET (mount_setattr(2)).
+static void idmap(const char *dir, const char *users, const char *target) {
+  enum { CLONE_TREE = 1, FROM_DESCRIPTOR = 4, ATTRIBUTE_IDMAP = 0x100000 };
+  uint64_t attributes[4] = {ATTRIBUTE_IDMAP, 0, 0, (uint64_t)open(users, O_RDONLY)};
+  long tree = syscall(SYS_open_tree, AT_FDCWD, dir, CLONE_TREE);
+  CHECK(syscall(SYS_mount_setattr, tree, "", AT_EMPTY_PATH, attributes, sizeof attributes) == 0);
+  CHECK(syscall(SYS_move_mount, tree, "", AT_FDCWD, target, FROM_DESCRIPTOR) == 0);
+}
+
+static void ignore(int signal) { (void)signal; }
+
+// signals FILE: synced writes succeed while a timer keeps sending signals.
+static void signals(const char *path) {
+  struct sigaction action = {.sa_handler = ignore, .sa_flags = SA_RESTART};
+  struct itimerval timer = {{0, 500}, {0, 500}};
+  CHECK(sigaction(SIGALRM, &action, 0) == 0 && setitimer(ITIMER_REAL, &timer, 0) == 0);
+  int file = open(path, O_CREAT | O_WRONLY, 0644);
+  for (int round = 0; round < 100; round++) {
+    CHECK(write(file, "x", 1) == 1 && fsync(file) == 0);
+  }
+}
+
+// unlocks FILE SAME_FILE: a lock of an open file description is gone when its close has returned.
+static void unlocks(const char *path, const char *same) {
+  for (int round = 0; round < 10; round++) {
+    int holder = open(path, O_CREAT | O_RDWR, 0644), other = open(same, O_RDWR);
+    struct flock whole = {.l_type = F_WRLCK};
+    CHECK(fcntl(holder, F_OFD_SETLK, &whole) == 0 && close(holder) == 0);
+    CHECK(fcntl(other, F_OFD_GETLK, &whole) == 0 && whole.l_type == F_UNLCK);
+    close(other);
+  }
+}
+
+int main(int count, char **words) {
+  if (count == 3 && !strcmp(words[1], "mapping")) mapping(words[2]);
+  else if (count == 4 && !strcmp(words[1], "handle")) handle(words[2], words[3]);
+  else if (count == 5 && !strcmp(words[1], "idmap")) idmap(words[2], words[3], words[4]);
+  else if (count == 3 && !strcmp(words[1], "signals")) signals(words[2]);
+  else if (count == 4 && !strcmp(words[1], "unlocks")) unlocks(words[2], words[3]);
+  else if (count == 3 && !strcmp(words[1], "setuid")) return fchmod(atoi(words[2]), 04755) != 0;
+  else return 2;
+  return 0;
+}

@@ -1,0 +1,99 @@
+//! Mounts of this machine, as `/proc/self/mountinfo` lists them (proc_pid_mountinfo(5)).
+
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::path::Path;
+
+use rustix::fs::{Mode, OFlags};
+use rustix::mount::{MountFlags, mount_remount};
+
+use crate::options::MountOptions;
+
+/// The part of the type `fuse.pando` after the dot.
+pub(crate) const SUBTYPE: &str = "pando";
+
+/// A mounted file system.
+#[derive(Debug, PartialEq, Eq)]
+pub struct MountEntry {
+    /// The type of the file system, such as `fuse.pando`.
+    pub kind: String,
+    /// The source. That of a Pando mount is `MONS:PATH`.
+    pub source: String,
+}
+
+impl MountEntry {
+    /// Returns the file system whose mount point is `dir`. The call sends it no request, so it also works if the program
+    /// of a FUSE mount hangs or has ended.
+    ///
+    /// # Errors
+    /// `dir` does not exist, or `/proc` is not mounted.
+    pub fn at(dir: &Path) -> io::Result<Option<Self>> {
+        let opened = rustix::fs::open(dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        let path = std::fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()))?;
+        let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd()))?;
+        let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:")).unwrap_or_default().trim();
+        let table = std::fs::read("/proc/self/mountinfo")?;
+        Ok(String::from_utf8_lossy(&table).lines().find_map(|line| Self::parse(line, id, &path.to_string_lossy())))
+    }
+
+    /// Reads a line of the table, if it has this id and this mount point.
+    fn parse(line: &str, id: &str, mount_point: &str) -> Option<Self> {
+        let (mount, file_system) = line.split_once(" - ")?;
+        let mut fields = mount.split(' ');
+        if fields.next()? != id || unescape(fields.nth(3)?) != mount_point {
+            return None;
+        }
+        let mut fields = file_system.split(' ');
+        Some(Self { kind: unescape(fields.next()?), source: unescape(fields.next()?) })
+    }
+
+    /// Returns true if Pando serves the mount. Mounts of 2d855d9 have no subtype.
+    pub fn is_pando(&self) -> bool {
+        self.kind.strip_prefix("fuse.") == Some(SUBTYPE) || self.kind == "fuse" && self.source.contains(":/")
+    }
+
+    /// Changes the options that the kernel enforces for the mount on `dir`: `ro`, `nosuid`, `nodev` and `noexec`.
+    ///
+    /// # Errors
+    /// The caller is not root, or files are open for writing on a mount that is to be read-only.
+    pub fn remount(dir: &Path, options: &MountOptions) -> io::Result<()> {
+        let mut flags = MountFlags::empty();
+        flags.set(MountFlags::RDONLY, options.read_only);
+        flags.set(MountFlags::NOSUID, options.no_suid);
+        flags.set(MountFlags::NODEV, options.no_dev);
+        flags.set(MountFlags::NOEXEC, options.no_exec);
+        Ok(mount_remount(dir, flags, "")?)
+    }
+}
+
+/// Replaces the escapes of the table. The backslash comes last, so that it starts no further escape.
+fn unescape(field: &str) -> String {
+    field
+        .replace(r"\040", " ")
+        .replace(r"\011", "\t")
+        .replace(r"\012", "\n")
+        .replace(r"\043", "#")
+        .replace(r"\134", "\\")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_counts_only_with_its_id_and_its_mount_point() {
+        let line = r"36 35 0:44 / /mnt/a\040b rw,nosuid shared:1 - fuse.pando 10.0.0.1:7100:/x\134040 rw,user_id=0";
+        let entry = MountEntry::parse(line, "36", "/mnt/a b").unwrap();
+        assert!(entry.is_pando());
+        assert_eq!(entry.source, r"10.0.0.1:7100:/x\040");
+        assert_eq!(MountEntry::parse(line, "35", "/mnt/a b"), None);
+        assert_eq!(MountEntry::parse(line, "36", "/mnt/a b/below"), None);
+    }
+
+    #[test]
+    fn other_file_systems_are_not_taken_for_pando() {
+        let is_pando = |kind: &str, source: &str| MountEntry { kind: kind.into(), source: source.into() }.is_pando();
+        assert!(is_pando("fuse", "127.0.0.1:7100:/"));
+        assert!(!is_pando("fuse.sshfs", "host:/") && !is_pando("fuse", "/dev/fuse") && !is_pando("tmpfs", "a:/"));
+    }
+}

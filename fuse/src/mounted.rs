@@ -1,0 +1,89 @@
+//! State of a mount, which all its requests share.
+
+use std::collections::HashMap;
+use std::hash::RandomState;
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use fuser::{FileAttr, RequestId};
+use lru::LruCache;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use crate::caller::Processes;
+use crate::connection::Connection;
+use crate::files::{Handles, MountedFile};
+use crate::kernel_cache::KernelCache;
+use crate::listing::MountedDirectory;
+use crate::lock;
+use crate::lock_table::LockTable;
+use crate::options::MountOptions;
+
+/// Number of inodes whose attributes the mount keeps for the time after their removal.
+const MAX_LAST_ATTRIBUTES: NonZeroUsize = NonZeroUsize::new(8192).unwrap();
+/// Number of symlinks whose targets the mount keeps for the time after their removal.
+const MAX_LINK_TARGETS: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
+/// Number of inodes whose owner the mount remembers for callers that it cannot see.
+const MAX_SHOWN_OWNERS: NonZeroUsize = NonZeroUsize::new(32 * 1024).unwrap();
+/// Number of threads whose last ESTALE the mount remembers.
+const MAX_RETRYING_THREADS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
+
+/// See the [module](self).
+pub struct Mounted {
+    pub options: MountOptions,
+    pub connection: Connection,
+    pub kernel: Arc<KernelCache>,
+    pub files: Handles<MountedFile>,
+    pub directories: Handles<MountedDirectory>,
+    pub locks: LockTable,
+    pub processes: Processes,
+    /// The hash function for positions in directories.
+    pub hasher: RandomState,
+    /// The last attributes of inodes other than files. The kernel may use them after their removal, for example as a
+    /// working directory.
+    pub last_attributes: Mutex<LruCache<u64, FileAttr>>,
+    /// The targets of the symlinks that were looked up last. A walk may reach a symlink just before its replacement.
+    pub link_targets: Mutex<LruCache<u64, Bytes>>,
+    /// The owners of inodes in the last answers to callers that the mount cannot see (R62).
+    pub shown_owners: Mutex<LruCache<u64, u32>>,
+    /// The time at which each thread last got ESTALE. The kernel then repeats the system call, but only once.
+    pub retrying: Mutex<LruCache<u32, Instant>>,
+    /// The requests that wait, each with whether its process has got a signal.
+    pub waiting: Mutex<HashMap<RequestId, watch::Sender<bool>>>,
+    /// The longest time that a request may wait.
+    pub deadline: Duration,
+    /// The runtime on which requests wait.
+    pub runtime: Handle,
+}
+
+impl Mounted {
+    /// Creates the state of a mount whose requests wait on the present runtime.
+    pub fn new(options: MountOptions, connection: Connection, kernel: Arc<KernelCache>, deadline: Duration) -> Self {
+        Self {
+            options,
+            connection,
+            kernel,
+            files: Handles::default(),
+            directories: Handles::default(),
+            locks: LockTable::default(),
+            processes: Processes::new(),
+            hasher: RandomState::new(),
+            last_attributes: Mutex::new(LruCache::new(MAX_LAST_ATTRIBUTES)),
+            link_targets: Mutex::new(LruCache::new(MAX_LINK_TARGETS)),
+            shown_owners: Mutex::new(LruCache::new(MAX_SHOWN_OWNERS)),
+            retrying: Mutex::new(LruCache::new(MAX_RETRYING_THREADS)),
+            waiting: Mutex::default(),
+            deadline,
+            runtime: Handle::current(),
+        }
+    }
+
+    /// Notes that the process of a request has got a signal.
+    pub fn interrupt(&self, id: RequestId) {
+        if let Some(signal) = lock(&self.waiting).get(&id) {
+            signal.send_replace(true);
+        }
+    }
+}

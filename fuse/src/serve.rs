@@ -1,0 +1,105 @@
+//! The run of one request: its thread, its log, and its end by a deadline or a signal.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use fuser::{Errno, INodeNo, Request};
+use pando_client::OuterCache as _;
+use pando_rpc::awaited::label_of;
+use tokio::sync::watch;
+use tracing::Instrument as _;
+
+use crate::call::Call;
+use crate::locks::LOCK_OF_ANOTHER_OWNER;
+use crate::mounted::Mounted;
+use crate::{Result, lock};
+
+/// A request that takes longer is logged.
+const SLOW_TIME: Duration = Duration::from_secs(1);
+
+/// The object of a request.
+#[derive(Clone, Copy)]
+pub struct Target<'t> {
+    /// The name of the request, for the log.
+    pub operation: &'static str,
+    pub ino: INodeNo,
+    /// The directories whose locks the kernel may hold during the request.
+    pub locked: &'t [INodeNo],
+}
+
+/// Runs a request.
+///
+/// The work begins on the thread that has read the request, because a hop to another thread costs more than an answer
+/// from the cache. Work that has to wait continues on the runtime.
+pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
+    mount: &Arc<Mounted>,
+    request: &Request,
+    Target { operation, ino, locked }: Target<'_>,
+    work: impl FnOnce(Call) -> F,
+    reply: impl FnOnce(Result<T>) + Send + 'static,
+) {
+    let id = request.request_id();
+    let pid = request.pid();
+    let ino = mount.kernel.to_cluster(ino);
+    let span = tracing::debug_span!("request", operation, id = id.0, ino, pid);
+    let _runtime = mount.runtime.enter();
+    let mut work = Box::pin(work(Call::new(Arc::clone(mount), request, ino)).instrument(span));
+    if let Poll::Ready(outcome) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        return reply(outcome);
+    }
+
+    let locked: Vec<u64> = locked.iter().map(|dir| mount.kernel.to_cluster(*dir)).collect();
+    for dir in &locked {
+        mount.kernel.set_busy(*dir, true);
+    }
+    let (signal, signalled) = watch::channel(false);
+    lock(&mount.waiting).insert(id, signal);
+    let mount = Arc::clone(mount);
+    tokio::spawn(async move {
+        let finished = tokio::select! {
+            biased;
+            outcome = log_if_slow(work, operation, ino, pid) => Ok(outcome),
+            () = mount.processes.killed(pid, signalled) => Err(Errno::EINTR),
+            () = tokio::time::sleep(mount.deadline) => Err(Errno::EIO),
+        };
+        if finished.is_err() {
+            // The work may have had an effect that the kernel does not learn from the reply.
+            Arc::clone(&mount.kernel).invalidate(locked.clone(), vec![ino]).await;
+        }
+        lock(&mount.waiting).remove(&id);
+        let outcome = finished.flatten();
+        if matches!(outcome, Err(Errno::ESTALE)) {
+            lock(&mount.retrying).put(pid, Instant::now());
+        }
+        reply(outcome);
+        for dir in locked {
+            mount.kernel.set_busy(dir, false);
+        }
+    });
+}
+
+/// Runs the work of a request. If it is slow, the log says what it waits for, and later how long it took.
+async fn log_if_slow<F: Future>(mut work: Pin<Box<F>>, operation: &str, ino: u64, pid: u32) -> F::Output {
+    let began = Instant::now();
+    let mut awaited = None;
+    let polling = poll_fn(|context| {
+        let (poll, label) = label_of(|| work.as_mut().poll(context));
+        awaited = label;
+        poll
+    });
+    if let Ok(outcome) = tokio::time::timeout(SLOW_TIME, polling).await {
+        return outcome;
+    }
+    // A program asks for the wait for a lock.
+    if awaited == Some(LOCK_OF_ANOTHER_OWNER) {
+        return work.await;
+    }
+    let waits_for = awaited.unwrap_or("the cluster");
+    tracing::warn!(operation, ino, pid, waits_for, "a call takes more than a second: see `pando status`");
+    let outcome = work.await;
+    tracing::warn!(operation, ino, pid, waited_for = waits_for, time = ?began.elapsed(), "a slow call has ended");
+    outcome
+}
