@@ -5,7 +5,7 @@
 //! | `schedule`, `faults` | choose the faults from the seed, and cause them |
 //! | `cluster`, `programs`, `disk`, `sandbox` | start the processes, on their own disks and in their own network |
 //! | `clients`, `pace`, `messages` | make the calls in a process of their own, and report each one |
-//! | `history` | decides whether the bytes of a read are right |
+//! | `history`, `journal` | decide whether the bytes of a read are right |
 //! | `monitor`, `status` | decide whether a wait, an error and an answer of `pando status` are right |
 
 pub mod clients;
@@ -13,6 +13,7 @@ mod cluster;
 mod disk;
 mod faults;
 mod history;
+mod journal;
 mod messages;
 mod monitor;
 mod pace;

@@ -6,6 +6,7 @@
 
 pub(super) mod files;
 mod ledger;
+mod sharing;
 mod steps;
 mod worker;
 

@@ -211,7 +211,7 @@ pub fn distribute_directories() -> anyhow::Result<()> {
             tree.make_dir(&path).await?;
             tree.move_to(tree.split(&path).await?, Rank(rank)).await?;
         }
-        for dir in files::directories() {
+        for dir in files::directories().into_iter().chain((0..RANKS).map(files::journal_dir)) {
             tree.make_dir(&format!("{ROOT}/{dir}")).await?;
         }
         tree.close().await;

@@ -1,31 +1,39 @@
 //! Start and end of each kind of fault.
 
 use std::fs::File;
-use std::sync::mpsc::{self, TryRecvError};
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
+use std::time::Duration;
 
 use rustix::process::Signal;
 
+use super::clients::files::{self, RANKS, ROOT};
 use super::cluster::{Cluster, Daemon};
+use super::journal::KILLED_RECORD;
 use super::messages::client_group;
+use super::sandbox::child_command;
 use super::schedule::Fault;
 use crate::leftovers::Frozen;
 
 /// Busy threads for each processor.
 const BUSY_THREADS_PER_CPU: usize = 3;
+/// Time for which a program appends before it is killed.
+const APPENDER_LIFETIME: Duration = Duration::from_millis(60);
 
 /// Fault that lasts. Dropping it thaws its disk, and ends its threads.
 pub struct ActiveFault {
     fault: Fault,
     frozen: Option<Frozen>,
     filler: Option<File>,
-    /// Each busy thread runs until its sender is dropped.
-    busy_threads: Vec<mpsc::Sender<()>>,
+    /// Each thread runs until its sender is dropped.
+    threads: Vec<mpsc::Sender<()>>,
 }
 
 impl ActiveFault {
     /// Causes a fault.
     pub fn begin(fault: Fault, cluster: &mut Cluster) -> anyhow::Result<Self> {
-        let mut active = Self { fault, frozen: None, filler: None, busy_threads: Vec::new() };
+        let mut active = Self { fault, frozen: None, filler: None, threads: Vec::new() };
         match &active.fault {
             Fault::Kill(daemons) => cluster.kill_daemons(daemons),
             Fault::Pause(daemons) => cluster.signal_daemons(daemons, Signal::STOP),
@@ -35,7 +43,11 @@ impl ActiveFault {
             Fault::CutOff(client) => cluster.sandbox.cut_off(client_group(*client))?,
             Fault::BusyCpu => {
                 let count = BUSY_THREADS_PER_CPU * std::thread::available_parallelism()?.get();
-                active.busy_threads = (0..count).map(|_| start_busy_thread()).collect();
+                active.threads = (0..count).map(|_| start_busy_thread()).collect();
+            }
+            Fault::KillAppenders(client) => {
+                let root = cluster.mount_points()[*client].join(ROOT.trim_start_matches('/'));
+                active.threads = (0..RANKS).map(|rank| start_killer(root.join(files::journal(rank)))).collect();
             }
         }
         Ok(active)
@@ -55,7 +67,8 @@ impl ActiveFault {
             Fault::Pause(daemons) => cluster.signal_daemons(daemons, Signal::CONT),
             Fault::PauseMount(client) => cluster.signal_mount(*client, Signal::CONT),
             Fault::CutOff(_) => cluster.sandbox.reconnect()?,
-            Fault::Kill(_) | Fault::DiskHang(_) | Fault::DiskFull { .. } | Fault::BusyCpu => {}
+            Fault::Kill(_) | Fault::DiskHang(_) | Fault::DiskFull { .. } | Fault::BusyCpu | Fault::KillAppenders(_) => {
+            }
         }
         Ok(())
     }
@@ -64,5 +77,23 @@ impl ActiveFault {
 fn start_busy_thread() -> mpsc::Sender<()> {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || while receiver.try_recv() == Err(TryRecvError::Empty) {});
+    sender
+}
+
+/// Starts a thread that starts and kills programs which append to a journal.
+fn start_killer(journal: PathBuf) -> mpsc::Sender<()> {
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut command = child_command("sh", None);
+        command.args(["-c", r#"while printf %s "$0"; do :; done >>"$1""#, KILLED_RECORD]).arg(journal);
+        while let Ok(mut appender) = command.stderr(Stdio::null()).spawn() {
+            let goes_on = receiver.recv_timeout(APPENDER_LIFETIME) == Err(RecvTimeoutError::Timeout);
+            // Both calls fail only if the program has ended by itself.
+            let _ = appender.kill().and_then(|()| appender.wait());
+            if !goes_on {
+                break;
+            }
+        }
+    });
     sender
 }

@@ -39,6 +39,8 @@ pub enum FaultKind {
     CutOff,
     /// Other threads keep all processors busy.
     BusyCpu,
+    /// Programs that append to a shared file on a mount are killed, one after the other.
+    KillAppenders,
 }
 
 /// Fault with its victims.
@@ -51,6 +53,7 @@ pub enum Fault {
     DiskFull { osd: Daemon, left_bytes: u64 },
     CutOff(usize),
     BusyCpu,
+    KillAppenders(usize),
 }
 
 impl Fault {
@@ -61,7 +64,7 @@ impl Fault {
             Self::PauseMount(client) => Some(Impact::Paused(*client)),
             Self::CutOff(client) => Some(Impact::CutOff(*client)),
             Self::DiskFull { .. } => Some(Impact::NoSpace),
-            Self::Kill(_) | Self::Pause(_) | Self::DiskHang(_) | Self::BusyCpu => None,
+            Self::Kill(_) | Self::Pause(_) | Self::DiskHang(_) | Self::BusyCpu | Self::KillAppenders(_) => None,
         }
     }
 }
@@ -77,6 +80,7 @@ impl fmt::Display for Fault {
             Self::DiskFull { osd, left_bytes } => write!(f, "disk-full {osd}, {} MiB left", left_bytes >> 20),
             Self::CutOff(client) => write!(f, "cut-off {}", client_name(*client)),
             Self::BusyCpu => f.write_str("busy-cpu"),
+            Self::KillAppenders(client) => write!(f, "kill-appenders {}", client_name(*client)),
         }
     }
 }
@@ -140,6 +144,7 @@ impl Schedule {
             (FaultKind::CutOff, choice @ 0..4) => Fault::CutOff(choice as usize % MOUNTS),
             (FaultKind::CutOff, choice) => Fault::CutOff(choice as usize % CLIENTS),
             (FaultKind::BusyCpu, _) => Fault::BusyCpu,
+            (FaultKind::KillAppenders, _) => Fault::KillAppenders(self.random.below(MOUNTS as u64) as usize),
         }
     }
 }

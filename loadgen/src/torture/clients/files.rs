@@ -34,7 +34,17 @@ pub fn shared_dir(rank: u32) -> String {
     format!("{}/shared", subtree(rank))
 }
 
-/// Returns all directories that contain files.
+/// Returns the file to which all clients append.
+pub fn journal(rank: u32) -> String {
+    format!("{}/journal", journal_dir(rank))
+}
+
+/// Returns the directory of a journal. Its name is not in the ledger.
+pub fn journal_dir(rank: u32) -> String {
+    format!("{}/appends", subtree(rank))
+}
+
+/// Returns all directories whose files are in the ledger.
 pub fn directories() -> Vec<String> {
     let mut directories = Vec::new();
     for rank in 0..RANKS {

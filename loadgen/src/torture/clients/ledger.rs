@@ -1,8 +1,9 @@
-//! Histories of all paths, shared by all workers.
+//! Histories of all paths, records of the journals, and the newest jobs, shared by all workers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use crate::target::Body;
 use crate::torture::history::{Effect, History, Tick, View};
 
 /// Change that was recorded before its call.
@@ -13,13 +14,49 @@ pub struct RecordedChange {
     pub written_bytes: u64,
 }
 
-/// Histories by path. No call of the file system, and no comparison of bytes, runs under the lock.
+/// The records of a journal.
+#[derive(Clone, Default)]
+pub struct JournalRecords {
+    /// The number of records whose append has begun.
+    pub begun: u64,
+    /// The numbers of the synced records.
+    pub synced: BTreeSet<u64>,
+    /// The end of the last read of a follower.
+    pub followed_to: u64,
+}
+
+/// Files that a client has written without a sync, before it created a marker (R41).
+#[derive(Clone, Default)]
+pub struct MarkedJob {
+    /// The number rises when a job begins, and when its marker is due.
+    pub step: u64,
+    /// The contents of the outputs, once they are all closed.
+    pub outputs: Vec<Body>,
+    /// A reader has seen the marker, and an output that was not complete.
+    pub incomplete: Option<String>,
+}
+
+/// No call of the file system, and no comparison of bytes, runs under the locks.
 #[derive(Default)]
-pub struct Ledger(Mutex<BTreeMap<String, History>>);
+pub struct Ledger {
+    histories: Mutex<BTreeMap<String, History>>,
+    journals: Mutex<BTreeMap<u32, JournalRecords>>,
+    jobs: Mutex<BTreeMap<usize, MarkedJob>>,
+}
 
 impl Ledger {
     fn histories(&self) -> MutexGuard<'_, BTreeMap<String, History>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.histories.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Uses the records of the journal in a rank's subtree.
+    pub fn journal<T>(&self, rank: u32, update: impl FnOnce(&mut JournalRecords) -> T) -> T {
+        update(self.journals.lock().unwrap_or_else(PoisonError::into_inner).entry(rank).or_default())
+    }
+
+    /// Uses the newest job of a client.
+    pub fn job<T>(&self, client: usize, update: impl FnOnce(&mut MarkedJob) -> T) -> T {
+        update(self.jobs.lock().unwrap_or_else(PoisonError::into_inner).entry(client).or_default())
     }
 
     fn update<T>(&self, path: &str, update: impl FnOnce(&mut History) -> T) -> T {

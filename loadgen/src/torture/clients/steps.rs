@@ -1,6 +1,7 @@
 //! Steps of the load: short sequences of calls, as programs make them.
 
 use super::files::{self, MAX_FILE_BYTES, RANKS, SHARED_FILE_BYTES, choose_size};
+use super::sharing;
 use super::worker::Worker;
 use crate::random::Random;
 use crate::target::{Body, Outcome, Session};
@@ -27,12 +28,14 @@ const TURN_WRITE_BYTES: u64 = 1000;
 /// Makes one random change.
 pub async fn change<S: Session>(worker: &mut Worker<'_, S>, random: &mut Random) -> Outcome<()> {
     let dir = choose_own_dir(worker, random);
-    match random.below(16) {
+    match random.below(22) {
         0..3 => replace(worker, random, &dir).await,
         3..5 => rename(worker, random, &dir).await,
         5 => delete(worker, random, &dir).await,
         6..9 => append_records(worker, random, &dir).await,
         9..12 => overwrite(worker, random, &format!("{dir}/table"), MAX_FILE_BYTES).await,
+        12..16 => sharing::append_to_journal(worker, random).await,
+        16..18 => sharing::run_job(worker, random).await,
         _ => {
             let index = random.below(SHARED_FILE_BYTES.len() as u64) as usize;
             let path = format!("{}/table-{index}", files::shared_dir(choose_rank(random)));
@@ -96,6 +99,11 @@ pub async fn take_turn<S: Session>(worker: &mut Worker<'_, S>, random: &mut Rand
 
 /// Reads and checks a random file, which another client may be changing.
 pub async fn read<S: Session>(worker: &mut Worker<'_, S>, random: &mut Random) -> Outcome<()> {
+    match random.below(6) {
+        0 => return sharing::follow_journal(worker, random).await,
+        1 => return sharing::read_job(worker, random).await,
+        _ => {}
+    }
     let mut paths = worker.ledger().paths();
     // Most names belong to bursts, and change least often.
     if random.below(4) != 0 {
@@ -115,7 +123,7 @@ pub async fn verify_all<S: Session>(worker: &mut Worker<'_, S>) -> Outcome<()> {
     for path in worker.ledger().paths() {
         worker.verify(&path).await?;
     }
-    Ok(())
+    sharing::verify_journals(worker).await
 }
 
 fn choose_rank(random: &mut Random) -> u32 {

@@ -77,10 +77,11 @@ impl<'a, S: Session> Worker<'a, S> {
         self.unsynced.push(change);
     }
 
-    /// Opens an existing file or directory.
+    /// Opens a file or a directory, without an entry in the ledger.
     pub async fn open(&mut self, path: &str, flags: u16) -> Outcome<OpenFile<S>> {
-        let call = self.session.open(path, OpenFlags(flags), FILE_MODE);
-        let handle = watch(self.id, (Operation::Open, path), &[], call).await?;
+        let operation = if flags & OpenFlags::CREATE == 0 { Operation::Open } else { Operation::Create };
+        let handle =
+            watch(self.id, (operation, path), &[], self.session.open(path, OpenFlags(flags), FILE_MODE)).await?;
         Ok(OpenFile { handle, path: path.to_owned() })
     }
 
@@ -119,6 +120,24 @@ impl<'a, S: Session> Worker<'a, S> {
             outcome?;
         }
         Ok(())
+    }
+
+    /// Appends bytes that the ledger does not know. With a time limit, the call is dropped when that has passed.
+    pub async fn append_bytes(&mut self, file: &mut OpenFile<S>, bytes: &[u8], limit: Option<Duration>) -> Outcome<()> {
+        let appending = write_all(&mut self.session, Operation::Append, &mut file.handle, 0, bytes);
+        let call = async {
+            match limit {
+                Some(limit) => tokio::time::timeout(limit, appending).await.unwrap_or(Ok(())),
+                None => appending.await,
+            }
+        };
+        watch(self.id, (Operation::Append, &file.path), &[], call).await
+    }
+
+    /// Reads a piece of an open file.
+    pub async fn read_at(&mut self, file: &mut OpenFile<S>, offset: u64) -> Outcome<Vec<u8>> {
+        let call = self.session.read_at(&mut file.handle, offset, CALL_BYTES);
+        watch(self.id, (Operation::Read, &file.path), &[], call).await.map(<[u8]>::to_vec)
     }
 
     pub async fn truncate(&mut self, file: &mut OpenFile<S>, size: u64) -> Outcome<()> {
@@ -195,7 +214,8 @@ impl<'a, S: Session> Worker<'a, S> {
         Ok(())
     }
 
-    async fn read_whole(&mut self, path: &str) -> Outcome<Vec<u8>> {
+    /// Reads a whole file. The caller judges ENOENT and ESTALE.
+    pub async fn read_whole(&mut self, path: &str) -> Outcome<Vec<u8>> {
         let call = self.session.open(path, OpenFlags(OpenFlags::READ), 0);
         let mut handle = watch(self.id, (Operation::Open, path), &[Errno::ENOENT, Errno::ESTALE], call).await?;
         let mut bytes = Vec::new();
@@ -228,7 +248,7 @@ impl<'a, S: Session> Worker<'a, S> {
         Ok(())
     }
 
-    fn report_violation(&self, path: &str, start: Instant, violation: &Violation) {
+    pub fn report_violation(&self, path: &str, start: Instant, violation: &Violation) {
         let violation = violation.to_string();
         report(&Event::WrongResult { worker: self.id, path: path.to_owned(), took: start.elapsed(), violation });
     }
