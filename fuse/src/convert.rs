@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use fuser::{Errno, FileAttr, FileType, INodeNo, LockOwner, OpenFlags, TimeOrNow};
+use fuser::{Errno, FileAttr, FileType, Generation, INodeNo, LockOwner, OpenFlags, TimeOrNow};
 use pando_client::{Error, FileKind, FileLock, LockKind, Metadata, Reason, SetTime};
 use rustix::fs::OFlags;
 
@@ -14,6 +14,9 @@ const PREFERRED_IO_BYTES: u32 = 64 << 10;
 const BLOCK_BYTES: u64 = 512;
 /// The kinds of locks by their numbers in fcntl(2): F_RDLCK, F_WRLCK, F_UNLCK.
 const LOCK_KINDS: [LockKind; 3] = [LockKind::Read, LockKind::Write, LockKind::Unspecified];
+
+/// Pando never uses an inode number again.
+pub const GENERATION: Generation = Generation(0);
 
 /// Attributes in the answer that a name does not exist.
 pub const ABSENT: FileAttr = FileAttr {

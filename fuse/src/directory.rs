@@ -1,17 +1,90 @@
 //! Requests about open directories.
 
-use fuser::{Errno, FileHandle, FopenFlags};
-use pando_client::Caller;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
+
+use fuser::{Errno, FileAttr, FileHandle, FileType, FopenFlags, ReplyDirectory, ReplyDirectoryPlus};
+use pando_client::{Cache, Caller, Covered};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::Result;
 use crate::call::Call;
-use crate::convert::errno;
+use crate::convert::{ABSENT, GENERATION, errno};
 use crate::data::Opened;
-use crate::listing::Listing;
+use crate::listing::{ListedEntry, Listing};
+use crate::names::Entry;
 
 /// Largest number of entries of a directory whose listing the kernel may keep.
 const MAX_CACHED_ENTRIES: u64 = 4096;
+
+/// A listing that is ready for a reply.
+pub struct Listed {
+    call: Call,
+    cache: Cache,
+    listing: OwnedMutexGuard<Listing>,
+    offset: u64,
+}
+
+impl Listed {
+    fn entries(&self) -> impl Iterator<Item = ListedEntry<'_>> {
+        self.listing.entries_after(&self.call.mount.kernel, self.call.ino, self.offset)
+    }
+
+    pub fn reply(&self, mut reply: ReplyDirectory) {
+        for ListedEntry { ino, position, kind, name } in self.entries() {
+            if reply.add(self.call.mount.kernel.to_kernel(ino), position, kind, OsStr::from_bytes(name)) {
+                break;
+            }
+        }
+        reply.ok();
+    }
+
+    /// Replies with the entries, and with the answers to lookups of those that the cache has.
+    pub fn reply_with_attributes(&self, mut reply: ReplyDirectoryPlus) {
+        for listed in self.entries() {
+            let ino = self.call.mount.kernel.to_kernel(listed.ino);
+            // fuser cannot leave the attributes out. The kernel lists an entry with an impossible size, and ignores the rest.
+            let unknown = || Entry {
+                attributes: FileAttr { ino, kind: listed.kind, size: u64::MAX, ..ABSENT },
+                attribute_timeout: Duration::ZERO,
+                name_timeout: Duration::ZERO,
+            };
+            let Entry { attributes, attribute_timeout, name_timeout } = self.look_up(&listed).unwrap_or_else(unknown);
+            let name = OsStr::from_bytes(listed.name);
+            if reply.add_with_ttls(
+                ino,
+                listed.position,
+                name,
+                &attribute_timeout,
+                &name_timeout,
+                &attributes,
+                GENERATION,
+            ) {
+                break;
+            }
+        }
+        reply.ok();
+    }
+
+    /// Returns the answer to a lookup of a file, if the kernel may keep it.
+    fn look_up(&self, listed: &ListedEntry<'_>) -> Option<Entry> {
+        let Self { call, cache, .. } = self;
+        let kernel = &call.mount.kernel;
+        // The pages of an open file may need work before the kernel gets a new size (R44).
+        if listed.kind != FileType::RegularFile || kernel.pages(|pages| pages.is_open(listed.ino)) {
+            return None;
+        }
+        let found = cache.inode(call.ino, Caller::default()).find_listed(listed.name, listed.ino)?;
+        let name = Covered { value: Some(listed.ino), coverage: found.coverage };
+        let name_timeout = kernel.keep_name(cache, call.ino, listed.name, name);
+        if name_timeout.is_zero() {
+            return None;
+        }
+        let (attributes, attribute_timeout) = call.attributes(cache, &found);
+        Some(Entry { attributes, attribute_timeout, name_timeout })
+    }
+}
 
 impl Call {
     pub async fn opendir(self) -> Result<Opened> {
@@ -20,11 +93,13 @@ impl Call {
         let parent = found.as_ref().map_or(0, |found| found.value.as_proto().parent);
         let small = found.filter(|found| found.coverage.is_some() && found.value.entries() <= MAX_CACHED_ENTRIES);
         let mut flags = FopenFlags::empty();
-        flags.set(FopenFlags::FOPEN_CACHE_DIR, small.is_some());
-        flags.set(
-            FopenFlags::FOPEN_KEEP_CACHE,
-            small.as_ref().is_some_and(|it| self.mount.kernel.open_pages(&cache, it)),
-        );
+        if let Some(found) = &small {
+            let kernel = &self.mount.kernel;
+            flags |= FopenFlags::FOPEN_CACHE_DIR;
+            // R43: a new listing renews the names, which saves a request for each file that the program uses next.
+            flags
+                .set(FopenFlags::FOPEN_KEEP_CACHE, kernel.open_pages(&cache, found) && !kernel.needs_listing(self.ino));
+        }
         let listing = Listing::new(small.is_some(), parent, 0);
         Ok(Opened { handle: self.mount.directories.add(Mutex::new(listing)), flags })
     }
@@ -37,7 +112,7 @@ impl Call {
     }
 
     /// Lists a directory until the entries after the position `offset` begin to be known.
-    pub async fn readdir(self, handle: FileHandle, offset: u64) -> Result<OwnedMutexGuard<Listing>> {
+    pub async fn readdir(self, handle: FileHandle, offset: u64) -> Result<Listed> {
         let mut listing = self.mount.directories.get(handle).ok_or(Errno::EBADF)?.lock_owned().await;
         let cache = self.mount.connection.cache().await;
         let is_cached = listing.is_cached;
@@ -62,6 +137,6 @@ impl Call {
             self.mount.kernel.pages(|pages| pages.bypass(self.ino));
             self.mount.kernel.invalidate_attributes(self.ino);
         }
-        Ok(listing)
+        Ok(Listed { call: self, cache, listing, offset })
     }
 }

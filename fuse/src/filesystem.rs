@@ -9,22 +9,22 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, Generation, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner,
-    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
+    BsdFileFlags, Errno, FileHandle, Filesystem, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags,
+    Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
     ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId,
     StatxAttr, StatxMask, TimeOrNow, WriteFlags,
 };
 use pando_client::{AttributeChanges, FileKind, FileLock};
 
+use crate::convert::GENERATION;
 use crate::data::Opened;
+use crate::directory::Listed;
 use crate::locks::END_OF_FILE;
 use crate::mounted::Mounted;
 use crate::names::Entry;
 use crate::serve::{Target, serve};
 use crate::{Result, convert};
 
-/// Pando never uses an inode number again.
-const GENERATION: Generation = Generation(0);
 /// Unit of the sizes in a `statfs` answer.
 const STATFS_BLOCK_BYTES: u32 = 4096;
 /// Space that counts as one inode in a `statfs` answer. Only space limits their number.
@@ -88,6 +88,8 @@ impl Filesystem for MountedFilesystem {
             | InitFlags::FUSE_HANDLE_KILLPRIV_V2
             | InitFlags::FUSE_EXPORT_SUPPORT
             | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
+        // Attributes in listings are of use only if the kernel may keep names (R43).
+        wanted.set(InitFlags::FUSE_DO_READDIRPLUS, config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY));
         if self.0.options.allows_idmap {
             if !config.capabilities().contains(InitFlags::FUSE_ALLOW_IDMAP) {
                 return Err(io::Error::other("the option `idmap` needs Linux 6.12 or newer: leave it out"));
@@ -361,14 +363,13 @@ impl Filesystem for MountedFilesystem {
     }
 
     fn readdir(&self, request: &Request, dir: INodeNo, handle: FileHandle, offset: u64, reply: ReplyDirectory) {
-        let kernel = Arc::clone(&self.0.kernel);
-        serve(
-            &self.0,
-            request,
-            target("readdir", dir, &[dir]),
-            |call| call.readdir(handle, offset),
-            answer!(reply, |listing| listing.reply(&kernel, dir, offset, reply)),
-        );
+        let answer = answer!(reply, |listed| Listed::reply(&listed, reply));
+        serve(&self.0, request, target("readdir", dir, &[dir]), |call| call.readdir(handle, offset), answer);
+    }
+
+    fn readdirplus(&self, request: &Request, dir: INodeNo, handle: FileHandle, offset: u64, reply: ReplyDirectoryPlus) {
+        let answer = answer!(reply, |listed| Listed::reply_with_attributes(&listed, reply));
+        serve(&self.0, request, target("readdir", dir, &[dir]), |call| call.readdir(handle, offset), answer);
     }
 
     fn releasedir(&self, request: &Request, dir: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {

@@ -235,6 +235,11 @@ impl KernelCache {
         NAME_TIMEOUT
     }
 
+    /// Returns true if the kernel should list a directory again, to renew its names.
+    pub fn needs_listing(&self, dir: u64) -> bool {
+        self.offers(InitFlags::FUSE_HAS_EXPIRE_ONLY) && lock(&self.tables).names.begin_listing(dir, Instant::now())
+    }
+
     /// Forgets a name that the kernel removes or replaces itself.
     pub fn forget_name(&self, dir: u64, name: &[u8]) {
         lock(&self.tables).names.take_name(dir, name);

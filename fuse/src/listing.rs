@@ -4,12 +4,10 @@
 //! position of such an entry is a hash of its name. A large directory is listed in the order of its names, page by page,
 //! and its positions count the entries of one open.
 
-use std::ffi::OsStr;
 use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Range;
-use std::os::unix::ffi::OsStrExt as _;
 
-use fuser::{FileType, INodeNo, ReplyDirectory};
+use fuser::{FileType, INodeNo};
 use pando_client::{DirEntry, FileKind};
 use tokio::sync::Mutex;
 
@@ -45,6 +43,14 @@ struct KnownEntry {
     kind: FileKind,
 }
 
+/// An entry for a reply. The inode has the number of the cluster.
+pub struct ListedEntry<'l> {
+    pub ino: u64,
+    pub position: u64,
+    pub kind: FileType,
+    pub name: &'l [u8],
+}
+
 impl Listing {
     pub fn new(is_cached: bool, parent: u64, version: u64) -> Self {
         Self { is_cached, parent, version, ..Self::default() }
@@ -73,19 +79,18 @@ impl Listing {
         }
     }
 
-    /// Replies with the known entries after the position `offset`.
-    pub fn reply(&self, kernel: &KernelCache, dir: INodeNo, offset: u64, mut reply: ReplyDirectory) {
-        let parent = if dir == INodeNo::ROOT || self.parent == 0 { dir } else { kernel.to_kernel(self.parent) };
-        let dots = [(dir, 1, FileType::Directory, &b"."[..]), (parent, DOTS, FileType::Directory, &b".."[..])];
-        let dots = dots.into_iter().filter(|(_, position, ..)| *position > offset);
+    /// Returns the known entries after the position `offset`. `dir` is the directory itself.
+    pub fn entries_after(&self, kernel: &KernelCache, dir: u64, offset: u64) -> impl Iterator<Item = ListedEntry<'_>> {
+        let parent = if kernel.to_kernel(dir) == INodeNo::ROOT || self.parent == 0 { dir } else { self.parent };
+        let dot = |ino, position, name| ListedEntry { ino, position, kind: FileType::Directory, name };
+        let dots = [dot(dir, 1, &b"."[..]), dot(parent, DOTS, &b".."[..])];
         let later = self.entries[self.entries.partition_point(|entry| entry.position <= offset)..].iter();
-        let entries =
-            later.map(|it| (kernel.to_kernel(it.ino), it.position, file_type(it.kind), &self.names[it.name.clone()]));
-        for (ino, position, kind, name) in dots.chain(entries) {
-            if reply.add(ino, position, kind, OsStr::from_bytes(name)) {
-                break;
-            }
-        }
-        reply.ok();
+        let entries = later.map(|entry| ListedEntry {
+            ino: entry.ino,
+            position: entry.position,
+            kind: file_type(entry.kind),
+            name: &self.names[entry.name.clone()],
+        });
+        dots.into_iter().filter(move |dot| dot.position > offset).chain(entries)
     }
 }

@@ -61,6 +61,8 @@ pub struct NameTable {
     busy: HashMap<u64, usize>,
     /// The time until which the names of a directory are not cached.
     contended: HashMap<u64, Instant>,
+    /// The time until which the names from the last listing of a directory count as fresh.
+    listed: HashMap<u64, Instant>,
 }
 
 fn bytes_of(name: &[u8]) -> usize {
@@ -111,6 +113,16 @@ impl NameTable {
             !names.is_empty()
         });
         self.contended.retain(|_, until| now < *until);
+        self.listed.retain(|_, until| now < *until);
+    }
+
+    /// Returns true if a listing of a directory would renew old names, and counts these as fresh then.
+    pub fn begin_listing(&mut self, dir: u64, now: Instant) -> bool {
+        let is_due = self.accepts(dir) && self.listed.get(&dir).is_none_or(|until| now >= *until);
+        if is_due {
+            self.listed.insert(dir, now + NAME_TIMEOUT / 2);
+        }
+        is_due
     }
 
     pub fn set_contended(&mut self, dir: u64, now: Instant) {

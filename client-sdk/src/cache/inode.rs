@@ -1,6 +1,7 @@
 //! [`Inode`]: calls on an inode that the caller knows by its number, as a mount does.
 
 use bytes::Bytes;
+use pando_mds_core::leases::LeasedCopy;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{self, Caller, OpenFlag, Target};
@@ -73,6 +74,20 @@ impl Inode<'_> {
             Err(error) if error.errno() == Errno::ENOENT => Ok(Covered { value: None, coverage }),
             found => Ok(Covered { value: Some(found?.value), coverage }),
         }
+    }
+
+    /// Returns the attributes of a listed file, if the cache has them without a request. The call finds only regular files
+    /// whose first name is still this entry of this directory, and checks no permissions.
+    pub fn find_listed(&self, name: &[u8], ino: u64) -> Option<Covered<Metadata>> {
+        let mut state = self.cache.lock();
+        let inode = state.copy.inode(Ino(ino))?;
+        if inode.kind() != mds::FileKind::File || inode.dead || inode.parent != self.ino.0 || inode.name != name {
+            return None;
+        }
+        let coverage = state.check_read(&[self.ino]).ok()?;
+        let mut attr = LeasedCopy::attr(Ino(ino), &inode);
+        state.buffers.apply_to(&mut attr);
+        Some(Covered { value: Metadata::from_proto(Some(attr)).ok()?, coverage })
     }
 
     /// Returns the attributes.

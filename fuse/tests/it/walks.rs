@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::path::Path;
 use std::sync::Barrier;
 
 use rustix::fs::{Dir, Mode, OFlags};
@@ -38,6 +39,37 @@ fn a_listing_has_the_inode_of_the_parent_also_after_a_move() {
         }
         fs::rename(other.join("first/child"), other.join("second/child")).unwrap();
         check("second/child");
+    });
+}
+
+#[test]
+fn r43_a_recall_ends_the_names_and_attributes_that_came_with_a_listing() {
+    with_two_mounts(|one, other| {
+        let sizes_by_listing = |dir: &Path| {
+            let entries = fs::read_dir(dir).unwrap().map(Result::unwrap);
+            let mut sizes: Vec<_> = entries.map(|entry| (entry.file_name(), entry.metadata().unwrap().len())).collect();
+            sizes.sort();
+            sizes
+        };
+        for round in 0..8 {
+            let [listed, changed] = [&one, &other].map(|mount| mount.join(round.to_string()));
+            fs::create_dir_all(changed.join("directory")).unwrap();
+            for name in ["grown", "removed", "replaced", "replacement"] {
+                fs::write(changed.join(name), name).unwrap();
+            }
+            assert_eq!(sizes_by_listing(&listed), sizes_by_listing(&changed));
+            // This listing finds a lease.
+            assert_eq!(fs::read_dir(&listed).unwrap().count(), 5);
+
+            fs::write(changed.join("grown"), "more than before").unwrap();
+            fs::remove_file(changed.join("removed")).unwrap();
+            fs::rename(changed.join("replacement"), changed.join("replaced")).unwrap();
+
+            assert_eq!(fs::metadata(listed.join("grown")).unwrap().len(), 16);
+            assert!(!listed.join("removed").exists() && !listed.join("replacement").exists());
+            assert_eq!(fs::read(listed.join("replaced")).unwrap(), b"replacement");
+            assert_eq!(sizes_by_listing(&listed), sizes_by_listing(&changed));
+        }
     });
 }
 

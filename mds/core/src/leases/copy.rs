@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_proto::mds::{Acquire, Grant, InodeRecord, LogEntry, Placement, WantedRecords};
+use pando_proto::mds::{Acquire, Attr, Grant, InodeRecord, LogEntry, Placement, WantedRecords};
 use pando_proto::{ClientId, Error, Ino};
 
 use super::{Access, covering_dir};
@@ -177,6 +177,11 @@ impl LeasedCopy {
     /// Returns true if a file is inline, and can stay so with `size` bytes.
     pub fn fits_inline(inode: &InodeRecord, limit: u64, size: u64) -> bool {
         !inode::in_objects(inode) && size <= limit.max(inode.size)
+    }
+
+    /// Returns the attributes in the record of an inode.
+    pub fn attr(ino: Ino, inode: &InodeRecord) -> Attr {
+        inode::attr(ino, inode)
     }
 
     /// Returns the placement of a file whose data are in objects.
