@@ -171,7 +171,8 @@ mod tests {
     use super::*;
 
     fn plan(kinds: &[FaultKind], seed: u64) -> Vec<PlannedFault> {
-        Schedule::new(kinds, seed, 4, Duration::from_secs(20), Duration::from_secs(180)).take(6).collect()
+        let round = FaultKind::value_variants().len();
+        Schedule::new(kinds, seed, 4, Duration::from_secs(20), Duration::from_secs(180)).take(round).collect()
     }
 
     #[test]
