@@ -77,8 +77,13 @@ impl Rig {
         self.put_objects(ino, placement.generation, reply.offset, data);
         let (mtime, written) = (self.now, data.len() as u64);
         let report = SizeReport { size: end, truncate_seq: placement.truncate_seq, mtime, written };
-        self.run_as(client, Op::ReportSize(ReportSizeRequest { handle, report: Some(report), ..Default::default() }))?;
+        let request = ReportSizeRequest { handle, report: Some(report), ..Default::default() };
+        let Reply::ReportSize(reply) = self.run_as(client, Op::ReportSize(request))? else { panic!("wrong reply") };
         self.flush();
+        // R60: a truncation has voided the report.
+        if reply.placement.unwrap().truncate_seq != placement.truncate_seq {
+            return self.write_at(client, handle, offset, data);
+        }
         Ok(())
     }
 
