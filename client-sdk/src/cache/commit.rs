@@ -96,9 +96,10 @@ impl State {
     }
 
     /// Asks the rank for the placement of a file after a change of its layout, if the file is in objects.
-    pub fn request_placement(&mut self, subtree: SubtreeId, ino: Ino) {
+    pub fn request_placement(&mut self, subtree: SubtreeId, ino: Ino, size_before: u64) {
         if self.is_in_objects(ino) {
-            self.add_entry(subtree, |log, batch| log.request_placement(batch, ino));
+            let kept_bytes = self.copy.inode(ino).map_or(0, |inode| inode.size.min(size_before));
+            self.add_entry(subtree, |log, batch| log.request_placement(batch, ino, kept_bytes));
         }
     }
 

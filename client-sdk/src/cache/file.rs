@@ -144,17 +144,18 @@ impl State {
         let size = self.buffers.size_of(ino).unwrap_or(inode.size);
         let range = offset.min(size)..offset.saturating_add(length as u64).min(size);
         let parts = self.buffers.parts_within(ino, &range);
-        let stored = range.end.min(inode.size).saturating_sub(range.start);
+        let mut stored = range.end.min(inode.size).saturating_sub(range.start);
         let is_replaced = parts.iter().any(|(start, bytes)| *start == range.start && bytes.len() as u64 >= stored);
         let subtree = lease.subtree;
         let objects = self.object_placement(subtree, &inode).filter(|_| stored > 0 && !is_replaced);
         if objects.is_some() && self.awaits_placement(subtree, ino) {
-            if self.buffers.waits_for_space_in(subtree) && self.log(subtree).is_some_and(|log| log.holds_placement(ino))
-            {
-                return Err(Need::Space);
-            }
-            self.send_log(subtree);
-            return Err(Need::Progress("the placement of the file"));
+            // R61: the answer does not come before there is space.
+            let stuck_log = self.log(subtree).filter(|_| self.buffers.waits_for_space_in(subtree));
+            let Some(kept_bytes) = stuck_log.and_then(|log| log.kept_bytes_if_held(ino)) else {
+                self.send_log(subtree);
+                return Err(Need::Progress("the placement of the file"));
+            };
+            stored = stored.min(kept_bytes.saturating_sub(range.start));
         }
         let inline = body.slice(overlap(0, body.len(), &range).unwrap_or_default());
         Ok(ReadPlan { range, inline, objects: objects.map(|placement| (placement, stored)), parts })

@@ -71,7 +71,16 @@ pub(super) struct Log {
     /// The shards for which an entry asks for inode numbers.
     awaited_inos: BTreeSet<ShardId>,
     /// The files whose objects must not be used until the rank has answered this entry with their placement.
-    awaited_placements: BTreeMap<Ino, BatchId>,
+    awaited_placements: BTreeMap<Ino, AwaitedPlacement>,
+}
+
+/// A request for the placement of a file.
+#[derive(Clone, Copy, Debug)]
+struct AwaitedPlacement {
+    batch: BatchId,
+    /// The changes that wait for the answer keep this many bytes at the start of the objects. The rest reads as zeros.
+    /// `None` if the request is ahead of the held entries.
+    kept_bytes: Option<u64>,
 }
 
 fn bytes_of(message: &LogEntry) -> usize {
@@ -141,9 +150,9 @@ impl Log {
         self.awaited_placements.contains_key(&ino)
     }
 
-    /// Returns true if a barrier holds the request for the placement of a file.
-    pub fn holds_placement(&self, ino: Ino) -> bool {
-        self.awaited_placements.get(&ino).is_some_and(|batch| self.holds_up_to(*batch))
+    /// If a barrier holds the request for the placement of a file, returns how many bytes of its objects are still valid.
+    pub fn kept_bytes_if_held(&self, ino: Ino) -> Option<u64> {
+        self.awaited_placements.get(&ino).filter(|awaited| self.holds_up_to(awaited.batch))?.kept_bytes
     }
 
     /// Returns true if all changes up to this number are durable.
@@ -195,15 +204,17 @@ impl Log {
         self.held.push_back(Entry { batch, message, is_ahead: false });
     }
 
-    /// Appends a request for the placement of a file.
-    pub fn request_placement(&mut self, batch: BatchId, ino: Ino) {
-        self.awaited_placements.insert(ino, batch);
+    /// Appends a request for the placement of a file, after a change that keeps the first `kept_bytes` of its objects.
+    pub fn request_placement(&mut self, batch: BatchId, ino: Ino, kept_bytes: u64) {
+        let kept_so_far = self.awaited_placements.get(&ino).and_then(|awaited| awaited.kept_bytes);
+        let kept_bytes = Some(kept_bytes.min(kept_so_far.unwrap_or(u64::MAX)));
+        self.awaited_placements.insert(ino, AwaitedPlacement { batch, kept_bytes });
         self.append(batch, get_placement(ino));
     }
 
     /// Repeats a request for a placement ahead of the held entries, because a barrier may wait for the answer.
     pub fn repeat_placement_request(&mut self, batch: BatchId, ino: Ino) {
-        self.awaited_placements.insert(ino, batch);
+        self.awaited_placements.insert(ino, AwaitedPlacement { batch, kept_bytes: None });
         let entry = self.entry_ahead(batch, get_placement(ino));
         self.push_released(entry);
     }
@@ -329,7 +340,9 @@ impl Log {
                         self.inos.insert(shard, ack.first_ino..ack.end_ino);
                     }
                 }
-                Some(Action::GetPlacement(ino)) if self.awaited_placements.get(&Ino(ino)) == Some(&entry.batch) => {
+                Some(Action::GetPlacement(ino))
+                    if self.awaited_placements.get(&Ino(ino)).is_some_and(|awaited| awaited.batch == entry.batch) =>
+                {
                     self.awaited_placements.remove(&Ino(ino));
                     acknowledged.placements.push((Ino(ino), ack.placement.filter(|_| is_answered)));
                 }

@@ -248,9 +248,10 @@ impl Cache {
             state.lease_new_dir(base, dir)?;
             access.read.push(dir);
         }
+        let size_before = changes_size(op).then(|| state.copy.inode(base).map_or(0, |inode| inode.size));
         let outcome = state.commit(subtree, &access.read, entry, outcome, Place::Last);
-        if changes_size(op) {
-            state.request_placement(subtree, base);
+        if let Some(size_before) = size_before {
+            state.request_placement(subtree, base, size_before);
         }
         Ok(state.result_of(outcome, coverage, duties))
     }

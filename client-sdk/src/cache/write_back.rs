@@ -189,7 +189,7 @@ impl Cache {
         state.buffers.push_sealed(ino, Arc::clone(&sealed));
         if !continues {
             state.buffers.set_writer(ino, self.spawn(self.clone().write_sealed(ino, sealed)));
-            state.request_placement(subtree, ino);
+            state.request_placement(subtree, ino, inode.size);
         }
         Ok(())
     }

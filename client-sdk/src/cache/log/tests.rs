@@ -94,7 +94,7 @@ fn r41_the_truncation_of_a_large_file_does_not_pass_a_barrier() {
 fn r38_a_new_stream_repeats_the_order_and_asks_for_a_lost_placement() {
     let mut log = Log::default();
     log.append(BatchId(1), reserve(LARGE));
-    log.request_placement(BatchId(2), LARGE);
+    log.request_placement(BatchId(2), LARGE, 0);
     log.add_barrier(LARGE, BatchId(1), BatchId(2));
     log.append(BatchId(3), create(MARKER));
     let first = send(&mut log);

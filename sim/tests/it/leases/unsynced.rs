@@ -31,6 +31,10 @@ impl World {
     /// Fills the disks while the data of A's result are on their way.
     async fn fill_disks_during_job(&self) {
         self.run_job_on_a().await;
+        self.fill_disks_under_a().await;
+    }
+
+    async fn fill_disks_under_a(&self) {
         self.on_all_disks(Fault::FillDisk).await;
         sleep(SECOND).await;
         self.release_a().await;
@@ -97,6 +101,30 @@ fn s39_data_wait_for_space_while_the_mount_reads_and_deletes() {
         assert_eq!(ok(b, List(T)).await, "done result");
         assert_eq!(ok(b, Get(RESULT)).await, large("r"));
     });
+}
+
+#[test]
+fn s39_files_whose_changes_wait_behind_other_data_can_be_read() {
+    let old = large("o");
+    let cases = [
+        (vec![Write(0, Some(1), "new")], format!("onew{}", &old[4..])),
+        (vec![Truncate(OLD, old.len() as u64 - 2)], old[2..].to_owned()),
+        (vec![Truncate(OLD, old.len() as u64 + 2)], format!("{old}\0\0")),
+    ];
+    for (changes, expected) in cases {
+        scenario(async move |world @ World { a, b, .. }| {
+            world.run_job_on_a().await;
+            local(a, Open(0, OLD));
+            for change in changes {
+                local(a, change);
+            }
+            local(a, Close(0));
+            world.fill_disks_under_a().await;
+            assert!(takes(..SECOND, ok(a, Get(OLD))).await == expected);
+            world.make_space().await;
+            assert!(ok(b, Get(OLD)).await == expected);
+        });
+    }
 }
 
 #[test]
