@@ -193,17 +193,35 @@ fn i9_the_file_engine_writes_again_when_a_full_disk_has_space() {
     }
 }
 
+fn wait_for_reserve(disk: &SmallDisk) {
+    let begin = Instant::now();
+    while !std::fs::metadata(disk.path().join("fjall/reserve")).is_ok_and(|file| file.len() == 16 * MIB) {
+        assert!(begin.elapsed() < DEADLINE, "no space is reserved");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn i9_an_idle_engine_keeps_its_reserve_from_a_program_that_goes_on_writing() {
+    let Some(disk) = SmallDisk::mount(272) else { return };
+    let (engine, _directory) = engine::open(EngineKind::Fjall, disk.path(), &EngineOptions::default()).unwrap();
+    engine.commit(&[transaction(Kind::Objects.put(0))]).unwrap();
+    wait_for_reserve(&disk);
+    let mut other = File::options().append(true).open(fill_up(&disk)).unwrap();
+    for _ in 0..250 {
+        while other.write_all(&[1; 4096]).is_ok() {}
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    commit_when_possible(&*engine, Kind::Objects.delete(0), "a delete");
+}
+
 #[test]
 fn i9_deletes_succeed_when_other_files_fill_the_disk() {
     let Some(disk) = SmallDisk::mount(600) else { return };
     let (engine, _directory) = engine::open(EngineKind::Fjall, disk.path(), &EngineOptions::default()).unwrap();
     let kind = Kind::Objects;
     (0..60).for_each(|number| engine.commit(&[transaction(kind.put(number))]).unwrap());
-    let begin = Instant::now();
-    while !disk.path().join("fjall/reserve").exists() {
-        assert!(begin.elapsed() < DEADLINE, "no space is reserved");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_for_reserve(&disk);
     let other = fill_up(&disk);
     for number in 0..60 {
         commit_when_possible(&*engine, kind.delete(number), "a delete");

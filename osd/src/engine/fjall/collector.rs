@@ -152,8 +152,10 @@ impl Shared {
         while self.wait(RELEASE_INTERVAL) {
             let mut interval = COLLECT_INTERVAL;
             if store.usage().is_ok_and(|usage| is_low(&usage)) {
-                // fjall's workers do not wait for space.
-                let _ = store.reserve.provide(store.worker_bytes() + MARKER_BYTES);
+                if store.has_active_workers() {
+                    // fjall's workers do not wait for space.
+                    let _ = store.reserve.provide(store.worker_bytes() + MARKER_BYTES);
+                }
                 store.release_replaced();
                 interval = LOW_SPACE_INTERVAL;
             }
@@ -189,7 +191,10 @@ fn run(store: &Store, shared: &Shared, collected: DeletedData) {
         let mut garbage_bytes = estimate_bytes(now.deleted.minus(collected.deleted), store);
         let mut is_due = shared.is_urgent.swap(false, Ordering::Relaxed);
         is_due |= (is_idle || is_low(&usage)) && garbage_bytes >= min_garbage_bytes(&usage);
-        if usage.is_nearly_full() && now != collected {
+        // Without deletes, a collection may free nothing. So it must not use up the reserve.
+        let is_worth_trying = now.deleted != collected.deleted
+            || (now != collected && !store.reserve.is_needed_for(store.worker_bytes() + MARKER_BYTES));
+        if usage.is_nearly_full() && is_worth_trying {
             // The estimate knows neither replaced records, nor the sizes of the deleted ones.
             garbage_bytes = garbage_bytes.saturating_add(now.written_bytes - collected.written_bytes);
             is_due = true;

@@ -161,6 +161,11 @@ impl Store {
         self.keyspaces().iter().any(is_busy)
     }
 
+    /// Returns whether fjall's workers write a table now, or are about to.
+    pub fn has_active_workers(&self) -> bool {
+        self.database.active_compactions() > 0 || self.is_busy()
+    }
+
     /// Waits until fjall's workers keep up. fjall would wait within a commit, but also for workers that have failed.
     ///
     /// # Errors
