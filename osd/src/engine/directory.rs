@@ -3,7 +3,7 @@
 //! ```text
 //! pando-osd.toml   the superblock, replaced as a whole
 //! pando-osd.lock   locked while a process has the directory open
-//! fjall/ and write-ahead.*, or records.redb and objects/   the engine's
+//! fjall/, extents/ and write-ahead.*, or records.redb and objects/   the engine's
 //! ```
 
 use std::fs::{self, File};
@@ -23,7 +23,8 @@ use super::{EngineError, EngineKind, Usage};
 ///
 /// - 1: the first one.
 /// - 2: the engine `fjall` has a write-ahead log.
-pub const FORMAT: u32 = 2;
+/// - 3: the engine `fjall` writes object data into segment files.
+pub const FORMAT: u32 = 3;
 const SUPERBLOCK: &str = "pando-osd.toml";
 const SUPERBLOCK_NEW: &str = "pando-osd.toml.new";
 const LOCK: &str = "pando-osd.lock";
@@ -82,7 +83,12 @@ impl DirectoryError {
         let dir = dir.to_owned();
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full { dir },
-            io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Self::NotWritable { dir },
+            io::ErrorKind::PermissionDenied => Self::NotWritable { dir },
+            io::ErrorKind::ReadOnlyFilesystem => {
+                let error =
+                    "its disk is read-only: look for disk errors in the kernel's log, then mount it for writing";
+                Self::Io { dir, error: error.to_owned() }
+            }
             io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists => Self::NotADirectory { dir },
             io::ErrorKind::WouldBlock => Self::Locked { dir },
             _ => Self::Io { dir, error: error.to_string() },

@@ -1,4 +1,4 @@
-//! LSM tree database that contains everything of an engine.
+//! LSM tree database of the default engine. Alone, it is the engine of directory format 1.
 //!
 //! One commit is one batch over three keyspaces. fjall writes the batch to its journal and syncs it with fdatasync
 //! before it becomes visible. So commits are atomic and durable, and no reader sees what can still be lost. Blocks are
@@ -222,7 +222,8 @@ impl FjallEngine {
         if batch.is_empty() {
             return Ok(());
         }
-        self.check_space(written)?;
+        // The data is written into the journal, and later into a table.
+        self.claim_space(2 * written)?;
         let activity = self.collector.activity();
         let newly_deleted = DeletedData { block_bytes: replaced_bytes, records };
         let deleted = activity.deleted().plus(newly_deleted);
@@ -248,13 +249,12 @@ impl FjallEngine {
         Ok(stored.and_then(|bytes| bytes[..].try_into().ok()).map_or(0, u64::from_be_bytes))
     }
 
-    /// Refuses a commit of so many bytes if fjall's workers would lack space after it. A failed write of a worker makes
-    /// the database unusable until it is opened again.
-    fn check_space(&self, bytes: u64) -> Result<(), EngineError> {
+    /// Refuses to take so many bytes of the disk if fjall's workers would lack space then. A failed write of a worker
+    /// makes the database unusable until it is opened again.
+    pub(super) fn claim_space(&self, bytes: u64) -> Result<(), EngineError> {
         self.store.wait_for_workers()?;
         let free_bytes = self.store.reserve.usage()?.free_bytes();
-        // The data is written into the journal, and later into a table.
-        let commit = 2 * bytes + MARGIN_BYTES;
+        let commit = bytes + MARGIN_BYTES;
         let wanted = commit + self.store.worker_bytes();
         let mut full_since = self.full_since.lock().unwrap_or_else(PoisonError::into_inner);
         if free_bytes >= wanted {
@@ -389,7 +389,8 @@ impl Engine for FjallEngine {
     }
 
     fn held_bytes(&self) -> Result<u64, EngineError> {
-        self.store.database.disk_space().map_err(engine_error)
+        // fjall's own figure has the whole length of the journal, most of which is a hole.
+        Ok(super::directory::bytes_below(&self.dir)?.saturating_sub(self.store.reserve.bytes()))
     }
 
     fn usage(&self) -> Result<Usage, EngineError> {

@@ -1,4 +1,4 @@
-//! The default engine: an LSM tree with a write-ahead log in front of it.
+//! The default engine: an LSM tree with a write-ahead log in front of it, and object data in files of their own.
 //!
 //! A commit writes its changes into the log with one direct write, and keeps them in memory as *pending* changes. A
 //! thread writes them into the tree, thousands at a time and in the order of their keys. Many of them were replaced or
@@ -8,8 +8,8 @@
 //!   other one.
 //! - The tree stores the number of the last log entry that it contains, together with the changes. After a crash, the
 //!   later entries are pending again.
-//! - A large commit goes directly to the tree. If one of its keys has a pending change, the pending changes are written
-//!   first, because the log would bring back the older value after a crash.
+//! - A commit with many records goes directly to the tree. If one of its keys has a pending change, the pending changes
+//!   are written first, because the log would bring back the older value after a crash.
 //! - Reads combine the tree with the pending changes.
 //! - Only commits use the log. The thread has no access to it, so a commit may wait for the thread while it holds the
 //!   log.
@@ -17,67 +17,83 @@
 mod flusher;
 mod log;
 mod pending;
+mod reclaimer;
+mod writer;
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use pando_proto::PgId;
 
 use self::flusher::{Flusher, Shared};
-use self::log::{MAX_ENTRY_BYTES, MAX_FILE_BYTES, WriteAheadLog};
-use self::pending::{KeyRange, Merged};
+use self::log::{MAX_FILE_BYTES, WriteAheadLog};
+use self::pending::{KeyRange, Merged, Pending};
+use self::reclaimer::Reclaimer;
+use self::writer::Writer;
+use super::extents::{self, Allocator, PageChanges, PagedView, Segments};
 use super::fjall::FjallEngine;
 use super::format::{self, Space};
-use super::sealed::SealedChanges;
 use super::stage::stage;
 use super::view::{self, KvView, View};
-use super::{Engine, EngineError, EngineOptions, ObjectHeader, ObjectKey, ScanPage, Transaction, Usage};
-
-/// Pending changes from which on they are written into the tree.
-const MAX_PENDING: usize = 8192;
+use super::{
+    DirectoryError, Engine, EngineError, EngineOptions, ObjectHeader, ObjectKey, ScanPage, Transaction, Usage,
+};
 
 /// See the [module](self).
 pub struct LoggedEngine {
     /// The thread that writes pending changes into the tree. It ends before the tree is closed.
     _flusher: Flusher,
+    /// The thread that frees pages. It ends before the tree is closed.
+    _reclaimer: Reclaimer,
     shared: Arc<Shared>,
     /// The lock allows one commit at a time.
-    log: Mutex<WriteAheadLog>,
+    writer: Mutex<Writer>,
     /// Length of the log's file, for callers that must not wait for a commit.
     log_bytes: AtomicU64,
+    /// The store has object data of an older format.
+    has_blocks: bool,
 }
 
 impl LoggedEngine {
     /// Opens the database in `dir`, which exists.
     ///
     /// # Errors
-    /// [`super::DirectoryError::DamagedStore`] for a damaged log, and all errors of [`FjallEngine::open`].
+    /// [`DirectoryError::DamagedStore`] for a damaged log, and all errors of [`FjallEngine::open`].
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, EngineError> {
-        let tree = FjallEngine::open(&dir.join("fjall"), options)?;
-        let (log, entries) = WriteAheadLog::open(dir, tree.log_number()?)?;
-        let shared = Arc::new(Shared::new(tree, entries, log.last()));
-        let flusher = Flusher::start(Arc::clone(&shared), options.idle_flush_delay)?;
-        Ok(Self { _flusher: flusher, shared, log_bytes: AtomicU64::new(log.file_bytes()), log: Mutex::new(log) })
-    }
-
-    fn lock(&self) -> Result<MutexGuard<'_, WriteAheadLog>, EngineError> {
-        self.log.lock().map_err(|_| EngineError::Io("an earlier commit panicked".to_owned()))
-    }
-
-    /// Writes a log entry, after a change to the other segment if necessary.
-    fn append(&self, log: &mut WriteAheadLog, changes: &SealedChanges) -> Result<(), EngineError> {
-        if !log.has_room(changes.buffer.len()) {
-            self.shared.flush_through(log.last_in_other_segment())?;
-            log.switch_segment();
-            self.shared.request_flush(log.last());
-        } else if self.shared.pending().newest.len() >= MAX_PENDING {
-            self.shared.request_flush(log.last());
+        let tree_dir = dir.join("fjall");
+        let name_damage = |error| match error {
+            EngineError::Corrupt { what } => {
+                DirectoryError::damaged_store(&tree_dir, &tree_dir, format!("is damaged ({what})")).into()
+            }
+            other => other,
+        };
+        let tree = FjallEngine::open(&tree_dir, options)?;
+        let (log, entries) = WriteAheadLog::open(dir, tree.log_number().map_err(name_damage)?)?;
+        let mut pending = Pending::default();
+        for entry in entries {
+            pending.newest.add(entry);
         }
-        log.append(changes)?;
-        self.log_bytes.store(log.file_bytes(), Ordering::Relaxed);
-        Ok(())
+        pending.newest.log_number = log.last();
+        let allocator = Allocator::load(&Merged::new(&tree, &pending)).map_err(name_damage)?;
+        // A damaged block may be among them.
+        let has_blocks = extents::has_blocks(&Merged::new(&tree, &pending)).unwrap_or(true);
+        let segments = Segments::open(dir, allocator)?;
+        let shared = Arc::new(Shared::new(tree, segments, pending).map_err(name_damage)?);
+        Ok(Self {
+            _flusher: Flusher::start(Arc::clone(&shared), options.idle_flush_delay)?,
+            _reclaimer: Reclaimer::start(Arc::clone(&shared))?,
+            log_bytes: AtomicU64::new(log.file_bytes()),
+            writer: Mutex::new(Writer::new(Arc::clone(&shared), log, allocator)),
+            shared,
+            has_blocks,
+        })
+    }
+
+    fn paged<'v, 'p>(&'v self, values: &'v KvView<Merged<'p>>) -> PagedView<'v, Merged<'p>> {
+        PagedView { values, segments: &self.shared.segments, has_blocks: self.has_blocks }
     }
 
     /// Passes one state of these ranges to `read`.
@@ -89,40 +105,39 @@ impl LoggedEngine {
         read(&KvView(Merged::with_snapshot(&self.shared.tree, &part, snapshot)))
     }
 
-    /// Passes one state of an object to `read`.
-    fn with_object<T>(&self, pg: PgId, object: ObjectKey, read: impl FnOnce(&KvView<Merged<'_>>) -> T) -> T {
-        let first = format::object_key(pg, object);
-        let end = [format::block_key(pg, object, u32::MAX), vec![0]].concat();
-        self.with(&[(Space::Headers, &first, Some(&end)), (Space::Blocks, &first, Some(&end))], read)
+    /// Passes one state of these bytes of an object to `read`.
+    fn with_object<T>(
+        &self,
+        pg: PgId,
+        object: ObjectKey,
+        bytes: Range<u64>,
+        read: impl FnOnce(&PagedView<'_, Merged<'_>>) -> T,
+    ) -> T {
+        let header = format::object_key(pg, object);
+        let after_header = format::block_key(pg, object, 0);
+        let data = extents::ranges_of(pg, object, bytes);
+        let mut ranges = vec![(Space::Headers, &header[..], Some(&after_header[..]))];
+        ranges.extend(data.iter().map(|keys| (Space::Blocks, &keys.start[..], Some(&keys.end[..]))));
+        let _reading = self.shared.segments.begin_read();
+        self.with(&ranges, |values| read(&self.paged(values)))
     }
 }
 
 impl Engine for LoggedEngine {
     fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
-        let mut log = self.lock()?;
+        let mut writer = self.writer.lock().map_err(|_| EngineError::Io("an earlier commit panicked".to_owned()))?;
         self.shared.check()?;
+        // The other threads change only pages that are pending or freed, so these reads need no lock of the segments.
         let pending = self.shared.pending();
-        let changes = SealedChanges::new(&stage(&KvView(Merged::new(&self.shared.tree, &pending)), transactions)?);
-        let has_pending_key = pending.contains_any(&changes.changes);
+        let values = KvView(Merged::new(&self.shared.tree, &pending));
+        let view = self.paged(&values);
+        let mut staged = stage(&view, transactions)?;
+        let pages = PageChanges::new(&view, std::mem::take(&mut staged.blocks))?;
+        drop(values);
         drop(pending);
-        if changes.changes.is_empty() {
-            return Ok(());
-        }
-        if changes.buffer.len() <= MAX_ENTRY_BYTES {
-            match self.append(&mut log, &changes) {
-                Ok(()) => {
-                    self.shared.add(changes, log.last());
-                    return Ok(());
-                }
-                // The log cannot grow. The tree has a reserve for deletes.
-                Err(EngineError::Full) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        if has_pending_key {
-            self.shared.flush_through(log.last())?;
-        }
-        self.shared.tree.apply(changes.changes.iter(), changes.replaced_bytes, None)
+        let outcome = writer.write(&staged, &pages);
+        self.log_bytes.store(writer.log_bytes(), Ordering::Relaxed);
+        outcome
     }
 
     fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -150,15 +165,17 @@ impl Engine for LoggedEngine {
     }
 
     fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
-        self.with_object(pg, object, |view| view.header(pg, object))
+        self.with_object(pg, object, 0..0, |view| view.header(pg, object))
     }
 
     fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
-        self.with_object(pg, object, |view| view::read(view, pg, object, offset, length))
+        self.with_object(pg, object, offset..offset.saturating_add(length), |view| {
+            view.read(pg, object, offset, length)
+        })
     }
 
     fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
-        self.with_object(pg, object, |view| view::stored_bytes(view, pg, object))
+        self.with_object(pg, object, 0..u64::MAX, |view| view::stored_bytes(view, pg, object))
     }
 
     fn list_objects(
@@ -176,7 +193,7 @@ impl Engine for LoggedEngine {
     }
 
     fn held_bytes(&self) -> Result<u64, EngineError> {
-        self.shared.tree.held_bytes()
+        Ok(self.shared.tree.held_bytes()? + self.shared.segments.held_bytes()?)
     }
 
     fn usage(&self) -> Result<Usage, EngineError> {
@@ -188,7 +205,7 @@ impl Engine for LoggedEngine {
     }
 
     fn is_busy(&self) -> bool {
-        self.log.try_lock().is_err() || self.shared.is_flushing()
+        self.writer.try_lock().is_err() || self.shared.is_flushing()
     }
 
     fn needs_reopening(&self) -> bool {

@@ -8,6 +8,7 @@
 pub mod bench;
 pub mod commit;
 pub mod directory;
+mod extents;
 pub mod file;
 pub mod fjall;
 pub mod format;
@@ -34,6 +35,7 @@ use pando_proto::PgId;
 
 pub use commit::{CommitError, GroupCommit};
 pub use directory::{Directory, DirectoryError};
+pub use extents::PAGE_BYTES;
 pub use read_pool::ReadPool;
 #[cfg(feature = "s3")]
 pub(crate) use slate::SlateEngine;
@@ -183,7 +185,7 @@ pub trait Engine: Send + Sync + 'static {
 /// Kind of storage engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EngineKind {
-    /// An LSM tree with a write-ahead log: [`logged::LoggedEngine`].
+    /// An LSM tree with a write-ahead log, and object data in segment files: [`logged::LoggedEngine`].
     #[default]
     Fjall,
     /// Objects are plain files: [`file::FileEngine`].

@@ -33,23 +33,32 @@ pub(crate) struct SealedChanges {
 impl SealedChanges {
     /// Encodes the result of staging.
     pub fn new(staged: &Staged) -> Self {
-        let count = staged.records.len() + staged.headers.len() + staged.blocks.len();
+        Self::with_values(staged, &[], staged.replaced_bytes)
+    }
+
+    /// Encodes the result of staging, and further changes of [`Space::Blocks`].
+    pub fn with_values(staged: &Staged, values: &[(Vec<u8>, Option<Bytes>)], replaced_bytes: u64) -> Self {
+        let count = staged.records.len() + staged.headers.len() + staged.blocks.len() + values.len();
         let records = staged.records.iter().map(|((_, key), value)| key.len() + value.as_ref().map_or(0, Bytes::len));
-        let blocks = staged.blocks.values().flatten().map(Bytes::len);
+        let blocks = staged.blocks.values().chain(values.iter().map(|(_, value)| value)).flatten().map(Bytes::len);
         let mut buffer = BytesMut::with_capacity(count * OVERHEAD_BYTES + records.chain(blocks).sum::<usize>());
-        staged.for_each(|space, key, value| {
+        let mut encode = |space: Space, key: &[u8], value: Option<&[u8]>| {
             buffer.put_u8(space as u8);
             buffer.put_u16_le(key.len() as u16);
             buffer.put_u32_le(value.map_or(DELETED, format::sealed_len));
-            buffer.put_slice(&key);
+            buffer.put_slice(key);
             if let Some(value) = value {
-                seal_into(&mut buffer, space, &key, value);
+                seal_into(&mut buffer, space, key, value);
             }
-        });
+        };
+        staged.for_each(|space, key, value| encode(space, &key, value));
+        for (key, value) in values {
+            encode(Space::Blocks, key, value.as_deref());
+        }
         let buffer = buffer.freeze();
         // An empty commit in the place of this one would lose acknowledged changes.
         let changes = decode(&buffer, count).expect("I1: the decoder reads what the encoder has written");
-        Self { buffer, changes, replaced_bytes: staged.replaced_bytes }
+        Self { buffer, changes, replaced_bytes }
     }
 
     /// Decodes a buffer with this number of items. Returns `None` if it is damaged.

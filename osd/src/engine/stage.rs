@@ -9,9 +9,7 @@ use std::ops::Bound;
 use bytes::{Bytes, BytesMut};
 use pando_proto::PgId;
 
-use super::format::{
-    self, BLOCK_BYTES, MAX_KEY_BYTES, MAX_OBJECT_BYTES, MAX_VALUE_BYTES, Space, block_of, block_start,
-};
+use super::format::{self, BLOCK_BYTES, MAX_KEY_BYTES, MAX_OBJECT_BYTES, MAX_VALUE_BYTES, Space};
 use super::view::View;
 use super::{Change, EngineError, ObjectHeader, ObjectKey, Transaction};
 
@@ -20,7 +18,7 @@ use super::{Change, EngineError, ObjectHeader, ObjectKey, Transaction};
 pub(crate) struct Staged {
     pub records: BTreeMap<(PgId, Bytes), Option<Bytes>>,
     pub headers: BTreeMap<(PgId, ObjectKey), Option<ObjectHeader>>,
-    /// Blocks have at most [`BLOCK_BYTES`], and no byte beyond the object's size.
+    /// Blocks have at most [`View::BLOCK_BYTES`], and no byte beyond the object's size.
     pub blocks: BTreeMap<(PgId, ObjectKey, u32), Option<Bytes>>,
     /// Bytes of stored blocks that the commit deletes or replaces. Holes that the commit fills may be included.
     pub replaced_bytes: u64,
@@ -64,6 +62,13 @@ impl Transaction {
     /// [`EngineError::Invalid`].
     pub fn check(&self) -> Result<(), EngineError> {
         self.changes.iter().try_for_each(check)
+    }
+
+    /// Returns the number of objects that the transaction deletes.
+    pub fn deleted_objects(&self) -> usize {
+        let deletes =
+            |change: &&Change| matches!(change, Change::Forget { .. } | Change::SetHeader { deleted: true, .. });
+        self.changes.iter().filter(deletes).count()
     }
 
     /// Returns the bytes of the keys and data.
@@ -112,6 +117,14 @@ struct Stager<'v, V> {
 }
 
 impl<V: View> Stager<'_, V> {
+    fn block_of(offset: u64) -> u32 {
+        (offset / V::BLOCK_BYTES as u64) as u32
+    }
+
+    fn block_start(block: u32) -> u64 {
+        u64::from(block) * V::BLOCK_BYTES as u64
+    }
+
     fn apply(&mut self, pg: PgId, change: &Change) -> Result<(), EngineError> {
         match change {
             Change::Put { key, value } => {
@@ -187,17 +200,17 @@ impl<V: View> Stager<'_, V> {
             return Ok(());
         }
         let end = offset + data.len() as u64;
-        for block in block_of(offset)..=block_of(end - 1) {
-            let start = block_start(block);
-            let (from, to) = (offset.max(start), end.min(start + BLOCK_BYTES as u64));
+        for block in Self::block_of(offset)..=Self::block_of(end - 1) {
+            let start = Self::block_start(block);
+            let (from, to) = (offset.max(start), end.min(start + V::BLOCK_BYTES as u64));
             let part = data.slice((from - offset) as usize..(to - offset) as usize);
             // No bytes are stored beyond the size, so a write that covers everything up to there does not need the old
             // block.
-            let covers = from == start && (part.len() == BLOCK_BYTES || to >= header.size);
+            let covers = from == start && (part.len() == V::BLOCK_BYTES || to >= header.size);
             let old = if covers || start >= header.size { None } else { self.block(pg, object, block)? };
             let content = if covers { part } else { overwrite(old, (from - start) as usize, &part) };
             if start < header.size {
-                self.out.replaced_bytes += BLOCK_BYTES as u64;
+                self.out.replaced_bytes += V::BLOCK_BYTES as u64;
             }
             self.out.blocks.insert((pg, object, block), Some(content));
         }
@@ -212,11 +225,11 @@ impl<V: View> Stager<'_, V> {
         if offset >= end {
             return Ok(());
         }
-        let (first, last) = (block_of(offset), block_of(end - 1));
+        let (first, last) = (Self::block_of(offset), Self::block_of(end - 1));
         self.zero_in_block(pg, object, first, offset, end)?;
         if last > first {
             self.drop_blocks(pg, object, first + 1, last - 1)?;
-            self.zero_in_block(pg, object, last, block_start(last), end)?;
+            self.zero_in_block(pg, object, last, Self::block_start(last), end)?;
         }
         Ok(())
     }
@@ -229,9 +242,9 @@ impl<V: View> Stager<'_, V> {
         from: u64,
         to: u64,
     ) -> Result<(), EngineError> {
-        let from = (from - block_start(block)) as usize;
-        let to = ((to - block_start(block)) as usize).min(BLOCK_BYTES);
-        if from == 0 && to == BLOCK_BYTES {
+        let from = (from - Self::block_start(block)) as usize;
+        let to = ((to - Self::block_start(block)) as usize).min(V::BLOCK_BYTES);
+        if from == 0 && to == V::BLOCK_BYTES {
             return self.drop_blocks(pg, object, block, block);
         }
         let Some(mut content) = self.block(pg, object, block)? else { return Ok(()) };
@@ -247,10 +260,10 @@ impl<V: View> Stager<'_, V> {
     fn truncate(&mut self, pg: PgId, object: ObjectKey, size: u64) -> Result<(), EngineError> {
         let mut header = self.header(pg, object)?.unwrap_or_default();
         if size < header.size {
-            let first_gone = size.div_ceil(BLOCK_BYTES as u64) as u32;
+            let first_gone = size.div_ceil(V::BLOCK_BYTES as u64) as u32;
             self.drop_blocks(pg, object, first_gone, u32::MAX)?;
-            if !size.is_multiple_of(BLOCK_BYTES as u64) {
-                self.zero_in_block(pg, object, block_of(size), size, header.size)?;
+            if !size.is_multiple_of(V::BLOCK_BYTES as u64) {
+                self.zero_in_block(pg, object, Self::block_of(size), size, header.size)?;
             }
         }
         header.size = size;

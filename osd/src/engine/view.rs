@@ -11,6 +11,9 @@ use super::{EngineError, ObjectHeader, ObjectKey, ScanPage};
 
 /// One state of the store, between two commits.
 pub(crate) trait View {
+    /// The unit in which the store changes objects.
+    const BLOCK_BYTES: usize = BLOCK_BYTES;
+
     fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
     /// Passes the records of a range to `visit` in order, until it returns false.
@@ -34,7 +37,7 @@ pub(crate) trait View {
         limit: usize,
     ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError>;
 
-    /// Returns the verified bytes of a block. Bytes that are missing up to [`BLOCK_BYTES`] are zeros.
+    /// Returns the verified bytes of a block. Bytes that are missing up to [`Self::BLOCK_BYTES`] are zeros.
     fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>, EngineError>;
 
     /// Returns the numbers and stored lengths of the blocks from `first` to `last`.
@@ -47,6 +50,11 @@ pub(crate) trait View {
 /// Ordered keys and sealed values: the part of a [`View`] that an engine on a key-value store has to implement.
 pub(crate) trait KeyValues {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
+
+    /// Returns a value that is only in the log of the store so far.
+    fn get_pending(&self, _space: Space, _key: &[u8]) -> Option<Bytes> {
+        None
+    }
 
     /// Passes the range `[start, end)` to `visit` in order, until it returns false.
     fn range(
@@ -190,7 +198,24 @@ pub(crate) fn scan(
     Ok(page)
 }
 
-/// See [`super::Engine::read`].
+/// Returns the offset at which a read ends. `None` means that the read has no bytes.
+pub(crate) fn readable_end(
+    view: &impl View,
+    pg: PgId,
+    object: ObjectKey,
+    offset: u64,
+    length: u64,
+) -> Result<Option<u64>, EngineError> {
+    let size = view.header(pg, object)?.map_or(0, |header| header.size);
+    let end = size.min(offset.saturating_add(length));
+    let bytes = end.saturating_sub(offset);
+    if bytes > MAX_READ_BYTES {
+        return Err(EngineError::Invalid(format!("a read of {bytes} bytes: ask for at most {MAX_READ_BYTES}")));
+    }
+    Ok((bytes > 0).then_some(end))
+}
+
+/// See [`super::Engine::read`]. The blocks of the view have [`BLOCK_BYTES`].
 pub(crate) fn read(
     view: &impl View,
     pg: PgId,
@@ -198,17 +223,7 @@ pub(crate) fn read(
     offset: u64,
     length: u64,
 ) -> Result<Bytes, EngineError> {
-    let size = view.header(pg, object)?.map_or(0, |header| header.size);
-    let end = size.min(offset.saturating_add(length));
-    if offset >= end {
-        return Ok(Bytes::new());
-    }
-    if end - offset > MAX_READ_BYTES {
-        return Err(EngineError::Invalid(format!(
-            "a read of {} bytes: ask for at most {MAX_READ_BYTES}",
-            end - offset
-        )));
-    }
+    let Some(end) = readable_end(view, pg, object, offset, length)? else { return Ok(Bytes::new()) };
     let (first, last) = (block_of(offset), block_of(end - 1));
     if first == last {
         return read_in_block(view, pg, object, first, offset, end);

@@ -8,6 +8,7 @@ mod crash;
 mod damage;
 mod directory;
 mod disk;
+mod extents;
 mod file;
 mod full;
 mod log;

@@ -1,14 +1,15 @@
 //! Random transactions, compared with the reference model, also after a restart.
 
 use bytes::Bytes;
+use pando_osd::engine::fjall::FjallEngine;
 use pando_osd::engine::format::BLOCK_BYTES;
-use pando_osd::engine::{Change, EngineKind, ObjectKey, Transaction};
+use pando_osd::engine::{Change, Engine as _, EngineKind, ObjectKey, Transaction};
 use pando_proto::{Ino, PgId, PoolId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 use crate::model::Model;
-use crate::store::Store;
+use crate::store::{Store, options};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -25,13 +26,14 @@ fn object() -> impl Strategy<Value = ObjectKey> {
     (1u64..3, 0u64..2).prop_map(|(ino, index)| ObjectKey { ino: Ino(ino), index })
 }
 
-/// Returns a random offset, often near the border of a block.
+/// Returns a random offset, often near the border of a page or a block, and sometimes beyond a span.
 fn position() -> impl Strategy<Value = u64> {
     let block = BLOCK_BYTES as u64;
     prop_oneof![
-        0..4 * block,
-        (0u64..5, 0u64..5).prop_map(move |(number, off)| (number * block + off).saturating_sub(2)),
-        Just(0),
+        3 => 0..4 * block,
+        3 => (0u64..17, 0u64..5).prop_map(move |(number, off)| (number * block / 4 + off).saturating_sub(2)),
+        3 => Just(0),
+        1 => 15 * block..20 * block,
     ]
 }
 
@@ -66,8 +68,22 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     )
 }
 
-fn run(mut store: Store, steps: Vec<Step>) {
-    let mut model = Model::default();
+fn run(store: Store, steps: Vec<Step>) {
+    run_from(store, Model::default(), steps);
+}
+
+/// Begins with object data in blocks of the tree, as the directory formats 1 and 2 have them.
+fn run_on_blocks(old: &[Transaction], steps: Vec<Step>) {
+    let (mut store, mut model) = (Store::new(EngineKind::Fjall), Model::default());
+    store.close();
+    FjallEngine::open(&store.path().join("fjall"), &options()).unwrap().commit(old).unwrap();
+    old.iter().for_each(|transaction| model.apply(transaction));
+    store.reopen();
+    model.compare(&**store.engine());
+    run_from(store, model, steps);
+}
+
+fn run_from(mut store: Store, mut model: Model, steps: Vec<Step>) {
     for step in steps {
         match step {
             Step::Commit(transactions) => {
@@ -100,6 +116,11 @@ proptest! {
     #[test]
     fn fjall_behaves_like_the_model(steps in steps()) {
         run(Store::new(EngineKind::Fjall), steps);
+    }
+
+    #[test]
+    fn r63_blocks_of_older_formats_behave_like_the_model(old in vec(transaction(), 8..16), steps in steps()) {
+        run_on_blocks(&old, steps);
     }
 
     #[cfg(feature = "s3")]

@@ -13,6 +13,9 @@ use crate::engine::{Engine, EngineError, Transaction};
 /// The pause between two attempts to write to a full disk.
 const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// Objects that the transactions of one commit delete. The commit lists all their blocks in memory.
+const MAX_DELETED_OBJECTS: usize = 256;
+
 /// Rounds of the runtime between the first transaction and the commit. In the first round, the tasks that are ready now
 /// submit their transactions. In the second round, so do those that wait for data from the network.
 const ROUNDS_BEFORE_COMMIT: usize = 2;
@@ -132,8 +135,12 @@ struct Batch {
 fn take(queue: &mut Queue, shared: &Shared) -> Option<Batch> {
     let mut batch = Batch::default();
     let most = if queue.is_full && !queue.repeats_batch { 1 } else { shared.limits.batch_transactions.max(1) };
+    let mut deleted_objects = 0;
     while let Some(next) = queue.waiting.front() {
-        let full = batch.transactions.len() >= most || batch.bytes + next.bytes > shared.limits.batch_bytes;
+        deleted_objects += next.transaction.deleted_objects();
+        let full = batch.transactions.len() >= most
+            || batch.bytes + next.bytes > shared.limits.batch_bytes
+            || deleted_objects > MAX_DELETED_OBJECTS;
         if full && !batch.transactions.is_empty() {
             break;
         }

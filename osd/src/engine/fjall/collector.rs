@@ -152,9 +152,9 @@ impl Shared {
         while self.wait(RELEASE_INTERVAL) {
             let mut interval = COLLECT_INTERVAL;
             if store.usage().is_ok_and(|usage| is_low(&usage)) {
-                if store.has_active_workers() {
-                    // fjall's workers do not wait for space.
-                    let _ = store.reserve.provide(store.worker_bytes() + MARKER_BYTES);
+                if store.has_active_workers() && store.reserve.is_needed_for(store.worker_bytes() + MARKER_BYTES) {
+                    // fjall's workers do not wait for space, and may take much of it before the next check.
+                    let _ = store.reserve.provide(u64::MAX);
                 }
                 store.release_replaced();
                 interval = LOW_SPACE_INTERVAL;

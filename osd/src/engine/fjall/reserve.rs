@@ -41,6 +41,11 @@ impl Reserve {
         self.held_bytes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the size of the file.
+    pub fn bytes(&self) -> u64 {
+        *self.held_bytes()
+    }
+
     fn disk_usage(&self) -> Result<Usage, EngineError> {
         disk_usage(&self.path.with_file_name("."))
     }
@@ -54,7 +59,7 @@ impl Reserve {
 
     /// Returns whether a write of so many bytes would shrink the file.
     pub fn is_needed_for(&self, bytes: u64) -> bool {
-        *self.held_bytes() > 0 && self.disk_usage().is_ok_and(|usage| usage.free_bytes() < bytes)
+        self.bytes() > 0 && self.disk_usage().is_ok_and(|usage| usage.free_bytes() < bytes)
     }
 
     /// Makes so many bytes available, by shrinking the file if necessary.
@@ -66,7 +71,7 @@ impl Reserve {
         let missing = bytes.saturating_sub(self.disk_usage()?.free_bytes());
         if missing > 0 {
             tracing::info!("the disk has little space left: using the reserve, so that deletes go on");
-            *held = held.saturating_sub(missing + SLACK_BYTES);
+            *held = held.saturating_sub(missing.saturating_add(SLACK_BYTES));
             if File::options().write(true).open(&self.path).and_then(|file| file.set_len(*held)).is_err() {
                 *held = 0;
                 // If this fails too, the disk is as full as before.

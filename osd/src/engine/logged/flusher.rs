@@ -1,16 +1,17 @@
 //! Thread that writes pending changes into the tree.
 //!
 //! Commits and the thread share two locks, `pending` and `progress`. Nobody takes one while it holds the other, and
-//! nobody waits for another thread while it holds `pending`.
+//! nobody waits for another thread while it holds `pending`. Reads take the lock of the segments before `pending`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::log::Entries;
 use super::pending::{Changes, Pending};
+use crate::engine::extents::{FreedPages, Segments, is_logged_page, write_logged_pages};
 use crate::engine::fjall::FjallEngine;
+use crate::engine::format::Space;
 use crate::engine::sealed::{SealedChange, SealedChanges};
 use crate::engine::{Engine as _, EngineError};
 
@@ -43,6 +44,9 @@ impl Progress {
 /// The tree with its pending changes.
 pub(super) struct Shared {
     pub tree: FjallEngine,
+    pub segments: Segments,
+    /// The lists of freed pages that are in the tree, and no longer in the log.
+    freed: Mutex<Vec<FreedPages>>,
     pending: RwLock<Pending>,
     progress: Mutex<Progress>,
     /// Signals each change of `progress`.
@@ -50,16 +54,29 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Creates the state after a start. The log had these entries, up to this number.
-    pub fn new(tree: FjallEngine, entries: Entries, log_number: u64) -> Self {
-        let written = log_number - entries.len() as u64;
-        let mut pending = Pending::default();
-        for entry in entries {
-            pending.newest.add(entry);
-        }
-        pending.newest.log_number = log_number;
-        let progress = Progress { requested: log_number, written, ..Progress::default() };
-        Self { tree, pending: RwLock::new(pending), progress: Mutex::new(progress), changed: Condvar::new() }
+    /// Creates the state after a start, with the changes that only the log has.
+    pub fn new(tree: FjallEngine, segments: Segments, pending: Pending) -> Result<Self, EngineError> {
+        let progress =
+            Progress { requested: pending.newest.log_number, written: tree.log_number()?, ..Progress::default() };
+        let mut freed = FreedPages::load(&tree.snapshot())?;
+        // An interrupted flush has written these lists. The next one writes their pages again.
+        freed.retain(|list| pending.get(Space::Blocks, &list.key).is_none());
+        Ok(Self {
+            tree,
+            segments,
+            freed: Mutex::new(freed),
+            pending: RwLock::new(pending),
+            progress: Mutex::new(progress),
+            changed: Condvar::new(),
+        })
+    }
+
+    pub fn add_freed(&self, lists: impl Iterator<Item = FreedPages>) {
+        self.freed.lock().unwrap_or_else(PoisonError::into_inner).extend(lists);
+    }
+
+    pub fn take_freed(&self) -> Vec<FreedPages> {
+        std::mem::take(&mut self.freed.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub fn pending(&self) -> RwLockReadGuard<'_, Pending> {
@@ -127,12 +144,18 @@ impl Shared {
         }
     }
 
-    /// Writes the changes into the tree, deletes first. An interrupted attempt does no harm: the log still contains all
-    /// changes, and reads find them here.
+    /// Writes the pages into their segments, and the other changes into the tree, deletes first. An interrupted attempt
+    /// does no harm: the log still contains all changes, and reads find them here.
     fn write(&self, changes: &Changes) -> Result<(), EngineError> {
+        let write_pages = || write_logged_pages(&self.segments, changes.iter());
+        match write_pages() {
+            // A file system that copies on write needs space also for an overwrite.
+            Err(EngineError::Full) => self.tree.claim_space(changes.bytes as u64).and_then(|()| write_pages())?,
+            outcome => outcome?,
+        }
         let deletes = changes.iter().filter(|change| change.value.is_none());
-        let ordered: Vec<&SealedChange> =
-            deletes.chain(changes.iter().filter(|change| change.value.is_some())).collect();
+        let values = changes.iter().filter(|change| change.value.is_some() && !is_logged_page(change));
+        let ordered: Vec<&SealedChange> = deletes.chain(values).collect();
         let mut rest = &ordered[..];
         let mut replaced_bytes = changes.replaced_bytes;
         loop {
@@ -166,6 +189,7 @@ impl Shared {
             return Err(error);
         }
         self.pending_mut().flushing = None;
+        self.add_freed(FreedPages::among(changes.iter()));
         let mut progress = self.progress();
         progress.written = changes.log_number;
         progress.error = None;

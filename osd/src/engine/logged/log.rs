@@ -38,7 +38,7 @@ const HEAD_BYTES: usize = 8 + 4 + 4 + 8 + 4 + 8;
 /// The file grows by this many zeros.
 const GROWTH_BYTES: usize = 1 << 20;
 
-/// Largest size of an entry, with its head. Larger commits go directly to the tree.
+/// Largest size of the items of an entry, without its pages. Larger commits go directly to the tree.
 pub(super) const MAX_ENTRY_BYTES: usize = 512 << 10;
 /// Size of a segment.
 pub(super) const SEGMENT_BYTES: usize = 4 << 20;

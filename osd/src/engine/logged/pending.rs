@@ -155,6 +155,10 @@ impl KeyValues for Merged<'_> {
         }
     }
 
+    fn get_pending(&self, space: Space, key: &[u8]) -> Option<Bytes> {
+        self.pending.get(space, key)?.value.clone()
+    }
+
     fn range(
         &self,
         space: Space,

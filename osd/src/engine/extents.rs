@@ -1,0 +1,35 @@
+//! Object data of the default engine: pages of 4 KiB in segment files, and their index in the tree (R63).
+//!
+//! - Each page has an *address*. Addresses are given out in rising order, and never again. A segment file has the pages
+//!   of 16,384 consecutive addresses.
+//! - The index has one row for each *span* of 64 pages of an object, with their addresses and checksums.
+//! - A large write gets new addresses. Its pages are written and synced before the commit of the index.
+//! - A small write is a part of the log entry. Later it is written into the segment, over the old page if there is one.
+//! - A commit lists the addresses that it frees. Later they become holes, and a segment without pages is deleted.
+//!
+//! Directories of formats 1 and 2 have blocks of 16 KiB in the tree. A block stays there until one of its pages changes.
+
+mod keys;
+mod plan;
+mod reclaim;
+mod row;
+mod segments;
+mod view;
+
+pub(super) use keys::{is_logged_page, ranges_of};
+pub(super) use plan::{Allocator, PageChanges, Plan};
+pub(super) use reclaim::{FreedPages, reclaim};
+pub(super) use segments::Segments;
+pub(super) use view::{PagedView, has_blocks, write_logged_pages};
+
+/// Bytes of a page: the unit of checksums, overwrites and holes.
+pub const PAGE_BYTES: usize = 4096;
+/// Pages of a span.
+const SPAN_PAGES: u32 = 64;
+/// Pages of a segment.
+const SEGMENT_PAGES: u64 = 16 << 10;
+
+/// Returns the page that contains this offset of an object.
+fn page_of(offset: u64) -> u32 {
+    u32::try_from(offset / PAGE_BYTES as u64).unwrap_or(u32::MAX)
+}
