@@ -3,6 +3,8 @@
 //! A key is the byte of its [`Space`] and the key of [`mod@format`]. Each block has a second key with its length, because a
 //! listing of the blocks themselves would download them.
 
+mod shrink;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,14 +16,15 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use pando_proto::PgId;
 use pando_rpc::Shutdown;
-use slatedb::config::{
-    CompactionWorkerOptions, CompactorOptions, FlushOptions, FlushType, GarbageCollectorOptions, ScanOptions,
-};
+use slatedb::admin::Admin;
+use slatedb::config::{CompactionWorkerOptions, CompactorOptions, GarbageCollectorOptions, ScanOptions};
 use slatedb::db_cache::moka::{MokaCache, MokaCacheOptions};
 use slatedb::{Db, DbSnapshot, ErrorKind, Settings, WriteBatch};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::task::AbortHandle;
 
+use self::shrink::{Activity, DELETED_KEY, Shrinker, flush_table};
 use super::format::{self, MAX_OBJECT_BYTES, MAX_READ_BYTES, Space};
 use super::stage::stage;
 use super::view::{self, KeyValues, KvView, View};
@@ -37,6 +40,10 @@ const COMMITS_PER_TABLE: u64 = 512;
 const MAX_NEW_TABLES: usize = 64;
 /// Time between two requests of each background task of an idle database.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// A database without a commit for this time is idle.
+const IDLE_TIME: Duration = Duration::from_secs(30);
+/// The size that is assumed for a deleted record.
+const RECORD_BYTES: u64 = 4096;
 /// Largest GET for the blocks of an object, and for other ranges.
 const BLOCKS_READ_AHEAD_BYTES: usize = 8 << 20;
 const READ_AHEAD_BYTES: usize = 256 << 10;
@@ -54,8 +61,11 @@ pub(crate) struct SlateEngine {
     db: Db,
     /// The state after the last durable commit. The database itself shows a commit before it is durable (I2).
     durable: watch::Sender<Arc<DbSnapshot>>,
-    /// The number of commits. A commit holds this lock.
-    commits: Mutex<u64>,
+    /// A commit holds this lock.
+    committing: Mutex<()>,
+    activity: Arc<Activity>,
+    /// The task that frees the space of deleted data.
+    shrinker: AbortHandle,
     /// An estimate of the bytes that are only in the log, and in no table.
     logged_bytes: AtomicU64,
     runtime: Handle,
@@ -63,9 +73,9 @@ pub(crate) struct SlateEngine {
     closed: Shutdown,
 }
 
-fn settings() -> Settings {
+fn settings(poll_interval: Duration) -> Settings {
     let worker = CompactionWorkerOptions {
-        compactions_poll_interval: POLL_INTERVAL,
+        compactions_poll_interval: poll_interval,
         // An OSD has many databases, which compact at the same time.
         max_concurrent_compactions: 2,
         max_subcompactions: 1,
@@ -75,15 +85,15 @@ fn settings() -> Settings {
     };
     Settings {
         flush_interval: None,
-        manifest_poll_interval: POLL_INTERVAL,
+        manifest_poll_interval: poll_interval,
         min_filter_keys: 1,
         l0_sst_size_bytes: TABLE_BYTES,
         max_unflushed_bytes: 4 * TABLE_BYTES,
         l0_max_ssts: MAX_NEW_TABLES,
         l0_max_ssts_per_key: MAX_NEW_TABLES,
         compactor_options: Some(CompactorOptions {
-            poll_interval: POLL_INTERVAL,
-            commit_compacted_interval: POLL_INTERVAL,
+            poll_interval,
+            commit_compacted_interval: poll_interval,
             worker: Some(worker),
             ..Default::default()
         }),
@@ -96,12 +106,36 @@ fn settings() -> Settings {
 impl SlateEngine {
     /// Opens or creates a database, and fences its earlier writers. The database runs on the current runtime.
     pub async fn open(store: Arc<dyn ObjectStore>, path: Path, closed: Shutdown) -> Result<Self, EngineError> {
+        Self::open_with(store, path, closed, settings(POLL_INTERVAL), IDLE_TIME).await
+    }
+
+    async fn open_with(
+        store: Arc<dyn ObjectStore>,
+        path: Path,
+        closed: Shutdown,
+        settings: Settings,
+        idle_time: Duration,
+    ) -> Result<Self, EngineError> {
+        let admin = Admin::builder(path.clone(), Arc::clone(&store)).build();
         let cache_id = uuid::Uuid::new_v4().as_u64_pair().0;
-        let building =
-            Db::builder(path, store).with_settings(settings()).with_db_cache(CACHE.clone(), cache_id).build();
+        let building = Db::builder(path, store).with_settings(settings).with_db_cache(CACHE.clone(), cache_id).build();
         let db = building.await.map_err(engine_error)?;
         let durable = watch::Sender::new(db.snapshot().map_err(engine_error)?);
-        Ok(Self { db, durable, commits: Mutex::new(0), logged_bytes: 0.into(), runtime: Handle::current(), closed })
+        let deleted_bytes = shrink::deleted_bytes(&db).await.map_err(engine_error)?.into();
+        let activity = Arc::new(Activity { deleted_bytes, ..Activity::default() });
+        let shrinker =
+            tokio::spawn(Shrinker { db: db.clone(), admin, activity: Arc::clone(&activity), idle_time }.run())
+                .abort_handle();
+        Ok(Self {
+            db,
+            durable,
+            committing: Mutex::default(),
+            activity,
+            shrinker,
+            logged_bytes: 0.into(),
+            runtime: Handle::current(),
+            closed,
+        })
     }
 
     fn block_on<T>(&self, call: impl Future<Output = Result<T, slatedb::Error>>) -> Result<T, EngineError> {
@@ -121,6 +155,7 @@ impl SlateEngine {
 
 impl Drop for SlateEngine {
     fn drop(&mut self) {
+        self.shrinker.abort();
         let db = self.db.clone();
         self.runtime.spawn(async move { db.close().await });
     }
@@ -202,13 +237,14 @@ impl KeyValues for Snapshot<'_> {
 
 impl Engine for SlateEngine {
     fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
-        let mut commits = self.commits.lock().unwrap_or_else(PoisonError::into_inner);
+        let _committing = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut batch = WriteBatch::new();
         let mut set = |key, value| match value {
             Some(value) => batch.put_bytes(key, value),
             None => batch.delete(key),
         };
-        stage(&self.view(), transactions)?.for_each(|space, key, value| {
+        let staged = stage(&self.view(), transactions)?;
+        staged.for_each(|space, key, value| {
             set(full_key(space as u8, &key), value.map(|value| format::seal(space, &key, value)));
             if space == Space::Blocks {
                 set(
@@ -220,6 +256,10 @@ impl Engine for SlateEngine {
         if batch.is_empty() {
             return Ok(());
         }
+        let deleted_records = staged.records.values().filter(|value| value.is_none()).count() as u64;
+        let newly_deleted = staged.replaced_bytes + deleted_records * RECORD_BYTES;
+        let deleted_bytes = self.activity.deleted_bytes.load(Relaxed).saturating_add(newly_deleted);
+        batch.put(DELETED_KEY, deleted_bytes.to_be_bytes());
         let written = self.block_on(async {
             let write = self.db.write(batch).await?;
             self.db.flush().await?;
@@ -232,12 +272,12 @@ impl Engine for SlateEngine {
             error => error,
         })?);
         self.logged_bytes.fetch_add(transactions.iter().map(Transaction::bytes).sum::<usize>() as u64, Relaxed);
-        *commits += 1;
+        self.activity.deleted_bytes.store(deleted_bytes, Relaxed);
+        let commits = self.activity.commits.fetch_add(1, Relaxed) + 1;
         if commits.is_multiple_of(COMMITS_PER_TABLE) {
             self.logged_bytes.store(0, Relaxed);
             let db = self.db.clone();
-            self.runtime
-                .spawn(async move { db.flush_with_options(FlushOptions { flush_type: FlushType::MemTable }).await });
+            self.runtime.spawn(async move { flush_table(&db).await });
         }
         Ok(())
     }
