@@ -88,13 +88,18 @@ impl Processes {
 
     /// Waits until a process is killed. Other signals do not end the wait, because programs do not expect EINTR from
     /// calls on files. The kernel reports only the first signal.
-    pub async fn killed(&self, pid: u32, mut signalled: watch::Receiver<bool>) {
-        let _ = signalled.wait_for(|is_signalled| *is_signalled).await;
+    pub async fn killed(&self, pid: u32, mut signalled: watch::Receiver<bool>, is_direct: bool) {
+        // The kernel reports no signal for a call with O_DIRECT, because its requests run in the background.
+        if !is_direct || !self.shows(pid) {
+            let _ = signalled.wait_for(|is_signalled| *is_signalled).await;
+        }
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             match self.is_killed(pid) {
                 Some(true) => return,
                 Some(false) => {}
+                // The thread that has submitted an asynchronous call may have ended.
+                None if !*signalled.borrow() => {}
                 None => return tokio::time::sleep(UNKNOWN_SIGNAL_TIME).await,
             }
         }

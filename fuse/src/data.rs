@@ -12,8 +12,11 @@ use crate::call::{Call, Rights};
 use crate::convert::{self, errno};
 use crate::files::{MountedFile, OpenMode};
 
-/// Ranges up to this size are zeroed by a write, which the cache can buffer.
+/// Ranges up to this size are zeroed by a write, which the cache can buffer. In files above this size, a punched hole
+/// goes to the OSDs, so that it frees space.
 const MAX_WRITTEN_ZEROS: u64 = 256 << 10;
+/// A shorter hole frees no page of an OSD.
+const MIN_HOLE_BYTES: u64 = 4096;
 /// Values of `whence` in lseek(2).
 const SEEK_DATA: i32 = 3;
 const SEEK_HOLE: i32 = 4;
@@ -99,10 +102,13 @@ impl Call {
         kind: WriteFlags,
         flags: OpenFlags,
     ) -> Result<()> {
-        let (open, file) = self.file(handle).await?;
+        let open = self.mount.files.get(handle).ok_or(Errno::EBADF)?;
         // Pages of a mapped file have a place, whatever the flags of the open file are.
         let is_page = kind.contains(WriteFlags::FUSE_WRITE_CACHE);
         let appends = !is_page && convert::flags(flags).contains(OFlags::APPEND);
+        // The kernel sends the parts of a large asynchronous append at the same time. Nothing may wait before this lock.
+        let _in_order = if appends { Some(open.appending.lock().await) } else { None };
+        let file = open.file(&self.mount.connection).await?;
         let is_direct = !is_page && open.mode.is_direct;
         self.mount.kernel.pages(|pages| pages.raise_size(self.ino, offset + data.len() as u64));
         let writing = file.write((!appends).then_some(offset), data);
@@ -160,7 +166,15 @@ impl Call {
         let found = file.inode().metadata().await.map_err(errno)?.value;
         let keeps_size = mode.contains(FallocateFlags::KEEP_SIZE);
         if mode.intersects(zeroing) {
-            zero_range(&file, offset, end.min(found.len()).saturating_sub(offset)).await.map_err(errno)?;
+            let length = end.min(found.len()).saturating_sub(offset);
+            let frees_space = mode.contains(FallocateFlags::PUNCH_HOLE)
+                && found.len() > MAX_WRITTEN_ZEROS
+                && length >= MIN_HOLE_BYTES;
+            if frees_space || length > MAX_WRITTEN_ZEROS {
+                file.uncached().await.map_err(errno)?.zero_range(offset, length).await.map_err(errno)?;
+            } else {
+                file.write(Some(offset), vec![0; length as usize].into()).await.map_err(errno)?;
+            }
         }
         if !keeps_size || has_privileges(&found) {
             self.allocate(&file, &found, if keeps_size { 0 } else { end }).await?;
@@ -184,11 +198,4 @@ impl Call {
 
 fn has_privileges(found: &Metadata) -> bool {
     found.mode() & 0o6000 != 0
-}
-
-async fn zero_range(file: &CachedFile, offset: u64, length: u64) -> pando_client::Result<()> {
-    if length > MAX_WRITTEN_ZEROS {
-        return file.uncached().await?.zero_range(offset, length).await;
-    }
-    file.write(Some(offset), vec![0; length as usize].into()).await
 }

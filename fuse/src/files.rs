@@ -59,11 +59,18 @@ pub struct MountedFile {
     file: Mutex<Arc<CachedFile>>,
     /// A program may rely on locks that it has taken through this file.
     has_locks: AtomicBool,
+    /// An append holds this lock, which is given out in the order of the requests.
+    pub appending: tokio::sync::Mutex<()>,
 }
 
 impl MountedFile {
     pub fn new(file: CachedFile, mode: OpenMode) -> Self {
-        Self { mode, file: Mutex::new(Arc::new(file)), has_locks: false.into() }
+        Self {
+            mode,
+            file: Mutex::new(Arc::new(file)),
+            has_locks: false.into(),
+            appending: tokio::sync::Mutex::default(),
+        }
     }
 
     pub fn set_has_locks(&self, has_locks: bool) {

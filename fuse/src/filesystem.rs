@@ -46,7 +46,11 @@ macro_rules! answer {
 }
 
 fn target<'t>(operation: &'static str, ino: INodeNo, locked: &'t [INodeNo]) -> Target<'t> {
-    Target { operation, ino, locked }
+    Target { operation, ino, locked, is_direct: false }
+}
+
+fn has_direct_flag(flags: OpenFlags) -> bool {
+    convert::flags(flags).contains(rustix::fs::OFlags::DIRECT)
 }
 
 fn empty(reply: ReplyEmpty) -> impl FnOnce(Result<()>) {
@@ -80,6 +84,7 @@ fn owned(name: &OsStr) -> Vec<u8> {
 impl Filesystem for MountedFilesystem {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let mut wanted = InitFlags::FUSE_PARALLEL_DIROPS
+            | InitFlags::FUSE_ASYNC_DIO
             | InitFlags::FUSE_AUTO_INVAL_DATA
             | InitFlags::FUSE_CACHE_SYMLINKS
             | InitFlags::FUSE_POSIX_LOCKS
@@ -265,7 +270,7 @@ impl Filesystem for MountedFilesystem {
         handle: FileHandle,
         offset: u64,
         size: u32,
-        _: OpenFlags,
+        flags: OpenFlags,
         owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
@@ -273,7 +278,8 @@ impl Filesystem for MountedFilesystem {
         if owner.is_none() {
             self.0.kernel.pages(|pages| pages.note_fill(ino.0));
         }
-        serve(&self.0, request, target("read", ino, &[]), |call| call.read(handle, offset, size), data(reply));
+        let target = Target { is_direct: has_direct_flag(flags), ..target("read", ino, &[]) };
+        serve(&self.0, request, target, |call| call.read(handle, offset, size), data(reply));
     }
 
     fn write(
@@ -290,10 +296,11 @@ impl Filesystem for MountedFilesystem {
     ) {
         let (length, data) = (data.len() as u32, Bytes::copy_from_slice(data));
         let answer = answer!(reply, |()| reply.written(length));
+        let is_direct = has_direct_flag(flags) && !kind.contains(WriteFlags::FUSE_WRITE_CACHE);
         serve(
             &self.0,
             request,
-            target("write", ino, &[]),
+            Target { is_direct, ..target("write", ino, &[]) },
             |call| call.write(handle, offset, data, kind, flags),
             answer,
         );

@@ -28,6 +28,8 @@ pub struct Target<'t> {
     pub ino: INodeNo,
     /// The directories whose locks the kernel may hold during the request.
     pub locked: &'t [INodeNo],
+    /// The request is a read or a write with O_DIRECT.
+    pub is_direct: bool,
 }
 
 /// Runs a request.
@@ -37,7 +39,7 @@ pub struct Target<'t> {
 pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     mount: &Arc<Mounted>,
     request: &Request,
-    Target { operation, ino, locked }: Target<'_>,
+    Target { operation, ino, locked, is_direct }: Target<'_>,
     work: impl FnOnce(Call) -> F,
     reply: impl FnOnce(Result<T>) + Send + 'static,
 ) {
@@ -62,7 +64,7 @@ pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
         let finished = tokio::select! {
             biased;
             outcome = log_if_slow(work, operation, ino, pid) => Ok(outcome),
-            () = mount.processes.killed(pid, signalled) => Err(Errno::EINTR),
+            () = mount.processes.killed(pid, signalled, is_direct) => Err(Errno::EINTR),
             () = tokio::time::sleep(mount.deadline) => Err(Errno::EIO),
         };
         if finished.is_err() {

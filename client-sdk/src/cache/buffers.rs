@@ -55,6 +55,14 @@ pub(super) struct SealedBuffer {
     pub content: TakenBuffer,
 }
 
+impl SealedBuffer {
+    /// Returns false if the two buffers certainly have no byte in common.
+    fn may_overlap(&self, other: &Self) -> bool {
+        let start = |buffer: &Self| buffer.content.parts.first().map_or(0, |(start, _)| *start);
+        start(self) < other.content.end && start(other) < self.content.end
+    }
+}
+
 #[derive(Default)]
 struct DirtyFile {
     subtree: SubtreeId,
@@ -68,7 +76,7 @@ struct DirtyFile {
     buffered_at: Duration,
     /// The modification time of the last write to the buffer.
     modified: i64,
-    /// The sealed buffers, in the order in which they are written to objects.
+    /// The sealed buffers, in the order in which they are reported as written.
     sealed: VecDeque<Arc<SealedBuffer>>,
     /// The task that writes them.
     writer: Option<AbortHandle>,
@@ -182,6 +190,14 @@ impl WriteBuffers {
         self.files.get(&ino)?.sealed.front()
     }
 
+    /// Returns the sealed buffer that follows the first `running` ones, if it may be written at the same time as these.
+    pub fn next_sealed(&self, ino: Ino, running: usize) -> Option<&Arc<SealedBuffer>> {
+        let sealed = &self.files.get(&ino)?.sealed;
+        let next = sealed.get(running)?;
+        let must_wait = |earlier: &Arc<SealedBuffer>| earlier.may_overlap(next) || self.waits_for_space();
+        (!sealed.range(..running).any(must_wait)).then_some(next)
+    }
+
     /// Returns true if sealed buffers bring the first content of a file.
     pub fn is_filling(&self, ino: Ino) -> bool {
         self.files.get(&ino).is_some_and(|file| file.was_empty && !file.sealed.is_empty())
@@ -268,6 +284,22 @@ mod tests {
         let mut attr = Attr { ino: FILE.0, ..Attr::default() };
         buffers.apply_to(&mut attr);
         assert_eq!((attr.size, attr.mtime), (5, 9));
+    }
+
+    #[test]
+    fn a_buffer_waits_for_the_earlier_ones_that_it_overlaps() {
+        let mut buffers = WriteBuffers::default();
+        for offset in [0, 4, 3] {
+            write(&mut buffers, offset, b"abcd");
+            seal(&mut buffers);
+        }
+        let next_end =
+            |buffers: &WriteBuffers, running| buffers.next_sealed(FILE, running).map(|next| next.content.end);
+        assert_eq!([0, 1, 2].map(|running| next_end(&buffers, running)), [Some(4), Some(8), None]);
+        buffers.pop_sealed(FILE).unwrap();
+        assert_eq!(next_end(&buffers, 1), None);
+        buffers.pop_sealed(FILE).unwrap();
+        assert_eq!(next_end(&buffers, 0), Some(7));
     }
 
     #[test]

@@ -2,20 +2,24 @@
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use pando_proto::mds::{Caller, FileKind, Placement};
+use pando_proto::mds::{Caller, FileKind, InodeRecord, Placement};
 use pando_proto::{Errno, Ino, Reason};
-use tokio::sync::OnceCell;
+use pando_rpc::waiting_for;
+use tokio::sync::{OnceCell, Semaphore};
 
 use super::extents::{overlap, overlay};
 use super::handle::Cache;
 use super::inode::{Inode, metadata_of};
+use super::leases::Lease;
 use super::losses::lost_changes;
 use super::operations::RequestKind;
+use super::read_ahead::{CHUNK_BYTES, ContentVersion, ReadAhead};
 use super::state::State;
 use super::sync::SYNC_PATIENCE;
-use super::types::{Covered, Need};
+use super::types::{Coverage, Covered, Need};
 use crate::file::{FileObjects, OpenFile};
 use crate::path::{Base, Checked};
 use crate::{Error, File, Metadata, OpenOptions, Result};
@@ -34,6 +38,7 @@ pub struct CachedFile {
     remote: OnceCell<Box<File>>,
     /// The number of the file's losses that this open has reported, or that happened before it.
     reported_losses: AtomicU64,
+    read_ahead: Mutex<ReadAhead>,
 }
 
 /// The sources of one read.
@@ -45,6 +50,8 @@ struct ReadPlan {
     objects: Option<(Placement, u64)>,
     /// The written data that are not stored yet.
     parts: Vec<(u64, Bytes)>,
+    /// The version of the objects, and the memory for chunks of them, if data may be read ahead.
+    ahead: Option<(ContentVersion, Arc<Semaphore>)>,
 }
 
 impl Inode<'_> {
@@ -116,6 +123,7 @@ impl Inode<'_> {
             is_writable,
             remote: OnceCell::new_with(remote),
             reported_losses: state.losses.open(ino).into(),
+            read_ahead: Mutex::default(),
         }
     }
 }
@@ -158,7 +166,17 @@ impl State {
             stored = stored.min(kept_bytes.saturating_sub(range.start));
         }
         let inline = body.slice(overlap(0, body.len(), &range).unwrap_or_default());
-        Ok(ReadPlan { range, inline, objects: objects.map(|placement| (placement, stored)), parts })
+        let ahead = self.content_version(ino, &inode, &lease).map(|it| (it, Arc::clone(&self.read_ahead_memory)));
+        Ok(ReadPlan { range, inline, objects: objects.map(|placement| (placement, stored)), parts, ahead })
+    }
+
+    /// Returns the version of a large file, if its objects cannot change without a change of the version (R64).
+    fn content_version(&mut self, ino: Ino, inode: &InodeRecord, lease: &Lease) -> Option<ContentVersion> {
+        if inode.size <= CHUNK_BYTES || self.buffers.contains(ino) {
+            return None;
+        }
+        let Coverage(invalidations) = self.check_read(&[Ino(lease.grant.dir)]).ok()??;
+        Some(ContentVersion { invalidations, inode_version: inode.version, size: inode.size })
     }
 }
 
@@ -191,10 +209,9 @@ impl CachedFile {
     /// Reads up to `length` bytes from `offset`. Returns fewer bytes only at the end of the file.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
         if let Some(plan) = self.cache.locally(self.ino, |state| state.plan_read(self.ino, offset, length)).await? {
-            let session = self.cache.client().session();
             let stored = match plan.objects {
                 Some((placement, length)) => {
-                    Box::pin(FileObjects::under_lease(session, self.ino.0, placement).read(offset, length)).await
+                    Box::pin(self.read_objects(placement, offset..offset + length, plan.ahead)).await
                 }
                 None => Ok(plan.inline),
             };
@@ -204,6 +221,34 @@ impl CachedFile {
             }
         }
         Box::pin(self.uncached().await?.read_at(offset, length)).await
+    }
+
+    /// Reads from objects under a lease, and fetches the data that a sequential reader needs next.
+    async fn read_objects(
+        &self,
+        placement: Placement,
+        range: Range<u64>,
+        ahead: Option<(ContentVersion, Arc<Semaphore>)>,
+    ) -> Result<Bytes> {
+        let ino = self.ino.0;
+        let read = move |cache: Cache, range: Range<u64>| async move {
+            FileObjects::under_lease(cache.client().session(), ino, placement)
+                .read(range.start, range.end - range.start)
+                .await
+        };
+        let Some((version, memory)) = ahead else { return read(self.cache.clone(), range).await };
+        let (prefetched, fetches) =
+            self.read_ahead.lock().unwrap_or_else(PoisonError::into_inner).note_read(version, range.clone(), &memory);
+        for fetch in fetches {
+            let reading = read(self.cache.clone(), fetch.range.clone());
+            self.cache.spawn(fetch.run(async { reading.await.ok() }));
+        }
+        if let Some(prefetched) = prefetched
+            && let Some(data) = waiting_for("an OSD", prefetched.wait()).await
+        {
+            return Ok(data);
+        }
+        read(self.cache.clone(), range).await
     }
 
     /// Writes `data` at `offset`, or without an offset at the end of the file.

@@ -12,12 +12,14 @@ use pando_mds_core::leases::{LeasedCopy, MAX_LOG_ENTRIES, covering_dir};
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{Acquire, InodeRecord, Placement, WantedRecords};
 use pando_proto::{Ino, Rank, SubtreeId};
+use tokio::sync::Semaphore;
 use tonic::transport::Channel;
 
 use super::buffers::WriteBuffers;
 use super::leases::{Lease, Leases};
 use super::log::Log;
 use super::losses::Losses;
+use super::read_ahead;
 use super::stream::Stream;
 use super::types::{CacheOptions, Coverage, Need};
 use crate::session::{ReadHandle, Session};
@@ -57,6 +59,8 @@ pub(super) struct State {
     pub leases: Leases,
     /// The data that are neither in the log nor in objects.
     pub buffers: WriteBuffers,
+    /// The chunks that open files may still read ahead.
+    pub read_ahead_memory: Arc<Semaphore>,
     /// The changes that could not be stored.
     pub losses: Losses,
     /// The open files.
@@ -85,6 +89,7 @@ impl State {
             options,
             leases: Leases::default(),
             buffers: WriteBuffers::default(),
+            read_ahead_memory: read_ahead::memory_for(options.bytes),
             losses: Losses::new(),
             open: BTreeMap::new(),
             streams: BTreeMap::new(),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::FuturesOrdered;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::leases::LeasedCopy;
@@ -30,8 +31,9 @@ use crate::file::FileObjects;
 const MAX_BUFFER_BYTES: usize = 4 << 20;
 /// A buffer is sealed when it has this age.
 const MAX_BUFFER_AGE: Duration = Duration::from_secs(1);
-/// Ranges of one file that are written at the same time.
-const MAX_PARALLEL_RANGES: usize = 16;
+/// Buffers of one file, and ranges of one buffer, that are written at the same time.
+const MAX_PARALLEL_BUFFERS: usize = 8;
+const MAX_PARALLEL_RANGES: usize = 64;
 /// Pause before object writes are repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Pause before object writes are repeated that have found no space.
@@ -63,17 +65,24 @@ impl State {
         self.streams.get(&subtree).is_some_and(|stream| self.now() < stream.exclusive_until)
     }
 
-    /// Returns the placement and the token for a sealed buffer, if it may be written now.
-    fn placement_for(&mut self, ino: Ino, sealed: &Arc<SealedBuffer>) -> Option<Placement> {
-        let subtree = sealed.content.subtree;
+    /// Returns the sealed buffer after the `running` ones that begin with `first`, if it may be written now. Returns the
+    /// placement and the token for it too.
+    fn next_to_write(
+        &mut self,
+        ino: Ino,
+        first: &Arc<SealedBuffer>,
+        running: usize,
+    ) -> Option<(Arc<SealedBuffer>, Placement)> {
         // R54: a buffer that was lost with its lease must not get the token of a later lease.
-        let is_next = self.buffers.first_sealed(ino).is_some_and(|first| Arc::ptr_eq(first, sealed));
-        let is_reserved = self.log(subtree)?.is_durable(sealed.reservation);
-        if !is_next || !is_reserved || self.awaits_placement(subtree, ino) || !self.has_exclusive_time(subtree) {
+        self.buffers.first_sealed(ino).filter(|present| Arc::ptr_eq(present, first))?;
+        let next = Arc::clone(self.buffers.next_sealed(ino, running)?);
+        let subtree = next.content.subtree;
+        let is_reserved = self.log(subtree)?.is_durable(next.reservation);
+        if !is_reserved || self.awaits_placement(subtree, ino) || !self.has_exclusive_time(subtree) {
             return None;
         }
         let inode = self.copy.inode(ino)?;
-        self.object_placement(subtree, &inode)
+        Some((next, self.object_placement(subtree, &inode)?))
     }
 
     /// Reports the first sealed buffer of a file as written. Returns the next one.
@@ -224,27 +233,19 @@ impl Cache {
         waiting_for("OSDs to store written data", writing).await
     }
 
-    /// Writes the sealed buffers of a file to objects, one after the other.
-    async fn write_sealed(self, ino: Ino, mut sealed: Arc<SealedBuffer>) {
-        let subtree = sealed.content.subtree;
+    /// Writes the sealed buffers of a file to objects, beginning with `first`, and repeats what has failed.
+    async fn write_sealed(self, ino: Ino, mut first: Arc<SealedBuffer>) {
+        let subtree = first.content.subtree;
         loop {
-            let mut placement = None;
-            self.wait_until(|state| {
-                placement = state.placement_for(ino, &sealed);
-                placement.is_some()
-            })
-            .await;
+            self.wait_until(|state| state.next_to_write(ino, &first, 0).is_some()).await;
             let written = tokio::select! {
                 biased;
                 // R40: another client may get the file soon.
                 () = self.wait_until(|state| !state.has_exclusive_time(subtree)) => continue,
-                written = self.write_parts(ino, placement.unwrap_or_default(), &sealed.content.parts) => written,
+                written = self.write_in_parallel(ino, &mut first) => written,
             };
             match written {
-                Ok(()) => match self.update(|state| state.finish_sealed(ino, &sealed)) {
-                    Some(next) => sealed = next,
-                    None => return,
-                },
+                Ok(()) => return,
                 Err(error) if error.errno() == Errno::ENOSPC => {
                     if self.update(|state| state.buffers.note_refusal(ino)) {
                         tracing::warn!(%ino, "written data wait for space: delete something, or add an OSD");
@@ -258,6 +259,35 @@ impl Cache {
                     self.client().session().objects.wait_for_cancellations(ino).await;
                     return self
                         .update(|state| self.fail_write_back(state, subtree, ino, &LossReason::WriteFailed(error)));
+                }
+            }
+        }
+    }
+
+    /// Writes sealed buffers until none is left, several at a time, and reports them in their order. `first` stays the
+    /// oldest one that is not reported.
+    async fn write_in_parallel(&self, ino: Ino, first: &mut Arc<SealedBuffer>) -> Result<()> {
+        let mut running = FuturesOrdered::new();
+        loop {
+            let count = running.len();
+            let mut next = None;
+            let has_next = |state: &mut State| {
+                next = state.next_to_write(ino, first, count);
+                next.is_some()
+            };
+            let written: Option<Result<()>> = tokio::select! {
+                biased;
+                Some(written) = running.next() => Some(written),
+                () = self.wait_until(has_next), if count < MAX_PARALLEL_BUFFERS => None,
+            };
+            if let Some((sealed, placement)) = next {
+                running.push_back(async move { self.write_parts(ino, placement, &sealed.content.parts).await });
+            }
+            if let Some(written) = written {
+                written?;
+                match self.update(|state| state.finish_sealed(ino, first)) {
+                    Some(later) => *first = later,
+                    None => return Ok(()),
                 }
             }
         }

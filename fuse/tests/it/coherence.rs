@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use crate::with_two_mounts;
@@ -107,5 +107,30 @@ fn an_open_file_survives_its_removal_by_the_other_mount() {
         file.read_exact_at(&mut bytes, 0).unwrap();
         assert_eq!(&bytes, b"Cont");
         assert!(names(&one).is_empty());
+    });
+}
+
+#[test]
+fn r64_data_that_were_read_ahead_hide_no_later_write() {
+    const STEP: usize = 256 << 10;
+    with_two_mounts(|one, other| {
+        let mut expected = vec![0; 64 * STEP];
+        fs::write(one.join("file"), &expected).unwrap();
+        // The kernel keeps no pages for this reader.
+        let direct = rustix::fs::OFlags::DIRECT.bits() as i32;
+        let mut reader = OpenOptions::new().read(true).custom_flags(direct).open(other.join("file")).unwrap();
+        let mut bytes = vec![0; STEP];
+        for step in 0..64 {
+            if step % 12 == 11 {
+                // Both the reader's own mount and the other one change what lies ahead.
+                let dir = if step % 24 == 11 { &one } else { &other };
+                expected[step * STEP..].fill(step as u8);
+                let writer = OpenOptions::new().write(true).open(dir.join("file")).unwrap();
+                writer.write_all_at(&expected[step * STEP..], (step * STEP) as u64).unwrap();
+                writer.sync_all().unwrap();
+            }
+            reader.read_exact(&mut bytes).unwrap();
+            assert!(bytes == expected[step * STEP..][..STEP], "step {step}");
+        }
     });
 }

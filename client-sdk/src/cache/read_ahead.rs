@@ -1,0 +1,192 @@
+//! Data of an open file that are fetched before a sequential reader asks for them (R64).
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use super::extents::overlap;
+
+/// Bytes of one request. Chunks begin at multiples of this size.
+pub(super) const CHUNK_BYTES: u64 = 1 << 20;
+/// The data ahead of a reader are as many as it has read in sequence, up to this size.
+const MAX_WINDOW_BYTES: u64 = 16 << 20;
+/// A read within this distance of the end of the last one continues it. The kernel sends several at a time.
+const MAX_GAP_BYTES: u64 = 256 << 10;
+/// Time for which a chunk waits for its reader. An idle open file must not keep the memory of all others.
+const CHUNK_LIFETIME: Duration = Duration::from_secs(5);
+/// Chunks may take this part of the cache's budget, and at most so many are in memory.
+const BUDGET_DIVISOR: u64 = 8;
+const MAX_CHUNKS: u64 = 1024;
+
+/// Returns one permit for each chunk that a cache with this budget may hold.
+pub(super) fn memory_for(budget_bytes: u64) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new((budget_bytes / BUDGET_DIVISOR / CHUNK_BYTES).min(MAX_CHUNKS) as usize))
+}
+
+/// Identity of the content of a file. It changes with each change, and with the end of any lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ContentVersion {
+    pub invalidations: u64,
+    pub inode_version: u64,
+    pub size: u64,
+}
+
+#[derive(Clone, Debug)]
+enum ChunkState {
+    Fetching,
+    Ready(Bytes),
+    /// The request has failed, or the chunk has expired.
+    Gone,
+}
+
+/// A chunk that somebody has to fetch.
+pub(super) struct Fetch {
+    pub range: Range<u64>,
+    state: watch::Sender<ChunkState>,
+    _memory: OwnedSemaphorePermit,
+}
+
+impl Fetch {
+    /// Runs the request, and keeps its result until no reader can need it.
+    pub async fn run(self, read: impl Future<Output = Option<Bytes>>) {
+        let offering = async {
+            if let Some(data) = read.await {
+                self.state.send_replace(ChunkState::Ready(data));
+                tokio::time::sleep(CHUNK_LIFETIME).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.state.closed() => {}
+            () = offering => {}
+        }
+        self.state.send_replace(ChunkState::Gone);
+    }
+}
+
+/// The chunks that contain the bytes of one read.
+pub(super) struct Prefetched {
+    range: Range<u64>,
+    chunks: Vec<(u64, watch::Receiver<ChunkState>)>,
+}
+
+impl Prefetched {
+    /// Returns the bytes, or `None` if the caller has to read them itself.
+    pub async fn wait(self) -> Option<Bytes> {
+        let is_single = self.chunks.len() == 1;
+        let mut joined = BytesMut::new();
+        for (start, mut chunk) in self.chunks {
+            let state = chunk.wait_for(|state| !matches!(state, ChunkState::Fetching)).await.ok()?.clone();
+            let ChunkState::Ready(data) = state else { return None };
+            let part = data.slice(overlap(start, data.len(), &self.range)?);
+            if is_single {
+                return Some(part);
+            }
+            joined.extend_from_slice(&part);
+        }
+        Some(joined.freeze())
+    }
+}
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub(super) struct ReadAhead {
+    version: Option<ContentVersion>,
+    /// The bytes that were read in sequence.
+    sequence: Range<u64>,
+    /// The chunks by their offsets.
+    chunks: BTreeMap<u64, watch::Receiver<ChunkState>>,
+}
+
+impl ReadAhead {
+    /// Notes a read of a range that is not empty. Returns its chunks if all of them were requested before, and the chunks
+    /// to fetch now. Each takes one permit of `memory`.
+    pub fn note_read(
+        &mut self,
+        version: ContentVersion,
+        range: Range<u64>,
+        memory: &Arc<Semaphore>,
+    ) -> (Option<Prefetched>, Vec<Fetch>) {
+        if self.version != Some(version) || range.start.abs_diff(self.sequence.end) > MAX_GAP_BYTES {
+            *self = Self { version: Some(version), sequence: range, chunks: BTreeMap::new() };
+            return (None, Vec::new());
+        }
+        self.sequence.end = self.sequence.end.max(range.end);
+        self.chunks.retain(|start, _| start + CHUNK_BYTES + MAX_GAP_BYTES > range.start);
+        let starts = (range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES)).map(|chunk| chunk * CHUNK_BYTES);
+        let chunks: Option<Vec<_>> = starts.map(|start| Some((start, self.chunks.get(&start)?.clone()))).collect();
+        (chunks.map(|chunks| Prefetched { range, chunks }), self.extend_window(version.size, memory))
+    }
+
+    fn extend_window(&mut self, size: u64, memory: &Arc<Semaphore>) -> Vec<Fetch> {
+        let window = (self.sequence.end - self.sequence.start).min(MAX_WINDOW_BYTES) / CHUNK_BYTES * CHUNK_BYTES;
+        let mut start = self.sequence.end.next_multiple_of(CHUNK_BYTES);
+        if let Some((last, _)) = self.chunks.last_key_value() {
+            start = start.max(last + CHUNK_BYTES);
+        }
+        let mut fetches = Vec::new();
+        while start < size.min(self.sequence.end + window) {
+            let Ok(permit) = Arc::clone(memory).try_acquire_owned() else { break };
+            let (state, chunk) = watch::channel(ChunkState::Fetching);
+            self.chunks.insert(start, chunk);
+            fetches.push(Fetch { range: start..size.min(start + CHUNK_BYTES), state, _memory: permit });
+            start += CHUNK_BYTES;
+        }
+        fetches
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VERSION: ContentVersion = ContentVersion { invalidations: 0, inode_version: 1, size: 100 * CHUNK_BYTES };
+    const STEP: u64 = CHUNK_BYTES / 4;
+
+    /// Reads the first two chunks in steps. Returns the fetches.
+    fn warm_up(ahead: &mut ReadAhead, memory: &Arc<Semaphore>) -> Vec<Fetch> {
+        (0..8).flat_map(|step| ahead.note_read(VERSION, step * STEP..(step + 1) * STEP, memory).1).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sequential_reader_gets_fetched_chunks_until_they_expire() {
+        let (mut ahead, memory) = (ReadAhead::default(), Arc::new(Semaphore::new(16)));
+        let fetches = warm_up(&mut ahead, &memory);
+        assert_eq!(fetches.iter().map(|fetch| fetch.range.start / CHUNK_BYTES).collect::<Vec<_>>(), [1, 2, 3]);
+        for fetch in fetches {
+            let data = vec![(fetch.range.start / CHUNK_BYTES) as u8; CHUNK_BYTES as usize];
+            tokio::spawn(fetch.run(std::future::ready(Some(data.into()))));
+        }
+        let mut read = |range| ahead.note_read(VERSION, range, &memory).0.unwrap().wait();
+        assert_eq!(read(2 * CHUNK_BYTES - 1..2 * CHUNK_BYTES + 2).await.unwrap(), [1, 2, 2][..]);
+        tokio::time::sleep(2 * CHUNK_LIFETIME).await;
+        assert_eq!(read(2 * CHUNK_BYTES + 2..2 * CHUNK_BYTES + 3).await, None);
+        assert_eq!(memory.available_permits(), 16);
+    }
+
+    #[test]
+    fn r64_a_change_or_a_jump_drops_all_chunks() {
+        let memory = Arc::new(Semaphore::new(16));
+        let next = 2 * CHUNK_BYTES;
+        for (version, offset) in [
+            (ContentVersion { inode_version: 2, ..VERSION }, next),
+            (ContentVersion { invalidations: 1, ..VERSION }, next),
+            (VERSION, next + CHUNK_BYTES),
+        ] {
+            let mut ahead = ReadAhead::default();
+            let fetches = warm_up(&mut ahead, &memory);
+            let (prefetched, further) = ahead.note_read(version, offset..offset + STEP, &memory);
+            assert!(prefetched.is_none() && further.is_empty());
+            assert!(fetches.iter().all(|fetch| fetch.state.is_closed()));
+        }
+    }
+
+    #[test]
+    fn the_memory_limits_the_window() {
+        assert_eq!(warm_up(&mut ReadAhead::default(), &Arc::new(Semaphore::new(2))).len(), 2);
+    }
+}
