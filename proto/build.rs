@@ -3,9 +3,10 @@
 use prost::Message as _;
 use std::path::PathBuf;
 
-const PROTOS: [&str; 11] = [
+const PROTOS: [&str; 12] = [
     "pando/mon/v1/map.proto",
     "pando/mon/v1/health.proto",
+    "pando/mon/v1/storage.proto",
     "pando/mon/v1/cluster.proto",
     "pando/mds/v1/namespace.proto",
     "pando/mds/v1/session.proto",

@@ -7,6 +7,7 @@ mod find;
 mod fsck;
 mod mount;
 mod pool;
+mod scrub;
 mod setting;
 mod size;
 mod subtree;
@@ -24,6 +25,7 @@ pub use find::{Comparison, FileType, FindArgs, with_long_flags};
 pub use fsck::FsckArgs;
 pub use mount::{MountArgs, UmountArgs};
 pub use pool::{PoolCommand, PoolName};
+pub use scrub::ScrubCommand;
 pub use setting::{InlineCommand, SettingCommand};
 pub use subtree::{BalancerCommand, SubtreeArgs, SubtreeCommand, SubtreeName};
 pub use up::{Engine, UpArgs};
@@ -110,6 +112,9 @@ pub enum Command {
     ///
     /// Exit codes: 0 clean, 1 damaged, 3 the cluster cannot be reached.
     Fsck(FsckArgs),
+    /// Checks of all copies on the disks, which repair damaged ones.
+    #[command(subcommand)]
+    Scrub(ScrubCommand),
     /// Settings of the cluster.
     #[command(subcommand)]
     Setting(SettingCommand),

@@ -15,6 +15,7 @@ mod interrupts;
 mod local;
 mod output;
 mod progress;
+mod records;
 mod session;
 mod sparse;
 mod subtrees;
@@ -104,6 +105,7 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Find(args) => verbs::find::run(session, args).await,
         Command::Xattr(command) => verbs::xattr::run(session, command).await,
         Command::Fsck(args) => verbs::fsck::run(session, &args).await,
+        Command::Scrub(command) => verbs::scrub::run(session, command).await,
         Command::Status => verbs::status::run(session).await,
         Command::Health => verbs::health::run(session).await,
         Command::Setting(command) => verbs::setting::run(session, command).await,

@@ -21,6 +21,7 @@ mod subtree;
 mod transaction;
 
 use crate::features::{FEATURE_LEVEL, Feature};
+use crate::settings::{SCRUB_BYTES_PER_SECOND, SCRUB_INTERVAL_MILLIS};
 
 pub use client::{BeginTokenPeriod, EndSession, EndSessions, FenceSession, RegisterClient};
 pub use create::{CreateCluster, PoolSpec};
@@ -29,7 +30,7 @@ pub use features::RaiseFeatureLevel;
 pub use inos::AllocateInos;
 pub use mon::{BeginEra, MonDirectory, SetMon};
 pub use osd::{DaemonState, DrainOsd, RegisterOsd, RemoveDaemon};
-pub use pg::{ConfirmMember, ReplaceMember};
+pub use pg::{AddDataPool, ConfirmMember, ReplaceMember, StartScrub};
 pub use rank::{Assignment, DrainRank, RankDown, RegisterRank};
 pub use result::{CommandResult, CommandValue};
 pub use setting::{ForgetLongerLease, SetSetting};
@@ -186,13 +187,22 @@ pub enum Command {
     /// Begins a new period, so that the object tokens of the last but one expire (R55).
     #[prost(message, tag = "45")]
     BeginTokenPeriod(BeginTokenPeriod),
+    /// Makes a member the primary of its placement group. Only the present primary may ask for that (R66).
+    #[prost(message, tag = "46")]
+    HandOverPrimary(ConfirmMember),
+    /// Adds a pool for the objects of new files.
+    #[prost(message, tag = "47")]
+    AddDataPool(AddDataPool),
+    /// Makes all placement groups due for a scrub.
+    #[prost(message, tag = "48")]
+    StartScrub(StartScrub),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Envelope {
     #[prost(
         oneof = "Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48"
     )]
     command: Option<Command>,
 }
@@ -205,6 +215,11 @@ impl Command {
             Self::FenceSession(_) => Some(Feature::SessionFence),
             Self::BeginTokenPeriod(_) => Some(Feature::TokenExpiry),
             Self::SetSetting(set) if set.name == crate::settings::TOKEN_LIFETIME_MILLIS => Some(Feature::TokenExpiry),
+            Self::SetSetting(set) if [SCRUB_INTERVAL_MILLIS, SCRUB_BYTES_PER_SECOND].contains(&set.name.as_str()) => {
+                Some(Feature::Scrub)
+            }
+            Self::StartScrub(_) => Some(Feature::Scrub),
+            Self::HandOverPrimary(_) | Self::AddDataPool(_) => Some(Feature::EvenFilling),
             Self::AddMon(_) | Self::RemoveMon(_) => Some(Feature::MonChanges),
             _ => None,
         }

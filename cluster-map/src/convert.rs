@@ -130,6 +130,7 @@ impl ClusterMap {
             feature_level: self.feature_level,
             history: self.history.to_proto(),
             token_expiry: self.token_expiry.to_proto(),
+            scrub_round: self.scrub_round,
         }
     }
 
@@ -150,6 +151,7 @@ impl ClusterMap {
             stores: proto.stores.clone().unwrap_or_default(),
             feature_level: proto.feature_level,
             history: proto.history.as_ref().map(History::from_proto).unwrap_or_default(),
+            scrub_round: proto.scrub_round,
             token_expiry: proto.token_expiry.map(TokenExpiry::from_proto).unwrap_or_default(),
             lineage: proto.lineage.iter().map(Lineage::from_proto).collect(),
             ino_grants: proto.ino_grants.iter().map(InoGrant::from_proto).collect::<Result<_, _>>()?,
@@ -264,6 +266,7 @@ impl Osd {
             total_bytes: self.total_bytes,
             used_bytes: self.used_bytes,
             draining: self.draining,
+            is_avoided: self.is_avoided,
             held_bytes: 0,
             writable_bytes: 0,
         }
@@ -285,6 +288,7 @@ impl Osd {
             total_bytes: proto.total_bytes,
             used_bytes: proto.used_bytes,
             draining: proto.draining,
+            is_avoided: proto.is_avoided,
         })
     }
 }

@@ -22,6 +22,10 @@ pub enum Feature {
     TokenExpiry,
     /// Ranks know the field `is_privileged` of callers (R62).
     PrivilegedCallers,
+    /// OSDs compare and repair their copies (R65).
+    Scrub,
+    /// Shares follow the capacities, moves run a few at a time, primaries spread again, and data pools can be added (R66).
+    EvenFilling,
 }
 
 impl Feature {
@@ -34,7 +38,9 @@ impl Feature {
             | Self::ClientLevels
             | Self::BoundedLineage
             | Self::TokenExpiry
-            | Self::PrivilegedCallers => 1,
+            | Self::PrivilegedCallers
+            | Self::Scrub
+            | Self::EvenFilling => 1,
         }
     }
 }

@@ -28,6 +28,7 @@ mod apply;
 pub mod balancer;
 mod command;
 mod convert;
+mod data_pools;
 mod features;
 mod history;
 pub mod invariants;
@@ -35,19 +36,21 @@ mod map;
 pub mod placement;
 pub mod reachability;
 mod recovery;
+mod scrub;
 pub mod settings;
 mod store;
 mod token_expiry;
 
 pub use command::{
-    AllocateInos, Assignment, BeginEra, BeginTokenPeriod, CancelMove, Command, CommandError, CommandResult,
-    CommandValue, CommitMove, ConfirmMember, CreateCluster, DaemonState, DecideTransaction, DrainOsd, DrainRank,
-    EndSession, EndSessions, FenceSession, FinishTransactions, ForgetLongerLease, InheritedLimit, MergeSubtree,
-    MonDirectory, Participant, PinSubtree, PoolSpec, RaiseFeatureLevel, RaiseRoutes, RankDown, RegisterClient,
-    RegisterOsd, RegisterRank, RemoveDaemon, RenewSubtree, Reparent, ReplaceMember, SetInheritedLimits, SetMon,
-    SetSetting, SplitSubtree, SpreadSubtree, StartMove, TransactionName,
+    AddDataPool, AllocateInos, Assignment, BeginEra, BeginTokenPeriod, CancelMove, Command, CommandError,
+    CommandResult, CommandValue, CommitMove, ConfirmMember, CreateCluster, DaemonState, DecideTransaction, DrainOsd,
+    DrainRank, EndSession, EndSessions, FenceSession, FinishTransactions, ForgetLongerLease, InheritedLimit,
+    MergeSubtree, MonDirectory, Participant, PinSubtree, PoolSpec, RaiseFeatureLevel, RaiseRoutes, RankDown,
+    RegisterClient, RegisterOsd, RegisterRank, RemoveDaemon, RenewSubtree, Reparent, ReplaceMember, SetInheritedLimits,
+    SetMon, SetSetting, SplitSubtree, SpreadSubtree, StartMove, StartScrub, TransactionName,
 };
 pub use convert::MapError;
+pub use data_pools::{MAX_PGS, data_pg_count};
 pub use features::{FEATURE_LEVEL, Feature};
 pub use history::{History, MapVersion};
 pub use map::{
@@ -55,5 +58,6 @@ pub use map::{
     Subtree, Transaction, TransactionId,
 };
 pub use recovery::{MapRecords, SavedMap};
+pub use scrub::{MAX_LISTED_DAMAGE, add_scrub_report};
 pub use store::Store;
 pub use token_expiry::{PeriodStart, TokenExpiry};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pando_proto::ids::{BUCKET_POOL, DATA_POOL, METADATA_POOL, MIGRATION_SUBTREE, ROOT_SUBTREE};
+use pando_proto::ids::{METADATA_POOL, MIGRATION_SUBTREE, ROOT_SUBTREE};
 use pando_proto::mon::Stores;
 use pando_proto::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, ShardId, SubtreeId};
 
@@ -64,6 +64,8 @@ pub struct ClusterMap {
     pub history: History,
     /// The periods whose object tokens are valid (R55).
     pub token_expiry: TokenExpiry,
+    /// The number of scrubs that administrators have started (R65).
+    pub scrub_round: u64,
 }
 
 /// The longest lease that was granted before `lease_millis` was lowered. The mon leader waits until all such leases
@@ -178,6 +180,8 @@ pub struct Osd {
     pub used_bytes: u64,
     /// An administrator drains the OSD: its placement groups move to other OSDs.
     pub draining: bool,
+    /// A placement group had to leave the OSD since its start, so balancing moves none to it (R66).
+    pub is_avoided: bool,
 }
 
 impl Osd {
@@ -190,7 +194,7 @@ impl Osd {
 /// A set of placement groups with one policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pool {
-    /// Name of the pool: `metadata`, `data` or `bucket`.
+    /// Name of the pool: `metadata`, `data`, `bucket`, or `data-N` for a further data pool with the id N.
     pub name: String,
     /// Number of replicas: 1 to 3.
     pub size: u32,
@@ -584,11 +588,6 @@ impl ClusterMap {
     /// Size of the objects of new files in bytes.
     pub fn object_size(&self) -> u64 {
         self.setting_u64(crate::settings::OBJECT_SIZE)
-    }
-
-    /// Pool for the objects of new files.
-    pub fn data_pool(&self) -> PoolId {
-        if self.pools.contains_key(&BUCKET_POOL) { BUCKET_POOL } else { DATA_POOL }
     }
 }
 

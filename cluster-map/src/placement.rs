@@ -1,18 +1,52 @@
 //! Placement: the choice of the OSDs that store a placement group (PG).
 //!
 //! The map lists the members of each PG, so only a command moves data. A new place goes to the OSD with the lowest load
-//! for its weight, if possible on a host that the PG does not use yet. The load is the number of PGs: first those of
+//! for its share, if possible on a host that the PG does not use yet. The load is the number of PGs: first those of
 //! the same pool, which have about the same size, then those of all pools.
 //!
 //! A PG has as many places as the pool has replicas. They belong to members that stay, to joining OSDs, and to absent
 //! members that are expected to return.
+
+mod moves;
+mod primaries;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use pando_proto::{OsdId, PgId, PoolId};
 
+pub use self::moves::remaining_moves;
+pub(crate) use self::moves::{empty_osds, rebalance};
+pub use self::primaries::plan_primaries;
+use crate::features::Feature;
 use crate::map::{ClusterMap, Osd, Pg, mix};
+
+/// Relative shares of the OSDs in the data.
+#[derive(Clone, Copy)]
+enum Shares {
+    ByWeight,
+    /// No administrator has given the OSDs different weights, so that each fills the same fraction of its disk (R66).
+    ByCapacity,
+}
+
+impl Shares {
+    fn of(map: &ClusterMap, pool: PoolId) -> Self {
+        if map.pgs.get(&PgId { pool, index: 0 }).is_some_and(|pg| pg.is_shared) {
+            return Self::ByWeight;
+        }
+        let mut osds = map.osds.values().filter(|osd| osd.takes_data()).peekable();
+        let weight = osds.peek().map(|osd| osd.weight);
+        let is_uniform = osds.all(|osd| Some(osd.weight) == weight && osd.total_bytes > 0);
+        if is_uniform && map.supports(Feature::EvenFilling) { Self::ByCapacity } else { Self::ByWeight }
+    }
+
+    fn share(self, osd: &Osd) -> u64 {
+        match self {
+            Self::ByWeight => osd.weight.into(),
+            Self::ByCapacity => osd.total_bytes,
+        }
+    }
+}
 
 /// Load of an OSD.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,8 +82,8 @@ pub fn loads(map: &ClusterMap, pool: PoolId) -> BTreeMap<OsdId, Load> {
 }
 
 /// Compares `left / left_weight` with `right / right_weight`, without rounding.
-fn compare_ratio(left: u64, left_weight: u32, right: u64, right_weight: u32) -> Ordering {
-    let product = |load: u64, weight: u32| u128::from(load) * u128::from(weight);
+fn compare_ratio(left: u64, left_weight: u64, right: u64, right_weight: u64) -> Ordering {
+    let product = |load: u64, weight: u64| u128::from(load) * u128::from(weight);
     product(left, right_weight).cmp(&product(right, left_weight))
 }
 
@@ -61,11 +95,12 @@ fn tie_break(pg: PgId, osd: OsdId) -> u64 {
 fn choose_osd(map: &ClusterMap, loads: &BTreeMap<OsdId, Load>, id: PgId, taken: &[OsdId]) -> Option<OsdId> {
     let hosts: Vec<&str> = taken.iter().filter_map(|osd| map.osds.get(osd)).map(|osd| osd.host.as_str()).collect();
     let candidates = map.osds.iter().filter(|(osd, info)| info.up && info.takes_data() && !taken.contains(osd));
+    let shares = Shares::of(map, id.pool);
     let order = |(left, a): &(&OsdId, &Osd), (right, b): &(&OsdId, &Osd)| {
         let (x, y) = (loads[*left], loads[*right]);
         (hosts.contains(&a.host.as_str()).cmp(&hosts.contains(&b.host.as_str())))
-            .then_with(|| compare_ratio(x.pool + 1, a.weight, y.pool + 1, b.weight))
-            .then_with(|| compare_ratio(x.all + 1, a.weight, y.all + 1, b.weight))
+            .then_with(|| compare_ratio(x.pool + 1, shares.share(a), y.pool + 1, shares.share(b)))
+            .then_with(|| compare_ratio(x.all + 1, shares.share(a), y.all + 1, shares.share(b)))
             .then_with(|| tie_break(id, **left).cmp(&tie_break(id, **right)))
     };
     candidates.min_by(order).map(|(osd, _)| *osd)
@@ -128,7 +163,7 @@ pub(crate) fn take_over_shared_pgs(map: &mut ClusterMap) {
 /// Moves the member with the fewest primaries for its weight to the front, so that it becomes the primary.
 fn choose_primary(map: &ClusterMap, loads: &mut BTreeMap<OsdId, Load>, members: &mut [OsdId]) {
     let order = |a: &&OsdId, b: &&OsdId| {
-        let weight = |osd: &OsdId| map.osds[osd].weight;
+        let weight = |osd: &OsdId| u64::from(map.osds[osd].weight);
         compare_ratio(loads[*a].primaries + 1, weight(a), loads[*b].primaries + 1, weight(b))
     };
     let Some(first) = members.iter().min_by(order).copied() else { return };
@@ -169,20 +204,20 @@ fn all_osds(pg: &Pg) -> Vec<OsdId> {
 
 /// True if another OSD could take a place that is reserved for this OSD.
 pub fn can_replace(map: &ClusterMap, osd: OsdId) -> bool {
-    let waiting = map.pgs.values().filter(|pg| pg.absent.contains(&osd));
-    waiting.into_iter().any(|pg| {
-        let taken = all_osds(pg);
-        map.osds.iter().any(|(id, info)| info.up && info.takes_data() && !taken.contains(id))
-    })
+    map.pgs.values().any(|pg| pg.absent.contains(&osd) && has_spare(map, pg))
+}
+
+/// True if a further OSD could join a PG.
+fn has_spare(map: &ClusterMap, pg: &Pg) -> bool {
+    let taken = all_osds(pg);
+    map.osds.iter().any(|(id, info)| info.up && info.takes_data() && !taken.contains(id))
 }
 
 /// Gives the places of an absent OSD to other OSDs, if possible. Returns true if the map has changed.
 pub(crate) fn replace_absent(map: &mut ClusterMap, osd: OsdId) -> bool {
     let mut changed = false;
     for id in map.pgs.keys().copied().collect::<Vec<_>>() {
-        if !map.pgs[&id].absent.contains(&osd)
-            || choose_osd(map, &loads(map, id.pool), id, &all_osds(&map.pgs[&id])).is_none()
-        {
+        if !map.pgs[&id].absent.contains(&osd) || !has_spare(map, &map.pgs[&id]) {
             continue;
         }
         if let Some(pg) = map.pgs.get_mut(&id) {
@@ -196,88 +231,10 @@ pub(crate) fn replace_absent(map: &mut ClusterMap, osd: OsdId) -> bool {
     changed
 }
 
-/// Starts to replace members that are drained or have weight 0. Only stable PGs take part, so this runs again when
-/// further PGs have become stable.
-pub(crate) fn empty_osds(map: &mut ClusterMap) {
-    if map.osds.values().all(Osd::takes_data) {
-        return;
-    }
-    for id in map.pgs.keys().copied().collect::<Vec<_>>() {
-        let (pg, size) = (&map.pgs[&id], map.pg_size(id));
-        if !is_stable(map, pg, size) {
-            continue;
-        }
-        let Some(from) = pg.members.iter().copied().find(|osd| !map.osds[osd].takes_data()) else { continue };
-        let to = choose_osd(map, &loads(map, id.pool), id, &pg.members);
-        if let (Some(to), Some(pg)) = (to, map.pgs.get_mut(&id)) {
-            pg.joining.push(to);
-            pg.leaving.push(from);
-        }
-    }
-}
-
-/// Starts to move PGs from OSDs with a high load to others, as long as this makes the load more equal. Only stable PGs
-/// take part, so a PG replaces one member at a time.
-pub(crate) fn rebalance(map: &mut ClusterMap) {
-    for pool in map.pools.keys().copied().collect::<Vec<_>>() {
-        let mut loads = loads(map, pool);
-        while let Some((id, from, to)) = next_move(map, &loads, pool) {
-            add(&mut loads, to);
-            let load = loads.entry(from).or_default();
-            load.pool -= 1;
-            load.all -= 1;
-            let Some(pg) = map.pgs.get_mut(&id) else { return };
-            pg.joining.push(to);
-            pg.leaving.push(from);
-        }
-    }
-}
-
 /// True if a PG has all its members, all of them are up, and no change is under way.
 fn is_stable(map: &ClusterMap, pg: &Pg, size: usize) -> bool {
     let quiet = pg.joining.is_empty() && pg.absent.is_empty() && pg.leaving.is_empty();
     quiet && pg.members.len() == size && pg.members.iter().all(|osd| map.osds[osd].up)
-}
-
-/// The best replacement of a member: from the OSD with the highest load for its weight to the one with the lowest.
-fn next_move(map: &ClusterMap, loads: &BTreeMap<OsdId, Load>, pool: PoolId) -> Option<(PgId, OsdId, OsdId)> {
-    let weight = |osd: OsdId| map.osds[&osd].weight;
-    let mut osds: Vec<OsdId> =
-        map.osds.iter().filter(|(_, osd)| osd.up && osd.takes_data()).map(|(id, _)| *id).collect();
-    osds.sort_by(|a, b| compare_ratio(loads[a].pool, weight(*a), loads[b].pool, weight(*b)).then(a.cmp(b)));
-    let pgs: Vec<(PgId, &Pg)> = (map.pgs.iter())
-        .filter(|(id, pg)| id.pool == pool && is_stable(map, pg, map.pg_size(**id)))
-        .map(|(id, pg)| (*id, pg))
-        .collect();
-    for from in osds.iter().rev().copied() {
-        for to in osds.iter().copied() {
-            // Afterwards, the new OSD must have less load than the old one has now. Otherwise the PG would move back.
-            let helps = compare_ratio(loads[&to].pool + 1, weight(to), loads[&from].pool, weight(from)).is_lt();
-            if !helps {
-                break;
-            }
-            let fits =
-                |pg: &Pg| pg.members.contains(&from) && !pg.members.contains(&to) && keeps_hosts(map, pg, from, to);
-            let best = pgs.iter().filter(|(_, pg)| fits(pg)).min_by_key(|(id, pg)| (pg.primary() == Some(from), *id));
-            if let Some((id, _)) = best {
-                return Some((*id, from, to));
-            }
-        }
-    }
-    None
-}
-
-/// True if the PG is on as many hosts as before when `to` replaces `from`.
-fn keeps_hosts(map: &ClusterMap, pg: &Pg, from: OsdId, to: OsdId) -> bool {
-    let hosts = |osds: &mut dyn Iterator<Item = OsdId>| {
-        let mut hosts: Vec<&str> = osds.map(|osd| map.osds[&osd].host.as_str()).collect();
-        hosts.sort_unstable();
-        hosts.dedup();
-        hosts.len()
-    };
-    let before = hosts(&mut pg.members.iter().copied());
-    let after = hosts(&mut pg.members.iter().copied().map(|osd| if osd == from { to } else { osd }));
-    after >= before
 }
 
 #[cfg(test)]

@@ -23,6 +23,10 @@ pub const BALANCER_INTERVAL_MILLIS: &str = "balancer_interval_millis";
 pub const BALANCER_SATURATION_PERMILLE: &str = "balancer_saturation_permille";
 /// Maximum number of subtrees in the cluster.
 pub const MAX_SUBTREES: &str = "max_subtrees";
+/// Time between two scrubs of a placement group, in milliseconds; 0 leaves only those that administrators start.
+pub const SCRUB_INTERVAL_MILLIS: &str = "scrub_interval_millis";
+/// Bytes per second that one OSD scrubs of the placement groups that it leads.
+pub const SCRUB_BYTES_PER_SECOND: &str = "scrub_bytes_per_second";
 
 /// Subtrees only move away from drained ranks.
 pub const BALANCER_OFF: u64 = 0;
@@ -63,7 +67,7 @@ impl Definition {
 }
 
 /// All settings.
-pub const ALL: [Definition; 10] = [
+pub const ALL: [Definition; 12] = [
     Definition {
         name: INLINE_LIMIT,
         default: 4096,
@@ -144,6 +148,22 @@ pub const ALL: [Definition; 10] = [
         max: 86_400_000,
         help: "how long a client may use objects without asking a rank, in milliseconds; OSDs remember deleted objects \
                for up to twice as long",
+        words: &[],
+    },
+    Definition {
+        name: SCRUB_INTERVAL_MILLIS,
+        default: 7 * 86_400_000,
+        min: 0,
+        max: 366 * 86_400_000,
+        help: "time between two checks of all copies of a placement group, in milliseconds; 0 means only on request",
+        words: &[],
+    },
+    Definition {
+        name: SCRUB_BYTES_PER_SECOND,
+        default: 16 << 20,
+        min: 64 << 10,
+        max: 16 << 30,
+        help: "rate at which each OSD checks the placement groups that it leads; their other members read as much",
         words: &[],
     },
 ];

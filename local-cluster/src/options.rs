@@ -67,6 +67,11 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Returns a value for `data_pgs` that fills so many OSDs evenly.
+    pub fn suitable_data_pgs(osds: u32, replicas: u32) -> u32 {
+        pando_cluster_map::data_pg_count(osds, replicas).min(1024)
+    }
+
     /// Options for tests: the OSDs keep all data in memory.
     #[must_use]
     pub fn memory(mut self) -> Self {

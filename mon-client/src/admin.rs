@@ -204,6 +204,21 @@ impl AdminClient {
         self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
     }
 
+    /// Makes the OSDs check all copies now.
+    pub async fn start_scrub(&self) -> Result<Epoch, Error> {
+        let call = |channel| async move { service(channel).start_scrub(mon::StartScrubRequest {}).await };
+        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+    }
+
+    /// Gives new files a pool with at least so many placement groups. Without a number, the OSDs of the cluster decide.
+    ///
+    /// Errors: `IN_USE` while a client of an older version is connected.
+    pub async fn grow_data_pool(&self, pg_count: Option<u32>) -> Result<mon::GrowDataPoolResponse, Error> {
+        let request = mon::GrowDataPoolRequest { pg_count: pg_count.unwrap_or(0) };
+        let call = |channel| async move { service(channel).grow_data_pool(request).await };
+        self.client.targets().call(self.client.limit(), call).await
+    }
+
     /// Stores the changes of `stores`, which the caller has read from the map, and raises its version.
     ///
     /// Errors: `STALE_EPOCH` if somebody else has changed the stores since.

@@ -302,7 +302,31 @@ impl MonClient {
     ///
     /// Errors: `STALE_EPOCH` if the placement group has another configuration.
     pub async fn demote_member(&self, pg: PgId, config: u64, osd: OsdId) -> Result<Epoch, Error> {
-        let request = mon::DemoteMemberRequest { pool: pg.pool.0, index: pg.index, config, osd_id: osd.0 };
+        self.demote(mon::DemoteMemberRequest {
+            pool: pg.pool.0,
+            index: pg.index,
+            config,
+            osd_id: osd.0,
+            next_primary: 0,
+        })
+        .await
+    }
+
+    /// Makes another member the primary of a placement group. The present one must have stopped answering reads (R66).
+    ///
+    /// Errors: `STALE_EPOCH` if the configuration has changed.
+    pub async fn hand_over(&self, pg: PgId, config: u64, from: OsdId, to: OsdId) -> Result<Epoch, Error> {
+        self.demote(mon::DemoteMemberRequest {
+            pool: pg.pool.0,
+            index: pg.index,
+            config,
+            osd_id: from.0,
+            next_primary: to.0,
+        })
+        .await
+    }
+
+    async fn demote(&self, request: mon::DemoteMemberRequest) -> Result<Epoch, Error> {
         let call = |channel| async move { service(channel).demote_member(request).await };
         self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
     }

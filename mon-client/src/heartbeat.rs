@@ -30,6 +30,8 @@ pub struct OsdReport {
     pub disk: mon::DiskUsage,
     /// The time for which the disk has completed nothing, although it had work.
     pub disk_wait: Duration,
+    /// The scrubs of the placement groups that the OSD leads.
+    pub scrub: Option<mon::ScrubReport>,
 }
 
 /// The part of a heartbeat that a rank supplies.
@@ -79,7 +81,7 @@ impl MonClient {
         env: &Env,
         usage: Arc<dyn Fn() -> mon::DiskUsage + Send + Sync>,
     ) {
-        let usage = Arc::new(move || OsdReport { disk: usage(), disk_wait: Duration::ZERO });
+        let usage = Arc::new(move || OsdReport { disk: usage(), disk_wait: Duration::ZERO, scrub: None });
         let report = Report::Usage { usage, removals: Arc::new(drop) };
         spawn(self.clone(), daemon, incarnation, lease, env.clone(), report);
     }
@@ -261,7 +263,8 @@ impl HeartbeatTask {
         };
         match &self.report {
             Report::Usage { usage, .. } => {
-                let OsdReport { disk, disk_wait } = usage();
+                let OsdReport { disk, disk_wait, scrub } = usage();
+                request.scrub = scrub;
                 request.disk = Some(disk);
                 // Older mons know only these two fields.
                 request.total_bytes = disk.total_bytes;

@@ -7,13 +7,17 @@ use std::time::Duration;
 use pando_cluster_map::reachability::Reporter;
 use pando_cluster_map::{ClusterMap, Command, CommandResult, ConfirmMember, MapVersion};
 use pando_mon_client::Daemon;
-use pando_proto::mon::{DaemonVersion, Decision, DiskUsage, RankLoad, RankLoadOf, StoreReport, Version, Wait};
+use pando_proto::mon::{
+    DaemonVersion, Decision, DemoteMemberRequest, DiskUsage, RankLoad, RankLoadOf, ScrubReport, StoreReport, Version,
+    Wait,
+};
 use pando_proto::{ClientId, Error, OsdId};
 use raft::eraftpb::Message;
 use tokio::sync::oneshot;
 
 use crate::balancer::Hints;
 use crate::progress::ReportedWait;
+use crate::storage_watch::StorageStatus;
 
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
@@ -73,6 +77,8 @@ pub(crate) struct ReceivedHeartbeat {
     pub(crate) arrived: Duration,
     /// The disk usage. Only OSDs report it.
     pub(crate) disk: Option<DiskUsage>,
+    /// The scrubs. Only OSDs report them.
+    pub(crate) scrub: Option<ScrubReport>,
     /// The load. Only ranks report it.
     pub(crate) load: Option<Box<RankLoad>>,
     /// The state of the external store.
@@ -100,6 +106,8 @@ pub(crate) struct HeartbeatReply {
     pub(crate) hints: Hints,
     /// The members that an OSD has to remove from the placement groups of which it is the primary.
     pub(crate) removals: Vec<ConfirmMember>,
+    /// The placement groups in which an OSD has to make another member the primary.
+    pub(crate) handovers: Vec<DemoteMemberRequest>,
 }
 
 /// The state that the leader has beside the map.
@@ -119,6 +127,8 @@ pub(crate) struct Status {
     pub(crate) suspended: Vec<Daemon>,
     /// The errors with which daemons have ended.
     pub(crate) failures: BTreeMap<Daemon, String>,
+    /// Scrubs, the filling of pools, and the progress of moves.
+    pub(crate) storage: StorageStatus,
     /// The programs of all daemons.
     pub(crate) versions: Vec<DaemonVersion>,
 }

@@ -13,6 +13,7 @@
 //! | `leases` | leases of all daemons, as the leader knows them (R13) |
 //! | `progress` | reported waits, and daemons that lose their lease for lack of progress (R59) |
 //! | `versions` | versions of the daemons, and the feature level (R56) |
+//! | `storage_watch` | scrubs, the filling of disks, the progress of moves, changes of primaries |
 //! | `token_periods` | the timer for the expiry of object tokens (R55) |
 //! | `balancer` | load reports, moves, hints for ranks, and past decisions |
 //! | `reads` | linearizable reads |
@@ -42,6 +43,7 @@ mod registration;
 mod service;
 mod start;
 mod storage;
+mod storage_watch;
 mod token_periods;
 mod versions;
 

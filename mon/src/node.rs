@@ -33,6 +33,7 @@ use crate::peers::Peers;
 use crate::progress::Progress;
 use crate::reads::{Reads, Waiter};
 use crate::storage::{Position, RaftStorage};
+use crate::storage_watch::StorageWatch;
 use crate::token_periods::TokenPeriods;
 use crate::versions::Versions;
 
@@ -131,6 +132,8 @@ pub(crate) struct Node {
     versions: Versions,
     /// The timer for the expiry of object tokens. Only the leader uses it.
     token_periods: TokenPeriods,
+    /// The observations of the stored data.
+    storage: StorageWatch,
     /// The errors with which daemons have ended, as far as they were reported to this mon.
     failures: BTreeMap<Daemon, String>,
     /// The last term in which this mon has proposed the beginning of an era (R57).
@@ -191,6 +194,7 @@ impl Node {
             progress: Progress::default(),
             versions: Versions::default(),
             token_periods: TokenPeriods::default(),
+            storage: StorageWatch::default(),
             failures: BTreeMap::new(),
             era_term: 0,
             leading: None,
@@ -257,6 +261,7 @@ impl Node {
             if let Some(command) = self.token_periods.due_command(now, &self.map) {
                 self.propose(&command, None);
             }
+            self.storage.tick(now, &self.map, || !self.reachability.pairs(&self.map).is_empty());
             for command in self.balancer.due_commands(now, self.clock.wall_nanos(), &self.map) {
                 self.propose(&command, None);
             }
@@ -314,6 +319,7 @@ impl Node {
             waits: self.progress.waits().collect(),
             suspended: self.progress.suspended(self.clock.boottime()),
             failures: self.failures.clone(),
+            storage: self.storage.status(self.clock.boottime(), &self.map),
             versions: self.versions.list(&self.map, &self.peers.versions()),
         }
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_mon_client::{Awaited, MapWatch, OsdLinks, Waits};
+use pando_proto::ids::BUCKET_POOL;
 use pando_proto::osd::object_service_client::ObjectServiceClient;
 use pando_proto::osd::{
     ListRequest, Mutation, ObjectId, ObjectToken, ReadRequest, StatRequest, StatResponse, TrimKind, TrimRequest,
@@ -282,8 +283,8 @@ impl ObjectClient {
     ) -> Result<T, Error> {
         let map = self.shared.map.current();
         let pg = target.pg(&map);
-        // A newer map may have the pool in the bucket.
-        if !map.pools.contains_key(&pg.pool) && pg.pool != pando_proto::ids::BUCKET_POOL {
+        // A newer map may have the pool in the bucket, or a further data pool.
+        if !map.pools.contains_key(&pg.pool) && ![BUCKET_POOL, map.next_data_pool()].contains(&pg.pool) {
             return Err(Error::new(Reason::InvalidRequest, format!("there is no pool {}", pg.pool.0)));
         }
         let Some((osd, address)) = map.primary(pg) else {

@@ -24,6 +24,7 @@ use crate::links::Links;
 use crate::pg::MapView;
 use crate::pgs::{Osd, REQUEST_MEMORY_KIB};
 use crate::saved_map::{self, MapSaver};
+use crate::scrubber::Scrubber;
 use crate::services;
 use crate::space::Space;
 
@@ -162,6 +163,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         bucket_problems: Default::default(),
         uploads: Arc::new(Semaphore::new(MAX_UPLOADS)),
         lease: Arc::clone(&lease),
+        move_pacer: Default::default(),
         space: Arc::clone(&space),
         map: mon.watch(Arc::clone(&map), env.shutdown.clone()),
         mon: mon.clone(),
@@ -179,10 +181,16 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     let asked = Arc::clone(&osd);
     let removals = move |members| {
         let osd = Arc::clone(&asked);
-        tokio::spawn(async move { osd.remove_unreachable(members).await });
+        tokio::spawn(async move { osd.change_members(members).await });
     };
     let watched = osd.disk.clone();
-    let usage = Arc::new(move || OsdReport { disk: space.report(), disk_wait: watched.stalled_for() });
+    let scrubber = Scrubber::new(Arc::clone(&osd), Arc::clone(&env.clock));
+    let scrubs = Arc::clone(&scrubber);
+    let usage = Arc::new(move || OsdReport {
+        disk: space.report(),
+        disk_wait: watched.stalled_for(),
+        scrub: Some(scrubs.report()),
+    });
     mon.heartbeat_osd(me, registered.incarnation, lease, &env, usage, Arc::new(removals));
 
     let routes = services::routes(&osd).await;
@@ -197,6 +205,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
             () = env.shutdown.stopped() => {}
             () = bucket::watch(&osd) => {}
             () = saving => {}
+            () = scrubber.run() => {}
         }
         // The OSD refuses everything from here on, before the mon may give its work to others (R13).
         osd.lease.give_up();

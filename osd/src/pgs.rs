@@ -15,6 +15,7 @@ use crate::Config;
 use crate::bucket::BucketState;
 use crate::engine_io::EngineIo;
 use crate::links::Links;
+use crate::move_pacer::MovePacer;
 use crate::pg::{self, Client, Input, MapView, MemoryPermit};
 use crate::space::Space;
 use crate::wire;
@@ -40,6 +41,8 @@ pub(crate) struct Osd {
     pub uploads: Arc<Semaphore>,
     /// The lease from the mon. Without it, the OSD answers no clients (R13).
     pub lease: Arc<Lease>,
+    /// The pauses of moves.
+    pub move_pacer: MovePacer,
     /// The space of the disk.
     pub space: Arc<Space>,
     /// The newest map that has arrived.
@@ -131,12 +134,17 @@ impl Osd {
         }
     }
 
-    /// Tells the placement groups of which this OSD is the primary to remove unreachable members.
-    pub async fn remove_unreachable(&self, members: Vec<DemoteMemberRequest>) {
+    /// Tells the placement groups of which this OSD is the primary to remove unreachable members, or to make another
+    /// member the primary.
+    pub async fn change_members(&self, members: Vec<DemoteMemberRequest>) {
         for member in members {
             let pg = PgId { pool: PoolId(member.pool), index: member.index };
             if let Some(sender) = self.sender(pg) {
-                let _ = sender.send(Input::Remove(OsdId(member.osd_id), member.config)).await;
+                let input = match member.next_primary {
+                    0 => Input::Remove(OsdId(member.osd_id), member.config),
+                    next => Input::HandOver(OsdId(next), member.config),
+                };
+                let _ = sender.send(input).await;
             }
         }
     }

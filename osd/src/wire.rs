@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_osd_core::{
-    Body, Change, CopyStatus, Entry, Message, ObjectCopy, ObjectHeader, ObjectKey, PageRange, Part, Position,
+    Body, Change, CopyStatus, Cursor, Entry, LAST_OBJECT, Message, ObjectCopy, ObjectHeader, ObjectKey, Page,
+    PageQuery, PageRange, Part, Position,
 };
 use pando_proto::osd::Fullness;
 use pando_proto::osd::{self as proto, content_range, replica_message, stored_change};
@@ -21,12 +22,9 @@ pub(crate) fn to_proto(pg: PgId, from: OsdId, to: OsdId, message: Message) -> pr
         Body::Digest { ticket, range, digest } => {
             Out::Digest(proto::ReplicaDigest { ticket, range: Some(range_to_proto(range)), digest })
         }
-        Body::Install { ticket, part } => Out::Install(proto::ReplicaInstall {
-            ticket,
-            range: Some(range_to_proto(part.range)),
-            records: part.records.into_iter().map(|(key, value)| proto::Record { key, value }).collect(),
-            objects: part.objects.into_iter().map(copy_to_proto).collect(),
-        }),
+        Body::Install { ticket, part } => Out::Install(part_to_proto(ticket, part)),
+        Body::Inspect { ticket, query } => Out::Inspect(query_to_proto(ticket, query)),
+        Body::Inspected { ticket, page } => Out::Inspected(page_to_proto(ticket, page.map(|page| *page))),
         Body::Finish { ticket, position } => {
             Out::Finish(proto::ReplicaFinish { ticket, position: position_to_proto(position) })
         }
@@ -80,13 +78,10 @@ pub(crate) fn from_proto(message: proto::ReplicaMessage) -> Result<Envelope, Err
         In::Digest(digest) => {
             Body::Digest { ticket: digest.ticket, range: range_from_proto(digest.range)?, digest: digest.digest }
         }
-        In::Install(install) => {
-            let part = Part {
-                range: range_from_proto(install.range)?,
-                records: install.records.into_iter().map(|record| (record.key, record.value)).collect(),
-                objects: install.objects.into_iter().map(copy_from_proto).collect::<Result<_, _>>()?,
-            };
-            Body::Install { ticket: install.ticket, part }
+        In::Install(install) => Body::Install { ticket: install.ticket, part: part_from_proto(install)? },
+        In::Inspect(inspect) => Body::Inspect { ticket: inspect.ticket, query: query_from_proto(inspect)? },
+        In::Inspected(answer) => {
+            Body::Inspected { ticket: answer.ticket, page: page_from_proto(answer)?.map(Box::new) }
         }
         In::Finish(finish) => Body::Finish { ticket: finish.ticket, position: position_from_proto(finish.position) },
         In::Pull(pull) => Body::Pull { ticket: pull.ticket, after: position_from_proto(pull.after) },
@@ -170,6 +165,76 @@ fn range_from_proto(range: Option<proto::ContentRange>) -> Result<PageRange, Err
             Ok(PageRange::Objects { after: range.after.map(name), through: range.through.map(name) })
         }
     }
+}
+
+fn part_to_proto(ticket: u64, part: Part) -> proto::ReplicaInstall {
+    proto::ReplicaInstall {
+        ticket,
+        range: Some(range_to_proto(part.range)),
+        records: part.records.into_iter().map(|(key, value)| proto::Record { key, value }).collect(),
+        objects: part.objects.into_iter().map(copy_to_proto).collect(),
+    }
+}
+
+fn part_from_proto(install: proto::ReplicaInstall) -> Result<Part, Error> {
+    Ok(Part {
+        range: range_from_proto(install.range)?,
+        records: install.records.into_iter().map(|record| (record.key, record.value)).collect(),
+        objects: install.objects.into_iter().map(copy_from_proto).collect::<Result<_, _>>()?,
+    })
+}
+
+fn query_to_proto(ticket: u64, query: PageQuery) -> proto::ReplicaInspect {
+    let is_open = matches!(query, PageQuery::From { .. });
+    let (range, wants_content) = match query {
+        PageQuery::Range { range, content } => (range, content),
+        PageQuery::From { cursor: Cursor::Records(start), content } => {
+            (PageRange::Records { start, end: Bytes::new() }, content)
+        }
+        PageQuery::From { cursor: Cursor::Objects(after), content } => {
+            (PageRange::Objects { after, through: None }, content)
+        }
+        PageQuery::From { cursor: Cursor::End, content } => {
+            (PageRange::Objects { after: Some(LAST_OBJECT), through: None }, content)
+        }
+    };
+    proto::ReplicaInspect { ticket, range: Some(range_to_proto(range)), is_open, wants_content }
+}
+
+fn query_from_proto(inspect: proto::ReplicaInspect) -> Result<PageQuery, Error> {
+    let content = inspect.wants_content;
+    Ok(match range_from_proto(inspect.range)? {
+        range if !inspect.is_open => PageQuery::Range { range, content },
+        PageRange::Records { start, .. } => PageQuery::From { cursor: Cursor::Records(start), content },
+        PageRange::Objects { after, .. } => PageQuery::From { cursor: Cursor::Objects(after), content },
+    })
+}
+
+fn page_to_proto(ticket: u64, page: Option<Page>) -> proto::ReplicaInspected {
+    let Some(page) = page else { return proto::ReplicaInspected { ticket, ..Default::default() } };
+    proto::ReplicaInspected {
+        ticket,
+        range: Some(range_to_proto(page.range)),
+        digest: page.digest,
+        objects: page.objects.into_iter().filter_map(name_to_proto).collect(),
+        is_damaged: page.is_damaged,
+        bytes: page.bytes,
+        content: page.part.map(|part| part_to_proto(0, part)),
+    }
+}
+
+fn page_from_proto(answer: proto::ReplicaInspected) -> Result<Option<Page>, Error> {
+    if answer.range.is_none() {
+        return Ok(None);
+    }
+    Ok(Some(Page {
+        range: range_from_proto(answer.range)?,
+        digest: answer.digest,
+        objects: answer.objects.into_iter().map(|name| name_from_proto(Some(name))).collect::<Result<_, _>>()?,
+        is_damaged: answer.is_damaged,
+        bytes: answer.bytes,
+        part: answer.content.map(part_from_proto).transpose()?,
+    }))
 }
 
 fn copy_to_proto(copy: ObjectCopy) -> proto::ObjectCopy {

@@ -27,6 +27,7 @@ pub mod net;
 pub mod pipe;
 pub mod queue;
 pub mod resolver;
+mod rough_duration;
 pub mod server;
 pub mod signals;
 
@@ -38,6 +39,7 @@ pub use clock::{Clock, Lease, SystemClock, TokioClock};
 pub use hold_open::HoldOpenNet;
 pub use log::log_to_stderr;
 pub use net::{BoxIo, Listener, Net, TcpNet};
+pub use rough_duration::rough_duration;
 pub use server::{Peer, Shutdown, bind, serve, standard_routes};
 pub use signals::{StopSignals, limit_stop_time};
 

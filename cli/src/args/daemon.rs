@@ -32,7 +32,7 @@ pub struct OsdArgs {
 pub enum PgCommand {
     /// List placement groups.
     Ls {
-        /// List only this pool: `metadata` or `data`.
+        /// List only this pool: `metadata`, `data`, `bucket`, or `data-N` after `pando pool grow`.
         #[arg(long)]
         pool: Option<String>,
     },

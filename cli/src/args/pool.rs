@@ -16,6 +16,14 @@ pub enum PoolCommand {
         #[arg(long)]
         same_database: bool,
     },
+    /// Give new files a data pool with enough placement groups for all OSDs.
+    ///
+    /// Existing files stay in their pool. A pool cannot be removed again.
+    Grow {
+        /// The number of placement groups [default: 48 copies for each OSD].
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(pando_cluster_map::MAX_PGS)))]
+        pgs: Option<u32>,
+    },
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,9 +27,9 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use pando_mds_core::check::{Finding, TreeCheck};
 use pando_mds_core::records::Key;
-use pando_metadata_pool::{RecordStore, connect_database};
+use pando_metadata_pool::RecordStore;
 use pando_mon_client::MapWatch;
-use pando_osd_client::{ObjectClient, RecordClient};
+use pando_osd_client::ObjectClient;
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::osd::ObjectId;
 use pando_proto::{ClientId, Error, Ino, PgId, Reason, ShardId};
@@ -79,11 +79,7 @@ pub async fn run(session: &Session, args: &FsckArgs) -> Result<(), Failure> {
     let shutdown = Shutdown::default();
     let map = session.watch_map(shutdown.clone()).await?;
     let current = map.current();
-    let records = if current.stores.metadata_in_database {
-        connect_database(&current.stores.database, &current).await?
-    } else {
-        RecordStore::Osds(RecordClient::new(Arc::new(TcpNet), map.clone(), shutdown.clone()))
-    };
+    let records = crate::records::connect(&map, &shutdown).await?;
     let pools = Pools {
         records,
         // Only mutations need a session.

@@ -27,6 +27,7 @@ pub mod pool;
 pub mod put;
 pub mod rank;
 pub mod rm;
+pub mod scrub;
 pub mod session;
 pub mod setting;
 pub mod stat;

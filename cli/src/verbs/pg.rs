@@ -40,7 +40,13 @@ async fn ls(session: &Session, pool: Option<String>) -> Result<(), Failure> {
         Some("data") => Some(DATA_POOL),
         Some("bucket") => Some(BUCKET_POOL),
         Some(other) => {
-            return Err(Failure::Usage(format!("`{other}` is no pool: there are `metadata`, `data` and `bucket`")));
+            let id = other.strip_prefix("data-").and_then(|id| id.parse().ok()).filter(|id| *id > BUCKET_POOL.0);
+            let unknown = || {
+                format!(
+                    "`{other}` is no pool: there are `metadata`, `data` and `bucket`, and `data-N` for further ones"
+                )
+            };
+            Some(pando_proto::PoolId(id.ok_or_else(|| Failure::Usage(unknown()))?))
         }
     };
     let pgs = session.admin()?.list_pgs(pool).await?;

@@ -1,4 +1,4 @@
-//! `pando pool migrate`. JSON: lines with `pgs_to_upload` while the OSDs copy to a bucket; at the end `metadata_store`,
+//! `pando pool`. JSON of `grow`: `pool`, `pg_count` and `map_epoch`. JSON of `migrate`: lines with `pgs_to_upload` while the OSDs copy to a bucket; at the end `metadata_store`,
 //! `data_store` and `records` (copied to or from a database).
 
 use std::sync::Arc;
@@ -24,11 +24,27 @@ pub fn parse_store(url: &str) -> Result<Store, Failure> {
     url.parse::<Store>().map_err(|error| Failure::Usage(error.to_string()))
 }
 
-pub async fn run(
-    session: &Session,
-    PoolCommand::Migrate { pool, url, same_database }: PoolCommand,
-) -> Result<(), Failure> {
-    let (store, mut interrupts) = (parse_store(&url)?, Interrupts::watch()?);
+pub async fn run(session: &Session, command: PoolCommand) -> Result<(), Failure> {
+    match command {
+        PoolCommand::Migrate { pool, url, same_database } => migrate(session, pool, &url, same_database).await,
+        PoolCommand::Grow { pgs } => grow(session, pgs).await.map_err(Failure::by_state),
+    }
+}
+
+async fn grow(session: &Session, pgs: Option<u32>) -> Result<(), Failure> {
+    let epoch_before = session.admin()?.status().await?.map_epoch;
+    let grown = session.admin()?.grow_data_pool(pgs).await?;
+    output::line(match session.json {
+        true => json!({"pool": grown.pool, "pg_count": grown.pg_count, "map_epoch": grown.map_epoch}).to_string(),
+        false if grown.map_epoch == epoch_before => {
+            format!("nothing to do: pool {} has {} placement groups already", grown.pool, grown.pg_count)
+        }
+        false => format!("new files go to pool {}, which has {} placement groups", grown.pool, grown.pg_count),
+    })
+}
+
+async fn migrate(session: &Session, pool: PoolName, url: &str, same_database: bool) -> Result<(), Failure> {
+    let (store, mut interrupts) = (parse_store(url)?, Interrupts::watch()?);
     let migration = Migration::new(Arc::new(TcpNet), session.mon()?).await?;
     let bar = if session.json { ProgressBar::hidden() } else { ProgressBar::no_length() };
     bar.set_style(

@@ -3,16 +3,19 @@
 //! (with all copies), `writable_bytes` (of files), `sessions`, `warnings`, `metadata_store`, `data_store`,
 //! `database_copies` (null without a database), `pgs_to_upload`, `bucket_reads` and `bucket_writes` (requests of all running OSDs),
 //! `health` (as `pando health` prints it), `feature_level`, `versions` (with `daemon`, and with `version` and
-//! `feature_level`, which are null if the daemon has reported none).
+//! `feature_level`, which are null if the daemon has reported none), `scrub` (as the last object of `pando scrub status`),
+//! `pools` (with `name` and `seconds_until_full`, which is null if the pool is not filling).
+
+use std::time::Duration;
 
 use pando_cluster_map::Store;
-use pando_proto::mon::{DaemonVersion, GetStatusResponse, StoreReport};
+use pando_proto::mon::{DaemonVersion, GetStatusResponse, PoolOutlook, StoreReport};
 use serde_json::json;
 
 use crate::failure::Failure;
 use crate::output::{self, bytes_text};
 use crate::session::Session;
-use crate::verbs::health;
+use crate::verbs::{health, scrub};
 
 pub async fn run(session: &Session) -> Result<(), Failure> {
     let status = session.admin()?.status().await?;
@@ -50,6 +53,8 @@ fn json_line(status: &GetStatusResponse) -> Result<(), Failure> {
         "bucket_reads": status.bucket_reports.iter().map(|report| report.reads).sum::<u64>(),
         "bucket_writes": status.bucket_reports.iter().map(|report| report.writes).sum::<u64>(),
         "health": health::to_json(&health::of(status)),
+        "scrub": status.scrub.as_ref().map(scrub::to_json),
+        "pools": status.pools.iter().map(|pool| json!({"name": pool.name, "seconds_until_full": pool.seconds_until_full})).collect::<Vec<_>>(),
         "feature_level": status.feature_level,
         "versions": status.versions.iter().map(version_json).collect::<Vec<_>>(),
     });
@@ -84,11 +89,23 @@ fn describe(store: &Store, status: &GetStatusResponse) -> String {
     format!("{store}, {detail}")
 }
 
+fn describe_outlook(pool: &PoolOutlook) -> String {
+    match pool.seconds_until_full {
+        None => format!("{} is not filling", pool.name),
+        Some(0) => format!("{} is full", pool.name),
+        Some(seconds) => format!(
+            "{} is full in {} at the present rate",
+            pool.name,
+            pando_rpc::rough_duration(Duration::from_secs(seconds))
+        ),
+    }
+}
+
 fn text(session: &Session, status: &GetStatusResponse) -> Result<(), Failure> {
     let mons: Vec<_> = status.mons.iter().map(|mon| mon.address.as_str()).collect();
     let asked = session.mons();
     let stores = status.stores.clone().unwrap_or_default();
-    let rows = [
+    let mut rows = vec![
         ("cluster", hex(&status.cluster_id)),
         ("asked", asked),
         ("mons", format!("{}, leader {}, map epoch {}", mons.join(", "), status.leader_id, status.map_epoch)),
@@ -107,6 +124,12 @@ fn text(session: &Session, status: &GetStatusResponse) -> Result<(), Failure> {
         ),
         ("sessions", status.sessions.to_string()),
     ];
+    if !status.pools.is_empty() {
+        rows.push(("pools", status.pools.iter().map(describe_outlook).collect::<Vec<_>>().join("; ")));
+    }
+    if let Some(report) = status.scrub.as_ref().filter(|report| report.pgs > 0) {
+        rows.push(("scrub", scrub::summary(report)));
+    }
     let health = health::of(status);
     output::line(&health.verdict)?;
     rows.iter().try_for_each(|(word, value)| output::line(format!("{word:<9} {value}")))?;

@@ -91,6 +91,7 @@ fn options(args: &UpArgs) -> Result<Options, Failure> {
         mds_cache_bytes: args.mds_cache_bytes,
         mon_port: args.mon_port,
         inline_limit: args.inline_limit,
+        data_pgs: Options::suitable_data_pgs(args.osds, args.replicas()),
         ..Options::default()
     })
 }

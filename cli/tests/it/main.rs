@@ -11,6 +11,7 @@ mod mount_habits;
 mod mount_rights;
 mod mount_scripts;
 mod old_command_lines;
+mod storage;
 mod subtrees;
 mod transfers;
 mod trees;
@@ -56,7 +57,10 @@ struct Up {
 /// Returns the command `pando up` for a directory.
 fn up_command(data: &Path, flags: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pando"));
-    command.args(["up", "--json", "--mon-port", "0", "--osds", "1", "--data"]).arg(data).args(flags);
+    command.args(["up", "--json", "--mon-port", "0", "--data"]).arg(data).args(flags);
+    if !flags.contains(&"--osds") {
+        command.args(["--osds", "1"]);
+    }
     command.env_remove("RUST_LOG");
     command
 }

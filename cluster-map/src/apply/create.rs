@@ -1,14 +1,17 @@
-//! Command that creates the cluster.
+//! Commands that create the cluster, and further pools.
 
 use pando_proto::PgId;
 use pando_proto::PoolId;
 use pando_proto::ids::{DATA_POOL, METADATA_POOL};
 
 use super::{Applied, CHANGED, MAX_MONS, UNCHANGED, check_address};
-use crate::command::{CommandError, CreateCluster, PoolSpec};
+use crate::command::{AddDataPool, CommandError, CreateCluster, PoolSpec};
+use crate::data_pools::MAX_PGS;
+use crate::features::Feature;
 use crate::map::{ClusterMap, Mon, Pg, Pool};
+use crate::placement;
 
-const MAX_PGS: u32 = 4096;
+const MAX_POOLS: usize = 16;
 const MAX_EXPECTED_OSDS: u32 = 1024;
 
 pub(super) fn create_cluster(map: &mut ClusterMap, command: &CreateCluster) -> Applied {
@@ -42,6 +45,36 @@ pub(super) fn create_cluster(map: &mut ClusterMap, command: &CreateCluster) -> A
     map.next_subtree_id = 2;
     add_pool(map, METADATA_POOL, metadata);
     add_pool(map, DATA_POOL, data);
+    Ok(CHANGED)
+}
+
+pub(super) fn add_data_pool(map: &mut ClusterMap, AddDataPool { pg_count }: AddDataPool) -> Applied {
+    if map.stores.data_in_bucket {
+        return Err(CommandError::Invalid("the data are in a bucket, which fills no disks".to_owned()));
+    }
+    if pg_count > MAX_PGS {
+        return Err(CommandError::Invalid(format!("a pool can have {MAX_PGS} placement groups, not {pg_count}")));
+    }
+    let Some(present) = map.pools.get(&map.data_pool()).filter(|pool| pool.pg_count < pg_count) else {
+        return Ok(UNCHANGED);
+    };
+    if map.pools.len() >= MAX_POOLS {
+        return Err(CommandError::TooMany("16 pools"));
+    }
+    // Such a client refuses a pool that its map does not have yet.
+    if let Some((older, _)) = map.sessions.iter().find(|(_, it)| !it.is_of_rank() && !it.supports(Feature::EvenFilling))
+    {
+        return Err(CommandError::InUse(format!(
+            "{older} is of an older version: restart the clients that `pando status` names"
+        )));
+    }
+    if map.osds.values().filter(|osd| osd.up && osd.takes_data()).count() < present.size as usize {
+        return Err(CommandError::InUse(format!("a new pool needs {} running OSDs: start them first", present.size)));
+    }
+    let id = map.next_data_pool();
+    let pool = Pool { name: format!("data-{}", id.0), pg_count, ..*present };
+    add_pool(map, id, pool);
+    placement::place_new_pgs(map);
     Ok(CHANGED)
 }
 

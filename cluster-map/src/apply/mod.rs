@@ -88,6 +88,9 @@ impl ClusterMap {
             Command::BeginEra(command) => mon::begin_era(self, *command),
             Command::FenceSession(command) => client::fence(self, *command),
             Command::BeginTokenPeriod(command) => client::begin_token_period(self, *command),
+            Command::HandOverPrimary(command) => pg::hand_over(self, *command),
+            Command::AddDataPool(command) => create::add_data_pool(self, *command),
+            Command::StartScrub(command) => pg::start_scrub(self, *command),
             Command::AddMon(command) => mon::add(self, command),
             Command::RemoveMon(command) => mon::remove(self, *command),
         }?;

@@ -120,6 +120,7 @@ pub(super) fn drain(map: &mut ClusterMap, command: DrainOsd) -> Applied {
     if command.draining {
         placement::empty_osds(map);
     } else {
+        osd.is_avoided = false;
         placement::take_over_shared_pgs(map);
         placement::place_new_pgs(map);
         placement::fill_free_places(map);

@@ -4,7 +4,8 @@ use pando_proto::ids::METADATA_POOL;
 use pando_proto::{OsdId, PgId, PoolId};
 
 use super::{Applied, CHANGED, UNCHANGED};
-use crate::command::{CommandError, ConfirmMember, ReplaceMember};
+use crate::command::{CommandError, ConfirmMember, ReplaceMember, StartScrub};
+use crate::features::Feature;
 use crate::map::{ClusterMap, Osd, Pg};
 use crate::placement;
 
@@ -26,6 +27,7 @@ pub(super) fn on_osd_restart(map: &mut ClusterMap, osd: OsdId) {
 /// Gives an OSD that has started the places that were reserved for it, and further ones if the data should be spread
 /// anew.
 pub(super) fn on_osd_up(map: &mut ClusterMap, osd: OsdId) {
+    map.osds.entry(osd).and_modify(|osd| osd.is_avoided = false);
     for pg in map.pgs.values_mut() {
         if let Some(at) = pg.absent.iter().position(|absent| *absent == osd) {
             pg.absent.remove(at);
@@ -124,6 +126,36 @@ pub(super) fn confirm_member(map: &mut ClusterMap, command: ConfirmMember) -> Ap
     remove_down_members(pg, |id| is_up(osds, id));
     // Only stable placement groups take part in moves, and this one may have become stable.
     placement::empty_osds(map);
+    if map.supports(Feature::EvenFilling) {
+        placement::rebalance(map);
+    }
+    Ok(CHANGED)
+}
+
+/// Makes a member the primary. The configuration changes even if that OSD is no member, because the present primary
+/// answers no read until then (R66).
+pub(super) fn hand_over(map: &mut ClusterMap, command: ConfirmMember) -> Applied {
+    let id = PgId { pool: PoolId(command.pool), index: command.index };
+    let next = OsdId(command.osd_id);
+    let pg =
+        map.pgs.get_mut(&id).filter(|pg| pg.config > 0).ok_or_else(|| CommandError::Unknown(format!("PG {id}")))?;
+    // This is a repeated command: the answer to the first one was lost.
+    if pg.primary() == Some(next) && pg.config == command.config.wrapping_add(1) {
+        return Ok(UNCHANGED);
+    }
+    check_config(id, pg, command.config)?;
+    if let Some(at) = pg.members.iter().position(|member| *member == next) {
+        pg.members[..=at].rotate_right(1);
+    }
+    pg.config += 1;
+    Ok(CHANGED)
+}
+
+pub(super) fn start_scrub(map: &mut ClusterMap, command: StartScrub) -> Applied {
+    if command.after != map.scrub_round {
+        return Ok(UNCHANGED);
+    }
+    map.scrub_round += 1;
     Ok(CHANGED)
 }
 
@@ -178,13 +210,15 @@ pub(super) fn replace_member(map: &mut ClusterMap, command: ReplaceMember) -> Ap
         pg.joining[at] = to;
         // The primary may just be confirming the former OSD.
         pg.config += 1;
-        return Ok(CHANGED);
-    }
-    if !pg.joining.is_empty() || !pg.leaving.is_empty() {
+    } else if pg.joining.is_empty() && pg.leaving.is_empty() {
+        pg.joining.push(to);
+        pg.leaving.push(from);
+    } else {
         return Err(CommandError::InUse(format!("another OSD is joining PG {id}")));
     }
-    pg.joining.push(to);
-    pg.leaving.push(from);
+    if map.supports(Feature::EvenFilling) {
+        map.osds.entry(from).and_modify(|osd| osd.is_avoided = true);
+    }
     Ok(CHANGED)
 }
 

@@ -37,3 +37,19 @@ pub struct ConfirmMember {
     #[prost(uint32, tag = "4")]
     pub osd_id: u32,
 }
+
+/// See [`Command::AddDataPool`](super::Command::AddDataPool).
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct AddDataPool {
+    /// Number of placement groups. The command does nothing if the present data pool has at least so many.
+    #[prost(uint32, tag = "1")]
+    pub pg_count: u32,
+}
+
+/// See [`Command::StartScrub`](super::Command::StartScrub).
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct StartScrub {
+    /// The present `scrub_round`. A late copy of the command has no effect, because it names an earlier one.
+    #[prost(uint64, tag = "1")]
+    pub after: u64,
+}

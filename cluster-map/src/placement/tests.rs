@@ -6,6 +6,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::map::Pool;
 
+mod filling;
+
 fn cluster(osds: &[(u8, u32)], size: u32, pg_count: u32) -> ClusterMap {
     let mut map = ClusterMap { cluster_id: [1; 16], expected_osds: 1, ..ClusterMap::default() };
     for (id, pgs) in [(METADATA_POOL, pg_count / 2), (DATA_POOL, pg_count)] {

@@ -80,7 +80,7 @@ struct Creation {
     /// With --bootstrap: placement groups of the metadata pool.
     #[arg(long)]
     metadata_pgs: Option<u32>,
-    /// With --bootstrap: placement groups of the data pool.
+    /// With --bootstrap: placement groups of the data pool [default: from --expected-osds and --replicas].
     #[arg(long)]
     data_pgs: Option<u32>,
     /// With --bootstrap: store of names and small files: `osds`, postgres://USER@HOST/DATABASE or s3://BUCKET/PREFIX.
@@ -162,7 +162,8 @@ fn config(flags: Flags) -> anyhow::Result<Config> {
     config.expected_osds = creation.expected_osds.or(file.expected_osds).unwrap_or(replicas.max(1));
     config.metadata_pool =
         PoolSpec::new(replicas, creation.metadata_pgs.or(file.metadata_pgs).unwrap_or(metadata.pg_count(16)));
-    config.data_pool = PoolSpec::new(replicas, creation.data_pgs.or(file.data_pgs).unwrap_or(data.pg_count(32)));
+    let data_pgs = data.pg_count(pando_cluster_map::data_pg_count(config.expected_osds, replicas));
+    config.data_pool = PoolSpec::new(replicas, creation.data_pgs.or(file.data_pgs).unwrap_or(data_pgs));
     Ok(config)
 }
 

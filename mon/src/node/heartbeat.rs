@@ -51,11 +51,15 @@ impl Node {
         let lease = self.leases.grant(heartbeat.daemon, heartbeat.arrived, &self.map);
         self.reachability.report(reporter, &heartbeat.unreachable, heartbeat.arrived, &self.map);
         self.leases.stores.insert(heartbeat.daemon, *heartbeat.store.unwrap_or_default());
+        let mut handovers = Vec::new();
         let (hints, removals) = match heartbeat.daemon {
             Daemon::Osd(osd) => {
                 if let Some(disk) = heartbeat.disk {
                     self.leases.report_disk(osd, disk);
+                    self.storage.report_disk(osd, disk.writable_bytes, heartbeat.arrived);
                 }
+                self.storage.report_scrub(osd, heartbeat.scrub.unwrap_or_default());
+                handovers.extend(self.storage.handovers_of(osd));
                 let mut replacements = self.reachability.replacements(osd, heartbeat.arrived, &self.map);
                 replacements.extend(self.map.move_to_usable_osd(osd, |osd| self.leases.stores.get(&Daemon::Osd(osd))));
                 for replacement in replacements {
@@ -70,7 +74,7 @@ impl Node {
                 (self.balancer.take_hints(rank), Vec::new())
             }
         };
-        Ok(HeartbeatReply { lease, epoch: self.map.epoch.0, hints, removals })
+        Ok(HeartbeatReply { lease, epoch: self.map.epoch.0, hints, removals, handovers })
     }
 
     /// Records which OSDs a client cannot reach, and for what it waits.

@@ -10,8 +10,8 @@ mod status;
 use std::sync::Arc;
 
 use pando_cluster_map::{
-    ClusterMap, Command, CommandResult, CommandValue, DrainOsd, EndSession, MonDirectory, RemoveDaemon, SetMon,
-    SetSetting, Subtree, settings,
+    AddDataPool, ClusterMap, Command, CommandResult, CommandValue, DrainOsd, EndSession, MonDirectory, RemoveDaemon,
+    SetMon, SetSetting, StartScrub, Subtree, settings,
 };
 use pando_mon_client::CLUSTER_HEADER;
 use pando_proto::mon::admin_service_client::AdminServiceClient;
@@ -194,6 +194,24 @@ impl AdminService for Admin {
     async fn drain_rank(&self, request: Request<mon::DrainRankRequest>) -> Answer<mon::DrainRankResponse> {
         let result = self.propose(subtree::drain(request.into_inner())).await?;
         Ok(Response::new(mon::DrainRankResponse { map_epoch: result.epoch.0 }))
+    }
+
+    async fn start_scrub(&self, _: Request<mon::StartScrubRequest>) -> Answer<mon::StartScrubResponse> {
+        let after = self.read().await?.scrub_round;
+        let result = self.propose(Command::StartScrub(StartScrub { after })).await?;
+        Ok(Response::new(mon::StartScrubResponse { map_epoch: result.epoch.0 }))
+    }
+
+    async fn grow_data_pool(&self, request: Request<mon::GrowDataPoolRequest>) -> Answer<mon::GrowDataPoolResponse> {
+        let pg_count = match request.into_inner().pg_count {
+            0 => self.read().await?.suitable_pg_count(),
+            count => count,
+        };
+        self.propose(Command::AddDataPool(AddDataPool { pg_count })).await?;
+        let map = self.read().await?;
+        let pool = map.data_pool();
+        let pg_count = map.pools.get(&pool).map_or(0, |pool| pool.pg_count);
+        Ok(Response::new(mon::GrowDataPoolResponse { map_epoch: map.epoch.0, pool: pool.0, pg_count }))
     }
 
     async fn drain_osd(&self, request: Request<mon::DrainOsdRequest>) -> Answer<mon::DrainOsdResponse> {

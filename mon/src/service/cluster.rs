@@ -36,7 +36,7 @@ fn missing_daemon() -> Error {
 
 fn removal(member: ConfirmMember) -> mon::DemoteMemberRequest {
     let ConfirmMember { pool, index, config, osd_id } = member;
-    mon::DemoteMemberRequest { pool, index, config, osd_id }
+    mon::DemoteMemberRequest { pool, index, config, osd_id, next_primary: 0 }
 }
 
 impl Cluster {
@@ -173,6 +173,7 @@ impl ClusterService for Cluster {
             incarnation: request.incarnation,
             arrived,
             disk: request.disk.or_else(|| of_older_osd(daemon, request.total_bytes, request.used_bytes)),
+            scrub: request.scrub,
             load: request.load.map(Box::new),
             store: request.store.map(sanitize_report),
             unreachable: request.unreachable_osds.into_iter().map(OsdId).collect(),
@@ -189,7 +190,7 @@ impl ClusterService for Cluster {
             map_epoch: granted.epoch,
             splits: granted.hints.splits,
             merges: granted.hints.merges,
-            removals: granted.removals.into_iter().map(removal).collect(),
+            removals: granted.removals.into_iter().map(removal).chain(granted.handovers).collect(),
         }))
     }
 
@@ -289,13 +290,11 @@ impl ClusterService for Cluster {
     }
 
     async fn demote_member(&self, request: Request<mon::DemoteMemberRequest>) -> Answer<mon::DemoteMemberResponse> {
-        let request = request.into_inner();
-        let command = Command::DemoteMember(ConfirmMember {
-            pool: request.pool,
-            index: request.index,
-            config: request.config,
-            osd_id: request.osd_id,
-        });
+        let mon::DemoteMemberRequest { pool, index, config, osd_id, next_primary } = request.into_inner();
+        let command = match next_primary {
+            0 => Command::DemoteMember(ConfirmMember { pool, index, config, osd_id }),
+            osd_id => Command::HandOverPrimary(ConfirmMember { pool, index, config, osd_id }),
+        };
         let result = self.propose(command).await?;
         Ok(Response::new(mon::DemoteMemberResponse { map_epoch: result.epoch.0 }))
     }

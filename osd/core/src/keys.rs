@@ -4,6 +4,7 @@
 //! - `00 "position"`: the state record of this copy; never replicated
 //! - `01 <session be64>`: the window of a session (R22)
 //! - `02 <shard be16> <key>`: the records of a shard
+//! - `03 "scrub"`: the result of the last scrub (R65)
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use pando_proto::{ClientId, ShardId, SubtreeId};
@@ -14,6 +15,8 @@ pub const POSITION: Bytes = Bytes::from_static(b"\0position");
 pub const REPLICATED: Bytes = Bytes::from_static(&[SESSION]);
 /// First key after the windows of the sessions.
 pub const SESSIONS_END: Bytes = Bytes::from_static(&[SHARD]);
+/// Key of the result of the last scrub.
+pub const SCRUB: Bytes = Bytes::from_static(b"\x03scrub");
 /// First byte of a fence record's key within its shard. Only a migration may write such records (R51).
 pub const FENCE: u8 = b'f';
 

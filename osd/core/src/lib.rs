@@ -30,6 +30,7 @@ mod object;
 mod pg;
 mod position;
 mod request;
+mod scrub;
 mod session;
 mod tombstones;
 
@@ -37,7 +38,7 @@ pub use access::{ObjectToken, Sessions};
 pub use change::{Change, ObjectHeader, ObjectKey};
 pub use fence::{Admission, Fence};
 pub use message::{
-    Body, CopyStatus, Cursor, Entry, Message, ObjectCopy, Page, PageQuery, PageRange, Part, change_object,
+    Body, CopyStatus, Cursor, Entry, LAST_OBJECT, Message, ObjectCopy, Page, PageQuery, PageRange, Part, change_object,
 };
 pub use object::{check_read_generation, effective_header};
 pub use pg::{FailureScope, Pg, Status, install_changes};
@@ -45,3 +46,4 @@ pub use position::{Position, Stored};
 pub use request::{
     Action, Batch, Configuration, Load, Loaded, Mutation, MutationKind, Purge, Reads, Reply, Request, Token, Verdict,
 };
+pub use scrub::ScrubOutcome;

@@ -1,11 +1,15 @@
 //! Messages between the copies of a placement group.
 
+use pando_proto::Ino;
 use pando_proto::osd::Fullness;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::{Change, ObjectHeader, ObjectKey, Position};
+
+/// No object follows this one.
+pub const LAST_OBJECT: ObjectKey = ObjectKey { ino: Ino(u64::MAX), index: u64::MAX };
 
 /// A write in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +60,10 @@ pub enum Body {
         ticket: u64,
         after: Position,
     },
+    Inspect {
+        ticket: u64,
+        query: PageQuery,
+    },
 
     Position {
         ticket: u64,
@@ -77,6 +85,11 @@ pub enum Body {
     Refused {
         promised: u64,
     },
+    /// `None` means that the page is unreadable.
+    Inspected {
+        ticket: u64,
+        page: Option<Box<Page>>,
+    },
 }
 
 /// State of a copy, as it reports itself to the primary.
@@ -97,9 +110,9 @@ impl Body {
     pub fn is_from_primary(&self) -> bool {
         match self {
             Self::Probe { .. } | Self::Append(..) | Self::Begin { .. } | Self::Digest { .. } => true,
-            Self::Install { .. } | Self::Finish { .. } | Self::Pull { .. } => true,
+            Self::Install { .. } | Self::Finish { .. } | Self::Pull { .. } | Self::Inspect { .. } => true,
             Self::Position { .. } | Self::Ack { .. } | Self::Synced { .. } => false,
-            Self::Entries { .. } | Self::Refused { .. } => false,
+            Self::Entries { .. } | Self::Refused { .. } | Self::Inspected { .. } => false,
         }
     }
 }
@@ -124,6 +137,15 @@ pub enum PageRange {
 }
 
 impl PageRange {
+    /// Returns the range that contains exactly this object.
+    pub fn of_object(object: ObjectKey) -> Self {
+        let after = match object.index.checked_sub(1) {
+            Some(index) => Some(ObjectKey { index, ..object }),
+            None => object.ino.0.checked_sub(1).map(|ino| ObjectKey { ino: Ino(ino), index: u64::MAX }),
+        };
+        Self::Objects { after, through: Some(object) }
+    }
+
     /// Returns where the next range begins.
     pub fn next(&self) -> Cursor {
         match self {
@@ -164,7 +186,7 @@ pub fn change_object(change: &Change) -> Option<ObjectKey> {
 }
 
 /// Position in a scan over the content of a PG. Records come first, then objects.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cursor {
     /// The scan continues with the records from this key on.
     Records(Bytes),
@@ -202,6 +224,10 @@ pub struct Page {
     pub digest: Bytes,
     /// Objects in the range.
     pub objects: Vec<ObjectKey>,
+    /// One of the objects is unreadable. The digest then differs from that of every other copy.
+    pub is_damaged: bool,
+    /// The size of the content.
+    pub bytes: u64,
     /// The content, if the query asked for it.
     pub part: Option<Part>,
 }

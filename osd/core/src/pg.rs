@@ -13,11 +13,13 @@
 //! | `purge` | deletion of all objects of a file |
 //! | `gc` | deletion of windows of ended sessions, and of tombstones |
 //! | `sync` | copying of the primary's content to another copy, range by range |
+//! | `inspect` | one step of a scrub: all members read a page, and a good copy replaces the others |
 //! | `unreadable` | own content that the primary cannot read: retries, then stepping down |
 //! | `member` | a copy that follows a primary |
 
 mod configure;
 mod gc;
+mod inspect;
 mod load;
 mod member;
 mod peering;
@@ -45,6 +47,7 @@ use crate::session::Window;
 use crate::tombstones::Tombstones;
 use crate::{ObjectHeader, ObjectKey, Sessions};
 
+use inspect::Inspection;
 use member::Member;
 pub use member::install_changes;
 use peers::Peer;
@@ -67,7 +70,7 @@ enum Role {
     /// The copy is not in the configuration, or knows no configuration yet.
     NonMember,
     /// The copy is a member or a joiner, and follows a primary.
-    Member(Member),
+    Member(Box<Member>),
     /// The copy orders writes and answers reads.
     Primary(Box<Primary>),
 }
@@ -121,7 +124,7 @@ struct Primary {
     reads: BTreeMap<Token, Read>,
     /// The reads that the shell evaluates at the moment.
     executing: Vec<Token>,
-    /// Number of reads and syncs that block new writes, because writes have overtaken them too often.
+    /// Number of reads and syncs that block new writes because writes have overtaken them too often, and of repairs.
     write_blockers: usize,
     /// The number of the last undecided write of each record.
     undecided_records: BTreeMap<Bytes, u64>,
@@ -137,6 +140,8 @@ struct Primary {
     tombstones: Tombstones,
     /// Purges whose objects the shell lists at the moment, by ticket.
     purges: BTreeMap<u64, Listing>,
+    /// The step of a scrub that is under way.
+    inspection: Option<Inspection>,
 }
 
 /// An action that follows when a write is decided.
@@ -440,6 +445,7 @@ impl Primary {
             windows: None,
             tombstones: Tombstones::new(),
             purges: BTreeMap::new(),
+            inspection: None,
         }
     }
 }

@@ -21,6 +21,8 @@ pub struct Configuration {
     pub joining: Vec<OsdId>,
     /// The number of members that writes need.
     pub min_size: usize,
+    /// No copy is missing, so that the sync of a joiner is a move, and not urgent.
+    pub has_all_members: bool,
     /// An administrator has accepted the loss of writes that were acknowledged before this configuration and are not on
     /// its members (R26).
     pub loss_accepted_at: u64,
@@ -193,6 +195,10 @@ pub enum Action {
     Send(OsdId, Message),
     /// Answer a write, or refuse any request.
     Reply(Token, Result<Reply, Error>),
+    /// The step of a scrub with this token has ended.
+    Scrubbed(Token, crate::ScrubOutcome),
+    /// Wait as long as clients need the disks, then call [`Pg::continue_move`](crate::Pg::continue_move) with the ticket.
+    PauseMove(u64),
     /// Evaluate a read, then call [`Pg::fetched`](crate::Pg::fetched).
     Fetch(Token),
     /// Read from the engine, then call [`Pg::loaded`](crate::Pg::loaded).

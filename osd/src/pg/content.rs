@@ -3,7 +3,7 @@
 use std::hash::Hasher as _;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use pando_osd_core::{Cursor, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part};
+use pando_osd_core::{Cursor, LAST_OBJECT, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part};
 use pando_proto::{OsdId, PgId};
 use rustc_hash::FxHasher;
 
@@ -53,7 +53,7 @@ pub(crate) fn page(engine: &dyn Engine, pg: PgId, me: OsdId, query: &PageQuery) 
         }
         PageQuery::From { cursor: Cursor::Objects(after), content } => (objects_from(engine, pg, *after)?, *content),
         PageQuery::From { cursor: Cursor::End, content } => {
-            (PageRange::Objects { after: Some(LAST), through: Some(LAST) }, *content)
+            (PageRange::Objects { after: Some(LAST_OBJECT), through: Some(LAST_OBJECT) }, *content)
         }
     };
     match range {
@@ -64,8 +64,6 @@ pub(crate) fn page(engine: &dyn Engine, pg: PgId, me: OsdId, query: &PageQuery) 
         PageRange::Objects { after, through } => objects_page(engine, pg, me, (after, through), content),
     }
 }
-
-const LAST: ObjectKey = ObjectKey { ino: pando_proto::Ino(u64::MAX), index: u64::MAX };
 
 fn all_records(engine: &dyn Engine, pg: PgId, start: &Bytes, end: &Bytes) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
     let mut records = Vec::new();
@@ -86,8 +84,9 @@ fn records_page(range: PageRange, records: Vec<(Bytes, Bytes)>, content: bool) -
         digest.add(key);
         digest.add(value);
     }
+    let bytes = records.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
     let part = content.then(|| Part { range: range.clone(), records, objects: Vec::new() });
-    Page { range, digest: digest.finish(), objects: Vec::new(), part }
+    Page { range, digest: digest.finish(), objects: Vec::new(), is_damaged: false, bytes, part }
 }
 
 /// Chooses a range of objects of a suitable size. The last range has no end.
@@ -117,6 +116,8 @@ fn objects_page(
 ) -> Result<Page, EngineError> {
     let mut digest = Digest::default();
     let (mut objects, mut copies) = (Vec::new(), Vec::new());
+    let mut is_damaged = false;
+    let mut bytes = 0;
     let mut last = after;
     'pages: loop {
         let found = engine.list_objects(pg, last, PAGE_OBJECTS)?;
@@ -127,10 +128,12 @@ fn objects_page(
             }
             last = Some(object);
             objects.push(object);
+            bytes += header.size;
             let pieces = match object_pieces(engine, pg, object, header, &mut digest, content) {
                 // The object has to be replaced. So its digest differs from that of every other copy.
-                Err(EngineError::Corrupt { what }) if !content => {
-                    tracing::error!(%pg, %what, "an object is damaged: it differs from every other copy");
+                Err(error @ (EngineError::Corrupt { .. } | EngineError::Io(_))) if !content => {
+                    tracing::error!(%pg, %error, "an object is damaged: it differs from every other copy");
+                    is_damaged = true;
                     digest.add(b"damaged");
                     digest.add(&me.0.to_le_bytes());
                     Vec::new()
@@ -147,7 +150,7 @@ fn objects_page(
     }
     let range = PageRange::Objects { after, through };
     let part = content.then(|| Part { range: range.clone(), records: Vec::new(), objects: copies });
-    Ok(Page { range, digest: digest.finish(), objects, part })
+    Ok(Page { range, digest: digest.finish(), objects, is_damaged, bytes, part })
 }
 
 /// Returns the bytes of an object without its holes. Written zeros count as holes, because both read the same.

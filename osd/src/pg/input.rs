@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
-use pando_osd_core::{Configuration, Message, Request, Sessions};
+use pando_osd_core::{Configuration, Message, PageQuery, Request, ScrubOutcome, Sessions};
 use pando_proto::osd::{
     CommitResponse, GetResponse, ListResponse, RaiseFenceResponse, ReadResponse, RecordReply, ScanResponse,
     StatResponse, TrimResponse, WriteResponse, record_reply,
@@ -24,6 +25,12 @@ pub(crate) enum Input {
     Peer(OsdId, bool),
     /// This member has to leave the configuration with this number, because other processes cannot reach it.
     Remove(OsdId, u64),
+    /// This primary has to make this member the primary of the configuration after the one with this number.
+    HandOver(OsdId, u64),
+    /// A step of a scrub, and the receiver of its result.
+    Scrub(PageQuery, oneshot::Sender<ScrubOutcome>),
+    /// The encoded result of a scrub, which the members have to store.
+    StoreScrubRecord(Bytes),
     /// A newer map.
     Map(Arc<MapView>),
 }
@@ -56,6 +63,7 @@ impl MapView {
                 members: found.members.clone(),
                 joining: found.joining.clone(),
                 min_size: if found.is_shared { 1 } else { min_size },
+                has_all_members: found.members.len() >= self.map.pg_size(pg),
                 loss_accepted_at: found.forgiven,
             },
             None => Configuration { min_size, ..Configuration::default() },

@@ -33,7 +33,16 @@ pub(super) enum Done {
     Objects(u64, Result<Objects, Error>),
     Leftover(Result<Vec<ObjectKey>, Error>),
     Page(u64, Option<Page>),
+    MovePaused(u64),
     MonAnswered,
+}
+
+/// A change of the configuration that a primary requests for another OSD, or for itself.
+#[derive(Clone, Copy, Debug)]
+enum MemberChange {
+    Confirm,
+    Demote,
+    MakePrimary,
 }
 
 impl Task {
@@ -122,7 +131,7 @@ impl Task {
 
     /// Asks the mon to make a joiner a member, until the mon does so or the configuration changes.
     pub(super) fn confirm(&mut self, joiner: OsdId) {
-        self.request_change(joiner, true);
+        self.request_change(joiner, MemberChange::Confirm);
     }
 
     /// Asks the mon to remove a member from the configuration, until the mon does so or the configuration changes.
@@ -137,7 +146,7 @@ impl Task {
         } else {
             tracing::warn!(%pg, osd = %member, "this member lacks too many writes: it leaves the configuration, gets all content and joins again");
         }
-        self.request_change(member, false);
+        self.request_change(member, MemberChange::Demote);
     }
 
     /// Asks the mon to remove an unreachable member from the configuration. If the member is this OSD, another member
@@ -152,7 +161,27 @@ impl Task {
         }
         self.removal_requested_in = config;
         tracing::warn!(%pg, osd = %member, "other processes cannot reach this member: it leaves the configuration, and joins again when they can");
-        self.request_change(member, false);
+        self.request_change(member, MemberChange::Demote);
+    }
+
+    /// Asks the mon to make another member the primary, so that each OSD leads its share of the placement groups (R66).
+    pub(super) fn hand_over(&mut self, next: OsdId, config: u64) {
+        let status = self.pg.status();
+        if config == status.config && status.active && self.pg.step_down() {
+            self.request_change(next, MemberChange::MakePrimary);
+        }
+    }
+
+    /// Delays the next page of a move while clients use this OSD.
+    pub(super) fn pause_move(&mut self, ticket: u64) {
+        let worked = self.move_continued_at.take().map_or(Duration::ZERO, |since| since.elapsed());
+        let turn = self.osd.move_pacer.next_turn(worked);
+        self.jobs.push(Box::pin(async move {
+            if let Some(turn) = turn {
+                tokio::time::sleep_until(turn).await;
+            }
+            Done::MovePaused(ticket)
+        }));
     }
 
     /// Logs that the only member has lost acknowledged writes. Only an administrator may accept the loss.
@@ -166,23 +195,23 @@ impl Task {
     }
 
     /// Repeats a request to the mon, until the mon accepts it or the configuration changes.
-    fn request_change(&mut self, other: OsdId, joined: bool) {
+    fn request_change(&mut self, other: OsdId, change: MemberChange) {
         let (osd, pg) = (Arc::clone(&self.osd), self.id);
         let config = self.pg.status().config;
         self.jobs.push(Box::pin(async move {
             while osd.map.current().pgs.get(&pg).is_some_and(|found| found.config == config) {
-                let answer = if joined {
-                    osd.mon.confirm_member(pg, config, other).await
-                } else {
-                    osd.mon.demote_member(pg, config, other).await
+                let answer = match change {
+                    MemberChange::Confirm => osd.mon.confirm_member(pg, config, other).await,
+                    MemberChange::Demote => osd.mon.demote_member(pg, config, other).await,
+                    MemberChange::MakePrimary => osd.mon.hand_over(pg, config, osd.me, other).await,
                 };
                 match answer {
                     Ok(_) => break,
                     Err(error) if error.is_retryable() && error.reason != Reason::StaleEpoch => {
-                        tracing::debug!(%pg, %other, joined, %error, "the mon does not accept the change of the configuration yet");
+                        tracing::debug!(%pg, %other, ?change, %error, "the mon does not accept the change of the configuration yet");
                     }
                     Err(error) => {
-                        tracing::warn!(%pg, %other, joined, %error, "the mon refused to change the configuration");
+                        tracing::warn!(%pg, %other, ?change, %error, "the mon refused to change the configuration");
                         break;
                     }
                 }

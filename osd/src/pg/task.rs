@@ -8,11 +8,11 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use pando_cluster_map::Pg as MapPg;
-use pando_osd_core::{Action, Body, Change, Message, Pg, Reply, Request, Token, Verdict};
+use pando_osd_core::{Action, Body, Change, Message, Pg, Reply, Request, ScrubOutcome, Token, Verdict};
 use pando_proto::osd::{CommitOutcome, CommitResponse, Fullness, RaiseFenceResponse, TrimResponse, WriteResponse};
 use pando_proto::{Error, OsdId, PgId, Reason};
 use rustc_hash::FxHashMap;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::fetch::Fetch;
@@ -122,6 +122,10 @@ pub(super) struct Task {
     pub(super) next_upload: Instant,
     /// The engine does not have the valid content any more, so that the task has to end.
     pub(super) is_outdated: bool,
+    /// The token of the scrub step that is under way, and the receiver of its result.
+    scrubber: Option<(Token, oneshot::Sender<ScrubOutcome>)>,
+    /// The end of the last pause of a move.
+    pub(super) move_continued_at: Option<Instant>,
 }
 
 impl Drop for Task {
@@ -156,6 +160,8 @@ impl Task {
             upload: None,
             next_upload: Instant::now(),
             is_outdated: false,
+            scrubber: None,
+            move_continued_at: None,
         }
     }
 
@@ -198,16 +204,24 @@ impl Task {
         match input {
             Input::Requests(requests) => {
                 let lease = self.osd.lease.is_valid();
+                self.osd.move_pacer.note_client();
                 for request in requests {
                     self.client(request, lease);
                 }
             }
             // A shared placement group has no other copies.
-            Input::Message(..) | Input::Remove(..) if self.database.is_some() => {}
+            Input::Message(..) | Input::Remove(..) | Input::HandOver(..) if self.database.is_some() => {}
             Input::Message(from, message) => self.message(from, message),
             Input::Peer(osd, true) => self.pg.peer_connected(osd),
             Input::Peer(osd, false) => self.pg.peer_disconnected(osd),
             Input::Remove(osd, config) => self.remove_unreachable(osd, config),
+            Input::HandOver(next, config) => self.hand_over(next, config),
+            Input::Scrub(query, scrubber) => {
+                self.next_token += 1;
+                self.scrubber = Some((self.next_token, scrubber));
+                self.pg.scrub(self.next_token, query);
+            }
+            Input::StoreScrubRecord(record) => self.pg.store_scrub_record(record),
             Input::Map(view) => self.map(view),
         }
     }
@@ -399,6 +413,10 @@ impl Task {
                 }
             }
             Done::Page(ticket, page) => self.pg.page_read(ticket, page),
+            Done::MovePaused(ticket) => {
+                self.move_continued_at = Some(Instant::now());
+                self.pg.continue_move(ticket);
+            }
             Done::MonAnswered => {}
         }
     }
@@ -470,6 +488,12 @@ impl Task {
                     Action::ListTombstones { ticket, after } => self.list_tombstones(ticket, after),
                     Action::ListObjects { ticket, after } => self.list_objects(ticket, after),
                     Action::Page { ticket, query } => self.page(ticket, query),
+                    Action::Scrubbed(token, outcome) => {
+                        if let Some((_, scrubber)) = self.scrubber.take_if(|(asked, _)| *asked == token) {
+                            let _ = scrubber.send(outcome);
+                        }
+                    }
+                    Action::PauseMove(ticket) => self.pause_move(ticket),
                     Action::Confirm(osd) => self.confirm(osd),
                     Action::Demote(osd) => self.demote(osd),
                     Action::ReportLoss(osd) => self.report_loss(osd),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_osd::engine::memory::MemoryEngine;
-use pando_osd::engine::{Engine, ObjectKey};
+use pando_osd::engine::{Change, Engine, ObjectKey, Transaction};
 use pando_osd_client::ObjectClient;
 use pando_osd_core::keys;
 use pando_proto::ids::DATA_POOL;
@@ -172,4 +172,20 @@ async fn i10_a_copy_with_a_damaged_state_record_is_replaced() {
     let map = cluster.placed(3).await;
     assert!(engines[number].get(pg, &keys::POSITION).unwrap().is_some());
     cluster.assert_members_equal(&map);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn r65_a_scrub_replaces_wrong_content_with_right_checksums_on_any_copy() {
+    let (cluster, engines, pg, _objects) = three_with_an_object().await;
+    cluster.map_with("the new features", |map| map.supports(pando_cluster_map::Feature::Scrub)).await;
+    let lost = Change::Forget { object: key(0) };
+    let outdated = Change::Write { object: key(0), offset: 7, data: bytes("old") };
+    for (member, change) in [(1, outdated.clone()), (0, lost), (0, outdated)] {
+        let map = cluster.placed(3).await;
+        let engine = &engines[engine_number(&map, map.pgs[&pg].members[member])];
+        engine.commit(&[Transaction { pg, changes: vec![change] }]).unwrap();
+        cluster.mon.admin().start_scrub().await.unwrap();
+        repaired(engine, pg, &[b'x'; 200_000]).await;
+    }
+    assert_eq!(cluster.objects().read(object(0), 0, 0, 10).await.unwrap(), "xxxxxxxxxx");
 }

@@ -22,11 +22,12 @@ use pando_cluster_map::{ClusterMap, TransactionId};
 use pando_mds_core::check::{Finding, InodeRecords, Name};
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
-use pando_proto::mds::{DataHome, DentryRecord, InodeRecord};
-use pando_proto::osd::ObjectId;
+use pando_proto::mds::{DataHome, DentryRecord};
+use pando_proto::osd::{ObjectId, StatResponse};
 use pando_proto::{Epoch, Error, Ino, PoolId, SubtreeId};
 
 use super::{PARALLEL_READS, Pools, Suspicion};
+use crate::records::{get, get_inode, path};
 
 /// Time between two looks. A client of the OSDs repeats a commit without an answer after 5 s.
 const PAUSE: Duration = Duration::from_secs(6);
@@ -34,8 +35,6 @@ const PAUSE: Duration = Duration::from_secs(6);
 const MAX_LOOKS: usize = 8;
 /// Attempts to read the records of an inode while it does not change.
 const MAX_READS: u64 = 50;
-/// Longest path that is looked up for the output.
-const MAX_DEPTH: usize = 1000;
 
 /// Versions of the records in which a look has found the contradiction.
 type Versions = Vec<u64>;
@@ -90,7 +89,7 @@ pub async fn recheck(pools: &Pools, suspicions: Vec<Suspicion>) -> Result<Outcom
     damage.sort();
     let with_path = async |suspicion: Suspicion| {
         let path = match suspicion.ino() {
-            Some(ino) => path(pools, ino).await?,
+            Some(ino) => path(&pools.records, ino).await?,
             None => None,
         };
         Ok::<_, Error>((suspicion, path))
@@ -122,22 +121,14 @@ async fn look_at(pools: &Pools, suspicion: Suspicion) -> Result<Option<(Suspicio
     Ok(versions.map(|versions| (suspicion, versions)))
 }
 
-async fn get(pools: &Pools, key: Key) -> Result<Option<Bytes>, Error> {
-    Ok(pools.records.get(key.shard(), vec![key.encode()]).await?.into_iter().flatten().next())
-}
-
-async fn get_inode(pools: &Pools, ino: Ino) -> Result<Option<InodeRecord>, Error> {
-    get(pools, Key::Inode(ino)).await?.map(|value| decode_record(&value)).transpose()
-}
-
 /// Reads all records about an inode.
 async fn inode(pools: &Pools, ino: Ino) -> Result<Option<(Suspicion, Versions)>, Error> {
     let mut reads = 0;
     loop {
-        let before = get(pools, Key::Inode(ino)).await?;
+        let before = get(&pools.records, Key::Inode(ino)).await?;
         let mut records = InodeRecords::default();
         for key in [Key::Inode(ino), Key::Body(ino), Key::Orphan(ino)] {
-            if let Some(value) = get(pools, key.clone()).await? {
+            if let Some(value) = get(&pools.records, key.clone()).await? {
                 records.add(&key, &value)?;
             }
         }
@@ -154,7 +145,7 @@ async fn inode(pools: &Pools, ino: Ino) -> Result<Option<(Suspicion, Versions)>,
             }
         }
         reads += 1;
-        let is_stable = get(pools, Key::Inode(ino)).await? == before;
+        let is_stable = get(&pools.records, Key::Inode(ino)).await? == before;
         if is_stable || reads == MAX_READS {
             let found = records.problem().map(|problem| Suspicion::Finding(Finding::Inode(ino, problem)));
             // The problem itself is the same only if the difference is. Unstable records prove nothing.
@@ -167,10 +158,10 @@ async fn inode(pools: &Pools, ino: Ino) -> Result<Option<(Suspicion, Versions)>,
 /// Reads both halves of a name.
 async fn name(pools: &Pools, name: &Name) -> Result<Option<(Suspicion, Versions)>, Error> {
     let text = Bytes::copy_from_slice(&name.name);
-    let dentry = get(pools, Key::Dentry(name.dir, text.clone())).await?;
+    let dentry = get(&pools.records, Key::Dentry(name.dir, text.clone())).await?;
     let dentry: Option<DentryRecord> = dentry.map(|value| decode_record(&value)).transpose()?;
-    let inode = get_inode(pools, name.ino).await?;
-    let is_linked = get(pools, Key::BackLink(name.ino, name.dir, text)).await?.is_some();
+    let inode = get_inode(&pools.records, name.ino).await?;
+    let is_linked = get(&pools.records, Key::BackLink(name.ino, name.dir, text)).await?.is_some();
     let is_primary = inode.as_ref().and_then(|inode| Name::primary(name.ino, inode)).as_ref() == Some(name);
     let is_in_directory = dentry.is_some_and(|dentry| dentry.ino == name.ino.0);
     let excess = i8::from(is_in_directory) - i8::from(is_linked) - i8::from(is_primary);
@@ -183,7 +174,7 @@ async fn name(pools: &Pools, name: &Name) -> Result<Option<(Suspicion, Versions)
 async fn directory_loop(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Error> {
     let (mut at, mut versions, mut seen) = (ino, Vec::new(), BTreeSet::new());
     while at != Ino::ROOT && seen.insert(at) {
-        let Some(inode) = get_inode(pools, at).await?.filter(|inode| !inode.dead) else { return Ok(None) };
+        let Some(inode) = get_inode(&pools.records, at).await?.filter(|inode| !inode.dead) else { return Ok(None) };
         versions.push(inode.version);
         at = Ino(inode.parent);
     }
@@ -192,13 +183,15 @@ async fn directory_loop(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Err
 
 async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Versions>, Error> {
     let stat_in = |pool: PoolId| pools.within(pools.objects.stat(ObjectId { pool: pool.0, ino: ino.0, index }));
-    let mut stat = stat_in(pando_proto::ids::DATA_POOL).await?;
-    if !stat.exists {
-        stat = stat_in(pools.map.current().data_pool()).await?;
+    let mut stat = StatResponse::default();
+    for pool in pools.map.current().data_pools() {
+        if !stat.exists {
+            stat = stat_in(pool).await?;
+        }
     }
-    let is_purged = get(pools, Key::Purge(ino)).await?.is_some();
+    let is_purged = get(&pools.records, Key::Purge(ino)).await?.is_some();
     // Objects are written only after the inode allows them, so the inode is read last (R23).
-    let inode = get_inode(pools, ino).await?;
+    let inode = get_inode(&pools.records, ino).await?;
     let is_allowed = inode.as_ref().is_some_and(|inode| index.saturating_mul(inode.object_size) < inode.max_size);
     let is_leaked = stat.exists && stat.size > 0 && !is_purged && !is_allowed;
     Ok(is_leaked.then(|| vec![stat.generation, stat.size, inode.map_or(0, |inode| inode.version)]))
@@ -209,8 +202,10 @@ async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Ver
 /// `hole_bytes` is only a lower bound, because each overwrite lowers it. So a sparse file may lack more bytes than
 /// `hole_bytes`, and no number of missing objects proves a loss. A file without holes always has the value 0.
 async fn missing_object(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Error> {
-    let Some(inode) = get_inode(pools, ino).await?.filter(|inode| inode.hole_bytes == 0) else { return Ok(None) };
-    if inode.dead || inode.home() != DataHome::Objects || get(pools, Key::Purge(ino)).await?.is_some() {
+    let Some(inode) = get_inode(&pools.records, ino).await?.filter(|inode| inode.hole_bytes == 0) else {
+        return Ok(None);
+    };
+    if inode.dead || inode.home() != DataHome::Objects || get(&pools.records, Key::Purge(ino)).await?.is_some() {
         return Ok(None);
     }
     let count = inode.size.min(inode.max_size).div_ceil(inode.object_size.max(1));
@@ -222,16 +217,4 @@ async fn missing_object(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Err
     let looks = stream::iter(0..count).map(exists).buffered(PARALLEL_READS).try_filter_map(async |found| Ok(found));
     let missing = std::pin::pin!(looks).try_next().await?;
     Ok(missing.map(|index| vec![index, inode.version]))
-}
-
-/// Returns the path of an inode, if its names lead to the root.
-async fn path(pools: &Pools, ino: Ino) -> Result<Option<Vec<u8>>, Error> {
-    let (mut at, mut names) = (ino, Vec::new());
-    while at != Ino::ROOT {
-        let inode = get_inode(pools, at).await?.filter(|inode| !inode.dead && names.len() < MAX_DEPTH);
-        let Some(inode) = inode else { return Ok(None) };
-        names.push(inode.name);
-        at = Ino(inode.parent);
-    }
-    Ok(Some(names.iter().rev().fold(Vec::new(), |path, name| [&path[..], b"/", name].concat())))
 }

@@ -305,3 +305,29 @@ fn a_leaving_member_that_is_demoted_does_not_join_again() {
     let pg = &map.pgs[&id];
     assert_eq!((&pg.members, &pg.joining, &pg.leaving), (&vec![mate], &vec![joiner], &Vec::new()));
 }
+
+/// Returns a cluster with one replica, and with the features of this version.
+fn even_cluster(osds: u8) -> ClusterMap {
+    ClusterMap { feature_level: crate::FEATURE_LEVEL, ..cluster(osds, 1) }
+}
+
+#[test]
+fn r66_balancing_does_not_undo_a_replacement_before_a_restart() {
+    let mut map = even_cluster(2);
+    let (id, _) = map.pgs.iter().find(|(id, pg)| id.pool == DATA_POOL && pg.members == [OsdId(1)]).unwrap();
+    let id = *id;
+    let replace = ReplaceMember { pool: id.pool.0, index: id.index, config: 1, leaving_osd: 1, joining_osd: 2 };
+    step(&mut map, &Command::ReplaceMember(replace)).unwrap();
+    step(&mut map, &confirm(id, 1, OsdId(2))).unwrap();
+    assert!(map.pgs.values().all(|pg| pg.joining.is_empty()));
+    step(&mut map, &register_osd(1, 2)).unwrap();
+    assert!(map.pgs.values().any(|pg| pg.joining == [OsdId(1)]));
+}
+
+#[test]
+fn r66_a_new_osd_relieves_the_others_while_a_drain_is_stuck() {
+    let mut map = even_cluster(3);
+    step(&mut map, &Command::DrainOsd(DrainOsd { id: 1, draining: true })).unwrap();
+    step(&mut map, &register_osd(4, 1)).unwrap();
+    assert!(map.pgs.values().any(|pg| pg.joining == [OsdId(4)] && pg.leaving != [OsdId(1)]));
+}

@@ -11,6 +11,7 @@ use pando_proto::{PgId, mon};
 use super::status::place;
 use crate::input::Status;
 use crate::progress::ReportedWait;
+use crate::storage_watch::CopyProgress;
 
 /// A wait of this length is a problem. A failover ends sooner, and a report of it arrives long before 10 s have passed.
 const LONG_WAIT: Duration = Duration::from_secs(5);
@@ -18,6 +19,8 @@ const LONG_WAIT: Duration = Duration::from_secs(5);
 const MIN_CAUSE_WAIT: Duration = Duration::from_secs(2);
 /// Largest number of sentences about waits.
 const MAX_WAIT_PROBLEMS: usize = 8;
+/// A data pool with this part of the suitable number of placement groups causes a note.
+const COARSE_POOL_DIVISOR: u32 = 3;
 /// Largest number of names in one sentence.
 const MAX_NAMES: usize = 5;
 
@@ -30,7 +33,12 @@ pub(super) fn judge(map: &ClusterMap, known: &Status, others: Vec<String>) -> mo
         [first, _] => format!("Not healthy: {first} (and 1 more problem)."),
         [first, rest @ ..] => format!("Not healthy: {first} (and {} more problems).", rest.len()),
     };
-    let notes = [copy_notes(map), version_notes(map, &known.versions)].concat();
+    let notes = [
+        copy_notes(map, known.storage.copies),
+        storage_notes(map, &known.storage.scrub),
+        version_notes(map, &known.versions),
+    ]
+    .concat();
     mon::Health { is_healthy: problems.is_empty(), verdict, problems, notes }
 }
 
@@ -104,7 +112,7 @@ fn describe_pg(map: &ClusterMap, id: PgId) -> String {
 }
 
 /// Describes drains and recovery.
-fn copy_notes(map: &ClusterMap) -> Vec<String> {
+fn copy_notes(map: &ClusterMap, progress: CopyProgress) -> Vec<String> {
     let mut notes = Vec::new();
     for (id, _) in map.osds.iter().filter(|(_, osd)| osd.draining) {
         notes.push(match map.pgs_of_osd(*id).len() {
@@ -122,7 +130,29 @@ fn copy_notes(map: &ClusterMap) -> Vec<String> {
     if copying > 0 {
         let targets: BTreeSet<_> = map.pgs.values().flat_map(|pg| &pg.joining).collect();
         let targets = names(targets.iter().map(ToString::to_string));
-        notes.push(format!("recovery: {copying} placement groups are being copied to {targets}"));
+        let CopyProgress { done, remaining, time_left } = progress;
+        let time =
+            time_left.map_or_else(String::new, |time| format!(", about {} left", pando_rpc::rough_duration(time)));
+        notes.push(format!(
+            "recovery: {copying} placement groups are being copied to {targets}; {done} of {} copies are done{time}",
+            done + remaining
+        ));
+    }
+    notes
+}
+
+/// Names repairs, and a data pool that is too coarse for the OSDs.
+fn storage_notes(map: &ClusterMap, scrub: &mon::ScrubReport) -> Vec<String> {
+    let mut notes = Vec::new();
+    if scrub.repaired_copies > 0 {
+        let copies = scrub.repaired_copies;
+        notes.push(format!(
+            "the last scrub has repaired damaged copies ({copies}): the logs of the OSDs name the disks"
+        ));
+    }
+    let present = map.pools.get(&map.data_pool()).map_or(u32::MAX, |pool| pool.pg_count);
+    if !map.stores.data_in_bucket && present <= map.suitable_pg_count() / COARSE_POOL_DIVISOR {
+        notes.push(format!("{present} placement groups cannot fill these OSDs evenly: run `pando pool grow`"));
     }
     notes
 }

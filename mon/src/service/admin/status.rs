@@ -56,6 +56,8 @@ pub(super) fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -
         database_reports,
         bucket_reports,
         pgs_to_upload: map.pgs.keys().filter(|id| map.needs_upload(**id)).count() as u32,
+        scrub: Some(known.storage.scrub.clone()),
+        pools: known.storage.pools.clone(),
         voting_mons: known.mons.voters.iter().copied().collect(),
     }
 }
@@ -96,6 +98,11 @@ fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
         ));
     }
     osd_warnings(map, known, &mut warnings);
+    if known.storage.scrub.damage_count > 0 {
+        warnings.push(
+            "a scrub has found damaged data that it cannot repair: `pando scrub status` names the files".to_owned(),
+        );
+    }
     if map.stores.migration != 0 {
         warnings.push("changes wait while `pando pool migrate` copies the records".to_owned());
     }

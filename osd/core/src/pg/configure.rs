@@ -49,7 +49,7 @@ impl Pg {
                 if is_primary {
                     self.become_primary(Box::new(Primary::new(self.headers_capacity)));
                 } else if has_copy {
-                    self.role = Role::Member(Member::default());
+                    self.role = Role::Member(Box::default());
                 }
             }
         }
@@ -212,7 +212,7 @@ impl Pg {
             }
             self.supersede(config);
         }
-        self.role = Role::Member(Member::of(from));
+        self.role = Role::Member(Box::new(Member::of(from)));
         self.stored.promised = config;
         if self.damage != Damage::None {
             self.damage = Damage::Reported;
@@ -229,6 +229,7 @@ impl Primary {
         self.peers.clear();
         self.pending_pull = None;
         self.cannot_pull.clear();
+        self.inspection = None;
         self.write_blockers = 0;
         for read in self.reads.values_mut() {
             read.blocks_writes = false;

@@ -90,7 +90,9 @@ impl Pg {
     /// Tells the primary at once that the own disk became full or has space again. The next acknowledgement could not
     /// do this, because the primary refuses writes while a disk is full (I9).
     pub(super) fn report_space(&mut self) {
-        if let Role::Member(Member { primary: Some(primary), .. }) = self.role {
+        if let Role::Member(member) = &self.role
+            && let Some(primary) = member.primary
+        {
             let nothing = Position::default();
             self.answer(primary, Body::Ack { position: nothing, fullness: self.own_fullness });
         }
@@ -139,7 +141,7 @@ impl Pg {
                 let entries = self.log.after(after).unwrap_or_default();
                 self.answer(from, Body::Entries { ticket, entries });
             }
-            Body::Digest { .. } | Body::Install { .. } => {
+            Body::Digest { .. } | Body::Install { .. } | Body::Inspect { .. } => {
                 if let Role::Member(member) = &mut self.role {
                     member.blocked = Some(Blocked::Draining(from, message));
                 }
@@ -188,18 +190,20 @@ impl Pg {
         let Role::Member(member) = &mut self.role else { return };
         let Some(Blocked::Draining(..)) = &member.blocked else { return };
         let Some(Blocked::Draining(from, message)) = member.blocked.take() else { return };
-        let range = match &message.body {
-            Body::Digest { range, .. } => range.clone(),
-            Body::Install { part, .. } => part.range.clone(),
+        let query = match &message.body {
+            Body::Install { part: Part { range: PageRange::Records { .. }, .. }, .. } => {
+                // Records are replaced without reading the old ones.
+                self.install(from, message, &[]);
+                return self.process_inbox();
+            }
+            Body::Digest { range, .. } | Body::Install { part: Part { range, .. }, .. } => {
+                PageQuery::Range { range: range.clone(), content: false }
+            }
+            Body::Inspect { query, .. } => query.clone(),
             _ => return,
         };
-        if let (Body::Install { .. }, PageRange::Records { .. }) = (&message.body, &range) {
-            // Records are replaced without reading the old ones.
-            self.install(from, message, &[]);
-            return self.process_inbox();
-        }
         member.blocked = Some(Blocked::Reading { page, from, message });
-        self.actions.push(Action::Page { ticket: page, query: PageQuery::Range { range, content: false } });
+        self.actions.push(Action::Page { ticket: page, query });
     }
 
     /// The shell has read the own content for the message that blocks the inbox.
@@ -213,6 +217,9 @@ impl Pg {
                         let equal = page.is_some_and(|page| page.digest == *digest);
                         let ticket = *ticket;
                         self.answer(from, Body::Synced { ticket, equal });
+                    }
+                    Body::Inspect { ticket, .. } => {
+                        self.answer(from, Body::Inspected { ticket: *ticket, page: page.map(Box::new) })
                     }
                     _ => match page {
                         Some(page) => self.install(from, message, &page.objects),

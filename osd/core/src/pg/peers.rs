@@ -132,6 +132,7 @@ impl Pg {
     /// is not needed any more.
     pub fn tick(&mut self) {
         self.report_damage();
+        self.check_inspection();
         let Some(primary) = self.primary() else { return };
         let probing = |peer: &Peer| match peer.state {
             State::Probing(ticket) => Some(ticket),
@@ -197,6 +198,7 @@ impl Pg {
                 }
             }
             Body::Entries { ticket, entries } => self.pulled(from, ticket, entries),
+            Body::Inspected { ticket, page } => self.inspected(from, ticket, page.map(|page| *page)),
             _ => {}
         }
     }

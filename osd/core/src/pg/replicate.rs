@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{OnDurable, Pg, Role, Stage, Waiter};
-use crate::message::{Entry, change_object};
+use crate::message::{Entry, PageRange, change_object};
 use crate::position::Position;
 use crate::request::{Action, Reply, Request, Token};
 use crate::{Body, Change, Message};
@@ -36,6 +36,12 @@ impl Pg {
         position.seq
     }
 
+    /// Returns whether a write after this one may have changed a range.
+    pub(super) fn is_overtaken(&self, range: &PageRange, read_after: u64) -> bool {
+        let is_touched = |entry: &Entry| entry.changes.iter().any(|change| range.is_touched_by(change));
+        !self.log.reaches_back_to(read_after, self.stored.position.seq) || self.log.above(read_after).any(is_touched)
+    }
+
     /// Decides the writes that all members, and joiners that have caught up, hold durably.
     pub(super) fn advance(&mut self) {
         let durable = self.durable;
@@ -57,6 +63,7 @@ impl Pg {
         }
         self.confirm_joiners();
         self.resume_syncs();
+        self.begin_inspection();
     }
 
     /// All writes up to `decided` are on all members: sends their replies, and continues the reads and purges that

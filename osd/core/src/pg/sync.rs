@@ -9,6 +9,7 @@
 
 use pando_proto::OsdId;
 
+use super::inspect::Inspection;
 use super::peers::State;
 use super::unreadable::Unreadable;
 use super::{Pg, Primary, Role, Stage};
@@ -51,6 +52,8 @@ pub(super) struct Sync {
 
 /// The step of a sync for the current range.
 enum Step {
+    /// The sync leaves the disks to clients until the shell answers this ticket.
+    Paused(u64, PageQuery),
     /// The primary reads its own content next.
     Waiting(PageQuery),
     /// The shell reads the own content, with this ticket.
@@ -134,7 +137,7 @@ impl Pg {
                 match (found, page) {
                     (Some(osd), Some(page)) => self.primary_page(osd, page),
                     (Some(osd), None) => self.unreadable_for(osd),
-                    (None, _) => {}
+                    (None, page) => self.inspected(self.me, ticket, page),
                 }
             }
             Role::NonMember => {}
@@ -183,12 +186,13 @@ impl Pg {
     /// again.
     fn primary_page(&mut self, osd: OsdId, page: Page) {
         let ticket = self.ticket();
+        let Some(read_after) = self.primary().and_then(|primary| primary.sync_of(osd)).map(|sync| sync.read_after)
+        else {
+            return;
+        };
+        let overtaken = self.is_overtaken(&page.range, read_after);
         let Role::Primary(primary) = &mut self.role else { return };
-        let Some(peer) = primary.peers.get_mut(&osd) else { return };
-        let State::Syncing(sync) = &mut peer.state else { return };
-        let overtaken = !self.log.reaches_back_to(sync.read_after, self.stored.position.seq)
-            || (self.log.above(sync.read_after))
-                .any(|entry| entry.changes.iter().any(|change| page.range.is_touched_by(change)));
+        let Some(sync) = primary.sync_of(osd) else { return };
         if overtaken {
             let content = page.part.is_some();
             sync.step = Step::Waiting(PageQuery::Range { range: page.range, content });
@@ -230,9 +234,8 @@ impl Pg {
     pub(super) fn synced(&mut self, from: OsdId, ticket: u64, equal: bool) {
         let new_ticket = self.ticket();
         let position = self.stored.position;
-        let Some(primary) = self.primary() else { return };
-        let Some(peer) = primary.peers.get_mut(&from) else { return };
-        let State::Syncing(sync) = &mut peer.state else { return };
+        let may_pause = self.configuration.has_all_members;
+        let Some(sync) = self.primary().and_then(|primary| primary.sync_of(from)) else { return };
         match &sync.step {
             Step::Comparing(asked, range) if *asked == ticket && !equal => {
                 let range = range.clone();
@@ -247,18 +250,44 @@ impl Pg {
             sync.step = Step::Finishing(new_ticket);
             return self.send(from, Body::Finish { ticket: new_ticket, position });
         }
-        sync.step = Step::Waiting(PageQuery::From { cursor: sync.cursor.clone(), content: sync.is_blank });
+        let query = PageQuery::From { cursor: sync.cursor.clone(), content: sync.is_blank };
+        if may_pause && sync.is_live {
+            sync.step = Step::Paused(new_ticket, query);
+            return self.actions.push(Action::PauseMove(new_ticket));
+        }
+        sync.step = Step::Waiting(query);
+        self.resume_syncs();
+    }
+
+    /// Ends the pause that an [`Action::PauseMove`] has begun.
+    pub fn continue_move(&mut self, ticket: u64) {
+        let Some(primary) = self.primary() else { return };
+        for peer in primary.peers.values_mut() {
+            if let State::Syncing(sync) = &mut peer.state
+                && let Step::Paused(asked, query) = &sync.step
+                && *asked == ticket
+            {
+                sync.step = Step::Waiting(query.clone());
+            }
+        }
         self.resume_syncs();
     }
 }
 
 impl Primary {
-    /// Counts the reads and syncs that block new writes.
+    fn sync_of(&mut self, osd: OsdId) -> Option<&mut Sync> {
+        match &mut self.peers.get_mut(&osd)?.state {
+            State::Syncing(sync) => Some(sync),
+            _ => None,
+        }
+    }
+
+    /// Counts the reads, syncs and repairs that block new writes.
     pub(super) fn recount_write_blockers(&mut self) {
         let syncing = |state: &State| matches!(state, State::Syncing(sync) if sync.blocks_writes);
         let syncs = self.peers.values().filter(|peer| syncing(&peer.state)).count();
         let reads = self.reads.values().filter(|read| read.blocks_writes).count();
-        self.write_blockers = syncs + reads;
+        self.write_blockers = syncs + reads + usize::from(self.inspection.as_ref().is_some_and(Inspection::repairs));
     }
 
     /// Clears everything that is cached of the content.

@@ -115,6 +115,6 @@ impl Disk {
         // The complete content is its own digest, so there are no collisions.
         let digest = Bytes::from(format!("{:?}{:?}", part.records, part.objects));
         let objects = part.objects.iter().map(|copy| copy.object).collect();
-        Page { range, digest, objects, part: content.then_some(part) }
+        Page { range, digest, objects, is_damaged: false, bytes: 0, part: content.then_some(part) }
     }
 }

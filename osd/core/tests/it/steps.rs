@@ -27,7 +27,7 @@ const ONE: SubtreeId = SubtreeId(1);
 
 fn configuration(number: u64, members: &[u32], joining: &[u32], min_size: usize) -> Configuration {
     let list = |ids: &[u32]| ids.iter().copied().map(OsdId).collect();
-    Configuration { number, members: list(members), joining: list(joining), min_size, loss_accepted_at: 0 }
+    Configuration { number, members: list(members), joining: list(joining), min_size, ..Configuration::default() }
 }
 
 fn stored(promised: u64, config: u64, seq: u64) -> Stored {

@@ -38,7 +38,10 @@ fn an_unreadable_page_blocks_no_writes_and_is_read_again() {
         pg.committed(1);
         pg.take_actions();
         let range = PageRange::Records { start: keys::REPLICATED, end: Bytes::new() };
-        pg.page_read(ticket, Some(Page { range, digest: Bytes::new(), objects: Vec::new(), part: None }));
+        pg.page_read(
+            ticket,
+            Some(Page { range, digest: Bytes::new(), objects: Vec::new(), is_damaged: false, bytes: 0, part: None }),
+        );
         ticket = page_asked(&mut pg).expect("again");
     }
     pg.request(5, Request::Commit(batch(5, b"a")));
@@ -101,7 +104,17 @@ fn r26_a_copy_that_cannot_list_its_objects_confirms_no_installed_range() {
     pg.message(OsdId(0), install());
     let ticket = page_asked(&mut pg).expect("its own objects");
     let object = ObjectKey { ino: Ino(9), index: 3 };
-    pg.page_read(ticket, Some(Page { range: range.clone(), digest: Bytes::new(), objects: vec![object], part: None }));
+    pg.page_read(
+        ticket,
+        Some(Page {
+            range: range.clone(),
+            digest: Bytes::new(),
+            objects: vec![object],
+            is_damaged: false,
+            bytes: 0,
+            part: None,
+        }),
+    );
     let actions = pg.take_actions();
     let [Action::Commit(changes)] = &actions[..] else { panic!("{actions:?}") };
     assert!(changes.contains(&Change::Forget { object }));

@@ -146,6 +146,7 @@ impl World {
             members: self.map.members.clone(),
             joining: self.map.joining.clone(),
             min_size: 2,
+            has_all_members: false,
             loss_accepted_at: 0,
         };
         let pg = &mut self.nodes[node].pg;
@@ -210,6 +211,7 @@ impl World {
                         let config = node.pg.status().config;
                         self.confirm(joiner, config);
                     }
+                    Action::Scrubbed(..) | Action::PauseMove(_) => unreachable!("nobody asks for these"),
                     Action::ReportLoss(osd) => {
                         panic!("osd.{at} is said to have lost what {osd} knows of: {}", self.describe())
                     }

@@ -1,0 +1,45 @@
+//! Direct reads of records, for commands that must work without a metadata server.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pando_mds_core::pipeline::redo::decode_record;
+use pando_mds_core::records::Key;
+use pando_metadata_pool::{RecordStore, connect_database};
+use pando_mon_client::MapWatch;
+use pando_osd_client::RecordClient;
+use pando_proto::mds::InodeRecord;
+use pando_proto::{Error, Ino};
+use pando_rpc::{Shutdown, TcpNet};
+
+/// A longer chain of parents is taken for a loop.
+const MAX_DEPTH: usize = 1000;
+
+/// Connects to the store that has the records according to the present map.
+pub async fn connect(map: &MapWatch, shutdown: &Shutdown) -> Result<RecordStore, Error> {
+    let current = map.current();
+    if current.stores.metadata_in_database {
+        return connect_database(&current.stores.database, &current).await;
+    }
+    Ok(RecordStore::Osds(RecordClient::new(Arc::new(TcpNet), map.clone(), shutdown.clone())))
+}
+
+pub async fn get(records: &RecordStore, key: Key) -> Result<Option<Bytes>, Error> {
+    Ok(records.get(key.shard(), vec![key.encode()]).await?.into_iter().flatten().next())
+}
+
+pub async fn get_inode(records: &RecordStore, ino: Ino) -> Result<Option<InodeRecord>, Error> {
+    get(records, Key::Inode(ino)).await?.map(|value| decode_record(&value)).transpose()
+}
+
+/// Returns the path of an inode, if its names lead to the root.
+pub async fn path(records: &RecordStore, ino: Ino) -> Result<Option<Vec<u8>>, Error> {
+    let (mut at, mut names) = (ino, Vec::new());
+    while at != Ino::ROOT {
+        let inode = get_inode(records, at).await?.filter(|inode| !inode.dead && names.len() < MAX_DEPTH);
+        let Some(inode) = inode else { return Ok(None) };
+        names.push(inode.name);
+        at = Ino(inode.parent);
+    }
+    Ok(Some(names.iter().rev().fold(Vec::new(), |path, name| [&path[..], b"/", name].concat())))
+}

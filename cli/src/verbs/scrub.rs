@@ -1,0 +1,164 @@
+//! `pando scrub`. JSON of `start`: `map_epoch`. JSON of `status`: one object for each damaged part, with `pg`, `cause`
+//! (`no-good-copy`, `copies-differ`, `no-space`), and `ino`, `object` and `path`, which are null if unknown. The last
+//! object has `pgs`, `scrubbed_pgs`, `running_pgs`, `oldest_scrub` (nanoseconds since 1970, or null), `repaired_copies`
+//! and `damaged`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressStyle};
+use pando_proto::Ino;
+use pando_proto::mon::{Damage, DamageCause, ScrubReport};
+use pando_rpc::Shutdown;
+use serde_json::{Map, Value, json};
+
+use crate::args::ScrubCommand;
+use crate::failure::Failure;
+use crate::session::Session;
+use crate::{output, records};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
+pub async fn run(session: &Session, command: ScrubCommand) -> Result<(), Failure> {
+    let ScrubCommand::Start { wait } = command else { return print(session, &report(session).await?).await };
+    let epoch = session.admin()?.start_scrub().await.map_err(|error| Failure::from(error).by_state())?;
+    if wait {
+        return print(session, &wait_for_end(session).await?).await;
+    }
+    output::line(match session.json {
+        true => json!({"map_epoch": epoch.0}).to_string(),
+        false => "the scrub has begun: `pando scrub status` shows its progress".to_owned(),
+    })
+}
+
+async fn report(session: &Session) -> Result<ScrubReport, Failure> {
+    let older =
+        || Failure::Local("these mons are of an older version, which has no scrub: update the cluster".to_owned());
+    session.admin()?.status().await?.scrub.ok_or_else(older)
+}
+
+async fn wait_for_end(session: &Session) -> Result<ScrubReport, Failure> {
+    let bar = if session.json { ProgressBar::hidden() } else { ProgressBar::no_length() };
+    bar.set_style(
+        ProgressStyle::with_template("{wide_bar} {pos} of {len} placement groups")
+            .unwrap_or(ProgressStyle::default_bar()),
+    );
+    let mut warned = None;
+    loop {
+        let status = session.admin()?.status().await?;
+        let report = status.scrub.unwrap_or_default();
+        if report.scrubbed_pgs >= report.pgs {
+            bar.finish_and_clear();
+            return Ok(report);
+        }
+        if status.pgs_down > 0 && warned.replace(status.pgs_down) != Some(status.pgs_down) && !session.json {
+            bar.suspend(|| eprintln!("pando: the scrub waits for {} placement groups that are down", status.pgs_down));
+        }
+        bar.set_length(report.pgs.into());
+        bar.set_position(report.scrubbed_pgs.into());
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+    }
+}
+
+/// Returns the paths of the damaged files. Those whose records cannot be read are missing.
+async fn find_paths(session: &Session, damage: &[Damage]) -> Result<BTreeMap<u64, Vec<u8>>, Failure> {
+    let mut paths = BTreeMap::new();
+    if damage.is_empty() {
+        return Ok(paths);
+    }
+    let shutdown = Shutdown::default();
+    let store = records::connect(&session.watch_map(shutdown.clone()).await?, &shutdown).await?;
+    let finding = async {
+        for ino in damage.iter().map(|damage| damage.ino).filter(|ino| *ino != 0) {
+            if let Ok(Some(path)) = records::path(&store, Ino(ino)).await {
+                paths.insert(ino, path);
+            }
+        }
+    };
+    let _ = tokio::time::timeout(session.call_limit(), finding).await;
+    shutdown.stop();
+    Ok(paths)
+}
+
+/// Returns the word for a cause, and its explanation with the cure.
+fn describe(cause: DamageCause) -> (&'static str, &'static str) {
+    match cause {
+        DamageCause::NoGoodCopy | DamageCause::Unspecified => {
+            ("no-good-copy", "no copy can be read; restore it from a backup")
+        }
+        DamageCause::CopiesDiffer => {
+            ("copies-differ", "the copies differ, and none has a majority; restore it from a backup")
+        }
+        DamageCause::NoSpace => ("no-space", "a good copy exists; make space on the disks for the repair"),
+    }
+}
+
+fn print_damage(session: &Session, damage: &Damage, path: Option<&Vec<u8>>) -> Result<(), Failure> {
+    let (word, explanation) = describe(damage.cause());
+    let pg = format!("{}.{}", damage.pool, damage.pg_index);
+    let ino = Some(damage.ino).filter(|ino| *ino != 0);
+    if session.json {
+        let fields = [
+            ("pg", json!(pg)),
+            ("cause", json!(word)),
+            ("ino", json!(ino)),
+            ("object", json!(ino.and(Some(damage.index)))),
+            ("path", Value::Null),
+        ];
+        let mut object: Map<String, Value> = fields.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
+        if let Some(path) = path {
+            output::put_name(&mut object, "path", path);
+        }
+        return output::object(object);
+    }
+    let what = match (path, ino) {
+        (Some(path), _) => format!("{}, object {}", output::shown(path), damage.index),
+        (None, Some(ino)) => format!("{}, object {}", Ino(ino), damage.index),
+        (None, None) => format!("records of placement group {pg} (`pando fsck` names the files)"),
+    };
+    output::line(format!("damaged   {what}: {explanation}"))
+}
+
+/// Returns the progress and the age of the scrubs, in one line.
+pub fn summary(report: &ScrubReport) -> String {
+    if report.oldest_finished_at == 0 && report.running_pgs == 0 {
+        return "none has ended yet".to_owned();
+    }
+    let mut text = format!("{} of {} placement groups checked", report.scrubbed_pgs, report.pgs);
+    if report.running_pgs > 0 {
+        text += &format!(", {} under way", report.running_pgs);
+    }
+    if report.oldest_finished_at != 0 {
+        text += &format!(", the oldest check at {}", output::time_text(report.oldest_finished_at));
+    }
+    text
+}
+
+pub fn to_json(report: &ScrubReport) -> Value {
+    json!({
+        "pgs": report.pgs,
+        "scrubbed_pgs": report.scrubbed_pgs,
+        "running_pgs": report.running_pgs,
+        "oldest_scrub": Some(report.oldest_finished_at).filter(|time| *time != 0),
+        "repaired_copies": report.repaired_copies,
+        "damaged": report.damage_count,
+    })
+}
+
+async fn print(session: &Session, report: &ScrubReport) -> Result<(), Failure> {
+    let paths = find_paths(session, &report.damage).await?;
+    for damage in &report.damage {
+        print_damage(session, damage, paths.get(&damage.ino))?;
+    }
+    let unlisted = report.damage_count.saturating_sub(report.damage.len() as u64);
+    if session.json {
+        output::line(to_json(report).to_string())?;
+    } else {
+        if unlisted > 0 {
+            output::line(format!("damaged   {unlisted} more: restore the files above, and start another scrub"))?;
+        }
+        output::line(format!("scrub     {}", summary(report)))?;
+        output::line(format!("repaired  {} copies", report.repaired_copies))?;
+    }
+    if report.damage_count == 0 { Ok(()) } else { Err(Failure::Printed(1)) }
+}

@@ -1,0 +1,172 @@
+//! Moves of placement groups that have all their copies: away from drained OSDs, and towards equal loads (R66).
+//!
+//! Only stable PGs take part, so a PG replaces one member at a time. The end of each move starts further ones.
+
+use std::collections::BTreeMap;
+
+use pando_proto::{OsdId, PgId, PoolId};
+
+use super::{Load, Shares, add, choose_osd, compare_ratio, is_stable, loads};
+use crate::features::Feature;
+use crate::map::{ClusterMap, Osd, Pg};
+
+/// PGs that may join one OSD at a time. Each gets a further copy of all writes of clients meanwhile.
+const MAX_JOINS: usize = 4;
+
+/// The moves that are under way, and the choice of further ones.
+struct Planner {
+    /// The number of PGs that join each OSD.
+    joins: BTreeMap<OsdId, usize>,
+    max_joins: usize,
+}
+
+impl Planner {
+    fn new(map: &ClusterMap) -> Self {
+        let mut joins = BTreeMap::new();
+        for osd in map.pgs.values().flat_map(|pg| &pg.joining) {
+            *joins.entry(*osd).or_default() += 1;
+        }
+        Self { joins, max_joins: if map.supports(Feature::EvenFilling) { MAX_JOINS } else { usize::MAX } }
+    }
+
+    fn is_busy(&self, osd: OsdId) -> bool {
+        self.joins.get(&osd).is_some_and(|joins| *joins >= self.max_joins)
+    }
+
+    /// Starts a move if its destination has room for one. In any case, `loads` become those after the move. So the
+    /// following moves are the same as without the limit, and none of them has to be taken back later.
+    fn plan(&mut self, map: &mut ClusterMap, loads: &mut BTreeMap<OsdId, Load>, (id, from, to): (PgId, OsdId, OsdId)) {
+        add(loads, to);
+        let load = loads.entry(from).or_default();
+        load.pool -= 1;
+        load.all -= 1;
+        if let Some(pg) = map.pgs.get_mut(&id).filter(|_| !self.is_busy(to)) {
+            pg.joining.push(to);
+            pg.leaving.push(from);
+            *self.joins.entry(to).or_default() += 1;
+        }
+    }
+
+    fn empty_osds(&mut self, map: &mut ClusterMap) {
+        if map.osds.values().all(Osd::takes_data) {
+            return;
+        }
+        for pool in map.pools.keys().copied().collect::<Vec<_>>() {
+            self.drain_pool(map, pool);
+        }
+    }
+
+    /// Returns the loads after the moves.
+    fn drain_pool(&mut self, map: &mut ClusterMap, pool: PoolId) -> BTreeMap<OsdId, Load> {
+        let mut loads = loads(map, pool);
+        for id in stable_pgs(map, pool) {
+            let Some(from) = drained_member(map, id) else { continue };
+            if let Some(to) = choose_replacement(map, &loads, id, from) {
+                self.plan(map, &mut loads, (id, from, to));
+            }
+        }
+        loads
+    }
+
+    fn rebalance(&mut self, map: &mut ClusterMap) {
+        let is_even = map.supports(Feature::EvenFilling);
+        for pool in map.pools.keys().copied().collect::<Vec<_>>() {
+            // The PGs of drained OSDs get their places first.
+            let mut loads = if is_even { self.drain_pool(map, pool) } else { loads(map, pool) };
+            let mut movable: BTreeMap<OsdId, Vec<PgId>> = BTreeMap::new();
+            for id in stable_pgs(map, pool).into_iter().filter(|id| !is_even || drained_member(map, *id).is_none()) {
+                for osd in &map.pgs[&id].members {
+                    movable.entry(*osd).or_default().push(id);
+                }
+            }
+            while let Some(next @ (id, ..)) = self.next_move(map, pool, &loads, &movable) {
+                for osd in &map.pgs[&id].members {
+                    movable.entry(*osd).or_default().retain(|other| *other != id);
+                }
+                self.plan(map, &mut loads, next);
+            }
+        }
+    }
+
+    /// The best replacement of a member: from the OSD with the highest load for its share to the one with the lowest.
+    /// `movable` has the PGs of each OSD that may move.
+    fn next_move(
+        &self,
+        map: &ClusterMap,
+        pool: PoolId,
+        loads: &BTreeMap<OsdId, Load>,
+        movable: &BTreeMap<OsdId, Vec<PgId>>,
+    ) -> Option<(PgId, OsdId, OsdId)> {
+        let shares = Shares::of(map, pool);
+        let usable = map.osds.iter().filter(|(_, osd)| osd.up && osd.takes_data() && !osd.is_avoided);
+        let mut osds: Vec<(OsdId, u64, u64)> =
+            usable.map(|(id, osd)| (*id, loads[id].pool, shares.share(osd))).collect();
+        osds.sort_by(|a, b| compare_ratio(a.1, a.2, b.1, b.2).then(a.0.cmp(&b.0)));
+        // Afterwards, the new OSD must have less load than the old one has now. Otherwise the PG would move back.
+        let helps =
+            |from: &(OsdId, u64, u64), to: &(OsdId, u64, u64)| compare_ratio(to.1 + 1, to.2, from.1, from.2).is_lt();
+        let fullest = osds.last()?;
+        if osds.iter().all(|to| self.is_busy(to.0) || !helps(fullest, to)) {
+            return None;
+        }
+        let is_even = map.supports(Feature::EvenFilling);
+        for from in osds.iter().rev() {
+            // A small disk without a PG comes first in the order, and must not end the search.
+            for (to, ..) in osds.iter().take_while(|to| is_even || helps(from, to)).filter(|to| helps(from, to)) {
+                let pgs = movable.get(&from.0).into_iter().flatten().map(|id| (*id, &map.pgs[id]));
+                let fitting = pgs.filter(|(_, pg)| !pg.members.contains(to) && keeps_hosts(map, pg, from.0, *to));
+                if let Some((id, _)) = fitting.min_by_key(|(id, pg)| (pg.primary() == Some(from.0), *id)) {
+                    return Some((id, from.0, *to));
+                }
+            }
+        }
+        None
+    }
+}
+
+fn stable_pgs(map: &ClusterMap, pool: PoolId) -> Vec<PgId> {
+    let pgs = map.pgs.iter().filter(|(id, pg)| id.pool == pool && is_stable(map, pg, map.pg_size(**id)));
+    pgs.map(|(id, _)| *id).collect()
+}
+
+fn drained_member(map: &ClusterMap, id: PgId) -> Option<OsdId> {
+    map.pgs[&id].members.iter().copied().find(|osd| !map.osds[osd].takes_data())
+}
+
+/// Chooses the OSD that takes the place of a drained member.
+fn choose_replacement(map: &ClusterMap, loads: &BTreeMap<OsdId, Load>, id: PgId, from: OsdId) -> Option<OsdId> {
+    let mut taken = map.pgs[&id].members.clone();
+    // The host of the leaving member is free again.
+    if map.supports(Feature::EvenFilling) {
+        taken.retain(|osd| *osd != from);
+    }
+    choose_osd(map, loads, id, &taken)
+}
+
+/// True if the PG is on as many hosts as before when `to` replaces `from`.
+fn keeps_hosts(map: &ClusterMap, pg: &Pg, from: OsdId, to: OsdId) -> bool {
+    let host = |osd: OsdId| map.osds[&osd].host.as_str();
+    let is_shared = |osd: OsdId| pg.members.iter().any(|other| *other != from && host(*other) == host(osd));
+    is_shared(from) || !is_shared(to)
+}
+
+/// Starts to replace members that are drained or have weight 0.
+pub(crate) fn empty_osds(map: &mut ClusterMap) {
+    Planner::new(map).empty_osds(map);
+}
+
+/// Starts to move PGs from OSDs with a high load to others, as long as this makes the loads more equal.
+pub(crate) fn rebalance(map: &mut ClusterMap) {
+    Planner::new(map).rebalance(map);
+}
+
+/// Estimates the number of copies that OSDs still have to get, including those under way.
+pub fn remaining_moves(map: &ClusterMap) -> usize {
+    if map.pgs.values().all(|pg| pg.joining.is_empty()) {
+        return 0;
+    }
+    let mut future = map.clone();
+    let mut planner = Planner { max_joins: usize::MAX, ..Planner::new(map) };
+    planner.rebalance(&mut future);
+    planner.joins.values().sum()
+}

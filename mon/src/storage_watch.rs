@@ -1,0 +1,236 @@
+//! The leader's observations of the stored data: scrubs, the filling of disks, the progress of moves, and the spread of
+//! primaries. All of it is in memory. All times are boottime.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pando_cluster_map::{ClusterMap, Feature, add_scrub_report, placement};
+use pando_proto::ids::METADATA_POOL;
+use pando_proto::mon::{DemoteMemberRequest, PoolOutlook, ScrubReport};
+use pando_proto::{OsdId, PgId};
+
+/// The time between two looks at the placement groups.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Primaries change only when no copy was missing and no connection was broken for this time.
+const CALM_TIME: Duration = Duration::from_secs(10);
+/// Placement groups that one OSD hands over at a time.
+const MAX_HANDOVERS: usize = 4;
+/// The rate of a disk is that of the last one to two periods of this length.
+const RATE_PERIOD: Duration = Duration::from_secs(60);
+/// A shorter observation gives no rate.
+const MIN_RATE_TIME: Duration = Duration::from_secs(5);
+/// A disk that has lost less space is not filling. Logs and temporary files cause such changes.
+const MIN_FILLED_BYTES: u64 = 16 << 20;
+
+/// The writable bytes of a disk at one time.
+#[derive(Clone, Copy)]
+struct Sample {
+    at: Duration,
+    writable_bytes: u64,
+}
+
+/// The starts of the previous and of the present period, and the last report.
+struct DiskHistory {
+    previous: Sample,
+    present: Sample,
+    last: Sample,
+}
+
+impl DiskHistory {
+    fn time_until_full(&self) -> Option<Duration> {
+        let time = self.last.at.saturating_sub(self.previous.at);
+        let filled = self.previous.writable_bytes.saturating_sub(self.last.writable_bytes);
+        if self.last.writable_bytes == 0 {
+            return Some(Duration::ZERO);
+        }
+        if time < MIN_RATE_TIME || filled < MIN_FILLED_BYTES {
+            return None;
+        }
+        Duration::try_from_secs_f64(time.as_secs_f64() * self.last.writable_bytes as f64 / filled as f64).ok()
+    }
+}
+
+/// Progress of the copies to joining OSDs, since the last time without any.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CopyProgress {
+    pub done: usize,
+    pub remaining: usize,
+    pub time_left: Option<Duration>,
+}
+
+/// The observations for `pando status`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StorageStatus {
+    pub scrub: ScrubReport,
+    pub pools: Vec<PoolOutlook>,
+    pub copies: CopyProgress,
+}
+
+/// See the [module](self).
+#[derive(Default)]
+pub(crate) struct StorageWatch {
+    scrubs: BTreeMap<OsdId, ScrubReport>,
+    disks: BTreeMap<OsdId, DiskHistory>,
+    checked_at: Option<Duration>,
+    /// The time since which nothing has disturbed the placement groups.
+    calm_since: Duration,
+    /// The changes of primaries that are due.
+    handovers: Vec<DemoteMemberRequest>,
+    /// The joiners at the last check.
+    joiners: Vec<(PgId, OsdId)>,
+    /// The start of the present copies, and the number of those that have ended since.
+    copies: Option<(Duration, usize)>,
+}
+
+impl StorageWatch {
+    pub fn report_scrub(&mut self, osd: OsdId, report: ScrubReport) {
+        self.scrubs.insert(osd, report);
+    }
+
+    pub fn report_disk(&mut self, osd: OsdId, writable_bytes: u64, at: Duration) {
+        let last = Sample { at, writable_bytes };
+        let history = self.disks.entry(osd).or_insert(DiskHistory { previous: last, present: last, last });
+        history.last = last;
+        if at.saturating_sub(history.present.at) >= RATE_PERIOD {
+            history.previous = std::mem::replace(&mut history.present, last);
+        }
+    }
+
+    /// Follows the placement groups. The leader calls this on each tick; `has_broken_links` is called now and then.
+    pub fn tick(&mut self, now: Duration, map: &ClusterMap, has_broken_links: impl FnOnce() -> bool) {
+        let age = self.checked_at.map(|at| now.saturating_sub(at));
+        if age.is_some_and(|age| age < CHECK_INTERVAL) {
+            return;
+        }
+        self.checked_at = Some(now);
+        self.scrubs.retain(|osd, _| map.osds.contains_key(osd));
+        self.disks.retain(|osd, _| map.osds.contains_key(osd));
+        self.count_copies(now, map);
+        // This mon did not lead all the time, so it knows nothing about the last seconds.
+        let has_gap = age.is_none_or(|age| age > CALM_TIME);
+        if has_gap || !self.joiners.is_empty() || has_broken_links() {
+            self.calm_since = now;
+        }
+        self.handovers.clear();
+        if now.saturating_sub(self.calm_since) >= CALM_TIME && map.supports(Feature::EvenFilling) {
+            let request = |(id, next): (PgId, OsdId)| {
+                let pg = map.pgs.get(&id)?;
+                let osd_id = pg.primary()?.0;
+                Some(DemoteMemberRequest {
+                    pool: id.pool.0,
+                    index: id.index,
+                    config: pg.config,
+                    osd_id,
+                    next_primary: next.0,
+                })
+            };
+            self.handovers.extend(placement::plan_primaries(map).into_iter().filter_map(request));
+        }
+    }
+
+    fn count_copies(&mut self, now: Duration, map: &ClusterMap) {
+        let has_joined = |(id, osd): &&(PgId, OsdId)| map.pgs.get(id).is_some_and(|pg| pg.members.contains(osd));
+        let ended = self.joiners.iter().filter(has_joined).count();
+        self.joiners = map.pgs.iter().flat_map(|(id, pg)| pg.joining.iter().map(|osd| (*id, *osd))).collect();
+        let (since, done) = self.copies.unwrap_or((now, 0));
+        self.copies = (!self.joiners.is_empty()).then_some((since, done + ended));
+    }
+
+    /// Returns the placement groups that an OSD has to hand over.
+    pub fn handovers_of(&self, osd: OsdId) -> impl Iterator<Item = DemoteMemberRequest> {
+        self.handovers.iter().filter(move |request| request.osd_id == osd.0).take(MAX_HANDOVERS).copied()
+    }
+
+    pub fn status(&self, now: Duration, map: &ClusterMap) -> StorageStatus {
+        let remaining = placement::remaining_moves(map);
+        let (since, done) = self.copies.unwrap_or((now, 0));
+        let time_left = (done > 0).then(|| now.saturating_sub(since).mul_f64(remaining as f64 / done as f64));
+        StorageStatus {
+            scrub: self.scrub(map),
+            pools: self.outlooks(map),
+            copies: CopyProgress { done, remaining, time_left },
+        }
+    }
+
+    fn scrub(&self, map: &ClusterMap) -> ScrubReport {
+        let mut sum = ScrubReport { round: map.scrub_round, ..ScrubReport::default() };
+        let leads = |osd: &OsdId| map.osds.get(osd).is_some_and(|osd| osd.up);
+        for (_, report) in self.scrubs.iter().filter(|(osd, _)| leads(osd)) {
+            let scrubbed_pgs = if report.round == map.scrub_round { report.scrubbed_pgs } else { 0 };
+            add_scrub_report(&mut sum, &ScrubReport { scrubbed_pgs, ..report.clone() });
+        }
+        // The placement groups of an OSD that is down count as not scrubbed.
+        sum.pgs = map.pgs.values().filter(|pg| !pg.is_shared).count() as u32;
+        sum.scrubbed_pgs = sum.scrubbed_pgs.min(sum.pgs);
+        sum
+    }
+
+    fn outlooks(&self, map: &ClusterMap) -> Vec<PoolOutlook> {
+        let stores = &map.stores;
+        let pools = [
+            (METADATA_POOL, stores.metadata_in_bucket || stores.metadata_in_database),
+            (map.data_pool(), stores.data_in_bucket),
+        ];
+        let outlook = |(pool, _)| {
+            let loads = placement::loads(map, pool);
+            let disks = self
+                .disks
+                .iter()
+                .filter(|(osd, _)| loads.get(osd).is_some_and(|load| load.pool > 0) && map.osds[osd].up);
+            let seconds_until_full =
+                disks.filter_map(|(_, disk)| disk.time_until_full()).min().map(|time| time.as_secs());
+            Some(PoolOutlook { pool: pool.0, name: map.pools.get(&pool)?.name.clone(), seconds_until_full })
+        };
+        pools.into_iter().filter(|(_, is_external)| !is_external).filter_map(outlook).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_cluster_map::{FEATURE_LEVEL, Osd, Pg, Pool};
+    use pando_proto::ids::DATA_POOL;
+
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    fn seconds(count: u64) -> Duration {
+        Duration::from_secs(count)
+    }
+
+    /// Two OSDs with the same 8 placement groups. The first one leads all.
+    fn map() -> ClusterMap {
+        let mut map = ClusterMap { feature_level: FEATURE_LEVEL, ..ClusterMap::default() };
+        map.pools.insert(DATA_POOL, Pool { name: "data".into(), size: 2, min_size: 2, pg_count: 8 });
+        map.osds.extend([1, 2].map(|id| (OsdId(id), Osd { up: true, weight: 1000, ..Osd::default() })));
+        let pg = Pg { config: 1, members: vec![OsdId(1), OsdId(2)], ..Pg::default() };
+        map.pgs.extend((0..8).map(|index| (PgId { pool: DATA_POOL, index }, pg.clone())));
+        map
+    }
+
+    #[test]
+    fn a_pool_is_full_with_its_first_disk_at_the_recent_rate() {
+        let (map, mut watch) = (map(), StorageWatch::default());
+        let mut until_full_after = |times: std::ops::Range<u64>, writable: &dyn Fn(u64) -> u64| {
+            for at in times {
+                watch.report_disk(OsdId(1), 5000 * GIB - at * GIB / 1000, seconds(at));
+                watch.report_disk(OsdId(2), writable(at), seconds(at));
+            }
+            watch.outlooks(&map)[0].seconds_until_full
+        };
+        assert_eq!(until_full_after(0..2, &|at| (1000 - at) * GIB), None);
+        assert_eq!(until_full_after(2..101, &|at| (1000 - at) * GIB), Some(900));
+        let after_the_writes = until_full_after(101..300, &|_| 900 * GIB);
+        assert!(after_the_writes.unwrap() > 4_000_000, "only the slow disk fills");
+    }
+
+    #[test]
+    fn r66_primaries_change_only_in_a_calm_cluster() {
+        let (map, mut watch) = (map(), StorageWatch::default());
+        for now in 0..30 {
+            watch.tick(seconds(now), &map, || now == 5);
+            assert_eq!(watch.handovers_of(OsdId(1)).count(), if now < 15 { 0 } else { 3 }, "at {now} s");
+        }
+        assert!(watch.handovers_of(OsdId(1)).all(|request| request.next_primary == 2));
+    }
+}

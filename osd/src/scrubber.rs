@@ -1,0 +1,291 @@
+//! The task that scrubs the placement groups which this OSD leads, one at a time and at a limited rate (R65).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use pando_cluster_map::{ClusterMap, Feature, MAX_LISTED_DAMAGE, add_scrub_report, settings};
+use pando_osd_core::{Cursor, ObjectKey, PageQuery, PageRange, ScrubOutcome, keys};
+use pando_proto::mon::{Damage, DamageCause, ScrubRecord, ScrubReport};
+use pando_proto::{Ino, PgId};
+use pando_rpc::Clock;
+use prost::Message as _;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::pg::Input;
+use crate::pgs::Osd;
+
+/// The time between two looks at the map and at the stored results.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The time between two attempts at a step.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Attempts at one step. Then the other placement groups get their turn.
+const MAX_ATTEMPTS: u32 = 25;
+/// A placement group whose configuration changes does not answer.
+const STEP_TIMEOUT: Duration = Duration::from_secs(15);
+/// No scrub begins by itself so soon after the start of the OSD.
+const START_DELAY: Duration = Duration::from_secs(600);
+/// The time between two checks of the objects that could not be repaired. They may be deleted or replaced by now. The
+/// time doubles while the damage stays the same.
+const MIN_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_RECHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// Such a check counts as so many bytes for the rate.
+const RECHECK_BYTES: u64 = 4 << 20;
+/// A smaller page counts as so many bytes for the rate.
+const MIN_PAGE_BYTES: u64 = 64 << 10;
+
+/// The stored result of a placement group, as far as this OSD knows.
+struct Known {
+    /// The configuration in which the record was read. Another primary may have replaced it since.
+    config: u64,
+    record: Option<ScrubRecord>,
+}
+
+/// A scrub that has begun.
+struct Progress {
+    cursor: Cursor,
+    record: ScrubRecord,
+}
+
+/// See the [module](self).
+pub(crate) struct Scrubber {
+    osd: Arc<Osd>,
+    clock: Arc<dyn Clock>,
+    known: Mutex<BTreeMap<PgId, Known>>,
+    running: Mutex<Option<PgId>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn note_damage(record: &mut ScrubRecord, pg: PgId, object: Option<ObjectKey>, cause: DamageCause) {
+    let (ino, index) = object.map_or((0, 0), |object| (object.ino.0, object.index));
+    record.damage_count += 1;
+    if record.damage.len() < MAX_LISTED_DAMAGE {
+        record.damage.push(Damage { pool: pg.pool.0, pg_index: pg.index, ino, index, cause: cause.into() });
+    }
+}
+
+impl Scrubber {
+    pub fn new(osd: Arc<Osd>, clock: Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self { osd, clock, known: Mutex::default(), running: Mutex::default() })
+    }
+
+    /// Returns the placement groups on disks that this OSD leads, with their configurations.
+    fn led_pgs<'m>(&self, map: &'m ClusterMap) -> impl Iterator<Item = (PgId, u64)> + use<'m> {
+        let me = self.osd.me;
+        map.pgs.iter().filter(move |(_, pg)| !pg.is_shared && pg.primary() == Some(me)).map(|(id, pg)| (*id, pg.config))
+    }
+
+    /// Returns the sum of the results, for a heartbeat.
+    pub fn report(&self) -> ScrubReport {
+        let map = self.osd.map.current();
+        let running = *lock(&self.running);
+        let known = lock(&self.known);
+        let mut sum = ScrubReport { round: map.scrub_round, ..ScrubReport::default() };
+        for (pg, _) in self.led_pgs(&map) {
+            let mut report =
+                ScrubReport { pgs: 1, running_pgs: (running == Some(pg)).into(), ..ScrubReport::default() };
+            if let Some(record) = known.get(&pg).and_then(|known| known.record.clone()) {
+                report.scrubbed_pgs = (record.round >= map.scrub_round).into();
+                report.oldest_finished_at = record.finished_at;
+                report.repaired_copies = record.repaired_copies;
+                report.damage = record.damage;
+                report.damage_count = record.damage_count;
+            }
+            add_scrub_report(&mut sum, &report);
+        }
+        sum
+    }
+
+    /// Runs until the future is dropped.
+    pub async fn run(&self) {
+        let polling = async {
+            loop {
+                self.load_records().await;
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let rechecking = async {
+            let (mut interval, mut count) = (MIN_RECHECK_INTERVAL, 0);
+            loop {
+                sleep(interval).await;
+                self.recheck_damage().await;
+                let before = std::mem::replace(&mut count, self.report().damage_count);
+                let is_unchanged = count > 0 && count == before;
+                interval = if is_unchanged { MAX_RECHECK_INTERVAL.min(2 * interval) } else { MIN_RECHECK_INTERVAL };
+            }
+        };
+        tokio::join!(biased; polling, rechecking, self.scrub_due_pgs());
+    }
+
+    async fn read_record(&self, pg: PgId) -> Option<ScrubRecord> {
+        // An unreadable record counts as missing. The next scrub replaces it.
+        let stored = self.osd.disk.reads.run(move |engine| engine.get(pg, &keys::SCRUB)).await.ok()??;
+        ScrubRecord::decode(stored).ok()
+    }
+
+    async fn load_records(&self) {
+        let map = self.osd.map.current();
+        let led: BTreeMap<PgId, u64> = self.led_pgs(&map).collect();
+        lock(&self.known).retain(|pg, _| led.contains_key(pg));
+        for (pg, config) in led {
+            if lock(&self.known).get(&pg).is_none_or(|known| known.config != config) {
+                let record = self.read_record(pg).await;
+                lock(&self.known).insert(pg, Known { config, record });
+            }
+        }
+    }
+
+    async fn scrub_due_pgs(&self) {
+        let started = Instant::now();
+        let mut interrupted: BTreeMap<PgId, Progress> = BTreeMap::new();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let due = self.due_pgs(started.elapsed() >= START_DELAY);
+            interrupted.retain(|pg, _| due.contains(pg));
+            for pg in due {
+                let round = self.osd.map.current().scrub_round;
+                let begun = interrupted.remove(&pg).filter(|progress| progress.record.round == round);
+                let mut progress = begun.unwrap_or_else(|| Progress {
+                    cursor: Cursor::Records(keys::REPLICATED),
+                    record: ScrubRecord { round, ..ScrubRecord::default() },
+                });
+                *lock(&self.running) = Some(pg);
+                if self.scrub(pg, &mut progress).await.is_none() {
+                    interrupted.insert(pg, progress);
+                }
+                *lock(&self.running) = None;
+            }
+        }
+    }
+
+    /// Returns the placement groups that need a scrub, those with the oldest one first.
+    fn due_pgs(&self, may_begin_by_time: bool) -> Vec<PgId> {
+        let map = self.osd.map.current();
+        if !map.supports(Feature::Scrub) {
+            return Vec::new();
+        }
+        let interval = Duration::from_millis(map.setting_u64(settings::SCRUB_INTERVAL_MILLIS));
+        let now = self.clock.wall_nanos();
+        let mut due = Vec::new();
+        for (pg, known) in &*lock(&self.known) {
+            let (round, finished_at) =
+                known.record.as_ref().map_or((0, 0), |record| (record.round, record.finished_at));
+            // A time in the future, from a wrong clock, must not stop the scrubs.
+            let is_old = !interval.is_zero() && Duration::from_nanos(now.abs_diff(finished_at)) >= interval;
+            if round < map.scrub_round || is_old && may_begin_by_time {
+                due.push((finished_at, *pg));
+            }
+        }
+        due.sort_unstable();
+        due.into_iter().map(|(_, pg)| pg).collect()
+    }
+
+    /// Continues the scrub of a placement group. Returns `None` if it is not ready for that.
+    async fn scrub(&self, pg: PgId, progress: &mut Progress) -> Option<()> {
+        while progress.cursor != Cursor::End {
+            let began = Instant::now();
+            let query = PageQuery::From { cursor: progress.cursor.clone(), content: false };
+            let ScrubOutcome::Checked { next, bytes, suspects } = self.step(pg, query).await? else {
+                note_damage(&mut progress.record, pg, None, DamageCause::NoGoodCopy);
+                // The end of the page is unknown, so the scrub skips all remaining records, or all remaining objects.
+                progress.cursor =
+                    if matches!(progress.cursor, Cursor::Records(_)) { Cursor::Objects(None) } else { Cursor::End };
+                continue;
+            };
+            // An interrupted page is checked again, and must not count twice.
+            let mut record = progress.record.clone();
+            for range in suspects {
+                self.repair(pg, range, &mut record).await?;
+            }
+            *progress = Progress { cursor: next, record };
+            self.keep_rate(began, bytes.max(MIN_PAGE_BYTES)).await;
+        }
+        progress.record.finished_at = self.clock.wall_nanos();
+        self.store_record(pg, &progress.record).await
+    }
+
+    /// Waits until a step that has read so many bytes has had its time.
+    async fn keep_rate(&self, began: Instant, bytes: u64) {
+        let rate = self.osd.map.current().setting_u64(settings::SCRUB_BYTES_PER_SECOND).max(1);
+        tokio::time::sleep_until(began + Duration::from_secs_f64(bytes as f64 / rate as f64)).await;
+    }
+
+    async fn repair(&self, pg: PgId, range: PageRange, record: &mut ScrubRecord) -> Option<()> {
+        let object = match range {
+            PageRange::Objects { through, .. } => through,
+            PageRange::Records { .. } => None,
+        };
+        let what = object.map_or_else(|| "records".to_owned(), |object| format!("object {object}"));
+        match self.step(pg, PageQuery::Range { range, content: true }).await? {
+            ScrubOutcome::Repaired(copies @ 1..) => {
+                tracing::warn!(%pg, what, copies, "a scrub has repaired damaged copies: the log of their OSD names the cause");
+                record.repaired_copies += copies;
+            }
+            ScrubOutcome::Damaged(cause) => note_damage(record, pg, object, cause),
+            _ => {}
+        }
+        Some(())
+    }
+
+    async fn recheck_damage(&self) {
+        let records: Vec<(PgId, ScrubRecord)> =
+            lock(&self.known).iter().filter_map(|(pg, known)| Some((*pg, known.record.clone()?))).collect();
+        for (pg, before) in records.into_iter().filter(|(_, record)| !record.damage.is_empty()) {
+            // A placement group runs one step at a time.
+            if *lock(&self.running) != Some(pg) {
+                self.recheck(pg, &before).await;
+            }
+        }
+    }
+
+    async fn recheck(&self, pg: PgId, before: &ScrubRecord) -> Option<()> {
+        let (objects, others): (Vec<Damage>, Vec<Damage>) = before.damage.iter().partition(|damage| damage.ino != 0);
+        let damage_count = before.damage_count.saturating_sub(objects.len() as u64);
+        let mut record = ScrubRecord { damage: others, damage_count, ..*before };
+        for damage in objects {
+            let object = ObjectKey { ino: Ino(damage.ino), index: damage.index };
+            let began = Instant::now();
+            self.repair(pg, PageRange::of_object(object), &mut record).await?;
+            self.keep_rate(began, RECHECK_BYTES).await;
+        }
+        if record.damage_count == before.damage_count || self.read_record(pg).await.as_ref() != Some(before) {
+            return Some(());
+        }
+        self.store_record(pg, &record).await
+    }
+
+    /// Runs one step, and repeats it for a while if the placement group is busy.
+    async fn step(&self, pg: PgId, query: PageQuery) -> Option<ScrubOutcome> {
+        for _ in 0..MAX_ATTEMPTS {
+            let (reply, outcome) = oneshot::channel();
+            self.send(pg, Input::Scrub(query.clone(), reply)).await?;
+            match timeout(STEP_TIMEOUT, outcome).await.ok()? {
+                Ok(ScrubOutcome::Busy) | Err(_) => sleep(RETRY_DELAY).await,
+                Ok(outcome) => return Some(outcome),
+            }
+        }
+        None
+    }
+
+    /// Stores a result in its placement group, and waits until the own copy has it.
+    async fn store_record(&self, pg: PgId, record: &ScrubRecord) -> Option<()> {
+        for attempt in 0..MAX_ATTEMPTS {
+            self.send(pg, Input::StoreScrubRecord(record.encode_to_vec().into())).await?;
+            sleep(RETRY_DELAY * (attempt + 1) / MAX_ATTEMPTS).await;
+            if self.read_record(pg).await.as_ref() == Some(record) {
+                lock(&self.known).get_mut(&pg)?.record = Some(record.clone());
+                return Some(());
+            }
+        }
+        None
+    }
+
+    async fn send(&self, pg: PgId, input: Input) -> Option<()> {
+        self.osd.map.current().pgs.get(&pg).filter(|found| found.primary() == Some(self.osd.me) && !found.is_shared)?;
+        self.osd.open(pg)?.send(input).await.ok()
+    }
+}
