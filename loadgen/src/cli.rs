@@ -1,6 +1,7 @@
 //! Command line of `loadgen`.
 
 mod check;
+mod data;
 mod inline_limit;
 mod ranks;
 mod torture;
@@ -15,6 +16,7 @@ use pando_local_cluster::{EngineKind, Options as ClusterOptions};
 use pando_mon_client::check_mons;
 
 use crate::replay::acks::Acks;
+use crate::report::page::Page;
 use crate::report::{Report, counted, rss_bytes};
 use crate::small_files::{self, Directories, inline_2013, shared_dir};
 use crate::target::Target;
@@ -40,6 +42,12 @@ enum Command {
     VerifyAcks(VerifyArgs),
     /// Creates, stats, reads, overwrites, renames, lists and unlinks many small files.
     SmallFiles(SmallFilesArgs),
+    /// Writes one large file for each client, and shows the rate over time and the bytes on each OSD.
+    Stream(data::StreamArgs),
+    /// Overwrites random blocks durably, and shows the percentiles of the latency and the bytes that reach the disk.
+    RandomWrite(data::RandomWriteArgs),
+    /// Writes until the target is full, deletes everything, and does it again. Shows the rate by fill level.
+    Fill(data::FillArgs),
     /// Measures the limits of this machine, and how close Pando comes to them.
     Floor(FloorArgs),
     /// Runs a fixed experiment, and prints its table.
@@ -96,7 +104,7 @@ impl FromStr for TargetName {
 }
 
 /// Options of the cluster in this process. Other targets ignore them.
-#[derive(Args)]
+#[derive(Args, Clone)]
 #[command(next_help_heading = "Cluster in this process")]
 struct ClusterArgs {
     /// Members of the Raft group: 1, 3 or 5.
@@ -140,6 +148,7 @@ impl ClusterArgs {
             engine: self.engine,
             mds_cache_bytes: self.mds_cache_mib << 20,
             inline_limit: self.inline_limit,
+            data_pgs: ClusterOptions::suitable_data_pgs(self.osds, self.replicas),
             ..ClusterOptions::default()
         }
     }
@@ -158,6 +167,15 @@ struct OutputArgs {
 impl OutputArgs {
     fn finish(&self, report: &Report) -> anyhow::Result<ExitCode> {
         publish(report, self.json.as_deref())
+    }
+
+    /// Publishes a report after the tables of its experiment. The web page is written if a file is named.
+    fn finish_with(&self, report: &Report, page: &Page, html: Option<&Path>) -> anyhow::Result<ExitCode> {
+        print!("{}", page.plain());
+        if let Some(file) = html {
+            page.write(file)?;
+        }
+        self.finish(report)
     }
 }
 
@@ -203,16 +221,21 @@ impl TargetArgs {
     }
 
     fn run(&self, workload: &impl Workload) -> anyhow::Result<ExitCode> {
+        self.output.finish(&self.measure(workload, &self.cluster)?)
+    }
+
+    /// Runs a workload. A cluster in this process gets these options.
+    fn measure(&self, workload: &impl Workload, cluster: &ClusterArgs) -> anyhow::Result<Report> {
         let mut report = match &self.target {
             TargetName::Posix(dir) => workload.run(&Posix::new(dir))?,
             TargetName::Pando(mons) => workload.run(&self.pando(mons))?,
             TargetName::Embedded => {
-                let cluster = Embedded::start(self.cluster.options())?;
-                workload.run(&self.pando(cluster.mons()).called(self.cluster.label()))?
+                let embedded = Embedded::start(cluster.options())?;
+                workload.run(&self.pando(embedded.mons()).called(cluster.label()))?
             }
         };
         report.mds_rss_bytes = self.mds_rss();
-        self.output.finish(&report)
+        Ok(report)
     }
 
     fn mds_rss(&self) -> Option<u64> {
@@ -278,6 +301,9 @@ impl Cli {
             Command::Replay(args) => args.run(),
             Command::VerifyAcks(args) => args.run(),
             Command::SmallFiles(args) => args.run(),
+            Command::Stream(args) => args.run(),
+            Command::RandomWrite(args) => args.run(),
+            Command::Fill(args) => args.run(),
             Command::Floor(args) => args.run(),
             Command::Experiment(command) => command.run(),
             Command::Migrate(args) => args.run(),
@@ -409,8 +435,7 @@ impl SmallFilesArgs {
             );
             let cluster = self.target.cluster.options();
             let report = inline_2013::run(&cluster, self.seed, self.cold_mds)?;
-            print!("{}", inline_2013::table(&report));
-            return self.target.output.finish(&report);
+            return self.target.output.finish_with(&report, &inline_2013::page(&report), None);
         }
         let options = small_files::Options {
             files: self.files as usize,
@@ -423,7 +448,8 @@ impl SmallFilesArgs {
             directories: Directories::Small,
         };
         if self.shared_dir {
-            return self.target.run(&SharedDirJob(&options));
+            let report = self.target.measure(&SharedDirJob(&options), &self.target.cluster)?;
+            return self.target.output.finish_with(&report, &shared_dir::page(&report), None);
         }
         self.target.run(&SmallFilesJob(&options))
     }
@@ -441,9 +467,7 @@ struct SharedDirJob<'a>(&'a small_files::Options);
 
 impl Workload for SharedDirJob<'_> {
     fn run<T: Target>(&self, target: &T) -> anyhow::Result<Report> {
-        let report = shared_dir::run(target, self.0)?;
-        print!("{}", shared_dir::table(&report));
-        Ok(report)
+        shared_dir::run(target, self.0)
     }
 }
 
@@ -480,7 +504,6 @@ impl FloorArgs {
             seed: self.seed,
             cluster: self.cluster.options(),
         })?;
-        print!("{}", floor::table(&report));
-        self.output.finish(&report)
+        self.output.finish_with(&report, &floor::page(&report), None)
     }
 }

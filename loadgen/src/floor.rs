@@ -25,6 +25,7 @@ use crate::clients;
 use crate::content::{generated, mix};
 use crate::measure::{Recorder, rate};
 use crate::replay::Mismatches;
+use crate::report::page::Page;
 use crate::report::{Mismatch, PhaseReport, Report};
 use crate::target::embedded::Embedded;
 use crate::target::pando::Pando;
@@ -155,24 +156,31 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     Ok(report)
 }
 
-/// Returns the results as text.
-pub fn table(report: &Report) -> String {
+/// Returns the result for people.
+pub fn page(report: &Report) -> Page {
     let number = |name: &str| report.extra.get(name).and_then(serde_json::Value::as_f64).unwrap_or_default();
-    let (echo, read) = (number("echo_ops_per_s"), number("inline_read_ops_per_s"));
-    let (commit, create) = (number("synced_commits_per_s"), number("durable_create_ops_per_s"));
-    format!(
-        "echo            {echo:>10.0} /s\ninline read     {read:>10.0} /s   {:.0} % of the echo rate\n\
-         synced commits  {commit:>10.0} /s   {:.1} creates a sync, as the durable creates had\n\
-         grouped commits {:>10.0} /s   from submitters without any other work\n\
-         durable create  {create:>10.0} /s   {:.0} % of the synced commits, {:.0} % of the grouped ones\n\
-         checksum        {:>10.0} MiB/s\n",
-        100.0 * number("inline_read_ratio"),
-        number("creates_per_sync"),
-        number("grouped_commits_per_s"),
-        100.0 * number("durable_create_ratio"),
-        100.0 * number("durable_create_to_grouped_ratio"),
-        number("checksum_mib_per_s")
-    )
+    let percent = |name: &str| format!("{:.0} %", 100.0 * number(name));
+    let row = |what: &str, rate: &str, remark: String| vec![what.to_owned(), format!("{:.0}", number(rate)), remark];
+    let of_commits = format!(
+        "{} of the synced commits, {} of the grouped ones",
+        percent("durable_create_ratio"),
+        percent("durable_create_to_grouped_ratio")
+    );
+    let rows = [
+        row("echo", "echo_ops_per_s", String::new()),
+        row("inline read", "inline_read_ops_per_s", format!("{} of the echo rate", percent("inline_read_ratio"))),
+        row(
+            "synced commits",
+            "synced_commits_per_s",
+            format!("{:.1} creates a sync, as the durable creates had", number("creates_per_sync")),
+        ),
+        row("grouped commits", "grouped_commits_per_s", "from submitters without any other work".to_owned()),
+        row("durable create", "durable_create_ops_per_s", of_commits),
+        row("MiB of checksums", "checksum_mib_per_s", String::new()),
+    ];
+    let mut page = Page::new("The limits of this machine");
+    page.table(&["work", "per second", "remark"], &rows);
+    page
 }
 
 fn warm_path(client: usize, file: u64) -> String {

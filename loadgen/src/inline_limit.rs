@@ -17,13 +17,11 @@ mod files;
 mod page;
 mod steps;
 
-use std::path::Path;
-
 use pando_local_cluster::Options as ClusterOptions;
 
 pub use cell::{Row, Workload};
 
-use crate::ranks::multi_mds::text_table;
+use crate::report::page::Page;
 use crate::report::{PhaseReport, Report, counted};
 use crate::trace::Trace;
 
@@ -55,7 +53,7 @@ pub struct Options {
 /// Runs all cells. Writes the page, if a file is given.
 ///
 /// Errors: a cluster does not start, or does not answer; the page cannot be written.
-pub fn run(options: &Options, html: Option<&Path>) -> anyhow::Result<Report> {
+pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
     let mut report = Report::new("inline-limit", options.label.clone(), options.clients);
     let mut rows: Vec<Row> = Vec::new();
     for workload in &options.workloads {
@@ -77,10 +75,8 @@ pub fn run(options: &Options, html: Option<&Path>) -> anyhow::Result<Report> {
     report.extra.insert("scale".into(), options.scale.into());
     report.extra.insert("seed".into(), options.seed.into());
     report.extra.insert("rows".into(), serde_json::to_value(&rows)?);
-    if let Some(file) = html {
-        page::page(&report, &rows).write(file)?;
-    }
-    Ok(report)
+    let page = page::page(&report, &rows);
+    Ok((report, page))
 }
 
 const HEAD: [&str; 14] = [
@@ -119,14 +115,6 @@ fn cells(row: &Row) -> Vec<String> {
         mib(row.file_bytes_written),
         row.disk_bytes_written.map_or_else(|| "-".to_owned(), mib),
     ]
-}
-
-/// The table for people.
-pub fn table(report: &Report) -> String {
-    let rows = report.extra.get("rows").cloned().unwrap_or_default();
-    let rows: Vec<Row> = serde_json::from_value(rows).unwrap_or_default();
-    let cells: Vec<Vec<String>> = rows.iter().map(cells).collect();
-    format!("inline-limit on {}\n{}", report.target, text_table(&HEAD, &cells))
 }
 
 /// Machine, build and settings in one line.

@@ -9,6 +9,7 @@ pub mod cli;
 pub mod clients;
 pub mod compare;
 pub mod content;
+pub mod data;
 pub mod floor;
 pub mod inline_limit;
 pub mod leftovers;

@@ -98,6 +98,11 @@ impl Recorder {
 }
 
 impl Recorder {
+    /// Returns the latency that so many percent of an operation did not exceed, in microseconds.
+    pub fn percentile_us(&self, name: &str, percent: f64) -> f64 {
+        self.histograms.get(name).map_or(0.0, |histogram| histogram.value_at_percentile(percent) as f64 / 1e3)
+    }
+
     /// Returns the sum of all latencies.
     pub fn sum(&self) -> Duration {
         self.sum

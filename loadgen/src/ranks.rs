@@ -11,7 +11,7 @@
 //! | `run` | a replay with moves and kills |
 //! | `usage` | CPU time of the machine during a measurement |
 //! | `work` | a steady load that records waiting times |
-//! | `html` | reports as pages |
+//! | `html` | pages about replays |
 //! | `migrate`, `failover`, `rename`, `multi_mds` | experiments |
 
 pub mod chaos;

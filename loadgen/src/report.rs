@@ -1,5 +1,8 @@
 //! Report of a run: a table for people, JSON for programs (fields: `loadgen/README.md`).
 
+pub mod chart;
+pub mod page;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Write as _;

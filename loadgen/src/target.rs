@@ -84,11 +84,21 @@ pub trait Target: Sync {
     /// Opens client number `client`, with the directory `client-<n>` for its root.
     async fn session(&self, client: usize) -> Outcome<Self::Session>;
 
+    /// Opens a client that shares one connection with all others of this kind. They have to run on one thread.
+    async fn shared_session(&self, client: usize) -> Outcome<Self::Session> {
+        self.session(client).await
+    }
+
     /// Returns the name of the target for reports.
     fn describe(&self) -> String;
 
     /// Returns true if calls block the thread. Each client gets its own thread then.
     fn blocks(&self) -> bool;
+
+    /// Returns the OSDs with their usage; none if the target is no cluster.
+    async fn osds(&self) -> Outcome<Vec<pando_proto::mon::Osd>> {
+        Ok(Vec::new())
+    }
 }
 
 /// Connection of one client. Paths are relative to the client's directory; `.` is that directory.

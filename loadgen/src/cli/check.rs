@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::{bail, ensure};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
+use pando_local_cluster::EngineKind;
 
 use super::inline_limit::InlineLimitArgs;
 use super::ranks::{ExperimentCommand, MultiMdsArgs, RenameArgs};
@@ -16,7 +17,7 @@ use crate::small_files::Phase;
 use crate::trace::PhaseName;
 
 /// Options of a cluster in this process.
-const CLUSTER: [&str; 7] = ["mons", "osds", "replicas", "engine", "mds_cache_mib", "inline_limit", "data"];
+const CLUSTER: [&str; 8] = ["mons", "osds", "replicas", "engine", "engines", "mds_cache_mib", "inline_limit", "data"];
 /// Options for files that a run writes.
 const FILES: [&str; 3] = ["json", "html", "record_acks"];
 
@@ -54,6 +55,9 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> anyhow::Result<(
         Command::Replay(args) => replay(args, &given)?,
         Command::VerifyAcks(args) => target(&args.target, &given)?,
         Command::SmallFiles(args) => small_files(args, &given)?,
+        Command::Stream(args) => target(&args.common.target, &given)?,
+        Command::RandomWrite(args) => target(&args.common.target, &given)?,
+        Command::Fill(args) => fill(&args.common.target, &given)?,
         Command::Floor(args) => floor(args, &given)?,
         Command::Experiment(ExperimentCommand::MultiMds(args)) => multi_mds(args, &given)?,
         Command::Experiment(ExperimentCommand::InlineLimit(args)) => inline_limit(args, &given)?,
@@ -127,6 +131,14 @@ fn replay(args: &ReplayArgs, given: &Given<'_>) -> anyhow::Result<()> {
 fn small_files(args: &SmallFilesArgs, given: &Given<'_>) -> anyhow::Result<()> {
     target(&args.target, given)?;
     begins_with(args.phases.first() == Some(&Phase::Create), Phase::Create.as_str(), &args.target.target)
+}
+
+fn fill(args: &TargetArgs, given: &Given<'_>) -> anyhow::Result<()> {
+    ensure!(
+        args.target != TargetName::Embedded || given.has("data") || args.cluster.engine == EngineKind::Memory,
+        "the run fills a disk: name a directory on a small one with --data, or use --engine memory"
+    );
+    target(args, given)
 }
 
 fn floor(args: &FloorArgs, given: &Given<'_>) -> anyhow::Result<()> {

@@ -79,8 +79,7 @@ impl InlineLimitArgs {
             cluster: self.cluster.options(),
             label: self.cluster.label(),
         };
-        let report = inline_limit::run(&options, self.html.as_deref())?;
-        print!("{}", inline_limit::table(&report));
-        self.output.finish(&report)
+        let (report, page) = inline_limit::run(&options)?;
+        self.output.finish_with(&report, &page, self.html.as_deref())
     }
 }

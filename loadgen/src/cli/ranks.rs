@@ -216,9 +216,8 @@ impl MultiMdsArgs {
             cluster: self.cluster.options(),
             label: self.cluster.label(),
         };
-        let report = multi_mds::run(&options, &trace, self.html.as_ref())?;
-        print!("{}", multi_mds::table(&report));
-        self.output.finish(&report)
+        let (report, page) = multi_mds::run(&options, &trace)?;
+        self.output.finish_with(&report, &page, self.html.as_deref())
     }
 }
 
@@ -269,10 +268,8 @@ impl MigrateArgs {
             seed: steady.seed,
             cluster: steady.cluster.options(),
             plan: Plan { ranks: 2, processes: self.processes, cpu_percent: steady.rank_cpu },
-            html: steady.html,
         })?;
-        print!("{}", migrate::table(&report));
-        steady.output.finish(&report)
+        steady.output.finish_with(&report, &migrate::page(&report), steady.html.as_deref())
     }
 }
 
@@ -298,10 +295,8 @@ impl FailoverArgs {
             seed: steady.seed,
             cluster: steady.cluster.options(),
             plan: Plan { ranks: self.ranks, processes: true, cpu_percent: steady.rank_cpu },
-            html: steady.html,
         })?;
-        print!("{}", failover::table(&report));
-        steady.output.finish(&report)
+        steady.output.finish_with(&report, &failover::page(&report), steady.html.as_deref())
     }
 }
 
@@ -346,9 +341,7 @@ impl RenameArgs {
             threads: self.output.client_threads.into(),
             cluster: self.cluster.options(),
             plan: Plan { ranks: 2, processes: self.processes, cpu_percent: None },
-            html: self.html,
         })?;
-        print!("{}", rename::table(&report));
-        self.output.finish(&report)
+        self.output.finish_with(&report, &rename::page(&report), self.html.as_deref())
     }
 }

@@ -1,8 +1,9 @@
 //! The result of the experiment as a page with charts.
 
 use super::{HEAD, Row, Workload, cells, place};
-use crate::ranks::html::{Page, Series, panel};
 use crate::report::Report;
+use crate::report::chart::{Series, panel};
+use crate::report::page::Page;
 
 /// One chart: title, and the value of a cell.
 type Chart = (&'static str, fn(&Row) -> Option<f64>);
@@ -44,11 +45,11 @@ fn heading(workload: Workload) -> (&'static str, &'static str) {
 /// The page.
 pub(super) fn page(report: &Report, rows: &[Row]) -> Page {
     let mut page = Page::new("How small is a small file?");
-    page.text(&place(report));
+    page.line(&place(report));
     page.text(
         "A file up to the inline limit is kept with its inode: one request reads or writes it, but its content takes memory \
          from the cache of the metadata server. Each chart shows the inline limit from left to right, with one curve for \
-         each cache budget. Hits are counted while the files are used. Values show under the pointer.",
+         each cache budget. Hits are counted while the files are used.",
     );
     let mut workloads: Vec<Workload> = rows.iter().map(|row| row.workload).collect();
     workloads.dedup();

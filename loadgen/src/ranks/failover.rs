@@ -1,7 +1,6 @@
 //! Measurement of the time without service after a rank was killed, and of the load of the other ranks afterwards.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
@@ -12,11 +11,11 @@ use pando_proto::{Rank, SubtreeId};
 use serde::Serialize;
 
 use super::cluster::{Cluster, Plan};
-use super::html::Page;
 use super::tree::Tree;
 use super::work::{self, Done, Load};
 use crate::measure::rate;
 use crate::replay::Mismatches;
+use crate::report::page::Page;
 use crate::report::{Report, counted};
 use crate::target::pando::Pando;
 
@@ -45,8 +44,6 @@ pub struct Options {
     pub cluster: ClusterOptions,
     /// Number and kind of ranks; at least two.
     pub plan: Plan,
-    /// File for the report as a page.
-    pub html: Option<PathBuf>,
 }
 
 /// Results for one path.
@@ -115,9 +112,6 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     let mut report = work::report("failover", label, seconds, &mut done, load.mismatches);
     note(&mut report, &rows, &survivors, failed, prepared.lease)?;
     runtime.block_on(prepared.tree.close());
-    if let Some(file) = &options.html {
-        page(&report).write(file)?;
-    }
     Ok(report)
 }
 
@@ -253,15 +247,11 @@ fn summary(report: &Report) -> String {
     )
 }
 
-/// Returns the table as text.
-pub fn table(report: &Report) -> String {
-    super::multi_mds::text_table(&HEAD, &rows(report)) + &summary(report) + "\n"
-}
-
-fn page(report: &Report) -> Page {
+/// Returns the result for people.
+pub fn page(report: &Report) -> Page {
     let mut page = Page::new("A rank is killed under load");
-    page.text(&format!("{}, {}.", report.target, counted(report.clients, "client"))).text(&summary(report));
-    page.table(&HEAD, &rows(report));
+    page.text(&format!("{}, {}.", report.target, counted(report.clients, "client")));
+    page.table(&HEAD, &rows(report)).line(&summary(report));
     page
 }
 

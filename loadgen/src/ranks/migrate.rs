@@ -1,7 +1,6 @@
 //! Measurement of the time that clients wait while their subtree moves. A subtree with many cached inodes moves back
 //! and forth between two ranks.
 
-use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
@@ -13,11 +12,11 @@ use pando_proto::{Error, Rank, SubtreeId};
 use serde::Serialize;
 
 use super::cluster::{Cluster, Plan};
-use super::html::Page;
 use super::tree::Tree;
 use super::work::{self, Load, Slow, Warm, millis};
 use crate::measure::median;
 use crate::replay::Mismatches;
+use crate::report::page::Page;
 use crate::report::{Report, counted};
 use crate::target::pando::Pando;
 
@@ -47,8 +46,6 @@ pub struct Options {
     pub cluster: ClusterOptions,
     /// Number and kind of ranks; at least two.
     pub plan: Plan,
-    /// File for the report as a page.
-    pub html: Option<PathBuf>,
 }
 
 /// Results of one move.
@@ -129,9 +126,6 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     let mut report = work::report("migrate", label, seconds, &mut done, load.mismatches);
     note(&mut report, &moved, &slow, failed, cached)?;
     runtime.block_on(tree.close());
-    if let Some(file) = &options.html {
-        page(&report)?.write(file)?;
-    }
     Ok(report)
 }
 
@@ -264,16 +258,12 @@ fn summary(report: &Report) -> String {
     )
 }
 
-/// Returns the table as text.
-pub fn table(report: &Report) -> String {
-    super::multi_mds::text_table(&HEAD, &rows(report)) + &summary(report) + "\n"
-}
-
-fn page(report: &Report) -> anyhow::Result<Page> {
+/// Returns the result for people.
+pub fn page(report: &Report) -> Page {
     let mut page = Page::new("Moves of a subtree under load");
-    page.text(&format!("{}, {}.", report.target, counted(report.clients, "client"))).text(&summary(report));
-    page.table(&HEAD, &rows(report));
-    Ok(page)
+    page.text(&format!("{}, {}.", report.target, counted(report.clients, "client")));
+    page.table(&HEAD, &rows(report)).line(&summary(report));
+    page
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@
 //! The share must be small enough to leave CPU time for clients, OSDs and the mon at the largest number of ranks. The
 //! columns "of share %" and "machine %" show whether that was the case.
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,11 +12,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::cluster::{Cluster, Plan};
-use super::html::{self, Page};
+use super::html;
 use super::observe::Observed;
 use super::run;
 use crate::measure::Bucket;
 use crate::replay;
+use crate::report::chart;
+use crate::report::page::Page;
 use crate::report::{PhaseReport, Report, counted};
 use crate::target::pando::Pando;
 use crate::trace::Trace;
@@ -98,7 +99,7 @@ struct Run {
 ///
 /// # Errors
 /// A run could not start.
-pub fn run(options: &Options, trace: &Trace, page: Option<&PathBuf>) -> anyhow::Result<Report> {
+pub fn run(options: &Options, trace: &Trace) -> anyhow::Result<(Report, Page)> {
     anyhow::ensure!(!options.ranks.is_empty() && !options.clients.is_empty(), "name ranks and clients");
     let most = options.clients.iter().copied().max().unwrap_or_default();
     let mut report = Report::new("multi-mds", describe(options), most);
@@ -128,10 +129,8 @@ pub fn run(options: &Options, trace: &Trace, page: Option<&PathBuf>) -> anyhow::
     report.extra.insert("think_us".into(), (options.replay.think.as_micros() as u64).into());
     report.extra.insert("spread".into(), options.run.spread.into());
     report.extra.insert("rotate_seconds".into(), options.run.rotate.map(|every| every.as_secs()).into());
-    if let Some(file) = page {
-        drawn(&report, &runs).write(file)?;
-    }
-    Ok(report)
+    let page = drawn(&report, &runs);
+    Ok((report, page))
 }
 
 /// Describes everything that influences the results.
@@ -221,41 +220,15 @@ fn cells(row: &Row) -> Vec<String> {
     ]
 }
 
-fn rows(report: &Report) -> Vec<Row> {
-    let rows = report.extra.get("rows").cloned().unwrap_or_default();
-    serde_json::from_value(rows).unwrap_or_default()
-}
-
-/// Returns the table as text.
-pub fn table(report: &Report) -> String {
-    let cells: Vec<Vec<String>> = rows(report).iter().map(cells).collect();
-    format!("multi-mds on {}\n{}", report.target, text_table(&HEAD, &cells))
-}
-
-/// Formats right-aligned columns with a heading.
-pub(crate) fn text_table(head: &[&str], rows: &[Vec<String>]) -> String {
-    let width = |column: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
-        cells.chain([head[column].chars().count()]).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..head.len()).map(width).collect();
-    let line = |cells: &mut dyn Iterator<Item = &str>| {
-        let padded: Vec<String> = cells.zip(&widths).map(|(cell, width)| format!("{cell:>width$}")).collect();
-        padded.join("  ") + "\n"
-    };
-    let mut text = line(&mut head.iter().copied());
-    for row in rows {
-        text += &line(&mut row.iter().map(String::as_str));
-    }
-    text
-}
-
 fn drawn(report: &Report, runs: &[Run]) -> Page {
     let mut page = Page::new("Many metadata servers");
     let trace = report.extra.get("trace").and_then(Value::as_str).unwrap_or_default();
     let (target, environment) = (&report.target, &report.environment);
     let (cores, build) = (counted(environment.cores, "core"), &environment.build);
-    page.text(&format!("{target}; trace {trace}; {cores}, {build} build; mismatches: {}.", report.mismatches));
+    page.line(&format!(
+        "multi-mds on {target}; trace {trace}; {cores}, {build} build; mismatches: {}.",
+        report.mismatches
+    ));
     page.text(
         "Ratios are to the first number of ranks with as many clients. \"of share %\": CPU of the ranks to what they were \
          allowed (near 100 they were the bottleneck); \"other CPU\": clients, OSDs and mons; \"machine %\": how busy all \
@@ -266,7 +239,7 @@ fn drawn(report: &Report, runs: &[Run]) -> Page {
         page.heading(&format!("{}: throughput of each rank", row.heading()));
         html::about_marks(&mut page, observed);
         let lines = html::of_ranks(observed, |sample| sample.ops_per_s);
-        page.picture(&html::curves(&lines, &html::marks(observed), "operations per second"));
+        page.picture(&chart::curves(&lines, &html::marks(observed), "operations per second"));
         page.heading(&format!("{}: latency of operations", row.heading()));
         page.picture(&html::latency_bars(distribution));
     }
@@ -298,7 +271,5 @@ mod tests {
         assert_eq!(runs[0].row.rank_cpu_seconds, 3.5);
         let shares: Vec<_> = runs.iter().map(|run| run.row.share_used_percent.unwrap().round()).collect();
         assert_eq!(shares, [175.0, 146.0, 88.0], "3.5 s of 20 % of 10 s, of twice 6 s, of 20 s");
-        let text = text_table(&["a", "long"], &[vec!["123".into(), "4".into()]]);
-        assert_eq!(text, "  a  long\n123     4\n");
     }
 }

@@ -1,7 +1,6 @@
 //! Measurement of renames of a directory to another rank. A directory with very many entries and an empty one are
 //! renamed in turns. No metadata move, so both must take the same time.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -13,13 +12,12 @@ use pando_proto::{Errno, Error, Rank};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::{Cluster, Plan};
-use super::html::Page;
-use super::multi_mds::text_table;
 use super::tree::Tree;
 use super::work::millis;
 use crate::clients;
 use crate::measure::{Recorder, median};
 use crate::replay::Mismatches;
+use crate::report::page::Page;
 use crate::report::{Mismatch, PhaseReport, Report};
 use crate::target::pando::Pando;
 
@@ -52,8 +50,6 @@ pub struct Options {
     pub cluster: ClusterOptions,
     /// Number and kind of ranks; at least two.
     pub plan: Plan,
-    /// File for the report as a page.
-    pub html: Option<PathBuf>,
 }
 
 /// State of the directory before the rename.
@@ -185,9 +181,6 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     report.extra.insert("build_seconds".into(), built.as_secs_f64().into());
     report.extra.insert("cases".into(), serde_json::to_value(&rows)?);
     runtime.block_on(renamer.tree.close());
-    if let Some(file) = &options.html {
-        page(&report).write(file)?;
-    }
     Ok(report)
 }
 
@@ -362,12 +355,8 @@ fn rows(report: &Report) -> Vec<Vec<String>> {
     rows.iter().map(cells).collect()
 }
 
-/// Returns the table as text.
-pub fn table(report: &Report) -> String {
-    text_table(&HEAD, &rows(report))
-}
-
-fn page(report: &Report) -> Page {
+/// Returns the result for people.
+pub fn page(report: &Report) -> Page {
     let mut page = Page::new("Renames of a directory to another rank");
     page.text(&format!("{}; mismatches: {}.", report.target, report.mismatches));
     page.table(&HEAD, &rows(report));

@@ -15,6 +15,7 @@ use serde::Serialize;
 use super::check;
 use crate::content::mix;
 use crate::replay::Mismatches;
+use crate::report::page::Page;
 use crate::report::{Mismatch, PhaseReport, Report};
 use crate::target::embedded::Embedded;
 use crate::target::pando::Pando;
@@ -107,21 +108,24 @@ pub fn run_with(cluster: &ClusterOptions, seed: u64, cold_mds: bool, counts: &[u
     Ok(report)
 }
 
-/// Returns the table as text.
-pub fn table(report: &Report) -> String {
+/// Returns the result for people.
+pub fn page(report: &Report) -> Page {
     let cold = report.extra.get("cold").and_then(|cold| cold.as_str()).unwrap_or("client");
-    let mut out = format!("seconds to read files of 1 KB, one after the other and {BATCH} in a call (cold: {cold})\n");
-    out.push_str("files | without inline | with inline | ratio | batched without | batched with | ratio\n");
-    let rows = report.extra.get("rows").and_then(|rows| rows.as_array()).cloned().unwrap_or_default();
-    for row in rows {
+    let cells = |row: &serde_json::Value| {
         let number = |name: &str| row.get(name).and_then(serde_json::Value::as_f64).unwrap_or_default();
-        let (without, with) = (number("without_seconds"), number("with_seconds"));
-        let (many_without, many_with) = (number("batched_without_seconds"), number("batched_with_seconds"));
-        let files = number("files");
-        out.push_str(&format!("{files:>5} | {without:>14.3} | {with:>11.3} | {:>5.2}", without / with));
-        out.push_str(&format!(" | {many_without:>15.3} | {many_with:>12.3} | {:>5.2}\n", many_without / many_with));
-    }
-    out
+        let mut cells = vec![number("files").to_string()];
+        for prefix in ["", "batched_"] {
+            let [without, with] = ["without", "with"].map(|way| number(&format!("{prefix}{way}_seconds")));
+            cells.extend([format!("{without:.3}"), format!("{with:.3}"), format!("{:.2}", without / with)]);
+        }
+        cells
+    };
+    let rows: Vec<_> =
+        report.extra.get("rows").and_then(|rows| rows.as_array()).into_iter().flatten().map(cells).collect();
+    let mut page = Page::new("Small files with and without inline bodies");
+    page.line(&format!("seconds to read files of 1 KB, one after the other and {BATCH} in a call (cold: {cold})"));
+    page.table(&["files", "without inline", "with inline", "ratio", "batched without", "batched with", "ratio"], &rows);
+    page
 }
 
 struct Experiment<'a> {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Directories, Options};
 use crate::replay::DESCRIBED;
+use crate::report::page::Page;
 use crate::report::{PhaseReport, Report};
 use crate::target::Target;
 
@@ -58,13 +59,17 @@ fn row(separate: &PhaseReport, shared: &PhaseReport) -> Row {
     Row { phase: separate.name.clone(), separate_ops_per_s, shared_ops_per_s, ratio }
 }
 
-/// The table for people.
-pub fn table(report: &Report) -> String {
+/// Returns the result for people.
+pub fn page(report: &Report) -> Page {
     let rows = report.extra.get("shared_dir").cloned().unwrap_or_default();
     let rows: Vec<Row> = serde_json::from_value(rows).unwrap_or_default();
-    let mut text = "phase      | one directory each /s | one for all /s | ratio\n".to_owned();
-    for Row { phase, separate_ops_per_s, shared_ops_per_s, ratio } in rows {
-        text += &format!("{phase:<10} | {separate_ops_per_s:>21.0} | {shared_ops_per_s:>14.0} | {ratio:>5.2}\n");
-    }
-    text
+    let cells = |Row { phase, separate_ops_per_s, shared_ops_per_s, ratio }: Row| {
+        vec![phase, format!("{separate_ops_per_s:.0}"), format!("{shared_ops_per_s:.0}"), format!("{ratio:.2}")]
+    };
+    let mut page = Page::new("Clients in one directory");
+    page.table(
+        &["phase", "one directory each /s", "one for all /s", "ratio"],
+        &rows.into_iter().map(cells).collect::<Vec<_>>(),
+    );
+    page
 }

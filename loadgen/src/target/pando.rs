@@ -1,10 +1,13 @@
 //! Target for Pando with the client library. Each client is a session with its own connection.
 
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use pando_client::{Client, File, FileKind, Metadata, OpenOptions, SetTime};
+use pando_mon_client::MonClient;
 use pando_proto::Errno;
+use pando_rpc::TcpNet;
 
 use super::{Body, Failure, Outcome, Session, Target};
 use crate::trace::{Attributes, Kind, OpenFlags};
@@ -19,13 +22,15 @@ pub struct Pando {
     mons: String,
     label: String,
     deadline: Duration,
+    /// The client of the shared sessions, while there are any.
+    shared: tokio::sync::Mutex<Weak<Client>>,
 }
 
 impl Pando {
     /// Creates the target for the cluster of these mons, `HOST:PORT` separated by commas.
     pub fn new(mons: impl Into<String>) -> Self {
         let mons = mons.into();
-        Self { label: format!("pando:{mons}"), mons, deadline: DEADLINE }
+        Self { label: format!("pando:{mons}"), mons, deadline: DEADLINE, shared: tokio::sync::Mutex::default() }
     }
 
     /// Sets another name for reports.
@@ -49,8 +54,17 @@ impl Target for Pando {
     type Session = PandoSession;
 
     async fn session(&self, client: usize) -> Outcome<PandoSession> {
-        let root = format!("/client-{client}");
-        Ok(PandoSession { client: self.connect(client).await?, root, last: Bytes::new() })
+        Ok(PandoSession::new(Arc::new(self.connect(client).await?), client))
+    }
+
+    async fn shared_session(&self, number: usize) -> Outcome<PandoSession> {
+        let mut shared = self.shared.lock().await;
+        let client = match shared.upgrade() {
+            Some(client) => client,
+            None => Arc::new(self.connect(number).await?),
+        };
+        *shared = Arc::downgrade(&client);
+        Ok(PandoSession::new(client, number))
     }
 
     fn describe(&self) -> String {
@@ -60,11 +74,16 @@ impl Target for Pando {
     fn blocks(&self) -> bool {
         false
     }
+
+    async fn osds(&self) -> Outcome<Vec<pando_proto::mon::Osd>> {
+        let mon = MonClient::new(Arc::new(TcpNet), self.mons.split(',').map(str::to_owned).collect())?;
+        Ok(mon.admin().list_osds().await?)
+    }
 }
 
 /// Client of a cluster.
 pub struct PandoSession {
-    client: Client,
+    client: Arc<Client>,
     root: String,
     /// Result of the last read.
     last: Bytes,
@@ -85,6 +104,10 @@ impl From<pando_client::Error> for Failure {
 }
 
 impl PandoSession {
+    fn new(client: Arc<Client>, number: usize) -> Self {
+        Self { client, root: format!("/client-{number}"), last: Bytes::new() }
+    }
+
     fn path(&self, path: &str) -> Outcome<String> {
         match path {
             // An empty path is an error (path_resolution(7)). Joined to the root, it would name the root.
@@ -140,7 +163,8 @@ impl Session for PandoSession {
     }
 
     async fn end(self) -> Outcome<()> {
-        Ok(self.client.close().await?)
+        let Some(client) = Arc::into_inner(self.client) else { return Ok(()) };
+        Ok(client.close().await?)
     }
 
     async fn list(&mut self, path: &str) -> Outcome<Vec<String>> {

@@ -1,5 +1,8 @@
 //! The integration tests of loadgen.
 
+mod data;
+#[path = "../../../osd/tests/engine/disk.rs"]
+mod disk;
 mod faulty;
 
 mod compare;

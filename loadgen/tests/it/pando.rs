@@ -75,8 +75,8 @@ fn the_2013_experiment_reads_singly_and_in_batches_with_and_without_inline() {
     for field in ["without_seconds", "with_seconds", "batched_without_seconds", "batched_with_seconds"] {
         assert!(row[field].as_f64().unwrap() > 0.0, "{row}");
     }
-    let table = inline_2013::table(&report);
-    assert_eq!(table.lines().last().unwrap().split('|').count(), 7, "{table}");
+    let table = inline_2013::page(&report).plain().to_owned();
+    assert_eq!(table.lines().last().unwrap().split_whitespace().count(), 7, "{table}");
 }
 
 /// Trace with the operations that the embedded traces do not contain.

@@ -50,7 +50,7 @@ fn subtrees_that_move_under_a_replay_lose_nothing() {
     assert_eq!(report.mismatches, 0, "{:?}", report.first_mismatches);
     let migrations = report.extra["migrations"].as_array().unwrap();
     assert!(!migrations.is_empty() && report.extra["chaos"]["moves"].as_u64().unwrap() > 0, "something moved");
-    assert_eq!(html.matches("class=\"mark\"").count(), migrations.len());
+    assert_eq!(html.matches("<polygon").count(), migrations.len());
 }
 
 #[test]
