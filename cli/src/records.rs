@@ -34,7 +34,8 @@ pub async fn get_inode(records: &RecordStore, ino: Ino) -> Result<Option<InodeRe
 
 /// Returns the path of an inode, if its names lead to the root.
 pub async fn path(records: &RecordStore, ino: Ino) -> Result<Option<Vec<u8>>, Error> {
-    let (mut at, mut names) = (ino, Vec::new());
+    let mut at = ino;
+    let mut names = Vec::new();
     while at != Ino::ROOT {
         let inode = get_inode(records, at).await?.filter(|inode| !inode.dead && names.len() < MAX_DEPTH);
         let Some(inode) = inode else { return Ok(None) };

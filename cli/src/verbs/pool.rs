@@ -1,5 +1,5 @@
-//! `pando pool`. JSON of `grow`: `pool`, `pg_count` and `map_epoch`. JSON of `migrate`: lines with `pgs_to_upload` while the OSDs copy to a bucket; at the end `metadata_store`,
-//! `data_store` and `records` (copied to or from a database).
+//! `pando pool`. JSON of `grow`: `pool`, `pg_count` and `map_epoch`. JSON of `migrate`: lines with `pgs_to_upload`
+//! while the OSDs copy to a bucket; at the end `metadata_store`, `data_store` and `records` (copied to or from a database).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +44,8 @@ async fn grow(session: &Session, pgs: Option<u32>) -> Result<(), Failure> {
 }
 
 async fn migrate(session: &Session, pool: PoolName, url: &str, same_database: bool) -> Result<(), Failure> {
-    let (store, mut interrupts) = (parse_store(url)?, Interrupts::watch()?);
+    let store = parse_store(url)?;
+    let mut interrupts = Interrupts::watch()?;
     let migration = Migration::new(Arc::new(TcpNet), session.mon()?).await?;
     let bar = if session.json { ProgressBar::hidden() } else { ProgressBar::no_length() };
     bar.set_style(

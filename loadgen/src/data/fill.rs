@@ -85,13 +85,15 @@ fn rates_by_level(writes: &[(f64, u64)]) -> Vec<f64> {
     let total: u64 = writes.iter().map(|(_, bytes)| bytes).sum();
     let mut rates = Vec::new();
     let mut sum = 0;
-    let (mut level_began, mut sum_before) = (0.0, 0);
+    let mut level_began = 0.0;
+    let mut sum_before = 0;
     for (at, bytes) in writes {
         sum += bytes;
         let reached = (sum * LEVELS / total.max(1)) as usize;
         if reached > rates.len() {
             rates.resize(reached, rate(sum - sum_before, at - level_began) / MIB);
-            (level_began, sum_before) = (*at, sum);
+            level_began = *at;
+            sum_before = sum;
         }
     }
     rates

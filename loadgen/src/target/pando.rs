@@ -1,4 +1,5 @@
-//! Target for Pando with the client library. Each client is a session with its own connection.
+//! Target for Pando with the client library. Each client is a session with its own connection, unless it asks for a
+//! shared one.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

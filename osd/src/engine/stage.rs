@@ -202,7 +202,8 @@ impl<V: View> Stager<'_, V> {
         let end = offset + data.len() as u64;
         for block in Self::block_of(offset)..=Self::block_of(end - 1) {
             let start = Self::block_start(block);
-            let (from, to) = (offset.max(start), end.min(start + V::BLOCK_BYTES as u64));
+            let from = offset.max(start);
+            let to = end.min(start + V::BLOCK_BYTES as u64);
             let part = data.slice((from - offset) as usize..(to - offset) as usize);
             // No bytes are stored beyond the size, so a write that covers everything up to there does not need the old
             // block.
@@ -225,7 +226,8 @@ impl<V: View> Stager<'_, V> {
         if offset >= end {
             return Ok(());
         }
-        let (first, last) = (Self::block_of(offset), Self::block_of(end - 1));
+        let first = Self::block_of(offset);
+        let last = Self::block_of(end - 1);
         self.zero_in_block(pg, object, first, offset, end)?;
         if last > first {
             self.drop_blocks(pg, object, first + 1, last - 1)?;

@@ -42,7 +42,7 @@ impl Writer {
     /// Makes a commit durable. `staged` has its records and headers.
     ///
     /// # Errors
-    /// As [`Engine::commit`](crate::engine::Engine::commit).
+    /// The errors are those of [`Engine::commit`](crate::engine::Engine::commit).
     pub fn write(&mut self, staged: &Staged, pages: &PageChanges) -> Result<(), EngineError> {
         if self.is_outdated {
             return Err(EngineError::Full);
