@@ -1,0 +1,142 @@
+"""Child processes and mounts. Each wait has a deadline."""
+
+import contextlib
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+COMMAND_TIMEOUT_SECONDS = 120
+START_TIMEOUT_SECONDS = 120
+STOP_TIMEOUT_SECONDS = 15
+QUOTED_CHARACTERS = 2000
+
+Word = str | Path
+Child = subprocess.Popen[bytes]
+
+
+class Failure(Exception):
+    """A step has failed."""
+
+
+def run(*command: Word, timeout: float = COMMAND_TIMEOUT_SECONDS) -> str:
+    """Runs a program, and returns its output."""
+    text, pipe = " ".join(map(str, command)), subprocess.PIPE
+    child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, start_new_session=True)
+    try:
+        output, errors = (data.decode(errors="replace") for data in child.communicate(timeout=timeout))
+    except subprocess.TimeoutExpired:
+        raise Failure(f"`{text}` has not ended after {timeout:g} s") from None
+    finally:
+        kill(child)
+    if child.returncode != 0:
+        raise Failure(f"`{text}` ends with {child.returncode}:\n{(output + errors)[-QUOTED_CHARACTERS:]}")
+    return output.strip()
+
+
+def kill(child: Child) -> None:
+    """Ends a child that still runs, together with its process group."""
+    if child.poll() is None:
+        os.killpg(child.pid, signal.SIGKILL)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            child.wait(STOP_TIMEOUT_SECONDS)
+
+
+@contextlib.contextmanager
+def interrupts_deferred() -> Iterator[None]:
+    """Holds back Ctrl-C and its like until the block has ended."""
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+def is_mounted(directory: Path) -> bool:
+    """Asks the kernel's table, because a `stat` would wait for the file system."""
+    escaped = b"".join(b"\\%03o" % byte if byte in b" \t\n\\" else bytes([byte]) for byte in bytes(directory))
+    return any(line.split(b" ")[1] == escaped for line in Path("/proc/self/mounts").read_bytes().splitlines())
+
+
+class Processes:
+    """The processes and mounts of one system, and the directory with their data and logs."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.daemons: dict[str, Child] = {}
+        self.workers: list[Child] = []
+        self.mounts: list[Path] = []
+
+    def make_directory(self, name: str) -> Path:
+        path = self.directory / name
+        path.mkdir()
+        return path
+
+    def write(self, name: str, text: str) -> Path:
+        path = self.directory / name
+        path.write_text(text)
+        return path
+
+    def output(self, name: str, stream: str = "out") -> str:
+        return (self.directory / f"{name}.{stream}").read_text(errors="replace")
+
+    def start(self, name: str, *command: Word) -> None:
+        self.daemons[name] = self._spawn(name, *command)
+
+    def mount_twice(self, *command: Word) -> tuple[Path, Path]:
+        """Runs a mount program, which stays in the foreground and takes its directory as the last word."""
+        for name in ("mount-a", "mount-b"):
+            self.mounts.append(self.make_directory(name))
+            self.start(name, *command, self.mounts[-1])
+        self.wait_for("the mounts", lambda: all(map(is_mounted, self.mounts)))
+        return self.mounts[0], self.mounts[1]
+
+    def complete(self, name: str, timeout: float, *command: Word) -> str:
+        """Runs a program that uses the mounts, and returns its output."""
+        worker = self._spawn(name, *command)
+        self.workers.append(worker)
+        self.wait_for(f"the end of `{name}`", lambda: worker.poll() is not None, timeout)
+        if worker.returncode != 0:
+            raise self._ended(name, worker)
+        return self.output(name)
+
+    def wait_for(self, subject: str, is_ready: Callable[[], bool], timeout: float = START_TIMEOUT_SECONDS) -> None:
+        deadline = time.monotonic() + timeout
+        while not is_ready():
+            for name, daemon in self.daemons.items():
+                if daemon.poll() is not None:
+                    raise self._ended(name, daemon)
+            if time.monotonic() > deadline:
+                raise Failure(f"waited {timeout:g} s in vain for {subject}")
+            time.sleep(0.2)
+
+    def close(self) -> None:
+        """Ends all processes and mounts, and removes the directory."""
+        # No daemon shuts down in order: the data are of no use any more. The end of a mount program also frees the
+        # callers that hang in its mount, so the workers come last.
+        children = [*reversed(self.daemons.values()), *self.workers]
+        for child in children:
+            kill(child)
+        for mount in filter(is_mounted, self.mounts):
+            with contextlib.suppress(Failure):
+                run("umount", "--lazy", "--no-canonicalize", "--internal-only", mount, timeout=STOP_TIMEOUT_SECONDS)
+        left = [f"process {child.pid}" for child in children if child.poll() is None]
+        left += map(str, filter(is_mounted, self.mounts))
+        if left:
+            print(f"{self.directory} stays, because these do not end: {', '.join(left)}", file=sys.stderr)
+        else:
+            shutil.rmtree(self.directory)
+
+    def _spawn(self, name: str, *command: Word) -> Child:
+        with open(self.directory / f"{name}.out", "w") as out, open(self.directory / f"{name}.err", "w") as err:
+            return subprocess.Popen(
+                command, cwd=self.directory, stdin=subprocess.DEVNULL, stdout=out, stderr=err, start_new_session=True
+            )
+
+    def _ended(self, name: str, child: Child) -> Failure:
+        text = self.output(name) + self.output(name, "err")
+        return Failure(f"`{name}` ends with {child.returncode}:\n{text[-QUOTED_CHARACTERS:]}")
