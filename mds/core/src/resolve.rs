@@ -367,7 +367,8 @@ fn cross_first_target(
     // If the other subtree has returned the first target as it is in the request, it has checked this target already.
     // Then an error of the second target is the answer. Otherwise errors of the first target come first.
     let same = |crossing: &Crossing, target: &Target| {
-        target.path == crossing.path && (target.base == crossing.base.0 || target.base == 0)
+        let base = if target.base == 0 { Ino::ROOT } else { Ino(target.base) };
+        target.path == crossing.path && base == crossing.base
     };
     let settled = view.crossings.first().zip(target).is_some_and(|(crossing, target)| same(crossing, target));
     view.target = 1;

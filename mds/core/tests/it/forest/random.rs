@@ -368,6 +368,13 @@ fn run(steps: Vec<Step>, budget_bytes: u64) {
     forest.end();
 }
 
+/// Two symlinks lead the first path of a link into another subtree, where the rest of the path has the same text.
+#[test]
+fn a_link_reports_the_error_of_its_first_path() {
+    let steps = [(17, 14, 0, 30742), (17, 2, 0, 12007), (34, 1, 0, 0), (47, 21, 23, 0)];
+    run(steps.map(|(what, a, b, x)| Step { what, a, b, x, uid: 0 }).to_vec(), 64 << 20);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
