@@ -154,7 +154,7 @@ fn wait_for(what: &str, has_happened: impl Fn() -> bool) {
 /// `pando up` with its clients.
 struct Cluster {
     // The mounts end before the cluster.
-    _mounts: Vec<Mounted>,
+    mounts: Vec<Mounted>,
     up: Up,
     client: Client,
     accesses: Vec<Access>,
@@ -178,7 +178,7 @@ impl Setup {
         let mounts: Vec<_> = (0..self.mounts).map(|_| Mounted::at(&up.mons, "rw")).collect();
         let mut accesses = vec![Access::Sdk(Arc::clone(runtime), client.clone()); self.sdk_writers];
         accesses.extend(mounts.iter().map(|mount| Access::Mount(mount.dir.clone())));
-        Cluster { _mounts: mounts, up, client, accesses }
+        Cluster { mounts, up, client, accesses }
     }
 
     /// Fills the disk, and kills the cluster. Then half of the files are deleted while the writers keep trying.
@@ -199,10 +199,14 @@ impl Setup {
         let reopenings = epoch() - first_epoch;
         assert!(reopenings <= MAX_REOPENINGS, "R7: the subtree was opened {reopenings} times");
         let mut files = writers.stop();
+        for mount in &cluster.mounts {
+            let synced = fs::File::open(&mount.dir).unwrap().sync_all().map_err(|error| error.kind());
+            assert!(matches!(synced, Ok(()) | Err(io::ErrorKind::StorageFull)), "R42: changes were lost: {synced:?}");
+        }
         // A mount may lose what its program has not synced.
         files.retain(|(writer, _)| *writer < self.sdk_writers);
 
-        let Cluster { _mounts: mounts, mut up, .. } = cluster;
+        let Cluster { mounts, mut up, .. } = cluster;
         up.process.kill();
         drop(mounts);
         let cluster = self.start(&data, &runtime);
@@ -246,7 +250,7 @@ impl Setup {
 fn i9_a_disk_that_mounts_fill_with_small_files_recovers() {
     if crate::mount::can_mount() {
         let flags = &["--osds", "1"];
-        Setup { disk_mib: 100, flags, sizes: INLINE_SIZES, mounts: 2, sdk_writers: 2 }.fill_restart_and_delete();
+        Setup { disk_mib: 100, flags, sizes: INLINE_SIZES, mounts: 4, sdk_writers: 2 }.fill_restart_and_delete();
     }
 }
 

@@ -32,6 +32,12 @@ const MAX_HINTS: NonZeroUsize = NonZeroUsize::new(16 * 1024).unwrap();
 const MAX_LOG_BYTES: usize = 16 << 20;
 /// Largest size of all logs while the cluster has little space. They have to fit into the reserve of a full disk (R42).
 const LOW_SPACE_LOG_BYTES: usize = 1 << 20;
+/// The logs take at most this part of the free space, but may always take so many bytes. A small cluster fills up
+/// between two questions about its space, and its reserve has to take the logs of several clients.
+const FREE_SPACE_DIVISOR: u64 = 256;
+const MIN_LOG_BYTES: usize = 128 << 10;
+/// The cluster has little space if fewer bytes are free, and less than half of it (R42).
+const MIN_FREE_BYTES: u64 = 2 << 30;
 /// Largest number of entries in all logs while data wait for space. Only deletes and locks are added then (R61).
 const MAX_ENTRIES_WHILE_FULL: usize = 3 * MAX_LOG_ENTRIES;
 
@@ -77,6 +83,8 @@ pub(super) struct State {
     pub last_batch: BatchId,
     /// The data pool may refuse writes soon, so they are not buffered (R42).
     pub is_space_low: bool,
+    /// The largest size of all logs that the free space of the cluster allows (R42).
+    max_log_bytes: usize,
     /// The cache has given up its leases for good.
     pub is_closed: bool,
 }
@@ -98,6 +106,7 @@ impl State {
             hints: LruCache::new(MAX_HINTS),
             last_batch: BatchId(0),
             is_space_low: false,
+            max_log_bytes: MAX_LOG_BYTES,
             is_closed: false,
         }
     }
@@ -210,6 +219,14 @@ impl State {
         Ok(subtree)
     }
 
+    /// Limits buffers and logs to what the cluster can still store (R42).
+    pub fn note_space(&mut self, free_bytes: u64, total_bytes: u64) {
+        self.is_space_low = free_bytes < MIN_FREE_BYTES.min(total_bytes / 2);
+        let largest = if self.is_space_low { LOW_SPACE_LOG_BYTES } else { MAX_LOG_BYTES };
+        let share = usize::try_from(free_bytes / FREE_SPACE_DIVISOR).unwrap_or(largest);
+        self.max_log_bytes = share.clamp(MIN_LOG_BYTES, largest);
+    }
+
     /// Checks that the logs can take another change.
     fn check_log_room(&self) -> Result<(), Need> {
         let entries: usize = self.streams.values().map(|stream| stream.log.len()).sum();
@@ -217,8 +234,7 @@ impl State {
             return if entries < MAX_ENTRIES_WHILE_FULL { Ok(()) } else { Err(Need::Space) };
         }
         let bytes: usize = self.streams.values().map(|stream| stream.log.bytes()).sum();
-        let max_bytes = if self.is_space_low { LOW_SPACE_LOG_BYTES } else { MAX_LOG_BYTES };
-        let has_room = entries < MAX_LOG_ENTRIES && bytes <= max_bytes.min(self.eighth_of_budget());
+        let has_room = entries < MAX_LOG_ENTRIES && bytes <= self.max_log_bytes.min(self.eighth_of_budget());
         if has_room { Ok(()) } else { Err(Need::Progress("room in the log")) }
     }
 

@@ -40,8 +40,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const NO_SPACE_RETRY_DELAY: Duration = Duration::from_millis(400);
 /// Time between two checks of the free space, while the cache has exclusive leases.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// With less free space, writes to objects are not buffered.
-const MIN_FREE_BYTES: u64 = 2 << 30;
 
 impl State {
     /// Runs an entry about the data of a file on the copy, and adds it to the log.
@@ -315,7 +313,7 @@ impl Cache {
     pub(super) async fn watch_space(self) {
         loop {
             if let Ok(space) = self.client().statfs().await {
-                self.lock().is_space_low = space.free_bytes < MIN_FREE_BYTES.min(space.total_bytes / 2);
+                self.lock().note_space(space.free_bytes, space.total_bytes);
             }
             tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
             self.wait_until(|state| state.is_space_low || state.leases.max_exclusive_count() > 0).await;
