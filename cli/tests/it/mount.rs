@@ -33,10 +33,10 @@ impl Mounted {
         mounted
     }
 
-    /// Returns the most memory that the process has had, in MiB.
-    fn peak_memory(&self) -> u64 {
+    /// Returns the memory of the process without the pages of its program, in MiB.
+    fn own_memory(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.process.id())).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
         line.trim_end_matches("kB").trim().parse::<u64>().unwrap() / 1024
     }
 }
@@ -181,13 +181,19 @@ fn a_mount_with_many_files_keeps_its_budget_and_outlives_all_daemons() {
     let Some(mut daemons) = start_cluster(1) else { return };
     let (files, budget) = (setting("PANDO_MOUNT_FILES", 10_000), setting("PANDO_MOUNT_CACHE_MIB", 16));
     let mount = Mounted::start(&daemons, &format!("cache_bytes={budget}M"));
-    let (path, idle) = (|number: u64| mount.dir.join(format!("{}/{number}", number / 100)), mount.peak_memory());
+    let path = |number: u64| mount.dir.join(format!("{}/{number}", number / 100));
+    let idle = mount.own_memory();
+    let mut peak = idle;
     for number in 0..files {
         fs::create_dir_all(path(number).parent().unwrap()).and_then(|()| fs::write(path(number), content(1))).unwrap();
+        peak = peak.max(mount.own_memory());
     }
-    (0..files).for_each(|number| assert!(fs::read(path(number)).unwrap() == content(1)));
-    println!("memory: {idle} MiB at the start, at most {} MiB with {files} files", mount.peak_memory());
-    assert!(mount.peak_memory() <= idle + budget + 16);
+    for number in 0..files {
+        assert!(fs::read(path(number)).unwrap() == content(1));
+        peak = peak.max(mount.own_memory());
+    }
+    println!("memory: {idle} MiB at the start, at most {peak} MiB with {files} files");
+    assert!(peak <= idle + budget + 16);
 
     let script = r#"for file; do exec {fd}<>"$file"; fds+=($fd); done; echo open; read _
         for fd in "${fds[@]}"; do read -u $fd line && [ $line = 0000001 ] && echo new >&$fd || exit; done; sync . && echo done"#;
