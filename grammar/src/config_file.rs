@@ -1,0 +1,63 @@
+//! TOML files of the daemons.
+
+use std::path::Path;
+
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize as _, Deserializer};
+use toml::Value;
+
+/// Reads the configuration of a program. Without a path, the result is the default.
+pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>, program: &str) -> Result<T, String> {
+    let Some(path) = path else { return Ok(T::default()) };
+    let path = crate::path::expand_home(path)?;
+    let bytes = std::fs::read(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let wrong = |cause: &str| format!("{} is no configuration of {program}: {cause}", path.display());
+    let text = std::str::from_utf8(&bytes).map_err(|_| wrong("save it as UTF-8"))?;
+    toml::from_str(text).map_err(|error| wrong(error.to_string().trim_end()))
+}
+
+/// Reads a size that is a number or a text.
+pub fn size<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
+    let text = match Value::deserialize(value)? {
+        Value::String(text) => text,
+        other => other.to_string(),
+    };
+    crate::size::parse(&text).map(Some).map_err(D::Error::custom)
+}
+
+/// Reads a text or a list of texts, and joins the list with commas.
+pub fn list<'de, D: Deserializer<'de>>(value: D) -> Result<Option<String>, D::Error> {
+    let value = Value::deserialize(value)?;
+    let items = value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice);
+    match items.iter().map(Value::as_str).collect::<Option<Vec<_>>>() {
+        Some(texts) => Ok(Some(texts.join(","))),
+        None => Err(D::Error::custom(format!("{value} is no list of addresses: write [\"a:7100\", \"b:7100\"]"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[derive(serde::Deserialize, Default, Debug, PartialEq)]
+    #[serde(default)]
+    struct File {
+        #[serde(deserialize_with = "super::size")]
+        bytes: Option<u64>,
+        #[serde(deserialize_with = "super::list")]
+        mons: Option<String>,
+    }
+
+    fn read(text: &str) -> Result<File, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        super::read(Some(file.path()), "a test")
+    }
+
+    #[test]
+    fn values_have_the_forms_of_flags_or_of_toml() {
+        for text in ["bytes = 2048\nmons = ['a', 'b']", "\u{feff}bytes = '2K'\r\nmons = 'a,b'\r\n"] {
+            assert_eq!(read(text), Ok(File { bytes: Some(2048), mons: Some("a,b".into()) }));
+        }
+        assert!(read("bytes = -1").unwrap_err().contains("`-1` is no size"));
+        assert!(read("mons = [1]").unwrap_err().contains("no list of addresses"));
+    }
+}
