@@ -35,13 +35,14 @@ fn free_port() -> u16 {
     ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("some port is free")
 }
 
-/// Returns the directory of a program: one of `$PATH`, or Debian's directory for PostgreSQL.
+/// Returns the directory of a program: one of `$PATH`, or one of Debian's directories for servers.
 fn find_directory(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let debian = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let found = debian
         .map(|version| version.path().join("bin"))
         .chain(std::env::split_paths(&path))
+        .chain(["/usr/sbin".into()])
         .find(|dir| dir.join(program).is_file());
     if found.is_none() {
         assert!(std::env::var_os("PANDO_REQUIRE_SERVERS").is_none(), "`{program}` is not installed");
@@ -88,6 +89,21 @@ impl Postgres {
         standby
     }
 
+    /// Starts PgBouncer with some settings in front of this server, if it is installed. Returns it with its URL.
+    pub fn start_pooler(&self, settings: &str) -> Option<(Process, String)> {
+        let program = find_directory("pgbouncer")?.join("pgbouncer");
+        let port = free_port();
+        let text = format!(
+            "[databases]\npostgres = host=127.0.0.1 port={} user=pando\n\
+             [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n{settings}\n",
+            self.port
+        );
+        std::fs::write(self.dir.path().join("pooler.ini"), text).unwrap();
+        let is_ready = || TcpStream::connect(("127.0.0.1", port)).is_ok();
+        let pooler = spawn(self.command(program).arg("pooler.ini"), self.dir.path(), is_ready);
+        Some((pooler, format!("postgres://pando@127.0.0.1:{port}/postgres")))
+    }
+
     fn create(programs: PathBuf, program: &str, arguments: &[&str]) -> Self {
         let mut server = Self { programs, port: free_port(), process: None, dir: tempfile::tempdir().unwrap() };
         if geteuid().is_root() {
@@ -98,7 +114,7 @@ impl Postgres {
         server
     }
 
-    fn command(&self, program: &str) -> Command {
+    fn command(&self, program: impl AsRef<Path>) -> Command {
         let mut command = Command::new(self.programs.join(program));
         command.current_dir(self.dir.path()).env("HOME", self.dir.path());
         if geteuid().is_root() {

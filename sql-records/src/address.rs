@@ -1,14 +1,15 @@
-//! Addresses of the servers in a URL, with their passwords and TLS.
+//! [`Address`]: one server of a URL, with its password and TLS.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use pando_proto::{Error, Reason};
 use pando_rpc::resolver::{connect_to_any, resolve};
 use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::config::{Host, SslMode as Encryption};
 use tokio_postgres_rustls::MakeRustlsConnect;
+
+use crate::url::{SslMode, Url};
 
 const DEFAULT_PORT: u16 = 5432;
 /// Interval of TCP keepalives. They end a connection that a firewall has dropped, while a commit waits on it.
@@ -22,6 +23,9 @@ pub(crate) struct Address {
     pub name: String,
     pub config: Config,
     pub tls: MakeRustlsConnect,
+    /// The second choice of `sslmode=prefer` or `allow`, for a server that refuses the first one.
+    pub fallback: Option<Encryption>,
+    pub connect_timeout: Duration,
 }
 
 impl Address {
@@ -29,7 +33,7 @@ impl Address {
     /// up for each connection, and wait for a silent address.
     pub async fn resolve(&mut self, limit: Duration) -> Result<(), Error> {
         let ([Host::Tcp(host)], [port]) = (self.config.get_hosts(), self.config.get_ports()) else { return Ok(()) };
-        if host.parse::<IpAddr>().is_ok() {
+        if host.parse::<IpAddr>().is_ok() || !self.config.get_hostaddrs().is_empty() {
             return Ok(());
         }
         let finding = async { connect_to_any(resolve(&format!("{host}:{port}")).await?).await?.peer_addr() };
@@ -40,31 +44,27 @@ impl Address {
     }
 }
 
-/// Returns the servers of a URL. The passwords are read now, so that a new password needs no restart.
-pub(crate) fn parse(url: &str) -> Result<Vec<Address>, Error> {
-    let invalid = |cause: &str| {
-        Error::new(Reason::InvalidRequest, format!("{cause}: write postgres://USER@HOST[:PORT]/DATABASE"))
-    };
-    // The library knows only `require`, which always verifies the certificate.
-    let all: Config =
-        url.replace("sslmode=verify-full", "sslmode=require").parse().map_err(|error| invalid(&describe(&error)))?;
-    let (Some(user), Some(database), [_, ..]) = (all.get_user(), all.get_dbname(), all.get_hosts()) else {
-        return Err(invalid("the URL lacks the user, the host or the database"));
-    };
-    if url.contains("sslmode=prefer") {
-        return Err(Error::new(Reason::InvalidRequest, "choose sslmode=require or sslmode=disable"));
-    }
-    let ssl_mode = if all.get_ssl_mode() == SslMode::Require { SslMode::Require } else { SslMode::Disable };
-    let tls = tls(ssl_mode)?;
+/// Returns the servers of a URL. Passwords and certificates are read now, so that new ones need no restart.
+pub(crate) fn all_of(url: &Url) -> Result<Vec<Address>, Error> {
+    let all = &url.config;
+    let tls = crate::tls::connector(url)?;
     let address = |(index, host): (usize, &Host)| {
-        let host = match host {
-            Host::Tcp(name) => name.clone(),
-            Host::Unix(path) => path.display().to_string(),
+        let (host, is_socket) = match host {
+            Host::Tcp(name) => (name.clone(), name.starts_with('/')),
+            Host::Unix(path) => (path.display().to_string(), true),
+        };
+        let (encryption, fallback) = match url.ssl_mode {
+            _ if is_socket => (Encryption::Disable, None),
+            SslMode::Disable => (Encryption::Disable, None),
+            SslMode::Allow => (Encryption::Disable, Some(Encryption::Require)),
+            SslMode::Prefer => (Encryption::Prefer, Some(Encryption::Disable)),
+            SslMode::VerifyCa | SslMode::VerifyFull => (Encryption::Require, None),
         };
         let port = all.get_ports().get(index).or(all.get_ports().first()).copied().unwrap_or(DEFAULT_PORT);
         let mut config = Config::new();
-        config.host(&host).port(port).user(user).dbname(database).application_name("pando");
-        config.ssl_mode(ssl_mode).channel_binding(all.get_channel_binding());
+        config.host(&host).port(port).user(&url.user).dbname(&url.database);
+        config.application_name(all.get_application_name().unwrap_or("pando"));
+        config.ssl_mode(encryption).channel_binding(all.get_channel_binding());
         config
             .keepalives_idle(KEEPALIVE_INTERVAL)
             .keepalives_interval(KEEPALIVE_INTERVAL)
@@ -72,48 +72,23 @@ pub(crate) fn parse(url: &str) -> Result<Vec<Address>, Error> {
         if let Some(options) = all.get_options() {
             config.options(options);
         }
+        if let Some(ip) = all.get_hostaddrs().get(index) {
+            config.hostaddr(*ip);
+        }
+        let find =
+            |host| crate::password::find(url.file("passfile"), [host, &port.to_string(), &url.database, &url.user]);
+        let password = find(&host).or_else(|| is_socket.then(|| find("localhost"))?);
         // Without any password, the library would fail with an error that cannot be told from a lost connection.
-        config.password(password([&host, &port.to_string(), database, user]).unwrap_or_default());
-        Address { name: format!("{host}:{port}"), config, tls: tls.clone() }
+        config.password(password.unwrap_or_default());
+        Address {
+            name: format!("{host}:{port}"),
+            config,
+            tls: tls.clone(),
+            fallback,
+            connect_timeout: url.connect_timeout,
+        }
     };
     Ok(all.get_hosts().iter().enumerate().map(address).collect())
-}
-
-fn tls(mode: SslMode) -> Result<MakeRustlsConnect, Error> {
-    // The error means that the process has a provider already.
-    #[allow(deprecated, reason = "aws-lc, which has post-quantum algorithms, adds minutes to a build")]
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    if mode == SslMode::Disable {
-        #[allow(deprecated, reason = "this configuration makes no connection")]
-        let unused = rustls::ClientConfig::builder().with_root_certificates(rustls::RootCertStore::empty());
-        return Ok(MakeRustlsConnect::new(unused.with_no_client_auth()));
-    }
-    let missing =
-        |_| Error::new(Reason::Storage, "this machine has no root certificates: name a file in $SSL_CERT_FILE");
-    Ok(MakeRustlsConnect::with_native_certs().map_err(missing)?.0)
-}
-
-/// Returns the password for (host, port, database, user) from the places where libpq looks.
-fn password(wanted: [&str; 4]) -> Option<String> {
-    std::env::var("PGPASSWORD").ok().or_else(|| {
-        let named = std::env::var_os("PGPASSFILE").map(PathBuf::from);
-        let file = named.or_else(|| Some(std::env::home_dir()?.join(".pgpass")))?;
-        std::fs::read_to_string(file).ok()?.lines().find_map(|line| password_in_line(line, wanted))
-    })
-}
-
-/// Reads a line `host:port:database:user:password`. `*` matches anything, and a backslash escapes the next character.
-fn password_in_line(line: &str, wanted: [&str; 4]) -> Option<String> {
-    let (mut fields, mut characters) = (vec![String::new()], line.chars());
-    while let Some(character) = characters.next() {
-        match character {
-            ':' => fields.push(String::new()),
-            '\\' => fields.last_mut()?.extend(characters.next()),
-            other => fields.last_mut()?.push(other),
-        }
-    }
-    let matches = fields.iter().zip(wanted).all(|(field, wanted)| field == "*" || field == wanted);
-    fields.into_iter().nth(wanted.len()).filter(|_| matches)
 }
 
 /// Returns the text of an error with its cause, which the library leaves out.
@@ -130,16 +105,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_line_has_wildcards_and_escapes() {
-        let find = |line| password_in_line(line, ["db", "5432", "files", "pando"]);
-        assert_eq!(find(r"db:*:files:pando:a\:b\\c").as_deref(), Some(r"a:b\c"));
-        assert_eq!([find("other:*:*:*:x"), find("#db:*:*:*:x"), find("*:*:*:*"), find("")], [None, None, None, None]);
-    }
-
-    #[test]
     fn a_url_names_several_servers() {
-        let names: Vec<_> = parse("postgres://u@a,b:6000/d").unwrap().into_iter().map(|address| address.name).collect();
+        let url = Url::parse("postgres://u@a,b:6000/d?sslmode=disable").unwrap();
+        let names: Vec<_> = all_of(&url).unwrap().into_iter().map(|address| address.name).collect();
         assert_eq!(names, ["a:5432", "b:6000"]);
-        assert!(parse("postgres://a/d").is_err() && parse("postgres://u@a/d?x=1").is_err());
     }
 }

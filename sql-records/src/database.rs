@@ -15,6 +15,7 @@ use tokio_postgres::error::Severity;
 
 use crate::server::{Connections, Owner, Server, explain};
 use crate::statements::{self, Batch, Writer};
+use crate::url::Url;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Pause before the next connection after an error that an administrator has to repair.
@@ -210,6 +211,9 @@ impl Database {
 }
 
 async fn keep_connected(url: &str, mut owner: Owner, state: &watch::Sender<State>) {
+    for warning in Url::parse(url).map(|url| url.warnings).unwrap_or_default() {
+        tracing::warn!("{warning}");
+    }
     loop {
         let Err(error) = use_server(url, &mut owner, state).await;
         let error = Error::new(error.reason, format!("cannot use {url}: {}", error.message));

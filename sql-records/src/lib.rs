@@ -5,16 +5,26 @@
 //! | `database` | [`Database`]: calls that are repeated until their outcome is definite, and the task that reconnects |
 //! | `statements` | the statements for commits, fences and reads; keys and checksums |
 //! | `server` | the connections to one server, and the checks of that server |
-//! | `address` | the URL, passwords and TLS |
+//! | `connect` | one connection: encryption, poolers, settings |
+//! | `url` | the URL and the variables `PG*`, as libpq reads them |
+//! | `address` | one server of a URL |
+//! | `password` | passwords from the environment and from `.pgpass` |
+//! | `tls`, `certificate` | the TLS configuration, and the check of a server's certificate |
 //!
 //! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 
 mod address;
+mod certificate;
+mod connect;
 mod database;
+mod password;
 mod server;
 mod statements;
+mod tls;
+mod url;
 
 pub use database::{Database, Page};
 pub use server::Owner;
+pub use url::check_url;

@@ -6,32 +6,27 @@ use std::time::{Duration, SystemTime};
 use pando_proto::mon::StoreReport;
 use pando_proto::{Error, Reason, ShardId};
 use tokio::sync::watch;
+use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{AsyncMessage, Client};
 
 use crate::address::{self, Address, describe};
+use crate::connect::{in_time, open, open_first};
 use crate::statements::{Connection, SCHEMA};
+use crate::url::Url;
 
-/// Connections for commits and fences. The statements of one connection run one after the other.
-const WRITERS: usize = 8;
-/// Connections for reads, which must not wait behind commits.
-const READERS: usize = 4;
-/// Time limit for a new connection, and for a question about the state of the server.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// This part of the connections is for reads, which must not wait behind commits.
+const READERS_DIVISOR: usize = 3;
 /// Time limit for finding an address of a name. The system gives each silent name server 5 s.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 /// Version of the tables.
 const FORMAT: i32 = 1;
 
-/// Settings of each connection. A plan is made once, perhaps for empty tables, and has to use the index anyway.
-const SETTINGS: &str = "set synchronous_commit = on; set default_transaction_isolation = 'read committed';
-    set statement_timeout = 0; set lock_timeout = 0; set client_min_messages = warning; set jit = off;
-    set plan_cache_mode = force_generic_plan; set enable_seqscan = off; set enable_bitmapscan = off;
-    set tcp_keepalives_idle = 30; set tcp_keepalives_interval = 10; set tcp_keepalives_count = 3";
-/// Question about the state of the server. A user without the role `pg_monitor` sees no `sync_state`.
+/// Question about the state of the server. A user without the role `pg_monitor` sees no `sync_state`, but the names of
+/// all clients of the WAL, and the waits of the own connections.
 const STATE: &str = "select current_setting('transaction_read_only')::bool, current_setting('fsync')::bool,
     current_setting('synchronous_standby_names'),
-    (select count(*) from pg_stat_replication where coalesce(sync_state, 'sync') in ('sync', 'quorum'))";
+    array(select application_name from pg_stat_replication where coalesce(sync_state, 'sync') in ('sync', 'quorum')),
+    exists(select from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '3 s')";
 
 /// The cluster to which a database has to belong.
 #[derive(Clone, Copy, Debug)]
@@ -51,22 +46,27 @@ pub(crate) struct Server {
     monitor: Client,
     /// The start of the server's process, which tells servers behind one address apart.
     started: SystemTime,
+    /// The number of connections beside `monitor`.
+    record_connections: usize,
+    is_durable_without_fsync: bool,
 }
 
 /// The connections for the records.
 pub(crate) struct Connections {
-    all: Vec<Connection>,
+    /// The connections for commits and fences. The statements of one connection run one after the other.
+    writers: Vec<Connection>,
+    readers: Vec<Connection>,
     next_reader: AtomicUsize,
     pub failure: watch::Sender<Option<Error>>,
 }
 
 impl Connections {
     pub fn writer(&self, shard: ShardId) -> &Connection {
-        &self.all[usize::from(shard.0) % WRITERS]
+        &self.writers[usize::from(shard.0) % self.writers.len()]
     }
 
     pub fn reader(&self) -> &Connection {
-        &self.all[WRITERS + self.next_reader.fetch_add(1, Ordering::Relaxed) % READERS]
+        &self.readers[self.next_reader.fetch_add(1, Ordering::Relaxed) % self.readers.len()]
     }
 }
 
@@ -80,9 +80,10 @@ impl Server {
     /// Connects to the first server of a URL that passes the checks.
     pub async fn find(url: &str) -> Result<Self, Error> {
         let (mut reason, mut messages) = (Reason::Storage, Vec::new());
-        for address in address::parse(url)? {
+        let url = Url::parse(url)?;
+        for address in address::all_of(&url)? {
             let name = address.name.clone();
-            let error = match Self::connect(address).await {
+            let error = match Self::connect(address, &url).await {
                 Ok(server) => return Ok(server),
                 Err(error) => error,
             };
@@ -94,33 +95,44 @@ impl Server {
         Err(Error::new(reason, messages.join("; ")))
     }
 
-    async fn connect(mut address: Address) -> Result<Self, Error> {
+    async fn connect(mut address: Address, url: &Url) -> Result<Self, Error> {
         address.resolve(LOOKUP_TIMEOUT).await?;
         let failure = watch::Sender::default();
-        let (monitor, started) = open(&address, &failure).await?;
-        let server = Self { address, failure, monitor, started };
+        let (monitor, started) = open_first(&mut address, &failure).await?;
+        let server = Self {
+            address,
+            failure,
+            monitor,
+            started,
+            record_connections: url.connections - 1,
+            is_durable_without_fsync: url.is_durable_without_fsync,
+        };
         server.state().await?;
         Ok(server)
     }
 
     /// Checks the settings of the server, which can change at any time, and returns the state of its standbys.
     pub async fn state(&self) -> Result<StoreReport, Error> {
-        let (is_read_only, has_fsync, names, standbys): (bool, bool, String, i64) = in_time(async {
-            let row = self.monitor.query_one(STATE, &[]).await?;
-            Ok((row.try_get(0)?, row.try_get(1)?, row.try_get(2)?, row.try_get(3)?))
-        })
-        .await?;
+        let (is_read_only, has_fsync, names, clients, has_waiters): (bool, bool, String, Vec<String>, bool) =
+            in_time(async {
+                let row = self.monitor.query_one(STATE, &[]).await?;
+                Ok((row.try_get(0)?, row.try_get(1)?, row.try_get(2)?, row.try_get(3)?, row.try_get(4)?))
+            })
+            .await?;
         if is_read_only {
             let message = "the server is read-only: name the primary in the URL, or promote this server";
             return Err(Error::new(Reason::Unavailable, message));
         }
-        if !has_fsync {
-            return Err(Error::new(Reason::Storage, "fsync is off, so a power cut would lose files: set `fsync = on`"));
+        if !has_fsync && !self.is_durable_without_fsync {
+            let message = "fsync is off, so a power cut would lose files: set `fsync = on`; if the server is durable by \
+                           other means, add pando_durable_without_fsync=on to the URL";
+            return Err(Error::new(Reason::Storage, message));
         }
         let needed = needed_standbys(&names);
+        let standbys = clients.iter().filter(|client| is_standby(&names, client)).count();
         let problem = match needed {
             0 => "the database keeps one copy only: add a standby, and set `synchronous_standby_names`",
-            _ if standbys < i64::from(needed) => {
+            _ if standbys < usize::from(needed) || has_waiters => {
                 "commits wait, because a synchronous standby of the database is down: start it; if it was promoted, \
                  stop the former primary"
             }
@@ -139,7 +151,7 @@ impl Server {
     /// Checks the tables, and opens the connections for the records. Waits while a synchronous standby is down.
     pub async fn open_connections(&self, owner: Owner) -> Result<Connections, Error> {
         let mut all = Vec::new();
-        while all.len() < WRITERS + READERS {
+        while all.len() < self.record_connections {
             let (client, started) = open(&self.address, &self.failure).await?;
             if started != self.started {
                 return Err(Error::new(
@@ -152,42 +164,9 @@ impl Server {
             }
             all.push(Connection::prepare(client).await.map_err(explain)?);
         }
-        Ok(Connections { all, next_reader: AtomicUsize::new(0), failure: self.failure.clone() })
+        let writers = all.split_off((all.len() / READERS_DIVISOR).max(1));
+        Ok(Connections { writers, readers: all, next_reader: AtomicUsize::new(0), failure: self.failure.clone() })
     }
-}
-
-/// Opens a connection that ends with `failure`, and sets `failure` if it ends first.
-async fn open(address: &Address, failure: &watch::Sender<Option<Error>>) -> Result<(Client, SystemTime), Error> {
-    let (client, mut connection) = in_time(address.config.connect(address.tls.clone())).await?;
-    let (failure, mut failed) = (failure.clone(), failure.subscribe());
-    let driving = async move {
-        let error = loop {
-            match std::future::poll_fn(|cx| connection.poll_message(cx)).await {
-                // The success that follows this warning must not reach the caller: the standby may lack the commit.
-                Some(Ok(AsyncMessage::Notice(notice))) if notice.routine() == Some("SyncRepWaitForLSN") => {
-                    break Error::new(Reason::Unavailable, notice.message());
-                }
-                Some(Ok(AsyncMessage::Notice(notice))) => tracing::warn!(%notice, "the database warns"),
-                Some(Ok(_)) => {}
-                Some(Err(error)) => break explain(error),
-                None => return,
-            }
-        };
-        failure.send_replace(Some(error));
-    };
-    tokio::spawn(async move {
-        tokio::select! {
-            biased;
-            _ = failed.wait_for(Option::is_some) => {}
-            () = driving => {}
-        }
-    });
-    let started = in_time(async {
-        client.batch_execute(SETTINGS).await?;
-        client.query_one("select pg_postmaster_start_time()", &[]).await?.try_get(0)
-    });
-    let started = started.await?;
-    Ok((client, started))
 }
 
 /// Creates the tables if that is allowed, and checks that they belong to the cluster.
@@ -220,11 +199,6 @@ async fn claim_tables(client: &Client, owner: Owner) -> Result<(), Error> {
     Ok(())
 }
 
-async fn in_time<T>(call: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T, Error> {
-    let silent = |_| Error::new(Reason::Unavailable, "the server does not answer: check it and the network");
-    tokio::time::timeout(ANSWER_TIMEOUT, call).await.map_err(silent)?.map_err(explain)
-}
-
 /// Adds the cure to an error. The result is retryable unless an administrator has to change the setup.
 pub(crate) fn explain(error: tokio_postgres::Error) -> Error {
     let text = describe(&error);
@@ -233,15 +207,21 @@ pub(crate) fn explain(error: tokio_postgres::Error) -> Error {
             (Reason::Storage, "put the password into ~/.pgpass, $PGPASSFILE or $PGPASSWORD")
         }
         Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION) => {
-            (Reason::Storage, "check the user and pg_hba.conf; for TLS, add ?sslmode=require to the URL")
+            (Reason::Storage, "check the user, pg_hba.conf, and sslmode and sslcert in the URL")
         }
         Some(&SqlState::INVALID_CATALOG_NAME) => (Reason::Storage, "create it with `createdb`"),
         Some(&SqlState::INSUFFICIENT_PRIVILEGE) => (Reason::Storage, "make the user the owner of the database"),
         Some(&SqlState::UNDEFINED_TABLE) => (Reason::Storage, "name the database that has the records of this cluster"),
-        Some(&SqlState::TOO_MANY_CONNECTIONS) => (Reason::Unavailable, "raise `max_connections`; each rank needs 13"),
+        Some(&SqlState::TOO_MANY_CONNECTIONS) => {
+            (Reason::Unavailable, "raise `max_connections`, or lower pando_connections in the URL")
+        }
         Some(&SqlState::DISK_FULL) => (Reason::Unavailable, "give the database more space"),
+        None if text.contains("does not support TLS") => (Reason::Unavailable, "set `ssl = on`, or change sslmode"),
+        None if text.contains("NotValidForName") => {
+            (Reason::Unavailable, "name the host as its certificate does, or use sslmode=verify-ca")
+        }
         None if text.contains("TLS") => {
-            (Reason::Unavailable, "check the certificate, and name its issuer in $SSL_CERT_FILE")
+            (Reason::Unavailable, "check the certificate, and name it or its issuer in sslrootcert=FILE")
         }
         _ => (Reason::Unavailable, "check that the server runs, and see its log"),
     };
@@ -254,8 +234,24 @@ fn needed_standbys(setting: &str) -> u16 {
     number.unwrap_or(u16::from(!setting.is_empty()))
 }
 
+/// Returns true if the setting names a client of the WAL as a standby.
+fn is_standby(setting: &str, client: &str) -> bool {
+    let names = setting.split_once('(').map_or(setting, |(_, names)| names.trim_end().trim_end_matches(')'));
+    let mut names = names.split(',').map(|name| name.trim().trim_matches('"'));
+    // By default, these two programs never confirm a commit in time.
+    let is_backup = ["pg_basebackup", "pg_receivewal"].contains(&client);
+    names.any(|name| name.eq_ignore_ascii_case(client) || name == "*" && !is_backup)
+}
+
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn only_named_clients_of_the_wal_are_standbys() {
+        let settings = ["*", "a, B", "ANY 1 (a, \"b\")", "a", "2 (bb, c)", ""];
+        assert_eq!(settings.map(|setting| super::is_standby(setting, "b")), [true, true, true, false, false, false]);
+        assert!(!super::is_standby("*", "pg_receivewal") && super::is_standby("pg_receivewal", "pg_receivewal"));
+    }
+
     #[test]
     fn the_setting_names_the_number_of_synchronous_standbys() {
         assert_eq!(["", "*", "a, b", "2 (a, b)", "ANY 3(*)"].map(super::needed_standbys), [0, 1, 1, 2, 3]);

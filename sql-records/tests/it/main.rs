@@ -1,5 +1,8 @@
 //! Races and failures of a real PostgreSQL server (R50). `mds/tests/it/records.rs` has the suite for all stores.
 
+mod connections;
+mod tls;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +18,11 @@ const WAITERS: &str = "from pg_stat_activity where wait_event = 'SyncRep'";
 async fn connect(url: &str, owner: Owner) -> Result<Database, Error> {
     let database = Database::new(url, owner);
     database.connected().await.map(|()| database)
+}
+
+/// Returns the message with which a connection fails.
+async fn refusal(url: &str) -> String {
+    connect(url, OWNER).await.err().unwrap_or_else(|| panic!("{url} is accepted")).message
 }
 
 /// Begins a commit of epoch 7 that stores the number of the batch.
