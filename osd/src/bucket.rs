@@ -3,9 +3,14 @@
 #[cfg(feature = "s3")]
 mod client;
 #[cfg(feature = "s3")]
+mod environment;
+#[cfg(feature = "s3")]
+mod refusal;
+#[cfg(feature = "s3")]
 mod s3;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +31,10 @@ use crate::pgs::Osd;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Time between two reports, and between two checks of a bucket that does not work.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Open databases are closed when the bucket has answered no read for this time.
+const OUTAGE_TIME: Duration = Duration::from_secs(5);
+/// Time for which an OSD that starts repeats the requests that a server throttles.
+const THROTTLED_START_TIME: Duration = Duration::from_secs(60);
 
 /// A store that all OSDs reach.
 pub trait Bucket: std::fmt::Debug + Send + Sync + 'static {
@@ -33,6 +42,16 @@ pub trait Bucket: std::fmt::Debug + Send + Sync + 'static {
     ///
     /// Errors: the problem with its cure. The error is retryable unless an administrator has to change the setup.
     fn check(self: Arc<Self>, is_in_use: bool) -> BoxFuture<'static, Result<(), Error>>;
+
+    /// Checks only that the data of this cluster can be read.
+    fn check_reads(self: Arc<Self>) -> BoxFuture<'static, Result<(), Error>> {
+        self.check(true)
+    }
+
+    /// Returns true if the bucket has just refused a write for its quota, or for lack of space.
+    fn is_full(&self) -> bool {
+        false
+    }
 
     /// Opens the database of a placement group. From then on, all commits of engines that were opened earlier fail.
     /// Calls of the engine that wait for the bucket fail after `closed`. A missing database is created unless it `must_exist`.
@@ -67,7 +86,8 @@ fn connect(config: &Config, map: &ClusterMap) -> BucketState {
 
 /// Returns the newest cluster map that any OSD has saved in a bucket.
 pub(crate) async fn newest_saved_map(config: &Config, url: &str) -> Result<Option<ClusterMap>, Error> {
-    let saved = connect_to(config, url, [0; 16])?.saved_maps().await?;
+    let bucket = connect_to(config, url, [0; 16])?;
+    let saved = despite_throttling(|| Arc::clone(&bucket).saved_maps()).await?;
     let maps: Vec<ClusterMap> = saved.into_iter().map(SavedMap::decode_map).collect::<Result<_, _>>()?;
     Ok(maps.into_iter().max_by_key(|map| map.epoch))
 }
@@ -88,9 +108,37 @@ pub(crate) async fn check_at_start(config: &Config, map: &ClusterMap, uuid: [u8;
     if !map.stores.metadata_in_bucket && !map.stores.data_in_bucket {
         return Ok(());
     }
-    match connect(config, map)?.check(map.is_bucket_in_use()).await {
-        Err(error) if error.is_retryable() && map.osds.values().any(|osd| osd.uuid == uuid) => Ok(()),
-        checked => checked,
+    let bucket = connect(config, map)?;
+    let check = || Arc::clone(&bucket).check(map.is_bucket_in_use());
+    if map.osds.values().any(|osd| osd.uuid == uuid) {
+        return check().await.or_else(|error| if error.is_retryable() { Ok(()) } else { Err(error) });
+    }
+    despite_throttling(check).await
+}
+
+async fn despite_throttling<T>(call: impl Fn() -> BoxFuture<'static, Result<T, Error>>) -> Result<T, Error> {
+    let deadline = Instant::now() + THROTTLED_START_TIME;
+    loop {
+        match call().await {
+            Err(error) if error.reason == Reason::Overloaded && Instant::now() < deadline => {
+                tracing::warn!("{}", error.message);
+                tokio::time::sleep(REPORT_INTERVAL).await;
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Returns true if open databases have to be closed after a failed check. `unreadable_since` keeps the state between
+/// two checks.
+async fn has_outage(bucket: &BucketState, unreadable_since: &mut Option<Instant>) -> bool {
+    let began = Instant::now();
+    match async { bucket.clone()?.check_reads().await }.await {
+        Ok(()) => {
+            *unreadable_since = None;
+            false
+        }
+        Err(error) => !error.is_retryable() || unreadable_since.get_or_insert(began).elapsed() >= OUTAGE_TIME,
     }
 }
 
@@ -99,12 +147,14 @@ pub(crate) async fn watch(osd: &Osd) {
     let (mut maps, mut url, mut bucket) = (osd.map.clone(), String::new(), unchecked());
     let (mut next_check, mut report) = (Instant::now(), StoreReport::default());
     let mut changed_at = Instant::now();
+    let mut unreadable_since = None;
     loop {
         let map = maps.current();
         if url != map.stores.bucket {
             (url, next_check, report) = (map.stores.bucket.clone(), Instant::now(), StoreReport::default());
             bucket = if url.is_empty() { unchecked() } else { connect(&osd.config, &map) };
             drop(osd.bucket.send_replace(unchecked()));
+            osd.has_bucket_outage.store(true, Relaxed);
         }
         if !url.is_empty() && Instant::now() >= next_check {
             let state = async { bucket.clone()?.check(map.is_bucket_in_use()).await.and(bucket.clone()) }.await;
@@ -117,7 +167,14 @@ pub(crate) async fn watch(osd: &Osd) {
                 changed_at = Instant::now();
             }
             (report.is_usable, report.problem) = (state.is_ok(), problem);
+            if report.is_usable {
+                unreadable_since = None;
+                osd.has_bucket_outage.store(false, Relaxed);
+            }
             drop(osd.bucket.send_replace(state));
+            if !report.is_usable {
+                osd.has_bucket_outage.store(has_outage(&bucket, &mut unreadable_since).await, Relaxed);
+            }
         }
         report.unchanged_seconds = changed_at.elapsed().as_secs();
         let (reads, writes) = bucket.as_ref().map_or((0, 0), |bucket| bucket.requests());

@@ -159,6 +159,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         config,
         disk,
         bucket,
+        has_bucket_outage: Default::default(),
         bucket_bytes: Default::default(),
         bucket_problems: Default::default(),
         uploads: Arc::new(Semaphore::new(MAX_UPLOADS)),

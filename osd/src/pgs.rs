@@ -1,5 +1,6 @@
 //! State that all parts of one OSD share: its engine, its lease, and the tasks of its placement groups.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use dashmap::DashMap;
@@ -33,6 +34,8 @@ pub(crate) struct Osd {
     pub disk: EngineIo,
     /// The bucket of the shared placement groups if it works, or else its problem.
     pub bucket: watch::Sender<BucketState>,
+    /// The bucket does not even answer reads, or the map names another one.
+    pub has_bucket_outage: AtomicBool,
     /// The bytes that each shared placement group of this OSD takes in the bucket.
     pub bucket_bytes: DashMap<PgId, u64, FxBuildHasher>,
     /// The errors of placement groups whose database cannot be opened or uploaded, for `pando status`.

@@ -1,9 +1,10 @@
-//! Wrapper of an object store that counts requests, and removes the quotes of ETags for servers that need this.
+//! Wrapper of an object store that counts requests, notices a quota, and removes the quotes of ETags for servers that need this.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use futures_util::stream::BoxStream;
 use object_store::path::Path;
@@ -14,6 +15,8 @@ use object_store::{
 
 /// Requests of a typical multipart upload: its start, two parts, and its end.
 const MULTIPART_REQUESTS: u64 = 4;
+/// A bucket counts as full for so long after a refusal. Checks and refused commits are repeated more often.
+const FULL_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
 pub(super) struct Client {
@@ -24,11 +27,17 @@ pub(super) struct Client {
     pub reads: AtomicU64,
     /// The number of PUT and LIST requests, which have the same price.
     pub writes: AtomicU64,
+    /// The last time at which the server refused a write for lack of space.
+    full_at: Mutex<Option<Instant>>,
 }
 
 impl Client {
     pub fn new(store: Arc<dyn ObjectStore>) -> Self {
-        Self { store, needs_bare_etags: false.into(), reads: 0.into(), writes: 0.into() }
+        Self { store, needs_bare_etags: false.into(), reads: 0.into(), writes: 0.into(), full_at: None.into() }
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.full_at.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < FULL_TIME)
     }
 
     fn count_writes(&self, requests: u64) -> &dyn ObjectStore {
@@ -51,7 +60,11 @@ impl ObjectStore for Client {
         {
             tag.retain(|character| character != '"');
         }
-        self.count_writes(1).put_opts(path, payload, options).await
+        let outcome = self.count_writes(1).put_opts(path, payload, options).await;
+        if outcome.as_ref().is_err_and(super::refusal::is_full) {
+            *self.full_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        }
+        outcome
     }
 
     async fn put_multipart_opts(&self, path: &Path, options: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {

@@ -9,12 +9,11 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Once};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use object_store::aws::AmazonS3Builder;
 use object_store::path::Path;
 use object_store::{Error as StoreError, ObjectStore, ObjectStoreExt as _, PutMode, PutResult, RetryConfig};
 use pando_proto::{Error, PgId, Reason};
@@ -23,6 +22,8 @@ use tokio::runtime::Runtime;
 
 use super::Bucket;
 use super::client::Client;
+use super::environment::Environment;
+use super::refusal::explain;
 use crate::engine::{Engine, SlateEngine};
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -32,6 +33,9 @@ const MAX_RETRIES: usize = 3;
 /// Threads for all requests and compactions of this process, which must not delay the heartbeats of an OSD.
 static RUNTIME: LazyLock<std::io::Result<Runtime>> =
     LazyLock::new(|| tokio::runtime::Builder::new_multi_thread().thread_name("pando-bucket").enable_all().build());
+
+/// The log describes the variables once for all OSDs of this process.
+static DESCRIBED: Once = Once::new();
 
 /// A prefix in a bucket of an S3 server.
 #[derive(Debug)]
@@ -57,12 +61,18 @@ impl S3Bucket {
         #[allow(deprecated, reason = "aws-lc, which has post-quantum algorithms, adds minutes to a build")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let retry = RetryConfig { max_retries: MAX_RETRIES, ..RetryConfig::default() };
+        let invalid = |cause: String| Error::new(Reason::Storage, format!("cannot use {url}: {cause}"));
+        let variables =
+            std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let environment = Environment::read(variables).map_err(invalid)?;
+        DESCRIBED.call_once(|| {
+            tracing::info!("the keys for {url} come from {}", environment.key_source());
+            environment.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        });
         // Only an endpoint that the administrator has named can begin with `http://`.
-        let built =
-            AmazonS3Builder::from_env().with_bucket_name(split(url).0).with_allow_http(true).with_retry(retry).build();
-        let invalid =
-            |error| Error::new(Reason::Storage, format!("cannot use {url}: {error}: check the variables AWS_*"));
-        Ok(Self::new(Arc::new(built.map_err(invalid)?), url, cluster_id))
+        let built = environment.builder.with_bucket_name(split(url).0).with_allow_http(true).with_retry(retry).build();
+        let store = built.map_err(|error| invalid(format!("{error}: check the variables AWS_*")))?;
+        Ok(Self::new(Arc::new(store), url, cluster_id))
     }
 
     /// Uses the prefix of `url` in a given store.
@@ -91,9 +101,17 @@ impl S3Bucket {
     /// Writes an object. `None` means that the server has refused the condition.
     async fn put(&self, path: &Path, content: &str, mode: PutMode) -> Result<Option<PutResult>, Error> {
         match self.client.put_opts(path, content.to_owned().into(), mode.into()).await {
-            Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(None),
-            written => written.map(Some).map_err(explain),
+            Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => {}
+            written => return written.map(Some).map_err(explain),
         }
+        // The server may have stored an earlier attempt, and have answered it with an error.
+        let stored = self.client.get(path).await.map_err(explain)?;
+        let result = PutResult {
+            e_tag: stored.meta.e_tag.clone(),
+            version: stored.meta.version.clone(),
+            extensions: Default::default(),
+        };
+        Ok((stored.bytes().await.map_err(explain)? == content).then_some(result))
     }
 
     async fn run_checks(&self, is_in_use: bool) -> Result<(), Error> {
@@ -113,6 +131,14 @@ impl S3Bucket {
             self.obeys_conditions.store(true, Relaxed);
         }
         self.check_owner(is_in_use).await
+    }
+
+    /// Runs a check with a time limit, and adds the URL to its error.
+    async fn limit(&self, check: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+        let silent =
+            |_| Err(Error::new(Reason::Unavailable, "the server does not answer: check it and the variables AWS_*"));
+        let checked = tokio::time::timeout(CHECK_TIMEOUT, check).await.unwrap_or_else(silent);
+        checked.map_err(|error| Error::new(error.reason, format!("cannot use {}: {}", self.url, error.message)))
     }
 
     /// Returns true if the server accepts writes whose condition holds, and refuses the others.
@@ -153,13 +179,15 @@ impl S3Bucket {
 
 impl Bucket for S3Bucket {
     fn check(self: Arc<Self>, is_in_use: bool) -> BoxFuture<'static, Result<(), Error>> {
-        spawn(async move {
-            let silent = |_| {
-                Err(Error::new(Reason::Unavailable, "the server does not answer: check it and the variables AWS_*"))
-            };
-            let checked = tokio::time::timeout(CHECK_TIMEOUT, self.run_checks(is_in_use)).await.unwrap_or_else(silent);
-            checked.map_err(|error| Error::new(error.reason, format!("cannot use {}: {}", self.url, error.message)))
-        })
+        spawn(async move { self.limit(self.run_checks(is_in_use)).await })
+    }
+
+    fn check_reads(self: Arc<Self>) -> BoxFuture<'static, Result<(), Error>> {
+        spawn(async move { self.limit(self.check_owner(true)).await })
+    }
+
+    fn is_full(&self) -> bool {
+        self.client.is_full()
     }
 
     fn open(
@@ -209,23 +237,4 @@ fn spawn<T: Send + 'static>(
         let runtime = RUNTIME.as_ref().map_err(|error| failed(error.to_string()))?;
         runtime.spawn(call).await.map_err(|error| failed(error.to_string()))?
     })
-}
-
-/// Adds the cure to an error. The library has no types for the errors of a listing, so the text has to decide.
-fn explain(error: StoreError) -> Error {
-    let text = error.to_string();
-    if text.contains("NoSuchBucket") {
-        return Error::new(Reason::Storage, "the bucket does not exist: create it");
-    }
-    if ["403 Forbidden", "401 Unauthorized", "AccessDenied"].iter().any(|code| text.contains(code)) {
-        let message = "access is denied: set $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY to a key that may list, read, \
-                       write and delete objects";
-        return Error::new(Reason::Storage, message);
-    }
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
-    let cause = causes.last().map_or(text, ToString::to_string);
-    Error::new(
-        Reason::Unavailable,
-        format!("{cause}: check that the server runs and has space, and the variables AWS_*"),
-    )
 }

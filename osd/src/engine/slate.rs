@@ -3,6 +3,7 @@
 //! A key is the byte of its [`Space`] and the key of [`mod@format`]. Each block has a second key with its length, because a
 //! listing of the blocks themselves would download them.
 
+mod clock;
 mod shrink;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
+use self::clock::DatabaseClock;
 use self::shrink::{Activity, DELETED_KEY, Shrinker, flush_table};
 use super::format::{self, MAX_OBJECT_BYTES, MAX_READ_BYTES, Space};
 use super::stage::stage;
@@ -116,10 +118,11 @@ impl SlateEngine {
         settings: Settings,
         idle_time: Duration,
     ) -> Result<Self, EngineError> {
-        let admin = Admin::builder(path.clone(), Arc::clone(&store)).build();
+        let clock = Arc::new(DatabaseClock::read(&store, &path).await.map_err(engine_error)?);
+        let admin = Admin::builder(path.clone(), Arc::clone(&store)).with_system_clock(clock.clone()).build();
         let cache_id = uuid::Uuid::new_v4().as_u64_pair().0;
-        let building = Db::builder(path, store).with_settings(settings).with_db_cache(CACHE.clone(), cache_id).build();
-        let db = building.await.map_err(engine_error)?;
+        let building = Db::builder(path, store).with_settings(settings).with_system_clock(clock);
+        let db = building.with_db_cache(CACHE.clone(), cache_id).build().await.map_err(engine_error)?;
         let durable = watch::Sender::new(db.snapshot().map_err(engine_error)?);
         let deleted_bytes = shrink::deleted_bytes(&db).await.map_err(engine_error)?.into();
         let activity = Arc::new(Activity { deleted_bytes, ..Activity::default() });

@@ -42,6 +42,7 @@ fn osd(other: &str) -> Arc<Osd> {
         disk: EngineIo::start(&engine, &config, 1).unwrap(),
         config,
         bucket: tokio::sync::watch::Sender::new(crate::bucket::unchecked()),
+        has_bucket_outage: Default::default(),
         bucket_bytes: Default::default(),
         bucket_problems: Default::default(),
         uploads: Arc::new(tokio::sync::Semaphore::new(0)),

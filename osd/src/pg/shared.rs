@@ -1,6 +1,7 @@
 //! A shared placement group: the OSD that the map names opens its database in the bucket (R52).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use tokio::time::sleep;
 use super::Input;
 use super::fetch::engine_error;
 use super::task::Task;
+use crate::bucket::Bucket;
 use crate::engine::Engine;
 use crate::engine_io::EngineIo;
 use crate::pgs::Osd;
@@ -30,6 +32,8 @@ pub(super) struct Database {
     pub io: EngineIo,
     /// The configuration in which this OSD may write to the database.
     pub config: u64,
+    /// The bucket that has the database.
+    pub bucket: Arc<dyn Bucket>,
     engine: Arc<dyn Engine>,
     closed: Shutdown,
 }
@@ -52,9 +56,9 @@ impl Database {
         };
         let closed = Shutdown::default();
         let must_exist = osd.view().map.pgs.get(&id).is_some_and(|pg| pg.has_database);
-        let engine = bucket.open(id, must_exist, closed.clone()).await?;
+        let engine = Arc::clone(&bucket).open(id, must_exist, closed.clone()).await?;
         let io = EngineIo::start(&engine, &osd.config, READ_THREADS).map_err(engine_error)?;
-        let database = Self { io, config, engine, closed };
+        let database = Self { io, config, bucket, engine, closed };
         let stored = super::damage::stored(&database.io, id).await?;
         // The last OSD to open a database wins, also if it is a late one. So the stored configuration decides (R25).
         if stored.promised > config {
@@ -72,7 +76,7 @@ impl Database {
             tracing::warn!(pg = %id, "the database was fenced or has failed; RUST_LOG=slatedb=info shows the cause");
             return false;
         }
-        osd.bucket.borrow().is_ok()
+        !osd.has_bucket_outage.load(Relaxed)
     }
 }
 

@@ -1,0 +1,105 @@
+//! The client of an S3 server, as the variables `AWS_*` describe it.
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use tonic::transport::Uri;
+
+/// Variables of the AWS tools that name files which Pando does not read.
+const IGNORED_VARIABLES: [&str; 4] =
+    ["AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE"];
+
+/// The settings of a client.
+pub(super) struct Environment {
+    pub builder: AmazonS3Builder,
+    /// One sentence for each variable that has no effect.
+    pub warnings: Vec<String>,
+}
+
+impl Environment {
+    /// Reads the variables. An empty one counts as missing. The library would panic at the values that this refuses.
+    pub fn read(variables: impl Iterator<Item = (String, String)>) -> Result<Self, String> {
+        let mut builder = AmazonS3Builder::new();
+        let mut warnings = Vec::new();
+        for (name, value) in variables.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty()) {
+            if IGNORED_VARIABLES.contains(&name.as_str()) {
+                warnings.push(format!(
+                    "${name} has no effect, because Pando reads no profiles: run \
+                     `eval $(aws configure export-credentials --format env)` first"
+                ));
+            }
+            let Ok(key) = name.to_ascii_lowercase().parse() else { continue };
+            let shown = value.escape_debug();
+            match key {
+                Key::Endpoint | Key::S3Endpoint | Key::StsEndpoint | Key::MetadataEndpoint if !is_url(&value) => {
+                    return Err(format!(
+                        "${name} is `{shown}`, which is no URL: write one like https://s3.example.com:9000"
+                    ));
+                }
+                Key::Region | Key::DefaultRegion
+                    if !value.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.:".contains(&it)) =>
+                {
+                    return Err(format!("${name} is `{shown}`, which is no region: write one like us-east-1"));
+                }
+                Key::AccessKeyId | Key::SecretAccessKey | Key::Token if value.contains(char::is_control) => {
+                    return Err(format!("${name} contains a line break or another control character: remove it"));
+                }
+                _ => builder = builder.with_config(key, value),
+            }
+        }
+        Ok(Self { builder, warnings })
+    }
+
+    /// Names the place from which the library takes its keys.
+    pub fn key_source(&self) -> &'static str {
+        let has = |key| self.builder.get_config_value(&key).is_some();
+        if has(Key::AccessKeyId) || has(Key::SecretAccessKey) {
+            "$AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY"
+        } else if has(Key::WebIdentityTokenFile) && has(Key::RoleArn) {
+            "$AWS_WEB_IDENTITY_TOKEN_FILE"
+        } else if has(Key::ContainerCredentialsRelativeUri) || has(Key::ContainerCredentialsFullUri) {
+            "the credentials service of the container"
+        } else {
+            "the metadata service of the instance, because $AWS_ACCESS_KEY_ID is not set"
+        }
+    }
+}
+
+fn is_url(text: &str) -> bool {
+    let Ok(url) = text.parse::<Uri>() else { return false };
+    let has_valid_port =
+        url.port_u16().is_some() || url.authority().is_some_and(|all| Some(all.as_str()) == url.host());
+    matches!(url.scheme_str(), Some("http" | "https"))
+        && url.host().is_some_and(|host| !host.is_empty())
+        && has_valid_port
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(variables: &[(&str, &str)]) -> Result<Environment, String> {
+        Environment::read(variables.iter().map(|(name, value)| ((*name).into(), (*value).into())))
+    }
+
+    #[test]
+    fn a_value_that_no_request_can_carry_is_refused_by_name() {
+        for (name, value) in [
+            ("AWS_ENDPOINT", "localhost:9000"),
+            ("AWS_ENDPOINT_URL", "s3.example.com"),
+            ("AWS_ENDPOINT_URL_S3", "http://a:99999"),
+            ("AWS_ENDPOINT", "http://a:9000\r"),
+            ("AWS_REGION", "us east"),
+            ("AWS_ACCESS_KEY_ID", "secret\n"),
+        ] {
+            let error = read(&[(name, value)]).err().unwrap();
+            assert!(error.starts_with(&format!("${name} ")) && !error.contains("secret"), "{error}");
+        }
+        assert!(read(&[("AWS_ENDPOINT", ""), ("AWS_ENDPOINT_URL", "https://[::1]:9000/s3")]).is_ok());
+    }
+
+    #[test]
+    fn a_profile_gets_a_warning_and_the_keys_have_a_source() {
+        let environment = read(&[("AWS_PROFILE", "work"), ("AWS_ACCESS_KEY_ID", "key")]).unwrap();
+        assert!(environment.warnings[0].starts_with("$AWS_PROFILE has no effect"));
+        assert!(environment.key_source().starts_with("$AWS_ACCESS_KEY_ID"));
+    }
+}
