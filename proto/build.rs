@@ -3,7 +3,8 @@
 use prost::Message as _;
 use std::path::PathBuf;
 
-const PROTOS: [&str; 12] = [
+const PROTOS: [&str; 13] = [
+    "google/rpc/error_details.proto",
     "pando/mon/v1/map.proto",
     "pando/mon/v1/health.proto",
     "pando/mon/v1/storage.proto",

@@ -13,7 +13,10 @@ mod size;
 mod subtree;
 mod up;
 
+use std::time::Duration;
+
 use clap::{Parser, Subcommand};
+use pando_grammar::duration::{self, DAY, MILLISECOND, SECOND};
 
 pub use bench::BenchArgs;
 pub use daemon::{CacheArgs, MonCommand, OsdArgs, OsdCommand, PgCommand, RankArgs, RankCommand, SessionCommand};
@@ -37,15 +40,15 @@ pub use up::{Engine, UpArgs};
 #[derive(Parser, Clone, Debug)]
 #[command(version)]
 pub struct Args {
-    /// Mons of the cluster, HOST:PORT separated by commas; for `up` their number [default: $PANDO_MONS, else 127.0.0.1:7100].
-    #[arg(long, global = true, value_name = "HOST:PORT,…")]
+    /// Mons of the cluster, separated by commas; for `up` their number [default: $PANDO_MONS, else 127.0.0.1:7100].
+    #[arg(long, global = true, value_name = "HOST[:PORT],…")]
     pub mons: Option<String>,
     /// Print JSON: one object per line. Later versions keep the fields.
     #[arg(long, global = true)]
     pub json: bool,
-    /// Give up connecting, and then each call, after this many seconds [default: 5 to connect, 30 for a call].
-    #[arg(long, global = true, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
-    pub timeout: Option<u64>,
+    /// Give up connecting, and then each call, after this time [default: 5s to connect, 30s for a call].
+    #[arg(long, global = true, value_name = "DURATION", value_parser = duration::within(SECOND, MILLISECOND..=DAY))]
+    pub timeout: Option<Duration>,
     /// Act as this user; root unless given.
     #[arg(long, global = true, default_value_t = 0)]
     pub uid: u32,
@@ -63,6 +66,9 @@ pub struct Args {
 pub enum Command {
     /// Run a whole cluster in this process until it is interrupted.
     Up(UpArgs),
+    /// Run one daemon of a cluster on several machines.
+    #[command(subcommand)]
+    Daemon(DaemonCommand),
     /// Show the files of the cluster in a local directory.
     Mount(MountArgs),
     /// End a mount.
@@ -152,6 +158,16 @@ pub enum Command {
         /// The shell.
         shell: clap_complete::Shell,
     },
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum DaemonCommand {
+    /// Run a mon, which holds the cluster map. The program `pando-mon` does the same.
+    Mon(Box<pando_mon::program::Flags>),
+    /// Run an OSD, which stores data on one disk. The program `pando-osd` does the same.
+    Osd(Box<pando_osd::program::Flags>),
+    /// Run a rank, which serves names and small files. The program `pando-mds` does the same.
+    Mds(Box<pando_mds::program::Flags>),
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser as _};
 
-use args::{Args, Command, UpArgs};
+use args::{Args, Command, DaemonCommand, UpArgs};
 use failure::Failure;
 use session::Session;
 
@@ -40,6 +40,13 @@ fn main() -> ExitCode {
     let args = Args::parse_from(args::with_long_flags(std::env::args_os()));
     let verbose = args.verbose;
     let command = args.command.clone().unwrap_or_else(|| Command::Up(UpArgs::default()));
+    if let Command::Daemon(daemon) = command {
+        return match daemon {
+            DaemonCommand::Mon(flags) => pando_mon::program::run(*flags),
+            DaemonCommand::Osd(flags) => pando_osd::program::run(*flags),
+            DaemonCommand::Mds(flags) => pando_mds::program::run(*flags),
+        };
+    }
     log_to_stderr(&command, verbose);
     if args.json {
         failure::print_as_json();
@@ -84,7 +91,7 @@ async fn perform(session: Session, command: Command) -> Result<(), Failure> {
 
 async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
     match command {
-        Command::Up(_) | Command::Completion { .. } => unreachable!("handled by main"),
+        Command::Up(_) | Command::Daemon(_) | Command::Completion { .. } => unreachable!("handled by main"),
         Command::Mount(args) => verbs::mount::run(session, args).await,
         Command::Umount(args) => verbs::umount::run(&args),
         Command::Bench(args) => verbs::bench::run(session, args).await,

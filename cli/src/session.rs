@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_client::Client;
-use pando_mon_client::{AdminClient, MapWatch, MonClient, check_mons};
+use pando_grammar::address;
+use pando_mon_client::{AdminClient, MapWatch, MonClient};
 use pando_proto::Epoch;
 use pando_rpc::{Shutdown, TcpNet};
 
 use crate::args::Args;
 use crate::failure::Failure;
 
-/// Address of the cluster that `pando up` starts.
-const DEFAULT_MONS: &str = "127.0.0.1:7100";
 /// Timeout for the first answer of a mon, without `--timeout`. It is short, because a user waits.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// Timeout for the question how many ranks are up, after a command has failed.
@@ -31,15 +30,9 @@ pub struct Session {
 impl Session {
     /// Returns an error if an address of a mon is invalid.
     pub fn new(args: &Args) -> Result<Self, Failure> {
-        let of_environment = || std::env::var("PANDO_MONS").ok().filter(|mons| !mons.is_empty());
-        let mons = match &args.mons {
-            Some(mons) => addresses("--mons", mons)?,
-            None => {
-                of_environment().map_or_else(|| addresses("", DEFAULT_MONS), |mons| addresses("$PANDO_MONS", &mons))?
-            }
-        };
-        let timeout = args.timeout.map(Duration::from_secs);
-        Ok(Self { mons, json: args.json, timeout, uid: args.uid, gid: args.gid })
+        let mons = address::choose_mons(args.mons.as_slice(), None).map_err(Failure::Usage)?;
+        let mons = mons.unwrap_or_else(|| vec![address::LOCAL_MON.to_owned()]);
+        Ok(Self { mons, json: args.json, timeout: args.timeout, uid: args.uid, gid: args.gid })
     }
 
     fn connect_limit(&self) -> Duration {
@@ -101,13 +94,6 @@ impl Session {
     }
 }
 
-/// Parses a list of addresses. `source` is the option or variable that contains it.
-fn addresses(source: &str, list: &str) -> Result<Vec<String>, Failure> {
-    let mons: Vec<String> = list.split(',').map(|mon| mon.trim().to_owned()).filter(|mon| !mon.is_empty()).collect();
-    check_mons(source, &mons).map_err(|error| Failure::Usage(error.message))?;
-    Ok(mons)
-}
-
 /// Ends the session. Errors are ignored, because the changes of the command are already durable.
 pub async fn finish(client: Client, outcome: Result<(), Failure>) -> Result<(), Failure> {
     let _ = tokio::time::timeout(CONNECT_LIMIT, client.close()).await;
@@ -124,19 +110,17 @@ mod tests {
         let session =
             |line: &[&str]| Session::new(&Args::parse_from([&["pando", "--mons", "a:1"], line].concat())).unwrap();
         assert_eq!(session(&["df"]).connect_limit(), CONNECT_LIMIT);
-        for (seconds, limit) in [("2", 2), ("90", 90)] {
+        for (seconds, limit) in [("2", 2), ("2s", 2), ("1.5min", 90)] {
             assert_eq!(session(&["--timeout", seconds, "df"]).connect_limit(), Duration::from_secs(limit));
         }
     }
 
     #[test]
     fn mons_are_addresses() {
-        for good in ["127.0.0.1:7100", "a-b.example:1, c:2,", "[::1]:7100"] {
-            assert!(addresses("--mons", good).is_ok(), "{good}");
-        }
-        for bad in ["x y", "a", "http://a:1", "", ",", "a:1,b", "2"] {
-            let failure = addresses("--mons", bad).unwrap_err();
-            assert_eq!(failure.exit_code(), 2, "{bad}");
+        let session = |mons| Session::new(&Args::parse_from(["pando", "--mons", mons, "df"]));
+        assert_eq!(session("a-b.example:1, c,").unwrap().mons(), "a-b.example:1,c:7100");
+        for bad in ["x y", "http://a:1", "", ",", "a:1,b:", "2"] {
+            assert_eq!(session(bad).err().unwrap().exit_code(), 2, "{bad}");
         }
     }
 }

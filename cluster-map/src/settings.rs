@@ -1,5 +1,7 @@
 //! Settings of the cluster: names, defaults and ranges. The map contains the values.
 
+use pando_grammar::{duration, size};
+
 /// Largest file kept inline, in bytes; 0 switches inline bodies off.
 pub const INLINE_LIMIT: &str = "inline_limit";
 /// Value of [`INLINE_LIMIT`] in a new cluster, stored in its first map. Maps of older clusters do not contain the
@@ -35,11 +37,24 @@ pub const BALANCER_MANUAL: u64 = 1;
 /// Subtrees are also moved, split and merged because of load.
 pub const BALANCER_AUTO: u64 = 2;
 
+/// The thing that the number of a setting counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unit {
+    /// Bytes.
+    Bytes,
+    /// Milliseconds.
+    Millis,
+    /// Anything else.
+    Count,
+}
+
 /// A setting with its default and the values it may take.
 #[derive(Clone, Copy, Debug)]
 pub struct Definition {
     /// Name of the setting.
     pub name: &'static str,
+    /// Unit of the values.
+    pub unit: Unit,
     /// Value if the setting was not changed.
     pub default: u64,
     /// Smallest valid value.
@@ -53,6 +68,24 @@ pub struct Definition {
 }
 
 impl Definition {
+    /// Converts a value as people type it, like `64K` or `2s`, to the text that [`parse`](Self::parse) reads. Commands
+    /// in the Raft log have only that form, because mons of all releases have to agree on their outcome.
+    pub fn normalize(&self, text: &str) -> Result<String, String> {
+        let millis = std::time::Duration::from_millis;
+        let number = match self.unit {
+            Unit::Bytes => size::within(1, self.min..=self.max)(text),
+            Unit::Millis => duration::within(millis(1), millis(self.min)..=millis(self.max))(text)
+                .map(|time| time.as_micros().div_ceil(1000) as u64),
+            Unit::Count => return Ok(text.to_owned()),
+        };
+        number.map(|number| number.to_string()).map_err(|cause| format!("{}: {cause}", self.name))
+    }
+
+    /// Returns the value in a cluster that was just created.
+    pub fn initial(&self) -> u64 {
+        if self.name == INLINE_LIMIT { NEW_CLUSTER_INLINE_LIMIT } else { self.default }
+    }
+
     /// Reads a value from its text: a number in the range, or the name of a value.
     pub fn parse(&self, text: &str) -> Option<u64> {
         let named = self.words.iter().position(|word| *word == text).map(|at| self.min + at as u64);
@@ -70,14 +103,16 @@ impl Definition {
 pub const ALL: [Definition; 12] = [
     Definition {
         name: INLINE_LIMIT,
+        unit: Unit::Bytes,
         default: 4096,
         min: 0,
         max: pando_proto::MAX_INLINE_BYTES,
-        help: "largest file kept with its inode, in bytes; 0 keeps every file in objects; new clusters begin with 65536",
+        help: "largest file kept with its inode, in bytes; 0 keeps every file in objects",
         words: &[],
     },
     Definition {
         name: OBJECT_SIZE,
+        unit: Unit::Bytes,
         default: 4 << 20,
         min: 64 << 10,
         max: 8 << 20,
@@ -86,6 +121,7 @@ pub const ALL: [Definition; 12] = [
     },
     Definition {
         name: LEASE_MILLIS,
+        unit: Unit::Millis,
         default: 2000,
         min: 200,
         max: 60_000,
@@ -94,6 +130,7 @@ pub const ALL: [Definition; 12] = [
     },
     Definition {
         name: SESSION_TIMEOUT_MILLIS,
+        unit: Unit::Millis,
         default: 60_000,
         min: 5_000,
         max: 86_400_000,
@@ -102,6 +139,7 @@ pub const ALL: [Definition; 12] = [
     },
     Definition {
         name: DOWN_OUT_MILLIS,
+        unit: Unit::Millis,
         default: 600_000,
         min: 1_000,
         max: 30 * 86_400_000,
@@ -110,6 +148,7 @@ pub const ALL: [Definition; 12] = [
     },
     Definition {
         name: BALANCER_MODE,
+        unit: Unit::Count,
         default: BALANCER_AUTO,
         min: BALANCER_OFF,
         max: BALANCER_AUTO,
@@ -118,6 +157,7 @@ pub const ALL: [Definition; 12] = [
     },
     Definition {
         name: BALANCER_INTERVAL_MILLIS,
+        unit: Unit::Millis,
         default: 5000,
         min: 100,
         max: 3_600_000,
@@ -126,6 +166,7 @@ pub const ALL: [Definition; 12] = [
     },
     Definition {
         name: BALANCER_SATURATION_PERMILLE,
+        unit: Unit::Count,
         default: 700,
         min: 1,
         max: 1000,
@@ -134,6 +175,7 @@ pub const ALL: [Definition; 12] = [
     },
     Definition {
         name: MAX_SUBTREES,
+        unit: Unit::Count,
         default: 4096,
         min: 1,
         max: 4096,
@@ -143,6 +185,7 @@ pub const ALL: [Definition; 12] = [
     },
     Definition {
         name: TOKEN_LIFETIME_MILLIS,
+        unit: Unit::Millis,
         default: 60_000,
         min: 2_000,
         max: 86_400_000,
@@ -152,6 +195,7 @@ pub const ALL: [Definition; 12] = [
     },
     Definition {
         name: SCRUB_INTERVAL_MILLIS,
+        unit: Unit::Millis,
         default: 7 * 86_400_000,
         min: 0,
         max: 366 * 86_400_000,
@@ -160,6 +204,7 @@ pub const ALL: [Definition; 12] = [
     },
     Definition {
         name: SCRUB_BYTES_PER_SECOND,
+        unit: Unit::Bytes,
         default: 16 << 20,
         min: 64 << 10,
         max: 16 << 30,

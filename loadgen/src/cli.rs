@@ -12,8 +12,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
+use pando_grammar::duration::{self, DAY, MICROSECOND, MILLISECOND, MINUTE, SECOND};
+use pando_grammar::size::{self, MIB};
 use pando_local_cluster::{EngineKind, Options as ClusterOptions};
-use pando_mon_client::check_mons;
 
 use crate::replay::acks::Acks;
 use crate::report::page::Page;
@@ -91,11 +92,7 @@ impl FromStr for TargetName {
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split_once(':') {
             None if text == "pando" => Ok(Self::Embedded),
-            Some(("pando", mons)) if mons.contains(':') => {
-                let named: Vec<String> = mons.split(',').map(|mon| mon.trim().to_owned()).collect();
-                check_mons("a target `pando:`", &named).map_err(|error| error.message)?;
-                Ok(Self::Pando(named.join(",")))
-            }
+            Some(("pando", mons)) => Ok(Self::Pando(pando_grammar::address::parse_mons(&[mons])?.join(","))),
             Some(("posix", dir)) if !dir.is_empty() => Ok(Self::Posix(dir.into())),
             _ => Err("a target is `pando` (a cluster in this process), `pando:HOST:PORT[,HOST:PORT]` or `posix:DIR`"
                 .to_owned()),
@@ -120,10 +117,10 @@ struct ClusterArgs {
     #[arg(long, default_value = "fjall")]
     engine: EngineKind,
     /// Budget of the metadata server's cache, in MiB.
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = size::within(MIB, 1..=1 << 30))]
     mds_cache_mib: u64,
     /// Largest file that is kept with its inode, in bytes [default: that of the cluster].
-    #[arg(long)]
+    #[arg(long, value_parser = size::parse)]
     inline_limit: Option<u64>,
     /// Directory for the data of the cluster. They are in a subdirectory, which is removed at the end [default: the
     /// system's temporary directory].
@@ -198,8 +195,8 @@ struct TargetArgs {
     #[arg(long)]
     mds_pid: Option<u32>,
     /// Longest time for a call of a Pando client, with all retries, in seconds.
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..=86400))]
-    deadline: u32,
+    #[arg(long, default_value = "60", value_parser = duration::within(SECOND, MILLISECOND..=DAY))]
+    deadline: Duration,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -217,7 +214,7 @@ impl TargetArgs {
     }
 
     fn pando(&self, mons: impl Into<String>) -> Pando {
-        Pando::new(mons).with_deadline(Duration::from_secs(self.deadline.into()))
+        Pando::new(mons).with_deadline(self.deadline)
     }
 
     fn run(&self, workload: &impl Workload) -> anyhow::Result<ExitCode> {
@@ -262,8 +259,9 @@ struct ReplayArgs {
     record_acks: Option<PathBuf>,
     /// Time that each client computes after each operation, in microseconds, as a build does. Clients sleep in portions
     /// of 2 ms or more, and latencies do not include that time.
-    #[arg(long, value_name = "MICROSECONDS", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=60_000_000))]
-    think_us: u32,
+    #[arg(long, value_name = "MICROSECONDS", default_value = "0")]
+    #[arg(value_parser = duration::within(MICROSECOND, Duration::ZERO..=MINUTE))]
+    think_us: Duration,
     #[command(flatten)]
     ranks: ranks::RanksArgs,
     #[command(flatten)]
@@ -329,7 +327,7 @@ impl ReplayArgs {
             seed: self.seed,
             record_acks: self.record_acks.clone(),
             trace_name: self.trace.to_string(),
-            think: Duration::from_micros(self.think_us.into()),
+            think: self.think_us,
             keep_roots: false,
         };
         ranks::replay(&self, &trace, &options)
@@ -391,7 +389,7 @@ struct SmallFilesArgs {
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     files: u32,
     /// Size of each file, in bytes [default: 1024; with --shared-dir 3901].
-    #[arg(long, value_parser = clap::value_parser!(u64).range(0..=64 << 20))]
+    #[arg(long, value_parser = size::within(1, 0..=64 << 20))]
     size: Option<u64>,
     /// Runs the phases twice: each client in a directory of its own, then all clients in one directory. Compares the
     /// rates.
@@ -481,8 +479,8 @@ struct FloorArgs {
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=65536))]
     clients: u32,
     /// Duration of each measurement, in seconds.
-    #[arg(long, default_value_t = 5.0)]
-    seconds: f64,
+    #[arg(long, default_value = "5", value_parser = duration::within(SECOND, MICROSECOND..=DAY))]
+    seconds: Duration,
     /// Seed of the file contents.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -500,7 +498,7 @@ impl FloorArgs {
         let report = floor::run(&floor::Options {
             clients: self.clients as usize,
             threads: self.output.client_threads.into(),
-            seconds: self.seconds,
+            seconds: self.seconds.as_secs_f64(),
             seed: self.seed,
             cluster: self.cluster.options(),
         })?;

@@ -1,4 +1,4 @@
-//! A daemon on its own thread, with the same runtime as a daemon process (DESIGN.md section 2).
+//! A daemon on its own thread, with the same runtime as a daemon process (docs/internals/design.md).
 
 use std::future::Future;
 use std::net::SocketAddr;

@@ -5,14 +5,12 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use pando_proto::ids::parse_cluster_id;
 use pando_proto::{Error, Reason};
-use serde::Deserialize;
 
 /// Default cache budget in bytes.
 pub const DEFAULT_CACHE_BYTES: u64 = 256 << 20;
 
-/// Configuration of one rank; also the form of the TOML file of `pando-mds`.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+/// Configuration of one rank.
+#[derive(Clone, Debug)]
 pub struct Config {
     /// Addresses of mons, `host:port`; any of them will do.
     pub mons: Vec<String>,
@@ -34,7 +32,7 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            mons: vec!["127.0.0.1:7100".to_owned()],
+            mons: vec![pando_grammar::address::LOCAL_MON.to_owned()],
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             advertise: String::new(),
             rank: 0,

@@ -7,7 +7,6 @@
 
 #![forbid(unsafe_code)]
 
-mod address;
 mod admin;
 mod client;
 mod heartbeat;
@@ -18,7 +17,6 @@ mod targets;
 mod waits;
 mod watch;
 
-pub use address::{check_mons, is_address};
 pub use admin::AdminClient;
 pub use client::{MonClient, MoveOutcome};
 pub use heartbeat::{OsdReport, RankReport};

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::select_ok;
+use pando_grammar::address;
 use pando_proto::mon::GetStatusRequest;
 use pando_proto::mon::admin_service_client::AdminServiceClient;
 use pando_proto::{Errno, Error, Reason};
@@ -15,7 +16,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use crate::{ClusterStamp, LEADER_HINT, check_mons, is_address};
+use crate::{ClusterStamp, LEADER_HINT};
 
 /// Time limit for one attempt. The next attempt goes to another mon.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -52,7 +53,7 @@ struct State {
 
 impl Targets {
     pub(crate) fn new(net: Arc<dyn Net>, mons: Vec<String>) -> Result<Self, Error> {
-        check_mons("the list of mons", &mons)?;
+        let mons = address::parse_mons(&mons).map_err(|cause| Error::new(Reason::InvalidRequest, cause))?;
         let connect =
             |address: String| pando_rpc::channel_with(&net, &address, Keepalive::MON).map(|channel| (address, channel));
         let known = mons.into_iter().take(MAX_TARGETS).map(connect).collect::<Result<Vec<_>, _>>()?;
@@ -72,7 +73,7 @@ impl Targets {
     /// Adds the mons of a map, so that the process goes on when those that it was given are gone. Mons that were learnt
     /// earlier and have left the map are forgotten.
     pub(crate) fn learn<'m>(&self, addresses: impl Iterator<Item = &'m str>) {
-        let addresses: Vec<&str> = addresses.filter(|address| is_address(address)).collect();
+        let addresses: Vec<&str> = addresses.filter(|text| address::is_complete(text)).collect();
         let mut state = self.state();
         for index in (state.named..state.known.len()).rev() {
             if index != state.current && !addresses.contains(&state.known[index].0.as_str()) {

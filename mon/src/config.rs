@@ -81,7 +81,9 @@ impl Config {
                 self.id
             )));
         }
-        if let Some((id, address)) = self.peers.iter().find(|(_, address)| !pando_mon_client::is_address(address)) {
+        if let Some((id, address)) =
+            self.peers.iter().find(|(_, address)| !pando_grammar::address::is_complete(address))
+        {
             return Err(Error::Config(format!("`{address}` of mon {id} is no address of the form host:port")));
         }
         if self.cluster_id == Some([0; 16]) {

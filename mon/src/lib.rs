@@ -36,6 +36,7 @@ mod logger;
 mod mon;
 mod node;
 mod peers;
+pub mod program;
 mod progress;
 mod reads;
 mod recovery;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_cluster_map::{ClusterMap, Mon, SavedMap};
-use pando_mon_client::{MonClient, is_address};
+use pando_mon_client::MonClient;
 use pando_proto::ids::SAVED_MAP_SHARD;
 use pando_proto::mon::recovery_service_server::{RecoveryService, RecoveryServiceServer};
 use pando_proto::mon::{OfferMapRequest, OfferMapResponse};
@@ -141,7 +141,8 @@ async fn with_database(map: ClusterMap) -> Result<ClusterMap, Error> {
 /// Refuses the recovery while mons of the cluster work, because two groups of mons would give out the same subtrees.
 async fn refuse_beside_majority(config: &Config, own: &str, newest: &ClusterMap, env: &Env) -> Result<(), Error> {
     let known = config.peers.values().chain(newest.mons.values().map(|mon| &mon.address));
-    let others = known.filter(|address| *address != own && is_address(address)).cloned().collect();
+    let others =
+        known.filter(|address| *address != own && pando_grammar::address::is_complete(address)).cloned().collect();
     // The list is refused if it is empty.
     let Ok(client) = MonClient::new(Arc::clone(&env.net), others) else { return Ok(()) };
     match client.with_limit(QUORUM_TIMEOUT).get_map(Epoch(0)).await {

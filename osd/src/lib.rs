@@ -25,6 +25,7 @@ mod links;
 mod move_pacer;
 mod pg;
 mod pgs;
+pub mod program;
 mod saved_map;
 mod scrubber;
 mod services;

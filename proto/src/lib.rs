@@ -49,5 +49,3 @@ pub const AUTOMATIC_INLINE_LIMIT: u64 = u64::MAX - 1;
 
 #[cfg(test)]
 mod compatibility;
-#[cfg(test)]
-mod readme;

@@ -1,4 +1,4 @@
-//! Simulated mount: system calls on paths run through a model of the kernel and a [`Cache`] (docs/LEASES.md).
+//! Simulated mount: system calls on paths run through a model of the kernel and a [`Cache`] (docs/internals/protocol.md).
 
 mod kernel;
 mod plain;

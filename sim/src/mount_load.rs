@@ -1,4 +1,4 @@
-//! Load of several mounts and a plain client on a few trees (docs/LEASES.md).
+//! Load of several mounts and a plain client on a few trees (docs/internals/protocol.md).
 //!
 //! The calls on one tree follow each other, so that its model is exact. The clients take turns without a sync. All
 //! trees are used at the same time, and so share logs and lease streams.

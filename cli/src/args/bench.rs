@@ -1,6 +1,9 @@
 //! Arguments of `pando bench`.
 
 use std::path::PathBuf;
+use std::time::Duration;
+
+use pando_grammar::duration::{self, DAY, SECOND};
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct BenchArgs {
@@ -9,7 +12,7 @@ pub struct BenchArgs {
     /// Directory to compare with, on a local disk [default: a temporary directory].
     #[arg(long, value_name = "DIR")]
     pub compare: Option<PathBuf>,
-    /// End after about this many seconds. A short run is less exact.
-    #[arg(long, default_value_t = 120, value_parser = clap::value_parser!(u64).range(1..=86_400))]
-    pub seconds: u64,
+    /// End after about this time. A short run is less exact.
+    #[arg(long, value_name = "DURATION", default_value = "120s", value_parser = duration::within(SECOND, SECOND..=DAY))]
+    pub seconds: Duration,
 }

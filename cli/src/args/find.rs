@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 use pando_client::FileKind;
 
-use super::size::parse_bytes;
 use crate::glob::Glob;
 
 /// The flags may be written as `find` has them, with one dash: `-name`.
@@ -101,7 +100,7 @@ fn parse_glob(text: &str) -> Result<Glob, Infallible> {
 }
 
 fn parse_size(text: &str) -> Result<Comparison, String> {
-    parse_comparison(text, |number| parse_bytes(number.strip_suffix('c').unwrap_or(number)))
+    parse_comparison(text, |number| pando_grammar::size::parse(number.strip_suffix('c').unwrap_or(number)))
 }
 
 fn parse_days(text: &str) -> Result<Comparison, String> {

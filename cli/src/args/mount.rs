@@ -6,16 +6,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pando_fuse::MountOptions;
+use pando_grammar::{address, duration, path, size};
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct MountArgs {
     /// Directory in the cluster, and the mons if they differ from `--mons`: `/projects` or `10.0.0.1:7100:/projects`.
+    /// `10.0.0.1:7100` alone means the root.
     #[arg(value_name = "[HOST:PORT,…:]PATH", value_parser = clap::builder::OsStringValueParser::new())]
     pub source: OsString,
     /// Local directory that shows the files from now on.
     pub dir: PathBuf,
     /// Options separated by commas: `ro`, `allow_other`, `sync`, `nosuid`, `noexec`, `nodev`, `subdir=PATH`,
-    /// `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`, `wait[=SECONDS]`, `log_file=PATH`, `remount`.
+    /// `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`, `wait[=DURATION]`, `log_file=PATH`, `remount`.
     #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Return when the file system is mounted, and serve it in the background.
@@ -84,8 +86,7 @@ const NETDEV_WAIT: Duration = Duration::from_secs(60);
 const MIN_CACHE_BYTES: u64 = 16 << 20;
 
 fn parse_cache_bytes(text: &str) -> Result<u64, String> {
-    let bytes = super::size::parse_bytes(text)?;
-    if bytes < MIN_CACHE_BYTES { Err(format!("a cache of {text} is too small: give at least 16M")) } else { Ok(bytes) }
+    size::within(1, MIN_CACHE_BYTES..=u64::MAX)(text)
 }
 
 /// Reads `LOCAL[:CLUSTER]`. The default for the number in the cluster is `own`.
@@ -96,6 +97,14 @@ fn parse_ids(text: &str, own: u32) -> Result<(u32, u32), String> {
         Some((local, cluster)) => Ok((number(local)?, number(cluster)?)),
         None => Ok((number(text)?, own)),
     }
+}
+
+/// Splits the sources `HOST:PORT`, `HOST:` and `HOST:PORT/PATH`. A name without a colon is a directory.
+fn split_after_port(source: &str) -> Option<(&str, &str)> {
+    let (mons, path) = source.split_once('/').unwrap_or((source, ""));
+    let has_colon = mons.contains(':');
+    let mons = mons.strip_suffix(':').unwrap_or(mons);
+    (has_colon && address::parse_mons(&[mons]).is_ok()).then_some((mons, path))
 }
 
 impl MountArgs {
@@ -123,10 +132,7 @@ impl MountArgs {
                 ("uid", ids) => options.uids.0.push(parse_ids(ids, rustix::process::geteuid().as_raw())?),
                 ("gid", ids) => options.gids.0.push(parse_ids(ids, rustix::process::getegid().as_raw())?),
                 _ if option == "wait" => options.wait = Duration::MAX,
-                ("wait", seconds) => {
-                    let seconds = seconds.parse().map_err(|_| format!("`{option}` needs seconds, like wait=120"))?;
-                    options.wait = Duration::from_secs(seconds);
-                }
+                ("wait", time) => options.wait = duration::parse(time, duration::SECOND)?,
                 ("subdir" | "log_file", path) if !path.is_empty() => {}
                 ("subdir" | "log_file", _) => return Err(format!("`{option}` needs a path, like NAME=/a/b")),
                 ("remount" | "_netdev", "") => {}
@@ -146,8 +152,9 @@ impl MountArgs {
     }
 
     /// Returns the file for the log, if an option names one.
-    pub fn log_file(&self) -> Option<PathBuf> {
-        self.each_option().filter_map(|option| option.strip_prefix("log_file=")).last().map(PathBuf::from)
+    pub fn log_file(&self) -> Option<Result<PathBuf, String>> {
+        let named = self.each_option().filter_map(|option| option.strip_prefix("log_file=")).last();
+        named.map(|file| path::expand_home(file.as_ref()))
     }
 
     /// Returns the mons, if the source names any, and the path in the cluster.
@@ -159,7 +166,10 @@ impl MountArgs {
                 let mons = String::from_utf8_lossy(&source[..at]).into_owned();
                 (Some(mons), OsStr::from_bytes(&source[at + 1..]).into())
             }
-            None => (None, (&self.source).into()),
+            None => match self.source.to_str().and_then(split_after_port) {
+                Some((mons, path)) => (Some(mons.to_owned()), format!("/{path}").into()),
+                None => (None, (&self.source).into()),
+            },
         };
         path.extend(
             self.options
@@ -191,6 +201,10 @@ mod tests {
         };
         assert_eq!(source("/a:/b"), (None, "/a:/b".to_owned()));
         assert_eq!(source("a:1,b:2:/c"), (Some("a:1,b:2".to_owned()), "/c".to_owned()));
+        assert_eq!(source("a:1"), (Some("a:1".to_owned()), "/".to_owned()));
+        assert_eq!(source("a,b:"), (Some("a,b".to_owned()), "/".to_owned()));
+        assert_eq!(source("a:1/b/c"), (Some("a:1".to_owned()), "/b/c".to_owned()));
+        assert_eq!([source("a/b:1"), source("a:b")], [(None, "a/b:1".to_owned()), (None, "a:b".to_owned())]);
         assert_eq!(source("[::1]:7100:/"), (Some("[::1]:7100".to_owned()), "/".to_owned()));
     }
 

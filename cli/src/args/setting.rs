@@ -18,7 +18,7 @@ pub enum SettingCommand {
     Set {
         /// Name of the setting.
         name: String,
-        /// New value.
+        /// New value: a number, a size like 64K, a duration like 2s, or a word.
         value: String,
     },
     /// Show all settings.

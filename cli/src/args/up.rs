@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
+use pando_grammar::{path, size};
 use pando_local_cluster::{MAX_MDS, MIN_MDS_CACHE_BYTES};
 
-use super::size::{parse_bytes, parse_inline_limit};
+use super::size::parse_inline_limit;
 
 const DEFAULT_DATA: &str = "./pando-data";
 
@@ -45,11 +46,12 @@ pub struct UpArgs {
     /// Storage engine of the OSDs.
     #[arg(long, value_enum, default_value_t = Engine::Fjall)]
     pub engine: Engine,
-    /// Memory of each metadata server for its cache, at least 1M; K, M and G are understood.
-    #[arg(long, visible_alias = "budget", default_value = "256M", value_parser = parse_cache_bytes, value_name = "BYTES")]
+    /// Memory of each metadata server for its cache, at least 1M.
+    #[arg(long, visible_alias = "budget", default_value = "256M", value_name = "SIZE")]
+    #[arg(value_parser = size::within(1, MIN_MDS_CACHE_BYTES..=u64::MAX))]
     pub mds_cache_bytes: u64,
     /// Largest file that is stored with its inode, at most 256K. Changes the cluster's setting `inline_limit`.
-    #[arg(long, value_parser = parse_inline_limit, value_name = "BYTES")]
+    #[arg(long, value_parser = parse_inline_limit, value_name = "SIZE")]
     pub inline_limit: Option<u64>,
     /// Mount the file system on this local directory, too.
     #[arg(long, value_name = "DIR")]
@@ -62,6 +64,8 @@ pub struct UpArgs {
 impl UpArgs {
     /// Checks flags that contradict each other. For `up`, the value of `--mons` is a number of mons.
     pub fn checked(mut self, mons: Option<&str>) -> Result<Self, String> {
+        self.data = self.data.as_deref().map(path::expand_home).transpose()?;
+        self.mount = self.mount.as_deref().map(path::expand_home).transpose()?;
         if let Some(mons) = mons {
             let count = parse_mon_count(mons)
                 .map_err(|_| "`up` starts its own mons: --mons or --mons-count is their number, 1, 3 or 5")?;
@@ -117,11 +121,6 @@ impl Default for UpArgs {
 fn parse_mon_count(text: &str) -> Result<u32, String> {
     let count = text.parse().ok().filter(|count| [1, 3, 5].contains(count));
     count.ok_or_else(|| "use 1, 3 or 5: an even number of mons bears no more failures than one less".to_owned())
-}
-
-fn parse_cache_bytes(text: &str) -> Result<u64, String> {
-    let bytes = parse_bytes(text)?;
-    if bytes < MIN_MDS_CACHE_BYTES { Err("use at least 1M".to_owned()) } else { Ok(bytes) }
 }
 
 #[cfg(test)]

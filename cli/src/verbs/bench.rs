@@ -47,7 +47,7 @@ struct Limits {
 
 pub async fn run(session: &Session, args: BenchArgs) -> Result<(), Failure> {
     let mut interrupts = Interrupts::watch()?;
-    let time = Duration::from_secs(args.seconds);
+    let time = args.seconds;
     let limits = Limits { is_stopped: Arc::default(), step: time / SHARES };
     let is_stopped = Arc::clone(&limits.is_stopped);
     let is_json = session.json;

@@ -1,6 +1,7 @@
 //! `pando mon add|rm|replace`. JSON: `mon`, `map_epoch`.
 
-use pando_mon_client::{AdminClient, is_address};
+use pando_grammar::address::{self, MON_PORT};
+use pando_mon_client::AdminClient;
 use serde_json::json;
 
 use crate::args::MonCommand;
@@ -12,12 +13,7 @@ pub async fn run(session: &Session, command: MonCommand) -> Result<(), Failure> 
     let admin = session.admin()?;
     let (mon, epoch, text) = match command {
         MonCommand::Add { mon, address } => {
-            if !is_address(&address) {
-                return Err(Failure::Usage(format!(
-                    "`{}` is no address of the form HOST:PORT",
-                    address.escape_debug()
-                )));
-            }
+            let address = address::parse(&address, MON_PORT).map_err(Failure::Usage)?;
             let epoch = admin.add_mon(mon, &address).await.map_err(|error| Failure::from(error).by_state())?;
             (mon, epoch, start_advice(&admin, mon, &address).await?)
         }

@@ -29,14 +29,17 @@ pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
         return remount(&args.dir, &options);
     }
     let (mons, source) = args.mons_and_path();
-    let mons = mons.unwrap_or_else(|| session.mons());
+    let mons = match mons {
+        Some(mons) => pando_grammar::address::parse_mons(&[mons]).map_err(Failure::Usage)?.join(","),
+        None => session.mons(),
+    };
     if args.if_not_mounted && is_mounted(&mons, &source, &args.dir, &options) {
         return Ok(());
     }
     if args.background && std::env::var_os(BACKGROUND).is_none() {
         return start_in_background(&args);
     }
-    let log_file = args.log_file().map(|path| open_for_log(&path)).transpose()?;
+    let log_file = args.log_file().map(|path| open_for_log(&path.map_err(Failure::Usage)?)).transpose()?;
     // With huge pages, the allocator holds much more memory than the budget of the mount.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     let mut interrupts = Interrupts::watch()?;

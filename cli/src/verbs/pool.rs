@@ -21,7 +21,11 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reads the URL of a store. clap does not do this, because its error would show a password.
 pub fn parse_store(url: &str) -> Result<Store, Failure> {
-    url.parse::<Store>().map_err(|error| Failure::Usage(error.to_string()))
+    let store = url.parse::<Store>().map_err(|error| Failure::Usage(error.to_string()))?;
+    if let Store::Database(url) = &store {
+        pando_sql_records::check_url(url).map_err(|error| Failure::Usage(error.message))?;
+    }
+    Ok(store)
 }
 
 pub async fn run(session: &Session, command: PoolCommand) -> Result<(), Failure> {

@@ -31,6 +31,9 @@ async fn get(session: &Session, name: &str) -> Result<(), Failure> {
 }
 
 async fn set(session: &Session, name: &str, value: &str) -> Result<(), Failure> {
+    // Mons of a release read only numbers.
+    let normalized = settings::find(name).and_then(|known| known.normalize(value).ok());
+    let value = normalized.as_deref().unwrap_or(value);
     let epoch = session.admin()?.set_setting(name, value).await?;
     if session.json {
         let fields = json!({"name": name, "value": value, "number": number(name, value), "map_epoch": epoch.0});
@@ -49,7 +52,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
                 "name": setting.name,
                 "value": setting.value,
                 "number": number(&setting.name, &setting.value),
-                "default": known.map(|known| known.text(known.default)),
+                "default": known.map(|known| known.text(known.initial())),
                 "min": known.map(|known| known.text(known.min)),
                 "max": known.map(|known| known.text(known.max)),
                 "help": known.map(|known| known.help),
@@ -57,7 +60,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
             output::line(fields.to_string())?;
             continue;
         }
-        let default = known.map(|known| known.text(known.default)).unwrap_or_default();
+        let default = known.map(|known| known.text(known.initial())).unwrap_or_default();
         rows.push(vec![setting.name, setting.value, default, known.map_or("", |known| known.help).to_owned()]);
     }
     if session.json { Ok(()) } else { output::table(&["NAME", "VALUE", "DEFAULT", "WHAT"], &rows) }

@@ -1,8 +1,10 @@
 //! Tests of the command as a user runs it, with real processes and data.
 
 mod bench;
+mod buckets;
 #[path = "../../../osd/tests/engine/disk.rs"]
 mod disk;
+mod documents;
 mod fsck;
 mod full;
 mod health;
@@ -15,6 +17,7 @@ mod storage;
 mod subtrees;
 mod transfers;
 mod trees;
+mod typed_input;
 mod up;
 mod usage;
 mod verbs;

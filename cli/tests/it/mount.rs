@@ -175,7 +175,7 @@ fn options_map_users_and_make_changes_durable_at_once() {
     }
 }
 
-/// The variables `PANDO_MOUNT_*` make this test a measurement: see docs/mount.md.
+/// The variables `PANDO_MOUNT_*` make this test a measurement: see docs/performance.md.
 #[test]
 fn a_mount_with_many_files_keeps_its_budget_and_outlives_all_daemons() {
     let Some(mut daemons) = start_cluster(1) else { return };

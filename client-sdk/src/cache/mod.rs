@@ -1,4 +1,4 @@
-//! [`Cache`]: calls on inodes that use leases on directories (docs/LEASES.md).
+//! [`Cache`]: calls on inodes that use leases on directories (docs/internals/protocol.md).
 //!
 //! No file imports from a row above its own.
 //!

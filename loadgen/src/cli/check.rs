@@ -62,8 +62,11 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> anyhow::Result<(
         Command::Experiment(ExperimentCommand::MultiMds(args)) => multi_mds(args, &given)?,
         Command::Experiment(ExperimentCommand::InlineLimit(args)) => inline_limit(args, &given)?,
         Command::Rename(args) => rename(args, &given)?,
-        Command::Torture(args) => args.check()?,
-        Command::TortureClients | Command::Migrate(_) | Command::Failover(_) | Command::Compare { .. } => {}
+        Command::Torture(_)
+        | Command::TortureClients
+        | Command::Migrate(_)
+        | Command::Failover(_)
+        | Command::Compare { .. } => {}
     }
     files(&given)
 }
@@ -142,8 +145,6 @@ fn fill(args: &TargetArgs, given: &Given<'_>) -> anyhow::Result<()> {
 }
 
 fn floor(args: &FloorArgs, given: &Given<'_>) -> anyhow::Result<()> {
-    let seconds = args.seconds;
-    ensure!(seconds > 0.0 && seconds <= 86_400.0, "--seconds is {seconds}: use more than 0, at most 86400");
     ensure!(
         !given.has("replicas") || args.cluster.replicas == 1,
         "creates are measured on one replica: leave --replicas away"
@@ -155,7 +156,7 @@ fn multi_mds(args: &MultiMdsArgs, given: &Given<'_>) -> anyhow::Result<()> {
     in_order(&args.phases)?;
     begins_with(args.phases.first() == Some(&PhaseName::ALL[0]), PhaseName::ALL[0].as_str(), &TargetName::Embedded)?;
     ensure!(
-        args.spread || args.rotate == 0 || !given.has("rotate"),
+        args.spread || args.rotate.is_zero() || !given.has("rotate"),
         "trees that are not dealt over the ranks take no turns: leave --rotate away, or use --spread true"
     );
     Ok(())

@@ -5,6 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
+use pando_grammar::duration::{self, DAY, MILLISECOND, SECOND};
+use pando_grammar::size::{self, KIB, MIB};
 use pando_local_cluster::EngineKind;
 
 use super::{ClusterArgs, TargetArgs, Workload};
@@ -45,10 +47,10 @@ pub(super) struct StreamArgs {
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u32).range(1..=1024))]
     clients: u32,
     /// Size of each client's file.
-    #[arg(long, default_value_t = 128, value_parser = value_parser!(u64).range(1..=1 << 30))]
+    #[arg(long, default_value_t = 128, value_parser = size::within(MIB, 1..=1 << 30))]
     file_mib: u64,
     /// Size of one write.
-    #[arg(long, default_value_t = 1024, value_parser = value_parser!(u64).range(1..=64 << 10))]
+    #[arg(long, default_value_t = 1024, value_parser = size::within(KIB, 1..=64 << 10))]
     block_kib: u64,
     #[command(flatten)]
     pub(super) common: CommonArgs,
@@ -76,14 +78,14 @@ pub(super) struct RandomWriteArgs {
     #[arg(long, default_value_t = 64, value_parser = value_parser!(u32).range(1..=1024))]
     clients: u32,
     /// Size of each client's file.
-    #[arg(long, default_value_t = 16, value_parser = value_parser!(u64).range(1..=1 << 16))]
+    #[arg(long, default_value_t = 16, value_parser = size::within(MIB, 1..=1 << 16))]
     file_mib: u64,
     /// Size of one write.
-    #[arg(long, default_value_t = 4, value_parser = value_parser!(u64).range(1..=1024))]
+    #[arg(long, default_value_t = 4, value_parser = size::within(KIB, 1..=1024))]
     block_kib: u64,
     /// Duration of the random writes.
-    #[arg(long, default_value_t = 20, value_parser = value_parser!(u64).range(1..=86_400))]
-    seconds: u64,
+    #[arg(long, default_value = "20", value_parser = duration::within(SECOND, MILLISECOND..=DAY))]
+    seconds: Duration,
     /// Runs once with each of these engines, on a cluster in this process.
     #[arg(long, value_delimiter = ',', conflicts_with = "engine")]
     engines: Vec<EngineKind>,
@@ -116,7 +118,7 @@ impl Workload for RandomWriteArgs {
             clients: Clients { share_connection: true, ..self.common.clients(self.clients) },
             file_bytes: self.file_mib << 20,
             block_bytes: self.block_kib << 10,
-            duration: Duration::from_secs(self.seconds),
+            duration: self.seconds,
         };
         random_write::run(target, &options)
     }
@@ -128,11 +130,11 @@ pub(super) struct FillArgs {
     #[arg(long, default_value_t = 4, value_parser = value_parser!(u32).range(1..=1024))]
     clients: u32,
     /// Size of the files.
-    #[arg(long, default_value_t = 8, value_parser = value_parser!(u64).range(1..=1 << 16))]
+    #[arg(long, default_value_t = 8, value_parser = size::within(MIB, 1..=1 << 16))]
     file_mib: u64,
     /// The target counts as full when it has refused all files of a client for this time.
-    #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(0..=86_400))]
-    patience_seconds: u64,
+    #[arg(long, default_value = "10", value_parser = duration::within(SECOND, Duration::ZERO..=DAY))]
+    patience_seconds: Duration,
     #[command(flatten)]
     pub(super) common: CommonArgs,
 }
@@ -146,13 +148,6 @@ impl FillArgs {
 impl Workload for FillArgs {
     fn run<T: Target>(&self, target: &T) -> anyhow::Result<Report> {
         let clients = self.common.clients(self.clients);
-        fill::run(
-            target,
-            &fill::Options {
-                clients,
-                file_bytes: self.file_mib << 20,
-                patience: Duration::from_secs(self.patience_seconds),
-            },
-        )
+        fill::run(target, &fill::Options { clients, file_bytes: self.file_mib << 20, patience: self.patience_seconds })
     }
 }

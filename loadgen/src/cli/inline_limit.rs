@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use pando_grammar::size::{self, KIB, MIB};
 
 use super::{ClusterArgs, OutputArgs};
 use crate::inline_limit::{self, Workload};
@@ -23,10 +24,10 @@ const QUICK: (&[u64], &[u64], f64) = (&[0, 4, 64, 256], &[4, 64], 0.5);
 )]
 pub(super) struct InlineLimitArgs {
     /// Largest files that are kept with their inodes, in KiB [default: 0,1,4,16,64,128,256].
-    #[arg(long, value_name = "KIB", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(0..=256))]
+    #[arg(long, value_name = "KIB", value_delimiter = ',', value_parser = size::within(KIB, 0..=256))]
     limits: Vec<u64>,
     /// Cache budgets of the rank, in MiB [default: 4,16,64].
-    #[arg(long, value_name = "MIB", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
+    #[arg(long, value_name = "MIB", value_delimiter = ',', value_parser = size::within(MIB, 1..=1 << 20))]
     budgets: Vec<u64>,
     /// Workloads of the clients.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Workload::ALL)]

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clap::{ArgAction, Args, Subcommand};
+use pando_grammar::duration::{self, DAY, MICROSECOND, MILLISECOND, MINUTE, SECOND};
 use pando_local_cluster::MAX_MDS;
 
 use super::inline_limit::InlineLimitArgs;
@@ -162,22 +163,24 @@ pub(super) struct MultiMdsArgs {
     rank_cpu: u32,
     /// Time that each client computes after each operation. Clients sleep in portions of 2 ms or more, and latencies do
     /// not include that time.
-    #[arg(long, value_name = "MICROSECONDS", default_value_t = 2500, value_parser = clap::value_parser!(u32).range(0..=60_000_000))]
-    think_us: u32,
+    #[arg(long, value_name = "MICROSECONDS", default_value = "2500")]
+    #[arg(value_parser = duration::within(MICROSECOND, Duration::ZERO..=MINUTE))]
+    think_us: Duration,
     /// Makes the tree of each client a subtree before the run, and distributes these subtrees over the ranks. Otherwise
     /// all trees begin at one rank.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(super) spread: bool,
     /// If the trees cannot be distributed evenly, one of them moves to the next rank after each such time. So each rank
     /// has the largest number of trees for the same time. 0: no tree moves.
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(0..=86400))]
-    pub(super) rotate: u32,
+    #[arg(long, value_name = "SECONDS", default_value = "10")]
+    #[arg(value_parser = duration::within(SECOND, Duration::ZERO..=DAY))]
+    pub(super) rotate: Duration,
     /// Mode of the balancer [default: `off` if the trees are distributed, else `auto`].
     #[arg(long, value_enum)]
     balancer: Option<Balancer>,
     /// Longest time for a call of a client, with all retries, in seconds.
-    #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=86400))]
-    deadline: u32,
+    #[arg(long, default_value = "300", value_parser = duration::within(SECOND, MILLISECOND..=DAY))]
+    deadline: Duration,
     /// Seed of the file contents.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -198,18 +201,18 @@ impl MultiMdsArgs {
             ranks: self.ranks,
             clients: self.clients.into_iter().map(|clients| clients as usize).collect(),
             rank_cpu: (self.rank_cpu > 0).then_some(self.rank_cpu),
-            deadline: Duration::from_secs(self.deadline.into()),
+            deadline: self.deadline,
             replay: replay::Options {
                 threads: self.output.client_threads.into(),
                 phases: self.phases,
                 seed: self.seed,
                 trace_name: self.trace.to_string(),
-                think: Duration::from_micros(self.think_us.into()),
+                think: self.think_us,
                 ..replay::Options::default()
             },
             run: run::Options {
                 spread: self.spread,
-                rotate: (self.rotate > 0).then(|| Duration::from_secs(self.rotate.into())),
+                rotate: Some(self.rotate).filter(|time| !time.is_zero()),
                 balancer: Some(balancer),
                 ..run::Options::default()
             },

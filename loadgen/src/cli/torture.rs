@@ -4,16 +4,16 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::ensure;
 use clap::{Args, ValueEnum as _};
+use pando_grammar::duration::{self, DAY, MILLISECOND, MINUTE, SECOND};
 
 use crate::torture::{self, FaultKind, Pace, ProgramDir, Programs};
 
 #[derive(Args)]
 pub(super) struct TortureArgs {
     /// Duration of the load. The start of the cluster and the last check take further time.
-    #[arg(long, default_value_t = 3.0)]
-    minutes: f64,
+    #[arg(long, default_value = "3", value_parser = duration::within(MINUTE, MILLISECOND..=7 * DAY))]
+    minutes: Duration,
     /// Seed of the faults, the calls and the file contents. The timing differs from run to run.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -27,8 +27,8 @@ pub(super) struct TortureArgs {
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Pace::value_variants().to_vec())]
     paces: Vec<Pace>,
     /// Longest time for a call while enough copies work. Long faults last 5 s longer.
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=600))]
-    stall_seconds: u64,
+    #[arg(long, default_value = "20", value_parser = duration::within(SECOND, SECOND..=10 * MINUTE))]
+    stall_seconds: Duration,
     /// Number of OSDs. Each has a disk of its own, and three of them have a copy of each byte.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(4..=16))]
     osds: u32,
@@ -48,19 +48,13 @@ pub(super) struct TortureArgs {
 }
 
 impl TortureArgs {
-    pub(super) fn check(&self) -> anyhow::Result<()> {
-        let minutes = self.minutes;
-        ensure!(minutes > 0.0 && minutes <= 10_080.0, "--minutes is {minutes}: use more than 0, at most 10080");
-        Ok(())
-    }
-
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let report = torture::run(&torture::Options {
-            duration: Duration::from_secs_f64(self.minutes * 60.0),
+            duration: self.minutes,
             seed: self.seed,
             faults: if self.no_faults { Vec::new() } else { self.faults },
             paces: self.paces,
-            stall_limit: Duration::from_secs(self.stall_seconds),
+            stall_limit: self.stall_seconds,
             osds: self.osds,
             programs: Programs::find(&self.programs)?,
             data: self.data,

@@ -166,11 +166,7 @@ impl<T: Target> Client<'_, T> {
         let options = self.shared.options;
         let ended = options.phases.last() == Some(&PhaseName::Remove) && !options.keep_roots;
         if ended && self.shared.acks.is_none() && self.shared.mismatches.count() == 0 {
-            let removed = self.session.remove_root().await;
-            // The root of a subtree cannot be removed. It stays until somebody merges the subtree.
-            if !removed.as_ref().is_err_and(|failure| failure.errno == Errno::EBUSY) {
-                removed?;
-            }
+            self.session.remove_root().await?;
         }
         self.session.end().await?;
         Ok(self.tally)

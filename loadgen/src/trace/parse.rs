@@ -93,10 +93,16 @@ pub fn parse(mut input: impl BufRead) -> Result<Trace, TraceError> {
             return Err(parser.error(Problem::LineTooLong));
         }
         let text = std::str::from_utf8(&line).map_err(|_| parser.error(Problem::NotUtf8))?;
+        // Editors on Windows add a byte order mark and carriage returns.
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let text = text.strip_suffix('\r').unwrap_or(text);
+        if text.trim().is_empty() {
+            continue;
+        }
         parser.take_line(text).map_err(|problem| parser.error(problem))?;
     }
     parser.end_phase().map_err(|problem| parser.error(problem))?;
-    if parser.line == 1 {
+    if !parser.has_first_line {
         return Err(parser.error(Problem::NotATrace));
     }
     Ok(parser.trace)
@@ -105,6 +111,7 @@ pub fn parse(mut input: impl BufRead) -> Result<Trace, TraceError> {
 #[derive(Default)]
 struct Parser {
     line: u32,
+    has_first_line: bool,
     trace: Trace,
     ids: HashMap<Box<str>, PathId>,
     announced: u64,
@@ -118,7 +125,8 @@ impl Parser {
     }
 
     fn take_line(&mut self, text: &str) -> Result<(), Problem> {
-        if self.line == 1 {
+        if !self.has_first_line {
+            self.has_first_line = true;
             return if text == FIRST_LINE { Ok(()) } else { Err(Problem::NotATrace) };
         }
         if let Some(header) = text.strip_prefix('#') {

@@ -12,6 +12,14 @@ fn build(lines: &[&str]) -> String {
 }
 
 #[test]
+fn carriage_returns_and_empty_lines_do_not_change_a_trace() {
+    let trace = trace::parse("\u{feff}\r\n# fstrace 1\r\n\r\n# phase build 0\r\n \r\n".as_bytes()).unwrap();
+    assert_eq!(trace.phases.len(), 1);
+    assert_eq!(problem("\n\n").1, Problem::NotATrace);
+    assert_eq!(problem("# fstrace 1\r\n\r\nx\r\n"), (3, Problem::NoPhase));
+}
+
+#[test]
 fn the_embedded_traces_have_what_their_headers_say() {
     for (source, counts) in [(Source::Small, [609, 20_650, 821]), (Source::Medium, [7_456, 63_113, 16_154])] {
         let trace = trace::load(&source).unwrap();

@@ -1,4 +1,4 @@
-//! Keys of the metadata records within a shard (DESIGN.md §3).
+//! Keys of the metadata records within a shard (docs/internals/design.md).
 //!
 //! A key is one byte for the kind, then big-endian numbers. So the order of bytes is the order of numbers, and the
 //! dentries of a directory are neighbours.

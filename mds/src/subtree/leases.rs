@@ -1,4 +1,4 @@
-//! Leases of clients on the directories of the subtree (docs/LEASES.md).
+//! Leases of clients on the directories of the subtree (docs/internals/protocol.md).
 //!
 //! | module | contents |
 //! |---|---|

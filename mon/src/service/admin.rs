@@ -136,7 +136,10 @@ impl AdminService for Admin {
     }
 
     async fn set_setting(&self, request: Request<mon::SetSettingRequest>) -> Answer<mon::SetSettingResponse> {
-        let mon::SetSettingRequest { name, value } = request.into_inner();
+        let mon::SetSettingRequest { name, mut value } = request.into_inner();
+        if let Some(definition) = settings::find(&name) {
+            value = definition.normalize(&value).map_err(|cause| Error::new(Reason::InvalidRequest, cause))?;
+        }
         let command = Command::SetSetting(SetSetting { name, value });
         let result = self.propose(command).await?;
         Ok(Response::new(mon::SetSettingResponse { map_epoch: result.epoch.0 }))

@@ -39,7 +39,7 @@ impl RaftService for Group {
         let request = request.into_inner();
         self.0.check_cluster(&request.cluster_id)?;
         check_level(&self.0.map.borrow(), "pando-mon", request.feature_level)?;
-        if self.0.channel_to(request.mon_id).is_none() && pando_mon_client::is_address(&request.address) {
+        if self.0.channel_to(request.mon_id).is_none() && pando_grammar::address::is_complete(&request.address) {
             // The next message repeats the address.
             let _ = self.0.inputs.try_send(Input::Stranger { mon: request.mon_id, address: request.address });
         }

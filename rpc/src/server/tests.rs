@@ -60,6 +60,10 @@ async fn reflection_has_all_messages_but_only_own_services() {
     assert!(matches!(found, Ok(MessageResponse::FileDescriptorResponse(_))), "{found:?}");
     let found = ask("pando.mds.v1", symbol("pando.mds.v1.NamespaceService")).await;
     assert!(matches!(found, Ok(MessageResponse::FileDescriptorResponse(_))), "{found:?}");
+    for detail in ["google.rpc.ErrorInfo", "google.rpc.RetryInfo"] {
+        let found = ask("pando.mds.v1", symbol(detail)).await;
+        assert!(matches!(found, Ok(MessageResponse::FileDescriptorResponse(_))), "{found:?}");
+    }
     let missing = ask("pando.mds.v1", symbol("pando.mon.v1.AdminService")).await;
     assert_eq!(missing.unwrap_err().code(), tonic::Code::NotFound);
 }

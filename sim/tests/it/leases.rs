@@ -1,4 +1,4 @@
-//! Scenarios of docs/LEASES.md. The test names begin with the number of the scenario, or with the rule.
+//! Scenarios of docs/internals/testing.md. The test names begin with the number of the scenario, or with the rule.
 //!
 //! One script makes the calls of the mounts A and B, and of the plain client C. The subtree `/s` begins on rank 1, and
 //! has the directories D (`/s/d`, with the file `x`) and T (`/s/t`).

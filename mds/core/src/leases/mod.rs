@@ -1,4 +1,4 @@
-//! Leases of clients on directories (docs/LEASES.md).
+//! Leases of clients on directories (docs/internals/protocol.md).
 //!
 //! | file | contents |
 //! |---|---|

@@ -75,7 +75,7 @@ fn group_and_mode(who: Credentials<'_>, dir: &Inode, kind: FileKind, mode: u32) 
 }
 
 /// The shard for a new directory: that of the parent directory, except near the root. There a hash of parent and name
-/// spreads directories over several shards, to spread the load (R1, DESIGN.md §3).
+/// spreads directories over several shards, to spread the load (R1, docs/internals/design.md).
 fn directory_shard(view: &mut View<'_>, entry: &Entry) -> OpResult<ShardId> {
     if view.ctx.choices.is_some() || spread_levels(view, entry.dir)? == 0 {
         return Ok(entry.dir.shard());

@@ -1,13 +1,23 @@
-//! Tests of the documents: `grpcurl` lines name existing methods and fields, and paths of source files exist.
+//! Tests of the documents: `grpcurl` lines name existing methods and fields, and paths and links exist.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 use serde_json::Value;
 
-/// Documents with `grpcurl` lines.
-const PAGES: [&str; 2] = [include_str!("../../README.md"), include_str!("../../docs/OPERATIONS.md")];
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+/// Returns the paths and the texts of all pages.
+fn pages() -> Vec<(PathBuf, String)> {
+    let entries =
+        ["", "docs", "docs/internals", "loadgen"].into_iter().flat_map(|dir| root().join(dir).read_dir().unwrap());
+    let paths = entries.map(|entry| entry.unwrap().path()).filter(|path| path.extension().is_some_and(|it| it == "md"));
+    paths.map(|path| (path.clone(), std::fs::read_to_string(path).unwrap())).collect()
+}
 
 /// Messages by their full names, and the request of each method.
 #[derive(Default)]
@@ -19,7 +29,7 @@ struct Known {
 impl Known {
     fn new() -> Self {
         let mut known = Self::default();
-        for file in FileDescriptorSet::decode(crate::FILE_DESCRIPTOR_SET).unwrap().file {
+        for file in FileDescriptorSet::decode(pando_proto::FILE_DESCRIPTOR_SET).unwrap().file {
             let package = file.package().to_owned();
             for message in file.message_type {
                 known.messages.insert(format!(".{package}.{}", message.name()), message);
@@ -50,7 +60,7 @@ impl Known {
 fn each_grpcurl_line_names_a_method_and_its_fields() {
     let known = Known::new();
     let mut seen = 0;
-    for line in PAGES.iter().flat_map(|page| page.lines()) {
+    for line in pages().iter().flat_map(|(_, text)| text.lines()) {
         let Some((_, call)) = line.split_once("grpcurl ") else { continue };
         let Some(method) = call.split([' ', '`']).find(|word| word.contains('/') && word.starts_with("pando.")) else {
             assert!(call.ends_with(" list"), "{line}");
@@ -68,17 +78,34 @@ fn each_grpcurl_line_names_a_method_and_its_fields() {
 
 #[test]
 fn source_files_that_the_documents_name_exist() {
-    const PAGES: [&str; 6] =
-        ["README.md", "docs/LEASES.md", "docs/engines.md", "ARCHITECTURE.md", "docs/DESIGN.md", "docs/PROTOCOL.md"];
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut seen = 0;
-    for page in PAGES {
-        let text = std::fs::read_to_string(root.join(page)).unwrap();
+    for (page, text) in pages() {
         let quoted = text.split('`').skip(1).step_by(2);
         for path in quoted.filter(|path| path.contains('/') && (path.ends_with(".rs") || path.ends_with(".proto"))) {
-            assert!(root.join(path).exists(), "{page} names {path}");
+            assert!(root().join(path).exists(), "{page:?} names {path}");
             seen += 1;
         }
     }
     assert!(seen > 50, "{seen}");
+}
+
+#[test]
+fn links_lead_to_pages_and_headings() {
+    let anchor = |heading: &str| -> String {
+        let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        title.chars().filter(|it| it.is_alphanumeric() || "-_".contains(*it)).collect()
+    };
+    for (page, text) in pages() {
+        let links = text.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
+        for link in links.filter(|link| !link.contains("://")) {
+            let (file, heading) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
+            assert!(target.exists(), "{page:?} links to {link}");
+            if !heading.is_empty() {
+                let text = std::fs::read_to_string(target).unwrap();
+                let mut headings = text.lines().filter(|line| line.starts_with('#'));
+                assert!(headings.any(|line| anchor(line) == heading), "{page:?} links to {link}");
+            }
+        }
+    }
 }

@@ -1,0 +1,253 @@
+//! The program `pando-mon`, which is also `pando daemon mon`: flags, configuration file and exit code.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, Error, anyhow, bail, ensure};
+use clap::Parser;
+use pando_cluster_map::Store;
+use pando_grammar::address::{self, MON_PORT};
+use pando_grammar::{config_file, path};
+use pando_mon_client::MonClient;
+use pando_proto::Epoch;
+use pando_rpc::{Env, StopSignals};
+use serde::Deserialize;
+
+use crate::{Config, PoolSpec, RecoveryOptions, Storage};
+
+/// Exit code for invalid flags.
+const USAGE: u8 = 2;
+
+/// A monitor of a Pando cluster: one member of the Raft group that holds the cluster map.
+///
+/// A cluster is created once, by `pando-mon --bootstrap` with the flags of its first mon. All mons are then started
+/// without that flag; those with an empty data directory join the others.
+///
+/// Exit codes: 0 it was asked to stop, 1 it cannot start or go on, 2 wrong usage.
+#[derive(Parser, Clone, Debug)]
+#[command(name = "pando-mon", version)]
+pub struct Flags {
+    /// TOML file with the same names as the flags below (with `_` for `-`, and a table `peers`); flags win.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Number of this mon in the group, from 1.
+    #[arg(long)]
+    id: Option<u64>,
+    /// Address to listen on. The default port is 7100; port 0 takes a free one.
+    #[arg(long, value_name = "HOST[:PORT]")]
+    listen: Option<String>,
+    /// Address at which others reach this mon [default: its entry in --peer, else --listen].
+    #[arg(long, value_name = "HOST[:PORT]")]
+    advertise: Option<String>,
+    /// Data directory.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// A member of the group, this one included. Once for each; none for a single mon.
+    #[arg(long = "peer", value_name = "ID=HOST[:PORT]")]
+    peers: Vec<String>,
+    /// Refuse a data directory of any other cluster (32 hexadecimal digits).
+    #[arg(long)]
+    cluster_id: Option<String>,
+    /// Create a new cluster in the data directory, and end without starting it.
+    #[arg(long)]
+    bootstrap: bool,
+    /// Rebuild the data directory after the loss of all mons, or of their majority, and end without starting it.
+    ///
+    /// Stop all daemons first. The recovery waits until each OSD has started and handed in its saved map. Afterwards this
+    /// mon is the only one; `pando mon add` adds others.
+    #[arg(long, conflicts_with = "bootstrap")]
+    recover: bool,
+    /// With --recover: go on without OSDs that do not start within 15 s. Changes that only these OSDs have are lost.
+    #[arg(long, requires = "recover")]
+    accept_data_loss: bool,
+    #[command(flatten)]
+    creation: Creation,
+}
+
+/// Settings that have an effect only with `--bootstrap`.
+#[derive(clap::Args, Clone, Debug)]
+struct Creation {
+    /// With --bootstrap: placement groups get their members when so many OSDs are up.
+    #[arg(long)]
+    expected_osds: Option<u32>,
+    /// With --bootstrap: copies of the data on the disks of the OSDs, 1 to 3.
+    #[arg(long)]
+    replicas: Option<u32>,
+    /// With --bootstrap: placement groups of the metadata pool.
+    #[arg(long)]
+    metadata_pgs: Option<u32>,
+    /// With --bootstrap: placement groups of the data pool [default: from --expected-osds and --replicas].
+    #[arg(long)]
+    data_pgs: Option<u32>,
+    /// With --bootstrap: store of names and small files: `osds`, postgres://USER@HOST/DATABASE or s3://BUCKET/PREFIX.
+    #[arg(long, value_name = "URL")]
+    metadata_store: Option<String>,
+    /// With --bootstrap: store of larger files: `osds` or s3://BUCKET/PREFIX. With --recover: the bucket, if the data
+    /// directories of the OSDs are lost too.
+    #[arg(long, value_name = "URL")]
+    data_store: Option<String>,
+}
+
+#[derive(Deserialize, Debug, Default)]
+#[serde(default, deny_unknown_fields)]
+struct File {
+    id: Option<u64>,
+    listen: Option<String>,
+    advertise: Option<String>,
+    data_dir: Option<PathBuf>,
+    peers: BTreeMap<String, String>,
+    cluster_id: Option<String>,
+    expected_osds: Option<u32>,
+    replicas: Option<u32>,
+    metadata_pgs: Option<u32>,
+    data_pgs: Option<u32>,
+    metadata_store: Option<String>,
+    data_store: Option<String>,
+}
+
+fn peers(flags: &[String], file: BTreeMap<String, String>) -> anyhow::Result<BTreeMap<u64, String>> {
+    let from_flags = flags.iter().map(|peer| {
+        peer.split_once('=').with_context(|| format!("--peer takes ID=HOST:PORT, like 1=10.0.0.1:7100, not {peer:?}"))
+    });
+    let given: Vec<(String, String)> = if flags.is_empty() {
+        file.into_iter().collect()
+    } else {
+        from_flags
+            .map(|pair| pair.map(|(id, address)| (id.to_owned(), address.to_owned())))
+            .collect::<Result<_, _>>()?
+    };
+    let mut peers = BTreeMap::new();
+    for (id, address) in given {
+        let number: u64 = id.trim().parse().with_context(|| format!("`{id}` is no number of a mon"))?;
+        let address = address::parse(&address, MON_PORT).map_err(|cause| anyhow!("--peer: {cause}"))?;
+        if peers.insert(number, address).is_some() {
+            bail!("mon {number} is named twice");
+        }
+    }
+    Ok(peers)
+}
+
+fn parse_cluster_id(text: &str) -> anyhow::Result<[u8; 16]> {
+    pando_proto::ids::parse_cluster_id(text).context("a cluster id has 32 hexadecimal digits")
+}
+
+fn config(flags: Flags) -> anyhow::Result<Config> {
+    let file: File = config_file::read(flags.config.as_deref(), "pando-mon").map_err(Error::msg)?;
+    let listen = flags.listen.or(file.listen).context("no address to listen on: --listen 127.0.0.1:7100")?;
+    let listen = address::parse_listen(&listen, MON_PORT).map_err(|cause| anyhow!("--listen: {cause}"))?;
+    let data = flags.data_dir.or(file.data_dir).context("no data directory: --data-dir DIR")?;
+    let data = path::expand_home(&data).map_err(Error::msg)?;
+    let mut config = Config::new(flags.id.or(file.id).unwrap_or(1), listen, Storage::Dir(data));
+    let advertise = flags.advertise.or(file.advertise).map(|text| address::parse(&text, listen.port()));
+    config.advertise = advertise.transpose().map_err(|cause| anyhow!("--advertise: {cause}"))?;
+    config.peers = peers(&flags.peers, file.peers)?;
+    config.cluster_id = flags.cluster_id.or(file.cluster_id).as_deref().map(parse_cluster_id).transpose()?;
+    let creation = flags.creation;
+    let store = |url: Option<String>| url.map_or(Ok(Store::Osds), |url| url.parse());
+    let metadata = store(creation.metadata_store.or(file.metadata_store))?;
+    let data = store(creation.data_store.or(file.data_store))?;
+    config.stores = Store::combine(&metadata, &data)?;
+    if flags.bootstrap && config.stores.metadata_in_database {
+        pando_sql_records::check_url(&config.stores.database)?;
+    }
+    ensure!(
+        creation.replicas.or(file.replicas).is_none() || metadata == Store::Osds || data == Store::Osds,
+        "no pool is on the disks of the OSDs: leave --replicas out, the external stores keep the copies"
+    );
+    let replicas = creation.replicas.or(file.replicas).unwrap_or(1);
+    config.expected_osds = creation.expected_osds.or(file.expected_osds).unwrap_or(replicas.max(1));
+    config.metadata_pool =
+        PoolSpec::new(replicas, creation.metadata_pgs.or(file.metadata_pgs).unwrap_or(metadata.pg_count(16)));
+    let data_pgs = data.pg_count(pando_cluster_map::data_pg_count(config.expected_osds, replicas));
+    config.data_pool = PoolSpec::new(replicas, creation.data_pgs.or(file.data_pgs).unwrap_or(data_pgs));
+    Ok(config)
+}
+
+/// Runs the program until it is asked to stop.
+#[tokio::main(flavor = "current_thread")]
+pub async fn run(flags: Flags) -> ExitCode {
+    pando_rpc::log_to_stderr("info");
+    let is_bootstrap = flags.bootstrap;
+    let recovery = flags.recover.then_some(RecoveryOptions { accept_data_loss: flags.accept_data_loss });
+    let outcome = match config(flags) {
+        Ok(config) if is_bootstrap => bootstrap(config).await.map_err(|error| (exit_code(&error), error)),
+        Ok(config) => match recovery {
+            Some(options) => recover(config, options).await,
+            None => serve(config).await,
+        }
+        .map_err(|error| (exit_code(&error), error)),
+        Err(error) => Err((USAGE, error)),
+    };
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err((code, error)) => {
+            eprintln!("pando-mon: {error:#}");
+            ExitCode::from(code)
+        }
+    }
+}
+
+fn exit_code(error: &anyhow::Error) -> u8 {
+    if matches!(error.downcast_ref(), Some(crate::Error::Config(_))) { USAGE } else { 1 }
+}
+
+async fn bootstrap(config: Config) -> anyhow::Result<()> {
+    refuse_second_cluster(&config).await?;
+    let (id, env) = (config.id, Env::system());
+    let cluster = crate::bootstrap(config, &*env.clock)?;
+    println!("created cluster {:032x}: now start mon {id} without --bootstrap", u128::from_be_bytes(cluster));
+    Ok(())
+}
+
+async fn recover(config: Config, options: RecoveryOptions) -> anyhow::Result<()> {
+    let id = config.id;
+    let recovered = crate::recover(config, Env::system(), options).await?;
+    let cluster = u128::from_be_bytes(recovered.cluster_id);
+    for osd in &recovered.missing_osds {
+        println!("{osd} was left out; if it has a newer map, it refuses to start");
+    }
+    println!(
+        "recovered cluster {cluster:032x} from map epoch {}: now start mon {id} without --recover",
+        recovered.epoch
+    );
+    Ok(())
+}
+
+/// Refuses to create a cluster if the other mons already have one. This mon may have lost its disk.
+async fn refuse_second_cluster(config: &Config) -> anyhow::Result<()> {
+    const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+    let others: Vec<String> =
+        config.peers.iter().filter(|(id, _)| **id != config.id).map(|(_, at)| at.clone()).collect();
+    if others.is_empty() {
+        return Ok(());
+    }
+    let client = MonClient::new(Env::system().net, others)?.with_limit(ANSWER_TIMEOUT);
+    if let Ok(map) = client.get_map(Epoch(1)).await {
+        bail!(
+            "the other mons hold cluster {:032x}: start this mon without --bootstrap, and if its data directory is lost, \
+             run `pando mon replace {}`",
+            u128::from_be_bytes(map.cluster_id),
+            config.id
+        );
+    }
+    Ok(())
+}
+
+async fn serve(config: Config) -> anyhow::Result<()> {
+    let (id, env) = (config.id, Env::system());
+    let handle = crate::start(config, env.clone()).await?;
+    let mut signals = StopSignals::watch()?;
+    pando_rpc::limit_stop_time(env.shutdown.clone())?;
+    println!("pando-mon {id} serves on {}", handle.address());
+    let mut joined = std::pin::pin!(handle.join());
+    tokio::select! {
+        // Without a signal, the mon stops only if its disk failed, or its log has a command that it does not know.
+        () = &mut joined => bail!("the mon has stopped by itself: see its log"),
+        _ = signals.next() => {}
+    }
+    env.shutdown.stop();
+    joined.await;
+    Ok(())
+}

@@ -1,0 +1,177 @@
+//! The program `pando-osd`, which is also `pando daemon osd`: flags, configuration file and exit code.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Error};
+use clap::Parser;
+use pando_grammar::{address, config_file, path, size};
+use pando_proto::Reason;
+use pando_proto::ids::parse_cluster_id;
+use pando_rpc::{Env, StopSignals};
+use serde::Deserialize;
+
+use crate::engine::{EngineKind, EngineOptions};
+use crate::{Config, Storage};
+
+/// The default log filter, if `RUST_LOG` is not set. The engine logs only warnings. The dispatcher of SlateDB logs each
+/// planned move of a placement group as an error.
+const LOG: &str = "info,fjall=warn,lsm_tree=warn,slatedb=error,slatedb::dispatcher=off,object_store=warn";
+
+/// The exit code for wrong usage.
+const USAGE: u8 = 2;
+
+/// Stores placement groups of a Pando cluster on a local disk.
+///
+/// Exit codes: 0 it was asked to stop, 1 it cannot start or go on, 2 wrong usage.
+#[derive(Parser, Clone, Debug)]
+#[command(name = "pando-osd", version)]
+pub struct Flags {
+    /// TOML file with the same names as the flags (`data_dir`, `mons`, ...); flags win.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Addresses of the mons, separated by commas [default: $PANDO_MONS].
+    #[arg(long, value_name = "HOST[:PORT],…")]
+    mons: Vec<String>,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+/// Everything that flags and the file may set.
+#[derive(clap::Args, Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Settings {
+    /// The mons of the file.
+    #[arg(skip)]
+    #[serde(rename = "mons", deserialize_with = "config_file::list")]
+    mon_list: Option<String>,
+    /// Address to listen on. Without a port, a free one is taken [default: 127.0.0.1].
+    #[arg(long, value_name = "HOST[:PORT]")]
+    listen: Option<String>,
+    /// Address at which others reach this OSD [default: the address it listens on].
+    #[arg(long, value_name = "HOST[:PORT]")]
+    advertise: Option<String>,
+    /// Data directory; made if need be.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// The cluster it belongs to, 32 hexadecimal digits: mons of any other are refused [default: that of the mons].
+    #[arg(long, value_name = "ID")]
+    cluster_id: Option<String>,
+    /// Back end: fjall, file or memory [default: fjall].
+    #[arg(long)]
+    engine: Option<String>,
+    /// Failure domain: replicas are spread over hosts [default: localhost].
+    #[arg(long)]
+    host: Option<String>,
+    /// Relative share of data; 1000 is usual [default: 1000].
+    #[arg(long)]
+    weight: Option<u32>,
+    /// Memory for the cache of what is read from disk.
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    #[serde(deserialize_with = "config_file::size")]
+    cache_bytes: Option<u64>,
+    /// Percent of the disk in use from which on only deletes are accepted [default: 95].
+    #[arg(long, value_name = "PERCENT")]
+    full_ratio_percent: Option<u8>,
+}
+
+impl Settings {
+    fn or(self, file: Self) -> Self {
+        Self {
+            mon_list: file.mon_list,
+            listen: self.listen.or(file.listen),
+            advertise: self.advertise.or(file.advertise),
+            data_dir: self.data_dir.or(file.data_dir),
+            cluster_id: self.cluster_id.or(file.cluster_id),
+            engine: self.engine.or(file.engine),
+            host: self.host.or(file.host),
+            weight: self.weight.or(file.weight),
+            cache_bytes: self.cache_bytes.or(file.cache_bytes),
+            full_ratio_percent: self.full_ratio_percent.or(file.full_ratio_percent),
+        }
+    }
+
+    fn into_config(self, mons: Vec<String>) -> anyhow::Result<Config> {
+        let (listen, advertise) =
+            address::parse_endpoint(self.listen.as_deref(), self.advertise.as_deref()).map_err(Error::msg)?;
+        let cluster = self.cluster_id.as_deref().map(|id| {
+            parse_cluster_id(id)
+                .with_context(|| format!("--cluster-id is {id:?}: a cluster id has 32 hexadecimal digits"))
+        });
+        let cluster = cluster.transpose()?;
+        let engine: EngineKind = self.engine.as_deref().unwrap_or("fjall").parse()?;
+        let path = match (self.data_dir, engine) {
+            (Some(path), _) => path::expand_home(&path).map_err(Error::msg)?,
+            (None, EngineKind::Memory) => PathBuf::new(),
+            (None, _) => anyhow::bail!("no data directory is named: give --data-dir DIR"),
+        };
+        let mut options = EngineOptions::default();
+        if let Some(bytes) = self.cache_bytes {
+            options.cache_bytes = bytes;
+        }
+        let mut config = Config::new(mons, listen, Storage::Directory { path, engine, options });
+        config.cluster = cluster;
+        config.advertise = advertise;
+        if let Some(host) = self.host {
+            config.host = host;
+        }
+        if let Some(weight) = self.weight {
+            config.weight = weight;
+        }
+        if let Some(percent) = self.full_ratio_percent {
+            anyhow::ensure!((1..=100).contains(&percent), "--full-ratio-percent takes 1 to 100, not {percent}");
+            config.full_ratio_percent = percent;
+        }
+        Ok(config)
+    }
+}
+
+fn config(flags: Flags) -> anyhow::Result<Config> {
+    let file: Settings = config_file::read(flags.config.as_deref(), "an OSD").map_err(Error::msg)?;
+    let mons = address::choose_mons(&flags.mons, file.mon_list.as_deref()).map_err(Error::msg)?;
+    let mons = mons.context("no mon is named: give --mons HOST:PORT[,HOST:PORT...], or set $PANDO_MONS")?;
+    flags.settings.or(file).into_config(mons)
+}
+
+/// Runs the program until it is asked to stop.
+#[tokio::main(flavor = "current_thread")]
+pub async fn run(flags: Flags) -> std::process::ExitCode {
+    pando_rpc::log_to_stderr(LOG);
+    let outcome = match config(flags) {
+        Ok(config) => serve(config).await.map_err(|error| (exit_code(&error), error)),
+        Err(error) => Err((USAGE, error)),
+    };
+    match outcome {
+        Ok(()) => std::process::ExitCode::SUCCESS,
+        Err((code, error)) => {
+            // The error is one line: a backtrace does not help a user who has mistyped a path.
+            eprintln!("pando-osd: {error:#}");
+            std::process::ExitCode::from(code)
+        }
+    }
+}
+
+/// Returns the exit code for an error. A registration that the mons refuse as invalid is wrong usage too, and so is a
+/// list of addresses without any mon.
+fn exit_code(error: &anyhow::Error) -> u8 {
+    let refused = |error: &pando_proto::Error| error.reason == Reason::InvalidRequest;
+    if error.downcast_ref().is_some_and(refused) { USAGE } else { 1 }
+}
+
+async fn serve(config: Config) -> anyhow::Result<()> {
+    let env = Env::system();
+    let shutdown = env.shutdown.clone();
+    let handle = crate::start(config, env).await?;
+    let mut signals = StopSignals::watch()?;
+    pando_rpc::limit_stop_time(shutdown.clone())?;
+    println!("{} listens on {}", handle.id(), handle.address());
+    tokio::spawn(async move {
+        signals.next().await;
+        shutdown.stop();
+    });
+    let failure = handle.failure();
+    handle.join().await;
+    match failure.get() {
+        Some(error) => Err(error.clone().into()),
+        None => Ok(()),
+    }
+}
