@@ -1,4 +1,6 @@
 //! Patterns for file names, as the shell has them (POSIX `fnmatch`): `*`, `?`, `[a-z]`, `[!a-z]`, `\`.
+//!
+//! The crate `globset` has other rules: `?` is one byte there, and `{a,b}` a choice.
 
 /// A pattern for a whole name.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pando_proto::ids::{METADATA_POOL, MIGRATION_SUBTREE, ROOT_SUBTREE};
 use pando_proto::mon::Stores;
+use pando_proto::random::{GOLDEN, mix};
 use pando_proto::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, ShardId, SubtreeId};
 
 use crate::history::History;
@@ -377,7 +378,7 @@ impl ClusterMap {
     /// groups.
     pub fn pg_of_object(&self, pool: PoolId, ino: Ino, index: u64) -> PgId {
         let count = self.pools.get(&pool).map_or(1, |pool| pool.pg_count.max(1));
-        let mixed = mix(ino.0 ^ mix(index.wrapping_add(0x9e37_79b9_7f4a_7c15)));
+        let mixed = mix(ino.0 ^ mix(index.wrapping_add(GOLDEN)));
         PgId { pool, index: (mixed % u64::from(count)) as u32 }
     }
 
@@ -589,13 +590,6 @@ impl ClusterMap {
     pub fn object_size(&self) -> u64 {
         self.setting_u64(crate::settings::OBJECT_SIZE)
     }
-}
-
-/// The finalizer of splitmix64 (Steele, Lea, Flood 2014). It must never change, because it decides where objects are.
-pub(crate) fn mix(mut x: u64) -> u64 {
-    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
 }
 
 #[cfg(test)]

@@ -13,13 +13,14 @@ mod primaries;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use pando_proto::random::mix;
 use pando_proto::{OsdId, PgId, PoolId};
 
 pub use self::moves::remaining_moves;
 pub(crate) use self::moves::{empty_osds, rebalance};
 pub use self::primaries::plan_primaries;
 use crate::features::Feature;
-use crate::map::{ClusterMap, Osd, Pg, mix};
+use crate::map::{ClusterMap, Osd, Pg};
 
 /// Relative shares of the OSDs in the data.
 #[derive(Clone, Copy)]

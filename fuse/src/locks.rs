@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use fuser::{Errno, FileHandle, LockOwner};
 use pando_client::{Caller, FileLock, LockKind};
-use pando_rpc::waiting_for;
+use pando_rpc::{Backoff, waiting_for};
 
 use crate::Result;
 use crate::call::Call;
@@ -46,15 +46,14 @@ impl Call {
             drop(locks.holders.lock().await);
         }
         let began = Instant::now();
-        let mut pause = MIN_RETRY_DELAY;
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         while let Some(conflict) = self.request_lock(handle, wanted, true).await? {
             if !conflict.may_end_soon(began) {
                 // The number of a process on another machine means nothing here.
                 let pid = if conflict.is_of_this_mount { conflict.held.pid } else { 0 };
                 return Ok(Some(FileLock { pid, end: conflict.held.end.min(END_OF_FILE), ..conflict.held }));
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(MAX_RETRY_DELAY);
+            tokio::time::sleep(backoff.next_pause()).await;
         }
         Ok(None)
     }
@@ -64,7 +63,7 @@ impl Call {
         let wanted = wanted?;
         let locks = self.mount.locks.get_or_add(self.ino);
         let began = Instant::now();
-        let mut pause = MIN_RETRY_DELAY;
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         loop {
             let changed = locks.changed.notified();
             let Some(conflict) = self.try_lock(&locks, handle, wanted).await? else { return Ok(()) };
@@ -74,8 +73,7 @@ impl Call {
             if waits && self.is_interrupted() {
                 return Err(Errno::EINTR);
             }
-            let _ = waiting_for(LOCK_OF_ANOTHER_OWNER, tokio::time::timeout(pause, changed)).await;
-            pause = (pause * 2).min(MAX_RETRY_DELAY);
+            let _ = waiting_for(LOCK_OF_ANOTHER_OWNER, tokio::time::timeout(backoff.next_pause(), changed)).await;
         }
     }
 

@@ -5,22 +5,17 @@
 
 use std::collections::BTreeMap;
 
+use pando_proto::random::{self, GOLDEN};
+
 const WORD: u64 = 8;
-const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Mixes numbers into a seed (the finaliser of SplitMix64).
 pub fn mix(a: u64, b: u64) -> u64 {
-    finish(a.wrapping_add(GOLDEN).rotate_left(23) ^ finish(b.wrapping_add(GOLDEN)))
-}
-
-fn finish(mut z: u64) -> u64 {
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    random::mix(a.wrapping_add(GOLDEN).rotate_left(23) ^ random::mix(b.wrapping_add(GOLDEN)))
 }
 
 fn word(seed: u64, index: u64) -> [u8; WORD as usize] {
-    finish(seed.wrapping_add(index.wrapping_mul(GOLDEN))).to_le_bytes()
+    random::mix(seed.wrapping_add(index.wrapping_mul(GOLDEN))).to_le_bytes()
 }
 
 /// Fills `out` with the generator's bytes at `offset`.

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use pando_osd::engine::EngineKind;
+use pando_proto::ids::hex_id;
 use pando_proto::{Error, Reason};
 use pando_rpc::directory::create_data_directory;
 use serde::{Deserialize, Serialize};
@@ -94,7 +95,7 @@ impl Layout {
         match self.id()? {
             Some(known) if known == id => Ok(()),
             Some(known) => {
-                let (known, id) = (hex(&known), hex(&id));
+                let (known, id) = (hex_id(&known), hex_id(&id));
                 let text = format!(
                     "{} is the directory of cluster {known}, but the mons' directories in it belong to cluster {id}: put \
                      back those of the same cluster",
@@ -103,7 +104,7 @@ impl Layout {
                 Err(Error::new(Reason::WrongCluster, text))
             }
             None => {
-                self.cluster_id = Some(hex(&id));
+                self.cluster_id = Some(hex_id(&id));
                 self.write(dir, &dir.join(FILE))
             }
         }
@@ -239,11 +240,6 @@ fn is_free(dir: &Path) -> std::io::Result<bool> {
         }
     }
     Ok(true)
-}
-
-/// Formats an id like `pando status`.
-fn hex(id: &[u8; 16]) -> String {
-    format!("{:032x}", u128::from_be_bytes(*id))
 }
 
 /// Ports for the mons: consecutive from `mon_port`, or free ones.

@@ -34,7 +34,7 @@ impl RecordStore {
     /// Commits a batch.
     pub async fn commit(&self, request: &CommitRequest) -> Result<CommitResponse, Error> {
         match self {
-            Self::Osds(osds) => osds.commit(request.clone()).await,
+            Self::Osds(osds) => osds.commit(request).await,
             Self::Database(database) => database.commit(request).await,
         }
     }

@@ -9,7 +9,7 @@ use pando_grammar::address;
 use pando_proto::mon::GetStatusRequest;
 use pando_proto::mon::admin_service_client::AdminServiceClient;
 use pando_proto::{Errno, Error, Reason};
-use pando_rpc::{Keepalive, Net};
+use pando_rpc::{Backoff, Keepalive, Net};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tonic::service::interceptor::InterceptedService;
@@ -256,7 +256,7 @@ impl Targets {
     {
         self.first_lookup.get_or_init(|| self.look_up_any()).await;
         let deadline = Instant::now() + limit;
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         let mut hops = 0;
         let mut is_outcome_unknown = false;
         let mut foreign = BTreeSet::new();
@@ -290,8 +290,7 @@ impl Targets {
                 continue;
             }
             hops = 0;
-            let pause = error.retry_after.unwrap_or(backoff);
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            let pause = error.retry_after.unwrap_or(backoff.next_pause());
             if Instant::now() + pause >= deadline {
                 return Err(if is_outcome_unknown { as_unknown_outcome(error) } else { error });
             }

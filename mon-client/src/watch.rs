@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pando_cluster_map::ClusterMap;
 use pando_proto::{Epoch, Error, Reason, mon};
-use pando_rpc::Shutdown;
+use pando_rpc::{Backoff, Shutdown};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_stream::StreamExt as _;
@@ -102,7 +102,7 @@ fn spawn(client: MonClient, initial: Arc<ClusterMap>, shutdown: Shutdown) -> Map
 /// Opens one stream after the other until all receivers are dropped. Returns an error if the cluster does not exist any
 /// more.
 async fn follow(client: MonClient, sender: watch::Sender<Arc<ClusterMap>>) -> Option<Error> {
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     // The mons in sequence that belong to another cluster. A single address may have a new user, while the other mons
     // are only down.
     let mut foreign = BTreeSet::new();
@@ -115,7 +115,7 @@ async fn follow(client: MonClient, sender: watch::Sender<Arc<ClusterMap>>) -> Op
             () = falls_behind(&client, &address) => Ok(()),
         };
         if sender.borrow().epoch > before {
-            backoff = BACKOFF_MIN;
+            backoff.reset();
         }
         match ended.map_err(|status| Error::from_tonic(&status)) {
             Err(error) if error.reason == Reason::WrongCluster => {
@@ -133,8 +133,7 @@ async fn follow(client: MonClient, sender: watch::Sender<Arc<ClusterMap>>) -> Op
             }
             Ok(()) => foreign.clear(),
         }
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(BACKOFF_MAX);
+        tokio::time::sleep(backoff.next_pause()).await;
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use pando_cluster_map::{ClusterMap, Command, CommandResult, FEATURE_LEVEL};
 use pando_mon_client::LEADER_HINT;
+use pando_proto::ids::hex_id;
 use pando_proto::mon::ProposeRequest;
 use pando_proto::mon::raft_service_client::RaftServiceClient;
 use pando_proto::{Epoch, Error, Reason};
@@ -183,8 +184,8 @@ impl Mon {
         let message = format!(
             "this mon belongs to cluster {}, the caller (or its data directory) to cluster {}: check the mon addresses \
              and data directories",
-            crate::storage::hex(&own),
-            crate::storage::hex(shown)
+            hex_id(&own),
+            hex_id(shown)
         );
         Err(Error::new(Reason::WrongCluster, message))
     }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use pando_cluster_map::reachability::Reachability;
 use pando_cluster_map::{ClusterMap, CommandResult, FEATURE_LEVEL};
 use pando_mon_client::Daemon;
+use pando_proto::random;
 use pando_proto::{Error, Reason};
 use pando_rpc::{Clock, Shutdown};
 use raft::eraftpb::Message;
@@ -359,10 +360,8 @@ impl Node {
     /// deterministic.
     fn seed_election_timeout(&mut self) {
         let Some(seed) = self.election_seed else { return };
-        let mut x = seed ^ self.id.rotate_left(40) ^ self.raw.raft.term.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        let spread = ((x ^ (x >> 31)) % ELECTION_TICKS as u64) as usize;
+        let mixed = random::mix(seed ^ self.id.rotate_left(40) ^ self.raw.raft.term.wrapping_mul(random::GOLDEN));
+        let spread = (mixed % ELECTION_TICKS as u64) as usize;
         self.raw.raft.set_randomized_election_timeout(ELECTION_TICKS + spread);
     }
 

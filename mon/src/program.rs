@@ -12,6 +12,7 @@ use pando_grammar::address::{self, MON_PORT};
 use pando_grammar::{config_file, path};
 use pando_mon_client::MonClient;
 use pando_proto::Epoch;
+use pando_proto::ids::hex_id;
 use pando_rpc::{Env, StopSignals};
 use serde::Deserialize;
 
@@ -197,21 +198,18 @@ async fn bootstrap(config: Config) -> anyhow::Result<()> {
     refuse_second_cluster(&config).await?;
     let (id, env) = (config.id, Env::system());
     let cluster = crate::bootstrap(config, &*env.clock)?;
-    println!("created cluster {:032x}: now start mon {id} without --bootstrap", u128::from_be_bytes(cluster));
+    println!("created cluster {}: now start mon {id} without --bootstrap", hex_id(&cluster));
     Ok(())
 }
 
 async fn recover(config: Config, options: RecoveryOptions) -> anyhow::Result<()> {
     let id = config.id;
     let recovered = crate::recover(config, Env::system(), options).await?;
-    let cluster = u128::from_be_bytes(recovered.cluster_id);
+    let cluster = hex_id(&recovered.cluster_id);
     for osd in &recovered.missing_osds {
         println!("{osd} was left out; if it has a newer map, it refuses to start");
     }
-    println!(
-        "recovered cluster {cluster:032x} from map epoch {}: now start mon {id} without --recover",
-        recovered.epoch
-    );
+    println!("recovered cluster {cluster} from map epoch {}: now start mon {id} without --recover", recovered.epoch);
     Ok(())
 }
 
@@ -226,9 +224,9 @@ async fn refuse_second_cluster(config: &Config) -> anyhow::Result<()> {
     let client = MonClient::new(Env::system().net, others)?.with_limit(ANSWER_TIMEOUT);
     if let Ok(map) = client.get_map(Epoch(1)).await {
         bail!(
-            "the other mons hold cluster {:032x}: start this mon without --bootstrap, and if its data directory is lost, \
+            "the other mons hold cluster {}: start this mon without --bootstrap, and if its data directory is lost, \
              run `pando mon replace {}`",
-            u128::from_be_bytes(map.cluster_id),
+            hex_id(&map.cluster_id),
             config.id
         );
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_cluster_map::{ClusterMap, FEATURE_LEVEL, Feature};
+use pando_proto::ids::hex_id;
 use pando_rpc::directory::{create_data_directory, sync};
 use prost::Message as _;
 use protobuf::Message as _;
@@ -171,7 +172,7 @@ impl RaftStorage {
         let database = open_database(data)?;
         if !is_unformatted(&database)? {
             let found = Self::load(database)?.superblock;
-            return Err(Error::Exists { mon: found.mon_id, cluster: hex(&found.cluster_id) });
+            return Err(Error::Exists { mon: found.mon_id, cluster: hex_id(&found.cluster_id) });
         }
         let record = SnapshotRecord {
             index: FIRST_POSITION,
@@ -262,7 +263,7 @@ impl RaftStorage {
         if let (Some(wanted), Some(found)) = (config.cluster_id, self.cluster_id())
             && wanted != found
         {
-            return Err(Error::WrongCluster { found: hex(&found), wanted: hex(&wanted) });
+            return Err(Error::WrongCluster { found: hex_id(&found), wanted: hex_id(&wanted) });
         }
         let members: Vec<u64> = if self.map.exists() {
             self.map.mons.keys().copied().collect()
@@ -547,11 +548,6 @@ pub(crate) fn read_map(bytes: &[u8]) -> Option<ClusterMap> {
     let (1, body) = bytes.split_first().map(|(format, body)| (*format, body))? else { return None };
     let proto = pando_proto::mon::ClusterMap::decode(Bytes::copy_from_slice(body)).ok()?;
     ClusterMap::from_proto(&proto).ok()
-}
-
-/// Hexadecimal text of an id, for messages.
-pub(crate) fn hex(id: &[u8]) -> String {
-    id.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

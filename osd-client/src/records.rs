@@ -1,5 +1,6 @@
 //! Client for metadata records: commits, fences, reads and scans.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -55,7 +56,8 @@ impl RecordClient {
     /// Commits a batch. The client repeats the batch until it is done or fenced (R7).
     ///
     /// Errors: each error means for certain that nothing was written.
-    pub async fn commit(&self, request: CommitRequest) -> Result<CommitResponse, Error> {
+    pub async fn commit(&self, request: impl Borrow<CommitRequest>) -> Result<CommitResponse, Error> {
+        let request = request.borrow();
         let shard = shard(request.shard)?;
         let reply = self.until_definite(shard, |epoch| {
             record_request::Call::Commit(CommitRequest { map_epoch: epoch, ..request.clone() })

@@ -63,7 +63,7 @@ impl From<Stopped> for Error {
 
 /// Growing pauses between the attempts of one call.
 pub(crate) struct Backoff {
-    pause: Duration,
+    pauses: pando_rpc::Backoff,
     /// The sum of the pauses since the last warning in the log.
     paused: Duration,
     map: MapWatch,
@@ -72,7 +72,12 @@ pub(crate) struct Backoff {
 
 impl Backoff {
     pub(crate) fn new(map: MapWatch, shutdown: Shutdown) -> Self {
-        Self { pause: MIN_RETRY_DELAY, paused: Duration::ZERO, map, shutdown }
+        Self {
+            pauses: pando_rpc::Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
+            paused: Duration::ZERO,
+            map,
+            shutdown,
+        }
     }
 
     /// Waits until another attempt makes sense: for the map that `error` names, else for a pause or any newer map.
@@ -96,6 +101,7 @@ impl Backoff {
 
     async fn sleep(&mut self, error: &Error) {
         let here = self.map.current().epoch;
+        let pause = self.pauses.next_pause();
         match error.epoch {
             Some(epoch) if error.reason == Reason::NotOwner && Epoch(epoch) > here => {
                 // If the map does not arrive in time, the next attempt shows what is wrong.
@@ -103,12 +109,11 @@ impl Backoff {
             }
             _ => {
                 tokio::select! {
-                    () = tokio::time::sleep(self.pause) => {}
+                    () = tokio::time::sleep(pause) => {}
                     _ = self.map.changed() => {}
                 }
             }
         }
-        self.paused += self.pause;
-        self.pause = (self.pause * 2).min(MAX_RETRY_DELAY);
+        self.paused += pause;
     }
 }

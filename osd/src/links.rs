@@ -10,7 +10,7 @@ use pando_mon_client::ClusterStamp;
 use pando_proto::osd::replication_service_client::ReplicationServiceClient;
 use pando_proto::osd::{ReplicaFrame, ReplicaMessage};
 use pando_proto::{MAX_MESSAGE_BYTES, OsdId};
-use pando_rpc::{Keepalive, Net, queue};
+use pando_rpc::{Backoff, Keepalive, Net, queue};
 use prost::Message as _;
 use tokio::sync::oneshot;
 
@@ -156,7 +156,7 @@ impl Links {
 async fn keep_open(osd: Arc<Osd>, to: OsdId) {
     let stopped = osd.shutdown.clone();
     let opening = async {
-        let mut pause = MIN_RETRY_DELAY;
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         loop {
             let begun = tokio::time::Instant::now();
             if Links::is_peer_up(&osd, to) {
@@ -168,10 +168,9 @@ async fn keep_open(osd: Arc<Osd>, to: OsdId) {
                 tracing::debug!(%to, %error, "the stream to another OSD broke");
             }
             if begun.elapsed() > MAX_RETRY_DELAY {
-                pause = MIN_RETRY_DELAY;
+                backoff.reset();
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(MAX_RETRY_DELAY);
+            tokio::time::sleep(backoff.next_pause()).await;
         }
     };
     tokio::select! {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use futures_util::Stream;
 use pando_mon_client::{CLUSTER_HEADER, ClusterStamp};
+use pando_proto::ids::hex_id;
 use pando_proto::osd::object_service_server::ObjectServiceServer;
 use pando_proto::osd::record_service_server::RecordServiceServer;
 use pando_proto::osd::replication_service_server::ReplicationServiceServer;
@@ -64,14 +65,10 @@ fn check_cluster(osd: &Osd, named: &[u8]) -> Result<(), Error> {
     }
     let named = match named {
         [] => format!("names none (metadata `{CLUSTER_HEADER}`, its 16 bytes; for grpcurl in base64)"),
-        id => format!("names {}", hex(&id[..id.len().min(16)])),
+        id => format!("names {}", hex_id(&id[..id.len().min(16)])),
     };
-    let message = format!("this OSD belongs to cluster {}, the caller {named}", hex(&own));
+    let message = format!("this OSD belongs to cluster {}, the caller {named}", hex_id(&own));
     Err(Error::new(Reason::WrongCluster, message))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Runs a unary call.

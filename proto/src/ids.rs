@@ -129,6 +129,11 @@ pub fn parse_cluster_id(text: &str) -> Option<[u8; 16]> {
     is_one.then(|| u128::from_str_radix(&digits, 16).ok()).flatten().map(u128::to_be_bytes)
 }
 
+/// Returns the id of a cluster or of a data directory in hexadecimal digits.
+pub fn hex_id(id: &[u8]) -> String {
+    id.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

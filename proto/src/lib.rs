@@ -12,6 +12,7 @@ pub mod error;
 pub mod ids;
 mod name;
 mod operation;
+pub mod random;
 
 pub use error::{Errno, Error, Reason};
 pub use ids::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, RequestId, ShardId, SubtreeId};

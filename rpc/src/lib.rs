@@ -10,6 +10,7 @@
 //! | [`pipe`], [`queue`] | many requests on one stream |
 //! | [`directory`] | data directories that survive a power failure |
 //! | [`awaited`] | what a slow call waits for |
+//! | [`Backoff`] | growing pauses between attempts |
 //! | [`log`] | log output of programs |
 //! | [`signals`] | signals that stop a daemon |
 //!
@@ -18,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 pub mod awaited;
+mod backoff;
 pub mod channel;
 pub mod clock;
 pub mod directory;
@@ -34,6 +36,7 @@ pub mod signals;
 use std::sync::Arc;
 
 pub use awaited::waiting_for;
+pub use backoff::Backoff;
 pub use channel::{Keepalive, answers, channel, channel_with};
 pub use clock::{Clock, Lease, SystemClock, TokioClock};
 pub use hold_open::HoldOpenNet;

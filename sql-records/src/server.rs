@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
+use pando_proto::ids::hex_id;
 use pando_proto::mon::StoreReport;
 use pando_proto::{Error, Reason, ShardId};
 use tokio::sync::watch;
@@ -174,7 +175,7 @@ impl Server {
 /// The check is a write. Its commit waits until the standby has all earlier commits, so that no read shows a record that a
 /// failover can lose (I2).
 async fn claim_tables(client: &Client, owner: Owner) -> Result<(), Error> {
-    let own = format!("{:032x}", u128::from_be_bytes(owner.cluster_id));
+    let own = hex_id(&owner.cluster_id);
     if !owner.has_records {
         // One statement holds the lock, so that a client which stops here blocks nobody.
         let create = format!(

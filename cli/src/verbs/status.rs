@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use pando_cluster_map::Store;
+use pando_proto::ids::hex_id;
 use pando_proto::mon::{DaemonVersion, GetStatusResponse, PoolOutlook, StoreReport};
 use serde_json::json;
 
@@ -22,15 +23,11 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
     if session.json { json_line(&status) } else { text(session, &status) }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn json_line(status: &GetStatusResponse) -> Result<(), Failure> {
     let mons: Vec<_> = status.mons.iter().map(|mon| json!({"id": mon.id, "address": mon.address})).collect();
     let stores = status.stores.clone().unwrap_or_default();
     let fields = json!({
-        "cluster_id": hex(&status.cluster_id),
+        "cluster_id": hex_id(&status.cluster_id),
         "map_epoch": status.map_epoch,
         "leader": status.leader_id,
         "mons": mons,
@@ -106,7 +103,7 @@ fn text(session: &Session, status: &GetStatusResponse) -> Result<(), Failure> {
     let asked = session.mons();
     let stores = status.stores.clone().unwrap_or_default();
     let mut rows = vec![
-        ("cluster", hex(&status.cluster_id)),
+        ("cluster", hex_id(&status.cluster_id)),
         ("asked", asked),
         ("mons", format!("{}, leader {}, map epoch {}", mons.join(", "), status.leader_id, status.map_epoch)),
         ("osds", format!("{} of {} up", status.osds_up, status.osds_total)),

@@ -9,7 +9,7 @@ use pando_proto::mds::lease_request::Request;
 use pando_proto::mds::lease_service_client::LeaseServiceClient;
 use pando_proto::mds::{Acquire, Attach, Grant, Hello, LeaseEvent, LeaseRequest, LogDurable};
 use pando_proto::{Epoch, Error, Ino, MAX_MESSAGE_BYTES, Reason, SubtreeId};
-use pando_rpc::{Keepalive, waiting_for};
+use pando_rpc::{Backoff, Keepalive, waiting_for};
 use tokio::sync::mpsc;
 use tonic::Streaming;
 use tonic::transport::Channel;
@@ -139,7 +139,7 @@ impl Cache {
         let session = self.client().session();
         let epoch_in_map = || session.map.current().subtrees.get(&subtree).map(|found| found.epoch);
         let is_wanted = || self.lock().streams.get(&subtree).is_some_and(|stream| !stream.is_detached());
-        let mut pause = MIN_RETRY_DELAY;
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         let mut map = session.map.clone();
         while let Some(epoch) = epoch_in_map().filter(|_| is_wanted()) {
             session.set_leased_epoch(subtree, Some(epoch));
@@ -156,11 +156,13 @@ impl Cache {
             self.update(|state| state.disconnect(subtree));
             self.end_shared_leases(subtree).await;
             session.set_leased_epoch(subtree, None);
+            let pause = backoff.next_pause();
             if epoch_in_map() == Some(epoch) && is_wanted() {
                 session.wait_for_newer_map(if was_attached { MIN_RETRY_DELAY } else { pause }).await;
             }
-            let has_progress = was_attached || epoch_in_map() != Some(epoch);
-            pause = if has_progress { MIN_RETRY_DELAY } else { (pause * 2).min(MAX_RETRY_DELAY) };
+            if was_attached || epoch_in_map() != Some(epoch) {
+                backoff.reset();
+            }
         }
         self.update(|state| self.lose_log(state, subtree, &LossReason::SubtreeRemoved));
         self.end_shared_leases(subtree).await;

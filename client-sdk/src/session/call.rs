@@ -10,6 +10,7 @@ use pando_proto::mds::{
     CloseRequest, Operation, OperationResult, ReclaimedHandle, Redirect, Request, operation_result::Result as Answer,
 };
 use pando_proto::{Epoch, Errno, Error, Rank, Reason, SubtreeId};
+use pando_rpc::Backoff;
 
 use super::connection::Reply;
 use super::operation::{HandleEffect, first_target, handle_effect};
@@ -149,7 +150,7 @@ impl Call {
 
     /// Sends the operation until its outcome is known. The caller has to limit the time.
     pub async fn run(&mut self) -> crate::Result<CallResult> {
-        let mut pause = MIN_RETRY_DELAY;
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         self.waiting = self.session.begin_wait(ROOT_SUBTREE);
         loop {
             match self.attempt().await {
@@ -160,10 +161,9 @@ impl Call {
                 }
                 Attempt::RetryNow => {}
                 Attempt::RetryLater(error) => {
-                    let wait = error.retry_after.unwrap_or(pause).min(MAX_RETRY_DELAY);
+                    let wait = error.retry_after.unwrap_or(backoff.next_pause()).min(MAX_RETRY_DELAY);
                     self.last_error = Some(error);
                     self.pause(wait).await;
-                    pause = (pause * 2).min(MAX_RETRY_DELAY);
                 }
             }
         }

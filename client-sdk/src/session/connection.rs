@@ -7,7 +7,7 @@ use pando_proto::mds::session_service_client::SessionServiceClient;
 use pando_proto::mds::{Hello, OperationResult, ServerFrame, Welcome, server_frame};
 use pando_proto::{Epoch, Error, MAX_MESSAGE_BYTES, Rank, Reason};
 use pando_rpc::pipe::{self, Pipe, PipeReplies};
-use pando_rpc::{HoldOpenNet, Net};
+use pando_rpc::{Backoff, HoldOpenNet, Net};
 use tokio::sync::watch;
 use tonic::Streaming;
 
@@ -113,11 +113,11 @@ struct Handshake {
 
 impl ConnectionTask {
     async fn run(self) {
-        let mut pause = MIN_RETRY_DELAY;
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         loop {
             let error = match self.connect().await {
                 Ok(handshake) => {
-                    pause = MIN_RETRY_DELAY;
+                    backoff.reset();
                     self.serve(handshake).await
                 }
                 Err(error) => error,
@@ -133,8 +133,7 @@ impl ConnectionTask {
             self.connection.last_error.send_replace(Some(error));
             // The delay differs between clients, so that they do not all connect at the same moment.
             let jitter = Duration::from_micros(self.session.client.0 % 64 * 100);
-            self.session.wait_for_newer_map(pause + jitter).await;
-            pause = (pause * 2).min(MAX_RETRY_DELAY);
+            self.session.wait_for_newer_map(backoff.next_pause() + jitter).await;
         }
     }
 

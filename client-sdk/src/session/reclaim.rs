@@ -15,6 +15,7 @@ use pando_proto::mds::{
     operation_result::Result as Answer,
 };
 use pando_proto::{Epoch, Errno, Error, Reason, SubtreeId};
+use pando_rpc::Backoff;
 
 use super::call::{CallResult, Destination};
 use super::connection::Reply;
@@ -77,7 +78,7 @@ impl Session {
 
     /// Repeats a reclaim until the present owner has received everything, or the subtree does not exist any more.
     async fn reclaim(self: &Arc<Self>, subtree: SubtreeId) {
-        let mut pause = MIN_RETRY_DELAY;
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         loop {
             let reached = self.try_reclaim(subtree).await;
             let reached =
@@ -86,8 +87,7 @@ impl Session {
             if lock(&self.handles).finish_reclaim(&map, subtree, reached.ok()) {
                 return;
             }
-            self.wait_for_newer_map(pause).await;
-            pause = (pause * 2).min(MAX_RETRY_DELAY);
+            self.wait_for_newer_map(backoff.next_pause()).await;
         }
     }
 
@@ -208,7 +208,7 @@ impl Session {
         owner: &ConnectedOwner,
         handles: &[ReclaimedHandle],
     ) -> Result<ReclaimResponse, Error> {
-        let mut pause = MIN_RETRY_DELAY;
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         loop {
             let error = match self.send_reclaim(owner, handles).await {
                 Err(error) if error.is_retryable() && error.reason != Reason::NotOwner => error,
@@ -219,8 +219,7 @@ impl Session {
             if owner.stream.pipe.is_closed() || now != Some((owner.rank, owner.epoch)) {
                 return Err(error);
             }
-            tokio::time::sleep(error.retry_after.unwrap_or(pause).min(MAX_RETRY_DELAY)).await;
-            pause = (pause * 2).min(MAX_RETRY_DELAY);
+            tokio::time::sleep(error.retry_after.unwrap_or(backoff.next_pause()).min(MAX_RETRY_DELAY)).await;
         }
     }
 

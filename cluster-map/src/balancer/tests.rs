@@ -105,7 +105,7 @@ impl World {
     }
 
     fn jitter(&self, seed: u64) -> f64 {
-        let mixed = crate::map::mix(seed ^ crate::map::mix(self.round)) % 2001;
+        let mixed = pando_proto::random::mix(seed ^ pando_proto::random::mix(self.round)) % 2001;
         1.0 + self.noise * (mixed as f64 / 1000.0 - 1.0)
     }
 

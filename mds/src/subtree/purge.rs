@@ -9,6 +9,7 @@ use pando_mds_core::api::{Change, FollowUp};
 use pando_proto::mds::PurgeRecord;
 use pando_proto::osd::{ObjectId, TrimKind};
 use pando_proto::{Error, Ino, Reason};
+use pando_rpc::Backoff;
 
 use super::actor::Subtree;
 use super::commits::OnDurable;
@@ -122,14 +123,13 @@ async fn purge(objects: Rc<dyn Objects>, ino: Ino, record: PurgeRecord) {
 /// (R22). The object at the boundary of a truncate keeps the generation of the truncate. By that the OSD recognizes a
 /// repetition.
 async fn trim(objects: &Rc<dyn Objects>, object: ObjectId, generation: u64, kind: TrimKind, offset: u64) {
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     while let Err(error) = objects.trim(object, generation, kind, offset).await {
         if error.reason == Reason::StaleGeneration {
             tracing::info!(ino = object.ino, index = object.index, generation, "this purge was done before");
             return;
         }
         tracing::warn!(ino = object.ino, index = object.index, %error, "repeating a purge");
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(BACKOFF_MAX);
+        tokio::time::sleep(backoff.next_pause()).await;
     }
 }

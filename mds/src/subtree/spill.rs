@@ -12,6 +12,7 @@ use pando_mds_core::records::Key;
 use pando_proto::mds::PurgeRecord;
 use pando_proto::osd::ObjectId;
 use pando_proto::{Epoch, Error, Ino, Reason};
+use pando_rpc::Backoff;
 
 use super::actor::Subtree;
 use super::background::Spill;
@@ -128,7 +129,7 @@ async fn write_body(
     // The spill has its own generation, above that of all earlier writes. The purge record contains the next
     // generation.
     let generation = layout.generation.saturating_sub(1);
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     for (index, offset) in (0..body.len()).step_by(size).enumerate() {
         let object = ObjectId { pool: layout.pool, ino: ino.0, index: index as u64 };
         let data = body.slice(offset..body.len().min(offset.saturating_add(size)));
@@ -137,8 +138,7 @@ async fn write_body(
                 Ok(()) => break,
                 Err(error) if error.is_retryable() && error.reason != Reason::StaleEpoch => {
                     tracing::debug!(%ino, %error, "repeating a write of a spill");
-                    tokio::time::sleep(backoff).await;
-                    backoff = (backoff * 2).min(BACKOFF_MAX);
+                    tokio::time::sleep(backoff.next_pause()).await;
                 }
                 Err(error) => return Err(error),
             }

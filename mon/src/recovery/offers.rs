@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use pando_cluster_map::ClusterMap;
 use pando_proto::ids::METADATA_POOL;
+use pando_proto::ids::hex_id;
 use pando_proto::{OsdId, PgId, Reason};
 
 use crate::Error;
-use crate::storage::hex;
 
 /// Largest number of data directories, which is that of the OSDs in a cluster.
 const MAX_OFFERS: usize = 4096;
@@ -44,8 +44,8 @@ impl Offers {
             if cluster != map.cluster_id {
                 let message = format!(
                     "the recovery is for cluster {}, and this OSD belongs to cluster {}: check --mons",
-                    hex(&cluster),
-                    hex(&map.cluster_id)
+                    hex_id(&cluster),
+                    hex_id(&map.cluster_id)
                 );
                 return Err(pando_proto::Error::new(Reason::WrongCluster, message));
             }

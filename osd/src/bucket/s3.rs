@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use object_store::path::Path;
 use object_store::{Error as StoreError, ObjectStore, ObjectStoreExt as _, PutMode, PutResult, RetryConfig};
+use pando_proto::ids::hex_id;
 use pando_proto::{Error, PgId, Reason};
 use pando_rpc::Shutdown;
 use tokio::runtime::Runtime;
@@ -77,7 +78,7 @@ impl S3Bucket {
 
     /// Uses the prefix of `url` in a given store.
     pub fn new(store: Arc<dyn ObjectStore>, url: &str, cluster_id: [u8; 16]) -> Self {
-        let cluster = format!("{:032x}", u128::from_be_bytes(cluster_id));
+        let cluster = hex_id(&cluster_id);
         Self { url: url.to_owned(), client: Arc::new(Client::new(store)), cluster, obeys_conditions: false.into() }
     }
 
@@ -211,7 +212,7 @@ impl Bucket for S3Bucket {
 
     fn save_map(self: Arc<Self>, uuid: [u8; 16], map: Bytes) -> BoxFuture<'static, Result<(), Error>> {
         spawn(async move {
-            let path = Path::from(format!("{}/{:032x}", self.maps_folder(), u128::from_be_bytes(uuid)));
+            let path = Path::from(format!("{}/{}", self.maps_folder(), hex_id(&uuid)));
             self.client.put(&path, map.into()).await.map(drop).map_err(explain)
         })
     }

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use pando_proto::random::xorshift;
+
 /// Number of directories, in two levels like the source of a program.
 const DIRECTORIES: usize = 100;
 const FILES: usize = 2000;
@@ -52,12 +54,4 @@ impl Tree {
     pub fn data(&self, file: &TreeFile) -> &[u8] {
         &self.block[file.start..file.start + file.bytes]
     }
-}
-
-/// Random numbers of Marsaglia, "Xorshift RNGs" (2003).
-fn xorshift(state: &mut u64) -> u64 {
-    *state ^= *state << 13;
-    *state ^= *state >> 7;
-    *state ^= *state << 17;
-    *state
 }
