@@ -15,7 +15,6 @@ mod interrupts;
 mod local;
 mod output;
 mod progress;
-mod records;
 mod session;
 mod sparse;
 mod subtrees;

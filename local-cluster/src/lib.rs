@@ -11,10 +11,10 @@ mod layout;
 mod lock;
 mod options;
 pub mod process;
-pub mod servers;
 mod start;
 
 pub use cluster::LocalCluster;
 pub use options::{MAX_MDS, MIN_MDS_CACHE_BYTES, Options};
 pub use pando_cluster_map::Store;
 pub use pando_osd::engine::EngineKind;
+pub use pando_test_support::servers;

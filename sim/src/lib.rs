@@ -27,7 +27,6 @@ pub mod disk;
 mod duplicates;
 mod dying_client;
 pub mod faults;
-pub mod history;
 pub mod host_control;
 pub mod load;
 pub mod machine;
@@ -39,3 +38,5 @@ mod process;
 pub mod script;
 mod shared_state;
 mod verify;
+
+pub use pando_test_support::history;

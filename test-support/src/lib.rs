@@ -1,4 +1,10 @@
-//! Switches that all tests of Pando have in common. This crate is internal.
+//! Parts that the tests of several crates have in common.
+//!
+//! This crate is internal to Pando. `pando-local-cluster` exports [`servers`] and [`process::Process`], which stay stable.
+
+pub mod history;
+pub mod process;
+pub mod servers;
 
 use std::fmt::Display;
 use std::io::Write as _;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use pando_fsck::records;
 use pando_proto::Ino;
 use pando_proto::mon::{Damage, DamageCause, ScrubReport};
 use pando_rpc::Shutdown;
@@ -14,8 +15,8 @@ use serde_json::{Map, Value, json};
 
 use crate::args::ScrubCommand;
 use crate::failure::Failure;
+use crate::output;
 use crate::session::Session;
-use crate::{output, records};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
-use pando_local_cluster::servers::{S3Server, wait_until};
+use pando_test_support::servers::{S3Server, wait_until};
 use tempfile::TempDir;
 
 use crate::{Up, failure, pando, stdout};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use pando_sim::history::{Answer, Call, Event, NAMES, Verdict, check};
+use pando_test_support::history::{Answer, Call, Event, NAMES, Verdict, check};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use pando_local_cluster::process::create_cluster;
-use pando_local_cluster::servers::Postgres;
+use pando_test_support::servers::Postgres;
 
 use crate::stores::{BUCKET, Cluster, start_s3};
 

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use pando_local_cluster::process::{Daemons, Process, program};
-use pando_local_cluster::servers::{Postgres, S3Server, wait_until};
+use pando_test_support::servers::{Postgres, S3Server, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;

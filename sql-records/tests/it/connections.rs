@@ -1,6 +1,6 @@
 //! Poolers, limits and timeouts of connections, and the count of standbys.
 
-use pando_local_cluster::servers::{Postgres, wait_until};
+use pando_test_support::servers::{Postgres, wait_until};
 use tokio_postgres::SimpleQueryMessage;
 
 use crate::{OWNER, commit, connect, refusal, stored_batch};

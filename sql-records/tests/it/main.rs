@@ -6,10 +6,10 @@ mod tls;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_local_cluster::servers::{Postgres, wait_until};
 use pando_proto::osd::{CommitOutcome, CommitRequest, Record};
 use pando_proto::{Error, Reason, ShardId};
 use pando_sql_records::{Database, Owner};
+use pando_test_support::servers::{Postgres, wait_until};
 use tokio::task::JoinHandle;
 
 const OWNER: Owner = Owner { cluster_id: [1; 16], has_records: false };

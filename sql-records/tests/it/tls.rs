@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
-use pando_local_cluster::servers::Postgres;
+use pando_test_support::servers::Postgres;
 
 use crate::{OWNER, connect, refusal};
 

@@ -24,11 +24,11 @@ pub async fn connect(map: &MapWatch, shutdown: &Shutdown) -> Result<RecordStore,
     Ok(RecordStore::Osds(RecordClient::new(Arc::new(TcpNet), map.clone(), shutdown.clone())))
 }
 
-pub async fn get(records: &RecordStore, key: Key) -> Result<Option<Bytes>, Error> {
+pub(crate) async fn get(records: &RecordStore, key: Key) -> Result<Option<Bytes>, Error> {
     Ok(records.get(key.shard(), vec![key.encode()]).await?.into_iter().flatten().next())
 }
 
-pub async fn get_inode(records: &RecordStore, ino: Ino) -> Result<Option<InodeRecord>, Error> {
+pub(crate) async fn get_inode(records: &RecordStore, ino: Ino) -> Result<Option<InodeRecord>, Error> {
     get(records, Key::Inode(ino)).await?.map(|value| decode_record(&value)).transpose()
 }
 

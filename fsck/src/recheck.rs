@@ -39,6 +39,7 @@ const MAX_READS: u64 = 50;
 /// Versions of the records in which a look has found the contradiction.
 type Versions = Vec<u64>;
 
+/// Result of all looks.
 pub struct Outcome {
     /// Lasting contradictions, with the paths of their files if they have any.
     pub damage: Vec<(Suspicion, Option<Vec<u8>>)>,
@@ -68,7 +69,7 @@ impl Unrest {
     }
 }
 
-pub async fn recheck(pools: &Pools, suspicions: Vec<Suspicion>) -> Result<Outcome, Error> {
+pub(crate) async fn recheck(pools: &Pools, suspicions: Vec<Suspicion>) -> Result<Outcome, Error> {
     let mut damage = Vec::new();
     let mut open = look(pools, suspicions).await?;
     // An event that lasts from one look to the next is there after the first one and before the second one.

@@ -46,7 +46,7 @@ fn find_directory(program: &str) -> Option<PathBuf> {
         .find(|dir| dir.join(program).is_file());
     if found.is_none() {
         assert!(std::env::var_os("PANDO_REQUIRE_SERVERS").is_none(), "`{program}` is not installed");
-        pando_test_support::skip(format_args!("`{program}`; see .ci/servers"));
+        crate::skip(format_args!("`{program}`; see .ci/servers"));
     }
     found
 }
