@@ -1,9 +1,9 @@
 //! [`SyncFuture`]: a call under way, as the field of a struct that must be `Sync`.
 
-use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 use crate::Result;
 
@@ -16,10 +16,10 @@ impl<T> SyncFuture<T> {
     }
 
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<T>> {
-        self.0.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll(cx)
+        self.0.get_mut().as_mut().poll(cx)
     }
 
     pub fn into_future(self) -> BoxFuture<'static, Result<T>> {
-        self.0.into_inner().unwrap_or_else(PoisonError::into_inner)
+        self.0.into_inner()
     }
 }

@@ -8,9 +8,9 @@ use pando_client::{AttributeChanges, Cache, Caller, Covered, FsStats, Metadata, 
 use rustix::fs::XattrFlags;
 use rustix::thread::CapabilitySet;
 
+use crate::Result;
 use crate::call::{Call, Rights, as_user};
 use crate::convert::{self, errno};
-use crate::{Result, lock};
 
 impl Call {
     /// Converts attributes, and returns the time for which the kernel may keep them.
@@ -18,10 +18,10 @@ impl Call {
         let (mount, ino) = (&self.mount, found.value.ino());
         let attributes = convert::attributes(mount.kernel.to_kernel(ino), &found.value, &mount.options);
         if !found.value.is_file() {
-            lock(&mount.last_attributes).put(ino, attributes);
+            mount.last_attributes.lock().put(ino, attributes);
         }
         if !self.is_visible() {
-            lock(&mount.shown_owners).put(ino, found.value.uid());
+            mount.shown_owners.lock().put(ino, found.value.uid());
         }
         (attributes, mount.kernel.keep_attributes(cache, found))
     }
@@ -32,7 +32,7 @@ impl Call {
         let kernel = &self.mount.kernel;
         let (attributes, timeout) = match cache.inode(self.ino, Caller::default()).metadata().await.map_err(errno) {
             Err(Errno::ESTALE) => {
-                let last = lock(&self.mount.last_attributes).get(&self.ino).copied();
+                let last = self.mount.last_attributes.lock().get(&self.ino).copied();
                 (FileAttr { nlink: 0, ..last.ok_or(Errno::ESTALE)? }, Duration::ZERO)
             }
             found => {
@@ -85,7 +85,7 @@ impl Call {
         let present = cache.inode(self.ino, Caller::default()).metadata().await.map_err(errno)?.value;
         if !self.is_visible() {
             // The kernel repeats a call with a path after ESTALE, and gets the present owner for that.
-            let is_known = lock(&self.mount.shown_owners).get(&self.ino) == Some(&present.uid());
+            let is_known = self.mount.shown_owners.lock().get(&self.ino) == Some(&present.uid());
             return if is_known { Ok(true) } else { Err(Errno::ESTALE) };
         }
         let needed = if changes.uid.is_some() || changes.gid.is_some() {
@@ -99,7 +99,7 @@ impl Call {
     }
 
     pub async fn readlink(self) -> Result<Bytes> {
-        if let Some(target) = lock(&self.mount.link_targets).get(&self.ino) {
+        if let Some(target) = self.mount.link_targets.lock().get(&self.ino) {
             return Ok(target.clone());
         }
         self.mount.connection.cache().await.inode(self.ino, Caller::default()).read_link().await.map_err(errno)

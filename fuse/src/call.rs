@@ -6,7 +6,6 @@ use fuser::{Owner, Request, RequestId};
 use pando_client::{Cache, Caller, Metadata};
 use pando_cluster_map::Feature;
 
-use crate::lock;
 use crate::mounted::Mounted;
 
 /// The user and the group of a request whose caller the kernel hides.
@@ -116,6 +115,6 @@ impl Call {
 
     /// Returns true if the process has got a signal while the request waited.
     pub fn is_interrupted(&self) -> bool {
-        lock(&self.mount.waiting).get(&self.id).is_some_and(|signal| *signal.borrow())
+        self.mount.waiting.lock().get(&self.id).is_some_and(|signal| *signal.borrow())
     }
 }

@@ -1,15 +1,16 @@
 //! Open files.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use fuser::{Errno, FileHandle};
 use pando_client::CachedFile;
+use parking_lot::Mutex;
 
+use crate::Result;
 use crate::connection::Connection;
 use crate::convert::errno;
-use crate::{Result, lock};
 
 /// Table of open files or directories, by the number that the kernel knows.
 #[derive(Debug)]
@@ -27,16 +28,16 @@ impl<T> Default for Handles<T> {
 impl<T> Handles<T> {
     pub fn add(&self, open: T) -> FileHandle {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        lock(&self.open).insert(number, Arc::new(open));
+        self.open.lock().insert(number, Arc::new(open));
         FileHandle(number)
     }
 
     pub fn get(&self, handle: FileHandle) -> Option<Arc<T>> {
-        lock(&self.open).get(&handle.0).cloned()
+        self.open.lock().get(&handle.0).cloned()
     }
 
     pub fn remove(&self, handle: FileHandle) -> Option<Arc<T>> {
-        lock(&self.open).remove(&handle.0)
+        self.open.lock().remove(&handle.0)
     }
 }
 
@@ -92,18 +93,18 @@ impl MountedFile {
         }
         let cache = connection.cache().await;
         let reopened = Arc::new(Box::pin(file.reopen(&cache)).await.map_err(errno)?);
-        *lock(&self.file) = Arc::clone(&reopened);
+        *self.file.lock() = Arc::clone(&reopened);
         Ok(reopened)
     }
 
     /// Returns the file of the session that has used it last.
     pub fn last_file(&self) -> Arc<CachedFile> {
-        Arc::clone(&lock(&self.file))
+        Arc::clone(&self.file.lock())
     }
 
     /// Handles a close(2): orders later changes after the file's data (R41), and reports lost changes once (R42).
     pub fn flush(&self) -> Result<()> {
-        let file = lock(&self.file);
+        let file = self.file.lock();
         file.order_later_changes();
         file.check_losses().map_err(errno)
     }

@@ -7,7 +7,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use fuser::{INodeNo, InitFlags, Notifier};
@@ -15,10 +15,10 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use pando_client::{Cache, CachedFile, Caller, Coverage, Covered, Metadata, OuterCache};
 use pando_rpc::waiting_for;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::connection::Connection;
-use crate::lock;
 use crate::name_table::{NAME_TIMEOUT, Name, NameTable, Names, REPEAT_TIME, Walk};
 use crate::pages::{PageUpdate, Pages};
 
@@ -118,7 +118,7 @@ impl KernelCache {
 
     /// Uses the table of the files whose pages the kernel may have.
     pub fn pages<T>(&self, change: impl FnOnce(&mut Pages) -> T) -> T {
-        change(&mut lock(&self.tables).pages)
+        change(&mut self.tables.lock().pages)
     }
 
     /// Counts an open that can read pages. Returns false if the kernel has to remove the pages at this open.
@@ -128,7 +128,7 @@ impl KernelCache {
 
     /// Returns the time for which the kernel may keep attributes.
     pub fn keep_attributes(&self, cache: &Cache, found: &Covered<Metadata>) -> Duration {
-        let mut tables = lock(&self.tables);
+        let mut tables = self.tables.lock();
         let ino = found.value.ino();
         let is_covered = cache.still_covers(found.coverage);
         tables.pages.observe(&found.value, is_covered);
@@ -201,7 +201,7 @@ impl KernelCache {
     pub async fn watch_names(self: Arc<Self>) {
         loop {
             tokio::time::sleep(NAME_TIMEOUT).await;
-            lock(&self.tables).names.forget_old(Instant::now());
+            self.tables.lock().names.forget_old(Instant::now());
         }
     }
 
@@ -226,7 +226,7 @@ impl KernelCache {
 
     /// Returns the time for which the kernel may keep a name, or its absence, and remembers the name.
     pub fn keep_name(&self, cache: &Cache, dir: u64, name: &[u8], found: Covered<Option<u64>>) -> Duration {
-        let names = &mut lock(&self.tables).names;
+        let names = &mut self.tables.lock().names;
         // Other kernels can only remove a name, which also detaches the file systems that are mounted there.
         if !self.offers(InitFlags::FUSE_HAS_EXPIRE_ONLY) || !names.accepts(dir) || !cache.still_covers(found.coverage) {
             return Duration::ZERO;
@@ -237,12 +237,12 @@ impl KernelCache {
 
     /// Returns true if the kernel should list a directory again, to renew its names.
     pub fn needs_listing(&self, dir: u64) -> bool {
-        self.offers(InitFlags::FUSE_HAS_EXPIRE_ONLY) && lock(&self.tables).names.begin_listing(dir, Instant::now())
+        self.offers(InitFlags::FUSE_HAS_EXPIRE_ONLY) && self.tables.lock().names.begin_listing(dir, Instant::now())
     }
 
     /// Forgets a name that the kernel removes or replaces itself.
     pub fn forget_name(&self, dir: u64, name: &[u8]) {
-        lock(&self.tables).names.take_name(dir, name);
+        self.tables.lock().names.take_name(dir, name);
     }
 
     /// Follows a rename. The kernel gives the timeout of the old name to the new one.
@@ -253,7 +253,7 @@ impl KernelCache {
         is_exchange: bool,
         coverage: Option<Coverage>,
     ) {
-        let table = &mut lock(&self.tables).names;
+        let table = &mut self.tables.lock().names;
         let [from, to] = names.map(|(dir, name)| table.take_name(dir, name));
         for ((dir, name), moved) in names.into_iter().zip([to.filter(|_| is_exchange), from]) {
             let Some(moved) = moved.map(|moved| Name { has_expired: false, ..moved }) else { continue };
@@ -270,7 +270,7 @@ impl KernelCache {
     /// Counts the start or the end of a request that waits while the kernel may hold the lock of a directory. No thread
     /// asks for this lock meanwhile: the process could not be killed while it waits.
     pub fn set_busy(&self, dir: u64, is_busy: bool) {
-        let names = &mut lock(&self.tables).names;
+        let names = &mut self.tables.lock().names;
         names.set_busy(dir, is_busy);
         if names.is_expiring(dir) {
             self.changed.notify_waiters();
@@ -287,12 +287,12 @@ impl KernelCache {
     async fn expire_all(self: Arc<Self>, dir: u64) {
         let mut recent = Names::new();
         loop {
-            if !lock(&self.tables).names.is_busy(dir) {
+            if !self.tables.lock().names.is_busy(dir) {
                 let _thread = self.threads.acquire().await;
                 let this = Arc::clone(&self);
                 recent.extend(tokio::task::spawn_blocking(move || this.expire_names(dir)).await.unwrap_or_default());
             }
-            let is_done = lock(&self.tables).names.finish_expiry(dir);
+            let is_done = self.tables.lock().names.finish_expiry(dir);
             self.changed.notify_waiters();
             if is_done {
                 break;
@@ -301,17 +301,17 @@ impl KernelCache {
         }
         if !recent.is_empty() {
             tokio::time::sleep(REPEAT_TIME).await;
-            self.start_expiry(&mut lock(&self.tables).names, dir, recent);
+            self.start_expiry(&mut self.tables.lock().names, dir, recent);
         }
     }
 
     /// Expires each name of a directory once. Returns those that have to expire again after [`REPEAT_TIME`].
     fn expire_names(&self, dir: u64) -> Names {
-        let names = lock(&self.tables).names.expiring_names(dir);
+        let names = self.tables.lock().names.expiring_names(dir);
         let mut recent = Names::new();
         for (name, known) in names {
             let now = Instant::now();
-            let mut tables = lock(&self.tables);
+            let mut tables = self.tables.lock();
             if tables.names.is_busy(dir) {
                 break;
             }
@@ -324,7 +324,7 @@ impl KernelCache {
                 self.invalidate_attributes(ino);
                 recent.insert(name.clone(), Name { has_expired: true, ..known });
             }
-            lock(&self.tables).names.end_call(dir, &name, known, age);
+            self.tables.lock().names.end_call(dir, &name, known, age);
         }
         recent
     }
@@ -334,14 +334,14 @@ impl KernelCache {
         let mut is_outdated = false;
         loop {
             let changed = self.changed.notified();
-            let Walk::Blocked(stuck_for) = lock(&self.tables).names.walk(dir, Instant::now()) else { return };
+            let Walk::Blocked(stuck_for) = self.tables.lock().names.walk(dir, Instant::now()) else { return };
             // The caller itself may hold the lock for which the expiry waits.
             if !is_outdated && stuck_for > POLL_INTERVAL {
                 if Box::pin(self.are_names_true(cache, dir)).await {
                     return;
                 }
                 is_outdated = true;
-                lock(&self.tables).names.set_contended(dir, Instant::now());
+                self.tables.lock().names.set_contended(dir, Instant::now());
             }
             let _ = waiting_for("the kernel to drop names", tokio::time::timeout(POLL_INTERVAL, changed)).await;
         }
@@ -349,7 +349,7 @@ impl KernelCache {
 
     /// Returns true if the cluster agrees with all names of a directory that have not expired yet.
     async fn are_names_true(&self, cache: &Cache, dir: u64) -> bool {
-        let mut names = lock(&self.tables).names.expiring_names(dir);
+        let mut names = self.tables.lock().names.expiring_names(dir);
         names.retain(|_, known| !known.has_expired);
         let check = |(name, known): (Box<[u8]>, Name)| async move {
             let found = cache.inode(dir, Caller::default()).find(&name).await;
@@ -362,7 +362,7 @@ impl KernelCache {
 impl OuterCache for KernelCache {
     fn invalidate(self: Arc<Self>, dirs: Vec<u64>, inodes: Vec<u64>) -> BoxFuture<'static, ()> {
         {
-            let mut tables = lock(&self.tables);
+            let mut tables = self.tables.lock();
             for ino in &inodes {
                 tables.pages.end_coverage(*ino);
             }
@@ -376,7 +376,7 @@ impl OuterCache for KernelCache {
         }
         Box::pin(async move {
             let may_expire_now = |dir: &u64| {
-                let tables = lock(&self.tables);
+                let tables = self.tables.lock();
                 tables.names.has_unexpired_names(*dir) && !tables.names.is_busy(*dir)
             };
             let expiring = async {
@@ -389,7 +389,7 @@ impl OuterCache for KernelCache {
                 }
             };
             let _ = tokio::time::timeout(RECALL_WAIT, expiring).await;
-            let mut tables = lock(&self.tables);
+            let mut tables = self.tables.lock();
             for dir in dirs {
                 tables.names.block_walks(dir);
             }

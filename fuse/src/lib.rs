@@ -41,16 +41,9 @@ mod options;
 mod pages;
 mod serve;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use mount::{Mount, MountError};
 pub use mount_table::MountEntry;
 pub use options::{IdMap, MountOptions};
 
 /// Result of a request of the kernel.
 type Result<T, E = fuser::Errno> = std::result::Result<T, E>;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Code that runs under these locks cannot panic.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -1,12 +1,11 @@
 //! Table of the owners that may have locks through this mount (R49).
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use fuser::{FileHandle, LockOwner};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::lock;
 
 /// An owner that may have locks on a file, and the open file through which it took them.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,15 +30,15 @@ pub struct LockTable(Mutex<HashMap<u64, Arc<FileLocks>>>);
 
 impl LockTable {
     pub fn get(&self, ino: u64) -> Option<Arc<FileLocks>> {
-        lock(&self.0).get(&ino).cloned()
+        self.0.lock().get(&ino).cloned()
     }
 
     pub fn get_or_add(&self, ino: u64) -> Arc<FileLocks> {
-        Arc::clone(lock(&self.0).entry(ino).or_default())
+        Arc::clone(self.0.lock().entry(ino).or_default())
     }
 
     pub fn forget_if_unused(&self, ino: u64) {
-        let mut files = lock(&self.0);
+        let mut files = self.0.lock();
         let is_empty = |file: &Arc<FileLocks>| file.holders.try_lock().is_ok_and(|holders| holders.is_empty());
         if files.get(&ino).is_some_and(|file| Arc::strong_count(file) == 1 && is_empty(file)) {
             files.remove(&ino);

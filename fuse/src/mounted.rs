@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 use std::hash::RandomState;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fuser::{FileAttr, RequestId};
 use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -17,7 +18,6 @@ use crate::connection::Connection;
 use crate::files::{Handles, MountedFile};
 use crate::kernel_cache::KernelCache;
 use crate::listing::MountedDirectory;
-use crate::lock;
 use crate::lock_table::LockTable;
 use crate::options::MountOptions;
 
@@ -82,7 +82,7 @@ impl Mounted {
 
     /// Notes that the process of a request has got a signal.
     pub fn interrupt(&self, id: RequestId) {
-        if let Some(signal) = lock(&self.waiting).get(&id) {
+        if let Some(signal) = self.waiting.lock().get(&id) {
             signal.send_replace(true);
         }
     }

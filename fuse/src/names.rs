@@ -7,10 +7,10 @@ use fuser::{Errno, FileAttr, INodeNo, OpenFlags, Owner, RenameFlags};
 use pando_client::{AttributeChanges, Cache, CachedFile, Caller, Covered, FileKind, Ino, Metadata, RenameMode};
 use rustix::fs::OFlags;
 
+use crate::Result;
 use crate::call::{Call, Rights, as_user};
 use crate::convert::{self, errno};
 use crate::data::Opened;
-use crate::{Result, lock};
 
 /// Time within which the kernel repeats a system call that has got ESTALE.
 const RETRY_TIME: Duration = Duration::from_secs(1);
@@ -74,10 +74,10 @@ impl Call {
 
     /// Reads the target of a symlink now, because the symlink may be replaced before the kernel asks for it.
     async fn keep_link_target(&self, cache: &Cache, ino: u64) -> Result<()> {
-        if lock(&self.mount.link_targets).get(&ino).is_none() {
+        if self.mount.link_targets.lock().get(&ino).is_none() {
             let target = cache.inode(ino, Caller::default()).read_link().await.map_err(errno)?;
             // The copy does not keep the buffer of a larger message alive.
-            lock(&self.mount.link_targets).put(ino, Bytes::copy_from_slice(&target));
+            self.mount.link_targets.lock().put(ino, Bytes::copy_from_slice(&target));
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ impl Call {
         if name == b"." || name == b".." {
             return Box::pin(self.lookup_dots(&cache, name == b"..")).await;
         }
-        let is_retry = lock(&self.mount.retrying).peek(&self.pid).is_some_and(|at| at.elapsed() < RETRY_TIME);
+        let is_retry = self.mount.retrying.lock().peek(&self.pid).is_some_and(|at| at.elapsed() < RETRY_TIME);
         for _ in 0..MAX_OPEN_ATTEMPTS {
             let found =
                 cache.inode(self.ino, Caller::default()).find(&name).await.map_err(errno).map_err(in_directory)?;
@@ -98,7 +98,7 @@ impl Call {
                     Err(Errno::ESTALE) => continue,
                     file => drop(tokio::spawn(async move { (tokio::time::sleep(RETRY_TIME).await, drop(file)) })),
                 }
-                lock(&self.mount.retrying).pop(&self.pid);
+                self.mount.retrying.lock().pop(&self.pid);
             }
             if let Some(link) = found.value.as_ref().filter(|found| found.is_symlink()) {
                 match Box::pin(self.keep_link_target(&cache, link.ino())).await {
@@ -122,7 +122,7 @@ impl Call {
         let cache = self.mount.connection.cache().await;
         let created =
             as_user!(self, cache, Rights::Ids, |dir| dir.create_symlink(&name, &target)).map_err(in_directory)?;
-        lock(&self.mount.link_targets).put(created.value.ino(), target.into());
+        self.mount.link_targets.lock().put(created.value.ino(), target.into());
         Ok(self.created(&cache, &name, created).await)
     }
 

@@ -12,10 +12,10 @@ use pando_rpc::awaited::label_of;
 use tokio::sync::watch;
 use tracing::Instrument as _;
 
+use crate::Result;
 use crate::call::Call;
 use crate::locks::LOCK_OF_ANOTHER_OWNER;
 use crate::mounted::Mounted;
-use crate::{Result, lock};
 
 /// A request that takes longer is logged.
 const SLOW_TIME: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
         mount.kernel.set_busy(*dir, true);
     }
     let (signal, signalled) = watch::channel(false);
-    lock(&mount.waiting).insert(id, signal);
+    mount.waiting.lock().insert(id, signal);
     let mount = Arc::clone(mount);
     tokio::spawn(async move {
         let finished = tokio::select! {
@@ -71,10 +71,10 @@ pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
             // The work may have had an effect that the kernel does not learn from the reply.
             Arc::clone(&mount.kernel).invalidate(locked.clone(), vec![ino]).await;
         }
-        lock(&mount.waiting).remove(&id);
+        mount.waiting.lock().remove(&id);
         let outcome = finished.flatten();
         if matches!(outcome, Err(Errno::ESTALE)) {
-            lock(&mount.retrying).put(pid, Instant::now());
+            mount.retrying.lock().put(pid, Instant::now());
         }
         reply(outcome);
         for dir in locked {

@@ -9,12 +9,12 @@ use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ChildStdin, ChildStdout, Command};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use pando_local_cluster::process::Process;
 use pando_rpc::StopSignals;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 static LISTED: Mutex<BTreeSet<Leftover>> = Mutex::new(BTreeSet::new());
 
 fn listed() -> MutexGuard<'static, BTreeSet<Leftover>> {
-    LISTED.lock().unwrap_or_else(PoisonError::into_inner)
+    LISTED.lock()
 }
 
 /// Runs a short function that no signal can interrupt.

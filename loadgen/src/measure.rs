@@ -1,10 +1,10 @@
 //! Counters and latencies of operations.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// Longest time that a histogram distinguishes, in nanoseconds. Longer times count as this one.
@@ -137,7 +137,7 @@ impl Span {
     /// Adds the work of a client from `start` to now.
     pub fn add(&self, start: Instant) {
         let end = Instant::now();
-        let mut span = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut span = self.0.lock();
         *span = Some(match *span {
             Some((first, last)) => (first.min(start), last.max(end)),
             None => (start, end),
@@ -146,7 +146,7 @@ impl Span {
 
     /// Returns the seconds from the first start to the last end.
     pub fn seconds(&self) -> f64 {
-        let span = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let span = self.0.lock();
         span.map_or(0.0, |(first, last)| (last - first).as_secs_f64())
     }
 }

@@ -7,12 +7,12 @@ mod think;
 pub mod verify;
 
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use indicatif::ProgressBar;
+use parking_lot::Mutex;
 use tokio::sync::Barrier;
 
 use crate::clients;
@@ -79,7 +79,7 @@ impl Mismatches {
     /// Adds a mismatch.
     pub fn add(&self, mismatch: Mismatch) {
         self.count.fetch_add(1, Ordering::Relaxed);
-        let mut first = self.first.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut first = self.first.lock();
         if first.len() < DESCRIBED {
             first.push(mismatch);
         }
@@ -93,7 +93,7 @@ impl Mismatches {
     /// Adds the mismatches to a report.
     pub fn report(self, report: &mut Report) {
         report.mismatches = self.count();
-        report.first_mismatches = self.first.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
+        report.first_mismatches = self.first.into_inner();
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
 use pando_proto::mds::ImportFrame;
 use pando_proto::{Epoch, Error, Rank, Reason, SubtreeId};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::memory::{ImportedBytes, discard_cache};
 use crate::ownership::Ownership;
@@ -98,7 +99,7 @@ impl Imports {
 
     fn lock(&self) -> LockedImports<'_> {
         // Only the cache itself can panic under the lock, and it is dropped then.
-        let imports = self.imports.lock().unwrap_or_else(PoisonError::into_inner);
+        let imports = self.imports.lock();
         LockedImports { imports, bytes: &self.bytes }
     }
 

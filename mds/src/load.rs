@@ -1,14 +1,15 @@
 //! Load of the rank and of its subtrees. The heartbeats report it to the balancer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use pando_proto::mon::{HotDirectory, RankLoad, SubtreeLoad};
 use pando_proto::{ClientId, Ino, SubtreeId};
 use pando_rpc::Clock;
+use parking_lot::Mutex;
 
 /// Weight of the newest measurement in the reported averages.
 const EWMA_ALPHA: f64 = 0.5;
@@ -36,11 +37,6 @@ pub(crate) struct Gauge {
     min_operation_time: Duration,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No code under these locks can panic.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Gauge {
     /// Adds the operations and the busy time of a turn.
     pub fn turn(&self, operations: u64, took: Duration, inodes: u64) {
@@ -56,17 +52,17 @@ impl Gauge {
 
     /// Sets the sessions that have not registered their handles since the subtree was opened (R19).
     pub fn awaits(&self, sessions: impl Iterator<Item = ClientId>) {
-        *lock(&self.awaited) = sessions.take(MAX_AWAITED).collect();
+        *self.awaited.lock() = sessions.take(MAX_AWAITED).collect();
     }
 
     /// Sets the holder of a lease for which operations have waited longest, and the beginning of that wait (R59).
     pub fn awaits_holder(&self, holder: Option<(ClientId, Duration)>) {
-        *lock(&self.awaited_holder) = holder;
+        *self.awaited_holder.lock() = holder;
     }
 
     /// Adds the number of operations in each directory since the last call.
     pub fn add_heat(&self, directories: Vec<(Ino, Bytes, f64)>) {
-        let mut heat = lock(&self.heat);
+        let mut heat = self.heat.lock();
         for (ino, name, operations) in directories {
             let entry = heat.entry(ino).or_insert((name, 0.0));
             entry.1 += operations;
@@ -121,12 +117,12 @@ impl Loads {
     pub(crate) fn gauge(&self, subtree: SubtreeId) -> Arc<Gauge> {
         let min_operation_time = if self.runtime.is_some() { Duration::ZERO } else { SIMULATED_OPERATION_TIME };
         let gauge = || Arc::new(Gauge { min_operation_time, ..Gauge::default() });
-        Arc::clone(lock(&self.state).gauges.entry(subtree).or_insert_with(gauge))
+        Arc::clone(self.state.lock().gauges.entry(subtree).or_insert_with(gauge))
     }
 
     /// Removes the counters of a subtree that is no longer served here.
     pub(crate) fn forget(&self, subtree: SubtreeId) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some(gauge) = state.gauges.remove(&subtree) {
             state.former_operations += gauge.operations.load(Ordering::Relaxed);
         }
@@ -136,7 +132,7 @@ impl Loads {
     /// Measures the load since the last report, and returns the averages.
     pub fn report(&self) -> RankLoad {
         let (now, busy) = (self.clock.boottime(), self.busy());
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let interval = now.saturating_sub(state.measured_at);
         if interval >= MIN_INTERVAL {
             state.measure(interval, busy);
@@ -145,7 +141,7 @@ impl Loads {
         let State { gauges, reported, busy_share, former_operations, .. } = &*state;
         let operations = gauges.values().map(|gauge| gauge.operations.load(Ordering::Relaxed)).sum::<u64>();
         let mut awaited = BTreeSet::new();
-        gauges.values().for_each(|gauge| awaited.extend(lock(&gauge.awaited).iter().map(|client| client.0)));
+        gauges.values().for_each(|gauge| awaited.extend(gauge.awaited.lock().iter().map(|client| client.0)));
         RankLoad {
             busy_permille: permille(*busy_share),
             ops_per_s: reported.values().map(|reported| reported.ops_per_s).sum(),
@@ -158,8 +154,8 @@ impl Loads {
 
     /// Returns the holder of a lease for which operations have waited longest, and the length of that wait.
     pub(crate) fn oldest_client_wait(&self) -> Option<(ClientId, Duration)> {
-        let state = lock(&self.state);
-        let waits = state.gauges.values().filter_map(|gauge| *lock(&gauge.awaited_holder));
+        let state = self.state.lock();
+        let waits = state.gauges.values().filter_map(|gauge| *gauge.awaited_holder.lock());
         let (client, since) = waits.min_by_key(|(_, since)| *since)?;
         Some((client, self.clock.boottime().saturating_sub(since)))
     }
@@ -167,7 +163,7 @@ impl Loads {
     fn busy(&self) -> Duration {
         match &self.runtime {
             Some(runtime) => runtime.metrics().worker_total_busy_duration(0),
-            None => lock(&self.state).gauges.values().map(|gauge| gauge.busy()).sum(),
+            None => self.state.lock().gauges.values().map(|gauge| gauge.busy()).sum(),
         }
     }
 }
@@ -185,7 +181,7 @@ impl State {
             reported.busy =
                 blend(reported.busy, Duration::from_nanos(nanos - reported.busy_nanos).as_secs_f64() / seconds);
             (reported.operations, reported.busy_nanos) = (operations, nanos);
-            let heat = std::mem::take(&mut *lock(&gauge.heat));
+            let heat = std::mem::take(&mut *gauge.heat.lock());
             reported.decay();
             for (ino, (name, count)) in heat {
                 let entry = reported.hot.entry(ino).or_insert((name, 0.0));

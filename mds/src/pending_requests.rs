@@ -2,10 +2,10 @@
 //! subtree is opened; without the queue it would have to pause and repeat its requests.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use pando_proto::SubtreeId;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::subtree::Submit;
 
@@ -39,7 +39,7 @@ struct Queue {
 impl PendingRequests {
     fn lock(&self) -> MutexGuard<'_, Queues> {
         // No code under the lock can panic.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds requests to the queue of their subtree. If the queue is new, returns its number; the caller then calls

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -14,6 +14,7 @@ use pando_osd_client::{ObjectClient, RecordClient};
 use pando_proto::mon::RegisterRankRequest;
 use pando_proto::{ClientId, Error, Rank, Reason};
 use pando_rpc::{Clock, Env, Lease, Listener};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tonic::service::interceptor::InterceptedService;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::Addr;
@@ -11,6 +11,7 @@ use pando_mon_client::MapWatch;
 use pando_proto::mds::OperationResult;
 use pando_proto::{Error, Rank, Reason, SubtreeId};
 use pando_rpc::{Clock, Shutdown};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::command::SubtreeCommand;
@@ -167,8 +168,8 @@ impl SubtreeRegistry {
         })
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<SubtreeId, SubtreeHandle>> {
+    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<SubtreeId, SubtreeHandle>> {
         // No code under the lock can panic.
-        self.served.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.served.lock()
     }
 }

@@ -4,13 +4,14 @@ mod subscriptions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use pando_cluster_map::ClusterMap;
 use pando_proto::mds::{EchoItem, OperationResult, Reply, Request, ServerFrame};
 use pando_proto::{ClientId, Epoch, Error, Reason, SubtreeId};
 use pando_rpc::{Peer, queue};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use tokio::sync::Notify;
 
@@ -161,7 +162,7 @@ pub(crate) struct Sessions(Arc<Mutex<BTreeMap<ClientId, SessionState>>>);
 impl Sessions {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ClientId, SessionState>> {
         // No code under the lock can panic.
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn heard(&self, client: ClientId, now: Duration) {

@@ -1,6 +1,6 @@
 //! [`MonClient`]: calls of `pando.mon.v1.ClusterService`.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use pando_proto::mon::{
 };
 use pando_proto::{ClientId, Epoch, Error, Ino, MAX_MESSAGE_BYTES, OsdId, PgId, Rank, Reason, ShardId, SubtreeId};
 use pando_rpc::Net;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -126,7 +127,7 @@ impl MonClient {
     pub(crate) fn record_map(&self, map: &ClusterMap) {
         self.0.targets.learn(map.mons.values().map(|mon| mon.address.as_str()));
         // Code that runs under this lock cannot panic.
-        let mut seen = self.0.seen_map.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.0.seen_map.lock();
         if seen.is_none_or(|seen| seen.epoch < map.epoch) {
             *seen = Some(map.version());
         }
@@ -137,7 +138,7 @@ impl MonClient {
     }
 
     pub(crate) fn seen_map(&self) -> Option<MapVersion> {
-        *self.0.seen_map.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.seen_map.lock()
     }
 
     /// The epoch of the newest map that the watch has received. 0 without a watch.

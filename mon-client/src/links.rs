@@ -1,11 +1,12 @@
 //! [`OsdLinks`]: the broken connections to OSDs that a process reports to the mons (R26).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_proto::OsdId;
 use pando_rpc::Keepalive;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::Waits;
@@ -30,7 +31,7 @@ struct Shared {
 impl OsdLinks {
     fn broken(&self) -> MutexGuard<'_, BTreeMap<OsdId, Instant>> {
         // Code that runs under this lock cannot panic.
-        self.0.broken.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.broken.lock()
     }
 
     /// Records that a needed connection to an OSD is broken. Returns false if that was known.

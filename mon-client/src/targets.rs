@@ -1,7 +1,7 @@
 //! [`Targets`]: the choice of the mon for each call, and the retry loop of all calls.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
@@ -10,6 +10,7 @@ use pando_proto::mon::GetStatusRequest;
 use pando_proto::mon::admin_service_client::AdminServiceClient;
 use pando_proto::{Errno, Error, Reason};
 use pando_rpc::{Backoff, Keepalive, Net};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tonic::service::interceptor::InterceptedService;
@@ -94,7 +95,7 @@ impl Targets {
 
     fn state(&self) -> MutexGuard<'_, State> {
         // Code that runs under this lock cannot panic.
-        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the mon for the next call.

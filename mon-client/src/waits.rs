@@ -1,11 +1,12 @@
 //! [`Waits`]: the requests of a process that wait, and for what. Heartbeats and reports bring them to the mons (R59).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_proto::mon::{self, WaitCause};
 use pando_proto::{ClientId, PgId, PoolId, SubtreeId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// Shorter waits are not reported.
@@ -79,7 +80,7 @@ pub struct Waiting {
 impl Waits {
     fn slots(&self) -> MutexGuard<'_, Slots> {
         // Code that runs under this lock cannot panic.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records that a request waits from now on.

@@ -5,7 +5,7 @@
 //! knows whether the snapshot arrived. So all code that drops messages looks for snapshots.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use pando_proto::mon::raft_service_client::RaftServiceClient;
 use pando_proto::mon::{DeliverRequest, GetRaftStateRequest, Version};
 use pando_proto::{MAX_MESSAGE_BYTES, Reason};
 use pando_rpc::{Keepalive, Net, Shutdown};
+use parking_lot::Mutex;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use tokio::sync::{Notify, mpsc, watch};
@@ -90,7 +91,7 @@ impl Peer {
     }
 
     fn last_call(&self) -> Option<Outcome> {
-        self.last_call.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_call.lock().clone()
     }
 }
 
@@ -255,7 +256,7 @@ impl Sender {
     /// Reports the result of a call to the node.
     async fn report_result(&self, outcome: Outcome, has_snapshot: bool) {
         let sent = outcome.is_ok();
-        *self.last_call.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome);
+        *self.last_call.lock() = Some(outcome);
         if has_snapshot {
             // Raft sends nothing to this mon until it knows the result, so this report must not be lost.
             let _ = self.senders.inputs.send(Input::SnapshotSent { to: self.to, arrived: sent }).await;

@@ -1,7 +1,7 @@
 //! Connections to OSDs: one channel, and at most one record stream, per address.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use pando_cluster_map::ClusterMap;
@@ -11,6 +11,7 @@ use pando_proto::osd::{RecordFrame, RecordRequest, record_reply, record_request}
 use pando_proto::{Error, MAX_MESSAGE_BYTES, Reason};
 use pando_rpc::pipe::{Pipe, PipeReplies, pipe};
 use pando_rpc::{Keepalive, Net, queue};
+use parking_lot::{Mutex, MutexGuard};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
@@ -48,7 +49,7 @@ impl Connections {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Connection>>> {
-        self.by_address.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.by_address.lock()
     }
 
     fn connection(&self, address: &str, map: &ClusterMap) -> Result<Arc<Connection>, Error> {

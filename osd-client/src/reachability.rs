@@ -1,13 +1,14 @@
 //! Detection of OSDs that this process cannot reach. Daemons and clients report them to the mons, so that other OSDs
 //! become primary.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_cluster_map::ClusterMap;
 use pando_mon_client::{MapWatch, OsdLinks};
 use pando_proto::{Error, OsdId, PgId, Reason};
 use pando_rpc::{Net, Shutdown};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// An OSD is checked if an answer takes longer.
@@ -41,7 +42,7 @@ impl Reachability {
     pub(crate) fn suspect(&self, osd: OsdId) {
         let Some(links) = &self.links else { return };
         let now = Instant::now();
-        let mut suspected = self.suspected.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut suspected = self.suspected.lock();
         // Under load many answers take long, so not every one starts a check.
         if suspected.is_some_and(|before| now - before < CHECK_INTERVAL) {
             return;

@@ -16,13 +16,14 @@
 //! ended. A cancellation that never ended could reach another cluster at the same address one day.
 
 use std::collections::BTreeMap;
+use std::sync::Weak;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 
 use pando_mon_client::MapWatch;
 use pando_proto::osd::ObjectId;
 use pando_proto::{Error, Ino};
 use pando_rpc::Shutdown;
+use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 
@@ -61,7 +62,7 @@ pub(crate) struct Sequences {
 impl Sequences {
     fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing that can panic runs under the lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns a new number, when no abandoned mutation can change `object` any more. `cancel` starts the missing

@@ -1,7 +1,7 @@
 //! Tests with a scripted OSD: cancellation of dropped mutations (R22).
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use pando_proto::osd::{
 };
 use pando_proto::{ClientId, Error, OsdId, PgId, Reason};
 use pando_rpc::{Net, Shutdown, TcpNet};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::{Code, Request, Response, Status};
 
@@ -47,7 +48,7 @@ struct Fake {
 
 impl Fake {
     async fn handle(&self, seen: Seen) -> Result<(), Status> {
-        let act = (self.script.lock().unwrap())(&seen);
+        let act = (self.script.lock())(&seen);
         self.seen.send_modify(|all| all.push(seen));
         match act {
             Act::Answer => Ok(()),

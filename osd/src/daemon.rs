@@ -1,7 +1,7 @@
 //! Life cycle of an OSD: it opens its engine, registers, serves, and gives its lease back.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use pando_mon_client::{Daemon, MonClient, OsdReport};
 use pando_proto::mon::RegisterOsdRequest;
 use pando_proto::{Error, OsdId, Reason};
 use pando_rpc::{Env, Lease};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

@@ -2,7 +2,7 @@
 //! placement groups as primaries, and brings the answers back.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -11,6 +11,7 @@ use pando_proto::osd::replication_service_client::ReplicationServiceClient;
 use pando_proto::osd::{ReplicaFrame, ReplicaMessage};
 use pando_proto::{MAX_MESSAGE_BYTES, OsdId};
 use pando_rpc::{Backoff, Keepalive, Net, queue};
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::oneshot;
 
@@ -71,10 +72,6 @@ impl IncomingStream {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Creates a queue of messages to another OSD, and the stream of frames that carry them.
 pub(crate) fn frames() -> (Queue, impl futures_util::Stream<Item = ReplicaFrame> + Send + 'static) {
     let (sender, receiver) = queue::coalescing(MAX_QUEUED_MESSAGES, MAX_FRAME_MESSAGES);
@@ -100,7 +97,7 @@ impl Links {
     /// Sends a message over the stream that this OSD has opened. The message is lost if the stream is closed: the
     /// placement groups repeat what matters when it is open again.
     pub fn send(&self, osd: &Arc<Osd>, to: OsdId, message: ReplicaMessage) {
-        let mut outgoing = lock(&self.outgoing);
+        let mut outgoing = self.outgoing.lock();
         match outgoing.get(&to) {
             Some(Some(open)) => {
                 if open.queue.push(message).is_err() {
@@ -118,18 +115,18 @@ impl Links {
 
     /// Sends an answer over the stream that the other OSD has opened.
     pub fn answer(&self, to: OsdId, message: ReplicaMessage) {
-        if let Some(queue) = lock(&self.incoming).get(&to).and_then(|incoming| incoming.queue.as_ref()) {
+        if let Some(queue) = self.incoming.lock().get(&to).and_then(|incoming| incoming.queue.as_ref()) {
             let _ = queue.push(message);
         }
     }
 
     /// Registers a stream that another OSD has opened.
     pub async fn opened(&self, by: OsdId, queue: Queue) -> IncomingStream {
-        let newest = Arc::clone(&lock(&self.incoming).entry(by).or_default().newest);
+        let newest = Arc::clone(&self.incoming.lock().entry(by).or_default().newest);
         let mut last = newest.lock().await;
         *last += 1;
         let number = *last;
-        if let Some(incoming) = lock(&self.incoming).get_mut(&by) {
+        if let Some(incoming) = self.incoming.lock().get_mut(&by) {
             incoming.queue = Some(queue);
         }
         drop(last);
@@ -139,7 +136,7 @@ impl Links {
     /// Ends the own side of a stream that another OSD has closed, so that it learns of it.
     pub async fn ended(&self, stream: &IncomingStream) {
         if stream.lock_if_newest().await.is_some()
-            && let Some(incoming) = lock(&self.incoming).get_mut(&stream.from)
+            && let Some(incoming) = self.incoming.lock().get_mut(&stream.from)
         {
             incoming.queue = None;
         }
@@ -147,8 +144,8 @@ impl Links {
 
     /// Ends all streams.
     pub fn close(&self) {
-        lock(&self.outgoing).clear();
-        lock(&self.incoming).clear();
+        self.outgoing.lock().clear();
+        self.incoming.lock().clear();
     }
 }
 
@@ -195,7 +192,7 @@ async fn run_stream(osd: &Arc<Osd>, to: OsdId) -> Result<(), pando_proto::Error>
         Err(_) => return Ok(()),
     };
     let (gone, ends) = oneshot::channel();
-    lock(&osd.links.outgoing).insert(to, Some(OutgoingStream { queue, _gone: gone }));
+    osd.links.outgoing.lock().insert(to, Some(OutgoingStream { queue, _gone: gone }));
     osd.mon.osd_links().opened(to);
     notify_pgs(osd, to, true).await;
     let broken = tokio::select! {
@@ -203,7 +200,7 @@ async fn run_stream(osd: &Arc<Osd>, to: OsdId) -> Result<(), pando_proto::Error>
         // `send` has closed the stream.
         _ = ends => Ok(()),
     };
-    lock(&osd.links.outgoing).insert(to, None);
+    osd.links.outgoing.lock().insert(to, None);
     osd.mon.osd_links().broke(to);
     notify_pgs(osd, to, false).await;
     broken

@@ -1,8 +1,8 @@
 //! Pauses between the pages of moves, which leave most of the time of an OSD to its clients.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The pause after a page, as a multiple of the time that the page took.
@@ -25,13 +25,13 @@ pub(crate) struct MovePacer(Mutex<Times>);
 
 impl MovePacer {
     pub fn note_client(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).last_request = Some(Instant::now());
+        self.0.lock().last_request = Some(Instant::now());
     }
 
     /// Returns the time for the next page of a move whose last page took so long. `None` means at once.
     pub fn next_turn(&self, worked: Duration) -> Option<Instant> {
         let now = Instant::now();
-        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut times = self.0.lock();
         times.last_request.filter(|last| now < *last + IDLE_TIME)?;
         let turn = times.paused_until.unwrap_or(now).max(now) + worked.min(MAX_PAGE_TIME) * REST_FACTOR;
         times.paused_until = Some(turn);

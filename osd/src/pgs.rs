@@ -1,7 +1,7 @@
 //! State that all parts of one OSD share: its engine, its lease, and the tasks of its placement groups.
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use dashmap::DashMap;
 use pando_mon_client::{MapWatch, MonClient};
@@ -9,6 +9,7 @@ use pando_osd_core::Message;
 use pando_proto::mon::DemoteMemberRequest;
 use pando_proto::{Epoch, Error, OsdId, PgId, PoolId, Reason};
 use pando_rpc::{Lease, Shutdown};
+use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
 use tokio::sync::{Semaphore, mpsc, watch};
 
@@ -98,7 +99,7 @@ impl Osd {
 
     /// Returns the newest map that was given to the placement groups.
     pub fn view(&self) -> Arc<MapView> {
-        Arc::clone(&self.view.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.view.lock())
     }
 
     fn sender(&self, pg: PgId) -> Option<mpsc::Sender<Input>> {
@@ -128,7 +129,7 @@ impl Osd {
 
     /// Starts the tasks of new placement groups, and sends the map to all tasks.
     pub async fn map_changed(self: &Arc<Self>, view: Arc<MapView>) {
-        *self.view.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&view);
+        *self.view.lock() = Arc::clone(&view);
         for pg in view.map.pgs_of_osd(self.me) {
             self.open(pg);
         }

@@ -1,7 +1,7 @@
 //! The task that scrubs the placement groups which this OSD leads, one at a time and at a limited rate (R65).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_cluster_map::{ClusterMap, Feature, MAX_LISTED_DAMAGE, add_scrub_report, settings};
@@ -9,6 +9,7 @@ use pando_osd_core::{Cursor, ObjectKey, PageQuery, PageRange, ScrubOutcome, keys
 use pando_proto::mon::{Damage, DamageCause, ScrubRecord, ScrubReport};
 use pando_proto::{Ino, PgId};
 use pando_rpc::Clock;
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -56,10 +57,6 @@ pub(crate) struct Scrubber {
     running: Mutex<Option<PgId>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn note_damage(record: &mut ScrubRecord, pg: PgId, object: Option<ObjectKey>, cause: DamageCause) {
     let (ino, index) = object.map_or((0, 0), |object| (object.ino.0, object.index));
     record.damage_count += 1;
@@ -82,8 +79,8 @@ impl Scrubber {
     /// Returns the sum of the results, for a heartbeat.
     pub fn report(&self) -> ScrubReport {
         let map = self.osd.map.current();
-        let running = *lock(&self.running);
-        let known = lock(&self.known);
+        let running = *self.running.lock();
+        let known = self.known.lock();
         let mut sum = ScrubReport { round: map.scrub_round, ..ScrubReport::default() };
         for (pg, _) in self.led_pgs(&map) {
             let mut report =
@@ -130,11 +127,11 @@ impl Scrubber {
     async fn load_records(&self) {
         let map = self.osd.map.current();
         let led: BTreeMap<PgId, u64> = self.led_pgs(&map).collect();
-        lock(&self.known).retain(|pg, _| led.contains_key(pg));
+        self.known.lock().retain(|pg, _| led.contains_key(pg));
         for (pg, config) in led {
-            if lock(&self.known).get(&pg).is_none_or(|known| known.config != config) {
+            if self.known.lock().get(&pg).is_none_or(|known| known.config != config) {
                 let record = self.read_record(pg).await;
-                lock(&self.known).insert(pg, Known { config, record });
+                self.known.lock().insert(pg, Known { config, record });
             }
         }
     }
@@ -153,11 +150,11 @@ impl Scrubber {
                     cursor: Cursor::Records(keys::REPLICATED),
                     record: ScrubRecord { round, ..ScrubRecord::default() },
                 });
-                *lock(&self.running) = Some(pg);
+                *self.running.lock() = Some(pg);
                 if self.scrub(pg, &mut progress).await.is_none() {
                     interrupted.insert(pg, progress);
                 }
-                *lock(&self.running) = None;
+                *self.running.lock() = None;
             }
         }
     }
@@ -171,7 +168,7 @@ impl Scrubber {
         let interval = Duration::from_millis(map.setting_u64(settings::SCRUB_INTERVAL_MILLIS));
         let now = self.clock.wall_nanos();
         let mut due = Vec::new();
-        for (pg, known) in &*lock(&self.known) {
+        for (pg, known) in &*self.known.lock() {
             let (round, finished_at) =
                 known.record.as_ref().map_or((0, 0), |record| (record.round, record.finished_at));
             // A time in the future, from a wrong clock, must not stop the scrubs.
@@ -233,10 +230,10 @@ impl Scrubber {
 
     async fn recheck_damage(&self) {
         let records: Vec<(PgId, ScrubRecord)> =
-            lock(&self.known).iter().filter_map(|(pg, known)| Some((*pg, known.record.clone()?))).collect();
+            self.known.lock().iter().filter_map(|(pg, known)| Some((*pg, known.record.clone()?))).collect();
         for (pg, before) in records.into_iter().filter(|(_, record)| !record.damage.is_empty()) {
             // A placement group runs one step at a time.
-            if *lock(&self.running) != Some(pg) {
+            if *self.running.lock() != Some(pg) {
                 self.recheck(pg, &before).await;
             }
         }
@@ -277,7 +274,7 @@ impl Scrubber {
             self.send(pg, Input::StoreScrubRecord(record.encode_to_vec().into())).await?;
             sleep(RETRY_DELAY * (attempt + 1) / MAX_ATTEMPTS).await;
             if self.read_record(pg).await.as_ref() == Some(record) {
-                lock(&self.known).get_mut(&pg)?.record = Some(record.clone());
+                self.known.lock().get_mut(&pg)?.record = Some(record.clone());
                 return Some(());
             }
         }

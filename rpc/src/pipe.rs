@@ -3,10 +3,11 @@
 //! A pipe lives as long as its stream. When the stream breaks, all waiting calls fail with [`Reason::Unavailable`]. The
 //! owner of the pipe opens another stream, and decides which requests to repeat (R9, R22).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use pando_proto::{Error, Reason};
+use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
@@ -25,7 +26,7 @@ struct Shared<Q, R> {
 impl<Q, R> Shared<Q, R> {
     fn waiting(&self) -> MutexGuard<'_, Waiting<R>> {
         // Code that runs under this lock cannot panic.
-        self.waiting.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

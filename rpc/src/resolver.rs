@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
@@ -67,7 +68,7 @@ impl Resolver {
     /// Starts a thread for the lookup, unless one runs.
     fn begin_lookup(&self, address: &str) -> io::Result<watch::Receiver<Name>> {
         // Code that runs under this lock cannot panic.
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         if names.len() >= MAX_NAMES && !names.contains_key(address) {
             names.pop_first();
         }
@@ -141,7 +142,7 @@ mod tests {
     async fn a_slow_lookup_serves_later_callers_and_a_newer_answer_replaces_it() {
         let (answer, answers) = mpsc::channel();
         let answers = Mutex::new(answers);
-        let resolver = Resolver::new(move |_| answers.lock().unwrap().recv().map_err(io::Error::other));
+        let resolver = Resolver::new(move |_| answers.lock().recv().map_err(io::Error::other));
         let [old, new] = [1, 2].map(|port| vec![SocketAddr::from(([127, 0, 0, 1], port))]);
         assert!(timeout(Duration::from_millis(10), resolver.resolve("name:1")).await.is_err());
         answer.send(old.clone()).unwrap();

@@ -1,9 +1,9 @@
 //! Simulated bucket, and an administrator who moves the pools there and then the placement groups between OSDs.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,12 +16,13 @@ use pando_osd::engine::{Engine, EngineError, ObjectHeader, ObjectKey, ScanPage, 
 use pando_osd_core::{Stored, keys};
 use pando_proto::{Error, OsdId, PgId, Reason};
 use pando_rpc::Shutdown;
+use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::sleep;
 
 use crate::cluster::OSDS;
-use crate::shared_state::{SharedState, lock};
+use crate::shared_state::SharedState;
 
 /// The databases of all placement groups.
 #[derive(Debug)]
@@ -48,7 +49,7 @@ impl SimBucket {
     }
 
     fn random(&self, below: u64) -> u64 {
-        lock(&self.dice).random_range(0..below)
+        self.dice.lock().random_range(0..below)
     }
 
     async fn pause(&self, most_millis: u64) {
@@ -71,19 +72,19 @@ impl Bucket for SimBucket {
         // An open that nobody waits for any more still fences the current OSD, as in a real bucket.
         let opening = tokio::spawn(async move {
             self.pause(if self.random(10) == 0 { 3000 } else { 200 }).await;
-            let number = *lock(&self.opens).entry(pg).and_modify(|opens| *opens += 1).or_default();
+            let number = *self.opens.lock().entry(pg).and_modify(|opens| *opens += 1).or_default();
             Arc::new(Database { bucket: self, pg, number, promised: u64::MAX.into() }) as Arc<dyn Engine>
         });
         Box::pin(async { opening.await.map_err(|error| Error::new(Reason::Storage, error.to_string())) })
     }
 
     fn save_map(self: Arc<Self>, uuid: [u8; 16], map: Bytes) -> BoxFuture<'static, Result<(), Error>> {
-        lock(&self.maps).insert(uuid, map);
+        self.maps.lock().insert(uuid, map);
         Box::pin(async { Ok(()) })
     }
 
     fn saved_maps(self: Arc<Self>) -> BoxFuture<'static, Result<Vec<Bytes>, Error>> {
-        Box::pin(async move { Ok(lock(&self.maps).values().cloned().collect()) })
+        Box::pin(async move { Ok(self.maps.lock().values().cloned().collect()) })
     }
 
     fn requests(&self) -> (u64, u64) {
@@ -106,7 +107,7 @@ impl Engine for Database {
     fn commit(&self, transactions: &[Transaction]) -> Outcome<()> {
         let Self { bucket, pg, .. } = self;
         let before = bucket.promised(*pg);
-        if lock(&bucket.opens)[pg] != self.number {
+        if bucket.opens.lock()[pg] != self.number {
             // R52: if the fence of a successor was deleted, a late commit succeeds, and nobody ever reads it.
             return if before > self.promised.load(Relaxed) { Ok(()) } else { Err(EngineError::Io("fenced".into())) };
         }

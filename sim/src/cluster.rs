@@ -4,13 +4,14 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use pando_client::{CacheOptions, Client};
 use pando_cluster_map::settings;
 use pando_mon_client::MonClient;
 use pando_rpc::Env;
+use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use turmoil::Sim;
@@ -25,7 +26,7 @@ use crate::machine::Machine;
 use crate::mount::{Mount, NO_DEADLINE};
 use crate::mount_load::{self, MountLoad};
 use crate::process::{Processes, WALL_START_NANOS};
-use crate::shared_state::{Replacing, SharedState, lock};
+use crate::shared_state::{Replacing, SharedState};
 use crate::verify::verify;
 
 pub(crate) const MONS: u64 = 3;
@@ -200,7 +201,7 @@ pub(crate) fn on_a_fresh_thread<T: Send + 'static>(
     name: String,
     run: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    let _alone = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = RUNNING.lock();
     note_panics();
     let thread = std::thread::Builder::new().name(name).stack_size(8 << 20);
     let run = move || {
@@ -278,7 +279,7 @@ impl Cluster {
         let (processes, control) = (Rc::clone(&self.processes), self.shared.control(&host));
         let (shared, name) = (Arc::clone(&self.shared), host.clone());
         let main = move |env: Env| {
-            lock(&shared.machines).insert(name.clone(), Machine::current(env.clone(), shared.control(&name)));
+            shared.machines.lock().insert(name.clone(), Machine::current(env.clone(), shared.control(&name)));
             main(env)
         };
         self.sim.host(host.clone(), move || Rc::clone(&processes).run(host.clone(), control.clone(), main.clone()));
@@ -347,8 +348,8 @@ fn run_here(plan: &Plan) -> Result<Outcome, String> {
     add_administrator(&mut cluster, plan);
     add_verifier(&mut cluster);
     cluster.drive()?;
-    let tallies = lock(&cluster.shared.tallies).clone();
-    let histories = lock(&cluster.shared.histories).clone();
+    let tallies = cluster.shared.tallies.lock().clone();
+    let histories = cluster.shared.histories.lock().clone();
     let undecided = cluster.shared.undecided.load(Ordering::Relaxed);
     let (elapsed, faults) = (cluster.sim.elapsed(), cluster.schedule.done());
     let bereft = cluster.shared.has_signal(dying_client::HAS_OPEN_ORPHAN);
@@ -489,8 +490,8 @@ fn add_load(cluster: &mut Cluster, plan: &Plan, number: u64) {
         shared.worker_done();
         shared.wait_until_healed().await;
         let files = load.check_all().await?;
-        lock(&shared.files).extend(files);
-        lock(&shared.tallies).insert(host, load.tally.clone());
+        shared.files.lock().extend(files);
+        shared.tallies.lock().insert(host, load.tally.clone());
         drop(load);
         client.close().await?;
         shared.checker_done();
@@ -516,7 +517,7 @@ fn add_hot(cluster: &mut Cluster, plan: &Plan, number: u64) {
         shared.wait_until_healed().await;
         hot.read_all().await?;
         hot.unmount(&host).await?;
-        lock(&shared.tallies).insert(host, hot.tally.clone());
+        shared.tallies.lock().insert(host, hot.tally.clone());
         drop(hot);
         client.close().await?;
         shared.checker_done();
@@ -532,7 +533,7 @@ fn add_mounts(cluster: &mut Cluster, plan: &Plan) {
     cluster.client("mounts", move |env| async move {
         let client = connect(&env, NO_DEADLINE).await?;
         let tally = MountLoad::run(&shared, client.clone(), hosts, seed, rows).await?;
-        lock(&shared.tallies).insert("mounts".to_owned(), tally);
+        shared.tallies.lock().insert("mounts".to_owned(), tally);
         client.close().await?;
         shared.checker_done();
         Ok(())
@@ -592,7 +593,7 @@ fn add_administrator(cluster: &mut Cluster, plan: &Plan) {
         tokio::join!(administrator.run(plan.moves, plan.pause), bucket);
         shared.worker_done();
         shared.wait_until_healed().await;
-        lock(&shared.tallies).insert("admin".to_owned(), administrator.tally.clone());
+        shared.tallies.lock().insert("admin".to_owned(), administrator.tally.clone());
         drop(administrator);
         client.close().await?;
         Ok(())

@@ -12,7 +12,7 @@ use rand_chacha::ChaCha8Rng;
 use crate::history::{Answer, Call, Event};
 use crate::load::Tally;
 use crate::mount::{Mount, PlainClient, Syscall};
-use crate::shared_state::{SharedState, lock};
+use crate::shared_state::SharedState;
 
 /// Directories in which the clients meet. Those of [`APART`] are usually different subtrees.
 pub(crate) const SHARED_DIRS: [&str; 4] = ["/hot-files", "/hot-links", SPLIT_DIRS[0], SPLIT_DIRS[1]];
@@ -181,7 +181,7 @@ impl ContendingClient {
             self.tally.count(ACROSS);
         }
         let event = Event { client: self.number, call, begun, ended };
-        lock(&self.shared.histories).entry(space.title.to_owned()).or_default().push(event);
+        self.shared.histories.lock().entry(space.title.to_owned()).or_default().push(event);
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 use crate::contention::SPLIT_DIRS;
-use crate::shared_state::{SharedState, lock};
+use crate::shared_state::SharedState;
 
 /// Directory of this client. The administrator may make it a subtree.
 pub(crate) const DIR: &str = "/mortal";
@@ -53,7 +53,7 @@ impl<'a> DyingClient<'a> {
         self.client.write(&path, &data).await?;
         if self.dice.random_bool(0.3) {
             // This file stays, and the verifier checks it.
-            lock(&self.shared.files).insert(path, data);
+            self.shared.files.lock().insert(path, data);
             return Ok(());
         }
         let file = OpenOptions::new().read(true).write(true).open(&self.client, &path).await?;

@@ -8,7 +8,7 @@ use rand_chacha::ChaCha8Rng;
 use turmoil::Sim;
 
 use crate::process::Processes;
-use crate::shared_state::{SharedState, lock};
+use crate::shared_state::SharedState;
 
 /// The first fault begins after this time, because the cluster has to start first.
 const QUIET: Duration = Duration::from_millis(2500);
@@ -258,7 +258,7 @@ impl Schedule {
             && entry.key().0 <= sim.elapsed()
         {
             let (fault, length) = entry.remove();
-            lock(&shared.begun_faults).push((fault.clone(), length));
+            shared.begun_faults.lock().push((fault.clone(), length));
             self.apply(fault, sim, processes, shared);
         }
     }

@@ -2,11 +2,12 @@
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use pando_rpc::Clock;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Control of one host. It stays the same when the host crashes and starts again.
@@ -44,15 +45,11 @@ pub(crate) struct Connection {
     wakers: Mutex<[Option<Waker>; 2]>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Connection {
     /// True if the connection is broken. Otherwise the task is woken when the state changes. There is one waker for
     /// each direction.
     pub fn poll_broken(&self, direction: usize, cx: &Context<'_>) -> bool {
-        lock(&self.wakers)[direction] = Some(cx.waker().clone());
+        self.wakers.lock()[direction] = Some(cx.waker().clone());
         self.broken.load(Ordering::Relaxed)
     }
 
@@ -62,7 +59,7 @@ impl Connection {
     }
 
     fn wake(&self) {
-        for waker in lock(&self.wakers).iter_mut().filter_map(Option::take) {
+        for waker in self.wakers.lock().iter_mut().filter_map(Option::take) {
             waker.wake();
         }
     }
@@ -79,7 +76,7 @@ impl HostControl {
     /// Stops the host, as SIGSTOP stops a process.
     pub fn freeze(&self) {
         self.0.frozen.store(true, Ordering::Relaxed);
-        if let Some(waker) = lock(&self.0.freeze_waker).take() {
+        if let Some(waker) = self.0.freeze_waker.lock().take() {
             waker.wake();
         }
     }
@@ -148,21 +145,21 @@ impl HostControl {
     pub(crate) fn connection(&self, peer: String) -> Arc<Connection> {
         let number = self.0.connection_count.fetch_add(1, Ordering::Relaxed);
         let place = Arc::new(Connection { number, peer, ..Connection::default() });
-        let mut places = lock(&self.0.connections);
+        let mut places = self.0.connections.lock();
         places.retain(|place| place.strong_count() > 0);
         places.push(Arc::downgrade(&place));
         place
     }
 
     fn for_each_connection(&self, what: impl Fn(&Connection)) {
-        let places: Vec<_> = lock(&self.0.connections).iter().filter_map(Weak::upgrade).collect();
+        let places: Vec<_> = self.0.connections.lock().iter().filter_map(Weak::upgrade).collect();
         places.iter().for_each(|place| what(place));
     }
 
     /// Waits until the host is frozen.
     pub(crate) async fn until_frozen(&self) {
         poll_fn(|cx| {
-            *lock(&self.0.freeze_waker) = Some(cx.waker().clone());
+            *self.0.freeze_waker.lock() = Some(cx.waker().clone());
             if self.is_frozen() { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;

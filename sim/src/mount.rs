@@ -18,7 +18,6 @@ use self::kernel::Kernel;
 pub use self::plain::PlainClient;
 use crate::cluster::connect;
 use crate::machine::Machine;
-use crate::shared_state::lock;
 
 /// Deadline of calls that wait until the servers are back, as those of a real mount do.
 pub(crate) const NO_DEADLINE: Duration = Duration::from_secs(24 * 3600);
@@ -143,19 +142,19 @@ impl Mount {
         }
         let found = self.inode(dir).find(name.as_bytes()).await?;
         if self.cache.still_covers(found.coverage) {
-            lock(&self.kernel.names).insert((dir, name.to_owned()), found.value.as_ref().map(Metadata::ino));
-            lock(&self.kernel.attributes).extend(found.value.clone().map(|found| (found.ino(), found)));
+            self.kernel.names.lock().insert((dir, name.to_owned()), found.value.as_ref().map(Metadata::ino));
+            self.kernel.attributes.lock().extend(found.value.clone().map(|found| (found.ino(), found)));
         }
         Ok(found.value)
     }
 
     async fn attributes(&self, ino: u64) -> Result<Metadata> {
-        if let Some(found) = lock(&self.kernel.attributes).get(&ino) {
+        if let Some(found) = self.kernel.attributes.lock().get(&ino) {
             return Ok(found.clone());
         }
         let found = self.inode(ino).metadata().await?;
         if self.cache.still_covers(found.coverage) {
-            lock(&self.kernel.attributes).insert(ino, found.value.clone());
+            self.kernel.attributes.lock().insert(ino, found.value.clone());
         }
         Ok(found.value)
     }
@@ -177,7 +176,7 @@ impl Mount {
     async fn change_name<T>(&self, path: &str, change: impl AsyncFnOnce(u64, &[u8]) -> Result<T>) -> Result<T> {
         let (dir, name, found) = self.resolve(path).await?;
         let changed = change(dir, name.as_bytes()).await?;
-        lock(&self.kernel.names).remove(&(dir, name.to_owned()));
+        self.kernel.names.lock().remove(&(dir, name.to_owned()));
         self.kernel.forget_attributes(found.iter().map(Metadata::ino).chain([dir]));
         Ok(changed)
     }

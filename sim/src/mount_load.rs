@@ -23,7 +23,7 @@ use self::tree::{Tree, is_within};
 use crate::faults::{self, Fault};
 use crate::load::{INLINE, Tally};
 use crate::mount::{Mount, PlainClient, Syscall};
-use crate::shared_state::{SharedState, lock};
+use crate::shared_state::SharedState;
 
 /// The roots of the trees, each with the probability that another client makes the next calls.
 const TREES: [(&str, f64); 4] = [("/private", 0.0), ("/calm", 0.1), ("/shared", 0.3), ("/contended", 0.8)];
@@ -356,7 +356,10 @@ impl<'a> Worker<'a> {
                 self.check(call).await?;
             }
         }
-        lock(&self.load.shared.files)
+        self.load
+            .shared
+            .files
+            .lock()
             .extend(self.synced.iter().map(|(path, data)| (path.clone(), data.clone().into())));
         Ok(())
     }

@@ -2,12 +2,13 @@
 //! data for the checks at the end.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use pando_osd::engine::Engine;
 use pando_osd::engine::memory::MemoryEngine;
+use parking_lot::Mutex;
 
 use crate::cluster::REPLICAS;
 use crate::disk::SimDisk;
@@ -70,10 +71,6 @@ pub(crate) struct SharedState {
     pub undecided: AtomicU64,
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// State of the mons' disks. At most one mon is without its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Replacing {
@@ -130,7 +127,7 @@ impl SharedState {
     }
 
     pub fn machine(&self, host: &str) -> Machine {
-        lock(&self.machines)[host].clone()
+        self.machines.lock()[host].clone()
     }
 
     /// Checks that the faults so far can explain that a mount has lost changes (R40).
@@ -141,7 +138,7 @@ impl SharedState {
             Fault::PauseReads(daemon, _) if daemon.starts_with("mds") => STREAM_TIMEOUT.min(*length),
             _ => Duration::ZERO,
         };
-        match lock(&self.begun_faults).iter().map(silence).sum::<Duration>() {
+        match self.begun_faults.lock().iter().map(silence).sum::<Duration>() {
             sum if MIN_SILENCE > sum => {
                 Err(format!("R42: {host} has lost changes, but was silent for {sum:?} at most"))
             }
@@ -157,7 +154,7 @@ impl SharedState {
 
     /// Empties the disk of a mon, if all other mons have their disks.
     pub fn lose_disk(&self, host: &str) {
-        let mut replacing = lock(&self.replacing);
+        let mut replacing = self.replacing.lock();
         if let (Some(mon), Replacing::Nobody) = (mon_number(host), *replacing) {
             self.mon_disks[mon as usize - 1].wipe();
             *replacing = Replacing::Mon(mon);
@@ -166,12 +163,12 @@ impl SharedState {
 
     /// State of the mons' disks.
     pub fn replacing(&self) -> Replacing {
-        *lock(&self.replacing)
+        *self.replacing.lock()
     }
 
     /// Notes that all mons have a vote, so that another one may lose its disk.
     pub fn mons_are_complete(&self) {
-        *lock(&self.replacing) = Replacing::Nobody;
+        *self.replacing.lock() = Replacing::Nobody;
     }
 
     /// True for the first caller, which creates the cluster.
@@ -197,22 +194,22 @@ impl SharedState {
 
     /// Adds a fault that begins after `delay`.
     pub fn schedule_fault(&self, delay: Duration, window: Window) {
-        lock(&self.scheduled_faults).push((delay, window));
+        self.scheduled_faults.lock().push((delay, window));
     }
 
     pub fn take_scheduled_faults(&self) -> Vec<(Duration, Window)> {
-        std::mem::take(&mut *lock(&self.scheduled_faults))
+        std::mem::take(&mut *self.scheduled_faults.lock())
     }
 
     /// Makes a host fail just before its write number `writes`, counted from now.
     pub fn set_write_fault(&self, host: &str, writes: u64, window: Window) {
-        *lock(&self.write_fault) = Some((host.to_owned(), window));
+        *self.write_fault.lock() = Some((host.to_owned(), window));
         self.control(host).freeze_at_write(writes);
     }
 
     /// Cancels the fault at a write. Returns true if it has happened already.
     pub fn cancel_write_fault(&self) -> bool {
-        let mut fuse = lock(&self.write_fault);
+        let mut fuse = self.write_fault.lock();
         let Some((host, _)) = fuse.as_ref() else { return true };
         let control = self.control(host);
         control.freeze_at_write(0);
@@ -225,7 +222,7 @@ impl SharedState {
 
     /// The fault at a write, if the host has reached that write.
     pub fn take_due_write_fault(&self) -> Option<Window> {
-        let mut fuse = lock(&self.write_fault);
+        let mut fuse = self.write_fault.lock();
         let is_burnt = fuse.as_ref().is_some_and(|(host, _)| self.control(host).is_frozen());
         if is_burnt { fuse.take().map(|(_, window)| window) } else { None }
     }
@@ -266,7 +263,7 @@ impl SharedState {
     }
 
     pub fn signal(&self, word: &str) {
-        lock(&self.signals).push(word.to_owned());
+        self.signals.lock().push(word.to_owned());
     }
 
     /// Waits until a script has sent this signal.
@@ -277,6 +274,6 @@ impl SharedState {
     }
 
     pub fn has_signal(&self, word: &str) -> bool {
-        lock(&self.signals).iter().any(|said| said == word)
+        self.signals.lock().iter().any(|said| said == word)
     }
 }

@@ -14,7 +14,7 @@ use self::pool::Pool;
 use crate::contention::HAS_LOST_CHANGES;
 use crate::dying_client;
 use crate::history::{self, Verdict};
-use crate::shared_state::{SharedState, lock};
+use crate::shared_state::SharedState;
 
 /// Maximum time for cleanup in the background, such as purges.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(90);
@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// # Errors
 /// The first check that failed.
 pub(crate) async fn verify(client: &Client, shared: &SharedState) -> Result<(), String> {
-    let files = lock(&shared.files).clone();
+    let files = shared.files.lock().clone();
     for (path, want) in files {
         match client.read(&path).await {
             Ok(data) if data == want => {}
@@ -33,7 +33,7 @@ pub(crate) async fn verify(client: &Client, shared: &SharedState) -> Result<(), 
             Err(error) => return Err(format!("I1: a cold client cannot read: {error}")),
         }
     }
-    for (dir, events) in &*lock(&shared.histories) {
+    for (dir, events) in &*shared.histories.lock() {
         match history::check(events) {
             Verdict::Linearizable => {}
             Verdict::Not(_) if shared.has_signal(HAS_LOST_CHANGES) => {}

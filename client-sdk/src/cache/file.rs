@@ -1,13 +1,14 @@
 //! [`CachedFile`]: an open file that needs no handle while a lease covers it (R33).
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use pando_proto::mds::{Caller, FileKind, InodeRecord, Placement};
 use pando_proto::{Errno, Ino, Reason};
 use pando_rpc::waiting_for;
+use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::extents::{overlap, overlay};
@@ -237,8 +238,7 @@ impl CachedFile {
                 .await
         };
         let Some((version, memory)) = ahead else { return read(self.cache.clone(), range).await };
-        let (prefetched, fetches) =
-            self.read_ahead.lock().unwrap_or_else(PoisonError::into_inner).note_read(version, range.clone(), &memory);
+        let (prefetched, fetches) = self.read_ahead.lock().note_read(version, range.clone(), &memory);
         for fetch in fetches {
             let reading = read(self.cache.clone(), fetch.range.clone());
             self.cache.spawn(fetch.run(async { reading.await.ok() }));

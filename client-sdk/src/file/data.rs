@@ -6,8 +6,6 @@
 //! generation. A read asks the owner and the OSDs at the same time. A write reports the new size after it has written
 //! the objects. The last write of a file lets the close report the size.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -16,6 +14,7 @@ use pando_proto::mds::{
     SetAttrRequest, SizeReport, StatRequest, WriteRequest, operation::Op, operation_result::Result as Answer,
 };
 use pando_proto::{Errno, Reason};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::objects::{FileObjects, PlacementSource, check_placement};
 use crate::client::{call, wrong_answer};
@@ -90,7 +89,7 @@ impl OpenFile {
 
     fn lock(&self) -> MutexGuard<'_, FileState> {
         // Code that runs under this lock cannot panic.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn ino(&self) -> u64 {

@@ -17,7 +17,7 @@ use super::operation::{HandleEffect, first_target, handle_effect};
 use super::outgoing::Message;
 use super::targets::Targets;
 use super::window::RequestNumber;
-use super::{ConnectedOwner, Session, lock, not_owner_error, unknown_subtree_error};
+use super::{ConnectedOwner, Session, not_owner_error, unknown_subtree_error};
 
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -206,7 +206,7 @@ impl Call {
         let sent = self.sent.map(|sent| sent.subtree);
         sent.or_else(|| match self.to {
             Destination::Path(_) => self.targets.as_ref().map(Targets::subtree),
-            Destination::Handle(handle) => lock(&self.session.handles).subtree_of(handle).ok(),
+            Destination::Handle(handle) => self.session.handles.lock().subtree_of(handle).ok(),
             Destination::Subtree(subtree) => Some(subtree),
         })
     }
@@ -218,7 +218,7 @@ impl Call {
         }
         match self.to {
             Destination::Subtree(subtree) => Ok(subtree),
-            Destination::Handle(handle) => lock(&self.session.handles).subtree_of(handle),
+            Destination::Handle(handle) => self.session.handles.lock().subtree_of(handle),
             Destination::Path(start) => {
                 let (session, operation) = (&self.session, &mut self.operation);
                 let targets = self.targets.get_or_insert_with(|| match &mut operation.op {
@@ -254,7 +254,7 @@ impl Call {
         let request = self.request(id, &owner);
         // The round is read before the send. So a reclaim that begins after the send changes it.
         let reclaim_round = if self.depends_on_reclaims() { self.session.reclaim_round(owner.subtree) } else { 0 };
-        if self.closes_handle() && lock(&self.session.handles).is_sending(owner.subtree) {
+        if self.closes_handle() && self.session.handles.lock().is_sending(owner.subtree) {
             // The reclaim that began just now names the handle, and could open it again after the close.
             return Attempt::RetryNow;
         }
@@ -376,7 +376,7 @@ impl Call {
             }
             // R19: the subtree has a new epoch, which our map may not show yet.
             (Reason::ReclaimFirst, Destination::Handle(_)) => {
-                lock(&self.session.handles).invalidate(owner.subtree, reclaim_round);
+                self.session.handles.lock().invalidate(owner.subtree, reclaim_round);
                 self.retry_now_or_pause(error)
             }
             _ => self.with_original_path(error).into(),
@@ -439,7 +439,7 @@ impl Call {
             Destination::Handle(handle) => {
                 let crossing = redirect.crossings.first().filter(|crossing| crossing.subtree != 0);
                 let subtree = SubtreeId(crossing.ok_or_else(invalid)?.subtree);
-                lock(&self.session.handles).move_and_reclaim(handle, subtree);
+                self.session.handles.lock().move_and_reclaim(handle, subtree);
             }
             Destination::Subtree(_) => {
                 let crossing = redirect.crossings.first().filter(|crossing| crossing.subtree != 0);
@@ -456,7 +456,7 @@ impl Call {
         let Ok(Ok(CallResult { answer: Answer::Open(open), subtree, .. })) = opened else { return };
         let ino = open.attr.map_or(0, |attr| attr.ino);
         let session = Arc::clone(&self.session);
-        lock(&session.handles).insert(ReclaimedHandle { handle, ino, flags: 0 }, subtree);
+        session.handles.lock().insert(ReclaimedHandle { handle, ino, flags: 0 }, subtree);
         session.start_closing(handle);
         session.close_handle(CloseRequest { handle, report: None, ino }, CLEANUP_TIMEOUT).await;
     }

@@ -4,11 +4,10 @@
 //! An entry may be out of date. The client then needs more requests for one file, and the answer corrects the entry.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
-use super::lock;
 use crate::path::Checked;
 
 /// Largest number of remembered directories. When there are more, all are forgotten.
@@ -21,13 +20,13 @@ pub(crate) struct InlineLimits(Mutex<BTreeMap<(u64, Bytes), u64>>);
 impl InlineLimits {
     /// The limit for a file, if its directory has another one than the cluster.
     pub fn get(&self, file: &Checked) -> Option<u64> {
-        let limits = lock(&self.0);
+        let limits = self.0.lock();
         if limits.is_empty() { None } else { limits.get(&file.directory()).copied() }
     }
 
     /// Remembers the limit that a rank has named for a file. `cluster` is the setting of the cluster.
     pub fn learn(&self, file: &Checked, limit: u64, cluster: u64) {
-        let mut limits = lock(&self.0);
+        let mut limits = self.0.lock();
         if limit == cluster {
             if !limits.is_empty() {
                 limits.remove(&file.directory());
@@ -64,6 +63,6 @@ mod tests {
         for number in 0..2 * MAX_DIRECTORIES {
             limits.learn(&file(&format!("/{number}/f")), 1, 4096);
         }
-        assert!(lock(&limits.0).len() <= MAX_DIRECTORIES);
+        assert!(limits.0.lock().len() <= MAX_DIRECTORIES);
     }
 }

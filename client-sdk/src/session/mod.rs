@@ -25,7 +25,7 @@ mod window;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,6 +36,7 @@ use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{CloseRequest, Operation, operation::Op};
 use pando_proto::{ClientId, Epoch, Error, Rank, Reason, SubtreeId};
 use pando_rpc::{Clock, Net, Shutdown};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use call::Call;
@@ -91,11 +92,6 @@ struct ConnectedOwner {
     epoch: Epoch,
     rank: Rank,
     stream: OpenStream,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Code that runs under these locks cannot panic.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Session {
@@ -221,21 +217,21 @@ impl Session {
 
     /// The number of the last reclaim round of a subtree.
     fn reclaim_round(&self, subtree: SubtreeId) -> u64 {
-        lock(&self.handles).reclaim_round(subtree)
+        self.handles.lock().reclaim_round(subtree)
     }
 
     pub fn start_closing(&self, handle: u64) {
-        lock(&self.handles).start_closing(handle);
+        self.handles.lock().start_closing(handle);
     }
 
     pub fn forget_handle(&self, handle: u64) {
-        lock(&self.handles).remove(handle);
+        self.handles.lock().remove(handle);
     }
 
     /// Forgets a handle that `result` says is closed. Returns false if a reclaim has begun since the close was first
     /// sent. The reclaim may have opened the handle again, so the handle needs another close.
     pub fn forget_closed_handle(&self, handle: u64, result: &CallResult) -> bool {
-        let mut handles = lock(&self.handles);
+        let mut handles = self.handles.lock();
         let subtree = handles.subtree_of(handle);
         let is_closed = subtree.is_ok_and(|subtree| result.first_send == (subtree, handles.reclaim_round(subtree)));
         if is_closed {
@@ -246,13 +242,13 @@ impl Session {
 
     /// Handles the Welcome of a rank. A new process of the rank does not know our handles, so it needs a reclaim.
     fn on_welcome(&self, rank: Rank, incarnation: u64) {
-        if lock(&self.handles).welcome(rank, incarnation) {
+        if self.handles.lock().welcome(rank, incarnation) {
             self.reclaim_needed.notify_one();
         }
     }
 
     fn connection(self: &Arc<Self>, rank: Rank) -> Arc<RankConnection> {
-        let mut connections = lock(&self.connections);
+        let mut connections = self.connections.lock();
         Arc::clone(connections.entry(rank).or_insert_with(|| RankConnection::start(Arc::clone(self), rank)))
     }
 
@@ -346,7 +342,7 @@ impl Session {
         let Some(found) = map.successor(subtree).and_then(|id| map.subtrees.get(&id)) else {
             return Some(Error::new(Reason::Unavailable, format!("no MDS rank serves {subtree} yet")));
         };
-        lock(&self.connections).get(&found.owner).and_then(|connection| connection.last_error())
+        self.connections.lock().get(&found.owner).and_then(|connection| connection.last_error())
     }
 }
 

@@ -10,7 +10,7 @@ use pando_proto::{Epoch, Ino, SubtreeId};
 
 use super::call::Call;
 use super::reclaim::HANDLES_PER_RECLAIM;
-use super::{CallResult, Destination, Session, lock};
+use super::{CallResult, Destination, Session};
 
 /// Time limit for the close of a handle.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,7 +30,7 @@ impl Session {
     pub async fn open_read_handles(self: &Arc<Self>, subtree: SubtreeId, inodes: &[Ino]) -> Vec<Arc<ReadHandle>> {
         let open = |ino: &Ino| {
             let record = ReclaimedHandle { handle: self.new_handle(), ino: ino.0, flags: OpenFlag::Read as u32 };
-            lock(&self.handles).insert(record, subtree);
+            self.handles.lock().insert(record, subtree);
             Arc::new(ReadHandle { session: Arc::clone(self), record })
         };
         let opened: Vec<_> = inodes.iter().map(open).collect();
@@ -58,7 +58,7 @@ impl Session {
     /// Notes the epoch in which the session has shared leases in a subtree, or that it has none. After that epoch,
     /// reclaims do not end until the files under these leases have handles.
     pub fn set_leased_epoch(&self, subtree: SubtreeId, epoch: Option<Epoch>) {
-        let mut handles = lock(&self.handles);
+        let mut handles = self.handles.lock();
         handles.leased_epochs.remove(&subtree);
         handles.leased_epochs.extend(epoch.map(|epoch| (subtree, epoch)));
         handles.changed.notify_waiters();

@@ -21,7 +21,7 @@ use super::call::{CallResult, Destination};
 use super::connection::Reply;
 use super::handles::{NextStep, OwnerIncarnation, Readiness, unknown_subtree_error};
 use super::outgoing::Message;
-use super::{ConnectedOwner, Session, lock, not_owner_error};
+use super::{ConnectedOwner, Session, not_owner_error};
 
 /// Time limit for one Reclaim request, with its retries.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,7 +36,7 @@ impl Session {
     /// Starts the reclaims that a new map or a Welcome has made necessary.
     pub(super) fn start_due_reclaims(self: &Arc<Self>) {
         let map = self.map.current();
-        let due = lock(&self.handles).take_due(&map, self.client);
+        let due = self.handles.lock().take_due(&map, self.client);
         for subtree in due {
             self.start_reclaim(subtree);
         }
@@ -58,7 +58,7 @@ impl Session {
     pub(super) async fn wait_until_reclaimed(self: &Arc<Self>, subtree: SubtreeId) -> Result<u64, Error> {
         loop {
             let map = self.map.current();
-            let readiness = lock(&self.handles).readiness(&map, subtree);
+            let readiness = self.handles.lock().readiness(&map, subtree);
             let mut finished_round = match readiness {
                 Readiness::Ready(reclaim_round) => return Ok(reclaim_round),
                 Readiness::Unknown => return Err(unknown_subtree_error(subtree)),
@@ -84,7 +84,7 @@ impl Session {
             let reached =
                 reached.inspect_err(|error| tracing::debug!(%subtree, %error, "handles are not reclaimed yet"));
             let map = self.map.current();
-            if lock(&self.handles).finish_reclaim(&map, subtree, reached.ok()) {
+            if self.handles.lock().finish_reclaim(&map, subtree, reached.ok()) {
                 return;
             }
             self.wait_for_newer_map(backoff.next_pause()).await;
@@ -103,11 +103,11 @@ impl Session {
         // change.
         let since_epoch = self.map.current().epoch;
         loop {
-            let handles = lock(&self.handles).begin_round(&self.map.current(), subtree);
+            let handles = self.handles.lock().begin_round(&self.map.current(), subtree);
             for handles in handles.chunks(HANDLES_PER_RECLAIM) {
                 self.send_handles(&owner, handles).await?;
             }
-            if !lock(&self.handles).finish_round(subtree, incarnation) {
+            if !self.handles.lock().finish_round(subtree, incarnation) {
                 continue;
             }
             match self.wait_for_other_owners(subtree, incarnation, since_epoch).await {
@@ -132,11 +132,11 @@ impl Session {
     ) -> NextStep {
         let mut map = self.map.clone();
         loop {
-            let change = Arc::clone(&lock(&self.handles).changed);
+            let change = Arc::clone(&self.handles.lock().changed);
             let changed = change.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            match lock(&self.handles).next_step(&map.current(), subtree, incarnation, since_epoch) {
+            match self.handles.lock().next_step(&map.current(), subtree, incarnation, since_epoch) {
                 NextStep::WaitForOthers(start) => start.into_iter().for_each(|other| self.start_reclaim(other)),
                 next_step => return next_step,
             }
@@ -150,12 +150,12 @@ impl Session {
 
     /// Waits until no Reclaim requests are under way. A Close that overtakes one would be undone by it.
     pub(super) async fn wait_while_sending(&self, subtree: SubtreeId) {
-        let change = Arc::clone(&lock(&self.handles).changed);
+        let change = Arc::clone(&self.handles.lock().changed);
         loop {
             let changed = change.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            if !lock(&self.handles).is_sending(subtree) {
+            if !self.handles.lock().is_sending(subtree) {
                 return;
             }
             changed.await;
@@ -175,7 +175,7 @@ impl Session {
     pub(super) fn on_awaited(self: &Arc<Self>, subtrees: &[u64]) {
         let mut is_needed = false;
         for subtree in subtrees {
-            is_needed |= lock(&self.handles).repeat_if_idle(SubtreeId(*subtree));
+            is_needed |= self.handles.lock().repeat_if_idle(SubtreeId(*subtree));
         }
         if is_needed {
             self.reclaim_needed.notify_one();
@@ -187,7 +187,7 @@ impl Session {
             return;
         }
         {
-            let mut handles = lock(&self.handles);
+            let mut handles = self.handles.lock();
             for lost in answer.lost {
                 tracing::warn!(handle = lost, "an open file is gone: its inode was lost with the rank");
                 handles.mark_lost(lost);
@@ -265,7 +265,7 @@ impl Session {
         limit: Duration,
     ) -> crate::Result<()> {
         let mut subtree = result.subtree;
-        let reclaim_round = lock(&self.handles).insert(handle, subtree);
+        let reclaim_round = self.handles.lock().insert(handle, subtree);
         if result.first_send == (subtree, reclaim_round) {
             return Ok(());
         }
@@ -281,7 +281,7 @@ impl Session {
             let elsewhere = answer.elsewhere.iter().find(|moved| moved.handle == handle.handle);
             let Some(moved) = elsewhere else { return Ok(()) };
             subtree = SubtreeId(moved.subtree);
-            lock(&self.handles).transfer(handle.handle, subtree);
+            self.handles.lock().transfer(handle.handle, subtree);
         }
         self.forget_handle(handle.handle);
         Err(crate::Error::posix(Errno::ESTALE))

@@ -5,15 +5,13 @@
 //! version. So the client needs no lease for a route.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_proto::SubtreeId;
 use pando_proto::mds::Caller;
-
-use super::lock;
+use parking_lot::Mutex;
 
 /// Largest number of routes. When it is reached, the least recently used routes are removed.
 const MAX_ROUTES: usize = 4096;
@@ -74,7 +72,7 @@ impl RouteCache {
         if self.count.load(Ordering::Relaxed) == 0 {
             return None;
         }
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         let RouteTable { callers, clock } = &mut *table;
         *clock += 1;
         let user_routes = callers.get_mut(caller)?;
@@ -107,7 +105,7 @@ impl RouteCache {
         if !(1..=MAX_PREFIX_DEPTH).contains(&depth) {
             return;
         }
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if self.count.load(Ordering::Relaxed) >= MAX_ROUTES {
             self.evict_oldest(&mut table);
         }
@@ -126,7 +124,7 @@ impl RouteCache {
 
     /// Removes all routes to a subtree.
     pub fn forget(&self, subtree: SubtreeId) {
-        self.retain(&mut lock(&self.table), |entry| entry.route.subtree != subtree);
+        self.retain(&mut self.table.lock(), |entry| entry.route.subtree != subtree);
     }
 
     fn evict_oldest(&self, table: &mut RouteTable) {
@@ -230,7 +228,7 @@ mod tests {
         }
         let count = routes.count.load(Ordering::Relaxed);
         assert!(count <= MAX_ROUTES && count > MAX_ROUTES / 2, "{count}");
-        let held: usize = lock(&routes.table).callers.values().map(|user_routes| user_routes.by_prefix.len()).sum();
+        let held: usize = routes.table.lock().callers.values().map(|user_routes| user_routes.by_prefix.len()).sum();
         assert_eq!(held, count);
     }
 }

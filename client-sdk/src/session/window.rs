@@ -1,8 +1,9 @@
 //! Numbers of requests (R9). Each number is used once, and numbers rise. The number of open requests is limited.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// Open requests that a rank allows, and that only reclaims may use.
@@ -35,7 +36,7 @@ impl Window {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         // Code that runs under this lock cannot panic.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn try_take(self: &Arc<Self>) -> Option<RequestNumber> {

@@ -1,6 +1,6 @@
 //! Appends to a file that is truncated at the same time (R22, R23).
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use pando_cluster_map::{ClusterMap, Osd, Pg, Pool};
 use pando_proto::ids::DATA_POOL;
@@ -15,6 +15,7 @@ use pando_proto::osd::{
 };
 use pando_proto::{Error as ProtoError, OsdId, PgId, Reason};
 use pando_rpc::{Net, Shutdown, TcpNet};
+use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use super::fake::{self, Act, Fake, Seen};
@@ -39,7 +40,7 @@ impl ObjectService for Objects {
         if generation < self.trimmed {
             return Err(ProtoError::new(Reason::StaleGeneration, "trimmed").to_tonic());
         }
-        self.written.lock().unwrap().push((generation, offset, String::from_utf8(data.to_vec()).unwrap()));
+        self.written.lock().push((generation, offset, String::from_utf8(data.to_vec()).unwrap()));
         Ok(Response::new(pando_proto::osd::WriteResponse { size: 1 }))
     }
 
@@ -92,7 +93,7 @@ impl Osds {
     }
 
     pub fn written(&self) -> Vec<Written> {
-        self.objects.written.lock().unwrap().clone()
+        self.objects.written.lock().clone()
     }
 }
 

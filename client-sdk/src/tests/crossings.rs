@@ -1,6 +1,6 @@
 //! Paths that lead through several subtrees (R15, R16).
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_proto::mds::{
@@ -8,6 +8,7 @@ use pando_proto::mds::{
     operation_result::Result as Answer,
 };
 use pando_proto::{Errno, Error as ProtoError, Reason};
+use parking_lot::Mutex;
 
 use super::fake::{self, Act, Fake, Owned, Seen};
 use super::{attr, correct, error, op};
@@ -46,7 +47,7 @@ fn walk(forest: &Forest, seen: &Seen) -> Answer {
     let target = first_target(seen);
     let path = std::str::from_utf8(&target.path).unwrap();
     let of_name = matches!(op(seen), Op::Unlink(_));
-    for (parent, at, subtree, root, route) in forest.lock().unwrap().iter() {
+    for (parent, at, subtree, root, route) in forest.lock().iter() {
         let Some(rest) = path.strip_prefix(at).filter(|_| *parent == seen.request.subtree) else { continue };
         if rest.starts_with('/') || (rest.is_empty() && !of_name) {
             let crossing = to(*subtree, *root, rest.trim_start_matches('/'));
@@ -127,13 +128,13 @@ async fn r16_a_changed_route_is_resolved_again_with_the_same_number() {
     let one = walking(0, &forest).await;
     let present = Arc::clone(&forest);
     let two = Fake::start_rank(1, 64, move |seen| {
-        let stale = seen.request.route != present.lock().unwrap()[0].4;
+        let stale = seen.request.route != present.lock()[0].4;
         vec![Act::Answer(if stale { error(Reason::StaleRoute) } else { walk(&present, seen) })]
     })
     .await;
     let (client, map) = fake::client(fake::map(1, &[&one, &two], &[Owned::root(), OTHER]));
     client.read("/a/x").await.unwrap();
-    forest.lock().unwrap()[0].4 = 6;
+    forest.lock()[0].4 = 6;
     assert_eq!(client.read("/a/y").await.unwrap(), "y");
     let id = one.seen()[1].request.id;
     assert_eq!(asked(&one)[1], (1, 0, "a/y".into(), 0));
@@ -143,7 +144,7 @@ async fn r16_a_changed_route_is_resolved_again_with_the_same_number() {
     client.read("/a/z").await.unwrap();
     assert_eq!(one.seen().len(), 2);
     // A newer map is enough to drop the route.
-    forest.lock().unwrap()[0].4 = 7;
+    forest.lock()[0].4 = 7;
     map.send_replace(Arc::new(fake::map(2, &[&one, &two], &[Owned::root(), Owned { route: 7, ..OTHER }])));
     client.read("/a/z").await.unwrap();
     assert_eq!((one.seen().len(), two.seen().len()), (3, 5));

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
@@ -17,6 +17,7 @@ use pando_proto::mds::{
 };
 use pando_proto::{ClientId, Epoch, Error as ProtoError, Ino, Rank, Reason, SubtreeId};
 use pando_rpc::{Net, Shutdown, SystemClock, TcpNet};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tonic::{Response, Status, Streaming};
 
@@ -122,7 +123,7 @@ impl Fake {
 
     /// Refuses every stream from now on.
     pub fn refuse(&self, reason: Reason) {
-        *self.inner.refusal.lock().unwrap() = Some(reason);
+        *self.inner.refusal.lock() = Some(reason);
     }
 
     /// Waits until the client has connected again after it was refused.
@@ -216,7 +217,7 @@ impl SessionService for Service {
         &self,
         request: tonic::Request<Streaming<ClientFrame>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
-        if let Some(reason) = *self.0.refusal.lock().unwrap() {
+        if let Some(reason) = *self.0.refusal.lock() {
             self.0.refused.send_modify(|streams| *streams += 1);
             return Err(ProtoError::new(reason, "by the script").to_tonic());
         }
@@ -274,7 +275,7 @@ impl Inner {
     }
 
     fn act(&self, seen: &Seen, sender: &mpsc::UnboundedSender<server_frame::Frame>) -> bool {
-        let acts = (self.script.lock().unwrap())(seen);
+        let acts = (self.script.lock())(seen);
         for act in acts {
             let (id, answer) = match act {
                 Act::Answer(answer) => (seen.request.id, answer),

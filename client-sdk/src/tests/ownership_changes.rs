@@ -1,7 +1,7 @@
 //! Moves, splits and merges of subtrees while requests and open files are under way (R10, R12, R19).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use pando_cluster_map::Lineage;
@@ -9,6 +9,7 @@ use pando_proto::mds::{
     Crossing, HandleElsewhere, ReclaimResponse, Redirect, operation::Op, operation_result::Result as Answer,
 };
 use pando_proto::{Epoch, Errno, Error as ProtoError, Ino, Reason, SubtreeId};
+use parking_lot::Mutex;
 
 use super::crossings::{first_target, redirect, to};
 use super::fake::{self, Act, Fake, Owned, Seen};
@@ -166,7 +167,7 @@ async fn r19_open_files_follow_a_split() {
     .await;
     let log = Arc::clone(&told_two);
     let two = Fake::start_rank(1, 64, move |seen| {
-        log.lock().unwrap().extend(reclaims(std::slice::from_ref(seen)));
+        log.lock().extend(reclaims(std::slice::from_ref(seen)));
         vec![Act::Answer(correct(seen))]
     })
     .await;
@@ -180,7 +181,7 @@ async fn r19_open_files_follow_a_split() {
         Op::Open(open) => open.handle,
         other => panic!("{other:?}"),
     };
-    let told = told_two.lock().unwrap().clone();
+    let told = told_two.lock().clone();
     assert_eq!(told, [(3, vec![handle]), (3, vec![])], "named before it is said that there are no more");
     assert_eq!(file.read_at(0, 4).await.unwrap(), "data");
     let read = two.seen().pop().unwrap();

@@ -1,13 +1,14 @@
 //! Recursive removals while somebody else renames in the tree.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use pando_proto::mds::{
     Attr, DirEntry, FileKind, ReaddirResponse, RmdirResponse, StatResponse, Target, UnlinkResponse, operation::Op,
     operation_result::Result as Answer,
 };
 use pando_proto::{Errno, Error as ProtoError};
+use parking_lot::Mutex;
 
 use super::fake::{Act, Fake, Seen};
 use super::op;
@@ -151,7 +152,7 @@ async fn rank(model: Model, mut other: impl FnMut(&Seen, &mut Model) + Send + 's
     let model = Arc::new(Mutex::new(model));
     let shared = Arc::clone(&model);
     let fake = Fake::start(move |seen| {
-        let mut model = shared.lock().unwrap();
+        let mut model = shared.lock();
         let answer = model.run(op(seen));
         other(seen, &mut model);
         vec![Act::Answer(answer.unwrap_or_else(|errno| Answer::Error(ProtoError::posix(errno).to_rpc_status())))]
@@ -191,7 +192,7 @@ async fn a_symlink_cannot_redirect_a_recursive_removal() {
         .await;
         let (client, _map) = fake.client();
         client.remove_dir_all("/tree").await.unwrap();
-        let left: Vec<_> = model.lock().unwrap().all();
+        let left: Vec<_> = model.lock().all();
         let outside: Vec<_> = left.iter().filter(|path| !path.starts_with("/moved")).collect();
         assert_eq!(outside, KEPT, "at {moment}");
         if moment > fake.seen().len() {
@@ -212,7 +213,7 @@ async fn a_removal_spares_a_directory_that_was_moved_out() {
     let (client, _map) = fake.client();
     client.remove_dir_all("/tree").await.unwrap();
     let expected = [&KEPT[..], &["/moved", "/moved/deep", "/moved/file"]].concat();
-    assert_eq!(model.lock().unwrap().all(), expected);
+    assert_eq!(model.lock().all(), expected);
 }
 
 #[tokio::test]
@@ -228,7 +229,7 @@ async fn a_removal_handles_a_directory_that_replaces_a_file() {
     .await;
     let (client, _map) = fake.client();
     client.remove_dir_all("/tree").await.unwrap();
-    assert_eq!(model.lock().unwrap().all(), KEPT);
+    assert_eq!(model.lock().all(), KEPT);
 }
 
 #[tokio::test]
@@ -253,5 +254,5 @@ async fn remove_dir_all_refuses_paths_that_are_no_directories() {
         let named = path.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(path);
         assert_eq!((error.errno(), error.path()), (errno, Some(named.as_bytes())), "{path}");
     }
-    assert_eq!(model.lock().unwrap().all(), before);
+    assert_eq!(model.lock().all(), before);
 }

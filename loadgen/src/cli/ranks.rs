@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{ArgAction, Args, Subcommand};
 use pando_grammar::duration::{self, DAY, MICROSECOND, MILLISECOND, MINUTE, SECOND};
 use pando_local_cluster::MAX_MDS;
+use parking_lot::Mutex;
 
 use super::inline_limit::InlineLimitArgs;
 use super::{ClusterArgs, OutputArgs, ReplayArgs, TargetArgs, TargetName};

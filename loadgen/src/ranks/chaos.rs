@@ -3,8 +3,8 @@
 //! The cluster may refuse a request because it is busy. Such refusals are only counted; other failures are errors.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use pando_client::FileKind;
 use pando_cluster_map::ClusterMap;
 use pando_proto::{Error, Rank, Reason, SubtreeId};
 use pando_rpc::Shutdown;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;
@@ -148,16 +149,12 @@ impl Chaos {
     }
 }
 
-fn lock(cluster: &Mutex<Cluster>) -> MutexGuard<'_, Cluster> {
-    cluster.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn kill(cluster: &Mutex<Cluster>, mut random: Random, stop: &mpsc::Receiver<()>) -> Deeds {
     let mut deeds = Deeds::default();
     while stop.recv_timeout(random.millis(KILLS)) == Err(RecvTimeoutError::Timeout) {
-        let ranks = lock(cluster).ranks();
+        let ranks = cluster.lock().ranks();
         let Some(rank) = random.pick(&ranks).copied() else { continue };
-        if let Err(error) = lock(cluster).kill_rank(rank) {
+        if let Err(error) = cluster.lock().kill_rank(rank) {
             deeds.wrong(format!("kill of rank {rank}: {error:#}"));
             continue;
         }
@@ -165,7 +162,7 @@ fn kill(cluster: &Mutex<Cluster>, mut random: Random, stop: &mpsc::Receiver<()>)
         // The rank is also started again when the run ends.
         let _ = stop.recv_timeout(random.millis(AWAY));
         let start = Instant::now();
-        while let Err(error) = lock(cluster).start_rank(rank) {
+        while let Err(error) = cluster.lock().start_rank(rank) {
             if start.elapsed() > RETURN {
                 deeds.wrong(format!("start of rank {rank}: {error:#}"));
                 return deeds;

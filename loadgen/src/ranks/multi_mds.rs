@@ -4,10 +4,11 @@
 //! The share must be small enough to leave CPU time for clients, OSDs and the mon at the largest number of ranks. The
 //! columns "of share %" and "machine %" show whether that was the case.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_local_cluster::Options as ClusterOptions;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

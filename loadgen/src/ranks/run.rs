@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
 use pando_cluster_map::settings;
+use parking_lot::Mutex;
 
 use super::chaos::{Chaos, Deeds, Kind};
 use super::cluster::Cluster;
@@ -99,7 +100,7 @@ pub fn replay(
     options: &Options,
 ) -> anyhow::Result<(Report, Observed)> {
     prepare(mons, replayed.clients, options)?;
-    let cpu = || cluster.and_then(|cluster| cluster.lock().unwrap_or_else(PoisonError::into_inner).cpu_seconds());
+    let cpu = || cluster.and_then(|cluster| cluster.lock().cpu_seconds());
     let before = cpu();
     let observer = Observer::start(mons)?;
     let chaos = Chaos::start(&options.chaos, replayed.seed, replayed.clients, mons, cluster)?;

@@ -103,7 +103,7 @@ impl Load {
     /// Starts the thread of a worker. If the worker cannot go on, the whole process ends, so that the run notices.
     fn spawn_worker<'scope>(&'scope self, scope: &'scope std::thread::Scope<'scope, '_>, id: WorkerId, job: Job) {
         scope.spawn(move || {
-            let outcome = std::panic::catch_unwind(|| self.run_worker(id, job));
+            let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.run_worker(id, job)));
             match outcome {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => eprintln!("loadgen: {id:?} cannot run: {error}"),

@@ -4,9 +4,10 @@ use std::fs::File;
 use std::io::{BufReader, Write as _};
 use std::path::Path;
 use std::process::{ChildStdin, ChildStdout};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 
 use super::Options;
@@ -63,7 +64,7 @@ impl SharedMonitor {
     }
 
     fn lock(&self) -> MutexGuard<'_, Monitor> {
-        self.monitor.lock().unwrap_or_else(PoisonError::into_inner)
+        self.monitor.lock()
     }
 
     /// Adds a line to the log of the run. The line begins with the time of day in UTC, as those of the daemons do.

@@ -1,9 +1,9 @@
 //! Wrapper of an object store that counts requests, notices a quota, and removes the quotes of ETags for servers that need this.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::stream::BoxStream;
@@ -12,6 +12,7 @@ use object_store::{
     CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, PutMode,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, UpdateVersion,
 };
+use parking_lot::Mutex;
 
 /// Requests of a typical multipart upload: its start, two parts, and its end.
 const MULTIPART_REQUESTS: u64 = 4;
@@ -37,7 +38,7 @@ impl Client {
     }
 
     pub fn is_full(&self) -> bool {
-        self.full_at.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < FULL_TIME)
+        self.full_at.lock().is_some_and(|at| at.elapsed() < FULL_TIME)
     }
 
     fn count_writes(&self, requests: u64) -> &dyn ObjectStore {
@@ -62,7 +63,7 @@ impl ObjectStore for Client {
         }
         let outcome = self.count_writes(1).put_opts(path, payload, options).await;
         if outcome.as_ref().is_err_and(super::refusal::is_full) {
-            *self.full_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *self.full_at.lock() = Some(Instant::now());
         }
         outcome
     }

@@ -13,12 +13,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use pando_proto::PgId;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::in_place::LoneCommits;
@@ -162,7 +163,7 @@ impl Shared {
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
         // Nothing that can panic runs under the lock.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

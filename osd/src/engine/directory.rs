@@ -10,9 +10,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use pando_rpc::directory::{create_data_directory, sync as sync_directory};
+use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock, statvfs};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -228,8 +228,8 @@ impl Directory {
         Ok(())
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Superblock> {
-        self.superblock.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Superblock> {
+        self.superblock.lock()
     }
 }
 

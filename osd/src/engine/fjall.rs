@@ -16,8 +16,8 @@ mod store;
 use std::io::ErrorKind;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use fjall::{
 };
 use pando_proto::PgId;
 use pando_rpc::directory::{create_data_directory, sync};
+use parking_lot::Mutex;
 
 use self::collector::Collector;
 use self::disk_share::DiskShare;
@@ -144,7 +145,7 @@ impl FjallEngine {
             reserve,
             disk: Arc::new(DiskShare::register(dir)),
             table_bytes: sizes.table,
-            committing: Arc::new(Mutex::new(position)),
+            committing: Arc::new(position.into()),
         };
         // fjall does not sync the directories of new keyspaces either.
         sync(&dir.join("keyspaces")).map_err(io)?;
@@ -256,7 +257,7 @@ impl FjallEngine {
         let free_bytes = self.store.reserve.usage()?.free_bytes();
         let commit = bytes + MARGIN_BYTES;
         let wanted = commit + self.store.worker_bytes();
-        let mut full_since = self.full_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut full_since = self.full_since.lock();
         if free_bytes >= wanted {
             *full_since = None;
             return self.store.reserve.provide(wanted);

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{PoisonError, RwLock, RwLockWriteGuard};
 
 use bytes::Bytes;
 use pando_proto::PgId;
+use parking_lot::{RwLock, RwLockWriteGuard};
 
 use super::format::{self, Space, seal};
 use super::stage::stage;
@@ -66,11 +66,11 @@ impl MemoryEngine {
 
     fn with<T>(&self, read: impl FnOnce(&KvView<&State>) -> T) -> T {
         // A commit only inserts complete values, so a panic leaves no half-written state.
-        read(&KvView(&self.state.read().unwrap_or_else(PoisonError::into_inner)))
+        read(&KvView(&self.state.read()))
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 }
 

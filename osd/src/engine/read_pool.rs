@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::{Engine, EngineError};
@@ -37,7 +38,7 @@ struct Shared {
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Jobs> {
         // Nothing that can panic runs under the lock.
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.jobs.lock()
     }
 }
 
@@ -172,7 +173,7 @@ fn serve(shared: &Shared, engine: Arc<dyn Engine>) {
     let mut jobs = shared.lock();
     loop {
         while jobs.waiting.is_empty() && !jobs.closed {
-            jobs = shared.work.wait(jobs).unwrap_or_else(PoisonError::into_inner);
+            shared.work.wait(&mut jobs);
         }
         let Some(job) = jobs.waiting.pop_front() else { break };
         jobs.busy += 1;

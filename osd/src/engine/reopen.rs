@@ -6,13 +6,14 @@
 //!
 //! The order of the locks is `commits`, then `engine`. The threads of an engine take neither.
 
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use pando_proto::PgId;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use super::{DirectoryError, Engine, EngineError, ObjectHeader, ObjectKey, ScanPage, Transaction, Usage};
 
@@ -84,11 +85,11 @@ impl Drop for ReopeningEngine {
 impl EngineSlot {
     fn read(&self) -> RwLockReadGuard<'_, Option<Box<dyn Engine>>> {
         // A panic leaves no half-written state, because the handle is replaced as a whole.
-        self.engine.read().unwrap_or_else(PoisonError::into_inner)
+        self.engine.read()
     }
 
     fn lock_commits(&self) -> MutexGuard<'_, LastCommits> {
-        self.commits.lock().unwrap_or_else(PoisonError::into_inner)
+        self.commits.lock()
     }
 
     fn should_reopen(&self) -> bool {
@@ -103,7 +104,7 @@ impl EngineSlot {
     }
 
     fn reopen(&self) -> Result<(), EngineError> {
-        let mut engine = self.engine.write().unwrap_or_else(PoisonError::into_inner);
+        let mut engine = self.engine.write();
         // The old handle holds the lock of the store.
         *engine = None;
         *engine = Some((self.open)().map_err(|error| match error {
@@ -212,7 +213,7 @@ impl Engine for ReopeningEngine {
 
     fn is_busy(&self) -> bool {
         // A commit would wait while another thread opens the engine.
-        self.slot.engine.try_read().map_or(true, |engine| engine.as_deref().is_none_or(Engine::is_busy))
+        self.slot.engine.try_read().is_none_or(|engine| engine.as_deref().is_none_or(Engine::is_busy))
     }
 
     fn needs_reopening(&self) -> bool {

@@ -9,7 +9,7 @@ mod shrink;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use pando_proto::PgId;
 use pando_rpc::Shutdown;
+use parking_lot::Mutex;
 use slatedb::admin::Admin;
 use slatedb::config::{CompactionWorkerOptions, CompactorOptions, GarbageCollectorOptions, ScanOptions};
 use slatedb::db_cache::moka::{MokaCache, MokaCacheOptions};
@@ -240,7 +241,7 @@ impl KeyValues for Snapshot<'_> {
 
 impl Engine for SlateEngine {
     fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
-        let _committing = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _committing = self.committing.lock();
         let mut batch = WriteBatch::new();
         let mut set = |key, value| match value {
             Some(value) => batch.put_bytes(key, value),

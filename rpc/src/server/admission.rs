@@ -4,10 +4,11 @@ use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
@@ -67,11 +68,6 @@ struct OpenConnections {
     by_address: HashMap<IpAddr, usize>,
 }
 
-fn lock(open: &Mutex<OpenConnections>) -> MutexGuard<'_, OpenConnections> {
-    // Code that runs under this lock cannot panic.
-    open.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Admission {
     pub fn new(limits: Limits) -> Self {
         Self { limits, open: Arc::default(), refused: RateLimitedLog::default(), failed: RateLimitedLog::default() }
@@ -102,7 +98,7 @@ impl Admission {
 
     /// Counts a new connection. Returns `None` if a limit is reached.
     fn count_connection(&self, peer: Option<IpAddr>) -> Option<CountedConnection> {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         let of_peer = peer.and_then(|peer| open.by_address.get(&peer)).copied().unwrap_or_default();
         if open.total >= self.limits.total || of_peer >= self.limits.per_address {
             return None;
@@ -123,7 +119,7 @@ struct CountedConnection {
 
 impl Drop for CountedConnection {
     fn drop(&mut self) {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         open.total -= 1;
         if let Some(peer) = self.peer
             && let Some(of_peer) = open.by_address.get_mut(&peer)

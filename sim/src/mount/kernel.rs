@@ -1,14 +1,13 @@
 //! Model of the kernel's cache. Covered names and attributes stay until the mount invalidates them (R43).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use pando_client::{Metadata, OuterCache};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-
-use crate::shared_state::lock;
 
 /// Time for which a recall waits for the kernel.
 const INVALIDATION_TIME: Duration = Duration::from_millis(5);
@@ -25,13 +24,13 @@ pub(super) struct Kernel {
 impl Kernel {
     /// Returns the answer to a lookup, if the kernel has it.
     pub fn find(&self, dir: u64, name: &str) -> Option<Option<Metadata>> {
-        let Some(ino) = *lock(&self.names).get(&(dir, name.to_owned()))? else { return Some(None) };
-        lock(&self.attributes).get(&ino).cloned().map(Some)
+        let Some(ino) = *self.names.lock().get(&(dir, name.to_owned()))? else { return Some(None) };
+        self.attributes.lock().get(&ino).cloned().map(Some)
     }
 
     pub fn forget_attributes(&self, inodes: impl IntoIterator<Item = u64>) {
         for ino in inodes {
-            lock(&self.attributes).remove(&ino);
+            self.attributes.lock().remove(&ino);
         }
     }
 
@@ -41,8 +40,8 @@ impl Kernel {
             let began = Instant::now();
             sleep(FREEZE_CHECK_INTERVAL).await;
             if began.elapsed() > 2 * FREEZE_CHECK_INTERVAL {
-                lock(&self.names).clear();
-                lock(&self.attributes).clear();
+                self.names.lock().clear();
+                self.attributes.lock().clear();
             }
         }
     }
@@ -52,7 +51,7 @@ impl OuterCache for Kernel {
     fn invalidate(self: Arc<Self>, dirs: Vec<u64>, inodes: Vec<u64>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             sleep(INVALIDATION_TIME).await;
-            lock(&self.names).retain(|(dir, _), _| !dirs.contains(dir));
+            self.names.lock().retain(|(dir, _), _| !dirs.contains(dir));
             self.forget_attributes(inodes);
         })
     }

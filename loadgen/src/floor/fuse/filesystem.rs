@@ -9,7 +9,6 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use fuser::{
@@ -17,6 +16,7 @@ use fuser::{
     KernelConfig, LockOwner, OpenAccMode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
     ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
+use parking_lot::Mutex;
 
 use super::tree::{Inode, Listing, Result, Tree};
 
@@ -37,10 +37,6 @@ pub struct Yardstick {
     listings: Mutex<HashMap<FileHandle, Listing>>,
     /// The handle of the next open directory. Files need no handles.
     next_handle: AtomicU64,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn cache_flags(flags: OpenFlags) -> FopenFlags {
@@ -97,15 +93,15 @@ impl Filesystem for Yardstick {
     }
 
     fn lookup(&self, _: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        send_entry(reply, lock(&self.tree).lookup(dir, name));
+        send_entry(reply, self.tree.lock().lookup(dir, name));
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
-        lock(&self.tree).forget(ino, lookups);
+        self.tree.lock().forget(ino, lookups);
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        send_attr(reply, lock(&self.tree).inode(ino).map(|inode| inode.attr));
+        send_attr(reply, self.tree.lock().inode(ino).map(|inode| inode.attr));
     }
 
     fn setattr(
@@ -143,20 +139,20 @@ impl Filesystem for Yardstick {
             attr.ctime = SystemTime::now();
             Ok(*attr)
         };
-        send_attr(reply, lock(&self.tree).inode(ino).and_then(change));
+        send_attr(reply, self.tree.lock().inode(ino).and_then(change));
     }
 
     fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
-        send_data(reply, lock(&self.tree).inode(ino).map(|inode| &inode.data[..]));
+        send_data(reply, self.tree.lock().inode(ino).map(|inode| &inode.data[..]));
     }
 
     fn mkdir(&self, _: &Request, dir: INodeNo, name: &OsStr, mode: u32, _: u32, owner: Owner, reply: ReplyEntry) {
-        send_entry(reply, lock(&self.tree).create(dir, name, Inode::new(FileType::Directory, mode, owner, &[])));
+        send_entry(reply, self.tree.lock().create(dir, name, Inode::new(FileType::Directory, mode, owner, &[])));
     }
 
     fn symlink(&self, _: &Request, dir: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry) {
         let inode = Inode::new(FileType::Symlink, 0o777, owner, target.as_os_str().as_bytes());
-        send_entry(reply, lock(&self.tree).create(dir, name, inode));
+        send_entry(reply, self.tree.lock().create(dir, name, inode));
     }
 
     fn create(
@@ -172,22 +168,22 @@ impl Filesystem for Yardstick {
         reply: ReplyCreate,
     ) {
         let flags = cache_flags(OpenFlags(flags));
-        match lock(&self.tree).create(dir, name, Inode::new(FileType::RegularFile, mode, owner, &[])) {
+        match self.tree.lock().create(dir, name, Inode::new(FileType::RegularFile, mode, owner, &[])) {
             Ok(attr) => reply.created(&CACHE_TIMEOUT, &attr, Generation(0), FileHandle(0), flags),
             Err(errno) => reply.error(errno),
         }
     }
 
     fn link(&self, _: &Request, ino: INodeNo, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        send_entry(reply, lock(&self.tree).link(ino, dir, name));
+        send_entry(reply, self.tree.lock().link(ino, dir, name));
     }
 
     fn unlink(&self, _: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        send_empty(reply, lock(&self.tree).remove(dir, name));
+        send_empty(reply, self.tree.lock().remove(dir, name));
     }
 
     fn rmdir(&self, _: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        send_empty(reply, lock(&self.tree).remove(dir, name));
+        send_empty(reply, self.tree.lock().remove(dir, name));
     }
 
     fn rename(
@@ -204,7 +200,7 @@ impl Filesystem for Yardstick {
         if !RenameFlags::RENAME_NOREPLACE.contains(flags) {
             return reply.error(Errno::EINVAL);
         }
-        send_empty(reply, lock(&self.tree).rename(dir, name, new_dir, new_name));
+        send_empty(reply, self.tree.lock().rename(dir, name, new_dir, new_name));
     }
 
     fn open(&self, _: &Request, _: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -222,7 +218,7 @@ impl Filesystem for Yardstick {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        send_data(reply, lock(&self.tree).inode(ino).map(|inode| inode.read(offset, length)));
+        send_data(reply, self.tree.lock().inode(ino).map(|inode| inode.read(offset, length)));
     }
 
     fn write(
@@ -243,7 +239,7 @@ impl Filesystem for Yardstick {
             }
             inode.write(offset, data)
         };
-        match lock(&self.tree).inode(ino).and_then(write) {
+        match self.tree.lock().inode(ino).and_then(write) {
             Ok(()) => reply.written(data.len() as u32),
             Err(errno) => reply.error(errno),
         }
@@ -262,10 +258,10 @@ impl Filesystem for Yardstick {
     }
 
     fn readdir(&self, _: &Request, dir: INodeNo, handle: FileHandle, offset: u64, mut reply: ReplyDirectory) {
-        let mut listings = lock(&self.listings);
+        let mut listings = self.listings.lock();
         let listing = listings.entry(handle).or_default();
         if offset == 0 || listing.is_empty() {
-            *listing = lock(&self.tree).list(dir);
+            *listing = self.tree.lock().list(dir);
         }
         for (index, (ino, kind, name)) in listing.iter().enumerate().skip(offset as usize) {
             let is_full = reply.add(*ino, index as u64 + 1, *kind, name);
@@ -277,7 +273,7 @@ impl Filesystem for Yardstick {
     }
 
     fn releasedir(&self, _: &Request, _: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
-        lock(&self.listings).remove(&handle);
+        self.listings.lock().remove(&handle);
         reply.ok();
     }
 

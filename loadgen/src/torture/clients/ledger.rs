@@ -1,7 +1,8 @@
 //! Histories of all paths, records of the journals, and the newest jobs, shared by all workers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::target::Body;
 use crate::torture::history::{Effect, History, Tick, View};
@@ -46,17 +47,17 @@ pub struct Ledger {
 
 impl Ledger {
     fn histories(&self) -> MutexGuard<'_, BTreeMap<String, History>> {
-        self.histories.lock().unwrap_or_else(PoisonError::into_inner)
+        self.histories.lock()
     }
 
     /// Uses the records of the journal in a rank's subtree.
     pub fn journal<T>(&self, rank: u32, update: impl FnOnce(&mut JournalRecords) -> T) -> T {
-        update(self.journals.lock().unwrap_or_else(PoisonError::into_inner).entry(rank).or_default())
+        update(self.journals.lock().entry(rank).or_default())
     }
 
     /// Uses the newest job of a client.
     pub fn job<T>(&self, client: usize, update: impl FnOnce(&mut MarkedJob) -> T) -> T {
-        update(self.jobs.lock().unwrap_or_else(PoisonError::into_inner).entry(client).or_default())
+        update(self.jobs.lock().entry(client).or_default())
     }
 
     fn update<T>(&self, path: &str, update: impl FnOnce(&mut History) -> T) -> T {

@@ -81,11 +81,10 @@ pub(super) fn thread(shared: &Shared, engine: Arc<dyn Engine>, outcomes: &mpsc::
         let mut queue = shared.lock();
         if queue.is_full && !queue.closed {
             // Closing the queue ends the pause.
-            let waited = shared.work.wait_timeout(queue, FULL_RETRY_DELAY);
-            queue = waited.unwrap_or_else(std::sync::PoisonError::into_inner).0;
+            shared.work.wait_for(&mut queue, FULL_RETRY_DELAY);
         }
         while queue.committing_since.is_some() || queue.waiting.is_empty() && !queue.closed {
-            queue = shared.work.wait(queue).unwrap_or_else(std::sync::PoisonError::into_inner);
+            shared.work.wait(&mut queue);
         }
         let Some(batch) = take(&mut queue, shared) else { break };
         queue.committing_since = Some(Instant::now());

@@ -10,11 +10,12 @@ use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lru::LruCache;
 use pando_rpc::directory::{create_durably, sync as sync_directory};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::{Errno, pwritev};
 
@@ -96,7 +97,7 @@ impl Segments {
     }
 
     fn open_files(&self) -> MutexGuard<'_, LruCache<u64, Arc<File>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     /// Returns the bytes that the files take on the disk.
@@ -106,12 +107,12 @@ impl Segments {
 
     /// Keeps the pages unchanged that the index names from now on, while the result lives.
     pub fn begin_read(&self) -> RwLockReadGuard<'_, ()> {
-        self.reads.read().unwrap_or_else(PoisonError::into_inner)
+        self.reads.read()
     }
 
     /// Waits for the reads that have begun. Later reads see the present state of the index. The caller holds no lock.
     pub(super) fn wait_for_reads(&self) {
-        drop(self.reads.write().unwrap_or_else(PoisonError::into_inner));
+        drop(self.reads.write());
     }
 
     /// Fills `buffer` with whole pages from an address on.
@@ -178,7 +179,7 @@ impl Segments {
     /// Opens a file by its name, and creates it if necessary. Each writer has its own descriptor: Linux reports a failed
     /// write-back once to each, and a kept one could belong to a file that somebody has deleted.
     fn open_for_writes(&self, segment: u64) -> io::Result<File> {
-        let _creating = self.creating.lock().unwrap_or_else(PoisonError::into_inner);
+        let _creating = self.creating.lock();
         let open = || File::options().write(true).create(true).truncate(false).open(self.path(segment));
         let file = match open() {
             Err(error) if error.kind() == ErrorKind::NotFound => create_durably(&self.dir).and_then(|_| open())?,

@@ -7,12 +7,13 @@ use std::io;
 use std::num::NonZeroUsize;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lru::LruCache;
 use pando_proto::{Ino, PgId, PoolId};
 use pando_rpc::directory::{create_data_directory, create_durably, sync as sync_directory};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use rustix::fs::{FallocateFlags, fallocate, syncfs};
 
 use crate::engine::format::{BLOCK_BYTES, block_start, object_key};
@@ -56,15 +57,15 @@ impl Files {
 
     /// Locks the file of an object against changes.
     pub fn read_lock(&self, pg: PgId, object: ObjectKey) -> RwLockReadGuard<'_, ()> {
-        self.locks[hash(pg, object) as usize % LOCK_COUNT].read().unwrap_or_else(PoisonError::into_inner)
+        self.locks[hash(pg, object) as usize % LOCK_COUNT].read()
     }
 
     fn write_lock(&self, pg: PgId, object: ObjectKey) -> RwLockWriteGuard<'_, ()> {
-        self.locks[hash(pg, object) as usize % LOCK_COUNT].write().unwrap_or_else(PoisonError::into_inner)
+        self.locks[hash(pg, object) as usize % LOCK_COUNT].write()
     }
 
     fn handles(&self) -> MutexGuard<'_, LruCache<Name, Arc<File>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     /// Reads `length` bytes at `offset`. `None` means that the file does not have them.

@@ -5,10 +5,12 @@
 //! [`Collection`] when data was deleted, and little is written or little space is left. A disk with many writes and much
 //! space needs no help.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
 
 use super::collection::Collection;
 use super::garbage::{Counters, DeletedData};
@@ -43,11 +45,11 @@ pub(super) struct Activity {
 
 impl Activity {
     pub fn deleted(&self) -> DeletedData {
-        *self.deleted.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.deleted.lock()
     }
 
     pub fn set_deleted(&self, deleted: DeletedData) {
-        *self.deleted.lock().unwrap_or_else(PoisonError::into_inner) = deleted;
+        *self.deleted.lock() = deleted;
     }
 }
 
@@ -125,7 +127,7 @@ impl Collector {
 
 impl Drop for Collector {
     fn drop(&mut self) {
-        *self.shared.is_stopping.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.shared.is_stopping.lock() = true;
         self.shared.stop.notify_all();
         if let Some(thread) = self.thread.take() {
             // The database is closed next, also if the thread panicked.
@@ -136,14 +138,14 @@ impl Drop for Collector {
 
 impl Shared {
     fn is_stopping(&self) -> bool {
-        *self.is_stopping.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.is_stopping.lock()
     }
 
     /// Waits. Returns false when the thread has to end.
     fn wait(&self, period: Duration) -> bool {
-        let stopping = self.is_stopping.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.stop.wait_timeout_while(stopping, period, |stopping| !*stopping);
-        !*waited.unwrap_or_else(PoisonError::into_inner).0
+        let mut stopping = self.is_stopping.lock();
+        self.stop.wait_while_for(&mut stopping, |stopping| !*stopping, period);
+        !*stopping
     }
 
     /// Waits until the next check for garbage, but at least for `rest`. Returns false when the thread has to end.

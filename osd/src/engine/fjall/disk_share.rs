@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 use crate::engine::directory::disk_id;
 
@@ -17,7 +19,7 @@ pub(super) struct DiskShare(Arc<()>);
 impl DiskShare {
     pub fn register(dir: &Path) -> Self {
         let id = disk_id(dir);
-        let mut disks = DISKS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut disks = DISKS.lock();
         disks.retain(|_, token| token.strong_count() > 0);
         let token = disks.get(&id).and_then(Weak::upgrade).unwrap_or_default();
         disks.insert(id, Arc::downgrade(&token));

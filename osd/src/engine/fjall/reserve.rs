@@ -5,8 +5,8 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::engine::directory::disk_usage;
@@ -38,7 +38,7 @@ impl Reserve {
     }
 
     fn held_bytes(&self) -> MutexGuard<'_, u64> {
-        self.held_bytes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held_bytes.lock()
     }
 
     /// Returns the size of the file.

@@ -4,9 +4,11 @@
 //! nobody waits for another thread while it holds `pending`. Reads take the lock of the segments before `pending`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::pending::{Changes, Pending};
 use crate::engine::extents::{FreedPages, Segments, is_logged_page, write_logged_pages};
@@ -72,24 +74,24 @@ impl Shared {
     }
 
     pub fn add_freed(&self, lists: impl Iterator<Item = FreedPages>) {
-        self.freed.lock().unwrap_or_else(PoisonError::into_inner).extend(lists);
+        self.freed.lock().extend(lists);
     }
 
     pub fn take_freed(&self) -> Vec<FreedPages> {
-        std::mem::take(&mut self.freed.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.freed.lock())
     }
 
     pub fn pending(&self) -> RwLockReadGuard<'_, Pending> {
         // Nothing that can panic runs under the locks.
-        self.pending.read().unwrap_or_else(PoisonError::into_inner)
+        self.pending.read()
     }
 
     fn pending_mut(&self) -> RwLockWriteGuard<'_, Pending> {
-        self.pending.write().unwrap_or_else(PoisonError::into_inner)
+        self.pending.write()
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progress.lock()
     }
 
     /// Adds the changes of the durable log entry with this number.
@@ -137,7 +139,8 @@ impl Shared {
     pub fn flush_through(&self, log_number: u64) -> Result<(), EngineError> {
         self.request_flush(log_number);
         let waits = |progress: &mut Progress| progress.written < log_number && progress.error.is_none();
-        let progress = self.changed.wait_while(self.progress(), waits).unwrap_or_else(PoisonError::into_inner);
+        let mut progress = self.progress();
+        self.changed.wait_while(&mut progress, waits);
         match &progress.error {
             Some(error) if progress.written < log_number => Err(error.clone()),
             _ => Ok(()),
@@ -247,8 +250,8 @@ fn run(shared: &Shared, idle_delay: Duration) {
     let mut delays = 0;
     loop {
         let is_idle = |progress: &mut Progress| !progress.has_work() && !progress.is_stopping;
-        let waited = shared.changed.wait_timeout_while(shared.progress(), idle_delay, is_idle);
-        let (progress, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut progress = shared.progress();
+        shared.changed.wait_while_for(&mut progress, is_idle, idle_delay);
         let has_work = progress.has_work();
         let is_stopping = progress.is_stopping;
         drop(progress);
