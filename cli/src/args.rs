@@ -7,12 +7,15 @@ mod find;
 mod fsck;
 mod mount;
 mod pool;
+#[cfg(test)]
+mod reference;
 mod scrub;
 mod setting;
 mod size;
 mod subtree;
 mod up;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
@@ -38,7 +41,7 @@ pub use up::{Engine, UpArgs};
 /// Without a command: `pando up`. Exit codes: 0 success, 1 an operation
 /// failed, 2 wrong usage, 3 the cluster cannot be reached.
 #[derive(Parser, Clone, Debug)]
-#[command(version)]
+#[command(name = "pando", version)]
 pub struct Args {
     /// Mons of the cluster, separated by commas; for `up` their number [default: $PANDO_MONS, else 127.0.0.1:7100].
     #[arg(long, global = true, value_name = "HOST[:PORT],…")]
@@ -157,6 +160,11 @@ pub enum Command {
     Completion {
         /// The shell.
         shell: clap_complete::Shell,
+    },
+    /// Write a manual page for each command into a directory.
+    Man {
+        /// The directory.
+        dir: PathBuf,
     },
 }
 

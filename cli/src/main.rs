@@ -55,6 +55,9 @@ fn main() -> ExitCode {
             clap_complete::generate(shell, &mut Args::command(), "pando", &mut std::io::stdout());
             Ok(())
         }
+        Command::Man { dir } => std::fs::create_dir_all(&dir)
+            .and_then(|()| clap_mangen::generate_to(Args::command(), &dir))
+            .map_err(|error| Failure::local(&dir, &error)),
         Command::Up(up) => match up.checked(args.mons.as_deref()) {
             Ok(up) => run(verbs::up::run(up, args.json)),
             Err(text) => Err(Failure::Usage(text)),
@@ -90,7 +93,9 @@ async fn perform(session: Session, command: Command) -> Result<(), Failure> {
 
 async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
     match command {
-        Command::Up(_) | Command::Daemon(_) | Command::Completion { .. } => unreachable!("handled by main"),
+        Command::Up(_) | Command::Daemon(_) | Command::Completion { .. } | Command::Man { .. } => {
+            unreachable!("handled by main")
+        }
         Command::Mount(args) => verbs::mount::run(session, args).await,
         Command::Umount(args) => verbs::umount::run(&args),
         Command::Bench(args) => verbs::bench::run(session, args).await,

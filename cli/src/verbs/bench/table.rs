@@ -1,6 +1,6 @@
 //! Output of `pando bench`.
 //!
-//! JSON has one object for each test: `test`, `unit` (`files/s` or `bytes/s`), `dir` and `compare` with `path`,
+//! `pando bench`. JSON, for each test: `test`, `unit` (`files/s` or `bytes/s`), `dir` and `compare` with `path`,
 //! `file_system` (or null), `per_s` (a median) and `missing_files` (for which the time was too short), `ratio` (above 1,
 //! the first directory is faster), `rounds`.
 

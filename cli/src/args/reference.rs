@@ -1,0 +1,158 @@
+//! Generator of `docs/reference.md`, and the test that the page is current.
+//!
+//! The sources are the definitions of the arguments and settings, the paragraphs about JSON in the comments of the
+//! modules, and the descriptors of the services.
+
+use std::path::Path;
+
+use clap::{Arg, Command, CommandFactory as _};
+use pando_cluster_map::settings::{self, Definition, Unit};
+use pando_grammar::{duration, size};
+use prost::Message as _;
+use prost_types::FileDescriptorSet;
+
+use super::Args;
+
+const INTRODUCTION: &str = "# Reference
+
+`PANDO_UPDATE_REFERENCE=1 cargo test --workspace the_reference` generates this page from the code.
+
+[Values](#values) · [Exit codes](#exit-codes) · [Variables](#variables) · [Settings](#settings) · [Commands](#commands) ·
+[JSON](#json) · [gRPC](#grpc)
+
+## Values
+
+Flags, configuration files, settings and `loadgen` share these forms.
+
+| kind | examples | notes |
+|---|---|---|
+| size | `4096`, `64K`, `1.5G`, `2Gi`, `64.0 KiB` | Each unit is a power of 1024, also `KB`. A number alone counts in the unit of its flag, usually bytes. |
+| duration | `500ms`, `2s`, `1.5h`, `1h 30m`, `7d` | A number alone counts in the unit of its flag or setting, usually seconds. |
+| address | `10.0.0.1:7100`, `mon1`, `[::1]:7100` | The default port of a mon is 7100. Commas separate several mons. |
+| local path | `/srv/mon`, `~/mon` | `~` is the home directory, unless that path exists below the current directory. |
+
+The file of `--config` is TOML. Its keys are the flags of the daemon, with `_` for `-`. `--bootstrap`, `--recover`,
+`--accept-data-loss` and `--stop-with-stdin` are flags only. [deploy.md](deploy.md) has examples.
+
+## Exit codes
+
+| code | meaning |
+|---|---|
+| 0 | done |
+| 1 | an operation failed |
+| 2 | wrong usage |
+| 3 | no cluster answers |
+| 129, 130, 143 | interrupted by SIGHUP, SIGINT or SIGTERM; `pando up` and the daemons then stop, and end with 0 |
+
+## Variables
+
+| variable | meaning |
+|---|---|
+| `PANDO_MONS` | the mons, for commands, OSDs and ranks whose flags and files name none |
+| `RUST_LOG` | the content of the [log](troubleshoot.md#logs) |
+| `PG*`, `AWS_*` | access to [external stores](stores.md) |
+";
+
+fn cell(text: impl ToString) -> String {
+    text.to_string().replace('|', "\\|").replace('\n', " ")
+}
+
+fn settings_section() -> String {
+    let mut text =
+        "\n## Settings\n\n`pando setting set NAME VALUE` changes them while the cluster runs.\n\n".to_owned();
+    text += "| setting | in a new cluster | range | meaning |\n|---|---|---|---|\n";
+    for setting in &settings::ALL {
+        let show = |value| match setting.unit {
+            Unit::Bytes => size::show(value),
+            Unit::Millis => duration::show(std::time::Duration::from_millis(value)),
+            Unit::Count => setting.text(value),
+        };
+        let Definition { name, min, max, help, words, .. } = setting;
+        let range = if words.is_empty() { format!("{} to {}", show(*min), show(*max)) } else { words.join(", ") };
+        text += &format!("| `{name}` | {} | {range} | {help} |\n", show(setting.initial()));
+    }
+    text
+}
+
+fn argument_row(argument: &Arg) -> String {
+    let short = argument.get_short().map(|short| format!("-{short}, ")).unwrap_or_default();
+    let mut help = argument.get_long_help().or(argument.get_help()).map(cell).unwrap_or_default();
+    if argument.get_action().takes_values() {
+        let choices: Vec<_> = argument.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
+        if !choices.is_empty() {
+            help += &format!(" [one of: {}]", choices.join(", "));
+        }
+        for default in argument.get_default_values() {
+            help += &format!(" [default: {}]", default.display());
+        }
+    }
+    format!("| `{short}{}` | {help} |\n", cell(argument))
+}
+
+fn command_sections(command: &Command, name: &str) -> String {
+    let about = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
+    let mut text = format!("\n### {name}\n\n{}.\n", about.trim_end_matches('.'));
+    let is_shown = |argument: &&Arg| {
+        let is_inherited = argument.is_global_set() && name.contains(' ');
+        !argument.is_hide_set() && !is_inherited && argument.get_id() != "help"
+    };
+    let rows: String = command.get_arguments().filter(is_shown).map(argument_row).collect();
+    if !rows.is_empty() {
+        text += &format!("\n| argument | meaning |\n|---|---|\n{rows}");
+    }
+    for inner in command.get_subcommands().filter(|inner| inner.get_name() != "help") {
+        text += &command_sections(inner, &format!("{name} {}", inner.get_name()));
+    }
+    text
+}
+
+fn json_section(sources: &Path) -> String {
+    let mut text = "\n## JSON\n\nWith `--json`, each line is one object. Later versions keep the keys.\n\n".to_owned();
+    let mut files: Vec<_> = sources.join("verbs").read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
+    files.sort();
+    let general = ["output.rs", "failure.rs", "verbs/bench/table.rs"].map(|name| sources.join(name));
+    for file in general.iter().chain(&files).filter(|file| file.is_file()) {
+        let source = std::fs::read_to_string(file).unwrap();
+        let comment: Vec<&str> = source.lines().map_while(|line| line.strip_prefix("//!")).map(str::trim).collect();
+        let paragraphs = comment.split(|line| line.is_empty()).map(|lines| lines.join(" "));
+        for paragraph in paragraphs.filter(|paragraph| paragraph.contains("JSON") && paragraph.contains('`')) {
+            let name = file.file_stem().unwrap().display();
+            let is_named = paragraph.contains("`pando ") || !file.parent().unwrap().ends_with("verbs");
+            text += &if is_named { format!("- {paragraph}\n") } else { format!("- `pando {name}`. {paragraph}\n") };
+        }
+    }
+    text
+}
+
+fn grpc_section() -> String {
+    let mut text =
+        "\n## gRPC\n\nEach daemon offers reflection and health checks. `grpcurl -plaintext HOST:PORT describe NAME` \
+                    shows the fields of a method,\nand [operate.md](operate.md#grpcurl) has examples.\n\n"
+            .to_owned();
+    text += "| service | methods |\n|---|---|\n";
+    for file in FileDescriptorSet::decode(pando_proto::FILE_DESCRIPTOR_SET).unwrap().file {
+        for service in &file.service {
+            let methods: Vec<&str> = service.method.iter().map(|method| method.name()).collect();
+            text += &format!("| `{}.{}` | {} |\n", file.package(), service.name(), methods.join(", "));
+        }
+    }
+    text
+}
+
+#[test]
+fn the_reference_describes_this_program() {
+    let crate_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut command = Args::command();
+    command.build();
+    let commands = format!("\n## Commands\n{}", command_sections(&command, "pando"));
+    let json = json_section(&crate_dir.join("src"));
+    let page = [INTRODUCTION, &settings_section(), &commands, &json, &grpc_section()].concat();
+    let path = crate_dir.join("../docs/reference.md");
+    if std::env::var_os("PANDO_UPDATE_REFERENCE").is_some() {
+        std::fs::write(&path, &page).unwrap();
+    }
+    assert!(
+        std::fs::read_to_string(path).unwrap() == page,
+        "docs/reference.md is outdated: its first line says what to do"
+    );
+}
