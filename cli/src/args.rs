@@ -65,11 +65,28 @@ pub struct Args {
     pub command: Option<Command>,
 }
 
+impl Args {
+    /// Returns a global flag that was given, but that a daemon would ignore.
+    pub fn flag_without_effect_on(&self, daemon: &DaemonCommand) -> Option<&'static str> {
+        let flags = [
+            ("--mons", self.mons.is_some() && matches!(daemon, DaemonCommand::Mon(_))),
+            ("--json", self.json),
+            ("--timeout", self.timeout.is_some()),
+            ("--uid", self.uid != 0),
+            ("--gid", self.gid != 0),
+            ("--verbose", self.verbose),
+        ];
+        flags.into_iter().find_map(|(flag, is_given)| is_given.then_some(flag))
+    }
+}
+
 #[derive(Subcommand, Clone, Debug)]
 pub enum Command {
     /// Run a whole cluster in this process until it is interrupted.
     Up(UpArgs),
     /// Run one daemon of a cluster on several machines.
+    ///
+    /// Of the options that all commands have, daemons take only --mons. $RUST_LOG selects their log.
     #[command(subcommand)]
     Daemon(DaemonCommand),
     /// Show the files of the cluster in a local directory.

@@ -40,6 +40,11 @@ fn main() -> ExitCode {
     let verbose = args.verbose;
     let command = args.command.clone().unwrap_or_else(|| Command::Up(UpArgs::default()));
     if let Command::Daemon(daemon) = command {
+        if let Some(flag) = args.flag_without_effect_on(&daemon) {
+            let failure = Failure::Usage(format!("this daemon does not take {flag}: leave it out"));
+            failure.print();
+            return ExitCode::from(failure.exit_code());
+        }
         return match daemon {
             DaemonCommand::Mon(flags) => pando_mon::program::run(*flags),
             DaemonCommand::Osd(flags) => pando_osd::program::run(*flags),

@@ -70,25 +70,49 @@ pub fn choose_mons(flags: &[String], in_file: Option<&str>) -> Result<Option<Vec
     mons.map(Some).map_err(|error| format!("{source}: {error}"))
 }
 
-/// Reads an address to listen on. A name is looked up, which blocks; its IPv4 addresses come first.
+/// Reads an address to listen on. A name is looked up, which blocks. Addresses that other hosts can reach come first,
+/// and then those of IPv4.
 pub fn parse_listen(text: &str, default_port: u16) -> Result<SocketAddr, String> {
     let (host, port) = split(text)?;
     let found = format!("{host}:{}", port.unwrap_or(default_port)).to_socket_addrs();
-    let best = found.ok().and_then(|addresses| addresses.min_by_key(SocketAddr::is_ipv6));
-    best.ok_or_else(|| {
-        format!("{} has an unknown host: use an address of this machine, like 127.0.0.1:7100", quoted(text))
-    })
+    let best = found.ok().and_then(|all| all.min_by_key(|address| (address.ip().is_loopback(), address.is_ipv6())));
+    let unknown =
+        || format!("{} has an unknown host: use an address of this machine, like 127.0.0.1:7100", quoted(text));
+    let best = best.ok_or_else(unknown)?;
+    // Debian gives the name of a machine the address 127.0.1.1.
+    if best.ip().is_loopback() && host.starts_with(char::is_alphabetic) && !host.contains("localhost") {
+        tracing::warn!("`{host}` is {} here, which no other host can reach: listen on an IP address", best.ip());
+    }
+    Ok(best)
 }
 
-/// Reads `--listen` and `--advertise` of an OSD or a rank. Both may lack the port.
+/// Reads `--listen` and `--advertise` of an OSD or a rank. One that lacks a port has that of the other. If both lack it,
+/// [`advertised`] adds it later.
 pub fn parse_endpoint(listen: Option<&str>, advertise: Option<&str>) -> Result<(SocketAddr, Option<String>), String> {
-    let listen = parse_listen(listen.unwrap_or("127.0.0.1"), 0).map_err(|error| format!("--listen: {error}"))?;
-    let advertise = advertise.map(|address| parse(address, listen.port())).transpose();
-    let advertise = advertise.map_err(|error| format!("--advertise: {error}"))?;
-    if advertise.is_none() && listen.ip().is_unspecified() {
-        return Err(format!("{listen} is no address that others can reach: name one with --advertise HOST:PORT"));
-    }
+    let wrong = |error| format!("--advertise: {error}");
+    let named = advertise.map(split).transpose().map_err(wrong)?;
+    let named_port = named.as_ref().and_then(|(_, port)| *port);
+    let listen = match listen {
+        Some(text) => parse_listen(text, named_port.unwrap_or(0)).map_err(|error| format!("--listen: {error}"))?,
+        None => ([127, 0, 0, 1], 0).into(),
+    };
+    let advertise = match advertise.zip(named) {
+        Some((_, (host, None))) => Some(host),
+        Some((text, _)) => Some(parse(text, 0).map_err(wrong)?),
+        None if listen.ip().is_unspecified() => {
+            return Err(format!("{listen} is no address that others can reach: name one with --advertise HOST:PORT"));
+        }
+        None => None,
+    };
     Ok((listen, advertise))
+}
+
+/// Returns the address that others use for a daemon which listens on `bound`.
+pub fn advertised(advertise: Option<&str>, bound: SocketAddr) -> String {
+    match advertise {
+        Some(text) => parse(text, bound.port()).unwrap_or_else(|_| text.to_owned()),
+        None => bound.to_string(),
+    }
 }
 
 #[cfg(test)]
@@ -121,8 +145,10 @@ mod tests {
     fn a_daemon_listens_on_a_name_and_advertises_its_port() {
         assert_eq!(parse_listen("localhost", 7100), Ok(([127, 0, 0, 1], 7100).into()));
         assert_eq!(parse_listen("[::]:0", 7100), Ok((Ipv6Addr::UNSPECIFIED, 0).into()));
-        assert_eq!(parse_endpoint(Some("0.0.0.0:7200"), Some("a")).unwrap().1.unwrap(), "a:7200");
+        assert_eq!(parse_endpoint(Some("0.0.0.0"), Some("a:7200")).unwrap().0.port(), 7200);
+        let (listen, advertise) = parse_endpoint(Some("0.0.0.0"), Some("a")).unwrap();
+        assert_eq!(advertised(advertise.as_deref(), (listen.ip(), 4000).into()), "a:4000");
         assert!(parse_endpoint(Some("0.0.0.0:7200"), None).unwrap_err().contains("--advertise"));
-        assert!(parse_endpoint(None, Some("a")).unwrap_err().contains("no valid port"));
+        assert!(parse_endpoint(None, Some("a:0")).unwrap_err().contains("no valid port"));
     }
 }

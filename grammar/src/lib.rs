@@ -7,8 +7,10 @@
 #![forbid(unsafe_code)]
 
 pub mod address;
+#[cfg(feature = "programs")]
 pub mod config_file;
 pub mod duration;
+#[cfg(feature = "programs")]
 pub mod path;
 pub mod size;
 

@@ -2,9 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
+
 /// Replaces a leading `~` by the home directory. An existing path in a directory with the name `~` stays in use.
 pub fn expand_home(path: &Path) -> Result<PathBuf, String> {
     expand(path, Path::new(""), std::env::home_dir())
+}
+
+/// Returns a parser for flags that does the same as [`expand_home`].
+pub fn parser() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| expand_home(&path))
 }
 
 fn expand(path: &Path, current_dir: &Path, home: Option<PathBuf>) -> Result<PathBuf, String> {

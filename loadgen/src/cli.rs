@@ -93,7 +93,7 @@ impl FromStr for TargetName {
         match text.split_once(':') {
             None if text == "pando" => Ok(Self::Embedded),
             Some(("pando", mons)) => Ok(Self::Pando(pando_grammar::address::parse_mons(&[mons])?.join(","))),
-            Some(("posix", dir)) if !dir.is_empty() => Ok(Self::Posix(dir.into())),
+            Some(("posix", dir)) if !dir.is_empty() => Ok(Self::Posix(pando_grammar::path::expand_home(dir.as_ref())?)),
             _ => Err("a target is `pando` (a cluster in this process), `pando:HOST:PORT[,HOST:PORT]` or `posix:DIR`"
                 .to_owned()),
         }
@@ -124,7 +124,7 @@ struct ClusterArgs {
     inline_limit: Option<u64>,
     /// Directory for the data of the cluster. They are in a subdirectory, which is removed at the end [default: the
     /// system's temporary directory].
-    #[arg(long)]
+    #[arg(long, value_parser = pando_grammar::path::parser())]
     data: Option<PathBuf>,
 }
 
@@ -157,7 +157,7 @@ struct OutputArgs {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     client_threads: u16,
     /// Writes the report as JSON at the end of the run.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
     json: Option<PathBuf>,
 }
 
@@ -255,7 +255,7 @@ struct ReplayArgs {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Writes each acknowledged mutation to this file, for `verify-acks`.
-    #[arg(long)]
+    #[arg(long, value_parser = pando_grammar::path::parser())]
     record_acks: Option<PathBuf>,
     /// Time that each client computes after each operation, in microseconds, as a build does. Clients sleep in portions
     /// of 2 ms or more, and latencies do not include that time.
@@ -473,7 +473,7 @@ impl Workload for SharedDirJob<'_> {
 struct FloorArgs {
     /// Measures nothing, but mounts the yardstick on this directory: a FUSE file system in memory. Ends with Ctrl-C or
     /// umount.
-    #[arg(long, value_name = "DIR", exclusive = true)]
+    #[arg(long, value_name = "DIR", exclusive = true, value_parser = pando_grammar::path::parser())]
     fuse: Option<PathBuf>,
     /// Number of clients. Each has one request in flight.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=65536))]

@@ -108,10 +108,8 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
     let rank = Rank(config.rank);
     let mons = MonClient::new(Arc::clone(&env.net), config.mons.clone())?;
     let listener = pando_rpc::bind(&env.net, config.listen).await.map_err(cannot_listen)?;
-    let address = match config.advertise.as_str() {
-        "" => listener.local.to_string(),
-        advertised => advertised.to_owned(),
-    };
+    let advertise = Some(config.advertise.as_str()).filter(|address| !address.is_empty());
+    let address = pando_grammar::address::advertised(advertise, listener.local);
     let (cluster_id, boot_id) = (config.cluster()?, config.boot_id().into());
     let request = RegisterRankRequest { cluster_id, rank: rank.0, boot_id, address, version: None };
     // A rank that cannot use the database must not get subtrees.

@@ -138,7 +138,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
             saved_map::check_bucket(&config, &mon, &map).await?;
         }
     }
-    let advertised = config.advertise.clone().unwrap_or_else(|| address.to_string());
+    let advertised = pando_grammar::address::advertised(config.advertise.as_deref(), address);
     let mut request = registration(&config, &directory, advertised, usage.total_bytes);
     request.seen_map = saved.as_ref().map(|saved| saved.version().to_proto());
     let registered = mon.register_osd(request).await?;

@@ -53,6 +53,7 @@ pub(crate) fn all_of(url: &Url) -> Result<Vec<Address>, Error> {
             Host::Tcp(name) => (name.clone(), name.starts_with('/')),
             Host::Unix(path) => (path.display().to_string(), true),
         };
+        let is_socket = is_socket && all.get_hostaddrs().is_empty();
         let (encryption, fallback) = match url.ssl_mode {
             _ if is_socket => (Encryption::Disable, None),
             SslMode::Disable => (Encryption::Disable, None),

@@ -90,12 +90,23 @@ impl Verifier {
         }
         check_validity(&old.tbs_certificate, now)
     }
+
+    /// Returns true if an issuer may certify only some names. rustls applies such a limit only to alternative names.
+    fn has_limited_issuer(&self, own: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<bool, Error> {
+        let mut sent = vec![decode(own)?];
+        for issuer in chain {
+            sent.push(decode(issuer)?);
+        }
+        let trusted: Vec<Certificate> = self.trusted.iter().filter_map(|issuer| decode(issuer).ok()).collect();
+        Ok(sent.iter().chain(&trusted).map(|issuer| &issuer.tbs_certificate).any(|issuer| {
+            sent.iter().any(|issued| issued.tbs_certificate.issuer == issuer.subject)
+                && !matches!(issuer.get::<NameConstraints>(), Ok(None))
+        }))
+    }
 }
 
-fn check_name(own: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
-    if ParsedCertificate::try_from(own).and_then(|own| verify_server_name(&own, name)).is_ok() {
-        return Ok(());
-    }
+/// Returns true if the subject of a certificate names the host.
+fn has_common_name(own: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<bool, Error> {
     // RFC 6125, section 6.4.4: the subject counts only without an alternative name of the same kind.
     let own = decode(own)?.tbs_certificate;
     let alternatives = own.get::<SubjectAltName>().map_err(bad_encoding)?.map(|(_, names)| names.0).unwrap_or_default();
@@ -105,10 +116,7 @@ fn check_name(own: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Err
     });
     let common_name =
         own.subject.0.iter().flat_map(|part| part.0.iter()).find(|attribute| attribute.oid == COMMON_NAME);
-    if !has_alternative && common_name.is_some_and(|common| names_host(common.value.value(), &name.to_str())) {
-        return Ok(());
-    }
-    Err(CertificateError::NotValidForName.into())
+    Ok(!has_alternative && common_name.is_some_and(|common| names_host(common.value.value(), &name.to_str())))
 }
 
 /// Returns true if a name is that of the host. A leading `*` stands for one label.
@@ -131,8 +139,11 @@ impl ServerCertVerifier for Verifier {
         if self.check != Check::Nothing {
             self.check_issuer(own, chain, now)?;
         }
-        if self.check == Check::IssuerAndName {
-            check_name(own, name)?;
+        if self.check == Check::IssuerAndName
+            && ParsedCertificate::try_from(own).and_then(|own| verify_server_name(&own, name)).is_err()
+            && (!has_common_name(own, name)? || self.has_limited_issuer(own, chain)?)
+        {
+            return Err(CertificateError::NotValidForName.into());
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -30,8 +30,13 @@ pub(crate) async fn open_first(address: &mut Address, failure: &Failure) -> Resu
         (Err(first), Some(fallback)) if concerns_encryption(&first) => {
             address.config.ssl_mode(fallback);
             let second = within(address.connect_timeout, connect(address, failure)).await?;
-            // A refusal by the rules of the server says more than a failed handshake.
-            second.map_err(|second| if concerns_encryption(&second) && first.code().is_some() { first } else { second })
+            // A wrong password says more than a missing rule, and that more than a failed handshake.
+            let detail = |error: &tokio_postgres::Error| match error.code() {
+                _ if !concerns_encryption(error) => 3,
+                Some(&SqlState::INVALID_PASSWORD) => 2,
+                code => u8::from(code.is_some()),
+            };
+            second.map_err(|second| if detail(&second) > detail(&first) { second } else { first })
         }
         (outcome, _) => outcome,
     };
@@ -54,11 +59,11 @@ pub(crate) async fn open(address: &Address, failure: &Failure) -> Result<(Client
     prepare_session(within(address.connect_timeout, connect(address, failure)).await?.map_err(explain)?).await
 }
 
-/// Returns true if the handshake has failed, or `pg_hba.conf` has no rule for this kind of connection.
+/// Returns true if the handshake has failed, or the login, for which `pg_hba.conf` may have another rule.
 fn concerns_encryption(error: &tokio_postgres::Error) -> bool {
     match error.code() {
         // PgBouncer reports that it needs TLS as a violation of the protocol.
-        Some(code) => [SqlState::INVALID_AUTHORIZATION_SPECIFICATION, SqlState::PROTOCOL_VIOLATION].contains(code),
+        Some(code) => code.code().starts_with("28") || *code == SqlState::PROTOCOL_VIOLATION,
         None => ["TLS", "fatal alert"].iter().any(|word| describe(error).contains(word)),
     }
 }

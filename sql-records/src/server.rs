@@ -239,9 +239,7 @@ fn needed_standbys(setting: &str) -> u16 {
 fn is_standby(setting: &str, client: &str) -> bool {
     let names = setting.split_once('(').map_or(setting, |(_, names)| names.trim_end().trim_end_matches(')'));
     let mut names = names.split(',').map(|name| name.trim().trim_matches('"'));
-    // By default, these two programs never confirm a commit in time.
-    let is_backup = ["pg_basebackup", "pg_receivewal"].contains(&client);
-    names.any(|name| name.eq_ignore_ascii_case(client) || name == "*" && !is_backup)
+    names.any(|name| name.eq_ignore_ascii_case(client) || name == "*")
 }
 
 #[cfg(test)]
@@ -250,7 +248,6 @@ mod tests {
     fn only_named_clients_of_the_wal_are_standbys() {
         let settings = ["*", "a, B", "ANY 1 (a, \"b\")", "a", "2 (bb, c)", ""];
         assert_eq!(settings.map(|setting| super::is_standby(setting, "b")), [true, true, true, false, false, false]);
-        assert!(!super::is_standby("*", "pg_receivewal") && super::is_standby("pg_receivewal", "pg_receivewal"));
     }
 
     #[test]

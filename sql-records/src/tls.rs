@@ -1,7 +1,7 @@
 //! The TLS configuration that a URL asks for.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use pando_proto::{Error, Reason};
 use rustls::ClientConfig;
@@ -13,6 +13,9 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::certificate::{Check, Verifier};
 use crate::url::{SslMode, Url, in_home};
+
+/// Each attempt to connect reads the files again, but the log names a missing one once.
+static MISSING_CERTIFICATE: Once = Once::new();
 
 /// Reads the certificates and keys of a URL.
 pub(crate) fn connector(url: &Url) -> Result<MakeRustlsConnect, Error> {
@@ -59,6 +62,10 @@ fn default_file(name: &str) -> Option<PathBuf> {
 }
 
 fn trusted_certificates(url: &Url) -> Result<Vec<CertificateDer<'static>>, Error> {
+    if let Some(list) = default_file("root.crl") {
+        let message = format!("Pando cannot check the revocations in {}: remove that file", list.display());
+        return Err(Error::new(Reason::Storage, message));
+    }
     let is_system = url.get("sslrootcert") == Some("system");
     if let Some(file) = url.file("sslrootcert").filter(|_| !is_system) {
         return read_certificates("sslrootcert", &file);
@@ -89,6 +96,12 @@ fn own_certificate(url: &Url, provider: &CryptoProvider) -> Result<Option<Certif
     };
     match url.file("sslcert") {
         _ if url.ssl_mode == SslMode::Disable => Ok(None),
+        Some(file) if !file.exists() => {
+            // libpq goes on too, and the server decides whether it needs a certificate.
+            MISSING_CERTIFICATE
+                .call_once(|| tracing::warn!("sslcert has no effect: {} does not exist", file.display()));
+            Ok(None)
+        }
         Some(file) => read(file).map(Some),
         None => {
             let warn = |error: &Error| tracing::warn!("{}", error.message);

@@ -178,10 +178,16 @@ impl Url {
         values
             .choose("ssl_min_protocol_version", &["TLSv1", "TLSv1.1", "TLSv1.2", "TLSv1.3"].map(|name| (name, ())))?;
         let switch = [("on", true), ("off", false), ("1", true), ("0", false), ("true", true), ("false", false)];
+        let ssl_mode = values.ssl_mode()?;
+        if matches!(ssl_mode, SslMode::Allow | SslMode::Prefer) && values.get("sslrootcert").is_some() {
+            warnings.push(
+                "sslrootcert has no effect, because this mode checks nothing: add sslmode=verify-full".to_owned(),
+            );
+        }
         Ok(Self {
             user,
             database: database.to_owned(),
-            ssl_mode: values.ssl_mode()?,
+            ssl_mode,
             connect_timeout: values.connect_timeout()?,
             connections: values.connections()?,
             is_durable_without_fsync: values.choose("pando_durable_without_fsync", &switch)?.unwrap_or(false),
@@ -220,6 +226,7 @@ impl Values {
         let (name, value) = match (decode(name), decode(value)) {
             // This is the spelling of JDBC, which libpq accepts too.
             (name, value) if name == "ssl" && value == "true" => ("sslmode".to_owned(), "require".to_owned()),
+            (name, value) if name == "requiressl" && value == "1" => ("sslmode".to_owned(), "require".to_owned()),
             other => other,
         };
         // The messages leave the value out, because it may be a secret.
@@ -229,7 +236,8 @@ impl Values {
                 "the URL has the unknown parameter `{name}`: write one like ?sslmode=require"
             )));
         };
-        if !pair.contains('=') {
+        // An empty mode would hide the variable that asks for TLS.
+        if !pair.contains('=') || *name == "sslmode" && value.is_empty() {
             return Err(invalid(format!("the parameter `{name}` has no value: write {name}=VALUE")));
         }
         self.0.insert(name, (name, value));
@@ -331,6 +339,7 @@ mod tests {
         assert_eq!(mode("", &[("PGSSLMODE", "")]), SslMode::Prefer);
         assert_eq!(mode("", &[("PGSSLMODE", "require")]), SslMode::VerifyFull);
         assert_eq!(mode("", &[("PGREQUIRESSL", "1")]), SslMode::VerifyFull);
+        assert_eq!(mode("?requiressl=1", &[("PGSSLMODE", "disable")]), SslMode::VerifyFull);
         assert_eq!(mode("?sslrootcert=system", &[]), SslMode::VerifyFull);
         assert_eq!(mode("?sslmode=verify%2Dca", &[("PGSSLMODE", "disable")]), SslMode::VerifyCa);
         let url = parse("?connect_timeout=9&options=-cx%3Dy", &[("PGUSER", "u"), ("PGAPPNAME", "a&b")]).unwrap();
@@ -351,6 +360,7 @@ mod tests {
         for (query, variables, named) in [
             ("?x=1", &[][..], "unknown parameter `x`"),
             ("?sslmode", &[], "no value"),
+            ("?sslmode=", &[("PGSSLMODE", "require")], "no value"),
             ("?sslmode=on", &[], "sslmode is `on`: use one of disable"),
             ("", &[("PGSSLMODE", "yes")], "PGSSLMODE is `yes`"),
             ("", &[("PGSSLCRL", "f")], "PGSSLCRL=f asks for a protection"),

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 use pando_client::FileKind;
 
+use pando_grammar::duration::DAY;
+
 use crate::glob::Glob;
 
 /// The flags may be written as `find` has them, with one dash: `-name`.
@@ -104,7 +106,10 @@ fn parse_size(text: &str) -> Result<Comparison, String> {
 }
 
 fn parse_days(text: &str) -> Result<Comparison, String> {
-    parse_comparison(text, |number| number.parse().map_err(|_| format!("`{number}` is no number of days")))
+    parse_comparison(text, |days| match pando_grammar::duration::parse(days, DAY)?.as_nanos() {
+        nanos if nanos.is_multiple_of(DAY.as_nanos()) => Ok((nanos / DAY.as_nanos()) as u64),
+        _ => Err(format!("`{days}` is no number of days: write one like 2 or 2d")),
+    })
 }
 
 fn parse_comparison(text: &str, parse: impl Fn(&str) -> Result<u64, String>) -> Result<Comparison, String> {

@@ -99,12 +99,11 @@ fn parse_ids(text: &str, own: u32) -> Result<(u32, u32), String> {
     }
 }
 
-/// Splits the sources `HOST:PORT`, `HOST:` and `HOST:PORT/PATH`. A name without a colon is a directory.
-fn split_after_port(source: &str) -> Option<(&str, &str)> {
-    let (mons, path) = source.split_once('/').unwrap_or((source, ""));
-    let has_colon = mons.contains(':');
-    let mons = mons.strip_suffix(':').unwrap_or(mons);
-    (has_colon && address::parse_mons(&[mons]).is_ok()).then_some((mons, path))
+/// Returns the mons of a source without a path: `HOST:PORT`, `HOST:`, or IP addresses. Another name is a directory.
+fn only_mons(source: &str) -> Option<&str> {
+    let is_address = source.contains(':') || source.split(',').all(|host| host.parse::<std::net::IpAddr>().is_ok());
+    let mons = source.strip_suffix(':').unwrap_or(source);
+    (is_address && address::parse_mons(&[mons]).is_ok()).then_some(mons)
 }
 
 impl MountArgs {
@@ -166,8 +165,8 @@ impl MountArgs {
                 let mons = String::from_utf8_lossy(&source[..at]).into_owned();
                 (Some(mons), OsStr::from_bytes(&source[at + 1..]).into())
             }
-            None => match self.source.to_str().and_then(split_after_port) {
-                Some((mons, path)) => (Some(mons.to_owned()), format!("/{path}").into()),
+            None => match self.source.to_str().and_then(only_mons) {
+                Some(mons) => (Some(mons.to_owned()), "/".into()),
                 None => (None, (&self.source).into()),
             },
         };
@@ -203,8 +202,8 @@ mod tests {
         assert_eq!(source("a:1,b:2:/c"), (Some("a:1,b:2".to_owned()), "/c".to_owned()));
         assert_eq!(source("a:1"), (Some("a:1".to_owned()), "/".to_owned()));
         assert_eq!(source("a,b:"), (Some("a,b".to_owned()), "/".to_owned()));
-        assert_eq!(source("a:1/b/c"), (Some("a:1".to_owned()), "/b/c".to_owned()));
-        assert_eq!([source("a/b:1"), source("a:b")], [(None, "a/b:1".to_owned()), (None, "a:b".to_owned())]);
+        assert_eq!(source("10.0.0.1,10.0.0.2"), (Some("10.0.0.1,10.0.0.2".to_owned()), "/".to_owned()));
+        assert_eq!([source("a:1/b"), source("a:b")], [(None, "a:1/b".to_owned()), (None, "a:b".to_owned())]);
         assert_eq!(source("[::1]:7100:/"), (Some("[::1]:7100".to_owned()), "/".to_owned()));
     }
 

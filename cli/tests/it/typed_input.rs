@@ -30,10 +30,12 @@ fn a_cluster_starts_from_files_and_variables_as_people_write_them() {
     assert!(dir.join("home/mon").is_dir() && !dir.join("~").exists());
     let (_mon, mons) = start(&mut daemon(dir, "daemon mon --config mon.toml"));
     std::fs::write(dir.join("osd.toml"), format!("mons = '{mons}'\ncache_bytes = '0.5G'\ndata_dir = 'osd'")).unwrap();
-    let _osd = start(&mut daemon(dir, "daemon osd --config osd.toml --listen localhost"));
+    let _osd = start(&mut daemon(dir, "daemon osd --config osd.toml --listen localhost --advertise localhost"));
     let _rank = start(daemon(dir, "daemon mds --cache-bytes 64Mi").env("PANDO_MONS", &mons));
     let _second = start(&mut daemon(dir, &format!("--mons {mons} daemon mds --rank 1")));
     let _third = start(&mut daemon(dir, &format!("daemon mds --rank 2 --mons {mons} --mons {mons}")));
+    let (code, message) = failure(&daemon(dir, "daemon osd --uid 7").output().unwrap());
+    assert!(code == 2 && message.contains("does not take --uid"), "{message}");
     stdout(&pando(&mons, &["mkdir", "/d"]));
 
     for (name, typed, stored) in [

@@ -21,7 +21,7 @@ pub(super) struct CommonArgs {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Writes the report as a web page. The page needs no network.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
     html: Option<PathBuf>,
     #[command(flatten)]
     pub(super) target: TargetArgs,

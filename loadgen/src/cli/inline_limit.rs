@@ -48,7 +48,7 @@ pub(super) struct InlineLimitArgs {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Writes the result as a page with charts that opens without a network.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
     html: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,

@@ -44,7 +44,7 @@ pub(super) struct RanksArgs {
     #[arg(long, value_enum, value_delimiter = ',')]
     pub(super) chaos: Vec<Kind>,
     /// Writes the report as a web page. The page needs no network.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
     html: Option<PathBuf>,
 }
 
@@ -186,7 +186,7 @@ pub(super) struct MultiMdsArgs {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Writes the report as a web page. The page needs no network.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
     html: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,
@@ -238,7 +238,7 @@ struct SteadyArgs {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Writes the report as a web page. The page needs no network.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
     html: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,
@@ -326,7 +326,7 @@ pub(super) struct RenameArgs {
     #[arg(long)]
     processes: bool,
     /// Writes the report as a web page. The page needs no network.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
     html: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,

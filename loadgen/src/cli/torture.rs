@@ -37,13 +37,13 @@ pub(super) struct TortureArgs {
     #[arg(long, value_name = "[KIND=]DIR")]
     programs: Vec<ProgramDir>,
     /// Directory for the disk images, and for the logs of a failed run [default: the system's temporary directory].
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = pando_grammar::path::parser())]
     data: Option<PathBuf>,
     /// After a failed check, leaves the cluster and the fault as they are until Ctrl-C.
     #[arg(long)]
     hold: bool,
     /// Writes the report as JSON at the end of the run.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
     json: Option<PathBuf>,
 }
 

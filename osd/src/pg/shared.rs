@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pando_cluster_map::Pg as MapPg;
-use pando_osd_core::{Change, Pg, Stored, keys};
+use pando_osd_core::{Change, MutationKind, Pg, Request, Stored, Token, keys};
 use pando_proto::{Error, PgId, Reason};
 use pando_rpc::Shutdown;
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::Input;
 use super::fetch::engine_error;
 use super::task::Task;
+use super::{Call, Input};
 use crate::bucket::Bucket;
 use crate::engine::Engine;
 use crate::engine_io::EngineIo;
@@ -26,6 +26,14 @@ const READ_THREADS: usize = 8;
 pub(super) const WAIT_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause before a database is opened again after an error.
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
+/// Time for which a request waits for a bucket that takes no writes. Its client has repeated it by then, and each copy
+/// holds memory.
+const STUCK_REQUEST_TIME: Duration = Duration::from_secs(5);
+
+/// Returns true if a request adds bytes to an object.
+pub(super) fn writes_data(request: &Request) -> bool {
+    matches!(request, Request::Mutate(mutation) if matches!(mutation.kind, MutationKind::Write { .. }))
+}
 
 /// The open database of a placement group. Its waiting calls fail when this value is dropped.
 pub(super) struct Database {
@@ -36,6 +44,8 @@ pub(super) struct Database {
     pub bucket: Arc<dyn Bucket>,
     engine: Arc<dyn Engine>,
     closed: Shutdown,
+    /// The newest request at a time since which the bucket takes no writes.
+    waiting_since: Option<(Instant, Token)>,
 }
 
 impl Drop for Database {
@@ -58,7 +68,7 @@ impl Database {
         let must_exist = osd.view().map.pgs.get(&id).is_some_and(|pg| pg.has_database);
         let engine = Arc::clone(&bucket).open(id, must_exist, closed.clone()).await?;
         let io = EngineIo::start(&engine, &osd.config, READ_THREADS).map_err(engine_error)?;
-        let database = Self { io, config, bucket, engine, closed };
+        let database = Self { io, config, bucket, engine, closed, waiting_since: None };
         let stored = super::damage::stored(&database.io, id).await?;
         // The last OSD to open a database wins, also if it is a late one. So the stored configuration decides (R25).
         if stored.promised > config {
@@ -66,6 +76,34 @@ impl Database {
             return Err(Error::new(Reason::StaleEpoch, message));
         }
         Ok((database, stored))
+    }
+
+    /// Returns the problem of a bucket that takes no writes.
+    fn write_problem(&self, osd: &Osd) -> Option<Error> {
+        let failed_check = osd.bucket.borrow().as_ref().err().map(|error| error.message.clone());
+        let message = failed_check.or_else(|| self.bucket.is_full().then(|| "the bucket is full".to_owned()))?;
+        Some(Error::new(Reason::Unavailable, message))
+    }
+
+    /// Returns the answer to a new write that the bucket would not take.
+    pub fn refusal(&self, osd: &Osd, call: &Call) -> Option<Error> {
+        let Call::Write(request) = call else { return None };
+        if self.bucket.is_full() {
+            // Only the fence can tell a new batch from one that is done (R7), and deletes may make room.
+            return writes_data(request).then(Error::no_space);
+        }
+        self.write_problem(osd)
+    }
+
+    /// Returns the newest request that has waited too long for the bucket, with the answer to it and all earlier ones.
+    pub fn overdue_requests(&mut self, osd: &Osd, newest: Token) -> Option<(Token, Error)> {
+        let Some(problem) = self.write_problem(osd) else {
+            self.waiting_since = None;
+            return None;
+        };
+        self.waiting_since.get_or_insert((Instant::now(), newest));
+        let (_, last) = self.waiting_since.take_if(|(since, _)| since.elapsed() >= STUCK_REQUEST_TIME)?;
+        Some((last, problem))
     }
 
     /// Reports the size of the database. Returns false if the database has to be closed. That is also the case during

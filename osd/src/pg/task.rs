@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use pando_cluster_map::Pg as MapPg;
-use pando_osd_core::{Action, Body, Change, Message, MutationKind, Pg, Reply, Request, ScrubOutcome, Token, Verdict};
+use pando_osd_core::{Action, Body, Change, Message, Pg, Reply, Request, ScrubOutcome, Token, Verdict};
 use pando_proto::osd::{CommitOutcome, CommitResponse, Fullness, RaiseFenceResponse, TrimResponse, WriteResponse};
 use pando_proto::{Error, OsdId, PgId, Reason};
 use rustc_hash::FxHashMap;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::fetch::Fetch;
 use super::jobs::Done;
-use super::shared::Database;
+use super::shared::{Database, writes_data};
 use super::upload::{self, Upload};
 use super::{Answer, Call, Client, Input, MapView, MemoryPermit, Responder};
 use crate::engine::commit::Submitted;
@@ -204,21 +204,19 @@ impl Task {
         self.pg.set_fullness(fullness);
     }
 
-    /// Answers the writes of objects whose commits wait for a full bucket. Such a commit cannot be taken back, and may
-    /// still be stored. It then comes before all later writes, as a part of a failed write on a disk does.
-    fn fail_writes_if_bucket_is_full(&mut self) {
-        if self.database.as_ref().is_some_and(|database| database.bucket.is_full()) {
+    /// Answers the requests that wait for a bucket which takes no writes (R52).
+    fn answer_stuck_requests(&mut self) {
+        let Some(database) = &mut self.database else { return };
+        if database.bucket.is_full() {
             for (_, open) in self.open.extract_if(|_, open| open.writes_data) {
                 open.responder.answer(Err(Error::no_space()));
             }
         }
-    }
-
-    /// Returns the problem of a bucket that takes no writes. They would pile up, because clients repeat them.
-    fn bucket_refusal(&self, call: &Call) -> Option<Error> {
-        // A full bucket has its own answers (I9).
-        self.database.as_ref().filter(|database| matches!(call, Call::Write(_)) && !database.bucket.is_full())?;
-        self.osd.bucket.borrow().as_ref().err().map(|error| Error::new(Reason::Unavailable, error.message.clone()))
+        if let Some((last, error)) = database.overdue_requests(&self.osd, self.next_token) {
+            for (_, open) in self.open.extract_if(|token, _| *token <= last) {
+                open.responder.answer(Err(error.clone()));
+            }
+        }
     }
 
     pub(super) fn input(&mut self, input: Input) {
@@ -299,7 +297,9 @@ impl Task {
         }
         let refused = if !lease {
             Some(Error::new(Reason::Unavailable, "this OSD has no lease from the mon: try again"))
-        } else if let Some(error) = self.unknown_owner(&client.call).or_else(|| self.bucket_refusal(&client.call)) {
+        } else if let Some(error) =
+            self.unknown_owner(&client.call).or_else(|| self.database.as_ref()?.refusal(&self.osd, &client.call))
+        {
             Some(error)
         } else if self.open.len() >= MAX_OPEN_REQUESTS {
             Some(Error::new(Reason::Overloaded, format!("too many requests wait for placement group {}", self.id)))
@@ -315,8 +315,7 @@ impl Task {
             Call::Write(request) => (request, None),
             Call::Read(fetch) => (Request::Read(fetch.reads()), Some(Arc::new(fetch))),
         };
-        let writes_data =
-            matches!(&request, Request::Mutate(mutation) if matches!(mutation.kind, MutationKind::Write { .. }));
+        let writes_data = writes_data(&request);
         self.open
             .insert(token, Open { fetch, writes_data, responder: client.responder, _memory: client.request_memory });
         self.pg.request(token, request);
@@ -359,7 +358,7 @@ impl Task {
             }
         }
         self.update_space();
-        self.fail_writes_if_bucket_is_full();
+        self.answer_stuck_requests();
         match &self.database {
             Some(database) => self.is_outdated |= !database.check(&self.osd, self.id),
             None => self.update_upload(),

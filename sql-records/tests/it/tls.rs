@@ -25,6 +25,8 @@ const RECIPES: &str = "
     issue client pando
     echo subjectAltName=DNS:localhost >named; issue named other -extfile named
     echo subjectAltName=DNS:other >misnamed; issue misnamed localhost -extfile misnamed
+    openssl req -x509 $key -subj /CN=limited -addext 'nameConstraints=permitted;DNS:.test' -keyout limited.key -out limited.crt
+    echo basicConstraints=CA:false >beyond; issue beyond localhost -extfile beyond -CA limited.crt -CAkey limited.key
     chmod 600 *.key";
 
 struct Server(Postgres);
@@ -95,6 +97,8 @@ async fn a_certificate_is_checked_as_far_as_the_mode_says() {
     server.show("misnamed");
     server.refuses("sslmode=verify-full&sslrootcert=@root.crt", "sslmode=verify-ca").await;
     assert!(server.is_encrypted("sslmode=verify-ca&sslrootcert=@root.crt").await);
+    server.show("beyond");
+    server.refuses("sslmode=verify-full&sslrootcert=@limited.crt", "NotValidForName").await;
     server.show("expired");
     server.refuses("sslmode=verify-ca&sslrootcert=@root.crt", "xpired").await;
     assert!(server.is_encrypted("sslmode=prefer").await);
@@ -106,6 +110,9 @@ async fn the_rules_of_the_server_choose_the_encryption_and_the_proof() {
     server.show("plain");
     server.admit("hostnossl all all all trust");
     assert!(!server.is_encrypted("sslmode=prefer").await);
+    server.0.sql("create user either superuser");
+    server.admit("hostssl all either all scram-sha-256\nhost all all all trust");
+    assert!(!server.is_encrypted("user=either&sslcert=@absent.crt").await);
     server.admit("hostssl all all all trust");
     assert!(server.is_encrypted("sslmode=allow").await);
     server.refuses("sslmode=disable", "pg_hba.conf").await;
