@@ -212,7 +212,7 @@ fn operation_line(error: &pando_proto::Error, hint: Option<&str>) -> String {
 fn usual_hint(errno: Errno) -> Option<&'static str> {
     match errno {
         Errno::EACCES | Errno::EPERM => Some("`pando ls -l` shows who may, `--uid 0` acts as root"),
-        Errno::ENOSPC => Some("remove something or add an OSD; `pando df` shows the space"),
+        Errno::ENOSPC => Some("`pando df` shows the space"),
         Errno::ESTALE => Some("run the command again"),
         _ => None,
     }

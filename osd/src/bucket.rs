@@ -176,6 +176,7 @@ pub(crate) async fn watch(osd: &Osd) {
                 osd.has_bucket_outage.store(has_outage(&bucket, &mut unreadable_since).await, Relaxed);
             }
         }
+        osd.is_bucket_full.store(bucket.as_ref().is_ok_and(|bucket| bucket.is_full()), Relaxed);
         report.unchanged_seconds = changed_at.elapsed().as_secs();
         let (reads, writes) = bucket.as_ref().map_or((0, 0), |bucket| bucket.requests());
         let mut current = StoreReport { version: map.stores.version, reads, writes, ..report.clone() };

@@ -161,6 +161,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         disk,
         bucket,
         has_bucket_outage: Default::default(),
+        is_bucket_full: Default::default(),
         bucket_bytes: Default::default(),
         bucket_problems: Default::default(),
         uploads: Arc::new(Semaphore::new(MAX_UPLOADS)),

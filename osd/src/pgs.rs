@@ -37,6 +37,8 @@ pub(crate) struct Osd {
     pub bucket: watch::Sender<BucketState>,
     /// The bucket does not even answer reads, or the map names another one.
     pub has_bucket_outage: AtomicBool,
+    /// The bucket refused writes for lack of space at the last report.
+    pub is_bucket_full: AtomicBool,
     /// The bytes that each shared placement group of this OSD takes in the bucket.
     pub bucket_bytes: DashMap<PgId, u64, FxBuildHasher>,
     /// The errors of placement groups whose database cannot be opened or uploaded, for `pando status`.

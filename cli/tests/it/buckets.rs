@@ -28,25 +28,36 @@ struct Bucket {
     dir: TempDir,
 }
 
+/// Reads the first line and the headers of a message, and makes it the last one of its connection.
+fn read_head(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
+    let mut head = String::new();
+    while stream.read_line(&mut head)? > "\r\n".len() {}
+    Ok(head.replacen("\r\n", "\r\nconnection: close\r\n", 1))
+}
+
 fn relay(client: TcpStream, server: &str, rule: &Mutex<Rule>) -> io::Result<()> {
     let mut client = BufReader::new(client);
-    let mut head = String::new();
-    while client.read_line(&mut head)? > "\r\n".len() {}
+    let head = read_head(&mut client)?;
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     let mut body = vec![0; length.unwrap_or(0)];
     client.read_exact(&mut body)?;
+    let forward = || {
+        let mut server = BufReader::new(TcpStream::connect(server)?);
+        server.get_mut().write_all(&[head.as_bytes(), &body].concat())?;
+        read_head(&mut server).map(|reply| (reply, server))
+    };
     let answer = rule.lock().unwrap()(&head);
-    let mut reply = Vec::new();
-    if !matches!(answer, Answer::Refuse(..)) {
-        let mut server = TcpStream::connect(server)?;
-        server.write_all(head.replacen("\r\n", "\r\nconnection: close\r\n", 1).as_bytes())?;
-        server.write_all(&body)?;
-        server.read_to_end(&mut reply)?;
-    }
-    if let Answer::Refuse(status, code) | Answer::PassAndRefuse(status, code) = answer {
-        reply = format!("HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n<Error><Code>{code}</Code></Error>").into();
-    }
-    client.get_mut().write_all(&reply)
+    let (status, code) = match answer {
+        Answer::Pass => {
+            // The server does not always close its connection, so the reply must not wait for that.
+            let (reply, mut server) = forward()?;
+            client.get_mut().write_all(reply.as_bytes())?;
+            return io::copy(&mut server, client.get_mut()).map(drop);
+        }
+        Answer::PassAndRefuse(status, code) => forward().map(|_| (status, code))?,
+        Answer::Refuse(status, code) => (status, code),
+    };
+    write!(client.get_mut(), "HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n<Error><Code>{code}</Code></Error>")
 }
 
 impl Bucket {
@@ -106,7 +117,7 @@ fn a_bucket_that_refuses_writes_is_read_and_a_quota_is_enospc() {
             // The first write meets the quota before any check does.
             for path in ["/first", "/second"] {
                 let (_, message) = failure(&bucket.put(&up, path));
-                assert!(message.contains("ENOSPC"), "{message}");
+                assert!(message.contains("the bucket is full") && message.contains("ENOSPC"), "{message}");
             }
         }
         wait_until(code, || status().contains(code));

@@ -63,7 +63,7 @@ fn each_grpcurl_line_names_a_method_and_its_fields() {
     for line in pages().iter().flat_map(|(_, text)| text.lines()) {
         let Some((_, call)) = line.split_once("grpcurl ") else { continue };
         let Some(method) = call.split([' ', '`']).find(|word| word.contains('/') && word.starts_with("pando.")) else {
-            assert!(call.ends_with(" list"), "{line}");
+            assert!(call.ends_with(" list") || call.contains(" describe "), "{line}");
             continue;
         };
         let request = known.methods.get(method).unwrap_or_else(|| panic!("there is no {method}"));

@@ -119,6 +119,6 @@ fn configuration_files_keep_their_keys() {
     for (daemon, settings) in [("pando-mon", mon), ("pando-osd", osd), ("pando-mds", mds)] {
         std::fs::write(dir.path().join("config"), format!("{common}\n{settings}\n")).unwrap();
         let (code, message) = failure(&command_in(dir.path(), daemon).args(["--config", "config"]).output().unwrap());
-        assert!(code == 2 && message.contains("--advertise takes HOST:PORT"), "{daemon}: {message}");
+        assert!(code == 2 && message.contains("--advertise: `no address` has no valid host"), "{daemon}: {message}");
     }
 }

@@ -24,17 +24,17 @@ fn wrong_usage_is_told_with_a_way_out() {
         let (code, text) = failure(&pando(mons, args));
         assert!(code == 2 && text.contains(told), "{args:?}: {code}: {text}");
     };
-    usage("", &["--mons", "x y", "ls"], "--mons takes HOST:PORT");
-    usage("", &["--mons", "127.0.0.1", "status"], "--mons takes HOST:PORT");
-    usage("", &["--mons", ",", "ls"], "--mons takes HOST:PORT");
-    usage("no address", &["ls"], "$PANDO_MONS takes HOST:PORT");
-    usage("", &["--timeout", "0", "ls"], "1..=86400");
+    usage("", &["--mons", "x y", "ls"], "--mons: `x y` has no valid host");
+    usage("", &["--mons", "7100", "status"], "--mons: `7100` has no host");
+    usage("", &["--mons", ",", "ls"], "--mons: no mon is named");
+    usage("no address", &["ls"], "$PANDO_MONS: `no address`");
+    usage("", &["--timeout", "0", "ls"], "`0` is too short");
     for (flags, told) in [
         (&["--mons", "10.0.0.1:7100"][..], "--mons-count"),
         (&["--mons-count", "4"], "1, 3 or 5"),
         (&["--replicas", "3", "--osds", "2"], "--osds 3 or --replicas 2"),
         (&["--inline-limit", "99G"], "at most 256K"),
-        (&["--inline-limit", "4x"], "K, M or G"),
+        (&["--inline-limit", "4x"], "`4x` is no size"),
         (&["--mds-cache-bytes", "0"], "at least 1M"),
         (&["--osds", "65"], "1..=64"),
         (&["--mds", "65"], "1..=64"),

@@ -236,6 +236,6 @@ fn cluster(mons: &str) {
     let (code, text) = failure(&pando(mons, &["setting", "set", "inline_limit", "-1"]));
     assert_eq!(code, 2, "{text}");
     let (code, text) = failure(&pando(mons, &["setting", "set", "inline_limit", "99G"]));
-    assert!(code == 2 && text.contains("from 0 to 262144"), "{text}");
+    assert!(code == 2 && text.contains("use at most 256K"), "{text}");
     assert_eq!(failure(&pando(mons, &["setting", "get", "none"])).0, 1);
 }

@@ -67,7 +67,6 @@ fn hostile_lines_are_refused_with_their_number() {
         ("frobnicate\t0\ta", |p| matches!(p, Problem::UnknownOperation(_))),
         ("open\t1\ta", |p| matches!(p, Problem::Columns { found: 3, .. })),
         ("stat", |p| matches!(p, Problem::Columns { .. })),
-        ("", |p| matches!(p, Problem::UnknownOperation(_))),
         ("open\t0\ta\tO_RDONLY\t-", |p| matches!(p, Problem::HandleInUse(0))),
         ("open\t99999999999\ta\tO_RDONLY\t-", |p| matches!(p, Problem::HandleInUse(_))),
         ("open\t1\ta\tO_RDONLY|O_WHATEVER\t-", |p| matches!(p, Problem::Flags(_))),

@@ -28,15 +28,15 @@ fn options_that_mean_nothing_together_are_refused() {
         ("small-files --phases read", "begin with the phase create"),
         ("small-files --experiment inline-2013 --files 7", "cannot be used with"),
         ("small-files --experiment inline-2013 --deadline 7", "cannot be used with"),
-        ("floor --seconds 0", "use more than 0"),
-        ("floor --seconds NaN", "use more than 0"),
+        ("floor --seconds 0", "`0` is too short"),
+        ("floor --seconds NaN", "`NaN` is no duration"),
         ("floor --replicas 3", "leave --replicas away"),
         ("experiment multi-mds --spread false --rotate 5", "take no turns"),
         ("experiment multi-mds --phases build", "begin with the phase unpack"),
         ("experiment inline-limit --inline-limit 4096", "use --budgets and --limits"),
         ("experiment inline-limit --scale 0", "use 0.001 to 1000"),
-        ("experiment inline-limit --limits 4,300", "300 is not in 0..=256"),
-        ("experiment inline-limit --budgets 0", "0 is not in 1..=1048576"),
+        ("experiment inline-limit --limits 4,300", "use at most 256K"),
+        ("experiment inline-limit --budgets 0", "use at least 1M"),
         ("small-files --experiment inline-2013 --shared-dir", "cannot be used with"),
         ("rename --entries 50 --flat 50", "50 entries only"),
         ("rename --entries 50 --flat 5 --warm 51", "50 entries only"),
@@ -47,9 +47,9 @@ fn options_that_mean_nothing_together_are_refused() {
 #[test]
 fn addresses_that_are_none_are_named() {
     refused(&[
-        ("replay --target pando:garbage:x", "`garbage:x` is none"),
-        ("replay --target pando:127.0.0.1:1,garbage", "`garbage` is none"),
-        ("replay --target pando:garbage", "pando:HOST:PORT"),
+        ("replay --target pando:garbage:x", "`garbage:x` has no valid port"),
+        ("replay --target pando:127.0.0.1:1,a/b", "`a/b` has no valid host"),
+        ("replay --target pando:", "no mon is named"),
     ]);
 }
 

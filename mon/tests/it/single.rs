@@ -206,7 +206,9 @@ async fn errors_about_settings_name_the_valid_names_and_values() {
     let mon = TestMon::start(single(dir.path())).await;
     let admin = mon.client().admin();
     let error = admin.set_setting("inline_limit", "much").await.unwrap_err();
-    assert!(error.reason == Reason::InvalidRequest && error.message.contains("from 0 to"), "{error}");
+    assert!(error.reason == Reason::InvalidRequest && error.message.contains("`much` is no size"), "{error}");
+    admin.set_setting("inline_limit", "8K").await.unwrap();
+    assert_eq!(admin.get_setting("inline_limit").await.unwrap(), "8192");
     let error = admin.get_setting("inline").await.unwrap_err();
     assert!(error.reason == Reason::UnknownId && error.message.contains("inline_limit"), "{error}");
     mon.stop().await;

@@ -43,6 +43,7 @@ fn osd(other: &str) -> Arc<Osd> {
         config,
         bucket: tokio::sync::watch::Sender::new(crate::bucket::unchecked()),
         has_bucket_outage: Default::default(),
+        is_bucket_full: Default::default(),
         bucket_bytes: Default::default(),
         bucket_problems: Default::default(),
         uploads: Arc::new(tokio::sync::Semaphore::new(0)),

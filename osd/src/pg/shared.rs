@@ -35,6 +35,11 @@ pub(super) fn writes_data(request: &Request) -> bool {
     matches!(request, Request::Mutate(mutation) if matches!(mutation.kind, MutationKind::Write { .. }))
 }
 
+/// Returns the answer to a write of data while the bucket is full.
+pub(super) fn bucket_is_full() -> Error {
+    Error { message: "the bucket is full: raise its quota".to_owned(), ..Error::no_space() }
+}
+
 /// The open database of a placement group. Its waiting calls fail when this value is dropped.
 pub(super) struct Database {
     pub io: EngineIo,
@@ -90,7 +95,7 @@ impl Database {
         let Call::Write(request) = call else { return None };
         if self.bucket.is_full() {
             // Only the fence can tell a new batch from one that is done (R7), and deletes may make room.
-            return writes_data(request).then(Error::no_space);
+            return writes_data(request).then(bucket_is_full);
         }
         self.write_problem(osd)
     }
@@ -182,7 +187,14 @@ async fn refuse_requests(osd: &Osd, id: PgId, entry: &MapPg, inputs: &mut mpsc::
                 let problem = osd.bucket.borrow().as_ref().err().map(|error| error.message.clone());
                 let message = problem.unwrap_or_else(|| format!("placement group {id} is being opened: try again"));
                 for request in requests {
-                    request.responder.answer(Err(Error::new(Reason::Unavailable, message.clone())));
+                    let error = match &request.call {
+                        // A full bucket also refuses the writes that open a database.
+                        Call::Write(write) if writes_data(write) && osd.is_bucket_full.load(Relaxed) => {
+                            bucket_is_full()
+                        }
+                        _ => Error::new(Reason::Unavailable, message.clone()),
+                    };
+                    request.responder.answer(Err(error));
                 }
             }
             Input::Requests(requests) => osd.refuse(id, requests),

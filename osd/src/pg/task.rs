@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::fetch::Fetch;
 use super::jobs::Done;
-use super::shared::{Database, writes_data};
+use super::shared::{Database, bucket_is_full, writes_data};
 use super::upload::{self, Upload};
 use super::{Answer, Call, Client, Input, MapView, MemoryPermit, Responder};
 use crate::engine::commit::Submitted;
@@ -209,7 +209,7 @@ impl Task {
         let Some(database) = &mut self.database else { return };
         if database.bucket.is_full() {
             for (_, open) in self.open.extract_if(|_, open| open.writes_data) {
-                open.responder.answer(Err(Error::no_space()));
+                open.responder.answer(Err(bucket_is_full()));
             }
         }
         if let Some((last, error)) = database.overdue_requests(&self.osd, self.next_token) {
