@@ -86,7 +86,7 @@ pub enum Command {
     Up(UpArgs),
     /// Run one daemon of a cluster on several machines.
     ///
-    /// Of the options that all commands have, daemons take only --mons. $RUST_LOG selects their log.
+    /// Daemons take none of the global options except --mons. $RUST_LOG selects their log.
     #[command(subcommand)]
     Daemon(DaemonCommand),
     /// Show the files of the cluster in a local directory.

@@ -112,7 +112,8 @@ pub async fn check(pools: &Pools, allows_holes: bool, progress: &impl Progress) 
     };
     stream::iter(groups).map(Ok::<_, Error>).try_for_each_concurrent(PARALLEL_READS, list_group).await?;
     let tree = tree.into_inner();
-    let (inodes, orphans) = (tree.inode_count, tree.orphan_count);
+    let inodes = tree.inode_count;
+    let orphans = tree.orphan_count;
     let mut suspicions = suspicions.into_inner();
     if !allows_holes {
         suspicions.extend(tree.end_objects().into_iter().map(|(ino, _)| Suspicion::MissingObject(ino)));

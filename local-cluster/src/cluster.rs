@@ -135,6 +135,11 @@ impl LocalCluster {
                     pando_metadata_pool::connect_database(url, &map).await?;
                     stores.database.clone_from(url);
                 }
+                (Some(Store::Osds), Store::Bucket(url)) => {
+                    let message =
+                        format!("the {pool} pool cannot leave {url}: use another data directory for a new cluster");
+                    return Err(Error::new(Reason::InvalidRequest, message));
+                }
                 (Some(wanted), _) => {
                     let message = format!(
                         "the {pool} store of this cluster is {current}: start without --{pool}-store, and run `pando pool \

@@ -92,15 +92,23 @@ pub(crate) async fn newest_saved_map(config: &Config, url: &str) -> Result<Optio
     Ok(maps.into_iter().max_by_key(|map| map.epoch))
 }
 
-#[cfg_attr(not(feature = "s3"), expect(unused_variables))]
 fn connect_to(config: &Config, url: &str, cluster_id: [u8; 16]) -> BucketState {
-    match &config.bucket {
-        Some(bucket) => Ok(Arc::clone(bucket)),
-        #[cfg(feature = "s3")]
-        None => Ok(Arc::new(S3Bucket::from_env(url, cluster_id)?)),
-        #[cfg(not(feature = "s3"))]
-        None => Err(Error::new(Reason::Storage, format!("cannot use {url}: build this program with `--features s3`"))),
-    }
+    config.bucket.clone().map_or_else(|| from_environment(url, cluster_id), Ok)
+}
+
+#[cfg(feature = "s3")]
+fn from_environment(url: &str, cluster_id: [u8; 16]) -> BucketState {
+    Ok(Arc::new(S3Bucket::from_env(url, cluster_id)?))
+}
+
+#[cfg(not(feature = "s3"))]
+fn from_environment(url: &str, _: [u8; 16]) -> BucketState {
+    Err(Error::new(Reason::Storage, format!("cannot use {url}: build this program with `--features s3`")))
+}
+
+/// Checks without a request that this program and its variables can describe a client for a bucket.
+pub fn check_environment(url: &str) -> Result<(), Error> {
+    from_environment(url, [0; 16]).map(drop)
 }
 
 /// Checks the bucket before an OSD registers. An OSD that the map knows starts also during an outage.

@@ -28,7 +28,7 @@ pub(crate) enum Check {
 pub(crate) struct Verifier {
     check: Check,
     trusted: Vec<CertificateDer<'static>>,
-    /// The same certificates, as far as rustls can use them.
+    /// The trusted certificates, as far as rustls can use them.
     roots: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
 }

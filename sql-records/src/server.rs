@@ -202,7 +202,7 @@ async fn claim_tables(client: &Client, owner: Owner) -> Result<(), Error> {
 
 /// Adds the cure to an error. The result is retryable unless an administrator has to change the setup.
 pub(crate) fn explain(error: tokio_postgres::Error) -> Error {
-    let text = describe(&error);
+    let text = describe(&error).replace("Other(OtherError(CaUsedAsEndEntity))", "it is self-signed, and not trusted");
     let (reason, cure) = match error.code() {
         Some(&SqlState::INVALID_PASSWORD) => {
             (Reason::Storage, "put the password into ~/.pgpass, $PGPASSFILE or $PGPASSWORD")

@@ -45,7 +45,10 @@ pub(crate) fn connector(url: &Url) -> Result<MakeRustlsConnect, Error> {
 }
 
 fn unusable(parameter: &str, file: &Path, cause: impl std::fmt::Display) -> Error {
-    let message = format!("cannot use {} as {parameter}: {cause}: name a PEM file without a password", file.display());
+    let message = format!(
+        "cannot use {} as {parameter}: {cause}: name an unencrypted PEM file by its absolute path",
+        file.display()
+    );
     Error::new(Reason::Storage, message)
 }
 

@@ -119,6 +119,7 @@ impl MountArgs {
             options.wait = NETDEV_WAIT;
         }
         for option in self.each_option() {
+            let in_option = |cause| format!("mount option `{option}`: {cause}");
             match option.split_once('=').unwrap_or((option, "")) {
                 ("ro" | "rw", "") => options.read_only = option == "ro",
                 ("nosuid" | "suid", "") => options.no_suid = option == "nosuid",
@@ -127,11 +128,11 @@ impl MountArgs {
                 ("sync" | "dirsync" | "async", "") => options.cache.writes_back = option == "async",
                 ("allow_other", "") => options.allow_other = true,
                 ("idmap", "") => options.allows_idmap = true,
-                ("cache_bytes", size) => options.cache.bytes = parse_cache_bytes(size)?,
+                ("cache_bytes", size) => options.cache.bytes = parse_cache_bytes(size).map_err(in_option)?,
                 ("uid", ids) => options.uids.0.push(parse_ids(ids, rustix::process::geteuid().as_raw())?),
                 ("gid", ids) => options.gids.0.push(parse_ids(ids, rustix::process::getegid().as_raw())?),
                 _ if option == "wait" => options.wait = Duration::MAX,
-                ("wait", time) => options.wait = duration::parse(time, duration::SECOND)?,
+                ("wait", time) => options.wait = duration::parse(time, duration::SECOND).map_err(in_option)?,
                 ("subdir" | "log_file", path) if !path.is_empty() => {}
                 ("subdir" | "log_file", _) => return Err(format!("`{option}` needs a path, like NAME=/a/b")),
                 ("remount" | "_netdev", "") => {}
@@ -161,6 +162,10 @@ impl MountArgs {
         let source = self.source.as_bytes();
         let split = source.windows(2).position(|pair| pair == b":/").filter(|_| source.first() != Some(&b'/'));
         let (mons, mut path): (_, PathBuf) = match split {
+            // A scheme is no host. The parser of addresses explains that.
+            Some(at) if source[at..].starts_with(b"://") && !source[..at].contains(&b':') => {
+                (Some(String::from_utf8_lossy(source).into_owned()), "/".into())
+            }
             Some(at) => {
                 let mons = String::from_utf8_lossy(&source[..at]).into_owned();
                 (Some(mons), OsStr::from_bytes(&source[at + 1..]).into())
@@ -201,6 +206,7 @@ mod tests {
         assert_eq!(source("/a:/b"), (None, "/a:/b".to_owned()));
         assert_eq!(source("a:1,b:2:/c"), (Some("a:1,b:2".to_owned()), "/c".to_owned()));
         assert_eq!(source("a:1"), (Some("a:1".to_owned()), "/".to_owned()));
+        assert!(address::parse_mons(&[source("http://a:1").0.unwrap()]).unwrap_err().contains("is a URL"));
         assert_eq!(source("a,b:"), (Some("a,b".to_owned()), "/".to_owned()));
         assert_eq!(source("10.0.0.1,10.0.0.2"), (Some("10.0.0.1,10.0.0.2".to_owned()), "/".to_owned()));
         assert_eq!([source("a:1/b"), source("a:b")], [(None, "a:1/b".to_owned()), (None, "a:b".to_owned())]);

@@ -29,7 +29,7 @@ Flags, configuration files, settings and `loadgen` share these forms.
 | size | `4096`, `64K`, `1.5G`, `2Gi`, `64.0 KiB` | Each unit is a power of 1024, also `KB`. A number alone counts in the unit of its flag, usually bytes. |
 | duration | `500ms`, `2s`, `1.5h`, `1h 30m`, `7d` | A number alone counts in the unit of its flag or setting, usually seconds. |
 | address | `10.0.0.1:7100`, `mon1`, `[::1]:7100` | The default port of a mon is 7100. Commas separate several mons. |
-| local path | `/srv/mon`, `~/mon` | `~` is the home directory, unless that path exists below the current directory. |
+| local path in a flag or file | `/srv/mon`, `~/mon` | `~` is the home directory, unless that path exists below the current directory. |
 
 The file of `--config` is TOML. Its keys are the flags of the daemon, with `_` for `-`. `--bootstrap`, `--recover`,
 `--accept-data-loss` and `--stop-with-stdin` are flags only. [deploy.md](deploy.md) has examples.

@@ -23,7 +23,14 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
     let mut interrupts = Interrupts::watch()?;
-    let starting = LocalCluster::start(options(&args)?);
+    let options = options(&args)?;
+    // A new data directory would stay bound to a bucket that this process cannot use.
+    for store in [&options.metadata_store, &options.data_store] {
+        if let Some(Store::Bucket(url)) = store {
+            pando_osd::bucket::check_environment(url).map_err(|error| cannot_start(&error))?;
+        }
+    }
+    let starting = LocalCluster::start(options);
     let cluster = tokio::select! {
         started = starting => started.map_err(|error| cannot_start(&error))?,
         _ = interrupts.next() => return Ok(()),

@@ -154,6 +154,7 @@ fn an_endpoint_without_a_scheme_and_the_code_of_a_refusal_are_named() {
     let Some(bucket) = Bucket::start() else { return };
     let (_, message) = failure(&bucket.up().env("AWS_ENDPOINT", "localhost:1").output().unwrap());
     assert!(message.contains("$AWS_ENDPOINT is `localhost:1`"), "{message}");
+    assert!(!bucket.dir.path().join("data").exists());
     bucket.answer(|_| Answer::Refuse(403, "InvalidAccessKeyId"));
     let (_, message) = failure(&bucket.up().output().unwrap());
     assert!(message.contains("HTTP 403 InvalidAccessKeyId"), "{message}");
