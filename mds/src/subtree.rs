@@ -8,10 +8,12 @@
 //! | `turn`, `outcomes` | a turn; commits and replies after an operation |
 //! | `clients`, `reclaims` | requests of sessions; sessions that register open files after a takeover (R19) |
 //! | `replies` | replies that wait until their state is durable (I2) |
-//! | `commit`, `commits`, `commit_groups` | changes become batches and commits |
+//! | `commits`, `space` | a part: changes become batches and commits; the space of the pool |
+//! | `transactions` | a part: operations that concern several subtrees (R18) |
+//! | `leases` | a part: leases of clients, and their logs (R28 to R42) |
+//! | `effects` | events for these three parts, and their effects |
 //! | `fetch`, `fetches` | records that operations miss |
-//! | `transactions` | operations that concern several subtrees (R18) |
-//! | `leases` | leases of clients, and their logs (R28 to R42) |
+//! | `stop` | the end of the actor |
 //! | `freeze`, `run_state` | splits, merges and moves |
 //! | `background` | states of spills, purges, removals of orphans and requests for inode numbers |
 //! | `inos`, `merging`, `orphans`, `purge`, `routes`, `spill`, `statfs` | one task each that operations may wait for |
@@ -19,9 +21,8 @@
 mod actor;
 mod background;
 mod clients;
-mod commit;
-mod commit_groups;
 mod commits;
+mod effects;
 mod errors;
 mod fetch;
 mod fetches;
@@ -42,8 +43,10 @@ mod reclaims;
 mod replies;
 mod routes;
 mod run_state;
+mod space;
 mod spill;
 mod statfs;
+mod stop;
 mod transactions;
 mod turn;
 
@@ -52,4 +55,4 @@ pub(crate) use messages::{
     AttachHolder, Call, CheckBudget, DirectoryLocation, Export, ExportStep, Freeze, FreezeToken, HolderRequest,
     KeptAlive, MapChanged, Part, Release, Released, ResolveDirectory, SplitPoint, Stop, Submit, Thaw, ask,
 };
-pub(crate) use transactions::validated_prepare::Prepare;
+pub(crate) use transactions::Prepare;

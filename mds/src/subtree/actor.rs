@@ -16,7 +16,6 @@ use actix::fut::ActorFuture;
 use actix::{Actor, ActorContext as _, Addr, AsyncContext as _, Context, Handler};
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
-use pando_mds_core::pipeline::Pipeline;
 use pando_mon_client::MapWatch;
 use pando_proto::{Error, Rank};
 use pando_rpc::{Clock, Lease};
@@ -37,8 +36,7 @@ use super::messages::{
 use super::reclaims::Reclaims;
 use super::replies::Replies;
 use super::run_state::{CacheCopy, RunState};
-use super::transactions::state::Transactions;
-use super::transactions::validated_prepare::Prepare;
+use super::transactions::{Prepare, Transactions};
 use crate::backends::Backends;
 use crate::command::SubtreeCommand;
 use crate::dedup::Dedup;
@@ -110,14 +108,10 @@ pub(crate) struct Subtree {
     pub(super) cache_copy: CacheCopy,
     /// Commands to the supervisor of this subtree.
     pub(super) control: mpsc::Sender<SubtreeCommand>,
-    /// Number of the last transaction of this process.
-    pub(super) transaction_counter: Rc<Cell<u64>>,
     /// Placement groups that have no space.
     pub(super) full_pgs: Rc<FullPgs>,
     /// The file system: operations and their cache.
     pub(super) namespace: Namespace,
-    /// Batches and their order.
-    pub(super) pipeline: Pipeline,
     /// Requests that have run, or are running (R9).
     pub(super) dedup: Dedup,
     /// Operations without an outcome.
@@ -163,7 +157,7 @@ impl Subtree {
     fn new(deps: ActorDeps, opened: Opened, ended: oneshot::Sender<()>) -> Self {
         let ActorDeps { own, map, memory, .. } = deps;
         let config = own.namespace_config(&map, memory.budget());
-        let namespace = match deps.warm {
+        let mut namespace = match deps.warm {
             Some(mut warm) => {
                 // The cache may come from the time of an older map.
                 warm.set_budget(config.budget_bytes);
@@ -174,12 +168,15 @@ impl Subtree {
             }
             None => Namespace::new(config),
         };
+        for record in &opened.transactions {
+            namespace.lock(record);
+        }
         let mut subtree = Self {
             own,
             rank: deps.rank,
             incarnation: deps.incarnation,
             backends: deps.backends,
-            leases: Leases::restore(opened.logs, deps.clock.boottime()),
+            leases: Leases::restore(own.subtree, opened.logs, deps.clock.boottime()),
             clock: deps.clock,
             lease: deps.lease,
             maps: deps.maps,
@@ -193,16 +190,14 @@ impl Subtree {
             run_state: RunState::default(),
             cache_copy: CacheCopy::default(),
             control: deps.control,
-            transaction_counter: deps.transaction_counter,
             full_pgs: deps.full_pgs,
             namespace,
-            pipeline: opened.pipeline,
             dedup: opened.dedup,
             jobs: Jobs::default(),
             replies: Replies::default(),
-            commits: Commits::default(),
+            commits: Commits::new(own, opened.pipeline),
             fetches: Fetches::default(),
-            transactions: Transactions::default(),
+            transactions: Transactions::restore(own, deps.transaction_counter, opened.transactions),
             route_change: None,
             limit_check: LimitCheck::default(),
             ino_requests: InoRequests::default(),
@@ -222,7 +217,6 @@ impl Subtree {
         subtree.dedup.listen(&subtree.subscriptions);
         subtree.subscriptions.awaits(subtree.reclaims.clients());
         subtree.resume_purges(opened.purges);
-        subtree.restore_transactions(opened.transactions);
         if !subtree.reclaims.is_empty() {
             subtree.namespace.begin_grace();
         }
@@ -237,6 +231,14 @@ impl Subtree {
             let event = work.await;
             // Fails only if the actor has ended, and then nobody waits for the event.
             let _ = address.send(event).await;
+        });
+    }
+
+    /// Handles an event after a delay.
+    pub(super) fn spawn_timer(&mut self, delay: Duration, event: Event) {
+        self.spawn(async move {
+            tokio::time::sleep(delay).await;
+            event
         });
     }
 

@@ -15,6 +15,7 @@ use prost::Message as _;
 use super::actor::Subtree;
 use super::errors::{RETRY_IMMEDIATELY, overloaded, stale_route};
 use super::job::{Job, ReplyTo, Work};
+use super::leases::LeaseEvent;
 use super::messages::{Call, Submit};
 use crate::dedup::Verdict;
 use crate::ownership::{Ownership, ownership};
@@ -52,7 +53,7 @@ impl Subtree {
     fn forget_confirmed(&mut self, client: ClientId, lowest_unanswered: u64) {
         let lowest = lowest_unanswered.max(self.subscriptions.lowest(client));
         for reference in self.dedup.confirm(client, lowest) {
-            self.pipeline.forget(reference);
+            self.commits.forget(reference);
         }
     }
 
@@ -60,7 +61,7 @@ impl Subtree {
     pub(super) fn process_keep_alive(&mut self, client: ClientId) {
         let lowest = self.subscriptions.lowest(client);
         for reference in self.dedup.keep_alive(client, lowest) {
-            self.pipeline.forget(reference);
+            self.commits.forget(reference);
         }
     }
 
@@ -331,19 +332,19 @@ impl Subtree {
         self.namespace.set_object_size(self.map.object_size());
         self.namespace.set_data_pool(self.map.data_pool());
         let known = self.dedup.clients().chain(self.reclaims.clients());
-        let known = known.chain(self.namespace.sessions_with_handles()).chain(self.leases.silent.clients());
+        let known = known.chain(self.namespace.sessions_with_handles()).chain(self.leases.silent_holders());
         let mut ended_sessions: Vec<ClientId> = known.filter(|client| !self.map.session_is_live(*client)).collect();
         ended_sessions.sort_unstable();
         ended_sessions.dedup();
         for client in ended_sessions {
             for reference in self.dedup.session_gone(client) {
-                self.pipeline.forget(reference);
+                self.commits.forget(reference);
             }
             for ino in self.namespace.close_session(client) {
                 self.orphan_is_unused(ino);
             }
             self.stop_awaiting(client);
-            self.forget_silent_holder(client);
+            self.drive_leases(LeaseEvent::SessionEnded(client));
         }
     }
 }

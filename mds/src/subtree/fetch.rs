@@ -51,9 +51,8 @@ impl Subtree {
         let mut records: BTreeMap<ShardId, Vec<(Key, usize)>> = BTreeMap::new();
         for fetch in self.fetches.take_unsent() {
             let shard = shard_of(&fetch);
-            if !self.pipeline.is_fenced(shard) {
+            if !self.commits.require_fence(shard) {
                 // R3: the fence is raised first. The fetch is sent when the fence stands.
-                self.pipeline.add_shard(shard);
                 self.fetches.postpone(fetch);
                 continue;
             }

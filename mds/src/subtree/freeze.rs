@@ -7,6 +7,7 @@ use pando_proto::{ClientId, Error, Reason};
 use super::actor::Subtree;
 use super::errors::RETRY_IMMEDIATELY;
 use super::job::{Job, ReplyTo, Work};
+use super::leases::LeaseEvent;
 use super::messages::{
     DirectoryLocation, Export, ExportStep, Freeze, Part, Release, Released, ResolveDirectory, SplitPoint, Thaw,
 };
@@ -28,7 +29,7 @@ impl Subtree {
             let _ = freeze.reply.send(Err(Error::new(Reason::Unavailable, message)));
         } else if !self.leases.is_empty() {
             self.run_state = RunState::Recalling(freeze);
-            self.recall_all_leases();
+            self.drive_leases(LeaseEvent::RecallAll);
         } else {
             self.run_state = RunState::Draining(freeze);
             self.refuse_queued_prepares();
@@ -63,9 +64,8 @@ impl Subtree {
         }
         let RunState::Draining(freeze) = &self.run_state else { return };
         let is_busy = self.stop_reason.is_some()
-            || self.commits.are_in_flight()
+            || !self.commits.are_drained()
             || !self.events.is_empty()
-            || !self.pipeline.is_idle()
             || !self.can_freeze(freeze.purges_may_go_on)
             || self.transactions.is_busy();
         if is_busy {

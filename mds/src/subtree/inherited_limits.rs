@@ -86,10 +86,7 @@ impl Subtree {
 
     /// The records for a check could not be read.
     pub(super) fn limit_check_failed(&mut self) {
-        self.spawn(async {
-            tokio::time::sleep(CHECK_RETRY_DELAY).await;
-            Event::LimitsChecked(false)
-        });
+        self.spawn_timer(CHECK_RETRY_DELAY, Event::LimitsChecked(false));
     }
 }
 

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::messages::DirectoryLocation;
-use super::transactions::validated_prepare::ValidatedPrepare;
+use super::transactions::ValidatedPrepare;
 use crate::session::Connection;
 
 /// The task of a job.

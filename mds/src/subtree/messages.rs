@@ -5,20 +5,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use actix::dev::ToEnvelope;
 use actix::{Actor, Addr, Handler, Message};
-use pando_cluster_map::{ClusterMap, TransactionId};
+use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
 use pando_mds_core::api::Reads;
 use pando_proto::mds::{
     Attach, CacheItem, Crossing, LeaseEvent, Operation, OperationResult, Request, Target, lease_request,
 };
+use pando_proto::osd::CommitResponse;
 use pando_proto::{ClientId, Error, Ino, ShardId, SubtreeId};
 use smallvec::SmallVec;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
-use super::commits::Committed;
+use super::commits::SentCommit;
 use super::fetches::FetchResult;
-use super::transactions::state::{SplitFailure, Step};
-use super::transactions::validated_prepare::Prepare;
+use super::transactions::{Ending, Prepare, TransactionEvent};
 use crate::ownership::Ownership;
 use crate::results::not_served;
 use crate::session::Connection;
@@ -178,7 +178,7 @@ pub(crate) struct CheckBudget;
 /// Work outside the actor that has ended.
 pub(crate) enum Event {
     Fetched(Vec<FetchResult>),
-    Committed(Committed),
+    Committed(SentCommit, Result<CommitResponse, Error>),
     /// Held commits may leave without a larger group.
     HoldTimeOver,
     Fenced(ShardId, Result<u64, Error>),
@@ -188,13 +188,11 @@ pub(crate) enum Event {
     Usage(Result<(u64, u64), Error>),
     RoutesRaised(Result<SmallVec<[SubtreeId; 2]>, Error>),
     Merged(SubtreeId, Result<(), Error>),
-    Transaction(TransactionId, Step),
-    /// The directory that a job wants to move has become a subtree, or has not.
-    SplitFinished(u64, Result<(), SplitFailure>, Reads),
+    Transaction(TransactionEvent),
+    /// The probe of a job has ended, and the split if there was one (R17).
+    Probed(u64, Box<Ending>, Reads),
     /// The pause before a job is tried again is over.
     RetryJob(u64),
-    /// The map knows that these transactions have ended here.
-    FinishAcknowledged(Vec<TransactionId>),
     /// The pause after a failed removal of an orphan is over.
     RetryOrphanRemovals,
     /// A check of the inline limits of child subtrees has ended; false if it has to be repeated.

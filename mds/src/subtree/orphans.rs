@@ -17,7 +17,7 @@ impl Subtree {
         if !self.reclaims.is_empty() {
             return;
         }
-        if !self.leases.silent.is_empty() {
+        if self.leases.silent_holders().next().is_some() {
             return self.namespace.end_reclaims();
         }
         let deferred = self.namespace.end_grace();
@@ -47,10 +47,7 @@ impl Subtree {
     /// An orphan could not be removed. It is tried again, because nobody else would find it before the next takeover.
     pub(super) fn orphan_removal_failed(&mut self, ino: Ino) {
         if self.orphans.failed(ino) {
-            self.spawn(async {
-                tokio::time::sleep(ORPHAN_RETRY_DELAY).await;
-                Event::RetryOrphanRemovals
-            });
+            self.spawn_timer(ORPHAN_RETRY_DELAY, Event::RetryOrphanRemovals);
         }
     }
 

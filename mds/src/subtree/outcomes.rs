@@ -90,7 +90,7 @@ impl Subtree {
     ) {
         self.close_job(&job);
         let reply = Reply::new(job, result, reads, remember);
-        self.replies.add(reply, &mut self.dedup, &mut self.pipeline);
+        self.replies.add(reply, &mut self.dedup, &mut self.commits);
     }
 
     /// Answers a job whose change is in `batch`, when that is durable and objects of `after_truncate` are truncated.
@@ -104,7 +104,7 @@ impl Subtree {
     ) {
         self.close_job(&job);
         let reply = Reply::of_change(job, result, batch, remember, after_truncate);
-        self.replies.add(reply, &mut self.dedup, &mut self.pipeline);
+        self.replies.add(reply, &mut self.dedup, &mut self.commits);
     }
 
     /// Marks the request of a job as running, because the job has to wait. Copies of the request attach to it (R9).

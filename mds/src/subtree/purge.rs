@@ -12,7 +12,6 @@ use pando_proto::{Error, Ino, Reason};
 use pando_rpc::Backoff;
 
 use super::actor::Subtree;
-use super::commits::OnDurable;
 use super::job::Job;
 use super::messages::Event;
 use crate::backends::Objects;
@@ -55,15 +54,10 @@ impl Subtree {
     /// Deletes what a client may have written above the size of the file, before the file grows. Then the operation
     /// runs again (R23).
     pub(super) fn truncate_first(&mut self, job: Job, ino: Ino, change: Change) {
-        if self.lacks_space(&change) {
+        if self.space().is_lacking_for(&change.writes) {
             return self.fail(job, Error::no_space());
         }
-        let follow_ups = change.follow_up.clone();
-        if let Some(batch) = self.admit_internal(change) {
-            for FollowUp::Purge(ino, record) in follow_ups {
-                self.commits.when_durable(batch, OnDurable::Purge(ino, record));
-            }
-        }
+        self.admit_internal(change);
         self.wait_for_inode(job, ino);
     }
 
@@ -86,7 +80,7 @@ impl Subtree {
         self.purges.ended();
         let change = self.namespace.purge_done(ino);
         self.admit_internal(change);
-        self.replies.objects_are_truncated(ino, &mut self.dedup, &mut self.pipeline);
+        self.replies.objects_are_truncated(ino, &mut self.dedup, &mut self.commits);
         self.wake_inode(ino);
         self.start_purges();
     }

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_mds_core::api::{BatchId, Reads};
-use pando_mds_core::pipeline::{CompletedRef, Pipeline};
+use pando_mds_core::pipeline::CompletedRef;
 use pando_proto::mds::OperationResult;
 use pando_proto::{ClientId, Error, Ino, Reason};
 use prost::Message as _;
 
+use super::commits::Commits;
 use super::job::{Job, ReplyTo};
 use crate::dedup::Dedup;
 use crate::results::{error_of, error_result};
@@ -102,20 +103,20 @@ impl Replies {
     }
 
     /// Keeps a reply until it may leave.
-    pub fn add(&mut self, mut reply: Reply, dedup: &mut Dedup, pipeline: &mut Pipeline) {
-        let waiting = if let Some(batch) = pipeline.first_undurable(&reply.reads) {
+    pub fn add(&mut self, mut reply: Reply, dedup: &mut Dedup, commits: &mut Commits) {
+        let waiting = if let Some(batch) = commits.first_undurable(&reply.reads) {
             self.by_batch.entry(batch).or_default()
         } else if let Some(ino) = reply.after_truncate {
             self.by_truncate.entry(ino).or_default()
         } else {
-            return self.release(reply, dedup, pipeline);
+            return self.release(reply, dedup, commits);
         };
         reply.track(dedup);
         self.waiting_bytes += reply.bytes;
         waiting.push(reply);
     }
 
-    fn release(&mut self, mut reply: Reply, dedup: &mut Dedup, pipeline: &mut Pipeline) {
+    fn release(&mut self, mut reply: Reply, dedup: &mut Dedup, commits: &mut Commits) {
         if let ReplyTo::Stream(_) = reply.to {
             let newest_connection = match reply.remember {
                 Some(Remember { result, reference }) => {
@@ -124,7 +125,7 @@ impl Replies {
                         && !dedup.knows(reply.client)
                     {
                         // The session has ended: nobody can repeat the request (R9).
-                        pipeline.forget(reference);
+                        commits.forget(reference);
                     }
                     newest
                 }
@@ -141,19 +142,19 @@ impl Replies {
     }
 
     /// Continues with the replies that waited for a batch.
-    pub fn batch_is_durable(&mut self, batch: BatchId, dedup: &mut Dedup, pipeline: &mut Pipeline) {
+    pub fn batch_is_durable(&mut self, batch: BatchId, dedup: &mut Dedup, commits: &mut Commits) {
         for reply in self.by_batch.remove(&batch).unwrap_or_default() {
             self.waiting_bytes -= reply.bytes;
-            self.add(reply, dedup, pipeline);
+            self.add(reply, dedup, commits);
         }
     }
 
     /// Continues with the replies that waited until objects were truncated.
-    pub fn objects_are_truncated(&mut self, ino: Ino, dedup: &mut Dedup, pipeline: &mut Pipeline) {
+    pub fn objects_are_truncated(&mut self, ino: Ino, dedup: &mut Dedup, commits: &mut Commits) {
         for mut reply in self.by_truncate.remove(&ino).unwrap_or_default() {
             self.waiting_bytes -= reply.bytes;
             reply.after_truncate = None;
-            self.add(reply, dedup, pipeline);
+            self.add(reply, dedup, commits);
         }
     }
 

@@ -49,7 +49,7 @@ impl Subtree {
         // No client may write objects above the size of the body yet. So nothing unreported has to be deleted there
         // (R23).
         match self.namespace.begin_spill(ino, 0, &context) {
-            Ok((change, _)) if self.targets_full_pg(&change) => self.fail(job, Error::no_space()),
+            Ok((change, _)) if self.space().is_any_full(&change.writes) => self.fail(job, Error::no_space()),
             Ok((change, body)) => self.begin_spill(job, ino, change, body),
             Err(error) if error.is_retryable() => {
                 // The inode or its body was evicted since the operation ran. The job fetches both and runs again.
@@ -95,7 +95,7 @@ impl Subtree {
             Err(_) => self.namespace.abort_spill(ino),
         };
         match result {
-            Ok(change) => self.end_spill(change),
+            Ok(change) => drop(self.admit_internal(change)),
             Err(error) => tracing::error!(%ino, %error, "R24: no spill of this file is under way"),
         }
         for job in self.jobs.resume_all(WaitFor::Spill(ino)) {
@@ -105,15 +105,6 @@ impl Subtree {
             }
         }
         self.wake_inode(ino);
-    }
-
-    fn end_spill(&mut self, change: Change) {
-        let follow_ups = change.follow_up.clone();
-        if let Some(batch) = self.admit_internal(change) {
-            for pando_mds_core::api::FollowUp::Purge(ino, record) in follow_ups {
-                self.commits.when_durable(batch, OnDurable::Purge(ino, record));
-            }
-        }
     }
 }
 

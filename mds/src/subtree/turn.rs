@@ -11,7 +11,9 @@ use super::actor::Subtree;
 use super::errors::overloaded;
 use super::job::{Job, ReplyTo, Work};
 use super::jobs::WaitFor;
+use super::leases::LeaseEvent;
 use super::messages::Event;
+use super::transactions::TransactionEvent;
 use crate::memory::Kind;
 
 /// Operations in one turn.
@@ -34,7 +36,9 @@ impl Subtree {
     pub(super) fn resume(&mut self) {
         self.remove_orphans_after_grace();
         self.start_purges();
-        self.resume_transactions();
+        self.drive_transactions(TransactionEvent::Resume);
+        self.note_unfinished();
+        self.rename_root_if_due();
     }
 
     /// Runs a slice of work; true if more can be done at once.
@@ -88,9 +92,9 @@ impl Subtree {
             self.finish_reclaims();
             self.check_inherited_limits();
             self.start_fetches();
-            self.send_commits();
-            self.raise_fences();
-            self.report_finished();
+            let effects = self.commits.flush(&self.map, || self.clock.boottime());
+            self.apply_commit_effects(effects);
+            self.drive_transactions(TransactionEvent::TurnEnded);
         }
         self.send_replies();
         self.flush_leases();
@@ -106,7 +110,7 @@ impl Subtree {
         self.share.report([
             self.jobs.open_jobs(),
             self.jobs.data_bytes(),
-            self.pipeline.pending_bytes(),
+            self.commits.pending_bytes(),
             self.replies.bytes(),
             self.fetches.bytes(),
         ]);
@@ -139,23 +143,28 @@ impl Subtree {
     fn on_event(&mut self, event: Event) {
         match event {
             Event::Fetched(results) => self.fetched(results),
-            Event::Committed(committed) => self.committed(committed),
-            Event::HoldTimeOver => self.hold_time_over(),
-            Event::Fenced(shard, fence) => self.fence_raised(shard, fence),
+            Event::Committed(sent, outcome) => {
+                let effects = self.commits.committed(sent, outcome);
+                self.apply_commit_effects(effects);
+            }
+            Event::HoldTimeOver => self.commits.hold_time_over(),
+            Event::Fenced(shard, fence) => {
+                let effect = self.commits.fence_raised(shard, fence);
+                self.apply_commit_effects(effect);
+            }
             Event::Inos(shard, range) => self.inos_arrived(shard, range),
             Event::Spilled(ino, outcome) => self.spilled(ino, outcome),
             Event::Purged(ino) => self.purged(ino),
             Event::Usage(usage) => self.usage_arrived(usage),
             Event::RoutesRaised(raised) => self.routes_raised(raised),
             Event::Merged(child, outcome) => self.merged(child, outcome),
-            Event::Transaction(id, step) => self.transaction_step(id, step),
-            Event::SplitFinished(job, outcome, reads) => self.split_finished(job, outcome, reads),
+            Event::Transaction(event) => self.drive_transactions(event),
+            Event::Probed(job, ending, reads) => self.end_cross_subtree_op(job, *ending, reads),
             Event::RetryJob(job) => self.retry_job(job),
-            Event::FinishAcknowledged(reported) => self.finish_acknowledged(reported),
             Event::RetryOrphanRemovals => self.retry_orphan_removals(),
             Event::LeaseTimer => self.check_lease_timeouts(),
             Event::AppendTimer(ino) => self.wake_inode(ino),
-            Event::SessionFenced(client) => self.end_holder(client),
+            Event::SessionFenced(client) => self.drive_leases(LeaseEvent::Fenced(client)),
             Event::LimitsChecked(succeeded) => self.limits_checked(succeeded),
         }
     }
@@ -256,7 +265,7 @@ impl Subtree {
         if job.to.is_congested() || !self.share.has_room(Kind::ReplyBytes, self.replies.bytes()) {
             return Err(overloaded("too many replies wait to be sent"));
         }
-        if !is_read && !self.share.has_room(Kind::PendingBytes, self.pipeline.pending_bytes()) {
+        if !is_read && !self.share.has_room(Kind::PendingBytes, self.commits.pending_bytes()) {
             return Err(overloaded("too many changes wait to be durable"));
         }
         Ok(())
@@ -317,10 +326,7 @@ impl Subtree {
         // The report that has waited longest runs first, and so sets the timer for all.
         let has_timer = self.jobs.is_awaited(WaitFor::Inode(ino));
         if self.wait_for(WaitFor::Inode(ino), job) && !has_timer {
-            self.spawn(async move {
-                tokio::time::sleep(remaining).await;
-                Event::AppendTimer(ino)
-            });
+            self.spawn_timer(remaining, Event::AppendTimer(ino));
         }
     }
 

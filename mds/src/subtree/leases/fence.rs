@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Fences a session, and waits for the map with the fence. Never returns if the subtree has another epoch, because
 /// the actor then ends.
-pub(super) async fn fence_session(mons: Rc<dyn Mons>, maps: MapWatch, own: Ownership, client: ClientId) {
+pub async fn fence_session(mons: Rc<dyn Mons>, maps: MapWatch, own: Ownership, client: ClientId) {
     loop {
         let fencing = async {
             let epoch = mons.fence_session(client, own.subtree, own.epoch).await?;

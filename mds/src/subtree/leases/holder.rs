@@ -1,38 +1,15 @@
 //! State of the sessions that use leases.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
 use pando_mds_core::api::{BatchId, Reads};
-use pando_mds_core::leases::LeaseTable;
-use pando_mds_core::pipeline::Pipeline;
 use pando_proto::mds::lease_event::Event;
-use pando_proto::mds::{LeaseEvent, LogDurable, LogEntry, LogRecord};
-use pando_proto::{ClientId, Epoch, Ino, ShardId};
+use pando_proto::mds::{LeaseEvent, LogDurable, LogEntry};
+use pando_proto::{Epoch, Ino, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tonic::Status;
-
-use super::silent::SilentHolders;
-
-/// The leases of a subtree, and their holders.
-#[derive(Default)]
-pub(in crate::subtree) struct Leases {
-    pub(super) table: LeaseTable,
-    pub(super) holders: BTreeMap<ClientId, Holder>,
-    /// Sessions that had exclusive leases before the takeover, and have not named them yet. Operations wait (R36).
-    pub(super) awaited: BTreeSet<ClientId>,
-    /// Sessions whose leases have ended by time. Removed files are kept for them (R33).
-    pub silent: SilentHolders,
-    /// Holders with events to send or entries to run.
-    pub(super) active: BTreeSet<ClientId>,
-    /// The id of the last recall.
-    pub(super) last_recall: u64,
-    /// The time of the takeover.
-    restored_at: Duration,
-    /// The time at which the running timer was started.
-    pub(super) timer_started: Option<Duration>,
-}
 
 /// A session that uses leases in the subtree.
 #[derive(Default)]
@@ -106,48 +83,6 @@ pub(super) struct Log {
     pub may_write_objects: bool,
 }
 
-impl Leases {
-    /// Creates the state after a takeover, from the `w/` records.
-    pub fn restore(records: Vec<(ShardId, ClientId, LogRecord)>, now: Duration) -> Self {
-        let mut leases = Self { restored_at: now, ..Self::default() };
-        for (shard, client, record) in records {
-            let holder = leases.holders.entry(client).or_default();
-            holder.heard = now;
-            holder.log.may_write_objects = true;
-            holder.log.position = holder.log.position.max(record.position);
-            holder.log.shards.insert(shard, record.next_ino..record.end_ino);
-            leases.awaited.insert(client);
-        }
-        leases
-    }
-
-    /// Returns true if no session has a lease, or may have one from before the takeover.
-    pub fn is_empty(&self) -> bool {
-        self.table.is_empty() && self.awaited.is_empty()
-    }
-
-    /// Returns true if a client may still use leases of which the next owner would not know (R32).
-    pub fn outlast(&self, now: Duration) -> bool {
-        let has_leases = |client: &ClientId| self.table.dirs_of(*client).next().is_some();
-        self.holders.iter().any(|(client, holder)| now < holder.shared_until && has_leases(client))
-    }
-
-    /// Returns the holder for which operations have waited longest, and the beginning of that wait.
-    pub(super) fn oldest_wait(&self) -> Option<(ClientId, Duration)> {
-        let since_takeover = self.awaited.first().map(|client| (*client, self.restored_at));
-        let recalled = self.holders.iter().filter_map(|(client, holder)| Some((*client, holder.needed_since()?)));
-        recalled.chain(since_takeover).min_by_key(|(_, since)| *since)
-    }
-
-    /// Queues an event for a client.
-    pub(super) fn send(&mut self, client: ClientId, reads: Reads, event: Event) {
-        if let Some(holder) = self.holders.get_mut(&client).filter(|holder| holder.events.is_some()) {
-            holder.outbox.push_back((reads, event));
-            self.active.insert(client);
-        }
-    }
-}
-
 impl Holder {
     /// Returns the time since which something waits for an exclusive lease of the client.
     pub fn needed_since(&self) -> Option<Duration> {
@@ -165,8 +100,7 @@ impl Holder {
     }
 
     /// Sends the events and acknowledgements whose batches are durable. `map_epoch` is that of the rank's newest map.
-    pub fn send_durable(&mut self, pipeline: &Pipeline, map_epoch: Epoch) {
-        let is_durable = |reads: &Reads| pipeline.first_undurable(reads).is_none();
+    pub fn send_durable(&mut self, is_durable: impl Fn(&Reads) -> bool, map_epoch: Epoch) {
         let acks = self.log.acks.iter().take_while(|(reads, _)| is_durable(reads)).count();
         // An acknowledgement must not overtake a grant that was decided before its entry ran (R30).
         self.queue_acks(acks);

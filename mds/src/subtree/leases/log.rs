@@ -1,48 +1,52 @@
 //! Logs of the sessions that have exclusive leases (R36, R38, R42).
 
-use pando_mds_core::api::{BatchId, Change, Context, Done, FollowUp, Outcome, Reads, Write};
-use pando_mds_core::leases::{MAX_EXCLUSIVE_LEASES, log_record};
+use std::ops::Range;
+
+use pando_mds_core::api::{BatchId, Done, Outcome, Reads, Write};
+use pando_mds_core::leases::{Access, MAX_EXCLUSIVE_LEASES, log_record};
 use pando_mds_core::records::Key;
 use pando_proto::mds::log_entry::Action;
-use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{LogDurable, LogEntry};
-use pando_proto::{ClientId, Error, Ino, ShardId};
+use pando_proto::{ClientId, Ino, ShardId};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::memory::Kind;
-use crate::subtree::actor::Subtree;
-use crate::subtree::commits::OnDurable;
-use crate::subtree::job::{Job, ReplyTo, Work};
+use super::holder::Log;
+use super::{LeaseEffect, Leases};
 
-/// Inode numbers that a log gets at once.
-const INOS_PER_RANGE: u64 = 8192;
 /// Entries of one log that run in a row, before other jobs get their turn.
 const ENTRIES_IN_A_ROW: u64 = 64;
 
-impl Subtree {
-    /// Writes the first `w/` record of a log. Returns its batch, or `None` if the log is open already.
-    pub(super) fn open_log(&mut self, client: ClientId, shard: ShardId) -> Option<BatchId> {
-        self.leases.holders.get(&client).filter(|holder| holder.log.shards.is_empty())?;
-        self.admit_with_position(client, shard, Vec::new(), &[])
+impl Leases {
+    fn log(&self, client: ClientId) -> Option<&Log> {
+        self.holders.get(&client).map(|holder| &holder.log)
+    }
+
+    fn log_mut(&mut self, client: ClientId) -> Option<&mut Log> {
+        self.holders.get_mut(&client).map(|holder| &mut holder.log)
+    }
+
+    /// Returns true if the log of a session has a `w/` record.
+    pub fn is_log_open(&self, client: ClientId) -> bool {
+        self.log(client).is_some_and(|log| !log.shards.is_empty())
     }
 
     /// Closes the log of a session that has no exclusive lease any more.
     pub(super) fn close_log_if_unused(&mut self, client: ClientId) {
-        if self.leases.table.exclusive_count(client) == 0 {
+        if self.table.exclusive_count(client) == 0 {
             self.close_log(client);
         }
     }
 
     /// Deletes the `w/` records of a log.
     pub(super) fn close_log(&mut self, client: ClientId) {
-        let Some(log) = self.leases.holders.get_mut(&client).map(|holder| &mut holder.log) else { return };
-        let shards = std::mem::take(&mut log.shards);
+        let subtree = self.subtree;
+        let Some(log) = self.log_mut(client) else { return };
         log.may_write_objects = false;
-        let delete = |shard: &ShardId| Write { key: Key::Log(*shard, self.own.subtree, client), value: None };
-        let writes: Vec<Write> = shards.keys().map(delete).collect();
-        if !writes.is_empty() {
-            log.last_batch = Some(self.pipeline.admit_after(log.last_batch, &writes, &[]));
-            self.commits.set_due();
+        let shards = std::mem::take(&mut log.shards).into_keys();
+        let deletes: Vec<Write> =
+            shards.map(|shard| Write { key: Key::Log(shard, subtree, client), value: None }).collect();
+        if !deletes.is_empty() {
+            self.effects.push(LeaseEffect::CloseLog(client, deletes));
         }
     }
 
@@ -53,171 +57,129 @@ impl Subtree {
         entries: Vec<LogEntry>,
         memory: Option<OwnedSemaphorePermit>,
     ) {
-        let Some(holder) = self.leases.holders.get_mut(&client).filter(|_| !entries.is_empty()) else { return };
-        holder.log.queue.extend(entries.into_iter().map(|entry| (entry, None)));
-        if let Some(last) = holder.log.queue.back_mut() {
+        let Some(log) = self.log_mut(client).filter(|_| !entries.is_empty()) else { return };
+        log.queue.extend(entries.into_iter().map(|entry| (entry, None)));
+        if let Some(last) = log.queue.back_mut() {
             last.1 = memory;
         }
-        self.leases.active.insert(client);
-        self.start_log_job(client);
+        self.active.insert(client);
+        self.effects.push(LeaseEffect::RunLog(client));
     }
 
-    /// Queues the job for the next entry of a log, unless the entry has to wait.
-    pub(super) fn start_log_job(&mut self, client: ClientId) {
-        let Some(log) = self.leases.holders.get_mut(&client).map(|holder| &mut holder.log) else { return };
-        let has_room = self.share.has_room(Kind::PendingBytes, self.pipeline.pending_bytes());
-        if log.has_job || log.is_paused || log.queue.is_empty() || !has_room {
-            return;
-        }
+    /// Counts a job for the next entry of a log. Returns whether the job lets other jobs run first, or `None` if no job
+    /// is due.
+    pub fn begin_log_job(&mut self, client: ClientId) -> Option<bool> {
+        let log = self.log_mut(client).filter(|log| !log.has_job && !log.is_paused && !log.queue.is_empty())?;
         log.has_job = true;
-        let yields = log.position.is_multiple_of(ENTRIES_IN_A_ROW);
-        let job = self.new_job(Work::RunLog, client, 0, ReplyTo::Nobody);
-        if yields { self.jobs.push(job) } else { self.jobs.push_front(job) }
+        Some(log.position.is_multiple_of(ENTRIES_IN_A_ROW))
     }
 
-    /// Runs the next entry of a log. Returns the job if it has to wait.
-    pub(in crate::subtree) fn run_log(&mut self, job: Job) -> Option<(Job, Outcome)> {
-        let client = job.client;
-        let log = self.leases.holders.get(&client).map(|holder| &holder.log);
-        let Some((log, (entry, _))) = log.and_then(|log| Some((log, log.queue.front()?))) else {
-            self.end_log_job(&job);
-            return None;
-        };
-        let context = Context { routes: job.raised_routes.clone(), ..Context::of_entry(client, entry) };
-        let outcome = self.namespace.apply_entry(entry, &context);
-        let (table, new_ino) = (&self.leases.table, entry.new_ino);
+    /// Counts the end of the job of a log.
+    pub fn end_log_job(&mut self, client: ClientId) {
+        if let Some(log) = self.log_mut(client) {
+            log.has_job = false;
+        }
+    }
+
+    /// Lets the next entry of a log wait until the next check (R42).
+    pub fn pause_log(&mut self, client: ClientId) {
+        if let Some(log) = self.log_mut(client) {
+            log.is_paused = true;
+        }
+    }
+
+    /// Returns the entry of a log that runs next.
+    pub fn next_entry(&self, client: ClientId) -> Option<&LogEntry> {
+        self.log(client)?.queue.front().map(|(entry, _)| entry)
+    }
+
+    /// Checks that the leases of a session allow the outcome of its next entry. The error is the reason for the client.
+    pub fn check_entry(&self, client: ClientId, outcome: &Outcome, access: &Access) -> Result<(), String> {
+        let (Some(log), Some(entry)) = (self.log(client), self.next_entry(client)) else { return Ok(()) };
+        let new_ino = entry.new_ino;
         let has_ino = new_ino == 0 || log.shards.get(&Ino(new_ino).shard()).is_some_and(|inos| inos.contains(&new_ino));
-        let has_leases = self.namespace.access(&outcome).changed.iter().all(|dir| table.has(client, *dir, true))
+        let has_leases = access.changed.iter().all(|dir| self.table.has(client, *dir, true))
             && (!log.shards.is_empty() || matches!(entry.action, Some(Action::GetPlacement(_))));
         let refusal = match outcome {
-            _ if !has_ino => "the log uses an inode number outside its range".to_owned(),
-            _ if !has_leases => "the log changes a directory without an exclusive lease".to_owned(),
-            _ if table.exclusive_count(client) > MAX_EXCLUSIVE_LEASES => "the client has too many leases".to_owned(),
+            _ if !has_ino => "the log uses an inode number outside its range",
+            _ if !has_leases => "the log changes a directory without an exclusive lease",
+            _ if self.table.exclusive_count(client) > MAX_EXCLUSIVE_LEASES => "the client has too many leases",
             Outcome::Cross { .. } | Outcome::CrossSubtree(..) | Outcome::NeedMerge(_) => {
-                "the log changes another subtree".to_owned()
+                "the log changes another subtree"
             }
             Outcome::NeedInos(_) if !matches!(entry.action, Some(Action::TakeInos(_))) => {
-                "the log creates an inode without a number".to_owned()
+                "the log creates an inode without a number"
             }
-            Outcome::Done(Done { result: Err(error), .. }) => format!("an entry of the log has failed: {error}"),
-            Outcome::Done(Done { change: Some(ref change), .. }) if !self.claim_space_for_log(change) => {
-                "the cluster is full: delete something, or add an OSD".to_owned()
+            Outcome::Done(Done { result: Err(error), .. }) => {
+                return Err(format!("an entry of the log has failed: {error}"));
             }
-            Outcome::Done(Done { result: Ok(result), reads, change }) => {
-                self.end_log_job(&job);
-                self.commit_entry(client, result.result, reads, change);
-                self.start_log_job(client);
-                return None;
-            }
-            // A new shard would stay in the map and in the shard list for good. So the log gets no numbers.
-            Outcome::NeedInos(shard)
-                if u32::from(shard.0) >= self.map.spread_shards()
-                    && table.dirs_of(client).all(|dir| dir.shard() != shard) =>
-            {
-                self.end_log_job(&job);
-                self.commit_entry(client, None, Reads::new(), None);
-                return None;
-            }
-            waiting => return Some((job, waiting)),
+            _ => return Ok(()),
         };
-        self.end_log_job(&job);
-        self.revoke(client, &refusal);
-        None
+        Err(refusal.to_owned())
     }
 
-    fn end_log_job(&mut self, job: &Job) {
-        self.release_job(job);
-        self.close_job(job);
-        self.leases.holders.entry(job.client).and_modify(|holder| holder.log.has_job = false);
+    /// Returns true if a session has a lease on a directory in this shard.
+    pub fn has_lease_in(&self, client: ClientId, shard: ShardId) -> bool {
+        self.table.dirs_of(client).any(|dir| dir.shard() == shard)
     }
 
-    /// Ends the job of an entry that could not run. The entry is tried again if that can help (R42).
-    pub(in crate::subtree) fn fail_log_job(&mut self, job: &Job, error: &Error) {
-        self.end_log_job(job);
-        if error.is_retryable() {
-            self.leases.holders.entry(job.client).and_modify(|holder| holder.log.is_paused = true);
-        } else {
-            self.revoke(job.client, &format!("an entry of the log has failed: {error}"));
-        }
-    }
-
-    /// Commits the first entry of a log, and queues its acknowledgement.
-    fn commit_entry(
-        &mut self,
-        client: ClientId,
-        reply: Option<Reply>,
-        reads: Reads,
-        change: Option<Change>,
-    ) -> Option<()> {
-        let log = &mut self.leases.holders.get_mut(&client)?.log;
+    /// Removes the next entry from a log, because it has run.
+    pub fn take_entry(&mut self, client: ClientId) -> Option<LogEntry> {
+        let log = self.log_mut(client)?;
         let (entry, _) = log.queue.pop_front()?;
         log.position += 1;
         log.may_write_objects |= matches!(entry.action, Some(Action::ReserveObjects(_)));
-        let mut ack = LogDurable { position: log.position, ..LogDurable::default() };
-        let new_ino = Some(Ino(entry.new_ino)).filter(|ino| ino.0 != 0);
-        if let Some(ino) = new_ino {
-            log.shards.entry(ino.shard()).and_modify(|inos| inos.start = ino.0 + 1);
+        if entry.new_ino != 0 {
+            log.shards.entry(Ino(entry.new_ino).shard()).and_modify(|inos| inos.start = entry.new_ino + 1);
         }
-        match (entry.action, reply, change) {
-            (Some(Action::TakeInos(shard)), Some(_), _) => {
-                let shard = ShardId(shard as u16);
-                let inos = self.namespace.take_inos(shard, INOS_PER_RANGE);
-                (ack.first_ino, ack.end_ino) = (inos.start, inos.end);
-                log.shards.insert(shard, inos);
-                self.admit_with_position(client, shard, Vec::new(), &[]);
-                self.refill_inos(shard);
-            }
-            (Some(Action::GetPlacement(_)), Some(Reply::Stat(found)), _) => ack.placement = found.placement,
-            (_, _, Some(change)) => self.commit_logged_change(client, change, &reads, new_ino),
-            _ => {}
+        Some(entry)
+    }
+
+    /// Replaces the inode numbers of a log in a shard.
+    pub fn set_inos(&mut self, client: ClientId, shard: ShardId, inos: Range<u64>) {
+        if let Some(log) = self.log_mut(client) {
+            log.shards.insert(shard, inos);
         }
-        let log = &mut self.leases.holders.get_mut(&client)?.log;
-        // A placement may stem from a truncate, whose batch is not part of the log.
-        let reads: Reads =
-            log.last_batch.into_iter().chain(reads.into_iter().filter(|_| ack.placement.is_some())).collect();
-        if log
-            .acks
-            .back()
-            .is_some_and(|(batches, last)| *batches == reads && last.placement.is_none() && last.end_ino == 0)
-        {
+    }
+
+    /// Adds the exclusive lease on a directory that a log has created (R35).
+    pub fn lease_new_dir(&mut self, client: ClientId, dir: Ino) {
+        self.table.insert_new(client, dir);
+    }
+
+    /// Returns the `w/` record of a log in a shard, and counts the shard as one that has this record.
+    pub fn position_record(&mut self, client: ClientId, shard: ShardId) -> Option<Write> {
+        let key = Key::Log(shard, self.subtree, client);
+        let log = self.log_mut(client)?;
+        Some(Write { key, value: Some(log_record(log.position, log.shards.entry(shard).or_default())) })
+    }
+
+    /// Returns the batch of the last change of a log. The next change must not become durable earlier (R38).
+    pub fn last_batch(&self, client: ClientId) -> Option<BatchId> {
+        self.log(client)?.last_batch
+    }
+
+    /// Notes the batch of a further change of a log.
+    pub fn set_last_batch(&mut self, client: ClientId, batch: BatchId) {
+        if let Some(log) = self.log_mut(client) {
+            log.last_batch = Some(batch);
+        }
+    }
+
+    /// Queues the acknowledgement of the entry that has run last. `answer` has the results of the entry, and `reads` the
+    /// batches that it has read.
+    pub fn acknowledge(&mut self, client: ClientId, answer: LogDurable, reads: Reads) {
+        let Some(log) = self.log_mut(client) else { return };
+        let mut batches: Reads = log.last_batch.into_iter().collect();
+        if answer.placement.is_some() {
+            // A placement may stem from a truncate, whose batch is not part of the log.
+            batches.extend(reads);
+        }
+        let is_replaced =
+            |(earlier, ack): &(Reads, LogDurable)| *earlier == batches && ack.placement.is_none() && ack.end_ino == 0;
+        if log.acks.back().is_some_and(is_replaced) {
             log.acks.pop_back();
         }
-        log.acks.push_back((reads, ack));
-        Some(())
-    }
-
-    fn commit_logged_change(&mut self, client: ClientId, mut change: Change, reads: &[BatchId], new_ino: Option<Ino>) {
-        let Some(first) = change.writes.first() else { return self.namespace.commit_memory(change) };
-        let shard = new_ino.map_or(first.key.shard(), Ino::shard);
-        let Some(batch) = self.admit_with_position(client, shard, std::mem::take(&mut change.writes), reads) else {
-            return;
-        };
-        for FollowUp::Purge(ino, record) in std::mem::take(&mut change.follow_up) {
-            self.commits.when_durable(batch, OnDurable::Purge(ino, record));
-        }
-        if let Some(dir) = change.new_dir() {
-            self.leases.table.insert_new(client, dir);
-        }
-        self.namespace.commit(change, batch);
-    }
-
-    /// Adds writes of a log to a batch, together with the log's `w/` record in a shard.
-    fn admit_with_position(
-        &mut self,
-        client: ClientId,
-        shard: ShardId,
-        mut writes: Vec<Write>,
-        reads: &[BatchId],
-    ) -> Option<BatchId> {
-        let log = &mut self.leases.holders.get_mut(&client)?.log;
-        let value = Some(log_record(log.position, log.shards.entry(shard).or_default()));
-        writes.push(Write { key: Key::Log(shard, self.own.subtree, client), value });
-        let batch = self.pipeline.admit_after(log.last_batch, &writes, reads);
-        log.last_batch = Some(batch);
-        if self.log_needs_reserve(&writes) {
-            self.pipeline.allow_reserve(batch);
-        }
-        self.commits.set_due();
-        Some(batch)
+        log.acks.push_back((batches, LogDurable { position: log.position, ..answer }));
     }
 }

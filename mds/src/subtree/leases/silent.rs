@@ -6,13 +6,9 @@ use pando_proto::ClientId;
 
 /// The sessions, each with the ids of the recalls that it has not answered. `None` stands for all its leases.
 #[derive(Default)]
-pub(in crate::subtree) struct SilentHolders(BTreeMap<ClientId, BTreeSet<Option<u64>>>);
+pub(super) struct SilentHolders(BTreeMap<ClientId, BTreeSet<Option<u64>>>);
 
 impl SilentHolders {
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub fn clients(&self) -> impl Iterator<Item = ClientId> {
         self.0.keys().copied()
     }
@@ -47,7 +43,7 @@ mod tests {
         silent.add(A, Some(1));
         silent.add(A, Some(2));
         assert_eq!([2, 3, 1].map(|recall| silent.answer(A, recall)), [false, false, true]);
-        assert!(silent.is_empty());
+        assert_eq!(silent.clients().count(), 0);
 
         silent.add(A, None);
         assert!(!silent.answer(A, 1));

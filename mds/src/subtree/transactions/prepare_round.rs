@@ -60,7 +60,7 @@ pub(crate) struct Prepared {
 }
 
 /// The prepare requests of one transaction.
-pub(super) struct PrepareRound {
+pub struct PrepareRound {
     pub mons: Rc<dyn Mons>,
     pub peers: Rc<dyn Peers>,
     pub maps: MapWatch,
@@ -259,7 +259,7 @@ pub(super) fn proposal(
 }
 
 /// Sends a proposal until the map has decided.
-pub(super) async fn decide(mons: &Rc<dyn Mons>, mut request: DecideTransactionRequest) -> (Decision, Epoch) {
+pub async fn decide(mons: &Rc<dyn Mons>, mut request: DecideTransactionRequest) -> (Decision, Epoch) {
     loop {
         match mons.decide(request.clone()).await {
             Ok(decided) => return decided,
@@ -276,7 +276,7 @@ pub(super) async fn decide(mons: &Rc<dyn Mons>, mut request: DecideTransactionRe
 }
 
 /// Waits until this rank has a map of `epoch` or later, and these participants have applied the decision durably.
-pub(super) async fn await_finished(mut maps: MapWatch, id: TransactionId, participants: &[SubtreeId], epoch: Epoch) {
+pub async fn await_finished(mut maps: MapWatch, id: TransactionId, participants: &[SubtreeId], epoch: Epoch) {
     loop {
         let map = maps.current();
         if map.epoch >= epoch && !participants.iter().any(|subtree| map.is_unfinished(id, *subtree)) {
@@ -290,7 +290,7 @@ pub(super) async fn await_finished(mut maps: MapWatch, id: TransactionId, partic
 ///
 /// If no decision comes, the participant proposes to abort. It does so at once if the coordinator is gone or has
 /// another epoch: then nobody proposes to commit any more.
-pub(super) async fn await_decision(
+pub async fn await_decision(
     mons: Rc<dyn Mons>,
     mut maps: MapWatch,
     id: TransactionId,

@@ -32,21 +32,21 @@ pub(crate) struct ValidatedPrepare {
     /// The record of the transaction, without changes.
     pub(super) record: TransactionRecord,
     /// The changes that this subtree has to prepare.
-    pub(super) op: PrepareOp,
+    pub op: PrepareOp,
     /// Open handles of the inode that is transferred to this subtree.
     pub(super) holders: Holders,
     /// The coordinator only asks whether the operation would be refused. Nothing is locked.
-    pub(super) is_probe: bool,
+    pub is_probe: bool,
     /// Version of the route that the client used, and the subtree to which the route leads (R16). Version 0 means that
     /// the client used no route.
-    pub(super) route: (u64, SubtreeId),
+    pub route: (u64, SubtreeId),
     /// This subtree is itself the coordinator, and also owns one of the inodes.
     pub(super) is_own: bool,
 }
 
 impl ValidatedPrepare {
     /// Checks a request that was sent to the subtree `own`.
-    pub(super) fn validate(request: PrepareRequest, own: SubtreeId) -> Result<Self, Error> {
+    pub fn validate(request: PrepareRequest, own: SubtreeId) -> Result<Self, Error> {
         let record = request.record.ok_or_else(|| invalid("it names no transaction"))?;
         let has_valid_count = (1..=MAX_PARTICIPANTS).contains(&record.participants.len());
         let parties = [own.0, record.coordinator];
@@ -113,6 +113,11 @@ impl ValidatedPrepare {
             route: (request.route, SubtreeId(request.route_subtree)),
             is_own,
         })
+    }
+
+    /// Returns the subtree that coordinates the transaction.
+    pub fn coordinator(&self) -> SubtreeId {
+        SubtreeId(self.record.coordinator)
     }
 
     /// True if the request belongs to a transaction that this subtree coordinates. Such a request runs also while the

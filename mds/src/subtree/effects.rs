@@ -1,0 +1,15 @@
+//! Connections between the actor and its parts. The actor passes events to a part, and carries out the effects that the
+//! part returns. The decisions are in the parts.
+//!
+//! | module | part |
+//! |---|---|
+//! | `commits` | [`Commits`](super::commits::Commits) |
+//! | `leases`, `logs` | [`Leases`](super::leases::Leases) |
+//! | `transactions`, `coordinator`, `participant` | [`Transactions`](super::transactions::Transactions) |
+
+mod commits;
+mod coordinator;
+mod leases;
+mod logs;
+mod participant;
+mod transactions;

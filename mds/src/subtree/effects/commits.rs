@@ -1,0 +1,123 @@
+//! Changes on their way into the commits, and the effects of the commits (R2 to R7).
+
+use pando_mds_core::api::{BatchId, Change, FollowUp, Reads};
+use pando_mds_core::records::Key;
+use pando_proto::Error;
+use pando_proto::mds::{Completed, OperationResult};
+
+use crate::results::{encode_remembered, error_result, is_error};
+use crate::subtree::actor::Subtree;
+use crate::subtree::commits::{CommitEffect, OnDurable};
+use crate::subtree::job::{Job, ReplyTo};
+use crate::subtree::leases::LeaseEvent;
+use crate::subtree::messages::Event;
+use crate::subtree::replies::Remember;
+use crate::subtree::space::Space;
+use crate::subtree::transactions::TransactionEvent;
+use crate::takeover::{also_fenced, raise_all};
+
+impl Subtree {
+    /// Adds the change of an operation to a batch. The reply waits until the batch is durable (I2).
+    pub(in crate::subtree) fn commit_change(
+        &mut self,
+        job: Job,
+        result: OperationResult,
+        reads: Reads,
+        change: Change,
+    ) {
+        let is_from_session = matches!(job.to, ReplyTo::Stream(_)) && !is_error(&result);
+        let encoded = is_from_session.then(|| encode_remembered(&result));
+        if change.writes.is_empty() {
+            // The change concerns only open handles, which are in memory. The result is remembered in memory too, so
+            // that a copy of the request does not run.
+            self.namespace.commit_memory(change);
+            let remember = encoded.map(|result| Remember { result, reference: None });
+            return self.reply_when_durable(job, result, reads, remember);
+        }
+        // I9: programs lock files that they only read or delete.
+        let is_lock = job.locked_inode().is_some();
+        if self.space().is_lacking_for(&change.writes) && !is_lock {
+            let result = error_result(&self.with_origin(Error::no_space()));
+            return self.reply_when_durable(job, result, reads, None);
+        }
+        let completed =
+            encoded.clone().map(|result| Completed { client_id: job.client.0, request: job.request, result });
+        let after_truncate =
+            change.follow_up.iter().rev().find_map(|FollowUp::Purge(ino, record)| (record.from > 0).then_some(*ino));
+        let inode_shard = change.writes.iter().find_map(|write| match write.key {
+            Key::Inode(ino) => Some(ino.shard()),
+            _ => None,
+        });
+        let batch = self.admit(change, &reads, completed);
+        if is_lock {
+            self.commits.allow_reserve(batch);
+        }
+        if let Some(shard) = inode_shard {
+            self.refill_inos(shard);
+        }
+        let reference = Some(self.commits.completed_in(batch));
+        let remember = encoded.map(|result| Remember { result, reference });
+        self.reply_when_change_durable(job, result, batch, remember, after_truncate);
+    }
+
+    pub(in crate::subtree) fn space(&self) -> Space<'_> {
+        Space { full_pgs: &self.full_pgs, map: &self.map }
+    }
+
+    /// Adds a change to a batch, and applies it to the state in memory. Its purges follow when the batch is durable.
+    pub(super) fn admit(&mut self, mut change: Change, reads: &[BatchId], completed: Option<Completed>) -> BatchId {
+        let batch = self.commits.admit(&change.writes, reads, completed);
+        self.commits.purge_when_durable(batch, std::mem::take(&mut change.follow_up));
+        self.namespace.commit(change, batch);
+        batch
+    }
+
+    /// Adds a change that no client asked for. Such a change builds only on earlier changes of the same file, so it
+    /// depends on no other batches. Returns `None` if the change concerns only the memory.
+    pub(in crate::subtree) fn admit_internal(&mut self, change: Change) -> Option<BatchId> {
+        if change.writes.is_empty() {
+            self.namespace.commit_memory(change);
+            return None;
+        }
+        Some(self.admit(change, &[], None))
+    }
+
+    /// Carries out the effects of an event of the commits.
+    pub(in crate::subtree) fn apply_commit_effects(&mut self, effects: impl IntoIterator<Item = CommitEffect>) {
+        for effect in effects {
+            match effect {
+                CommitEffect::Send(sent, request) => {
+                    let committing = self.backends.records.commit(request);
+                    self.spawn(async move { Event::Committed(sent, committing.await) });
+                }
+                CommitEffect::Hold(time) => self.spawn_timer(time, Event::HoldTimeOver),
+                CommitEffect::RaiseFence(shard) => {
+                    let others = also_fenced(&self.map, self.own);
+                    let raising = raise_all(&*self.backends.records, shard, self.own, &others);
+                    self.spawn(async move { Event::Fenced(shard, raising.await.map(|fence| fence.fence_epoch)) });
+                }
+                CommitEffect::Settled(batch) => {
+                    self.namespace.durable(batch);
+                    self.drive_transactions(TransactionEvent::Settled(batch));
+                }
+                CommitEffect::Durable(batch, steps) => {
+                    self.replies.batch_is_durable(batch, &mut self.dedup, &mut self.commits);
+                    for step in steps {
+                        self.continue_after_commit(step);
+                    }
+                }
+                CommitEffect::Stop(error) => self.stop(error),
+                CommitEffect::Reload(error) => self.reload(error),
+            }
+        }
+    }
+
+    fn continue_after_commit(&mut self, step: OnDurable) {
+        match step {
+            OnDurable::Purge(ino, record) => self.add_purge(ino, record),
+            OnDurable::Spill(ino) => self.write_spill(ino),
+            OnDurable::Transaction(id) => self.drive_transactions(TransactionEvent::Stored(id)),
+            OnDurable::LogClosed(client, stream) => self.drive_leases(LeaseEvent::LogClosed(client, stream)),
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Events and effects of the leases, and jobs that meet leases (R28, R29, R36).
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use pando_mds_core::api::{Outcome, Reads};
+use pando_mds_core::leases::Offer;
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::{Grant, Operation};
+use pando_proto::{ClientId, Error, Ino};
+
+use crate::subtree::actor::Subtree;
+use crate::subtree::commits::OnDurable;
+use crate::subtree::job::{Job, ReplyTo, Work};
+use crate::subtree::jobs::WaitFor;
+use crate::subtree::leases::{Conditions, GrantDecision, LeaseEffect, LeaseEvent, fence_session};
+use crate::subtree::messages::{AttachHolder, Event, HolderRequest};
+use crate::subtree::run_state::RunState;
+
+impl Subtree {
+    fn lease_conditions(&self) -> Conditions {
+        let now = self.clock.boottime();
+        Conditions {
+            now,
+            map: Arc::clone(&self.map),
+            is_freezing: !matches!(self.run_state, RunState::Running),
+            is_pool_full: self.full_pgs.was_any_full(now),
+            rank_lease_left: self.lease.remaining(),
+            is_owner: self.is_still_ours(),
+            token: self.token(),
+            has_transaction: self.transactions.is_busy(),
+            budget_bytes: self.memory.budget(),
+        }
+    }
+
+    /// Passes an event to the leases, and carries out its effects.
+    pub(in crate::subtree) fn drive_leases(&mut self, event: LeaseEvent) {
+        let conditions = self.lease_conditions();
+        for effect in self.leases.handle(event, &conditions) {
+            self.apply_lease_effect(effect);
+        }
+    }
+
+    fn apply_lease_effect(&mut self, effect: LeaseEffect) {
+        match effect {
+            LeaseEffect::Acquire { client, stream, request, is_congested } => {
+                let job = self.new_job(Work::Acquire(stream, request), client, 0, ReplyTo::Nobody);
+                if is_congested { self.deny_lease(job) } else { self.enqueue(job) }
+            }
+            LeaseEffect::ResumeDirectory(dir) => self.resume_directory(dir, None),
+            LeaseEffect::FailOwnRequests(client, dir) => self.resume_directory(dir, Some(client)),
+            LeaseEffect::ResumeAfterTakeover => {
+                for job in self.jobs.resume_all(WaitFor::LeaseHolders) {
+                    self.requeue(job);
+                }
+            }
+            LeaseEffect::RunLog(client) => self.start_log_job(client),
+            LeaseEffect::CloseLog(client, deletes) => drop(self.admit_for_log(client, &deletes, &[])),
+            LeaseEffect::AwaitLog(client, stream) => {
+                match self.leases.last_batch(client).filter(|batch| !self.commits.are_durable(&[*batch])) {
+                    Some(batch) => self.commits.when_durable(batch, OnDurable::LogClosed(client, stream)),
+                    None => self.drive_leases(LeaseEvent::LogClosed(client, stream)),
+                }
+            }
+            LeaseEffect::Fence(client) => {
+                let fencing = fence_session(Rc::clone(&self.backends.mons), self.maps.clone(), self.own, client);
+                self.spawn(async move {
+                    fencing.await;
+                    Event::SessionFenced(client)
+                });
+            }
+            LeaseEffect::KeepRemovedFiles => self.namespace.await_silent_holder(),
+            LeaseEffect::ReleaseRemovedFiles => self.remove_orphans_after_grace(),
+        }
+    }
+
+    /// Resumes the jobs that wait for a directory, before all later jobs. Requests of the session `full` fail (R61).
+    fn resume_directory(&mut self, dir: Ino, full: Option<ClientId>) {
+        for job in self.jobs.resume_all(WaitFor::Recall(dir)).into_iter().rev() {
+            if full == Some(job.client) && matches!(job.work, Work::Operation(_)) {
+                self.fail(job, Error::no_space());
+            } else if job.must_complete() {
+                self.requeue(job);
+            } else {
+                self.jobs.push_front(job);
+            }
+        }
+    }
+
+    /// Begins a lease stream, if it is meant for this actor.
+    pub(in crate::subtree) fn attach_holder(&mut self, message: AttachHolder) {
+        let attach = &message.attach;
+        let is_meant = (attach.subtree, attach.subtree_epoch) == (self.own.subtree.0, self.own.epoch.0);
+        if is_meant && self.stop_reason.is_none() && self.check_session(message.client).is_ok() {
+            self.drive_leases(LeaseEvent::Attach(message));
+        }
+    }
+
+    /// Handles a later message of a lease stream.
+    pub(in crate::subtree) fn receive_holder_request(&mut self, message: HolderRequest) {
+        if self.stop_reason.is_none() {
+            self.drive_leases(LeaseEvent::Request(message));
+        }
+    }
+
+    /// Ends leases whose holders are silent.
+    pub(in crate::subtree) fn check_lease_timeouts(&mut self) {
+        if self.stop_reason.is_some() {
+            return self.leases.skip_timer();
+        }
+        self.drive_leases(LeaseEvent::Timer);
+        self.load.awaits_holder(self.leases.oldest_wait());
+        self.namespace.set_lease_bytes(self.leases.bytes());
+    }
+
+    /// Sends events, starts jobs for logs, and keeps the timer running. Called at the end of each turn.
+    pub(in crate::subtree) fn flush_leases(&mut self) {
+        if !self.leases.has_holders() {
+            return;
+        }
+        if let Some(interval) = self.leases.start_timer(self.clock.boottime()) {
+            self.spawn_timer(interval, Event::LeaseTimer);
+        }
+        if self.stop_reason.is_some() {
+            return self.leases.end_streams();
+        }
+        if !self.leases.has_active() || !self.lease.is_valid() || !self.is_still_ours() {
+            return;
+        }
+        let map_epoch = self.maps.current().epoch;
+        for client in self.leases.send_durable(|reads| self.commits.are_durable(reads), map_epoch) {
+            self.start_log_job(client);
+        }
+    }
+
+    /// Parks a job after a takeover, until the exclusive leases are known again (R36). Returns the job if it may run.
+    pub(in crate::subtree) fn wait_for_holders(&mut self, job: Job) -> Option<Job> {
+        match &job.work {
+            _ if !self.leases.awaits_holders() => return Some(job),
+            // A client registers its open files before it names its leases.
+            Work::Operation(Operation { op: Some(Op::Reclaim(_)) }) | Work::ApplyDecision(_) | Work::RunLog => {
+                return Some(job);
+            }
+            Work::Prepare(_) => self.reply_busy(job),
+            _ => drop(self.wait_for(WaitFor::LeaseHolders, job)),
+        }
+        None
+    }
+
+    /// Recalls the leases that conflict with the outcome of a job. Returns a directory for which the job has to wait.
+    pub(in crate::subtree) fn recall_for_job(&mut self, job: &Job, outcome: &Outcome) -> Option<Ino> {
+        let is_ordinary = matches!(job.work, Work::Operation(_) | Work::RenameRoot);
+        if self.leases.is_empty() || !is_ordinary || matches!(outcome, Outcome::Missing(_)) {
+            return None;
+        }
+        let mut access = self.namespace.access(outcome);
+        if job.reports_size() {
+            // A report that is ignored changes nothing, but its client needs time to write again (R34).
+            access.changed.append(&mut access.read);
+        }
+        self.leases.recall_for(job.client, &access, self.clock.boottime())
+    }
+
+    /// Runs a request for a lease. Returns the job if records are missing.
+    pub(in crate::subtree) fn run_acquire(&mut self, job: Job) -> Option<(Job, Outcome)> {
+        let Work::Acquire(stream, request) = &job.work else { return None };
+        let client = job.client;
+        let (mut grant, mut reads) = match self.namespace.offer(request, &self.context(&job)) {
+            Offer::Missing(fetches) => return Some((job, Outcome::Missing(fetches))),
+            Offer::Ready(grant, reads) => (grant, reads),
+        };
+        let Some(lease) = &mut grant.lease else {
+            self.answer_acquire(job, grant, reads);
+            return None;
+        };
+        let dir = Ino(lease.dir);
+        let conditions = self.lease_conditions();
+        match self.leases.decide_grant(client, *stream, lease, &conditions) {
+            GrantDecision::Denied => self.deny_lease(job),
+            GrantDecision::Wait => drop(self.wait_for(WaitFor::Recall(dir), job)),
+            GrantDecision::Granted => {
+                if lease.exclusive && !self.leases.is_log_open(client) {
+                    grant.opens_log = true;
+                    reads.extend(self.admit_with_position(client, dir.shard(), Vec::new(), &[]));
+                }
+                self.answer_acquire(job, grant, reads);
+            }
+        }
+        None
+    }
+
+    /// Answers a request for a lease without one.
+    pub(in crate::subtree) fn deny_lease(&mut self, job: Job) {
+        self.answer_acquire(job, Grant::default(), Reads::new());
+    }
+
+    fn answer_acquire(&mut self, job: Job, grant: Grant, reads: Reads) {
+        self.release_job(&job);
+        self.close_job(&job);
+        if let Work::Acquire(stream, request) = job.work {
+            self.leases.answer_acquire(job.client, stream, Grant { request: Some(request), ..grant }, reads);
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Jobs that run the logs of sessions, and the commits of their entries (R38, R42).
+
+use pando_mds_core::api::{BatchId, Change, Context, Done, Outcome, Reads, Write};
+use pando_proto::mds::LogDurable;
+use pando_proto::mds::log_entry::Action;
+use pando_proto::mds::operation_result::Result as Reply;
+use pando_proto::{ClientId, Error, Ino, ShardId};
+
+use crate::memory::Kind;
+use crate::subtree::actor::Subtree;
+use crate::subtree::job::{Job, ReplyTo, Work};
+
+/// Inode numbers that a log gets at once.
+const INOS_PER_RANGE: u64 = 8192;
+
+impl Subtree {
+    /// Queues the job for the next entry of a log, unless the entry has to wait.
+    pub(super) fn start_log_job(&mut self, client: ClientId) {
+        if !self.share.has_room(Kind::PendingBytes, self.commits.pending_bytes()) {
+            return;
+        }
+        let Some(yields) = self.leases.begin_log_job(client) else { return };
+        let job = self.new_job(Work::RunLog, client, 0, ReplyTo::Nobody);
+        if yields { self.jobs.push(job) } else { self.jobs.push_front(job) }
+    }
+
+    /// Runs the next entry of a log. Returns the job if it has to wait.
+    pub(in crate::subtree) fn run_log(&mut self, job: Job) -> Option<(Job, Outcome)> {
+        let client = job.client;
+        let Some(entry) = self.leases.next_entry(client) else {
+            self.end_log_job(&job);
+            return None;
+        };
+        let context = Context { routes: job.raised_routes.clone(), ..Context::of_entry(client, entry) };
+        let outcome = self.namespace.apply_entry(entry, &context);
+        let checked = self.leases.check_entry(client, &outcome, &self.namespace.access(&outcome));
+        match (checked, outcome) {
+            (Err(reason), _) => self.leases.revoke(client, &reason),
+            (_, Outcome::Done(Done { change: Some(change), .. })) if !self.space().claim_for_log(&change.writes) => {
+                self.leases.revoke(client, "the cluster is full: delete something, or add an OSD");
+            }
+            (_, Outcome::Done(Done { result: Ok(result), reads, change })) => {
+                self.end_log_job(&job);
+                self.commit_entry(client, result.result, reads, change);
+                self.start_log_job(client);
+                return None;
+            }
+            // A new shard would stay in the map and in the shard list for good. So the log gets no numbers.
+            (_, Outcome::NeedInos(shard))
+                if u32::from(shard.0) >= self.map.spread_shards() && !self.leases.has_lease_in(client, shard) =>
+            {
+                self.commit_entry(client, None, Reads::new(), None);
+            }
+            (_, waiting) => return Some((job, waiting)),
+        }
+        self.end_log_job(&job);
+        None
+    }
+
+    fn end_log_job(&mut self, job: &Job) {
+        self.release_job(job);
+        self.close_job(job);
+        self.leases.end_log_job(job.client);
+    }
+
+    /// Ends the job of an entry that could not run. The entry is tried again if that can help (R42).
+    pub(in crate::subtree) fn fail_log_job(&mut self, job: &Job, error: &Error) {
+        self.end_log_job(job);
+        if error.is_retryable() {
+            self.leases.pause_log(job.client);
+        } else {
+            self.leases.revoke(job.client, &format!("an entry of the log has failed: {error}"));
+        }
+    }
+
+    /// Commits the first entry of a log, and queues its acknowledgement.
+    fn commit_entry(&mut self, client: ClientId, reply: Option<Reply>, reads: Reads, change: Option<Change>) {
+        let Some(entry) = self.leases.take_entry(client) else { return };
+        let mut answer = LogDurable::default();
+        match (entry.action, reply, change) {
+            (Some(Action::TakeInos(shard)), Some(_), _) => {
+                let shard = ShardId(shard as u16);
+                let inos = self.namespace.take_inos(shard, INOS_PER_RANGE);
+                answer.first_ino = inos.start;
+                answer.end_ino = inos.end;
+                self.leases.set_inos(client, shard, inos);
+                self.admit_with_position(client, shard, Vec::new(), &[]);
+                self.refill_inos(shard);
+            }
+            (Some(Action::GetPlacement(_)), Some(Reply::Stat(found)), _) => answer.placement = found.placement,
+            (_, _, Some(change)) => {
+                let new_ino = Some(Ino(entry.new_ino)).filter(|ino| ino.0 != 0);
+                self.commit_logged_change(client, change, &reads, new_ino);
+            }
+            _ => {}
+        }
+        self.leases.acknowledge(client, answer, reads);
+    }
+
+    fn commit_logged_change(&mut self, client: ClientId, mut change: Change, reads: &[BatchId], new_ino: Option<Ino>) {
+        let Some(first) = change.writes.first() else { return self.namespace.commit_memory(change) };
+        let shard = new_ino.map_or(first.key.shard(), Ino::shard);
+        let Some(batch) = self.admit_with_position(client, shard, std::mem::take(&mut change.writes), reads) else {
+            return;
+        };
+        self.commits.purge_when_durable(batch, std::mem::take(&mut change.follow_up));
+        if let Some(dir) = change.new_dir() {
+            self.leases.lease_new_dir(client, dir);
+        }
+        self.namespace.commit(change, batch);
+    }
+
+    /// Adds writes of a log to a batch, together with the log's `w/` record in a shard.
+    pub(super) fn admit_with_position(
+        &mut self,
+        client: ClientId,
+        shard: ShardId,
+        mut writes: Vec<Write>,
+        reads: &[BatchId],
+    ) -> Option<BatchId> {
+        writes.push(self.leases.position_record(client, shard)?);
+        let batch = self.admit_for_log(client, &writes, reads);
+        if self.space().log_needs_reserve(&writes) {
+            self.commits.allow_reserve(batch);
+        }
+        Some(batch)
+    }
+
+    /// Adds writes to a batch that does not become durable before the earlier writes of the log (R38).
+    pub(super) fn admit_for_log(&mut self, client: ClientId, writes: &[Write], reads: &[BatchId]) -> BatchId {
+        let batch = self.commits.admit_after(self.leases.last_batch(client), writes, reads);
+        self.leases.set_last_batch(client, batch);
+        batch
+    }
+}

@@ -1,0 +1,230 @@
+//! The leases without an actor: each test sends events, and compares the effects and the messages to the clients.
+
+use std::sync::Arc;
+
+use pando_cluster_map::{ClusterMap, FEATURE_LEVEL, Session};
+use pando_mds_core::api::{BatchId, Outcome, Write};
+use pando_mds_core::leases::{Access, EXCLUSIVE_LEASE_TIME};
+use pando_mds_core::records::Key;
+use pando_proto::mds::lease_request::Request;
+use pando_proto::mds::log_entry::Action;
+use pando_proto::mds::{Attach, DirectoryLease, LogDurable, LogEntries, LogEntry, Recall, Renew, ReserveObjects};
+use pando_proto::{Epoch, Ino};
+use tokio::sync::{mpsc, watch};
+
+use super::*;
+use crate::subtree::messages::{AttachHolder, HolderRequest};
+
+const SUBTREE: SubtreeId = SubtreeId(1);
+const A: ClientId = ClientId(1);
+const B: ClientId = ClientId(2);
+const DIR: Ino = Ino(7);
+const STREAM: u64 = 1;
+
+struct Rig {
+    leases: Leases,
+    conditions: Conditions,
+    streams: BTreeMap<ClientId, mpsc::Receiver<Result<pando_proto::mds::LeaseEvent, tonic::Status>>>,
+}
+
+impl Rig {
+    fn restored(records: Vec<(ShardId, ClientId, LogRecord)>) -> Self {
+        let sessions = (1..=8).map(|id| (ClientId(id), Session::default())).collect();
+        let conditions = Conditions {
+            now: Duration::from_secs(100),
+            map: Arc::new(ClusterMap { sessions, feature_level: FEATURE_LEVEL, ..ClusterMap::default() }),
+            is_freezing: false,
+            is_pool_full: false,
+            rank_lease_left: Duration::from_secs(2),
+            is_owner: true,
+            token: Epoch(5),
+            has_transaction: false,
+            budget_bytes: 1 << 20,
+        };
+        Self { leases: Leases::restore(SUBTREE, records, conditions.now), conditions, streams: BTreeMap::new() }
+    }
+
+    /// Returns the leases of a subtree to which A and B have streams.
+    fn new() -> Self {
+        let mut rig = Self::restored(Vec::new());
+        for client in [A, B] {
+            rig.attach(client, Attach::default());
+            rig.receive(client, Request::Renew(Renew::default()));
+            rig.sent(client);
+        }
+        rig
+    }
+
+    fn handle(&mut self, event: LeaseEvent) -> Vec<LeaseEffect> {
+        self.leases.handle(event, &self.conditions)
+    }
+
+    fn attach(&mut self, client: ClientId, attach: Attach) -> Vec<LeaseEffect> {
+        let (events, receiver) = mpsc::channel(64);
+        self.streams.insert(client, receiver);
+        let attach = Attach { stream: STREAM, ..attach };
+        self.handle(LeaseEvent::Attach(AttachHolder { client, attach, events, stop_guard: watch::channel(()).1 }))
+    }
+
+    fn receive(&mut self, client: ClientId, request: Request) -> Vec<LeaseEffect> {
+        self.handle(LeaseEvent::Request(HolderRequest { client, stream: STREAM, request, memory: None }))
+    }
+
+    fn timer_after(&mut self, time: Duration) -> Vec<LeaseEffect> {
+        self.conditions.now += time;
+        self.handle(LeaseEvent::Timer)
+    }
+
+    /// Asks for a lease, and opens the log as the actor does.
+    fn ask(&mut self, client: ClientId, exclusive: bool) -> GrantDecision {
+        let mut lease = DirectoryLease { dir: DIR.0, exclusive, ..DirectoryLease::default() };
+        let decision = self.leases.decide_grant(client, STREAM, &mut lease, &self.conditions);
+        if decision == GrantDecision::Granted && exclusive {
+            self.leases.position_record(client, DIR.shard());
+        }
+        decision
+    }
+
+    fn change(&mut self, client: ClientId) -> Option<Ino> {
+        let access = Access { changed: [DIR][..].into(), ..Access::default() };
+        self.leases.recall_for(client, &access, self.conditions.now)
+    }
+
+    fn queue(&mut self, client: ClientId, entry: LogEntry) -> Vec<LeaseEffect> {
+        self.receive(client, Request::Log(LogEntries { entries: vec![entry] }))
+    }
+
+    /// Returns the messages that a client gets while all batches are durable.
+    fn sent(&mut self, client: ClientId) -> Vec<Outgoing> {
+        self.sent_up_to(client, BatchId(u64::MAX))
+    }
+
+    fn sent_up_to(&mut self, client: ClientId, durable: BatchId) -> Vec<Outgoing> {
+        self.leases.send_durable(|reads| reads.iter().all(|batch| *batch <= durable), Epoch(5));
+        let stream = self.streams.get_mut(&client).unwrap();
+        std::iter::from_fn(|| stream.try_recv().ok()).map(|event| event.unwrap().event.unwrap()).collect()
+    }
+}
+
+fn recall(id: u64) -> Recall {
+    Recall { id, dirs: vec![DIR.0], ..Recall::default() }
+}
+
+fn close_log(client: ClientId) -> LeaseEffect {
+    LeaseEffect::CloseLog(client, vec![Write { key: Key::Log(DIR.shard(), SUBTREE, client), value: None }])
+}
+
+#[test]
+fn r29_a_change_waits_for_the_last_reader() {
+    let mut rig = Rig::new();
+    assert_eq!([rig.ask(A, false), rig.ask(B, false)], [GrantDecision::Granted, GrantDecision::Granted]);
+    assert_eq!(rig.change(B), Some(DIR));
+    assert_eq!([rig.sent(A), rig.sent(B)], [[Outgoing::Recall(recall(1))], [Outgoing::Recall(recall(2))]]);
+    assert_eq!(rig.receive(A, Request::Release(1)), []);
+    assert_eq!(rig.receive(B, Request::Release(2)), [LeaseEffect::ResumeDirectory(DIR)]);
+    assert_eq!(rig.change(B), None);
+    assert_eq!(rig.ask(A, false), GrantDecision::Denied);
+}
+
+#[test]
+fn r39_a_reader_downgrades_the_writer_whose_log_then_closes() {
+    let mut rig = Rig::new();
+    assert_eq!([rig.ask(A, true), rig.ask(B, false)], [GrantDecision::Granted, GrantDecision::Wait]);
+    assert_eq!(rig.sent(A), [Outgoing::Recall(Recall { keeps_shared: true, ..recall(1) })]);
+    assert_eq!(rig.receive(A, Request::Release(1)), [LeaseEffect::ResumeDirectory(DIR), close_log(A)]);
+    assert_eq!(rig.ask(B, false), GrantDecision::Granted);
+}
+
+#[test]
+fn r33_removed_files_are_kept_for_a_reader_until_its_late_answer() {
+    let mut rig = Rig::new();
+    rig.ask(A, false);
+    rig.change(B);
+    assert_eq!(rig.timer_after(Duration::from_secs(1)), []);
+    let effects = rig.timer_after(Duration::from_secs(2));
+    assert_eq!(effects, [LeaseEffect::KeepRemovedFiles, LeaseEffect::ResumeDirectory(DIR)]);
+    assert_eq!(rig.receive(A, Request::Release(1)), [LeaseEffect::ReleaseRemovedFiles]);
+}
+
+#[test]
+fn r54_a_silent_writer_is_fenced_then_loses_its_log_then_its_leases() {
+    let mut rig = Rig::new();
+    rig.ask(A, true);
+    let reservation = Action::ReserveObjects(ReserveObjects::default());
+    assert_eq!(rig.queue(A, LogEntry { action: Some(reservation), ..LogEntry::default() }), [LeaseEffect::RunLog(A)]);
+    rig.leases.take_entry(A).unwrap();
+    rig.change(B);
+    assert_eq!(rig.timer_after(EXCLUSIVE_LEASE_TIME), []);
+    assert_eq!(rig.timer_after(Duration::from_millis(1)), [LeaseEffect::KeepRemovedFiles, LeaseEffect::Fence(A)]);
+    assert_eq!(rig.handle(LeaseEvent::Fenced(A)), [close_log(A), LeaseEffect::AwaitLog(A, STREAM)]);
+    assert_eq!(rig.change(B), Some(DIR));
+    assert_eq!(rig.handle(LeaseEvent::LogClosed(A, STREAM)), [LeaseEffect::ResumeDirectory(DIR)]);
+    assert!(rig.leases.is_empty());
+}
+
+#[test]
+fn r36_operations_wait_until_the_writer_has_named_its_leases() {
+    let mut rig = Rig::restored(vec![(DIR.shard(), A, LogRecord { position: 9, ..LogRecord::default() })]);
+    assert!(rig.leases.awaits_holders());
+    let effects = rig.attach(A, Attach { exclusive: vec![DIR.0], position: 4, ..Attach::default() });
+    assert_eq!(effects, [LeaseEffect::ResumeAfterTakeover]);
+    assert_eq!(rig.sent(A), [Outgoing::Attached(9)]);
+    assert_eq!(rig.change(B), Some(DIR));
+}
+
+#[test]
+fn r61_only_a_recall_for_which_nobody_else_waits_may_be_declined() {
+    let mut rig = Rig::new();
+    rig.ask(A, true);
+    rig.change(A);
+    assert_eq!(rig.sent(A), [Outgoing::Recall(Recall { is_optional: true, ..recall(1) })]);
+    assert_eq!(rig.receive(A, Request::Keep(1)), [LeaseEffect::FailOwnRequests(A, DIR)]);
+    rig.change(B);
+    assert_eq!(rig.receive(A, Request::Keep(2)), []);
+    assert!(matches!(rig.sent(A)[..], [Outgoing::Recall(_), Outgoing::Revoked(_)]));
+}
+
+#[test]
+fn r32_a_freeze_recalls_all_leases_and_denies_new_ones() {
+    let mut rig = Rig::new();
+    rig.ask(A, false);
+    rig.conditions.is_freezing = true;
+    assert_eq!(rig.handle(LeaseEvent::RecallAll), []);
+    assert_eq!(rig.ask(B, false), GrantDecision::Denied);
+    assert_eq!(rig.sent(A), [Outgoing::Recall(recall(1))]);
+    rig.receive(A, Request::Release(1));
+    assert!(rig.leases.is_empty());
+}
+
+#[test]
+fn r38_an_entry_needs_its_leases_and_an_inode_number_of_its_log() {
+    let mut rig = Rig::new();
+    rig.ask(A, true);
+    rig.leases.set_inos(A, DIR.shard(), 10..20);
+    let check = |rig: &mut Rig, new_ino: u64, dir: Ino| {
+        rig.queue(A, LogEntry { new_ino, ..LogEntry::default() });
+        let access = Access { changed: [dir][..].into(), ..Access::default() };
+        let checked = rig.leases.check_entry(A, &Outcome::Wait(dir), &access);
+        rig.leases.take_entry(A);
+        checked
+    };
+    assert_eq!(check(&mut rig, 10, DIR), Ok(()));
+    assert!(check(&mut rig, 10, DIR).unwrap_err().contains("outside its range"));
+    assert!(check(&mut rig, 11, Ino(8)).unwrap_err().contains("without an exclusive lease"));
+}
+
+#[test]
+fn r38_entries_of_one_batch_get_one_acknowledgement_when_it_is_durable() {
+    let mut rig = Rig::new();
+    rig.ask(A, true);
+    for batch in [1, 1, 2] {
+        rig.queue(A, LogEntry::default());
+        rig.leases.take_entry(A);
+        rig.leases.set_last_batch(A, BatchId(batch));
+        rig.leases.acknowledge(A, LogDurable::default(), Reads::new());
+    }
+    let durable = |position| Outgoing::Durable(LogDurable { position, ..LogDurable::default() });
+    assert_eq!(rig.sent_up_to(A, BatchId(0)), []);
+    assert_eq!(rig.sent_up_to(A, BatchId(1)), [durable(2)]);
+    assert_eq!(rig.sent_up_to(A, BatchId(2)), [durable(3)]);
+}

@@ -1,0 +1,59 @@
+//! Checks whether the pool has space for writes, as far as this rank knows (I9, R7, R42).
+
+use pando_cluster_map::ClusterMap;
+use pando_mds_core::api::Write;
+use pando_mds_core::pipeline::frees_space;
+use pando_proto::ShardId;
+use pando_proto::osd::Fullness;
+
+use crate::full_pgs::FullPgs;
+
+/// The full placement groups, with the map that leads from shards to them.
+pub(super) struct Space<'a> {
+    pub full_pgs: &'a FullPgs,
+    pub map: &'a ClusterMap,
+}
+
+impl Space<'_> {
+    /// True if the pool would refuse the writes. The pool accepts writes that free space.
+    pub fn is_lacking_for(&self, writes: &[Write]) -> bool {
+        self.is_any_full(writes) && !frees_space(writes)
+    }
+
+    /// True if one of the writes goes to a placement group that is full.
+    pub fn is_any_full(&self, writes: &[Write]) -> bool {
+        self.fullness_for(writes) != Fullness::NotFull
+    }
+
+    /// True if the placement group of a shard is full.
+    pub fn is_full(&self, shard: ShardId) -> bool {
+        self.fullness_of(shard) != Fullness::NotFull
+    }
+
+    /// True if these writes of a log fit only into the reserve for deletes.
+    pub fn log_needs_reserve(&self, writes: &[Write]) -> bool {
+        self.fullness_for(writes) == Fullness::Exhausted && !frees_space(writes)
+    }
+
+    /// Finds space for writes of a log. Returns false if they would take the last space from the deletes.
+    pub fn claim_for_log(&self, writes: &[Write]) -> bool {
+        // A database has no reserve. The commit waits there until it has space.
+        if !self.log_needs_reserve(writes) || self.map.stores.metadata_in_database {
+            return true;
+        }
+        let bytes = writes.iter().filter_map(|write| write.value.as_ref()).map(|value| value.len() as u64).sum();
+        self.full_pgs.claim_reserve_for_log(bytes, self.map)
+    }
+
+    fn fullness_of(&self, shard: ShardId) -> Fullness {
+        self.full_pgs.fullness(self.map.pg_of_shard(shard))
+    }
+
+    /// Returns the fullness of the fullest placement group that the writes concern.
+    fn fullness_for(&self, writes: &[Write]) -> Fullness {
+        if self.full_pgs.is_empty() {
+            return Fullness::NotFull;
+        }
+        writes.iter().map(|write| self.fullness_of(write.key.shard())).max().unwrap_or_default()
+    }
+}
