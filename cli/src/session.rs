@@ -48,6 +48,7 @@ impl Session {
     pub async fn client(&self) -> Result<Client, Failure> {
         let client = Client::builder(self.mons.as_slice())
             .user(self.uid, self.gid, [])
+            .reduced_map(true)
             .deadline(self.call_limit())
             .connect_limit(self.connect_limit())
             .description(format!("pando command, pid {}", std::process::id()))

@@ -35,6 +35,7 @@ pub struct ClientBuilder {
     deadline: Duration,
     connect_limit: Option<Duration>,
     description: String,
+    wants_reduced_map: bool,
 }
 
 impl ClientBuilder {
@@ -43,6 +44,7 @@ impl ClientBuilder {
             mons,
             net: Arc::new(TcpNet),
             clock: Arc::new(SystemClock),
+            wants_reduced_map: false,
             caller: Caller::default(),
             deadline: DEFAULT_DEADLINE,
             connect_limit: None,
@@ -75,6 +77,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Follows a cluster map without the sessions of other clients. The client then gets no message when others start or
+    /// end, which matters with thousands of them. [`Client::map`] shows only what the client itself needs; ask
+    /// [`Client::session_has_ended`] about other sessions.
+    pub fn reduced_map(mut self, is_reduced: bool) -> Self {
+        self.wants_reduced_map = is_reduced;
+        self
+    }
+
     /// Replaces TCP by another network, for simulations.
     pub fn net(mut self, net: Arc<dyn Net>) -> Self {
         self.net = net;
@@ -97,7 +107,11 @@ impl ClientBuilder {
         }
         let mon =
             MonClient::new(Arc::clone(&self.net), self.mons)?.with_limit(self.connect_limit.unwrap_or(self.deadline));
-        let (client, map) = mon.register_without_handles(&self.description).await?;
+        let (client, map) = if self.wants_reduced_map {
+            mon.register_with_reduced_map(&self.description).await?
+        } else {
+            mon.register_without_handles(&self.description).await?
+        };
         let shutdown = Shutdown::default();
         let map = mon.watch(map, shutdown.clone());
         let session = Session::new(client, self.net, self.clock, map, Some(mon), shutdown);

@@ -98,6 +98,16 @@ impl Client {
         self.guard.session.client
     }
 
+    /// Asks the mons whether a session has ended. An id that no session has had yet has not ended.
+    ///
+    /// Errors: the mons cannot be reached.
+    pub async fn session_has_ended(&self, session: ClientId) -> Result<bool> {
+        match &self.session().mon {
+            Some(mon) => Ok(mon.session_has_ended(session).await?),
+            None => Ok(self.map().session_has_ended(session)),
+        }
+    }
+
     /// The newest cluster map that this client has received.
     pub fn map(&self) -> Arc<ClusterMap> {
         self.guard.session.map.current()

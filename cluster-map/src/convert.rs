@@ -131,6 +131,7 @@ impl ClusterMap {
             history: self.history.to_proto(),
             token_expiry: self.token_expiry.to_proto(),
             scrub_round: self.scrub_round,
+            reduced_for: self.reduced_for.map_or(0, |client| client.0),
         }
     }
 
@@ -152,6 +153,7 @@ impl ClusterMap {
             feature_level: proto.feature_level,
             history: proto.history.as_ref().map(History::from_proto).unwrap_or_default(),
             scrub_round: proto.scrub_round,
+            reduced_for: (proto.reduced_for != 0).then_some(ClientId(proto.reduced_for)),
             token_expiry: proto.token_expiry.map(TokenExpiry::from_proto).unwrap_or_default(),
             lineage: proto.lineage.iter().map(Lineage::from_proto).collect(),
             ino_grants: proto.ino_grants.iter().map(InoGrant::from_proto).collect::<Result<_, _>>()?,
@@ -431,7 +433,7 @@ impl Subtree {
 }
 
 impl Session {
-    fn to_proto(&self, id: ClientId) -> mon::Session {
+    pub(crate) fn to_proto(&self, id: ClientId) -> mon::Session {
         mon::Session {
             client_id: id.0,
             description: self.description.clone(),
@@ -446,7 +448,7 @@ impl Session {
         }
     }
 
-    fn from_proto(proto: &mon::Session) -> Result<Self, MapError> {
+    pub(crate) fn from_proto(proto: &mon::Session) -> Result<Self, MapError> {
         Ok(Self {
             description: proto.description.clone(),
             since: Epoch(proto.since_epoch),

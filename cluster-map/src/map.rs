@@ -67,6 +67,8 @@ pub struct ClusterMap {
     pub token_expiry: TokenExpiry,
     /// The number of scrubs that administrators have started (R65).
     pub scrub_round: u64,
+    /// The client for which the map is reduced (R70). Such a map has no other sessions.
+    pub reduced_for: Option<ClientId>,
 }
 
 /// The longest lease that was granted before `lease_millis` was lowered. The mon leader waits until all such leases
@@ -550,9 +552,10 @@ impl ClusterMap {
         self.sessions.contains_key(&client)
     }
 
-    /// Returns true if a session has ended. A session that is newer than this map has not.
+    /// Returns true if a session has ended. A session that is newer than this map has not, nor one that a reduced map
+    /// leaves out.
     pub fn session_has_ended(&self, client: ClientId) -> bool {
-        client.0 < self.next_client_id && !self.session_is_live(client)
+        self.covers_session(client) && client.0 < self.next_client_id && !self.session_is_live(client)
     }
 
     /// True if there are so many sessions that idle ones end early, because each session makes the map larger (R19).

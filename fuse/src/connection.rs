@@ -32,6 +32,7 @@ impl SessionSettings {
     pub async fn connect(&self) -> Result<Client, Error> {
         Client::builder(&self.mons)
             .description(&self.description)
+            .reduced_map(true)
             .deadline(UNLIMITED)
             .connect_limit(CONNECT_LIMIT)
             .connect()

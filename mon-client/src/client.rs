@@ -204,12 +204,25 @@ impl MonClient {
         self.register_session(RegisterClientRequest { description, without_handles: true, ..new_session() }).await
     }
 
+    /// Registers a client session as [`register_without_handles`](Self::register_without_handles) does. The map, and
+    /// those that a [watch](Self::watch) from it brings, are reduced (R70). Mons of older releases send whole maps.
+    pub async fn register_with_reduced_map(&self, description: &str) -> Result<(ClientId, Arc<ClusterMap>), Error> {
+        let description = description.to_owned();
+        let request =
+            RegisterClientRequest { description, without_handles: true, wants_reduced_map: true, ..new_session() };
+        let (client, mut map) = self.register_session(request).await?;
+        // The watch asks later mons for reduced maps too.
+        Arc::make_mut(&mut map).reduced_for = Some(client);
+        Ok((client, map))
+    }
+
     /// Removes the mark `without_handles` from a session in the map (R19). Returns the epoch of the change.
     ///
     /// Errors: `STALE_SESSION` if the session has ended.
     pub async fn announce_handles(&self, client: ClientId, session: &Session) -> Result<Epoch, Error> {
         let (nonce, description) = (session.nonce.clone().into(), session.description.clone());
-        let request = RegisterClientRequest { nonce, description, ..RegisterClientRequest::default() };
+        let request =
+            RegisterClientRequest { nonce, description, wants_reduced_map: true, ..RegisterClientRequest::default() };
         let (registered, map) = self.register_session(request).await?;
         if registered != client {
             // The session had ended, so the mons have registered a new one.
@@ -461,7 +474,16 @@ impl MonClient {
 
     /// Returns the map after a linearizable read. The map has at least the epoch `min_epoch`.
     pub async fn get_map(&self, min_epoch: Epoch) -> Result<Arc<ClusterMap>, Error> {
-        let request = mon::GetMapRequest { min_epoch: min_epoch.0 };
+        self.read_map(mon::GetMapRequest { min_epoch: min_epoch.0, reduced_for: 0 }).await
+    }
+
+    /// Returns true if a session has ended, by a linearizable read.
+    pub async fn session_has_ended(&self, client: ClientId) -> Result<bool, Error> {
+        let map = self.read_map(mon::GetMapRequest { min_epoch: 0, reduced_for: client.0 }).await?;
+        Ok(map.session_has_ended(client))
+    }
+
+    async fn read_map(&self, request: mon::GetMapRequest) -> Result<Arc<ClusterMap>, Error> {
         let call = |channel| async move { service(channel).get_map(request).await };
         let response = self.0.targets.call(self.0.limit, call).await?;
         let map = ClusterMap::from_proto_field(response.map.as_ref())?;

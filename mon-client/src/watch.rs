@@ -25,6 +25,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 pub struct MapWatch {
     receiver: watch::Receiver<Arc<ClusterMap>>,
     lost: Arc<OnceLock<Error>>,
+    /// The highest epoch for which a caller has waited. A mon sends a reduced map with that epoch only on request (R70).
+    needed: watch::Sender<Epoch>,
 }
 
 impl MapWatch {
@@ -38,6 +40,9 @@ impl MapWatch {
     /// Errors: `TIMEOUT` if no such map arrived within `limit`.
     pub async fn wait_for(&self, epoch: Epoch, limit: Duration) -> Result<Arc<ClusterMap>, Error> {
         let mut receiver = self.receiver.clone();
+        if receiver.borrow().epoch < epoch {
+            self.needed.send_modify(|needed| *needed = epoch.max(*needed));
+        }
         let waited = tokio::time::timeout(limit, receiver.wait_for(|map| map.epoch >= epoch)).await;
         match waited {
             Ok(Ok(map)) => Ok(Arc::clone(&map)),
@@ -66,7 +71,7 @@ impl MapWatch {
     /// Creates a watch whose maps come from the returned sender, for tests.
     pub fn fixed(map: Arc<ClusterMap>) -> (Self, watch::Sender<Arc<ClusterMap>>) {
         let (sender, receiver) = watch::channel(map);
-        (Self { receiver, lost: Arc::default() }, sender)
+        (Self { receiver, lost: Arc::default(), needed: watch::Sender::default() }, sender)
     }
 }
 
@@ -83,11 +88,12 @@ fn spawn(client: MonClient, initial: Arc<ClusterMap>, shutdown: Shutdown) -> Map
     client.targets().bind(&initial.cluster_id);
     let (sender, receiver) = watch::channel(initial);
     let lost = Arc::new(OnceLock::new());
-    let watch = MapWatch { receiver, lost: Arc::clone(&lost) };
+    let (needed, needs) = watch::channel(Epoch(0));
+    let watch = MapWatch { receiver, lost: Arc::clone(&lost), needed };
     tokio::spawn(async move {
         let gone = tokio::select! {
             () = shutdown.stopped() => None,
-            gone = follow(client, sender) => gone,
+            gone = follow(client, sender, needs) => gone,
         };
         if let Some(error) = gone {
             tracing::error!(%error, "stopping");
@@ -101,16 +107,32 @@ fn spawn(client: MonClient, initial: Arc<ClusterMap>, shutdown: Shutdown) -> Map
 
 /// Opens one stream after the other until all receivers are dropped. Returns an error if the cluster does not exist any
 /// more.
-async fn follow(client: MonClient, sender: watch::Sender<Arc<ClusterMap>>) -> Option<Error> {
+async fn follow(
+    client: MonClient,
+    sender: watch::Sender<Arc<ClusterMap>>,
+    mut needs: watch::Receiver<Epoch>,
+) -> Option<Error> {
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     // The mons in sequence that belong to another cluster. A single address may have a new user, while the other mons
     // are only down.
     let mut foreign = BTreeSet::new();
+    // A mon of an older release sends whole maps nevertheless.
+    let reduced_for = sender.borrow().reduced_for.map_or(0, |client| client.0);
     loop {
         let (address, channel) = client.targets().current();
         let before = sender.borrow().epoch;
+        let min_epoch = *needs.borrow_and_update();
+        let is_missing = |needed: &Epoch| *needed > min_epoch.max(sender.borrow().epoch);
+        let request = mon::WatchMapRequest {
+            have_epoch: before.0,
+            accepts_session_changes: true,
+            reduced_for,
+            min_epoch: min_epoch.0,
+        };
         let ended = tokio::select! {
-            ended = one_stream(&client, &address, channel, &sender) => ended,
+            ended = one_stream(&client, &address, channel, &sender, request) => ended,
+            // The next stream asks for the epoch.
+            true = async { needs.wait_for(is_missing).await.is_ok() }, if reduced_for != 0 => continue,
             () = sender.closed() => return None,
             () = falls_behind(&client, &address) => Ok(()),
         };
@@ -153,16 +175,25 @@ async fn one_stream(
     address: &str,
     channel: MonChannel,
     sender: &watch::Sender<Arc<ClusterMap>>,
+    request: mon::WatchMapRequest,
 ) -> Result<(), tonic::Status> {
-    let request = mon::WatchMapRequest { have_epoch: sender.borrow().epoch.0 };
     let mut service = service(channel);
     let opening = client.targets().wait_for_answer(address, Instant::now() + OPEN_TIMEOUT, service.watch_map(request));
     let mut stream = opening.await?.into_inner();
     while let Some(response) = stream.next().await {
-        let map = ClusterMap::from_proto_field(response?.map.as_ref()).map_err(Error::from)?;
-        install(client, sender, map)?;
+        let current = Arc::clone(&sender.borrow());
+        install(client, sender, next_map(&current, &response?)?)?;
     }
     Ok(())
+}
+
+fn next_map(current: &ClusterMap, response: &mon::WatchMapResponse) -> Result<ClusterMap, Error> {
+    let Some(changes) = &response.session_changes else {
+        return Ok(ClusterMap::from_proto_field(response.map.as_ref())?);
+    };
+    let mut map = current.clone();
+    map.apply_session_changes(changes)?;
+    Ok(map)
 }
 
 fn install(client: &MonClient, sender: &watch::Sender<Arc<ClusterMap>>, map: ClusterMap) -> Result<(), Error> {

@@ -30,6 +30,7 @@ mod balancer;
 mod bootstrap;
 mod config;
 mod error;
+mod feed;
 mod input;
 mod leases;
 mod logger;

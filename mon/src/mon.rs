@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use crate::feed::MapFeed;
 use crate::input::Input;
 use crate::node::Leadership;
 use crate::peers::Channels;
@@ -33,6 +34,8 @@ pub(crate) struct Mon {
     pub(crate) inputs: mpsc::Sender<Input>,
     /// The newest cluster map of this mon.
     pub(crate) map: watch::Receiver<Arc<ClusterMap>>,
+    /// The maps for the streams of daemons and clients.
+    pub(crate) feed: Arc<MapFeed>,
     /// The leader of the mons, as this mon knows it.
     pub(crate) leadership: watch::Receiver<Leadership>,
     /// The id of the cluster. All bytes are 0 until the mon knows it.

@@ -9,6 +9,7 @@ mod heartbeat;
 mod members;
 mod raft_state;
 mod request;
+mod spare_map;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use tokio::time::MissedTickBehavior;
 pub(crate) use self::apply::decode_entry;
 use crate::addresses::Addresses;
 use crate::balancer::Balancer;
+use crate::feed::{Difference, MapFeed};
 use crate::input::{Input, Reply, Status};
 use crate::leases::Leases;
 use crate::peers::Peers;
@@ -79,6 +81,7 @@ pub(crate) struct NodeParts {
     pub(crate) peers: Peers,
     pub(crate) addresses: Addresses,
     pub(crate) map: watch::Sender<Arc<ClusterMap>>,
+    pub(crate) feed: Arc<MapFeed>,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) cluster: watch::Sender<[u8; 16]>,
 }
@@ -101,6 +104,12 @@ pub(crate) struct Node {
     addresses: Addresses,
     /// The sender that gives each new map to the services.
     published: watch::Sender<Arc<ClusterMap>>,
+    /// The maps for the streams of daemons and clients.
+    feed: Arc<MapFeed>,
+    /// The changes of the map since its last publication.
+    unpublished: Difference,
+    /// The map that the next command changes, if that saves a copy.
+    spare_map: spare_map::SpareMap,
     /// The sender that gives each change of the leadership to the services.
     leadership: watch::Sender<Leadership>,
     /// The sender that gives the cluster id to the services and peers.
@@ -179,6 +188,9 @@ impl Node {
             peers: parts.peers,
             addresses: parts.addresses,
             published: parts.map,
+            feed: parts.feed,
+            unpublished: Difference::default(),
+            spare_map: spare_map::SpareMap::default(),
             leadership: parts.leadership,
             cluster: parts.cluster,
             raw,

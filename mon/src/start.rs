@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::addresses::Addresses;
+use crate::feed::MapFeed;
 use crate::mon::Mon;
 use crate::node::{Leadership, MAX_QUEUED_INPUTS, Node, NodeParts};
 use crate::peers::{Peers, Senders};
@@ -104,6 +105,7 @@ type MonParts = (Arc<Mon>, Node, mpsc::Receiver<crate::input::Input>);
 fn assemble(config: &Config, storage: RaftStorage, address: String, env: &Env) -> Result<MonParts, Error> {
     let (inputs, receiver) = mpsc::channel(MAX_QUEUED_INPUTS);
     let (_, stored) = storage.applied();
+    let feed = Arc::new(MapFeed::new(Arc::clone(&stored)));
     let (map_sender, map) = watch::channel::<Arc<ClusterMap>>(stored);
     let (leadership_sender, leadership) = watch::channel(Leadership::default());
     let (cluster_sender, cluster) = watch::channel(storage.cluster_id().unwrap_or_default());
@@ -128,6 +130,7 @@ fn assemble(config: &Config, storage: RaftStorage, address: String, env: &Env) -
         peers,
         addresses: Addresses::new(config.peers.clone()),
         map: map_sender,
+        feed: Arc::clone(&feed),
         leadership: leadership_sender,
         cluster: cluster_sender,
     };
@@ -136,6 +139,7 @@ fn assemble(config: &Config, storage: RaftStorage, address: String, env: &Env) -
         id: config.id,
         inputs,
         map,
+        feed,
         leadership,
         cluster,
         channels,

@@ -620,7 +620,8 @@ async fn connect_as(description: &str, env: &Env, deadline: Duration) -> Result<
     let mut last = String::new();
     for _ in 0..20 {
         let builder = Client::builder(mons()).net(Arc::clone(&env.net)).clock(Arc::clone(&env.clock));
-        match builder.deadline(deadline).description(description).connect().await {
+        // Mounts have no deadline, and ask for a reduced map.
+        match builder.reduced_map(deadline == NO_DEADLINE).deadline(deadline).description(description).connect().await {
             Ok(client) => return Ok(client),
             Err(error) => last = error.to_string(),
         }

@@ -8,7 +8,9 @@ use pando_mds_core::spread_shard;
 use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
-use pando_proto::mds::{Attr, DirectoryLease, FileKind, InodeRecord, LogEntry, Operation, StatRequest, Target};
+use pando_proto::mds::{
+    Attr, DirectoryLease, FileKind, InodeRecord, LockResponse, LogEntry, Operation, StatRequest, Target,
+};
 use pando_proto::{ClientId, Ino, ShardId, SubtreeId};
 use pando_rpc::waiting_for;
 
@@ -324,17 +326,13 @@ impl State {
         file.filter(|_| is_independent).map_or(Place::Last, Place::Ahead)
     }
 
-    /// Leaves a conflict with the lock of an ended session to the rank, which removes the lock (R49).
+    /// Leaves a conflict with the lock of a session that may have ended to the rank, which removes such a lock (R49).
     fn check_lock_holder(&self, outcome: &Outcome) -> Result<(), Need> {
-        if let Outcome::Done(Done { result: Ok(result), .. }) = outcome
-            && let Some(Answer::Lock(answer)) = &result.result
-            && answer
-                .conflict
-                .is_some_and(|lock| self.session.map.current().session_has_ended(ClientId(lock.client_id)))
-        {
-            return Err(Need::Rank);
-        }
-        Ok(())
+        let Outcome::Done(Done { result: Ok(result), .. }) = outcome else { return Ok(()) };
+        let Some(Answer::Lock(LockResponse { conflict: Some(lock) })) = &result.result else { return Ok(()) };
+        let holder = ClientId(lock.client_id);
+        let map = self.session.map.current();
+        if map.covers_session(holder) && !map.session_has_ended(holder) { Ok(()) } else { Err(Need::Rank) }
     }
 
     /// Checks for effects of a change that reach beyond its leases.
@@ -374,7 +372,7 @@ impl State {
         Ok(())
     }
 
-    fn result_of(&self, outcome: Outcome, coverage: Option<Coverage>, duties: Duties) -> LocalResult {
+    fn result_of(&mut self, outcome: Outcome, coverage: Option<Coverage>, duties: Duties) -> LocalResult {
         let answer = match outcome {
             Outcome::Done(done) => done.result.map(|result| result.result).map_err(Error::from),
             _ => Ok(None),
@@ -382,6 +380,7 @@ impl State {
         let mut value = answer.and_then(|answer| answer.ok_or_else(|| Error::protocol("records that disagree")));
         if let Some(attr) = value.as_mut().ok().and_then(attr_of) {
             self.buffers.apply_to(attr);
+            self.copy.show(Ino(attr.ino));
         }
         LocalResult { answer: Covered { value, coverage }, duties }
     }

@@ -10,7 +10,7 @@ use crate::features::Feature;
 use crate::map::{ClusterMap, Session, rank_in_description};
 use crate::token_expiry::{PeriodStart, TokenExpiry};
 
-/// Maximum number of sessions. The map must stay small, because every process receives all of it.
+/// Maximum number of sessions. The map must stay small, because each daemon holds all of it.
 const MAX_SESSIONS: usize = 20_000;
 /// Maximum number of sessions from one address, so that one machine cannot lock out all others.
 const MAX_SESSIONS_PER_ADDRESS: usize = 4000;
@@ -19,18 +19,22 @@ const MAX_DESCRIPTION: usize = 255;
 
 pub(super) fn register(map: &mut ClusterMap, command: &RegisterClient) -> Applied {
     check_token("nonce", &command.nonce)?;
-    if let Some((id, session)) = map.sessions.iter_mut().find(|(_, session)| session.nonce == command.nonce) {
-        let will_open = session.without_handles && !command.without_handles;
-        session.without_handles &= command.without_handles;
-        return Ok((will_open, CommandValue::Client(*id)));
+    let mut neighbours = 0;
+    // A repeated call usually concerns one of the newest sessions.
+    for (id, session) in map.sessions.iter_mut().rev() {
+        if session.nonce == command.nonce {
+            let will_open = session.without_handles && !command.without_handles;
+            session.without_handles &= command.without_handles;
+            return Ok((will_open, CommandValue::Client(*id)));
+        }
+        neighbours += usize::from(!session.address.is_empty() && session.address == command.address);
     }
     if map.sessions.len() >= MAX_SESSIONS {
-        return Err(CommandError::TooMany("20000 sessions"));
+        return Err(refusal(command, "20000 sessions"));
     }
     check_text("address", &command.address, MAX_TEXT)?;
-    let is_neighbour = |session: &&Session| !session.address.is_empty() && session.address == command.address;
-    if map.sessions.values().filter(is_neighbour).count() >= MAX_SESSIONS_PER_ADDRESS {
-        return Err(CommandError::TooMany("4000 sessions of this address"));
+    if neighbours >= MAX_SESSIONS_PER_ADDRESS {
+        return Err(refusal(command, "4000 sessions of this address"));
     }
     let description = sanitize_description(&command.description);
     let rank = rank_of(map, command, &description)?;
@@ -48,6 +52,16 @@ pub(super) fn register(map: &mut ClusterMap, command: &RegisterClient) -> Applie
     };
     map.sessions.insert(id, session);
     Ok((true, CommandValue::Client(id)))
+}
+
+/// Returns the error for a session beyond a limit. A client learns of it at once. A rank tries again, because the cluster
+/// needs it.
+fn refusal(command: &RegisterClient, limit: &'static str) -> CommandError {
+    let too_many = CommandError::TooMany(limit);
+    if !command.is_client {
+        return too_many;
+    }
+    CommandError::InUse(format!("{too_many}: stop some clients; `pando session ls` lists them"))
 }
 
 /// The rank that registers, or `None` for a client.

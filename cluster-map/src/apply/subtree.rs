@@ -169,8 +169,8 @@ fn add_child(map: &mut ClusterMap, command: &SplitSubtree, parent_id: SubtreeId,
 /// Forgets splits and merges that are older than the oldest session of a client (R10). Sessions of ranks send no
 /// metadata requests, so they do not count.
 pub(super) fn trim_lineage(map: &mut ClusterMap) {
-    let clients = map.sessions.values().filter(|session| !session.is_of_rank());
-    let oldest = clients.map(|session| session.since).min();
+    // Client ids rise with the epoch.
+    let oldest = map.sessions.values().find(|session| !session.is_of_rank()).map(|session| session.since);
     map.lineage.retain(|lineage| oldest.is_some_and(|oldest| oldest < lineage.epoch));
 }
 

@@ -172,7 +172,7 @@ fn one_address_cannot_use_up_all_sessions_and_many_end_at_once() {
     };
     let accepted = (1..).take_while(|number| map.apply(&register(*number, "10.0.0.1")).is_ok()).count() as u32;
     let full = map.apply(&register(accepted + 1, "10.0.0.1")).unwrap_err();
-    assert!(matches!(full, CommandError::TooMany(_)) && accepted < 20_000, "{full}");
+    assert!(matches!(full, CommandError::InUse(_)) && accepted < 20_000, "{full}");
     map.apply(&register(accepted + 2, "10.0.0.2")).unwrap();
     map.apply(&register(accepted + 3, "")).unwrap();
     let epoch = map.epoch;

@@ -11,6 +11,7 @@ use raft::SnapshotStatus;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
 
 use super::{Leadership, Node, Pending};
+use crate::feed::Difference;
 use crate::progress::Progress;
 use crate::storage::Position;
 
@@ -55,6 +56,7 @@ impl Node {
         if self.map.epoch != epoch {
             self.bind_directory()?;
             self.published.send_replace(Arc::clone(&self.map));
+            self.feed.publish(Arc::clone(&self.map), std::mem::take(&mut self.unpublished));
         }
         self.answer_reads();
         if self.raw.store().entries_since_snapshot() >= self.compact_every {
@@ -75,6 +77,8 @@ impl Node {
             let installed = self.raw.mut_store().persist(entries, ready.hs(), ready.snapshot())?;
             if let Some(map) = installed {
                 self.map = map;
+                self.unpublished = Difference::Unknown;
+                self.spare_map.discard();
                 (self.applied, _) = self.raw.store().applied();
                 self.leases.observe_map(&self.map, self.clock.boottime());
             }
@@ -126,7 +130,19 @@ impl Node {
     }
 
     pub(super) fn apply_command(&mut self, command: &Command) -> Result<CommandResult, CommandError> {
-        let result = Arc::make_mut(&mut self.map).apply(command);
+        let epoch_before = self.map.epoch;
+        let lineage_before = self.map.lineage.len();
+        let result = self.spare_map.make_mut(&mut self.map).apply(command);
+        if let Some(result) = result.as_ref().ok().filter(|result| result.epoch != epoch_before) {
+            let clients = command.changed_sessions(result.value);
+            let changes_more = clients.is_none() || self.map.lineage.len() != lineage_before;
+            let clients = clients.unwrap_or_default();
+            self.spare_map.note_sessions(&clients);
+            if changes_more {
+                self.spare_map.discard();
+            }
+            self.unpublished.add(clients, changes_more);
+        }
         if cfg!(debug_assertions)
             && result.is_ok()
             && let Err(violation) = invariants::check(&self.map)

@@ -59,6 +59,7 @@ fn node_on(storage: RaftStorage, dir: &std::path::Path) -> Node {
         peers: Peers::new(senders),
         addresses: Addresses::default(),
         map: watch::Sender::default(),
+        feed: Arc::new(MapFeed::new(Arc::default())),
         leadership: watch::Sender::default(),
         cluster: watch::Sender::default(),
     };
@@ -90,6 +91,7 @@ async fn a_command_that_would_break_an_invariant_is_refused() {
     node.pending.insert(1, Pending { reply: None, frozen: None });
     assert!(node.check_result(&change).unwrap_err().name.contains("lease"));
     node.map = Arc::new(broken);
+    node.spare_map.discard();
     node.check_result(&change).expect("a damaged map can still be repaired");
 }
 

@@ -16,7 +16,7 @@ use pando_proto::{ClientId, Epoch, Error, OsdId, Rank, Reason};
 use pando_rpc::Peer;
 use tonic::{Request, Response, Status};
 
-use super::{subtree, watch};
+use super::subtree;
 use crate::input::{Input, ReceivedHeartbeat};
 use crate::mon::Mon;
 use crate::versions::check_level;
@@ -142,7 +142,8 @@ impl ClusterService for Cluster {
         let (CommandValue::Client(client), map) = self.propose_for_map(command).await? else {
             return Err(unexpected().into());
         };
-        Ok(Response::new(mon::RegisterClientResponse { client_id: client.0, map: Some(map.to_proto()) }))
+        let map = if request.wants_reduced_map { map.to_reduced_proto(client) } else { map.to_proto() };
+        Ok(Response::new(mon::RegisterClientResponse { client_id: client.0, map: Some(map) }))
     }
 
     async fn end_session(&self, request: Request<mon::EndSessionRequest>) -> Answer<mon::EndSessionResponse> {
@@ -240,15 +241,13 @@ impl ClusterService for Cluster {
 
     type WatchMapStream = MapStream;
 
-    async fn watch_map(&self, request: Request<mon::WatchMapRequest>) -> Answer<MapStream> {
-        let mon = &self.0;
-        let have = request.into_inner().have_epoch;
-        let maps = watch::maps(mon.map.clone(), mon.leadership.clone(), mon.shutdown.clone(), have);
-        Ok(Response::new(Box::pin(maps)))
+    async fn watch_map(&self, _: Request<mon::WatchMapRequest>) -> Answer<MapStream> {
+        Err(Error::new(Reason::Internal, "the route of WatchMap has let a call pass").into())
     }
 
     async fn get_map(&self, request: Request<mon::GetMapRequest>) -> Answer<mon::GetMapResponse> {
-        let min = Epoch(request.into_inner().min_epoch);
+        let request = request.into_inner();
+        let min = Epoch(request.min_epoch);
         let mut map = self.0.read().await.map_err(|error| self.0.to_status(error))?;
         if !map.exists() {
             return Err(Error::from(pando_cluster_map::CommandError::NoCluster).into());
@@ -256,7 +255,9 @@ impl ClusterService for Cluster {
         if map.epoch < min {
             map = self.0.map_at(min).await?;
         }
-        Ok(Response::new(mon::GetMapResponse { map: Some(map.to_proto()) }))
+        let map =
+            if request.reduced_for == 0 { map.to_proto() } else { map.to_reduced_proto(ClientId(request.reduced_for)) };
+        Ok(Response::new(mon::GetMapResponse { map: Some(map) }))
     }
 
     async fn allocate_inos(&self, request: Request<mon::AllocateInosRequest>) -> Answer<mon::AllocateInosResponse> {

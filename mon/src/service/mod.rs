@@ -5,6 +5,7 @@ mod cluster;
 mod raft;
 mod subtree;
 mod watch;
+mod watch_route;
 
 use std::sync::Arc;
 
@@ -33,7 +34,8 @@ pub(crate) async fn routes(mon: &Arc<Mon>) -> Routes {
             Ok(request)
         }
     };
-    let cluster = cluster.max_encoding_message_size(MAX_MESSAGE_BYTES);
+    let others = cluster.max_encoding_message_size(MAX_MESSAGE_BYTES);
+    let cluster = watch_route::WithWatchRoute { mon: Arc::clone(mon), others };
     let admin = admin.max_encoding_message_size(MAX_MESSAGE_BYTES);
     pando_rpc::standard_routes("pando.mon.v1")
         .await

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::Stream;
-use pando_cluster_map::ClusterMap;
-use pando_proto::mon::WatchMapResponse;
-use pando_proto::{Error, Reason};
+use pando_proto::mon::WatchMapRequest;
+use pando_proto::{ClientId, Epoch, Error, Reason};
 use pando_rpc::Shutdown;
 use tokio::sync::watch;
 use tonic::Status;
 
+use crate::feed::{EncodedResponse, Publication, ReducedSubscription};
+use crate::mon::Mon;
 use crate::node::Leadership;
 
 /// After this time without a leader, a mon ends its streams. The receivers then ask another mon.
@@ -18,52 +19,67 @@ const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// State of one stream.
 struct Watcher {
-    map: watch::Receiver<Arc<ClusterMap>>,
-    leadership: watch::Receiver<Leadership>,
-    shutdown: Shutdown,
-    /// Epoch of the last map that was sent. 0 before the first map.
-    have: u64,
-    ended: bool,
+    newest: watch::Receiver<Arc<Publication>>,
+    /// Set if the receiver wants reduced maps.
+    reduced: Option<ReducedSubscription>,
+    /// The receiver of reduced maps gets each one up to this epoch.
+    min_epoch: Epoch,
+    accepts_session_changes: bool,
+    /// Epoch of the receiver's map.
+    have: Epoch,
+    /// The receiver's map is from this stream. Any other one may belong to another history (R57).
+    has_sent: bool,
 }
 
-/// Returns the stream of maps newer than `have`. It may skip epochs, and names the number of skipped ones.
+/// Returns the stream of the maps that are newer than that of the caller. It may skip epochs, and names their number.
 pub(super) fn maps(
-    map: watch::Receiver<Arc<ClusterMap>>,
-    leadership: watch::Receiver<Leadership>,
-    shutdown: Shutdown,
-    have: u64,
-) -> impl Stream<Item = Result<WatchMapResponse, Status>> + Send + 'static {
-    let watcher = Watcher { map, leadership, shutdown, have, ended: false };
-    futures_util::stream::unfold(watcher, |mut watcher| async move {
-        if watcher.ended {
-            return None;
-        }
-        let item = watcher.next().await;
-        watcher.ended = item.is_err();
-        Some((item.map_err(|error| error.to_tonic()), watcher))
+    mon: &Mon,
+    request: WatchMapRequest,
+) -> impl Stream<Item = Result<EncodedResponse, Status>> + Send + use<> {
+    let watcher = Watcher {
+        newest: mon.feed.subscribe(),
+        reduced: (request.reduced_for != 0).then(|| mon.feed.subscribe_reduced(ClientId(request.reduced_for))),
+        min_epoch: Epoch(request.min_epoch),
+        accepts_session_changes: request.accepts_session_changes,
+        have: Epoch(request.have_epoch),
+        has_sent: false,
+    };
+    let first = Some((watcher, mon.leadership.clone(), mon.shutdown.clone()));
+    futures_util::stream::unfold(first, |state: Option<(Watcher, watch::Receiver<Leadership>, Shutdown)>| async move {
+        let (mut watcher, leadership, shutdown) = state?;
+        let item = tokio::select! {
+            biased;
+            () = shutdown.stopped() => Err("this mon is stopping"),
+            response = watcher.next() => response.ok_or("this mon is stopping"),
+            () = leaderless(leadership.clone()) => Err("this mon has lost touch with the others"),
+        };
+        Some(match item {
+            Ok(response) => (Ok(response), Some((watcher, leadership, shutdown))),
+            Err(message) => (Err(Error::new(Reason::Unavailable, message).to_tonic()), None),
+        })
     })
 }
 
 impl Watcher {
-    async fn next(&mut self) -> Result<WatchMapResponse, Error> {
+    /// Waits for the next map that the receiver needs. Returns `None` if the node has ended.
+    async fn next(&mut self) -> Option<EncodedResponse> {
         let have = self.have;
-        let newer = |map: &Arc<ClusterMap>| map.exists() && map.epoch.0 > have;
-        let leaderless = leaderless(self.leadership.clone());
-        let map = tokio::select! {
-            biased;
-            () = self.shutdown.stopped() => return Err(Error::new(Reason::Unavailable, "this mon is stopping")),
-            map = self.map.wait_for(newer) => match map {
-                Ok(map) => Arc::clone(&map),
-                Err(_) => return Err(Error::new(Reason::Unavailable, "this mon is stopping")),
-            },
-            () = leaderless => {
-                return Err(Error::new(Reason::Unavailable, "this mon has lost touch with the others"));
+        let is_newer = |newest: &Arc<Publication>| newest.map().exists() && newest.map().epoch > have;
+        if let Some(reduced) = self.reduced.as_mut().filter(|_| self.has_sent && have >= self.min_epoch) {
+            // The signal may concern the map that was sent last.
+            while reduced.changed.changed().await.is_ok() && !is_newer(&self.newest.borrow()) {}
+        }
+        let newest = Arc::clone(&*self.newest.wait_for(is_newer).await.ok()?);
+        let response = match &self.reduced {
+            Some(reduced) => newest.reduced(reduced.client, have),
+            None if self.has_sent && self.accepts_session_changes => {
+                newest.session_changes(have).unwrap_or_else(|| newest.whole(have))
             }
+            None => newest.whole(have),
         };
-        let epoch = map.epoch.0;
-        let skipped_epochs = if have == 0 { 0 } else { epoch - have - 1 };
-        self.have = epoch;
-        Ok(WatchMapResponse { map: Some(map.to_proto()), skipped_epochs })
+        self.have = newest.map().epoch;
+        self.has_sent = true;
+        Some(response)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Temporary files of `put` in the cluster: their names, and their removal.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
@@ -30,12 +30,14 @@ pub struct Temporaries {
     count: Cell<u64>,
     /// Directories in which no abandoned files are left.
     swept: RefCell<BTreeSet<PathBuf>>,
+    /// Whether the sessions that have left temporary files had ended when the command asked.
+    ended: RefCell<BTreeMap<ClientId, bool>>,
 }
 
 impl Temporaries {
     pub fn new(client: Client) -> Self {
-        let (under_way, count, swept) = Default::default();
-        Self { client, under_way, count, swept }
+        let (under_way, count, swept, ended) = Default::default();
+        Self { client, under_way, count, swept, ended }
     }
 
     /// Returns a name beside `path` that no other command uses, because it contains the id of the session.
@@ -78,7 +80,7 @@ impl Temporaries {
             let Ok(Some(entry)) = listing.next_entry().await else { return };
             let name = entry.file_name();
             if let Some(session) = session_of(&self.client.map().cluster_id, name.as_bytes()) {
-                if self.has_ended(session) {
+                if self.has_ended(session).await {
                     let _ = dir.remove_file(name).await;
                 }
             } else if name.as_bytes() > PREFIX.as_bytes() && !name.as_bytes().starts_with(PREFIX.as_bytes()) {
@@ -87,10 +89,14 @@ impl Temporaries {
         }
     }
 
-    /// Ids of sessions rise, and the map is at least as new as this session. So an older session that is not in the map
-    /// has ended. A newer session may not be in the map yet.
-    fn has_ended(&self, session: ClientId) -> bool {
-        session < self.client.id() && !self.client.map().session_is_live(session)
+    /// Asks the mons, because the map of the command has no other sessions. Without an answer the file stays.
+    async fn has_ended(&self, session: ClientId) -> bool {
+        if let Some(has_ended) = self.ended.borrow().get(&session) {
+            return *has_ended;
+        }
+        let has_ended = session != self.client.id() && self.client.session_has_ended(session).await.unwrap_or(false);
+        self.ended.borrow_mut().insert(session, has_ended);
+        has_ended
     }
 }
 

@@ -284,9 +284,8 @@ fn s34_a_write_of_an_ended_session_does_not_follow_the_next_holder_of_its_lock()
 
         world.inject_at_mons(Fault::Hold, ["b", &osd]).await;
         c.mon().unwrap().end_session(holder.cache.client().id(), true).await.unwrap();
-        // By B's map the holder still lives, so A removes its lock.
-        let has_ended = || a.cache.client().map().session_has_ended(holder.cache.client().id());
-        world.cluster.until("A knows that the session has ended", has_ended).await.unwrap();
+        // B and the OSD get no map without the holder. The rank does, and removes the lock for A.
+        sleep(CALL_TIME).await;
         assert!(timeout(3 * SECOND, try_lock(a, LockKind::Write)).await.unwrap());
         assert!(try_lock(a, LockKind::Unspecified).await);
         let overwrite = async {
