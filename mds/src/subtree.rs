@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `actor` | the state of the actor, its mailbox and turn loop |
 //! | `messages` | messages to the actor |
-//! | `job`, `jobs` | an operation; all operations that can run or wait |
+//! | `job`, `jobs`, `run_queue` | an operation; all operations that can run or wait; their order |
 //! | `turn`, `outcomes` | a turn; commits and replies after an operation |
 //! | `clients`, `reclaims` | requests of sessions; sessions that register open files after a takeover (R19) |
 //! | `replies` | replies that wait until their state is durable (I2) |
@@ -42,6 +42,7 @@ mod raise_routes;
 mod reclaims;
 mod replies;
 mod routes;
+mod run_queue;
 mod run_state;
 mod space;
 mod spill;

@@ -7,7 +7,7 @@ use pando_mds_core::leases::EXCLUSIVE_LEASE_TIME;
 use pando_proto::mds::lease_event::Event;
 use pando_proto::mds::lease_request::Request;
 use pando_proto::mds::lease_service_client::LeaseServiceClient;
-use pando_proto::mds::{Acquire, Attach, Grant, Hello, LeaseEvent, LeaseRequest, LogDurable};
+use pando_proto::mds::{Acquire, Attach, Grant, Hello, LeaseEvent, LeaseRequest, LogDurable, WantedRecords};
 use pando_proto::{Epoch, Error, Ino, MAX_MESSAGE_BYTES, Reason, SubtreeId};
 use pando_rpc::{Backoff, Keepalive, waiting_for};
 use tokio::sync::mpsc;
@@ -29,6 +29,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A broken connection is noticed early enough for another one, before the exclusive leases end (R40).
 const KEEPALIVE: Keepalive =
     Keepalive { every: Duration::from_secs(1), timeout: Duration::from_secs(4), while_idle: false };
+/// The bodies that one request fetches ahead take one part in so many of an eighth of the budget at most.
+const PREFETCH_SHARE: usize = 4;
 
 fn unavailable(message: &str) -> Error {
     Error::new(Reason::Unavailable, message)
@@ -57,6 +59,7 @@ impl State {
             stream: stream.number,
             position: stream.log.position(),
             exclusive: exclusive.iter().map(|dir| dir.0).collect(),
+            takes_turns: true,
         };
         Ok((self.channels[&rank].1.clone(), attach))
     }
@@ -68,6 +71,24 @@ impl State {
         if let Some(stream) = self.streams.get_mut(&subtree) {
             stream.attach(requests.clone(), now);
         }
+    }
+
+    /// Returns the files whose records are fetched together with those that a call about `base` asks for (R69).
+    fn files_to_prefetch(&mut self, base: Ino, request: &Acquire) -> Vec<u64> {
+        match request.wanted() {
+            WantedRecords::Body => self.bodies_to_prefetch(Ino(request.ino)),
+            WantedRecords::Unspecified => self.copy.missing_inodes_after(base, Ino(request.ino)),
+            _ => Vec::new(),
+        }
+    }
+
+    fn bodies_to_prefetch(&mut self, ino: Ino) -> Vec<u64> {
+        let room = self.eighth_of_budget() / PREFETCH_SHARE;
+        let Some(inode) = self.copy.inode(ino) else { return Vec::new() };
+        let Some(credit) = self.leases.prefetch_mut(Ino(inode.parent)) else { return Vec::new() };
+        let (files, bytes) = self.copy.missing_bodies_beside(ino, credit.count_miss(inode.size as usize).min(room));
+        credit.spend(bytes);
+        files
     }
 
     fn receive_grant(&mut self, subtree: SubtreeId, mut grant: Grant) {
@@ -86,7 +107,7 @@ impl State {
     }
 
     /// Takes the lease and the records of a grant. Returns false if the cache cannot use them.
-    fn install_grant(&mut self, subtree: SubtreeId, request: &Acquire, records: Grant) -> bool {
+    fn install_grant(&mut self, subtree: SubtreeId, request: &Acquire, mut records: Grant) -> bool {
         let Some(grant) = records.lease else { return false };
         let dir = Ino(grant.dir);
         let before = self.leases.get(dir).copied();
@@ -95,8 +116,14 @@ impl State {
             return false;
         }
         if before.is_none_or(|lease| !lease.grant.exclusive) {
-            let now = self.now();
-            self.leases.insert(Lease::new(subtree, grant, now));
+            let mut lease = Lease::new(subtree, grant, self.now());
+            if let Some(before) = before {
+                lease.granted_at = before.granted_at;
+                lease.covers_from = before.covers_from;
+                lease.prefetch = before.prefetch;
+            }
+            self.resume(&mut lease, records.missed.take());
+            self.leases.insert(lease);
         }
         let installed = self.copy.install(dir, request, records);
         installed.inspect_err(|error| tracing::warn!(%error, "a grant is damaged")).is_ok()
@@ -106,15 +133,17 @@ impl State {
 impl Cache {
     /// Asks for a lease and records, for a call about the inode `base`, and waits for the answer. Returns `None` if the
     /// request is useless at the moment.
-    pub(super) async fn acquire(&self, base: Ino, request: Acquire) -> Option<()> {
+    pub(super) async fn acquire(&self, base: Ino, mut request: Acquire) -> Option<()> {
         let subtree = {
             let state = &mut *self.lock();
             let ino = Ino(request.ino);
             let now = state.now();
+            let dir = state.copy.covering_dir(ino).unwrap_or(ino);
+            request.exclusive |= state.was_writing(dir) && !state.leases.is_denied(ino, true, now);
             if state.is_closed || state.leases.is_denied(ino, request.exclusive, now) {
                 return None;
             }
-            let subtree = state.subtree_of(&[ino, base]);
+            let subtree = state.subtree_of(&[ino, dir, base]);
             let stream = state.streams.entry(subtree).or_insert_with(|| {
                 self.spawn(self.clone().keep_stream(subtree));
                 Stream::default()
@@ -124,7 +153,8 @@ impl Cache {
                 return None;
             }
             if !stream.is_acquiring(&request) {
-                stream.acquire(request.clone(), state.copy.begin_fetch());
+                let more_files = state.files_to_prefetch(base, &request);
+                state.streams.get_mut(&subtree)?.acquire(request.clone(), more_files, state.copy.begin_fetch());
             }
             subtree
         };
@@ -220,6 +250,7 @@ impl Cache {
                 stream.last_recall = recall.id;
                 self.spawn(self.begin_recall(state, subtree, recall));
             }
+            Event::Wanted(wish) => drop(self.spawn(self.clone().yield_turn(subtree, number, wish))),
             Event::Revoked(reason) => {
                 let error = unavailable(&reason);
                 self.lose_log(state, subtree, &LossReason::Revoked(reason));

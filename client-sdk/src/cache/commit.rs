@@ -39,7 +39,7 @@ impl State {
             return outcome;
         }
         for dir in dirs {
-            self.leases.note_entry(*dir, batch);
+            self.leases.note_entry(*dir, batch, matches!(place, Place::Ahead(_)));
         }
         self.add_entry(subtree, |log, batch| match place {
             Place::Last => log.append(batch, entry),

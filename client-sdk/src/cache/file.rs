@@ -117,6 +117,7 @@ impl Inode<'_> {
 
     fn opened(&self, state: &mut State, ino: Ino, is_writable: bool, remote: Option<Box<File>>) -> CachedFile {
         state.open.entry(ino).or_default().count += 1;
+        state.copy.show(ino);
         CachedFile {
             cache: self.cache.clone(),
             ino,
@@ -150,6 +151,9 @@ impl State {
         self.check_not_discarded(ino)?;
         let (inode, lease) = self.leased_inode(ino)?;
         let body = self.inline_body(ino, &inode)?;
+        if let Some(credit) = self.leases.prefetch_mut(Ino(lease.grant.dir)).filter(|_| offset == 0) {
+            credit.count_hit(body.len());
+        }
         let size = self.buffers.size_of(ino).unwrap_or(inode.size);
         let range = offset.min(size)..offset.saturating_add(length as u64).min(size);
         let parts = self.buffers.parts_within(ino, &range);
@@ -205,6 +209,13 @@ impl CachedFile {
     pub async fn uncached(&self) -> Result<&File> {
         let open = async || Ok(self.inode().open_at_rank(None, &reopen_options(self.is_writable)).await?.0);
         Box::pin(self.remote.get_or_try_init(open)).await.map(|file| &**file)
+    }
+
+    /// Returns the whole content of an inline file, if the cache has it. Sends no request.
+    pub fn cached_content(&self) -> Option<Bytes> {
+        let plan = self.cache.lock().plan_read(self.ino, 0, usize::MAX).ok()?;
+        let is_complete = plan.parts.is_empty() && plan.inline.len() as u64 == plan.range.end;
+        (is_complete && !self.cache.client().is_ended()).then_some(plan.inline)
     }
 
     /// Reads up to `length` bytes from `offset`. Returns fewer bytes only at the end of the file.

@@ -85,6 +85,7 @@ impl Inode<'_> {
             return None;
         }
         let coverage = state.check_read(&[self.ino]).ok()?;
+        state.copy.show(Ino(ino));
         let mut attr = LeasedCopy::attr(Ino(ino), &inode);
         state.buffers.apply_to(&mut attr);
         Some(Covered { value: Metadata::from_proto(Some(attr)).ok()?, coverage })

@@ -1,4 +1,4 @@
-//! The leases that a cache holds, their running recalls, and denied requests.
+//! The leases that a cache holds, their running recalls, denied requests, and the leases whose copies it has kept.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,6 +6,8 @@ use std::time::Duration;
 use pando_mds_core::api::BatchId;
 use pando_proto::mds::DirectoryLease;
 use pando_proto::{Ino, SubtreeId};
+
+use super::prefetch::PrefetchCredit;
 
 /// Time for which the cache does not repeat a request for a lease that was denied.
 const DENIAL_TIME: Duration = Duration::from_millis(100);
@@ -25,11 +27,39 @@ pub(super) struct Lease {
     pub changed_at: Duration,
     /// The last entry of the log that needs the lease.
     pub last_entry: BatchId,
+    /// The last delete that needs the lease, and has overtaken other entries (R61). `last_entry` leaves these out.
+    pub last_delete_ahead: BatchId,
+    /// The time since which the cache has had a lease on the directory.
+    pub granted_at: Duration,
+    /// The outer cache may keep answers from this time on.
+    pub covers_from: Duration,
+    /// The bodies that may be fetched before a call needs them.
+    pub prefetch: PrefetchCredit,
+}
+
+/// A lease that has ended, while its records are still in the copy (R68).
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Suspended {
+    pub lease: Lease,
+    /// The number of the stream on which the recall has arrived, and the id of the recall.
+    pub recall: (u64, u64),
+    pub since: Duration,
 }
 
 impl Lease {
     pub fn new(subtree: SubtreeId, grant: DirectoryLease, now: Duration) -> Self {
-        Self { subtree, grant, ends_at: None, used_at: now, changed_at: now, last_entry: BatchId(0) }
+        Self {
+            subtree,
+            grant,
+            ends_at: None,
+            used_at: now,
+            changed_at: now,
+            last_entry: BatchId(0),
+            last_delete_ahead: BatchId(0),
+            granted_at: now,
+            covers_from: Duration::ZERO,
+            prefetch: PrefetchCredit::default(),
+        }
     }
 }
 
@@ -37,6 +67,7 @@ impl Lease {
 #[derive(Default)]
 pub(super) struct Leases {
     by_dir: BTreeMap<Ino, Lease>,
+    suspended: BTreeMap<Ino, Suspended>,
     /// The number of exclusive leases in each subtree that has some.
     exclusive_counts: BTreeMap<SubtreeId, usize>,
     /// The number of running recalls of each directory. Such a directory takes no changes and no grants.
@@ -59,8 +90,34 @@ impl Leases {
         self.by_dir.get(&dir)
     }
 
+    /// Returns the number of leases, with the suspended ones.
     pub fn len(&self) -> usize {
-        self.by_dir.len()
+        self.by_dir.len() + self.suspended.len()
+    }
+
+    pub fn prefetch_mut(&mut self, dir: Ino) -> Option<&mut PrefetchCredit> {
+        self.by_dir.get_mut(&dir).map(|lease| &mut lease.prefetch)
+    }
+
+    /// Ends a lease whose records stay in the copy. Returns false if there is no such lease.
+    pub fn suspend(&mut self, dir: Ino, recall: (u64, u64), now: Duration) -> bool {
+        let Some(lease) = self.by_dir.get(&dir).copied() else { return false };
+        self.remove(dir);
+        self.suspended.insert(dir, Suspended { lease, recall, since: now });
+        true
+    }
+
+    pub fn suspended(&self, dir: Ino) -> Option<&Suspended> {
+        self.suspended.get(&dir)
+    }
+
+    pub fn take_suspended(&mut self, dir: Ino) -> Option<Suspended> {
+        self.suspended.remove(&dir)
+    }
+
+    /// Removes suspended leases, and returns their directories.
+    pub fn take_suspended_where(&mut self, is_taken: impl Fn(&Suspended) -> bool) -> Vec<Ino> {
+        self.suspended.extract_if(.., |_, suspended| is_taken(suspended)).map(|(dir, _)| dir).collect()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (Ino, &Lease)> {
@@ -101,6 +158,7 @@ impl Leases {
     pub fn remove(&mut self, dir: Ino) {
         self.downgrade(dir);
         self.by_dir.remove(&dir);
+        self.suspended.remove(&dir);
     }
 
     /// Removes all leases. Answers that they have covered stay uncovered.
@@ -123,9 +181,11 @@ impl Leases {
     }
 
     /// Notes an entry of the log that needs a lease.
-    pub fn note_entry(&mut self, dir: Ino, batch: BatchId) {
-        if let Some(lease) = self.by_dir.get_mut(&dir) {
-            lease.last_entry = batch;
+    pub fn note_entry(&mut self, dir: Ino, batch: BatchId, is_delete_ahead: bool) {
+        match self.by_dir.get_mut(&dir) {
+            Some(lease) if is_delete_ahead => lease.last_delete_ahead = batch,
+            Some(lease) => lease.last_entry = batch,
+            None => {}
         }
     }
 

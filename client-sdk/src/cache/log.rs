@@ -145,6 +145,10 @@ impl Log {
         self.awaited_inos.contains(&shard)
     }
 
+    pub fn awaits_any_inos(&self) -> bool {
+        !self.awaited_inos.is_empty()
+    }
+
     /// Returns true if the objects of a file must not be used yet.
     pub fn awaits_placement(&self, ino: Ino) -> bool {
         self.awaited_placements.contains_key(&ino)
@@ -159,6 +163,11 @@ impl Log {
     pub fn is_durable(&self, batch: BatchId) -> bool {
         let first = self.released.iter().chain(&self.held).find(|entry| !entry.is_ahead);
         first.is_none_or(|entry| entry.batch > batch)
+    }
+
+    /// Returns true if the entry with this number has gone ahead, and is not durable yet.
+    pub fn has_ahead(&self, batch: BatchId) -> bool {
+        batch > BatchId(0) && self.released.iter().any(|entry| entry.is_ahead && entry.batch == batch)
     }
 
     /// Returns true if a file that was closed before the change after this number has unreported data.

@@ -8,11 +8,12 @@
 //! | `operations.rs` | an operation runs on the copy, or goes to the rank |
 //! | `attach.rs` | the task that keeps a lease stream to the owner of one subtree |
 //! | `recall.rs` | the end of leases: by recall, by time, or for lack of memory |
+//! | `turns.rs` | turns at directories that other sessions need, and copies that are kept between two leases |
 //! | `write_back.rs`, `sync.rs` | written data go into the log or to objects; calls wait until changes are durable |
 //! | `handle.rs` | [`Cache`] itself: the lock around the state, and waits for its changes |
 //! | `state.rs`, `commit.rs` | all parts together: the checks that a call may use the copy; changes of copy and log |
 //! | `leases.rs`, `buffers.rs`, `losses.rs`, `log.rs`, `stream.rs`, `read_ahead.rs` | the parts of the state, and of an open file |
-//! | `types.rs`, `extents.rs` | plain data |
+//! | `types.rs`, `extents.rs`, `prefetch.rs` | plain data |
 
 mod attach;
 mod buffers;
@@ -26,11 +27,13 @@ mod lifecycle;
 mod log;
 mod losses;
 mod operations;
+mod prefetch;
 mod read_ahead;
 mod recall;
 mod state;
 mod stream;
 mod sync;
+mod turns;
 mod types;
 mod write_back;
 

@@ -18,6 +18,8 @@ use super::types::NoSpace;
 
 /// An exclusive lease becomes a shared lease after this time without a change (R35).
 const EXCLUSIVE_IDLE_TIME: Duration = Duration::from_secs(5);
+/// The same time once another session reads what the cache has written.
+const READ_IDLE_TIME: Duration = Duration::from_secs(1);
 /// A lease ends after this time without a use.
 const SHARED_IDLE_TIME: Duration = Duration::from_secs(3600);
 /// A stream without leases ends after this time without a use.
@@ -69,13 +71,21 @@ impl State {
         let RunningRecall { subtree, recall, held, .. } = running;
         let stream = self.stream_of(running);
         let is_answered = stream.is_some();
+        let now = self.now();
         if let Some(stream) = stream {
             stream.send(Request::Release(recall.id));
         }
         for dir in held {
             if !recall.keeps_shared {
-                self.leases.remove(*dir);
-                self.copy.forget(*dir);
+                // Two recalls of one lease mean that it has ended by time in between, and the copy has missed changes.
+                // The second one to finish finds no lease, and drops the copy.
+                let may_keep = recall.keeps_copy && is_answered && !self.copy.has_pending_change(*dir);
+                if may_keep && self.leases.suspend(*dir, (running.stream, recall.id), now) {
+                    self.copy.suspend(*dir);
+                } else {
+                    self.leases.remove(*dir);
+                    self.copy.forget(*dir);
+                }
                 self.hints.put(*dir, *subtree);
             } else if is_answered {
                 // Otherwise a later stream has named the lease as an exclusive one, or will do so.
@@ -112,12 +122,28 @@ impl State {
 
     /// Asks the ranks to recall idle leases, and the oldest ones if there are too many.
     pub fn give_back_leases(&mut self) {
+        self.give_back_with(EXCLUSIVE_IDLE_TIME);
+    }
+
+    /// Downgrades all idle leases if another session reads a directory that the cache has finished. It probably walks
+    /// the whole tree, and would wait for a recall in each directory (R35).
+    fn make_way_for_reader(&mut self, dirs: &[Ino]) {
         let now = self.now();
+        let is_idle = |dir: &Ino| self.leases.get(*dir).is_some_and(|lease| now >= lease.changed_at + READ_IDLE_TIME);
+        if now >= self.made_way_at + READ_IDLE_TIME && dirs.iter().any(is_idle) {
+            self.made_way_at = now;
+            self.give_back_with(READ_IDLE_TIME);
+        }
+    }
+
+    fn give_back_with(&mut self, exclusive_idle_time: Duration) {
+        let now = self.now();
+        self.drop_kept_copies(self.has_too_many_leases());
         let mut used = now.saturating_sub(SHARED_IDLE_TIME);
         if self.has_too_many_leases() {
             used = oldest_quarter(self.leases.iter().map(|(_, lease)| lease.used_at).collect());
         }
-        let mut changed = now.saturating_sub(EXCLUSIVE_IDLE_TIME);
+        let mut changed = now.saturating_sub(exclusive_idle_time);
         if self.has_too_many_exclusive() {
             let exclusive = self.leases.iter().filter(|(_, lease)| lease.grant.exclusive);
             changed = oldest_quarter(exclusive.map(|(_, lease)| lease.changed_at).collect());
@@ -192,6 +218,8 @@ impl Cache {
             // R31: later renewals do not extend these leases. Reads continue for a moment, because the outer cache may
             // have to wait for them (R43).
             state.limit_reads(subtree, shared.into_iter());
+        } else if !recall.is_optional {
+            state.make_way_for_reader(&exclusive);
         }
         self.clone().run_recall(RunningRecall { subtree, stream, recall, held, exclusive })
     }

@@ -85,6 +85,8 @@ pub(super) struct State {
     pub is_space_low: bool,
     /// The largest size of all logs that the free space of the cluster allows (R42).
     max_log_bytes: usize,
+    /// The last time at which the cache has downgraded idle leases for a reader.
+    pub made_way_at: Duration,
     /// The cache has given up its leases for good.
     pub is_closed: bool,
 }
@@ -106,6 +108,7 @@ impl State {
             hints: LruCache::new(MAX_HINTS),
             last_batch: BatchId(0),
             is_space_low: false,
+            made_way_at: Duration::ZERO,
             max_log_bytes: MAX_LOG_BYTES,
             is_closed: false,
         }
@@ -167,7 +170,10 @@ impl State {
 
     /// Returns true if one of these directories has written data, or entries in the log that are not durable.
     pub fn has_unstored_changes(&self, dirs: &[Ino]) -> bool {
-        let is_in_log = |lease: &Lease| self.log(lease.subtree).is_some_and(|log| !log.is_durable(lease.last_entry));
+        let is_in_log = |lease: &Lease| {
+            self.log(lease.subtree)
+                .is_some_and(|log| !log.is_durable(lease.last_entry) || log.has_ahead(lease.last_delete_ahead))
+        };
         dirs.iter().filter_map(|dir| self.leases.get(*dir)).any(is_in_log) || !self.dirty_files_in(dirs).is_empty()
     }
 
@@ -179,6 +185,9 @@ impl State {
         let now = self.now();
         let mut is_covered = true;
         for dir in dirs {
+            if self.leases.suspended(*dir).is_some() {
+                return Err(Need::Lease(Acquire { ino: dir.0, ..Acquire::default() }));
+            }
             let lease = self.leases.touch(*dir, now).ok_or(Need::Rank)?;
             let stream = self.streams.get(&lease.subtree).ok_or(Need::Rank)?;
             if lease.ends_at.is_some_and(|end| now >= end) {
@@ -192,6 +201,7 @@ impl State {
             }
             // The outer cache may keep the answer only if the next check still comes in time.
             is_covered &= lease.ends_at.is_none() && now + CHECK_INTERVAL < stream.shared_until;
+            is_covered &= now >= lease.covers_from;
         }
         Ok(is_covered.then_some(Coverage(self.leases.invalidations())))
     }

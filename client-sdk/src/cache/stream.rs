@@ -78,9 +78,15 @@ impl Stream {
         self.acquires.iter().any(|(open, _)| open == request)
     }
 
+    /// Returns true if a call waits for records, and not only for an exclusive lease.
+    pub fn awaits_records(&self) -> bool {
+        self.acquires.iter().any(|(request, _)| !request.exclusive)
+    }
+
     /// Asks for a lease. `token` protects the copy from the records in the answer (R8).
-    pub fn acquire(&mut self, request: Acquire, token: FetchToken) {
-        self.send(Request::Acquire(request.clone()));
+    pub fn acquire(&mut self, request: Acquire, more_files: Vec<u64>, token: FetchToken) {
+        // The answer names the request without the further bodies.
+        self.send(Request::Acquire(Acquire { more_files, ..request.clone() }));
         self.acquires.push((request, token));
     }
 

@@ -20,6 +20,7 @@ use crate::heat::Heat;
 use crate::inode::encode;
 use crate::inos::{InoRange, Inos};
 use crate::known_limits::InlineLimits;
+use crate::leases::Journals;
 use crate::records::Key;
 use crate::subtree_bounds::SubtreeBounds;
 
@@ -66,6 +67,8 @@ pub struct Namespace {
     pub(crate) dirs_read: SmallVec<[Ino; 8]>,
     /// Memory of the lease table, which the budget includes.
     lease_bytes: usize,
+    /// Changes of the directories of which clients keep copies without a lease (R68).
+    journals: Journals,
 }
 
 impl Namespace {
@@ -88,6 +91,7 @@ impl Namespace {
             locks: Locks::default(),
             dirs_read: SmallVec::new(),
             lease_bytes: 0,
+            journals: Journals::default(),
             config,
         }
     }
@@ -131,6 +135,11 @@ impl Namespace {
         self.lease_bytes = bytes;
     }
 
+    /// Returns the journals that [`commit`](Self::commit) fills (R68).
+    pub fn journals(&mut self) -> &mut Journals {
+        &mut self.journals
+    }
+
     /// Sets the size of the data pool for statfs(2), in bytes.
     pub fn set_space(&mut self, total: u64, used: u64) {
         self.space = (total, used);
@@ -139,6 +148,7 @@ impl Namespace {
     /// Makes a change visible to later operations, as part of `batch`.
     pub fn commit(&mut self, change: Change, batch: BatchId) {
         let memory = change.memory;
+        self.journals.record(&memory, &self.cache, batch);
         for (ino, ..) in &memory.links {
             self.cache.complete_links_if_none(*ino);
         }
@@ -178,6 +188,7 @@ impl Namespace {
 
     /// Forgets an inode that belongs to another subtree from now on, with its handles.
     pub(crate) fn transfer_inode(&mut self, ino: Ino) {
+        self.journals.clear();
         self.handles.apply(HandleChange::Transferred(ino));
         self.cache.transfer_inode(ino);
     }
@@ -264,7 +275,7 @@ impl Namespace {
     /// is more to do.
     pub fn evict(&mut self, max_steps: usize) -> bool {
         let mut leftover: Vec<(Ino, InoRange)> = Vec::new();
-        let more = self.cache.evict(self.handles.bytes() + self.lease_bytes, max_steps, &mut leftover);
+        let more = self.cache.evict(self.bytes_beside_cache(), max_steps, &mut leftover);
         for (_, run) in leftover {
             self.inos.give_back(run);
         }
@@ -273,7 +284,11 @@ impl Namespace {
 
     /// Memory in use (I8). Handles, pins and the lists of open batches count as pinned metadata.
     pub fn usage(&self) -> CacheUsage {
-        self.cache.usage(self.handles.bytes() + self.lease_bytes)
+        self.cache.usage(self.bytes_beside_cache())
+    }
+
+    fn bytes_beside_cache(&self) -> usize {
+        self.handles.bytes() + self.lease_bytes + self.journals.bytes()
     }
 
     /// Takes the events of the cache since the last call.
@@ -319,6 +334,7 @@ impl Namespace {
         debug_assert!(self.cache.is_clean(), "R11: drained before the epoch changes");
         debug_assert!(self.locks.is_empty(), "R18: transactions ended before the epoch changes");
         self.handles = Handles::default();
+        self.journals.clear();
         self.grace = false;
         self.has_silent_holders = false;
         self.deferred_orphans.clear();

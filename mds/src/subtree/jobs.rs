@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use pando_proto::{Ino, ShardId, SubtreeId};
 
 use super::job::Job;
+use super::run_queue::RunQueue;
 
 /// Operations that may wait for events, and operations that may wait for records or timers (I8). The limit also bounds
 /// the records that they pin in the cache.
@@ -43,7 +44,7 @@ pub(super) struct Jobs {
     data_bytes: usize,
     /// Jobs that run before all others, also while the subtree is frozen.
     priority: VecDeque<Job>,
-    runnable: VecDeque<Job>,
+    runnable: RunQueue<Job>,
     /// Waiting jobs that a fetch, a timer or a transaction resumes by their number.
     by_id: BTreeMap<u64, Job>,
     by_event: BTreeMap<WaitFor, Vec<Job>>,
@@ -78,7 +79,7 @@ impl Jobs {
 
     /// Queues a job that can run.
     pub fn push(&mut self, job: Job) {
-        self.runnable.push_back(job);
+        self.runnable.push(job.client, job);
     }
 
     /// Queues a job before all others but the priority jobs.
@@ -93,7 +94,7 @@ impl Jobs {
 
     /// Returns the next job to run; only priority jobs unless `all` is set.
     pub fn next(&mut self, all: bool) -> Option<Job> {
-        self.priority.pop_front().or_else(|| if all { self.runnable.pop_front() } else { None })
+        self.priority.pop_front().or_else(|| if all { self.runnable.pop() } else { None })
     }
 
     /// True if [`Self::next`] returns a job.
@@ -103,8 +104,10 @@ impl Jobs {
 
     /// Removes jobs from the queue of those that can run.
     pub fn remove_runnable(&mut self, is_removed: impl Fn(&Job) -> bool) -> Vec<Job> {
-        let (removed, kept): (Vec<Job>, Vec<Job>) = self.runnable.drain(..).partition(is_removed);
-        self.runnable = kept.into();
+        let (removed, kept): (Vec<Job>, Vec<Job>) = self.runnable.take_all().into_iter().partition(is_removed);
+        for job in kept {
+            self.push(job);
+        }
         removed
     }
 
@@ -153,7 +156,8 @@ impl Jobs {
 
     /// Takes all jobs that are queued or wait.
     pub fn take_all(&mut self) -> Vec<Job> {
-        let mut jobs: Vec<Job> = self.runnable.drain(..).chain(self.priority.drain(..)).collect();
+        let mut jobs = self.runnable.take_all();
+        jobs.extend(self.priority.drain(..));
         jobs.extend(std::mem::take(&mut self.by_id).into_values());
         jobs.extend(std::mem::take(&mut self.by_event).into_values().flatten());
         self.waiting_for_events = 0;

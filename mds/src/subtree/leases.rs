@@ -8,12 +8,14 @@
 //! | `holder` | state of one session that uses leases |
 //! | `streams` | begin and end of lease streams, renewals, timeouts |
 //! | `grants` | requests for leases |
+//! | `extra_memory` | the memory of the optional parts of grants |
 //! | `recalls` | conflicts and recalls |
 //! | `log` | the logs of sessions with exclusive leases |
 //! | `silent` | sessions whose leases have ended by time |
 //! | `fence` | the fence for a session that loses exclusive leases |
 
 mod events;
+mod extra_memory;
 mod fence;
 mod grants;
 mod holder;
@@ -29,9 +31,10 @@ use pando_mds_core::api::Reads;
 use pando_mds_core::leases::LeaseTable;
 use pando_proto::mds::LogRecord;
 use pando_proto::mds::lease_event::Event as Outgoing;
-use pando_proto::{ClientId, ShardId, SubtreeId};
+use pando_proto::{ClientId, Ino, ShardId, SubtreeId};
 
 pub(super) use self::events::{Conditions, LeaseEffect, LeaseEvent};
+use self::extra_memory::ExtraMemory;
 pub(super) use self::fence::fence_session;
 pub(super) use self::grants::GrantDecision;
 use self::holder::Holder;
@@ -50,6 +53,11 @@ pub(super) struct Leases {
     silent: SilentHolders,
     /// Holders with events to send or entries to run.
     active: BTreeSet<ClientId>,
+    /// Sessions whose logs stay open between two turns, each with the time at which its log is closed (R67).
+    between_turns: BTreeMap<ClientId, Duration>,
+    extra_memory: ExtraMemory,
+    /// The times at which the requests that wait for a turn run again, by directory.
+    turn_timers: BTreeMap<Ino, Duration>,
     /// The id of the last recall.
     last_recall: u64,
     /// The time of the takeover.
@@ -82,6 +90,7 @@ impl Leases {
             LeaseEvent::Attach(message) => self.attach(message, conditions),
             LeaseEvent::Request(message) => self.receive(message, conditions),
             LeaseEvent::Timer => self.check_timeouts(conditions),
+            LeaseEvent::TurnOver(dir) => self.end_turn(dir),
             LeaseEvent::RecallAll => self.recall_all(conditions),
             LeaseEvent::Fenced(client) => self.end_holder(client, conditions.now),
             LeaseEvent::LogClosed(client, stream) => self.forget_holder(client, stream),
@@ -90,9 +99,9 @@ impl Leases {
         std::mem::take(&mut self.effects)
     }
 
-    /// Returns true if no session has a lease, or may have one from before the takeover.
+    /// Returns true if no session has a lease or an open log, or may have one from before the takeover.
     pub fn is_empty(&self) -> bool {
-        self.table.is_empty() && self.awaited.is_empty()
+        self.table.is_empty() && self.awaited.is_empty() && self.between_turns.is_empty()
     }
 
     /// Returns true if a session has a stream, a lease or a log.

@@ -199,6 +199,8 @@ pub(crate) enum Event {
     LimitsChecked(bool),
     /// The next check for leases that have ended is due.
     LeaseTimer,
+    /// The turn of the leases on this directory has ended (R67).
+    TurnOver(Ino),
     /// Reports that wait for earlier appends to this file have to run again (R60).
     AppendTimer(Ino),
     /// The rank has a map in which this session is fenced (R54).

@@ -163,6 +163,7 @@ impl Subtree {
             Event::RetryJob(job) => self.retry_job(job),
             Event::RetryOrphanRemovals => self.retry_orphan_removals(),
             Event::LeaseTimer => self.check_lease_timeouts(),
+            Event::TurnOver(dir) => self.drive_leases(LeaseEvent::TurnOver(dir)),
             Event::AppendTimer(ino) => self.wake_inode(ino),
             Event::SessionFenced(client) => self.drive_leases(LeaseEvent::Fenced(client)),
             Event::LimitsChecked(succeeded) => self.limits_checked(succeeded),

@@ -12,6 +12,7 @@ mod fence;
 mod hostile;
 mod locks;
 mod shared;
+mod turns;
 mod unsynced;
 
 use std::time::Duration;
@@ -99,10 +100,17 @@ fn local(mount: &Mount, call: Syscall<'_>) -> String {
 }
 
 /// Waits for work that must take a time in this range.
-async fn takes<R>(time: impl std::ops::RangeBounds<Duration> + std::fmt::Debug, work: impl Future<Output = R>) -> R {
-    let (began, result) = (Instant::now(), work.await);
-    assert!(time.contains(&began.elapsed()), "the work took {:?} instead of {time:?}", began.elapsed());
-    result
+#[track_caller]
+fn takes<R>(
+    time: impl std::ops::RangeBounds<Duration> + std::fmt::Debug,
+    work: impl Future<Output = R>,
+) -> impl Future<Output = R> {
+    let place = std::panic::Location::caller();
+    async move {
+        let (began, result) = (Instant::now(), work.await);
+        assert!(time.contains(&began.elapsed()), "{place}: the work took {:?} instead of {time:?}", began.elapsed());
+        result
+    }
 }
 
 /// Looks a path up until leases cover the answer, so that the kernel keeps it.

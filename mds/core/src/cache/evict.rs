@@ -1,7 +1,8 @@
 //! Eviction of records, to keep the memory budget (I8).
 //!
 //! All records share the budget. If the cache exceeds it, it evicts in this order:
-//! 1. names of a directory that alone uses more than an eighth of the budget; names in use stay (clock algorithm);
+//! 1. names of a directory that alone uses more than an eighth of the budget, or more than half if all its names are
+//!    known; names in use stay (clock algorithm);
 //! 2. bodies that were read once, down to a sixteenth of the budget;
 //! 3. a body or an inode, as [`Balance`](super::balance::Balance) says, but no inodes while all of them use less than an
 //!    eighth of the budget; of each kind, records that were used once come first ([`Records`](super::records::Records)).
@@ -10,7 +11,7 @@ use pando_proto::Ino;
 
 use super::names::{Name, Names};
 use super::records::Measured as _;
-use super::{Cache, LARGE_DIR_SHARE, Node, Slot};
+use super::{Cache, Node, Slot};
 use crate::inos::InoRange;
 use crate::records::Key;
 
@@ -73,9 +74,11 @@ impl Cache {
 
     fn evict_from_large_dir(&mut self) -> bool {
         let Some(dir) = self.large_dirs.pop_first() else { return false };
+        if !self.nodes.peek(dir).is_some_and(|node| node.is_large_dir(self.budget)) {
+            return false;
+        }
         let went = self.evict_names(dir, false, true) > 0;
-        let share = self.budget / LARGE_DIR_SHARE;
-        if self.nodes.peek(dir).is_some_and(|node| node.names.as_ref().is_some_and(|names| names.bytes > share)) {
+        if self.nodes.peek(dir).is_some_and(|node| node.is_large_dir(self.budget)) {
             self.large_dirs.insert(dir);
         }
         went

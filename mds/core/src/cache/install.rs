@@ -7,7 +7,7 @@ use pando_proto::{Error, Ino, is_file_name};
 use super::names::Names;
 use super::{Cache, Slot, names_of};
 use crate::api::{Fetch, FetchToken, Fetched};
-use crate::inode::{self, Dentry};
+use crate::inode::{self, Dentry, Inode};
 use crate::interrupt::corrupt;
 use crate::records::Key;
 use std::sync::Arc;
@@ -78,6 +78,21 @@ impl Cache {
             // The cache does not hold other records.
             Fetched::Record(..) => Ok(()),
         }
+    }
+
+    /// Applies changes that another cache has made to a directory: its new inode, and its names in order (R68).
+    pub fn update_directory(&mut self, dir: Ino, inode: Inode, names: &[(Bytes, Option<Dentry>)]) {
+        if self.peek_inode(dir).is_none() {
+            return self.remove_inode(dir);
+        }
+        self.update(dir, |node| {
+            // The names come first, because the old inode says whether the directory was empty.
+            let known = names_of(node);
+            for (name, dentry) in names {
+                known.set_state(name, Some(*dentry));
+            }
+            node.inode = Slot::Present(Arc::new(inode));
+        });
     }
 
     /// True if the inode was given to another subtree after the fetch began (R15).

@@ -69,6 +69,8 @@ pub(crate) struct Body {
 
 /// A directory that uses more than this fraction of the budget is a large directory.
 const LARGE_DIR_SHARE: usize = 8;
+/// The fraction for a directory whose names are all known. The loss of one would cost a fetch for many new names.
+const COMPLETE_DIR_SHARE: usize = 2;
 /// Memory of a node: a slot of a half-filled hash table, a boxed list entry, and the header of its allocation.
 const NODE_BYTES: usize = 48 + size_of::<Node>() + 40;
 const BODY_BYTES: usize = 48 + size_of::<Body>() + 40;
@@ -118,6 +120,11 @@ pub(crate) struct Cache {
 }
 
 impl Node {
+    fn is_large_dir(&self, budget: usize) -> bool {
+        let share = |names: &Names| if names.is_complete() { COMPLETE_DIR_SHARE } else { LARGE_DIR_SHARE };
+        self.names.as_ref().is_some_and(|names| names.bytes > budget / share(names))
+    }
+
     fn new() -> Self {
         Self {
             inode: Slot::Unknown,
@@ -234,10 +241,10 @@ impl Cache {
 
     /// Changes a node, which is created if necessary.
     fn update<R>(&mut self, ino: Ino, change: impl FnOnce(&mut Node) -> R) -> R {
-        let max_bytes = self.budget / LARGE_DIR_SHARE;
+        let budget = self.budget;
         let (result, is_large) = self.nodes.update(ino, Node::new, |node| {
             let result = change(node);
-            (result, node.names.as_ref().is_some_and(|names| names.bytes > max_bytes))
+            (result, node.is_large_dir(budget))
         });
         if is_large {
             self.large_dirs.insert(ino);

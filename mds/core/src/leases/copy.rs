@@ -2,21 +2,29 @@
 //!
 //! The copy is a [`Namespace`] whose pool is the rank: grants bring missing records, and each entry of a log is a batch.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_proto::mds::{Acquire, Attr, Grant, InodeRecord, LogEntry, Placement, WantedRecords};
+use lru::LruCache;
+use pando_proto::mds::{
+    Acquire, Attr, FileKind, Grant, InodeRecord, LogEntry, MissedChanges, Placement, WantedRecords,
+};
 use pando_proto::{ClientId, Error, Ino};
 
-use super::{Access, covering_dir};
+use super::index::CoverIndex;
+use super::{Access, MAX_MORE_FILES, covering_dir};
 use crate::api::{BatchId, Change, Context, Fetch, FetchToken, Fetched, Outcome};
 use crate::cache::Slot;
+use crate::cache::names::State as NameState;
 use crate::records::Key;
 use crate::{Config, Namespace, data, inode};
 
-/// Memory of one inode in the index of covered inodes.
-const INDEX_BYTES: usize = 24;
+/// Inodes that one search for missing records examines.
+const MAX_SEARCHED: usize = 4 * MAX_MORE_FILES;
+/// Directories in which scans are noticed at the same time.
+const MAX_SCANS: NonZeroUsize = NonZeroUsize::new(16).unwrap();
 /// Steps of eviction after each change of the copy. A grant brings fewer records.
 const EVICTION_STEPS: usize = 4096;
 
@@ -30,7 +38,7 @@ pub fn acquire_for(fetch: &Fetch) -> Option<Acquire> {
         Fetch::BackLinks { ino, after, .. } => (ino, WantedRecords::Links, after),
         Fetch::Record(_) => return None,
     };
-    Some(Acquire { ino: ino.0, exclusive: false, wanted: wanted.into(), name })
+    Some(Acquire { ino: ino.0, wanted: wanted.into(), name, ..Acquire::default() })
 }
 
 /// The records of leased directories in a client's memory (R37). The caller checks that its leases allow each use.
@@ -38,22 +46,29 @@ pub fn acquire_for(fetch: &Fetch) -> Option<Acquire> {
 pub struct LeasedCopy {
     client: ClientId,
     namespace: Namespace,
-    /// The inodes that the copy has held under the lease on each directory. Evicted inodes stay in the index, because
-    /// their bodies, or caches of the caller, may outlive them.
-    covered: BTreeMap<Ino, BTreeSet<Ino>>,
-    covered_count: usize,
+    covered: CoverIndex,
+    /// The directories whose records are kept without a lease, and may be out of date (R68).
+    suspended: BTreeSet<Ino>,
+    /// The last file whose inode was fetched by number, for each of the latest such directories: its number and name.
+    last_fetched: LruCache<Ino, (Ino, Bytes)>,
 }
 
 impl LeasedCopy {
     /// Creates an empty copy whose records may take so many bytes.
     pub fn new(client: ClientId, budget_bytes: u64) -> Self {
         let namespace = Namespace::new(Config { budget_bytes, ..Config::default() });
-        Self { client, namespace, covered: BTreeMap::new(), covered_count: 0 }
+        Self {
+            client,
+            namespace,
+            covered: CoverIndex::default(),
+            suspended: BTreeSet::new(),
+            last_fetched: LruCache::new(MAX_SCANS),
+        }
     }
 
     /// Returns the memory that only [`forget`](Self::forget) frees, in bytes.
     pub fn index_bytes(&self) -> usize {
-        self.covered_count * INDEX_BYTES
+        self.covered.bytes()
     }
 
     /// Returns the largest size of a file, in bytes.
@@ -61,9 +76,59 @@ impl LeasedCopy {
         self.namespace.config.max_file_size
     }
 
-    /// Returns the inodes that the copy has held under the lease on a directory.
+    /// Returns the inodes that have come into the copy, or were [shown](Self::show), under the present lease on a
+    /// directory.
     pub fn covered_by(&self, dir: Ino) -> impl Iterator<Item = Ino> {
-        self.covered.get(&dir).into_iter().flatten().copied()
+        self.covered.used(dir)
+    }
+
+    /// Notes that the caller relies on the lease for an inode: it keeps the attributes, or has the file open.
+    pub fn show(&mut self, ino: Ino) {
+        if let Some(dir) = self.covering_dir(ino) {
+            self.covered.mark_used(dir, ino);
+        }
+    }
+
+    /// Returns other inline files in the directory of a file whose bodies are not in the copy, and the size of these
+    /// bodies together. The size is `max_bytes` at most (R69).
+    pub fn missing_bodies_beside(&self, ino: Ino, max_bytes: usize) -> (Vec<u64>, usize) {
+        let cache = &self.namespace.cache;
+        let mut files = Vec::new();
+        let mut bytes = 0;
+        let neighbours = self.covering_dir(ino).into_iter().flat_map(|dir| self.covered.neighbours(dir, ino));
+        for other in neighbours.take(MAX_SEARCHED) {
+            let Some(inode) = cache.peek_inode(other) else { continue };
+            if !inode::is_file(inode) || inode::in_objects(inode) || inode.size == 0 || cache.peek_body(other).is_some()
+            {
+                continue;
+            }
+            if files.len() == MAX_MORE_FILES || bytes + inode.size as usize > max_bytes {
+                break;
+            }
+            files.push(other.0);
+            bytes += inode.size as usize;
+        }
+        (files, bytes)
+    }
+
+    /// Returns the next missing inodes of a directory, if a program seems to go through it: `ino` is the first missing
+    /// one after the one that was fetched last, by name or by number (R69).
+    pub fn missing_inodes_after(&self, dir: Ino, ino: Ino) -> Vec<u64> {
+        let Some((last, name)) = self.last_fetched.peek(&dir) else { return Vec::new() };
+        let cache = &self.namespace.cache;
+        let continued = |files: &mut dyn Iterator<Item = Ino>| {
+            let mut missing = files.take(MAX_SEARCHED).filter(|file| cache.peek_inode(*file).is_none());
+            (missing.next() == Some(ino)).then(|| missing.take(MAX_MORE_FILES).map(|file| file.0).collect())
+        };
+        let names = cache.peek(dir).and_then(|node| node.names.as_ref());
+        let mut by_name =
+            names.into_iter().flat_map(|names| names.entries_after(name, MAX_SEARCHED)).filter_map(|(_, entry)| {
+                match entry.state {
+                    NameState::Present(dentry) if dentry.kind != FileKind::Directory => Some(dentry.ino),
+                    _ => None,
+                }
+            });
+        continued(&mut by_name).or_else(|| continued(&mut self.covered.neighbours(dir, *last))).unwrap_or_default()
     }
 
     /// Returns an inode, if the copy has it, and marks it as used.
@@ -134,17 +199,17 @@ impl LeasedCopy {
         change.memory.blocked.clear();
         for (ino, inode) in change.inodes() {
             let (before, after) = (self.covering_dir(ino), inode.and_then(|inode| covering_dir(ino, inode)));
-            if before != after {
-                let was_indexed = before.and_then(|dir| self.covered.get_mut(&dir)).is_some_and(|all| all.remove(&ino));
-                self.covered_count -= usize::from(was_indexed);
-                after.into_iter().for_each(|dir| self.index(dir, ino));
+            if before == after {
+                continue;
+            }
+            if let Some(dir) = before {
+                self.covered.remove(dir, ino);
+            }
+            if let Some(dir) = after {
+                self.covered.insert(dir, ino);
             }
         }
         self.namespace.commit(change, batch);
-    }
-
-    fn index(&mut self, dir: Ino, ino: Ino) {
-        self.covered_count += usize::from(self.covered.entry(dir).or_default().insert(ino));
     }
 
     /// Marks an entry as durable, so that its records may be evicted.
@@ -212,23 +277,37 @@ impl LeasedCopy {
     /// # Errors
     /// `Corrupt` or `NewerFormat` for a record that does not decode.
     pub fn install(&mut self, dir: Ino, request: &Acquire, grant: Grant) -> Result<(), Error> {
+        let is_for_file = request.wanted() == WantedRecords::Unspecified && Ino(request.ino) != dir;
+        let last_file = grant.inodes.last().filter(|_| is_for_file).map(|inode| Ino(inode.ino));
         for inode in grant.inodes {
             let ino = Ino(inode.ino);
-            if self.namespace.cache.peek(ino).is_none_or(|node| matches!(node.inode, Slot::Unknown)) {
+            // Another session may have moved the file here from a directory whose lease has ended.
+            let is_outdated = self.covering_dir(ino).is_some_and(|before| self.suspended.contains(&before));
+            if is_outdated || self.namespace.cache.peek(ino).is_none_or(|node| matches!(node.inode, Slot::Unknown)) {
                 // A body that has outlived its inode may stem from another lease.
                 self.namespace.cache.remove_inode(ino);
                 self.install_records(Fetched::Record(Key::Inode(ino), Some(inode.record)))?;
-                self.index(dir, ino);
+                self.covered.insert(dir, ino);
+            }
+        }
+        if let Some((ino, inode)) = last_file.and_then(|ino| Some((ino, self.namespace.cache.peek_inode(ino)?))) {
+            self.last_fetched.put(dir, (ino, Bytes::copy_from_slice(&inode.name)));
+        }
+        for body in grant.more_bodies {
+            if self.covering_dir(Ino(body.ino)) == Some(dir) {
+                self.install_records(Fetched::Record(Key::Body(Ino(body.ino)), Some(body.record)))?;
             }
         }
         let (ino, after, end) = (Ino(request.ino), request.name.clone(), grant.end);
         let mut names = grant.names.into_iter().map(|entry| (entry.name, entry.record));
         self.install_records(match request.wanted() {
             _ if self.covering_dir(ino).is_none() => return Ok(()),
-            WantedRecords::Unspecified => return Ok(()),
+            WantedRecords::Unspecified if !end => return Ok(()),
             WantedRecords::Body => Fetched::Record(Key::Body(ino), grant.body),
             WantedRecords::Name => Fetched::Record(Key::Dentry(ino, after), names.next().map(|(_, record)| record)),
-            WantedRecords::Names => Fetched::Dentries { dir: ino, after, entries: names.collect(), end },
+            WantedRecords::Names | WantedRecords::Unspecified => {
+                Fetched::Dentries { dir: ino, after, entries: names.collect(), end }
+            }
             WantedRecords::Links => {
                 Fetched::BackLinks { ino, after, links: names.map(|(link, _)| link).collect(), end }
             }
@@ -242,13 +321,46 @@ impl LeasedCopy {
 
     /// Forgets everything that the lease on a directory has covered. All its changes must be durable or discarded.
     pub fn forget(&mut self, dir: Ino) {
-        let inodes = self.covered.remove(&dir).unwrap_or_default();
-        self.covered_count -= inodes.len();
-        for ino in inodes {
-            // If the lease has ended by time, an evicted inode may have returned under another lease.
-            if self.namespace.cache.peek(ino).is_none() || self.covering_dir(ino) == Some(dir) {
-                self.namespace.cache.remove_inode(ino);
-            }
+        self.suspended.remove(&dir);
+        for ino in self.covered.take(dir) {
+            self.forget_inode(dir, ino);
         }
+    }
+
+    fn forget_inode(&mut self, dir: Ino, ino: Ino) {
+        // After the end of the lease, the inode may have returned under another one.
+        if self.namespace.cache.peek(ino).is_none() || self.covering_dir(ino) == Some(dir) {
+            self.namespace.cache.remove_inode(ino);
+        }
+    }
+
+    /// Keeps the records of a directory whose lease has ended, until [`resume`](Self::resume) or
+    /// [`forget`](Self::forget) (R68). All its changes must be durable.
+    pub fn suspend(&mut self, dir: Ino) {
+        self.suspended.insert(dir);
+        self.covered.keep(dir);
+    }
+
+    /// Brings the kept records of a directory up to date.
+    ///
+    /// # Errors
+    /// `Corrupt` or `NewerFormat` for a record that does not decode. The caller has to forget the directory then.
+    pub fn resume(&mut self, dir: Ino, missed: MissedChanges) -> Result<(), Error> {
+        self.suspended.remove(&dir);
+        self.covered.mark_used(dir, dir);
+        for ino in missed.files.into_iter().map(Ino) {
+            self.covered.remove(dir, ino);
+            self.forget_inode(dir, ino);
+        }
+        if missed.inode.is_empty() {
+            return Ok(());
+        }
+        let mut names = Vec::with_capacity(missed.names.len());
+        for entry in missed.names {
+            let dentry = if entry.record.is_empty() { None } else { Some(inode::decode_dentry(dir, &entry.record)?) };
+            names.push((entry.name, dentry));
+        }
+        self.namespace.cache.update_directory(dir, inode::decode_inode(dir, &missed.inode)?, &names);
+        Ok(())
     }
 }

@@ -1,11 +1,11 @@
 //! Records that a client gets with a lease (R28).
 
 use bytes::Bytes;
-use pando_proto::mds::{Acquire, DirectoryLease, Grant, LeasedInode, LeasedName, WantedRecords};
+use pando_proto::mds::{Acquire, DirectoryLease, FileKind, Grant, LeasedInode, LeasedName, WantedRecords};
 use pando_proto::{Errno, Ino, MAX_NAME_BYTES};
 use smallvec::SmallVec;
 
-use super::covering_dir;
+use super::{MAX_MORE_BODY_BYTES, MAX_MORE_FILES, covering_dir};
 use crate::Namespace;
 use crate::api::{Context, Fetch, Reads};
 use crate::data::check_writable;
@@ -16,6 +16,10 @@ use crate::view::{SMALL_DIRECTORY, View};
 
 /// A grant takes the inodes of directory entries until their records have so many bytes.
 const MAX_INODE_BYTES: usize = 256 << 10;
+/// The further bodies of one grant take one part in so many of the cache at most.
+const MORE_BODIES_SHARE: u64 = 32;
+/// The entries of a directory with at most so many come with its inode.
+const TINY_DIRECTORY: usize = 64;
 
 /// Result of [`Namespace::offer`].
 #[derive(Debug)]
@@ -59,8 +63,36 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
         inodes: vec![LeasedInode { ino: ino.0, record: encode(&*inode) }],
         ..Grant::default()
     };
-    add_wanted(view, request, &inode, &mut grant)?;
-    Ok(grant)
+    let wanted = add_wanted(view, request, &inode, &mut grant);
+    // All missing records are fetched in one round.
+    if matches!(wanted, Ok(()) | Err(Interrupt::Missing)) {
+        // A shard that is away must not delay the files of another one.
+        let more = request.more_files.iter().take(MAX_MORE_FILES).map(|more| Ino(*more));
+        let more = more.filter(|more| more.shard() == ino.shard());
+        match request.wanted() {
+            WantedRecords::Body => add_more_bodies(view, dir, more, &mut grant),
+            _ => drop(add_inodes(view, dir, more, &mut grant)),
+        }
+    }
+    wanted?;
+    if view.missing.is_empty() { Ok(grant) } else { Err(Interrupt::Missing) }
+}
+
+/// Adds the bodies of further files, as far as the lease on the directory covers them (R69).
+fn add_more_bodies(view: &mut View<'_>, dir: Ino, files: impl Iterator<Item = Ino>, grant: &mut Grant) {
+    let mut room = (MAX_MORE_BODY_BYTES as u64).min(view.ns.config.budget_bytes / MORE_BODIES_SHARE);
+    for ino in files {
+        // Only an inode in memory is known to be one of this directory without a fetch.
+        let is_covered = view.ns.cached_cover(ino) == Some(dir) && !view.ns.is_blocked(ino);
+        let Some(Ok(Some(inode))) = is_covered.then(|| view.try_inode(ino)) else { continue };
+        if !is_file(&inode) || in_objects(&inode) || !(1..=room).contains(&inode.size) {
+            continue;
+        }
+        room -= inode.size;
+        if let Ok(body) = view.body(ino, &inode) {
+            grant.more_bodies.push(LeasedInode { ino: ino.0, record: encode_body(inode.inline_version, body).0 });
+        }
+    }
 }
 
 /// Refuses an exclusive lease while another session may write objects of a file in the directory (R34).
@@ -80,6 +112,10 @@ fn add_wanted(view: &mut View<'_>, request: &Acquire, inode: &Inode, grant: &mut
     let (ino, name) = (Ino(request.ino), &request.name);
     let names_entry = is_dir(inode) && name.len() <= MAX_NAME_BYTES;
     let entries = match request.wanted() {
+        WantedRecords::Unspecified if is_dir(inode) && !request.exclusive => {
+            add_tiny_listing(view, ino, inode, grant);
+            return Ok(());
+        }
         WantedRecords::Unspecified => Vec::new(),
         WantedRecords::Body if is_file(inode) && !in_objects(inode) => {
             grant.body = Some(encode_body(inode.inline_version, view.body(ino, inode)?).0);
@@ -101,27 +137,48 @@ fn add_wanted(view: &mut View<'_>, request: &Acquire, inode: &Inode, grant: &mut
         _ => return Err(Errno::EINVAL.into()),
     };
     if is_dir(inode) {
-        add_inodes(view, ino, &entries, grant)?;
+        add_inodes(view, ino, files_in(&entries), grant)?;
     }
-    grant.names =
-        entries.into_iter().map(|(name, dentry)| LeasedName { name, record: encode_dentry(dentry) }).collect();
+    grant.names = leased_names(entries);
     Ok(())
 }
 
-/// Adds the inodes of directory entries, as far as the lease on the directory covers them.
-fn add_inodes(view: &mut View<'_>, dir: Ino, entries: &[(Bytes, Dentry)], grant: &mut Grant) -> OpResult<()> {
+fn leased_names(entries: Vec<(Bytes, Dentry)>) -> Vec<LeasedName> {
+    entries.into_iter().map(|(name, dentry)| LeasedName { name, record: encode_dentry(dentry) }).collect()
+}
+
+/// Adds all entries of a tiny directory, if that needs no fetch. They save a walk its second request (R69).
+fn add_tiny_listing(view: &mut View<'_>, dir: Ino, inode: &Inode, grant: &mut Grant) {
+    if inode.entries > TINY_DIRECTORY as u64 {
+        return;
+    }
+    let fetches = view.missing.len();
+    let page = view.page(dir, inode, &Bytes::new(), TINY_DIRECTORY + 1).ok().filter(|page| page.end);
+    if let Some(page) = page.filter(|page| add_inodes(view, dir, files_in(&page.entries), grant).is_ok()) {
+        grant.names = leased_names(page.entries);
+        grant.end = true;
+    }
+    view.missing.truncate(fetches);
+}
+
+fn files_in(entries: &[(Bytes, Dentry)]) -> impl Iterator<Item = Ino> {
+    entries.iter().filter(|(_, dentry)| dentry.kind != FileKind::Directory).map(|(_, dentry)| dentry.ino)
+}
+
+/// Adds the inodes of files, as far as the lease on the directory covers them.
+fn add_inodes(view: &mut View<'_>, dir: Ino, files: impl Iterator<Item = Ino>, grant: &mut Grant) -> OpResult<()> {
     let mut bytes = 0;
-    for (_, Dentry { ino, kind }) in entries {
-        if *kind == pando_proto::mds::FileKind::Directory || view.ns.is_blocked(*ino) || bytes >= MAX_INODE_BYTES {
+    for ino in files {
+        if view.ns.is_blocked(ino) || bytes >= MAX_INODE_BYTES {
             continue;
         }
-        let Ok(Some(inode)) = view.try_inode(*ino) else { continue };
-        if covering_dir(*ino, &inode) == Some(dir) {
+        let Ok(Some(inode)) = view.try_inode(ino) else { continue };
+        if covering_dir(ino, &inode) == Some(dir) {
             let record = encode(&*inode);
             bytes += record.len();
             grant.inodes.push(LeasedInode { ino: ino.0, record });
         } else if !view.is_only_subtree() {
-            view.foreign_inodes.push(*ino);
+            view.foreign_inodes.push(ino);
         }
     }
     if view.missing.is_empty() { Ok(()) } else { Err(Interrupt::Missing) }

@@ -4,13 +4,19 @@
 //! |---|---|
 //! | `access` | the directories whose leases concern an operation |
 //! | `table` | the leases that a rank has granted |
+//! | `contention` | turns and delays for directories that several sessions need |
 //! | `grant` | the records that a client gets with a lease |
 //! | `log` | entries of a client's log, which the client and the rank both run |
 //! | `copy` | the client's copy of its leased directories |
+//! | `index` | the inodes of that copy, by directory |
+//! | `journal` | the changes that a client misses between two leases |
 
 mod access;
+mod contention;
 mod copy;
 mod grant;
+mod index;
+mod journal;
 mod log;
 mod table;
 
@@ -19,8 +25,9 @@ use std::time::Duration;
 pub use access::{Access, covering_dir};
 pub use copy::{LeasedCopy, acquire_for};
 pub use grant::Offer;
+pub use journal::Journals;
 pub use log::log_record;
-pub use table::{Conflict, LeaseTable};
+pub use table::{Conflict, LeaseRequest, LeaseTable};
 
 /// Time for which a silent client keeps its exclusive leases (R40).
 pub const EXCLUSIVE_LEASE_TIME: Duration = Duration::from_secs(10);
@@ -28,3 +35,11 @@ pub const EXCLUSIVE_LEASE_TIME: Duration = Duration::from_secs(10);
 pub const MAX_EXCLUSIVE_LEASES: usize = 16 * 1024;
 /// Largest number of entries in a log that are not durable (R42).
 pub const MAX_LOG_ENTRIES: usize = 4096;
+/// Longest time for which a client keeps the copy of a directory without a lease (R68).
+pub const KEPT_COPY_TIME: Duration = Duration::from_secs(10);
+/// Longest time for which other sessions wait before a new lease is recalled (R67).
+pub const TURN_TIME: Duration = Duration::from_millis(80);
+/// Largest number of further files in one grant (R69).
+pub const MAX_MORE_FILES: usize = 256;
+/// Largest size of their bodies together, in bytes.
+pub const MAX_MORE_BODY_BYTES: usize = 512 << 10;

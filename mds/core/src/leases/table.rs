@@ -1,19 +1,17 @@
-//! Table of the leases that the owner of a subtree has granted, and the policy for contended directories (R29, R39).
+//! Table of the leases that the owner of a subtree has granted, and the decisions about conflicts (R29, R39, R67).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pando_proto::{ClientId, Ino};
 
-use super::Access;
+use super::contention::{Contention, LONG_BACKOFF, READ_BACKOFF, SHORT_BACKOFF};
+use super::{Access, TURN_TIME};
 
-/// Time without new leases for other sessions, after a change has needed a recall.
-const CHANGE_BACKOFF: Duration = Duration::from_secs(1);
-/// Time without a new exclusive lease after a read has needed a recall, and without any lease after a session has
-/// needed a recall of its own lease.
-const SHORT_BACKOFF: Duration = Duration::from_millis(100);
+/// An ordinary read that meets a younger exclusive lease counts as one of a steady reader.
+const STEADY_READ_TIME: Duration = Duration::from_millis(20);
 /// Memory of one lease in both indexes.
-const LEASE_BYTES: usize = 80;
+const LEASE_BYTES: usize = 128;
 
 /// A lease that has to end, or become a shared lease, before an operation can run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,19 +24,28 @@ pub struct Conflict {
     pub keeps_shared: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
+/// The decision about a request for a lease.
+#[derive(Debug, PartialEq, Eq)]
+pub enum LeaseRequest {
+    /// The directory is contended, so the session has to send ordinary requests.
+    Denied,
+    /// The request has to wait until this time, or until a lease on the directory ends. The holders of these leases have
+    /// to learn that their turn is wanted (R67).
+    Wait(Duration, Vec<Conflict>),
+    /// The session gets the lease when these leases have ended.
+    Recall(Vec<Conflict>),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
 struct Lease {
     is_exclusive: bool,
     is_recalled: bool,
-}
-
-/// Limits for new leases on a directory after a conflict.
-#[derive(Clone, Copy, Debug, Default)]
-struct Backoff {
-    no_lease_until: Duration,
-    no_exclusive_until: Duration,
-    /// Only this session gets leases until this time.
-    reserved: (ClientId, Duration),
+    /// The time of the grant, if the lease has a turn.
+    granted_at: Duration,
+    /// Requests for leases cause no recall before this time (R67).
+    turn_until: Duration,
+    /// A request waits for the end of the turn.
+    is_wanted: bool,
 }
 
 /// All leases in one subtree. A directory has one exclusive lease, or any number of shared leases.
@@ -47,7 +54,9 @@ pub struct LeaseTable {
     leases: BTreeMap<(Ino, ClientId), Lease>,
     /// The leased directories by session, and by whether the leases are exclusive. No set is empty.
     by_holder: BTreeMap<(ClientId, bool), BTreeSet<Ino>>,
-    backoffs: BTreeMap<Ino, Backoff>,
+    contended: BTreeMap<Ino, Contention>,
+    /// The sessions that take turns, and keep their copies (R67, R68). Those of older releases do not.
+    turn_takers: BTreeSet<ClientId>,
 }
 
 impl LeaseTable {
@@ -58,7 +67,7 @@ impl LeaseTable {
 
     /// Returns the memory of the table in bytes (I8).
     pub fn bytes(&self) -> usize {
-        (self.leases.len() + self.backoffs.len()) * LEASE_BYTES
+        self.leases.len() * LEASE_BYTES + self.contended.len() * 2 * size_of::<Contention>()
     }
 
     fn on(&self, dir: Ino) -> impl Iterator<Item = (ClientId, Lease)> {
@@ -98,8 +107,36 @@ impl LeaseTable {
             self.on(dir).take(1).all(|(_, other)| !is_exclusive && !other.is_exclusive),
             "I5: leases conflict"
         );
-        self.leases.insert((dir, holder), Lease { is_exclusive, is_recalled: false });
+        self.leases.insert((dir, holder), Lease { is_exclusive, ..Lease::default() });
         self.by_holder.entry((holder, is_exclusive)).or_default().insert(dir);
+    }
+
+    /// Adds a lease that a session has asked for. Its turn begins.
+    pub fn grant(&mut self, holder: ClientId, dir: Ino, is_exclusive: bool, now: Duration) {
+        self.insert(holder, dir, is_exclusive);
+        let turn = self.contended.get(&dir).map_or(TURN_TIME, Contention::turn_time);
+        // A reader that comes at the end of a wanted turn must not let the writer wait for another one.
+        if self.takes_turns(holder)
+            && !self.on(dir).any(|(_, other)| other.is_wanted && now < other.turn_until + TURN_TIME)
+            && let Some(lease) = self.leases.get_mut(&(dir, holder))
+        {
+            lease.granted_at = now;
+            lease.turn_until = now + turn;
+        }
+    }
+
+    /// Notes whether a session takes turns, and keeps its copies.
+    pub fn set_takes_turns(&mut self, client: ClientId, takes_turns: bool) {
+        if takes_turns {
+            self.turn_takers.insert(client);
+        } else {
+            self.turn_takers.remove(&client);
+        }
+    }
+
+    /// Returns true if a session takes turns, and keeps its copies.
+    pub fn takes_turns(&self, client: ClientId) -> bool {
+        self.turn_takers.contains(&client)
     }
 
     /// Adds the exclusive lease on a directory that a log has created. The session may have named the directory already
@@ -147,95 +184,99 @@ impl LeaseTable {
             conflicts.extend(exclusive.map(|(holder, _)| Conflict { dir, holder, keeps_shared: true }));
         }
         for conflict in &conflicts {
-            let backoff = self.backoffs.entry(conflict.dir).or_default();
-            let (until, time) = match conflict {
-                Conflict { keeps_shared: true, .. } => (&mut backoff.no_exclusive_until, SHORT_BACKOFF),
-                Conflict { holder, .. } if *holder == client => (&mut backoff.no_lease_until, SHORT_BACKOFF),
-                _ => (&mut backoff.no_lease_until, CHANGE_BACKOFF),
+            let is_own = conflict.holder == client;
+            let takes_turns = self.takes_turns(conflict.holder);
+            let granted_at = self.leases[&(conflict.dir, conflict.holder)].granted_at;
+            let contention = self.contended.entry(conflict.dir).or_default();
+            let (until, time) = match conflict.keeps_shared {
+                true if takes_turns && !is_own && now >= granted_at + STEADY_READ_TIME => {
+                    (&mut contention.no_exclusive_until, READ_BACKOFF)
+                }
+                true => (&mut contention.no_exclusive_until, SHORT_BACKOFF),
+                false if takes_turns || is_own => (&mut contention.no_lease_until, SHORT_BACKOFF),
+                false => (&mut contention.no_lease_until, LONG_BACKOFF),
             };
             *until = (now + time).max(*until);
         }
         conflicts
     }
 
-    /// Decides a request for a lease that the session does not have. Returns the leases to recall first, or `None` if
-    /// the directory is contended.
-    pub fn request(&mut self, client: ClientId, dir: Ino, exclusive: bool, now: Duration) -> Option<Vec<Conflict>> {
-        let backoff = self.backoffs.get(&dir).copied().unwrap_or_default();
-        let is_reserved = backoff.reserved.0 != client && now < backoff.reserved.1;
-        if is_reserved || now < backoff.no_lease_until || exclusive && now < backoff.no_exclusive_until {
-            return None;
+    /// Decides a request for a lease that the session does not have.
+    pub fn request(&mut self, client: ClientId, dir: Ino, exclusive: bool, now: Duration) -> LeaseRequest {
+        if let Some(contention) = self.contended.get(&dir) {
+            let (reserved_for, reserved_until) = contention.reserved;
+            if now < contention.no_lease_until || reserved_for != client && now < reserved_until {
+                return LeaseRequest::Denied;
+            }
+            let until = contention.no_exclusive_until;
+            if exclusive && now < until {
+                let waits = self.takes_turns(client) && until - now < STEADY_READ_TIME;
+                return if waits { LeaseRequest::Wait(until, Vec::new()) } else { LeaseRequest::Denied };
+            }
         }
-        if !exclusive {
-            return Some(self.conflicts(client, &Access { read: [dir][..].into(), ..Access::default() }, now));
+        let in_the_way = self.on(dir).filter(|(holder, lease)| *holder != client && (exclusive || lease.is_exclusive));
+        let conflicts: Vec<_> =
+            in_the_way.map(|(holder, _)| Conflict { dir, holder, keeps_shared: !exclusive }).collect();
+        if self.takes_turns(client) && conflicts.iter().all(|conflict| self.takes_turns(conflict.holder)) {
+            return self.request_turn(client, dir, exclusive, conflicts, now);
         }
-        let others = self.on(dir).filter(|(holder, _)| *holder != client);
-        let conflicts: Vec<_> = others.map(|(holder, _)| Conflict { dir, holder, keeps_shared: false }).collect();
+        // Without turns, delays keep two sessions from taking the lease from each other at each call.
         if !conflicts.is_empty() {
-            self.backoffs.entry(dir).or_default().reserved = (client, now + CHANGE_BACKOFF);
+            let contention = self.contended.entry(dir).or_default();
+            if exclusive {
+                contention.reserved = (client, now + LONG_BACKOFF);
+            } else {
+                contention.no_exclusive_until = contention.no_exclusive_until.max(now + SHORT_BACKOFF);
+            }
         }
-        Some(conflicts)
+        LeaseRequest::Recall(conflicts)
+    }
+
+    /// Decides a request that waits until the leases in its way have had their turn (R67).
+    fn request_turn(
+        &mut self,
+        client: ClientId,
+        dir: Ino,
+        exclusive: bool,
+        mut conflicts: Vec<Conflict>,
+        now: Duration,
+    ) -> LeaseRequest {
+        if exclusive && !conflicts.is_empty() && !self.contended.entry(dir).or_default().admit_writer(client, now) {
+            return LeaseRequest::Denied;
+        }
+        // A request does not overtake one that waits. Otherwise new readers could keep a writer out for ever.
+        let wanted = self.on(dir).filter(|(_, lease)| lease.is_wanted).map(|(_, lease)| lease.turn_until);
+        if let Some(until) = wanted.max().filter(|until| now < *until) {
+            return LeaseRequest::Wait(until, Vec::new());
+        }
+        let turn_until = |conflict: &Conflict| self.leases[&(dir, conflict.holder)].turn_until;
+        // An ordinary request ends a turn early. Its recall must not be hidden from this request (R40).
+        let until = conflicts.iter().map(turn_until).max().filter(|until| now < *until && !self.is_recalled(dir));
+        let Some(until) = until else { return LeaseRequest::Recall(conflicts) };
+        conflicts.retain(|conflict| now < turn_until(conflict));
+        for conflict in &conflicts {
+            self.leases.entry((dir, conflict.holder)).and_modify(|lease| lease.is_wanted = true);
+        }
+        LeaseRequest::Wait(until, conflicts)
     }
 
     /// Lets the limits for new leases on a directory count from the end of a recall, which was needed since `since`.
     pub fn delay_backoff(&mut self, dir: Ino, since: Duration, now: Duration) {
-        let Some(backoff) = self.backoffs.get_mut(&dir) else { return };
-        for until in [&mut backoff.no_lease_until, &mut backoff.no_exclusive_until, &mut backoff.reserved.1] {
-            if *until > since {
-                *until = now + (*until - since).min(CHANGE_BACKOFF);
-            }
+        // Each recall of a directory would delay the limits again.
+        if !self.is_recalled(dir)
+            && let Some(contention) = self.contended.get_mut(&dir)
+        {
+            contention.delay(since, now);
         }
     }
 
     /// Forgets conflicts that limit no lease any more.
     pub fn forget_backoffs(&mut self, now: Duration) {
-        let mut backoffs = std::mem::take(&mut self.backoffs);
-        backoffs.retain(|dir, it| {
-            now < it.no_lease_until.max(it.no_exclusive_until).max(it.reserved.1) || self.is_recalled(*dir)
-        });
-        self.backoffs = backoffs;
+        let mut contended = std::mem::take(&mut self.contended);
+        contended.retain(|dir, contention| !contention.is_over(now) || self.is_recalled(*dir));
+        self.contended = contended;
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const A: ClientId = ClientId(1);
-    const B: ClientId = ClientId(2);
-    const DIR: Ino = Ino(7);
-    const NOW: Duration = Duration::from_secs(5);
-
-    fn conflict(holder: ClientId, keeps_shared: bool) -> Conflict {
-        Conflict { dir: DIR, holder, keeps_shared }
-    }
-
-    #[test]
-    fn r29_a_change_ends_all_leases_and_delays_new_ones() {
-        let mut table = LeaseTable::default();
-        [A, B].into_iter().for_each(|holder| table.insert(holder, DIR, false));
-        let read = Access { read: [DIR][..].into(), ..Access::default() };
-        assert_eq!(table.conflicts(B, &read, NOW), []);
-        let change = Access { changed: [DIR][..].into(), ..read };
-        assert_eq!(table.conflicts(B, &change, NOW), [conflict(A, false), conflict(B, false)]);
-        assert!(table.remove(A, DIR) && table.remove(B, DIR));
-        assert_eq!(table.request(A, DIR, false, NOW + SHORT_BACKOFF), None);
-        assert_eq!(table.request(A, DIR, false, NOW + CHANGE_BACKOFF), Some(vec![]));
-        table.forget_backoffs(NOW + CHANGE_BACKOFF);
-        assert_eq!(table.bytes(), 0);
-    }
-
-    #[test]
-    fn r39_a_reader_downgrades_an_exclusive_lease_and_the_writer_gets_it_back() {
-        let mut table = LeaseTable::default();
-        table.insert(A, DIR, true);
-        assert_eq!(table.request(B, DIR, false, NOW), Some(vec![conflict(A, true)]));
-        [A, B].into_iter().for_each(|holder| table.insert(holder, DIR, false));
-        assert_eq!((table.exclusive_count(A), table.request(A, DIR, true, NOW)), (0, None));
-        let later = NOW + SHORT_BACKOFF;
-        assert_eq!(table.request(A, DIR, true, later), Some(vec![conflict(B, false)]));
-        table.remove(B, DIR);
-        assert_eq!(table.request(B, DIR, false, later), None);
-        assert_eq!(table.request(A, DIR, true, later), Some(vec![]));
-    }
-}
+mod tests;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use pando_mds_core::api::{Outcome, Reads};
 use pando_mds_core::leases::Offer;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::{Grant, Operation};
+use pando_proto::mds::{Acquire, Grant, Operation};
 use pando_proto::{ClientId, Error, Ino};
 
 use crate::subtree::actor::Subtree;
@@ -53,6 +53,9 @@ impl Subtree {
                 for job in self.jobs.resume_all(WaitFor::LeaseHolders) {
                     self.requeue(job);
                 }
+            }
+            LeaseEffect::BeginJournal(client, dir, recall) => {
+                self.namespace.journals().begin(client, dir, recall, self.clock.boottime());
             }
             LeaseEffect::RunLog(client) => self.start_log_job(client),
             LeaseEffect::CloseLog(client, deletes) => drop(self.admit_for_log(client, &deletes, &[])),
@@ -111,11 +114,12 @@ impl Subtree {
         self.drive_leases(LeaseEvent::Timer);
         self.load.awaits_holder(self.leases.oldest_wait());
         self.namespace.set_lease_bytes(self.leases.bytes());
+        self.namespace.journals().forget_old(self.clock.boottime());
     }
 
     /// Sends events, starts jobs for logs, and keeps the timer running. Called at the end of each turn.
     pub(in crate::subtree) fn flush_leases(&mut self) {
-        if !self.leases.has_holders() {
+        if !self.leases.has_holders() && self.namespace.journals().bytes() == 0 {
             return;
         }
         if let Some(interval) = self.leases.start_timer(self.clock.boottime()) {
@@ -178,7 +182,15 @@ impl Subtree {
         match self.leases.decide_grant(client, *stream, lease, &conditions) {
             GrantDecision::Denied => self.deny_lease(job),
             GrantDecision::Wait => drop(self.wait_for(WaitFor::Recall(dir), job)),
+            GrantDecision::WaitForTurn(time) => {
+                self.spawn_timer(time, Event::TurnOver(dir));
+                self.wait_for(WaitFor::Recall(dir), job);
+            }
             GrantDecision::Granted => {
+                if let Some((missed, batch)) = self.namespace.journals().take(client, dir) {
+                    grant.missed = Some(missed);
+                    reads.extend(batch);
+                }
                 if lease.exclusive && !self.leases.is_log_open(client) {
                     grant.opens_log = true;
                     reads.extend(self.admit_with_position(client, dir.shard(), Vec::new(), &[]));
@@ -198,6 +210,7 @@ impl Subtree {
         self.release_job(&job);
         self.close_job(&job);
         if let Work::Acquire(stream, request) = job.work {
+            let request = Acquire { more_files: Vec::new(), ..request };
             self.leases.answer_acquire(job.client, stream, Grant { request: Some(request), ..grant }, reads);
         }
     }

@@ -18,6 +18,8 @@ pub enum LeaseEvent {
     Request(HolderRequest),
     /// The next check for leases that have ended is due.
     Timer,
+    /// The turn for which requests wait has ended (R67).
+    TurnOver(Ino),
     /// The subtree is about to be frozen (R32).
     RecallAll,
     /// The rank has a map in which this session is fenced (R54).
@@ -68,6 +70,8 @@ pub enum LeaseEffect {
     FailOwnRequests(ClientId, Ino),
     /// Run the jobs that wait for the holders from before the takeover (R36).
     ResumeAfterTakeover,
+    /// Record the changes of a directory for the session that has answered the recall with this id (R68).
+    BeginJournal(ClientId, Ino, u64),
     /// Run the entries that the session has queued.
     RunLog(ClientId),
     /// Commit these deletes of `w/` records after the last batch of the session's log.

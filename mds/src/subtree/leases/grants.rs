@@ -1,9 +1,11 @@
-//! Requests for leases, and their answers (R28, R35).
+//! Requests for leases, and their answers (R28, R35, R67).
+
+use std::time::Duration;
 
 use pando_mds_core::api::Reads;
-use pando_mds_core::leases::{Conflict, MAX_EXCLUSIVE_LEASES, MAX_LOG_ENTRIES};
+use pando_mds_core::leases::{Conflict, LeaseRequest, MAX_EXCLUSIVE_LEASES, MAX_LOG_ENTRIES, MAX_MORE_FILES};
 use pando_proto::mds::lease_event::Event;
-use pando_proto::mds::{Acquire, DirectoryLease, Grant};
+use pando_proto::mds::{Acquire, DirectoryLease, Grant, Recall};
 use pando_proto::{ClientId, Ino};
 
 use super::{Conditions, LeaseEffect, Leases};
@@ -20,6 +22,8 @@ pub enum GrantDecision {
     Granted,
     /// The request has to run again when the jobs of the directory are resumed.
     Wait,
+    /// The request has to wait as for `Wait`. The caller reports [`TurnOver`](super::LeaseEvent::TurnOver) after this time.
+    WaitForTurn(Duration),
     /// The session has to send ordinary requests.
     Denied,
 }
@@ -33,6 +37,8 @@ impl Leases {
         }
         // The copy does not keep the buffer of the stream alive (I8).
         request.name = bytes::Bytes::copy_from_slice(&request.name);
+        request.more_files.truncate(MAX_MORE_FILES);
+        request.more_files.shrink_to_fit();
         holder.open_acquires += 1;
         let is_congested = holder.open_acquires + holder.backlog() > MAX_OPEN_GRANTS;
         self.effects.push(LeaseEffect::Acquire { client, stream: holder.stream, request, is_congested });
@@ -51,25 +57,48 @@ impl Leases {
             return GrantDecision::Denied;
         }
         let dir = Ino(lease.dir);
-        let Some(conflicts) = self.conflicts_of_lease(client, lease, conditions) else { return GrantDecision::Denied };
+        let conflicts = match self.request_lease(client, lease, conditions) {
+            LeaseRequest::Denied => return GrantDecision::Denied,
+            LeaseRequest::Wait(until, wanted) => return self.wait_for_turn(dir, until, &wanted, conditions.now),
+            LeaseRequest::Recall(conflicts) => conflicts,
+        };
         if self.recall_conflicts(client, &conflicts, conditions.now).is_some() || self.table.is_recalled(dir) {
             return GrantDecision::Wait;
         }
-        lease.exclusive |= self.table.has(client, dir, true);
-        self.table.insert(client, dir, lease.exclusive);
+        // A request for further records does not begin a new turn.
+        if !self.table.has(client, dir, lease.exclusive) {
+            self.table.grant(client, dir, lease.exclusive, conditions.now);
+        }
+        lease.exclusive = self.table.has(client, dir, true);
+        if lease.exclusive {
+            self.between_turns.remove(&client);
+        }
         GrantDecision::Granted
     }
 
-    /// Returns the leases that have to end before a lease is granted, or `None` if the lease is denied.
-    fn conflicts_of_lease(
-        &mut self,
-        client: ClientId,
-        lease: &DirectoryLease,
-        conditions: &Conditions,
-    ) -> Option<Vec<Conflict>> {
+    /// Tells holders that another session waits for the end of their turn.
+    fn wait_for_turn(&mut self, dir: Ino, until: Duration, wanted: &[Conflict], now: Duration) -> GrantDecision {
+        for &Conflict { holder, keeps_shared, .. } in wanted {
+            let wish = Recall { dirs: vec![dir.0], keeps_shared, keeps_copy: true, ..Recall::default() };
+            self.send(holder, Reads::new(), Event::Wanted(wish));
+        }
+        if self.turn_timers.get(&dir).is_some_and(|earlier| *earlier <= until) {
+            return GrantDecision::Wait;
+        }
+        self.turn_timers.insert(dir, until);
+        GrantDecision::WaitForTurn(until.saturating_sub(now))
+    }
+
+    /// Lets the requests for a directory run again. They recall the leases whose turn is over.
+    pub(super) fn end_turn(&mut self, dir: Ino) {
+        self.turn_timers.remove(&dir);
+        self.effects.push(LeaseEffect::ResumeDirectory(dir));
+    }
+
+    fn request_lease(&mut self, client: ClientId, lease: &DirectoryLease, conditions: &Conditions) -> LeaseRequest {
         let dir = Ino(lease.dir);
         if self.table.has(client, dir, lease.exclusive) {
-            return Some(Vec::new());
+            return LeaseRequest::Recall(Vec::new());
         }
         let exclusive_count = self.table.exclusive_count(client);
         let has_room = (self.table.bytes() as u64) < conditions.budget_bytes / TABLE_SHARE
@@ -77,7 +106,7 @@ impl Leases {
         // R61: a client that keeps exclusive leases on a full pool cannot use ordinary requests for all its reads.
         let waits_for_space = !lease.exclusive && exclusive_count > 0 && !conditions.is_freezing;
         if !has_room || !(conditions.allow_leases() || waits_for_space) || conditions.has_transaction {
-            return None;
+            return LeaseRequest::Denied;
         }
         self.table.request(client, dir, lease.exclusive, conditions.now)
     }
@@ -87,6 +116,7 @@ impl Leases {
         let Some(holder) = self.holders.get_mut(&client) else { return };
         holder.open_acquires = holder.open_acquires.saturating_sub(1);
         if holder.stream == stream && !holder.is_revoked {
+            let grant = self.extra_memory.admit(grant);
             self.send(client, reads, Event::Grant(grant));
         }
     }

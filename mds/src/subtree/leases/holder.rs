@@ -54,6 +54,7 @@ pub(super) enum RecallCause {
 pub(super) struct OpenRecall {
     pub dirs: Vec<Ino>,
     pub keeps_shared: bool,
+    pub keeps_copy: bool,
     pub cause: RecallCause,
     pub began: Duration,
     /// The time since which something waits for the recall. `None` if only the client has asked for it.

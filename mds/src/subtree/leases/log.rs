@@ -1,6 +1,7 @@
 //! Logs of the sessions that have exclusive leases (R36, R38, R42).
 
 use std::ops::Range;
+use std::time::Duration;
 
 use pando_mds_core::api::{BatchId, Done, Outcome, Reads, Write};
 use pando_mds_core::leases::{Access, MAX_EXCLUSIVE_LEASES, log_record};
@@ -15,6 +16,8 @@ use super::{LeaseEffect, Leases};
 
 /// Entries of one log that run in a row, before other jobs get their turn.
 const ENTRIES_IN_A_ROW: u64 = 64;
+/// Time for which a log stays open after the last turn of its session.
+const NEXT_TURN_TIME: Duration = Duration::from_secs(1);
 
 impl Leases {
     fn log(&self, client: ClientId) -> Option<&Log> {
@@ -37,8 +40,29 @@ impl Leases {
         }
     }
 
+    /// Keeps the log of a session open that has lost its last exclusive lease to another session. So its next turn needs
+    /// neither a commit nor new inode numbers (R67).
+    pub(super) fn keep_log_for_next_turn(&mut self, client: ClientId, now: Duration) {
+        if self.table.exclusive_count(client) == 0
+            && let Some(log) = self.log_mut(client).filter(|log| !log.shards.is_empty())
+        {
+            // The client has written all its data before it answered.
+            log.may_write_objects = false;
+            self.between_turns.entry(client).or_insert(now + NEXT_TURN_TIME);
+        }
+    }
+
+    /// Closes the logs of the sessions that have not come back for another turn.
+    pub(super) fn close_idle_logs(&mut self, now: Duration) {
+        let idle = self.between_turns.iter().filter(|(_, until)| now >= **until);
+        for client in idle.map(|(client, _)| *client).collect::<Vec<_>>() {
+            self.close_log(client);
+        }
+    }
+
     /// Deletes the `w/` records of a log.
     pub(super) fn close_log(&mut self, client: ClientId) {
+        self.between_turns.remove(&client);
         let subtree = self.subtree;
         let Some(log) = self.log_mut(client) else { return };
         log.may_write_objects = false;
@@ -98,8 +122,9 @@ impl Leases {
         let (Some(log), Some(entry)) = (self.log(client), self.next_entry(client)) else { return Ok(()) };
         let new_ino = entry.new_ino;
         let has_ino = new_ino == 0 || log.shards.get(&Ino(new_ino).shard()).is_some_and(|inos| inos.contains(&new_ino));
+        let is_open = !log.shards.is_empty() && !self.between_turns.contains_key(&client);
         let has_leases = access.changed.iter().all(|dir| self.table.has(client, *dir, true))
-            && (!log.shards.is_empty() || matches!(entry.action, Some(Action::GetPlacement(_))));
+            && (is_open || matches!(entry.action, Some(Action::GetPlacement(_))));
         let refusal = match outcome {
             _ if !has_ino => "the log uses an inode number outside its range",
             _ if !has_leases => "the log changes a directory without an exclusive lease",

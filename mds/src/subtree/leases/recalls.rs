@@ -17,6 +17,8 @@ use super::{Conditions, LeaseEffect, Leases};
 struct LeaseEnd {
     /// The client keeps shared leases.
     keeps_shared: bool,
+    /// The client probably gets the leases back soon (R68).
+    keeps_copy: bool,
     cause: RecallCause,
 }
 
@@ -35,7 +37,7 @@ impl Leases {
     ) -> Option<Ino> {
         for conflict in conflicts {
             let cause = if conflict.holder == requester { RecallCause::OwnRequest } else { RecallCause::Others };
-            let end = LeaseEnd { keeps_shared: conflict.keeps_shared, cause };
+            let end = LeaseEnd { keeps_shared: conflict.keeps_shared, keeps_copy: true, cause };
             self.recall(conflict.holder, vec![conflict.dir], end, now);
         }
         conflicts.first().map(|conflict| conflict.dir)
@@ -49,15 +51,18 @@ impl Leases {
     }
 
     fn recall_all_of(&mut self, client: ClientId, conditions: &Conditions) {
+        if self.between_turns.contains_key(&client) {
+            self.close_log_if_unused(client);
+        }
         // A subtree that is not about to be frozen recalls all leases because the pool is full.
         let cause = if conditions.is_freezing { RecallCause::Others } else { RecallCause::Nobody };
-        let end = LeaseEnd { keeps_shared: false, cause };
+        let end = LeaseEnd { keeps_shared: false, keeps_copy: false, cause };
         self.recall(client, self.table.dirs_of(client).collect(), end, conditions.now);
     }
 
     /// Recalls leases that the client wants to give back. The recall orders their end with grants that are under way.
     pub(super) fn recall_on_request(&mut self, client: ClientId, wish: Recall, now: Duration) {
-        let end = LeaseEnd { keeps_shared: wish.keeps_shared, cause: RecallCause::Nobody };
+        let end = LeaseEnd { keeps_shared: wish.keeps_shared, keeps_copy: wish.keeps_copy, cause: RecallCause::Nobody };
         self.send_recalls(client, wish.dirs.into_iter().map(Ino).collect(), end, now);
     }
 
@@ -88,14 +93,27 @@ impl Leases {
         // Later renewals do not extend a recalled lease, because the client receives them after the recall.
         let deadline = dirs.iter().all(|dir| !self.table.has(client, *dir, true)).then_some(holder.shared_until);
         let keeps_shared = end.keeps_shared;
+        let keeps_copy = end.keeps_copy && self.table.takes_turns(client);
         // Shared leases hold no changes, so the client has no reason to keep them.
         let cause = if deadline.is_none() { end.cause } else { RecallCause::Others };
         let is_optional = cause != RecallCause::Others;
         let numbers = dirs.iter().map(|dir| dir.0).collect();
-        let recall = Recall { id: self.last_recall, dirs: numbers, keeps_shared, is_optional };
-        let open = OpenRecall { dirs, keeps_shared, cause, began: now, needed_since: None, deadline };
+        let recall = Recall { id: self.last_recall, dirs: numbers, keeps_shared, is_optional, keeps_copy };
+        let open = OpenRecall { dirs, keeps_shared, keeps_copy, cause, began: now, needed_since: None, deadline };
         holder.recalls.insert(recall.id, open);
         self.send(client, Reads::new(), Event::Recall(recall));
+    }
+
+    /// Ends a recall that the client has answered.
+    pub(super) fn release(&mut self, client: ClientId, id: u64, conditions: &Conditions) {
+        let recall = self.holders.get(&client).and_then(|holder| holder.recalls.get(&id));
+        if let Some(recall) = recall.filter(|recall| recall.keeps_copy && !recall.keeps_shared) {
+            self.effects.extend(recall.dirs.iter().map(|dir| LeaseEffect::BeginJournal(client, *dir, id)));
+        }
+        self.end_recall(client, id, conditions);
+        if self.silent.answer(client, id) {
+            self.effects.push(LeaseEffect::ReleaseRemovedFiles);
+        }
     }
 
     /// Ends a recall that the client has answered, or whose leases have ended by time.
@@ -110,7 +128,11 @@ impl Leases {
             }
             self.resume_unless_recalled(dir);
         }
-        self.close_log_if_unused(client);
+        if recall.keeps_copy {
+            self.keep_log_for_next_turn(client, conditions.now);
+        } else {
+            self.close_log_if_unused(client);
+        }
         if !conditions.allow_leases() {
             // The log may have created further directories.
             self.recall_all_of(client, conditions);

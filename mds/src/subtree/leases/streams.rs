@@ -36,6 +36,7 @@ impl Leases {
         if holder.awaits_fence {
             return;
         }
+        self.table.set_takes_turns(client, attach.takes_turns);
         holder.stream = attach.stream;
         holder.events = Some(events);
         holder.stop_guard = Some(stop_guard);
@@ -45,6 +46,7 @@ impl Leases {
         // Directories of entries that have not arrived yet are not in the table.
         let may_continue = !holder.is_revoked
             && !holder.log.shards.is_empty()
+            && !self.between_turns.contains_key(&client)
             && attach.exclusive.len() <= MAX_EXCLUSIVE_LEASES
             && !attach.exclusive.iter().any(|dir| self.table.is_leased_to_other(client, Ino(*dir)));
         if !attach.exclusive.is_empty() && !may_continue {
@@ -80,12 +82,7 @@ impl Leases {
             Request::Renew(renew) => self.renew(client, renew, conditions),
             Request::Acquire(acquire) => self.queue_acquire(client, acquire),
             Request::GiveBack(wish) => self.recall_on_request(client, wish, conditions.now),
-            Request::Release(id) => {
-                self.end_recall(client, id, conditions);
-                if self.silent.answer(client, id) {
-                    self.effects.push(LeaseEffect::ReleaseRemovedFiles);
-                }
-            }
+            Request::Release(id) => self.release(client, id, conditions),
             Request::Keep(id) => self.cancel_recall(client, id),
             Request::Log(log) => self.queue_entries(client, log.entries, memory),
             Request::Detach(_) => self.remove_holder(client, conditions),
@@ -177,6 +174,7 @@ impl Leases {
         if self.holders.get(&client).is_some_and(|holder| holder.stream == stream) {
             self.end_leases_of(client);
             self.holders.remove(&client);
+            self.table.set_takes_turns(client, false);
         }
     }
 
@@ -231,6 +229,7 @@ impl Leases {
         if !conditions.allow_leases() {
             self.recall_all(conditions);
         }
+        self.close_idle_logs(now);
         self.table.forget_backoffs(now);
     }
 

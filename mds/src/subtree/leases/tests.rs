@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pando_cluster_map::{ClusterMap, FEATURE_LEVEL, Session};
 use pando_mds_core::api::{BatchId, Outcome, Write};
-use pando_mds_core::leases::{Access, EXCLUSIVE_LEASE_TIME};
+use pando_mds_core::leases::{Access, EXCLUSIVE_LEASE_TIME, TURN_TIME};
 use pando_mds_core::records::Key;
 use pando_proto::mds::lease_request::Request;
 use pando_proto::mds::log_entry::Action;
@@ -46,9 +46,17 @@ impl Rig {
 
     /// Returns the leases of a subtree to which A and B have streams.
     fn new() -> Self {
+        Self::with_streams(Attach::default())
+    }
+
+    fn with_turns() -> Self {
+        Self::with_streams(Attach { takes_turns: true, ..Attach::default() })
+    }
+
+    fn with_streams(attach: Attach) -> Self {
         let mut rig = Self::restored(Vec::new());
         for client in [A, B] {
-            rig.attach(client, Attach::default());
+            rig.attach(client, attach.clone());
             rig.receive(client, Request::Renew(Renew::default()));
             rig.sent(client);
         }
@@ -227,4 +235,56 @@ fn r38_entries_of_one_batch_get_one_acknowledgement_when_it_is_durable() {
     assert_eq!(rig.sent_up_to(A, BatchId(0)), []);
     assert_eq!(rig.sent_up_to(A, BatchId(1)), [durable(2)]);
     assert_eq!(rig.sent_up_to(A, BatchId(2)), [durable(3)]);
+}
+
+#[test]
+fn r67_a_busy_writer_is_recalled_when_its_turn_is_over_and_keeps_its_log() {
+    let mut rig = Rig::with_turns();
+    rig.ask(A, true);
+    assert_eq!([rig.ask(B, true), rig.ask(B, true)], [GrantDecision::WaitForTurn(TURN_TIME), GrantDecision::Wait]);
+    assert_eq!(rig.sent(A), [Outgoing::Wanted(Recall { keeps_copy: true, ..recall(0) })]);
+    assert_eq!(rig.ask(A, false), GrantDecision::Granted, "the holder still gets records");
+    rig.conditions.now += TURN_TIME;
+    assert_eq!(rig.handle(LeaseEvent::TurnOver(DIR)), [LeaseEffect::ResumeDirectory(DIR)]);
+    assert_eq!(rig.ask(B, true), GrantDecision::Wait);
+    assert_eq!(rig.sent(A), [Outgoing::Recall(Recall { keeps_copy: true, ..recall(1) })]);
+    let effects = rig.receive(A, Request::Release(1));
+    assert_eq!(effects, [LeaseEffect::BeginJournal(A, DIR, 1), LeaseEffect::ResumeDirectory(DIR)]);
+    assert!(rig.leases.is_log_open(A));
+    assert_eq!(rig.timer_after(Duration::from_secs(1)), [close_log(A)]);
+}
+
+#[test]
+fn r67_a_writer_that_gives_its_turn_back_and_stays_silent_loses_its_lease() {
+    let mut rig = Rig::with_turns();
+    rig.ask(A, true);
+    rig.ask(B, true);
+    rig.receive(A, Request::GiveBack(Recall { keeps_copy: true, ..recall(0) }));
+    rig.conditions.now += TURN_TIME;
+    assert_eq!(rig.handle(LeaseEvent::TurnOver(DIR)), [LeaseEffect::ResumeDirectory(DIR)]);
+    assert_eq!(rig.ask(B, true), GrantDecision::Wait);
+    assert_eq!(rig.timer_after(Duration::ZERO), []);
+    assert!(rig.timer_after(EXCLUSIVE_LEASE_TIME).contains(&LeaseEffect::AwaitLog(A, STREAM)));
+}
+
+#[test]
+fn r32_a_freeze_closes_the_log_of_a_writer_between_two_turns() {
+    let mut rig = Rig::with_turns();
+    rig.ask(A, true);
+    rig.change(B);
+    rig.receive(A, Request::Release(1));
+    assert!(!rig.leases.is_empty());
+    rig.conditions.is_freezing = true;
+    assert_eq!(rig.handle(LeaseEvent::RecallAll), [close_log(A)]);
+    assert!(rig.leases.is_empty());
+}
+
+#[test]
+fn r68_a_lease_that_ends_by_time_gets_no_journal() {
+    let mut rig = Rig::with_turns();
+    rig.ask(A, false);
+    rig.change(B);
+    let effects = rig.timer_after(Duration::from_secs(3));
+    assert_eq!(effects, [LeaseEffect::KeepRemovedFiles, LeaseEffect::ResumeDirectory(DIR)]);
+    assert_eq!(rig.receive(A, Request::Release(1)), [LeaseEffect::ReleaseRemovedFiles]);
 }

@@ -16,7 +16,15 @@ async fn refusal(world: &World, stream: u64, exclusive: Vec<u64>, dir: u64, op: 
     let send = |request| requests.send(LeaseRequest { request: Some(request) }).unwrap();
     let hello = Hello { cluster_id: map.cluster_id.to_vec().into(), client_id: world.c.id().0, map_epoch: map.epoch.0 };
     let (subtree, subtree_epoch) = (world.subtree.0, world.epoch());
-    send(Request::Attach(Attach { hello: Some(hello), subtree, subtree_epoch, stream, position: 0, exclusive }));
+    send(Request::Attach(Attach {
+        hello: Some(hello),
+        subtree,
+        subtree_epoch,
+        stream,
+        position: 0,
+        exclusive,
+        takes_turns: true,
+    }));
     let channel = pando_rpc::channel(&world.cluster.env().net, map.owner(world.subtree).unwrap().1).unwrap();
     let outgoing = futures_util::stream::poll_fn(move |context| queue.poll_recv(context));
     let mut events = LeaseServiceClient::new(channel).stream(outgoing).await.unwrap().into_inner();

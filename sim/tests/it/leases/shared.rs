@@ -16,7 +16,7 @@ fn s01_two_readers_create_files_at_the_same_time() {
 #[test]
 fn s02_a_delayed_grant_does_not_outlive_a_delete() {
     scenario(async |world @ World { a, b, .. }| {
-        cache_path(a, D).await;
+        cache_path(a, "/s").await;
         world.inject_between(Fault::PauseReadsFrom, "a", RANK).await;
         let deleting = async {
             sleep(10 * TICK).await;
@@ -145,22 +145,24 @@ fn s09_leases_end_before_a_subtree_is_opened_again() {
 }
 
 #[test]
-fn s13_many_readers_delay_a_writer_once_per_second() {
+fn s13_many_readers_take_a_small_part_of_the_time_of_a_writer() {
     scenario(async |world| {
         let readers = join_all((0..10).map(|_| mount(&world.cluster, "others"))).await;
         join_all(readers.iter().map(|reader| cache_path(reader, X))).await;
-        let (end, mut created, mut recalls) = (Instant::now() + 3 * SECOND, 0, 0);
+        let end = Instant::now() + 3 * SECOND;
+        let mut times = Vec::new();
         while Instant::now() < end {
-            recalls += usize::from(readers.iter().any(|reader| reader.is_in_kernel(X)));
-            takes(..CALL_TIME, world.c.write(numbered(D, created), "")).await.unwrap();
-            created += 1;
+            let began = Instant::now();
+            takes(..CALL_TIME, world.c.write(numbered(D, times.len()), "")).await.unwrap();
+            times.push(began.elapsed());
             for (listing, _) in
                 join_all(readers.iter().map(async |it| (ok(it, List(D)).await, ok(it, Stat(X)).await))).await
             {
-                assert_eq!(listing.split(' ').count(), created + 1);
+                assert_eq!(listing.split(' ').count(), times.len() + 1);
             }
         }
-        assert!((2..=3).contains(&recalls) && created > 3 * recalls, "{recalls} recalls for {created} files");
+        let fastest = *times.iter().min().unwrap();
+        assert!(times.iter().map(|time| *time - fastest).sum::<Duration>() < CALL_TIME, "{times:?}");
         join_all(readers.iter().map(Mount::unmount)).await;
     });
 }

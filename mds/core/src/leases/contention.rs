@@ -1,0 +1,71 @@
+//! Limits for new leases on a directory that several sessions need (R29, R35, R39, R67).
+
+use std::time::Duration;
+
+use pando_proto::ClientId;
+use smallvec::SmallVec;
+
+use super::TURN_TIME;
+
+/// Time without new leases after a change has needed the recall of a lease whose holder drops its copy.
+pub(super) const LONG_BACKOFF: Duration = Duration::from_secs(1);
+/// Time without new leases after any other recall for a change, and without an exclusive lease after a steady reader has
+/// needed a recall.
+pub(super) const SHORT_BACKOFF: Duration = Duration::from_millis(100);
+/// Time for which a writer that takes turns waits for further ordinary reads.
+pub(super) const READ_BACKOFF: Duration = Duration::from_millis(4);
+/// Recalls take at most one part in so many of the time of ordinary changes.
+const RECALL_SHARE: u32 = 10;
+/// Sessions that take turns at changing one directory. Ordinary requests serve more of them better.
+const MAX_WRITERS: usize = 4;
+/// Time after which a session that has not asked for its turn does not count any more.
+const WRITER_TIME: Duration = Duration::from_millis(500);
+
+/// The recent conflicts about one directory.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Contention {
+    pub no_lease_until: Duration,
+    pub no_exclusive_until: Duration,
+    /// Only this session gets leases until this time.
+    pub reserved: (ClientId, Duration),
+    /// The sessions that have waited for an exclusive lease, each with the time of its last request.
+    writers: SmallVec<[(ClientId, Duration); MAX_WRITERS]>,
+}
+
+impl Contention {
+    /// Counts a session that has to wait for an exclusive lease. Returns false if there are too many for turns.
+    pub fn admit_writer(&mut self, client: ClientId, now: Duration) -> bool {
+        self.writers.retain(|(other, asked)| *other != client && now < *asked + WRITER_TIME);
+        if self.writers.len() == MAX_WRITERS {
+            self.no_lease_until = now + LONG_BACKOFF;
+            return false;
+        }
+        self.writers.push((client, now));
+        true
+    }
+
+    /// Returns the length of the next turn. A round of all writers takes two full turns at most.
+    pub fn turn_time(&self) -> Duration {
+        TURN_TIME * 2 / self.writers.len().max(2) as u32
+    }
+
+    /// Lets the limits count from the end of a recall, which was needed since `since`.
+    pub fn delay(&mut self, since: Duration, now: Duration) {
+        let is_for_change = self.no_lease_until > since;
+        for until in [&mut self.no_lease_until, &mut self.no_exclusive_until, &mut self.reserved.1] {
+            if *until > since {
+                *until = now + (*until - since).min(LONG_BACKOFF);
+            }
+        }
+        if is_for_change {
+            let backoff = (now.saturating_sub(since) * RECALL_SHARE).min(LONG_BACKOFF);
+            self.no_lease_until = self.no_lease_until.max(now + backoff);
+        }
+    }
+
+    /// Returns true if the conflicts limit no lease any more.
+    pub fn is_over(&self, now: Duration) -> bool {
+        now >= self.no_lease_until.max(self.no_exclusive_until).max(self.reserved.1)
+            && self.writers.iter().all(|(_, asked)| now >= *asked + WRITER_TIME)
+    }
+}

@@ -1,0 +1,126 @@
+use super::LeaseRequest::{Denied, Recall, Wait};
+use super::*;
+
+const A: ClientId = ClientId(1);
+const B: ClientId = ClientId(2);
+const C: ClientId = ClientId(3);
+const DIR: Ino = Ino(7);
+const NOW: Duration = Duration::from_secs(5);
+
+fn conflict(holder: ClientId, keeps_shared: bool) -> Conflict {
+    Conflict { dir: DIR, holder, keeps_shared }
+}
+
+fn read() -> Access {
+    Access { read: [DIR][..].into(), ..Access::default() }
+}
+
+fn change() -> Access {
+    Access { changed: [DIR][..].into(), ..read() }
+}
+
+/// Returns a table in which all sessions take turns, and A has just got a lease.
+fn with_turn_of_a(exclusive: bool) -> LeaseTable {
+    let mut table = LeaseTable::default();
+    for client in 1..10 {
+        table.set_takes_turns(ClientId(client), true);
+    }
+    table.grant(A, DIR, exclusive, NOW);
+    table
+}
+
+#[test]
+fn r29_a_change_ends_all_leases_and_delays_new_ones() {
+    let mut table = LeaseTable::default();
+    [A, B].into_iter().for_each(|holder| table.insert(holder, DIR, false));
+    assert_eq!(table.conflicts(B, &read(), NOW), []);
+    assert_eq!(table.conflicts(B, &change(), NOW), [conflict(A, false), conflict(B, false)]);
+    assert!(table.remove(A, DIR) && table.remove(B, DIR));
+    assert_eq!(table.request(A, DIR, false, NOW + SHORT_BACKOFF), Denied);
+    assert_eq!(table.request(A, DIR, false, NOW + LONG_BACKOFF), Recall(vec![]));
+    table.forget_backoffs(NOW + LONG_BACKOFF);
+    assert_eq!(table.bytes(), 0);
+}
+
+#[test]
+fn r39_a_reader_downgrades_an_exclusive_lease_and_the_writer_gets_it_back() {
+    let mut table = LeaseTable::default();
+    table.grant(A, DIR, true, NOW);
+    assert_eq!(table.request(B, DIR, false, NOW), Recall(vec![conflict(A, true)]));
+    [A, B].into_iter().for_each(|holder| table.insert(holder, DIR, false));
+    assert_eq!((table.exclusive_count(A), table.request(A, DIR, true, NOW)), (0, Denied));
+    let later = NOW + SHORT_BACKOFF;
+    assert_eq!(table.request(A, DIR, true, later), Recall(vec![conflict(B, false)]));
+    table.remove(B, DIR);
+    assert_eq!(table.request(B, DIR, false, later), Denied);
+    assert_eq!(table.request(A, DIR, true, later), Recall(vec![]));
+}
+
+#[test]
+fn r67_a_lease_is_wanted_once_during_its_turn_and_recalled_after_it() {
+    let mut table = with_turn_of_a(true);
+    let end = NOW + TURN_TIME;
+    assert_eq!(table.request(B, DIR, true, NOW), Wait(end, vec![conflict(A, false)]));
+    assert_eq!(table.request(B, DIR, true, NOW), Wait(end, vec![]));
+    assert_eq!(table.request(B, DIR, true, end), Recall(vec![conflict(A, false)]));
+    table.remove(A, DIR);
+    table.grant(B, DIR, true, end);
+    assert_eq!(table.request(A, DIR, false, end), Wait(end + TURN_TIME, vec![conflict(B, true)]));
+}
+
+#[test]
+fn r67_a_new_reader_does_not_overtake_a_writer_that_waits() {
+    let mut table = with_turn_of_a(false);
+    assert_eq!(table.request(C, DIR, false, NOW), Recall(vec![]));
+    assert_eq!(table.request(B, DIR, true, NOW), Wait(NOW + TURN_TIME, vec![conflict(A, false)]));
+    assert_eq!(table.request(C, DIR, false, NOW), Wait(NOW + TURN_TIME, vec![]));
+    assert_eq!(table.request(A, DIR, true, NOW), Wait(NOW + TURN_TIME, vec![]));
+}
+
+#[test]
+fn r67_turns_get_shorter_with_more_writers_and_end_with_too_many() {
+    let mut table = with_turn_of_a(true);
+    for client in 2..=5 {
+        assert!(matches!(table.request(ClientId(client), DIR, true, NOW), Wait(..)));
+    }
+    assert_eq!(table.contended[&DIR].turn_time(), TURN_TIME / 2);
+    assert_eq!(table.request(ClientId(6), DIR, true, NOW), Denied);
+    assert_eq!(table.request(B, DIR, true, NOW + TURN_TIME), Denied);
+}
+
+#[test]
+fn r67_an_ordinary_request_waits_for_no_turn() {
+    let mut table = with_turn_of_a(true);
+    assert_eq!(table.conflicts(B, &read(), NOW), [conflict(A, true)]);
+    table.insert(A, DIR, false);
+    assert_eq!(table.request(A, DIR, true, NOW), Denied, "the reader came at once, so it will come again");
+
+    let mut table = with_turn_of_a(true);
+    let later = NOW + STEADY_READ_TIME;
+    assert_eq!(table.conflicts(B, &read(), later), [conflict(A, true)]);
+    table.insert(A, DIR, false);
+    assert_eq!(table.request(A, DIR, true, later), Wait(later + READ_BACKOFF, vec![]));
+}
+
+#[test]
+fn r29_a_slow_recall_delays_the_next_lease_for_longer() {
+    for (recall_millis, backoff_millis) in [(1, 100), (30, 300), (2000, 1000)] {
+        let mut table = with_turn_of_a(false);
+        table.conflicts(B, &change(), NOW);
+        table.remove(A, DIR);
+        let ended = NOW + Duration::from_millis(recall_millis);
+        table.delay_backoff(DIR, NOW, ended);
+        let allowed = ended + Duration::from_millis(backoff_millis);
+        assert_eq!(table.request(A, DIR, false, allowed - Duration::from_nanos(1)), Denied);
+        assert_eq!(table.request(A, DIR, false, allowed), Recall(vec![]));
+    }
+}
+
+#[test]
+fn r67_a_reader_that_comes_at_the_end_of_a_wanted_turn_gets_none() {
+    let mut table = with_turn_of_a(false);
+    let end = NOW + TURN_TIME;
+    assert_eq!(table.request(B, DIR, true, NOW), Wait(end, vec![conflict(A, false)]));
+    table.grant(C, DIR, false, end);
+    assert_eq!(table.request(B, DIR, true, end), Recall(vec![conflict(A, false), conflict(C, false)]));
+}
