@@ -40,6 +40,7 @@ impl Call {
         let is_direct = appends || may_bypass_pages;
         OpenMode {
             is_direct,
+            only_reads: !convert::writes(flags) && !convert::flags(flags).intersects(OFlags::DIRECT | OFlags::TRUNC),
             uses_pages: convert::reads(flags) || !is_direct,
             is_flushed: convert::writes(flags) || self.mount.locks.get(ino).is_some(),
         }
@@ -47,7 +48,15 @@ impl Call {
 
     /// Registers an open file. `found` has its attributes if it uses pages.
     pub fn opened(&self, file: CachedFile, mode: OpenMode, found: Option<&Covered<Metadata>>) -> Opened {
-        let open_pages = |found| self.mount.kernel.open_pages(file.cache(), found);
+        let kernel = &self.mount.kernel;
+        // Without waiting requests, this is the session thread, so no further one begins.
+        let may_store = mode.only_reads && self.mount.waiting.lock().is_empty();
+        let open_pages = |found: &Covered<Metadata>| {
+            // The pages of a file that has shrunk may reach beyond the stored ones.
+            let has_shrunk = kernel.pages(|pages| pages.is_larger_in_kernel(&found.value));
+            kernel.open_pages(file.cache(), found)
+                || may_store && !has_shrunk && kernel.store_content(&file, &found.value)
+        };
         let mut answer = FopenFlags::empty();
         answer.set(FopenFlags::FOPEN_KEEP_CACHE, found.is_none_or(open_pages));
         answer.set(FopenFlags::FOPEN_DIRECT_IO, mode.is_direct);

@@ -46,6 +46,8 @@ impl<T> Handles<T> {
 pub struct OpenMode {
     /// Reads and writes bypass the kernel's pages.
     pub is_direct: bool,
+    /// The file is opened in order to read it through the pages.
+    pub only_reads: bool,
     /// The open can fill pages: by reads, writes or a mapping.
     pub uses_pages: bool,
     /// The kernel reports each close(2).

@@ -30,6 +30,8 @@ const RECALL_WAIT: Duration = Duration::from_millis(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Time between two checks of the open files that no lease covers.
 const PAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Largest file whose pages are filled when it is opened.
+const MAX_STORED_BYTES: u64 = 64 << 10;
 /// Directories whose names expire at the same time, each on a thread.
 const MAX_THREADS: usize = 8;
 /// Names that are compared with the cluster at the same time.
@@ -124,6 +126,28 @@ impl KernelCache {
     /// Counts an open that can read pages. Returns false if the kernel has to remove the pages at this open.
     pub fn open_pages(&self, cache: &Cache, found: &Covered<Metadata>) -> bool {
         self.pages(|pages| pages.open(&found.value, cache.still_covers(found.coverage)))
+    }
+
+    /// Fills the pages of a small file that was just opened, which saves the requests of its first read (R44). Returns
+    /// true if the kernel may keep the pages. No other request may be under way: it could hold the lock of a page, or
+    /// change the file.
+    pub fn store_content(&self, file: &CachedFile, found: &Metadata) -> bool {
+        // Older kernels, which lack this feature, may leave the rest of the last page uninitialized.
+        if !self.offers(InitFlags::FUSE_ALLOW_IDMAP) {
+            return false;
+        }
+        let ino = found.ino();
+        let before = self.pages(|pages| pages.undisturbed(ino));
+        if before.is_none() || !(1..=MAX_STORED_BYTES).contains(&found.len()) {
+            return false;
+        }
+        let Some(content) = file.cached_content().filter(|content| content.len() as u64 == found.len()) else {
+            return false;
+        };
+        self.pages(|pages| pages.note_fill(ino));
+        let is_stored =
+            self.notifier.get().is_some_and(|kernel| kernel.store(self.to_kernel(ino), 0, &content).is_ok());
+        is_stored && self.pages(|pages| pages.undisturbed(ino)) == before
     }
 
     /// Returns the time for which the kernel may keep attributes.

@@ -6,6 +6,7 @@
 //! | `mount_table.rs` | [`MountEntry`]: the mounts of this machine |
 //! | `filesystem.rs` | the requests of the kernel, and their replies |
 //! | `serve.rs` | the run of one request: its thread, its log, its end by a deadline or a signal |
+//! | `spin.rs` | the wait for the next request of a busy program |
 //! | `names.rs`, `directory.rs`, `attributes.rs`, `data.rs`, `locks.rs` | the work of the requests |
 //! | `call.rs`, `caller.rs` | the user of a request; its process, as `/proc` describes it |
 //! | `mounted.rs` | the state that all requests share |
@@ -40,6 +41,7 @@ mod names;
 mod options;
 mod pages;
 mod serve;
+mod spin;
 
 pub use mount::{Mount, MountError};
 pub use mount_table::MountEntry;

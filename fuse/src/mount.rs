@@ -1,6 +1,7 @@
 //! Start and end of a mount.
 
 use std::io;
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use crate::kernel_cache::KernelCache;
 use crate::mount_table::SUBTYPE;
 use crate::mounted::Mounted;
 use crate::options::MountOptions;
+use crate::spin::Spinner;
 
 /// The kernel's limits for one request, in seconds. A mount that exceeds one is aborted. 0 means no limit.
 const REQUEST_TIMEOUT_FILES: [&str; 2] =
@@ -100,9 +102,10 @@ impl Mount {
         let [max, default] =
             REQUEST_TIMEOUT_FILES.map(|file| request_deadline(std::fs::read_to_string(file).ok().as_deref()));
         let mounted = Mounted::new(options.clone(), connection.clone(), Arc::clone(&kernel), max.min(default));
+        let mounted = Arc::new(mounted);
+        let filesystem = MountedFilesystem(Arc::clone(&mounted));
         let (config, path) = (config(options, mons, source), mount_point.to_owned());
-        let started =
-            tokio::task::spawn_blocking(move || Session::new(MountedFilesystem(Arc::new(mounted)), path, &config));
+        let started = tokio::task::spawn_blocking(move || Session::new(filesystem, path, &config));
         let mut session = match joined(started.await) {
             Ok(session) => session,
             Err(error) => {
@@ -111,6 +114,10 @@ impl Mount {
             }
         };
         kernel.connect(session.notifier());
+        let has_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
+        if let Some(Ok(device)) = (has_cores && !options.no_spin).then(|| session.as_fd().try_clone_to_owned()) {
+            mounted.spinner.get_or_init(|| Spinner::new(device));
+        }
         let unmounter = session.unmount_callable();
         let ended = tokio::spawn(async move {
             let names = tokio::spawn(Arc::clone(&kernel).watch_names());

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::hash::RandomState;
 use std::num::NonZeroUsize;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use crate::kernel_cache::KernelCache;
 use crate::listing::MountedDirectory;
 use crate::lock_table::LockTable;
 use crate::options::MountOptions;
+use crate::spin::Spinner;
 
 /// Number of inodes whose attributes the mount keeps for the time after their removal.
 const MAX_LAST_ATTRIBUTES: NonZeroUsize = NonZeroUsize::new(8192).unwrap();
@@ -56,6 +57,8 @@ pub struct Mounted {
     pub deadline: Duration,
     /// The runtime on which requests wait.
     pub runtime: Handle,
+    /// Set before the first request, unless the session thread always sleeps between requests.
+    pub spinner: OnceLock<Spinner>,
 }
 
 impl Mounted {
@@ -77,6 +80,7 @@ impl Mounted {
             waiting: Mutex::default(),
             deadline,
             runtime: Handle::current(),
+            spinner: OnceLock::new(),
         }
     }
 

@@ -17,6 +17,8 @@ pub struct MountOptions {
     pub no_exec: bool,
     /// Ignore device files.
     pub no_dev: bool,
+    /// Always sleep between two requests of the kernel. That saves CPU time, and slows a single busy program down.
+    pub no_spin: bool,
     /// Users whose numbers differ between this machine and the cluster.
     pub uids: IdMap,
     /// Groups whose numbers differ between this machine and the cluster.

@@ -101,6 +101,11 @@ impl Pages {
         self.open.get(&ino).map_or(0, |file| file.kernel_size)
     }
 
+    /// Returns true if the kernel has got a larger size than this one for a file that is not open.
+    pub fn is_larger_in_kernel(&self, found: &Metadata) -> bool {
+        self.closed.peek(&found.ino()).is_some_and(|file| file.kernel_size > found.len())
+    }
+
     /// Decides how the kernel gets the present size of a file.
     pub fn plan_update(&mut self, ino: u64, size: u64) -> PageUpdate {
         let Some(file) = self.open.get_mut(&ino) else { return PageUpdate::Nothing };
@@ -179,6 +184,12 @@ impl Pages {
             (file.is_known, file.changes.1) = (false, file.changes.0);
         }
         file.is_known && file.changes.0 == file.changes.1
+    }
+
+    /// Returns the state of a file's pages, if only one open uses them, and a lease covers the file. Pages that were
+    /// stored between two equal answers are up to date.
+    pub fn undisturbed(&self, ino: u64) -> Option<(u64, (u64, i64))> {
+        self.open.get(&ino).filter(|file| file.opens == 1 && file.is_covered).map(|file| (file.changes.0, file.version))
     }
 
     /// Counts the end of an open.

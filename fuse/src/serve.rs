@@ -39,6 +39,20 @@ pub struct Target<'t> {
 pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     mount: &Arc<Mounted>,
     request: &Request,
+    target: Target<'_>,
+    work: impl FnOnce(Call) -> F,
+    reply: impl FnOnce(Result<T>) + Send + 'static,
+) {
+    let began = Instant::now();
+    begin(mount, request, target, work, reply);
+    if let Some(spinner) = mount.spinner.get() {
+        spinner.await_request(began);
+    }
+}
+
+fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
+    mount: &Arc<Mounted>,
+    request: &Request,
     Target { operation, ino, locked, is_direct }: Target<'_>,
     work: impl FnOnce(Call) -> F,
     reply: impl FnOnce(Result<T>) + Send + 'static,

@@ -16,7 +16,7 @@ pub struct MountArgs {
     pub source: OsString,
     /// Local directory that shows the files from now on.
     pub dir: PathBuf,
-    /// Options separated by commas: `ro`, `allow_other`, `sync`, `nosuid`, `noexec`, `nodev`, `subdir=PATH`,
+    /// Options separated by commas: `ro`, `allow_other`, `sync`, `nosuid`, `noexec`, `nodev`, `nospin`, `subdir=PATH`,
     /// `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`, `wait[=DURATION]`, `log_file=PATH`, `remount`.
     #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
@@ -125,6 +125,7 @@ impl MountArgs {
                 ("nosuid" | "suid", "") => options.no_suid = option == "nosuid",
                 ("noexec" | "exec", "") => options.no_exec = option == "noexec",
                 ("nodev" | "dev", "") => options.no_dev = option == "nodev",
+                ("nospin" | "spin", "") => options.no_spin = option == "nospin",
                 ("sync" | "dirsync" | "async", "") => options.cache.writes_back = option == "async",
                 ("allow_other", "") => options.allow_other = true,
                 ("idmap", "") => options.allows_idmap = true,

@@ -56,16 +56,16 @@ impl World {
         self.wait(tokio::task::spawn_blocking(move || code(dirs))).await
     }
 
-    /// Waits for code that uses the mounts. If the code takes too long, the mounts are aborted before the test fails. A
-    /// process cannot end while one of its threads waits for a mount that the same process serves.
+    /// Waits for code that uses the mounts. If the code fails or takes too long, the mounts are aborted before the test
+    /// fails. A process cannot end while one of its threads waits for a mount that the same process serves.
     async fn wait<T>(&self, running: JoinHandle<T>) -> T {
-        let Ok(outcome) = tokio::time::timeout(DEADLINE, running).await else {
+        let outcome = tokio::time::timeout(DEADLINE, running).await;
+        if !matches!(outcome, Ok(Ok(_))) {
             for (_, dir) in &self.mounts {
-                unmount(dir.path(), UnmountFlags::FORCE).unwrap();
+                unmount(dir.path(), UnmountFlags::FORCE | UnmountFlags::DETACH).unwrap();
             }
-            panic!("the test takes longer than {DEADLINE:?}");
-        };
-        outcome.expect("the test passes")
+        }
+        outcome.unwrap_or_else(|_| panic!("the test takes longer than {DEADLINE:?}")).expect("the test passes")
     }
 
     async fn end(self) {

@@ -101,3 +101,23 @@ fn r44_the_first_call_on_an_open_file_sees_its_new_end() {
         assert_eq!(reader.seek(SeekFrom::End(0)).unwrap(), 10);
     });
 }
+
+#[test]
+fn r44_pages_that_are_filled_at_an_open_follow_later_changes() {
+    with_two_mounts(|one, other| {
+        let mut content = Vec::new();
+        for (round, length) in [3000, 100, 3000, 3000, 1, 4096].into_iter().enumerate() {
+            content.clear();
+            content.resize(length, b'a' + round as u8);
+            // The writer has the body in its copy, and has no pages.
+            fs::write(one.join("file"), &content).unwrap();
+            for mount in [&one, &other, &one] {
+                assert_eq!(read_pages(&File::open(mount.join("file")).unwrap()), content);
+            }
+        }
+        fs::write(one.join("sparse"), "abc").unwrap();
+        let reader = File::open(one.join("sparse")).unwrap();
+        File::options().write(true).open(one.join("sparse")).unwrap().write_all_at(b"z", 9).unwrap();
+        assert_eq!(read_pages(&reader), b"abc\0\0\0\0\0\0z");
+    });
+}
