@@ -4,6 +4,7 @@ mod check;
 mod data;
 mod inline_limit;
 mod ranks;
+mod sharing;
 mod torture;
 
 use std::path::{Path, PathBuf};
@@ -43,6 +44,10 @@ enum Command {
     VerifyAcks(VerifyArgs),
     /// Creates, stats, reads, overwrites, renames, lists and unlinks many small files.
     SmallFiles(SmallFilesArgs),
+    /// Measures work on two mounts that share directories.
+    TwoMounts(sharing::TwoMountsArgs),
+    /// Measures a client beside one that floods its rank, and the start of a client beside thousands of sessions.
+    ManyClients(sharing::ManyClientsArgs),
     /// Writes one large file for each client, and shows the rate over time and the bytes on each OSD.
     Stream(data::StreamArgs),
     /// Overwrites random blocks durably, and shows the percentiles of the latency and the bytes that reach the disk.
@@ -299,6 +304,8 @@ impl Cli {
             Command::Replay(args) => args.run(),
             Command::VerifyAcks(args) => args.run(),
             Command::SmallFiles(args) => args.run(),
+            Command::TwoMounts(args) => args.run(),
+            Command::ManyClients(args) => args.run(),
             Command::Stream(args) => args.run(),
             Command::RandomWrite(args) => args.run(),
             Command::Fill(args) => args.run(),

@@ -1,5 +1,6 @@
 //! Interface to the file system under test.
 
+pub mod cached;
 pub mod embedded;
 pub mod pando;
 pub mod posix;
@@ -111,6 +112,10 @@ pub trait Session {
     async fn make_root(&mut self) -> Outcome<()>;
     /// Removes the client's empty directory.
     async fn remove_root(&mut self) -> Outcome<()>;
+    /// Waits until all changes are durable, if calls return before that.
+    async fn flush(&mut self) -> Outcome<()> {
+        Ok(())
+    }
     /// Ends the client.
     async fn end(self) -> Outcome<()>;
     /// Names in a directory, without `.` and `..`.

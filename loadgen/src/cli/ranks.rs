@@ -36,6 +36,10 @@ pub(super) struct RanksArgs {
     /// Makes the tree of each client a subtree before the run, and distributes these subtrees over the ranks.
     #[arg(long)]
     spread: bool,
+    /// Gives each client a cache under leases, as a mount has. Changes return before they are durable, and each phase ends
+    /// with a sync.
+    #[arg(long, conflicts_with = "record_acks")]
+    cache: bool,
     /// Mode of the balancer [default: `auto` for a cluster in this process; a running cluster keeps its mode].
     #[arg(long, value_enum)]
     balancer: Option<Balancer>,
@@ -58,6 +62,7 @@ impl RanksArgs {
             spread: self.spread,
             rotate: None,
             balancer: self.balancer,
+            cache: self.cache,
             chaos: self.chaos.clone(),
             html: self.html.clone(),
         }
@@ -66,7 +71,12 @@ impl RanksArgs {
     /// Returns an error for options that the target does not support.
     pub(super) fn check(&self, target: &TargetName) -> anyhow::Result<()> {
         let own = self.ranks.is_some() || self.processes || self.rank_cpu.is_some();
-        let any = own || self.spread || self.balancer.is_some() || !self.chaos.is_empty() || self.html.is_some();
+        let any = own
+            || self.cache
+            || self.spread
+            || self.balancer.is_some()
+            || !self.chaos.is_empty()
+            || self.html.is_some();
         match target {
             TargetName::Embedded => {}
             TargetName::Pando(_) => anyhow::ensure!(
@@ -176,6 +186,10 @@ pub(super) struct MultiMdsArgs {
     #[arg(long, value_name = "SECONDS", default_value = "10")]
     #[arg(value_parser = duration::within(SECOND, Duration::ZERO..=DAY))]
     pub(super) rotate: Duration,
+    /// Gives each client a cache under leases, as a mount has. A rank then needs far less CPU time for a build, so choose
+    /// a smaller --rank-cpu and --think-us.
+    #[arg(long)]
+    cache: bool,
     /// Mode of the balancer [default: `off` if the trees are distributed, else `auto`].
     #[arg(long, value_enum)]
     balancer: Option<Balancer>,
@@ -215,6 +229,7 @@ impl MultiMdsArgs {
                 spread: self.spread,
                 rotate: Some(self.rotate).filter(|time| !time.is_zero()),
                 balancer: Some(balancer),
+                cache: self.cache,
                 ..run::Options::default()
             },
             cluster: self.cluster.options(),

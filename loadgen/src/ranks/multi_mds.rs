@@ -128,6 +128,7 @@ pub fn run(options: &Options, trace: &Trace) -> anyhow::Result<(Report, Page)> {
     report.extra.insert("trace".into(), options.replay.trace_name.clone().into());
     report.extra.insert("rank_cpu_percent".into(), options.rank_cpu.into());
     report.extra.insert("think_us".into(), (options.replay.think.as_micros() as u64).into());
+    report.extra.insert("cache".into(), options.run.cache.into());
     report.extra.insert("spread".into(), options.run.spread.into());
     report.extra.insert("rotate_seconds".into(), options.run.rotate.map(|every| every.as_secs()).into());
     let page = drawn(&report, &runs);
@@ -146,7 +147,8 @@ fn describe(options: &Options) -> String {
         (true, Some(every)) => format!("dealt over the ranks, what is over moving on every {} s", every.as_secs()),
     };
     let (label, think) = (options.label.trim_end_matches(')'), options.replay.think.as_micros());
-    format!("{label}, {share}; trees {dealt}; clients compute {think} us after each operation)")
+    let clients = if options.run.cache { "clients with caches" } else { "clients" };
+    format!("{label}, {share}; trees {dealt}; {clients} compute {think} us after each operation)")
 }
 
 fn one(options: &Options, trace: &Trace, clients: usize, ranks: u32) -> anyhow::Result<(Report, Observed)> {

@@ -41,14 +41,7 @@ impl RankProcess {
 
     /// Returns the CPU time of all its threads.
     pub(super) fn cpu(&self) -> Duration {
-        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.program.process().id()));
-        let of_thread = |task: std::path::PathBuf| {
-            // The first number is the time on a CPU in nanoseconds (proc(5)).
-            let text = std::fs::read_to_string(task.join("schedstat")).ok()?;
-            text.split_whitespace().next()?.parse::<u64>().ok()
-        };
-        let threads = tasks.into_iter().flatten().flatten().filter_map(|task| of_thread(task.path()));
-        Duration::from_nanos(threads.sum())
+        super::usage::cpu_of(self.program.process().id())
     }
 
     /// Kills the rank by SIGKILL. Returns the CPU time that it has used.

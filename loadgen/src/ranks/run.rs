@@ -18,6 +18,7 @@ use super::tree::Tree;
 use super::usage::{Usage, Used};
 use crate::replay;
 use crate::report::{Mismatch, Report};
+use crate::target::cached::Cached;
 use crate::target::pando::Pando;
 use crate::trace::Trace;
 
@@ -57,6 +58,8 @@ pub struct Options {
     pub rotate: Option<Duration>,
     /// Mode of the balancer. `None` keeps the current one.
     pub balancer: Option<Balancer>,
+    /// Each client has a cache under leases, as a mount does.
+    pub cache: bool,
     /// Disturbances during the run.
     pub chaos: Vec<Kind>,
     /// File for the report as a page.
@@ -106,7 +109,11 @@ pub fn replay(
     let chaos = Chaos::start(&options.chaos, replayed.seed, replayed.clients, mons, cluster)?;
     let rotation = Rotation::start(options.rotate.filter(|_| options.spread), replayed.clients, mons)?;
     let usage = Usage::now();
-    let outcome = replay::run(target, trace, replayed);
+    let outcome = if options.cache {
+        replay::run(&Cached(target), trace, replayed)
+    } else {
+        replay::run(target, trace, replayed)
+    };
     let used = Usage::now().since(&usage);
     rotation.finish();
     let deeds = chaos.finish();
@@ -118,6 +125,7 @@ pub fn replay(
         }
         _ => observed.cpu_seconds(),
     };
+    report.extra.insert("cache".into(), options.cache.into());
     note_usage(&mut report, &used);
     note(&mut report, &observed, &cpu, (!options.chaos.is_empty()).then_some(&deeds))?;
     if let Some(file) = &options.html {

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
+/// The unit of the times in `/proc/stat`.
+const TICK: Duration = Duration::from_millis(10);
+
 /// Counters at one moment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Usage {
@@ -23,6 +26,8 @@ struct Machine {
 pub(crate) struct Used {
     /// CPU time of this process, with clients and embedded daemons.
     pub(crate) own_cpu: Duration,
+    /// CPU time of all processes. 0 if `/proc` does not have it.
+    pub(crate) machine_cpu: Duration,
     /// Load of all processors by all processes. `None` if `/proc` does not have it.
     pub(crate) machine_busy_percent: Option<f64>,
 }
@@ -40,11 +45,25 @@ impl Usage {
             let all = now.all.saturating_sub(before.all).max(1);
             100.0 * now.busy.saturating_sub(before.busy) as f64 / all as f64
         };
+        let ticks = self.machine.zip(before.machine).map_or(0, |(now, before)| now.busy.saturating_sub(before.busy));
         Used {
             own_cpu: self.own.saturating_sub(before.own),
+            machine_cpu: TICK * ticks as u32,
             machine_busy_percent: self.machine.zip(before.machine).map(|(now, before)| percent(now, before)),
         }
     }
+}
+
+/// Returns the CPU time of all running threads of a process.
+pub(crate) fn cpu_of(process: u32) -> Duration {
+    let tasks = std::fs::read_dir(format!("/proc/{process}/task"));
+    let of_thread = |task: std::path::PathBuf| {
+        // The first number is the time on a CPU in nanoseconds (proc(5)).
+        let text = std::fs::read_to_string(task.join("schedstat")).ok()?;
+        text.split_whitespace().next()?.parse::<u64>().ok()
+    };
+    let threads = tasks.into_iter().flatten().flatten().filter_map(|task| of_thread(task.path()));
+    Duration::from_nanos(threads.sum())
 }
 
 /// Parses `/proc/stat` (proc(5)). The first eight numbers are user, nice, system, idle, iowait, irq, softirq and steal.

@@ -123,6 +123,10 @@ impl<T: Target> Client<'_, T> {
                 let _ = self.session.close(handle).await;
             }
         }
+        if let (Err(failure), Some(last)) = (self.session.flush().await, phase.operations.last()) {
+            let wrong = Wrong::new("durable changes", failure.to_string());
+            self.mismatch(last, Wrong { fatal: failure.is_unreachable(), ..wrong });
+        }
         shared.spans[index].add(start);
     }
 

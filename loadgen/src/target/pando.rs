@@ -47,7 +47,12 @@ impl Pando {
     /// Opens a session.
     pub async fn connect(&self, client: usize) -> Outcome<Client> {
         let description = format!("loadgen client {client}");
-        Ok(Client::builder(&self.mons).description(description).deadline(self.deadline).connect().await?)
+        Ok(Client::builder(&self.mons)
+            .reduced_map(true)
+            .description(description)
+            .deadline(self.deadline)
+            .connect()
+            .await?)
     }
 }
 
@@ -128,7 +133,7 @@ impl PandoSession {
     }
 }
 
-fn attributes(metadata: &Metadata) -> Attributes {
+pub(super) fn attributes(metadata: &Metadata) -> Attributes {
     match metadata.kind() {
         FileKind::Directory => Attributes { kind: Kind::Dir, size: 0 },
         FileKind::Symlink => Attributes { kind: Kind::Symlink, size: 0 },

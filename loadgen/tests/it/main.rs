@@ -15,6 +15,7 @@ mod pando;
 mod parse;
 mod ranks;
 mod replay;
+mod sharing;
 mod stores;
 mod torture;
 mod usage;

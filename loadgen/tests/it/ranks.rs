@@ -45,6 +45,13 @@ fn clients_spread_over_ranks_see_what_they_must() {
 }
 
 #[test]
+fn clients_with_a_cache_see_what_they_must_while_subtrees_move() {
+    let (report, _) = replay(200, "--clients 4 --ranks 3 --cache --chaos moves --seed 3");
+    assert_eq!(report.mismatches, 0, "{:?}", report.first_mismatches);
+    assert!(report.bytes_verified > 0);
+}
+
+#[test]
 fn subtrees_that_move_under_a_replay_lose_nothing() {
     let (report, html) = replay(200, "--clients 4 --ranks 3 --chaos moves --seed 3");
     assert_eq!(report.mismatches, 0, "{:?}", report.first_mismatches);
