@@ -38,7 +38,7 @@ pub enum Row {
 /// Options of the experiment.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The same directory on two mounts.
+    /// The paths of one directory on two mounts.
     pub mounts: [PathBuf; 2],
     /// The work to measure.
     pub rows: Vec<Row>,
@@ -58,8 +58,10 @@ pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
     let [first, second] = &options.mounts;
     let mut report = Report::new("two-mounts", format!("{} and {}", first.display(), second.display()), 2);
     let mut figures = Figures::default();
+    for mount in &options.mounts {
+        anyhow::ensure!(mount.is_dir(), "{} is no directory: name a directory on a mount", mount.display());
+    }
     for row in &options.rows {
-        anyhow::ensure!(first.is_dir(), "{} is no directory: name a directory on a mount", first.display());
         let scratch = Scratch::new(Some(first))?;
         let dirs = [scratch.path().to_owned(), second.join(scratch.path().file_name().unwrap_or_default())];
         anyhow::ensure!(
@@ -77,6 +79,12 @@ pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
             Row::Large => large::run(&dirs[0], options.large_files, &mut figures),
         };
         let files = files.with_context(|| format!("the row `{name}` has failed"))?;
+        if *row == Row::Loader {
+            report.bytes_written += options.loader_files * FILE_BYTES;
+            report.bytes_verified += files * FILE_BYTES;
+        } else {
+            report.bytes_written += files * FILE_BYTES;
+        }
         report.phases.push(PhaseReport::new(name, began.elapsed().as_secs_f64(), files));
     }
     let page = figures.publish("Two mounts", &mut report)?;

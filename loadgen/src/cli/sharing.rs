@@ -16,7 +16,7 @@ pub(super) struct TwoMountsArgs {
     /// A directory on one mount. The work is in a new directory below it, which is removed at the end.
     #[arg(value_parser = pando_grammar::path::parser())]
     first: PathBuf,
-    /// The same directory on another mount.
+    /// That directory on another mount.
     #[arg(value_parser = pando_grammar::path::parser())]
     second: PathBuf,
     /// The work to measure.

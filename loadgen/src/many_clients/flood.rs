@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use pando_client::Client;
 
@@ -13,6 +14,7 @@ use crate::measure::Recorder;
 
 /// Calls that the flooding client has in flight.
 const FLOOD_CALLS: u64 = 1000;
+const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 const BODY: [u8; 1024] = [7; 1024];
 
 /// The call that a client repeats.
@@ -38,8 +40,10 @@ impl Call {
     }
 }
 
-async fn connect(mons: &str) -> pando_client::Result<Client> {
-    Client::builder(mons).reduced_map(true).description("loadgen, for a flood").connect().await
+async fn connect(mons: &str) -> anyhow::Result<Client> {
+    let builder = Client::builder(mons).reduced_map(true).connect_limit(CONNECT_LIMIT);
+    let connected = builder.description("loadgen, for a flood").connect().await;
+    connected.with_context(|| format!("no session at {mons}: check that the cluster runs, with `pando status`"))
 }
 
 /// The progress of a flood.

@@ -61,6 +61,9 @@ async fn measure(options: &Options) -> anyhow::Result<(Duration, Duration)> {
     }
     let took = began.elapsed();
     let busy = mon_cpu();
+    if let Some(pid) = options.mon_pid.filter(|_| busy == before) {
+        anyhow::bail!("the process {pid} has done no work for the clients: name that of the leading mon");
+    }
     // The mon also has work while no client starts.
     tokio::time::sleep(took).await;
     let idle = mon_cpu().saturating_sub(busy);

@@ -48,7 +48,7 @@ fn clients_spread_over_ranks_see_what_they_must() {
 fn clients_with_a_cache_see_what_they_must_while_subtrees_move() {
     let (report, _) = replay(200, "--clients 4 --ranks 3 --cache --chaos moves --seed 3");
     assert_eq!(report.mismatches, 0, "{:?}", report.first_mismatches);
-    assert!(report.bytes_verified > 0);
+    assert_eq!(report.extra["cache"], true);
 }
 
 #[test]
