@@ -18,7 +18,7 @@ use super::types::NoSpace;
 
 /// An exclusive lease becomes a shared lease after this time without a change (R35).
 const EXCLUSIVE_IDLE_TIME: Duration = Duration::from_secs(5);
-/// The same time once another session reads what the cache has written.
+/// An exclusive lease becomes a shared lease after this time, once another session reads what the cache has written.
 const READ_IDLE_TIME: Duration = Duration::from_secs(1);
 /// A lease ends after this time without a use.
 const SHARED_IDLE_TIME: Duration = Duration::from_secs(3600);

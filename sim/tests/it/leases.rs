@@ -107,7 +107,8 @@ fn takes<R>(
 ) -> impl Future<Output = R> {
     let place = std::panic::Location::caller();
     async move {
-        let (began, result) = (Instant::now(), work.await);
+        let began = Instant::now();
+        let result = work.await;
         assert!(time.contains(&began.elapsed()), "{place}: the work took {:?} instead of {time:?}", began.elapsed());
         result
     }

@@ -30,7 +30,7 @@ pub struct Temporaries {
     count: Cell<u64>,
     /// Directories in which no abandoned files are left.
     swept: RefCell<BTreeSet<PathBuf>>,
-    /// Whether the sessions that have left temporary files had ended when the command asked.
+    /// The answers of the mons about sessions that have left temporary files: true for one that has ended.
     ended: RefCell<BTreeMap<ClientId, bool>>,
 }
 

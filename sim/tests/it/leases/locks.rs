@@ -31,7 +31,8 @@ fn s26_locks_survive_failover_move_and_rename_and_end_with_the_session() {
         assert_eq!(try_both_locks(b, X).await, refused);
         c.rename(X, "/x").await.unwrap();
         cache_path(b, "/x").await;
-        assert_eq!(try_both_locks(b, "/x").now_or_never(), Some(refused));
+        // B's map does not say whether the holder lives, so the rank decides (R70).
+        assert_eq!(try_both_locks(b, "/x").await, refused);
         holder.unmount().await.unwrap();
         let locking = async {
             while try_both_locks(b, "/x").await != [None; 2] {
