@@ -39,7 +39,9 @@ impl Call {
                 let found = found?;
                 let answer = self.attributes(&cache, &found);
                 let open = handle.filter(|_| found.value.is_file()).and_then(|handle| self.mount.files.get(handle));
-                kernel.update_pages(&cache, &found.value, open.map(|open| open.last_file()).as_deref()).await;
+                let file = open.as_ref().map(|open| open.last_file());
+                kernel.update_pages(&cache, &found.value, file.as_deref()).await;
+                open.inspect(|open| self.note_reader(open));
                 answer
             }
         };

@@ -40,6 +40,7 @@ pub struct Credentials {
 }
 
 /// The processes of the machine.
+#[derive(Clone, Copy)]
 pub struct Processes {
     /// `/proc` belongs to the PID namespace of the mount. Otherwise the numbers in requests mean other processes there.
     has_own_numbers: bool,
@@ -78,6 +79,14 @@ impl Processes {
         let theirs = user_map(&pid.to_string());
         self.status(pid).is_some_and(|status| status_mask(&status, "CapEff") & capabilities.bits() != 0)
             && (theirs == user_map("self") || maps_user(&theirs, owner))
+    }
+
+    /// Returns the CPU time that a thread has used, if it runs or waits for a CPU.
+    pub fn run_time_if_runnable(&self, pid: u32) -> Option<Duration> {
+        status_line(&self.status(pid)?, "State").filter(|state| state.trim_start().starts_with('R'))?;
+        // A kernel may lack this file. The time then seems to stand still.
+        let times = std::fs::read_to_string(format!("/proc/{pid}/schedstat")).unwrap_or_default();
+        Some(Duration::from_nanos(times.split(' ').next().and_then(|nanos| nanos.parse().ok()).unwrap_or(0)))
     }
 
     /// Returns whether a signal is about to end a thread, if `/proc` shows it.

@@ -70,6 +70,10 @@ impl Call {
         let file = inode.open(convert::writes(flags), 0).await.map_err(errno)?;
         let mode = self.open_mode(self.ino, flags);
         let found = if mode.uses_pages { Some(inode.metadata().await.map_err(errno)?) } else { None };
+        if mode.uses_pages {
+            // The caller may find all pages, and make no further request.
+            self.mount.kernel.readers.note(self.ino, self.pid);
+        }
         Ok(self.opened(file, mode, found.as_ref()))
     }
 
@@ -93,14 +97,30 @@ impl Call {
     pub async fn release(self, handle: FileHandle) -> Result<()> {
         let open = self.mount.files.remove(handle).ok_or(Errno::EBADF)?;
         if open.mode.uses_pages {
-            self.mount.kernel.pages(|pages| pages.close(self.ino));
+            let kernel = &self.mount.kernel;
+            kernel.pages(|pages| {
+                pages.close(self.ino);
+                if !pages.is_open(self.ino) {
+                    kernel.readers.forget(self.ino);
+                }
+            });
         }
         self.release_locks(move |held| held.handle == handle).await;
         Ok(())
     }
 
     pub async fn read(self, handle: FileHandle, offset: u64, size: u32) -> Result<Bytes> {
-        self.file(handle).await?.1.read_at(offset, size as usize).await.map_err(errno)
+        let (open, file) = self.file(handle).await?;
+        let data = file.read_at(offset, size as usize).await.map_err(errno)?;
+        self.note_reader(&open);
+        Ok(data)
+    }
+
+    /// Notes that the caller goes on to read the pages of a file when it has the answer (R44).
+    pub fn note_reader(&self, open: &MountedFile) {
+        if open.mode.uses_pages {
+            self.mount.kernel.readers.note(self.ino, self.pid);
+        }
     }
 
     pub async fn write(
@@ -119,13 +139,16 @@ impl Call {
         let _in_order = if appends { Some(open.appending.lock().await) } else { None };
         let file = open.file(&self.mount.connection).await?;
         let is_direct = !is_page && open.mode.is_direct;
-        self.mount.kernel.pages(|pages| pages.raise_size(self.ino, offset + data.len() as u64));
+        let end = offset + data.len() as u64;
         let writing = file.write((!appends).then_some(offset), data);
         // Only writes that bypass the pages name an owner. Others may hold the lock of a page, also with `O_DIRECT`.
         if kind.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
-            self.mount.kernel.write_past_pages(self.ino, writing).await.map_err(errno)?;
+            self.mount.kernel.write_past_pages(self.ino, end, writing).await.map_err(errno)?;
         } else {
-            self.mount.kernel.pages(|pages| pages.note_fill(self.ino));
+            self.mount.kernel.pages(|pages| {
+                pages.note_fill(self.ino);
+                pages.raise_size(self.ino, end);
+            });
             writing.await.map_err(errno)?;
         }
         // The cluster knows only the user who has opened the file, and not the groups.

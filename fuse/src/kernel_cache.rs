@@ -18,9 +18,11 @@ use pando_rpc::waiting_for;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
+use crate::caller::Processes;
 use crate::connection::Connection;
 use crate::name_table::{NAME_TIMEOUT, Name, NameTable, Names, REPEAT_TIME, Walk};
 use crate::pages::{PageUpdate, Pages};
+use crate::readers::Readers;
 
 /// Time for which the kernel keeps attributes that a lease covers.
 const ATTRIBUTE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -52,6 +54,8 @@ pub struct KernelCache {
     /// The channel to the kernel.
     notifier: OnceLock<Notifier>,
     tables: Mutex<Tables>,
+    pub readers: Readers,
+    processes: Processes,
     threads: Semaphore,
     /// This signal wakes recalls and walks that wait for an expiry.
     changed: Notify,
@@ -77,6 +81,8 @@ impl KernelCache {
             capabilities: OnceLock::new(),
             notifier: OnceLock::new(),
             tables: Mutex::new(tables),
+            readers: Readers::default(),
+            processes: Processes::new(),
             threads: Semaphore::new(MAX_THREADS),
             changed: Notify::new(),
         }
@@ -156,17 +162,21 @@ impl KernelCache {
         let ino = found.value.ino();
         let is_covered = cache.still_covers(found.coverage);
         tables.pages.observe(&found.value, is_covered);
-        let may_keep = is_covered && tables.pages.staleness(ino).is_none() && !tables.names.is_expiring(ino);
+        let may_keep = is_covered && tables.pages.may_keep_attributes(ino) && !tables.names.is_expiring(ino);
         if may_keep { ATTRIBUTE_TIMEOUT } else { Duration::ZERO }
+    }
+
+    /// Removes the pages of a file, and blocks until no reader holds one. The kernel waits for their reads and writes.
+    fn drop_pages(&self, ino: u64) {
+        self.notify(|kernel| kernel.inval_inode(self.to_kernel(ino), 0, 0));
+        self.readers.wait(ino, &self.processes);
     }
 
     /// Removes the pages of a file, if they may be older than its attributes (R44).
     async fn drop_stale_pages(self: &Arc<Self>, ino: u64) {
         let Some(staleness) = self.pages(|pages| pages.staleness(ino)) else { return };
         let this = Arc::clone(self);
-        // The kernel waits for reads and writes of these pages.
-        let dropping =
-            tokio::task::spawn_blocking(move || this.notify(|kernel| kernel.inval_inode(this.to_kernel(ino), 0, 0)));
+        let dropping = tokio::task::spawn_blocking(move || this.drop_pages(ino));
         let _ = waiting_for("the kernel to drop pages", dropping).await;
         self.pages(|pages| pages.dropped(ino, staleness));
     }
@@ -197,8 +207,8 @@ impl KernelCache {
         let staleness = self.pages(|pages| pages.staleness(ino));
         let this = Arc::clone(self);
         let growing = tokio::task::spawn_blocking(move || {
+            this.drop_pages(ino);
             let ino = this.to_kernel(ino);
-            this.notify(|kernel| kernel.inval_inode(ino, 0, 0));
             this.notify(|kernel| kernel.store(ino, last, &byte));
             // The byte may be outdated by now.
             this.notify(|kernel| kernel.inval_inode(ino, last.cast_signed(), 1));
@@ -212,8 +222,8 @@ impl KernelCache {
 
     /// Runs a write that bypasses the pages of a file, and removes them (R44). That has to happen before the reply, with
     /// which the kernel raises the size: the zeros at the end of the last page would become part of the file.
-    pub async fn write_past_pages<T>(self: &Arc<Self>, ino: u64, write: impl Future<Output = T>) -> T {
-        self.pages(|pages| pages.begin_direct_write(ino));
+    pub async fn write_past_pages<T>(self: &Arc<Self>, ino: u64, end: u64, write: impl Future<Output = T>) -> T {
+        self.pages(|pages| pages.begin_direct_write(ino, end));
         let running = DirectWrite { kernel: self, ino };
         let outcome = write.await;
         drop(running);

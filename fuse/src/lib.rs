@@ -11,6 +11,7 @@
 //! | `call.rs`, `caller.rs` | the user of a request; its process, as `/proc` describes it |
 //! | `mounted.rs` | the state that all requests share |
 //! | `kernel_cache.rs`, `name_table.rs`, `pages.rs` | names, attributes and pages that the kernel keeps (R43, R44) |
+//! | `readers.rs` | the threads that may still hold a removed page (R44) |
 //! | `connection.rs` | the session with the cluster, which is replaced when the cluster has ended it |
 //! | `files.rs`, `listing.rs`, `lock_table.rs` | open files, open directories, holders of locks |
 //! | `convert.rs` | attributes, flags and errors in the form of the kernel |
@@ -40,6 +41,7 @@ mod name_table;
 mod names;
 mod options;
 mod pages;
+mod readers;
 mod serve;
 mod spin;
 

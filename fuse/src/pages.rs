@@ -25,6 +25,10 @@ struct FilePages {
     is_known: bool,
     /// The size that the kernel has, as far as the mount knows.
     kernel_size: u64,
+    /// The kernel gets this size with the reply to a direct write, and may not have it yet.
+    is_size_pending: bool,
+    /// The file has grown past the pages since it was opened.
+    has_grown: bool,
     /// The kernel may have filled a page since this entry began.
     is_filled: bool,
     opens: usize,
@@ -34,6 +38,9 @@ struct FilePages {
 ///
 /// A notification about an inode makes the kernel ignore the attributes in all answers that are under way. So if the
 /// mount removes the pages, it has to change the size by itself.
+///
+/// No answer may raise the size of an open file. The thread that takes the answer zeroes the last page beyond that size,
+/// without a lock, and the page may have later data by then.
 #[derive(Debug, PartialEq, Eq)]
 pub enum PageUpdate {
     /// The answer is enough. If the file has shrunk, the kernel removes the pages itself.
@@ -43,6 +50,13 @@ pub enum PageUpdate {
     /// The pages have to be removed, and the size raised. In the other order, the zeros at the end of the last page would
     /// become part of the file for a moment.
     DropAndGrow,
+}
+
+/// Value that differs after each change that the pages of a file have missed.
+#[derive(Debug, PartialEq, Eq)]
+pub struct PageState {
+    changes: u64,
+    version: (u64, i64),
 }
 
 /// See the [module](self).
@@ -75,8 +89,9 @@ impl Pages {
         file.is_covered = is_covered;
         // For open files, `plan_update` decides how the kernel gets the size.
         if file.opens == 0 {
-            file.kernel_size = found.len();
+            (file.kernel_size, file.is_size_pending) = (found.len(), false);
         }
+        file.has_grown |= found.is_file() && found.len() > file.kernel_size;
     }
 
     /// Notes that other clients may change a file from now on.
@@ -111,25 +126,26 @@ impl Pages {
         let Some(file) = self.open.get_mut(&ino) else { return PageUpdate::Nothing };
         match size.cmp(&file.kernel_size) {
             Ordering::Greater => PageUpdate::DropAndGrow,
+            Ordering::Equal if file.is_size_pending => PageUpdate::DropAndGrow,
             Ordering::Equal => PageUpdate::Drop,
             Ordering::Less => {
-                file.kernel_size = size;
+                (file.kernel_size, file.is_size_pending) = (size, false);
                 PageUpdate::Nothing
             }
         }
     }
 
-    /// Notes that the kernel has at least this size, or gets it with the answer to a write.
+    /// Notes that the kernel has at least this size, or ignores other answers until it has.
     pub fn raise_size(&mut self, ino: u64, size: u64) {
-        if let Some(file) = self.get(ino) {
-            file.kernel_size = file.kernel_size.max(size);
+        if let Some(file) = self.get(ino).filter(|file| size >= file.kernel_size) {
+            (file.kernel_size, file.is_size_pending) = (size, false);
         }
     }
 
     /// Notes the size in an answer that the kernel takes in any case.
     pub fn set_size(&mut self, ino: u64, size: u64) {
         if let Some(file) = self.get(ino) {
-            file.kernel_size = size;
+            (file.kernel_size, file.is_size_pending) = (size, false);
         }
     }
 
@@ -141,9 +157,13 @@ impl Pages {
     }
 
     /// Notes the start of a write that bypasses the pages. They count as stale until its end, because other requests may
-    /// see the new size earlier.
-    pub fn begin_direct_write(&mut self, ino: u64) {
+    /// see the new size earlier. `end` is the offset after its last byte.
+    pub fn begin_direct_write(&mut self, ino: u64, end: u64) {
         *self.direct_writes.entry(ino).or_default() += 1;
+        if let Some(file) = self.get(ino).filter(|file| end > file.kernel_size) {
+            (file.kernel_size, file.is_size_pending) = (end, true);
+            file.has_grown = file.opens > 0;
+        }
     }
 
     /// Notes the end of such a write, whatever its outcome is.
@@ -168,6 +188,12 @@ impl Pages {
         is_stale.then_some(file.changes.0)
     }
 
+    /// Returns false if each read of a file has to ask for its attributes. The mount thus knows all readers of a file that
+    /// grows.
+    pub fn may_keep_attributes(&self, ino: u64) -> bool {
+        self.staleness(ino).is_none() && !self.open.get(&ino).is_some_and(|file| file.has_grown)
+    }
+
     /// Notes that the pages were removed after this change.
     pub fn dropped(&mut self, ino: u64, change: u64) {
         self.get(ino).into_iter().for_each(|file| file.changes.1 = file.changes.1.max(change));
@@ -188,14 +214,16 @@ impl Pages {
 
     /// Returns the state of a file's pages, if only one open uses them, and a lease covers the file. Pages that were
     /// stored between two equal answers are up to date.
-    pub fn undisturbed(&self, ino: u64) -> Option<(u64, (u64, i64))> {
-        self.open.get(&ino).filter(|file| file.opens == 1 && file.is_covered).map(|file| (file.changes.0, file.version))
+    pub fn undisturbed(&self, ino: u64) -> Option<PageState> {
+        let file = self.open.get(&ino).filter(|file| file.opens == 1 && file.is_covered)?;
+        Some(PageState { changes: file.changes.0, version: file.version })
     }
 
     /// Counts the end of an open.
     pub fn close(&mut self, ino: u64) {
         let Some(mut file) = self.open.remove(&ino) else { return };
         (file.opens, file.is_known) = (file.opens - 1, true);
+        file.has_grown &= file.opens > 0;
         if file.opens > 0 {
             self.open.insert(ino, file);
         } else if self.closed.put(ino, file).is_none() && self.closed.len() > self.max_closed.get() {
@@ -209,10 +237,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn r44_no_answer_raises_the_size_before_the_reply_to_a_direct_write_does() {
+        let mut pages = Pages::new(0);
+        pages.open.insert(7, FilePages { opens: 1, ..FilePages::default() });
+        assert!(pages.may_keep_attributes(7));
+        pages.begin_direct_write(7, 100);
+        pages.end_direct_write(7);
+        assert_eq!(pages.plan_update(7, 100), PageUpdate::DropAndGrow);
+        pages.raise_size(7, 100);
+        assert_eq!(pages.plan_update(7, 100), PageUpdate::Drop);
+        assert!(!pages.may_keep_attributes(7), "each read has to show itself");
+    }
+
+    #[test]
     fn r44_filled_pages_are_stale_from_the_start_of_a_direct_write() {
         let mut pages = Pages::new(0);
         pages.open.insert(7, FilePages::default());
-        pages.begin_direct_write(7);
+        pages.begin_direct_write(7, 1);
         assert_eq!(pages.staleness(7), None, "the kernel has no pages");
         pages.note_fill(7);
         pages.dropped(7, pages.staleness(7).unwrap());

@@ -82,6 +82,34 @@ fn r44_followers_of_a_log_that_passes_the_inline_limit_read_no_zeros() {
 }
 
 #[test]
+fn r44_many_followers_of_a_busy_log_read_no_zeros() {
+    const RECORD: usize = 100;
+    const RECORDS: usize = 1500;
+    with_two_mounts(|one, _| {
+        let path = one.join("log");
+        fs::write(&path, "").unwrap();
+        let readers = [(); 6].map(|()| File::open(&path).unwrap());
+        std::thread::scope(|scope| {
+            for file in &readers {
+                scope.spawn(|| {
+                    let (mut piece, mut end) = (vec![0; 8192], 0_usize);
+                    while end < RECORD * RECORDS {
+                        // The last page is always in use.
+                        let offset = end.saturating_sub(RECORD);
+                        let length = file.read_at(&mut piece, offset as u64).unwrap();
+                        assert!(!piece[..length].contains(&0), "a zero after offset {offset}");
+                        end = offset + length;
+                        std::thread::sleep(std::time::Duration::from_micros(50));
+                    }
+                });
+            }
+            let mut log = File::options().append(true).open(&path).unwrap();
+            (0..RECORDS).for_each(|_| log.write_all(&[b'x'; RECORD]).unwrap());
+        });
+    });
+}
+
+#[test]
 fn r44_the_first_call_on_an_open_file_sees_its_new_end() {
     with_two_mounts(|one, other| {
         let mut writer = File::options().create(true).append(true).open(other.join("log")).unwrap();
