@@ -65,8 +65,9 @@ impl State {
         if stream.waiting.is_none() && stream.log.awaits_rank() {
             stream.waiting = self.session.begin_wait(subtree);
         }
+        stream.time_entries(self.session.clock.boottime());
         // The entries behind a barrier have waited already.
-        if has_ended_barrier || stream.log.has_full_group() {
+        if has_ended_barrier || stream.has_full_group() {
             stream.send_log();
         }
         if !had_unsent && stream.log.has_unsent() {
@@ -114,6 +115,9 @@ impl State {
         let before = stream.log.position();
         let acknowledged = stream.log.acknowledge(ack);
         if stream.log.position() > before {
+            let now = self.session.clock.boottime();
+            stream.window.acknowledged(stream.log.position(), now);
+            stream.time_entries(now);
             // R59: the wait for the next acknowledgement begins now.
             stream.waiting = if stream.log.awaits_rank() { self.session.begin_wait(subtree) } else { None };
         }

@@ -126,6 +126,10 @@ impl Log {
         self.sent < self.released.len()
     }
 
+    pub fn unsent_len(&self) -> usize {
+        self.released.len() - self.sent
+    }
+
     /// Returns true if so many entries can be sent that they need not wait for further ones.
     pub fn has_full_group(&self) -> bool {
         self.unsent_bytes >= GROUP_BYTES

@@ -13,7 +13,7 @@
 //! | `handle.rs` | [`Cache`] itself: the lock around the state, and waits for its changes |
 //! | `state.rs`, `commit.rs` | all parts together: the checks that a call may use the copy; changes of copy and log |
 //! | `leases.rs`, `buffers.rs`, `losses.rs`, `log.rs`, `stream.rs`, `read_ahead.rs` | the parts of the state, and of an open file |
-//! | `types.rs`, `extents.rs`, `prefetch.rs` | plain data |
+//! | `types.rs`, `extents.rs`, `prefetch.rs`, `window.rs` | plain data |
 
 mod attach;
 mod buffers;
@@ -35,6 +35,7 @@ mod stream;
 mod sync;
 mod turns;
 mod types;
+mod window;
 mod write_back;
 
 pub use self::file::CachedFile;

@@ -225,7 +225,7 @@ impl State {
             }
             self.leases.touch_for_change(dir);
         }
-        self.check_log_room()?;
+        self.check_log_room(subtree)?;
         Ok(subtree)
     }
 
@@ -237,14 +237,16 @@ impl State {
         self.max_log_bytes = share.clamp(MIN_LOG_BYTES, largest);
     }
 
-    /// Checks that the logs can take another change.
-    fn check_log_room(&self) -> Result<(), Need> {
+    /// Checks that the logs can take another change in a subtree.
+    fn check_log_room(&self, subtree: SubtreeId) -> Result<(), Need> {
         let entries: usize = self.streams.values().map(|stream| stream.log.len()).sum();
         if self.buffers.waits_for_space() {
             return if entries < MAX_ENTRIES_WHILE_FULL { Ok(()) } else { Err(Need::Space) };
         }
         let bytes: usize = self.streams.values().map(|stream| stream.log.bytes()).sum();
-        let has_room = entries < MAX_LOG_ENTRIES && bytes <= self.max_log_bytes.min(self.eighth_of_budget());
+        let has_room = self.streams.get(&subtree).is_none_or(Stream::has_room)
+            && entries < MAX_LOG_ENTRIES
+            && bytes <= self.max_log_bytes.min(self.eighth_of_budget());
         if has_room { Ok(()) } else { Err(Need::Progress("room in the log")) }
     }
 

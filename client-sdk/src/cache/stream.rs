@@ -12,6 +12,7 @@ use pando_proto::mds::{Acquire, LogEntries, Recall, Renew, Renewed};
 use tokio::sync::{Notify, mpsc};
 
 use super::log::Log;
+use super::window::Window;
 
 /// See the [module](self). The state outlives each single stream.
 #[derive(Default)]
@@ -38,6 +39,7 @@ pub(super) struct Stream {
     pub used_at: Duration,
     /// The changes that the rank has not acknowledged.
     pub log: Log,
+    pub window: Window,
     /// The wait for the next acknowledgement (R59).
     pub waiting: Option<Waiting>,
     /// This signal wakes the task of the stream, because entries can be sent or the stream has to end.
@@ -72,6 +74,23 @@ impl Stream {
         {
             self.send(Request::Log(LogEntries { entries }));
         }
+    }
+
+    /// Begins to time the entries of the log, unless earlier ones are timed.
+    pub fn time_entries(&mut self, now: Duration) {
+        if self.is_attached() && self.log.len() > 0 {
+            self.window.filled(self.log.position()..self.log.position() + self.log.len() as u64, now);
+        }
+    }
+
+    /// Returns true if so many entries can be sent that they need not wait for further ones.
+    pub fn has_full_group(&self) -> bool {
+        self.log.has_full_group() || self.log.unsent_len() >= self.window.entries() / 2
+    }
+
+    /// Returns false if further changes have to wait for the rank (R71). They do not wait for a failover.
+    pub fn has_room(&self) -> bool {
+        !self.is_attached() || self.log.len() < self.window.entries()
     }
 
     pub fn is_acquiring(&self, request: &Acquire) -> bool {
@@ -119,6 +138,7 @@ impl Stream {
         self.number = 0;
         self.requests = None;
         self.has_failed = true;
+        self.window.interrupt();
         self.wake.notify_one();
         self.acquires.drain(..).map(|(_, token)| token).collect()
     }

@@ -204,6 +204,11 @@ fn s22_a_log_runs_once_although_a_split_begins_and_answers_are_lost() {
 fn s23_unsent_changes_become_durable_on_full_disks() {
     scenario(async |world @ World { a, .. }| {
         lease_exclusively(a, T).await;
+        // R71: a rank that has answered quickly may get a long log.
+        for _ in 0..5 {
+            write_unsent(a, T, 0..100);
+            ok(a, Sync).await;
+        }
         let epoch = world.epoch();
         world.inject_between(Fault::Hold, "a", RANK).await;
         write_unsent(a, T, 0..1000);
@@ -214,6 +219,29 @@ fn s23_unsent_changes_become_durable_on_full_disks() {
         assert!(world.epoch() > epoch, "the pool has refused no batch");
         assert_eq!(world.count_numbered(T).await, 1000);
         fails(a, Put("/s/t/next", ""), Errno::ENOSPC).await;
+    });
+}
+
+#[test]
+fn r71_changes_wait_for_a_rank_that_has_not_shown_its_speed() {
+    scenario(async |world @ World { a, .. }| {
+        lease_exclusively(a, T).await;
+        world.inject_between(Fault::Hold, "a", RANK).await;
+        let done = std::cell::Cell::new(0);
+        let writing = async {
+            for number in 0..600 {
+                let path = numbered(T, number);
+                ok(a, Put(&path, &path)).await;
+                done.set(number + 1);
+            }
+        };
+        let releasing = async {
+            sleep(SECOND / 2).await;
+            assert!((64..=256).contains(&done.get()), "{} files are in the log", done.get());
+            world.inject_between(Fault::Release, "a", RANK).await;
+        };
+        tokio::join!(writing, releasing);
+        assert_eq!(world.count_numbered(T).await, 600);
     });
 }
 
