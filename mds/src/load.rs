@@ -152,6 +152,11 @@ impl Loads {
         }
     }
 
+    /// Returns the share of time in which the rank has had work lately, in thousandths.
+    pub(crate) fn busy_permille(&self) -> u32 {
+        permille(self.state.lock().busy_share)
+    }
+
     /// Returns the holder of a lease for which operations have waited longest, and the length of that wait.
     pub(crate) fn oldest_client_wait(&self) -> Option<(ClientId, Duration)> {
         let state = self.state.lock();

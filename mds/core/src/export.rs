@@ -32,6 +32,15 @@ pub struct Export {
     dirs: VecDeque<Ino>,
     /// The directory that is being copied.
     dir: Option<Dir>,
+    has_bodies: bool,
+}
+
+impl Export {
+    /// Leaves the bodies of files out. Call it before the first slice.
+    #[must_use]
+    pub fn without_bodies(self) -> Self {
+        Self { has_bodies: false, ..self }
+    }
 }
 
 #[derive(Debug)]
@@ -46,6 +55,7 @@ struct Dir {
 #[derive(Debug)]
 pub struct DeltaSlices {
     notes: IntoIter<ChangedItem>,
+    has_bodies: bool,
 }
 
 /// Items with a limit for their bytes.
@@ -68,7 +78,7 @@ impl Slice {
 impl DeltaSlices {
     /// The next slice of about `max_bytes`; `None` at the end.
     pub fn next(&mut self, ns: &mut Namespace, max_bytes: usize) -> Option<Vec<CacheItem>> {
-        let items = ns.changed_items(&mut self.notes, max_bytes, false);
+        let items = ns.changed_items(&mut self.notes, max_bytes, false, self.has_bodies);
         (!items.is_empty()).then_some(items)
     }
 }
@@ -77,7 +87,7 @@ impl Namespace {
     /// Begins a copy. From now on changes are logged.
     pub fn begin_export(&mut self) -> Export {
         self.cache.change_log.begin();
-        Export { dirs: VecDeque::from([self.config.root]), dir: None }
+        Export { dirs: VecDeque::from([self.config.root]), dir: None, has_bodies: true }
     }
 
     /// The next slice of about `max_bytes`; it may be empty. `None`: the first pass is finished.
@@ -96,13 +106,13 @@ impl Namespace {
 
     /// The next slice of the current round, of about `max_bytes`; it may be empty. `None`: the round is finished.
     /// Changes that are made meanwhile, or are not durable yet, wait for the next round. Call it after the first pass.
-    pub fn export_round(&mut self, _export: &mut Export, max_bytes: usize) -> Option<Vec<CacheItem>> {
+    pub fn export_round(&mut self, export: &mut Export, max_bytes: usize) -> Option<Vec<CacheItem>> {
         let noted = &mut self.cache.change_log;
         let mut round = noted.round().or_else(|| {
             noted.begin_round();
             noted.round()
         })?;
-        let items = self.changed_items(&mut round, max_bytes, true);
+        let items = self.changed_items(&mut round, max_bytes, true, export.has_bodies);
         let more = !items.is_empty() || round.len() > 0;
         self.cache.change_log.resume_round(more.then_some(round));
         more.then_some(items)
@@ -110,11 +120,19 @@ impl Namespace {
 
     /// The current state of logged records, up to about `max_bytes`. If operations are `running`, records that are not
     /// durable are logged again.
-    fn changed_items(&mut self, notes: &mut IntoIter<ChangedItem>, max_bytes: usize, running: bool) -> Vec<CacheItem> {
+    fn changed_items(
+        &mut self,
+        notes: &mut IntoIter<ChangedItem>,
+        max_bytes: usize,
+        running: bool,
+        has_bodies: bool,
+    ) -> Vec<CacheItem> {
         let mut slice = Slice::new(max_bytes);
         while slice.room > 0 {
             let Some(note) = notes.next() else { break };
-            if running && self.is_undurable(&note) {
+            if let (ChangedItem::Body(ino), false) = (&note, has_bodies) {
+                slice.push(Item::UnknownBody(CachedRecord { ino: ino.0, record: None }), 0);
+            } else if running && self.is_undurable(&note) {
                 self.cache.change_log.note(|| note);
                 // Skipped records cost time too (R27).
                 slice.room = slice.room.saturating_sub(8);
@@ -144,9 +162,9 @@ impl Namespace {
     }
 
     /// Changes since the last round. All batches are durable, and no operation runs.
-    pub fn export_delta(&mut self, _export: Export) -> DeltaSlices {
+    pub fn export_delta(&mut self, export: Export) -> DeltaSlices {
         debug_assert!(self.cache.is_clean(), "R12: drained before the delta");
-        DeltaSlices { notes: self.cache.change_log.end() }
+        DeltaSlices { notes: self.cache.change_log.end(), has_bodies: export.has_bodies }
     }
 
     /// Ends a copy that is no longer needed.
@@ -201,7 +219,9 @@ impl Namespace {
         for (_, dentry) in found {
             if dentry.kind != pando_proto::mds::FileKind::Directory {
                 self.export_inode(dentry.ino, slice);
-                self.export_body(dentry.ino, slice);
+                if export.has_bodies {
+                    self.export_body(dentry.ino, slice);
+                }
             }
         }
         more

@@ -21,18 +21,21 @@ pub(crate) struct Heat {
     /// Place of the current operation: the last directory of its path, or the inode of its handle.
     pub current: Ino,
     skipped: u32,
+    /// Number of all samples, also of those in the root itself.
+    samples: f64,
     counts: BTreeMap<Ino, f64>,
 }
 
 impl Heat {
-    /// Child directories of the root, as (inode, name, operations in and below it since the last call). The name is
-    /// empty if it is not in memory.
-    pub fn take(&mut self, cache: &Cache) -> Vec<(Ino, Bytes, f64)> {
+    /// Divides `operations` as the samples since the last call were divided. Returns child directories of the root, as
+    /// (inode, name, operations in and below it). The name is empty if it is not in memory.
+    pub fn take(&mut self, cache: &Cache, operations: u64) -> Vec<(Ino, Bytes, f64)> {
         let name = |ino| match cache.peek(ino).map(|node| &node.inode) {
             Some(Slot::Present(inode)) => inode.name.clone(),
             _ => Bytes::new(),
         };
-        std::mem::take(&mut self.counts).into_iter().map(|(ino, count)| (ino, name(ino), count)).collect()
+        let per_sample = operations as f64 / std::mem::take(&mut self.samples);
+        std::mem::take(&mut self.counts).into_iter().map(|(ino, count)| (ino, name(ino), count * per_sample)).collect()
     }
 
     /// Counts an operation that was decided.
@@ -42,10 +45,11 @@ impl Heat {
             return;
         }
         self.skipped = 0;
+        self.samples += 1.0;
         if let Some(dir) = below_root(cache, root, self.current)
             && (self.counts.len() < MAX_DIRECTORIES || self.counts.contains_key(&dir))
         {
-            *self.counts.entry(dir).or_default() += f64::from(SAMPLE);
+            *self.counts.entry(dir).or_default() += 1.0;
         }
     }
 }

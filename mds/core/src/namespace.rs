@@ -447,9 +447,9 @@ impl Namespace {
         self.handles.sessions()
     }
 
-    /// Child directories of the root, as (inode, name, operations in and below it since the last call). The name is
-    /// empty if it is not in memory.
-    pub fn heat(&mut self) -> Vec<(Ino, Bytes, f64)> {
-        self.heat.take(&self.cache)
+    /// Divides the `operations` since the last call among the child directories of the root, as (inode, name, operations
+    /// in and below it). The name is empty if it is not in memory.
+    pub fn heat(&mut self, operations: u64) -> Vec<(Ino, Bytes, f64)> {
+        self.heat.take(&self.cache, operations)
     }
 }

@@ -141,9 +141,10 @@ impl Subtree {
     /// Returns the next part of the cache copy for a move (R12).
     pub(super) fn export(&mut self, Export(step, reply): Export) {
         let items = match step {
-            ExportStep::Slice(bytes) => {
+            ExportStep::Slice { bytes, has_bodies } => {
                 if matches!(self.cache_copy, CacheCopy::None) {
-                    self.cache_copy = CacheCopy::Whole(self.namespace.begin_export());
+                    let export = self.namespace.begin_export();
+                    self.cache_copy = CacheCopy::Whole(if has_bodies { export } else { export.without_bodies() });
                 }
                 match &mut self.cache_copy {
                     CacheCopy::Whole(export) => self.namespace.export_slice(export, bytes),

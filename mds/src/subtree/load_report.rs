@@ -16,13 +16,15 @@ const HEAT_PAUSE: Duration = Duration::from_millis(200);
 pub(super) struct LoadReport {
     gauge: Arc<Gauge>,
     heat_reported_at: Duration,
+    /// Operations since then.
+    operations: u64,
     /// Number of awaited sessions in the last report.
     awaited_sessions: Option<usize>,
 }
 
 impl LoadReport {
     pub fn new(gauge: Arc<Gauge>) -> Self {
-        Self { gauge, heat_reported_at: Duration::ZERO, awaited_sessions: None }
+        Self { gauge, heat_reported_at: Duration::ZERO, operations: 0, awaited_sessions: None }
     }
 
     /// Reports the holder of a lease for which operations have waited longest, and the beginning of that wait (R59).
@@ -44,9 +46,10 @@ impl LoadReport {
         if self.awaited_sessions.replace(reclaims.len()) != Some(reclaims.len()) {
             self.gauge.awaits(reclaims.clients());
         }
+        self.operations += operations;
         if now.saturating_sub(self.heat_reported_at) > HEAT_PAUSE {
             self.heat_reported_at = now;
-            self.gauge.add_heat(namespace.heat());
+            self.gauge.add_heat(namespace.heat(std::mem::take(&mut self.operations)));
         }
     }
 }

@@ -160,8 +160,8 @@ pub(crate) struct Part {
 /// A step in the copy of a cache for a move (R12). Sizes are in bytes, and approximate.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ExportStep {
-    /// A slice of the whole cache. The first one begins the copy.
-    Slice(usize),
+    /// A slice of the whole cache. The first one begins the copy, and decides whether it has the bodies of files.
+    Slice { bytes: usize, has_bodies: bool },
     /// A slice of the changes since the last round began.
     Round(usize),
     /// A slice of the last changes. The subtree is frozen.

@@ -105,6 +105,21 @@ fn what_changed_and_was_forgotten_since_is_not_known_at_the_destination() {
 }
 
 #[test]
+fn a_copy_without_bodies_has_the_inodes_and_fetches_the_bodies() {
+    let mut rig = filled();
+    let mut export = rig.ns.begin_export().without_bodies();
+    let mut items = rest(&mut rig, &mut export, 500);
+    rig.write(&name(3), b"newer");
+    rig.flush();
+    items.extend(delta(&mut rig, export));
+    assert!(!items.iter().any(|item| matches!(item.item, Some(Item::Body(_)))));
+    rig.ns = Namespace::new(config());
+    rig.ns.import(items).unwrap();
+    assert_eq!(ask(&mut rig.ns, stat(&name(3))), Ok(None));
+    assert_eq!(rig.read(&name(3)), b"newer");
+}
+
+#[test]
 fn a_directory_that_was_forgotten_in_parts_is_not_taken_for_the_whole() {
     let mut rig = filled();
     let mut export = rig.ns.begin_export();

@@ -307,14 +307,14 @@ fn heat_is_told_by_the_directories_below_the_root() {
     let mut f = forest(&["a", "a/b", "c"], &[]);
     let hot: Vec<Op> = (0..800).map(|at| write_file(&format!("a/b/{}", at % 10), b"")).collect();
     let cold: Vec<Op> = (0..80).map(|at| write_file(&format!("c/{}", at % 10), b"")).collect();
-    f.at(ROOT_SUBTREE).ns.heat();
+    f.at(ROOT_SUBTREE).ns.heat(880);
     hot.into_iter().chain(cold).for_each(|op| drop(f.run(1, 0, op).unwrap()));
-    let heat = f.at(ROOT_SUBTREE).ns.heat();
+    let heat = f.at(ROOT_SUBTREE).ns.heat(880);
     let of = |name: &[u8]| heat.iter().find(|(_, at, _)| at == name).unwrap().2;
     let (hot, cold) = (of(b"a"), of(b"c"));
     assert_eq!(heat.len(), 2);
     assert!((hot - 800.0).abs() <= 80.0 && (cold - 80.0).abs() <= 16.0, "{heat:?}");
-    assert!(f.at(ROOT_SUBTREE).ns.heat().is_empty());
+    assert!(f.at(ROOT_SUBTREE).ns.heat(880).is_empty());
 }
 
 #[test]

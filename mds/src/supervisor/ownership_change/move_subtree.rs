@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, settings};
 use pando_proto::mds::{CacheItem, ImportFrame};
 use pando_proto::mon::CommitMoveRequest;
 use pando_proto::{Error, Rank, Reason};
@@ -156,7 +156,10 @@ impl OwnershipChange {
             CacheTransfer { change: self, wanted, address: &to.address, frames: Cell::new(0), items: Cell::new(0) };
         // Before the freeze, the destination has the whole cache and nearly all later changes.
         let began = Instant::now();
-        transfer.send(ExportStep::Slice(FRAME_BYTES)).await?;
+        // A saturated rank needs relief soon. The destination can read the bodies from the OSDs.
+        let saturation = map.setting_u64(settings::BALANCER_SATURATION_PERMILLE);
+        let has_bodies = u64::from(self.context.deps.loads.busy_permille()) < saturation;
+        transfer.send(ExportStep::Slice { bytes: FRAME_BYTES, has_bodies }).await?;
         (timings.copy, timings.items) = (began.elapsed(), transfer.items.take());
         let mut pending_changes = self.pending_changes().await?;
         while pending_changes > MAX_FROZEN_DELTA && timings.rounds < MAX_ROUNDS {
