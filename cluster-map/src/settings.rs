@@ -158,7 +158,7 @@ pub const ALL: [Definition; 12] = [
     Definition {
         name: BALANCER_INTERVAL_MILLIS,
         unit: Unit::Millis,
-        default: 5000,
+        default: 1000,
         min: 100,
         max: 3_600_000,
         help: "time between two looks at the load of the ranks, in milliseconds",

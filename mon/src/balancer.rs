@@ -88,6 +88,12 @@ fn bounded(mut load: mon::RankLoad) -> mon::RankLoad {
     load
 }
 
+fn add_once<T: PartialEq>(hints: &mut Vec<T>, hint: T) {
+    if !hints.contains(&hint) {
+        hints.push(hint);
+    }
+}
+
 fn interval(map: &ClusterMap) -> Duration {
     Duration::from_millis(map.setting_u64(settings::BALANCER_INTERVAL_MILLIS))
 }
@@ -105,7 +111,7 @@ impl Balancer {
         self.reports.insert(rank, Report { at: now, raw, load });
     }
 
-    /// Returns the hints for a rank, and forgets them. If the answer is lost, the next round repeats the hints that are
+    /// Returns the hints for a rank, and forgets them. If the answer is lost, a later round repeats the hints that are
     /// still useful.
     pub(crate) fn take_hints(&mut self, rank: Rank) -> Hints {
         self.hints.remove(&rank).unwrap_or_default()
@@ -184,16 +190,17 @@ impl Balancer {
         if !(decision.moves.is_empty() && are_moves_under_way) {
             self.queue = decision.moves.iter().filter(|one| one.cause.is_allowed(policy.mode)).cloned().collect();
         }
-        self.hints.clear();
+        // A hint stays until the next heartbeat, which may come some rounds later.
+        self.hints.retain(|rank, _| policy.mode == Mode::Auto && map.ranks.get(rank).is_some_and(|rank| rank.up));
         for split in decision.splits.iter().filter(|split| split.cause.is_allowed(policy.mode)) {
             if let Some(subtree) = map.subtrees.get(&split.subtree) {
                 let request = mon::SplitRequest { subtree: split.subtree.0, dir: split.dir.0 };
-                self.hints.entry(subtree.owner).or_default().splits.push(request);
+                add_once(&mut self.hints.entry(subtree.owner).or_default().splits, request);
             }
         }
         for id in decision.merges.iter().filter(|_| policy.mode == Mode::Auto) {
             if let Some(subtree) = map.subtrees.get(id) {
-                self.hints.entry(subtree.owner).or_default().merges.push(id.0);
+                add_once(&mut self.hints.entry(subtree.owner).or_default().merges, id.0);
             }
         }
         self.record(wall, map.epoch, decision);

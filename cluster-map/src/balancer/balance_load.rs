@@ -16,6 +16,8 @@ const MIN_MOVE_SHARE: f64 = 0.005;
 const BALANCED_WITHIN: f64 = 0.1;
 /// A child directory is split off only if it has at least this part of its subtree's load.
 const MIN_SPLIT_SHARE: f64 = 0.02;
+/// This part of the differences between hot directories is put down to a saturated rank, which serves them unevenly.
+const UNEVEN_SERVICE: f64 = 1.0 / 3.0;
 
 impl Plan<'_> {
     /// Plans moves and splits because of load. Returns the reason for the decision.
@@ -39,14 +41,19 @@ impl Plan<'_> {
             }
             .to_owned());
         }
+        if self.place_new_subtrees() {
+            return Ok("directories were split off a rank near saturation: they move to other ranks".to_owned());
+        }
         let saturation = f64::from(self.policy.saturation);
         if !sources.iter().any(|rank| self.busy(*rank) >= saturation) {
             return Err("no rank is near saturation".to_owned());
         }
-        let confirmed = |rank: &&Rank| self.history.is_confirmed(**rank, self.policy) && self.is_target(**rank);
+        let has_spare_rank = self.count_recent_peaks();
+        let rounds = self.policy.confirm_rounds.max(if has_spare_rank { 0 } else { self.policy.patient_rounds });
+        let confirmed = |rank: &&Rank| self.history.is_saturated_for(**rank, rounds) && self.is_target(**rank);
         let mut hot: Vec<Rank> = sources.iter().filter(confirmed).copied().collect();
         if hot.is_empty() {
-            return Err("a rank is near saturation, but was not in the last round".to_owned());
+            return Err("a rank is near saturation, but not for long enough".to_owned());
         }
         if !self.history.covers_last_move(self.policy) || !self.moves.is_empty() {
             return Err("the load reports do not show the effect of the last moves yet".to_owned());
@@ -56,6 +63,36 @@ impl Plan<'_> {
             return Err("the load reports do not show the effect of the last splits yet".to_owned());
         }
         self.offload(&hot)
+    }
+
+    /// Lets each busy rank count with its recent peak. A pause of its clients is no reason to move, because each move costs
+    /// the moved clients their caches. Returns true if a target has not been busy.
+    fn count_recent_peaks(&mut self) -> bool {
+        let least_busy = self.policy.saturation / 2;
+        for (rank, busy) in &mut self.busy {
+            let peak = self.history.recent_peak(*rank);
+            if peak >= least_busy {
+                *busy = busy.max(peak.into());
+            }
+        }
+        self.least_busy().is_some_and(|rank| self.busy(rank) < f64::from(least_busy))
+    }
+
+    /// Moves the subtrees that were split off for another rank. That does not wait for load reports, because a move costs
+    /// least before the clients have their leases again. Returns true if there are such moves.
+    fn place_new_subtrees(&mut self) -> bool {
+        let before = self.moves.len();
+        for (id, subtree) in &self.map.subtrees {
+            if let Some(to) = self.history.destination_of(subtree.root)
+                && self.is_target(to)
+                && self.is_movable(*id, subtree)
+                && constraint_of(self.map, *id) == Constraint::Free
+            {
+                let reason = format!("it was split off to relieve {}", subtree.owner);
+                self.plan_move(*id, to, Cause::Load, reason);
+            }
+        }
+        self.moves.len() > before
     }
 
     fn offload(&mut self, hot: &[Rank]) -> Result<String, String> {
@@ -175,26 +212,31 @@ impl Plan<'_> {
         waits
     }
 
+    /// Requests splits of the busiest directories of a subtree. Returns true if earlier ones are not done yet.
     fn split_subtree(&mut self, rank: Rank, id: SubtreeId) -> bool {
+        if self.history.has_requested_splits(id) {
+            return true;
+        }
         let Some(load) = self.loads.get(&rank).and_then(|load| load.subtrees.get(&id)) else { return false };
         let all: f64 = load.hot.iter().map(|hot| hot.ops).sum();
         let all = all.max(load.ops);
-        let ranks = self.targets().count() as f64;
-        // Enough load for all other ranks must be in separate subtrees, and a little more, so that there is a choice.
-        let wanted = all * ranks / (ranks + 1.0);
-        let (mut taken, mut waits) = (0.0, false);
         let roots = self.roots();
-        for hot in load.hot.iter().filter(|hot| hot.ops >= all * MIN_SPLIT_SHARE && !roots.contains(&hot.dir)) {
-            if taken >= wanted {
-                break;
+        let hot: Vec<_> =
+            load.hot.iter().filter(|hot| hot.ops >= all * MIN_SPLIT_SHARE && !roots.contains(&hot.dir)).collect();
+        let mean = hot.iter().map(|hot| hot.ops).sum::<f64>() / hot.len() as f64;
+        let fair_share = self.busy(rank) / self.targets().count() as f64;
+        for hot in hot {
+            let weight = self.weight(id) * (hot.ops + (mean - hot.ops) * UNEVEN_SERVICE) / all;
+            let to = self.least_busy().filter(|to| *to != rank && self.helps(rank, *to, weight));
+            // A directory that is too busy to move becomes a subtree, so that the reports show its own directories.
+            if !self.has_room_for_splits() || to.is_none() && self.weight(id) * hot.ops / all <= fair_share {
+                continue;
             }
-            taken += hot.ops;
-            if self.history.is_split_requested(hot.dir) {
-                waits = true;
-            } else if self.has_room_for_splits() {
-                self.splits.push(Split { subtree: id, dir: hot.dir, cause: Cause::Load });
+            if let Some(to) = to {
+                self.shift_load(rank, to, weight);
             }
+            self.splits.push(Split { subtree: id, dir: hot.dir, to, cause: Cause::Load });
         }
-        waits
+        false
     }
 }

@@ -1,24 +1,32 @@
 //! Observations from earlier rounds of the balancer. They are only in the memory of the mon leader, so a new leader
 //! observes for some rounds before it acts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use pando_proto::{Epoch, Ino, Rank, SubtreeId};
 
-use super::{Cause, Decision, Load, Policy};
+use super::{Cause, Decision, Load, Policy, Split};
 use crate::map::ClusterMap;
 
 /// A subtree with fewer operations per second is idle.
 const IDLE_OPS: f64 = 0.1;
-/// If an owner has not done a split or merge after this number of rounds, the balancer requests it again.
-const REQUEST_RETRY_ROUNDS: u64 = 3;
+
+/// A split that the balancer has requested.
+#[derive(Clone, Copy, Debug)]
+struct RequestedSplit {
+    split: Split,
+    /// Round of the request. It is renewed when the new subtree appears.
+    round: u64,
+}
 
 /// Observations from earlier rounds. Rounds are numbered from 1 on.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     round: u64,
-    /// Number of rounds in a row in which a rank was nearly saturated.
+    /// Number of rounds in a row in which a rank was nearly saturated. Each move lowers it to `confirm_rounds`.
     saturated: BTreeMap<Rank, u64>,
+    /// Load of each rank in the latest rounds, oldest first.
+    recent_loads: BTreeMap<Rank, VecDeque<u32>>,
     /// Owner and epoch of each subtree in the last round.
     owners: BTreeMap<SubtreeId, (Rank, Epoch)>,
     /// Last round in which a subtree was moving or had a new owner.
@@ -29,8 +37,8 @@ pub struct History {
     new_subtrees: BTreeMap<SubtreeId, u64>,
     /// First round since which a subtree has been idle.
     idle: BTreeMap<SubtreeId, u64>,
-    /// Round in which the balancer requested to split off a directory.
-    requested_splits: BTreeMap<Ino, u64>,
+    /// Splits that were not done yet, or whose new subtree has not begun its move, by directory.
+    requested_splits: BTreeMap<Ino, RequestedSplit>,
     /// Round in which the balancer requested a merge.
     requested_merges: BTreeMap<SubtreeId, u64>,
 }
@@ -44,14 +52,32 @@ impl History {
         for rank in loads.keys().filter(|rank| is_hot(rank)) {
             *self.saturated.entry(*rank).or_default() += 1;
         }
+        self.recent_loads.retain(|rank, _| loads.contains_key(rank));
+        for (rank, load) in loads {
+            let recent = self.recent_loads.entry(*rank).or_default();
+            recent.push_back(load.busy);
+            if recent.len() as u64 > policy.patient_rounds {
+                recent.pop_front();
+            }
+        }
         for (id, subtree) in &map.subtrees {
             let before = self.owners.insert(*id, (subtree.owner, subtree.epoch));
             if before.is_none() && round > 1 {
                 self.new_subtrees.insert(*id, round);
+                self.requested_splits.entry(subtree.root).and_modify(|requested| requested.round = round);
+            }
+            let is_placed = |to: Rank| subtree.move_id != 0 || subtree.owner == to;
+            if self
+                .requested_splits
+                .get(&subtree.root)
+                .is_some_and(|requested| requested.split.to.is_none_or(is_placed))
+            {
+                self.requested_splits.remove(&subtree.root);
             }
             if subtree.move_id != 0 || before.is_some_and(|(owner, _)| owner != subtree.owner) {
                 self.last_moves.insert(*id, round);
                 self.last_change = Some(round);
+                self.saturated.values_mut().for_each(|rounds| *rounds = policy.confirm_rounds.min(*rounds));
             }
             let report = loads.get(&subtree.owner);
             let ops = report.map(|load| load.subtrees.get(id).map_or(0.0, |subtree| subtree.ops));
@@ -65,21 +91,28 @@ impl History {
         self.new_subtrees.retain(|id, at| map.subtrees.contains_key(id) && round - *at < policy.settle_rounds);
         self.idle.retain(|id, _| map.subtrees.contains_key(id));
         self.last_moves.retain(|id, at| map.subtrees.contains_key(id) && round - *at <= policy.cool_down_rounds);
-        self.requested_splits.retain(|_, at| round - *at < REQUEST_RETRY_ROUNDS);
-        self.requested_merges.retain(|_, at| round - *at < REQUEST_RETRY_ROUNDS);
+        self.requested_splits.retain(|_, requested| round - requested.round < policy.retry_rounds);
+        self.requested_merges.retain(|_, at| round - *at < policy.retry_rounds);
     }
 
     pub(super) fn record_requests(&mut self, decision: &Decision, policy: &Policy) {
         for split in decision.splits.iter().filter(|split| split.cause.is_allowed(policy.mode)) {
-            self.requested_splits.insert(split.dir, self.round);
+            self.requested_splits.insert(split.dir, RequestedSplit { split: *split, round: self.round });
         }
         if Cause::Load.is_allowed(policy.mode) {
             self.requested_merges.extend(decision.merges.iter().map(|id| (*id, self.round)));
         }
     }
 
-    pub(super) fn is_confirmed(&self, rank: Rank, policy: &Policy) -> bool {
-        self.saturated.get(&rank).is_some_and(|rounds| *rounds >= policy.confirm_rounds)
+    /// True if a rank has been nearly saturated for this number of rounds in a row.
+    pub(super) fn is_saturated_for(&self, rank: Rank, rounds: u64) -> bool {
+        self.saturated.get(&rank).is_some_and(|saturated| *saturated >= rounds)
+    }
+
+    /// The highest load that a rank has had lately for two rounds in a row.
+    pub(super) fn recent_peak(&self, rank: Rank) -> u32 {
+        let recent = self.recent_loads.get(&rank).into_iter().flatten();
+        recent.clone().zip(recent.skip(1)).map(|(one, next)| *one.min(next)).max().unwrap_or(0)
     }
 
     pub(super) fn cooldown_elapsed(&self, id: SubtreeId) -> bool {
@@ -101,8 +134,13 @@ impl History {
         self.idle.get(&id).is_some_and(|since| self.round - since >= rounds)
     }
 
-    pub(super) fn is_split_requested(&self, dir: Ino) -> bool {
-        self.requested_splits.contains_key(&dir)
+    pub(super) fn has_requested_splits(&self, id: SubtreeId) -> bool {
+        self.requested_splits.values().any(|requested| requested.split.subtree == id)
+    }
+
+    /// The rank for which a directory was split off.
+    pub(super) fn destination_of(&self, dir: Ino) -> Option<Rank> {
+        self.requested_splits.get(&dir)?.split.to
     }
 
     pub(super) fn is_merge_requested(&self, id: SubtreeId) -> bool {

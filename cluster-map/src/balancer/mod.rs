@@ -59,12 +59,16 @@ pub struct Policy {
     pub saturation: u32,
     /// Load moves away from a rank only after the rank was nearly saturated for this number of rounds in a row.
     pub confirm_rounds: u64,
+    /// The same, if the other ranks are busy too. A rank counts with its highest load of so many rounds.
+    pub patient_rounds: u64,
     /// Moves must lower the load of a rank by at least this part, in percent. Otherwise they are not made.
     pub gain_percent: u32,
     /// A subtree that has moved does not move again because of load for this number of rounds.
     pub cool_down_rounds: u64,
     /// Number of rounds until the load reports show the effect of a move.
     pub settle_rounds: u64,
+    /// If an owner has not done a split or merge after this number of rounds, the balancer requests it again.
+    pub retry_rounds: u64,
     /// A subtree is merged into its parent after this number of rounds without load, if both have the same owner. After
     /// four times as many rounds, the subtree moves to the owner of its parent.
     pub idle_rounds: u64,
@@ -81,7 +85,6 @@ impl Policy {
     pub fn of(map: &ClusterMap) -> Self {
         let interval = map.setting_u64(settings::BALANCER_INTERVAL_MILLIS).max(1);
         let rounds = |millis: u64| millis.div_ceil(interval);
-        let settle = rounds(2000).max(1);
         Self {
             mode: match map.setting_u64(settings::BALANCER_MODE) {
                 settings::BALANCER_OFF => Mode::Off,
@@ -90,9 +93,11 @@ impl Policy {
             },
             saturation: map.setting_u64(settings::BALANCER_SATURATION_PERMILLE).min(1000) as u32,
             confirm_rounds: 2,
+            patient_rounds: 2.max(rounds(10_000)),
             gain_percent: 15,
-            cool_down_rounds: 3.max(settle + 1),
-            settle_rounds: settle,
+            cool_down_rounds: 3.max(rounds(10_000)),
+            settle_rounds: rounds(2000).max(1),
+            retry_rounds: 3.max(rounds(10_000)),
             idle_rounds: 12.max(rounds(60_000)),
             max_moves: 64,
             max_splits: 16,
@@ -149,6 +154,8 @@ pub struct Split {
     pub subtree: SubtreeId,
     /// Directory that becomes the root of a subtree.
     pub dir: Ino,
+    /// Rank to which the new subtree moves as soon as it exists.
+    pub to: Option<Rank>,
     /// Cause of the split.
     pub cause: Cause,
 }
@@ -310,15 +317,14 @@ impl<'a> Plan<'a> {
 
     /// Moves a subtree and its load to another rank in this plan.
     fn apply_load(&mut self, id: SubtreeId, to: Rank) {
-        let weight = self.weight(id);
-        if let Some(from) = self.placed.insert(id, to)
-            && let Some(busy) = self.busy.get_mut(&from)
-        {
-            *busy = (*busy - weight).max(0.0);
+        if let Some(from) = self.placed.insert(id, to) {
+            self.shift_load(from, to, self.weight(id));
         }
-        if let Some(busy) = self.busy.get_mut(&to) {
-            *busy += weight;
-        }
+    }
+
+    fn shift_load(&mut self, from: Rank, to: Rank, weight: f64) {
+        self.busy.entry(from).and_modify(|busy| *busy = (*busy - weight).max(0.0));
+        self.busy.entry(to).and_modify(|busy| *busy += weight);
     }
 
     fn plan_move(&mut self, id: SubtreeId, to: Rank, cause: Cause, reason: String) {

@@ -93,7 +93,7 @@ fn only_a_few_moves_run_at_once() {
     let (mut map, mut balancer, mut now) = (map(15), Balancer::default(), SECOND);
     let mut commits: VecDeque<Command> = VecDeque::new();
     let first = until_due(&mut balancer, &map, [1000, 0, 0], &mut now);
-    assert!(now >= 10 * SECOND, "two rounds of 5 s have to agree");
+    assert!(now >= 3 * SECOND, "two rounds have to agree");
     assert_eq!(first.len(), MAX_PARALLEL_MOVES);
     assert_eq!(balancer.due_commands(now, 1, &map), [], "asked for, but not in the map yet");
     commits.extend(first.iter().map(|command| start(&mut map, command)));
@@ -199,7 +199,7 @@ fn hints_are_sent_once_to_the_owner() {
     let expected = Hints { splits: vec![mon::SplitRequest { subtree: 1, dir: 7001 }], merges: vec![] };
     assert_eq!(balancer.take_hints(Rank(0)), expected);
     assert_eq!(balancer.take_hints(Rank(0)), Hints::default());
-    assert_eq!(balancer.decisions(1)[0].splits, expected.splits);
+    assert_eq!(balancer.decisions(2)[1].splits, expected.splits, "some rounds ago");
 }
 
 #[test]

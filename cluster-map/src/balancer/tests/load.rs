@@ -18,6 +18,34 @@ fn sixteen_equal_directories_are_spread_over_three_ranks_and_then_rest() {
 }
 
 #[test]
+fn directories_are_split_off_once_and_move_in_the_next_round() {
+    let mut world = with_dirs(3, &[300.0; 16]);
+    world.lags = true;
+    world.plan();
+    let splits = world.plan().splits;
+    assert_eq!(splits.len(), 10, "six stay");
+    world.demands.insert(Ino(1015), 900.0);
+    assert_eq!(world.plan().splits, [], "the owner is still at the first ones");
+    let first = world.split(ROOT_SUBTREE, splits[0].dir, true);
+    let moves = world.step().moves;
+    assert_eq!(moves.iter().map(|one| (one.subtree, Some(one.to))).collect::<Vec<_>>(), [(first, splits[0].to)]);
+    world.plan();
+    world.relocate(first, Rank(0));
+    assert_eq!(world.plan().moves, [], "an administrator has moved it back");
+}
+
+#[test]
+fn nothing_moves_to_a_saturated_rank_whose_clients_pause() {
+    let mut world = with_subtrees(2, &[300.0; 8], |number| number as u32 % 2);
+    world.rest(3);
+    for number in [1001, 1003, 1005, 1007] {
+        world.demands.insert(Ino(number), 1.0);
+    }
+    world.rest(world.policy.patient_rounds as u32 - 2);
+    assert!(!world.step().moves.is_empty(), "that is more than a pause");
+}
+
+#[test]
 fn a_new_subtree_is_not_moved_before_its_load_is_reported() {
     let demands = [200.0, 120.0, 600.0, 200.0, 200.0, 120.0, 600.0, 200.0, 200.0, 160.0, 200.0, 200.0];
     let mut world = with_dirs(3, &demands);
@@ -42,7 +70,7 @@ fn directories_deep_below_the_root_are_found() {
     for number in 10..26 {
         world.dir(number, at, 200.0);
     }
-    for _ in 0..10 {
+    for _ in 0..15 {
         world.step();
     }
     let most = (0..3).map(|rank| world.demand_on(rank)).fold(0.0, f64::max);
@@ -58,7 +86,7 @@ fn unequal_directories_are_spread_too() {
         world.step();
     }
     let most = (0..3).map(|rank| world.demand_on(rank)).fold(0.0, f64::max);
-    assert!(most <= 1150.0, "a third is 1000: {most}");
+    assert!(most <= 1200.0, "a third is 1000, and reports show no more than that: {most}");
     world.rest(100);
 }
 
@@ -91,7 +119,7 @@ fn nothing_is_split_when_there_are_very_many_subtrees() {
     for number in 0..most_automatic_subtrees(&world.map) as u64 {
         world.map.subtrees.insert(SubtreeId(100 + number), Subtree { root: Ino(100_000 + number), ..one.clone() });
     }
-    for (subtrees, most) in [(world.map.subtrees.clone(), 0), (BTreeMap::from([(ROOT_SUBTREE, root)]), 12)] {
+    for (subtrees, most) in [(world.map.subtrees.clone(), 0), (BTreeMap::from([(ROOT_SUBTREE, root)]), 10)] {
         world.map.subtrees = subtrees;
         world.history = History::default();
         let mut splits = 0;
