@@ -39,6 +39,7 @@ impl Call {
                 let found = found?;
                 let answer = self.attributes(&cache, &found);
                 let open = handle.filter(|_| found.value.is_file()).and_then(|handle| self.mount.files.get(handle));
+                kernel.pages(|pages| pages.note_return(self.ino, self.pid));
                 let file = open.as_ref().map(|open| open.last_file());
                 kernel.update_pages(&cache, &found.value, file.as_deref()).await;
                 open.inspect(|open| self.note_reader(open));

@@ -12,6 +12,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const UNKNOWN_SIGNAL_TIME: Duration = Duration::from_secs(60);
 /// Bit of SIGKILL in the masks of `/proc`. The kernel sets it for each signal that ends the process.
 const SIGKILL_BIT: u64 = 1 << 8;
+/// Parts of the names of the kernel's functions that wait for a page, since and before Linux 5.16.
+const PAGE_WAITS: [&str; 2] = ["folio_wait", "wait_on_page"];
 
 /// Returns a line of `/proc/PID/status`, without its name.
 fn status_line<'s>(status: &'s str, name: &str) -> Option<&'s str> {
@@ -37,6 +39,19 @@ pub struct Credentials {
     pub groups: Vec<u32>,
     /// The thread has capabilities, perhaps only in a user namespace.
     pub has_capabilities: bool,
+}
+
+/// The state of a thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Activity {
+    /// It runs or waits for a CPU, and has used so much CPU time.
+    Runnable(Duration),
+    /// It waits for the lock of a page.
+    AwaitsPage,
+    /// It waits for another lock, or for a device.
+    Blocked,
+    /// It waits for an event, such as an answer of the mount, or it has ended.
+    Asleep,
 }
 
 /// The processes of the machine.
@@ -81,12 +96,23 @@ impl Processes {
             && (theirs == user_map("self") || maps_user(&theirs, owner))
     }
 
-    /// Returns the CPU time that a thread has used, if it runs or waits for a CPU.
-    pub fn run_time_if_runnable(&self, pid: u32) -> Option<Duration> {
-        status_line(&self.status(pid)?, "State").filter(|state| state.trim_start().starts_with('R'))?;
+    /// Returns what a thread does. A thread that `/proc` does not show counts as asleep.
+    pub fn activity(&self, pid: u32) -> Activity {
+        let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+        let status = self.status(pid).unwrap_or_default();
+        match status_line(&status, "State").and_then(|state| state.trim_start().chars().next()) {
+            Some('R') => {}
+            Some('D') => match read("wchan").as_str() {
+                // The thread has been woken meanwhile.
+                "0" if self.status(pid).is_some_and(|status| !status.contains("State:\tD")) => {}
+                place if PAGE_WAITS.iter().any(|wait| place.contains(wait)) => return Activity::AwaitsPage,
+                _ => return Activity::Blocked,
+            },
+            _ => return Activity::Asleep,
+        }
         // A kernel may lack this file. The time then seems to stand still.
-        let times = std::fs::read_to_string(format!("/proc/{pid}/schedstat")).unwrap_or_default();
-        Some(Duration::from_nanos(times.split(' ').next().and_then(|nanos| nanos.parse().ok()).unwrap_or(0)))
+        let nanos = read("schedstat").split(' ').next().and_then(|nanos| nanos.parse().ok());
+        Activity::Runnable(Duration::from_nanos(nanos.unwrap_or(0)))
     }
 
     /// Returns whether a signal is about to end a thread, if `/proc` shows it.

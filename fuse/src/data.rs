@@ -143,7 +143,8 @@ impl Call {
         let writing = file.write((!appends).then_some(offset), data);
         // Only writes that bypass the pages name an owner. Others may hold the lock of a page, also with `O_DIRECT`.
         if kind.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
-            self.mount.kernel.write_past_pages(self.ino, end, writing).await.map_err(errno)?;
+            self.mount.kernel.write_past_pages(self.ino, writing).await.map_err(errno)?;
+            self.mount.kernel.pages(|pages| pages.answer_direct_write(self.ino, end, self.pid));
         } else {
             self.mount.kernel.pages(|pages| {
                 pages.note_fill(self.ino);

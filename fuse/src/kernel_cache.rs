@@ -222,8 +222,8 @@ impl KernelCache {
 
     /// Runs a write that bypasses the pages of a file, and removes them (R44). That has to happen before the reply, with
     /// which the kernel raises the size: the zeros at the end of the last page would become part of the file.
-    pub async fn write_past_pages<T>(self: &Arc<Self>, ino: u64, end: u64, write: impl Future<Output = T>) -> T {
-        self.pages(|pages| pages.begin_direct_write(ino, end));
+    pub async fn write_past_pages<T>(self: &Arc<Self>, ino: u64, write: impl Future<Output = T>) -> T {
+        self.pages(|pages| pages.begin_direct_write(ino));
         let running = DirectWrite { kernel: self, ino };
         let outcome = write.await;
         drop(running);
@@ -243,6 +243,7 @@ impl KernelCache {
     pub async fn watch_pages(self: Arc<Self>, connection: Connection) {
         loop {
             tokio::time::sleep(PAGE_CHECK_INTERVAL).await;
+            self.pages(Pages::count_check);
             let cache = connection.cache().await;
             for ino in self.pages(|pages| pages.uncovered()) {
                 if let Ok(found) = cache.inode(ino, Caller::default()).metadata().await {

@@ -11,7 +11,9 @@ use lru::LruCache;
 use pando_client::Metadata;
 
 /// Memory of one file in the table.
-const FILE_BYTES: usize = 112;
+const FILE_BYTES: usize = 120;
+/// A file counts as growing for so many checks of the open files after its last growth.
+const GROWTH_CHECKS: u8 = 10;
 
 #[derive(Debug, Default)]
 struct FilePages {
@@ -25,10 +27,10 @@ struct FilePages {
     is_known: bool,
     /// The size that the kernel has, as far as the mount knows.
     kernel_size: u64,
-    /// The kernel gets this size with the reply to a direct write, and may not have it yet.
-    is_size_pending: bool,
-    /// The file has grown past the pages since it was opened.
-    has_grown: bool,
+    /// The kernel gets this size when this thread takes the reply to its direct write, and may not have it yet.
+    raising_thread: Option<u32>,
+    /// The number of checks for which the file still counts as one that grows past its pages.
+    growth_checks: u8,
     /// The kernel may have filled a page since this entry began.
     is_filled: bool,
     opens: usize,
@@ -89,9 +91,8 @@ impl Pages {
         file.is_covered = is_covered;
         // For open files, `plan_update` decides how the kernel gets the size.
         if file.opens == 0 {
-            (file.kernel_size, file.is_size_pending) = (found.len(), false);
+            (file.kernel_size, file.raising_thread) = (found.len(), None);
         }
-        file.has_grown |= found.is_file() && found.len() > file.kernel_size;
     }
 
     /// Notes that other clients may change a file from now on.
@@ -125,11 +126,14 @@ impl Pages {
     pub fn plan_update(&mut self, ino: u64, size: u64) -> PageUpdate {
         let Some(file) = self.open.get_mut(&ino) else { return PageUpdate::Nothing };
         match size.cmp(&file.kernel_size) {
-            Ordering::Greater => PageUpdate::DropAndGrow,
-            Ordering::Equal if file.is_size_pending => PageUpdate::DropAndGrow,
+            Ordering::Greater => {
+                file.growth_checks = GROWTH_CHECKS;
+                PageUpdate::DropAndGrow
+            }
+            Ordering::Equal if file.raising_thread.is_some() => PageUpdate::DropAndGrow,
             Ordering::Equal => PageUpdate::Drop,
             Ordering::Less => {
-                (file.kernel_size, file.is_size_pending) = (size, false);
+                (file.kernel_size, file.raising_thread) = (size, None);
                 PageUpdate::Nothing
             }
         }
@@ -138,14 +142,14 @@ impl Pages {
     /// Notes that the kernel has at least this size, or ignores other answers until it has.
     pub fn raise_size(&mut self, ino: u64, size: u64) {
         if let Some(file) = self.get(ino).filter(|file| size >= file.kernel_size) {
-            (file.kernel_size, file.is_size_pending) = (size, false);
+            (file.kernel_size, file.raising_thread) = (size, None);
         }
     }
 
     /// Notes the size in an answer that the kernel takes in any case.
     pub fn set_size(&mut self, ino: u64, size: u64) {
         if let Some(file) = self.get(ino) {
-            (file.kernel_size, file.is_size_pending) = (size, false);
+            (file.kernel_size, file.raising_thread) = (size, None);
         }
     }
 
@@ -157,13 +161,9 @@ impl Pages {
     }
 
     /// Notes the start of a write that bypasses the pages. They count as stale until its end, because other requests may
-    /// see the new size earlier. `end` is the offset after its last byte.
-    pub fn begin_direct_write(&mut self, ino: u64, end: u64) {
+    /// see the new size earlier.
+    pub fn begin_direct_write(&mut self, ino: u64) {
         *self.direct_writes.entry(ino).or_default() += 1;
-        if let Some(file) = self.get(ino).filter(|file| end > file.kernel_size) {
-            (file.kernel_size, file.is_size_pending) = (end, true);
-            file.has_grown = file.opens > 0;
-        }
     }
 
     /// Notes the end of such a write, whatever its outcome is.
@@ -174,6 +174,26 @@ impl Pages {
         if self.get(ino).is_some_and(|file| file.is_filled) {
             self.bypass(ino);
         }
+    }
+
+    /// Notes that a thread gets the reply to a direct write that ends at this offset.
+    pub fn answer_direct_write(&mut self, ino: u64, end: u64, thread: u32) {
+        if let Some(file) = self.get(ino).filter(|file| end > file.kernel_size) {
+            (file.kernel_size, file.raising_thread) = (end, Some(thread));
+            file.growth_checks = if file.opens > 0 { GROWTH_CHECKS } else { 0 };
+        }
+    }
+
+    /// Notes a further request of a thread, which therefore has taken the replies to its writes.
+    pub fn note_return(&mut self, ino: u64, thread: u32) {
+        if let Some(file) = self.open.get_mut(&ino) {
+            file.raising_thread.take_if(|raising| *raising == thread && thread != 0);
+        }
+    }
+
+    /// Counts a check of the open files.
+    pub fn count_check(&mut self) {
+        self.open.values_mut().for_each(|file| file.growth_checks = file.growth_checks.saturating_sub(1));
     }
 
     /// Notes a change that has bypassed the pages.
@@ -191,7 +211,7 @@ impl Pages {
     /// Returns false if each read of a file has to ask for its attributes. The mount thus knows all readers of a file that
     /// grows.
     pub fn may_keep_attributes(&self, ino: u64) -> bool {
-        self.staleness(ino).is_none() && !self.open.get(&ino).is_some_and(|file| file.has_grown)
+        self.staleness(ino).is_none() && !self.open.get(&ino).is_some_and(|file| file.growth_checks > 0)
     }
 
     /// Notes that the pages were removed after this change.
@@ -223,7 +243,6 @@ impl Pages {
     pub fn close(&mut self, ino: u64) {
         let Some(mut file) = self.open.remove(&ino) else { return };
         (file.opens, file.is_known) = (file.opens - 1, true);
-        file.has_grown &= file.opens > 0;
         if file.opens > 0 {
             self.open.insert(ino, file);
         } else if self.closed.put(ino, file).is_none() && self.closed.len() > self.max_closed.get() {
@@ -241,19 +260,24 @@ mod tests {
         let mut pages = Pages::new(0);
         pages.open.insert(7, FilePages { opens: 1, ..FilePages::default() });
         assert!(pages.may_keep_attributes(7));
-        pages.begin_direct_write(7, 100);
+        pages.begin_direct_write(7);
+        assert_eq!(pages.plan_update(7, 50), PageUpdate::DropAndGrow, "another mount has appended first");
         pages.end_direct_write(7);
+        pages.answer_direct_write(7, 100, 1);
+        pages.note_return(7, 2);
         assert_eq!(pages.plan_update(7, 100), PageUpdate::DropAndGrow);
-        pages.raise_size(7, 100);
+        pages.note_return(7, 1);
         assert_eq!(pages.plan_update(7, 100), PageUpdate::Drop);
         assert!(!pages.may_keep_attributes(7), "each read has to show itself");
+        (0..GROWTH_CHECKS).for_each(|_| pages.count_check());
+        assert!(pages.may_keep_attributes(7));
     }
 
     #[test]
     fn r44_filled_pages_are_stale_from_the_start_of_a_direct_write() {
         let mut pages = Pages::new(0);
         pages.open.insert(7, FilePages::default());
-        pages.begin_direct_write(7, 1);
+        pages.begin_direct_write(7);
         assert_eq!(pages.staleness(7), None, "the kernel has no pages");
         pages.note_fill(7);
         pages.dropped(7, pages.staleness(7).unwrap());

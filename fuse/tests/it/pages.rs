@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use crate::with_two_mounts;
 
@@ -52,7 +53,7 @@ fn follow(path: &Path, size: usize) {
         offset += length;
         if length == 0 {
             fs::metadata(path).unwrap();
-            std::thread::sleep(std::time::Duration::from_micros(200));
+            std::thread::sleep(Duration::from_micros(200));
         }
     }
 }
@@ -83,28 +84,30 @@ fn r44_followers_of_a_log_that_passes_the_inline_limit_read_no_zeros() {
 
 #[test]
 fn r44_many_followers_of_a_busy_log_read_no_zeros() {
-    const RECORD: usize = 100;
-    const RECORDS: usize = 1500;
     with_two_mounts(|one, _| {
         let path = one.join("log");
         fs::write(&path, "").unwrap();
         let readers = [(); 6].map(|()| File::open(&path).unwrap());
+        let began = Instant::now();
+        let goes_on = || began.elapsed() < Duration::from_secs(8);
         std::thread::scope(|scope| {
             for file in &readers {
                 scope.spawn(|| {
                     let (mut piece, mut end) = (vec![0; 8192], 0_usize);
-                    while end < RECORD * RECORDS {
+                    while goes_on() {
                         // The last page is always in use.
-                        let offset = end.saturating_sub(RECORD);
+                        let offset = end.saturating_sub(2);
                         let length = file.read_at(&mut piece, offset as u64).unwrap();
                         assert!(!piece[..length].contains(&0), "a zero after offset {offset}");
                         end = offset + length;
-                        std::thread::sleep(std::time::Duration::from_micros(50));
+                        std::thread::sleep(Duration::from_micros(50));
                     }
                 });
             }
             let mut log = File::options().append(true).open(&path).unwrap();
-            (0..RECORDS).for_each(|_| log.write_all(&[b'x'; RECORD]).unwrap());
+            while goes_on() {
+                log.write_all(b"x").unwrap();
+            }
         });
     });
 }
