@@ -16,6 +16,8 @@ const MIN_MOVE_SHARE: f64 = 0.005;
 const BALANCED_WITHIN: f64 = 0.1;
 /// A child directory is split off only if it has at least this part of its subtree's load.
 const MIN_SPLIT_SHARE: f64 = 0.02;
+/// A child directory with more than this part of its rank's load is split off even if it cannot move.
+const MAX_UNSPLIT_SHARE: f64 = 1.0 / 3.0;
 /// This part of the differences between hot directories is put down to a saturated rank, which serves them unevenly.
 const UNEVEN_SERVICE: f64 = 1.0 / 3.0;
 
@@ -58,6 +60,9 @@ impl Plan<'_> {
         if !self.history.covers_last_move(self.policy) || !self.moves.is_empty() {
             return Err("the load reports do not show the effect of the last moves yet".to_owned());
         }
+        if self.history.awaits_splits() {
+            return Err("a rank is near saturation: its busiest directories are being split off".to_owned());
+        }
         hot.retain(|rank| self.history.covers_all(self.map, *rank));
         if hot.is_empty() {
             return Err("the load reports do not show the effect of the last splits yet".to_owned());
@@ -71,8 +76,11 @@ impl Plan<'_> {
         let least_busy = self.policy.saturation / 2;
         for (rank, busy) in &mut self.busy {
             let peak = self.history.recent_peak(*rank);
-            if peak >= least_busy {
-                *busy = busy.max(peak.into());
+            if peak >= least_busy && f64::from(peak) > *busy {
+                let factor = f64::from(peak) / busy.max(1.0);
+                let own = self.weights.iter_mut().filter(|(id, _)| self.placed.get(id) == Some(rank));
+                own.for_each(|(_, weight)| *weight *= factor);
+                *busy = peak.into();
             }
         }
         self.least_busy().is_some_and(|rank| self.busy(rank) < f64::from(least_busy))
@@ -112,9 +120,8 @@ impl Plan<'_> {
                 self.undo_moves(*rank);
             }
         }
-        let mut waits = false;
         for rank in hot {
-            waits |= self.split_busy_subtrees(*rank, was(*rank) * gain);
+            self.split_busy_subtrees(*rank, was(*rank) * gain);
         }
         let splits = self.splits.iter().any(|split| split.cause == Cause::Load);
         match (self.moves.is_empty(), splits) {
@@ -124,9 +131,6 @@ impl Plan<'_> {
             (true, true) => {
                 Ok("a rank is near saturation because of few subtrees: their busiest directories are split off"
                     .to_owned())
-            }
-            (true, false) if waits => {
-                Err("a rank is near saturation: its busiest directories are being split off".to_owned())
             }
             (true, false) => Err("a rank is near saturation, but no move and no split would help much".to_owned()),
         }
@@ -187,13 +191,12 @@ impl Plan<'_> {
         }
     }
 
-    /// Splits subtrees whose load is too high to move them, if the rank stays too busy otherwise. Returns true if such
-    /// splits were requested in an earlier round and are not done yet.
-    fn split_busy_subtrees(&mut self, rank: Rank, least: f64) -> bool {
-        let Some(to) = self.least_busy().filter(|to| *to != rank) else { return false };
+    /// Splits subtrees whose load is too high to move them, if the rank stays too busy otherwise.
+    fn split_busy_subtrees(&mut self, rank: Rank, least: f64) {
+        let Some(to) = self.least_busy().filter(|to| *to != rank) else { return };
         // If the moves bring the rank below saturation, later rounds show whether that is enough.
         if self.busy(rank) - self.busy(to) <= least || self.busy(rank) < f64::from(self.policy.saturation) {
-            return false;
+            return;
         }
         let heavy = |id: &SubtreeId| {
             let weight = self.weight(*id);
@@ -205,31 +208,26 @@ impl Plan<'_> {
             self.map.subtrees.iter().filter(|(id, subtree)| subtree.owner == rank && self.is_movable(**id, subtree));
         let mut heavy: Vec<SubtreeId> = own.map(|(id, _)| *id).filter(heavy).collect();
         heavy.sort_by(|a, b| self.weight(*b).total_cmp(&self.weight(*a)).then(a.cmp(b)));
-        let mut waits = false;
         for id in heavy {
-            waits |= self.split_subtree(rank, id);
+            self.split_subtree(rank, id);
         }
-        waits
     }
 
-    /// Requests splits of the busiest directories of a subtree. Returns true if earlier ones are not done yet.
-    fn split_subtree(&mut self, rank: Rank, id: SubtreeId) -> bool {
-        if self.history.has_requested_splits(id) {
-            return true;
-        }
-        let Some(load) = self.loads.get(&rank).and_then(|load| load.subtrees.get(&id)) else { return false };
+    /// Requests splits of the busiest directories of a subtree.
+    fn split_subtree(&mut self, rank: Rank, id: SubtreeId) {
+        let Some(load) = self.loads.get(&rank).and_then(|load| load.subtrees.get(&id)) else { return };
         let all: f64 = load.hot.iter().map(|hot| hot.ops).sum();
         let all = all.max(load.ops);
         let roots = self.roots();
         let hot: Vec<_> =
             load.hot.iter().filter(|hot| hot.ops >= all * MIN_SPLIT_SHARE && !roots.contains(&hot.dir)).collect();
         let mean = hot.iter().map(|hot| hot.ops).sum::<f64>() / hot.len() as f64;
-        let fair_share = self.busy(rank) / self.targets().count() as f64;
+        let heavy = self.busy(rank) * MAX_UNSPLIT_SHARE.min(1.0 / self.targets().count() as f64);
         for hot in hot {
             let weight = self.weight(id) * (hot.ops + (mean - hot.ops) * UNEVEN_SERVICE) / all;
             let to = self.least_busy().filter(|to| *to != rank && self.helps(rank, *to, weight));
             // A directory that is too busy to move becomes a subtree, so that the reports show its own directories.
-            if !self.has_room_for_splits() || to.is_none() && self.weight(id) * hot.ops / all <= fair_share {
+            if !self.has_room_for_splits() || to.is_none() && self.weight(id) * hot.ops / all <= heavy {
                 continue;
             }
             if let Some(to) = to {
@@ -237,6 +235,5 @@ impl Plan<'_> {
             }
             self.splits.push(Split { subtree: id, dir: hot.dir, to, cause: Cause::Load });
         }
-        false
     }
 }

@@ -134,8 +134,9 @@ impl History {
         self.idle.get(&id).is_some_and(|since| self.round - since >= rounds)
     }
 
-    pub(super) fn has_requested_splits(&self, id: SubtreeId) -> bool {
-        self.requested_splits.values().any(|requested| requested.split.subtree == id)
+    /// True if splits, or the moves that follow them, have not happened yet.
+    pub(super) fn awaits_splits(&self) -> bool {
+        !self.requested_splits.is_empty()
     }
 
     /// The rank for which a directory was split off.

@@ -85,6 +85,9 @@ impl Policy {
     pub fn of(map: &ClusterMap) -> Self {
         let interval = map.setting_u64(settings::BALANCER_INTERVAL_MILLIS).max(1);
         let rounds = |millis: u64| millis.div_ceil(interval);
+        // A rank reports four times within its lease.
+        let lease = map.setting_u64(settings::LEASE_MILLIS);
+        let settle = rounds(lease.max(2000));
         Self {
             mode: match map.setting_u64(settings::BALANCER_MODE) {
                 settings::BALANCER_OFF => Mode::Off,
@@ -92,12 +95,12 @@ impl Policy {
                 _ => Mode::Auto,
             },
             saturation: map.setting_u64(settings::BALANCER_SATURATION_PERMILLE).min(1000) as u32,
-            confirm_rounds: 2,
+            confirm_rounds: 2.max(rounds(lease / 2)),
             patient_rounds: 2.max(rounds(10_000)),
             gain_percent: 15,
-            cool_down_rounds: 3.max(rounds(10_000)),
-            settle_rounds: rounds(2000).max(1),
-            retry_rounds: 3.max(rounds(10_000)),
+            cool_down_rounds: 3.max(rounds(10_000)).max(settle + 1),
+            settle_rounds: settle,
+            retry_rounds: 3.max(rounds(lease.max(10_000))),
             idle_rounds: 12.max(rounds(60_000)),
             max_moves: 64,
             max_splits: 16,

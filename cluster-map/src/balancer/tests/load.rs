@@ -35,6 +35,21 @@ fn directories_are_split_off_once_and_move_in_the_next_round() {
 }
 
 #[test]
+fn directories_that_are_too_busy_to_move_are_searched_for_smaller_ones() {
+    let mut world = with_subtrees(2, &[500.0], |_| 1);
+    for large in [1, 2] {
+        let parent = world.dir(large, Ino::ROOT, 0.0);
+        for number in 0..8 {
+            world.dir(10 * large + number, parent, 60.0);
+        }
+    }
+    for _ in 0..40 {
+        world.step();
+    }
+    assert!(world.demand_on(0) <= 800.0, "{:?}", world.busy());
+}
+
+#[test]
 fn nothing_moves_to_a_saturated_rank_whose_clients_pause() {
     let mut world = with_subtrees(2, &[300.0; 8], |number| number as u32 % 2);
     world.rest(3);
