@@ -208,6 +208,10 @@ impl Leases {
         self.recalls.contains_key(&dir)
     }
 
+    pub fn recall_count(&self, dir: Ino) -> usize {
+        self.recalls.get(&dir).copied().unwrap_or(0)
+    }
+
     pub fn has_recalls(&self) -> bool {
         !self.recalls.is_empty()
     }

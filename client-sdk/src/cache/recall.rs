@@ -58,6 +58,13 @@ impl State {
         self.streams.get(&running.subtree).filter(|present| present.number == running.stream)
     }
 
+    /// Returns true if a later stream has recalled unstored changes of this recall too. Its caller has then waited since
+    /// the first one.
+    fn is_repeated(&self, running: &RunningRecall) -> bool {
+        let is_needed = |dir: &Ino| self.leases.recall_count(*dir) > 1 && self.has_unstored_changes(&[*dir]);
+        self.streams.get(&running.subtree).is_some_and(Stream::is_attached) && running.exclusive.iter().any(is_needed)
+    }
+
     /// Lets reads under these leases continue only for the time that the stream has now.
     fn limit_reads(&mut self, subtree: SubtreeId, dirs: impl Iterator<Item = Ino>) {
         let until = self.streams.get(&subtree).map_or(Duration::ZERO, |stream| stream.shared_until);
@@ -258,10 +265,11 @@ impl Cache {
 
     /// Handles a recall whose changes wait for space (R61). Returns true if the cache keeps the leases.
     fn decline_or_lose(&self, state: &mut State, running: &RunningRecall) -> bool {
+        let is_repeated = !running.may_be_declined() && state.is_repeated(running);
         match state.stream_of(running) {
             Some(stream) if running.may_be_declined() => stream.send(Request::Keep(running.recall.id)),
             // The recall has ended with its stream. The next owner recalls the leases again if it needs them.
-            None if running.exclusive.len() == running.held.len() => {}
+            None if running.exclusive.len() == running.held.len() && !is_repeated => {}
             _ => {
                 self.lose_log(state, running.subtree, &LossReason::RecalledWhileFull);
                 return false;

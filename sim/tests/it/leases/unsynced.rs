@@ -151,6 +151,19 @@ fn s40_data_that_wait_for_space_do_not_block_another_client_for_ever() {
 }
 
 #[test]
+fn s40_the_wait_for_space_does_not_begin_again_with_the_next_owner() {
+    scenario(async |world @ World { a, b, .. }| {
+        world.fill_disks_during_job().await;
+        let failing_over = async {
+            sleep(6 * SECOND).await;
+            world.fail_over().await;
+        };
+        tokio::join!(takes(10 * SECOND..18 * SECOND, ok(b, Unlink(OLD))), failing_over);
+        fails(a, Sync, Errno::ENOSPC).await;
+    });
+}
+
+#[test]
 fn s41_an_open_file_outlives_its_name_while_its_mount_is_paused() {
     for is_exclusive in [false, true] {
         scenario(async move |world @ World { a, c, .. }| {
