@@ -211,7 +211,7 @@ impl Pages {
     /// Returns false if each read of a file has to ask for its attributes. The mount thus knows all readers of a file that
     /// grows.
     pub fn may_keep_attributes(&self, ino: u64) -> bool {
-        self.staleness(ino).is_none() && !self.open.get(&ino).is_some_and(|file| file.growth_checks > 0)
+        self.staleness(ino).is_none() && self.open.get(&ino).is_none_or(|file| file.growth_checks == 0)
     }
 
     /// Notes that the pages were removed after this change.
