@@ -166,7 +166,7 @@ impl SubtreeSupervisor {
                 continue;
             }
             let began = Instant::now();
-            self.open(own, &current).await;
+            self.open(own, current).await;
             if began.elapsed() >= STABLE_RUN_TIME {
                 self.reopen_delay = Duration::ZERO;
             }
@@ -207,7 +207,7 @@ impl SubtreeSupervisor {
     }
 
     /// Takes the subtree over, and serves it until its actor ends.
-    async fn open(&mut self, own: Ownership, map: &Arc<ClusterMap>) {
+    async fn open(&mut self, own: Ownership, map: Arc<ClusterMap>) {
         let (registry, deps) = (Arc::clone(&self.context.registry), Rc::clone(&self.context.deps));
         // A merge into this subtree has left the joined cache.
         if let Some(joined) = self.context.warm_caches.take_merged(self.subtree) {
@@ -219,7 +219,7 @@ impl SubtreeSupervisor {
         let is_new = self.last_served.is_none() && self.warm.is_none();
         let takeover = async {
             let permit = if is_new { Some(self.context.takeovers.acquire(self.subtree).await) } else { None };
-            let takeover = take_over(records, own, map, registry.clock.wall_nanos());
+            let takeover = take_over(records, own, &map, registry.clock.wall_nanos());
             tokio::pin!(takeover);
             if let Ok(opened) = tokio::time::timeout(PERMIT_TIMEOUT, &mut takeover).await {
                 return opened;
@@ -241,7 +241,7 @@ impl SubtreeSupervisor {
             }
         };
         self.context.settled_merges.borrow_mut().extend(&opened.settled);
-        let imported = registry.imports.take(own.subtree, map);
+        let imported = registry.imports.take(own.subtree, &map);
         let own_cache = self.warm.take().filter(|warm| warm.epoch == own.epoch).map(|warm| warm.namespace);
         let warm = own_cache.or(imported);
         tracing::info!(
@@ -256,8 +256,8 @@ impl SubtreeSupervisor {
             backends: deps.backends.clone(),
             clock: Arc::clone(&registry.clock),
             lease: Arc::clone(&deps.lease),
-            // The takeover knew the sessions of this map (R19). Newer maps follow at once.
-            map: Arc::clone(map),
+            // The takeover knew the sessions of this map (R19). Newer maps follow at once, and this one is freed then.
+            map,
             maps: deps.map.clone(),
             incarnation: deps.incarnation,
             memory: self.context.memory.clone(),

@@ -138,3 +138,20 @@ fn r11_a_refused_split_changes_nothing() {
         rank.stop().await;
     });
 }
+
+#[test]
+fn i8_a_subtree_does_not_keep_the_map_in_which_it_was_opened() {
+    run(async {
+        let world = World::default();
+        let rank = TestRank::start(&world, 1, CACHE).await;
+        let mut client = rank.connect(1).await;
+        rank.change_map(|map| map.subtrees.get_mut(&ROOT_SUBTREE).unwrap().epoch.0 += 1);
+        let opened_in = std::sync::Arc::downgrade(&rank.map.borrow());
+        client.learn(&rank);
+        client.call(mkdir("first")).await.unwrap();
+        rank.change_map(|_| {});
+        client.learn(&rank);
+        client.call(mkdir("second")).await.unwrap();
+        assert_eq!(opened_in.strong_count(), 0, "4,096 subtrees would keep as many maps");
+    });
+}
