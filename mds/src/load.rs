@@ -86,6 +86,7 @@ struct State {
     reported: BTreeMap<SubtreeId, ReportedLoad>,
     measured_at: Duration,
     busy: Duration,
+    runnable: Duration,
     busy_share: f64,
     /// Operations of subtrees that are no longer served here.
     former_operations: u64,
@@ -132,10 +133,11 @@ impl Loads {
     /// Measures the load since the last report, and returns the averages.
     pub fn report(&self) -> RankLoad {
         let (now, busy) = (self.clock.boottime(), self.busy());
+        let times = if self.runtime.is_some() { ThreadTimes::read() } else { ThreadTimes::default() };
         let mut state = self.state.lock();
         let interval = now.saturating_sub(state.measured_at);
         if interval >= MIN_INTERVAL {
-            state.measure(interval, busy);
+            state.measure(interval, busy, times.running + times.waiting);
             state.measured_at = now;
         }
         let State { gauges, reported, busy_share, former_operations, .. } = &*state;
@@ -147,7 +149,7 @@ impl Loads {
             ops_per_s: reported.values().map(|reported| reported.ops_per_s).sum(),
             subtrees: reported.iter().map(|(id, reported)| reported.to_proto(*id, gauges.get(id))).collect(),
             operations: former_operations + operations,
-            cpu_millis: if self.runtime.is_some() { cpu_millis() } else { 0 },
+            cpu_millis: u64::try_from(times.running.as_millis()).unwrap_or(u64::MAX),
             awaited: awaited.into_iter().take(MAX_AWAITED).collect(),
         }
     }
@@ -174,10 +176,13 @@ impl Loads {
 }
 
 impl State {
-    fn measure(&mut self, interval: Duration, busy: Duration) {
+    /// `busy` is the total time in the runtime's tasks. `runnable` also has the waits for a CPU before them, which is where
+    /// a rank under a CPU quota spends most of its time.
+    fn measure(&mut self, interval: Duration, busy: Duration, runnable: Duration) {
         let seconds = interval.as_secs_f64();
-        self.busy_share = blend(self.busy_share, busy.saturating_sub(self.busy).as_secs_f64() / seconds);
-        self.busy = busy;
+        let had_work = busy.saturating_sub(self.busy).max(runnable.saturating_sub(self.runnable));
+        self.busy_share = blend(self.busy_share, had_work.min(interval).as_secs_f64() / seconds);
+        (self.busy, self.runnable) = (busy, runnable);
         for (id, gauge) in &self.gauges {
             let reported = self.reported.entry(*id).or_default();
             let operations = gauge.operations.load(Ordering::Relaxed);
@@ -222,12 +227,21 @@ impl ReportedLoad {
     }
 }
 
-/// Returns the CPU time of this thread, which runs the whole rank. The source is `schedstat` (proc(5)), whose first
-/// field is the time on a CPU in nanoseconds. Returns 0 if the file does not exist.
-fn cpu_millis() -> u64 {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    let nanos = text.split_whitespace().next().and_then(|field| field.parse::<u64>().ok());
-    nanos.unwrap_or(0) / 1_000_000
+/// Times of this thread, which runs the whole rank.
+#[derive(Default)]
+struct ThreadTimes {
+    running: Duration,
+    /// Time in which the thread had work and no CPU.
+    waiting: Duration,
+}
+
+impl ThreadTimes {
+    /// Reads `schedstat` (proc(5)). The times are 0 if the file does not exist.
+    fn read() -> Self {
+        let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+        let mut times = text.split_whitespace().map(|nanos| Duration::from_nanos(nanos.parse().unwrap_or(0)));
+        Self { running: times.next().unwrap_or_default(), waiting: times.next().unwrap_or_default() }
+    }
 }
 
 #[cfg(test)]
@@ -256,5 +270,14 @@ mod tests {
         loads.forget(SubtreeId(1));
         let load = loads.report();
         assert_eq!((load.operations, load.subtrees.len()), (1010, 1), "what was done stays counted");
+    }
+
+    #[test]
+    fn a_rank_that_waits_for_a_cpu_counts_as_busy() {
+        let (mut state, second) = (State::default(), Duration::from_secs(1));
+        for seconds in 1..=4 {
+            state.measure(second, second * seconds / 5, second * seconds);
+        }
+        assert!(state.busy_share > 0.9, "{}", state.busy_share);
     }
 }
