@@ -44,13 +44,13 @@ pub struct Credentials {
 /// The state of a thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Activity {
-    /// It runs or waits for a CPU, and has used so much CPU time.
+    /// The thread runs or waits for a CPU, and has used so much CPU time.
     Runnable(Duration),
-    /// It waits for the lock of a page.
+    /// The thread waits for the lock of a page.
     AwaitsPage,
-    /// It waits for another lock, or for a device.
+    /// The thread waits for another lock, or for a device.
     Blocked,
-    /// It waits for an event, such as an answer of the mount, or it has ended.
+    /// The thread waits for an event, such as an answer of the mount, or has ended.
     Asleep,
 }
 

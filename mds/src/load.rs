@@ -274,7 +274,8 @@ mod tests {
 
     #[test]
     fn a_rank_that_waits_for_a_cpu_counts_as_busy() {
-        let (mut state, second) = (State::default(), Duration::from_secs(1));
+        let mut state = State::default();
+        let second = Duration::from_secs(1);
         for seconds in 1..=4 {
             state.measure(second, second * seconds / 5, second * seconds);
         }

@@ -93,7 +93,8 @@ fn r44_many_followers_of_a_busy_log_read_no_zeros() {
         std::thread::scope(|scope| {
             for file in &readers {
                 scope.spawn(|| {
-                    let (mut piece, mut end) = (vec![0; 8192], 0_usize);
+                    let mut piece = vec![0; 8192];
+                    let mut end = 0_usize;
                     while goes_on() {
                         // The last page is always in use.
                         let offset = end.saturating_sub(2);
