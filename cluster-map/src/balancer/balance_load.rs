@@ -50,7 +50,8 @@ impl Plan<'_> {
         if !sources.iter().any(|rank| self.busy(*rank) >= saturation) {
             return Err("no rank is near saturation".to_owned());
         }
-        let has_spare_rank = self.count_recent_peaks();
+        self.count_recent_peaks();
+        let has_spare_rank = self.has_spare_rank();
         let rounds = self.policy.confirm_rounds.max(if has_spare_rank { 0 } else { self.policy.patient_rounds });
         let confirmed = |rank: &&Rank| self.history.is_saturated_for(**rank, rounds) && self.is_target(**rank);
         let mut hot: Vec<Rank> = sources.iter().filter(confirmed).copied().collect();
@@ -71,9 +72,9 @@ impl Plan<'_> {
     }
 
     /// Lets each busy rank count with its recent peak. A pause of its clients is no reason to move, because each move costs
-    /// the moved clients their caches. Returns true if a target has not been busy.
-    fn count_recent_peaks(&mut self) -> bool {
-        let least_busy = self.policy.saturation / 2;
+    /// the moved clients their caches.
+    fn count_recent_peaks(&mut self) {
+        let least_busy = self.policy.least_busy();
         for (rank, busy) in &mut self.busy {
             let peak = self.history.recent_peak(*rank);
             if peak >= least_busy && f64::from(peak) > *busy {
@@ -83,7 +84,13 @@ impl Plan<'_> {
                 *busy = peak.into();
             }
         }
-        self.least_busy().is_some_and(|rank| self.busy(rank) < f64::from(least_busy))
+    }
+
+    /// True if the next destination has not been busy for long. A shorter pause is only a phase of its clients' work. And after a
+    /// move, the clients saturate the new rank for some seconds with requests for leases, which must not cause another one.
+    fn has_spare_rank(&self) -> bool {
+        let is_quiet = |rank: Rank| self.busy(rank) < f64::from(self.policy.least_busy());
+        self.least_busy().is_some_and(|rank| is_quiet(rank) && !self.history.was_busy_lately(rank))
     }
 
     /// Moves the subtrees that were split off for another rank. That does not wait for load reports, because a move costs
@@ -213,7 +220,9 @@ impl Plan<'_> {
         }
     }
 
-    /// Requests splits of the busiest directories of a subtree.
+    /// Deals the busiest directories of a subtree to the ranks, and requests splits for those that leave.
+    ///
+    /// The owner takes part in the deal. If it only kept the rest, it would keep those that it has served too little.
     fn split_subtree(&mut self, rank: Rank, id: SubtreeId) {
         let Some(load) = self.loads.get(&rank).and_then(|load| load.subtrees.get(&id)) else { return };
         let all: f64 = load.hot.iter().map(|hot| hot.ops).sum();
@@ -223,9 +232,15 @@ impl Plan<'_> {
             load.hot.iter().filter(|hot| hot.ops >= all * MIN_SPLIT_SHARE && !roots.contains(&hot.dir)).collect();
         let mean = hot.iter().map(|hot| hot.ops).sum::<f64>() / hot.len() as f64;
         let heavy = self.busy(rank) * MAX_UNSPLIT_SHARE.min(1.0 / self.targets().count() as f64);
+        let mut undealt = self.weight(id) * mean * hot.len() as f64 / all;
         for hot in hot {
             let weight = self.weight(id) * (hot.ops + (mean - hot.ops) * UNEVEN_SERVICE) / all;
+            let kept = self.busy(rank) - undealt;
+            undealt -= weight;
             let to = self.least_busy().filter(|to| *to != rank && self.helps(rank, *to, weight));
+            if to.is_some_and(|to| kept <= self.busy(to)) {
+                continue;
+            }
             // A directory that is too busy to move becomes a subtree, so that the reports show its own directories.
             if !self.has_room_for_splits() || to.is_none() && self.weight(id) * hot.ops / all <= heavy {
                 continue;

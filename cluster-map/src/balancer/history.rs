@@ -27,6 +27,8 @@ pub struct History {
     saturated: BTreeMap<Rank, u64>,
     /// Load of each rank in the latest rounds, oldest first.
     recent_loads: BTreeMap<Rank, VecDeque<u32>>,
+    /// Last round in which a rank was busy, if that was one of the latest `spare_rounds`.
+    last_busy: BTreeMap<Rank, u64>,
     /// Owner and epoch of each subtree in the last round.
     owners: BTreeMap<SubtreeId, (Rank, Epoch)>,
     /// Last round in which a subtree was moving or had a new owner.
@@ -60,6 +62,10 @@ impl History {
                 recent.pop_front();
             }
         }
+        let busy: Vec<Rank> =
+            loads.keys().copied().filter(|rank| self.recent_peak(*rank) >= policy.least_busy()).collect();
+        self.last_busy.extend(busy.into_iter().map(|rank| (rank, round)));
+        self.last_busy.retain(|_, at| round - *at < policy.spare_rounds);
         for (id, subtree) in &map.subtrees {
             let before = self.owners.insert(*id, (subtree.owner, subtree.epoch));
             if before.is_none() && round > 1 {
@@ -113,6 +119,10 @@ impl History {
     pub(super) fn recent_peak(&self, rank: Rank) -> u32 {
         let recent = self.recent_loads.get(&rank).into_iter().flatten();
         recent.clone().zip(recent.skip(1)).map(|(one, next)| *one.min(next)).max().unwrap_or(0)
+    }
+
+    pub(super) fn was_busy_lately(&self, rank: Rank) -> bool {
+        self.last_busy.contains_key(&rank)
     }
 
     pub(super) fn cooldown_elapsed(&self, id: SubtreeId) -> bool {

@@ -61,6 +61,8 @@ pub struct Policy {
     pub confirm_rounds: u64,
     /// The same, if the other ranks are busy too. A rank counts with its highest load of so many rounds.
     pub patient_rounds: u64,
+    /// A rank still counts as busy for this number of rounds after its highest load has dropped.
+    pub spare_rounds: u64,
     /// Moves must lower the load of a rank by at least this part, in percent. Otherwise they are not made.
     pub gain_percent: u32,
     /// A subtree that has moved does not move again because of load for this number of rounds.
@@ -97,6 +99,7 @@ impl Policy {
             saturation: map.setting_u64(settings::BALANCER_SATURATION_PERMILLE).min(1000) as u32,
             confirm_rounds: 2.max(rounds(lease / 2)),
             patient_rounds: 2.max(rounds(10_000)),
+            spare_rounds: rounds(50_000),
             gain_percent: 15,
             cool_down_rounds: 3.max(rounds(10_000)).max(settle + 1),
             settle_rounds: settle,
@@ -108,6 +111,11 @@ impl Policy {
             // directories.
             max_merges: 1 + map.subtrees.len() / 128,
         }
+    }
+
+    /// The load from which on a rank is busy, in thousandths.
+    fn least_busy(&self) -> u32 {
+        self.saturation / 2
     }
 }
 

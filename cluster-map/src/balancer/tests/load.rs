@@ -35,6 +35,30 @@ fn directories_are_split_off_once_and_move_in_the_next_round() {
 }
 
 #[test]
+fn a_rank_keeps_no_more_than_its_part_of_directories_that_it_has_served_unevenly() {
+    let served = [470, 444, 434, 319, 318, 311, 307, 302, 298, 280, 276, 221, 175, 168, 160, 145];
+    let mut world = with_dirs(3, &served.map(f64::from));
+    world.plan();
+    let splits = world.plan().splits;
+    let count = |rank| splits.iter().filter(|split| split.to == Some(Rank(rank))).count();
+    let mut counts = [16 - splits.len(), count(1), count(2)];
+    counts.sort_unstable();
+    assert_eq!(counts, [5, 5, 6]);
+}
+
+#[test]
+fn a_brief_peak_moves_nothing_to_a_rank_that_was_busy_within_a_minute() {
+    for (pause, moves) in [(20, false), (70, true)] {
+        let mut world = with_subtrees(2, &[150.0; 8], |number| number as u32 % 2);
+        world.rest(3);
+        world.demands.values_mut().for_each(|demand| *demand = 1.0);
+        world.rest(pause);
+        world.demands.extend([1000, 1002, 1004, 1006].map(|number| (Ino(number), 300.0)));
+        assert_eq!((0..5).any(|_| !world.step().moves.is_empty()), moves, "{pause}");
+    }
+}
+
+#[test]
 fn directories_that_are_too_busy_to_move_are_searched_for_smaller_ones() {
     let mut world = with_subtrees(2, &[500.0], |_| 1);
     for large in [1, 2] {
