@@ -124,6 +124,10 @@ impl State {
             }
             self.resume(&mut lease, records.missed.take());
             self.leases.insert(lease);
+            // R32: a rank that is about to freeze the subtree grants no exclusive lease, so it has given that up.
+            if let Some(stream) = self.streams.get_mut(&subtree).filter(|_| grant.exclusive) {
+                stream.ending_until = Duration::ZERO;
+            }
         }
         let installed = self.copy.install(dir, request, records);
         installed.inspect_err(|error| tracing::warn!(%error, "a grant is damaged")).is_ok()

@@ -29,6 +29,8 @@ pub(super) struct Lease {
     pub last_entry: BatchId,
     /// The last delete that needs the lease, and has overtaken other entries (R61). `last_entry` leaves these out.
     pub last_delete_ahead: BatchId,
+    /// The time since which another session has waited for the changes under the lease (R61).
+    pub needed_since: Option<Duration>,
     /// The time since which the cache has had a lease on the directory.
     pub granted_at: Duration,
     /// The outer cache may keep answers from this time on.
@@ -56,6 +58,7 @@ impl Lease {
             changed_at: now,
             last_entry: BatchId(0),
             last_delete_ahead: BatchId(0),
+            needed_since: None,
             granted_at: now,
             covers_from: Duration::ZERO,
             prefetch: PrefetchCredit::default(),
@@ -208,8 +211,10 @@ impl Leases {
         self.recalls.contains_key(&dir)
     }
 
-    pub fn recall_count(&self, dir: Ino) -> usize {
-        self.recalls.get(&dir).copied().unwrap_or(0)
+    /// Notes that another session waits for a lease. Returns the beginning of such a wait, if it is after `forgotten`.
+    pub fn note_needed(&mut self, dir: Ino, forgotten: Duration, now: Duration) -> Duration {
+        let Some(lease) = self.by_dir.get_mut(&dir) else { return now };
+        *lease.needed_since.insert(lease.needed_since.filter(|since| *since > forgotten).unwrap_or(now))
     }
 
     pub fn has_recalls(&self) -> bool {

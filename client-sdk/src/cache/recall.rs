@@ -26,6 +26,8 @@ const SHARED_IDLE_TIME: Duration = Duration::from_secs(3600);
 const STREAM_IDLE_TIME: Duration = Duration::from_secs(30);
 /// Longest time for which another client waits for changes that wait for space (R61).
 const RECALL_PATIENCE: Duration = Duration::from_secs(15);
+/// Longest wait for the recall of the directories that the log has created during a recall of all leases (R32).
+const NEXT_RECALL_WAIT: Duration = Duration::from_secs(1);
 /// Leases that one request gives back (R27).
 const LEASES_PER_REQUEST: usize = 512;
 /// Memory of a lease, with the first node of its index.
@@ -58,11 +60,16 @@ impl State {
         self.streams.get(&running.subtree).filter(|present| present.number == running.stream)
     }
 
-    /// Returns true if a later stream has recalled unstored changes of this recall too. Its caller has then waited since
-    /// the first one.
-    fn is_repeated(&self, running: &RunningRecall) -> bool {
-        let is_needed = |dir: &Ino| self.leases.recall_count(*dir) > 1 && self.has_unstored_changes(&[*dir]);
-        self.streams.get(&running.subtree).is_some_and(Stream::is_attached) && running.exclusive.iter().any(is_needed)
+    /// Returns the time for which the changes under the leases of a recall may wait for space (R61). A recall that the
+    /// next owner repeats continues the time of the first one.
+    fn patience_for(&mut self, running: &RunningRecall) -> Duration {
+        let now = self.now();
+        if running.may_be_declined() {
+            return Duration::ZERO;
+        }
+        let forgotten = now.saturating_sub(2 * RECALL_PATIENCE);
+        let begins = running.exclusive.iter().map(|dir| self.leases.note_needed(*dir, forgotten, now));
+        RECALL_PATIENCE.saturating_sub(now - begins.min().unwrap_or(now))
     }
 
     /// Lets reads under these leases continue only for the time that the stream has now.
@@ -108,7 +115,17 @@ impl State {
         self.forget_recall(running);
     }
 
+    /// Returns the end of the pause of all changes in the subtree, if the recall causes such a pause (R32).
+    fn pause_of(&mut self, running: &RunningRecall) -> Option<&mut Duration> {
+        let stream = self.streams.get_mut(&running.subtree).filter(|present| present.number == running.stream)?;
+        (running.recall.ends_all && !running.exclusive.is_empty()).then_some(&mut stream.ending_until)
+    }
+
     fn forget_recall(&mut self, running: &RunningRecall) {
+        let latest = self.now() + NEXT_RECALL_WAIT;
+        if let Some(end) = self.pause_of(running) {
+            *end = latest.min(*end);
+        }
         for dir in &running.recall.dirs {
             self.leases.end_recall(Ino(*dir));
         }
@@ -228,7 +245,11 @@ impl Cache {
         } else if !recall.is_optional {
             state.make_way_for_reader(&exclusive);
         }
-        self.clone().run_recall(RunningRecall { subtree, stream, recall, held, exclusive })
+        let running = RunningRecall { subtree, stream, recall, held, exclusive };
+        if let Some(end) = state.pause_of(&running) {
+            *end = Duration::MAX;
+        }
+        self.clone().run_recall(running)
     }
 
     async fn run_recall(self, running: RunningRecall) {
@@ -250,12 +271,12 @@ impl Cache {
     /// Waits until the changes under the exclusive leases of a recall are durable, or lost (R39).
     async fn store_changes(&self, running: &RunningRecall) -> Result<(), NoSpace> {
         let RunningRecall { subtree, exclusive, .. } = running;
+        let patience = self.lock().patience_for(running);
         let dirty = self.lock().dirty_files_in(exclusive);
         if self.write_back(&dirty, Duration::ZERO).await.is_ok() {
             let _ = self.sync_logs(&[*subtree], Duration::ZERO).await;
         }
         // R61: if data wait for space, only the changes in these directories count. They may include later deletes.
-        let patience = if running.may_be_declined() { Duration::ZERO } else { RECALL_PATIENCE };
         self.wait_unless_full(patience, |state| {
             state.send_log(*subtree);
             state.progress_in(*subtree, !state.has_unstored_changes(exclusive))
@@ -265,11 +286,10 @@ impl Cache {
 
     /// Handles a recall whose changes wait for space (R61). Returns true if the cache keeps the leases.
     fn decline_or_lose(&self, state: &mut State, running: &RunningRecall) -> bool {
-        let is_repeated = !running.may_be_declined() && state.is_repeated(running);
         match state.stream_of(running) {
             Some(stream) if running.may_be_declined() => stream.send(Request::Keep(running.recall.id)),
             // The recall has ended with its stream. The next owner recalls the leases again if it needs them.
-            None if running.exclusive.len() == running.held.len() && !is_repeated => {}
+            None if running.exclusive.len() == running.held.len() => {}
             _ => {
                 self.lose_log(state, running.subtree, &LossReason::RecalledWhileFull);
                 return false;

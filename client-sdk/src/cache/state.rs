@@ -225,6 +225,10 @@ impl State {
             }
             self.leases.touch_for_change(dir);
         }
+        let is_ending = self.streams.get(&subtree).is_some_and(|stream| self.now() < stream.ending_until);
+        if is_ending && !self.buffers.waits_for_space_in(subtree) {
+            return Err(Need::Progress("the recall of a lease"));
+        }
         self.check_log_room(subtree)?;
         Ok(subtree)
     }

@@ -29,6 +29,8 @@ pub(super) struct Stream {
     pub shared_until: Duration,
     /// The time until which exclusive leases may be used.
     pub exclusive_until: Duration,
+    /// The time until which exclusive leases take no changes, because the rank recalls them all (R32).
+    pub ending_until: Duration,
     /// The token for the objects of the files that the leases cover (R54).
     pub token_epoch: u64,
     /// The id of the last recall on the present stream.
@@ -138,6 +140,7 @@ impl Stream {
         self.number = 0;
         self.requests = None;
         self.has_failed = true;
+        self.ending_until = Duration::ZERO;
         self.window.interrupt();
         self.wake.notify_one();
         self.acquires.drain(..).map(|(_, token)| token).collect()

@@ -19,6 +19,8 @@ struct LeaseEnd {
     keeps_shared: bool,
     /// The client probably gets the leases back soon (R68).
     keeps_copy: bool,
+    /// The subtree is about to be frozen (R32).
+    ends_all: bool,
     cause: RecallCause,
 }
 
@@ -37,7 +39,7 @@ impl Leases {
     ) -> Option<Ino> {
         for conflict in conflicts {
             let cause = if conflict.holder == requester { RecallCause::OwnRequest } else { RecallCause::Others };
-            let end = LeaseEnd { keeps_shared: conflict.keeps_shared, keeps_copy: true, cause };
+            let end = LeaseEnd { keeps_shared: conflict.keeps_shared, keeps_copy: true, ends_all: false, cause };
             self.recall(conflict.holder, vec![conflict.dir], end, now);
         }
         conflicts.first().map(|conflict| conflict.dir)
@@ -56,13 +58,14 @@ impl Leases {
         }
         // A subtree that is not about to be frozen recalls all leases because the pool is full.
         let cause = if conditions.is_freezing { RecallCause::Others } else { RecallCause::Nobody };
-        let end = LeaseEnd { keeps_shared: false, keeps_copy: false, cause };
+        let end = LeaseEnd { keeps_shared: false, keeps_copy: false, ends_all: conditions.is_freezing, cause };
         self.recall(client, self.table.dirs_of(client).collect(), end, conditions.now);
     }
 
     /// Recalls leases that the client wants to give back. The recall orders their end with grants that are under way.
     pub(super) fn recall_on_request(&mut self, client: ClientId, wish: Recall, now: Duration) {
-        let end = LeaseEnd { keeps_shared: wish.keeps_shared, keeps_copy: wish.keeps_copy, cause: RecallCause::Nobody };
+        let Recall { keeps_shared, keeps_copy, .. } = wish;
+        let end = LeaseEnd { keeps_shared, keeps_copy, ends_all: false, cause: RecallCause::Nobody };
         self.send_recalls(client, wish.dirs.into_iter().map(Ino).collect(), end, now);
     }
 
@@ -92,13 +95,13 @@ impl Leases {
         self.last_recall += 1;
         // Later renewals do not extend a recalled lease, because the client receives them after the recall.
         let deadline = dirs.iter().all(|dir| !self.table.has(client, *dir, true)).then_some(holder.shared_until);
-        let keeps_shared = end.keeps_shared;
+        let LeaseEnd { keeps_shared, ends_all, .. } = end;
         let keeps_copy = end.keeps_copy && self.table.takes_turns(client);
         // Shared leases hold no changes, so the client has no reason to keep them.
         let cause = if deadline.is_none() { end.cause } else { RecallCause::Others };
         let is_optional = cause != RecallCause::Others;
         let numbers = dirs.iter().map(|dir| dir.0).collect();
-        let recall = Recall { id: self.last_recall, dirs: numbers, keeps_shared, is_optional, keeps_copy };
+        let recall = Recall { id: self.last_recall, dirs: numbers, keeps_shared, is_optional, keeps_copy, ends_all };
         let open = OpenRecall { dirs, keeps_shared, keeps_copy, cause, began: now, needed_since: None, deadline };
         holder.recalls.insert(recall.id, open);
         self.send(client, Reads::new(), Event::Recall(recall));

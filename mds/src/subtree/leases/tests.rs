@@ -199,7 +199,7 @@ fn r32_a_freeze_recalls_all_leases_and_denies_new_ones() {
     rig.conditions.is_freezing = true;
     assert_eq!(rig.handle(LeaseEvent::RecallAll), []);
     assert_eq!(rig.ask(B, false), GrantDecision::Denied);
-    assert_eq!(rig.sent(A), [Outgoing::Recall(recall(1))]);
+    assert_eq!(rig.sent(A), [Outgoing::Recall(Recall { ends_all: true, ..recall(1) })]);
     rig.receive(A, Request::Release(1));
     assert!(rig.leases.is_empty());
 }

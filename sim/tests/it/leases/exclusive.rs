@@ -246,6 +246,23 @@ fn r71_changes_wait_for_a_rank_that_has_not_shown_its_speed() {
 }
 
 #[test]
+fn r32_a_move_does_not_chase_a_client_through_its_new_directories() {
+    scenario(async |world @ World { a, c, .. }| {
+        let mut dir = c.metadata(T).await.unwrap().ino();
+        lease_exclusively(a, T).await;
+        let descending = async {
+            for _ in 0..1000 {
+                let inode = a.cache.inode(dir, pando_client::Caller::default());
+                dir = inode.create_node(b"d", pando_client::FileKind::Directory, 0o755, 0).await.unwrap().value.ino();
+                sleep(TICK).await;
+            }
+        };
+        tokio::join!(descending, takes(..2 * SECOND, sleep(CALL_TIME).then(|()| world.move_to(2))));
+        assert_eq!(c.metadata(format!("{T}{}", "/d".repeat(1000))).await.unwrap().ino(), dir);
+    });
+}
+
+#[test]
 fn s24_opposite_renames_of_leased_directories_between_subtrees_end() {
     scenario(async |world @ World { a, b, c, .. }| {
         c.create_dir_all("/other/u").await.unwrap();

@@ -152,15 +152,15 @@ fn s40_data_that_wait_for_space_do_not_block_another_client_for_ever() {
 
 #[test]
 fn s40_the_wait_for_space_does_not_begin_again_with_the_next_owner() {
-    scenario(async |world @ World { a, b, .. }| {
-        world.fill_disks_during_job().await;
-        let failing_over = async {
-            sleep(6 * SECOND).await;
-            world.fail_over().await;
-        };
-        tokio::join!(takes(10 * SECOND..18 * SECOND, ok(b, Unlink(OLD))), failing_over);
-        fails(a, Sync, Errno::ENOSPC).await;
-    });
+    // In the second case, the first recall's time ends before the next owner repeats the recall.
+    for (failure, most) in [(6, 18), (14, 22)] {
+        scenario(async move |world @ World { a, b, .. }| {
+            world.fill_disks_during_job().await;
+            let failing_over = sleep(failure * SECOND).then(|()| world.fail_over());
+            tokio::join!(takes(10 * SECOND..most * SECOND, ok(b, Unlink(OLD))), failing_over);
+            fails(a, Sync, Errno::ENOSPC).await;
+        });
+    }
 }
 
 #[test]
