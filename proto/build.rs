@@ -3,8 +3,9 @@
 use prost::Message as _;
 use std::path::PathBuf;
 
-const PROTOS: [&str; 13] = [
+const PROTOS: [&str; 14] = [
     "google/rpc/error_details.proto",
+    "pando/mon/v1/access.proto",
     "pando/mon/v1/map.proto",
     "pando/mon/v1/health.proto",
     "pando/mon/v1/storage.proto",

@@ -10,6 +10,7 @@ mod pool;
 #[cfg(test)]
 mod reference;
 mod scrub;
+mod security;
 mod setting;
 mod size;
 mod subtree;
@@ -32,6 +33,7 @@ pub use fsck::FsckArgs;
 pub use mount::{MountArgs, UmountArgs};
 pub use pool::{PoolCommand, PoolName};
 pub use scrub::ScrubCommand;
+pub use security::{AuthorityArgs, SecureCommand, UserCommand};
 pub use setting::{InlineCommand, SettingCommand};
 pub use subtree::{BalancerCommand, SubtreeArgs, SubtreeCommand, SubtreeName};
 pub use up::{Engine, UpArgs};
@@ -46,6 +48,9 @@ pub struct Args {
     /// Mons of the cluster, separated by commas; for `up` their number [default: $PANDO_MONS, else 127.0.0.1:7100].
     #[arg(long, global = true, value_name = "HOST[:PORT],…")]
     pub mons: Option<String>,
+    /// File with the credential for a secured cluster [default: $PANDO_CREDENTIAL].
+    #[arg(long, global = true, value_name = "FILE")]
+    pub credential: Option<PathBuf>,
     /// Print JSON: one object per line. Later versions keep the fields.
     #[arg(long, global = true)]
     pub json: bool,
@@ -86,7 +91,7 @@ pub enum Command {
     Up(UpArgs),
     /// Run one daemon of a cluster on several machines.
     ///
-    /// Daemons take none of the global options except --mons. $RUST_LOG selects their log.
+    /// Daemons take none of the global options except --mons and --credential. $RUST_LOG selects their log.
     #[command(subcommand)]
     Daemon(DaemonCommand),
     /// Show the files of the cluster in a local directory.
@@ -173,6 +178,14 @@ pub enum Command {
     /// Sessions of clients.
     #[command(subcommand)]
     Session(SessionCommand),
+    /// The authority of a cluster, and the credentials that it signs. These commands need no running cluster.
+    ///
+    /// To secure a cluster, run `pando secure init`, and start each daemon with --credential and its own file.
+    #[command(subcommand)]
+    Secure(SecureCommand),
+    /// Users of a secured cluster, and revoked credentials.
+    #[command(subcommand)]
+    User(UserCommand),
     /// Print a script that completes commands in a shell, for instance `source <(pando completion bash)`.
     Completion {
         /// The shell.

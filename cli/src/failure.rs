@@ -203,6 +203,8 @@ fn operation_line(error: &pando_proto::Error, hint: Option<&str>) -> String {
         None if is_unreachable(error) => Some(
             "is the cluster running? `pando up` starts one, `--mons HOST:PORT` names another, `pando status` looks",
         ),
+        // A refusal of the credential names its own cure.
+        None if error.reason == Reason::InvalidRequest => None,
         None => usual_hint(error.errno),
     };
     let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();

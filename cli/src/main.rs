@@ -63,6 +63,10 @@ fn main() -> ExitCode {
         Command::Man { dir } => std::fs::create_dir_all(&dir)
             .and_then(|()| clap_mangen::generate_to(Args::command(), &dir))
             .map_err(|error| Failure::local(&dir, &error)),
+        Command::Secure(command) => verbs::secure::run(command, args.json),
+        Command::Up(_) if args.credential.is_some() => {
+            Err(Failure::Usage("`up` makes its own credentials: use --secure instead of --credential".to_owned()))
+        }
         Command::Up(up) => match up.checked(args.mons.as_deref()) {
             Ok(up) => run(verbs::up::run(up, args.json)),
             Err(text) => Err(Failure::Usage(text)),
@@ -98,7 +102,7 @@ async fn perform(session: Session, command: Command) -> Result<(), Failure> {
 
 async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
     match command {
-        Command::Up(_) | Command::Daemon(_) | Command::Completion { .. } | Command::Man { .. } => {
+        Command::Up(_) | Command::Daemon(_) | Command::Secure(_) | Command::Completion { .. } | Command::Man { .. } => {
             unreachable!("handled by main")
         }
         Command::Mount(args) => verbs::mount::run(session, args).await,
@@ -134,6 +138,7 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Cache(args) => verbs::cache::run(session, args).await.map_err(Failure::by_state),
         Command::Subtree(command) => verbs::subtree::run(session, command).await.map_err(Failure::by_state),
         Command::Balancer(command) => verbs::balancer::run(session, command).await,
+        Command::User(command) => verbs::user::run(session, command).await,
         Command::Session(command) => verbs::session::run(session, command).await.map_err(Failure::by_state),
     }
 }
@@ -143,7 +148,9 @@ fn log_to_stderr(command: &Command, verbose: bool) {
     let default = match (command, verbose) {
         (_, true) => "info,pando=debug,fjall=warn,lsm_tree=warn",
         // fuser warns of each optional request that the mount leaves to the kernel.
-        (Command::Up(_) | Command::Mount(_), false) => "warn,fuser=error,slatedb=error,slatedb::dispatcher=off",
+        (Command::Up(_) | Command::Mount(_), false) => {
+            "warn,pando::audit=info,fuser=error,slatedb=error,slatedb::dispatcher=off"
+        }
         _ => "error",
     };
     pando_rpc::log_to_stderr(default);

@@ -1,13 +1,14 @@
 //! Connection of a command to the cluster, with its timeouts.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pando_client::Client;
-use pando_grammar::address;
+use pando_grammar::{address, path};
 use pando_mon_client::{AdminClient, MapWatch, MonClient};
 use pando_proto::Epoch;
-use pando_rpc::{Shutdown, TcpNet};
+use pando_rpc::{Net, Shutdown, tls};
 
 use crate::args::Args;
 use crate::failure::Failure;
@@ -21,6 +22,8 @@ const CALL_LIMIT: Duration = Duration::from_secs(30);
 
 pub struct Session {
     mons: Vec<String>,
+    /// The file with the credential for a secured cluster.
+    pub credential: Option<PathBuf>,
     pub json: bool,
     timeout: Option<Duration>,
     uid: u32,
@@ -32,7 +35,13 @@ impl Session {
     pub fn new(args: &Args) -> Result<Self, Failure> {
         let mons = address::choose_mons(args.mons.as_slice(), None).map_err(Failure::Usage)?;
         let mons = mons.unwrap_or_else(|| vec![address::LOCAL_MON.to_owned()]);
-        Ok(Self { mons, json: args.json, timeout: args.timeout, uid: args.uid, gid: args.gid })
+        let credential = path::choose_credential(args.credential.as_deref()).map_err(Failure::Usage)?;
+        Ok(Self { mons, credential, json: args.json, timeout: args.timeout, uid: args.uid, gid: args.gid })
+    }
+
+    /// Returns the network for all connections of the command.
+    pub fn net(&self) -> Result<Arc<dyn Net>, pando_proto::Error> {
+        tls::net_with(self.credential.as_deref())
     }
 
     fn connect_limit(&self) -> Duration {
@@ -47,6 +56,7 @@ impl Session {
     /// Begins a client session. Close it with [`finish`].
     pub async fn client(&self) -> Result<Client, Failure> {
         let client = Client::builder(self.mons.as_slice())
+            .net(self.net()?)
             .user(self.uid, self.gid, [])
             .reduced_map(true)
             .deadline(self.call_limit())
@@ -63,7 +73,7 @@ impl Session {
 
     /// Creates a client of the mons.
     pub fn mon(&self) -> Result<MonClient, Failure> {
-        Ok(MonClient::new(Arc::new(TcpNet), self.mons.clone())?.with_limit(self.connect_limit()))
+        Ok(MonClient::new(self.net()?, self.mons.clone())?.with_limit(self.connect_limit()))
     }
 
     /// Connects to the mons only, and follows the cluster map until `shutdown`.
@@ -75,7 +85,7 @@ impl Session {
 
     /// Number of ranks that are up, and of all ranks, if a mon answers quickly.
     pub async fn ranks_up(&self) -> Option<(u32, u32)> {
-        let mon = MonClient::new(Arc::new(TcpNet), self.mons.clone()).ok()?;
+        let mon = MonClient::new(self.net().ok()?, self.mons.clone()).ok()?;
         let status = mon.with_limit(LOOK_LIMIT).admin().status().await.ok()?;
         Some((status.ranks_up, status.ranks_total))
     }

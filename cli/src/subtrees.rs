@@ -4,14 +4,12 @@ use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use pando_client::Client;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
 use pando_proto::mds::{MergeRequest, SplitRequest, Target};
 use pando_proto::{Epoch, Errno, Error, Reason, SubtreeId};
-use pando_rpc::{Net, TcpNet};
 use tokio::time::Instant;
 
 use crate::args::SubtreeName;
@@ -25,9 +23,8 @@ const BACKOFF: Duration = Duration::from_millis(50);
 
 type Owner = SubtreeServiceClient<tonic::transport::Channel>;
 
-fn owner(address: &str) -> Result<Owner, Error> {
-    let net: Arc<dyn Net> = Arc::new(TcpNet);
-    Ok(SubtreeServiceClient::new(pando_rpc::channel(&net, address)?))
+fn owner(session: &Session, address: &str) -> Result<Owner, Error> {
+    Ok(SubtreeServiceClient::new(pando_rpc::channel(&session.net()?, address)?))
 }
 
 /// Finds a subtree by its number or by the path of its root directory.
@@ -85,7 +82,7 @@ async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(Su
             return Ok((at.subtree, map.epoch));
         }
         let target = Target { base: root.0, path: at.path.as_os_str().as_bytes().to_vec().into() };
-        let mut owner = owner(&at.address)?;
+        let mut owner = owner(session, &at.address)?;
         let answer = owner.split(SplitRequest { target: Some(target) });
         match within(deadline, answer).await {
             Ok(done) => return Ok((SubtreeId(done.subtree), Epoch(done.map_epoch))),
@@ -109,7 +106,7 @@ pub async fn merge(session: &Session, subtree: SubtreeId) -> Result<Epoch, Failu
             None if asked => return Ok(Epoch(session.admin()?.status().await?.map_epoch)),
             None => return Err(Error::new(Reason::UnknownId, format!("there is no {subtree}")).into()),
         };
-        let mut owner = owner(&address)?;
+        let mut owner = owner(session, &address)?;
         match within(deadline, owner.merge(MergeRequest { subtree: subtree.0 })).await {
             Ok(done) => return Ok(Epoch(done.map_epoch)),
             Err(error) => retry(deadline, error).await?,

@@ -1,10 +1,12 @@
 //! [`ClientBuilder`]: the settings of a client.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pando_mon_client::MonClient;
 use pando_proto::mds::Caller;
+use pando_rpc::tls::TlsNet;
 use pando_rpc::{Clock, Net, Shutdown, SystemClock, TcpNet};
 
 use crate::session::Session;
@@ -30,6 +32,7 @@ pub(crate) const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
 pub struct ClientBuilder {
     mons: Vec<String>,
     net: Arc<dyn Net>,
+    credential: Option<PathBuf>,
     clock: Arc<dyn Clock>,
     caller: Caller,
     deadline: Duration,
@@ -43,6 +46,7 @@ impl ClientBuilder {
         Self {
             mons,
             net: Arc::new(TcpNet),
+            credential: None,
             clock: Arc::new(SystemClock),
             wants_reduced_map: false,
             caller: Caller::default(),
@@ -56,6 +60,13 @@ impl ClientBuilder {
     /// permission bits against it.
     pub fn user(mut self, uid: u32, gid: u32, groups: impl IntoIterator<Item = u32>) -> Self {
         self.caller = Caller { uid, gid, groups: groups.into_iter().collect(), is_privileged: false };
+        self
+    }
+
+    /// Names the file with the credential for a secured cluster. The client then connects only with TLS. It reads the file
+    /// again for new connections, so a renewal needs no restart.
+    pub fn credential(mut self, path: impl Into<PathBuf>) -> Self {
+        self.credential = Some(path.into());
         self
     }
 
@@ -99,11 +110,14 @@ impl ClientBuilder {
 
     /// Registers a session with the mons. Then follows the cluster map and keeps the session alive in the background.
     ///
-    /// Errors: no mon answers, or an address is no `host:port`.
-    pub async fn connect(self) -> Result<Client> {
+    /// Errors: no mon answers, or an address is no `host:port`. EACCES if the credential is missing, invalid or revoked.
+    pub async fn connect(mut self) -> Result<Client> {
         if self.mons.is_empty() {
             let help = "no mon was named: give at least one address of the form host:port";
             return Err(Error::new(pando_proto::Reason::InvalidRequest, help));
+        }
+        if let Some(path) = &self.credential {
+            self.net = Arc::new(TlsNet::open(self.net, path)?);
         }
         let mon =
             MonClient::new(Arc::clone(&self.net), self.mons)?.with_limit(self.connect_limit.unwrap_or(self.deadline));

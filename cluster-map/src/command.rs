@@ -6,6 +6,7 @@
 //!
 //! The files are the same as in `apply/`.
 
+mod access;
 mod client;
 mod create;
 mod error;
@@ -23,6 +24,7 @@ mod transaction;
 use crate::features::{FEATURE_LEVEL, Feature};
 use crate::settings::{SCRUB_BYTES_PER_SECOND, SCRUB_INTERVAL_MILLIS};
 
+pub use access::RequireCredentials;
 pub use client::{BeginTokenPeriod, EndSession, EndSessions, FenceSession, RegisterClient};
 pub use create::{CreateCluster, PoolSpec};
 pub use error::CommandError;
@@ -196,13 +198,22 @@ pub enum Command {
     /// Makes all placement groups due for a scrub.
     #[prost(message, tag = "48")]
     StartScrub(StartScrub),
+    /// Records that the cluster is secured, so that no mon starts without a credential (R72).
+    #[prost(message, tag = "49")]
+    RequireCredentials(RequireCredentials),
+    /// Admits the credentials with a name.
+    #[prost(message, tag = "50")]
+    AddUser(pando_proto::mon::User),
+    /// Refuses a name or a certificate for good. The sessions of a revoked name end.
+    #[prost(message, tag = "51")]
+    Revoke(pando_proto::mon::RevokeRequest),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Envelope {
     #[prost(
         oneof = "Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51"
     )]
     command: Option<Command>,
 }
@@ -221,6 +232,7 @@ impl Command {
             Self::StartScrub(_) => Some(Feature::Scrub),
             Self::HandOverPrimary(_) | Self::AddDataPool(_) => Some(Feature::EvenFilling),
             Self::AddMon(_) | Self::RemoveMon(_) => Some(Feature::MonChanges),
+            Self::RequireCredentials(_) | Self::AddUser(_) | Self::Revoke(_) => Some(Feature::Credentials),
             _ => None,
         }
     }

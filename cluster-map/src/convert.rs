@@ -2,8 +2,10 @@
 //! checked here.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use pando_proto::access::AccessList;
 use pando_proto::ids::{METADATA_POOL, SHARDS};
 use pando_proto::{ClientId, Epoch, Error, Ino, OsdId, PgId, PoolId, Rank, Reason, ShardId, SubtreeId, mon};
 
@@ -131,6 +133,7 @@ impl ClusterMap {
             history: self.history.to_proto(),
             token_expiry: self.token_expiry.to_proto(),
             scrub_round: self.scrub_round,
+            access: (*self.access != AccessList::default()).then(|| self.access.to_proto()),
             reduced_for: self.reduced_for.map_or(0, |client| client.0),
         }
     }
@@ -153,6 +156,7 @@ impl ClusterMap {
             feature_level: proto.feature_level,
             history: proto.history.as_ref().map(History::from_proto).unwrap_or_default(),
             scrub_round: proto.scrub_round,
+            access: Arc::new(proto.access.as_ref().map(AccessList::from_proto).unwrap_or_default()),
             reduced_for: (proto.reduced_for != 0).then_some(ClientId(proto.reduced_for)),
             token_expiry: proto.token_expiry.map(TokenExpiry::from_proto).unwrap_or_default(),
             lineage: proto.lineage.iter().map(Lineage::from_proto).collect(),
@@ -444,6 +448,7 @@ impl Session {
             without_handles: self.without_handles,
             feature_level: self.feature_level,
             fenced_at: self.fenced_at.0,
+            identity: self.identity.clone(),
             address: self.address.clone(),
         }
     }
@@ -462,6 +467,7 @@ impl Session {
             without_handles: proto.without_handles,
             feature_level: proto.feature_level,
             fenced_at: Epoch(proto.fenced_at),
+            identity: proto.identity.clone(),
             address: proto.address.clone(),
         })
     }

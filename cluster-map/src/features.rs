@@ -26,6 +26,8 @@ pub enum Feature {
     Scrub,
     /// Shares follow the capacities, moves run a few at a time, primaries spread again, and data pools can be added (R66).
     EvenFilling,
+    /// The map has an access list (R72).
+    Credentials,
 }
 
 impl Feature {
@@ -40,7 +42,8 @@ impl Feature {
             | Self::TokenExpiry
             | Self::PrivilegedCallers
             | Self::Scrub
-            | Self::EvenFilling => 1,
+            | Self::EvenFilling
+            | Self::Credentials => 1,
         }
     }
 }

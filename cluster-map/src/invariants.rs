@@ -86,7 +86,7 @@ fn check_pg(map: &ClusterMap, id: PgId, pg: &Pg) -> Check {
 fn check_ids(map: &ClusterMap) -> Check {
     let uuids: BTreeSet<_> = map.osds.values().map(|osd| osd.uuid).collect();
     require(uuids.len() == map.osds.len(), "OSD uuids are unique", || format!("{:?}", map.osds))?;
-    let nonces: BTreeSet<_> = map.sessions.values().map(|session| &session.nonce).collect();
+    let nonces: BTreeSet<_> = map.sessions.values().map(|session| (&session.identity, &session.nonce)).collect();
     require(nonces.len() == map.sessions.len(), "sessions are unique", || format!("{:?}", map.sessions))?;
     let below = map.sessions.keys().all(|id| id.0 < map.next_client_id)
         && map.osds.keys().all(|id| id.0 < map.next_osd_id)

@@ -24,6 +24,7 @@
 
 #![forbid(unsafe_code)]
 
+mod access;
 mod apply;
 pub mod balancer;
 mod command;
@@ -43,13 +44,14 @@ pub mod settings;
 mod store;
 mod token_expiry;
 
+pub use access::hide_details;
 pub use command::{
     AddDataPool, AllocateInos, Assignment, BeginEra, BeginTokenPeriod, CancelMove, Command, CommandError,
     CommandResult, CommandValue, CommitMove, ConfirmMember, CreateCluster, DaemonState, DecideTransaction, DrainOsd,
     DrainRank, EndSession, EndSessions, FenceSession, FinishTransactions, ForgetLongerLease, InheritedLimit,
     MergeSubtree, MonDirectory, Participant, PinSubtree, PoolSpec, RaiseFeatureLevel, RaiseRoutes, RankDown,
-    RegisterClient, RegisterOsd, RegisterRank, RemoveDaemon, RenewSubtree, Reparent, ReplaceMember, SetInheritedLimits,
-    SetMon, SetSetting, SplitSubtree, SpreadSubtree, StartMove, StartScrub, TransactionName,
+    RegisterClient, RegisterOsd, RegisterRank, RemoveDaemon, RenewSubtree, Reparent, ReplaceMember, RequireCredentials,
+    SetInheritedLimits, SetMon, SetSetting, SplitSubtree, SpreadSubtree, StartMove, StartScrub, TransactionName,
 };
 pub use convert::MapError;
 pub use data_pools::{MAX_PGS, data_pg_count};

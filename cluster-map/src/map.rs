@@ -1,7 +1,9 @@
 //! The cluster map, with the questions that its readers ask most.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use pando_proto::access::AccessList;
 use pando_proto::ids::{METADATA_POOL, MIGRATION_SUBTREE, ROOT_SUBTREE};
 use pando_proto::mon::Stores;
 use pando_proto::random::{GOLDEN, mix};
@@ -67,6 +69,8 @@ pub struct ClusterMap {
     pub token_expiry: TokenExpiry,
     /// The number of scrubs that administrators have started (R65).
     pub scrub_round: u64,
+    /// The users, and the revoked credentials (R72). Copies of the map share the list.
+    pub access: Arc<AccessList>,
     /// The client for which the map is reduced (R70). Such a map has no other sessions.
     pub reduced_for: Option<ClientId>,
 }
@@ -331,6 +335,8 @@ pub struct Session {
     pub feature_level: u32,
     /// OSDs refuse object writes of this session whose token is older than this epoch; 0 if there is no fence.
     pub fenced_at: Epoch,
+    /// Name in the credential with which the session was registered; empty if there was none (R73).
+    pub identity: String,
 }
 
 /// A split or merge. Older sessions may still send requests to the subtrees of before (R10).

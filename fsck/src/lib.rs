@@ -33,7 +33,7 @@ use pando_osd_client::ObjectClient;
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::osd::ObjectId;
 use pando_proto::{ClientId, Error, Ino, PgId, Reason, ShardId};
-use pando_rpc::{Shutdown, TcpNet};
+use pando_rpc::{Net, Shutdown};
 
 pub use recheck::Outcome;
 
@@ -66,10 +66,15 @@ pub struct Pools {
 
 impl Pools {
     /// Connects to the stores that the map names.
-    pub async fn connect(map: &MapWatch, shutdown: &Shutdown, timeout: Duration) -> Result<Self, Error> {
-        let records = records::connect(map, shutdown).await?;
+    pub async fn connect(
+        net: Arc<dyn Net>,
+        map: &MapWatch,
+        shutdown: &Shutdown,
+        timeout: Duration,
+    ) -> Result<Self, Error> {
+        let records = records::connect(Arc::clone(&net), map, shutdown).await?;
         // Only mutations need a session.
-        let objects = ObjectClient::new(Arc::new(TcpNet), map.clone(), ClientId(0), shutdown.clone());
+        let objects = ObjectClient::new(net, map.clone(), ClientId(0), shutdown.clone());
         Ok(Self { map: map.clone(), records, objects, timeout })
     }
 

@@ -10,18 +10,18 @@ use pando_mon_client::MapWatch;
 use pando_osd_client::RecordClient;
 use pando_proto::mds::InodeRecord;
 use pando_proto::{Error, Ino};
-use pando_rpc::{Shutdown, TcpNet};
+use pando_rpc::{Net, Shutdown};
 
 /// A longer chain of parents is taken for a loop.
 const MAX_DEPTH: usize = 1000;
 
 /// Connects to the store that has the records according to the present map.
-pub async fn connect(map: &MapWatch, shutdown: &Shutdown) -> Result<RecordStore, Error> {
+pub async fn connect(net: Arc<dyn Net>, map: &MapWatch, shutdown: &Shutdown) -> Result<RecordStore, Error> {
     let current = map.current();
     if current.stores.metadata_in_database {
         return connect_database(&current.stores.database, &current).await;
     }
-    Ok(RecordStore::Osds(RecordClient::new(Arc::new(TcpNet), map.clone(), shutdown.clone())))
+    Ok(RecordStore::Osds(RecordClient::new(net, map.clone(), shutdown.clone())))
 }
 
 pub(crate) async fn get(records: &RecordStore, key: Key) -> Result<Option<Bytes>, Error> {

@@ -3,10 +3,12 @@
 //! The cluster ends a session that it does not hear for a minute, for example while a notebook sleeps. The mount then
 //! registers a new session, so that it need not be mounted again.
 
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use pando_client::{Cache, CacheOptions, Client, Error, OuterCache};
+use pando_client::{Cache, CacheOptions, Client, Errno, Error, OuterCache};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -22,6 +24,8 @@ pub const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 pub struct SessionSettings {
     /// Addresses of the mons.
     pub mons: String,
+    /// The file with the credential for a secured cluster.
+    pub credential: Option<PathBuf>,
     /// Description in the list of sessions.
     pub description: String,
     pub cache: CacheOptions,
@@ -30,7 +34,11 @@ pub struct SessionSettings {
 impl SessionSettings {
     /// Registers a session.
     pub async fn connect(&self) -> Result<Client, Error> {
-        Client::builder(&self.mons)
+        let mut builder = Client::builder(&self.mons);
+        if let Some(path) = &self.credential {
+            builder = builder.credential(path);
+        }
+        builder
             .description(&self.description)
             .reduced_map(true)
             .deadline(UNLIMITED)
@@ -44,6 +52,8 @@ impl SessionSettings {
 #[derive(Clone, Debug)]
 pub struct Connection {
     current: watch::Receiver<Cache>,
+    /// The last registration has failed because of the credential. Calls fail until its file is renewed.
+    is_refused: Arc<AtomicBool>,
     renewal: AbortHandle,
 }
 
@@ -54,9 +64,9 @@ impl Connection {
     /// The mons cannot be reached.
     pub async fn start(client: Client, settings: SessionSettings, kernel: Arc<dyn OuterCache>) -> Result<Self, Error> {
         let (sender, current) = watch::channel(Cache::start(client, settings.cache, Some(Arc::clone(&kernel))).await?);
-
-        let renewal = tokio::spawn(renew(settings, kernel, sender)).abort_handle();
-        Ok(Self { current, renewal })
+        let is_refused = Arc::default();
+        let renewal = tokio::spawn(renew(settings, kernel, sender, Arc::clone(&is_refused))).abort_handle();
+        Ok(Self { current, is_refused, renewal })
     }
 
     /// Returns the cache of the present session. If the cluster has ended it, this call waits for the next one.
@@ -64,7 +74,8 @@ impl Connection {
         if self.current.borrow().client().is_ended() {
             // The wait fails only after `close`.
             let mut current = self.current.clone();
-            let renewed = async { drop(current.wait_for(|cache| !cache.client().is_ended()).await) };
+            let is_decided = |cache: &Cache| !cache.client().is_ended() || self.is_refused.load(Ordering::Relaxed);
+            let renewed = async { drop(current.wait_for(is_decided).await) };
             Box::pin(pando_rpc::waiting_for("a new session", renewed)).await;
         }
         self.current.borrow().clone()
@@ -82,7 +93,12 @@ impl Connection {
 }
 
 /// Replaces the session each time the cluster has ended it.
-async fn renew(settings: SessionSettings, kernel: Arc<dyn OuterCache>, sender: watch::Sender<Cache>) {
+async fn renew(
+    settings: SessionSettings,
+    kernel: Arc<dyn OuterCache>,
+    sender: watch::Sender<Cache>,
+    is_refused: Arc<AtomicBool>,
+) {
     loop {
         let ended = sender.borrow().clone();
         ended.client().ended().await;
@@ -99,12 +115,21 @@ async fn renew(settings: SessionSettings, kernel: Arc<dyn OuterCache>, sender: w
             Ok::<_, Error>(cache)
         };
         while let Err(error) = start().await.map(|cache| sender.send_replace(cache)) {
-            tracing::warn!(%error, "cannot register a session: trying again");
+            let refuses = error.errno() == Errno::EACCES;
+            let was_refused = is_refused.swap(refuses, Ordering::Relaxed);
+            if !refuses {
+                tracing::warn!(%error, "cannot register a session: trying again");
+            } else if !was_refused {
+                tracing::error!(%error, "all calls fail until the file of the credential is replaced");
+                // The calls that wait for a session look at the flag.
+                sender.send_modify(|_| ());
+            }
             if error.reason() == pando_proto::Reason::WrongCluster {
                 // All calls fail from now on.
                 return;
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
+        is_refused.store(false, Ordering::Relaxed);
     }
 }

@@ -92,7 +92,8 @@ impl Mount {
         // The rest of the memory is for the tables of the kernel's cache, for buffers, and for the allocator.
         let cache = CacheOptions { bytes: options.cache.bytes / 8 * 5, ..options.cache };
         let description = format!("mount of {} on {}", source.display(), mount_point.display());
-        let settings = SessionSettings { mons: mons.to_owned(), description, cache };
+        let settings =
+            SessionSettings { mons: mons.to_owned(), credential: options.credential.clone(), description, cache };
         let (client, root) = find_root(&settings, source, options.wait).await?;
         if !root.is_dir() {
             return Err(MountError::NotADirectory(source.to_owned()));

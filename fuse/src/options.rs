@@ -1,5 +1,6 @@
 //! Options of a mount.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use pando_client::CacheOptions;
@@ -27,6 +28,8 @@ pub struct MountOptions {
     pub allows_idmap: bool,
     /// The time for which the start is repeated while the cluster cannot be reached.
     pub wait: Duration,
+    /// The file with the credential for a secured cluster. The path is absolute.
+    pub credential: Option<PathBuf>,
     /// The memory of the mount, and whether changes may return before they are durable.
     pub cache: CacheOptions,
 }

@@ -9,6 +9,17 @@ pub fn expand_home(path: &Path) -> Result<PathBuf, String> {
     expand(path, Path::new(""), std::env::home_dir())
 }
 
+/// The variable that names the file of a credential.
+pub const CREDENTIAL_VARIABLE: &str = "PANDO_CREDENTIAL";
+
+/// Returns the credential that a flag or a configuration file names, or else `$PANDO_CREDENTIAL`. The path is absolute.
+pub fn choose_credential(named: Option<&Path>) -> Result<Option<PathBuf>, String> {
+    let variable = std::env::var_os(CREDENTIAL_VARIABLE).filter(|path| !path.is_empty());
+    let Some(path) = named.or(variable.as_deref().map(Path::new)) else { return Ok(None) };
+    let path = std::path::absolute(expand_home(path)?);
+    path.map(Some).map_err(|error| format!("the path of the credential is invalid ({error}): name a file"))
+}
+
 /// Returns a parser for flags that does the same as [`expand_home`].
 pub fn parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| expand_home(&path))

@@ -32,6 +32,9 @@ use crate::{compare, floor, replay};
 #[derive(Parser)]
 #[command(name = "loadgen", version)]
 pub struct Cli {
+    /// File with the credential for a secured cluster in --target [default: $PANDO_CREDENTIAL].
+    #[arg(long, global = true, value_name = "FILE")]
+    credential: Option<PathBuf>,
     #[command(subcommand)]
     command: Command,
 }
@@ -300,6 +303,8 @@ impl Cli {
 
     /// Runs the command. The exit code is 1 if a result was wrong.
     pub fn run(self) -> anyhow::Result<ExitCode> {
+        let credential = pando_grammar::path::choose_credential(self.credential.as_deref());
+        crate::network::use_credential(credential.map_err(anyhow::Error::msg)?.as_deref())?;
         match self.command {
             Command::Replay(args) => args.run(),
             Command::VerifyAcks(args) => args.run(),

@@ -17,6 +17,7 @@ pub mod leftovers;
 pub mod many_clients;
 pub mod measure;
 pub mod model;
+mod network;
 mod output;
 pub mod progress;
 mod random;

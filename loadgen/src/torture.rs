@@ -53,6 +53,8 @@ pub struct Options {
     pub programs: Programs,
     /// This directory gets the disk images, and the logs of a failed run. `None` is the temporary directory.
     pub data: Option<PathBuf>,
+    /// All processes have credentials.
+    pub is_secured: bool,
     /// The cluster stays after a failed check, until a signal ends this process.
     pub holds_after_failure: bool,
 }

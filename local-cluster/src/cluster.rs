@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use pando_cluster_map::Store;
 use pando_mon_client::MonClient;
 use pando_osd::engine::commit::Stats as CommitStats;
 use pando_proto::{Epoch, Error, Reason};
-use pando_rpc::TcpNet;
 
 use crate::Options;
+use crate::credentials::{ADMIN, Credentials};
 use crate::daemon::Daemon;
 use crate::layout::{Layout, mon_ports};
 use crate::lock::Lock;
@@ -29,6 +28,15 @@ enum Data {
     Temporary(tempfile::TempDir),
 }
 
+impl Data {
+    fn path(&self) -> &Path {
+        match self {
+            Self::Kept { dir, .. } => dir,
+            Self::Temporary(dir) => dir.path(),
+        }
+    }
+}
+
 /// A cluster whose daemons run on threads of this process. Dropping it asks them to stop;
 /// [`shutdown`](Self::shutdown) also waits.
 pub struct LocalCluster {
@@ -38,6 +46,7 @@ pub struct LocalCluster {
     osds: BTreeMap<u32, Daemon>,
     mds: BTreeMap<u32, Daemon>,
     peers: Vec<SocketAddr>,
+    credentials: Credentials,
     admin: MonClient,
     started_osds: start::StartedOsds,
 }
@@ -52,14 +61,28 @@ impl LocalCluster {
     /// - The data directory contains other data, data of another cluster, or a newer format, or the directory of a mon
     ///   is missing.
     pub async fn start(options: Options) -> Result<Self, Error> {
+        Self::start_with(options, false).await
+    }
+
+    /// Starts a cluster that admits only callers with a [credential](Self::credential). Its authority is in the
+    /// subdirectory `credentials` of the data directory, which stays secured for all later starts.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub async fn start_secured(options: Options) -> Result<Self, Error> {
+        Self::start_with(options, true).await
+    }
+
+    async fn start_with(options: Options, secures: bool) -> Result<Self, Error> {
         options.check()?;
         let (data, ports) = open_data(&options)?;
         let peers: Vec<SocketAddr> = ports.into_iter().map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect();
         let addresses = peers.iter().map(ToString::to_string).collect();
-        let admin = MonClient::new(Arc::new(TcpNet), addresses)?;
+        let credentials = Credentials::open(data.path(), secures)?;
+        let admin = MonClient::new(credentials.net_of(ADMIN)?, addresses)?;
         let (mons, osds, mds) = Default::default();
         let started_osds = start::StartedOsds::default();
-        let mut cluster = Self { options, data, mons, osds, mds, peers, admin, started_osds };
+        let mut cluster = Self { options, data, mons, osds, mds, peers, credentials, admin, started_osds };
         match cluster.start_all().await {
             Ok(()) => Ok(cluster),
             Err(error) => {
@@ -168,7 +191,9 @@ impl LocalCluster {
             Data::Temporary(_) => Ok(None),
         };
         match known {
-            Ok(id) => start::mon(mon, &self.peers, self.dir(&format!("mon.{mon}")), &self.options, id),
+            Ok(id) => {
+                start::mon(mon, &self.peers, self.dir(&format!("mon.{mon}")), &self.options, id, &self.credentials)
+            }
             Err(error) => Box::pin(std::future::ready(Err(error))),
         }
     }
@@ -176,18 +201,20 @@ impl LocalCluster {
     fn osd(&self, osd: u32) -> start::Starting {
         let dir = self.dir(&format!("osd.{osd}"));
         let stats = self.started_osds.clone();
-        start::osd(osd, &self.mon_addresses(), dir, &self.options, stats)
+        start::osd(osd, &self.mon_addresses(), dir, &self.options, stats, &self.credentials)
     }
 
     fn rank(&self, rank: u32) -> start::Starting {
-        start::mds(rank, &self.mon_addresses(), &self.options)
+        start::mds(rank, &self.mon_addresses(), &self.options, &self.credentials)
     }
 
     fn dir(&self, name: &str) -> PathBuf {
-        match &self.data {
-            Data::Kept { dir, .. } => dir.join(name),
-            Data::Temporary(dir) => dir.path().join(name),
-        }
+        self.data.path().join(name)
+    }
+
+    /// The file with the credential of an administrator, if the cluster is secured.
+    pub fn credential(&self) -> Option<PathBuf> {
+        self.credentials.path_of(ADMIN)
     }
 
     /// Addresses of the mons, as `host:port`. Clients connect to them.

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod cluster;
+mod credentials;
 mod daemon;
 mod layout;
 mod lock;

@@ -12,6 +12,7 @@ use pando_osd::engine::commit::StatsReader;
 use pando_proto::{Error, OsdId};
 
 use crate::Options;
+use crate::credentials::Credentials;
 use crate::daemon::{Daemon, Joined};
 
 /// Daemon that is starting.
@@ -48,9 +49,11 @@ pub(crate) fn mon(
     dir: PathBuf,
     options: &Options,
     cluster_id: Option<[u8; 16]>,
+    credentials: &Credentials,
 ) -> Starting {
     let config = mon_config(mon, peers, dir, options, cluster_id);
-    Box::pin(Daemon::start(format!("mon.{mon}"), |env| async move {
+    let net = credentials.net_of(&format!("mon.{}", config.id));
+    Box::pin(Daemon::start(format!("mon.{mon}"), net, |env| async move {
         let handle = pando_mon::start(config, env).await?;
         Ok((handle.address(), Box::pin(handle.join()) as Joined))
     }))
@@ -73,12 +76,20 @@ fn mon_config(
     config
 }
 
-pub(crate) fn osd(osd: u32, mons: &[String], path: PathBuf, options: &Options, started: StartedOsds) -> Starting {
+pub(crate) fn osd(
+    osd: u32,
+    mons: &[String],
+    path: PathBuf,
+    options: &Options,
+    started: StartedOsds,
+    credentials: &Credentials,
+) -> Starting {
     let storage = pando_osd::Storage::Directory { path, engine: options.engine, options: EngineOptions::default() };
     let mut config = pando_osd::Config::new(mons.to_vec(), LOOPBACK, storage);
     // Each OSD gets its own host name, because replicas must be on different hosts.
     config.host = format!("host-{osd}");
-    Box::pin(Daemon::start(format!("osd.{osd}"), move |env| async move {
+    let net = credentials.net_of(&format!("osd.{}", config.host));
+    Box::pin(Daemon::start(format!("osd.{osd}"), net, move |env| async move {
         let handle = pando_osd::start(config, env).await?;
         if let Ok(mut started) = started.lock() {
             started.insert(osd, StartedOsd { id: handle.id(), commits: handle.commit_stats() });
@@ -87,7 +98,7 @@ pub(crate) fn osd(osd: u32, mons: &[String], path: PathBuf, options: &Options, s
     }))
 }
 
-pub(crate) fn mds(rank: u32, mons: &[String], options: &Options) -> Starting {
+pub(crate) fn mds(rank: u32, mons: &[String], options: &Options, credentials: &Credentials) -> Starting {
     let config = pando_mds::Config {
         mons: mons.to_vec(),
         listen: LOOPBACK,
@@ -95,7 +106,9 @@ pub(crate) fn mds(rank: u32, mons: &[String], options: &Options) -> Starting {
         cache_bytes: options.mds_cache_bytes,
         ..pando_mds::Config::default()
     };
-    Box::pin(Daemon::start(format!("mds.{rank}"), |env| async move {
+    let name = format!("mds.{rank}");
+    let net = credentials.net_of(&name);
+    Box::pin(Daemon::start(name, net, |env| async move {
         let handle = pando_mds::start(config, env).await?;
         Ok((handle.address(), Box::pin(handle.join()) as Joined))
     }))

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Error};
 use clap::Parser;
-use pando_grammar::{address, config_file, size};
-use pando_proto::Reason;
+use pando_grammar::{address, config_file, path, size};
+use pando_proto::{Rank, Reason};
 use pando_rpc::{Env, Shutdown, StopSignals};
 use serde::Deserialize;
 use tokio::sync::oneshot::{self, Receiver};
@@ -29,7 +29,7 @@ const USAGE: u8 = 2;
 #[command(name = "pando-mds", version)]
 pub struct Flags {
     /// TOML file with the same settings as the flags (`mons`, `listen`, `advertise`, `rank`, `cluster_id`,
-    /// `cache_bytes`).
+    /// `credential`, `cache_bytes`).
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Addresses of the mons, separated by commas [default: $PANDO_MONS, else 127.0.0.1:7100].
@@ -47,6 +47,11 @@ pub struct Flags {
     /// The cluster it belongs to, 32 hexadecimal digits: mons of any other are refused [default: that of the mons].
     #[arg(long, value_name = "ID")]
     cluster_id: Option<String>,
+    /// File with the credential `mds.RANK` [default: $PANDO_CREDENTIAL]. Without one, the rank admits everybody.
+    ///
+    /// `{rank}` in the path stands for the number of the rank, so that all ranks of a host can share a configuration file.
+    #[arg(long, value_name = "FILE")]
+    credential: Option<PathBuf>,
     /// Memory for cached metadata and small files [default: 256M].
     #[arg(long, value_name = "SIZE", value_parser = size::within(1, MIN_CACHE_BYTES..=u64::MAX))]
     cache_bytes: Option<u64>,
@@ -66,13 +71,14 @@ struct File {
     advertise: Option<String>,
     rank: u32,
     cluster_id: String,
+    credential: Option<PathBuf>,
     #[serde(deserialize_with = "config_file::size")]
     cache_bytes: Option<u64>,
     boot_seed: Option<u64>,
 }
 
 impl Flags {
-    fn into_config(self) -> anyhow::Result<Config> {
+    fn into_config(self) -> anyhow::Result<(Config, Env)> {
         let file: File = config_file::read(self.config.as_deref(), "pando-mds").map_err(Error::msg)?;
         let defaults = Config::default();
         let mons = address::choose_mons(&self.mons, file.mons.as_deref()).map_err(Error::msg)?;
@@ -86,7 +92,7 @@ impl Flags {
         let cache_bytes = self.cache_bytes.or(file.cache_bytes).unwrap_or(defaults.cache_bytes);
         // clap checks only the flags, not the file.
         anyhow::ensure!(cache_bytes >= MIN_CACHE_BYTES, "cache_bytes is {cache_bytes}: use at least 1M");
-        Ok(Config {
+        let config = Config {
             mons: mons.unwrap_or(defaults.mons),
             listen,
             advertise: advertise.unwrap_or_default(),
@@ -94,7 +100,14 @@ impl Flags {
             cluster_id: self.cluster_id.unwrap_or(file.cluster_id),
             cache_bytes,
             boot_seed: file.boot_seed,
-        })
+        };
+        let credential = path::choose_credential(self.credential.or(file.credential).as_deref()).map_err(Error::msg)?;
+        let credential = credential.map(|path| match path.to_str() {
+            Some(text) => text.replace("{rank}", &config.rank.to_string()).into(),
+            None => path,
+        });
+        let env = Env::of_daemon(&Rank(config.rank).to_string(), credential.as_deref(), listen)?;
+        Ok((config, env))
     }
 }
 
@@ -103,7 +116,7 @@ pub fn run(flags: Flags) -> ExitCode {
     pando_rpc::log_to_stderr("info");
     let watches_stdin = flags.stop_with_stdin;
     let outcome = match flags.into_config() {
-        Ok(config) => serve(config, watches_stdin).map_err(|error| (exit_code(&error), error)),
+        Ok((config, env)) => serve(config, env, watches_stdin).map_err(|error| (exit_code(&error), error)),
         Err(error) => Err((USAGE, error)),
     };
     match outcome {
@@ -122,16 +135,15 @@ fn exit_code(error: &anyhow::Error) -> u8 {
     if error.downcast_ref().is_some_and(refused) { USAGE } else { 1 }
 }
 
-fn serve(config: Config, watches_stdin: bool) -> anyhow::Result<()> {
+fn serve(config: Config, env: Env, watches_stdin: bool) -> anyhow::Result<()> {
     let stdin = watches_stdin.then(watch_stdin).transpose().context("cannot watch standard input")?;
     // R27: one thread carries the rank, its connections and its heartbeats.
     // A LocalSet would cost each request another look for network events.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build_local(Default::default())?;
-    runtime.block_on(serve_rank(config, stdin))
+    runtime.block_on(serve_rank(config, env, stdin))
 }
 
-async fn serve_rank(config: Config, stdin: Option<Receiver<()>>) -> anyhow::Result<()> {
-    let env = Env::system();
+async fn serve_rank(config: Config, env: Env, stdin: Option<Receiver<()>>) -> anyhow::Result<()> {
     let (rank, mons) = (config.rank, config.mons.join(", "));
     let mut stdin = Box::pin(ended(stdin));
     let handle = tokio::select! {

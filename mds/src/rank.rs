@@ -246,9 +246,9 @@ async fn serve_with_registry(
             cache::service(&registry, &state),
             client_stream::check_cluster(&registry),
         ));
-    let shutdown = env.shutdown.clone();
+    let server = pando_rpc::serve_guarded(listener, routes, env.shutdown.clone(), deps.map.subscribe());
     let serving = spawn_watched(&registry, "the gRPC server", async move {
-        if let Err(error) = pando_rpc::serve(listener, routes, shutdown).await {
+        if let Err(error) = server.await {
             tracing::error!(%error, "the server ended");
         }
     });

@@ -270,6 +270,34 @@ impl AdminClient {
         self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
     }
 
+    /// Admits the credentials with a name. Idempotent.
+    ///
+    /// Errors: `IN_USE` if the name has another role, or was revoked.
+    pub async fn add_user(&self, user: mon::User) -> Result<Epoch, Error> {
+        let call = |channel| {
+            let request = mon::AddUserRequest { user: Some(user.clone()) };
+            async move { service(channel).add_user(request).await }
+        };
+        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+    }
+
+    /// Refuses a name or a certificate for good. Idempotent.
+    ///
+    /// Errors: `UNKNOWN_ID` for a name that is no user; `IN_USE` for the caller's own credential, or the name of a mon.
+    pub async fn revoke(&self, request: mon::RevokeRequest) -> Result<Epoch, Error> {
+        let call = |channel| {
+            let request = request.clone();
+            async move { service(channel).revoke(request).await }
+        };
+        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+    }
+
+    /// Returns the users, and the revoked credentials.
+    pub async fn access_list(&self) -> Result<mon::AccessList, Error> {
+        let call = |channel| async move { service(channel).get_access_list(mon::GetAccessListRequest {}).await };
+        self.client.targets().call(self.client.limit(), call).await.map(|response| response.list.unwrap_or_default())
+    }
+
     /// Returns the last load report of each rank.
     pub async fn list_loads(&self) -> Result<Vec<mon::RankLoadOf>, Error> {
         let call = |channel| async move { service(channel).list_loads(mon::ListLoadsRequest {}).await };

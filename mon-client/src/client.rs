@@ -1,6 +1,7 @@
 //! [`MonClient`]: calls of `pando.mon.v1.ClusterService`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,6 +57,10 @@ struct Inner {
     seen_map: Mutex<Option<MapVersion>>,
     /// The signal that the leader has a map which the watch has not received in time.
     late_map: Notify,
+    /// The process has registered as an OSD or rank, and has no credential.
+    is_open_daemon: AtomicBool,
+    /// The first registration of a session. The maps for the role `client` have no nonces (R73).
+    registration: Mutex<Option<RegisterClientRequest>>,
 }
 
 pub(crate) fn service(channel: MonChannel) -> ClusterServiceClient<MonChannel> {
@@ -76,6 +81,8 @@ impl MonClient {
             store: Default::default(),
             seen_map: Mutex::default(),
             late_map: Notify::new(),
+            is_open_daemon: AtomicBool::new(false),
+            registration: Mutex::default(),
         })))
     }
 
@@ -133,6 +140,15 @@ impl MonClient {
         }
     }
 
+    fn note_daemon(&self) {
+        self.0.is_open_daemon.store(self.0.targets.net().identity().is_none(), Ordering::Relaxed);
+    }
+
+    /// True if the process is an OSD or rank without a credential.
+    pub(crate) fn is_open_daemon(&self) -> bool {
+        self.0.is_open_daemon.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn late_map(&self) -> &Notify {
         &self.0.late_map
     }
@@ -148,6 +164,7 @@ impl MonClient {
 
     /// Registers the process of an OSD. Idempotent for one `boot_id`.
     pub async fn register_osd(&self, mut request: RegisterOsdRequest) -> Result<RegisterOsdResponse, Error> {
+        self.note_daemon();
         request.version = Some(crate::version());
         let call = |channel| {
             let request = request.clone();
@@ -158,6 +175,7 @@ impl MonClient {
 
     /// Registers the process of a rank. Waits until no other process can hold the rank's lease.
     pub async fn register_rank(&self, mut request: RegisterRankRequest) -> Result<RegisterRankResponse, Error> {
+        self.note_daemon();
         request.version = Some(crate::version());
         let call = |channel| {
             let request = request.clone();
@@ -220,7 +238,10 @@ impl MonClient {
     ///
     /// Errors: `STALE_SESSION` if the session has ended.
     pub async fn announce_handles(&self, client: ClientId, session: &Session) -> Result<Epoch, Error> {
-        let (nonce, description) = (session.nonce.clone().into(), session.description.clone());
+        let (nonce, description) = match self.0.registration.lock().clone().filter(|_| session.nonce.is_empty()) {
+            Some(own) => (own.nonce, own.description),
+            None => (session.nonce.clone().into(), session.description.clone()),
+        };
         let request =
             RegisterClientRequest { nonce, description, wants_reduced_map: true, ..RegisterClientRequest::default() };
         let (registered, map) = self.register_session(request).await?;
@@ -251,6 +272,8 @@ impl MonClient {
         };
         let response = self.0.targets.call(self.0.limit, call).await?;
         let map = ClusterMap::from_proto_field(response.map.as_ref())?;
+        // A caller of `Client::mon` may register further sessions. Only the first one opens files.
+        self.0.registration.lock().get_or_insert(request);
         Ok((ClientId(response.client_id), Arc::new(map)))
     }
 

@@ -256,7 +256,7 @@ impl HeartbeatTask {
             map_epoch: self.client.newest_epoch(),
             unreachable_osds: self.client.osd_links().unreachable().into_iter().map(|osd| osd.0).collect(),
             store: self.client.store_report(),
-            version: Some(crate::version()),
+            version: Some(crate::version_on(&*self.env.net)),
             seen_map: self.client.seen_map().map(MapVersion::to_proto),
             waits: self.client.waits().report(),
             ..mon::HeartbeatRequest::default()

@@ -28,7 +28,12 @@ pub use watch::MapWatch;
 /// The version of this program, as daemons and clients report it to the mons (R56).
 pub fn version() -> pando_proto::mon::Version {
     let number = env!("CARGO_PKG_VERSION").to_owned();
-    pando_proto::mon::Version { number, feature_level: pando_cluster_map::FEATURE_LEVEL }
+    pando_proto::mon::Version { number, feature_level: pando_cluster_map::FEATURE_LEVEL, credential_expires: 0 }
+}
+
+/// The version of this program, with the end of the credential that it uses on a network.
+pub fn version_on(net: &dyn pando_rpc::Net) -> pando_proto::mon::Version {
+    pando_proto::mon::Version { credential_expires: net.identity().map_or(0, |identity| identity.expires), ..version() }
 }
 
 /// A daemon that holds a lease.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::select_ok;
 use pando_grammar::address;
-use pando_proto::mon::GetStatusRequest;
-use pando_proto::mon::admin_service_client::AdminServiceClient;
+use pando_proto::mon::GetMapRequest;
+use pando_proto::mon::cluster_service_client::ClusterServiceClient;
 use pando_proto::{Errno, Error, Reason};
 use pando_rpc::{Backoff, Keepalive, Net};
 use parking_lot::{Mutex, MutexGuard};
@@ -64,6 +64,10 @@ impl Targets {
             first_lookup: OnceCell::new(),
             state: Mutex::new(State { named: known.len(), known, current: 0 }),
         })
+    }
+
+    pub(crate) fn net(&self) -> &dyn Net {
+        &*self.net
     }
 
     /// Sets the cluster. Mons of other clusters refuse all later calls.
@@ -269,12 +273,21 @@ impl Targets {
                 Err(status) => status,
             };
             let is_no_mon = status.code() == Code::Unimplemented && !is_mon(channel, deadline).await;
-            let error = if is_no_mon { not_a_mon_error(&address) } else { Error::from_tonic(&status) };
-            if is_no_mon || error.reason == Reason::WrongCluster {
+            let handshake = Error::of_handshake(&status);
+            let has_failed_handshake = handshake.is_some();
+            let error = match handshake {
+                Some(error) => error,
+                None if is_no_mon => not_a_mon_error(&address),
+                None => Error::from_tonic(&status),
+            };
+            // A single mon may refuse wrongly, because it has an old map, or because its own credential has expired.
+            let is_refused = has_failed_handshake || error.is_credential_refused();
+            let needed = if is_refused { self.count().div_ceil(2) } else { self.count() };
+            if is_refused || is_no_mon || error.reason == Reason::WrongCluster {
                 // A single address may belong to another cluster now. Only if all do, this cluster does not exist any
                 // more.
                 foreign.insert(address.clone());
-                if foreign.len() < self.count() && Instant::now() < deadline {
+                if foreign.len() < needed && Instant::now() < deadline {
                     self.switch_from(&address);
                     continue;
                 }
@@ -300,13 +313,13 @@ impl Targets {
     }
 }
 
-/// Returns whether the process at an address is a mon. Each mon knows this request. A call that the mon does not know
+/// Returns whether the process at an address is a mon. Each mon knows this request, and each role may send it. A call that the mon does not know
 /// may only be newer than the mon.
 async fn is_mon(channel: MonChannel, deadline: Instant) -> bool {
-    let mut service = AdminServiceClient::new(channel);
+    let mut service = ClusterServiceClient::new(channel);
     let asked = tokio::time::timeout_at(
         deadline.min(Instant::now() + ATTEMPT_TIMEOUT),
-        service.get_status(GetStatusRequest {}),
+        service.get_map(GetMapRequest::default()),
     );
     !matches!(asked.await, Ok(Err(status)) if status.code() == Code::Unimplemented)
 }

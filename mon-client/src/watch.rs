@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use pando_cluster_map::ClusterMap;
-use pando_proto::{Epoch, Error, Reason, mon};
+use pando_proto::{Epoch, Errno, Error, Reason, mon};
 use pando_rpc::{Backoff, Shutdown};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -62,10 +62,15 @@ impl MapWatch {
         Arc::clone(&self.receiver.borrow_and_update())
     }
 
-    /// Returns an error if the cluster does not exist any more, because all its mons belong to another cluster. Then
-    /// there will be no newer map.
+    /// Returns an error if the cluster does not exist any more, because all its mons belong to another cluster, or if
+    /// the mons refuse the credential of this process. Then there will be no newer map.
     pub fn lost(&self) -> Option<Error> {
         self.lost.get().cloned()
+    }
+
+    /// Returns a receiver of the maps, by which a server admits its callers.
+    pub fn subscribe(&self) -> watch::Receiver<Arc<ClusterMap>> {
+        self.receiver.clone()
     }
 
     /// Creates a watch whose maps come from the returned sender, for tests.
@@ -77,7 +82,7 @@ impl MapWatch {
 
 impl MonClient {
     /// Spawns a task that follows the map, beginning with `initial`, until `shutdown`. If all mons belong to another
-    /// cluster, the task triggers `shutdown`, and [`MapWatch::lost`] returns the reason.
+    /// cluster, or half of them refuse the credential, the task triggers `shutdown`, and [`MapWatch::lost`] returns the reason.
     pub fn watch(&self, initial: Arc<ClusterMap>, shutdown: Shutdown) -> MapWatch {
         spawn(self.clone(), initial, shutdown)
     }
@@ -116,6 +121,9 @@ async fn follow(
     // The mons in sequence that belong to another cluster. A single address may have a new user, while the other mons
     // are only down.
     let mut foreign = BTreeSet::new();
+    // The mons that have refused the credential since the last map, and those whose handshakes have failed.
+    let mut refusing = BTreeSet::new();
+    let mut failed_handshakes = BTreeSet::new();
     // A mon of an older release sends whole maps nevertheless.
     let reduced_for = sender.borrow().reduced_for.map_or(0, |client| client.0);
     loop {
@@ -138,8 +146,24 @@ async fn follow(
         };
         if sender.borrow().epoch > before {
             backoff.reset();
+            refusing.clear();
+            failed_handshakes.clear();
         }
-        match ended.map_err(|status| Error::from_tonic(&status)) {
+        match ended.map_err(|status| Error::of_handshake(&status).unwrap_or_else(|| Error::from_tonic(&status))) {
+            // One mon may have an old map, or a wrong clock.
+            Err(error) if error.is_credential_refused() => {
+                client.targets().switch_from(&address);
+                refusing.insert(address);
+                if refusing.len() >= client.targets().count().div_ceil(2) {
+                    return Some(error);
+                }
+            }
+            Err(error) if error.errno == Errno::EPROTO && error.reason == Reason::InvalidRequest => {
+                client.targets().switch_from(&address);
+                if failed_handshakes.insert(address) {
+                    tracing::warn!(%error, "cannot follow the cluster map");
+                }
+            }
             Err(error) if error.reason == Reason::WrongCluster => {
                 tracing::warn!(mon = address, %error, "this mon is of another cluster");
                 client.targets().switch_from(&address);
@@ -201,6 +225,10 @@ fn install(client: &MonClient, sender: &watch::Sender<Arc<ClusterMap>>, map: Clu
     // In tests, the first map may have no cluster id. It may be followed by a map of any cluster.
     if current.exists() && current.cluster_id != map.cluster_id {
         return Err(Error::new(Reason::WrongCluster, "the mon belongs to another cluster: check the mon addresses"));
+    }
+    // R72: such a daemon is admitted as an anonymous client. It must not save, or act on, the map of a client.
+    if map.access.is_secured && client.is_open_daemon() {
+        return Err(Error::credential_refused("the cluster is secured now: start this daemon with --credential"));
     }
     if map.epoch <= current.epoch {
         return Ok(());

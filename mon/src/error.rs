@@ -139,3 +139,13 @@ macro_rules! disk {
     };
 }
 disk!(redb::StorageError, redb::TableError, redb::TransactionError, redb::CommitError, redb::SetDurabilityError);
+
+/// Refuses to go on without a credential if the cluster is secured (R72).
+pub(crate) fn check_credential(map: &pando_cluster_map::ClusterMap, net: &dyn pando_rpc::Net) -> Result<(), Error> {
+    if map.access.is_secured && net.identity().is_none() {
+        return Err(Error::Config(
+            "this cluster is secured: name the credential of this mon with --credential".to_owned(),
+        ));
+    }
+    Ok(())
+}

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, hide_details};
 use pando_proto::mon::{self, SessionChanges, WatchMapResponse};
 use pando_proto::{ClientId, Epoch};
 use parking_lot::Mutex;
@@ -72,6 +72,8 @@ pub(crate) type EncodedResponse = [Bytes; 2];
 /// One map as the streams send it.
 pub(crate) struct Publication {
     whole: EncodedMap,
+    /// The response with all sessions for the role `client` (R73).
+    for_clients: OnceLock<Bytes>,
     /// The part that all reduced maps share. Publications share it until it changes.
     shared_part: Arc<EncodedMap>,
     /// The latest publications, each with its epoch and the sessions that the next one has changed. Nothing else has
@@ -85,21 +87,33 @@ impl Publication {
     }
 
     /// Returns the whole map for a receiver that has the map of the epoch `have`.
-    pub fn whole(&self, have: Epoch) -> EncodedResponse {
-        [self.whole.response(), encode(self.after(have))]
+    pub fn whole(&self, have: Epoch, is_client: bool) -> EncodedResponse {
+        let response = if is_client {
+            self.for_clients.get_or_init(|| encode(with_map(self.map().to_client_proto()))).clone()
+        } else {
+            self.whole.response()
+        };
+        [response, encode(self.after(have))]
     }
 
     /// Returns the reduced map for a client.
-    pub fn reduced(&self, client: ClientId, have: Epoch) -> EncodedResponse {
-        let own = WatchMapResponse { map: Some(self.map().own_part(client)), ..self.after(have) };
+    pub fn reduced(&self, client: ClientId, have: Epoch, is_client: bool) -> EncodedResponse {
+        let mut own = self.map().own_part(client);
+        if is_client {
+            hide_details(&mut own.sessions);
+        }
+        let own = WatchMapResponse { map: Some(own), ..self.after(have) };
         [self.shared_part.response(), encode(own)]
     }
 
     /// Returns the changes since an earlier publication, if these concern only sessions.
-    pub fn session_changes(&self, have: Epoch) -> Option<EncodedResponse> {
+    pub fn session_changes(&self, have: Epoch, is_client: bool) -> Option<EncodedResponse> {
         let first = self.session_steps.iter().position(|(epoch, _)| *epoch == have)?;
         let clients = self.session_steps.range(first..).flat_map(|(_, clients)| clients.iter().copied()).collect();
-        let changes: SessionChanges = self.map().session_changes(have, &clients);
+        let mut changes: SessionChanges = self.map().session_changes(have, &clients);
+        if is_client {
+            hide_details(&mut changes.changed);
+        }
         Some([Bytes::new(), encode(WatchMapResponse { session_changes: Some(changes), ..self.after(have) })])
     }
 
@@ -120,7 +134,12 @@ pub(crate) struct MapFeed {
 impl MapFeed {
     pub fn new(map: Arc<ClusterMap>) -> Self {
         let shared_part = Arc::new(EncodedMap::new(Arc::new(map.shared_part())));
-        let first = Publication { whole: EncodedMap::new(map), shared_part, session_steps: VecDeque::new() };
+        let first = Publication {
+            whole: EncodedMap::new(map),
+            for_clients: OnceLock::new(),
+            shared_part,
+            session_steps: VecDeque::new(),
+        };
         Self { newest: watch::Sender::new(Arc::new(first)), reduced_streams: Mutex::default() }
     }
 
@@ -161,7 +180,12 @@ impl MapFeed {
                 concerns_all = true;
             }
         }
-        self.newest.send_replace(Arc::new(Publication { whole: EncodedMap::new(map), shared_part, session_steps }));
+        self.newest.send_replace(Arc::new(Publication {
+            whole: EncodedMap::new(map),
+            for_clients: OnceLock::new(),
+            shared_part,
+            session_steps,
+        }));
 
         let streams = self.reduced_streams.lock();
         if concerns_all {

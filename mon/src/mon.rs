@@ -10,7 +10,7 @@ use pando_proto::ids::hex_id;
 use pando_proto::mon::ProposeRequest;
 use pando_proto::mon::raft_service_client::RaftServiceClient;
 use pando_proto::{Epoch, Error, Reason};
-use pando_rpc::{Clock, Shutdown};
+use pando_rpc::{Clock, Net, Shutdown};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tonic::Status;
@@ -44,6 +44,8 @@ pub(crate) struct Mon {
     pub(crate) channels: watch::Receiver<Channels>,
     /// The address at which others reach this mon.
     pub(crate) address: String,
+    /// The network, which knows the credential of this mon.
+    pub(crate) net: Arc<dyn Net>,
     /// The clock for the arrival of heartbeats.
     pub(crate) clock: Arc<dyn Clock>,
     /// The signal that stops this mon.

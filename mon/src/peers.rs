@@ -149,7 +149,12 @@ impl Peers {
     /// The versions of this mon, and of the mons that accepted the last message.
     pub(crate) fn versions(&self) -> BTreeMap<u64, Version> {
         let others = self.peers.iter().filter_map(|(id, peer)| Some((*id, peer.last_call()?.ok()?)));
-        others.chain([(self.senders.id, pando_mon_client::version())]).collect()
+        others.chain([(self.senders.id, pando_mon_client::version_on(&*self.senders.net))]).collect()
+    }
+
+    /// The network of this mon.
+    pub(crate) fn net(&self) -> &dyn Net {
+        &*self.senders.net
     }
 }
 
@@ -240,9 +245,14 @@ impl Sender {
         match tokio::time::timeout(CALL_TIMEOUT, call).await {
             Ok(Ok(answer)) => Ok(answer.into_inner().version.unwrap_or_default()),
             Ok(Err(status)) => {
-                let error = pando_proto::Error::from_tonic(&status);
-                let is_refusal = matches!(error.reason, Reason::WrongCluster | Reason::Corrupt | Reason::NewerFormat);
-                if error.reason == Reason::WrongCluster {
+                let error = pando_proto::Error::of_handshake(&status).unwrap_or_else(|| status.into());
+                // A failed handshake and a refused credential are invalid requests.
+                let is_refusal = matches!(
+                    error.reason,
+                    Reason::WrongCluster | Reason::Corrupt | Reason::NewerFormat | Reason::InvalidRequest
+                );
+                let is_new = !matches!(&*self.last_call.lock(), Some(Err(Some(known))) if *known == error.message);
+                if error.reason == Reason::WrongCluster || error.reason == Reason::InvalidRequest && is_new {
                     tracing::error!(mon = self.to, %error, "another mon refuses this one");
                 } else {
                     tracing::debug!(mon = self.to, %error, "another mon cannot be reached");

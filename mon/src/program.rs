@@ -51,6 +51,9 @@ pub struct Flags {
     /// Refuse a data directory of any other cluster (32 hexadecimal digits).
     #[arg(long)]
     cluster_id: Option<String>,
+    /// File with the credential `mon.ID` [default: $PANDO_CREDENTIAL]. Without one, the mon admits everybody.
+    #[arg(long, value_name = "FILE")]
+    credential: Option<PathBuf>,
     /// Create a new cluster in the data directory, and end without starting it.
     #[arg(long)]
     bootstrap: bool,
@@ -100,6 +103,7 @@ struct File {
     data_dir: Option<PathBuf>,
     peers: BTreeMap<String, String>,
     cluster_id: Option<String>,
+    credential: Option<PathBuf>,
     expected_osds: Option<u32>,
     replicas: Option<u32>,
     metadata_pgs: Option<u32>,
@@ -134,7 +138,7 @@ fn parse_cluster_id(text: &str) -> anyhow::Result<[u8; 16]> {
     pando_proto::ids::parse_cluster_id(text).context("a cluster id has 32 hexadecimal digits")
 }
 
-fn config(flags: Flags) -> anyhow::Result<Config> {
+fn config(flags: Flags) -> anyhow::Result<(Config, Env)> {
     let file: File = config_file::read(flags.config.as_deref(), "pando-mon").map_err(Error::msg)?;
     let listen = flags.listen.or(file.listen).context("no address to listen on: --listen 127.0.0.1:7100")?;
     let listen = address::parse_listen(&listen, MON_PORT).map_err(|cause| anyhow!("--listen: {cause}"))?;
@@ -163,7 +167,9 @@ fn config(flags: Flags) -> anyhow::Result<Config> {
         PoolSpec::new(replicas, creation.metadata_pgs.or(file.metadata_pgs).unwrap_or(metadata.pg_count(16)));
     let data_pgs = data.pg_count(pando_cluster_map::data_pg_count(config.expected_osds, replicas));
     config.data_pool = PoolSpec::new(replicas, creation.data_pgs.or(file.data_pgs).unwrap_or(data_pgs));
-    Ok(config)
+    let credential = path::choose_credential(flags.credential.or(file.credential).as_deref()).map_err(Error::msg)?;
+    let env = Env::of_daemon(&format!("mon.{}", config.id), credential.as_deref(), listen)?;
+    Ok((config, env))
 }
 
 /// Runs the program until it is asked to stop.
@@ -173,10 +179,10 @@ pub async fn run(flags: Flags) -> ExitCode {
     let is_bootstrap = flags.bootstrap;
     let recovery = flags.recover.then_some(RecoveryOptions { accept_data_loss: flags.accept_data_loss });
     let outcome = match config(flags) {
-        Ok(config) if is_bootstrap => bootstrap(config).await.map_err(|error| (exit_code(&error), error)),
-        Ok(config) => match recovery {
-            Some(options) => recover(config, options).await,
-            None => serve(config).await,
+        Ok((config, env)) if is_bootstrap => bootstrap(config, &env).await.map_err(|error| (exit_code(&error), error)),
+        Ok((config, env)) => match recovery {
+            Some(options) => recover(config, env, options).await,
+            None => serve(config, env).await,
         }
         .map_err(|error| (exit_code(&error), error)),
         Err(error) => Err((USAGE, error)),
@@ -194,17 +200,17 @@ fn exit_code(error: &anyhow::Error) -> u8 {
     if matches!(error.downcast_ref(), Some(crate::Error::Config(_))) { USAGE } else { 1 }
 }
 
-async fn bootstrap(config: Config) -> anyhow::Result<()> {
-    refuse_second_cluster(&config).await?;
-    let (id, env) = (config.id, Env::system());
+async fn bootstrap(config: Config, env: &Env) -> anyhow::Result<()> {
+    refuse_second_cluster(&config, env).await?;
+    let id = config.id;
     let cluster = crate::bootstrap(config, &*env.clock)?;
     println!("created cluster {}: now start mon {id} without --bootstrap", hex_id(&cluster));
     Ok(())
 }
 
-async fn recover(config: Config, options: RecoveryOptions) -> anyhow::Result<()> {
+async fn recover(config: Config, env: Env, options: RecoveryOptions) -> anyhow::Result<()> {
     let id = config.id;
-    let recovered = crate::recover(config, Env::system(), options).await?;
+    let recovered = crate::recover(config, env, options).await?;
     let cluster = hex_id(&recovered.cluster_id);
     for osd in &recovered.missing_osds {
         println!("{osd} was left out; if it has a newer map, it refuses to start");
@@ -214,15 +220,19 @@ async fn recover(config: Config, options: RecoveryOptions) -> anyhow::Result<()>
 }
 
 /// Refuses to create a cluster if the other mons already have one. This mon may have lost its disk.
-async fn refuse_second_cluster(config: &Config) -> anyhow::Result<()> {
+async fn refuse_second_cluster(config: &Config, env: &Env) -> anyhow::Result<()> {
     const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
     let others: Vec<String> =
         config.peers.iter().filter(|(id, _)| **id != config.id).map(|(_, at)| at.clone()).collect();
     if others.is_empty() {
         return Ok(());
     }
-    let client = MonClient::new(Env::system().net, others)?.with_limit(ANSWER_TIMEOUT);
-    if let Ok(map) = client.get_map(Epoch(1)).await {
+    let client = MonClient::new(env.net.clone(), others)?.with_limit(ANSWER_TIMEOUT);
+    let answer = client.get_map(Epoch(1)).await;
+    if let Some(error) = answer.as_ref().err().filter(|error| error.is_credential_refused()) {
+        bail!("the other mons run already, and refuse this one: {error}");
+    }
+    if let Ok(map) = answer {
         bail!(
             "the other mons hold cluster {}: start this mon without --bootstrap, and if its data directory is lost, \
              run `pando mon replace {}`",
@@ -233,8 +243,8 @@ async fn refuse_second_cluster(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn serve(config: Config) -> anyhow::Result<()> {
-    let (id, env) = (config.id, Env::system());
+async fn serve(config: Config, env: Env) -> anyhow::Result<()> {
+    let id = config.id;
     let handle = crate::start(config, env.clone()).await?;
     let mut signals = StopSignals::watch()?;
     pando_rpc::limit_stop_time(env.shutdown.clone())?;

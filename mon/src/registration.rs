@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_cluster_map::{Command, MonDirectory, SetMon};
+use pando_cluster_map::{ClusterMap, Command, Feature, MonDirectory, RequireCredentials, SetMon};
 use pando_proto::{Error, Reason};
 use tokio::time::Instant;
 
@@ -31,6 +31,9 @@ pub(crate) async fn keep_registered(mon: &Mon, raft_id: u64) {
         let map = if has_map { mon.read().await.ok() } else { None };
         let known = map.as_ref().and_then(|map| map.mons.get(&mon.id)).filter(|known| known.raft_id == raft_id);
         let outcome = match known {
+            Some(_) if map.as_deref().is_some_and(|map| is_newly_secured(mon, map)) => {
+                mon.propose(Command::RequireCredentials(RequireCredentials {})).await.map(drop)
+            }
             Some(known) if known.address == *own_address => {
                 tokio::time::sleep(CHECK_PERIOD).await;
                 continue;
@@ -52,6 +55,11 @@ pub(crate) async fn keep_registered(mon: &Mon, raft_id: u64) {
         };
         tokio::time::sleep(pause).await;
     }
+}
+
+/// True if this mon has a credential, and the map does not demand one yet (R72).
+fn is_newly_secured(mon: &Mon, map: &ClusterMap) -> bool {
+    !map.access.is_secured && map.supports(Feature::Credentials) && mon.net.identity().is_some()
 }
 
 /// Asks all other mons for admission. Only the leader decides.

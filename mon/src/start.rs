@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::addresses::Addresses;
+use crate::error::check_credential;
 use crate::feed::MapFeed;
 use crate::mon::Mon;
 use crate::node::{Leadership, MAX_QUEUED_INPUTS, Node, NodeParts};
@@ -52,6 +53,7 @@ async fn start_mon(mut config: Config, env: Env) -> Result<Handle, Error> {
     let advertised = advertised(&config, address)?;
     let data = std::mem::replace(&mut config.data, Storage::Dir(std::path::PathBuf::new()));
     let storage = RaftStorage::open(&config, data, || new_raft_id(&config, &*env.clock))?;
+    check_credential(&storage.applied().1, &*env.net)?;
     let raft_id = storage.raft_id();
     let mut tasks = JoinSet::new();
     let (mon, node, inputs) = assemble(&config, storage, advertised, &env)?;
@@ -144,6 +146,7 @@ fn assemble(config: &Config, storage: RaftStorage, address: String, env: &Env) -
         cluster,
         channels,
         address,
+        net: Arc::clone(&env.net),
         clock: Arc::clone(&env.clock),
         shutdown: env.shutdown.clone(),
     };
@@ -164,9 +167,9 @@ fn spawn_registration(mon: &Arc<Mon>, raft_id: u64, tasks: &mut JoinSet<()>) {
 
 async fn spawn_server(listener: Listener, mon: &Arc<Mon>, env: &Env, tasks: &mut JoinSet<()>) {
     let routes = service::routes(mon).await;
-    let shutdown = env.shutdown.clone();
+    let serving = pando_rpc::serve_guarded(listener, routes, env.shutdown.clone(), mon.map.clone());
     tasks.spawn(async move {
-        if let Err(error) = pando_rpc::serve(listener, routes, shutdown).await {
+        if let Err(error) = serving.await {
             tracing::error!(%error, "the mon's server ended");
         }
     });

@@ -199,7 +199,8 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     let routes = services::routes(&osd).await;
     let failure = Arc::clone(&osd.failure);
     let stopped = tokio::spawn(async move {
-        let serving = tokio::spawn(pando_rpc::serve(listener, routes, env.shutdown.clone()));
+        let serving =
+            tokio::spawn(pando_rpc::serve_guarded(listener, routes, env.shutdown.clone(), osd.map.subscribe()));
         let saving = saver.bucket_writer(directory.uuid(), osd.bucket.subscribe());
         let following = tokio::spawn(follow_map(Arc::clone(&osd), saver));
         let watching = tokio::spawn(watch_space(Arc::clone(&osd)));

@@ -56,6 +56,9 @@ struct Settings {
     /// The cluster it belongs to, 32 hexadecimal digits: mons of any other are refused [default: that of the mons].
     #[arg(long, value_name = "ID")]
     cluster_id: Option<String>,
+    /// File with a credential `osd.NAME` [default: $PANDO_CREDENTIAL]. Without one, the OSD admits everybody.
+    #[arg(long, value_name = "FILE")]
+    credential: Option<PathBuf>,
     /// Back end: fjall, file or memory [default: fjall].
     #[arg(long)]
     engine: Option<String>,
@@ -82,6 +85,7 @@ impl Settings {
             advertise: self.advertise.or(file.advertise),
             data_dir: self.data_dir.or(file.data_dir),
             cluster_id: self.cluster_id.or(file.cluster_id),
+            credential: self.credential.or(file.credential),
             engine: self.engine.or(file.engine),
             host: self.host.or(file.host),
             weight: self.weight.or(file.weight),
@@ -125,11 +129,15 @@ impl Settings {
     }
 }
 
-fn config(flags: Flags) -> anyhow::Result<Config> {
+fn config(flags: Flags) -> anyhow::Result<(Config, Env)> {
     let file: Settings = config_file::read(flags.config.as_deref(), "an OSD").map_err(Error::msg)?;
     let mons = address::choose_mons(&flags.mons, file.mon_list.as_deref()).map_err(Error::msg)?;
     let mons = mons.context("no mon is named: give --mons HOST:PORT[,HOST:PORT...], or set $PANDO_MONS")?;
-    flags.settings.or(file).into_config(mons)
+    let settings = flags.settings.or(file);
+    let credential = path::choose_credential(settings.credential.as_deref()).map_err(Error::msg)?;
+    let config = settings.into_config(mons)?;
+    let env = Env::of_daemon("osd.NAME", credential.as_deref(), config.listen)?;
+    Ok((config, env))
 }
 
 /// Runs the program until it is asked to stop.
@@ -137,7 +145,7 @@ fn config(flags: Flags) -> anyhow::Result<Config> {
 pub async fn run(flags: Flags) -> std::process::ExitCode {
     pando_rpc::log_to_stderr(LOG);
     let outcome = match config(flags) {
-        Ok(config) => serve(config).await.map_err(|error| (exit_code(&error), error)),
+        Ok((config, env)) => serve(config, env).await.map_err(|error| (exit_code(&error), error)),
         Err(error) => Err((USAGE, error)),
     };
     match outcome {
@@ -157,8 +165,7 @@ fn exit_code(error: &anyhow::Error) -> u8 {
     if error.downcast_ref().is_some_and(refused) { USAGE } else { 1 }
 }
 
-async fn serve(config: Config) -> anyhow::Result<()> {
-    let env = Env::system();
+async fn serve(config: Config, env: Env) -> anyhow::Result<()> {
     let shutdown = env.shutdown.clone();
     let handle = crate::start(config, env).await?;
     let mut signals = StopSignals::watch()?;

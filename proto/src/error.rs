@@ -236,6 +236,27 @@ impl Error {
         Self::new(Reason::NoSpace, "the cluster is full: delete something, or add an OSD")
     }
 
+    /// The error for a caller whose credential is missing, invalid or revoked. A retry does not help.
+    pub fn credential_refused(message: impl Into<String>) -> Self {
+        Self { errno: Errno::EACCES, ..Self::new(Reason::InvalidRequest, message) }
+    }
+
+    /// True for an error of [`credential_refused`](Self::credential_refused).
+    pub fn is_credential_refused(&self) -> bool {
+        (self.reason, self.errno) == (Reason::InvalidRequest, Errno::EACCES)
+    }
+
+    /// The error for a call that the identity of the caller may not make.
+    pub fn not_permitted(message: impl Into<String>) -> Self {
+        Self { errno: Errno::EPERM, ..Self::new(Reason::InvalidRequest, message) }
+    }
+
+    /// Returns the cause if a call was not sent, because one end of the connection has refused the other's credential.
+    pub fn of_handshake(status: &tonic::Status) -> Option<Self> {
+        let mut causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+        causes.find_map(|cause| cause.downcast_ref::<Self>()).cloned()
+    }
+
     /// Adds a path.
     pub fn at(mut self, path: impl Into<Vec<u8>>) -> Self {
         self.path = Some(path.into());
@@ -339,6 +360,8 @@ impl Error {
             (Reason::Posix, Errno::EEXIST) => Code::AlreadyExists,
             (Reason::Posix, Errno::EACCES | Errno::EPERM) => Code::PermissionDenied,
             (Reason::Posix, Errno::EINVAL | Errno::ENAMETOOLONG) => Code::InvalidArgument,
+            (Reason::InvalidRequest, Errno::EACCES) => Code::Unauthenticated,
+            (Reason::InvalidRequest, Errno::EPERM) => Code::PermissionDenied,
             _ => self.reason.code(),
         }
     }

@@ -2,14 +2,16 @@
 //!
 //! The generated modules mirror the proto packages: [`mon`], [`mds`], [`osd`].
 //! [`ids`] holds the newtypes that the rest of Pando uses, [`error`] the one
-//! error type that crosses process borders.
+//! error type that crosses process borders. [`access`] and [`methods`] say who may call what.
 //!
 //! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 
+pub mod access;
 pub mod error;
 pub mod ids;
+pub mod methods;
 mod name;
 mod operation;
 pub mod random;

@@ -71,7 +71,7 @@ pub fn channel_with(net: &Arc<dyn Net>, address: &str, keepalive: Keepalive) -> 
         let net = Arc::clone(&net);
         async move {
             let address = uri.authority().map(|authority| authority.to_string()).unwrap_or_default();
-            net.connect(address).await.map(TokioIo::new)
+            net.connect(address).await.map(TokioIo::new).map_err(expose_cause)
         }
     });
     Ok(endpoint
@@ -83,4 +83,9 @@ pub fn channel_with(net: &Arc<dyn Net>, address: &str, keepalive: Keepalive) -> 
         .keep_alive_timeout(keepalive.timeout)
         .keep_alive_while_idle(keepalive.while_idle)
         .connect_with_connector_lazy(connector))
+}
+
+/// Puts the error of a handshake into the chain of causes, where `Error::of_handshake` finds it.
+fn expose_cause(error: std::io::Error) -> tower::BoxError {
+    error.downcast::<pando_proto::Error>().map_or_else(Into::into, Into::into)
 }

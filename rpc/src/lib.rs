@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`net`] | sockets behind a trait, so that a simulation can replace them |
+//! | [`tls`] | credentials, their authority, and connections that prove them |
 //! | [`resolver`] | connections to host names |
 //! | [`hold_open`] | connections of clients that stay open when the server is silent |
 //! | [`clock`] | clocks behind a trait, and leases |
@@ -28,12 +29,18 @@ pub mod log;
 pub mod net;
 pub mod pipe;
 pub mod queue;
+mod rate_limited_log;
 pub mod resolver;
 mod rough_duration;
 pub mod server;
 pub mod signals;
+pub mod tls;
 
+use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
+
+use pando_proto::Error;
 
 pub use awaited::waiting_for;
 pub use backoff::Backoff;
@@ -43,7 +50,7 @@ pub use hold_open::HoldOpenNet;
 pub use log::log_to_stderr;
 pub use net::{BoxIo, Listener, Net, TcpNet};
 pub use rough_duration::rough_duration;
-pub use server::{Peer, Shutdown, bind, serve, standard_routes};
+pub use server::{Peer, Shutdown, bind, serve, serve_guarded, standard_routes};
 pub use signals::{StopSignals, limit_stop_time};
 
 /// The environment of a daemon.
@@ -61,5 +68,23 @@ impl Env {
     /// The network and clocks of this machine.
     pub fn system() -> Self {
         Self { net: Arc::new(TcpNet), clock: Arc::new(SystemClock), shutdown: Shutdown::default() }
+    }
+
+    /// The environment of a daemon with this name, such as `mon.1`. `osd.NAME` stands for the name of any OSD.
+    ///
+    /// Errors: the credential is invalid, or belongs to somebody else.
+    pub fn of_daemon(name: &str, credential: Option<&Path>, listen: SocketAddr) -> Result<Self, Error> {
+        let Some(path) = credential else {
+            if !listen.ip().is_loopback() {
+                tracing::warn!(
+                    %listen,
+                    "this daemon has no credential, so whoever reaches it is root on all files: see `pando secure --help`"
+                );
+            }
+            return Ok(Self::system());
+        };
+        let net = tls::TlsNet::open(Arc::new(TcpNet), path)?;
+        net.check_daemon(name)?;
+        Ok(Self { net: Arc::new(net), ..Self::system() })
     }
 }

@@ -3,10 +3,12 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
+use pando_proto::access::Identity;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::resolver::{connect_to_any, resolve};
@@ -15,21 +17,32 @@ use crate::resolver::{connect_to_any, resolve};
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
+/// The identity that the peer of a secured listener has proved, or `None` if the peer has no credential. The cell is set
+/// before the first byte of the connection can be read.
+pub(crate) type Proof = Arc<OnceLock<Option<Identity>>>;
+
 /// One end of a connection.
 pub struct BoxIo {
     io: Box<dyn Io>,
     peer: Option<IpAddr>,
+    /// Set for the connections of a secured listener.
+    pub(crate) proof: Option<Proof>,
 }
 
 impl BoxIo {
     /// Wraps a connection.
     pub fn new(io: impl Io) -> Self {
-        Self { io: Box::new(io), peer: None }
+        Self { io: Box::new(io), peer: None, proof: None }
     }
 
     /// Wraps a connection, with the address of the peer.
     pub fn of(io: impl Io, peer: IpAddr) -> Self {
-        Self { io: Box::new(io), peer: Some(peer) }
+        Self { io: Box::new(io), peer: Some(peer), proof: None }
+    }
+
+    /// Wraps a connection of a secured listener.
+    pub(crate) fn with_proof(io: impl Io, peer: Option<IpAddr>, proof: Proof) -> Self {
+        Self { io: Box::new(io), peer, proof: Some(proof) }
     }
 
     /// The address from which an accepted connection comes, if it is known.
@@ -84,6 +97,10 @@ pub trait Net: Send + Sync + 'static {
     fn look_up(&self, address: String) -> BoxFuture<'static, io::Result<()>> {
         drop(address);
         Box::pin(std::future::ready(Ok(())))
+    }
+    /// Returns the identity that new connections prove, if the network has a credential.
+    fn identity(&self) -> Option<Identity> {
+        None
     }
 }
 

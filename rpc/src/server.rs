@@ -1,6 +1,7 @@
 //! gRPC server of all daemons, with common limits, reflection and health checks.
 
 mod admission;
+mod guard;
 mod peer;
 
 use std::future::ready;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use pando_proto::access::AccessList;
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 use tokio::sync::watch;
@@ -16,6 +18,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use admission::{Admission, Limits};
+use guard::{Guard, Guarded};
 pub use peer::Peer;
 
 use crate::net::{Listener, Net};
@@ -86,15 +89,48 @@ fn descriptors(package: &str) -> FileDescriptorSet {
     all
 }
 
-/// Serves until `shutdown`. Running calls then get a short time to end.
+/// Serves until `shutdown`. Running calls then get a short time to end. A secured listener admits only daemons and
+/// administrators.
 ///
 /// Errors: those of the listener. The error of a connection ends only this connection.
 pub async fn serve(listener: Listener, routes: Routes, shutdown: Shutdown) -> io::Result<()> {
-    serve_within(Limits::default(), listener, routes, shutdown).await
+    serve_within(Limits::default(), Arc::default(), listener, routes, shutdown).await
 }
 
-async fn serve_within(limits: Limits, listener: Listener, routes: Routes, shutdown: Shutdown) -> io::Result<()> {
-    let mut admission = Admission::new(limits);
+/// Serves as [`serve`] does. A secured listener follows the access list in the newest of the maps (R72).
+///
+/// Errors: as [`serve`].
+pub async fn serve_guarded<M: AsRef<Arc<AccessList>>>(
+    listener: Listener,
+    routes: Routes,
+    shutdown: Shutdown,
+    mut maps: watch::Receiver<Arc<M>>,
+) -> io::Result<()> {
+    let guard = Arc::new(Guard::default());
+    let following = async {
+        loop {
+            guard.set_list(M::as_ref(&maps.borrow_and_update()));
+            if maps.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    };
+    tokio::select! {
+        // The guard has the first list before the first connection.
+        biased;
+        never = following => never,
+        served = serve_within(Limits::default(), Arc::clone(&guard), listener, routes, shutdown) => served,
+    }
+}
+
+async fn serve_within(
+    limits: Limits,
+    guard: Arc<Guard>,
+    listener: Listener,
+    routes: Routes,
+    shutdown: Shutdown,
+) -> io::Result<()> {
+    let mut admission = Admission::new(limits, Arc::clone(&guard));
     let incoming =
         listener.incoming.filter_map(move |accepted| ready(admission.admit(accepted).map(Ok::<_, io::Error>)));
     let signal = shutdown.clone();
@@ -105,6 +141,7 @@ async fn serve_within(limits: Limits, listener: Listener, routes: Routes, shutdo
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .http2_max_pending_accept_reset_streams(Some(MAX_CANCELLED_CALLS))
+        .layer(tower::layer::layer_fn(move |routes| Guarded { guard: Arc::clone(&guard), routes }))
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, async move { signal.stopped().await });
     let deadline = async {
@@ -120,6 +157,14 @@ async fn serve_within(limits: Limits, listener: Listener, routes: Routes, shutdo
 /// Binds the address. The caller learns the port before the server starts.
 pub async fn bind(net: &Arc<dyn Net>, address: std::net::SocketAddr) -> io::Result<Listener> {
     net.bind(address).await
+}
+
+/// Returns a connection as a server uses it.
+#[cfg(test)]
+pub(crate) fn admit(
+    accepted: io::Result<crate::BoxIo>,
+) -> impl crate::net::Io + tonic::transport::server::Connected<ConnectInfo = Peer> {
+    Admission::new(Limits::default(), Arc::default()).admit(accepted).expect("the server has room")
 }
 
 #[cfg(test)]

@@ -17,7 +17,8 @@ pub struct MountArgs {
     /// Local directory that shows the files from now on.
     pub dir: PathBuf,
     /// Options separated by commas: `ro`, `allow_other`, `sync`, `nosuid`, `noexec`, `nodev`, `nospin`, `subdir=PATH`,
-    /// `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`, `wait[=DURATION]`, `log_file=PATH`, `remount`.
+    /// `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`, `wait[=DURATION]`, `credential=FILE`,
+    /// `log_file=PATH`, `remount`.
     #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Return when the file system is mounted, and serve it in the background.
@@ -134,6 +135,9 @@ impl MountArgs {
                 ("gid", ids) => options.gids.0.push(parse_ids(ids, rustix::process::getegid().as_raw())?),
                 _ if option == "wait" => options.wait = Duration::MAX,
                 ("wait", time) => options.wait = duration::parse(time, duration::SECOND).map_err(in_option)?,
+                ("credential", file) => {
+                    options.credential = path::choose_credential(Some(file.as_ref())).map_err(in_option)?;
+                }
                 ("subdir" | "log_file", path) if !path.is_empty() => {}
                 ("subdir" | "log_file", _) => return Err(format!("`{option}` needs a path, like NAME=/a/b")),
                 ("remount" | "_netdev", "") => {}

@@ -56,6 +56,9 @@ pub struct UpArgs {
     /// Mount the file system on this local directory, too.
     #[arg(long, value_name = "DIR")]
     pub mount: Option<PathBuf>,
+    /// Admit only callers with a credential. The authority is in the data directory, which stays secured for good.
+    #[arg(long)]
+    pub secure: bool,
     /// Port of the first mon on 127.0.0.1; the others use the next ports. 0 chooses free ports.
     #[arg(long, default_value_t = 7100)]
     pub mon_port: u16,

@@ -3,13 +3,10 @@
 //! has `bytes`, `records`, `lookups`, `misses`, `evictions`, `misses_saved_by_next_mib` and `bytes_saved_by_next_mib`.
 //! Counters begin at 0 with each process of a rank.
 
-use std::sync::Arc;
-
 use pando_proto::mds::cache_service_client::CacheServiceClient;
 use pando_proto::mds::{CachedRecords, DirectoryInlineLimit, GetCacheStatusRequest, GetCacheStatusResponse};
 use pando_proto::mon::{self, RankState};
 use pando_proto::{Error, Rank, Reason};
-use pando_rpc::{Net, TcpNet};
 use serde_json::{Map, Value, json};
 
 use crate::args::CacheArgs;
@@ -38,8 +35,7 @@ pub async fn run(session: &Session, args: CacheArgs) -> Result<(), Failure> {
 }
 
 async fn status(session: &Session, rank: &mon::Rank) -> Result<GetCacheStatusResponse, Failure> {
-    let net: Arc<dyn Net> = Arc::new(TcpNet);
-    let mut client = CacheServiceClient::new(pando_rpc::channel(&net, &rank.address)?);
+    let mut client = CacheServiceClient::new(pando_rpc::channel(&session.net()?, &rank.address)?);
     let answer = client.get_cache_status(GetCacheStatusRequest {});
     let problem = match tokio::time::timeout(session.call_limit(), answer).await {
         Ok(Ok(status)) => return Ok(status.into_inner()),

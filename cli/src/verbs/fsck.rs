@@ -20,7 +20,7 @@ pub async fn run(session: &Session, args: &FsckArgs) -> Result<(), Failure> {
     let shutdown = Shutdown::default();
     let map = session.watch_map(shutdown.clone()).await?;
     let was_in_database = map.current().stores.metadata_in_database;
-    let pools = Pools::connect(&map, &shutdown, session.call_limit()).await?;
+    let pools = Pools::connect(session.net()?, &map, &shutdown, session.call_limit()).await?;
     let bar = Bar(progress_bar(session.json));
     let outcome = pando_fsck::check(&pools, args.allow_holes, &bar).await;
     bar.0.finish_and_clear();

@@ -28,6 +28,7 @@ pub mod put;
 pub mod rank;
 pub mod rm;
 pub mod scrub;
+pub mod secure;
 pub mod session;
 pub mod setting;
 pub mod stat;
@@ -35,6 +36,7 @@ pub mod status;
 pub mod subtree;
 pub mod umount;
 pub mod up;
+pub mod user;
 pub mod xattr;
 
 use std::path::{Path, PathBuf};

@@ -24,7 +24,8 @@ const BACKGROUND: &str = "PANDO_MOUNT_IN_BACKGROUND";
 const UNMOUNT_NOTICE_DELAY: std::time::Duration = std::time::Duration::from_secs(3);
 
 pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
-    let options = args.mount_options().map_err(Failure::Usage)?;
+    let mut options = args.mount_options().map_err(Failure::Usage)?;
+    options.credential = options.credential.or_else(|| session.credential.clone());
     if args.is_remount() {
         return remount(&args.dir, &options);
     }

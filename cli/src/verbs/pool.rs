@@ -1,14 +1,12 @@
 //! `pando pool`. JSON of `grow`: `pool`, `pg_count` and `map_epoch`. JSON of `migrate`: lines with `pgs_to_upload`
 //! while the OSDs copy to a bucket; at the end `metadata_store`, `data_store` and `records` (copied to or from a database).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use pando_cluster_map::Store;
 use pando_metadata_pool::migration::Migration;
 use pando_proto::{Error, Reason};
-use pando_rpc::TcpNet;
 use serde_json::json;
 
 use crate::args::{PoolCommand, PoolName};
@@ -50,7 +48,7 @@ async fn grow(session: &Session, pgs: Option<u32>) -> Result<(), Failure> {
 async fn migrate(session: &Session, pool: PoolName, url: &str, same_database: bool) -> Result<(), Failure> {
     let store = parse_store(url)?;
     let mut interrupts = Interrupts::watch()?;
-    let migration = Migration::new(Arc::new(TcpNet), session.mon()?).await?;
+    let migration = Migration::new(session.net()?, session.mon()?).await?;
     let bar = if session.json { ProgressBar::hidden() } else { ProgressBar::no_length() };
     bar.set_style(
         ProgressStyle::with_template("{human_pos} records copied").unwrap_or(ProgressStyle::default_spinner()),

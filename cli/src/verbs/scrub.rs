@@ -68,7 +68,7 @@ async fn find_paths(session: &Session, damage: &[Damage]) -> Result<BTreeMap<u64
         return Ok(paths);
     }
     let shutdown = Shutdown::default();
-    let store = records::connect(&session.watch_map(shutdown.clone()).await?, &shutdown).await?;
+    let store = records::connect(session.net()?, &session.watch_map(shutdown.clone()).await?, &shutdown).await?;
     let finding = async {
         for ino in damage.iter().map(|damage| damage.ino).filter(|ino| *ino != 0) {
             if let Ok(Some(path)) = records::path(&store, Ino(ino)).await {

@@ -1,5 +1,5 @@
 //! `pando session ls`. JSON: `id`, `description`, `since_epoch` (of the map in which the session began), `of_rank`,
-//! `awaited_by` (ranks that wait until the session has reclaimed its open files).
+//! `awaited_by` (ranks that wait until the session has reclaimed its open files), `identity` (null without a credential).
 //!
 //! `pando session evict`. JSON: `id`, `map_epoch`.
 
@@ -32,6 +32,7 @@ async fn ls(session: &Session) -> Result<(), Failure> {
                 "since_epoch": one.since_epoch,
                 "of_rank": one.of_rank,
                 "awaited_by": one.awaited_by,
+                "identity": Some(&one.identity).filter(|name| !name.is_empty()),
             });
             output::line(fields.to_string())
         });
@@ -41,11 +42,12 @@ async fn ls(session: &Session) -> Result<(), Failure> {
 
 fn row(one: &SessionInfo) -> Vec<String> {
     let ranks: Vec<_> = one.awaited_by.iter().map(|rank| Rank(*rank).to_string()).collect();
+    let identity = if one.identity.is_empty() || one.of_rank { String::new() } else { format!("{}: ", one.identity) };
     vec![
         ClientId(one.client_id).to_string(),
         format!("map {}", one.since_epoch),
         if ranks.is_empty() { "-".to_owned() } else { ranks.join(",") },
-        output::shown(one.description.as_bytes()),
+        output::shown((identity + &one.description).as_bytes()),
     ]
 }
 

@@ -1,5 +1,6 @@
 //! `pando up`: a whole cluster in this process. When the cluster serves, one line of JSON is printed: `data` (a
-//! directory, or null if all data are temporary), and `mons`, `mds`, `osds` (addresses).
+//! directory, or null if all data are temporary), `mons`, `mds`, `osds` (addresses), and `credential` (the file of an
+//! administrator, or null if the cluster is not secured).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -30,7 +31,9 @@ pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
             pando_osd::bucket::check_environment(url).map_err(|error| cannot_start(&error))?;
         }
     }
-    let starting = LocalCluster::start(options);
+    let starting = async {
+        if args.secure { LocalCluster::start_secured(options).await } else { LocalCluster::start(options).await }
+    };
     let cluster = tokio::select! {
         started = starting => started.map_err(|error| cannot_start(&error))?,
         _ = interrupts.next() => return Ok(()),
@@ -39,7 +42,8 @@ pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
     let mut mounted = None;
     if let Some(dir) = &args.mount {
         let mons = cluster.mon_addresses().join(",");
-        match mount::start(&mons, Path::new("/"), dir, &MountOptions::default()).await {
+        let options = MountOptions { credential: cluster.credential(), ..MountOptions::default() };
+        match mount::start(&mons, Path::new("/"), dir, &options).await {
             Ok(mount) => mounted = Some(mount),
             Err(failure) => outcome = Err(failure),
         }
@@ -131,6 +135,7 @@ fn json_line(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> {
         "mons": cluster.mon_addresses(),
         "mds": mds(cluster),
         "osds": osds,
+        "credential": cluster.credential().map(|file| output::shown(file.as_os_str().as_encoded_bytes())),
     });
     output::line(fields.to_string())
 }
@@ -170,12 +175,18 @@ async fn announce(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> 
         output::line(format!("Its files are in {} too.", dir.display()))?;
     }
     output::line("In another terminal:")?;
+    let mut transport = "-plaintext".to_owned();
+    if let Some(file) = cluster.credential() {
+        output::line(format!("  export PANDO_CREDENTIAL='{}'", file.display()))?;
+        let file = "\"$PANDO_CREDENTIAL\"";
+        transport = format!("-cacert {file} -cert {file} -key {file} -authority {}", pando_rpc::tls::DAEMON_DNS_NAME);
+    }
     output::line(format!("  {pando}{flag} put README.md /hello"))?;
     output::line(format!("  {pando}{flag} ls -l /"))?;
     output::line(format!("  {pando}{flag} cat /hello"))?;
     output::line(format!("  {pando}{flag} status"))?;
     if let Some(rank) = mds.first() {
-        output::line(format!("  grpcurl -plaintext {rank} list"))?;
+        output::line(format!("  grpcurl {transport} {rank} list"))?;
     }
     output::line(format!("Ctrl-C stops it; {next}."))
 }

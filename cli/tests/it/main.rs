@@ -13,6 +13,7 @@ mod mount_habits;
 mod mount_rights;
 mod mount_scripts;
 mod old_command_lines;
+mod security;
 mod storage;
 mod subtrees;
 mod transfers;

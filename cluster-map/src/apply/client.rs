@@ -19,10 +19,14 @@ const MAX_DESCRIPTION: usize = 255;
 
 pub(super) fn register(map: &mut ClusterMap, command: &RegisterClient) -> Applied {
     check_token("nonce", &command.nonce)?;
+    // The mon may have admitted the caller a moment before the revocation.
+    if map.access.revoked_names.contains(&command.identity) {
+        return Err(CommandError::Invalid(format!("{} was revoked", command.identity)));
+    }
     let mut neighbours = 0;
     // A repeated call usually concerns one of the newest sessions.
     for (id, session) in map.sessions.iter_mut().rev() {
-        if session.nonce == command.nonce {
+        if session.nonce == command.nonce && session.identity == command.identity {
             let will_open = session.without_handles && !command.without_handles;
             session.without_handles &= command.without_handles;
             return Ok((will_open, CommandValue::Client(*id)));
@@ -49,6 +53,7 @@ pub(super) fn register(map: &mut ClusterMap, command: &RegisterClient) -> Applie
         address: command.address.clone(),
         feature_level: if map.supports(Feature::ClientLevels) { command.feature_level } else { 0 },
         fenced_at: Epoch(0),
+        identity: command.identity.clone(),
     };
     map.sessions.insert(id, session);
     Ok((true, CommandValue::Client(id)))

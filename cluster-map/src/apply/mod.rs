@@ -3,6 +3,7 @@
 //! A command either fails and changes nothing, or it succeeds. If the map has changed, its epoch rises by one. Every
 //! command can be repeated without harm.
 
+mod access;
 mod client;
 mod create;
 mod features;
@@ -91,6 +92,9 @@ impl ClusterMap {
             Command::HandOverPrimary(command) => pg::hand_over(self, *command),
             Command::AddDataPool(command) => create::add_data_pool(self, *command),
             Command::StartScrub(command) => pg::start_scrub(self, *command),
+            Command::RequireCredentials(_) => access::require_credentials(self),
+            Command::AddUser(user) => access::add_user(self, user),
+            Command::Revoke(command) => access::revoke(self, command),
             Command::AddMon(command) => mon::add(self, command),
             Command::RemoveMon(command) => mon::remove(self, *command),
         }?;

@@ -27,6 +27,9 @@ pub struct RegisterClient {
     /// Feature level of the client's program.
     #[prost(uint32, tag = "7")]
     pub feature_level: u32,
+    /// Name in the credential of the caller; empty if there is none.
+    #[prost(string, tag = "8")]
+    pub identity: String,
 }
 
 /// See [`Command::FenceSession`](super::Command::FenceSession).

@@ -31,13 +31,16 @@ impl World {
     /// Starts a cluster with this number of ranks, and mounts it several times. Returns `None` if this machine has no
     /// FUSE, and prints a message that the test runner shows.
     async fn start(ranks: u32, mounts: usize) -> Option<Self> {
-        let options = Options { osds: 1, replicas: 1, mds: ranks, ..Options::default() };
-        let cluster = LocalCluster::start(options.memory()).await.expect("a cluster");
+        Self::mount(LocalCluster::start(cluster_options(ranks)).await.expect("a cluster"), mounts).await
+    }
+
+    async fn mount(cluster: LocalCluster, mounts: usize) -> Option<Self> {
+        let options = MountOptions { credential: cluster.credential(), ..MountOptions::default() };
         let mut world = Self { cluster, mounts: Vec::new() };
         for _ in 0..mounts {
             let dir = tempfile::tempdir().unwrap();
             let mons = world.cluster.mon_addresses().join(",");
-            match Mount::start(&mons, Path::new("/"), dir.path(), &MountOptions::default()).await {
+            match Mount::start(&mons, Path::new("/"), dir.path(), &options).await {
                 Ok(mount) => world.mounts.push((mount, dir)),
                 Err(error @ (MountError::NoFuse | MountError::NotPermitted(_))) => {
                     pando_test_support::skip(format_args!("FUSE ({error})"));
@@ -77,10 +80,15 @@ impl World {
     }
 }
 
-/// Runs code that uses two mounts of one cluster.
+fn cluster_options(ranks: u32) -> Options {
+    Options { osds: 1, replicas: 1, mds: ranks, ..Options::default() }.memory()
+}
+
+/// Runs code that uses two mounts of one secured cluster.
 fn with_two_mounts(code: impl FnOnce(PathBuf, PathBuf) + Send + 'static) {
     run(async {
-        let Some(world) = World::start(1, 2).await else { return };
+        let cluster = LocalCluster::start_secured(cluster_options(1)).await.expect("a cluster");
+        let Some(world) = World::mount(cluster, 2).await else { return };
         world.run(|dirs| code(dirs[0].clone(), dirs[1].clone())).await;
         world.end().await;
     });

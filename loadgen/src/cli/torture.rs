@@ -39,6 +39,9 @@ pub(super) struct TortureArgs {
     /// Directory for the disk images, and for the logs of a failed run [default: the system's temporary directory].
     #[arg(long, value_name = "DIR", value_parser = pando_grammar::path::parser())]
     data: Option<PathBuf>,
+    /// Gives all daemons, mounts and clients credentials.
+    #[arg(long)]
+    secure: bool,
     /// After a failed check, leaves the cluster and the fault as they are until Ctrl-C.
     #[arg(long)]
     hold: bool,
@@ -58,6 +61,7 @@ impl TortureArgs {
             osds: self.osds,
             programs: Programs::find(&self.programs)?,
             data: self.data,
+            is_secured: self.secure,
             holds_after_failure: self.hold,
         })?;
         super::publish(&report, self.json.as_deref())

@@ -41,7 +41,7 @@ impl Call {
 }
 
 async fn connect(mons: &str) -> anyhow::Result<Client> {
-    let builder = Client::builder(mons).reduced_map(true).connect_limit(CONNECT_LIMIT);
+    let builder = crate::network::client(mons).reduced_map(true).connect_limit(CONNECT_LIMIT);
     let connected = builder.description("loadgen, for a flood").connect().await;
     connected.with_context(|| format!("no session at {mons}: check that the cluster runs, with `pando status`"))
 }

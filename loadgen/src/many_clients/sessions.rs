@@ -45,7 +45,7 @@ impl Net for LoopbackSource {
 
 async fn connect(mons: &str, number: usize) -> anyhow::Result<Client> {
     let source = LoopbackSource(Ipv4Addr::new(127, 0, 1, 1 + (number / SESSIONS_PER_ADDRESS) as u8));
-    let builder = Client::builder(mons).reduced_map(true).net(Arc::new(source));
+    let builder = crate::network::client(mons).reduced_map(true).net(Arc::new(source));
     builder.description(format!("loadgen client {number}")).connect().await.with_context(|| format!("client {number}"))
 }
 

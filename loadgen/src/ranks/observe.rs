@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use pando_cluster_map::ClusterMap;
 use pando_mon_client::{AdminClient, MonClient};
 use pando_proto::{Epoch, Rank, SubtreeId, mon};
-use pando_rpc::{Shutdown, TcpNet};
+use pando_rpc::Shutdown;
 use serde::{Deserialize, Serialize};
 
 const EVERY: Duration = Duration::from_secs(1);
@@ -96,7 +96,7 @@ impl Observer {
         let mons = mons.split(',').map(str::to_owned).collect();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (mon, map) = runtime.block_on(async {
-            let mon = MonClient::new(Arc::new(TcpNet), mons)?.with_limit(LIMIT);
+            let mon = MonClient::new(crate::network::net(), mons)?.with_limit(LIMIT);
             let map = mon.get_map(Epoch(0)).await?;
             Ok::<_, pando_proto::Error>((mon, map))
         })?;

@@ -10,7 +10,7 @@ use pando_mon_client::AdminClient;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
 use pando_proto::mds::{MergeRequest, SplitRequest, Target};
 use pando_proto::{Errno, Error, Rank, Reason, SubtreeId};
-use pando_rpc::{Net, TcpNet};
+use pando_rpc::Net;
 use tokio::time::Instant;
 
 const BACKOFF: Duration = Duration::from_millis(20);
@@ -34,9 +34,10 @@ pub fn is_passing(error: &Error) -> bool {
 impl Tree {
     /// Connects to a cluster. `limit` is the longest time for each call, with all retries.
     pub async fn connect(mons: &str, limit: Duration) -> anyhow::Result<Self> {
-        let client = Client::builder(mons).description("loadgen, for subtrees").deadline(limit).connect().await?;
+        let client =
+            crate::network::client(mons).description("loadgen, for subtrees").deadline(limit).connect().await?;
         let admin = client.mon().context("a client without mons")?.admin();
-        Ok(Self { client, admin, net: Arc::new(TcpNet), limit })
+        Ok(Self { client, admin, net: crate::network::net(), limit })
     }
 
     fn owner(&self, address: &str) -> Result<SubtreeServiceClient<tonic::transport::Channel>, Error> {

@@ -25,6 +25,7 @@ impl Embedded {
             .build()
             .context("cannot start a runtime")?;
         let cluster = runtime.block_on(LocalCluster::start(options)).context("cannot start a cluster")?;
+        crate::network::use_credential(cluster.credential().as_deref())?;
         Ok(Self { runtime, cluster: Some(cluster), _scratch: scratch })
     }
 

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use pando_client::{Client, File, FileKind, Metadata, OpenOptions, SetTime};
 use pando_mon_client::MonClient;
 use pando_proto::Errno;
-use pando_rpc::TcpNet;
 
 use super::{Body, Failure, Outcome, Session, Target};
 use crate::trace::{Attributes, Kind, OpenFlags};
@@ -47,7 +46,7 @@ impl Pando {
     /// Opens a session.
     pub async fn connect(&self, client: usize) -> Outcome<Client> {
         let description = format!("loadgen client {client}");
-        Ok(Client::builder(&self.mons)
+        Ok(crate::network::client(&self.mons)
             .reduced_map(true)
             .description(description)
             .deadline(self.deadline)
@@ -82,7 +81,7 @@ impl Target for Pando {
     }
 
     async fn osds(&self) -> Outcome<Vec<pando_proto::mon::Osd>> {
-        let mon = MonClient::new(Arc::new(TcpNet), self.mons.split(',').map(str::to_owned).collect())?;
+        let mon = MonClient::new(crate::network::net(), self.mons.split(',').map(str::to_owned).collect())?;
         Ok(mon.admin().list_osds().await?)
     }
 }

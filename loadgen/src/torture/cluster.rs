@@ -8,7 +8,10 @@ use std::process::Command;
 
 use anyhow::Context as _;
 use pando_local_cluster::process::START;
+use pando_mon_client::MonClient;
 use pando_proto::Rank;
+use pando_proto::mon::User;
+use pando_rpc::tls::{Authority, DEFAULT_LIFETIME};
 use rustix::process::Signal;
 
 use super::clients::files::{self, RANKS, ROOT};
@@ -20,6 +23,9 @@ use crate::leftovers::{MountPoint, Program, run_tool};
 use crate::ranks::tree::Tree;
 
 const MONS: u32 = 3;
+/// The identities of the run itself and of the mounts, if the cluster is secured.
+const ADMIN: &str = "admin.torture";
+const USER: &str = "torture";
 
 /// Daemon of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +40,15 @@ impl Daemon {
     pub fn all(osds: u32) -> Vec<Self> {
         let mons = (1..=MONS).map(Self::Mon);
         mons.chain((1..=osds).map(Self::Osd)).chain((0..RANKS).map(Self::Rank)).collect()
+    }
+
+    /// Returns the name in the daemon's credential.
+    fn identity(self) -> String {
+        match self {
+            Self::Mon(id) => format!("mon.{id}"),
+            Self::Osd(id) => format!("osd.{id}"),
+            Self::Rank(rank) => format!("mds.{rank}"),
+        }
     }
 
     /// Returns the address in the network of the run, where all ports are free.
@@ -76,19 +91,23 @@ pub struct Cluster {
     disks: BTreeMap<Daemon, Disk>,
     pub sandbox: Sandbox,
     programs: Programs,
+    authority: Option<Authority>,
     osds: u32,
     logs: PathBuf,
 }
 
 impl Cluster {
     /// Creates a cluster in `dir` with the directories of the load, and mounts it.
-    pub fn start(programs: &Programs, osds: u32, dir: &Path, logs: &Path) -> anyhow::Result<Self> {
+    pub fn start(programs: &Programs, osds: u32, is_secured: bool, dir: &Path, logs: &Path) -> anyhow::Result<Self> {
+        let authority = is_secured.then(|| issue_credentials(&dir.join("credentials"), osds)).transpose()?;
+        crate::network::use_credential(authority.as_ref().map(|authority| authority.path_of(ADMIN)).as_deref())?;
         let mut cluster = Self {
             mounts: Vec::new(),
             running: BTreeMap::new(),
             disks: BTreeMap::new(),
             sandbox: Sandbox::enter(dir, logs)?,
             programs: programs.clone(),
+            authority,
             osds,
             logs: logs.to_owned(),
         };
@@ -102,6 +121,9 @@ impl Cluster {
         run_tool(cluster.command(Daemon::Mon(1)).args(creation)).context("cannot create the cluster")?;
         cluster.start_missing_daemons()?;
         distribute_directories().context("cannot create the directories of the load")?;
+        if is_secured {
+            add_user().context("cannot add the user of the mounts")?;
+        }
         for client in 0..MOUNTS {
             cluster.mount(client, dir.join(client_name(client)))?;
         }
@@ -128,10 +150,17 @@ impl Cluster {
             }
         }
         command.args(["--listen", &daemon.address()]);
+        self.add_credential(&mut command, &daemon.identity());
         if let Some(disk) = self.disks.get(&daemon) {
             command.arg("--data-dir").arg(disk.data_dir());
         }
         command
+    }
+
+    fn add_credential(&self, command: &mut Command, name: &str) {
+        if let Some(authority) = &self.authority {
+            command.arg("--credential").arg(authority.path_of(name));
+        }
     }
 
     /// Opens the log of a process. A restarted process continues it.
@@ -160,6 +189,7 @@ impl Cluster {
         let mut command = child_command(&self.programs.mount, Some(client_group(client)));
         // The clients have another group than the mount.
         command.args(["mount", "--options", "allow_other", &format!("{}:/", mon_addresses())]).arg(&dir);
+        self.add_credential(&mut command, USER);
         let program = Program::start(command.stderr(self.open_log(&name)?))?;
         let is_mounted = |line: &str| line.contains("is mounted").then_some(());
         program.process().wait_for_line(START, is_mounted).with_context(|| format!("{name} does not start"))?;
@@ -198,6 +228,23 @@ impl Cluster {
         let mount = self.mounts.iter().position(|mount| mount.program.has_ended());
         daemon.map(|(daemon, _)| daemon.to_string()).or(mount.map(client_name))
     }
+}
+
+fn issue_credentials(dir: &Path, osds: u32) -> anyhow::Result<Authority> {
+    let authority = Authority::create(dir)?;
+    for name in Daemon::all(osds).into_iter().map(Daemon::identity).chain([ADMIN, USER].map(str::to_owned)) {
+        authority.issue(&name, DEFAULT_LIFETIME)?;
+    }
+    Ok(authority)
+}
+
+fn add_user() -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let mons = MonClient::new(crate::network::net(), vec![mon_addresses()])?;
+        mons.admin().add_user(User { name: USER.to_owned(), is_viewer: false }).await?;
+        Ok(())
+    })
 }
 
 /// Creates the directories of the load if they are missing, and moves each subtree to its rank. After a failover, one

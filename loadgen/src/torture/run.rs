@@ -99,7 +99,7 @@ pub struct Run<'a> {
 impl<'a> Run<'a> {
     /// Starts the cluster and the load.
     pub fn start(options: &'a Options, dir: &Path, logs: &Path) -> anyhow::Result<Self> {
-        let cluster = Cluster::start(&options.programs, options.osds, dir, logs)?;
+        let cluster = Cluster::start(&options.programs, options.osds, options.is_secured, dir, logs)?;
         let mut command = child_command(std::env::current_exe()?, None);
         command.arg("torture-clients").stderr(cluster.open_log("clients")?);
         let (clients, mut orders, events) = Program::start_with_pipes(&mut command)?;

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context as _;
+use pando_grammar::path::CREDENTIAL_VARIABLE;
 use pando_local_cluster::process::{Process, START};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
@@ -64,6 +65,7 @@ pub fn child_command(program: impl AsRef<OsStr>, group: Option<u32>) -> Command 
     if let Some(group) = group {
         command.args(["--regid", &group.to_string(), "--clear-groups"]);
     }
+    command.env(CREDENTIAL_VARIABLE, crate::network::credential().unwrap_or_default());
     command.args(["--pdeathsig", "KILL", "--"]).arg(program).process_group(0);
     command
 }

@@ -8,6 +8,7 @@ mod old_directory;
 mod old_program;
 mod processes;
 mod rank_processes;
+mod security;
 mod sparse;
 mod subtrees;
 mod transactions;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use pando_mon_client::ClusterStamp;
+use pando_proto::access::Principal;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::client_frame::Frame as Incoming;
 use pando_proto::mds::server_frame::Frame as Outgoing;
@@ -65,7 +66,7 @@ impl SessionService for Sessions {
             let shutdown = registry.shutdown.clone();
             let ended = tokio::select! {
                 biased;
-                ended = read(registry, request.into_inner(), peer, sender, queued_bytes) => ended,
+                ended = read(registry, request, peer, sender, queued_bytes) => ended,
                 () = shutdown.stopped() => Err(Error::new(Reason::Unavailable, "this rank is stopping")),
             };
             if let Err(error) = ended {
@@ -80,17 +81,19 @@ impl SessionService for Sessions {
 /// that.
 async fn read(
     registry: Arc<SubtreeRegistry>,
-    mut incoming: Streaming<ClientFrame>,
+    request: Request<Streaming<ClientFrame>>,
     peer: Peer,
     sender: queue::Sender<OutgoingMessage>,
     queued_bytes: Arc<QueuedBytes>,
 ) -> Result<(), Error> {
+    let caller = Principal::of(&request).cloned();
+    let mut incoming = request.into_inner();
     let hello = tokio::time::timeout(HELLO_TIMEOUT, next(&mut incoming)).await;
     let hello = hello.map_err(|_| Error::new(Reason::Timeout, "the client sent no hello in time"))?;
     let Some(Incoming::Hello(hello)) = hello? else {
         return Err(Error::new(Reason::InvalidRequest, "the first frame of a stream is a hello"));
     };
-    let client = handshake(&registry, &hello).await?;
+    let client = handshake(&registry, &hello, caller.as_ref()).await?;
     let connection = Arc::new(Connection::new(client, sender, queued_bytes));
     registry.sessions.attach(&connection, peer, registry.clock.boottime());
     connection.send(OutgoingMessage::Frame(frame(Outgoing::Welcome(welcome(&registry)))));
@@ -124,8 +127,12 @@ async fn next(incoming: &mut Streaming<ClientFrame>) -> Result<Option<Incoming>,
         .transpose()
 }
 
-/// Checks the cluster and the session of a client (R9, R14).
-pub(super) async fn handshake(registry: &SubtreeRegistry, hello: &Hello) -> Result<ClientId, Error> {
+/// Checks the cluster and the session of a client (R9, R14, R73).
+pub(super) async fn handshake(
+    registry: &SubtreeRegistry,
+    hello: &Hello,
+    caller: Option<&Principal>,
+) -> Result<ClientId, Error> {
     let map = catch_up(registry, hello.map_epoch).await?;
     if hello.cluster_id.is_empty() {
         return Err(Error::new(Reason::InvalidRequest, "a Hello names the cluster that is meant: it is empty"));
@@ -137,6 +144,7 @@ pub(super) async fn handshake(registry: &SubtreeRegistry, hello: &Hello) -> Resu
     if !map.session_is_live(client) {
         return Err(stale_session().with_epoch(map.epoch.0));
     }
+    map.check_owner(client, caller)?;
     registry.sessions.heard(client, registry.clock.boottime());
     Ok(client)
 }

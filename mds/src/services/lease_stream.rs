@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use actix::Addr;
 use pando_mds_core::leases::MAX_LOG_ENTRIES;
+use pando_proto::access::Principal;
 use pando_proto::mds::lease_request::Request as Incoming;
 use pando_proto::mds::lease_service_server::{LeaseService, LeaseServiceServer};
 use pando_proto::mds::{LeaseEvent, LeaseRequest, LogEntry};
@@ -47,12 +48,13 @@ impl LeaseService for LeaseStreams {
     type StreamStream = ReceiverStream<Result<LeaseEvent, Status>>;
 
     async fn stream(&self, request: Request<Streaming<LeaseRequest>>) -> Result<Response<Self::StreamStream>, Status> {
+        let caller = Principal::of(&request).cloned();
         let mut incoming = request.into_inner();
         let first = tokio::time::timeout(ATTACH_TIMEOUT, incoming.message()).await;
         let Ok(Ok(Some(LeaseRequest { request: Some(Incoming::Attach(mut attach)) }))) = first else {
             return Err(Error::new(Reason::InvalidRequest, "a lease stream begins with `attach`").into());
         };
-        let client = handshake(&self.registry, &attach.hello.take().unwrap_or_default()).await?;
+        let client = handshake(&self.registry, &attach.hello.take().unwrap_or_default(), caller.as_ref()).await?;
         let actor = self.registry.served(SubtreeId(attach.subtree)).ok_or_else(not_served)?.address;
         let (events, outgoing) = mpsc::channel(MAX_QUEUED_EVENTS);
         let (stream, stop_guard) = (attach.stream, self.registry.lease_holders.subscribe());

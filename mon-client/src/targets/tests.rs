@@ -3,6 +3,9 @@ use std::collections::VecDeque;
 
 use pando_rpc::Env;
 
+use pando_proto::mon::GetStatusRequest;
+use pando_proto::mon::admin_service_client::AdminServiceClient;
+
 use super::*;
 
 const LIMIT: Duration = Duration::from_secs(10);

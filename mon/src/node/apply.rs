@@ -54,6 +54,8 @@ impl Node {
         // A message may change the leadership without a `Ready`.
         self.update_leadership();
         if self.map.epoch != epoch {
+            // The mark may be in the log, which a start does not read.
+            crate::error::check_credential(&self.map, self.peers.net())?;
             self.bind_directory()?;
             self.published.send_replace(Arc::clone(&self.map));
             self.feed.publish(Arc::clone(&self.map), std::mem::take(&mut self.unpublished));

@@ -1,5 +1,6 @@
 //! `AdminService`: calls for administrators and tools.
 
+mod access;
 mod explain;
 mod health;
 mod pg;
@@ -17,6 +18,7 @@ use pando_mon_client::CLUSTER_HEADER;
 use pando_proto::mon::admin_service_client::AdminServiceClient;
 use pando_proto::mon::admin_service_server::AdminService;
 use pando_proto::{ClientId, Error, MAX_MESSAGE_BYTES, PoolId, Rank, Reason, SubtreeId, mon};
+use pando_rpc::Peer;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
@@ -293,6 +295,25 @@ impl AdminService for Admin {
         let raft_id = self.read().await?.mons.get(&id).map_or(0, |mon| mon.raft_id);
         let result = self.propose(Command::RemoveMon(MonDirectory { id, raft_id })).await?;
         Ok(Response::new(mon::RemoveMonResponse { map_epoch: result.epoch.0 }))
+    }
+
+    async fn add_user(&self, request: Request<mon::AddUserRequest>) -> Answer<mon::AddUserResponse> {
+        let user = request.into_inner().user.unwrap_or_default();
+        let result = self.propose(Command::AddUser(user.clone())).await?;
+        tracing::info!(target: "pando::audit", user = user.name, role = %user.role(), "a user is added");
+        Ok(Response::new(mon::AddUserResponse { map_epoch: result.epoch.0 }))
+    }
+
+    async fn revoke(&self, request: Request<mon::RevokeRequest>) -> Answer<mon::RevokeResponse> {
+        access::check_revocation(Peer::of(&request).identity(), request.get_ref())?;
+        let request = request.into_inner();
+        let result = self.propose(Command::Revoke(request.clone())).await?;
+        tracing::info!(target: "pando::audit", user = request.name, serial = request.serial, "a credential is revoked");
+        Ok(Response::new(mon::RevokeResponse { map_epoch: result.epoch.0 }))
+    }
+
+    async fn get_access_list(&self, _: Request<mon::GetAccessListRequest>) -> Answer<mon::GetAccessListResponse> {
+        Ok(Response::new(mon::GetAccessListResponse { list: Some(self.read().await?.access.to_proto()) }))
     }
 
     async fn evict_session(&self, request: Request<mon::EvictSessionRequest>) -> Answer<mon::EvictSessionResponse> {

@@ -10,13 +10,14 @@ use pando_cluster_map::{
     EndSessions, FenceSession, MapVersion, RankDown, RegisterClient, RegisterOsd, RegisterRank,
 };
 use pando_mon_client::Daemon;
+use pando_proto::access::Principal;
 use pando_proto::mon::cluster_service_server::ClusterService;
 use pando_proto::mon::{self, heartbeat_request, release_lease_request};
 use pando_proto::{ClientId, Epoch, Error, OsdId, Rank, Reason};
 use pando_rpc::Peer;
 use tonic::{Request, Response, Status};
 
-use super::subtree;
+use super::{callers, subtree};
 use crate::input::{Input, ReceivedHeartbeat};
 use crate::mon::Mon;
 use crate::versions::check_level;
@@ -105,6 +106,7 @@ impl ClusterService for Cluster {
     }
 
     async fn register_rank(&self, request: Request<mon::RegisterRankRequest>) -> Answer<mon::RegisterRankResponse> {
+        Principal::check_sender(&request, Rank(request.get_ref().rank))?;
         let request = request.into_inner();
         self.0.check_cluster(&request.cluster_id)?;
         check_level(&self.0.map.borrow(), "pando-mds", request.version.unwrap_or_default().feature_level)?;
@@ -129,6 +131,11 @@ impl ClusterService for Cluster {
     ) -> Answer<mon::RegisterClientResponse> {
         // If a proxy connects the client, this is the address of the proxy.
         let address = Peer::of(&request).address().map(|address| address.to_string()).unwrap_or_default();
+        if let Some(process) = request.get_ref().of_rank {
+            Principal::check_sender(&request, Rank(process.rank))?;
+        }
+        let identity = Principal::of(&request).map_or("", Principal::session_identity).to_owned();
+        let is_client = Principal::is_client(&request);
         let request = request.into_inner();
         let command = Command::RegisterClient(RegisterClient {
             nonce: request.nonce.to_vec(),
@@ -137,16 +144,19 @@ impl ClusterService for Cluster {
             of_rank: request.of_rank.map(|of| DaemonState { id: of.rank, incarnation: of.incarnation }),
             without_handles: request.without_handles,
             address,
+            identity,
             feature_level: request.version.unwrap_or_default().feature_level,
         });
         let (CommandValue::Client(client), map) = self.propose_for_map(command).await? else {
             return Err(unexpected().into());
         };
-        let map = if request.wants_reduced_map { map.to_reduced_proto(client) } else { map.to_proto() };
+        let map = callers::map_for(&map, is_client, request.wants_reduced_map.then_some(client));
         Ok(Response::new(mon::RegisterClientResponse { client_id: client.0, map: Some(map) }))
     }
 
     async fn end_session(&self, request: Request<mon::EndSessionRequest>) -> Answer<mon::EndSessionResponse> {
+        let sessions = [&[request.get_ref().client_id], &request.get_ref().other_client_ids[..]].concat();
+        callers::check_sessions(&self.0, Principal::of(&request), &sessions).await?;
         let request = request.into_inner();
         if request.evict {
             tracing::info!(client = request.client_id, "a client that was not heard of is evicted");
@@ -154,8 +164,7 @@ impl ClusterService for Cluster {
         let command = if request.other_client_ids.is_empty() {
             Command::EndSession(EndSession { client_id: request.client_id })
         } else {
-            let client_ids = std::iter::once(request.client_id).chain(request.other_client_ids).collect();
-            Command::EndSessions(EndSessions { client_ids })
+            Command::EndSessions(EndSessions { client_ids: sessions })
         };
         let result = self.propose(command).await?;
         Ok(Response::new(mon::EndSessionResponse { map_epoch: result.epoch.0 }))
@@ -163,11 +172,12 @@ impl ClusterService for Cluster {
 
     async fn heartbeat(&self, request: Request<mon::HeartbeatRequest>) -> Answer<mon::HeartbeatResponse> {
         let arrived = self.0.clock.boottime();
-        let request = request.into_inner();
-        let daemon = match request.daemon.ok_or_else(missing_daemon)? {
+        let daemon = match request.get_ref().daemon.ok_or_else(missing_daemon)? {
             heartbeat_request::Daemon::OsdId(id) => Daemon::Osd(OsdId(id)),
             heartbeat_request::Daemon::Rank(rank) => Daemon::Rank(Rank(rank)),
         };
+        callers::check_daemon(&request, daemon)?;
+        let request = request.into_inner();
         let version = request.version.unwrap_or_default();
         let heartbeat = Box::new(ReceivedHeartbeat {
             daemon,
@@ -203,15 +213,18 @@ impl ClusterService for Cluster {
     }
 
     async fn release_lease(&self, request: Request<mon::ReleaseLeaseRequest>) -> Answer<mon::ReleaseLeaseResponse> {
-        let request = request.into_inner();
-        let incarnation = request.incarnation;
-        let command = match request.daemon.ok_or_else(missing_daemon)? {
+        let incarnation = request.get_ref().incarnation;
+        let command = match request.get_ref().daemon.ok_or_else(missing_daemon)? {
             release_lease_request::Daemon::OsdId(id) => Command::OsdDown(DaemonState { id, incarnation }),
             release_lease_request::Daemon::Rank(id) => {
                 Command::RankDown(RankDown { id, incarnation, assignments: Vec::new() })
             }
         };
         let daemon = crate::leases::ends_lease_of(&command);
+        if let Some(daemon) = daemon {
+            callers::check_daemon(&request, daemon)?;
+        }
+        let request = request.into_inner();
         let map_epoch = match self.0.propose(command).await {
             Ok(result) => {
                 if let Some(daemon) = daemon.filter(|_| !request.failure.is_empty()) {
@@ -230,6 +243,7 @@ impl ClusterService for Cluster {
         &self,
         request: Request<mon::ReportUnreachableRequest>,
     ) -> Answer<mon::ReportUnreachableResponse> {
+        callers::check_sessions(&self.0, Principal::of(&request), &[request.get_ref().client_id]).await?;
         let request = request.into_inner();
         let client = ClientId(request.client_id);
         let osds = request.osds.into_iter().map(OsdId).collect();
@@ -246,6 +260,7 @@ impl ClusterService for Cluster {
     }
 
     async fn get_map(&self, request: Request<mon::GetMapRequest>) -> Answer<mon::GetMapResponse> {
+        let is_client = Principal::is_client(&request);
         let request = request.into_inner();
         let min = Epoch(request.min_epoch);
         let mut map = self.0.read().await.map_err(|error| self.0.to_status(error))?;
@@ -256,11 +271,12 @@ impl ClusterService for Cluster {
             map = self.0.map_at(min).await?;
         }
         let map =
-            if request.reduced_for == 0 { map.to_proto() } else { map.to_reduced_proto(ClientId(request.reduced_for)) };
+            callers::map_for(&map, is_client, (request.reduced_for != 0).then_some(ClientId(request.reduced_for)));
         Ok(Response::new(mon::GetMapResponse { map: Some(map) }))
     }
 
     async fn allocate_inos(&self, request: Request<mon::AllocateInosRequest>) -> Answer<mon::AllocateInosResponse> {
+        Principal::check_sender(&request, Rank(request.get_ref().rank))?;
         let request = request.into_inner();
         let command = Command::AllocateInos(AllocateInos {
             shard: request.shard,

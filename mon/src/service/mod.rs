@@ -1,6 +1,7 @@
 //! The gRPC services of a mon.
 
 mod admin;
+mod callers;
 mod cluster;
 mod raft;
 mod subtree;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use pando_cluster_map::Command;
+use pando_proto::access::Principal;
 use pando_proto::mon::raft_service_server::RaftService;
 use pando_proto::mon::{
     DeliverRequest, DeliverResponse, GetRaftStateRequest, GetRaftStateResponse, ProposeRequest, ProposeResponse,
@@ -36,6 +37,7 @@ impl Group {
 #[tonic::async_trait]
 impl RaftService for Group {
     async fn deliver(&self, request: Request<DeliverRequest>) -> Result<Response<DeliverResponse>, Status> {
+        Principal::check_sender(&request, format_args!("mon.{}", request.get_ref().mon_id))?;
         let request = request.into_inner();
         self.0.check_cluster(&request.cluster_id)?;
         check_level(&self.0.map.borrow(), "pando-mon", request.feature_level)?;
@@ -60,7 +62,7 @@ impl RaftService for Group {
             );
             return Err(Error::new(Reason::Corrupt, message).into());
         }
-        Ok(Response::new(DeliverResponse { version: Some(pando_mon_client::version()) }))
+        Ok(Response::new(DeliverResponse { version: Some(pando_mon_client::version_on(&*self.0.net)) }))
     }
 
     async fn get_raft_state(

@@ -25,6 +25,8 @@ struct Watcher {
     /// The receiver of reduced maps gets each one up to this epoch.
     min_epoch: Epoch,
     accepts_session_changes: bool,
+    /// The receiver has the role `client` (R73).
+    is_client: bool,
     /// Epoch of the receiver's map.
     have: Epoch,
     /// The receiver's map is from this stream. Any other one may belong to another history (R57).
@@ -35,12 +37,14 @@ struct Watcher {
 pub(super) fn maps(
     mon: &Mon,
     request: WatchMapRequest,
+    is_client: bool,
 ) -> impl Stream<Item = Result<EncodedResponse, Status>> + Send + use<> {
     let watcher = Watcher {
         newest: mon.feed.subscribe(),
         reduced: (request.reduced_for != 0).then(|| mon.feed.subscribe_reduced(ClientId(request.reduced_for))),
         min_epoch: Epoch(request.min_epoch),
         accepts_session_changes: request.accepts_session_changes,
+        is_client,
         have: Epoch(request.have_epoch),
         has_sent: false,
     };
@@ -71,11 +75,11 @@ impl Watcher {
         }
         let newest = Arc::clone(&*self.newest.wait_for(is_newer).await.ok()?);
         let response = match &self.reduced {
-            Some(reduced) => newest.reduced(reduced.client, have),
+            Some(reduced) => newest.reduced(reduced.client, have, self.is_client),
             None if self.has_sent && self.accepts_session_changes => {
-                newest.session_changes(have).unwrap_or_else(|| newest.whole(have))
+                newest.session_changes(have, self.is_client).unwrap_or_else(|| newest.whole(have, self.is_client))
             }
-            None => newest.whole(have),
+            None => newest.whole(have, self.is_client),
         };
         self.have = newest.map().epoch;
         self.has_sent = true;

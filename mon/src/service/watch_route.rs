@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use bytes::BufMut as _;
 use pando_proto::MAX_MESSAGE_BYTES;
+use pando_proto::access::Principal;
 use pando_proto::mon::WatchMapRequest;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
@@ -62,7 +63,8 @@ impl ServerStreamingService<WatchMapRequest> for WatchMap {
     type Future = std::future::Ready<Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<WatchMapRequest>) -> Self::Future {
-        std::future::ready(Ok(Response::new(Box::pin(watch::maps(&self.0, request.into_inner())))))
+        let is_client = Principal::is_client(&request);
+        std::future::ready(Ok(Response::new(Box::pin(watch::maps(&self.0, request.into_inner(), is_client)))))
     }
 }
 

@@ -8,22 +8,23 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, Sleep};
+use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 
+use super::guard::Guard;
 use super::peer::Peer;
 use crate::net::BoxIo;
+use crate::rate_limited_log::RateLimitedLog;
 
 /// Length of the preface with which each HTTP/2 connection begins (RFC 9113, section 3.4). After the preface,
 /// keepalives check whether the client is alive.
 const PREFACE_BYTES: usize = 24;
 /// Largest number of connections, also if more descriptors are available. One thread cannot serve more.
 const MAX_CONNECTIONS: usize = 16 << 10;
-/// Interval of log messages about refused connections.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Limits for the connections of a server.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +57,7 @@ fn raise_descriptor_limit() -> usize {
 /// The open connections, and the limits for new ones.
 pub(super) struct Admission {
     limits: Limits,
+    guard: Arc<Guard>,
     open: Arc<Mutex<OpenConnections>>,
     refused: RateLimitedLog,
     failed: RateLimitedLog,
@@ -69,8 +71,9 @@ struct OpenConnections {
 }
 
 impl Admission {
-    pub fn new(limits: Limits) -> Self {
-        Self { limits, open: Arc::default(), refused: RateLimitedLog::default(), failed: RateLimitedLog::default() }
+    pub fn new(limits: Limits, guard: Arc<Guard>) -> Self {
+        let log = || RateLimitedLog::per_minute(1);
+        Self { limits, guard, open: Arc::default(), refused: log(), failed: log() }
     }
 
     /// Accepts a connection if the limits allow it. Closes it otherwise.
@@ -92,8 +95,9 @@ impl Admission {
             return None;
         };
         let deadline = Box::pin(tokio::time::sleep(self.limits.handshake));
-        let peer = Peer::new(io.peer());
-        Some(Admitted { io, handshake: Some((PREFACE_BYTES, deadline)), peer, _counted: counted })
+        let peer = Peer::new(io.peer(), io.proof.clone());
+        let expulsion = io.proof.clone().map(|proof| Arc::clone(&self.guard).wait_for_expulsion(proof));
+        Some(Admitted { io, handshake: Some((PREFACE_BYTES, deadline)), expulsion, peer, _counted: counted })
     }
 
     /// Counts a new connection. Returns `None` if a limit is reached.
@@ -132,32 +136,28 @@ impl Drop for CountedConnection {
     }
 }
 
-/// Counter of events that are logged together.
-#[derive(Default)]
-struct RateLimitedLog {
-    times: u64,
-    logged_at: Option<Instant>,
-}
-
-impl RateLimitedLog {
-    /// Counts an event. Returns the number of events since the last message, if a new message is due.
-    fn count(&mut self) -> Option<u64> {
-        self.times += 1;
-        if self.logged_at.is_some_and(|logged_at| logged_at.elapsed() < LOG_INTERVAL) {
-            return None;
-        }
-        self.logged_at = Some(Instant::now());
-        Some(std::mem::take(&mut self.times))
-    }
-}
-
 /// An accepted connection. A read fails if the preface does not arrive in time.
 pub(super) struct Admitted {
     io: BoxIo,
     /// Number of missing bytes of the preface, and their deadline.
     handshake: Option<(usize, Pin<Box<Sleep>>)>,
+    /// This future ends when the peer of a secured listener may not stay. It begins after the TLS handshake.
+    expulsion: Option<BoxFuture<'static, ()>>,
     peer: Peer,
     _counted: CountedConnection,
+}
+
+impl Admitted {
+    fn is_expelled(&mut self, cx: &mut Context<'_>) -> bool {
+        let has_proof = self.io.proof.as_ref().is_some_and(|proof| proof.get().is_some());
+        let Some(expulsion) = self.expulsion.as_mut().filter(|_| has_proof) else { return false };
+        let is_expelled = expulsion.as_mut().poll(cx).is_ready();
+        if is_expelled {
+            // A future must not be polled after its end.
+            *expulsion = Box::pin(std::future::ready(()));
+        }
+        is_expelled
+    }
 }
 
 impl Connected for Admitted {
@@ -170,6 +170,9 @@ impl Connected for Admitted {
 impl AsyncRead for Admitted {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        if this.is_expelled(cx) {
+            return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
+        }
         let before = buf.filled().len();
         let read = Pin::new(&mut this.io).poll_read(cx, buf);
         let is_end = buf.filled().len() == before && buf.remaining() > 0;
@@ -190,8 +193,9 @@ impl AsyncRead for Admitted {
     }
 }
 
+/// True if the peer's system has ended the connection. A killed process sends no TLS alert before that end.
 fn is_reset(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::ConnectionReset
+    matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof)
 }
 
 impl AsyncWrite for Admitted {

@@ -4,11 +4,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use pando_proto::access::Identity;
+
+use crate::net::Proof;
+
 /// The client end of the connection on which a request arrived.
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
     address: Option<IpAddr>,
     has_closed: Arc<AtomicBool>,
+    /// Set if the listener is secured.
+    pub(super) proof: Option<Proof>,
 }
 
 impl Peer {
@@ -17,13 +23,18 @@ impl Peer {
         request.extensions().get::<Self>().cloned().unwrap_or_default()
     }
 
-    pub(super) fn new(address: Option<IpAddr>) -> Self {
-        Self { address, has_closed: Arc::default() }
+    pub(super) fn new(address: Option<IpAddr>, proof: Option<Proof>) -> Self {
+        Self { address, has_closed: Arc::default(), proof }
     }
 
     /// Records that the peer has closed the connection.
     pub fn close(&self) {
         self.has_closed.store(true, Ordering::Relaxed);
+    }
+
+    /// The identity that the peer has proved.
+    pub fn identity(&self) -> Option<&Identity> {
+        self.proof.as_ref()?.get()?.as_ref()
     }
 
     /// The address of the peer, if the network has addresses.

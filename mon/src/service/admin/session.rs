@@ -16,6 +16,7 @@ pub(super) fn list(map: &ClusterMap, loads: &[mon::RankLoadOf]) -> Vec<mon::Sess
         client_id: id.0,
         description: session.description.clone(),
         since_epoch: session.since.0,
+        identity: session.identity.clone(),
         of_rank: session.is_of_rank(),
         awaited_by: awaited.get(&id.0).cloned().unwrap_or_default(),
     };

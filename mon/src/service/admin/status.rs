@@ -9,8 +9,8 @@ use pando_mon_client::Daemon;
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::{OsdId, PgId, mon};
 
-use super::health;
 use super::space::Space;
+use super::{access, health};
 use crate::input::{MonStates, Status};
 use crate::node::Leadership;
 
@@ -48,7 +48,13 @@ pub(super) fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -
         used_bytes: space.held_bytes,
         writable_bytes: space.writable_bytes,
         sessions: map.sessions.len() as u32,
-        warnings: [health.problems.clone(), disk_advice(map, known), store_warnings(&advice)].concat(),
+        warnings: [
+            health.problems.clone(),
+            disk_advice(map, known),
+            store_warnings(&advice),
+            access::warnings(map, &known.versions),
+        ]
+        .concat(),
         health: Some(health),
         feature_level: map.feature_level,
         versions: known.versions.clone(),

@@ -16,7 +16,13 @@ async fn server(total: usize, per_address: usize) -> (SocketAddr, Shutdown) {
     let listener = bind(&net, (Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
     let (address, shutdown) = (listener.local, Shutdown::default());
     let limits = Limits { handshake: HANDSHAKE, total, per_address };
-    tokio::spawn(serve_within(limits, listener, standard_routes("pando.mon.v1").await, shutdown.clone()));
+    tokio::spawn(serve_within(
+        limits,
+        Arc::default(),
+        listener,
+        standard_routes("pando.mon.v1").await,
+        shutdown.clone(),
+    ));
     (address, shutdown)
 }
 
@@ -70,7 +76,7 @@ async fn an_established_connection_may_be_idle() {
 
 #[test]
 fn one_address_cannot_use_all_connections() {
-    let mut admission = Admission::new(Limits { handshake: HANDSHAKE, total: 3, per_address: 2 });
+    let mut admission = Admission::new(Limits { handshake: HANDSHAKE, total: 3, per_address: 2 }, Arc::default());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let _entered = runtime.enter();
     let mut connect = |last: u8| {
@@ -83,15 +89,4 @@ fn one_address_cannot_use_all_connections() {
     assert!(third.is_some() && connect(3).is_none(), "the total");
     drop(first);
     assert!(connect(1).is_some());
-}
-
-#[tokio::test(start_paused = true)]
-async fn failures_are_logged_once_a_minute() {
-    let mut log = RateLimitedLog::default();
-    assert_eq!(log.count(), Some(1));
-    for _ in 0..3000 {
-        assert_eq!(log.count(), None);
-    }
-    tokio::time::advance(LOG_INTERVAL).await;
-    assert_eq!(log.count(), Some(3001));
 }

@@ -1,0 +1,160 @@
+//! [`Guard`]: the check of each call at a secured listener, and the end of connections that lose their admission (R72).
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures_util::future::{BoxFuture, Either};
+use pando_proto::Error;
+use pando_proto::access::{AccessList, Identity, Principal, Refusal, Role};
+use pando_proto::methods::{HEALTH_CHECK, rule_of};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::service::Routes;
+use tower::Service;
+
+use super::peer::Peer;
+use crate::net::Proof;
+use crate::rate_limited_log::RateLimitedLog;
+
+/// Longest wait for a list that has the user of a call. The user may have been added a moment ago.
+const NEW_USER_WAIT: Duration = Duration::from_secs(2);
+/// Time for which a refused peer may stay connected, so that its calls can show the cause.
+const REFUSED_CONNECTION_TIME: Duration = Duration::from_secs(3);
+const LOGGED_REFUSALS_PER_MINUTE: u32 = 10;
+const LOGGED_CALLS_PER_MINUTE: u32 = 600;
+/// The target of the messages about administrative calls and refusals.
+const AUDIT: &str = "pando::audit";
+
+/// See the [module](self).
+pub(super) struct Guard {
+    list: watch::Sender<Arc<AccessList>>,
+    refusals: Mutex<RateLimitedLog>,
+    calls: Mutex<RateLimitedLog>,
+}
+
+impl Default for Guard {
+    fn default() -> Self {
+        Self {
+            list: watch::Sender::default(),
+            refusals: Mutex::new(RateLimitedLog::per_minute(LOGGED_REFUSALS_PER_MINUTE)),
+            calls: Mutex::new(RateLimitedLog::per_minute(LOGGED_CALLS_PER_MINUTE)),
+        }
+    }
+}
+
+impl Guard {
+    /// Uses another list. The connections wake up only if it differs.
+    pub fn set_list(&self, list: &Arc<AccessList>) {
+        self.list.send_if_modified(|known| std::mem::replace(known, Arc::clone(list)) != *list);
+    }
+
+    /// Waits until a connection has to end: its peer is not admitted, is not admitted any more, or its certificate has
+    /// expired. The proof must be complete at the first poll.
+    pub fn wait_for_expulsion(self: Arc<Self>, proof: Proof) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let identity = proof.get().and_then(Option::as_ref);
+            if timeout(REFUSED_CONNECTION_TIME, self.wait_until_admission_is(true, identity)).await.is_err() {
+                return;
+            }
+            let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+            // A certificate is valid during its last second.
+            let end = identity.map_or(Duration::MAX, |identity| Duration::from_secs(identity.expires + 1));
+            let _ = timeout(end.saturating_sub(now), self.wait_until_admission_is(false, identity)).await;
+        })
+    }
+
+    async fn wait_until_admission_is(&self, is_admitted: bool, identity: Option<&Identity>) {
+        // The sender lives as long as `self`, so there is no error.
+        let _ = self.list.subscribe().wait_for(|list| list.admit(identity).is_ok() == is_admitted).await;
+    }
+
+    /// Decides about a call, and logs the decision if it matters to an administrator.
+    async fn check(&self, peer: &Peer, path: &str) -> Result<Principal, Status> {
+        let identity = peer.identity();
+        if matches!(self.list.borrow().admit(identity), Err(Refusal::Unknown(_))) {
+            let _ = timeout(NEW_USER_WAIT, self.wait_until_admission_is(true, identity)).await;
+        }
+        let name = identity.map_or("nobody", |identity| &identity.name);
+        let serial = identity.map(|identity| identity.serial.as_str());
+        let address = peer.address().map(tracing::field::display);
+        let refuse = |error: Error| {
+            if let Some(times) = self.refusals.lock().count() {
+                // The peer chooses the path, so only a known one is logged.
+                let method = rule_of(path).map(|_| path);
+                tracing::warn!(target: AUDIT, name, serial, address, method, times, "refused: {}", error.message);
+            }
+            error.to_tonic()
+        };
+        let admitted = self.list.borrow().admit(identity);
+        let principal = admitted.map_err(|refusal| refuse(refusal.into()))?;
+        // Callers recognize an older daemon by this status.
+        let rule = rule_of(path).ok_or_else(|| Status::unimplemented(""))?;
+        if !rule.roles.contains(&principal.role) {
+            return Err(refuse(wrong_role(&principal, rule.roles, path)));
+        }
+        if rule.is_logged
+            && principal.role == Role::Admin
+            && let Some(times) = self.calls.lock().count()
+        {
+            tracing::info!(target: AUDIT, name, serial, address, method = path, times, "an administrator calls");
+        }
+        Ok(principal)
+    }
+}
+
+fn wrong_role(principal: &Principal, allowed: &[Role], path: &str) -> Error {
+    let Principal { name, role } = principal;
+    let method = path.rsplit('/').next().unwrap_or(path);
+    // People act in these roles, so the message names them if they suffice.
+    let has_people = allowed.iter().any(|role| !role.is_daemon());
+    let named = allowed.iter().filter(|role| role.is_daemon() != has_people).map(Role::to_string);
+    let named = named.collect::<Vec<_>>().join(" or ");
+    Error::not_permitted(format!(
+        "{name} has the role {role}, which may not call {method}: use a credential with the role {named}"
+    ))
+}
+
+/// The routes of a server behind its guard.
+#[derive(Clone)]
+pub(super) struct Guarded {
+    pub guard: Arc<Guard>,
+    pub routes: Routes,
+}
+
+type Request = http::Request<Body>;
+type Response = http::Response<Body>;
+
+impl Service<Request> for Guarded {
+    type Response = Response;
+    type Error = Infallible;
+    type Future = Either<<Routes as Service<Request>>::Future, BoxFuture<'static, Result<Response, Infallible>>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        // Routes are always ready.
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: Request) -> Self::Future {
+        let peer = request.extensions().get::<Peer>().expect("each connection of the server has a peer");
+        if peer.proof.is_none() || request.uri().path() == HEALTH_CHECK {
+            return Either::Left(self.routes.call(request));
+        }
+        let peer = peer.clone();
+        let Self { guard, mut routes } = self.clone();
+        Either::Right(Box::pin(async move {
+            let uri = request.uri().clone();
+            match guard.check(&peer, uri.path()).await {
+                Ok(principal) => {
+                    request.extensions_mut().insert(principal);
+                    routes.call(request).await
+                }
+                Err(status) => Ok(status.into_http()),
+            }
+        }))
+    }
+}

@@ -1,0 +1,185 @@
+//! [`Authority`]: the key that signs the credentials of one cluster, in a directory with the credentials themselves.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use pando_proto::access::{ANONYMOUS, Identity, Role};
+use pando_proto::{Error, Reason};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData as _,
+};
+
+use super::credential::{DAEMON_DNS_NAME, Parts, common_name, date, identity_of};
+use super::credential_file::read_secret;
+
+const DAY: Duration = Duration::from_secs(86_400);
+/// The time for which a credential is valid, unless the administrator chooses another one.
+pub const DEFAULT_LIFETIME: Duration = DAY.saturating_mul(3650);
+const AUTHORITY_LIFETIME: Duration = DAY.saturating_mul(36_500);
+/// The file with the key and the certificate of the authority.
+const KEY_FILE: &str = "authority.key";
+/// The file with the certificate alone, for a change of the authority.
+const CERTIFICATE_FILE: &str = "authority.crt";
+/// The file that lists all credentials, so that a lost one can be revoked.
+const ISSUED_FILE: &str = "issued.txt";
+const CERTIFICATE_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+
+/// See the [module](self).
+pub struct Authority {
+    dir: PathBuf,
+    issuer: Issuer<'static, KeyPair>,
+    /// The certificate of the authority, in PEM format.
+    certificate: String,
+}
+
+/// A new credential.
+#[derive(Debug)]
+pub struct Issued {
+    /// The file of the credential.
+    pub path: PathBuf,
+    /// The holder of the credential.
+    pub identity: Identity,
+}
+
+fn invalid(message: String) -> Error {
+    Error::new(Reason::InvalidRequest, message)
+}
+
+fn cannot_write(path: &Path, error: &io::Error) -> Error {
+    Error::new(Reason::Storage, format!("cannot write {}: {error}", path.display()))
+}
+
+fn cannot_sign(error: rcgen::Error) -> Error {
+    Error::new(Reason::Internal, format!("cannot make a certificate: {error}"))
+}
+
+/// Returns the content of a certificate. It is valid since yesterday, because clocks differ.
+fn params(name: &str, dns_names: Vec<String>, lifetime: Duration) -> Result<CertificateParams, Error> {
+    let now = rcgen::date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().unwrap_or_default();
+    let mut params = CertificateParams::new(dns_names).map_err(cannot_sign)?;
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.not_before = now - DAY;
+    params.not_after = now + lifetime.min(AUTHORITY_LIFETIME);
+    Ok(params)
+}
+
+fn authority_params(name: &str) -> Result<CertificateParams, Error> {
+    let mut params = params(name, Vec::new(), AUTHORITY_LIFETIME)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    Ok(params)
+}
+
+/// Writes a file that only its owner can read, and passes its temporary path to `publish`. So readers never see a part.
+fn write_secret(path: &Path, text: &str, publish: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).and_then(|()| publish(&temporary));
+    // After a rename, the temporary file does not exist any more.
+    let _ = fs::remove_file(&temporary);
+    written?;
+    crate::directory::sync(path.parent().unwrap_or(path))
+}
+
+impl Authority {
+    /// True if a directory has an authority.
+    pub fn exists_in(dir: &Path) -> bool {
+        dir.join(KEY_FILE).exists()
+    }
+
+    /// Creates an authority, and its directory if that is missing.
+    ///
+    /// Errors: the directory has an authority already, or cannot be written.
+    pub fn create(dir: &Path) -> Result<Self, Error> {
+        let key = KeyPair::generate().map_err(cannot_sign)?;
+        // Two authorities in one file need different names.
+        let suffix: String = key.der_bytes().iter().rev().take(8).map(|byte| format!("{byte:02x}")).collect();
+        let params = authority_params(&format!("Pando authority {suffix}"))?;
+        let certificate = params.self_signed(&key).map_err(cannot_sign)?.pem();
+        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| cannot_write(dir, &error))?;
+        let path = dir.join(KEY_FILE);
+        // In contrast to a rename, a link never replaces the key of an earlier authority.
+        match write_secret(&path, &(key.serialize_pem() + &certificate), |written| fs::hard_link(written, &path)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                let dir = dir.display();
+                return Err(invalid(format!("{dir} has an authority already: `pando secure issue` adds credentials")));
+            }
+            written => written.map_err(|error| cannot_write(&path, &error))?,
+        }
+        let path = dir.join(CERTIFICATE_FILE);
+        fs::write(&path, &certificate).map_err(|error| cannot_write(&path, &error))?;
+        Ok(Self { dir: dir.to_owned(), issuer: Issuer::new(params, key), certificate })
+    }
+
+    /// Opens an authority that [`create`](Self::create) has made.
+    ///
+    /// Errors: the directory has none, or its file is damaged or open to other users.
+    pub fn open(dir: &Path) -> Result<Self, Error> {
+        let path = dir.join(KEY_FILE);
+        if !Self::exists_in(dir) {
+            let dir = dir.display();
+            return Err(invalid(format!(
+                "{dir} has no {KEY_FILE}: name the directory of `pando secure init` with --dir"
+            )));
+        }
+        let unusable = |cause: String| invalid(format!("the authority {} {cause}", path.display()));
+        let changed = || unusable("is not as `pando secure init` has written it: restore the file".to_owned());
+        let pem = read_secret(&path).map_err(unusable)?;
+        let name = Parts::parse(&pem).and_then(|parts| common_name(&parts.key.cert[0])).map_err(|_| changed())?;
+        let text = String::from_utf8_lossy(&pem);
+        let (key, certificate) = text.split_at(text.find(CERTIFICATE_BEGIN).ok_or_else(changed)?);
+        let issuer = Issuer::new(authority_params(&name)?, KeyPair::from_pem(key).map_err(|_| changed())?);
+        Ok(Self { dir: dir.to_owned(), issuer, certificate: certificate.to_owned() })
+    }
+
+    /// Returns the path of the credential with a name.
+    pub fn path_of(&self, name: &str) -> PathBuf {
+        self.dir.join(format!("{name}.pem"))
+    }
+
+    /// Checks that a credential may have this name, and returns the role in it.
+    ///
+    /// Errors: the name is invalid.
+    pub fn check_name(name: &str) -> Result<Option<Role>, Error> {
+        if name == ANONYMOUS {
+            return Err(invalid(format!("{ANONYMOUS} stands for callers without a credential: choose another name")));
+        }
+        Role::in_name(name).map_err(invalid)
+    }
+
+    /// Writes a credential with a new key. It replaces the file of an earlier one, which stays valid.
+    ///
+    /// Errors: the name is invalid, or the directory cannot be written.
+    pub fn issue(&self, name: &str, lifetime: Duration) -> Result<Issued, Error> {
+        let is_daemon = Self::check_name(name)?.is_some_and(Role::is_daemon);
+        let mut params = params(name, if is_daemon { vec![DAEMON_DNS_NAME.to_owned()] } else { Vec::new() }, lifetime)?;
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        if is_daemon {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+        }
+        let key = KeyPair::generate().map_err(cannot_sign)?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(cannot_sign)?;
+        let identity = identity_of(certificate.der()).map_err(|cause| invalid(format!("the credential {cause}")))?;
+        self.record(&identity)?;
+        let path = self.path_of(name);
+        let text = key.serialize_pem() + &certificate.pem() + &self.certificate;
+        write_secret(&path, &text, |written| fs::rename(written, &path))
+            .map_err(|error| cannot_write(&path, &error))?;
+        Ok(Issued { path, identity })
+    }
+
+    fn record(&self, identity: &Identity) -> Result<(), Error> {
+        let path = self.dir.join(ISSUED_FILE);
+        let line = format!("{} {} {}\n", identity.name, identity.serial, date(identity.expires));
+        let file = File::options().create(true).append(true).open(&path);
+        let written = file.and_then(|mut file| file.write_all(line.as_bytes()).and_then(|()| file.sync_all()));
+        written.map_err(|error| cannot_write(&path, &error))
+    }
+}
