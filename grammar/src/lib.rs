@@ -18,3 +18,48 @@ pub mod size;
 fn quoted(text: &str) -> String {
     format!("`{}`", text.escape_debug())
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const PIECES: [&str; 20] = [
+        "a",
+        "1",
+        "99999999999999999999",
+        "1e308",
+        ".",
+        ":",
+        "[",
+        "]",
+        "::1",
+        ",",
+        " ",
+        "/",
+        "-",
+        "%",
+        "é",
+        "\n",
+        "\u{1b}",
+        "nan",
+        "GiB",
+        "days",
+    ];
+
+    proptest! {
+        #[test]
+        fn damaged_values_get_an_error_in_one_line(pieces in prop::collection::vec(prop::sample::select(&PIECES[..]), 0..8)) {
+            let text = pieces.concat();
+            let mons = address::parse_mons(&[&text]);
+            for address in mons.iter().flatten() {
+                prop_assert_eq!(&address::parse(address, 1).unwrap(), address);
+            }
+            let errors = [mons.err(), size::parse(&text).err(), duration::parse(&text, duration::DAY).err()];
+            for error in errors.into_iter().flatten() {
+                prop_assert!(!error.contains(char::is_control), "{:?}", error);
+            }
+        }
+    }
+}

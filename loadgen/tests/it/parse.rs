@@ -129,3 +129,30 @@ fn damaged_files_are_errors() {
     std::fs::write(&file, &whole[..whole.len() / 2]).unwrap();
     assert!(load().contains("cannot be read"));
 }
+
+#[test]
+fn a_trace_with_random_damage_is_refused_or_read() {
+    use std::io::Read as _;
+
+    use proptest::prelude::*;
+
+    let mut text = String::new();
+    let packed = &include_bytes!("../../traces/kernel-small.trace.zst")[..];
+    ruzstd::decoding::StreamingDecoder::new(packed).unwrap().read_to_string(&mut text).unwrap();
+    let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
+    let values = ["", "0", "-1", "18446744073709551615", "ENOENT", "..", "/", "%", "%0", "\\", "é", "\t", "\0"];
+    let edits = prop::collection::vec((0..lines.len(), 0..8usize, prop::sample::select(values.to_vec())), 1..4);
+    proptest!(|(edits in edits)| {
+        let damaged = edits.iter().map(|(line, column, value)| {
+            let mut columns: Vec<&str> = lines[*line].split('\t').collect();
+            let column = column % columns.len();
+            columns[column] = value;
+            columns.join("\t")
+        });
+        let damaged: Vec<String> = damaged.collect();
+        let text = build(&damaged.iter().map(String::as_str).collect::<Vec<_>>());
+        if let Err(error) = trace::parse(text.as_bytes()) {
+            prop_assert!(error.line as usize <= text.lines().count(), "{}", error);
+        }
+    });
+}

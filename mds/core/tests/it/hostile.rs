@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use pando_mds_core::Namespace;
-use pando_mds_core::api::{Context, Fetch, Fetched, Outcome};
+use pando_mds_core::api::{Context, Done, Fetch, Fetched, Outcome};
 use pando_mds_core::records::Key;
+use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::*;
 use pando_proto::{ClientId, Errno, Ino, Reason};
@@ -20,6 +21,10 @@ macro_rules! each_operation {
         };
         vec![$(Op::$kind($request)),+]
     }};
+}
+
+fn extreme() -> impl Strategy<Value = u64> {
+    prop_oneof![0u64..4, 0u64..1 << 20, u64::MAX - 2.., Just(1 << 63), any::<u64>()]
 }
 
 proptest! {
@@ -102,6 +107,39 @@ proptest! {
         let _ = rig.run(op);
         rig.flush();
         rig.stat("d");
+    }
+
+    /// Runs entries of a log with random fields, on files of each kind.
+    #[test]
+    fn random_log_entries_are_answered(
+        entries in prop::collection::vec((0..7u8, 0..6usize, extreme(), extreme(), extreme()), 1..8),
+    ) {
+        let mut rig = Rig::new(config());
+        let inos = [rig.write("inline", b"x").ino, rig.write("empty", b"").ino, rig.write("other", b"").ino, 1, 0, u64::MAX];
+        rig.flush();
+        for (kind, ino, a, b, now) in entries {
+            let ino = inos[ino];
+            let action = match kind {
+                0 => Some(Action::StoreBody(StoreBody { ino, data: vec![7; a as usize % 300_000].into() })),
+                1 => Some(Action::ReserveObjects(ReserveObjects { ino, size: a, continues: b % 2 == 0 })),
+                2 => Some(Action::ObjectsWritten(ObjectsWritten { ino, size: a, written: b })),
+                3 => Some(Action::GetPlacement(ino)),
+                4 => Some(Action::TakeInos(a as u32)),
+                5 => Some(Action::Operation(Operation { op: Some(write_file(&format!("{a}"), b"x")) })),
+                _ => None,
+            };
+            let entry = LogEntry { now: now as i64, new_ino: b, inline_limit: a, action };
+            let outcome = rig.ns.apply_entry(&entry, &Context::of_entry(ClientId(1), &entry));
+            // The rank refuses new inode numbers that it has not given to the log (R36).
+            if let (Outcome::Done(Done { change: Some(change), .. }), 0..=2) = (outcome, kind) {
+                rig.commit(change);
+            }
+        }
+        rig.flush();
+        rig.ns = Namespace::new(config());
+        for name in ["inline", "empty", "other"] {
+            rig.stat(name);
+        }
     }
 
     /// Installs random records, and runs operations on them.
