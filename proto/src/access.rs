@@ -156,7 +156,7 @@ impl From<Refusal> for Error {
             }
             Refusal::Unknown(name) => format!("{name} is no user of this cluster: run `pando user add {name}`"),
             Refusal::Revoked(name) => {
-                format!("this credential of {name} was revoked: ask an administrator for a new one")
+                format!("this credential, or the name {name}, was revoked: ask an administrator for another one")
             }
         })
     }

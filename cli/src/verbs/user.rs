@@ -4,7 +4,7 @@
 //!
 //! `pando user revoke`. JSON: `map_epoch`.
 
-use pando_proto::access::ANONYMOUS;
+use pando_proto::access::{ANONYMOUS, Role};
 use pando_proto::mon::{RevokeRequest, User};
 use pando_rpc::tls::Authority;
 use serde_json::json;
@@ -21,11 +21,7 @@ pub async fn run(session: &Session, command: UserCommand) -> Result<(), Failure>
             add(session, User { name, is_viewer: viewer }, &authority).await
         }
         UserCommand::Ls => ls(session).await,
-        UserCommand::Revoke { name, serial } => {
-            let request = RevokeRequest { name: name.unwrap_or_default(), serial: serial.unwrap_or_default() };
-            let epoch = session.admin()?.revoke(request).await?;
-            if session.json { output::line(json!({"map_epoch": epoch.0}).to_string()) } else { Ok(()) }
-        }
+        UserCommand::Revoke { name, serial } => revoke(session, name, serial).await,
     }
 }
 
@@ -37,13 +33,29 @@ async fn add(session: &Session, user: User, args: &AuthorityArgs) -> Result<(), 
     let text = match authority {
         // A repeated command keeps the credential that the user may have already.
         Some(authority) if authority.path_of(&name).exists() => {
-            format!("{name} is a user. Its credential is {}.", authority.path_of(&name).display())
+            let file = authority.path_of(&name);
+            format!("{name} is a user. {} exists already; `pando secure issue {name}` replaces it.", file.display())
         }
         Some(authority) => return secure::print(&[args.issue(&authority, &name)?], session.json),
         None if name == ANONYMOUS => "Callers without a credential are admitted.".to_owned(),
         None => format!("{name} is a user. Make its credential where the authority is: `pando secure issue {name}`."),
     };
     output::line(if session.json { json!({"name": name}).to_string() } else { text })
+}
+
+async fn revoke(session: &Session, name: Option<String>, serial: Option<String>) -> Result<(), Failure> {
+    let request = RevokeRequest { name: name.unwrap_or_default(), serial: serial.unwrap_or_default() };
+    let epoch = session.admin()?.revoke(request.clone()).await?;
+    if session.json {
+        return output::line(json!({"map_epoch": epoch.0}).to_string());
+    }
+    let RevokeRequest { name, serial } = request;
+    output::line(format!("{name}{serial} is refused from now on."))?;
+    // The mons check only the names of users.
+    if Role::in_name(&name) != Ok(None) {
+        output::line("The cluster does not know whether such a credential exists: compare it with issued.txt.")?;
+    }
+    Ok(())
 }
 
 async fn ls(session: &Session) -> Result<(), Failure> {

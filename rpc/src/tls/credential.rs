@@ -129,11 +129,9 @@ impl Parts {
             }
         }
         if authorities.is_empty() {
-            return Err(
-                "has no certificate of an authority beside its own: append that of the cluster's authority, or \
-                        use another file"
-                    .to_owned(),
-            );
+            return Err("has no certificate of an authority beside its own: append authority.crt; if the file is \
+                        authority.key, use a .pem file instead"
+                .to_owned());
         }
         Ok(authorities)
     }

@@ -112,7 +112,7 @@ impl CredentialFile {
         if renewed.identity.name != *name {
             return Err(refused(
                 &self.path,
-                &format!("is not that of {name} any more: restart this program to use it"),
+                &format!("is not that of {name} any more: put a credential of {name} there"),
             ));
         }
         if earlier.check_server().is_ok() {
