@@ -28,7 +28,7 @@ const CERTIFICATE_FILE: &str = "authority.crt";
 const ISSUED_FILE: &str = "issued.txt";
 const CERTIFICATE_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 
-/// See the [module](self).
+/// The authority of a cluster, which issues credentials.
 pub struct Authority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
