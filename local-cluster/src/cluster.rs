@@ -68,7 +68,7 @@ impl LocalCluster {
     /// subdirectory `credentials` of the data directory, which stays secured for all later starts.
     ///
     /// # Errors
-    /// As [`start`](Self::start).
+    /// The errors are those of [`start`](Self::start).
     pub async fn start_secured(options: Options) -> Result<Self, Error> {
         Self::start_with(options, true).await
     }
