@@ -252,7 +252,7 @@ impl Sender {
                     Reason::WrongCluster | Reason::Corrupt | Reason::NewerFormat | Reason::InvalidRequest
                 );
                 let is_new = !matches!(&*self.last_call.lock(), Some(Err(Some(known))) if *known == error.message);
-                if error.reason == Reason::WrongCluster || error.reason == Reason::InvalidRequest && is_new {
+                if error.reason == Reason::WrongCluster || (error.reason == Reason::InvalidRequest && is_new) {
                     tracing::error!(mon = self.to, %error, "another mon refuses this one");
                 } else {
                     tracing::debug!(mon = self.to, %error, "another mon cannot be reached");

@@ -1,3 +1,5 @@
+use pando_proto::ids::{METADATA_POOL, ROOT_SUBTREE};
+
 use super::*;
 
 fn below(parent: u64, root: u64, parent_dir: u64, name: &str, path_hint: &str) -> Subtree {

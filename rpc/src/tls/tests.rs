@@ -73,7 +73,8 @@ async fn refusal(credential: Option<&Path>, address: &str) -> String {
 
 #[tokio::test]
 async fn r72_both_ends_refuse_strangers_and_name_the_cause() {
-    let (site, other) = (Site::new(), Site::new());
+    let site = Site::new();
+    let other = Site::new();
     let admin = site.issue("admin.root");
     let address = server(Some(&site.issue("mon.1"))).await;
     watch(&net_with(Some(&admin)).unwrap(), &address).await.unwrap();
