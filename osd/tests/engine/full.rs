@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pando_osd::engine::fjall::FjallEngine;
@@ -88,20 +89,31 @@ enum Restart {
 
 fn delete_all(mib: u64, kind: Kind, restart: Restart) {
     let Some(disk) = SmallDisk::mount(mib) else { return };
-    let open = || FjallEngine::open(&disk.path().join("fjall"), &EngineOptions::default()).unwrap();
-    let mut engine = open();
+    let options = EngineOptions::default();
+    let open = || -> (Arc<dyn Engine>, _) {
+        match kind {
+            // Only directory format 1 keeps objects in the tree.
+            Kind::Objects => (Arc::new(FjallEngine::open(&disk.path().join("fjall"), &options).unwrap()), None),
+            // fjall's merges of records may fill the disk. An OSD then opens the tree again.
+            Kind::Records => {
+                let (engine, directory) = engine::open(EngineKind::Fjall, disk.path(), &options).unwrap();
+                (engine, Some(directory))
+            }
+        }
+    };
+    let (mut engine, mut _directory) = open();
     engine.commit(&[transaction(vec![put(b"small", b"file")])]).unwrap();
-    let count = fill(&engine, kind, 65);
+    let count = fill(&*engine, kind, 65);
     for number in 1..=count {
-        commit_when_possible(&engine, kind.delete(number), "a delete");
+        commit_when_possible(&*engine, kind.delete(number), "a delete");
     }
     if restart == Restart::AfterDeletes {
-        drop(engine);
-        engine = open();
+        drop((engine, _directory));
+        (engine, _directory) = open();
     }
     let deleted = Instant::now();
-    while used(&engine) > OVERHEAD {
-        let (now, elapsed) = (used(&engine) / MIB, deleted.elapsed());
+    while used(&*engine) > OVERHEAD {
+        let (now, elapsed) = (used(&*engine) / MIB, deleted.elapsed());
         assert!(elapsed < DEADLINE, "{now} of {mib} MiB are in use, {count} MiB of {kind:?} were deleted");
         std::thread::sleep(Duration::from_millis(50));
     }
