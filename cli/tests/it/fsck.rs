@@ -19,6 +19,8 @@ use crate::{Up, objects, pando, stdout, up_command};
 
 /// Number of rounds of the load before the check begins.
 const WARM_UP: u64 = 3;
+/// Number of checks of which one has to overlap the load.
+const MAX_CHECKS: usize = 200;
 /// Size of files whose data are in objects.
 const LARGE: usize = 300_000;
 
@@ -81,6 +83,7 @@ async fn damage(mons: &str) -> [u64; 3] {
     // A session numbers its mutations, so this one must not have written objects before.
     let other = Client::builder(mons).connect().await.unwrap();
     let objects = ObjectClient::new(Arc::new(TcpNet), map, other.id(), shutdown.clone());
+    objects.raise_barrier(other.map().epoch);
     let object = |ino| ObjectId { pool: DATA_POOL.0, ino, index: 0 };
     let generation = objects.stat(object(large)).await.unwrap().generation;
     objects.trim(object(large), generation, TrimKind::Delete, 0, 0).await.unwrap();
@@ -132,12 +135,14 @@ fn a_working_cluster_is_clean_and_each_damage_is_found() {
         while rounds.load(Ordering::Relaxed) < WARM_UP {
             std::thread::yield_now();
         }
-        let before = rounds.load(Ordering::Relaxed);
-        let output = pando(&up.mons, &["fsck", "--json"]);
-        let done = rounds.load(Ordering::Relaxed) - before;
+        // A check of so few files may end before a round of the load does.
+        let overlapping = (0..MAX_CHECKS).find_map(|_| {
+            let before = rounds.load(Ordering::Relaxed);
+            let output = pando(&up.mons, &["fsck", "--json"]);
+            (!output.status.success() || rounds.load(Ordering::Relaxed) > before).then_some(output)
+        });
         stop.store(true, Ordering::Relaxed);
-        assert!(done > 0, "the load went on during the check");
-        output
+        overlapping.expect("the load went on during a check")
     });
     let summary = &objects(&stdout(&under_load))[0];
     assert_eq!((&summary["verdict"], &summary["problems"]), (&"clean".into(), &0.into()), "{summary}");
