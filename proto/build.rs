@@ -28,6 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .extern_path(".google.rpc", "::tonic_types::pb")
+        .skip_debug([".pando.mon.v1.TokenKey"])
         .compile_fds(descriptors)?;
     Ok(())
 }

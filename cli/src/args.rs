@@ -33,7 +33,7 @@ pub use fsck::FsckArgs;
 pub use mount::{MountArgs, UmountArgs};
 pub use pool::{PoolCommand, PoolName};
 pub use scrub::ScrubCommand;
-pub use security::{AuthorityArgs, SecureCommand, UserCommand};
+pub use security::{AuthorityArgs, RightArgs, SecureCommand, UserCommand};
 pub use setting::{InlineCommand, SettingCommand};
 pub use subtree::{BalancerCommand, SubtreeArgs, SubtreeCommand, SubtreeName};
 pub use up::{Engine, UpArgs};

@@ -205,6 +205,8 @@ fn operation_line(error: &pando_proto::Error, hint: Option<&str>) -> String {
         ),
         // A refusal of the credential names its own cure.
         None if error.reason == Reason::InvalidRequest => None,
+        // So does a refusal by the rights of the credential.
+        None if error.errno == Errno::EACCES && error.message != Errno::EACCES.text() => None,
         None => usual_hint(error.errno),
     };
     let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();

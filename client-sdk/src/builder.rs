@@ -56,8 +56,8 @@ impl ClientBuilder {
         }
     }
 
-    /// Sets the user on whose behalf calls are made. The default is root. The cluster trusts this value, and checks
-    /// permission bits against it.
+    /// Sets the user on whose behalf calls are made. The default is root. The cluster checks permission bits
+    /// against it. If the credential may not act as this user, the client uses the one that the cluster names.
     pub fn user(mut self, uid: u32, gid: u32, groups: impl IntoIterator<Item = u32>) -> Self {
         self.caller = Caller { uid, gid, groups: groups.into_iter().collect(), is_privileged: false };
         self

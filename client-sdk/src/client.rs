@@ -76,6 +76,7 @@ impl Client {
     }
 
     pub(crate) fn new(session: Session, caller: Caller, deadline: Duration) -> Self {
+        let caller = session.squash.apply(caller);
         Self { guard: Arc::new(SessionGuard { session: Arc::new(session) }), caller: Arc::new(caller), deadline }
     }
 
@@ -85,7 +86,7 @@ impl Client {
     }
 
     pub(crate) fn with_caller(&self, caller: Caller) -> Self {
-        Self { caller: Arc::new(caller), ..self.clone() }
+        Self { caller: Arc::new(self.session().squash.apply(caller)), ..self.clone() }
     }
 
     /// Returns a client for the same session with another deadline for each call.

@@ -33,7 +33,7 @@ impl ClusterMap {
         hide_details(&mut sessions);
         let shared = self.shared_part().to_proto();
         // By this mark, a daemon that still runs without a credential sees that the map is not whole.
-        let access = Some(mon::AccessList { is_secured: true, ..mon::AccessList::default() });
+        let access = Some(mon::AccessList { is_secured: true, ..shared.access.clone().unwrap_or_default() });
         mon::ClusterMap { epoch: self.epoch.0, next_client_id: self.next_client_id, sessions, access, ..shared }
     }
 }

@@ -24,7 +24,7 @@ mod transaction;
 use crate::features::{FEATURE_LEVEL, Feature};
 use crate::settings::{SCRUB_BYTES_PER_SECOND, SCRUB_INTERVAL_MILLIS};
 
-pub use access::RequireCredentials;
+pub use access::{RequireCredentials, Revoke};
 pub use client::{BeginTokenPeriod, EndSession, EndSessions, FenceSession, RegisterClient};
 pub use create::{CreateCluster, PoolSpec};
 pub use error::CommandError;
@@ -198,15 +198,16 @@ pub enum Command {
     /// Makes all placement groups due for a scrub.
     #[prost(message, tag = "48")]
     StartScrub(StartScrub),
-    /// Records that the cluster is secured, so that no mon starts without a credential (R72).
+    /// Records that the cluster is secured, so that no mon starts without a credential (R72). Also sets the first key for
+    /// object tokens (R76).
     #[prost(message, tag = "49")]
     RequireCredentials(RequireCredentials),
-    /// Admits the credentials with a name.
+    /// Admits the credentials with a name, or changes their rights. The sessions of a user that loses anything end.
     #[prost(message, tag = "50")]
     AddUser(pando_proto::mon::User),
     /// Refuses a name or a certificate for good. The sessions of a revoked name end.
     #[prost(message, tag = "51")]
-    Revoke(pando_proto::mon::RevokeRequest),
+    Revoke(Revoke),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

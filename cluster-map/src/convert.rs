@@ -1,6 +1,8 @@
 //! Conversion between the map and its protobuf form, `pando.mon.v1.ClusterMap`. All values from other processes are
 //! checked here.
 
+mod session;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ use pando_proto::{ClientId, Epoch, Error, Ino, OsdId, PgId, PoolId, Rank, Reason
 use crate::history::History;
 use crate::map::{
     ClusterMap, Decision, InoGrant, Lineage, Mon, Osd, Pg, Pool, PreviousLeaseLength, RankInfo, Session, Subtree,
-    Transaction, TransactionId, rank_in_description,
+    Transaction, TransactionId,
 };
 use crate::token_expiry::TokenExpiry;
 
@@ -134,6 +136,7 @@ impl ClusterMap {
             token_expiry: self.token_expiry.to_proto(),
             scrub_round: self.scrub_round,
             access: (*self.access != AccessList::default()).then(|| self.access.to_proto()),
+            token_key: self.token_key.clone(),
             reduced_for: self.reduced_for.map_or(0, |client| client.0),
         }
     }
@@ -157,6 +160,7 @@ impl ClusterMap {
             history: proto.history.as_ref().map(History::from_proto).unwrap_or_default(),
             scrub_round: proto.scrub_round,
             access: Arc::new(proto.access.as_ref().map(AccessList::from_proto).unwrap_or_default()),
+            token_key: proto.token_key.clone(),
             reduced_for: (proto.reduced_for != 0).then_some(ClientId(proto.reduced_for)),
             token_expiry: proto.token_expiry.map(TokenExpiry::from_proto).unwrap_or_default(),
             lineage: proto.lineage.iter().map(Lineage::from_proto).collect(),
@@ -432,43 +436,6 @@ impl Subtree {
             since: Epoch(proto.since),
             taken_from: proto.taken_from.map(Rank),
             inherited_limit: proto.inherited_limit.map(|bytes| Ok((bytes, ino(proto.limit_directory)?))).transpose()?,
-        })
-    }
-}
-
-impl Session {
-    pub(crate) fn to_proto(&self, id: ClientId) -> mon::Session {
-        mon::Session {
-            client_id: id.0,
-            description: self.description.clone(),
-            since_epoch: self.since.0,
-            nonce: self.nonce.clone().into(),
-            kind: if self.is_of_rank() { mon::SessionKind::Rank } else { mon::SessionKind::Client }.into(),
-            rank: self.rank.map_or(0, |rank| rank.0),
-            without_handles: self.without_handles,
-            feature_level: self.feature_level,
-            fenced_at: self.fenced_at.0,
-            identity: self.identity.clone(),
-            address: self.address.clone(),
-        }
-    }
-
-    pub(crate) fn from_proto(proto: &mon::Session) -> Result<Self, MapError> {
-        Ok(Self {
-            description: proto.description.clone(),
-            since: Epoch(proto.since_epoch),
-            nonce: proto.nonce.to_vec(),
-            rank: match mon::SessionKind::try_from(proto.kind) {
-                Ok(mon::SessionKind::Rank) => Some(Rank(proto.rank)),
-                Ok(mon::SessionKind::Client) => None,
-                Ok(mon::SessionKind::Unspecified) => rank_in_description(&proto.description),
-                Err(_) => return Err(bad_state("session kind", proto.kind)),
-            },
-            without_handles: proto.without_handles,
-            feature_level: proto.feature_level,
-            fenced_at: Epoch(proto.fenced_at),
-            identity: proto.identity.clone(),
-            address: proto.address.clone(),
         })
     }
 }

@@ -14,6 +14,7 @@
 //! | `history` | the check that a map continues an earlier one |
 //! | `recovery` | the saved copy of the map, and the map after the loss of the mons |
 //! | `token_expiry` | the periods after which object tokens and tombstones expire |
+//! | `access`, `rights` | the owners of sessions, and the maps of clients; the rights of users to subtrees |
 //! | `placement` | choice of the OSDs that store a placement group |
 //! | `reachability` | choice of the member that leaves a placement group because others cannot reach it |
 //! | `invariants` | conditions that hold after every command |
@@ -38,6 +39,7 @@ pub mod placement;
 pub mod reachability;
 mod recovery;
 mod reduced;
+mod rights;
 mod scrub;
 mod session_changes;
 pub mod settings;
@@ -51,7 +53,8 @@ pub use command::{
     DrainRank, EndSession, EndSessions, FenceSession, FinishTransactions, ForgetLongerLease, InheritedLimit,
     MergeSubtree, MonDirectory, Participant, PinSubtree, PoolSpec, RaiseFeatureLevel, RaiseRoutes, RankDown,
     RegisterClient, RegisterOsd, RegisterRank, RemoveDaemon, RenewSubtree, Reparent, ReplaceMember, RequireCredentials,
-    SetInheritedLimits, SetMon, SetSetting, SplitSubtree, SpreadSubtree, StartMove, StartScrub, TransactionName,
+    Revoke, SetInheritedLimits, SetMon, SetSetting, SplitSubtree, SpreadSubtree, StartMove, StartScrub,
+    TransactionName,
 };
 pub use convert::MapError;
 pub use data_pools::{MAX_PGS, data_pg_count};

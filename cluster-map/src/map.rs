@@ -71,6 +71,8 @@ pub struct ClusterMap {
     pub scrub_round: u64,
     /// The users, and the revoked credentials (R72). Copies of the map share the list.
     pub access: Arc<AccessList>,
+    /// The key for object tokens (R76). Only the daemons of a secured cluster have it.
+    pub token_key: Option<pando_proto::mon::TokenKey>,
     /// The client for which the map is reduced (R70). Such a map has no other sessions.
     pub reduced_for: Option<ClientId>,
 }
@@ -337,6 +339,8 @@ pub struct Session {
     pub fenced_at: Epoch,
     /// Name in the credential with which the session was registered; empty if there was none (R73).
     pub identity: String,
+    /// End of that credential, in seconds since the Unix epoch; 0 if there was none.
+    pub credential_expires: u64,
 }
 
 /// A split or merge. Older sessions may still send requests to the subtrees of before (R10).

@@ -43,7 +43,8 @@ impl SavedMap {
     /// Returns the records that save a map. If they cannot be written, the caller starts again with a new value.
     pub fn update(&mut self, map: &ClusterMap) -> MapRecords {
         let mut records = vec![(EPOCH_KEY, Bytes::copy_from_slice(&map.epoch.0.to_be_bytes()))];
-        let map = ClusterMap { sessions: BTreeMap::new(), ..map.clone() };
+        // The mons make a new key after a recovery, so no store needs the secret.
+        let map = ClusterMap { sessions: BTreeMap::new(), token_key: None, ..map.clone() };
         let has_decisions = self.0.as_ref().is_none_or(|saved| has_decisions(&map, saved));
         if has_decisions {
             records.push((MAP_KEY, map.to_proto().encode_to_vec().into()));
@@ -114,6 +115,7 @@ impl ClusterMap {
         map.next_osd_id = map.next_osd_id.saturating_add(OSD_ID_JUMP);
         map.rank_incarnation_floor += JUMP;
         map.ino_grants.clear();
+        map.token_key = None;
         for next in map.ino_cursors.values_mut() {
             *next = (*next + JUMP).min(1 << INO_NUMBER_BITS);
         }

@@ -23,6 +23,7 @@ impl ClusterMap {
             lineage: self.lineage.clone(),
             feature_level: self.feature_level,
             history: self.history.clone(),
+            access: self.access.revoked_servers().into(),
             ..Self::default()
         }
     }

@@ -51,6 +51,12 @@ impl TokenExpiry {
 }
 
 impl ClusterMap {
+    /// Tokens below this epoch have expired, by their period or with their key (R76).
+    pub fn oldest_token(&self) -> Epoch {
+        let key_since = self.token_key.as_ref().map_or(0, |key| key.since_epoch);
+        self.token_expiry.oldest_token().max(Epoch(key_since))
+    }
+
     /// Returns a next client id. A tombstone that was written under a map with at most this id refuses only requests
     /// whose tokens have expired. A client of an older release sends no tokens, and so keeps all later tombstones.
     pub fn covered_tombstones(&self) -> u64 {

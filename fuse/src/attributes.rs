@@ -9,7 +9,7 @@ use rustix::fs::XattrFlags;
 use rustix::thread::CapabilitySet;
 
 use crate::Result;
-use crate::call::{Call, Rights, as_user};
+use crate::call::{Call, Rights, as_user, is_squashed};
 use crate::convert::{self, errno};
 
 impl Call {
@@ -152,6 +152,10 @@ impl Call {
         check_supported(&name)?;
         // The kernel has checked the right to remove capabilities, and also removes them for each user who writes.
         if name == b"security.capability" {
+            // A squashed session may not do that, but the rank removes them at the write itself (R75).
+            if is_squashed(&cache) && self.caller(&cache, Rights::Ids).uid != 0 {
+                return Ok(());
+            }
             return cache.inode(self.ino, Caller::default()).remove_xattr(&name).await.map_err(errno);
         }
         if is_virtual(&name) {

@@ -62,6 +62,11 @@ macro_rules! as_user {
 }
 pub(crate) use as_user;
 
+/// Returns true if the session may not act as root (R75).
+pub fn is_squashed(cache: &Cache) -> bool {
+    cache.client().mon().is_some_and(|mon| !mon.squash().allows_uid(0))
+}
+
 impl Call {
     pub fn new(mount: Arc<Mounted>, request: &Request, ino: u64) -> Self {
         Self {
@@ -102,6 +107,12 @@ impl Call {
             && found.map_or(!self.is_visible(), |found| found.has_capabilities)
             && cache.client().map().supports(Feature::PrivilegedCallers);
         caller
+    }
+
+    /// Returns the caller for a search or a listing that the kernel has allowed. That is root, unless the cluster would
+    /// turn root into a user without rights (R75).
+    pub fn reader(&self, cache: &Cache) -> Caller {
+        if is_squashed(cache) { self.caller(cache, Rights::Groups) } else { Caller::default() }
     }
 
     /// Returns true if `/proc` shows the rights of the caller.

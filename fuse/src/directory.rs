@@ -117,7 +117,7 @@ impl Call {
         let cache = self.mount.connection.cache().await;
         let is_cached = listing.is_cached;
         // The permission was checked when the directory was opened.
-        let dir = cache.inode(self.ino, Caller::default());
+        let dir = cache.inode(self.ino, self.reader(&cache));
         // The kernel combines the answers for several opens, and starts its own listings without a request.
         let found = if is_cached { dir.metadata().await.ok() } else { None };
         let version = found.as_ref().map_or(0, |found| found.value.version());

@@ -90,7 +90,7 @@ impl Call {
         let is_retry = self.mount.retrying.lock().peek(&self.pid).is_some_and(|at| at.elapsed() < RETRY_TIME);
         for _ in 0..MAX_OPEN_ATTEMPTS {
             let found =
-                cache.inode(self.ino, Caller::default()).find(&name).await.map_err(errno).map_err(in_directory)?;
+                cache.inode(self.ino, self.reader(&cache)).find(&name).await.map_err(errno).map_err(in_directory)?;
             // Another client has replaced a file between lookup and open. The kernel does not try a third time, so the
             // file stays open for a moment.
             if let Some(file) = found.value.as_ref().filter(|found| is_retry && found.is_file()) {
@@ -159,7 +159,7 @@ impl Call {
         name: &[u8],
         flags: OpenFlags,
     ) -> Result<Option<(CachedFile, Covered<Metadata>)>> {
-        let Some(found) = cache.inode(self.ino, Caller::default()).find(name).await.map_err(errno)?.value else {
+        let Some(found) = cache.inode(self.ino, self.reader(cache)).find(name).await.map_err(errno)?.value else {
             return Ok(None);
         };
         if !found.is_file() {

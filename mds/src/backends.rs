@@ -160,7 +160,7 @@ impl Records for MetadataPool {
 
 impl Objects for ObjectClient {
     fn write(&self, object: ObjectId, generation: u64, token: Epoch, offset: u64, data: Bytes) -> Io<()> {
-        let client = self.with_token(token);
+        let client = self.with_token(pando_proto::osd::ObjectToken::unsigned(token));
         Box::pin(async move { ObjectClient::write(&client, object, generation, offset, data).await.map(|_| ()) })
     }
 

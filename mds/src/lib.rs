@@ -37,6 +37,7 @@ pub mod load;
 mod memory;
 mod ownership;
 mod pending_requests;
+mod permit;
 pub mod program;
 pub mod rank;
 mod registry;

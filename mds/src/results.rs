@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::api::Crossings;
-use pando_proto::mds::{Crossing, DataHome, OpenResponse, OperationResult, Placement, Redirect, operation_result};
-use pando_proto::{Epoch, Error, Rank, Reason, SubtreeId};
+use pando_proto::mds::{Attr, Crossing, OpenResponse, OperationResult, Placement, Redirect, operation_result};
+use pando_proto::{Error, Ino, Rank, Reason, SubtreeId};
 use prost::Message as _;
 
 /// Converts crossings for the client.
@@ -82,27 +82,27 @@ pub(crate) fn encode_remembered(result: &OperationResult) -> Bytes {
     }
 }
 
-/// Adds a token to each placement of objects in a result (R54).
-pub(crate) fn add_tokens(result: &mut OperationResult, token: impl Fn() -> Epoch) {
+/// Passes each placement in a result to `visit`, with the number of its file.
+pub(crate) fn for_each_placement(result: &mut OperationResult, mut visit: impl FnMut(Ino, &mut Placement)) {
     use operation_result::Result as Reply;
-    let add = |placement: &mut Option<Placement>| {
-        if let Some(placement) = placement.as_mut().filter(|placement| placement.home() == DataHome::Objects) {
-            placement.token_epoch = token().0;
+    let mut pass = |attr: &Option<Attr>, placement: &mut Option<Placement>| {
+        if let (Some(attr), Some(placement)) = (attr, placement) {
+            visit(Ino(attr.ino), placement);
         }
     };
     match &mut result.result {
-        Some(Reply::Stat(reply)) => add(&mut reply.placement),
-        Some(Reply::SetAttr(reply)) => add(&mut reply.placement),
-        Some(Reply::Open(reply)) => add(&mut reply.placement),
-        Some(Reply::Close(reply)) => add(&mut reply.placement),
-        Some(Reply::ReadFile(reply)) => add(&mut reply.placement),
-        Some(Reply::Read(reply)) => add(&mut reply.placement),
-        Some(Reply::Write(reply)) => add(&mut reply.placement),
-        Some(Reply::GrantSize(reply)) => add(&mut reply.placement),
-        Some(Reply::ReportSize(reply)) => add(&mut reply.placement),
+        Some(Reply::Stat(reply)) => pass(&reply.attr, &mut reply.placement),
+        Some(Reply::SetAttr(reply)) => pass(&reply.attr, &mut reply.placement),
+        Some(Reply::Open(reply)) => pass(&reply.attr, &mut reply.placement),
+        Some(Reply::Close(reply)) => pass(&reply.attr, &mut reply.placement),
+        Some(Reply::ReadFile(reply)) => pass(&reply.attr, &mut reply.placement),
+        Some(Reply::Read(reply)) => pass(&reply.attr, &mut reply.placement),
+        Some(Reply::Write(reply)) => pass(&reply.attr, &mut reply.placement),
+        Some(Reply::GrantSize(reply)) => pass(&reply.attr, &mut reply.placement),
+        Some(Reply::ReportSize(reply)) => pass(&reply.attr, &mut reply.placement),
         Some(Reply::Readdir(reply)) => {
             for entry in &mut reply.entries {
-                add(&mut entry.placement);
+                pass(&entry.attr, &mut entry.placement);
             }
         }
         _ => {}

@@ -7,6 +7,7 @@
 //! | `job`, `jobs`, `run_queue` | an operation; all operations that can run or wait; their order |
 //! | `turn`, `outcomes` | a turn; commits and replies after an operation |
 //! | `clients`, `reclaims` | requests of sessions; sessions that register open files after a takeover (R19) |
+//! | `permits` | the rights of a job, and the tokens in its answer (R74, R76) |
 //! | `replies` | replies that wait until their state is durable (I2) |
 //! | `commits`, `space` | a part: changes become batches and commits; the space of the pool |
 //! | `transactions` | a part: operations that concern several subtrees (R18) |
@@ -37,6 +38,7 @@ mod merging;
 mod messages;
 mod orphans;
 mod outcomes;
+mod permits;
 mod purge;
 mod raise_routes;
 mod reclaims;

@@ -270,7 +270,7 @@ impl AdminClient {
         self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
     }
 
-    /// Admits the credentials with a name. Idempotent.
+    /// Admits the credentials with a name, or changes their rights. Idempotent.
     ///
     /// Errors: `IN_USE` if the name has another role, or was revoked.
     pub async fn add_user(&self, user: mon::User) -> Result<Epoch, Error> {

@@ -1,7 +1,7 @@
 //! [`MonClient`]: calls of `pando.mon.v1.ClusterService`.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use pando_proto::mon::cluster_service_client::ClusterServiceClient;
 use pando_proto::mon::{
     self, RegisterClientRequest, RegisterOsdRequest, RegisterOsdResponse, RegisterRankRequest, RegisterRankResponse,
 };
+use pando_proto::rights::Squash;
 use pando_proto::{ClientId, Epoch, Error, Ino, MAX_MESSAGE_BYTES, OsdId, PgId, Rank, Reason, ShardId, SubtreeId};
 use pando_rpc::Net;
 use parking_lot::Mutex;
@@ -61,6 +62,8 @@ struct Inner {
     is_open_daemon: AtomicBool,
     /// The first registration of a session. The maps for the role `client` have no nonces (R73).
     registration: Mutex<Option<RegisterClientRequest>>,
+    /// The users as which the first session may act (R75).
+    squash: OnceLock<Squash>,
 }
 
 pub(crate) fn service(channel: MonChannel) -> ClusterServiceClient<MonChannel> {
@@ -83,6 +86,7 @@ impl MonClient {
             late_map: Notify::new(),
             is_open_daemon: AtomicBool::new(false),
             registration: Mutex::default(),
+            squash: OnceLock::new(),
         })))
     }
 
@@ -133,6 +137,7 @@ impl MonClient {
     /// Notes a map that a watch has published, and learns the addresses of the mons from it.
     pub(crate) fn record_map(&self, map: &ClusterMap) {
         self.0.targets.learn(map.mons.values().map(|mon| mon.address.as_str()));
+        self.0.targets.net().refuse_revoked(&map.access);
         // Code that runs under this lock cannot panic.
         let mut seen = self.0.seen_map.lock();
         if seen.is_none_or(|seen| seen.epoch < map.epoch) {
@@ -234,6 +239,11 @@ impl MonClient {
         Ok((client, map))
     }
 
+    /// Returns the users as which the first session of this client may act (R75).
+    pub fn squash(&self) -> Squash {
+        self.0.squash.get().cloned().unwrap_or_default()
+    }
+
     /// Removes the mark `without_handles` from a session in the map (R19). Returns the epoch of the change.
     ///
     /// Errors: `STALE_SESSION` if the session has ended.
@@ -274,6 +284,7 @@ impl MonClient {
         let map = ClusterMap::from_proto_field(response.map.as_ref())?;
         // A caller of `Client::mon` may register further sessions. Only the first one opens files.
         self.0.registration.lock().get_or_insert(request);
+        self.0.squash.get_or_init(|| Squash::from_proto(&response.squash.unwrap_or_default()));
         Ok((ClientId(response.client_id), Arc::new(map)))
     }
 

@@ -28,12 +28,14 @@ pub use watch::MapWatch;
 /// The version of this program, as daemons and clients report it to the mons (R56).
 pub fn version() -> pando_proto::mon::Version {
     let number = env!("CARGO_PKG_VERSION").to_owned();
-    pando_proto::mon::Version { number, feature_level: pando_cluster_map::FEATURE_LEVEL, credential_expires: 0 }
+    pando_proto::mon::Version { number, feature_level: pando_cluster_map::FEATURE_LEVEL, ..Default::default() }
 }
 
-/// The version of this program, with the end of the credential that it uses on a network.
+/// The version of this program, with the state of the credential that it uses on a network.
 pub fn version_on(net: &dyn pando_rpc::Net) -> pando_proto::mon::Version {
-    pando_proto::mon::Version { credential_expires: net.identity().map_or(0, |identity| identity.expires), ..version() }
+    let credential_expires = net.identity().map_or(0, |identity| identity.expires);
+    let credential_problem = net.credential_problem().unwrap_or_default();
+    pando_proto::mon::Version { credential_expires, credential_problem, ..version() }
 }
 
 /// A daemon that holds a lease.

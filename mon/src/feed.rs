@@ -11,6 +11,8 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
 
+use crate::recipient::Recipient;
+
 /// Publications whose changed sessions are remembered. A stream that is further behind gets the whole map.
 const MAX_REMEMBERED: usize = 64;
 
@@ -42,7 +44,7 @@ impl Difference {
     }
 }
 
-/// A map, and its encoded `WatchMapResponse`, which is made once for all streams.
+/// A map, and its encoded `WatchMapResponse` without the key, which is made once for all streams.
 struct EncodedMap {
     map: Arc<ClusterMap>,
     response: OnceLock<Bytes>,
@@ -54,7 +56,9 @@ impl EncodedMap {
     }
 
     fn response(&self) -> Bytes {
-        self.response.get_or_init(|| encode(with_map(self.map.to_proto()))).clone()
+        self.response
+            .get_or_init(|| encode(with_map(mon::ClusterMap { token_key: None, ..self.map.to_proto() })))
+            .clone()
     }
 }
 
@@ -87,13 +91,14 @@ impl Publication {
     }
 
     /// Returns the whole map for a receiver that has the map of the epoch `have`.
-    pub fn whole(&self, have: Epoch, is_client: bool) -> EncodedResponse {
-        let response = if is_client {
+    pub fn whole(&self, have: Epoch, recipient: &Recipient) -> EncodedResponse {
+        let response = if recipient.is_client {
             self.for_clients.get_or_init(|| encode(with_map(self.map().to_client_proto()))).clone()
         } else {
             self.whole.response()
         };
-        [response, encode(self.after(have))]
+        let with_key = |key| mon::ClusterMap { token_key: Some(key), ..mon::ClusterMap::default() };
+        [response, encode(WatchMapResponse { map: recipient.token_key(self.map()).map(with_key), ..self.after(have) })]
     }
 
     /// Returns the reduced map for a client.

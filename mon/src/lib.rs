@@ -40,6 +40,7 @@ mod peers;
 pub mod program;
 mod progress;
 mod reads;
+mod recipient;
 mod recovery;
 mod registration;
 mod service;

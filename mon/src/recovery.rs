@@ -176,6 +176,7 @@ struct Receiver(watch::Sender<Offers>);
 #[tonic::async_trait]
 impl RecoveryService for Receiver {
     async fn offer_map(&self, request: Request<OfferMapRequest>) -> Result<Response<OfferMapResponse>, Status> {
+        let sender = pando_rpc::Peer::of(&request).identity().cloned();
         let OfferMapRequest { uuid, map, bucket_map } = request.into_inner();
         let invalid = |_| pando_proto::Error::new(Reason::InvalidRequest, "the OSD's uuid has to have 16 bytes");
         let uuid = uuid[..].try_into().map_err(invalid)?;
@@ -185,8 +186,9 @@ impl RecoveryService for Receiver {
         let bucket_map = decode(bucket_map)?;
         let mut outcome = Ok(false);
         self.0.send_if_modified(|offers| {
+            let is_new_sender = sender.is_some_and(|sender| offers.add_sender(sender));
             outcome = offers.add(uuid, map, bucket_map);
-            outcome == Ok(true)
+            is_new_sender || outcome == Ok(true)
         });
         outcome?;
         Ok(Response::new(OfferMapResponse { bucket: self.0.borrow().wanted_bucket() }))

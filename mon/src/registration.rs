@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use pando_cluster_map::{ClusterMap, Command, Feature, MonDirectory, RequireCredentials, SetMon};
+use pando_proto::mon::TokenKey;
+use pando_proto::token::KEY_BYTES;
 use pando_proto::{Error, Reason};
 use tokio::time::Instant;
 
@@ -32,7 +35,8 @@ pub(crate) async fn keep_registered(mon: &Mon, raft_id: u64) {
         let known = map.as_ref().and_then(|map| map.mons.get(&mon.id)).filter(|known| known.raft_id == raft_id);
         let outcome = match known {
             Some(_) if map.as_deref().is_some_and(|map| is_newly_secured(mon, map)) => {
-                mon.propose(Command::RequireCredentials(RequireCredentials {})).await.map(drop)
+                let command = RequireCredentials { token_key: Some(new_token_key()) };
+                mon.propose(Command::RequireCredentials(command)).await.map(drop)
             }
             Some(known) if known.address == *own_address => {
                 tokio::time::sleep(CHECK_PERIOD).await;
@@ -57,9 +61,14 @@ pub(crate) async fn keep_registered(mon: &Mon, raft_id: u64) {
     }
 }
 
-/// True if this mon has a credential, and the map does not demand one yet (R72).
+/// Returns a random key for object tokens (R76).
+pub(crate) fn new_token_key() -> TokenKey {
+    TokenKey { secret: Bytes::copy_from_slice(&pando_rpc::tls::random_secret::<KEY_BYTES>()), since_epoch: 0 }
+}
+
+/// True if this mon has a credential, and the map has no key: it does not demand credentials yet, or was recovered (R72).
 fn is_newly_secured(mon: &Mon, map: &ClusterMap) -> bool {
-    !map.access.is_secured && map.supports(Feature::Credentials) && mon.net.identity().is_some()
+    map.token_key.is_none() && map.supports(Feature::Credentials) && mon.net.identity().is_some()
 }
 
 /// Asks all other mons for admission. Only the leader decides.

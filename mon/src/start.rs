@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use pando_cluster_map::ClusterMap;
-use pando_rpc::{Clock, Env, Listener, Shutdown};
+use pando_rpc::{Clock, Env, Listener, Net, Shutdown};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -168,9 +168,22 @@ fn spawn_registration(mon: &Arc<Mon>, raft_id: u64, tasks: &mut JoinSet<()>) {
 async fn spawn_server(listener: Listener, mon: &Arc<Mon>, env: &Env, tasks: &mut JoinSet<()>) {
     let routes = service::routes(mon).await;
     let serving = pando_rpc::serve_guarded(listener, routes, env.shutdown.clone(), mon.map.clone());
+    let refusing = refuse_revoked_peers(Arc::clone(&env.net), mon.map.clone());
     tasks.spawn(async move {
-        if let Err(error) = serving.await {
-            tracing::error!(%error, "the mon's server ended");
+        tokio::select! {
+            biased;
+            () = refusing => {}
+            served = serving => drop(served.inspect_err(|error| tracing::error!(%error, "the mon's server ended"))),
         }
     });
+}
+
+/// Passes the revocations of each map to the network (R72). Never returns.
+async fn refuse_revoked_peers(net: Arc<dyn Net>, mut maps: watch::Receiver<Arc<ClusterMap>>) {
+    loop {
+        net.refuse_revoked(&maps.borrow_and_update().access);
+        if maps.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
 }

@@ -78,10 +78,10 @@ impl ObjectClient {
         Self { shared: Arc::new(shared), token: None }
     }
 
-    /// Returns a clone whose reads and mutations carry the token of this epoch. They fail with [`Reason::StaleEpoch`]
+    /// Returns a clone whose reads and mutations carry a token. They fail with [`Reason::StaleEpoch`]
     /// if the token is too old, and then have no effect (R54, R55).
-    pub fn with_token(&self, epoch: Epoch) -> Self {
-        Self { shared: Arc::clone(&self.shared), token: Some(ObjectToken { epoch: epoch.0 }) }
+    pub fn with_token(&self, token: ObjectToken) -> Self {
+        Self { shared: Arc::clone(&self.shared), token: Some(token) }
     }
 
     /// Makes OSDs wait for the map of this epoch before they serve later calls. Then they know all fences and ended
@@ -171,7 +171,8 @@ impl ObjectClient {
     /// Errors: those of the OSD.
     pub async fn stat(&self, object: ObjectId) -> Result<StatResponse, Error> {
         let reply = self.until_definite(object, |channel, map_epoch| {
-            let request = StatRequest { object: Some(object), map_epoch };
+            let request =
+                StatRequest { object: Some(object), map_epoch, token: self.token, session: self.shared.session.0 };
             async move { client(channel).stat(request).await.map(Response::into_inner) }
         });
         reply.await
@@ -183,7 +184,15 @@ impl ObjectClient {
     /// Errors: those of the OSD.
     pub async fn list(&self, pg: PgId, after: Option<ObjectId>, limit: u32) -> Result<(Vec<ObjectId>, bool), Error> {
         let reply = self.until_definite(pg, |channel, map_epoch| {
-            let request = ListRequest { pool: pg.pool.0, pg_index: pg.index, after, limit, map_epoch };
+            let request = ListRequest {
+                pool: pg.pool.0,
+                pg_index: pg.index,
+                after,
+                limit,
+                map_epoch,
+                token: self.token,
+                session: self.shared.session.0,
+            };
             async move { client(channel).list(request).await.map(Response::into_inner) }
         });
         reply.await.map(|page| (page.objects, page.more))

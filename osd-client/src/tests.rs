@@ -335,7 +335,7 @@ async fn each_pg_has_its_own_low_water_mark() {
 async fn r54_a_refused_token_is_final_and_needs_no_cancellation() {
     let mut answers = [Reason::Unavailable, Reason::StaleEpoch, Reason::StaleEpoch].map(Act::Refuse).into_iter();
     let rig = Rig::start(1, move |_| answers.next().unwrap_or(Act::Answer)).await;
-    let with_token = rig.client.with_token(pando_proto::Epoch(3));
+    let with_token = rig.client.with_token(pando_proto::osd::ObjectToken::unsigned(pando_proto::Epoch(3)));
     let refused = with_token.write(object(1), 1, 0, Bytes::from_static(b"one")).await.unwrap_err();
     assert_eq!(refused.reason, Reason::StaleEpoch);
     // A write without a token is repeated, because the epoch of a newer map may pass the fence.

@@ -4,6 +4,7 @@ mod check;
 mod objects;
 mod records;
 mod replication;
+mod tokens;
 
 use std::pin::Pin;
 use std::sync::Arc;

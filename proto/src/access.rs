@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::rights::User;
 use crate::{Error, mon};
 
 /// The user that stands for callers without a credential.
@@ -168,7 +170,7 @@ pub struct AccessList {
     /// A mon has run with a credential, so no daemon may start without one.
     pub is_secured: bool,
     /// The viewers and clients, by name.
-    pub users: BTreeMap<String, Role>,
+    pub users: BTreeMap<String, Arc<User>>,
     /// The names that are refused for good.
     pub revoked_names: BTreeSet<String>,
     /// The serial numbers that are refused for good.
@@ -178,23 +180,37 @@ pub struct AccessList {
 impl AccessList {
     /// Decides about a caller with a verified certificate, or without any.
     pub fn admit(&self, identity: Option<&Identity>) -> Result<Principal, Refusal> {
-        let Some(Identity { name, serial, .. }) = identity else {
-            let role = self.users.get(ANONYMOUS).ok_or(Refusal::Missing)?;
-            return Ok(Principal { name: ANONYMOUS.to_owned(), role: *role });
+        let Some(identity @ Identity { name, .. }) = identity else {
+            let user = self.users.get(ANONYMOUS).ok_or(Refusal::Missing)?;
+            return Ok(Principal { name: ANONYMOUS.to_owned(), role: user.role });
         };
-        if self.revoked_names.contains(name) || self.revoked_serials.contains(serial) {
+        if self.is_revoked(identity) {
             return Err(Refusal::Revoked(name.clone()));
         }
-        let role = Role::in_name(name).ok().flatten().or_else(|| self.users.get(name).copied());
+        let role = Role::in_name(name).ok().flatten().or_else(|| self.users.get(name).map(|user| user.role));
         Ok(Principal { name: name.clone(), role: role.ok_or_else(|| Refusal::Unknown(name.clone()))? })
+    }
+
+    /// Returns true if the name or the certificate of an identity was revoked.
+    pub fn is_revoked(&self, identity: &Identity) -> bool {
+        self.revoked_names.contains(&identity.name) || self.revoked_serials.contains(&identity.serial)
+    }
+
+    /// Returns the part of the list that clients get: they refuse revoked daemons as servers.
+    pub fn revoked_servers(&self) -> Self {
+        let is_daemon = |name: &&String| Role::in_name(name).is_ok_and(|role| role.is_some_and(Role::is_daemon));
+        Self {
+            revoked_names: self.revoked_names.iter().filter(is_daemon).cloned().collect(),
+            revoked_serials: self.revoked_serials.clone(),
+            ..Self::default()
+        }
     }
 
     /// Converts to the protobuf form.
     pub fn to_proto(&self) -> mon::AccessList {
-        let user = |(name, role): (&String, &Role)| mon::User { name: name.clone(), is_viewer: *role == Role::Viewer };
         mon::AccessList {
             is_secured: self.is_secured,
-            users: self.users.iter().map(user).collect(),
+            users: self.users.iter().map(|(name, user)| user.to_proto(name)).collect(),
             revoked_names: self.revoked_names.iter().cloned().collect(),
             revoked_serials: self.revoked_serials.iter().cloned().collect(),
         }
@@ -204,17 +220,10 @@ impl AccessList {
     pub fn from_proto(proto: &mon::AccessList) -> Self {
         Self {
             is_secured: proto.is_secured,
-            users: proto.users.iter().map(|user| (user.name.clone(), user.role())).collect(),
+            users: proto.users.iter().map(|user| (user.name.clone(), Arc::new(User::from_proto(user)))).collect(),
             revoked_names: proto.revoked_names.iter().cloned().collect(),
             revoked_serials: proto.revoked_serials.iter().cloned().collect(),
         }
-    }
-}
-
-impl mon::User {
-    /// Returns the role of the user.
-    pub fn role(&self) -> Role {
-        if self.is_viewer { Role::Viewer } else { Role::Client }
     }
 }
 
@@ -249,7 +258,10 @@ mod tests {
         let role = |list: &AccessList, name, serial| list.admit(Some(&identity(name, serial))).map(|it| it.role);
         assert_eq!(list.admit(None), Err(Refusal::Missing));
         assert_eq!(role(&list, "ci", "1"), Err(Refusal::Unknown("ci".into())));
-        list.users.extend([("ci".into(), Role::Viewer), (ANONYMOUS.into(), Role::Client)]);
+        list.users.extend(
+            [("ci", Role::Viewer), (ANONYMOUS, Role::Client)]
+                .map(|(name, role)| (name.into(), User::without_rights(role).into())),
+        );
         list.revoked_serials.insert("2".into());
         list.revoked_names.insert("admin.old".into());
         assert_eq!(list.admit(None).unwrap().session_identity(), "");

@@ -231,6 +231,11 @@ impl Error {
         Self { errno, ..Self::new(Reason::Posix, errno.text()) }
     }
 
+    /// The error of a file operation whose cause the text of its errno does not show.
+    pub fn explained(errno: Errno, message: String) -> Self {
+        Self { message, ..Self::posix(errno) }
+    }
+
     /// The error for a write that a full cluster refuses (I9).
     pub fn no_space() -> Self {
         Self::new(Reason::NoSpace, "the cluster is full: delete something, or add an OSD")

@@ -2,7 +2,8 @@
 //!
 //! The generated modules mirror the proto packages: [`mon`], [`mds`], [`osd`].
 //! [`ids`] holds the newtypes that the rest of Pando uses, [`error`] the one
-//! error type that crosses process borders. [`access`] and [`methods`] say who may call what.
+//! error type that crosses process borders. [`access`] and [`methods`] say who may call what, and
+//! [`rights`] and [`token`] who may use which files and objects.
 //!
 //! This crate is internal to Pando: its interface may change in any release.
 
@@ -15,27 +16,38 @@ pub mod methods;
 mod name;
 mod operation;
 pub mod random;
+pub mod rights;
+pub mod token;
 
 pub use error::{Errno, Error, Reason};
 pub use ids::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, RequestId, ShardId, SubtreeId};
 pub use name::{MAX_NAME_BYTES, is_file_name};
 
-/// Package `pando.mon.v1`.
-#[allow(missing_docs, clippy::all)]
-pub mod mon {
-    tonic::include_proto!("pando.mon.v1");
-}
+pub use packages::{mds::v1 as mds, mon::v1 as mon, osd::v1 as osd};
 
-/// Package `pando.mds.v1`.
+/// The generated code, nested as the packages are, because they name each other by relative paths.
 #[allow(missing_docs, clippy::all)]
-pub mod mds {
-    tonic::include_proto!("pando.mds.v1");
-}
+mod packages {
+    pub mod mon {
+        /// Package `pando.mon.v1`.
+        pub mod v1 {
+            tonic::include_proto!("pando.mon.v1");
+        }
+    }
 
-/// Package `pando.osd.v1`.
-#[allow(missing_docs, clippy::all)]
-pub mod osd {
-    tonic::include_proto!("pando.osd.v1");
+    pub mod mds {
+        /// Package `pando.mds.v1`.
+        pub mod v1 {
+            tonic::include_proto!("pando.mds.v1");
+        }
+    }
+
+    pub mod osd {
+        /// Package `pando.osd.v1`.
+        pub mod v1 {
+            tonic::include_proto!("pando.osd.v1");
+        }
+    }
 }
 
 /// The encoded `FileDescriptorSet` of all packages, for server reflection.

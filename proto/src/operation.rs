@@ -1,7 +1,7 @@
 //! Properties of the operations on files. A new operation does not compile until this table names it.
 
-use crate::mds::Operation;
 use crate::mds::operation::Op;
+use crate::mds::{Caller, Operation, Target};
 
 /// Bytes that one handle takes in a `ReclaimRequest`, approximately.
 const HANDLE_BYTES: usize = 24;
@@ -17,7 +17,53 @@ enum Effect {
     OpenHandles,
 }
 
+macro_rules! targets {
+    ($operation:expr, $as:ident) => {
+        match $operation {
+            Op::Stat(r) => (r.target.$as(), None),
+            Op::SetAttr(r) => (r.target.$as(), None),
+            Op::Access(r) => (r.target.$as(), None),
+            Op::Open(r) => (r.target.$as(), None),
+            Op::ReadFile(r) => (r.target.$as(), None),
+            Op::WriteFile(r) => (r.target.$as(), None),
+            Op::Mkdir(r) => (r.target.$as(), None),
+            Op::Unlink(r) => (r.target.$as(), None),
+            Op::Rmdir(r) => (r.target.$as(), None),
+            Op::Rename(r) => (r.from.$as(), r.to.$as()),
+            Op::Link(r) => (r.existing.$as(), r.link.$as()),
+            Op::Symlink(r) => (r.target.$as(), None),
+            Op::Mknod(r) => (r.target.$as(), None),
+            Op::Lock(r) => (r.target.$as(), None),
+            Op::Readlink(r) => (r.target.$as(), None),
+            Op::Readdir(r) => (r.target.$as(), None),
+            Op::GetXattr(r) => (r.target.$as(), None),
+            Op::SetXattr(r) => (r.target.$as(), None),
+            Op::ListXattr(r) => (r.target.$as(), None),
+            Op::RemoveXattr(r) => (r.target.$as(), None),
+            Op::GetInlineLimit(r) => (r.target.$as(), None),
+            // These have no target, or need the handles of a session.
+            Op::Close(_)
+            | Op::Read(_)
+            | Op::Write(_)
+            | Op::GrantSize(_)
+            | Op::ReportSize(_)
+            | Op::Statfs(_)
+            | Op::Reclaim(_) => (None, None),
+        }
+    };
+}
+
 impl Operation {
+    /// Returns the first and the second target of the operation, as far as it has them.
+    pub fn targets(&self) -> [Option<&Target>; 2] {
+        self.op.as_ref().map_or([None, None], |op| targets!(op, as_ref).into())
+    }
+
+    /// Returns the targets for a change.
+    pub fn targets_mut(&mut self) -> [Option<&mut Target>; 2] {
+        self.op.as_mut().map_or([None, None], |op| targets!(op, as_mut).into())
+    }
+
     /// Returns the effect of the operation, and the bytes of data that it carries. Without an operation, returns `None`.
     fn properties(&self) -> Option<(Effect, usize)> {
         Some(match self.op.as_ref()? {
@@ -50,6 +96,40 @@ impl Operation {
             Op::Open(_) => (Effect::OpenHandles, 0),
             Op::Reclaim(request) if request.handles.is_empty() => (Effect::Change, 0),
             Op::Reclaim(request) => (Effect::OpenHandles, request.handles.len() * HANDLE_BYTES),
+        })
+    }
+
+    /// Returns the field for the user who makes the request, if the operation has such a field.
+    pub fn caller(&self) -> Option<&Option<Caller>> {
+        Some(match self.op.as_ref()? {
+            Op::Stat(request) => &request.caller,
+            Op::SetAttr(request) => &request.caller,
+            Op::Access(request) => &request.caller,
+            Op::Open(request) => &request.caller,
+            Op::ReadFile(request) => &request.caller,
+            Op::WriteFile(request) => &request.caller,
+            Op::Mkdir(request) => &request.caller,
+            Op::Unlink(request) => &request.caller,
+            Op::Rmdir(request) => &request.caller,
+            Op::Rename(request) => &request.caller,
+            Op::Link(request) => &request.caller,
+            Op::Symlink(request) => &request.caller,
+            Op::Mknod(request) => &request.caller,
+            Op::Readlink(request) => &request.caller,
+            Op::Readdir(request) => &request.caller,
+            Op::GetXattr(request) => &request.caller,
+            Op::SetXattr(request) => &request.caller,
+            Op::ListXattr(request) => &request.caller,
+            Op::RemoveXattr(request) => &request.caller,
+            Op::GetInlineLimit(request) => &request.caller,
+            Op::Close(_)
+            | Op::Read(_)
+            | Op::Write(_)
+            | Op::GrantSize(_)
+            | Op::ReportSize(_)
+            | Op::Statfs(_)
+            | Op::Lock(_)
+            | Op::Reclaim(_) => return None,
         })
     }
 

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
-use pando_proto::access::Identity;
+use pando_proto::access::{AccessList, Identity};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::resolver::{connect_to_any, resolve};
@@ -102,6 +102,12 @@ pub trait Net: Send + Sync + 'static {
     fn identity(&self) -> Option<Identity> {
         None
     }
+    /// Returns the reason why the file of the credential is not used in its present state, if there is one.
+    fn credential_problem(&self) -> Option<String> {
+        None
+    }
+    /// Refuses servers whose credentials the list has revoked, and ends the connections to them.
+    fn refuse_revoked(&self, _list: &Arc<AccessList>) {}
 }
 
 /// The TCP network of the machine. Both ends of a connection set TCP_NODELAY. Without it, a unary call takes 44 ms,

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `tls.rs` | [`TlsNet`], which adds TLS to another network |
 //! | `accepted.rs` | the handshake of a server |
+//! | `trusted.rs` | the end of connections whose peers are not trusted any more |
 //! | `credential_file.rs` | the file of a credential, which may be replaced at any time |
 //! | `credential.rs` | the content of such a file, and its checks |
 //! | `authority.rs` | [`Authority`], which signs credentials |
@@ -12,19 +13,23 @@ mod accepted;
 mod authority;
 mod credential;
 mod credential_file;
+mod trusted;
 
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
-use pando_proto::access::Identity;
+use pando_proto::access::{AccessList, Identity};
 use pando_proto::{Errno, Error, Reason};
 use parking_lot::Mutex;
+use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 
 use self::accepted::Acceptor;
@@ -32,17 +37,22 @@ pub use self::authority::{Authority, DEFAULT_LIFETIME, Issued};
 pub use self::credential::{DAEMON_DNS_NAME, date, expiry_warning};
 use self::credential_file::CredentialFile;
 pub use self::credential_file::identity_in;
+use self::trusted::{Trusted, wait_until};
 use crate::net::{BoxIo, Listener, Net, TcpNet};
 use crate::rate_limited_log::RateLimitedLog;
 
 /// Bytes that one read takes from a socket. rustls alone would make a system call for each 4 KiB.
 const READ_BUFFER_BYTES: usize = 32 << 10;
+/// Time between two looks of a server at the file of its credential.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A network whose connections prove a credential, and are encrypted. It never connects without TLS. Its listeners also
 /// accept connections without TLS, which have no identity.
 pub struct TlsNet {
     below: Arc<dyn Net>,
     file: Arc<CredentialFile>,
+    /// The newest list of revoked credentials that this process has seen.
+    revocations: watch::Sender<Arc<AccessList>>,
 }
 
 /// Returns the network of this machine, with TLS if there is a credential.
@@ -60,7 +70,7 @@ impl TlsNet {
     ///
     /// Errors: the file is missing or damaged, others can read it, or its certificate is not valid now.
     pub fn open(below: Arc<dyn Net>, path: &Path) -> Result<Self, Error> {
-        Ok(Self { below, file: Arc::new(CredentialFile::open(path)?) })
+        Ok(Self { below, file: Arc::new(CredentialFile::open(path)?), revocations: watch::Sender::default() })
     }
 
     /// Checks that the credential is that of a daemon. `osd.NAME` stands for the name of any OSD.
@@ -83,25 +93,41 @@ impl Net for TlsNet {
         let binding = self.below.bind(address);
         let failures = Mutex::new(RateLimitedLog::per_minute(10));
         let acceptor = Arc::new(Acceptor { file: Arc::clone(&self.file), failures });
+        let checks = keep_checking(Arc::clone(&self.file));
         Box::pin(async move {
             let Listener { local, incoming } = binding.await?;
             let incoming = incoming.map(move |accepted| accepted.map(|io| Arc::clone(&acceptor).accept(io)));
-            Ok(Listener { local, incoming: Box::pin(incoming) })
+            Ok(Listener { local, incoming: Box::pin(incoming.take_until(checks)) })
         })
     }
 
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<BoxIo>> {
         let connecting = self.below.connect(address.clone());
         let file = Arc::clone(&self.file);
+        let revocations = self.revocations.subscribe();
         Box::pin(async move {
             let io = BufReader::with_capacity(READ_BUFFER_BYTES, connecting.await?);
             let handshake = async {
-                let connector = TlsConnector::from(Arc::clone(&file.current().client));
+                let credential = file.current();
+                let connector = TlsConnector::from(Arc::clone(&credential.client));
                 let mut stream = connector.connect(credential::daemon_name(), io).await?;
+                let (server, chain) = peer_of(stream.get_ref().1)?;
+                if revocations.borrow().is_revoked(&server) {
+                    // The daemon may come back with a new credential, so this is no final refusal.
+                    let cause = format!("{address} has a revoked credential of {}: give it a new one", server.name);
+                    return Err(io::Error::new(io::ErrorKind::ConnectionRefused, cause));
+                }
                 // In TLS 1.3, a server refuses a certificate only after the client's handshake has ended. Otherwise it
                 // sends its HTTP/2 settings at once.
                 stream.fill_buf().await?;
-                Ok(BoxIo::new(stream))
+                let distrust = file.wait_for_distrust(credential, chain);
+                let revocation = wait_until(revocations, move |list| list.is_revoked(&server));
+                Ok(BoxIo::new(Trusted::until(stream, async {
+                    tokio::select! {
+                        () = distrust => {}
+                        () = revocation => {}
+                    }
+                })))
             };
             handshake.await.map_err(|error| explain(error, &address, file.path()))
         })
@@ -114,6 +140,45 @@ impl Net for TlsNet {
     fn identity(&self) -> Option<Identity> {
         Some(self.file.current().identity.clone())
     }
+
+    fn credential_problem(&self) -> Option<String> {
+        self.file.problem()
+    }
+
+    fn refuse_revoked(&self, list: &Arc<AccessList>) {
+        // Revocations are for good, so the longer list is the newer one.
+        let count = |list: &AccessList| list.revoked_names.len() + list.revoked_serials.len();
+        self.revocations.send_if_modified(|known| {
+            let is_newer = count(list) > count(known);
+            if is_newer {
+                *known = Arc::clone(list);
+            }
+            is_newer
+        });
+    }
+}
+
+/// Reads the file whenever it has changed. A server without new connections has to notice other authorities, too.
+async fn keep_checking(file: Arc<CredentialFile>) {
+    loop {
+        tokio::time::sleep(FILE_CHECK_INTERVAL).await;
+        file.current();
+    }
+}
+
+/// Returns the identity and the certificates of the peer, after a handshake.
+fn peer_of(connection: &rustls::CommonState) -> io::Result<(Identity, Vec<CertificateDer<'static>>)> {
+    let chain = connection.peer_certificates().unwrap_or_default().to_vec();
+    let identity = credential::identity_of(chain.first().ok_or(io::ErrorKind::InvalidData)?);
+    let identity = identity.map_err(|cause| io::Error::other(rustls::Error::General(format!("the peer {cause}"))))?;
+    Ok((identity, chain))
+}
+
+/// Returns random bytes from the operating system, for a secret key.
+pub fn random_secret<const N: usize>() -> [u8; N] {
+    let mut secret = [0; N];
+    credential::provider().secure_random.fill(&mut secret).expect("the operating system has random bytes");
+    secret
 }
 
 /// Returns the error of TLS behind an error of a connection, if there is one.

@@ -4,8 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
+use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use pando_grammar::duration::{self, DAY, SECOND};
 use pando_grammar::path;
+use pando_proto::mds::Caller;
+
+use super::subtree::{SubtreeName, parse_subtree};
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct AuthorityArgs {
@@ -44,19 +48,67 @@ pub enum SecureCommand {
     },
 }
 
+#[derive(clap::Args, Clone, Debug)]
+pub struct RightArgs {
+    /// Let the user read this directory and all below. May be repeated. Without --path and --ro, a new user may write
+    /// everywhere.
+    #[arg(long = "path", value_name = "DIR", value_parser = path::parser())]
+    pub paths: Vec<PathBuf>,
+    /// Let the user also write there, or without --path everywhere.
+    #[arg(long)]
+    pub rw: bool,
+    /// Let the user only read there, or without --path everywhere.
+    #[arg(long, conflicts_with = "rw")]
+    pub ro: bool,
+    /// Turn the user 0 and the group 0 into 65534.
+    #[arg(long, conflicts_with_all = ["as_user", "no_squash"])]
+    pub root_squash: bool,
+    /// Turn all callers into this user, with its group and further groups.
+    #[arg(long, value_name = "UID:GID[,GID...]", value_parser = parse_posix_user, conflicts_with = "no_squash")]
+    pub as_user: Option<Caller>,
+    /// Undo --root-squash and --as-user.
+    #[arg(long)]
+    pub no_squash: bool,
+}
+
+fn parse_posix_user(text: &str) -> Result<Caller, String> {
+    let parse = || {
+        let (uid, groups) = text.split_once(':')?;
+        let mut groups = groups.split(',').map(|group| group.trim().parse().ok());
+        let gid = groups.next()??;
+        Some(Caller {
+            uid: uid.trim().parse().ok()?,
+            gid,
+            groups: groups.collect::<Option<_>>()?,
+            is_privileged: false,
+        })
+    };
+    parse().ok_or_else(|| "use numbers, as in 1000:1000 or 1000:1000,27; `id NAME` prints them".to_owned())
+}
+
 #[derive(Subcommand, Clone, Debug)]
 pub enum UserCommand {
-    /// Admit a user to all files, and make its credential if the authority is here.
+    /// Admit a user or change its rights, and make its credential if the authority is here.
     Add {
         /// Name of the user. `anonymous` admits callers without a credential.
         name: String,
         /// Let the user see the state of the cluster, and no files.
-        #[arg(long)]
+        #[arg(long, conflicts_with = "RightArgs")]
         viewer: bool,
+        #[command(flatten)]
+        rights: RightArgs,
         #[command(flatten)]
         authority: AuthorityArgs,
     },
-    /// List the users, and the revoked credentials.
+    /// Take the rights to directories from a user. Its sessions end.
+    Withdraw {
+        /// Name of the user.
+        name: String,
+        /// Directory that the right names, or the number of its subtree. May be repeated.
+        #[arg(long = "path", value_name = "DIR", required = true, value_parser = OsStringValueParser::new().try_map(parse_subtree))]
+        paths: Vec<SubtreeName>,
+    },
+    /// List the users with their rights, and the revoked credentials.
     Ls,
     /// Refuse all credentials with a name, or a single one, for good.
     #[group(required = true, multiple = false)]

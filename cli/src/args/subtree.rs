@@ -86,7 +86,7 @@ pub enum BalancerCommand {
 }
 
 /// A path need not be UTF-8.
-fn parse_subtree(text: OsString) -> Result<SubtreeName, String> {
+pub(super) fn parse_subtree(text: OsString) -> Result<SubtreeName, String> {
     if text.as_encoded_bytes().starts_with(b"/") {
         return Ok(SubtreeName::Path(text.into()));
     }

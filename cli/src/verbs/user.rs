@@ -1,46 +1,160 @@
 //! `pando user add`. JSON: as `pando secure issue` if a credential was made, else `name`.
 //!
-//! `pando user ls`. JSON: `name` or `serial`, and `role` (`client`, `viewer` or `revoked`).
+//! `pando user withdraw`. JSON: `name`.
+//!
+//! `pando user ls`. JSON: `name` or `serial`, and `role` (`client`, `viewer` or `revoked`). A client also has `acts_as`,
+//! and `rights`, each with `subtree`, `path` and `right` (`ro` or `rw`).
 //!
 //! `pando user revoke`. JSON: `map_epoch`.
 
-use pando_proto::access::{ANONYMOUS, Role};
-use pando_proto::mon::{RevokeRequest, User};
-use pando_rpc::tls::Authority;
-use serde_json::json;
+use std::collections::BTreeMap;
+use std::path::Path;
 
-use crate::args::{AuthorityArgs, UserCommand};
+use pando_proto::access::{ANONYMOUS, Role};
+use pando_proto::ids::ROOT_SUBTREE;
+use pando_proto::mon::{self, RevokeRequest};
+use pando_proto::rights::{Right, Squash, User};
+use pando_proto::{Errno, Error, Reason, SubtreeId};
+use pando_rpc::tls::Authority;
+use serde_json::{Map, Value, json};
+
+use crate::args::{AuthorityArgs, RightArgs, SubtreeName, UserCommand};
 use crate::failure::Failure;
-use crate::output;
-use crate::session::Session;
+use crate::session::{Session, finish};
 use crate::verbs::secure;
+use crate::{output, subtrees};
+
+/// The paths of subtrees.
+type Paths = BTreeMap<SubtreeId, Vec<u8>>;
 
 pub async fn run(session: &Session, command: UserCommand) -> Result<(), Failure> {
     match command {
-        UserCommand::Add { name, viewer, authority } => {
-            add(session, User { name, is_viewer: viewer }, &authority).await
-        }
+        UserCommand::Add { name, viewer, rights, authority } => add(session, name, viewer, &rights, &authority).await,
+        UserCommand::Withdraw { name, paths } => withdraw(session, name, &paths).await,
         UserCommand::Ls => ls(session).await,
         UserCommand::Revoke { name, serial } => revoke(session, name, serial).await,
     }
 }
 
-async fn add(session: &Session, user: User, args: &AuthorityArgs) -> Result<(), Failure> {
-    let name = user.name.clone();
+async fn add(
+    session: &Session,
+    name: String,
+    is_viewer: bool,
+    rights: &RightArgs,
+    args: &AuthorityArgs,
+) -> Result<(), Failure> {
     let has_authority = name != ANONYMOUS && (args.dir.is_some() || Authority::exists_in(args.dir()));
     let authority = has_authority.then(|| Authority::open(args.dir())).transpose()?;
+    // A wrong name must not leave subtrees behind.
+    Role::in_name(&name).map_err(|cause| Error::new(Reason::InvalidRequest, cause))?;
+    let squash = squash_of(rights).map(|squash| squash.to_proto());
+    let user = mon::User { name: name.clone(), is_viewer, rights: rights_of(session, rights).await?, squash };
     session.admin()?.add_user(user).await?;
+    describe(session, &name).await?;
     let text = match authority {
         // A repeated command keeps the credential that the user may have already.
         Some(authority) if authority.path_of(&name).exists() => {
-            let file = authority.path_of(&name);
-            format!("{name} is a user. {} exists already; `pando secure issue {name}` replaces it.", file.display())
+            format!("{} exists already; `pando secure issue {name}` replaces it.", authority.path_of(&name).display())
         }
         Some(authority) => return secure::print(&[args.issue(&authority, &name)?], session.json),
         None if name == ANONYMOUS => "Callers without a credential are admitted.".to_owned(),
-        None => format!("{name} is a user. Make its credential where the authority is: `pando secure issue {name}`."),
+        None => format!("Make its credential where the authority is: `pando secure issue {name}`."),
     };
     output::line(if session.json { json!({"name": name}).to_string() } else { text })
+}
+
+fn squash_of(args: &RightArgs) -> Option<Squash> {
+    match &args.as_user {
+        Some(user) => Some(Squash::All(user.clone().into())),
+        None if args.root_squash => Some(Squash::Root),
+        None => args.no_squash.then_some(Squash::None),
+    }
+}
+
+/// Makes the directories of the arguments subtrees, and returns the rights to them.
+async fn rights_of(session: &Session, args: &RightArgs) -> Result<Vec<mon::DirectoryRight>, Failure> {
+    let right = if args.rw { Right::Write } else { Right::Read };
+    let mut rights = Vec::new();
+    if args.paths.is_empty() && (args.rw || args.ro) {
+        rights.push(right.to(ROOT_SUBTREE));
+    }
+    for path in &args.paths {
+        check_directory(session, path).await?;
+    }
+    for path in &args.paths {
+        let subtree = match subtrees::resolve(session, &SubtreeName::Path(path.clone())).await {
+            Ok(subtree) => subtree,
+            Err(_) => subtrees::split(session, path).await?.0,
+        };
+        rights.push(right.to(subtree));
+    }
+    Ok(rights)
+}
+
+async fn check_directory(session: &Session, path: &Path) -> Result<(), Failure> {
+    let client = session.client().await?;
+    let checked = match client.metadata(path).await {
+        Ok(found) if found.is_dir() => Ok(()),
+        Ok(_) => Err(Error::explained(Errno::ENOTDIR, "is no directory: name the one around it".to_owned()).into()),
+        Err(error) if error.errno() == Errno::ENOENT => {
+            Err(Error::explained(Errno::ENOENT, "does not exist: create it with `pando mkdir`".to_owned()).into())
+        }
+        Err(error) => Err(Failure::from(error)),
+    };
+    finish(client, checked.map_err(|failure| failure.at(path))).await
+}
+
+async fn withdraw(session: &Session, name: String, places: &[SubtreeName]) -> Result<(), Failure> {
+    let unknown = |text: String| Failure::from(Error::new(Reason::UnknownId, format!("{text}: see `pando user ls`")));
+    let user = find(session, &name).await?.ok_or_else(|| unknown(format!("there is no user {name}")))?;
+    let mut rights = Vec::new();
+    for place in places {
+        let subtree = match subtrees::resolve(session, place).await {
+            Ok(subtree) => Some(subtree),
+            Err(Failure::Operation(error, _) | Failure::Refused(error, _)) if error.reason == Reason::UnknownId => None,
+            Err(failure) => return Err(failure),
+        };
+        let named = subtree.filter(|subtree| user.rights.contains_key(subtree));
+        rights.push(Right::None.to(named.ok_or_else(|| unknown(format!("no right of {name} names this directory")))?));
+    }
+    session.admin()?.add_user(mon::User { rights, ..mon::User::client(&name) }).await?;
+    describe(session, &name).await?;
+    if session.json { output::line(json!({"name": name}).to_string()) } else { Ok(()) }
+}
+
+async fn find(session: &Session, name: &str) -> Result<Option<User>, Failure> {
+    let list = session.admin()?.access_list().await?;
+    Ok(list.users.iter().find(|user| user.name == name).map(User::from_proto))
+}
+
+async fn paths(session: &Session) -> Result<Paths, Failure> {
+    let subtrees = session.admin()?.list_subtrees().await?;
+    Ok(subtrees.into_iter().map(|subtree| (SubtreeId(subtree.id), subtree.path_hint.to_vec())).collect())
+}
+
+/// Prints all that a user may do now. Earlier commands may have given it more than the last one.
+async fn describe(session: &Session, name: &str) -> Result<(), Failure> {
+    match find(session, name).await? {
+        Some(user) if !session.json && user.role == Role::Client => {
+            let rights = rights_text(&user, &paths(session).await?);
+            output::line(format!("{name} is a user. It may use {rights}, as {}.", user.squash))
+        }
+        _ if session.json => Ok(()),
+        _ => output::line(format!("{name} is a user. It may see the state of the cluster.")),
+    }
+}
+
+fn right_text(right: Right) -> &'static str {
+    if right == Right::Write { "rw" } else { "ro" }
+}
+
+fn rights_text(user: &User, paths: &Paths) -> String {
+    let text = |(subtree, right): (&SubtreeId, &Right)| {
+        let path = paths.get(subtree).map_or_else(|| subtree.to_string(), |path| output::shown(path));
+        format!("{path} ({})", right_text(*right))
+    };
+    let texts: Vec<_> = user.rights.iter().map(text).collect();
+    if texts.is_empty() { "nothing".to_owned() } else { texts.join(", ") }
 }
 
 async fn revoke(session: &Session, name: Option<String>, serial: Option<String>) -> Result<(), Failure> {
@@ -60,13 +174,37 @@ async fn revoke(session: &Session, name: Option<String>, serial: Option<String>)
 
 async fn ls(session: &Session) -> Result<(), Failure> {
     let list = session.admin()?.access_list().await?;
-    let users = list.users.iter().map(|user| ("name", &user.name, user.role().to_string()));
-    let names = list.revoked_names.iter().map(|name| ("name", name, "revoked".to_owned()));
-    let serials = list.revoked_serials.iter().map(|serial| ("serial", serial, "revoked".to_owned()));
-    let mut entries = users.chain(names).chain(serials);
+    let paths = paths(session).await?;
+    let users = list.users.iter().map(|user| (&user.name, User::from_proto(user)));
+    let names = list.revoked_names.iter().map(|name| ("name", name));
+    let revoked = names.chain(list.revoked_serials.iter().map(|serial| ("serial", serial)));
     if session.json {
-        return entries.try_for_each(|(key, value, role)| output::line(json!({key: value, "role": role}).to_string()));
+        let users = users.map(|(name, user)| user_object(name, &user, &paths));
+        let mut objects = users.chain(revoked.map(|(key, value)| json!({key: value, "role": "revoked"})));
+        return objects.try_for_each(|object| output::line(object.to_string()));
     }
-    let rows: Vec<_> = entries.map(|(_, value, role)| vec![output::shown(value.as_bytes()), role]).collect();
-    output::table(&["NAME OR SERIAL", "ROLE"], &rows)
+    let row = |name: &str, role: String, rest: [String; 2]| [[output::shown(name.as_bytes()), role], rest].concat();
+    let users = users.map(|(name, user)| match user.role {
+        Role::Client => row(name, user.role.to_string(), [user.squash.to_string(), rights_text(&user, &paths)]),
+        role => row(name, role.to_string(), Default::default()),
+    });
+    let rows: Vec<_> =
+        users.chain(revoked.map(|(_, value)| row(value, "revoked".into(), Default::default()))).collect();
+    output::table(&["NAME OR SERIAL", "ROLE", "ACTS AS", "RIGHTS"], &rows)
+}
+
+fn user_object(name: &str, user: &User, paths: &Paths) -> Value {
+    let mut object = json!({"name": name, "role": user.role.to_string()});
+    let right_object = |(subtree, right): (&SubtreeId, &Right)| {
+        let mut object = Map::new();
+        object.insert("subtree".into(), subtree.0.into());
+        object.insert("right".into(), right_text(*right).into());
+        output::put_name(&mut object, "path", paths.get(subtree).map_or(&[], Vec::as_slice));
+        Value::Object(object)
+    };
+    if user.role == Role::Client {
+        object["acts_as"] = user.squash.to_string().into();
+        object["rights"] = user.rights.iter().map(right_object).collect();
+    }
+    object
 }

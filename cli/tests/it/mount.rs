@@ -25,9 +25,13 @@ impl Mounted {
 
     /// Mounts the cluster of these mons.
     pub fn at(mons: &str, options: &str) -> Self {
+        Self::of(&format!("{mons}:/"), options)
+    }
+
+    pub fn of(source: &str, options: &str) -> Self {
         let dir = tempfile::tempdir().unwrap().keep();
         let mut command = Command::new(program("pando").unwrap());
-        command.args(["mount", "-o", options, &format!("{mons}:/")]).arg(&dir);
+        command.args(["mount", "-o", options, source]).arg(&dir);
         let mounted = Self { process: Process::spawn(&mut command).unwrap(), dir };
         mounted.process.wait_for_line(LIMIT, |line| line.contains("is mounted").then_some(())).unwrap();
         mounted

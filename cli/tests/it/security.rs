@@ -129,6 +129,48 @@ fn a_cluster_is_secured_below_a_running_mount() {
     wait_until("the new mount works", || fs::read(new.dir.join("before")).is_ok_and(|found| found == content));
 }
 
+#[test]
+fn a_user_gets_and_loses_directories_and_mounts_one_with_root_squash() {
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::run(up_command(dir.path(), &["--secure"]));
+    let keys = dir.path().join("credentials");
+    let admin = |args: &[&str]| with(&keys.join("admin.root.pem"), &up.mons, args);
+    let ci = |args: &[&str]| with(&keys.join("ci.pem"), &up.mons, args);
+    let add = |args: &[&str]| admin(&[&["user", "add", "ci", "--dir", text(&keys)], args].concat());
+    is_refused(&add(&["--path", "/builds", "--rw"]), "does not exist: create it");
+    stdout(&admin(&["mkdir", "-p", "/builds", "/shared/data"]));
+    stdout(&add(&["--path", "/builds", "--rw"]));
+    stdout(&add(&["--path", "/shared/data"]));
+    assert!(stdout(&add(&[])).contains("It may use /builds (rw), /shared/data (ro), as any user."));
+    stdout(&ci(&["put", env!("CARGO_BIN_EXE_pando"), "/builds/large"]));
+    stdout(&ci(&["ls", "/shared/data"]));
+    is_refused(&ci(&["ls", "/shared"]), "ci has no right here");
+    is_refused(&ci(&["mkdir", "/shared/data/new"]), "ci may only read here");
+    is_refused(&admin(&["rm", "-r", "/shared"]), "pando user withdraw ci");
+    is_refused(&admin(&["user", "withdraw", "ci", "--path", "/shared"]), "no right of ci names this directory");
+    stdout(&admin(&["user", "withdraw", "ci", "--path", "/shared/data"]));
+    stdout(&admin(&["rm", "-r", "/shared"]));
+
+    stdout(&add(&["--root-squash"]));
+    let listed = objects(&stdout(&admin(&["--json", "user", "ls"]))).remove(0);
+    assert_eq!((&listed["acts_as"], &listed["rights"][0]["path"]), (&"any user but root".into(), &"/builds".into()));
+    if can_mount() {
+        stdout(&admin(&["chmod", "777", "/builds"]));
+        let mount = Mounted::of(
+            &format!("{}:/builds", up.mons),
+            &format!("allow_other,credential={}", text(&keys.join("ci.pem"))),
+        );
+        fs::copy(mount.dir.join("large"), mount.dir.join("copy")).unwrap();
+        assert_eq!(std::os::unix::fs::MetadataExt::uid(&fs::metadata(mount.dir.join("copy")).unwrap()), 65534);
+        let refused = fs::write(mount.dir.join("large"), "x").unwrap_err();
+        assert_eq!(refused.kind(), std::io::ErrorKind::PermissionDenied);
+        // The searches and listings of other users must not run as the squashed root.
+        let mut private = Command::new("sh");
+        private.args(["-c", "mkdir -m 700 own && echo text >own/file && ls own"]).current_dir(&mount.dir);
+        assert_eq!(stdout(&std::os::unix::process::CommandExt::uid(&mut private, 1000).output().unwrap()), "file\n");
+    }
+}
+
 /// Returns whether a program exists. If not, the test is reported as skipped.
 fn has_program(name: &str) -> bool {
     let exists = Command::new(name).arg("-help").output().is_ok();

@@ -97,6 +97,9 @@ impl State {
             stream.log.forget_inos();
         }
         let Some(token) = stream.end_acquire(&request) else { return };
+        for token in grant.tokens.drain(..) {
+            self.tokens.insert(token);
+        }
         if grant.elsewhere != 0 {
             self.hints.put(Ino(request.ino), SubtreeId(grant.elsewhere));
         } else if !self.install_grant(subtree, &request, grant) {

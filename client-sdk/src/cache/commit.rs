@@ -104,6 +104,14 @@ impl State {
         }
     }
 
+    /// Asks the rank for a signed token to write a file, if the session needs one (R76). A barrier may wait for the write.
+    pub fn request_write_token(&mut self, subtree: SubtreeId, ino: Ino) {
+        if self.needs_signed_tokens(subtree) && !self.awaits_placement(subtree, ino) {
+            self.add_entry(subtree, |log, batch| log.repeat_placement_request(batch, ino));
+            self.send_log(subtree);
+        }
+    }
+
     /// Returns true if the objects of a file must not be used yet.
     pub fn awaits_placement(&self, subtree: SubtreeId, ino: Ino) -> bool {
         self.log(subtree).is_some_and(|log| log.awaits_placement(ino))
@@ -112,6 +120,9 @@ impl State {
     /// Removes the entries that are durable.
     pub fn acknowledge(&mut self, subtree: SubtreeId, ack: &LogDurable) {
         let Some(stream) = self.streams.get_mut(&subtree) else { return };
+        if let Some(token) = ack.token {
+            self.tokens.insert(token);
+        }
         let before = stream.log.position();
         let acknowledged = stream.log.acknowledge(ack);
         if stream.log.position() > before {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use pando_proto::mds::{Caller, FileKind, InodeRecord, Placement};
+use pando_proto::mds::{Acquire, Caller, FileKind, InodeRecord, Placement};
 use pando_proto::{Errno, Ino, Reason};
 use pando_rpc::waiting_for;
 use parking_lot::Mutex;
@@ -27,6 +27,8 @@ use crate::{Error, File, Metadata, OpenOptions, Result};
 
 /// Largest number of different files that are open. Each may need two handles, and a rank allows 65,536.
 const MAX_OPEN_INODES: usize = 30_000;
+/// Signed tokens that one read tries, before it asks the rank.
+const MAX_TOKEN_TRIES: usize = 2;
 
 /// An open file of a [`Cache`]. Dropping it closes the file; that must happen within the runtime.
 #[derive(Debug)]
@@ -63,7 +65,9 @@ impl Inode<'_> {
         self.cache.lock().check_open_limit(self.ino)?;
         let access = self.access_request(mask);
         let local = self.cache.locally(self.ino, |state| {
-            if state.leased_inode(self.ino)?.0.kind() != FileKind::File {
+            let (inode, lease) = state.leased_inode(self.ino)?;
+            let is_refused = is_writable && state.streams.get(&lease.subtree).is_some_and(|stream| stream.is_read_only);
+            if inode.kind() != FileKind::File || is_refused {
                 return Err(Need::Rank);
             }
             let allowed = if mask == 0 {
@@ -160,7 +164,7 @@ impl State {
         let mut stored = range.end.min(inode.size).saturating_sub(range.start);
         let is_replaced = parts.iter().any(|(start, bytes)| *start == range.start && bytes.len() as u64 >= stored);
         let subtree = lease.subtree;
-        let objects = self.object_placement(subtree, &inode).filter(|_| stored > 0 && !is_replaced);
+        let mut objects = self.object_placement(subtree, &inode).filter(|_| stored > 0 && !is_replaced);
         if objects.is_some() && self.awaits_placement(subtree, ino) {
             // R61: the answer does not come before there is space.
             let stuck_log = self.log(subtree).filter(|_| self.buffers.waits_for_space_in(subtree));
@@ -169,6 +173,10 @@ impl State {
                 return Err(Need::Progress("the placement of the file"));
             };
             stored = stored.min(kept_bytes.saturating_sub(range.start));
+        }
+        if let Some(placement) = objects.as_mut().filter(|_| stored > 0 && self.needs_signed_tokens(subtree)) {
+            let request = Acquire { ino: ino.0, ..Acquire::default() };
+            placement.token = Some(self.tokens.for_read(ino).ok_or(Need::Lease(request))?);
         }
         let inline = body.slice(overlap(0, body.len(), &range).unwrap_or_default());
         let ahead = self.content_version(ino, &inode, &lease).map(|it| (it, Arc::clone(&self.read_ahead_memory)));
@@ -220,16 +228,21 @@ impl CachedFile {
 
     /// Reads up to `length` bytes from `offset`. Returns fewer bytes only at the end of the file.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
-        if let Some(plan) = self.cache.locally(self.ino, |state| state.plan_read(self.ino, offset, length)).await? {
+        for _ in 0..MAX_TOKEN_TRIES {
+            let planning = self.cache.locally(self.ino, |state| state.plan_read(self.ino, offset, length));
+            let Some(plan) = planning.await? else { break };
             let stored = match plan.objects {
                 Some((placement, length)) => {
                     Box::pin(self.read_objects(placement, offset..offset + length, plan.ahead)).await
                 }
                 None => Ok(plan.inline),
             };
-            match stored {
-                Err(error) if error.reason() == Reason::StaleGeneration || error.is_retryable() => {}
-                stored => return Ok(overlay(plan.range, stored?, &plan.parts)),
+            match (stored, plan.objects.and_then(|(placement, _)| placement.token)) {
+                (Err(error), Some(token)) if error.reason() == Reason::StaleEpoch => {
+                    self.cache.lock().tokens.forget_for_reads(&token);
+                }
+                (Err(error), _) if error.reason() == Reason::StaleGeneration || error.is_retryable() => break,
+                (stored, _) => return Ok(overlay(plan.range, stored?, &plan.parts)),
             }
         }
         Box::pin(self.uncached().await?.read_at(offset, length)).await

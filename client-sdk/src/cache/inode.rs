@@ -44,7 +44,7 @@ pub(super) fn metadata_of(answer: Covered<Result<Answer>>) -> Result<Covered<Met
 impl Cache {
     /// Returns the inode with this number, for calls on behalf of a user.
     pub fn inode(&self, ino: u64, caller: Caller) -> Inode<'_> {
-        Inode { cache: self, ino: Ino(ino), caller }
+        Inode { cache: self, ino: Ino(ino), caller: self.client().session().squash.apply(caller) }
     }
 }
 
@@ -93,7 +93,12 @@ impl Inode<'_> {
 
     /// Returns the attributes.
     pub async fn metadata(&self) -> Result<Covered<Metadata>> {
-        self.run_for_metadata(Op::Stat(mds::StatRequest { caller: None, target: self.itself(), follow: false })).await
+        self.run_for_metadata(Op::Stat(mds::StatRequest {
+            caller: self.caller(),
+            target: self.itself(),
+            follow: false,
+        }))
+        .await
     }
 
     /// Changes several attributes, all of them or none. `is_open`: the user has the file open for writing, and so may

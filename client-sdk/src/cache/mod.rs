@@ -12,7 +12,7 @@
 //! | `write_back.rs`, `sync.rs` | written data go into the log or to objects; calls wait until changes are durable |
 //! | `handle.rs` | [`Cache`] itself: the lock around the state, and waits for its changes |
 //! | `state.rs`, `commit.rs` | all parts together: the checks that a call may use the copy; changes of copy and log |
-//! | `leases.rs`, `buffers.rs`, `losses.rs`, `log.rs`, `stream.rs`, `read_ahead.rs` | the parts of the state, and of an open file |
+//! | `leases.rs`, `buffers.rs`, `losses.rs`, `log.rs`, `stream.rs`, `tokens.rs`, `read_ahead.rs` | the parts of the state, and of an open file |
 //! | `types.rs`, `extents.rs`, `prefetch.rs`, `window.rs` | plain data |
 
 mod attach;
@@ -33,6 +33,7 @@ mod recall;
 mod state;
 mod stream;
 mod sync;
+mod tokens;
 mod turns;
 mod types;
 mod window;

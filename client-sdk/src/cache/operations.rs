@@ -9,7 +9,7 @@ use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{
-    Attr, DirectoryLease, FileKind, InodeRecord, LockResponse, LogEntry, Operation, StatRequest, Target,
+    Attr, Caller, DirectoryLease, FileKind, InodeRecord, LockResponse, LogEntry, Operation, StatRequest, Target,
 };
 use pando_proto::{ClientId, Ino, ShardId, SubtreeId};
 use pando_rpc::waiting_for;
@@ -168,8 +168,8 @@ impl Cache {
 
     pub(super) async fn run_at_rank(&self, bases: &[Ino], op: Op) -> Result<Answer> {
         match &op {
-            Op::Rename(request) => self.check_complete(bases[0], request.from.clone()).await?,
-            Op::Link(request) => self.check_complete(bases[0], request.existing.clone()).await?,
+            Op::Rename(request) => self.check_complete(bases[0], &request.caller, &request.from).await?,
+            Op::Link(request) => self.check_complete(bases[0], &request.caller, &request.existing).await?,
             _ => {}
         }
         let change = if is_allowed_while_full(&op) { RequestKind::AllowedWhileFull } else { RequestKind::Change };
@@ -184,12 +184,12 @@ impl Cache {
     }
 
     /// Waits until the data of a file that is about to get a new name are durable, and fails if they were lost (R41).
-    async fn check_complete(&self, base: Ino, target: Option<Target>) -> Result<()> {
+    async fn check_complete(&self, base: Ino, caller: &Option<Caller>, target: &Option<Target>) -> Result<()> {
         self.prepare_request(&[base], RequestKind::Change).await?;
         if self.lock().losses.is_empty() {
             return Ok(());
         }
-        let stat = Op::Stat(StatRequest { target, ..StatRequest::default() });
+        let stat = Op::Stat(StatRequest { caller: caller.clone(), target: target.clone(), follow: false });
         let ino = attr_of(&mut Box::pin(self.run_at_rank(&[base], stat)).await?).map_or(0, |attr| attr.ino);
         self.lock().losses.report(Ino(ino)).map_or(Ok(()), |errno| Err(lost_changes(errno)))
     }

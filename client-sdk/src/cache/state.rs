@@ -21,6 +21,7 @@ use super::log::Log;
 use super::losses::Losses;
 use super::read_ahead;
 use super::stream::Stream;
+use super::tokens::Tokens;
 use super::types::{CacheOptions, Coverage, Need};
 use crate::session::{ReadHandle, Session};
 
@@ -69,6 +70,8 @@ pub(super) struct State {
     pub read_ahead_memory: Arc<Semaphore>,
     /// The changes that could not be stored.
     pub losses: Losses,
+    /// The signed tokens for objects.
+    pub tokens: Tokens,
     /// The open files.
     pub open: BTreeMap<Ino, OpenInode>,
     /// The streams to the owners of subtrees, with their logs.
@@ -101,6 +104,7 @@ impl State {
             buffers: WriteBuffers::default(),
             read_ahead_memory: read_ahead::memory_for(options.bytes),
             losses: Losses::new(),
+            tokens: Tokens::new(),
             open: BTreeMap::new(),
             streams: BTreeMap::new(),
             last_stream: 0,
@@ -267,6 +271,11 @@ impl State {
         let placement = LeasedCopy::object_placement(inode)?;
         let token_epoch = self.streams.get(&subtree).map_or(0, |stream| stream.token_epoch);
         Some(Placement { token_epoch, ..placement })
+    }
+
+    /// Returns true if the token of a stream does not suffice (R76).
+    pub fn needs_signed_tokens(&self, subtree: SubtreeId) -> bool {
+        self.streams.get(&subtree).is_some_and(|stream| stream.needs_signed_tokens)
     }
 
     /// Returns the inline body of a file. The body of a file in objects is empty.

@@ -33,6 +33,10 @@ pub(super) struct Stream {
     pub ending_until: Duration,
     /// The token for the objects of the files that the leases cover (R54).
     pub token_epoch: u64,
+    /// OSDs accept only signed tokens from this session, one for each file (R76).
+    pub needs_signed_tokens: bool,
+    /// The session has no right to write in the subtree (R74).
+    pub is_read_only: bool,
     /// The id of the last recall on the present stream.
     pub last_recall: u64,
     /// The requests for leases without an answer.
@@ -165,5 +169,7 @@ impl Stream {
         self.shared_until = sent + remaining * 9 / 10;
         self.exclusive_until = sent + remaining.max(EXCLUSIVE_LEASE_TIME) * 9 / 10;
         self.token_epoch = renewed.token_epoch;
+        self.needs_signed_tokens = renewed.needs_signed_tokens;
+        self.is_read_only = renewed.is_read_only;
     }
 }

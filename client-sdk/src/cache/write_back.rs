@@ -13,7 +13,7 @@ use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::leases::LeasedCopy;
 use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::{LogEntry, ObjectsWritten, Placement, ReserveObjects, StoreBody};
-use pando_proto::{Errno, Ino, SubtreeId};
+use pando_proto::{Errno, Ino, Reason, SubtreeId};
 use pando_rpc::waiting_for;
 
 use super::buffers::{SealedBuffer, TakenBuffer, Write};
@@ -24,8 +24,8 @@ use super::losses::{LossReason, SealError};
 use super::state::State;
 use super::sync::Progress;
 use super::types::{Need, NoSpace};
-use crate::Result;
 use crate::file::FileObjects;
+use crate::{Error, Result};
 
 /// A buffer is sealed when it has so many bytes.
 const MAX_BUFFER_BYTES: usize = 4 << 20;
@@ -64,13 +64,13 @@ impl State {
     }
 
     /// Returns the sealed buffer after the `running` ones that begin with `first`, if it may be written now. Returns the
-    /// placement and the token for it too.
+    /// placement and the token for it too, or an error if a signed token is missing.
     fn next_to_write(
         &mut self,
         ino: Ino,
         first: &Arc<SealedBuffer>,
         running: usize,
-    ) -> Option<(Arc<SealedBuffer>, Placement)> {
+    ) -> Option<(Arc<SealedBuffer>, Result<Placement>)> {
         // R54: a buffer that was lost with its lease must not get the token of a later lease.
         self.buffers.first_sealed(ino).filter(|present| Arc::ptr_eq(present, first))?;
         let next = Arc::clone(self.buffers.next_sealed(ino, running)?);
@@ -80,7 +80,14 @@ impl State {
             return None;
         }
         let inode = self.copy.inode(ino)?;
-        Some((next, self.object_placement(subtree, &inode)?))
+        let mut placement = self.object_placement(subtree, &inode)?;
+        if self.needs_signed_tokens(subtree) {
+            placement.token = self.tokens.for_write(ino, &placement, next.content.end);
+            if placement.token.is_none() {
+                return Some((next, Err(Error::new(Reason::StaleEpoch, "the cache lacks a token for the write"))));
+            }
+        }
+        Some((next, Ok(placement)))
     }
 
     /// Reports the first sealed buffer of a file as written. Returns the next one.
@@ -250,7 +257,11 @@ impl Cache {
                     }
                     tokio::time::sleep(NO_SPACE_RETRY_DELAY).await;
                 }
-                // The next renewal of the leases replaces a token that is too old.
+                // The next renewal of the leases replaces a token that is too old, unless the session needs a signed one.
+                Err(error) if error.reason() == Reason::StaleEpoch => {
+                    self.lock().request_write_token(subtree, ino);
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
                 Err(error) if error.is_retryable() => tokio::time::sleep(RETRY_DELAY).await,
                 Err(error) => {
                     // R54: other parts may still be on their way, and a lease that the client releases has no fence.
@@ -279,7 +290,7 @@ impl Cache {
                 () = self.wait_until(has_next), if count < MAX_PARALLEL_BUFFERS => None,
             };
             if let Some((sealed, placement)) = next {
-                running.push_back(async move { self.write_parts(ino, placement, &sealed.content.parts).await });
+                running.push_back(async move { self.write_parts(ino, placement?, &sealed.content.parts).await });
             }
             if let Some(written) = written {
                 written?;

@@ -284,7 +284,9 @@ impl OpenFile {
     pub(super) async fn ensure_grant(&self, end: u64) -> Result<Option<Placement>> {
         {
             let state = self.lock();
-            if end <= state.placement.max_size && (state.granted || end <= state.attr.size) {
+            let is_granted = end <= state.placement.max_size && (state.granted || end <= state.attr.size);
+            // R75: the token for a setuid program allows no writes before a grant has removed the bit.
+            if is_granted && !state.placement.is_read_only() {
                 return Ok(Some(state.placement));
             }
         }

@@ -7,11 +7,10 @@ use std::ops::Range;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_proto::mds::{DataHome, Placement};
-use pando_proto::osd::ObjectId;
 use pando_proto::{Errno, PgId, PoolId, Reason};
 
 use super::data::{MAX_ATTEMPTS, MAX_INLINE_BYTES, OpenFile, concurrent_change};
-use super::objects::MAX_PARALLEL_REQUESTS;
+use super::objects::{FileObjects, MAX_PARALLEL_REQUESTS};
 use crate::{Error, Result};
 
 /// Number of objects that the first page of a scan checks one by one. Most calls need no further page.
@@ -40,15 +39,15 @@ impl OpenFile {
                 }
                 let scan = || ObjectScan::new(self, placement, offset..size);
                 let index = match (placement.home(), target) {
-                    (DataHome::Objects, SeekTarget::Data) => scan().first_existing().await?,
-                    (DataHome::Objects, SeekTarget::Hole) => Some(scan().first_missing().await?),
+                    (DataHome::Objects, SeekTarget::Data) => scan().first_existing().await,
+                    (DataHome::Objects, SeekTarget::Hole) => scan().first_missing().await.map(Some),
                     (_, SeekTarget::Data) => return Ok(offset),
                     (_, SeekTarget::Hole) => return Ok(size),
                 };
                 // Objects that a truncate has deleted during the scan were never holes (R22).
                 self.refresh_regular_file().await?;
                 if self.snapshot().0.generation == placement.generation {
-                    let index = index.ok_or_else(|| Error::posix(Errno::ENXIO))?;
+                    let index = index?.ok_or_else(|| Error::posix(Errno::ENXIO))?;
                     return Ok(index.saturating_mul(placement.object_size).clamp(offset, size));
                 }
             }
@@ -88,8 +87,14 @@ impl OpenFile {
             self.ensure_grant(MAX_INLINE_BYTES + 1).await?;
             return Ok(false);
         }
+        if placement.is_read_only() {
+            // R75: the grant removes the privileges of the file.
+            self.ensure_grant(0).await?;
+            return Ok(false);
+        }
         let objects = self.objects(&placement);
-        let mut scan = ObjectScan::new(self, placement, offset..end);
+        // R23: objects above `max_size` stem from writes after this call has begun, and the token does not cover them.
+        let mut scan = ObjectScan::new(self, placement, offset..end.min(placement.max_size));
         while let Some(page) = scan.next_page().await? {
             let trims = stream::iter(page).map(|index| {
                 let start = index * placement.object_size;
@@ -111,6 +116,7 @@ impl OpenFile {
 /// Scan over the existing objects in a range of a file, in the order of their indexes.
 struct ObjectScan<'a> {
     file: &'a OpenFile,
+    objects: FileObjects<'a>,
     pool: u32,
     /// The indexes that no page has covered yet.
     rest: Range<u64>,
@@ -120,11 +126,7 @@ struct ObjectScan<'a> {
 impl<'a> ObjectScan<'a> {
     fn new(file: &'a OpenFile, placement: Placement, bytes: Range<u64>) -> Self {
         let rest = bytes.start / placement.object_size..bytes.end.div_ceil(placement.object_size);
-        Self { file, pool: placement.pool, rest, is_first_page: true }
-    }
-
-    fn object(&self, index: u64) -> ObjectId {
-        ObjectId { pool: self.pool, ino: self.file.ino(), index }
+        Self { file, objects: file.objects(&placement), pool: placement.pool, rest, is_first_page: true }
     }
 
     /// Returns the index of the first object that exists. Two pages suffice: only the first and the last can be empty.
@@ -162,24 +164,26 @@ impl<'a> ObjectScan<'a> {
     /// Asks for single objects. Returns a page, and the first index that the page does not cover.
     async fn probe_objects(&self) -> Result<(Vec<u64>, u64)> {
         let (start, end) = (self.rest.start, self.rest.end.min(self.rest.start.saturating_add(PROBED_OBJECTS)));
-        let stats = (start..end).map(|index| self.file.client.session().objects.stat(self.object(index)));
+        let stats = (start..end).map(|index| self.objects.exists(index));
         let stats = futures_util::future::try_join_all(stats).await?;
-        Ok(((start..end).zip(stats).filter_map(|(index, stat)| stat.exists.then_some(index)).collect(), end))
+        Ok(((start..end).zip(stats).filter_map(|(index, exists)| exists.then_some(index)).collect(), end))
     }
 
     /// Asks all placement groups. Returns a page, and the first index that the page does not cover.
     async fn list_objects(&self) -> Result<(Vec<u64>, u64)> {
-        let (client, pool, after) = (&self.file.client, PoolId(self.pool), self.object(self.rest.start - 1));
-        let pg_count = client.map().pools.get(&pool).ok_or_else(|| Error::protocol("an unknown pool"))?.pg_count;
-        let list = |index| client.session().objects.list(PgId { pool, index }, Some(after), LISTED_OBJECTS_PER_PG);
+        let pool = PoolId(self.pool);
+        let ino = self.file.ino();
+        let pg_count =
+            self.file.client.map().pools.get(&pool).ok_or_else(|| Error::protocol("an unknown pool"))?.pg_count;
+        let list = |index| self.objects.list_after(PgId { pool, index }, self.rest.start - 1, LISTED_OBJECTS_PER_PG);
         let mut lists = stream::iter(0..pg_count).map(list).buffer_unordered(MAX_PARALLEL_REQUESTS);
         let (mut page, mut end) = (Vec::new(), self.rest.end);
         while let Some((objects, has_more)) = lists.try_next().await? {
             // The page ends with the first list that is incomplete.
-            if let Some(last) = objects.last().filter(|last| has_more && last.ino == after.ino) {
+            if let Some(last) = objects.last().filter(|last| has_more && last.ino == ino) {
                 end = end.min(last.index.saturating_add(1));
             }
-            page.extend(objects.iter().filter(|object| object.ino == after.ino).map(|object| object.index));
+            page.extend(objects.iter().filter(|object| object.ino == ino).map(|object| object.index));
         }
         page.retain(|index| (self.rest.start..end).contains(index));
         page.sort_unstable();

@@ -1,6 +1,5 @@
 //! Reads and writes of a file's objects, with parallel requests to OSDs.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -8,9 +7,10 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use pando_osd_client::ObjectClient;
 use pando_proto::mds::{DataHome, Placement};
-use pando_proto::osd::{ObjectId, TrimKind};
-use pando_proto::{Epoch, Reason};
+use pando_proto::osd::{ObjectId, ObjectToken, TrimKind};
+use pando_proto::{PgId, Reason};
 use pando_rpc::waiting_for;
+use parking_lot::Mutex;
 
 use crate::session::Session;
 use crate::stripe::{Piece, pieces};
@@ -45,7 +45,7 @@ pub(crate) struct FileObjects<'a> {
     ino: u64,
     placement: Placement,
     /// The newest token for the generation of `placement`.
-    token_epoch: AtomicU64,
+    token: Mutex<ObjectToken>,
     /// The source of newer tokens. Without one, calls with an old token fail with StaleEpoch.
     source: Option<&'a dyn PlacementSource>,
 }
@@ -59,7 +59,7 @@ impl<'a> FileObjects<'a> {
     /// Returns objects whose calls use only the token of `placement`. Only the lease stream may renew the token of
     /// buffered data: a token from an ordinary request would let them replace newer data after the lease (R54).
     pub fn under_lease(session: &'a Session, ino: u64, placement: Placement) -> Self {
-        Self { session, ino, placement, token_epoch: AtomicU64::new(placement.token_epoch), source: None }
+        Self { session, ino, placement, token: Mutex::new(placement.object_token()), source: None }
     }
 
     /// Reads `[offset, offset + length)`, which must lie below the file's size. Holes are read as zeros.
@@ -118,6 +118,19 @@ impl<'a> FileObjects<'a> {
         self.with_token(zero).await
     }
 
+    /// Returns true if the object with this index exists.
+    pub async fn exists(&self, index: u64) -> Result<bool> {
+        let object = self.object(index);
+        Ok(self.with_token(|osds: ObjectClient| async move { osds.stat(object).await }).await?.exists)
+    }
+
+    /// Returns up to `limit` objects of a placement group after the one with this index, and whether there are more. The
+    /// last ones may belong to other files.
+    pub async fn list_after(&self, pg: PgId, index: u64, limit: u32) -> Result<(Vec<ObjectId>, bool)> {
+        let after = Some(self.object(index));
+        self.with_token(|osds: ObjectClient| async move { osds.list(pg, after, limit).await }).await
+    }
+
     fn object(&self, index: u64) -> ObjectId {
         ObjectId { pool: self.placement.pool, ino: self.ino, index }
     }
@@ -129,11 +142,11 @@ impl<'a> FileObjects<'a> {
         F: Future<Output = Result<T, pando_proto::Error>>,
     {
         loop {
-            let token = Epoch(self.token_epoch.load(Ordering::Relaxed));
+            let token = *self.token.lock();
             let result = waiting_for("an OSD", request(self.session.objects.with_token(token))).await;
             match (result, self.source) {
                 (Err(error), Some(source)) if error.reason == Reason::StaleEpoch => {
-                    let needed = error.epoch.unwrap_or(0).max(token.0.saturating_add(1));
+                    let needed = error.epoch.unwrap_or(0).max(token.epoch.saturating_add(1));
                     self.renew_token(source, needed).await?;
                 }
                 (result, _) => return Ok(result?),
@@ -143,18 +156,25 @@ impl<'a> FileObjects<'a> {
 
     /// Gets a token of at least this epoch, unless a parallel request has done that. The caller has a deadline.
     async fn renew_token(&self, source: &dyn PlacementSource, needed: u64) -> Result<()> {
-        while self.token_epoch.load(Ordering::Relaxed) < needed {
+        while self.token.lock().epoch < needed {
             let fresh = source.fetch_placement().await?;
             // A token vouches only for the generation that it came with. The tombstones of an older one may be gone.
             if fresh.home() != DataHome::Objects || fresh.generation != self.placement.generation {
                 return Err(stale_generation());
             }
-            self.token_epoch.fetch_max(fresh.token_epoch, Ordering::Relaxed);
+            self.keep_newer(fresh.object_token());
             if fresh.token_epoch < needed {
                 tokio::time::sleep(RENEWAL_DELAY).await;
             }
         }
         Ok(())
+    }
+
+    fn keep_newer(&self, fresh: ObjectToken) {
+        let mut token = self.token.lock();
+        if fresh.epoch > token.epoch {
+            *token = fresh;
+        }
     }
 }
 

@@ -45,6 +45,10 @@ impl Client {
 
     async fn make_or_find(&self, dir: &Path) -> Result<()> {
         let error = match self.create_dir(dir).await {
+            // R74: a client may have a right to a directory, and none to create it.
+            Err(error) if matches!(error.errno(), Errno::EACCES | Errno::EROFS) => {
+                return if self.metadata(dir).await.is_ok_and(|found| found.is_dir()) { Ok(()) } else { Err(error) };
+            }
             Err(error) if error.errno() == Errno::EEXIST => error,
             other => return other,
         };

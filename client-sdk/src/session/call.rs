@@ -102,6 +102,7 @@ pub(crate) struct Call {
 }
 
 /// Result of one attempt to send an operation.
+#[allow(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 enum Attempt {
     /// The outcome is known.
     Done(Result<CallResult, Error>),

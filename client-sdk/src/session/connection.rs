@@ -25,6 +25,7 @@ const MAX_QUEUED_MESSAGES: usize = 1 << 17;
 
 /// An answer of a rank to a [`Message`].
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub(crate) enum Reply {
     Result(OperationResult),
     Echo(bytes::Bytes),

@@ -34,6 +34,7 @@ use pando_mon_client::{Awaited, MapWatch, MonClient, Waiting};
 use pando_osd_client::ObjectClient;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{CloseRequest, Operation, operation::Op};
+use pando_proto::rights::Squash;
 use pando_proto::{ClientId, Epoch, Error, Rank, Reason, SubtreeId};
 use pando_rpc::{Clock, Net, Shutdown};
 use parking_lot::Mutex;
@@ -63,6 +64,8 @@ pub(crate) struct Session {
     pub objects: ObjectClient,
     /// The connection to the mons. It is `None` only in tests without a mon.
     pub mon: Option<MonClient>,
+    /// The POSIX users as which the session may act (R75).
+    pub squash: Squash,
     /// The signal that ends all background tasks of the session.
     pub shutdown: Shutdown,
     /// Inline limits of directories, as far as they are known.
@@ -117,6 +120,7 @@ impl Session {
             net,
             clock,
             map,
+            squash: mon.as_ref().map(MonClient::squash).unwrap_or_default(),
             mon,
             shutdown,
             inline_limits: InlineLimits::default(),

@@ -108,6 +108,7 @@ pub fn state(cuts: u64, size: u64) -> (Option<Attr>, Option<Placement>) {
         max_size: 1 << 20,
         truncate_seq: cuts,
         token_epoch: 1,
+        token: None,
     };
     (Some(Attr { size, version: 1 + cuts, ..attr() }), Some(placement))
 }
@@ -201,7 +202,7 @@ async fn r22_a_late_grant_does_not_restore_the_old_placement() {
     let osds = Osds::start(1).await;
     let far = |cuts| {
         let placement = state(cuts, 0).1.map(|known| Placement { max_size: 1 << 22, ..known });
-        Act::Answer(Answer::GrantSize(GrantSizeResponse { placement }))
+        Act::Answer(Answer::GrantSize(GrantSizeResponse { attr: None, placement }))
     };
     let (mut grant, mut reports) = (None, 0);
     let fake = Fake::start(move |seen| {

@@ -54,6 +54,7 @@ pub(super) fn register(map: &mut ClusterMap, command: &RegisterClient) -> Applie
         feature_level: if map.supports(Feature::ClientLevels) { command.feature_level } else { 0 },
         fenced_at: Epoch(0),
         identity: command.identity.clone(),
+        credential_expires: command.credential_expires,
     };
     map.sessions.insert(id, session);
     Ok((true, CommandValue::Client(id)))

@@ -92,7 +92,7 @@ impl ClusterMap {
             Command::HandOverPrimary(command) => pg::hand_over(self, *command),
             Command::AddDataPool(command) => create::add_data_pool(self, *command),
             Command::StartScrub(command) => pg::start_scrub(self, *command),
-            Command::RequireCredentials(_) => access::require_credentials(self),
+            Command::RequireCredentials(command) => access::require_credentials(self, command),
             Command::AddUser(user) => access::add_user(self, user),
             Command::Revoke(command) => access::revoke(self, command),
             Command::AddMon(command) => mon::add(self, command),

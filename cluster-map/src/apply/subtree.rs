@@ -185,6 +185,7 @@ pub(super) fn merge(map: &mut ClusterMap, command: &MergeSubtree) -> Applied {
     let Some((parent_id, parent)) = child.parent.and_then(|id| Some((id, map.subtrees.get(&id)?))) else {
         return Err(CommandError::Invalid(format!("{child_id} has no parent to be merged into")));
     };
+    map.check_not_fixed(child_id).map_err(|error| CommandError::InUse(error.message))?;
     check_epoch(child_id, child, command.child_epoch)?;
     check_epoch(parent_id, parent, command.parent_epoch)?;
     check_not_moving(child_id, child)?;

@@ -14,8 +14,9 @@ const REMOTE_IDLE_FACTOR: u64 = 4;
 impl<'a> Plan<'a> {
     pub(super) fn merge_idle(&mut self, reasons: &mut Vec<String>) {
         let parents: BTreeSet<SubtreeId> = self.map.subtrees.values().filter_map(|subtree| subtree.parent).collect();
+        let fixed: BTreeSet<&SubtreeId> = self.map.access.users.values().flat_map(|user| user.rights.keys()).collect();
         let mut merging = BTreeSet::new();
-        for (id, subtree) in self.map.subtrees.iter().filter(|(id, _)| !parents.contains(id)) {
+        for (id, subtree) in self.map.subtrees.iter().filter(|(id, _)| !parents.contains(id) && !fixed.contains(id)) {
             let Some((parent_id, parent)) = self.mergeable_parent(*id, subtree) else { continue };
             let near = subtree.owner == parent.owner;
             let rounds =

@@ -30,6 +30,9 @@ pub struct RegisterClient {
     /// Name in the credential of the caller; empty if there is none.
     #[prost(string, tag = "8")]
     pub identity: String,
+    /// End of that credential, in seconds since the Unix epoch; 0 if there is none.
+    #[prost(uint64, tag = "9")]
+    pub credential_expires: u64,
 }
 
 /// See [`Command::FenceSession`](super::Command::FenceSession).

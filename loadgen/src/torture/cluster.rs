@@ -10,7 +10,9 @@ use anyhow::Context as _;
 use pando_local_cluster::process::START;
 use pando_mon_client::MonClient;
 use pando_proto::Rank;
+use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mon::User;
+use pando_proto::rights::Right;
 use pando_rpc::tls::{Authority, DEFAULT_LIFETIME};
 use rustix::process::Signal;
 
@@ -238,11 +240,15 @@ fn issue_credentials(dir: &Path, osds: u32) -> anyhow::Result<Authority> {
     Ok(authority)
 }
 
+/// Adds a user that may write only in the directory of the load. Its mounts need signed tokens.
 fn add_user() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mons = MonClient::new(crate::network::net(), vec![mon_addresses()])?;
-        mons.admin().add_user(User { name: USER.to_owned(), is_viewer: false }).await?;
+        let tree = Tree::connect(&mon_addresses(), START).await?;
+        let rights = vec![Right::Read.to(ROOT_SUBTREE), Right::Write.to(tree.split(ROOT).await?)];
+        tree.close().await;
+        mons.admin().add_user(User { rights, ..User::client(USER) }).await?;
         Ok(())
     })
 }

@@ -1,5 +1,10 @@
 //! A secured cluster: the roles of all methods, the owners of sessions, renewal and revocation.
 
+mod modified_client;
+mod rights;
+mod squash;
+mod tokens;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -50,12 +55,18 @@ impl Site {
     }
 
     async fn add_user(&self, name: &str, is_viewer: bool) {
-        self.cluster.admin().admin().add_user(User { name: name.into(), is_viewer }).await.unwrap();
+        self.cluster.admin().admin().add_user(User { is_viewer, ..User::client(name) }).await.unwrap();
         self.issue(name);
     }
 
     async fn revoke(&self, name: &str, serial: &str) -> Result<Epoch, Error> {
         self.cluster.admin().admin().revoke(RevokeRequest { name: name.into(), serial: serial.into() }).await
+    }
+
+    async fn wait_for_warning(&self, is_wanted: impl Fn(&String) -> bool) {
+        while !self.cluster.admin().admin().status().await.unwrap().warnings.iter().any(&is_wanted) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
     }
 
     fn net(&self, name: &str) -> Arc<dyn Net> {
@@ -313,9 +324,9 @@ async fn r72_clients_and_daemons_go_on_when_their_old_credentials_are_revoked() 
 
         site.authority.issue("mds.0", Duration::from_secs(86_400)).unwrap();
         let is_expiry = |warning: &String| warning.starts_with("the credential of mds.0 ends on");
-        while !site.cluster.admin().admin().status().await.unwrap().warnings.iter().any(is_expiry) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        site.wait_for_warning(is_expiry).await;
+        std::fs::write(site.authority.path_of("osd.host-0"), "damaged").unwrap();
+        site.wait_for_warning(|warning| warning.starts_with("osd.") && warning.contains("cannot start again")).await;
     })
     .await;
 }

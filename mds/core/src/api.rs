@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pando_proto::mds::{OperationResult, PurgeRecord};
+use pando_proto::rights::{Right, Squash};
 use pando_proto::{ClientId, Error, Ino, ShardId, SubtreeId};
 use smallvec::SmallVec;
 
@@ -43,6 +44,18 @@ pub struct Context {
     pub awaited_appends_for: Duration,
     /// Values that the client has chosen, if the operation is an entry of its log (R38).
     pub choices: Option<ClientChoices>,
+    /// The limits of the caller's identity. `None` if it may do everything with all files.
+    pub limits: Option<Limits>,
+}
+
+/// The limits of an identity in this subtree (R74, R75). The shell compares the outcome of an operation with them. The
+/// namespace applies only those that the outcome does not show.
+#[derive(Clone, Debug)]
+pub struct Limits {
+    /// The right to the subtree.
+    pub right: Right,
+    /// The POSIX users as which the identity may act.
+    pub squash: Squash,
 }
 
 /// Values that a client has chosen for a change under an exclusive lease.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use pando_proto::mds::{DataHome, PurgeRecord};
+use pando_proto::rights::Squash;
 use pando_proto::{Errno, Ino};
 
 use crate::api::FollowUp;
@@ -41,6 +42,30 @@ pub(crate) fn clear_privileges(inode: &mut Inode, keeps_setuid: bool) {
     if inode.mode & 0o010 != 0 {
         inode.mode &= !S_ISGID;
     }
+}
+
+/// Returns true if a file gives its programs privileges that a client with this squash lacks. Such a client must not
+/// change the content before the privileges are removed (R75).
+pub fn outranks(inode: &Inode, squash: &Squash) -> bool {
+    let is_setgid = inode.mode & (S_ISGID | 0o010) == S_ISGID | 0o010;
+    inode.mode & S_ISUID != 0 && !squash.allows_uid(inode.uid)
+        || is_setgid && !squash.allows_gid(inode.gid)
+        || !squash.allows_uid(0) && inode.xattrs.iter().any(|xattr| xattr.name == CAPABILITY_XATTR)
+}
+
+/// Returns true if a file [`outranks`] the identity of the running operation.
+pub(crate) fn outranks_caller(view: &View<'_>, inode: &Inode) -> bool {
+    view.ctx.limits.as_ref().is_some_and(|limits| outranks(inode, &limits.squash))
+}
+
+/// Removes privileges before a client gets a token to write objects, because a modified client would not report its
+/// writes (R75). Returns whether the inode has changed.
+pub(crate) fn prepare_for_write_token(view: &View<'_>, inode: &mut Inode) -> bool {
+    let is_due = outranks_caller(view, inode);
+    if is_due {
+        clear_privileges(inode, false);
+    }
+    is_due
 }
 
 /// Waits while a spill or truncate blocks writes.

@@ -83,6 +83,11 @@ impl Handles {
         self.inodes.contains_key(&ino)
     }
 
+    /// True if a session has a handle of the inode. The call searches all its handles.
+    pub fn is_open_in(&self, client: ClientId, ino: Ino) -> bool {
+        self.sessions.get(&client).is_some_and(|handles| handles.values().any(|handle| handle.ino == ino))
+    }
+
     /// True if the handle is the last one of an orphan.
     pub fn is_last_of_orphan(&self, handle: Handle) -> bool {
         self.inodes.get(&handle.ino).is_some_and(|count| count.open == 1 && count.is_orphan)

@@ -93,6 +93,7 @@ pub(crate) fn placement(inode: &Inode) -> Option<Placement> {
         truncate_seq: inode.truncate_seq,
         // The rank issues tokens.
         token_epoch: 0,
+        token: None,
     })
 }
 

@@ -61,6 +61,7 @@ mod view;
 
 pub use cache_delta::CacheDelta;
 pub use config::Config;
+pub use data::outranks;
 pub use export::{DeltaSlices, Export};
 pub use known_limits::{DirectoryLimit, InheritedLimits};
 pub use merge::Merging;

@@ -91,7 +91,9 @@ impl View<'_> {
                 self.foreign_inodes.push(ino);
                 return Ok(Some(owner));
             }
-            if held {
+            // R74: any subtree serves the orphan of a forgotten one, so the right to this subtree proves nothing.
+            let is_own = self.ns.bounds.index.successor(SubtreeId(orphan.orphan_of)) == self.ns.config.subtree;
+            if held && (is_own || self.ctx.limits.is_none() || self.ns.handles.is_open_in(self.ctx.client, ino)) {
                 return Ok(None);
             }
         }

@@ -17,7 +17,7 @@ use pando_proto::mds::{
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
-use super::unary::Namespace;
+use super::unary::Calls;
 use crate::memory::CacheState;
 use crate::registry::SubtreeRegistry;
 
@@ -64,7 +64,7 @@ impl CacheStatus {
     async fn inline_limit(&self, map: &ClusterMap, id: SubtreeId) -> Option<DirectoryInlineLimit> {
         let target = Some(Target { base: map.subtrees.get(&id)?.root.0, path: Bytes::new() });
         let operation = Operation { op: Some(Op::GetInlineLimit(GetInlineLimitRequest { caller: None, target })) };
-        let result = Namespace(Arc::clone(&self.registry)).begin_in(id, operation).await.ok()?.await.ok()?;
+        let result = Calls::of_rank(&self.registry).begin_in(id, operation).await.ok()?.await.ok()?;
         let Some(Outcome::GetInlineLimit(limit)) = result.result else { return None };
         let automatic = !limit.reason.is_empty();
         let bytes = if automatic { 0 } else { limit.bytes };

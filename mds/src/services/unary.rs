@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use actix::dev::SendError;
+use pando_proto::access::Principal;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::namespace_service_server::{NamespaceService, NamespaceServiceServer};
 use pando_proto::mds::operation::Op;
@@ -22,7 +23,14 @@ use crate::subtree::Call;
 const MAX_BATCH: usize = 4096;
 
 /// Service for unary calls.
-pub(crate) struct Namespace(pub(super) Arc<SubtreeRegistry>);
+pub(crate) struct Namespace(Arc<SubtreeRegistry>);
+
+/// The calls of one request.
+pub(super) struct Calls<'a> {
+    registry: &'a SubtreeRegistry,
+    /// The identity of the caller, as in a session.
+    identity: Option<Arc<str>>,
+}
 
 pub(crate) fn service(registry: &Arc<SubtreeRegistry>) -> NamespaceServiceServer<Namespace> {
     NamespaceServiceServer::new(Namespace(Arc::clone(registry)))
@@ -31,9 +39,20 @@ pub(crate) fn service(registry: &Arc<SubtreeRegistry>) -> NamespaceServiceServer
 }
 
 impl Namespace {
+    fn calls_of<T>(&self, request: &Request<T>) -> Calls<'_> {
+        Calls { registry: &self.0, identity: Principal::of(request).map(|caller| caller.session_identity().into()) }
+    }
+}
+
+impl<'a> Calls<'a> {
+    /// Returns the calls that the rank makes for itself.
+    pub(super) fn of_rank(registry: &'a SubtreeRegistry) -> Self {
+        Self { registry, identity: None }
+    }
+
     /// Sends an operation to the actor of its subtree. The receiver gets the result.
     async fn begin(&self, operation: Operation) -> Result<oneshot::Receiver<OperationResult>, Error> {
-        let subtree = first_target(&operation).map_or(ROOT_SUBTREE, |target| subtree_of(&self.0, target));
+        let subtree = first_target(&operation).map_or(ROOT_SUBTREE, |target| subtree_of(self.registry, target));
         self.begin_in(subtree, operation).await
     }
 
@@ -44,18 +63,18 @@ impl Namespace {
         operation: Operation,
     ) -> Result<oneshot::Receiver<OperationResult>, Error> {
         let (reply, result) = oneshot::channel();
-        let Some(handle) = self.0.served(subtree) else {
+        let Some(handle) = self.registry.served(subtree) else {
             let target = first_target(&operation).cloned().unwrap_or_default();
-            let owned = self.0.map.current().owner(subtree).is_some_and(|(rank, _)| rank == self.0.rank);
+            let owned = self.registry.map.current().owner(subtree).is_some_and(|(rank, _)| rank == self.registry.rank);
             let unavailable = if owned {
-                self.0.unavailable_reply(subtree)
+                self.registry.unavailable_reply(subtree)
             } else {
-                error_result(&not_here(&self.0, subtree, &target))
+                error_result(&not_here(self.registry, subtree, &target))
             };
             let _ = reply.send(unavailable);
             return Ok(result);
         };
-        match handle.address.try_send(Call { operation, reply }) {
+        match handle.address.try_send(Call { operation, identity: self.identity.clone(), reply }) {
             Ok(()) => {}
             Err(SendError::Full(call)) => handle.address.send(call).await.map_err(|_| outcome_unknown())?,
             Err(SendError::Closed(_)) => return Err(outcome_unknown()),
@@ -71,7 +90,7 @@ impl Namespace {
             let Some(Outcome::Redirect(redirect)) = &result.result else { return Ok(result) };
             let Some(crossing) = redirect.crossings.first() else {
                 let target = first_target(&operation).cloned().unwrap_or_default();
-                return Err(not_here(&self.0, SubtreeId(redirect.subtree), &target));
+                return Err(not_here(self.registry, SubtreeId(redirect.subtree), &target));
             };
             let subtree = SubtreeId(crossing.subtree);
             for crossing in &redirect.crossings {
@@ -115,49 +134,12 @@ impl Namespace {
     }
 }
 
-macro_rules! targets {
-    ($operation:expr, $as:ident) => {
-        match $operation {
-            Op::Stat(r) => (r.target.$as(), None),
-            Op::SetAttr(r) => (r.target.$as(), None),
-            Op::Access(r) => (r.target.$as(), None),
-            Op::Open(r) => (r.target.$as(), None),
-            Op::ReadFile(r) => (r.target.$as(), None),
-            Op::WriteFile(r) => (r.target.$as(), None),
-            Op::Mkdir(r) => (r.target.$as(), None),
-            Op::Unlink(r) => (r.target.$as(), None),
-            Op::Rmdir(r) => (r.target.$as(), None),
-            Op::Rename(r) => (r.from.$as(), r.to.$as()),
-            Op::Link(r) => (r.existing.$as(), r.link.$as()),
-            Op::Symlink(r) => (r.target.$as(), None),
-            Op::Mknod(r) => (r.target.$as(), None),
-            Op::Lock(r) => (r.target.$as(), None),
-            Op::Readlink(r) => (r.target.$as(), None),
-            Op::Readdir(r) => (r.target.$as(), None),
-            Op::GetXattr(r) => (r.target.$as(), None),
-            Op::SetXattr(r) => (r.target.$as(), None),
-            Op::ListXattr(r) => (r.target.$as(), None),
-            Op::RemoveXattr(r) => (r.target.$as(), None),
-            Op::GetInlineLimit(r) => (r.target.$as(), None),
-            // These have no target, or need the handles of a session.
-            Op::Close(_)
-            | Op::Read(_)
-            | Op::Write(_)
-            | Op::GrantSize(_)
-            | Op::ReportSize(_)
-            | Op::Statfs(_)
-            | Op::Reclaim(_) => (None, None),
-        }
-    };
-}
-
 fn first_target(operation: &Operation) -> Option<&Target> {
-    let (first, _): (Option<&Target>, Option<&Target>) = targets!(operation.op.as_ref()?, as_ref);
-    first
+    operation.targets()[0]
 }
 
 fn target_mut(operation: &mut Operation, index: u32) -> Option<&mut Target> {
-    let (first, second): (Option<&mut Target>, Option<&mut Target>) = targets!(operation.op.as_mut()?, as_mut);
+    let [first, second] = operation.targets_mut();
     if index == 0 { first } else { second }
 }
 
@@ -182,7 +164,7 @@ macro_rules! namespace_service {
                     &self,
                     request: Request<mds::$request>,
                 ) -> Result<Response<mds::$response>, Status> {
-                    match self.call(Op::$op(request.into_inner())).await? {
+                    match self.calls_of(&request).call(Op::$op(request.into_inner())).await? {
                         Outcome::$op(response) => Ok(Response::new(response)),
                         _ => Err(mismatch().to_tonic()),
                     }
@@ -193,12 +175,13 @@ macro_rules! namespace_service {
                 &self,
                 request: Request<mds::BatchRequest>,
             ) -> Result<Response<mds::BatchResponse>, Status> {
+                let calls = self.calls_of(&request);
                 let operations = request.into_inner().operations;
                 if operations.len() > MAX_BATCH {
                     let message = format!("a batch has at most {MAX_BATCH} operations");
                     return Err(Error::new(Reason::TooLarge, message).to_tonic());
                 }
-                Ok(Response::new(mds::BatchResponse { results: self.run_batch(operations).await }))
+                Ok(Response::new(mds::BatchResponse { results: calls.run_batch(operations).await }))
             }
         }
     };

@@ -241,9 +241,9 @@ impl Subtree {
 
     /// Queues an operation that belongs to no session.
     pub(super) fn call(&mut self, call: Call) {
-        let Call { operation, reply } = call;
+        let Call { operation, identity, reply } = call;
         let job = self.new_job(Work::Operation(operation), ClientId(0), 0, ReplyTo::Unary(reply));
-        self.enqueue(job);
+        self.enqueue(Job { identity, ..job });
     }
 
     /// A session from before the takeover has no more handles to register.
@@ -296,6 +296,7 @@ impl Subtree {
         }
         self.namespace.set_bounds(topology.view_of(self.own.subtree, &self.map));
         self.topology = Some(topology);
+        self.revoke_leases_without_right();
     }
 
     /// True if this actor owns the subtree by the newest map of the rank. This map may be newer than the actor's (R13).

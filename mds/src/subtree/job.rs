@@ -1,5 +1,6 @@
 //! Jobs: operations that the actor has accepted, and that have no outcome yet.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use tokio::sync::oneshot;
 
 use super::messages::DirectoryLocation;
 use super::transactions::ValidatedPrepare;
+use crate::permit::Permit;
 use crate::session::Connection;
 
 /// The task of a job.
@@ -51,6 +53,10 @@ pub(super) struct Job {
     pub id: u64,
     pub work: Work,
     pub client: ClientId,
+    /// The identity of a client that calls without a session.
+    pub identity: Option<Arc<str>>,
+    /// The limits under which the job ran last. `None` if it may do everything.
+    pub permit: Option<Rc<Permit>>,
     /// Number of the request within the session. 0 if the job belongs to no session.
     pub request: u64,
     pub to: ReplyTo,

@@ -31,6 +31,7 @@ use pando_mds_core::api::Reads;
 use pando_mds_core::leases::LeaseTable;
 use pando_proto::mds::LogRecord;
 use pando_proto::mds::lease_event::Event as Outgoing;
+use pando_proto::rights::Right;
 use pando_proto::{ClientId, Ino, ShardId, SubtreeId};
 
 pub(super) use self::events::{Conditions, LeaseEffect, LeaseEvent};
@@ -117,6 +118,21 @@ impl Leases {
     /// Returns the sessions that may have files open without handles (R33).
     pub fn silent_holders(&self) -> impl Iterator<Item = ClientId> {
         self.silent.clients()
+    }
+
+    /// Returns the sessions with leases or an open log, each with the right that it needs for them (R74).
+    pub fn needed_rights(&self) -> Vec<(ClientId, Right)> {
+        let with_right = |client: &ClientId| {
+            if self.is_log_open(*client) || self.table.exclusive_count(*client) > 0 {
+                return Some((*client, Right::Write));
+            }
+            self.table.dirs_of(*client).next().map(|_| (*client, Right::Read))
+        };
+        self.holders
+            .iter()
+            .filter(|(_, holder)| !holder.is_revoked)
+            .filter_map(|(client, _)| with_right(client))
+            .collect()
     }
 
     /// Returns the memory of the leases in bytes (I8).

@@ -53,6 +53,7 @@ async fn merge(
     let Some(subtree) = map.subtrees.get(&child) else {
         return Err(retry_now("the subtree in this directory was merged"));
     };
+    map.check_not_fixed(child)?;
     // Subtrees below the child need no check: each of them has a name in the root, or below a directory in the root.
     // Besides, the map of this rank may not show yet that the last of them was renamed to another place.
     let owner = map.owner(child).ok_or_else(|| retry_now("no rank serves the subtree in this directory"))?;

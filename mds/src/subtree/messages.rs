@@ -67,6 +67,8 @@ pub(crate) struct HolderRequest {
 /// An operation that belongs to no session.
 pub(crate) struct Call {
     pub operation: Operation,
+    /// The identity of the caller, as in a session. `None` for the rank itself, and in a cluster without credentials.
+    pub identity: Option<Arc<str>>,
     pub reply: oneshot::Sender<OperationResult>,
 }
 

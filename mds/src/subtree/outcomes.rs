@@ -7,7 +7,7 @@ use pando_proto::{Error, Reason};
 use super::actor::Subtree;
 use super::job::{Job, ReplyTo, Work};
 use super::replies::{Remember, Reply, refuse};
-use crate::results::{add_tokens, error_result, redirect};
+use crate::results::{error_result, redirect};
 
 impl Subtree {
     /// Commits the change of an operation, if it has one, and answers the client.
@@ -22,7 +22,7 @@ impl Subtree {
             Err(error) => error_result(&self.with_origin(error)),
         };
         // R55: a token is issued when the operation runs. The file may be truncated while the reply waits.
-        add_tokens(&mut result, || self.token());
+        self.add_tokens(&job, &mut result, done.change.as_ref());
         if job.reports_size() {
             // R60: the reports of later appends may wait for this one.
             for (ino, _) in done.change.iter().flat_map(Change::inodes) {
@@ -73,8 +73,12 @@ impl Subtree {
         self.jobs.close(job.bytes);
     }
 
-    /// Adds the rank and the subtree epoch to an error.
+    /// Adds the rank and the subtree epoch to an error. In a secured cluster, removes the URL of the database (R73).
     pub(super) fn with_origin(&self, mut error: Error) -> Error {
+        let url = &self.map.stores.database;
+        if self.map.access.is_secured && !url.is_empty() && error.message.contains(url) {
+            error.message = "the database of the cluster fails: see `pando status`".to_owned();
+        }
         error.rank = Some(self.rank.0);
         error.epoch.get_or_insert(self.own.epoch.0);
         error

@@ -184,6 +184,7 @@ impl Subtree {
             ended_sessions,
             awaited_appends_for: awaited_appends_for.unwrap_or_default(),
             choices: None,
+            limits: job.permit.as_ref().map(|permit| permit.limits()),
         }
     }
 
@@ -202,6 +203,8 @@ impl Subtree {
             id: self.jobs.open(bytes),
             work,
             client,
+            identity: None,
+            permit: None,
             request,
             to,
             fetch_rounds: 0,
@@ -230,7 +233,8 @@ impl Subtree {
     /// Decides a job. Returns `None` if the job was answered or parked.
     fn decide(&mut self, job: Job) -> Option<(Job, Outcome)> {
         let job = self.recheck_before_run(job)?;
-        let job = self.wait_for_holders(job)?;
+        let mut job = self.wait_for_holders(job)?;
+        job.permit = self.permit_of_job(&job);
         let outcome = match &job.work {
             Work::Operation(operation) => {
                 if matches!(operation.op, Some(Op::Statfs(_))) && !self.is_usage_fresh() {
@@ -241,7 +245,14 @@ impl Subtree {
                     self.fail(job, error);
                     return None;
                 }
-                self.namespace.apply(operation, &self.context(&job))
+                let outcome = self.namespace.apply(operation, &self.context(&job));
+                if let Some(permit) = &job.permit
+                    && let Err(error) = permit.check(operation, &outcome, self.namespace.has_read())
+                {
+                    self.fail(job, error);
+                    return None;
+                }
+                outcome
             }
             Work::RemoveOrphan(ino) => self.namespace.remove_orphan(*ino, &self.context(&job)),
             &Work::ApplyDecision(id) => match self.run_decision(id) {

@@ -189,7 +189,7 @@ fn is_at(subtree: &Subtree, dir: Ino, name: &Bytes) -> bool {
 async fn run_operation(registry: &SubtreeRegistry, subtree: SubtreeId, op: Op) -> Result<Outcome, Error> {
     let handle = registry.served(subtree).ok_or_else(not_served)?;
     let operation = Operation { op: Some(op) };
-    match ask(&handle.address, |reply| Call { operation, reply }).await?.result {
+    match ask(&handle.address, |reply| Call { operation, identity: None, reply }).await?.result {
         Some(Outcome::Error(status)) => Err(Error::from_rpc_status(status)),
         Some(Outcome::Redirect(_)) | None => Err(not_served()),
         Some(outcome) => Ok(outcome),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pando_cluster_map::ClusterMap;
+use pando_proto::access::Identity;
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::ids::hex_id;
 use pando_proto::{OsdId, PgId, Reason};
@@ -25,11 +26,34 @@ pub(super) struct Offers {
     of_bucket: Option<ClusterMap>,
     /// The URL of the bucket, if the administrator has named it.
     named_bucket: String,
+    /// The credentials with which maps were handed in.
+    senders: Vec<Identity>,
 }
 
 impl Offers {
     pub(super) fn new(cluster_id: Option<[u8; 16]>, own: Option<ClusterMap>, named_bucket: String) -> Self {
-        Self { cluster_id, own, saved: BTreeMap::new(), of_bucket: None, named_bucket }
+        Self { cluster_id, own, saved: BTreeMap::new(), of_bucket: None, named_bucket, senders: Vec::new() }
+    }
+
+    /// Notes the credential of an OSD. Returns false if it was known before.
+    pub(super) fn add_sender(&mut self, sender: Identity) -> bool {
+        let is_new = self.senders.len() < MAX_OFFERS && !self.senders.contains(&sender);
+        if is_new {
+            self.senders.push(sender);
+        }
+        is_new
+    }
+
+    /// Refuses to go on if any map has revoked a sender (R72). The sender's own map may be forged.
+    fn check_senders(&self) -> Result<(), Error> {
+        let maps = || self.saved.values().flatten().chain(&self.of_bucket).chain(&self.own);
+        match self.senders.iter().find(|sender| maps().any(|map| map.access.is_revoked(sender))) {
+            Some(Identity { name, serial, .. }) => Err(Error::Recovery(format!(
+                "a revoked credential of {name} (serial number {serial}) has handed in a map: stop its holder, or give \
+                 it a new one, and recover again"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Stores the maps that an OSD has found. Returns false if they were handed in before.
@@ -73,8 +97,9 @@ impl Offers {
 
     /// Returns the map that continues those of all OSDs. `None` if no map was found yet.
     ///
-    /// Errors: the maps of two OSDs are from different histories.
+    /// Errors: the maps of two OSDs are from different histories, or a revoked credential has handed in a map.
     pub(super) fn newest(&self) -> Result<Option<&ClusterMap>, Error> {
+        self.check_senders()?;
         let own = self.own.as_ref().filter(|own| self.cluster_id.is_none_or(|id| id == own.cluster_id));
         let Some(newest) = self.saved.values().flatten().chain(&self.of_bucket).max_by_key(|map| map.epoch) else {
             return Ok(own);
@@ -147,5 +172,18 @@ mod tests {
         assert_eq!(offers.add([3; 16], Some(foreign), None).unwrap_err().reason, Reason::WrongCluster);
         offers.add([2; 16], Some(map(3, 30)), None).unwrap();
         assert!(offers.newest().unwrap_err().to_string().contains("osd.1"));
+    }
+
+    #[test]
+    fn r72_a_map_from_a_revoked_credential_stops_the_recovery() {
+        let map = |epoch| ClusterMap { cluster_id: [1; 16], epoch: pando_proto::Epoch(epoch), ..Default::default() };
+        let mut offers = Offers::new(None, None, String::new());
+        offers.add_sender(Identity { name: "osd.1".into(), serial: "a".into(), expires: 0 });
+        offers.add([1; 16], Some(map(9)), None).unwrap();
+        assert!(offers.newest().is_ok());
+        let mut older = map(5);
+        std::sync::Arc::make_mut(&mut older.access).revoked_serials.insert("a".into());
+        offers.add([2; 16], Some(older), None).unwrap();
+        assert!(offers.newest().unwrap_err().to_string().contains("a revoked credential of osd.1"));
     }
 }

@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status};
 use super::subtree;
 use crate::input::Input;
 use crate::mon::Mon;
+use crate::registration::new_token_key;
 
 pub(super) struct Admin(pub(super) Arc<Mon>);
 
@@ -300,14 +301,17 @@ impl AdminService for Admin {
     async fn add_user(&self, request: Request<mon::AddUserRequest>) -> Answer<mon::AddUserResponse> {
         let user = request.into_inner().user.unwrap_or_default();
         let result = self.propose(Command::AddUser(user.clone())).await?;
-        tracing::info!(target: "pando::audit", user = user.name, role = %user.role(), "a user is added");
+        let (rights, squash) = (&user.rights, &user.squash);
+        tracing::info!(target: "pando::audit", user = user.name, role = %user.role(), ?rights, ?squash, "a user is added or changed");
         Ok(Response::new(mon::AddUserResponse { map_epoch: result.epoch.0 }))
     }
 
     async fn revoke(&self, request: Request<mon::RevokeRequest>) -> Answer<mon::RevokeResponse> {
         access::check_revocation(Peer::of(&request).identity(), request.get_ref())?;
         let request = request.into_inner();
-        let result = self.propose(Command::Revoke(request.clone())).await?;
+        let mon::RevokeRequest { name, serial } = request.clone();
+        let command = pando_cluster_map::Revoke { name, serial, token_key: Some(new_token_key()) };
+        let result = self.propose(Command::Revoke(command)).await?;
         tracing::info!(target: "pando::audit", user = request.name, serial = request.serial, "a credential is revoked");
         Ok(Response::new(mon::RevokeResponse { map_epoch: result.epoch.0 }))
     }

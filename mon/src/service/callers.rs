@@ -7,6 +7,7 @@ use pando_proto::{ClientId, Error, mon};
 use tonic::Request;
 
 use crate::mon::Mon;
+use crate::recipient::Recipient;
 
 /// Refuses a request in the name of a daemon that is not its sender. One credential may serve several OSDs.
 pub(super) fn check_daemon<T>(request: &Request<T>, daemon: Daemon) -> Result<(), Error> {
@@ -33,16 +34,16 @@ pub(super) async fn check_sessions(mon: &Mon, caller: Option<&Principal>, sessio
 }
 
 /// Returns the map for a caller, reduced for a session if the caller has asked for that.
-pub(super) fn map_for(map: &ClusterMap, is_client: bool, reduced_for: Option<ClientId>) -> mon::ClusterMap {
+pub(super) fn map_for(map: &ClusterMap, recipient: &Recipient, reduced_for: Option<ClientId>) -> mon::ClusterMap {
     match reduced_for {
         Some(client) => {
             let mut reduced = map.to_reduced_proto(client);
-            if is_client {
+            if recipient.is_client {
                 hide_details(&mut reduced.sessions);
             }
             reduced
         }
-        None if is_client => map.to_client_proto(),
-        None => map.to_proto(),
+        None if recipient.is_client => map.to_client_proto(),
+        None => mon::ClusterMap { token_key: recipient.token_key(map), ..map.to_proto() },
     }
 }

@@ -20,6 +20,7 @@ use tonic::{Request, Response, Status};
 use super::{callers, subtree};
 use crate::input::{Input, ReceivedHeartbeat};
 use crate::mon::Mon;
+use crate::recipient::Recipient;
 use crate::versions::check_level;
 
 pub(super) struct Cluster(pub(super) Arc<Mon>);
@@ -134,8 +135,9 @@ impl ClusterService for Cluster {
         if let Some(process) = request.get_ref().of_rank {
             Principal::check_sender(&request, Rank(process.rank))?;
         }
+        let credential_expires = Peer::of(&request).identity().map_or(0, |identity| identity.expires);
         let identity = Principal::of(&request).map_or("", Principal::session_identity).to_owned();
-        let is_client = Principal::is_client(&request);
+        let recipient = Recipient::of(&request);
         let request = request.into_inner();
         let command = Command::RegisterClient(RegisterClient {
             nonce: request.nonce.to_vec(),
@@ -144,14 +146,16 @@ impl ClusterService for Cluster {
             of_rank: request.of_rank.map(|of| DaemonState { id: of.rank, incarnation: of.incarnation }),
             without_handles: request.without_handles,
             address,
-            identity,
+            identity: identity.clone(),
+            credential_expires,
             feature_level: request.version.unwrap_or_default().feature_level,
         });
         let (CommandValue::Client(client), map) = self.propose_for_map(command).await? else {
             return Err(unexpected().into());
         };
-        let map = callers::map_for(&map, is_client, request.wants_reduced_map.then_some(client));
-        Ok(Response::new(mon::RegisterClientResponse { client_id: client.0, map: Some(map) }))
+        let squash = map.limits_of(&identity).map(|user| user.squash.to_proto());
+        let map = callers::map_for(&map, &recipient, request.wants_reduced_map.then_some(client));
+        Ok(Response::new(mon::RegisterClientResponse { client_id: client.0, map: Some(map), squash }))
     }
 
     async fn end_session(&self, request: Request<mon::EndSessionRequest>) -> Answer<mon::EndSessionResponse> {
@@ -260,7 +264,7 @@ impl ClusterService for Cluster {
     }
 
     async fn get_map(&self, request: Request<mon::GetMapRequest>) -> Answer<mon::GetMapResponse> {
-        let is_client = Principal::is_client(&request);
+        let recipient = Recipient::of(&request);
         let request = request.into_inner();
         let min = Epoch(request.min_epoch);
         let mut map = self.0.read().await.map_err(|error| self.0.to_status(error))?;
@@ -271,7 +275,7 @@ impl ClusterService for Cluster {
             map = self.0.map_at(min).await?;
         }
         let map =
-            callers::map_for(&map, is_client, (request.reduced_for != 0).then_some(ClientId(request.reduced_for)));
+            callers::map_for(&map, &recipient, (request.reduced_for != 0).then_some(ClientId(request.reduced_for)));
         Ok(Response::new(mon::GetMapResponse { map: Some(map) }))
     }
 

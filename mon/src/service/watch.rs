@@ -13,6 +13,7 @@ use tonic::Status;
 use crate::feed::{EncodedResponse, Publication, ReducedSubscription};
 use crate::mon::Mon;
 use crate::node::Leadership;
+use crate::recipient::Recipient;
 
 /// After this time without a leader, a mon ends its streams. The receivers then ask another mon.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -25,8 +26,7 @@ struct Watcher {
     /// The receiver of reduced maps gets each one up to this epoch.
     min_epoch: Epoch,
     accepts_session_changes: bool,
-    /// The receiver has the role `client` (R73).
-    is_client: bool,
+    recipient: Recipient,
     /// Epoch of the receiver's map.
     have: Epoch,
     /// The receiver's map is from this stream. Any other one may belong to another history (R57).
@@ -37,14 +37,14 @@ struct Watcher {
 pub(super) fn maps(
     mon: &Mon,
     request: WatchMapRequest,
-    is_client: bool,
+    recipient: Recipient,
 ) -> impl Stream<Item = Result<EncodedResponse, Status>> + Send + use<> {
     let watcher = Watcher {
         newest: mon.feed.subscribe(),
         reduced: (request.reduced_for != 0).then(|| mon.feed.subscribe_reduced(ClientId(request.reduced_for))),
         min_epoch: Epoch(request.min_epoch),
         accepts_session_changes: request.accepts_session_changes,
-        is_client,
+        recipient,
         have: Epoch(request.have_epoch),
         has_sent: false,
     };
@@ -75,11 +75,11 @@ impl Watcher {
         }
         let newest = Arc::clone(&*self.newest.wait_for(is_newer).await.ok()?);
         let response = match &self.reduced {
-            Some(reduced) => newest.reduced(reduced.client, have, self.is_client),
-            None if self.has_sent && self.accepts_session_changes => {
-                newest.session_changes(have, self.is_client).unwrap_or_else(|| newest.whole(have, self.is_client))
-            }
-            None => newest.whole(have, self.is_client),
+            Some(reduced) => newest.reduced(reduced.client, have, self.recipient.is_client),
+            None if self.has_sent && self.accepts_session_changes => newest
+                .session_changes(have, self.recipient.is_client)
+                .unwrap_or_else(|| newest.whole(have, &self.recipient)),
+            None => newest.whole(have, &self.recipient),
         };
         self.have = newest.map().epoch;
         self.has_sent = true;

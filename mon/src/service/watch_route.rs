@@ -6,7 +6,6 @@ use std::task::{Context, Poll};
 
 use bytes::BufMut as _;
 use pando_proto::MAX_MESSAGE_BYTES;
-use pando_proto::access::Principal;
 use pando_proto::mon::WatchMapRequest;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
@@ -18,6 +17,7 @@ use tonic_prost::ProstDecoder;
 use super::watch;
 use crate::feed::EncodedResponse;
 use crate::mon::Mon;
+use crate::recipient::Recipient;
 
 const WATCH_MAP_PATH: &str = "/pando.mon.v1.ClusterService/WatchMap";
 
@@ -63,8 +63,8 @@ impl ServerStreamingService<WatchMapRequest> for WatchMap {
     type Future = std::future::Ready<Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<WatchMapRequest>) -> Self::Future {
-        let is_client = Principal::is_client(&request);
-        std::future::ready(Ok(Response::new(Box::pin(watch::maps(&self.0, request.into_inner(), is_client)))))
+        let recipient = Recipient::of(&request);
+        std::future::ready(Ok(Response::new(Box::pin(watch::maps(&self.0, request.into_inner(), recipient)))))
     }
 }
 

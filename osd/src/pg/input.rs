@@ -49,7 +49,7 @@ impl MapView {
             live: map.sessions.keys().copied().collect(),
             next_client_id: map.next_client_id,
             fences: fenced.map(|(client, session)| (*client, session.fenced_at)).collect(),
-            oldest_token: map.token_expiry.oldest_token(),
+            oldest_token: map.oldest_token(),
             covered_tombstones: map.covered_tombstones(),
         };
         Arc::new(Self { map, sessions: Arc::new(sessions) })

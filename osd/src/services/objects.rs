@@ -1,88 +1,129 @@
 //! `pando.osd.v1.ObjectService`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use pando_proto::access::{Principal, Role};
 use pando_proto::osd::object_service_server::ObjectService;
 use pando_proto::osd::{
-    ListRequest, ListResponse, Mutation, ReadRequest, ReadResponse, StatRequest, StatResponse, TrimKind, TrimRequest,
-    TrimResponse, WriteRequest, WriteResponse,
+    ListRequest, ListResponse, Mutation, ObjectId, ObjectToken, ReadRequest, ReadResponse, StatRequest, StatResponse,
+    TrimKind, TrimRequest, TrimResponse, WriteRequest, WriteResponse,
 };
-use pando_proto::{ClientId, Epoch, Error};
+use pando_proto::{ClientId, Epoch, Error, Reason};
 use tonic::{Request, Response, Status};
 
-use super::{check, mismatch, unary};
+use super::check::{self, Checked};
+use super::tokens::{Admission, Claim, Use};
+use super::{mismatch, unary};
 use crate::pg::Answer;
 use crate::pgs::Osd;
 
-/// Longest wait for the map that has the session of a mutation.
-const MAP_WAIT: Duration = Duration::from_secs(5);
-
 pub(crate) struct Objects(pub Arc<Osd>);
 
+/// Splits a request into its caller, if that has the role `client`, and its message.
+fn parts<T>(request: Request<T>) -> (Option<Principal>, T) {
+    let (_, mut extensions, message) = request.into_parts();
+    (extensions.remove::<Principal>().filter(|caller| caller.role == Role::Client), message)
+}
+
+fn read_claim(object: Option<ObjectId>, session: u64, token: Option<ObjectToken>, map_epoch: u64) -> Claim {
+    let object = object.unwrap_or_default();
+    Claim { object, session: ClientId(session), token, map_epoch: Epoch(map_epoch), usage: Use::Read }
+}
+
+/// Returns the claim of a mutation that changes bytes among the first `length` ones.
+fn write_claim(object: Option<ObjectId>, mutation: Option<Mutation>, length: u64) -> Claim {
+    let Mutation { session, token, map_epoch, generation, .. } = mutation.unwrap_or_default();
+    Claim { usage: Use::Write { generation, length }, ..read_claim(object, session, token, map_epoch) }
+}
+
 impl Objects {
-    /// Refuses a client that changes an object in the session of another identity (R73).
-    async fn check_session(&self, caller: Option<&Principal>, mutation: Option<Mutation>) -> Result<(), Error> {
-        let (Some(caller), Some(mutation)) = (caller.filter(|caller| caller.role == Role::Client), mutation) else {
-            return Ok(());
-        };
-        let mut map = self.0.map.current();
-        if mutation.session >= map.next_client_id {
-            map = self.0.map.wait_for(Epoch(mutation.map_epoch), MAP_WAIT).await?;
+    /// Runs a valid call, if the claim of a client holds.
+    async fn run(
+        &self,
+        client: Option<Principal>,
+        claim: Claim,
+        call: Result<Checked, Error>,
+    ) -> Result<(Answer, Admission), Error> {
+        let Some(client) = client else { return Ok((unary(&self.0, call).await?, Admission::Everything)) };
+        let mut call = call?;
+        let admission = claim.check(&self.0.map, &client).await?;
+        if let Admission::Expired(epoch) = admission {
+            call.map_epoch = call.map_epoch.max(epoch);
         }
-        // Such a session could begin before the placement group looks at the mutation.
-        if mutation.session >= map.next_client_id {
-            return Err(Error::not_permitted(format!("the mutation names no session of {}", caller.name)));
-        }
-        map.check_owner(ClientId(mutation.session), Some(caller))
+        Ok((unary(&self.0, Ok(call)).await.map_err(without_store)?, admission))
     }
+}
+
+/// Replaces a message that may name a bucket, or a path of this OSD (R73).
+fn without_store(error: Error) -> Error {
+    if !matches!(error.reason, Reason::Storage | Reason::Internal) && !error.message.contains("://") {
+        return error;
+    }
+    Error { message: "the storage of an OSD fails: see `pando status`".to_owned(), ..error }
 }
 
 #[tonic::async_trait]
 impl ObjectService for Objects {
     async fn write(&self, request: Request<WriteRequest>) -> Result<Response<WriteResponse>, Status> {
-        self.check_session(Principal::of(&request), request.get_ref().mutation).await?;
-        let call = check::write(&self.0.view().map, request.into_inner());
-        match unary(&self.0, call).await? {
-            Answer::Write(response) => Ok(Response::new(response)),
+        let (client, request) = parts(request);
+        let end = request.offset.saturating_add(request.data.len() as u64);
+        let claim = write_claim(request.object, request.mutation, end);
+        let call = check::write(&self.0.view().map, request);
+        match self.run(client, claim, call).await? {
+            // The answer to a repeated write has the size of the object, and nothing vouches for this token.
+            (Answer::Write(_), Admission::Expired(_)) => Ok(Response::new(WriteResponse::default())),
+            (Answer::Write(response), _) => Ok(Response::new(response)),
             _ => Err(mismatch()),
         }
     }
 
     async fn trim(&self, request: Request<TrimRequest>) -> Result<Response<TrimResponse>, Status> {
-        if Principal::is_client(&request) && request.get_ref().kind() != TrimKind::Zero {
+        let (client, request) = parts(request);
+        if client.is_some() && request.kind() != TrimKind::Zero {
             return Err(Error::not_permitted("only ranks truncate and delete objects: truncate the file").into());
         }
-        self.check_session(Principal::of(&request), request.get_ref().mutation).await?;
-        let call = check::trim(&self.0.view().map, request.get_ref());
-        match unary(&self.0, call).await? {
+        // Zeros never extend an object.
+        let mut claim = write_claim(request.object, request.mutation, 0);
+        if request.length == 0 {
+            claim.usage = Use::Cancel;
+        }
+        let call = check::trim(&self.0.view().map, &request);
+        match self.run(client, claim, call).await?.0 {
             Answer::Trim(response) => Ok(Response::new(response)),
             _ => Err(mismatch()),
         }
     }
 
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
-        let call = check::read(&self.0.view().map, request.get_ref());
-        match unary(&self.0, call).await? {
+        let (client, request) = parts(request);
+        let claim = read_claim(request.object, request.session, request.token, request.map_epoch);
+        let call = check::read(&self.0.view().map, &request);
+        match self.run(client, claim, call).await?.0 {
             Answer::Read(response) => Ok(Response::new(response)),
             _ => Err(mismatch()),
         }
     }
 
     async fn stat(&self, request: Request<StatRequest>) -> Result<Response<StatResponse>, Status> {
-        let call = check::stat(&self.0.view().map, request.get_ref());
-        match unary(&self.0, call).await? {
+        let (client, request) = parts(request);
+        let claim = read_claim(request.object, request.session, request.token, request.map_epoch);
+        let call = check::stat(&self.0.view().map, &request);
+        match self.run(client, claim, call).await?.0 {
             Answer::Stat(response) => Ok(Response::new(response)),
             _ => Err(mismatch()),
         }
     }
 
     async fn list(&self, request: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
-        let call = check::list(&self.0.view().map, request.get_ref());
-        match unary(&self.0, call).await? {
-            Answer::List(response) => Ok(Response::new(response)),
-            _ => Err(mismatch()),
+        let (client, request) = parts(request);
+        let claim = read_claim(request.after, request.session, request.token, request.map_epoch);
+        let ino = claim.object.ino;
+        let call = check::list(&self.0.view().map, &request);
+        let (Answer::List(mut page), admission) = self.run(client, claim, call).await? else { return Err(mismatch()) };
+        if admission != Admission::Everything {
+            page.more &= page.objects.last().is_some_and(|last| last.ino == ino);
+            page.objects.retain(|object| object.ino == ino);
         }
+        Ok(Response::new(page))
     }
 }

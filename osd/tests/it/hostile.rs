@@ -78,7 +78,7 @@ async fn invalid_requests_get_typed_errors() {
     assert_eq!(reason(service.read(read).await), Reason::TooLarge);
     let trim = TrimRequest { object, mutation, kind: 77, offset: 0, length: 0 };
     assert_eq!(reason(service.trim(trim).await), Reason::InvalidRequest);
-    let list = ListRequest { pool: 2, pg_index: 99, after: None, limit: 0, map_epoch: 0 };
+    let list = ListRequest { pool: 2, pg_index: 99, ..ListRequest::default() };
     assert_eq!(reason(service.list(list).await), Reason::UnknownId);
 
     // An OSD that sends invalid messages loses only its stream.

@@ -98,7 +98,7 @@ async fn objects_are_listed_without_the_deleted_ones() {
         let mut service = ObjectServiceClient::new(channel);
         let mut after = None;
         loop {
-            let request = ListRequest { pool: DATA_POOL.0, pg_index, after, limit: 7, map_epoch: 0 };
+            let request = ListRequest { pool: DATA_POOL.0, pg_index, after, limit: 7, ..ListRequest::default() };
             let page = service.list(request).await.unwrap().into_inner();
             after = page.objects.last().copied().or(after);
             found.extend(page.objects.iter().map(|object| object.index));

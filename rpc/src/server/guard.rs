@@ -18,6 +18,7 @@ use tonic::service::Routes;
 use tower::Service;
 
 use super::peer::Peer;
+use crate::audit::{LOGGED_REFUSALS_PER_MINUTE, TARGET as AUDIT};
 use crate::net::Proof;
 use crate::rate_limited_log::RateLimitedLog;
 
@@ -25,10 +26,7 @@ use crate::rate_limited_log::RateLimitedLog;
 const NEW_USER_WAIT: Duration = Duration::from_secs(2);
 /// Time for which a refused peer may stay connected, so that its calls can show the cause.
 const REFUSED_CONNECTION_TIME: Duration = Duration::from_secs(3);
-const LOGGED_REFUSALS_PER_MINUTE: u32 = 10;
 const LOGGED_CALLS_PER_MINUTE: u32 = 600;
-/// The target of the messages about administrative calls and refusals.
-const AUDIT: &str = "pando::audit";
 
 /// See the [module](self).
 pub(super) struct Guard {

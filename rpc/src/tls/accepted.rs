@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::TlsAcceptor;
 
-use super::credential::identity_of;
 use super::credential_file::CredentialFile;
-use super::{READ_BUFFER_BYTES, tls_cause};
+use super::trusted::Trusted;
+use super::{READ_BUFFER_BYTES, peer_of, tls_cause};
 use crate::net::{BoxIo, Proof};
 use crate::rate_limited_log::RateLimitedLog;
 
@@ -55,12 +55,11 @@ impl Acceptor {
         if io.fill_buf().await?.first() != Some(&HANDSHAKE_RECORD) {
             return Ok((BoxIo::new(io), None));
         }
-        let stream = TlsAcceptor::from(Arc::clone(&self.file.current().server)).accept(io).await?;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let identity = identity_of(certificate.ok_or(io::ErrorKind::InvalidData)?);
-        let identity =
-            identity.map_err(|cause| io::Error::other(rustls::Error::General(format!("the peer {cause}"))))?;
-        Ok((BoxIo::new(stream), Some(identity)))
+        let credential = self.file.current();
+        let stream = TlsAcceptor::from(Arc::clone(&credential.server)).accept(io).await?;
+        let (identity, chain) = peer_of(stream.get_ref().1)?;
+        let distrust = self.file.wait_for_distrust(credential, chain);
+        Ok((BoxIo::new(Trusted::until(stream, distrust)), Some(identity)))
     }
 }
 

@@ -11,6 +11,7 @@ use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
@@ -32,6 +33,7 @@ pub(super) struct Credential {
     pub server: Arc<ServerConfig>,
     certificate: CertificateDer<'static>,
     server_verifier: Arc<WebPkiServerVerifier>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
 }
 
 /// The parts of a file, whether or not they are valid now.
@@ -44,7 +46,7 @@ pub(super) fn daemon_name() -> ServerName<'static> {
     ServerName::try_from(DAEMON_DNS_NAME).expect("the name is valid")
 }
 
-fn provider() -> Arc<CryptoProvider> {
+pub(super) fn provider() -> Arc<CryptoProvider> {
     #[allow(deprecated, reason = "aws-lc, which has post-quantum algorithms, adds minutes to a build")]
     let mut provider = rustls::crypto::ring::default_provider();
     // This suite is the fastest on processors with AES instructions.
@@ -164,7 +166,7 @@ impl Credential {
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&versions)
             .expect("the provider has TLS 1.3")
-            .with_client_cert_verifier(client_verifier)
+            .with_client_cert_verifier(Arc::clone(&client_verifier))
             .with_cert_resolver(own);
         client.alpn_protocols = vec![HTTP2.to_vec()];
         server.alpn_protocols = vec![HTTP2.to_vec()];
@@ -172,7 +174,20 @@ impl Credential {
         client.resumption = Resumption::disabled();
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        Ok(Self { identity, client: Arc::new(client), server: Arc::new(server), certificate, server_verifier })
+        Ok(Self {
+            identity,
+            client: Arc::new(client),
+            server: Arc::new(server),
+            certificate,
+            server_verifier,
+            client_verifier,
+        })
+    }
+
+    /// Returns true if one of the authorities has signed the chain of a peer. Each credential is valid for a client.
+    pub fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let verify = |(own, others)| self.client_verifier.verify_client_cert(own, others, UnixTime::now());
+        chain.split_first().is_some_and(|chain| verify(chain).is_ok())
     }
 
     /// Checks that callers would accept the credential as that of a daemon.

@@ -9,8 +9,11 @@ use std::sync::Arc;
 use pando_proto::Error;
 use pando_proto::access::Identity;
 use parking_lot::Mutex;
+use rustls::pki_types::CertificateDer;
+use tokio::sync::watch;
 
 use super::credential::{Credential, Parts, expiry_warning, identity_of};
+use super::trusted::wait_until;
 
 /// Largest size of a file.
 const MAX_BYTES: u64 = 256 << 10;
@@ -28,8 +31,10 @@ fn version_of(path: &Path) -> Option<FileVersion> {
 /// See the [module](self).
 pub(super) struct CredentialFile {
     path: PathBuf,
-    /// The version that was read last, and the last valid credential.
-    loaded: Mutex<(Option<FileVersion>, Arc<Credential>)>,
+    /// The version that was read last, and the reason why that version is not used.
+    last_read: Mutex<(Option<FileVersion>, Option<String>)>,
+    /// The last valid credential.
+    valid: watch::Sender<Arc<Credential>>,
 }
 
 /// Returns the error for a credential that cannot be used. `cause` ends the sentence.
@@ -82,7 +87,7 @@ impl CredentialFile {
         // The process may change its working directory.
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let version = version_of(&path);
-        Ok(Self { loaded: Mutex::new((version, Arc::new(load(&path)?))), path })
+        Ok(Self { last_read: Mutex::new((version, None)), valid: watch::Sender::new(Arc::new(load(&path)?)), path })
     }
 
     pub fn path(&self) -> &Path {
@@ -92,17 +97,36 @@ impl CredentialFile {
     /// Returns the credential for a new connection. While the file is missing or invalid, that is the last valid one.
     pub fn current(&self) -> Arc<Credential> {
         let version = version_of(&self.path);
-        let (known, credential) = &mut *self.loaded.lock();
+        let (known, problem) = &mut *self.last_read.lock();
         if std::mem::replace(known, version) != version {
-            match self.load_successor(credential) {
+            let earlier = Arc::clone(&self.valid.borrow());
+            match self.load_successor(&earlier) {
                 Ok(renewed) => {
                     tracing::info!(serial = renewed.identity.serial, "new connections use the renewed credential");
-                    *credential = Arc::new(renewed);
+                    self.valid.send_replace(Arc::new(renewed));
+                    *problem = None;
                 }
-                Err(error) => tracing::warn!("{}; the earlier credential stays in use", error.message),
+                Err(error) => {
+                    tracing::warn!("{}; the earlier credential stays in use", error.message);
+                    *problem = Some(error.message);
+                }
             }
         }
-        Arc::clone(credential)
+        Arc::clone(&self.valid.borrow())
+    }
+
+    /// Returns the reason why the file is not used in the state in which it was read last.
+    pub fn problem(&self) -> Option<String> {
+        self.last_read.lock().1.clone()
+    }
+
+    /// Waits until a later credential does not trust a peer that `checked` has trusted.
+    pub fn wait_for_distrust(
+        &self,
+        checked: Arc<Credential>,
+        chain: Vec<CertificateDer<'static>>,
+    ) -> impl Future<Output = ()> + use<> {
+        wait_until(self.valid.subscribe(), move |later| !std::ptr::eq(later, &*checked) && !later.trusts(&chain))
     }
 
     fn load_successor(&self, earlier: &Credential) -> Result<Credential, Error> {

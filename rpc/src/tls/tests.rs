@@ -71,6 +71,38 @@ async fn refusal(credential: Option<&Path>, address: &str) -> String {
     error.message
 }
 
+async fn wait_for_end(mut stream: tonic::Streaming<tonic_health::pb::HealthCheckResponse>) {
+    tokio::time::timeout(DEADLINE, async { while let Ok(Some(_)) = stream.message().await {} }).await.unwrap();
+}
+
+#[tokio::test]
+async fn r72_a_caller_leaves_and_refuses_a_revoked_server() {
+    let site = Site::new();
+    let address = server(Some(&site.issue("mon.1"))).await;
+    let net = net_with(Some(&site.issue("admin.a"))).unwrap();
+    let open = watch(&net, &address).await.unwrap();
+    net.refuse_revoked(&Arc::new(AccessList { revoked_names: ["mon.1".to_owned()].into(), ..AccessList::default() }));
+    // The map of a slower watch does not undo that.
+    net.refuse_revoked(&Arc::default());
+    wait_for_end(open).await;
+    let error = net.connect(address).await.map(drop).unwrap_err();
+    assert!(error.to_string().contains("has a revoked credential of mon.1"), "{error}");
+}
+
+#[tokio::test]
+async fn r72_open_connections_end_with_the_trust_in_their_authority() {
+    let (old, new) = (Site::new(), Site::new());
+    let both = |site: &Site, other: &Site, name| site.write(&(site.parts(name).concat() + &other.parts(name)[2]));
+    let credential = both(&new, &old, "mon.1");
+    let address = server(Some(&credential)).await;
+    let of_old = watch(&net_with(Some(&both(&old, &new, "admin.a"))).unwrap(), &address).await.unwrap();
+    let mut of_new = watch(&net_with(Some(&new.issue("admin.b"))).unwrap(), &address).await.unwrap();
+    of_new.message().await.unwrap();
+    new.write(&new.parts("mon.1").concat());
+    wait_for_end(of_old).await;
+    assert!(tokio::time::timeout(Duration::from_millis(50), of_new.message()).await.is_err(), "the other one stays");
+}
+
 #[tokio::test]
 async fn r72_both_ends_refuse_strangers_and_name_the_cause() {
     let site = Site::new();

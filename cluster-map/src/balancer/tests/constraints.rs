@@ -128,6 +128,21 @@ fn idle_subtrees_are_merged_when_their_parent_is_not_spread_any_more() {
 }
 
 #[test]
+fn r74_an_idle_subtree_with_a_right_is_not_merged() {
+    let mut world = with_subtrees(1, &[0.0; 2], |_| 0);
+    let fixed = world.subtree_of(Ino(1001));
+    world.map.feature_level = crate::FEATURE_LEVEL;
+    let rights = vec![pando_proto::rights::Right::Read.to(fixed)];
+    world.apply(Command::AddUser(pando_proto::mon::User { rights, ..pando_proto::mon::User::client("ci") }));
+    for _ in 0..40 {
+        world.step();
+    }
+    assert_eq!(world.map.subtrees.keys().collect::<Vec<_>>(), [&ROOT_SUBTREE, &fixed]);
+    let merge = Command::MergeSubtree(MergeSubtree { child: fixed.0, ..MergeSubtree::default() });
+    assert!(matches!(world.map.apply(&merge), Err(CommandError::InUse(_))));
+}
+
+#[test]
 fn mode_off_plans_nothing_and_mode_manual_only_records() {
     let mut world = with_subtrees(2, &[600.0, 600.0], |_| 0);
     world.policy.mode = Mode::Off;

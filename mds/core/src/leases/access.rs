@@ -67,6 +67,16 @@ impl Namespace {
         Access { read: SmallVec::new(), changed: self.dirs_read.clone() }
     }
 
+    /// Returns true if the result of the last operation depends on an inode that has a name.
+    pub fn has_read(&self) -> bool {
+        !self.dirs_read.is_empty()
+    }
+
+    /// Returns an inode that is in memory, such as one that the last operation has read.
+    pub fn cached_inode(&self, ino: Ino) -> Option<&InodeRecord> {
+        self.cache.peek_inode(ino)
+    }
+
     pub(crate) fn cached_cover(&self, ino: Ino) -> Option<Ino> {
         covering_dir(ino, self.cache.peek_inode(ino)?)
     }

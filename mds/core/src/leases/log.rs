@@ -90,9 +90,16 @@ fn writable_file(view: &mut View<'_>, ino: Ino) -> OpResult<Inode> {
     Ok((*inode).clone())
 }
 
+/// Refuses new content for a file whose privileges the client must not get. Its own code writes such files through
+/// handles (R75).
+fn check_unprivileged(view: &View<'_>, inode: &Inode) -> OpResult<()> {
+    if data::outranks_caller(view, inode) { Err(Errno::EPERM.into()) } else { Ok(()) }
+}
+
 fn store_body(view: &mut View<'_>, request: &StoreBody) -> OpResult<()> {
     let ino = Ino(request.ino);
     let mut inode = writable_file(view, ino)?;
+    check_unprivileged(view, &inode)?;
     inode.size = request.data.len() as u64;
     if in_objects(&inode) || !(1..=MAX_INLINE_BYTES).contains(&inode.size) {
         return Err(invalid("the file is in objects, or the body is empty or too large"));
@@ -106,6 +113,7 @@ fn store_body(view: &mut View<'_>, request: &StoreBody) -> OpResult<()> {
 fn reserve_objects(view: &mut View<'_>, request: &ReserveObjects) -> OpResult<()> {
     let ino = Ino(request.ino);
     let mut inode = writable_file(view, ino)?;
+    check_unprivileged(view, &inode)?;
     if !in_objects(&inode) {
         if inode.size > 0 {
             return Err(invalid("a log cannot move an inline body to objects"));
@@ -127,6 +135,7 @@ fn reserve_objects(view: &mut View<'_>, request: &ReserveObjects) -> OpResult<()
 fn report_objects(view: &mut View<'_>, request: &ObjectsWritten) -> OpResult<()> {
     let ino = Ino(request.ino);
     let mut inode = writable_file(view, ino)?;
+    check_unprivileged(view, &inode)?;
     if !in_objects(&inode) || request.size > inode.max_size {
         return Err(invalid("the log reports objects that it has not reserved"));
     }

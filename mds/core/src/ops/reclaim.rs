@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use pando_proto::mds::{HandleElsewhere, ReclaimRequest, ReclaimResponse, ReclaimedHandle};
+use pando_proto::rights::Right;
 use pando_proto::{ClientId, Errno, Ino, SubtreeId};
 
 use super::flag;
@@ -67,6 +68,11 @@ fn reclaim(view: &mut View<'_>, client: ClientId, reclaimed: &ReclaimedHandle) -
         Ok(Some(subtree)) => return Ok(Found::Elsewhere(subtree)),
         Err(Interrupt::Posix(Errno::ESTALE)) => return Ok(Found::Lost),
         Err(stop) => return Err(stop),
+    }
+    // R74: the session gets an answer all the same, because the owner waits for its handles.
+    let needed = if reclaimed.flags & flag::WRITE == 0 { Right::Read } else { Right::Write };
+    if view.ctx.limits.as_ref().is_some_and(|limits| limits.right < needed) {
+        return Ok(Found::Lost);
     }
     let Some(inode) = view.try_inode(ino)? else { return Ok(Found::Lost) };
     // Symlinks cannot be opened, and directories only for reading.

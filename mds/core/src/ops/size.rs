@@ -7,7 +7,9 @@ use pando_proto::mds::{GrantSizeRequest, GrantSizeResponse, ReportSizeRequest, R
 use pando_proto::{Errno, Ino};
 
 use super::flag;
-use crate::data::{check_writable, clear_privileges, need_spill, set_size_and_holes, use_objects};
+use crate::data::{
+    check_writable, clear_privileges, need_spill, prepare_for_write_token, set_size_and_holes, use_objects,
+};
 use crate::handles::{Handle, HandleChange};
 use crate::inode::{Inode, attr, in_objects, placement, touch};
 use crate::interrupt::{Interrupt, OpResult, invalid};
@@ -32,7 +34,7 @@ pub(crate) fn grant(view: &mut View<'_>, request: &GrantSizeRequest) -> OpResult
     let mut dirty = false;
     if !in_objects(&inode) {
         if request.size <= view.inline_limit_of(&inode)?.max(inode.size) {
-            return Ok(GrantSizeResponse { placement: placement(&inode) });
+            return Ok(GrantSizeResponse { placement: placement(&inode), attr: Some(attr(ino, &inode)) });
         }
         if inode.size > 0 {
             return Err(need_spill(view, ino, &inode));
@@ -41,17 +43,18 @@ pub(crate) fn grant(view: &mut View<'_>, request: &GrantSizeRequest) -> OpResult
         dirty = true;
     }
     dirty |= crate::data::grant(view, ino, &mut changed, request.size, !handle.granted)?;
+    dirty |= prepare_for_write_token(view, &mut changed);
     if !handle.granted {
         view.change_handle(HandleChange::Granted(view.ctx.client, request.handle));
     }
     if dirty {
         touch(&mut changed, view.now());
     }
-    let placement = placement(&changed);
+    let reply = GrantSizeResponse { placement: placement(&changed), attr: Some(attr(ino, &changed)) };
     if dirty {
         view.put_inode(ino, Arc::new(changed));
     }
-    Ok(GrantSizeResponse { placement })
+    Ok(reply)
 }
 
 pub(crate) fn report(view: &mut View<'_>, request: &ReportSizeRequest) -> OpResult<ReportSizeResponse> {

@@ -6,7 +6,10 @@ use pando_proto::Errno;
 use pando_proto::mds::{WriteRequest, WriteResponse};
 
 use super::flag;
-use crate::data::{check_writable, clear_privileges, grant, need_spill, overwrite_range, stays_inline, use_objects};
+use crate::data::{
+    check_writable, clear_privileges, grant, need_spill, overwrite_range, prepare_for_write_token, stays_inline,
+    use_objects,
+};
 use crate::handles::{Handle, HandleChange};
 use crate::inode::{Inode, attr, in_objects, placement, touch, touch_content};
 use crate::interrupt::{Interrupt, OpResult};
@@ -83,7 +86,8 @@ fn in_objects_at(
         view.change_handle(HandleChange::AppendTime(ino, request.append_millis.max(others_millis)));
         view.change_handle(HandleChange::ReserveAppend(ino, end));
     }
-    if !(moved || granted) {
+    let has_lost_privileges = prepare_for_write_token(view, &mut changed);
+    if !(moved || granted || has_lost_privileges) {
         return Ok(reply(handle, inode, offset, false));
     }
     touch(&mut changed, view.now());

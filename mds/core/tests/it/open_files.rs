@@ -208,3 +208,31 @@ fn one_number_names_one_handle_however_often_it_is_reclaimed() {
     assert!(rig.inode(Ino(a)).is_none(), "I7: nobody has it open");
     assert!(rig.inode(Ino(b)).is_some(), "R19: client 2 has it open");
 }
+
+#[test]
+fn r74_the_orphan_of_a_forgotten_subtree_needs_a_handle_or_all_rights() {
+    use pando_mds_core::api::{Context, Limits, Outcome};
+    use pando_mds_core::{SubtreeBounds, SubtreeIndex};
+    use pando_proto::SubtreeId;
+    use pando_proto::rights::{Right, Squash};
+
+    let mut rig = Rig::new(config());
+    let ino = rig.write("a", b"a").ino;
+    rig.open("a", 1, R);
+    rig.ok(unlink("a"));
+    rig.flush();
+    let subtree = SubtreeId(5);
+    rig.ns = Namespace::new(Config { subtree, ..config() });
+    let index = SubtreeIndex { roots: [(Ino::ROOT, subtree), (Ino(4242), SubtreeId(6))].into(), ..Default::default() };
+    rig.ns.set_bounds(SubtreeBounds { subtree, index: index.into(), ..Default::default() });
+    rig.ns.begin_grace();
+    let handles = vec![ReclaimedHandle { handle: 1, ino, flags: R }];
+    rig.run_as(ClientId(1), Op::Reclaim(ReclaimRequest { handles })).unwrap();
+    let stat = Op::Stat(StatRequest { target: Some(Target { base: ino, ..Default::default() }), ..Default::default() });
+    let mut is_shown = |client, limits| {
+        let context = Context { client: ClientId(client), limits, ..Context::default() };
+        matches!(rig.ns.apply(&Operation { op: Some(stat.clone()) }, &context), Outcome::Done(done) if done.result.is_ok())
+    };
+    let limits = Some(Limits { right: Right::Write, squash: Squash::None });
+    assert_eq!([is_shown(1, limits.clone()), is_shown(2, None), is_shown(2, limits)], [true, true, false]);
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use pando_mds_core::api::{Outcome, Reads};
 use pando_mds_core::leases::Offer;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::{Acquire, Grant, Operation};
+use pando_proto::mds::{Acquire, Grant, LeasedInode, Operation};
 use pando_proto::{ClientId, Error, Ino};
 
 use crate::subtree::actor::Subtree;
@@ -177,6 +177,10 @@ impl Subtree {
             self.answer_acquire(job, grant, reads);
             return None;
         };
+        if job.permit.as_ref().is_some_and(|permit| !permit.allows_lease(lease.exclusive)) {
+            self.deny_lease(job);
+            return None;
+        }
         let dir = Ino(lease.dir);
         let conditions = self.lease_conditions();
         match self.leases.decide_grant(client, *stream, lease, &conditions) {
@@ -194,6 +198,10 @@ impl Subtree {
                 if lease.exclusive && !self.leases.is_log_open(client) {
                     grant.opens_log = true;
                     reads.extend(self.admit_with_position(client, dir.shard(), Vec::new(), &[]));
+                }
+                if let Some(permit) = &job.permit {
+                    let token = |inode: &LeasedInode| self.signed_token(permit, Ino(inode.ino), None, false);
+                    grant.tokens = grant.inodes.iter().filter_map(token).collect();
                 }
                 self.answer_acquire(job, grant, reads);
             }

@@ -31,7 +31,12 @@ impl Subtree {
             self.end_log_job(&job);
             return None;
         };
-        let context = Context { routes: job.raised_routes.clone(), ..Context::of_entry(client, entry) };
+        if let Some(Err(error)) = job.permit.as_ref().map(|permit| permit.check_entry(entry)) {
+            self.fail_log_job(&job, &error);
+            return None;
+        }
+        let limits = job.permit.as_ref().map(|permit| permit.limits());
+        let context = Context { routes: job.raised_routes.clone(), limits, ..Context::of_entry(client, entry) };
         let outcome = self.namespace.apply_entry(entry, &context);
         let checked = self.leases.check_entry(client, &outcome, &self.namespace.access(&outcome));
         match (checked, outcome) {
@@ -41,7 +46,7 @@ impl Subtree {
             }
             (_, Outcome::Done(Done { result: Ok(result), reads, change })) => {
                 self.end_log_job(&job);
-                self.commit_entry(client, result.result, reads, change);
+                self.commit_entry(&job, result.result, reads, change);
                 self.start_log_job(client);
                 return None;
             }
@@ -49,7 +54,7 @@ impl Subtree {
             (_, Outcome::NeedInos(shard))
                 if u32::from(shard.0) >= self.map.spread_shards() && !self.leases.has_lease_in(client, shard) =>
             {
-                self.commit_entry(client, None, Reads::new(), None);
+                self.commit_entry(&job, None, Reads::new(), None);
             }
             (_, waiting) => return Some((job, waiting)),
         }
@@ -74,9 +79,19 @@ impl Subtree {
     }
 
     /// Commits the first entry of a log, and queues its acknowledgement.
-    fn commit_entry(&mut self, client: ClientId, reply: Option<Reply>, reads: Reads, change: Option<Change>) {
+    fn commit_entry(&mut self, job: &Job, reply: Option<Reply>, reads: Reads, change: Option<Change>) {
+        let client = job.client;
         let Some(entry) = self.leases.take_entry(client) else { return };
         let mut answer = LogDurable::default();
+        // R54: the token is issued now, although the answer may leave after a fence.
+        let written = match (&entry.action, &reply) {
+            (Some(Action::ReserveObjects(reservation)), _) => Some(Ino(reservation.ino)),
+            (Some(Action::GetPlacement(ino)), Some(Reply::Stat(found))) => found.placement.map(|_| Ino(*ino)),
+            _ => None,
+        };
+        if let (Some(permit), Some(ino)) = (&job.permit, written) {
+            answer.token = self.signed_token(permit, ino, change.as_ref(), true);
+        }
         match (entry.action, reply, change) {
             (Some(Action::TakeInos(shard)), Some(_), _) => {
                 let shard = ShardId(shard as u16);

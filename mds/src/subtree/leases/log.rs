@@ -200,8 +200,9 @@ impl Leases {
             // A placement may stem from a truncate, whose batch is not part of the log.
             batches.extend(reads);
         }
-        let is_replaced =
-            |(earlier, ack): &(Reads, LogDurable)| *earlier == batches && ack.placement.is_none() && ack.end_ino == 0;
+        let is_replaced = |(earlier, ack): &(Reads, LogDurable)| {
+            *earlier == batches && *ack == LogDurable { position: ack.position, ..LogDurable::default() }
+        };
         if log.acks.back().is_some_and(is_replaced) {
             log.acks.pop_back();
         }

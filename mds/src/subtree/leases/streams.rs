@@ -8,6 +8,7 @@ use pando_mds_core::leases::{EXCLUSIVE_LEASE_TIME, MAX_EXCLUSIVE_LEASES, MAX_LOG
 use pando_proto::mds::lease_event::Event as Outgoing;
 use pando_proto::mds::lease_request::Request;
 use pando_proto::mds::{Renew, Renewed};
+use pando_proto::rights::Right;
 use pando_proto::{ClientId, Epoch, Ino};
 
 use super::{Conditions, LeaseEffect, Leases};
@@ -107,7 +108,15 @@ impl Leases {
             holder.shared_until = holder.shared_until.max(now + remaining);
             // R54: the token is issued now. The answer may wait in the outbox until after a fence.
             let token_epoch = conditions.token.0;
-            let renewed = Renewed { sent: renew.sent, remaining: remaining.as_nanos() as u64, token_epoch };
+            let map = &conditions.map;
+            let limits = map.sessions.get(&client).and_then(|session| map.limits_of(&session.identity));
+            let renewed = Renewed {
+                sent: renew.sent,
+                remaining: remaining.as_nanos() as u64,
+                token_epoch,
+                needs_signed_tokens: limits.is_some(),
+                is_read_only: limits.is_some_and(|user| map.right_of(&user, self.subtree) < Right::Write),
+            };
             self.send(client, Reads::new(), Outgoing::Renewed(renewed));
         }
     }

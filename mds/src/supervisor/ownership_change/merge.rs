@@ -36,6 +36,7 @@ impl OwnershipChange {
         let subtree = map.subtrees.get(&self.own.subtree).ok_or_else(not_served)?;
         let parent =
             subtree.parent.ok_or_else(|| refused("the root subtree has no parent to merge into".to_owned()))?;
+        map.check_not_fixed(self.own.subtree)?;
         if let Some((child, _)) = map.subtrees.iter().find(|(_, other)| other.parent == Some(self.own.subtree)) {
             let message = format!("{} has subtrees below it ({child}): merge them first", self.own.subtree);
             return Err(Error::new(Reason::InUse, message));

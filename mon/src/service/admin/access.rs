@@ -1,10 +1,15 @@
 //! Warnings about credentials, and the check of a revocation (R72).
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::UNIX_EPOCH;
 
 use pando_cluster_map::ClusterMap;
 use pando_proto::access::{ANONYMOUS, Identity, Role, parse_serial};
 use pando_proto::{Error, Reason, mon};
+
+/// Largest number of warnings about the credentials of clients.
+const MAX_CLIENT_WARNINGS: usize = 10;
 
 /// Refuses to revoke the caller's own credential. The connection would end before the answer.
 pub(super) fn check_revocation(caller: Option<&Identity>, request: &mon::RevokeRequest) -> Result<(), Error> {
@@ -15,7 +20,7 @@ pub(super) fn check_revocation(caller: Option<&Identity>, request: &mon::RevokeR
     Ok(())
 }
 
-/// Returns the warnings about a cluster that is open to everybody, and about credentials of daemons that end soon.
+/// Returns the warnings about a cluster that is open to everybody, and about credentials that need attention.
 pub(super) fn warnings(map: &ClusterMap, versions: &[mon::DaemonVersion]) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut has_credentials = map.access.is_secured;
@@ -23,20 +28,45 @@ pub(super) fn warnings(map: &ClusterMap, versions: &[mon::DaemonVersion]) -> Vec
         if let Some(version) = daemon.version.as_ref().filter(|version| version.credential_expires != 0) {
             has_credentials = true;
             warnings.extend(pando_rpc::tls::expiry_warning(&daemon.daemon, version.credential_expires));
+            if !version.credential_problem.is_empty() {
+                warnings.push(format!("{} cannot start again: {}", daemon.daemon, version.credential_problem));
+            }
         }
     }
+    warnings.extend(warnings_about_clients(map));
     if !has_credentials && let Some(address) = addresses(map).find(|address| is_beyond_loopback(address)) {
         warnings.push(format!(
             "the cluster has no credentials, so whoever reaches {address} is root on all files: see `pando secure --help`"
         ));
     }
-    if has_credentials && let Some(role) = map.access.users.get(ANONYMOUS) {
-        let open = if *role == Role::Client { "all files are" } else { "the map and the state are" };
+    if has_credentials && let Some(user) = map.access.users.get(ANONYMOUS) {
+        let open = match user.role {
+            Role::Client if user.is_limited() => "some files are",
+            Role::Client => "all files are",
+            _ => "the map and the state are",
+        };
         warnings.push(format!(
             "{open} open to callers without a credential: run `pando user revoke {ANONYMOUS}` when all have one"
         ));
     }
     warnings
+}
+
+/// Returns the warnings about identities with sessions whose newest credential ends soon. A session does not show a
+/// renewal, so a later session of the identity ends the warning.
+fn warnings_about_clients(map: &ClusterMap) -> Vec<String> {
+    let mut newest = BTreeMap::new();
+    for session in map.sessions.values().filter(|session| !session.is_of_rank() && session.credential_expires != 0) {
+        let expires = newest.entry(&session.identity).or_insert(0);
+        *expires = session.credential_expires.max(*expires);
+    }
+    // A session that has outlived its credential has got a new one.
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let valid = newest.into_iter().filter(|(_, expires)| *expires >= now);
+    valid
+        .filter_map(|(name, expires)| pando_rpc::tls::expiry_warning(name, expires))
+        .take(MAX_CLIENT_WARNINGS)
+        .collect()
 }
 
 fn addresses(map: &ClusterMap) -> impl Iterator<Item = &str> {
@@ -69,7 +99,23 @@ mod tests {
         assert!(warnings(&map, &[])[0].contains("whoever reaches a.example:3"));
         Arc::make_mut(&mut map.access).is_secured = true;
         assert!(warnings(&map, &[]).is_empty());
-        Arc::make_mut(&mut map.access).users.insert(ANONYMOUS.into(), Role::Client);
-        assert!(warnings(&map, &[])[0].contains("all files are open"));
+        let anonymous = pando_proto::rights::User::without_rights(Role::Client);
+        Arc::make_mut(&mut map.access).users.insert(ANONYMOUS.into(), anonymous.into());
+        assert!(warnings(&map, &[])[0].contains("some files are open"));
+    }
+
+    #[test]
+    fn the_newest_credential_in_the_sessions_of_a_user_decides_about_the_warning() {
+        let mut map = ClusterMap::default();
+        let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
+        let mut warnings_with = |id, credential_expires| {
+            let session =
+                pando_cluster_map::Session { identity: "ci".into(), credential_expires, ..Default::default() };
+            map.sessions.insert(pando_proto::ClientId(id), session);
+            warnings(&map, &[])
+        };
+        assert!(warnings_with(1, now - 1).is_empty());
+        assert!(warnings_with(2, now + 86_400)[0].contains("the credential of ci ends on"));
+        assert!(warnings_with(3, now + 100 * 86_400).is_empty());
     }
 }

@@ -24,6 +24,7 @@ use crate::model::Id;
 const WAITER: u64 = u64::MAX - 1;
 
 /// Outcome of a transaction.
+#[allow(clippy::large_enum_variant)]
 pub enum TransactionOutcome {
     /// The operation has this result.
     Done(Result<Reply, Error>),

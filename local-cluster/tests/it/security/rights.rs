@@ -1,0 +1,323 @@
+//! Rights by directory (R74), with the SDK and with a modified client.
+
+use pando_client::{Caller, Errno, OpenOptions, SubtreeId};
+use pando_proto::Error;
+use pando_proto::ids::ROOT_SUBTREE;
+use pando_proto::mds::lease_event::Event;
+use pando_proto::mds::log_entry::Action;
+use pando_proto::mds::namespace_service_client::NamespaceServiceClient;
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Answer;
+use pando_proto::mds::{self, OpenFlag, Target};
+use pando_proto::rights::Right;
+
+use super::modified_client::{ModifiedClient, Tree, at, errno_of};
+use super::{LARGE, with_site};
+
+const READ: u32 = OpenFlag::Read as u32;
+const WRITE: u32 = OpenFlag::Write as u32;
+const CREATE: u32 = OpenFlag::Create as u32;
+
+#[track_caller]
+fn errno<T>(outcome: pando_client::Result<T>) -> Errno {
+    outcome.map(drop).expect_err("the call is refused").errno()
+}
+
+#[tokio::test]
+async fn r74_a_user_works_in_its_directories_and_nowhere_else() {
+    with_site(async |site| {
+        let tree = site.tree().await;
+        let before = tree.state().await;
+        let ci = site.connect("ci").await.unwrap();
+        ci.create_dir_all("/builds").await.unwrap();
+        ci.create_dir_all("/builds/a/b").await.unwrap();
+        ci.copy("/data/large", "/builds/a/b/large").await.unwrap();
+        ci.rename("/builds/a/b", "/builds/b").await.unwrap();
+        ci.hard_link("/builds/b/large", "/builds/again").await.unwrap();
+        ci.symlink("/data", "/builds/data").await.unwrap();
+        assert!(ci.read("/data/link/again").await.unwrap() == LARGE[..]);
+        assert_eq!(ci.read("/builds/data/small").await.unwrap(), "/data");
+        assert_eq!(errno(ci.read("/data/missing").await), Errno::ENOENT);
+        ci.statfs().await.unwrap();
+
+        for (dir, expected) in [("/data", Errno::EROFS), ("/secret", Errno::EACCES), ("/plain", Errno::EACCES)] {
+            let (small, new) = (format!("{dir}/small"), format!("{dir}/new"));
+            assert_eq!(errno(ci.write(&small, "x").await), expected);
+            assert_eq!(errno(OpenOptions::new().write(true).open(&ci, &small).await), expected);
+            assert_eq!(errno(ci.rename(&small, "/builds/stolen").await), expected);
+            assert_eq!(errno(ci.rename("/builds/b", &new).await), expected);
+            assert_eq!(errno(ci.exchange("/builds/small", &small).await), expected);
+            assert_eq!(errno(ci.hard_link("/builds/small", &new).await), expected);
+            // With the link, the inode would move to `/builds` when its owner removes the first name.
+            assert_eq!(errno(ci.hard_link(&small, "/builds/stolen").await), expected);
+        }
+        let refusal = ci.metadata("/").await.unwrap_err().to_string();
+        assert!(refusal.contains("ci has no right here: it may use what is in /builds, /data"), "{refusal}");
+        assert_eq!(tree.state().await, before);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn r74_the_primary_name_decides_about_a_hard_link() {
+    with_site(async |site| {
+        let tree = site.tree().await;
+        tree.admin.hard_link("/secret/small", "/builds/foreign").await.unwrap();
+        tree.admin.hard_link("/builds/small", "/secret/own").await.unwrap();
+        let ci = site.connect("ci").await.unwrap();
+        assert_eq!(errno(ci.read("/builds/foreign").await), Errno::EACCES);
+        assert_eq!(errno(ci.read("/secret/own").await), Errno::EACCES);
+        ci.remove_file("/builds/foreign").await.unwrap();
+        ci.remove_file("/builds/small").await.unwrap();
+        assert_eq!(tree.admin.read("/secret/own").await.unwrap(), "/builds");
+    })
+    .await;
+}
+
+/// Returns an operation of each kind with a target, and whether it is a change. `own` is a file in `/builds`.
+fn operations(target: &Target, own: &Target, builds: u64) -> Vec<(Op, bool)> {
+    macro_rules! op {
+        ($kind:ident, $request:ident $(, $field:ident: $value:expr)*) => {
+            Op::$kind(mds::$request { target: Some(target.clone()), $($field: $value,)* ..Default::default() })
+        };
+    }
+    let rename = |from: &Target, to: &Target| {
+        let (from, to) = (Some(from.clone()), Some(to.clone()));
+        Op::Rename(mds::RenameRequest { from, to, mode: mds::RenameMode::Replace.into(), caller: None })
+    };
+    let link = |existing: &Target, link: &Target| {
+        Op::Link(mds::LinkRequest { existing: Some(existing.clone()), link: Some(link.clone()), ..Default::default() })
+    };
+    let lock = mds::FileLock { kind: mds::LockKind::Read.into(), ..Default::default() };
+    let reads = [
+        op!(Stat, StatRequest),
+        op!(Access, AccessRequest),
+        op!(ReadFile, ReadFileRequest),
+        op!(Readlink, ReadlinkRequest),
+        op!(Readdir, ReaddirRequest, want_bodies: true),
+        op!(GetXattr, GetXattrRequest, name: "user.a".into()),
+        op!(ListXattr, ListXattrRequest),
+        op!(GetInlineLimit, GetInlineLimitRequest),
+    ];
+    let changes = [
+        op!(Open, OpenRequest, handle: 1, flags: WRITE | CREATE, is_open: true),
+        op!(SetAttr, SetAttrRequest, size: Some(1 << 20), is_open: true),
+        op!(SetAttr, SetAttrRequest, mode: Some(0)),
+        op!(WriteFile, WriteFileRequest, flags: CREATE, data: "x".into()),
+        op!(Mkdir, MkdirRequest),
+        op!(Unlink, UnlinkRequest),
+        op!(Rmdir, RmdirRequest),
+        op!(Symlink, SymlinkRequest, link_target: "x".into()),
+        op!(Mknod, MknodRequest, kind: mds::FileKind::Fifo.into()),
+        op!(SetXattr, SetXattrRequest, name: "user.a".into(), mode: mds::XattrMode::Set.into()),
+        op!(RemoveXattr, RemoveXattrRequest, name: "user.a".into()),
+        op!(Lock, LockRequest, lock: Some(lock)),
+        rename(target, &at(builds, "stolen")),
+        rename(own, target),
+        link(target, &at(builds, "stolen")),
+        link(own, target),
+    ];
+    reads.map(|op| (op, false)).into_iter().chain(changes.map(|op| (op, true))).collect()
+}
+
+/// Follows redirects as a client does. Returns the last answer, and the number of requests.
+async fn follow(client: &mut ModifiedClient<'_>, mut subtree: SubtreeId, op: Op) -> (Answer, usize) {
+    let mut operation = mds::Operation { op: Some(op) };
+    for requests in 1..20 {
+        let answer = client.run(subtree, operation.op.clone().unwrap()).await;
+        let Answer::Redirect(redirect) = answer else { return (answer, requests) };
+        for crossing in &redirect.crossings {
+            let target = operation.targets_mut().into_iter().nth(crossing.target as usize).flatten().unwrap();
+            *target = Target { base: crossing.base, path: crossing.path.clone() };
+        }
+        subtree = SubtreeId(redirect.crossings[0].subtree);
+    }
+    panic!("{operation:?} has no end");
+}
+
+/// Returns the ways to name what is in a directory: by path, from the directory, and by inode number.
+async fn targets_in(tree: &Tree, dir: &str) -> Vec<Target> {
+    let ino = tree.ino(&format!("/{dir}")).await;
+    let mut targets = vec![at(ino, "")];
+    for name in ["small", "large", "link", "sub", "missing"] {
+        targets.extend([at(0, &format!("{dir}/{name}")), at(ino, name)]);
+        if name != "missing" {
+            targets.push(at(tree.ino(&format!("/{dir}/{name}")).await, ""));
+        }
+    }
+    targets
+}
+
+#[tokio::test]
+async fn r74_no_operation_of_a_modified_client_shows_or_changes_a_foreign_file() {
+    with_site(async |site| {
+        let tree = site.tree().await;
+        let before = tree.state().await;
+        let builds = tree.ino("/builds").await;
+        let own = at(builds, "small");
+        let mut client = ModifiedClient::connect(site).await;
+        let mut unary = NamespaceServiceClient::new(site.channel("ci", "pando.mds.v1"));
+        for dir in ["secret", "plain", "data"] {
+            for target in targets_in(&tree, dir).await {
+                for (op, is_change) in operations(&target, &own, builds) {
+                    let operations = vec![mds::Operation { op: Some(op.clone()) }];
+                    let mut batch = unary.batch(mds::BatchRequest { operations }).await.unwrap().into_inner();
+                    let mut answers = vec![batch.results.remove(0).result.unwrap()];
+                    for subtree in [ROOT_SUBTREE, tree.builds, tree.data, tree.secret] {
+                        answers.push(follow(&mut client, subtree, op.clone()).await.0);
+                    }
+                    for answer in answers {
+                        let is_right = match errno_of(&answer) {
+                            None => dir == "data" && !is_change,
+                            // A request that is wrong in itself shows nothing.
+                            Some(errno) => dir == "data" || [Errno::EACCES, Errno::EINVAL].contains(&errno),
+                        };
+                        assert!(is_right, "{op:?} gives {answer:?}");
+                    }
+                }
+            }
+        }
+        assert_eq!(tree.state().await, before);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn r74_paths_through_foreign_directories_do_not_show_what_exists() {
+    with_site(async |site| {
+        let tree = site.tree().await;
+        let builds = tree.ino("/builds").await;
+        let mut client = ModifiedClient::connect(site).await;
+        for (existing, missing) in [
+            ("plain/../builds/small", "missing/../builds/small"),
+            ("plain/link/small", "plain/missing/small"),
+            ("secret/x", "missing/x"),
+            ("plain/sub/x", "plain/missing/x"),
+        ] {
+            let own = at(0, "builds/small");
+            let pairs =
+                operations(&at(0, existing), &own, builds).into_iter().zip(operations(&at(0, missing), &own, builds));
+            for ((one, _), (other, _)) in pairs {
+                let (answer, requests) = follow(&mut client, ROOT_SUBTREE, one.clone()).await;
+                let (other_answer, other_requests) = follow(&mut client, ROOT_SUBTREE, other).await;
+                assert_eq!(errno_of(&answer), Some(Errno::EACCES), "{one:?}");
+                assert_eq!((errno_of(&answer), requests), (errno_of(&other_answer), other_requests), "{one:?}");
+            }
+        }
+        // The error for an unused inode number would show that the first path exists.
+        let (existing, link) = (Some(at(0, "plain/small")), Some(at(4242, "x")));
+        let link = Op::Link(mds::LinkRequest { existing, link, ..Default::default() });
+        assert_eq!(errno_of(&client.run(ROOT_SUBTREE, link).await), Some(Errno::EACCES));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn r74_leases_claims_and_logs_stay_within_the_rights() {
+    with_site(async |site| {
+        let tree = site.tree().await;
+        let before = tree.state().await;
+        let mut client = ModifiedClient::connect(site).await;
+        for (dir, subtree) in [("/secret", tree.secret), ("/plain", ROOT_SUBTREE), ("/data", tree.data)] {
+            let [ino, small, large] =
+                [tree.ino(dir).await, tree.ino(&format!("{dir}/small")).await, tree.ino(&format!("{dir}/large")).await];
+            let mut stream = client.attach(subtree, &[]).await;
+            assert_eq!(stream.acquire(small, true).await, mds::Grant::default());
+            assert_eq!(stream.acquire(large, false).await != mds::Grant::default(), dir == "/data");
+            let placement = stream.log(Action::GetPlacement(large)).await;
+            assert_eq!(matches!(placement, Event::Durable(ack) if ack.placement.is_some()), dir == "/data");
+            assert!(matches!(client.attach(subtree, &[ino]).await.next().await, Event::Revoked(_)));
+
+            let unlink = Op::Unlink(mds::UnlinkRequest { caller: None, target: Some(at(ino, "small")) });
+            for action in [
+                Action::StoreBody(mds::StoreBody { ino: small, data: "x".into() }),
+                Action::ReserveObjects(mds::ReserveObjects { ino: large, size: 1 << 30, continues: true }),
+                Action::Operation(mds::Operation { op: Some(unlink) }),
+                Action::TakeInos(pando_proto::Ino(ino).shard().0.into()),
+            ] {
+                assert!(matches!(client.attach(subtree, &[]).await.log(action.clone()).await, Event::Revoked(_)));
+                // An open log in the own subtree lets the client claim any directory there.
+                let builds = tree.ino("/builds").await;
+                assert!(client.attach(tree.builds, &[]).await.acquire(builds, true).await.opens_log);
+                let mut stream = client.attach(tree.builds, &[builds, ino]).await;
+                if !matches!(action, Action::TakeInos(_)) {
+                    assert!(matches!(stream.log(action).await, Event::Revoked(_)));
+                }
+                client.attach(tree.builds, &[]).await.acquire(builds, false).await;
+            }
+        }
+        assert_eq!(tree.state().await, before);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn r74_a_directory_that_is_renamed_away_takes_leases_and_handles_with_it() {
+    with_site(async |site| {
+        let tree = site.tree().await;
+        tree.admin.write("/builds/sub/file", "before").await.unwrap();
+        // The first rename makes the directory a subtree, which keeps its epoch in the second one.
+        tree.admin.rename("/builds/sub", "/data/moved").await.unwrap();
+        let file = tree.ino("/data/moved/file").await;
+        let subtree = tree.admin.locate("/data/moved").await.unwrap().subtree;
+        let mut client = ModifiedClient::connect(site).await;
+        let open = mds::OpenRequest { target: Some(at(file, "")), handle: 1, flags: READ, ..Default::default() };
+        assert!(matches!(client.run(subtree, Op::Open(open)).await, Answer::Open(_)));
+        let mut stream = client.attach(subtree, &[]).await;
+        assert!(stream.acquire(file, false).await.lease.is_some());
+
+        tree.admin.rename("/data/moved", "/secret/moved").await.unwrap();
+        assert!(matches!(stream.next().await, Event::Revoked(_)));
+        let read = Op::Read(mds::ReadRequest { handle: 1, length: 9, ino: file, offset: 0 });
+        assert_eq!(errno_of(&client.run(subtree, read).await), Some(Errno::EACCES));
+        let close = Op::Close(mds::CloseRequest { handle: 1, ..Default::default() });
+        assert!(matches!(client.run(subtree, close).await, Answer::Close(_)));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn r74_a_reclaim_without_the_right_loses_its_handles() {
+    with_site(async |site| {
+        let tree = site.tree().await;
+        let mut client = ModifiedClient::connect(site).await;
+        let (secret, data) = (tree.ino("/secret/small").await, tree.ino("/data/small").await);
+        for (subtree, ino, lost) in [(tree.secret, secret, vec![1, 2]), (tree.data, data, vec![2])] {
+            let handles = [(1, READ), (2, WRITE)].map(|(handle, flags)| mds::ReclaimedHandle { handle, ino, flags });
+            let answer = client.run(subtree, Op::Reclaim(mds::ReclaimRequest { handles: handles.into() })).await;
+            assert_eq!(answer, Answer::Reclaim(mds::ReclaimResponse { lost, elsewhere: Vec::new() }));
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn r74_a_right_keeps_its_directory_and_its_loss_ends_the_sessions() {
+    with_site(async |site| {
+        let tree = site.tree().await;
+        let cache = site.cache().await;
+        let data = cache.inode(tree.ino("/data").await, Caller::default());
+        assert_eq!(errno(data.create(b"new", 0o644).await), Errno::EROFS);
+        let small = cache.inode(tree.ino("/data/small").await, Caller::default());
+        small.open(false, 0).await.unwrap();
+        assert_eq!(errno(small.open(true, 0).await), Errno::EROFS, "also under a lease");
+        let raised = site.change_user(&[(tree.data, Right::Write)], None).await;
+        while data.create(b"new", 0o644).await.is_err() {}
+        cache.sync().await.unwrap();
+        assert!(site.cluster.admin().get_map(raised).await.unwrap().session_is_live(cache.client().id()));
+
+        tree.admin.rename("/data", "/plain/renamed").await.unwrap();
+        assert_eq!(cache.client().read("/plain/renamed/small").await.unwrap(), "/data");
+        let error = tree.admin.remove_dir_all("/plain/renamed").await.unwrap_err();
+        assert!(error.errno() == Errno::EBUSY && error.to_string().contains("pando user withdraw ci"), "{error}");
+        let mut subtrees =
+            mds::subtree_service_client::SubtreeServiceClient::new(site.channel("admin.root", "pando.mds.v1"));
+        let merge = subtrees.merge(mds::MergeRequest { subtree: tree.builds.0 }).await;
+        assert_eq!(Error::from(merge.unwrap_err()).errno, Errno::EBUSY);
+
+        site.change_user(&[(tree.data, Right::None)], None).await;
+        assert!(site.map().await.session_has_ended(cache.client().id()));
+        tree.admin.remove_dir("/plain/renamed").await.unwrap();
+    })
+    .await;
+}
