@@ -300,6 +300,11 @@ impl Session {
             let maintain = async {
                 loop {
                     let current = map.current();
+                    // A rank keeps the stream of an ended session open, and only refuses its requests.
+                    if current.session_has_ended(session.client) {
+                        let message = "this session has ended or was evicted: connect anew";
+                        return session.end(Error::new(Reason::StaleSession, message));
+                    }
                     for subtree in current.subtrees.values() {
                         if current.ranks.get(&subtree.owner).is_some_and(|rank| rank.up) {
                             session.connection(subtree.owner);
@@ -320,7 +325,7 @@ impl Session {
         });
     }
 
-    /// Ends the session, because a rank has reported that the cluster ended it. All present and later calls fail.
+    /// Ends the session, because a rank or the map reports that the cluster ended it. All present and later calls fail.
     fn end(&self, error: Error) {
         let _ = self.end_reason.set(error);
         self.shutdown.stop();

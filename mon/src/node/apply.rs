@@ -134,9 +134,14 @@ impl Node {
     pub(super) fn apply_command(&mut self, command: &Command) -> Result<CommandResult, CommandError> {
         let epoch_before = self.map.epoch;
         let lineage_before = self.map.lineage.len();
+        let sessions_before = self.map.sessions.len();
         let result = self.spare_map.make_mut(&mut self.map).apply(command);
         if let Some(result) = result.as_ref().ok().filter(|result| result.epoch != epoch_before) {
             let clients = command.changed_sessions(result.value);
+            if clients.is_none() && self.map.sessions.len() != sessions_before {
+                // The command has ended sessions that it does not name, and their clients must learn of it.
+                self.unpublished = Difference::Unknown;
+            }
             let changes_more = clients.is_none() || self.map.lineage.len() != lineage_before;
             let clients = clients.unwrap_or_default();
             self.spare_map.note_sessions(&clients);
