@@ -114,6 +114,13 @@ pub fn writes(open: OpenFlags) -> bool {
     flags(open) & OFlags::RWMODE != OFlags::RDONLY
 }
 
+/// Returns the permissions that an open needs: the sum of 4 (read), 2 (write) and 1 (execute).
+pub fn access_mask(open: OpenFlags) -> u32 {
+    /// The flag with which the kernel opens a program for execve(2).
+    const FMODE_EXEC: u32 = 0x20;
+    if flags(open).bits() & FMODE_EXEC != 0 { 1 } else { 4 * u32::from(reads(open)) + 2 * u32::from(writes(open)) }
+}
+
 /// Converts a lock, without its range.
 pub fn file_lock(owner: LockOwner, kind: i32, pid: u32) -> Result<FileLock> {
     let kind = *LOCK_KINDS.get(kind as usize).ok_or(Errno::EINVAL)?;

@@ -8,7 +8,7 @@ use pando_client::{AttributeChanges, CachedFile, Covered, Metadata};
 use rustix::fs::{FallocateFlags, OFlags};
 
 use crate::Result;
-use crate::call::{Call, Rights};
+use crate::call::{Call, Rights, is_squashed};
 use crate::convert::{self, errno};
 use crate::files::{MountedFile, OpenMode};
 
@@ -66,8 +66,11 @@ impl Call {
 
     pub async fn open(self, flags: OpenFlags) -> Result<Opened> {
         let cache = self.mount.connection.cache().await;
-        let inode = cache.inode(self.ino, self.caller(&cache, Rights::Ids));
-        let file = inode.open(convert::writes(flags), 0).await.map_err(errno)?;
+        // R75: the kernel has checked the permissions of the local user, and lets root pass.
+        let (rights, mask) =
+            if is_squashed(&cache) { (Rights::Groups, convert::access_mask(flags)) } else { (Rights::Ids, 0) };
+        let inode = cache.inode(self.ino, self.caller(&cache, rights));
+        let file = inode.open(convert::writes(flags), mask).await.map_err(errno)?;
         let mode = self.open_mode(self.ino, flags);
         let found = if mode.uses_pages { Some(inode.metadata().await.map_err(errno)?) } else { None };
         if mode.uses_pages {

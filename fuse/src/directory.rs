@@ -9,12 +9,14 @@ use pando_client::{Cache, Caller, Covered};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::Result;
-use crate::call::Call;
+use crate::call::{Call, is_squashed};
 use crate::convert::{ABSENT, GENERATION, errno};
 use crate::data::Opened;
 use crate::listing::{ListedEntry, Listing};
 use crate::names::Entry;
 
+/// The bit for reads in the mask of access(2).
+const R_OK: u32 = 4;
 /// Largest number of entries of a directory whose listing the kernel may keep.
 const MAX_CACHED_ENTRIES: u64 = 4096;
 
@@ -89,6 +91,10 @@ impl Listed {
 impl Call {
     pub async fn opendir(self) -> Result<Opened> {
         let cache = self.mount.connection.cache().await;
+        // R75: the kernel lets root pass, and may have the listing from another user.
+        if is_squashed(&cache) {
+            Box::pin(cache.inode(self.ino, self.reader(&cache)).access(R_OK)).await.map_err(errno)?;
+        }
         let found = cache.inode(self.ino, Caller::default()).metadata().await.ok();
         let parent = found.as_ref().map_or(0, |found| found.value.as_proto().parent);
         let small = found.filter(|found| found.coverage.is_some() && found.value.entries() <= MAX_CACHED_ENTRIES);

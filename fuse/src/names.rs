@@ -167,9 +167,7 @@ impl Call {
             return Err(Errno::ESTALE);
         }
         let inode = cache.inode(found.ino(), self.caller(cache, Rights::Groups));
-        let writes = convert::writes(flags);
-        let mask = 4 * u32::from(convert::reads(flags)) + 2 * u32::from(writes);
-        let file = match inode.open(writes, mask).await.map_err(errno) {
+        let file = match inode.open(convert::writes(flags), convert::access_mask(flags)).await.map_err(errno) {
             Err(Errno::ESTALE) => return Ok(None),
             // Only the kernel knows all rights of the caller. It looks the name up again, and checks them.
             Err(Errno::EACCES) => return Err(Errno::ESTALE),

@@ -109,6 +109,11 @@ impl Inode<'_> {
         self.run_for_metadata(Op::SetAttr(request)).await
     }
 
+    /// Checks permissions as access(2) does. `mask` is the sum of 4 (read), 2 (write) and 1 (execute).
+    pub async fn access(&self, mask: u32) -> Result<()> {
+        self.cache.run(&[self.ino], self.access_request(mask)).await.value.map(drop)
+    }
+
     pub(super) fn access_request(&self, mask: u32) -> Op {
         Op::Access(mds::AccessRequest { caller: self.caller(), target: self.itself(), mask })
     }
