@@ -30,13 +30,15 @@ pub(crate) struct Permit {
     user: Arc<User>,
     /// The map from which the rights follow.
     map: Arc<ClusterMap>,
-    /// The right to the subtree that runs the request.
+    /// The subtree that runs the request.
+    subtree: SubtreeId,
+    /// The right to that subtree.
     right: Right,
 }
 
 impl Permit {
     pub fn new(name: &str, session: ClientId, user: Arc<User>, map: Arc<ClusterMap>, subtree: SubtreeId) -> Self {
-        Self { name: name.to_owned(), session, right: map.right_of(&user, subtree), user, map }
+        Self { name: name.to_owned(), session, right: map.right_of(&user, subtree), user, map, subtree }
     }
 
     pub fn right(&self) -> Right {
@@ -55,14 +57,14 @@ impl Permit {
         match outcome {
             _ if self.right >= needed => {}
             Outcome::Cross { crossings, .. } if is_passing(crossings) => {}
-            _ => return Err(self.refusal(self.right)),
+            _ => return Err(self.refusal(self.subtree)),
         }
         // An inode that only follows its remaining name changes nothing that its other users see.
         if let Outcome::CrossSubtree(op, _) = outcome
             && let Some(there) = op.remote_name.as_ref().filter(|there| there.mode != InsertMode::Adopt)
-            && let right @ (Right::None | Right::Read) = self.map.right_of(&self.user, there.subtree)
+            && self.map.right_of(&self.user, there.subtree) < Right::Write
         {
-            return Err(self.refusal(right));
+            return Err(self.refusal(there.subtree));
         }
         Ok(())
     }
@@ -74,7 +76,7 @@ impl Permit {
             Some(Action::Operation(operation)) => self.check_caller(operation).map(|()| Right::Write)?,
             _ => Right::Write,
         };
-        if self.right >= needed { Ok(()) } else { Err(self.refusal(self.right)) }
+        if self.right >= needed { Ok(()) } else { Err(self.refusal(self.subtree)) }
     }
 
     /// Returns true if the session may have such a lease in the subtree.
@@ -104,23 +106,21 @@ impl Permit {
         crossings.len() >= targets.iter().flatten().count() && crossings.iter().all(is_harmless)
     }
 
-    /// Returns the error for an operation that needs more than this right.
-    fn refusal(&self, right: Right) -> Error {
+    /// Returns the error for an operation that needs more than the right to a subtree.
+    fn refusal(&self, subtree: SubtreeId) -> Error {
         let name = &self.name;
-        if right == Right::Read {
-            let cure = format!("ask an administrator for `pando user add {name} --path DIR --rw`");
-            return self.logged(Errno::EROFS, format!("{name} may only read here: {cure}"));
-        }
         let path = |subtree: &SubtreeId| self.map.path_of(*subtree).escape_ascii().to_string();
+        if self.map.right_of(&self.user, subtree) == Right::Read {
+            let cure = format!("ask an administrator for `pando user add {name} --path DIR --rw`");
+            return self.logged(Errno::EROFS, format!("{name} may only read in {}: {cure}", path(&subtree)));
+        }
         let mut paths: Vec<String> = self.user.rights.keys().take(MAX_NAMED_RIGHTS).map(path).collect();
         if self.user.rights.len() > MAX_NAMED_RIGHTS {
-            paths.push("others".to_owned());
+            paths.push("its other directories".to_owned());
         }
-        let cure = match &paths[..] {
-            [] => "ask an administrator for one".to_owned(),
-            paths => format!("it may use what is in {}", paths.join(", ")),
-        };
-        self.logged(Errno::EACCES, format!("{name} has no right here: {cure}"))
+        let place =
+            if paths.is_empty() { "to any directory".to_owned() } else { format!("outside of {}", paths.join(", ")) };
+        self.logged(Errno::EACCES, format!("{name} has no right {place}: ask an administrator for one"))
     }
 
     fn logged(&self, errno: Errno, message: String) -> Error {
@@ -181,6 +181,8 @@ fn needed_for_success(op: &Op, has_writes: bool) -> Right {
             Right::None
         }
         Op::Statfs(_) | Op::Reclaim(_) => Right::None,
+        // Readers of databases take shared locks.
+        Op::Lock(lock) if lock.lock.is_some_and(|lock| lock.kind() == LockKind::Read) => Right::Read,
         _ if has_writes => Right::Write,
         Op::Open(open) if open.flags & OpenFlag::Write as u32 != 0 => Right::Write,
         Op::Access(access) if access.mask & W_OK != 0 => Right::Write,

@@ -52,7 +52,7 @@ async fn r74_a_user_works_in_its_directories_and_nowhere_else() {
             assert_eq!(errno(ci.hard_link(&small, "/builds/stolen").await), expected);
         }
         let refusal = ci.metadata("/").await.unwrap_err().to_string();
-        assert!(refusal.contains("ci has no right here: it may use what is in /builds, /data"), "{refusal}");
+        assert!(refusal.contains("ci has no right outside of /builds, /data"), "{refusal}");
         assert_eq!(tree.state().await, before);
     })
     .await;
@@ -88,7 +88,7 @@ fn operations(target: &Target, own: &Target, builds: u64) -> Vec<(Op, bool)> {
     let link = |existing: &Target, link: &Target| {
         Op::Link(mds::LinkRequest { existing: Some(existing.clone()), link: Some(link.clone()), ..Default::default() })
     };
-    let lock = mds::FileLock { kind: mds::LockKind::Read.into(), ..Default::default() };
+    let lock = mds::FileLock { kind: mds::LockKind::Write.into(), ..Default::default() };
     let reads = [
         op!(Stat, StatRequest),
         op!(Access, AccessRequest),
@@ -301,6 +301,9 @@ async fn r74_a_right_keeps_its_directory_and_its_loss_ends_the_sessions() {
         let small = cache.inode(tree.ino("/data/small").await, Caller::default());
         small.open(false, 0).await.unwrap();
         assert_eq!(errno(small.open(true, 0).await), Errno::EROFS, "also under a lease");
+        let lock = |kind: mds::LockKind| small.lock(mds::FileLock { kind: kind.into(), ..Default::default() }, false);
+        assert_eq!(lock(mds::LockKind::Read).await.unwrap(), None);
+        assert_eq!(errno(lock(mds::LockKind::Write).await), Errno::EROFS);
         let raised = site.change_user(&[(tree.data, Right::Write)], None).await;
         while data.create(b"new", 0o644).await.is_err() {}
         cache.sync().await.unwrap();
@@ -316,7 +319,7 @@ async fn r74_a_right_keeps_its_directory_and_its_loss_ends_the_sessions() {
         assert_eq!(Error::from(merge.unwrap_err()).errno, Errno::EBUSY);
 
         site.change_user(&[(tree.data, Right::None)], None).await;
-        assert!(site.map().await.session_has_ended(cache.client().id()));
+        cache.client().ended().await;
         tree.admin.remove_dir("/plain/renamed").await.unwrap();
     })
     .await;

@@ -7,6 +7,7 @@ use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::{ClientId, Error, Ino, ShardId};
 
 use crate::memory::Kind;
+use crate::session::stale_session;
 use crate::subtree::actor::Subtree;
 use crate::subtree::job::{Job, ReplyTo, Work};
 
@@ -32,6 +33,7 @@ impl Subtree {
             return None;
         };
         if let Some(Err(error)) = job.permit.as_ref().map(|permit| permit.check_entry(entry)) {
+            let error = if self.map.session_is_live(client) { error } else { stale_session() };
             self.fail_log_job(&job, &error);
             return None;
         }
