@@ -41,8 +41,10 @@ use self::trusted::{Trusted, wait_until};
 use crate::net::{BoxIo, Listener, Net, TcpNet};
 use crate::rate_limited_log::RateLimitedLog;
 
-/// Bytes that one read takes from a socket. rustls alone would make a system call for each 4 KiB.
-const READ_BUFFER_BYTES: usize = 32 << 10;
+/// Bytes that a small read takes from a socket. rustls begins with reads of 4 KiB; its larger ones need no copy.
+const READ_BUFFER_BYTES: usize = 8 << 10;
+/// Bytes that one system call may send. The default of rustls is 64 KiB.
+const SEND_BUFFER_BYTES: usize = 256 << 10;
 /// Time between two looks of a server at the file of its credential.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -111,6 +113,7 @@ impl Net for TlsNet {
                 let credential = file.current();
                 let connector = TlsConnector::from(Arc::clone(&credential.client));
                 let mut stream = connector.connect(credential::daemon_name(), io).await?;
+                stream.get_mut().1.set_buffer_limit(Some(SEND_BUFFER_BYTES));
                 let (server, chain) = peer_of(stream.get_ref().1)?;
                 if revocations.borrow().is_revoked(&server) {
                     // The daemon may come back with a new credential, so this is no final refusal.

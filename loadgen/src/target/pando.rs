@@ -82,7 +82,11 @@ impl Target for Pando {
 
     async fn osds(&self) -> Outcome<Vec<pando_proto::mon::Osd>> {
         let mon = MonClient::new(crate::network::net(), self.mons.split(',').map(str::to_owned).collect())?;
-        Ok(mon.admin().list_osds().await?)
+        match mon.admin().list_osds().await {
+            // The credential of a client shows no OSDs, so the report leaves their figures out.
+            Err(error) if error.errno == pando_proto::Errno::EPERM => Ok(Vec::new()),
+            listed => Ok(listed?),
+        }
     }
 }
 

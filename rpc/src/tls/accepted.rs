@@ -15,7 +15,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::credential_file::CredentialFile;
 use super::trusted::Trusted;
-use super::{READ_BUFFER_BYTES, peer_of, tls_cause};
+use super::{READ_BUFFER_BYTES, SEND_BUFFER_BYTES, peer_of, tls_cause};
 use crate::net::{BoxIo, Proof};
 use crate::rate_limited_log::RateLimitedLog;
 
@@ -56,7 +56,8 @@ impl Acceptor {
             return Ok((BoxIo::new(io), None));
         }
         let credential = self.file.current();
-        let stream = TlsAcceptor::from(Arc::clone(&credential.server)).accept(io).await?;
+        let mut stream = TlsAcceptor::from(Arc::clone(&credential.server)).accept(io).await?;
+        stream.get_mut().1.set_buffer_limit(Some(SEND_BUFFER_BYTES));
         let (identity, chain) = peer_of(stream.get_ref().1)?;
         let distrust = self.file.wait_for_distrust(credential, chain);
         Ok((BoxIo::new(Trusted::until(stream, distrust)), Some(identity)))

@@ -53,6 +53,11 @@ fn cannot_write(path: &Path, error: &io::Error) -> Error {
     Error::new(Reason::Storage, format!("cannot write {}: {error}", path.display()))
 }
 
+/// Returns a P-256 key. With rcgen's default, P-384, a handshake takes ten times the CPU time.
+fn new_key() -> Result<KeyPair, Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(cannot_sign)
+}
+
 fn cannot_sign(error: rcgen::Error) -> Error {
     Error::new(Reason::Internal, format!("cannot make a certificate: {error}"))
 }
@@ -96,7 +101,7 @@ impl Authority {
     ///
     /// Errors: the directory has an authority already, or cannot be written.
     pub fn create(dir: &Path) -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(cannot_sign)?;
+        let key = new_key()?;
         // Two authorities in one file need different names.
         let suffix: String = key.der_bytes().iter().rev().take(8).map(|byte| format!("{byte:02x}")).collect();
         let params = authority_params(&format!("Pando authority {suffix}"))?;
@@ -164,7 +169,7 @@ impl Authority {
         if is_daemon {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
-        let key = KeyPair::generate().map_err(cannot_sign)?;
+        let key = new_key()?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(cannot_sign)?;
         let identity = identity_of(certificate.der()).map_err(|cause| invalid(format!("the credential {cause}")))?;
         self.record(&identity)?;
