@@ -57,7 +57,7 @@ pub struct RightArgs {
     /// Let the user also write there, or without --path everywhere.
     #[arg(long)]
     pub rw: bool,
-    /// Let the user only read there, or without --path everywhere.
+    /// Let the user only read there, or without --path everywhere. Otherwise --path keeps an existing right.
     #[arg(long, conflicts_with = "rw")]
     pub ro: bool,
     /// Turn the user 0 and the group 0 into 65534.

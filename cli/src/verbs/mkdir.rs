@@ -34,6 +34,8 @@ async fn one(client: &Client, path: &Path, args: &MkdirArgs) -> Result<(), Failu
     }
     match client.create_dir_with_mode(path, args.mode).await {
         Err(error) if error.errno() == Errno::EEXIST && client.metadata(path).await?.is_dir() => Ok(()),
+        // A client may have a right to a directory, and none to create it.
+        Err(error) if matches!(error.errno(), Errno::EACCES | Errno::EROFS) => Ok(client.create_dir_all(path).await?),
         other => other.map(|_| ()).map_err(Failure::from),
     }
 }

@@ -10,11 +10,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use pando_cluster_map::ClusterMap;
 use pando_proto::access::{ANONYMOUS, Role};
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mon::{self, RevokeRequest};
 use pando_proto::rights::{Right, Squash, User};
-use pando_proto::{Errno, Error, Reason, SubtreeId};
+use pando_proto::{Epoch, Errno, Error, Reason, SubtreeId};
 use pando_rpc::tls::Authority;
 use serde_json::{Map, Value, json};
 
@@ -43,14 +44,13 @@ async fn add(
     rights: &RightArgs,
     args: &AuthorityArgs,
 ) -> Result<(), Failure> {
-    let has_authority = name != ANONYMOUS && (args.dir.is_some() || Authority::exists_in(args.dir()));
-    let authority = has_authority.then(|| Authority::open(args.dir())).transpose()?;
+    let authority = if name == ANONYMOUS { None } else { find_authority(session, args)? };
     // A wrong name must not leave subtrees behind.
     Role::in_name(&name).map_err(|cause| Error::new(Reason::InvalidRequest, cause))?;
+    let before = find(session, &name).await?;
     let squash = squash_of(rights).map(|squash| squash.to_proto());
-    let user = mon::User { name: name.clone(), is_viewer, rights: rights_of(session, rights).await?, squash };
-    session.admin()?.add_user(user).await?;
-    describe(session, &name).await?;
+    let rights = rights_of(session, rights, before.as_ref()).await?;
+    change(session, mon::User { name: name.clone(), is_viewer, rights, squash }).await?;
     let text = match authority {
         // A repeated command keeps the credential that the user may have already.
         Some(authority) if authority.path_of(&name).exists() => {
@@ -58,9 +58,17 @@ async fn add(
         }
         Some(authority) => return secure::print(&[args.issue(&authority, &name)?], session.json),
         None if name == ANONYMOUS => "Callers without a credential are admitted.".to_owned(),
+        None if before.is_some() && !session.json => return Ok(()),
         None => format!("Make its credential where the authority is: `pando secure issue {name}`."),
     };
     output::line(if session.json { json!({"name": name}).to_string() } else { text })
+}
+
+/// Opens the authority in the named or the default directory, or else beside the credential in use, as `pando up` has it.
+fn find_authority(session: &Session, args: &AuthorityArgs) -> Result<Option<Authority>, Failure> {
+    let beside = session.credential.as_deref().and_then(Path::parent);
+    let found = [Some(args.dir()), beside].into_iter().flatten().find(|dir| Authority::exists_in(dir));
+    Ok(args.dir.as_deref().or(found).map(Authority::open).transpose()?)
 }
 
 fn squash_of(args: &RightArgs) -> Option<Squash> {
@@ -72,10 +80,21 @@ fn squash_of(args: &RightArgs) -> Option<Squash> {
 }
 
 /// Makes the directories of the arguments subtrees, and returns the rights to them.
-async fn rights_of(session: &Session, args: &RightArgs) -> Result<Vec<mon::DirectoryRight>, Failure> {
+async fn rights_of(
+    session: &Session,
+    args: &RightArgs,
+    before: Option<&User>,
+) -> Result<Vec<mon::DirectoryRight>, Failure> {
+    let right_before = |subtree| before.and_then(|user| user.rights.get(&subtree).copied());
     let right = if args.rw { Right::Write } else { Right::Read };
     let mut rights = Vec::new();
     if args.paths.is_empty() && (args.rw || args.ro) {
+        // The administrator may mean the directories that the user has.
+        if before.is_some() && right_before(ROOT_SUBTREE).is_none() {
+            return Err(Failure::Usage(
+                "this user has rights already: name the directory with --path, or / for all".into(),
+            ));
+        }
         rights.push(right.to(ROOT_SUBTREE));
     }
     for path in &args.paths {
@@ -86,7 +105,8 @@ async fn rights_of(session: &Session, args: &RightArgs) -> Result<Vec<mon::Direc
             Ok(subtree) => subtree,
             Err(_) => subtrees::split(session, path).await?.0,
         };
-        rights.push(right.to(subtree));
+        let kept = right_before(subtree).filter(|_| !args.rw && !args.ro);
+        rights.push(kept.unwrap_or(right).to(subtree));
     }
     Ok(rights)
 }
@@ -117,8 +137,7 @@ async fn withdraw(session: &Session, name: String, places: &[SubtreeName]) -> Re
         let named = subtree.filter(|subtree| user.rights.contains_key(subtree));
         rights.push(Right::None.to(named.ok_or_else(|| unknown(format!("no right of {name} names this directory")))?));
     }
-    session.admin()?.add_user(mon::User { rights, ..mon::User::client(&name) }).await?;
-    describe(session, &name).await?;
+    change(session, mon::User { rights, ..mon::User::client(&name) }).await?;
     if session.json { output::line(json!({"name": name}).to_string()) } else { Ok(()) }
 }
 
@@ -130,6 +149,20 @@ async fn find(session: &Session, name: &str) -> Result<Option<User>, Failure> {
 async fn paths(session: &Session) -> Result<Paths, Failure> {
     let subtrees = session.admin()?.list_subtrees().await?;
     Ok(subtrees.into_iter().map(|subtree| (SubtreeId(subtree.id), subtree.path_hint.to_vec())).collect())
+}
+
+/// Adds or changes a user, and prints the outcome.
+async fn change(session: &Session, user: mon::User) -> Result<(), Failure> {
+    let name = user.name.clone();
+    let mons = session.mon()?;
+    let before = mons.get_map(Epoch(0)).await?;
+    let after = mons.get_map(mons.admin().add_user(user).await?).await?;
+    let has_sessions = |map: &ClusterMap| map.sessions.values().any(|session| session.identity == name);
+    describe(session, &name).await?;
+    if has_sessions(&before) && !has_sessions(&after) && !session.json {
+        output::line("Its sessions have ended. Its mounts begin new ones, and lose what they had not synced.")?;
+    }
+    Ok(())
 }
 
 /// Prints all that a user may do now. Earlier commands may have given it more than the last one.

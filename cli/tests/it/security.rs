@@ -136,16 +136,18 @@ fn a_user_gets_and_loses_directories_and_mounts_one_with_root_squash() {
     let keys = dir.path().join("credentials");
     let admin = |args: &[&str]| with(&keys.join("admin.root.pem"), &up.mons, args);
     let ci = |args: &[&str]| with(&keys.join("ci.pem"), &up.mons, args);
-    let add = |args: &[&str]| admin(&[&["user", "add", "ci", "--dir", text(&keys)], args].concat());
+    let add = |args: &[&str]| admin(&[&["user", "add", "ci"], args].concat());
     is_refused(&add(&["--path", "/builds", "--rw"]), "does not exist: create it");
     stdout(&admin(&["mkdir", "-p", "/builds", "/shared/data"]));
     stdout(&add(&["--path", "/builds", "--rw"]));
     stdout(&add(&["--path", "/shared/data"]));
-    assert!(stdout(&add(&[])).contains("It may use /builds (rw), /shared/data (ro), as any user."));
+    is_refused(&add(&["--rw"]), "name the directory with --path");
+    stdout(&ci(&["mkdir", "-p", "/builds"]));
+    assert!(stdout(&add(&["--path", "/builds"])).contains("It may use /builds (rw), /shared/data (ro), as any user."));
     stdout(&ci(&["put", env!("CARGO_BIN_EXE_pando"), "/builds/large"]));
     stdout(&ci(&["ls", "/shared/data"]));
-    is_refused(&ci(&["ls", "/shared"]), "ci has no right here");
-    is_refused(&ci(&["mkdir", "/shared/data/new"]), "ci may only read here");
+    is_refused(&ci(&["ls", "/shared"]), "ci has no right outside of /builds, /shared/data");
+    is_refused(&ci(&["mkdir", "/shared/data/new"]), "ci may only read in /shared/data");
     is_refused(&admin(&["rm", "-r", "/shared"]), "pando user withdraw ci");
     is_refused(&admin(&["user", "withdraw", "ci", "--path", "/shared"]), "no right of ci names this directory");
     stdout(&admin(&["user", "withdraw", "ci", "--path", "/shared/data"]));
@@ -162,12 +164,20 @@ fn a_user_gets_and_loses_directories_and_mounts_one_with_root_squash() {
         );
         fs::copy(mount.dir.join("large"), mount.dir.join("copy")).unwrap();
         assert_eq!(std::os::unix::fs::MetadataExt::uid(&fs::metadata(mount.dir.join("copy")).unwrap()), 65534);
-        let refused = fs::write(mount.dir.join("large"), "x").unwrap_err();
-        assert_eq!(refused.kind(), std::io::ErrorKind::PermissionDenied);
         // The searches and listings of other users must not run as the squashed root.
         let mut private = Command::new("sh");
-        private.args(["-c", "mkdir -m 700 own && echo text >own/file && ls own"]).current_dir(&mount.dir);
+        private.args(["-c", "umask 077 && mkdir own && echo text >own/file && ls own"]).current_dir(&mount.dir);
         assert_eq!(stdout(&std::os::unix::process::CommandExt::uid(&mut private, 1000).output().unwrap()), "file\n");
+        for outcome in [
+            fs::OpenOptions::new().append(true).open(mount.dir.join("large")).map(drop),
+            fs::read(mount.dir.join("own/file")).map(drop),
+            fs::read_dir(mount.dir.join("own")).map(drop),
+        ] {
+            assert_eq!(outcome.unwrap_err().kind(), std::io::ErrorKind::PermissionDenied);
+        }
+        fs::File::open(&mount.dir).unwrap().sync_all().unwrap();
+        assert!(stdout(&add(&["--no-squash"])).contains("Its sessions have ended"));
+        wait_until("the mount has a new session", || fs::read(mount.dir.join("own/file")).is_ok());
     }
 }
 
