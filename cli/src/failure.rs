@@ -79,6 +79,9 @@ impl Failure {
     pub fn saying(self, message: impl Into<String>) -> Self {
         match self {
             Self::Operation(error, hint) => {
+                // With other words, a refusal by mode bits would pass for one that names its own cure.
+                let is_by_mode = error.errno == Errno::EACCES && error.message == Errno::EACCES.text();
+                let hint = hint.or_else(|| usual_hint(error.errno).filter(|_| is_by_mode));
                 Self::Operation(pando_proto::Error { message: message.into(), ..error }, hint)
             }
             other => other,
