@@ -63,10 +63,8 @@ mod tests {
     fn a_write_needs_a_token_for_its_generation_and_its_end() {
         let placement = Placement { generation: 2, object_size: 10, max_size: 50, ..Placement::default() };
         let writes = Some(WriteLimits { max_size: 30, ..WriteLimits::of(&placement) });
-        let (token, read_only) = (
-            ObjectToken { ino: 7, writes, ..Default::default() },
-            ObjectToken { ino: 7, epoch: 1, ..Default::default() },
-        );
+        let token = ObjectToken { ino: 7, writes, ..Default::default() };
+        let read_only = ObjectToken { ino: 7, epoch: 1, ..Default::default() };
         let mut tokens = Tokens::new();
         tokens.insert(token);
         tokens.insert(read_only);

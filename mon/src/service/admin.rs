@@ -301,7 +301,8 @@ impl AdminService for Admin {
     async fn add_user(&self, request: Request<mon::AddUserRequest>) -> Answer<mon::AddUserResponse> {
         let user = request.into_inner().user.unwrap_or_default();
         let result = self.propose(Command::AddUser(user.clone())).await?;
-        let (rights, squash) = (&user.rights, &user.squash);
+        let rights = &user.rights;
+        let squash = &user.squash;
         tracing::info!(target: "pando::audit", user = user.name, role = %user.role(), ?rights, ?squash, "a user is added or changed");
         Ok(Response::new(mon::AddUserResponse { map_epoch: result.epoch.0 }))
     }
