@@ -28,6 +28,8 @@ pub enum Feature {
     EvenFilling,
     /// The map has an access list (R72).
     Credentials,
+    /// The map does not remember a transaction whose subtrees have all been merged (R18).
+    MergedParticipants,
 }
 
 impl Feature {
@@ -43,7 +45,8 @@ impl Feature {
             | Self::PrivilegedCallers
             | Self::Scrub
             | Self::EvenFilling
-            | Self::Credentials => 1,
+            | Self::Credentials
+            | Self::MergedParticipants => 1,
         }
     }
 }

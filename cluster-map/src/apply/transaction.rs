@@ -7,6 +7,7 @@ use pando_proto::{Epoch, Ino, SubtreeId, is_file_name};
 
 use super::{Applied, CHANGED, UNCHANGED};
 use crate::command::{CommandError, CommandValue, DecideTransaction, FinishTransactions, Reparent};
+use crate::features::Feature;
 use crate::map::{ClusterMap, Decision, Transaction, TransactionId};
 
 /// With this number of remembered transactions, the map accepts no further proposals to commit.
@@ -25,6 +26,11 @@ pub(super) fn decide(map: &mut ClusterMap, command: &DecideTransaction) -> Appli
         let decision = known.decision;
         let changed = decision != Decision::Committed && block_late_commit(map, id, command);
         return Ok((changed, CommandValue::Decided(decision)));
+    }
+    // Nobody would report the end of this transaction. It cannot commit any more, because its coordinator is gone.
+    let is_merged = |subtree: u64| !map.subtrees.contains_key(&SubtreeId(subtree));
+    if map.supports(Feature::MergedParticipants) && command.participants.iter().all(|one| is_merged(one.subtree)) {
+        return Ok((false, CommandValue::Decided(Decision::Aborted)));
     }
     let limit = if command.commit { MAX_TRANSACTIONS_TO_COMMIT } else { MAX_TRANSACTIONS };
     if map.transactions.len() >= limit {

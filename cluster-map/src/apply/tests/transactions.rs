@@ -106,6 +106,21 @@ fn r18_a_change_of_owner_aborts_the_transaction() {
 }
 
 #[test]
+fn r18_a_late_proposal_of_merged_subtrees_leaves_nothing_in_the_map() {
+    for (feature_level, remembered) in [(0, 1), (crate::FEATURE_LEVEL, 0)] {
+        let mut map = ClusterMap { feature_level, ..tree() };
+        let late = decide(&map, 1, &[2, 4], true);
+        for (child, parent) in [(2, 1), (4, 3)] {
+            let [child_epoch, parent_epoch] = [child, parent].map(|id| map.subtrees[&SubtreeId(id)].epoch.0);
+            let merge = MergeSubtree { child, child_epoch, parent_epoch, settled: Vec::new() };
+            step(&mut map, &Command::MergeSubtree(merge)).unwrap();
+        }
+        assert_eq!(decided(&mut map, &late), Decision::Aborted);
+        assert_eq!(map.transactions.len(), remembered, "R56: level {feature_level}");
+    }
+}
+
+#[test]
 fn r17_a_subtree_gets_another_parent_and_no_late_copy_does_it_again() {
     let mut map = tree();
     let mut there = decide(&map, 1, &[1, 2], true);
