@@ -186,6 +186,7 @@ fn run_seeds(test: &'static str, plan: fn(u64) -> Plan, seeds: u64) -> Sum {
 /// Runs a seed in this process, and prints the result.
 fn run_one(test: &'static str, plan: Plan) {
     let seed = plan.seed;
+    pando_rpc::log_to_stderr("off");
     // The thread ends with the process.
     std::thread::spawn(move || {
         std::thread::sleep(LIMIT);
