@@ -17,7 +17,7 @@ use tonic::transport::server::Connected;
 
 use super::guard::Guard;
 use super::peer::Peer;
-use crate::net::BoxIo;
+use crate::net::{BoxIo, forward_writes};
 use crate::rate_limited_log::RateLimitedLog;
 
 /// Length of the preface with which each HTTP/2 connection begins (RFC 9113, section 3.4). After the preface,
@@ -199,25 +199,7 @@ fn is_reset(error: &io::Error) -> bool {
 }
 
 impl AsyncWrite for Admitted {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, buf)
-    }
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
-    }
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
-    }
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
-    }
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
+    forward_writes!();
 }
 
 #[cfg(test)]
