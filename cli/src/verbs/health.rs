@@ -1,5 +1,6 @@
 //! `pando health`. JSON: `is_healthy`, `verdict` (one sentence), `problems` and `notes` (lists of sentences).
 
+use pando_proto::Reason;
 use pando_proto::mon::{GetStatusResponse, Health};
 use serde_json::{Value, json};
 
@@ -13,7 +14,12 @@ const UNHEALTHY: u8 = 1;
 pub async fn run(session: &Session) -> Result<(), Failure> {
     let health = match session.admin()?.status().await {
         Ok(status) => of(&status),
-        Err(error) => with_problems(vec![format!("the mons at {} give no status: {}", session.mons(), error.message)]),
+        Err(error) => {
+            let problem = format!("the mons at {} give no status: {}", session.mons(), error.message);
+            // A refused credential says nothing about the cluster.
+            let state = if error.reason == Reason::InvalidRequest { "Unknown" } else { "Not healthy" };
+            Health { verdict: format!("{state}: {problem}."), ..with_problems(vec![problem]) }
+        }
     };
     output::line(if session.json { to_json(&health).to_string() } else { health.verdict })?;
     if health.is_healthy { Ok(()) } else { Err(Failure::Printed(UNHEALTHY)) }

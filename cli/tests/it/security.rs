@@ -60,6 +60,8 @@ fn daemons_with_credentials_admit_only_their_users() {
     admin(&["subtree", "split", "/d"]);
     admin(&["fsck"]);
     is_refused(&with(&key("ci"), &mons, &["setting", "set", "inline_limit", "0"]), "with the role admin");
+    let health = with(&key("ci"), &mons, &["health"]);
+    assert!(health.status.code() == Some(1) && health.stdout.starts_with(b"Unknown: "), "{health:?}");
     is_refused(&with(&key("screen"), &mons, &["ls", "/"]), "with the role admin or client");
     is_refused(&pando(&mons, &["ls", "/"]), "this cluster needs a credential");
     is_refused(&with(&foreign.join("admin.root.pem"), &mons, &["status"]), "has another authority");
