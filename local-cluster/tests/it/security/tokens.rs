@@ -91,6 +91,23 @@ async fn r76_an_osd_serves_only_what_a_rank_has_signed() {
 }
 
 #[tokio::test]
+async fn r76_a_token_ends_with_its_session() {
+    with_site(async |site| {
+        let tree = site.tree().await;
+        let ino = tree.ino("/builds/large").await;
+        let mut client = ModifiedClient::connect(site).await;
+        let layout = placement(&mut client, tree.builds, ino).await;
+        let objects = objects_of(site, client.session).await.with_token(layout.token.unwrap());
+        let object = ObjectId { pool: layout.pool, ino, index: 0 };
+        objects.stat(object).await.unwrap();
+
+        objects.raise_barrier(site.cluster.admin().admin().evict_session(client.session).await.unwrap());
+        assert_eq!(objects.stat(object).await.unwrap_err().reason, Reason::StaleSession);
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn r76_only_daemons_get_the_key() {
     with_site(async |site| {
         site.add_user("client", false).await;
