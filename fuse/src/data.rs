@@ -222,12 +222,22 @@ impl Call {
         let (_, file) = self.file(handle).await?;
         let found = file.inode().metadata().await.map_err(errno)?.value;
         let offset = u64::try_from(offset).ok().filter(|offset| *offset < found.len()).ok_or(Errno::ENXIO)?;
-        match (whence, found.stored_len() < found.len()) {
-            (SEEK_DATA, false) => Ok(offset),
-            (SEEK_HOLE, false) => Ok(found.len()),
-            (SEEK_DATA, true) => file.uncached().await.map_err(errno)?.seek_data(offset).await.map_err(errno),
-            (SEEK_HOLE, true) => file.uncached().await.map_err(errno)?.seek_hole(offset).await.map_err(errno),
-            _ => Err(Errno::EINVAL),
+        let without_holes = match whence {
+            SEEK_DATA => offset,
+            SEEK_HOLE => found.len(),
+            _ => return Err(Errno::EINVAL),
+        };
+        if found.stored_len() >= found.len() {
+            return Ok(without_holes);
+        }
+        let seeking = async {
+            let file = file.uncached().await?;
+            if whence == SEEK_DATA { file.seek_data(offset).await } else { file.seek_hole(offset).await }
+        };
+        match seeking.await.map_err(errno) {
+            // R61: written data wait for space, and only the rank knows the holes. A hole may count as data.
+            Err(Errno::ENOSPC) => Ok(without_holes),
+            position => position,
         }
     }
 }

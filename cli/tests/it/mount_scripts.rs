@@ -112,6 +112,27 @@ fn r61_moved_files_survive_a_disk_that_fills_at_that_moment() {
 }
 
 #[test]
+fn r61_a_directory_whose_data_wait_for_space_can_be_copied_away() {
+    run_script(
+        r#"mkdir -p data tree/part; mount -t tmpfs -o size=600M tmpfs data
+        start_cluster
+        head -c 200000 /dev/urandom >sample
+        cp sample tree/part/kept; cp sample tree/sparse; truncate -s 20M tree/sparse
+        pando put -r tree /out; pando subtree split /out/part
+        start_mount a
+        # Leases return at most a second after the last ordinary change.
+        sleep 1; ls a/out; cp sample a/out/first; sync a
+        kill -STOP $cluster
+        cp sample a/out/waiting
+        fallocate -l $(($(df -B1 --output=avail data | tail -1) - (20 << 20))) data/other
+        sleep 1; kill -CONT $cluster
+        fails sync a
+        cp -r a/out copy
+        cp sample tree/first; cp sample tree/waiting; diff -r tree copy"#,
+    );
+}
+
+#[test]
 fn a_slow_call_is_logged_with_what_it_waits_for() {
     run_script(
         r#"start_cluster; start_mount a

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::extents::{overlap, overlay};
+use super::full_reads::ReadRetry;
 use super::handle::Cache;
 use super::inode::{Inode, metadata_of};
 use super::leases::Lease;
@@ -63,6 +64,16 @@ impl Inode<'_> {
     /// Errors: EACCES, ENFILE, ESTALE.
     pub async fn open(&self, is_writable: bool, mask: u32) -> Result<CachedFile> {
         self.cache.lock().check_open_limit(self.ino)?;
+        let mut retry = ReadRetry::default();
+        loop {
+            match self.try_open(is_writable, mask).await {
+                Err(error) => Box::pin(retry.pause_after(self.cache, error)).await?,
+                opened => return opened,
+            }
+        }
+    }
+
+    async fn try_open(&self, is_writable: bool, mask: u32) -> Result<CachedFile> {
         let access = self.access_request(mask);
         let local = self.cache.locally(self.ino, |state| {
             let (inode, lease) = state.leased_inode(self.ino)?;
@@ -228,6 +239,20 @@ impl CachedFile {
 
     /// Reads up to `length` bytes from `offset`. Returns fewer bytes only at the end of the file.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
+        let mut retry = ReadRetry::default();
+        loop {
+            if let Some(data) = self.read_under_lease(offset, length).await? {
+                return Ok(data);
+            }
+            match Box::pin(async { self.uncached().await?.read_at(offset, length).await }).await {
+                Err(error) => Box::pin(retry.pause_after(&self.cache, error)).await?,
+                data => return data,
+            }
+        }
+    }
+
+    /// Returns `None` if the read has to go to the rank.
+    async fn read_under_lease(&self, offset: u64, length: usize) -> Result<Option<Bytes>> {
         for _ in 0..MAX_TOKEN_TRIES {
             let planning = self.cache.locally(self.ino, |state| state.plan_read(self.ino, offset, length));
             let Some(plan) = planning.await? else { break };
@@ -242,10 +267,10 @@ impl CachedFile {
                     self.cache.lock().tokens.forget_for_reads(&token);
                 }
                 (Err(error), _) if error.reason() == Reason::StaleGeneration || error.is_retryable() => break,
-                (stored, _) => return Ok(overlay(plan.range, stored?, &plan.parts)),
+                (stored, _) => return Ok(Some(overlay(plan.range, stored?, &plan.parts))),
             }
         }
-        Box::pin(self.uncached().await?.read_at(offset, length)).await
+        Ok(None)
     }
 
     /// Reads from objects under a lease, and fetches the data that a sequential reader needs next.

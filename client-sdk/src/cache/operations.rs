@@ -15,6 +15,7 @@ use pando_proto::{ClientId, Ino, ShardId, SubtreeId};
 use pando_rpc::waiting_for;
 
 use super::commit::Place;
+use super::full_reads::ReadRetry;
 use super::handle::Cache;
 use super::leases::Lease;
 use super::losses::{LossReason, lost_changes};
@@ -64,6 +65,10 @@ pub(super) fn attr_of(answer: &mut Answer) -> Option<&mut Attr> {
         Answer::Link(answer) => answer.attr.as_mut(),
         _ => None,
     }
+}
+
+fn is_read(op: &Op) -> bool {
+    Operation { op: Some(op.clone()) }.is_read()
 }
 
 fn changes_size(op: &Op) -> bool {
@@ -119,12 +124,21 @@ impl Cache {
 
     /// Runs an operation whose targets begin at the inodes `bases`.
     pub(super) async fn run(&self, bases: &[Ino], op: Op) -> Covered<Result<Answer>> {
-        let LocalResult { answer, duties } =
-            match self.locally(bases[0], |state| self.run_on_copy(state, bases[0], &op)).await {
-                Ok(Some(local)) => local,
-                Ok(None) => return Covered { value: Box::pin(self.run_at_rank(bases, op)).await, coverage: None },
-                Err(no_space) => return Covered { value: Err(no_space.into()), coverage: None },
+        let mut retry = ReadRetry::default();
+        let uncovered = |value| Covered { value, coverage: None };
+        let LocalResult { answer, duties } = loop {
+            let error = match self.locally(bases[0], |state| self.run_on_copy(state, bases[0], &op)).await {
+                Ok(Some(local)) => break local,
+                Ok(None) => match Box::pin(self.run_at_rank(bases, op.clone())).await {
+                    Err(error) if is_read(&op) => error,
+                    answer => return uncovered(answer),
+                },
+                Err(no_space) => return uncovered(Err(no_space.into())),
             };
+            if let Err(error) = Box::pin(retry.pause_after(self, error)).await {
+                return uncovered(Err(error));
+            }
+        };
         if let Some(ino) = duties.orphan {
             self.invalidate(Vec::new(), vec![ino.0]).await;
         }
@@ -170,6 +184,12 @@ impl Cache {
         match &op {
             Op::Rename(request) => self.check_complete(bases[0], &request.caller, &request.from).await?,
             Op::Link(request) => self.check_complete(bases[0], &request.caller, &request.existing).await?,
+            Op::Stat(request) => {
+                let by_number = self.lock().lookup_by_number(bases[0], request);
+                if let Some((ino, stat)) = by_number {
+                    return Box::pin(self.run(&[ino], stat)).await.value;
+                }
+            }
             _ => {}
         }
         let change = if is_allowed_while_full(&op) { RequestKind::AllowedWhileFull } else { RequestKind::Change };

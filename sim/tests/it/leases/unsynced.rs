@@ -103,6 +103,56 @@ fn s39_data_wait_for_space_while_the_mount_reads_and_deletes() {
     });
 }
 
+/// What keeps a rank from granting leases for a while.
+#[derive(Clone, Copy, Debug)]
+enum Disturbance {
+    Transactions,
+    Failover,
+}
+
+#[test]
+fn s39_reads_work_while_the_rank_grants_no_lease() {
+    for disturbance in [Disturbance::Transactions, Disturbance::Failover] {
+        scenario(async move |world @ World { a, c, .. }| {
+            const FILES: usize = 60;
+            for number in 0..FILES {
+                c.create_dir(numbered(T, number)).await.unwrap();
+                c.write(numbered(T, FILES + number), "cold").await.unwrap();
+            }
+            c.create_dir("/s/t/subtree").await.unwrap();
+            world.cluster.split_to(c, "/s/t/subtree", 0).await.unwrap();
+            c.write("/outside", "linked").await.unwrap();
+            c.hard_link("/outside", "/s/t/link").await.unwrap();
+            world.fill_disks_during_job().await;
+
+            let reading = async {
+                for number in 0..FILES {
+                    assert_eq!(ok(a, List(&numbered(T, number))).await, "");
+                    assert_eq!(ok(a, Get(&numbered(T, FILES + number))).await, "cold");
+                    assert_eq!(ok(a, List("/s/t/subtree")).await, "");
+                    assert_eq!(ok(a, Get("/s/t/link")).await, "linked");
+                    assert_eq!(ok(a, Stat(MARKER)).await, "1 2");
+                    ok(a, Unlink(&numbered(T, FILES + number))).await;
+                    sleep(4 * TICK).await;
+                }
+            };
+            let disturbing = async {
+                match disturbance {
+                    Disturbance::Transactions => {
+                        for _ in 0..10 {
+                            let _ = c.rename(X, "/moved").await;
+                        }
+                    }
+                    Disturbance::Failover => world.fail_over().await,
+                }
+            };
+            tokio::join!(reading, disturbing);
+            world.make_space().await;
+            ok(a, Sync).await;
+        });
+    }
+}
+
 #[test]
 fn s39_files_whose_changes_wait_behind_other_data_can_be_read() {
     let old = large("o");
