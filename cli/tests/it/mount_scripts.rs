@@ -118,7 +118,7 @@ fn r61_a_directory_whose_data_wait_for_space_can_be_copied_away() {
         start_cluster
         head -c 200000 /dev/urandom >sample
         cp sample tree/part/kept; cp sample tree/sparse; truncate -s 20M tree/sparse
-        pando put -r tree /out; pando subtree split /out/part
+        pando put -r tree /out; pando subtree split /out; pando subtree split /out/part
         start_mount a
         # Leases return at most a second after the last ordinary change.
         sleep 1; ls a/out; cp sample a/out/first; sync a

@@ -161,7 +161,9 @@ impl Cache {
             }
             if !stream.is_acquiring(&request) {
                 let more_files = state.files_to_prefetch(base, &request);
-                state.streams.get_mut(&subtree)?.acquire(request.clone(), more_files, state.copy.begin_fetch());
+                let waits_for_space = state.buffers.waits_for_space();
+                let stream = state.streams.get_mut(&subtree)?;
+                stream.acquire(request.clone(), more_files, waits_for_space, state.copy.begin_fetch());
             }
             subtree
         };

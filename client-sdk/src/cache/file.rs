@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::extents::{overlap, overlay};
-use super::full_reads::ReadRetry;
 use super::handle::Cache;
 use super::inode::{Inode, metadata_of};
 use super::leases::Lease;
 use super::losses::lost_changes;
 use super::operations::RequestKind;
 use super::read_ahead::{CHUNK_BYTES, ContentVersion, ReadAhead};
+use super::read_retry::ReadRetry;
 use super::state::State;
 use super::sync::SYNC_PATIENCE;
 use super::types::{Coverage, Covered, Need};
@@ -64,7 +64,7 @@ impl Inode<'_> {
     /// Errors: EACCES, ENFILE, ESTALE.
     pub async fn open(&self, is_writable: bool, mask: u32) -> Result<CachedFile> {
         self.cache.lock().check_open_limit(self.ino)?;
-        let mut retry = ReadRetry::default();
+        let mut retry = ReadRetry::of(self.ino);
         loop {
             match self.try_open(is_writable, mask).await {
                 Err(error) => Box::pin(retry.pause_after(self.cache, error)).await?,
@@ -239,7 +239,7 @@ impl CachedFile {
 
     /// Reads up to `length` bytes from `offset`. Returns fewer bytes only at the end of the file.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
-        let mut retry = ReadRetry::default();
+        let mut retry = ReadRetry::of(self.ino);
         loop {
             if let Some(data) = self.read_under_lease(offset, length).await? {
                 return Ok(data);

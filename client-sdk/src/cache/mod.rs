@@ -5,7 +5,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `lifecycle.rs`, `inode.rs`, `file.rs` | the calls |
-//! | `operations.rs`, `full_reads.rs` | an operation runs on the copy, or goes to the rank |
+//! | `operations.rs`, `read_retry.rs` | an operation runs on the copy, or goes to the rank |
 //! | `attach.rs` | the task that keeps a lease stream to the owner of one subtree |
 //! | `recall.rs` | the end of leases: by recall, by time, or for lack of memory |
 //! | `turns.rs` | turns at directories that other sessions need, and copies that are kept between two leases |
@@ -20,7 +20,6 @@ mod buffers;
 mod commit;
 mod extents;
 mod file;
-mod full_reads;
 mod handle;
 mod inode;
 mod leases;
@@ -30,6 +29,7 @@ mod losses;
 mod operations;
 mod prefetch;
 mod read_ahead;
+mod read_retry;
 mod recall;
 mod state;
 mod stream;

@@ -15,10 +15,10 @@ use pando_proto::{ClientId, Ino, ShardId, SubtreeId};
 use pando_rpc::waiting_for;
 
 use super::commit::Place;
-use super::full_reads::ReadRetry;
 use super::handle::Cache;
 use super::leases::Lease;
 use super::losses::{LossReason, lost_changes};
+use super::read_retry::ReadRetry;
 use super::state::State;
 use super::types::{Coverage, Covered, Need, NoSpace};
 use crate::session::Destination;
@@ -124,7 +124,7 @@ impl Cache {
 
     /// Runs an operation whose targets begin at the inodes `bases`.
     pub(super) async fn run(&self, bases: &[Ino], op: Op) -> Covered<Result<Answer>> {
-        let mut retry = ReadRetry::default();
+        let mut retry = ReadRetry::of(bases[0]);
         let uncovered = |value| Covered { value, coverage: None };
         let LocalResult { answer, duties } = loop {
             let error = match self.locally(bases[0], |state| self.run_on_copy(state, bases[0], &op)).await {
@@ -184,12 +184,6 @@ impl Cache {
         match &op {
             Op::Rename(request) => self.check_complete(bases[0], &request.caller, &request.from).await?,
             Op::Link(request) => self.check_complete(bases[0], &request.caller, &request.existing).await?,
-            Op::Stat(request) => {
-                let by_number = self.lock().lookup_by_number(bases[0], request);
-                if let Some((ino, stat)) = by_number {
-                    return Box::pin(self.run(&[ino], stat)).await.value;
-                }
-            }
             _ => {}
         }
         let change = if is_allowed_while_full(&op) { RequestKind::AllowedWhileFull } else { RequestKind::Change };

@@ -109,9 +109,9 @@ impl Stream {
     }
 
     /// Asks for a lease. `token` protects the copy from the records in the answer (R8).
-    pub fn acquire(&mut self, request: Acquire, more_files: Vec<u64>, token: FetchToken) {
-        // The answer names the request without the further bodies.
-        self.send(Request::Acquire(Acquire { more_files, ..request.clone() }));
+    pub fn acquire(&mut self, request: Acquire, more_files: Vec<u64>, waits_for_space: bool, token: FetchToken) {
+        // The answer names the request without these two fields.
+        self.send(Request::Acquire(Acquire { more_files, waits_for_space, ..request.clone() }));
         self.acquires.push((request, token));
     }
 

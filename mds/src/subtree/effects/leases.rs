@@ -182,7 +182,9 @@ impl Subtree {
             return None;
         }
         let dir = Ino(lease.dir);
-        let conditions = self.lease_conditions();
+        let mut conditions = self.lease_conditions();
+        // R61: an ordinary lookup may lead to another subtree, and need the directory of the waiting data there.
+        conditions.is_pool_full &= lease.exclusive || !request.waits_for_space;
         match self.leases.decide_grant(client, *stream, lease, &conditions) {
             GrantDecision::Denied => self.deny_lease(job),
             GrantDecision::Wait => drop(self.wait_for(WaitFor::Recall(dir), job)),
@@ -218,7 +220,7 @@ impl Subtree {
         self.release_job(&job);
         self.close_job(&job);
         if let Work::Acquire(stream, request) = job.work {
-            let request = Acquire { more_files: Vec::new(), ..request };
+            let request = Acquire { more_files: Vec::new(), waits_for_space: false, ..request };
             self.leases.answer_acquire(job.client, stream, Grant { request: Some(request), ..grant }, reads);
         }
     }

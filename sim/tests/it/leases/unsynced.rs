@@ -103,6 +103,36 @@ fn s39_data_wait_for_space_while_the_mount_reads_and_deletes() {
     });
 }
 
+#[test]
+fn s39_data_that_wait_in_the_root_of_a_subtree_can_be_reached() {
+    scenario(async |world @ World { a, c, .. }| {
+        world.cluster.split_to(c, T, 0).await.unwrap();
+        world.fill_disks_during_job().await;
+        // The rank of the parent learns that the pool is full.
+        c.remove_file(X).await.unwrap();
+        sleep(2 * SECOND).await;
+        assert_eq!(takes(..SECOND, ok(a, Get(RESULT))).await, large("r"));
+        takes(..SECOND, ok(a, Unlink(OLD))).await;
+        world.make_space().await;
+        ok(a, Sync).await;
+    });
+}
+
+#[test]
+fn s39_a_removed_file_whose_unlink_waits_for_space_is_refused_at_once() {
+    scenario(async |world @ World { a, .. }| {
+        world.run_job_on_a().await;
+        local(a, Truncate(OLD, 2));
+        world.fill_disks_under_a().await;
+        ok(a, Open(0, OLD)).await;
+        ok(a, Unlink(OLD)).await;
+        takes(..SECOND, fails(a, Read(0), Errno::ENOSPC)).await;
+        world.make_space().await;
+        assert_eq!(ok(a, Read(0)).await, "oo");
+        ok(a, Close(0)).await;
+    });
+}
+
 /// What keeps a rank from granting leases for a while.
 #[derive(Clone, Copy, Debug)]
 enum Disturbance {
