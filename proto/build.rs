@@ -3,9 +3,22 @@
 use prost::Message as _;
 use std::path::PathBuf;
 
-const PROTOS: [&str; 14] = [
+/// The messages of this file are also JSON, and so are some of other files.
+const ACTIVITY: &str = "pando/mon/v1/activity.proto";
+const OTHER_JSON_MESSAGES: [&str; 7] = [
+    ".pando.mon.v1.Health",
+    ".pando.mon.v1.PoolOutlook",
+    ".pando.mds.v1.CachedRecords",
+    ".pando.mon.v1.Decision",
+    ".pando.mon.v1.PlannedMove",
+    ".pando.mon.v1.SplitRequest",
+    ".pando.mon.v1.RankFigure",
+];
+
+const PROTOS: [&str; 15] = [
     "google/rpc/error_details.proto",
     "pando/mon/v1/access.proto",
+    ACTIVITY,
     "pando/mon/v1/map.proto",
     "pando/mon/v1/health.proto",
     "pando/mon/v1/storage.proto",
@@ -25,7 +38,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(PROTOS, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("pando.bin"), descriptors.encode_to_vec())?;
-    tonic_prost_build::configure()
+    let mut builder = tonic_prost_build::configure();
+    for file in &descriptors.file {
+        for name in file.message_type.iter().map(|message| format!(".{}.{}", file.package(), message.name())) {
+            if file.name() == ACTIVITY || OTHER_JSON_MESSAGES.contains(&name.as_str()) {
+                builder = builder.type_attribute(name, "#[derive(serde::Serialize)]");
+            }
+        }
+    }
+    builder
         .bytes(".")
         .extern_path(".google.rpc", "::tonic_types::pb")
         .skip_debug([".pando.mon.v1.TokenKey"])

@@ -1,5 +1,6 @@
 //! Command-line arguments. The doc comments are the text of `--help`.
 
+mod activity;
 mod bench;
 mod daemon;
 mod files;
@@ -22,6 +23,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use pando_grammar::duration::{self, DAY, MILLISECOND, SECOND};
 
+pub use activity::{SlowArgs, TopArgs};
 pub use bench::BenchArgs;
 pub use daemon::{CacheArgs, MonCommand, OsdArgs, OsdCommand, PgCommand, RankArgs, RankCommand, SessionCommand};
 pub use files::{
@@ -30,7 +32,7 @@ pub use files::{
 };
 pub use find::{Comparison, FileType, FindArgs, with_long_flags};
 pub use fsck::FsckArgs;
-pub use mount::{MountArgs, UmountArgs};
+pub use mount::{MountArgs, UmountArgs, as_mount_options};
 pub use pool::{PoolCommand, PoolName};
 pub use scrub::ScrubCommand;
 pub use security::{AuthorityArgs, RightArgs, SecureCommand, UserCommand};
@@ -88,7 +90,7 @@ impl Args {
 #[derive(Subcommand, Clone, Debug)]
 pub enum Command {
     /// Run a whole cluster in this process until it is interrupted.
-    Up(UpArgs),
+    Up(Box<UpArgs>),
     /// Run one daemon of a cluster on several machines.
     ///
     /// Daemons take none of the global options except --mons and --credential. $RUST_LOG selects their log.
@@ -139,6 +141,12 @@ pub enum Command {
     ///
     /// Exit codes: 0 healthy, 1 something is wrong, also if no mon answers.
     Health,
+    /// Show the load of ranks, OSDs, subtrees and clients, live. `q` ends it.
+    Top(TopArgs),
+    /// List the slowest recent requests, each with where it waited.
+    Slow(SlowArgs),
+    /// Print the address of the console. In a secured cluster, it contains a ticket for 12 hours.
+    Console,
     /// Check the whole tree and all objects, while the cluster works.
     ///
     /// Exit codes: 0 clean, 1 damaged, 3 the cluster cannot be reached.

@@ -27,7 +27,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser as _};
 
-use args::{Args, Command, DaemonCommand, UpArgs};
+use args::{Args, Command, DaemonCommand};
 use failure::Failure;
 use session::Session;
 
@@ -38,7 +38,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let args = Args::parse_from(args::with_long_flags(std::env::args_os()));
     let verbose = args.verbose;
-    let command = args.command.clone().unwrap_or_else(|| Command::Up(UpArgs::default()));
+    let command = args.command.clone().unwrap_or_else(|| Command::Up(Box::default()));
     if let Command::Daemon(daemon) = command {
         if let Some(flag) = args.flag_without_effect_on(&daemon) {
             let failure = Failure::Usage(format!("this daemon does not take {flag}: leave it out"));
@@ -128,6 +128,9 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Scrub(command) => verbs::scrub::run(session, command).await,
         Command::Status => verbs::status::run(session).await,
         Command::Health => verbs::health::run(session).await,
+        Command::Top(args) => verbs::top::run(session, &args).await,
+        Command::Slow(args) => verbs::slow::run(session, &args).await,
+        Command::Console => verbs::console::run(session).await,
         Command::Setting(command) => verbs::setting::run(session, command).await,
         Command::Inline(command) => verbs::inline::run(session, command).await,
         Command::Osd(command) => verbs::osd::run(session, command).await.map_err(Failure::by_state),

@@ -11,23 +11,10 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 
 use pando_client::{FileKind, Metadata};
+pub use pando_proto::shown;
 use serde_json::{Map, Value, json};
 
 use crate::failure::Failure;
-
-/// Escapes control characters and bytes that are not UTF-8, so that a terminal can show a name.
-pub fn shown(name: &[u8]) -> String {
-    let mut text = String::with_capacity(name.len());
-    for chunk in name.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            if c.is_control() { text.extend(c.escape_default()) } else { text.push(c) }
-        }
-        for byte in chunk.invalid() {
-            let _ = write!(text, "\\x{byte:02x}");
-        }
-    }
-    text
-}
 
 /// Adds a name to a JSON object under `key`.
 pub fn put_name(object: &mut Map<String, Value>, key: &str, name: &[u8]) {
@@ -137,6 +124,11 @@ pub fn time_text(nanos: i64) -> String {
     time.strftime("%F %T").to_string()
 }
 
+/// Formats milliseconds since 1970 as the time of the day in UTC: `11:38:59`.
+pub fn clock_text(millis: i64) -> String {
+    jiff::Timestamp::from_millisecond(millis).unwrap_or_default().strftime("%T").to_string()
+}
+
 /// Formats a number of bytes: `17 B`, `1.5 MiB`.
 pub fn bytes_text(bytes: u64) -> String {
     let units = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
@@ -160,21 +152,36 @@ pub fn share_text(permille: u32) -> String {
     format!("{:.0} %", f64::from(permille) / 10.0)
 }
 
-/// Formats a table with a heading. All columns except the last one are padded.
+/// Formats the time of a request or a commit: `0.35 ms`, `12 ms`, `1.5 s`.
+pub fn latency_text(seconds: f64) -> String {
+    match seconds * 1000.0 {
+        millis @ ..1.0 => format!("{millis:.2} ms"),
+        millis @ ..10.0 => format!("{millis:.1} ms"),
+        millis @ ..1000.0 => format!("{millis:.0} ms"),
+        _ => format!("{seconds:.1} s"),
+    }
+}
+
+/// Prints a table with a heading.
 pub fn table(head: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
+    table_lines(head, rows).into_iter().try_for_each(line)
+}
+
+/// Formats a table with a heading. All columns except the last one are padded.
+pub fn table_lines(head: &[&str], rows: &[Vec<String>]) -> Vec<String> {
     let width = |column: usize| {
         rows.iter().map(|row| row[column].chars().count()).chain([head[column].chars().count()]).max().unwrap_or(0)
     };
     let widths: Vec<_> = (0..head.len()).map(width).collect();
-    let print = |cells: Vec<&str>| {
+    let format = |cells: Vec<&str>| {
         let mut text = String::new();
         for (cell, width) in cells.iter().zip(&widths) {
             let _ = write!(text, "{cell:<width$}  ");
         }
-        line(text.trim_end())
+        text.trim_end().to_owned()
     };
-    print(head.to_vec())?;
-    rows.iter().try_for_each(|row| print(row.iter().map(String::as_str).collect()))
+    let rows = rows.iter().map(|row| row.iter().map(String::as_str).collect());
+    std::iter::once(head.to_vec()).chain(rows).map(format).collect()
 }
 
 #[cfg(test)]

@@ -39,6 +39,11 @@ impl Session {
         Ok(Self { mons, credential, json: args.json, timeout: args.timeout, uid: args.uid, gid: args.gid })
     }
 
+    /// Returns the session of root with these mons.
+    pub fn of_root(mons: Vec<String>, credential: Option<PathBuf>) -> Self {
+        Self { mons, credential, json: false, timeout: None, uid: 0, gid: 0 }
+    }
+
     /// Returns the network for all connections of the command.
     pub fn net(&self) -> Result<Arc<dyn Net>, pando_proto::Error> {
         tls::net_with(self.credential.as_deref())

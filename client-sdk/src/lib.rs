@@ -50,7 +50,7 @@ mod sync_future;
 mod types;
 
 pub use builder::ClientBuilder;
-pub use cache::{Cache, CacheOptions, CachedFile, Coverage, Covered, Inode, OuterCache};
+pub use cache::{Cache, CacheContents, CacheOptions, CachedFile, Coverage, Covered, Inode, OuterCache};
 pub use client::Client;
 pub use error::{Error, Result};
 pub use file::{File, OpenOptions};

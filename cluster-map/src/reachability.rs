@@ -45,7 +45,7 @@ impl std::fmt::Display for Reporter {
         match self {
             Self::Osd(osd) => osd.fmt(f),
             Self::Rank(rank) => rank.fmt(f),
-            Self::Client(client) => write!(f, "client {client}"),
+            Self::Client(client) => write!(f, "{client}"),
         }
     }
 }

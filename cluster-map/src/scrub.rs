@@ -10,6 +10,7 @@ pub fn add_scrub_report(sum: &mut ScrubReport, other: &ScrubReport) {
     sum.pgs = sum.pgs.saturating_add(other.pgs);
     sum.scrubbed_pgs = sum.scrubbed_pgs.saturating_add(other.scrubbed_pgs);
     sum.running_pgs = sum.running_pgs.saturating_add(other.running_pgs);
+    sum.due_pgs = sum.due_pgs.saturating_add(other.due_pgs);
     let times = [sum.oldest_finished_at, other.oldest_finished_at];
     sum.oldest_finished_at = times.into_iter().filter(|time| *time != 0).min().unwrap_or(0);
     sum.repaired_copies = sum.repaired_copies.saturating_add(other.repaired_copies);

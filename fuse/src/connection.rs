@@ -78,6 +78,11 @@ impl Connection {
             let renewed = async { drop(current.wait_for(is_decided).await) };
             Box::pin(pando_rpc::waiting_for("a new session", renewed)).await;
         }
+        self.last_cache()
+    }
+
+    /// Returns the cache of the last session, also if that has ended.
+    pub fn last_cache(&self) -> Cache {
         self.current.borrow().clone()
     }
 

@@ -279,7 +279,14 @@ impl Filesystem for MountedFilesystem {
             self.0.kernel.pages(|pages| pages.note_fill(ino.0));
         }
         let target = Target { is_direct: has_direct_flag(flags), ..target("read", ino, &[]) };
-        serve(&self.0, request, target, |call| call.read(handle, offset, size), data(reply));
+        let metrics = self.0.metrics.clone();
+        let answer = move |outcome: Result<Bytes>| {
+            if let (Some(metrics), Ok(bytes)) = (metrics, &outcome) {
+                metrics.read_bytes.inc_by(bytes.len() as f64);
+            }
+            data(reply)(outcome);
+        };
+        serve(&self.0, request, target, |call| call.read(handle, offset, size), answer);
     }
 
     fn write(
@@ -295,6 +302,9 @@ impl Filesystem for MountedFilesystem {
         reply: ReplyWrite,
     ) {
         let (length, data) = (data.len() as u32, Bytes::copy_from_slice(data));
+        if let Some(metrics) = &self.0.metrics {
+            metrics.written_bytes.inc_by(length.into());
+        }
         let answer = answer!(reply, |()| reply.written(length));
         let is_direct = has_direct_flag(flags) && !kind.contains(WriteFlags::FUSE_WRITE_CACHE);
         serve(

@@ -34,6 +34,7 @@ mod kernel_cache;
 mod listing;
 mod lock_table;
 mod locks;
+mod metrics;
 mod mount;
 mod mount_table;
 mod mounted;

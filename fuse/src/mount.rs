@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
 use pando_client::{CacheOptions, Client, Error, Metadata, Reason};
+use pando_rpc::HttpPort;
 use tokio::task::JoinHandle;
 
 use crate::connection::{Connection, SessionSettings, UNLIMITED};
@@ -60,6 +61,9 @@ pub enum MountError {
     /// This user may not mount.
     #[error("this user may not mount {0}: run as root, or install fuse3 and give the user access to /dev/fuse")]
     NotPermitted(PathBuf),
+    /// The port for metrics cannot be opened.
+    #[error("{0}")]
+    Metrics(String),
     /// Any other error of the operating system.
     #[error("cannot mount {0}: {1}")]
     Io(PathBuf, io::Error),
@@ -89,6 +93,7 @@ impl Mount {
         // The mount point may belong to another mount of this runtime.
         let checked = tokio::task::spawn_blocking(move || Ok(check_mount_point(&path))).await;
         joined(checked).map_err(|error| mount_error(mount_point, error))??;
+        let http = crate::metrics::bind(options).await.map_err(|error| MountError::Metrics(error.message))?;
         // The rest of the memory is for the tables of the kernel's cache, for buffers, and for the allocator.
         let cache = CacheOptions { bytes: options.cache.bytes / 8 * 5, ..options.cache };
         let description = format!("mount of {} on {}", source.display(), mount_point.display());
@@ -123,9 +128,11 @@ impl Mount {
         let ended = tokio::spawn(async move {
             let names = tokio::spawn(Arc::clone(&kernel).watch_names());
             let pages = tokio::spawn(kernel.watch_pages(connection.clone()));
+            let metrics = tokio::spawn(serve_metrics(http, mounted));
             let served = joined(tokio::task::spawn_blocking(move || session.run()).await);
             names.abort();
             pages.abort();
+            metrics.abort();
             connection.close().await.map_err(Error::into_io_with_message).and(served)
         });
         Ok(Self { unmounter, ended })
@@ -148,6 +155,15 @@ impl Mount {
         joined(tokio::task::spawn_blocking(move || unmounter.unmount()).await)?;
         joined((&mut self.ended).await)
     }
+}
+
+async fn serve_metrics(port: Option<HttpPort>, mounted: Arc<Mounted>) {
+    let Some((port, metrics)) = port.zip(mounted.metrics.clone()) else { return };
+    let routes = pando_metrics::routes(Arc::new(move |caller| {
+        let waiting = mounted.waiting.lock().len();
+        metrics.scrape(caller, &mounted.connection.last_cache(), waiting)
+    }));
+    port.serve(routes).await;
 }
 
 /// Connects to the cluster, and finds the directory to mount. Tries again for the time `wait` if servers are away.

@@ -19,6 +19,7 @@ use crate::files::{Handles, MountedFile};
 use crate::kernel_cache::KernelCache;
 use crate::listing::MountedDirectory;
 use crate::lock_table::LockTable;
+use crate::metrics::MountMetrics;
 use crate::options::MountOptions;
 use crate::spin::Spinner;
 
@@ -35,6 +36,8 @@ const MAX_RETRYING_THREADS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 pub struct Mounted {
     pub options: MountOptions,
     pub connection: Connection,
+    /// The counters are set if the mount has a port for them.
+    pub metrics: Option<Arc<MountMetrics>>,
     pub kernel: Arc<KernelCache>,
     pub files: Handles<MountedFile>,
     pub directories: Handles<MountedDirectory>,
@@ -65,6 +68,7 @@ impl Mounted {
     /// Creates the state of a mount whose requests wait on the present runtime.
     pub fn new(options: MountOptions, connection: Connection, kernel: Arc<KernelCache>, deadline: Duration) -> Self {
         Self {
+            metrics: options.http.as_ref().map(|_| Arc::new(MountMetrics::new())),
             options,
             connection,
             kernel,

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pando_client::CacheOptions;
+use pando_grammar::http::HttpOptions;
 
 /// Options of a mount, with the names that other file systems use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +31,8 @@ pub struct MountOptions {
     pub wait: Duration,
     /// The file with the credential for a secured cluster. The path is absolute.
     pub credential: Option<PathBuf>,
+    /// The port for metrics.
+    pub http: Option<HttpOptions>,
     /// The memory of the mount, and whether changes may return before they are durable.
     pub cache: CacheOptions,
 }

@@ -15,10 +15,13 @@ use tracing::Instrument as _;
 use crate::Result;
 use crate::call::Call;
 use crate::locks::LOCK_OF_ANOTHER_OWNER;
+use crate::metrics::MountMetrics;
 use crate::mounted::Mounted;
 
 /// A request that takes longer is logged.
 const SLOW_TIME: Duration = Duration::from_secs(1);
+/// The cause of a wait that has no label.
+const UNKNOWN_CAUSE: &str = "the cluster";
 
 /// The object of a request.
 #[derive(Clone, Copy)]
@@ -44,7 +47,7 @@ pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     reply: impl FnOnce(Result<T>) + Send + 'static,
 ) {
     let began = Instant::now();
-    begin(mount, request, target, work, reply);
+    begin(mount, request, target, began, work, reply);
     if let Some(spinner) = mount.spinner.get() {
         spinner.await_request(began);
     }
@@ -54,6 +57,7 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     mount: &Arc<Mounted>,
     request: &Request,
     Target { operation, ino, locked, is_direct }: Target<'_>,
+    began: Instant,
     work: impl FnOnce(Call) -> F,
     reply: impl FnOnce(Result<T>) + Send + 'static,
 ) {
@@ -64,7 +68,11 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     let _runtime = mount.runtime.enter();
     let mut work = Box::pin(work(Call::new(Arc::clone(mount), request, ino)).instrument(span));
     if let Poll::Ready(outcome) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        count_request(mount, operation, began, outcome.as_ref().err());
         return reply(outcome);
+    }
+    if let Some(metrics) = &mount.metrics {
+        metrics.misses.with_label_values(&[operation]).inc();
     }
 
     let locked: Vec<u64> = locked.iter().map(|dir| mount.kernel.to_cluster(*dir)).collect();
@@ -77,7 +85,7 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     tokio::spawn(async move {
         let finished = tokio::select! {
             biased;
-            outcome = log_if_slow(work, operation, ino, pid) => Ok(outcome),
+            outcome = log_if_slow(work, mount.metrics.as_deref(), operation, ino, pid) => Ok(outcome),
             () = mount.processes.killed(pid, signalled, is_direct) => Err(Errno::EINTR),
             () = tokio::time::sleep(mount.deadline) => Err(Errno::EIO),
         };
@@ -90,6 +98,7 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
         if matches!(outcome, Err(Errno::ESTALE)) {
             mount.retrying.lock().put(pid, Instant::now());
         }
+        count_request(&mount, operation, began, outcome.as_ref().err());
         reply(outcome);
         for dir in locked {
             mount.kernel.set_busy(dir, false);
@@ -97,25 +106,55 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     });
 }
 
+fn count_request(mount: &Mounted, operation: &str, began: Instant, error: Option<&Errno>) {
+    if let Some(metrics) = &mount.metrics {
+        metrics.count_request(operation, began.elapsed(), error);
+    }
+}
+
 /// Runs the work of a request. If it is slow, the log says what it waits for, and later how long it took.
-async fn log_if_slow<F: Future>(mut work: Pin<Box<F>>, operation: &str, ino: u64, pid: u32) -> F::Output {
+async fn log_if_slow<F: Future>(
+    mut work: Pin<Box<F>>,
+    metrics: Option<&MountMetrics>,
+    operation: &str,
+    ino: u64,
+    pid: u32,
+) -> F::Output {
     let began = Instant::now();
-    let mut awaited = None;
-    let polling = poll_fn(|context| {
-        let (poll, label) = label_of(|| work.as_mut().poll(context));
-        awaited = label;
-        poll
-    });
+    let mut wait = Wait { metrics, cause: UNKNOWN_CAUSE, since: began };
+    let polling = poll_fn(|context| wait.poll(work.as_mut(), context));
     if let Ok(outcome) = tokio::time::timeout(SLOW_TIME, polling).await {
         return outcome;
     }
+    let waits_for = wait.cause;
+    let work = poll_fn(|context| wait.poll(work.as_mut(), context));
     // A program asks for the wait for a lock.
-    if awaited == Some(LOCK_OF_ANOTHER_OWNER) {
+    if waits_for == LOCK_OF_ANOTHER_OWNER {
         return work.await;
     }
-    let waits_for = awaited.unwrap_or("the cluster");
     tracing::warn!(operation, ino, pid, waits_for, "a call takes more than a second: see `pando status`");
     let outcome = work.await;
     tracing::warn!(operation, ino, pid, waited_for = waits_for, time = ?began.elapsed(), "a slow call has ended");
     outcome
+}
+
+/// The present wait of a request.
+struct Wait<'m> {
+    metrics: Option<&'m MountMetrics>,
+    cause: &'static str,
+    since: Instant,
+}
+
+impl Wait<'_> {
+    /// Counts the wait that has ended, polls the work, and notes the cause of its next wait.
+    fn poll<F: Future>(&mut self, work: Pin<&mut F>, context: &mut Context<'_>) -> Poll<F::Output> {
+        if let Some(metrics) = self.metrics {
+            let now = Instant::now();
+            metrics.waits.with_label_values(&[self.cause]).inc_by((now - self.since).as_secs_f64());
+            self.since = now;
+        }
+        let (poll, label) = label_of(|| work.poll(context));
+        self.cause = label.unwrap_or(UNKNOWN_CAUSE);
+        poll
+    }
 }

@@ -10,7 +10,7 @@ pub const MON_PORT: u16 = 7100;
 pub const LOCAL_MON: &str = "127.0.0.1:7100";
 
 /// Returns the host, and the port if the text has one.
-fn split(text: &str) -> Result<(String, Option<u16>), String> {
+pub(crate) fn split(text: &str) -> Result<(String, Option<u16>), String> {
     let wrong = |cause: &str| format!("{} {cause}: write HOST:PORT, like 10.0.0.1:7100", quoted(text));
     let address = text.trim();
     let is_ipv6 = |host: &str| host.parse::<Ipv6Addr>().is_ok();

@@ -10,12 +10,12 @@ use pando_mon_client::MonClient;
 use pando_osd::engine::commit::Stats as CommitStats;
 use pando_proto::{Epoch, Error, Reason};
 
-use crate::Options;
 use crate::credentials::{ADMIN, Credentials};
 use crate::daemon::Daemon;
 use crate::layout::{Layout, mon_ports};
 use crate::lock::Lock;
 use crate::start;
+use crate::{Access, HttpOptions, Options};
 
 /// Maximum time until the mons of a new cluster have joined the first one. They need less than a second.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,6 +47,7 @@ pub struct LocalCluster {
     mds: BTreeMap<u32, Daemon>,
     peers: Vec<SocketAddr>,
     credentials: Credentials,
+    console: Option<HttpOptions>,
     admin: MonClient,
     started_osds: start::StartedOsds,
 }
@@ -61,7 +62,7 @@ impl LocalCluster {
     /// - The data directory contains other data, data of another cluster, or a newer format, or the directory of a mon
     ///   is missing.
     pub async fn start(options: Options) -> Result<Self, Error> {
-        Self::start_with(options, false).await
+        Self::start_with(options, Access::default()).await
     }
 
     /// Starts a cluster that admits only callers with a [credential](Self::credential). Its authority is in the
@@ -70,19 +71,23 @@ impl LocalCluster {
     /// # Errors
     /// The errors are those of [`start`](Self::start).
     pub async fn start_secured(options: Options) -> Result<Self, Error> {
-        Self::start_with(options, true).await
+        Self::start_with(options, Access { is_secured: true, ..Access::default() }).await
     }
 
-    async fn start_with(options: Options, secures: bool) -> Result<Self, Error> {
+    /// Starts a cluster that may be secured, and may have a console.
+    ///
+    /// # Errors
+    /// The errors are those of [`start`](Self::start).
+    pub async fn start_with(options: Options, Access { is_secured, console }: Access) -> Result<Self, Error> {
         options.check()?;
         let (data, ports) = open_data(&options)?;
         let peers: Vec<SocketAddr> = ports.into_iter().map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect();
         let addresses = peers.iter().map(ToString::to_string).collect();
-        let credentials = Credentials::open(data.path(), secures)?;
+        let credentials = Credentials::open(data.path(), is_secured)?;
         let admin = MonClient::new(credentials.net_of(ADMIN)?, addresses)?;
         let (mons, osds, mds) = Default::default();
         let started_osds = start::StartedOsds::default();
-        let mut cluster = Self { options, data, mons, osds, mds, peers, credentials, admin, started_osds };
+        let mut cluster = Self { options, data, mons, osds, mds, peers, credentials, console, admin, started_osds };
         match cluster.start_all().await {
             Ok(()) => Ok(cluster),
             Err(error) => {
@@ -191,9 +196,15 @@ impl LocalCluster {
             Data::Temporary(_) => Ok(None),
         };
         match known {
-            Ok(id) => {
-                start::mon(mon, &self.peers, self.dir(&format!("mon.{mon}")), &self.options, id, &self.credentials)
-            }
+            Ok(id) => start::mon(
+                mon,
+                &self.peers,
+                self.dir(&format!("mon.{mon}")),
+                &self.options,
+                id,
+                &self.credentials,
+                self.http(mon == 0),
+            ),
             Err(error) => Box::pin(std::future::ready(Err(error))),
         }
     }
@@ -201,11 +212,21 @@ impl LocalCluster {
     fn osd(&self, osd: u32) -> start::Starting {
         let dir = self.dir(&format!("osd.{osd}"));
         let stats = self.started_osds.clone();
-        start::osd(osd, &self.mon_addresses(), dir, &self.options, stats, &self.credentials)
+        start::osd(osd, &self.mon_addresses(), dir, &self.options, stats, &self.credentials, self.http(false))
     }
 
     fn rank(&self, rank: u32) -> start::Starting {
-        start::mds(rank, &self.mon_addresses(), &self.options, &self.credentials)
+        start::mds(rank, &self.mon_addresses(), &self.options, &self.credentials, self.http(false))
+    }
+
+    /// Returns the HTTP port of a daemon.
+    fn http(&self, is_first_mon: bool) -> Option<HttpOptions> {
+        let mut http = self.console.clone()?;
+        let is_port_of_mon = self.peers.iter().any(|mon| mon.port() == http.listen.port());
+        if !is_first_mon || is_port_of_mon && http.allows_other_port {
+            http.listen.set_port(0);
+        }
+        Some(http)
     }
 
     fn dir(&self, name: &str) -> PathBuf {

@@ -15,7 +15,8 @@ pub mod process;
 mod start;
 
 pub use cluster::LocalCluster;
-pub use options::{MAX_MDS, MIN_MDS_CACHE_BYTES, Options};
+pub use options::{Access, MAX_MDS, MIN_MDS_CACHE_BYTES, Options};
 pub use pando_cluster_map::Store;
+pub use pando_grammar::http::HttpOptions;
 pub use pando_osd::engine::EngineKind;
 pub use pando_test_support::servers;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use pando_cluster_map::{Store, settings};
+use pando_grammar::http::HttpOptions;
 use pando_osd::engine::EngineKind;
 use pando_proto::{Error, Reason};
 
@@ -43,6 +44,16 @@ pub struct Options {
     pub metadata_store: Option<Store>,
     /// Store of the objects, with the same meaning of `None`.
     pub data_store: Option<Store>,
+}
+
+/// The ways in which others reach a [`LocalCluster`](crate::LocalCluster).
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Access {
+    /// The cluster is secured, as by [`start_secured`](crate::LocalCluster::start_secured).
+    pub is_secured: bool,
+    /// The console of the first mon. The other daemons then serve their metrics on free ports of the same address.
+    pub console: Option<HttpOptions>,
 }
 
 impl Default for Options {

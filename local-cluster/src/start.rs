@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 
+use pando_grammar::http::HttpOptions;
 use pando_osd::engine::EngineOptions;
 use pando_osd::engine::commit::StatsReader;
 use pando_proto::{Error, OsdId};
@@ -50,8 +51,9 @@ pub(crate) fn mon(
     options: &Options,
     cluster_id: Option<[u8; 16]>,
     credentials: &Credentials,
+    http: Option<HttpOptions>,
 ) -> Starting {
-    let config = mon_config(mon, peers, dir, options, cluster_id);
+    let config = pando_mon::Config { http, ..mon_config(mon, peers, dir, options, cluster_id) };
     let net = credentials.net_of(&format!("mon.{}", config.id));
     Box::pin(Daemon::start(format!("mon.{mon}"), net, |env| async move {
         let handle = pando_mon::start(config, env).await?;
@@ -83,9 +85,11 @@ pub(crate) fn osd(
     options: &Options,
     started: StartedOsds,
     credentials: &Credentials,
+    http: Option<HttpOptions>,
 ) -> Starting {
     let storage = pando_osd::Storage::Directory { path, engine: options.engine, options: EngineOptions::default() };
     let mut config = pando_osd::Config::new(mons.to_vec(), LOOPBACK, storage);
+    config.http = http;
     // Each OSD gets its own host name, because replicas must be on different hosts.
     config.host = format!("host-{osd}");
     let net = credentials.net_of(&format!("osd.{}", config.host));
@@ -98,11 +102,18 @@ pub(crate) fn osd(
     }))
 }
 
-pub(crate) fn mds(rank: u32, mons: &[String], options: &Options, credentials: &Credentials) -> Starting {
+pub(crate) fn mds(
+    rank: u32,
+    mons: &[String],
+    options: &Options,
+    credentials: &Credentials,
+    http: Option<HttpOptions>,
+) -> Starting {
     let config = pando_mds::Config {
         mons: mons.to_vec(),
         listen: LOOPBACK,
         rank,
+        http,
         cache_bytes: options.mds_cache_bytes,
         ..pando_mds::Config::default()
     };

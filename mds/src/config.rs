@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use pando_grammar::http::HttpOptions;
 use pando_proto::ids::parse_cluster_id;
 use pando_proto::{Error, Reason};
 
@@ -18,6 +19,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// `host:port` that clients and other ranks connect to; empty for the address it listens on.
     pub advertise: String,
+    /// The port for metrics.
+    pub http: Option<HttpOptions>,
     /// Number of the rank that this process serves.
     pub rank: u32,
     /// Id of the cluster, in 32 hexadecimal digits. Mons of another cluster are refused. Empty for the cluster of the
@@ -35,6 +38,7 @@ impl Default for Config {
             mons: vec![pando_grammar::address::LOCAL_MON.to_owned()],
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             advertise: String::new(),
+            http: None,
             rank: 0,
             cluster_id: String::new(),
             cache_bytes: DEFAULT_CACHE_BYTES,

@@ -12,6 +12,7 @@
 //! | `ownership`, `command`, `results`, `deps` | shared definitions |
 //! | `session`, `dedup` | sessions of clients; requests that have run (R9) |
 //! | [`load`], `memory`, `topology`, `full_pgs` | load reports, the budget of all caches, which subtree is where, placement groups without space |
+//! | `trace`, `activity` | the waits of one request; the counters of all, for metrics and heartbeats |
 //! | [`backends`] | records, objects, mons and other ranks behind small traits |
 //!
 //! `pando-mds-core` decides what an operation does; this crate has no file-system semantics.
@@ -26,6 +27,7 @@
 
 #![forbid(unsafe_code)]
 
+mod activity;
 pub mod backends;
 mod command;
 pub mod config;
@@ -48,6 +50,7 @@ mod subtree;
 mod supervisor;
 mod takeover;
 mod topology;
+mod trace;
 
 pub use config::Config;
 pub use deps::RankDeps;

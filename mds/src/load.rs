@@ -1,15 +1,19 @@
 //! Load of the rank and of its subtrees. The heartbeats report it to the balancer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_proto::mon::{HotDirectory, RankLoad, SubtreeLoad};
+use pando_proto::mon::{CacheReport, HotDirectory, RankLoad, SubtreeLoad};
 use pando_proto::{ClientId, Ino, SubtreeId};
 use pando_rpc::Clock;
 use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::activity::RankActivity;
+use crate::memory::CacheState;
 
 /// Weight of the newest measurement in the reported averages.
 const EWMA_ALPHA: f64 = 0.5;
@@ -98,6 +102,10 @@ pub struct Loads {
     /// The runtime of the rank, which measures its busy time. `None` in a simulation.
     runtime: Option<tokio::runtime::Handle>,
     state: Mutex<State>,
+    /// The counters for administrators. Only the thread of the rank takes the lock.
+    pub(crate) activity: Mutex<RankActivity>,
+    /// The state of the caches. It is set when the rank begins to serve.
+    pub(crate) cache: OnceLock<watch::Receiver<CacheState>>,
 }
 
 fn blend(old: f64, new: f64) -> f64 {
@@ -111,7 +119,12 @@ fn permille(share: f64) -> u32 {
 impl Loads {
     /// Starts without counters. `runtime` is the rank's own; `None` in a simulation.
     pub fn new(clock: Arc<dyn Clock>, runtime: Option<tokio::runtime::Handle>) -> Self {
-        Self { clock, runtime, state: Mutex::default() }
+        let activity = Mutex::new(RankActivity::new(clock.boottime()));
+        Self { clock, runtime, state: Mutex::default(), activity, cache: OnceLock::new() }
+    }
+
+    pub(crate) fn cache_report(&self) -> Option<CacheReport> {
+        self.cache.get().map(|state| state.borrow().report())
     }
 
     /// Returns the counters of a subtree, and creates them if necessary.

@@ -12,8 +12,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pando_mds_core::Namespace;
-use pando_mds_core::api::{CacheCounters, CacheUsage};
+use pando_mds_core::api::{CacheCounters, CacheUsage, RecordCounters};
 use pando_proto::SubtreeId;
+use pando_proto::mds::CachedRecords;
+use pando_proto::mon::CacheReport;
 use tokio::sync::{Notify, watch};
 
 use share::Totals;
@@ -33,6 +35,32 @@ pub(crate) struct Memory(Rc<Inner>);
 pub(crate) struct CacheState {
     pub usage: CacheUsage,
     pub counters: CacheCounters,
+    budget_bytes: u64,
+}
+
+impl CacheState {
+    /// Returns the figures for `pando cache`, the metrics and the console.
+    pub fn report(&self) -> CacheReport {
+        let Self { usage, counters, budget_bytes } = *self;
+        CacheReport {
+            budget_bytes,
+            inodes: cached(usage.meta_bytes - usage.name_bytes, usage.inodes, &counters.inodes),
+            names: cached(usage.name_bytes, usage.names, &counters.names),
+            bodies: cached(usage.body_bytes, usage.bodies, &counters.bodies),
+        }
+    }
+}
+
+fn cached(bytes: u64, records: u64, counters: &RecordCounters) -> Option<CachedRecords> {
+    Some(CachedRecords {
+        bytes,
+        records,
+        lookups: counters.lookups,
+        misses: counters.misses,
+        evictions: counters.evictions,
+        misses_saved_by_next_mib: counters.saved_misses,
+        bytes_saved_by_next_mib: counters.saved_bytes,
+    })
 }
 
 /// Bytes of imported caches whose subtrees are not open yet. The owner of the imports updates them.
@@ -86,12 +114,13 @@ fn replaced(sum: CacheUsage, old: CacheUsage, new: CacheUsage) -> CacheUsage {
 
 impl Memory {
     pub fn new(budget: u64, imports: Arc<ImportedBytes>) -> (Self, watch::Receiver<CacheState>) {
-        let (published, state) = watch::channel(CacheState::default());
+        let empty = CacheState { budget_bytes: budget, ..CacheState::default() };
+        let (published, state) = watch::channel(empty);
         let inner = Inner {
             budget,
             imports,
             used: RefCell::default(),
-            all: Cell::default(),
+            all: Cell::new(empty),
             published,
             over_share: Notify::new(),
             totals: Rc::default(),
@@ -123,9 +152,9 @@ impl Memory {
     }
 
     fn count(&self, old: CacheUsage, new: CacheUsage) -> CacheUsage {
-        let CacheState { usage, counters } = self.0.all.get();
-        let usage = replaced(usage, old, new);
-        self.publish(CacheState { usage, counters });
+        let all = self.0.all.get();
+        let usage = replaced(all.usage, old, new);
+        self.publish(CacheState { usage, ..all });
         usage
     }
 

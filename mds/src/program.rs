@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Error};
 use clap::Parser;
+use pando_grammar::http::HttpFlags;
 use pando_grammar::{address, config_file, path, size};
 use pando_proto::{Rank, Reason};
 use pando_rpc::{Env, Shutdown, StopSignals};
@@ -29,7 +30,7 @@ const USAGE: u8 = 2;
 #[command(name = "pando-mds", version)]
 pub struct Flags {
     /// TOML file with the same settings as the flags (`mons`, `listen`, `advertise`, `rank`, `cluster_id`,
-    /// `credential`, `cache_bytes`).
+    /// `credential`, `cache_bytes`, `http`, `http_name`, `http_cert`).
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Addresses of the mons, separated by commas [default: $PANDO_MONS, else 127.0.0.1:7100].
@@ -59,6 +60,8 @@ pub struct Flags {
     /// rank then ends with the program, also when the program is killed. Input is ignored. Not a setting of the file.
     #[arg(long)]
     stop_with_stdin: bool,
+    #[command(flatten)]
+    http: HttpFlags,
 }
 
 /// The configuration file.
@@ -75,6 +78,9 @@ struct File {
     #[serde(deserialize_with = "config_file::size")]
     cache_bytes: Option<u64>,
     boot_seed: Option<u64>,
+    http: Option<String>,
+    http_name: Option<String>,
+    http_cert: Option<PathBuf>,
 }
 
 impl Flags {
@@ -99,6 +105,7 @@ impl Flags {
             rank: self.rank.unwrap_or(file.rank),
             cluster_id: self.cluster_id.unwrap_or(file.cluster_id),
             cache_bytes,
+            http: self.http.or(file.http, file.http_name, file.http_cert).parse(0).map_err(Error::msg)?,
             boot_seed: file.boot_seed,
         };
         let credential = path::choose_credential(self.credential.or(file.credential).as_deref()).map_err(Error::msg)?;

@@ -11,9 +11,9 @@ use pando_mds_core::api::CacheUsage;
 use pando_metadata_pool::MetadataPool;
 use pando_mon_client::{Daemon, MonClient, RankReport};
 use pando_osd_client::{ObjectClient, RecordClient};
-use pando_proto::mon::RegisterRankRequest;
+use pando_proto::mon::{ActivityReport, RegisterRankRequest};
 use pando_proto::{ClientId, Error, Rank, Reason};
-use pando_rpc::{Clock, Env, Lease, Listener};
+use pando_rpc::{Clock, Env, HttpPort, Lease, Listener};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -27,7 +27,7 @@ use crate::load::Loads;
 use crate::memory::{CacheState, Memory};
 use crate::pending_requests::PendingRequests;
 use crate::registry::SubtreeRegistry;
-use crate::services::{admin, cache, client_stream, lease_stream, unary};
+use crate::services::{admin, cache, client_stream, lease_stream, metrics, unary};
 use crate::session::Sessions;
 use crate::supervisor::hints::run_hints;
 use crate::supervisor::run_supervisors;
@@ -110,6 +110,8 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
     let listener = pando_rpc::bind(&env.net, config.listen).await.map_err(cannot_listen)?;
     let advertise = Some(config.advertise.as_str()).filter(|address| !address.is_empty());
     let address = pando_grammar::address::advertised(advertise, listener.local);
+    let http = HttpPort::bind(config.http.as_ref(), env.net.credential_path(), Some(&address)).await?;
+    let http_address = http.as_ref().map_or("", HttpPort::address).to_owned();
     let (cluster_id, boot_id) = (config.cluster()?, config.boot_id().into());
     let request = RegisterRankRequest { cluster_id, rank: rank.0, boot_id, address, version: None };
     // A rank that cannot use the database must not get subtrees.
@@ -131,7 +133,7 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
         incarnation,
         Arc::clone(&lease),
         &env,
-        Arc::new(reporter(Arc::clone(&loads), sessions.clone(), Arc::clone(&env.clock))),
+        Arc::new(reporter(Arc::clone(&loads), sessions.clone(), Arc::clone(&env.clock), http_address)),
         // The receiver is dropped only when the rank ends.
         Arc::new(move |splits, merges| drop(hint_sender.send((splits, merges)))),
     );
@@ -159,7 +161,7 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
         lease: Arc::clone(&lease),
         backends: wrap(backends),
         cache_bytes: config.cache_bytes,
-        loads,
+        loads: Arc::clone(&loads),
     };
     let (mut handle, registry) = serve_with_registry(deps, sessions, listener, env.clone()).await;
     handle.tasks.push(spawn_watched(
@@ -168,6 +170,9 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
         run_hints(Arc::clone(&registry), hints),
     ));
     handle.tasks.push(spawn_watched(&registry, "the task that spreads directories", spread_all(Arc::clone(&registry))));
+    if let Some(port) = http {
+        handle.tasks.push(tokio::spawn(metrics::serve(port, Arc::clone(&registry), loads)));
+    }
     let shutdown = env.shutdown.clone();
     handle.tasks.push(tokio::task::spawn_local(async move {
         tokio::select! {
@@ -189,10 +194,20 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
 }
 
 /// Returns the function that makes the rank's part of each heartbeat.
-fn reporter(loads: Arc<Loads>, sessions: Sessions, clock: Arc<dyn Clock>) -> impl Fn() -> RankReport {
+fn reporter(
+    loads: Arc<Loads>,
+    sessions: Sessions,
+    clock: Arc<dyn Clock>,
+    http_address: String,
+) -> impl Fn() -> RankReport {
     let started = clock.boottime();
     move || RankReport {
         load: loads.report(),
+        activity: Some(ActivityReport {
+            http_address: http_address.clone(),
+            cache: loads.cache_report(),
+            ..loads.activity.lock().take_report(clock.boottime())
+        }),
         client_wait: loads.oldest_client_wait(),
         client_silence: clock.boottime().saturating_sub(sessions.last_message().unwrap_or(started)),
     }
@@ -236,6 +251,7 @@ async fn serve_with_registry(
         served: Mutex::default(),
     });
     let (memory, state) = Memory::new(deps.cache_bytes, registry.imports.bytes());
+    deps.loads.cache.get_or_init(|| state.clone());
     let routes = pando_rpc::standard_routes("pando.mds.v1").await;
     let routes = routes
         .add_service(client_stream::service(&registry))

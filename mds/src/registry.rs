@@ -21,6 +21,7 @@ use crate::pending_requests::{PENDING_TIMEOUT, PendingRequests};
 use crate::results::{error_result, redirect};
 use crate::session::{Sessions, refuse};
 use crate::subtree::{MapChanged, Submit, Subtree};
+use crate::trace::Cause;
 
 /// Delay before a client repeats a request for a subtree that nobody serves at the moment.
 const UNSERVED_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -109,18 +110,22 @@ impl SubtreeRegistry {
         self.lock().insert(subtree, served);
         // R14: the senders of these requests may have a newer map than the one with which the subtree was opened.
         address.do_send(MapChanged(self.map.current()));
-        self.pending.take(subtree).into_iter().for_each(|submit| address.do_send(submit));
+        for mut submit in self.pending.take(subtree) {
+            submit.stopwatch.switch(Cause::Queue, self.clock.boottime());
+            address.do_send(submit);
+        }
     }
 
     /// Handles requests for a subtree that this rank does not serve. If the subtree is about to be opened here, the
     /// requests wait; otherwise they are refused.
-    pub(crate) fn queue_or_refuse(self: &Arc<Self>, subtree: SubtreeId, submit: Submit) {
+    pub(crate) fn queue_or_refuse(self: &Arc<Self>, subtree: SubtreeId, mut submit: Submit) {
         let map = self.map.current();
         let successor = map.successor(subtree).unwrap_or(subtree);
         let ours = ownership(&map, successor, self.rank, self.incarnation).is_some();
         if !ours || self.shutdown.is_stopping() {
             return self.refuse(subtree, submit);
         }
+        submit.stopwatch.switch(Cause::Move, self.clock.boottime());
         match self.pending.push(successor, submit) {
             Ok(None) => {}
             Ok(Some(number)) => {

@@ -263,7 +263,7 @@ impl SubtreeSupervisor {
             memory: self.context.memory.clone(),
             topology_cache: self.context.topology.clone(),
             sessions: registry.sessions.clone(),
-            gauge: deps.loads.gauge(own.subtree),
+            loads: Arc::clone(&deps.loads),
             warm,
             control: control.clone(),
             transaction_counter: Rc::clone(&self.context.transaction_counter),

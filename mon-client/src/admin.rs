@@ -39,6 +39,24 @@ impl AdminClient {
         self.client.targets().call(self.client.limit(), call).await
     }
 
+    /// Returns the present load, and the requests that wait.
+    pub async fn activity(&self, request: mon::GetActivityRequest) -> Result<mon::GetActivityResponse, Error> {
+        let call = |channel| async move { service(channel).get_activity(request).await };
+        self.client.targets().call(self.client.limit(), call).await
+    }
+
+    /// Returns past traffic, events and slow requests.
+    pub async fn history(&self, request: mon::GetHistoryRequest) -> Result<mon::GetHistoryResponse, Error> {
+        let call = |channel| async move { service(channel).get_history(request).await };
+        self.client.targets().call(self.client.limit(), call).await
+    }
+
+    /// Returns the console of the mon that answers, and a ticket.
+    pub async fn open_console(&self) -> Result<mon::OpenConsoleResponse, Error> {
+        let call = |channel| async move { service(channel).open_console(mon::OpenConsoleRequest {}).await };
+        self.client.targets().call(self.client.limit(), call).await
+    }
+
     /// Returns all OSDs, with their disk usage.
     pub async fn list_osds(&self) -> Result<Vec<mon::Osd>, Error> {
         let call = |channel| async move { service(channel).list_osds(mon::ListOsdsRequest {}).await };

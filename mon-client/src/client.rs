@@ -90,6 +90,16 @@ impl MonClient {
         })))
     }
 
+    /// Creates a client for these mons and those of a map. Mons of another cluster refuse it (R47).
+    ///
+    /// Errors: as [`new`](Self::new).
+    pub fn of_cluster(net: Arc<dyn Net>, mons: Vec<String>, map: &ClusterMap) -> Result<Self, Error> {
+        let client = Self::new(net, mons)?;
+        client.targets().bind(&map.cluster_id);
+        client.targets().learn(map.mons.values().map(|mon| mon.address.as_str()));
+        Ok(client)
+    }
+
     /// Sets the time limit for calls. Must be called before the first clone.
     #[must_use]
     pub fn with_limit(mut self, limit: Duration) -> Self {

@@ -32,6 +32,8 @@ pub struct OsdReport {
     pub disk_wait: Duration,
     /// The scrubs of the placement groups that the OSD leads.
     pub scrub: Option<mon::ScrubReport>,
+    /// The work since the last heartbeat.
+    pub activity: Option<mon::ActivityReport>,
 }
 
 /// The part of a heartbeat that a rank supplies.
@@ -43,6 +45,8 @@ pub struct RankReport {
     pub client_wait: Option<(ClientId, Duration)>,
     /// The time since the last message of any client.
     pub client_silence: Duration,
+    /// The work since the last heartbeat.
+    pub activity: Option<mon::ActivityReport>,
 }
 
 /// Content of a heartbeat, and receivers for the requests in the answer.
@@ -81,7 +85,8 @@ impl MonClient {
         env: &Env,
         usage: Arc<dyn Fn() -> mon::DiskUsage + Send + Sync>,
     ) {
-        let usage = Arc::new(move || OsdReport { disk: usage(), disk_wait: Duration::ZERO, scrub: None });
+        let usage =
+            Arc::new(move || OsdReport { disk: usage(), disk_wait: Duration::ZERO, scrub: None, activity: None });
         let report = Report::Usage { usage, removals: Arc::new(drop) };
         spawn(self.clone(), daemon, incarnation, lease, env.clone(), report);
     }
@@ -117,16 +122,26 @@ impl MonClient {
         spawn(self.clone(), Daemon::Rank(rank), incarnation, lease, env.clone(), report);
     }
 
+    /// Reports a disk that has blocked the heartbeats of its OSD for this time.
+    pub async fn report_hanging_disk(&self, osd: OsdId, age: Duration) -> Result<(), Error> {
+        let request = mon::ReportHangingDiskRequest { osd_id: osd.0, millis: age.as_millis() as u64 };
+        let call = |channel| async move { service(channel).report_hanging_disk(request).await };
+        self.targets().call(MAX_ATTEMPT_TIME, call).await.map(drop)
+    }
+
     /// Spawns a task that reports the broken [`osd_links`](Self::osd_links) and the [`waits`](Self::waits) of a client,
     /// until `shutdown`. Daemons report theirs with heartbeats.
     pub fn report_links(&self, client: ClientId, shutdown: Shutdown) {
         let this = self.clone();
         let reporting = async move {
+            let mut had_waits = false;
             loop {
                 tokio::time::sleep(REPORT_INTERVAL).await;
                 let osds: Vec<u32> = this.osd_links().unreachable().into_iter().map(|osd| osd.0).collect();
                 let waits = this.waits().report();
-                if osds.is_empty() && waits.is_empty() {
+                // The end of the waits is reported too. Otherwise the mons would blame a rank that has answered.
+                let have_waits_ended = std::mem::replace(&mut had_waits, !waits.is_empty());
+                if osds.is_empty() && waits.is_empty() && !have_waits_ended {
                     continue;
                 }
                 let request = mon::ReportUnreachableRequest { client_id: client.0, osds, waits };
@@ -263,7 +278,8 @@ impl HeartbeatTask {
         };
         match &self.report {
             Report::Usage { usage, .. } => {
-                let OsdReport { disk, disk_wait, scrub } = usage();
+                let OsdReport { disk, disk_wait, scrub, activity } = usage();
+                request.activity = activity;
                 request.scrub = scrub;
                 request.disk = Some(disk);
                 // Older mons know only these two fields.
@@ -272,7 +288,8 @@ impl HeartbeatTask {
                 request.waits.insert(0, Awaited::Disk.to_proto(disk_wait));
             }
             Report::Load { load, .. } => {
-                let RankReport { load, client_wait, client_silence } = load();
+                let RankReport { load, client_wait, client_silence, activity } = load();
+                request.activity = activity;
                 request.load = Some(load);
                 request.client_silence_millis = u64::try_from(client_silence.as_millis()).unwrap_or(u64::MAX);
                 if let Some((client, age)) = client_wait {

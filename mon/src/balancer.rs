@@ -14,6 +14,8 @@ const MAX_PARALLEL_MOVES: usize = 4;
 const MOVE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time after which a requested move counts as refused, if the map does not show it.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time without moves after which the effect of a decision is measured. The clients have their leases again by then.
+const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Largest number of decisions that are remembered.
 const MAX_DECISIONS: usize = 256;
 /// Largest number of subtrees that one command assigns. The map chooses the owners of the others.
@@ -49,6 +51,8 @@ struct DecisionEntry {
     times: u32,
     /// The move ids of the moves that this decision has started.
     started_moves: BTreeMap<SubtreeId, u64>,
+    /// The decision is being carried out, and its effect is not measured yet.
+    awaits_effect: bool,
 }
 
 /// State of the balancer. All times are boottime, unless a comment says otherwise.
@@ -68,6 +72,8 @@ pub(crate) struct Balancer {
     requested: BTreeMap<SubtreeId, (Rank, Duration)>,
     /// Moves in the map: move id, and the time when this mon first saw the move.
     under_way: BTreeMap<SubtreeId, (u64, Duration)>,
+    /// The time at which a move was last under way, or a split was requested.
+    changed_at: Duration,
     /// Hints that wait for the next heartbeat of each rank.
     hints: BTreeMap<Rank, Hints>,
     /// The newest decisions, oldest first.
@@ -102,6 +108,9 @@ impl Balancer {
     /// Begins a term of this mon as the leader. Everything but the decisions is outdated.
     pub(crate) fn on_elected(&mut self) {
         *self = Self { decisions: std::mem::take(&mut self.decisions), ..Self::default() };
+        for entry in &mut self.decisions {
+            entry.awaits_effect = false;
+        }
     }
 
     /// Records the load that a rank has reported.
@@ -146,7 +155,28 @@ impl Balancer {
         self.track_moves(now, map);
         let mut commands = self.expired_moves(now, map);
         commands.extend(self.start_moves(now, map));
+        self.measure_effects(now, map);
         commands
+    }
+
+    /// Adds the present load to the decisions that were carried out, when the subtrees have come to rest.
+    fn measure_effects(&mut self, now: Duration, map: &ClusterMap) {
+        if !self.under_way.is_empty() || !self.requested.is_empty() {
+            self.changed_at = now;
+        }
+        if now < self.changed_at + SETTLE_TIME || !self.decisions.iter().any(|entry| entry.awaits_effect) {
+            return;
+        }
+        let loads = self.recent_loads(now, map);
+        for entry in &mut self.decisions {
+            if std::mem::take(&mut entry.awaits_effect)
+                && let Some(gain) = &mut entry.decision.gain
+                && let Some(load) = loads.get(&Rank(gain.rank))
+            {
+                gain.busy_realized_permille = Some(load.busy);
+                gain.ops_per_s_realized = Some(loads.values().map(|load| load.ops).sum());
+            }
+        }
     }
 
     /// The loads of all ranks that are up and have reported recently.
@@ -203,7 +233,12 @@ impl Balancer {
                 add_once(&mut self.hints.entry(subtree.owner).or_default().merges, id.0);
             }
         }
+        let has_splits = decision.splits.iter().any(|split| split.to.is_some() && split.cause.is_allowed(policy.mode));
         self.record(wall, map.epoch, decision);
+        if has_splits && let Some(entry) = self.decisions.back_mut() {
+            entry.awaits_effect = true;
+            self.changed_at = now;
+        }
     }
 
     /// Remembers a decision.
@@ -217,6 +252,9 @@ impl Balancer {
         {
             last.times = last.times.saturating_add(1);
             (last.last_at, last.decision.ranks) = (at, decision.ranks);
+            if last.started_moves.is_empty() {
+                last.decision.gain = decision.gain;
+            }
             return;
         }
         if self.decisions.len() >= MAX_DECISIONS {
@@ -229,6 +267,7 @@ impl Balancer {
             decision,
             times: 1,
             started_moves: BTreeMap::new(),
+            awaits_effect: false,
         });
     }
 
@@ -260,6 +299,7 @@ impl Balancer {
         let decided = self.decisions.iter_mut().rev().find(|recorded| recorded.decision.moves.iter().any(planned));
         if let Some(recorded) = decided {
             recorded.started_moves.insert(id, move_id);
+            recorded.awaits_effect = true;
         }
     }
 

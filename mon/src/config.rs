@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pando_cluster_map::PoolSpec;
+use pando_grammar::http::HttpOptions;
 
 use crate::Error;
 
@@ -27,6 +28,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// Address for other processes. The default is the entry in `peers`, or else the address of `listen`.
     pub advertise: Option<String>,
+    /// The port for the console and for metrics.
+    pub http: Option<HttpOptions>,
     /// Place of the data.
     pub data: Storage,
     /// Members of the group, including this mon: number and `host:port`. A new cluster has 1, 3 or 5. The map names the
@@ -57,6 +60,7 @@ impl Config {
             id,
             listen,
             advertise: None,
+            http: None,
             data,
             peers: BTreeMap::new(),
             cluster_id: None,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pando_cluster_map::reachability::Reporter;
 use pando_cluster_map::{ClusterMap, Command, CommandResult, ConfirmMember, MapVersion};
-use pando_mon_client::Daemon;
+use pando_mon_client::{Awaited, Daemon};
 use pando_proto::mon::{
     DaemonVersion, Decision, DemoteMemberRequest, DiskUsage, RankLoad, RankLoadOf, ScrubReport, StoreReport, Version,
     Wait,
@@ -41,6 +41,8 @@ pub(crate) enum Input {
     Heartbeat { heartbeat: Box<ReceivedHeartbeat>, reply: Reply<HeartbeatReply> },
     /// The OSDs that a client cannot reach, and its waits.
     ReportOfClient { client: ClientId, osds: Vec<OsdId>, waits: Vec<Wait>, reply: Reply<()> },
+    /// The time for which a disk has blocked the heartbeats of its OSD.
+    HangingDisk { osd: OsdId, age: Duration, reply: Reply<()> },
     /// The error with which a daemon has ended.
     Failure { daemon: Daemon, message: String },
     /// The address of a mon that has sent a message, and that this mon does not know.
@@ -131,6 +133,14 @@ pub(crate) struct Status {
     pub(crate) storage: StorageStatus,
     /// The programs of all daemons.
     pub(crate) versions: Vec<DaemonVersion>,
+}
+
+impl Status {
+    /// Returns the time for which the disk of an OSD has completed nothing.
+    pub(crate) fn disk_wait(&self, osd: OsdId) -> Duration {
+        let wait = self.waits.iter().find(|wait| (wait.reporter, wait.awaited) == (Reporter::Osd(osd), Awaited::Disk));
+        wait.map_or(Duration::ZERO, |wait| wait.age)
+    }
 }
 
 /// State of the mons, as the leader knows it.

@@ -16,10 +16,11 @@
 //! | `storage_watch` | scrubs, the filling of disks, the progress of moves, changes of primaries |
 //! | `token_periods` | the timer for the expiry of object tokens (R55) |
 //! | `balancer` | load reports, moves, hints for ranks, and past decisions |
+//! | `observer` | reports about activity, and the history of the last hour |
 //! | `reads` | linearizable reads |
 //! | `peers`, `addresses` | messages to the other mons, and the choice of their addresses |
 //! | `mon` | proposals and reads for the services, forwarded to the leader if needed |
-//! | `service/` | the gRPC services |
+//! | `service/` | the gRPC services, the console and the metrics |
 //!
 //! This crate is internal to Pando: its interface may change in any release.
 
@@ -36,6 +37,7 @@ mod leases;
 mod logger;
 mod mon;
 mod node;
+mod observer;
 mod peers;
 pub mod program;
 mod progress;

@@ -11,6 +11,7 @@ use pando_proto::mon::ProposeRequest;
 use pando_proto::mon::raft_service_client::RaftServiceClient;
 use pando_proto::{Epoch, Error, Reason};
 use pando_rpc::{Clock, Net, Shutdown};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tonic::Status;
@@ -19,6 +20,7 @@ use tonic::transport::Channel;
 use crate::feed::MapFeed;
 use crate::input::Input;
 use crate::node::Leadership;
+use crate::observer::Observer;
 use crate::peers::Channels;
 
 /// Time limit for a proposal or read of a service. Clients repeat the call.
@@ -44,6 +46,12 @@ pub(crate) struct Mon {
     pub(crate) channels: watch::Receiver<Channels>,
     /// The address at which others reach this mon.
     pub(crate) address: String,
+    /// The URL of this mon's console, if it serves one.
+    pub(crate) console_url: Option<String>,
+    /// The reports about activity, and their history. No task waits while it holds the lock.
+    pub(crate) observer: Mutex<Observer>,
+    /// The counters of the node.
+    pub(crate) metrics: pando_metrics::Metrics,
     /// The network, which knows the credential of this mon.
     pub(crate) net: Arc<dyn Net>,
     /// The clock for the arrival of heartbeats.
@@ -61,6 +69,15 @@ fn no_answer() -> Error {
 }
 
 impl Mon {
+    /// Returns the milliseconds since the Unix epoch.
+    pub(crate) fn wall_millis(&self) -> i64 {
+        self.clock.wall_nanos() / 1_000_000
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.leadership.borrow().leader == self.id
+    }
+
     /// Sends an input to the node, and waits for the answer.
     pub(crate) async fn ask_node<T>(&self, input: impl FnOnce(oneshot::Sender<T>) -> Input) -> Result<T, Error> {
         let (reply, answer) = oneshot::channel();

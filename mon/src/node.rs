@@ -7,6 +7,7 @@ mod apply;
 mod check;
 mod heartbeat;
 mod members;
+mod metrics;
 mod raft_state;
 mod request;
 mod spare_map;
@@ -152,6 +153,8 @@ pub(crate) struct Node {
     leading: Option<u64>,
     /// The state of the group's members that is not in the map.
     members: members::Members,
+    /// The counters for Prometheus.
+    metrics: metrics::RaftMetrics,
     /// The time when the node last logged a refused message. The node logs one refusal per second at most.
     last_refusal: Option<Duration>,
 }
@@ -212,6 +215,7 @@ impl Node {
             era_term: 0,
             leading: None,
             members: members::Members::default(),
+            metrics: metrics::RaftMetrics::new(),
             last_refusal: None,
         };
         node.leases.observe_map(&node.map, node.clock.boottime());
@@ -223,6 +227,10 @@ impl Node {
         }
         node.process_ready()?;
         Ok(node)
+    }
+
+    pub(crate) fn metrics(&self) -> pando_metrics::Metrics {
+        self.metrics.all.clone()
     }
 
     /// Runs until `shutdown`, or until the disk fails or turns out to be damaged.
@@ -301,6 +309,7 @@ impl Node {
             Input::ReportOfClient { client, osds, waits, reply } => {
                 let _ = reply.send(self.report_client(client, &osds, &waits));
             }
+            Input::HangingDisk { osd, age, reply } => drop(reply.send(self.report_hanging_disk(osd, age))),
             Input::Failure { daemon, message } => drop(self.failures.insert(daemon, message)),
             Input::Stranger { mon, address } => {
                 self.addresses.add_stranger(mon, address);

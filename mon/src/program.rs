@@ -9,6 +9,7 @@ use anyhow::{Context as _, Error, anyhow, bail, ensure};
 use clap::Parser;
 use pando_cluster_map::Store;
 use pando_grammar::address::{self, MON_PORT};
+use pando_grammar::http::{CONSOLE_PORT, HttpFlags};
 use pando_grammar::{config_file, path};
 use pando_mon_client::MonClient;
 use pando_proto::Epoch;
@@ -54,6 +55,8 @@ pub struct Flags {
     /// File with the credential `mon.ID` [default: $PANDO_CREDENTIAL]. Without one, the mon admits everybody.
     #[arg(long, value_name = "FILE")]
     credential: Option<PathBuf>,
+    #[command(flatten)]
+    http: HttpFlags,
     /// Create a new cluster in the data directory, and end without starting it.
     #[arg(long)]
     bootstrap: bool,
@@ -104,6 +107,9 @@ struct File {
     peers: BTreeMap<String, String>,
     cluster_id: Option<String>,
     credential: Option<PathBuf>,
+    http: Option<String>,
+    http_name: Option<String>,
+    http_cert: Option<PathBuf>,
     expected_osds: Option<u32>,
     replicas: Option<u32>,
     metadata_pgs: Option<u32>,
@@ -149,6 +155,7 @@ fn config(flags: Flags) -> anyhow::Result<(Config, Env)> {
     config.advertise = advertise.transpose().map_err(|cause| anyhow!("--advertise: {cause}"))?;
     config.peers = peers(&flags.peers, file.peers)?;
     config.cluster_id = flags.cluster_id.or(file.cluster_id).as_deref().map(parse_cluster_id).transpose()?;
+    config.http = flags.http.or(file.http, file.http_name, file.http_cert).parse(CONSOLE_PORT).map_err(Error::msg)?;
     let creation = flags.creation;
     let store = |url: Option<String>| url.map_or(Ok(Store::Osds), |url| url.parse());
     let metadata = store(creation.metadata_store.or(file.metadata_store))?;
@@ -249,6 +256,9 @@ async fn serve(config: Config, env: Env) -> anyhow::Result<()> {
     let mut signals = StopSignals::watch()?;
     pando_rpc::limit_stop_time(env.shutdown.clone())?;
     println!("pando-mon {id} serves on {}", handle.address());
+    if let Some(url) = handle.console_url() {
+        println!("its console is at {url}");
+    }
     let mut joined = std::pin::pin!(handle.join());
     tokio::select! {
         // Without a signal, the mon stops only if its disk failed, or its log has a command that it does not know.

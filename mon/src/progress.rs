@@ -12,7 +12,7 @@ use pando_proto::{OsdId, Rank, mon};
 /// A daemon without progress for this time is stalled. Its lease ends about 2 s later.
 const STALL_TIMEOUT: Duration = Duration::from_secs(8);
 /// An OSD whose disk has waited for this time is too slow to take over from a stalled one.
-const SLOW_DISK_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const SLOW_DISK_WAIT: Duration = Duration::from_secs(2);
 /// The time for which a daemon gets no lease after its first stall has ended. Each further stall doubles the time.
 const MIN_PROBATION: Duration = Duration::from_secs(5);
 const MAX_PROBATION: Duration = Duration::from_secs(600);

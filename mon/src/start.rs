@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use pando_cluster_map::ClusterMap;
-use pando_rpc::{Clock, Env, Listener, Net, Shutdown};
+use pando_rpc::{Clock, Env, HttpPort, Listener, Net, Shutdown};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -21,6 +21,7 @@ use crate::{Config, Error, Storage, service};
 /// A running mon.
 pub struct Handle {
     address: SocketAddr,
+    console_url: Option<String>,
     tasks: JoinSet<()>,
 }
 
@@ -28,6 +29,11 @@ impl Handle {
     /// The address on which the mon listens.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// The URL of the console, if the mon serves one.
+    pub fn console_url(&self) -> Option<&str> {
+        self.console_url.as_deref()
     }
 
     /// Waits until the mon has stopped. Its [`Env`] asks it to stop.
@@ -51,12 +57,15 @@ async fn start_mon(mut config: Config, env: Env) -> Result<Handle, Error> {
     let listener = pando_rpc::bind(&env.net, config.listen).await.map_err(Error::Listen)?;
     let address = listener.local;
     let advertised = advertised(&config, address)?;
+    let http = HttpPort::bind(config.http.as_ref(), env.net.credential_path(), Some(&advertised)).await;
+    let http = http.map_err(|error| Error::Listen(std::io::Error::other(error.message)))?;
+    let console_url = http.as_ref().map(HttpPort::url);
     let data = std::mem::replace(&mut config.data, Storage::Dir(std::path::PathBuf::new()));
     let storage = RaftStorage::open(&config, data, || new_raft_id(&config, &*env.clock))?;
     check_credential(&storage.applied().1, &*env.net)?;
     let raft_id = storage.raft_id();
     let mut tasks = JoinSet::new();
-    let (mon, node, inputs) = assemble(&config, storage, advertised, &env)?;
+    let (mon, node, inputs) = assemble(&config, storage, advertised, console_url.clone(), &env)?;
     let stop = StopAtEnd(env.shutdown.clone());
     tasks.spawn(async move {
         if let Err(error) = node.run(inputs, stop.0.clone()).await {
@@ -65,7 +74,11 @@ async fn start_mon(mut config: Config, env: Env) -> Result<Handle, Error> {
     });
     spawn_registration(&mon, raft_id, &mut tasks);
     spawn_server(listener, &mon, &env, &mut tasks).await;
-    Ok(Handle { address, tasks })
+    tasks.spawn(service::keep_history(Arc::clone(&mon)));
+    if let Some(port) = http {
+        tasks.spawn(pando_metrics::serve(port, service::http_routes(mon), env.shutdown));
+    }
+    Ok(Handle { address, console_url, tasks })
 }
 
 /// Stops the whole mon when its node ends by an error or a broken invariant. Otherwise the mon would look alive.
@@ -104,7 +117,13 @@ pub(crate) fn new_raft_id(config: &Config, clock: &dyn Clock) -> u64 {
 type MonParts = (Arc<Mon>, Node, mpsc::Receiver<crate::input::Input>);
 
 /// Connects the parts of a mon that has this address.
-fn assemble(config: &Config, storage: RaftStorage, address: String, env: &Env) -> Result<MonParts, Error> {
+fn assemble(
+    config: &Config,
+    storage: RaftStorage,
+    address: String,
+    console_url: Option<String>,
+    env: &Env,
+) -> Result<MonParts, Error> {
     let (inputs, receiver) = mpsc::channel(MAX_QUEUED_INPUTS);
     let (_, stored) = storage.applied();
     let feed = Arc::new(MapFeed::new(Arc::clone(&stored)));
@@ -146,6 +165,9 @@ fn assemble(config: &Config, storage: RaftStorage, address: String, env: &Env) -
         cluster,
         channels,
         address,
+        console_url,
+        observer: Default::default(),
+        metrics: node.metrics(),
         net: Arc::clone(&env.net),
         clock: Arc::clone(&env.clock),
         shutdown: env.shutdown.clone(),

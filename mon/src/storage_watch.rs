@@ -11,6 +11,8 @@ use pando_proto::{OsdId, PgId};
 
 /// The time between two looks at the placement groups.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two counts of the remaining copies. A count plans all moves, which takes long in a large cluster.
+const PLAN_INTERVAL: Duration = Duration::from_secs(10);
 /// Primaries change only when no copy was missing and no connection was broken for this time.
 const CALM_TIME: Duration = Duration::from_secs(10);
 /// Placement groups that one OSD hands over at a time.
@@ -64,6 +66,8 @@ pub(crate) struct StorageStatus {
     pub scrub: ScrubReport,
     pub pools: Vec<PoolOutlook>,
     pub copies: CopyProgress,
+    /// The time until each disk is full, if it is filling.
+    pub disks_full_in: BTreeMap<OsdId, Duration>,
 }
 
 /// See the [module](self).
@@ -80,6 +84,8 @@ pub(crate) struct StorageWatch {
     joiners: Vec<(PgId, OsdId)>,
     /// The start of the present copies, and the number of those that have ended since.
     copies: Option<(Duration, usize)>,
+    /// The time of the last count of the present copies, and their number with those that have ended.
+    planned_copies: Option<(Duration, usize)>,
 }
 
 impl StorageWatch {
@@ -134,6 +140,11 @@ impl StorageWatch {
         self.joiners = map.pgs.iter().flat_map(|(id, pg)| pg.joining.iter().map(|osd| (*id, *osd))).collect();
         let (since, done) = self.copies.unwrap_or((now, 0));
         self.copies = (!self.joiners.is_empty()).then_some((since, done + ended));
+        if self.joiners.is_empty() {
+            self.planned_copies = None;
+        } else if self.planned_copies.is_none_or(|(at, _)| now >= at + PLAN_INTERVAL) {
+            self.planned_copies = Some((now, done + ended + placement::remaining_moves(map)));
+        }
     }
 
     /// Returns the placement groups that an OSD has to hand over.
@@ -142,13 +153,16 @@ impl StorageWatch {
     }
 
     pub fn status(&self, now: Duration, map: &ClusterMap) -> StorageStatus {
-        let remaining = placement::remaining_moves(map);
         let (since, done) = self.copies.unwrap_or((now, 0));
+        let joining: usize = map.pgs.values().map(|pg| pg.joining.len()).sum();
+        let planned = self.planned_copies.filter(|_| joining > 0).map_or(0, |(_, total)| total);
+        let remaining = planned.saturating_sub(done).max(joining);
         let time_left = (done > 0).then(|| now.saturating_sub(since).mul_f64(remaining as f64 / done as f64));
         StorageStatus {
             scrub: self.scrub(map),
             pools: self.outlooks(map),
             copies: CopyProgress { done, remaining, time_left },
+            disks_full_in: self.disks.iter().filter_map(|(osd, disk)| Some((*osd, disk.time_until_full()?))).collect(),
         }
     }
 

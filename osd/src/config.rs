@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_grammar::http::HttpOptions;
+
 use crate::engine::{Engine, EngineKind, EngineOptions};
 
 /// Storage of an OSD.
@@ -47,6 +49,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The address `host:port` that others use, if it differs from `listen`.
     pub advertise: Option<String>,
+    /// The port for metrics.
+    pub http: Option<HttpOptions>,
     /// The storage of the OSD.
     pub storage: Storage,
     /// The cluster of this OSD: mons and data directories of other clusters are refused. `None` means the cluster of
@@ -77,6 +81,7 @@ impl Config {
             mons,
             listen,
             advertise: None,
+            http: None,
             storage,
             cluster: None,
             host: "localhost".to_owned(),

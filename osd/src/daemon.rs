@@ -8,14 +8,15 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use pando_cluster_map::ClusterMap;
 use pando_mon_client::{Daemon, MonClient, OsdReport};
-use pando_proto::mon::RegisterOsdRequest;
+use pando_proto::mon::{ActivityReport, RegisterOsdRequest};
 use pando_proto::{Error, OsdId, Reason};
-use pando_rpc::{Env, Lease};
+use pando_rpc::{Env, HttpPort, Lease};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use crate::activity::OsdActivity;
 use crate::bucket;
 use crate::config::{Config, Storage};
 use crate::engine::commit::StatsReader;
@@ -118,7 +119,11 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         .await
         .map_err(|error| Error::new(Reason::Unavailable, error.to_string()))?;
     let address = listener.local;
+    let advertised = pando_grammar::address::advertised(config.advertise.as_deref(), address);
+    let http = HttpPort::bind(config.http.as_ref(), env.net.credential_path(), Some(&advertised)).await?;
+    let activity = Arc::new(OsdActivity::new(Arc::clone(&env.clock)));
     let disk = EngineIo::start(&engine, &config, config.read_threads).map_err(storage_error)?;
+    disk.commits.measure_in(&activity.commit_times);
     let commit_stats = disk.commits.stats_reader();
     let usage = engine.usage().map_err(storage_error)?;
     let space = Arc::new(Space::new(usage, config.full_ratio_percent, disk_id(&config)));
@@ -138,7 +143,6 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
             saved_map::check_bucket(&config, &mon, &map).await?;
         }
     }
-    let advertised = pando_grammar::address::advertised(config.advertise.as_deref(), address);
     let mut request = registration(&config, &directory, advertised, usage.total_bytes);
     request.seen_map = saved.as_ref().map(|saved| saved.version().to_proto());
     let registered = mon.register_osd(request).await?;
@@ -157,6 +161,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
 
     let osd = Arc::new(Osd {
         me,
+        activity: Arc::clone(&activity),
         config,
         disk,
         bucket,
@@ -178,6 +183,10 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         pgs: dashmap::DashMap::default(),
         view: Mutex::new(MapView::new(Arc::clone(&map))),
     });
+    if !osd.config.inline_io {
+        crate::disk_watchdog::spawn(Arc::downgrade(&osd), Arc::clone(&env.net))
+            .map_err(|error| Error::new(Reason::Unavailable, format!("cannot start a thread: {error}")))?;
+    }
     // Leftover copies are opened too, so that their content is deleted.
     stored.into_iter().for_each(|pg| drop(osd.open(pg)));
     osd.map_changed(MapView::new(map)).await;
@@ -189,13 +198,16 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     let watched = osd.disk.clone();
     let scrubber = Scrubber::new(Arc::clone(&osd), Arc::clone(&env.clock));
     let scrubs = Arc::clone(&scrubber);
+    let http_address = http.as_ref().map_or("", HttpPort::address).to_owned();
     let usage = Arc::new(move || OsdReport {
         disk: space.report(),
         disk_wait: watched.stalled_for(),
         scrub: Some(scrubs.report()),
+        activity: Some(ActivityReport { http_address: http_address.clone(), ..activity.take_report() }),
     });
     mon.heartbeat_osd(me, registered.incarnation, lease, &env, usage, Arc::new(removals));
 
+    let metrics = http.map(|port| tokio::spawn(crate::metrics::serve(port, Arc::clone(&osd), Arc::clone(&scrubber))));
     let routes = services::routes(&osd).await;
     let failure = Arc::clone(&osd.failure);
     let stopped = tokio::spawn(async move {
@@ -218,7 +230,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
             tracing::debug!(%error, "the lease was not given back: the mon waits for its end");
         }
         osd.links.close();
-        for task in [following, watching] {
+        for task in [following, watching].into_iter().chain(metrics) {
             let _ = task.await;
         }
         if let Ok(Err(error)) = serving.await {

@@ -9,6 +9,7 @@
 //! | `pgs` | state that all parts of an OSD share, and the tasks of its placement groups |
 //! | `pg` | the task that owns one placement group |
 //! | `services` | gRPC services for clients and other OSDs |
+//! | `activity`, `metrics` | counters of requests and commits; the page `/metrics` |
 //! | `links` | streams to other OSDs |
 //! | `wire` | conversion of messages between the core and protobuf |
 //!
@@ -16,12 +17,15 @@
 
 #![forbid(unsafe_code)]
 
+mod activity;
 pub mod bucket;
 mod config;
 mod daemon;
+mod disk_watchdog;
 pub mod engine;
 mod engine_io;
 mod links;
+mod metrics;
 mod move_pacer;
 mod pg;
 mod pgs;

@@ -14,6 +14,7 @@ use rustc_hash::FxBuildHasher;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::Config;
+use crate::activity::OsdActivity;
 use crate::bucket::BucketState;
 use crate::engine_io::EngineIo;
 use crate::links::Links;
@@ -27,6 +28,8 @@ pub(crate) const REQUEST_MEMORY_KIB: usize = 256 << 10;
 
 /// One OSD.
 pub(crate) struct Osd {
+    /// The counters for metrics and heartbeats.
+    pub activity: Arc<OsdActivity>,
     /// The id of this OSD.
     pub me: OsdId,
     /// The configuration with which the OSD was started.
@@ -157,6 +160,9 @@ impl Osd {
 
     /// Sends requests of clients to their placement group.
     pub async fn dispatch(self: &Arc<Self>, pg: PgId, requests: Vec<Client>) {
+        for request in &requests {
+            self.activity.count_request(request.call.name());
+        }
         let Some(sender) = self.sender(pg) else {
             let newest = requests.iter().map(|request| request.map_epoch).max().unwrap_or_default();
             let view = self.view();

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Error};
 use clap::Parser;
+use pando_grammar::http::HttpFlags;
 use pando_grammar::{address, config_file, path, size};
 use pando_proto::Reason;
 use pando_proto::ids::parse_cluster_id;
@@ -34,6 +35,8 @@ pub struct Flags {
     mons: Vec<String>,
     #[command(flatten)]
     settings: Settings,
+    #[command(flatten)]
+    http: HttpFlags,
 }
 
 /// Everything that flags and the file may set.
@@ -44,6 +47,13 @@ struct Settings {
     #[arg(skip)]
     #[serde(rename = "mons", deserialize_with = "config_file::list")]
     mon_list: Option<String>,
+    /// The keys of the file for the HTTP port.
+    #[arg(skip)]
+    http: Option<String>,
+    #[arg(skip)]
+    http_name: Option<String>,
+    #[arg(skip)]
+    http_cert: Option<PathBuf>,
     /// Address to listen on. Without a port, a free one is taken [default: 127.0.0.1].
     #[arg(long, value_name = "HOST[:PORT]")]
     listen: Option<String>,
@@ -80,7 +90,6 @@ struct Settings {
 impl Settings {
     fn or(self, file: Self) -> Self {
         Self {
-            mon_list: file.mon_list,
             listen: self.listen.or(file.listen),
             advertise: self.advertise.or(file.advertise),
             data_dir: self.data_dir.or(file.data_dir),
@@ -91,10 +100,11 @@ impl Settings {
             weight: self.weight.or(file.weight),
             cache_bytes: self.cache_bytes.or(file.cache_bytes),
             full_ratio_percent: self.full_ratio_percent.or(file.full_ratio_percent),
+            ..file
         }
     }
 
-    fn into_config(self, mons: Vec<String>) -> anyhow::Result<Config> {
+    fn into_config(self, mons: Vec<String>, http: HttpFlags) -> anyhow::Result<Config> {
         let (listen, advertise) =
             address::parse_endpoint(self.listen.as_deref(), self.advertise.as_deref()).map_err(Error::msg)?;
         let cluster = self.cluster_id.as_deref().map(|id| {
@@ -114,6 +124,7 @@ impl Settings {
         }
         let mut config = Config::new(mons, listen, Storage::Directory { path, engine, options });
         config.cluster = cluster;
+        config.http = http.or(self.http, self.http_name, self.http_cert).parse(0).map_err(Error::msg)?;
         config.advertise = advertise;
         if let Some(host) = self.host {
             config.host = host;
@@ -135,7 +146,7 @@ fn config(flags: Flags) -> anyhow::Result<(Config, Env)> {
     let mons = mons.context("no mon is named: give --mons HOST:PORT[,HOST:PORT...], or set $PANDO_MONS")?;
     let settings = flags.settings.or(file);
     let credential = path::choose_credential(settings.credential.as_deref()).map_err(Error::msg)?;
-    let config = settings.into_config(mons)?;
+    let config = settings.into_config(mons, flags.http)?;
     let env = Env::of_daemon("osd.NAME", credential.as_deref(), config.listen)?;
     Ok((config, env))
 }

@@ -80,8 +80,10 @@ impl Scrubber {
     pub fn report(&self) -> ScrubReport {
         let map = self.osd.map.current();
         let running = *self.running.lock();
+        // An OSD that has just started begins no scrub by time.
+        let due_pgs = self.due_pgs(running.is_some()).len() as u32;
         let known = self.known.lock();
-        let mut sum = ScrubReport { round: map.scrub_round, ..ScrubReport::default() };
+        let mut sum = ScrubReport { round: map.scrub_round, due_pgs, ..ScrubReport::default() };
         for (pg, _) in self.led_pgs(&map) {
             let mut report =
                 ScrubReport { pgs: 1, running_pgs: (running == Some(pg)).into(), ..ScrubReport::default() };

@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+pub mod activity;
 pub mod error;
 pub mod ids;
 pub mod methods;
@@ -17,11 +18,12 @@ mod name;
 mod operation;
 pub mod random;
 pub mod rights;
+pub mod ticket;
 pub mod token;
 
 pub use error::{Errno, Error, Reason};
 pub use ids::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, RequestId, ShardId, SubtreeId};
-pub use name::{MAX_NAME_BYTES, is_file_name};
+pub use name::{MAX_NAME_BYTES, is_file_name, shown, shown_end};
 
 pub use packages::{mds::v1 as mds, mon::v1 as mon, osd::v1 as osd};
 

@@ -1,4 +1,6 @@
-//! Rules for file names.
+//! Rules for file names, and their form as text.
+
+use std::fmt::Write as _;
 
 /// Longest name of a directory entry, in bytes (NAME_MAX).
 pub const MAX_NAME_BYTES: usize = 255;
@@ -10,9 +12,43 @@ pub fn is_file_name(name: &[u8]) -> bool {
     fits && !name.contains(&b'/') && !name.contains(&0) && name != b"." && name != b".."
 }
 
+/// Escapes control characters and bytes that are not UTF-8, so that a terminal or a page can show a name.
+pub fn shown(name: &[u8]) -> String {
+    let mut text = String::with_capacity(name.len());
+    for chunk in name.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            // These characters break the line, or reverse the text that follows the name.
+            let changes_layout = matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+            if c.is_control() || changes_layout { text.extend(c.escape_default()) } else { text.push(c) }
+        }
+        for byte in chunk.invalid() {
+            let _ = write!(text, "\\x{byte:02x}");
+        }
+    }
+    text
+}
+
+/// Escapes a path as [`shown`] does. A path of more than `max_bytes` loses its beginning.
+pub fn shown_end(path: &[u8], max_bytes: usize) -> String {
+    if path.len() <= max_bytes {
+        return shown(path);
+    }
+    let end = &path[path.len() - max_bytes..];
+    // The cut may lie within a character, which has up to three continuation bytes.
+    let rest_of_character = end.iter().take(3).take_while(|byte| **byte & 0xc0 == 0x80).count();
+    format!("…{}", shown(&end[rest_of_character..]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shown_name_cannot_change_the_text_around_it() {
+        assert_eq!(shown("a\x1b[2J\u{9b}\u{202e}ü".as_bytes()), r"a\u{1b}[2J\u{9b}\u{202e}ü");
+        assert_eq!(shown_end("/aü/b\n".as_bytes(), 5), r"…/b\n");
+        assert_eq!(shown_end(b"/\xff", 2), r"/\xff");
+    }
 
     #[test]
     fn only_valid_file_names_are_accepted() {

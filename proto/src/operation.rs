@@ -54,6 +54,41 @@ macro_rules! targets {
 }
 
 impl Operation {
+    /// Returns the name of the operation in metrics and in `pando slow`.
+    pub fn name(&self) -> &'static str {
+        let Some(op) = &self.op else { return "unknown" };
+        match op {
+            Op::Stat(_) => "stat",
+            Op::SetAttr(_) => "set_attr",
+            Op::Access(_) => "access",
+            Op::Open(_) => "open",
+            Op::Close(_) => "close",
+            Op::ReadFile(_) => "read_file",
+            Op::WriteFile(_) => "write_file",
+            Op::Read(_) => "read",
+            Op::Write(_) => "write",
+            Op::GrantSize(_) => "grant_size",
+            Op::ReportSize(_) => "report_size",
+            Op::Mkdir(_) => "mkdir",
+            Op::Unlink(_) => "unlink",
+            Op::Rmdir(_) => "rmdir",
+            Op::Rename(_) => "rename",
+            Op::Link(_) => "link",
+            Op::Symlink(_) => "symlink",
+            Op::Mknod(_) => "mknod",
+            Op::Lock(_) => "lock",
+            Op::Readlink(_) => "readlink",
+            Op::Readdir(_) => "readdir",
+            Op::GetXattr(_) => "get_xattr",
+            Op::SetXattr(_) => "set_xattr",
+            Op::ListXattr(_) => "list_xattr",
+            Op::RemoveXattr(_) => "remove_xattr",
+            Op::GetInlineLimit(_) => "get_inline_limit",
+            Op::Statfs(_) => "statfs",
+            Op::Reclaim(_) => "reclaim",
+        }
+    }
+
     /// Returns the first and the second target of the operation, as far as it has them.
     pub fn targets(&self) -> [Option<&Target>; 2] {
         self.op.as_ref().map_or([None, None], |op| targets!(op, as_ref).into())

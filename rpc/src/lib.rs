@@ -7,7 +7,7 @@
 //! | [`resolver`] | connections to host names |
 //! | [`hold_open`] | connections of clients that stay open when the server is silent |
 //! | [`clock`] | clocks behind a trait, and leases |
-//! | [`server`], [`mod@channel`] | servers and client connections with common limits |
+//! | [`server`], [`mod@channel`] | servers and client connections with common limits; the port for metrics and the console |
 //! | [`pipe`], [`queue`] | many requests on one stream |
 //! | [`directory`] | data directories that survive a power failure |
 //! | [`awaited`] | what a slow call waits for |
@@ -51,7 +51,7 @@ pub use hold_open::HoldOpenNet;
 pub use log::log_to_stderr;
 pub use net::{BoxIo, Listener, Net, TcpNet};
 pub use rough_duration::rough_duration;
-pub use server::{Peer, Shutdown, bind, serve, serve_guarded, standard_routes};
+pub use server::{HttpCaller, HttpPort, HttpRefusal, Peer, Shutdown, bind, serve, serve_guarded, standard_routes};
 pub use signals::{StopSignals, limit_stop_time};
 
 /// The environment of a daemon.

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
@@ -108,6 +109,10 @@ pub trait Net: Send + Sync + 'static {
     }
     /// Returns the identity that new connections prove, if the network has a credential.
     fn identity(&self) -> Option<Identity> {
+        None
+    }
+    /// Returns the file of the credential, if the network has one.
+    fn credential_path(&self) -> Option<&Path> {
         None
     }
     /// Returns the reason why the file of the credential is not used in its present state, if there is one.

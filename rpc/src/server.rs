@@ -2,7 +2,9 @@
 
 mod admission;
 mod guard;
+mod http_port;
 mod peer;
+mod same_origin;
 
 use std::future::ready;
 use std::io;
@@ -19,6 +21,7 @@ use tonic::transport::Server;
 
 use admission::{Admission, Limits};
 use guard::{Guard, Guarded};
+pub use http_port::{HttpCaller, HttpPort, HttpRefusal};
 pub use peer::Peer;
 
 use crate::net::{Listener, Net};

@@ -7,12 +7,14 @@
 //! | `trusted.rs` | the end of connections whose peers are not trusted any more |
 //! | `credential_file.rs` | the file of a credential, which may be replaced at any time |
 //! | `credential.rs` | the content of such a file, and its checks |
+//! | `https.rs` | the handshake of an HTTP port |
 //! | `authority.rs` | [`Authority`], which signs credentials |
 
 mod accepted;
 mod authority;
 mod credential;
 mod credential_file;
+mod https;
 mod trusted;
 
 use std::io;
@@ -37,6 +39,7 @@ pub use self::authority::{Authority, DEFAULT_LIFETIME, Issued};
 pub use self::credential::{DAEMON_DNS_NAME, date, expiry_warning};
 use self::credential_file::CredentialFile;
 pub use self::credential_file::identity_in;
+pub(crate) use self::https::HttpsAcceptor;
 use self::trusted::{Trusted, wait_until};
 use crate::net::{BoxIo, Listener, Net, TcpNet};
 use crate::rate_limited_log::RateLimitedLog;
@@ -142,6 +145,10 @@ impl Net for TlsNet {
 
     fn identity(&self) -> Option<Identity> {
         Some(self.file.current().identity.clone())
+    }
+
+    fn credential_path(&self) -> Option<&Path> {
+        Some(self.file.path())
     }
 
     fn credential_problem(&self) -> Option<String> {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pando_fuse::MountOptions;
+use pando_grammar::http::HttpFlags;
 use pando_grammar::{address, duration, path, size};
 
 #[derive(clap::Args, Clone, Debug)]
@@ -18,7 +19,7 @@ pub struct MountArgs {
     pub dir: PathBuf,
     /// Options separated by commas: `ro`, `allow_other`, `sync`, `nosuid`, `noexec`, `nodev`, `nospin`, `subdir=PATH`,
     /// `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`, `wait[=DURATION]`, `credential=FILE`,
-    /// `log_file=PATH`, `remount`.
+    /// `http=HOST:PORT`, `http_name=HOST`, `http_cert=FILE`, `log_file=PATH`, `remount`.
     #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Return when the file system is mounted, and serve it in the background.
@@ -107,6 +108,11 @@ fn only_mons(source: &str) -> Option<&str> {
     (is_address && address::parse_mons(&[mons]).is_ok()).then_some(mons)
 }
 
+/// Replaces the flags of daemons in a message by the options of a mount.
+pub fn as_mount_options(message: &str) -> String {
+    message.replace("--http-", "-o http_").replace("--http ", "-o http=").replace("--http", "-o http")
+}
+
 impl MountArgs {
     fn each_option(&self) -> impl Iterator<Item = &str> {
         self.options.iter().map(|option| option.trim()).filter(|option| !option.is_empty())
@@ -119,6 +125,7 @@ impl MountArgs {
         if self.each_option().any(|option| option == "_netdev") {
             options.wait = NETDEV_WAIT;
         }
+        let mut http = HttpFlags::default();
         for option in self.each_option() {
             let in_option = |cause| format!("mount option `{option}`: {cause}");
             match option.split_once('=').unwrap_or((option, "")) {
@@ -138,6 +145,9 @@ impl MountArgs {
                 ("credential", file) => {
                     options.credential = path::choose_credential(Some(file.as_ref())).map_err(in_option)?;
                 }
+                ("http", address) => http.http = Some(address.to_owned()),
+                ("http_name", name) => http.http_name = Some(name.to_owned()),
+                ("http_cert", file) => http.http_cert = Some(file.into()),
                 ("subdir" | "log_file", path) if !path.is_empty() => {}
                 ("subdir" | "log_file", _) => return Err(format!("`{option}` needs a path, like NAME=/a/b")),
                 ("remount" | "_netdev", "") => {}
@@ -145,6 +155,10 @@ impl MountArgs {
                 _ if self.sloppy => {}
                 _ => return Err(format!("unknown mount option `{option}`: see `pando mount --help`")),
             }
+        }
+        options.http = http.parse(0).map_err(|cause| as_mount_options(&cause))?;
+        if options.http.as_ref().is_some_and(|http| http.listen.port() == 0) {
+            return Err("the mount option `http` needs a port, like http=127.0.0.1:7190".to_owned());
         }
         if options.allows_idmap && (!options.allow_other || options.maps_ids()) {
             return Err("the option `idmap` needs `allow_other`, and excludes `uid` and `gid`".to_owned());

@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
+use pando_grammar::http::{CONSOLE_PORT, HttpFlags, HttpOptions};
 use pando_grammar::{path, size};
 use pando_local_cluster::{MAX_MDS, MIN_MDS_CACHE_BYTES};
 
 use super::size::parse_inline_limit;
 
 const DEFAULT_DATA: &str = "./pando-data";
+const HTTP_HELP: &str = "Address of the console, or `off` [default: 127.0.0.1:7180, or a free port if that is taken]";
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
@@ -21,6 +23,7 @@ pub enum Engine {
 }
 
 #[derive(clap::Args, Clone, Debug)]
+#[command(mut_arg("http", |flag| flag.help(HTTP_HELP)))]
 pub struct UpArgs {
     /// Data directory [default: ./pando-data, with `--engine memory` a temporary directory].
     #[arg(long, value_name = "DIR")]
@@ -31,8 +34,9 @@ pub struct UpArgs {
     /// Number of OSDs.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub osds: u32,
-    /// Number of metadata servers.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_MDS)))]
+    /// Number of metadata servers; 3 with --demo.
+    #[arg(long, default_value_t = 1, default_value_if("demo", "true", "3"))]
+    #[arg( value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_MDS)))]
     pub mds: u32,
     /// Copies of the data on the disks of the OSDs, 1 to 3 [default: as many as there are OSDs, at most 3].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3))]
@@ -62,6 +66,11 @@ pub struct UpArgs {
     /// Port of the first mon on 127.0.0.1; the others use the next ports. 0 chooses free ports.
     #[arg(long, default_value_t = 7100)]
     pub mon_port: u16,
+    #[command(flatten)]
+    pub http: HttpFlags,
+    /// Run some clients, and move their subtrees, to be watched in the console. All data are temporary.
+    #[arg(long, conflicts_with_all = ["data", "metadata_store", "data_store"])]
+    pub demo: bool,
 }
 
 impl UpArgs {
@@ -96,14 +105,26 @@ impl UpArgs {
         Ok(self)
     }
 
+    /// Returns the port of the console.
+    pub fn console(&self) -> Result<Option<HttpOptions>, String> {
+        // A cluster on free ports is one of several, and leaves the usual port to the main one.
+        let usual = format!("127.0.0.1:{}", if self.mon_port == 0 { 0 } else { CONSOLE_PORT });
+        let mut console = self.http.clone().or(Some(usual), None, None).parse(CONSOLE_PORT)?;
+        if let Some(console) = &mut console {
+            console.allows_other_port = self.http.http.is_none();
+        }
+        Ok(console)
+    }
+
     /// Copies of the data on the disks of the OSDs.
     pub fn replicas(&self) -> u32 {
         self.replicas.unwrap_or(self.osds.min(3))
     }
 
-    /// Data directory; `None` if all data are in memory.
+    /// Data directory; `None` if all data are temporary.
     pub fn data(&self) -> Option<PathBuf> {
         match (&self.data, self.engine) {
+            _ if self.demo => None,
             (None, Engine::Memory) => None,
             (data, _) => Some(data.clone().unwrap_or_else(|| DEFAULT_DATA.into())),
         }

@@ -1,7 +1,8 @@
 //! `pando balancer log`. JSON: `at_ns`, `map_epoch`, `reason`, `times` (number of equal decisions in sequence),
 //! `last_at_ns` (time of the last one; `ranks` are its figures), `moves` (with `subtree`, `from`, `to`, `reason`, and
 //! `move_id`, which is 0 if no move has begun), `splits` (with `subtree` and `dir`, an inode number), `merges`
-//! (subtrees), `ranks` (with `rank`, `busy_permille`, `ops_per_s`, `subtrees`).
+//! (subtrees), `ranks` (with `rank`, `busy_permille`, `ops_per_s`, `subtrees`), `gain` (null, or with `rank`,
+//! `busy_before_permille`, `busy_predicted_permille`, `busy_realized_permille`, `ops_per_s_before`, `ops_per_s_realized`).
 //!
 //! `pando balancer off|manual|auto`. JSON: `mode`, `map_epoch`.
 
@@ -73,6 +74,7 @@ fn fields(decision: &mon::Decision) -> Value {
         "splits": splits,
         "merges": decision.merges,
         "ranks": ranks,
+        "gain": decision.gain,
     })
 }
 
@@ -97,6 +99,14 @@ fn lines(decision: &mon::Decision) -> Vec<String> {
         lines.push(format!("    split directory {} off {}", Ino(split.dir), SubtreeId(split.subtree)));
     }
     lines.extend(decision.merges.iter().map(|merged| format!("    merge {} into its parent", SubtreeId(*merged))));
+    if let Some(gain) = decision.gain {
+        let [before, predicted] = [gain.busy_before_permille, gain.busy_predicted_permille].map(output::share_text);
+        let realized = gain.busy_realized_permille.map_or_else(|| "not measured".to_owned(), output::share_text);
+        lines.push(format!(
+            "    gain: {} was {before} busy; predicted {predicted}, realized {realized}",
+            Rank(gain.rank)
+        ));
+    }
     lines
 }
 

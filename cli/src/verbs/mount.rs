@@ -11,7 +11,7 @@ use pando_fuse::{Mount, MountEntry, MountError, MountOptions};
 use pando_rpc::log::{SYSLOG_PATH, switch_to_syslog};
 use rustix::fs::{StatVfs, StatVfsMountFlags};
 
-use crate::args::MountArgs;
+use crate::args::{MountArgs, as_mount_options};
 use crate::failure::Failure;
 use crate::interrupts::Interrupts;
 use crate::output;
@@ -143,6 +143,7 @@ pub async fn unmount(mount: Mount, interrupts: &mut Interrupts) -> std::io::Resu
 pub async fn start(mons: &str, source: &Path, dir: &Path, options: &MountOptions) -> Result<Mount, Failure> {
     Mount::start(mons, source, dir, options).await.map_err(|error| match error {
         MountError::Cluster(error) => Failure::from(error).at(source),
+        MountError::Metrics(cause) => Failure::Local(as_mount_options(&cause)),
         other => Failure::Local(other.to_string()),
     })
 }

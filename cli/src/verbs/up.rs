@@ -1,14 +1,19 @@
 //! `pando up`: a whole cluster in this process. When the cluster serves, one line of JSON is printed: `data` (a
-//! directory, or null if all data are temporary), `mons`, `mds`, `osds` (addresses), and `credential` (the file of an
+//! directory, or null if all data are temporary), `mons`, `mds`, `osds` (addresses), `console` (a URL without a ticket, or
+//! null), and `credential` (the file of an
 //! administrator, or null if the cluster is not secured).
 
+mod demo;
+
 use std::collections::BTreeSet;
+use std::io::IsTerminal as _;
 use std::path::Path;
 use std::time::Duration;
 
 use pando_cluster_map::Store;
 use pando_fuse::MountOptions;
-use pando_local_cluster::{EngineKind, LocalCluster, Options};
+use pando_local_cluster::{Access, EngineKind, LocalCluster, Options};
+use pando_proto::mon::OpenConsoleResponse;
 use pando_proto::{Error, Reason};
 use serde_json::json;
 
@@ -16,8 +21,9 @@ use crate::args::{Engine, UpArgs};
 use crate::failure::Failure;
 use crate::interrupts::Interrupts;
 use crate::output;
-use crate::verbs::mount;
+use crate::session::Session;
 use crate::verbs::pool::parse_store;
+use crate::verbs::{console, mount};
 
 /// Time between two checks whether a daemon has ended by itself.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -31,9 +37,10 @@ pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
             pando_osd::bucket::check_environment(url).map_err(|error| cannot_start(&error))?;
         }
     }
-    let starting = async {
-        if args.secure { LocalCluster::start_secured(options).await } else { LocalCluster::start(options).await }
-    };
+    let mut access = Access::default();
+    access.is_secured = args.secure;
+    access.console = args.console().map_err(Failure::Usage)?;
+    let starting = LocalCluster::start_with(options, access);
     let cluster = tokio::select! {
         started = starting => started.map_err(|error| cannot_start(&error))?,
         _ = interrupts.next() => return Ok(()),
@@ -49,12 +56,15 @@ pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
         }
     }
     if outcome.is_ok() {
-        outcome = if json { json_line(&args, &cluster) } else { announce(&args, &cluster).await };
+        let first_mon = Session::of_root(cluster.mon_addresses()[..1].to_vec(), cluster.credential());
+        let console = console::find(&first_mon).await.ok();
+        outcome = if json { json_line(&args, &cluster, console) } else { announce(&args, &cluster, console).await };
     }
     if outcome.is_ok() {
         tokio::select! {
             _ = interrupts.next() => {}
             () = watch(&cluster) => {}
+            ended = demo::run(&cluster), if args.demo => outcome = ended,
         }
     }
     if let (Some(mount), Some(dir)) = (mounted, &args.mount)
@@ -81,6 +91,7 @@ fn cannot_start(error: &Error) -> Failure {
 fn what_stays(args: &UpArgs) -> String {
     match args.data() {
         Some(data) if args.engine != Engine::Memory => format!("what was acknowledged stays in {}", data.display()),
+        _ if args.demo => "the files of the demo end with it".to_owned(),
         _ => "all files were in memory and end with it".to_owned(),
     }
 }
@@ -128,19 +139,20 @@ fn mds(cluster: &LocalCluster) -> Vec<String> {
     cluster.rank_addresses().values().map(ToString::to_string).collect()
 }
 
-fn json_line(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> {
+fn json_line(args: &UpArgs, cluster: &LocalCluster, console: Option<OpenConsoleResponse>) -> Result<(), Failure> {
     let osds: Vec<_> = cluster.osd_addresses().values().map(ToString::to_string).collect();
     let fields = json!({
         "data": args.data().map(|data| output::shown(data.as_os_str().as_encoded_bytes())),
         "mons": cluster.mon_addresses(),
         "mds": mds(cluster),
         "osds": osds,
+        "console": console.map(|console| console.url),
         "credential": cluster.credential().map(|file| output::shown(file.as_os_str().as_encoded_bytes())),
     });
     output::line(fields.to_string())
 }
 
-async fn announce(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> {
+async fn announce(args: &UpArgs, cluster: &LocalCluster, console: Option<OpenConsoleResponse>) -> Result<(), Failure> {
     let mons = cluster.mon_addresses().join(",");
     let mds = mds(cluster);
     let copies = match args.replicas() {
@@ -151,6 +163,7 @@ async fn announce(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> 
         Some(data) if args.engine != Engine::Memory => {
             (format!("Data in {}", data.display()), "the next start goes on with the same data")
         }
+        _ if args.demo => ("All files are temporary".to_owned(), "all files end with it"),
         _ => ("All files are in memory".to_owned(), "all files end with it"),
     };
     // The default address needs no option.
@@ -174,6 +187,17 @@ async fn announce(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> 
     if let Some(dir) = &args.mount {
         output::line(format!("Its files are in {} too.", dir.display()))?;
     }
+    if let Some(console) = console {
+        // A ticket must not get into a log.
+        if console.ticket.is_empty() || std::io::stdout().is_terminal() {
+            output::line(format!("The console is at {}", console::url(&console)))?;
+        } else {
+            output::line(format!("The console is at {}; `{pando}{flag} console` prints a ticket.", console.url))?;
+        }
+        if mds.len() == 1 {
+            output::line(format!("To watch subtrees move between ranks there, start `{pando} up --demo` instead."))?;
+        }
+    }
     output::line("In another terminal:")?;
     let mut transport = "-plaintext".to_owned();
     if let Some(file) = cluster.credential() {
@@ -185,6 +209,7 @@ async fn announce(args: &UpArgs, cluster: &LocalCluster) -> Result<(), Failure> 
     output::line(format!("  {pando}{flag} ls -l /"))?;
     output::line(format!("  {pando}{flag} cat /hello"))?;
     output::line(format!("  {pando}{flag} status"))?;
+    output::line(format!("  {pando}{flag} top"))?;
     if let Some(rank) = mds.first() {
         output::line(format!("  grpcurl {transport} {rank} list"))?;
     }

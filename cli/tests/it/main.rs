@@ -1,5 +1,6 @@
 //! Tests of the command as a user runs it, with real processes and data.
 
+mod activity;
 mod bench;
 mod buckets;
 #[path = "../../../osd/tests/engine/disk.rs"]

@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::state::State;
-use super::types::{CacheOptions, Coverage, OuterCache};
+use super::types::{CacheContents, CacheOptions, Coverage, OuterCache};
 use crate::Client;
 
 /// Cache of one session. Clones share it.
@@ -42,6 +42,20 @@ impl Cache {
     /// Returns the client of the session.
     pub fn client(&self) -> &Client {
         &self.0.client
+    }
+
+    /// Returns the memory and the leases that the cache has now.
+    pub fn contents(&self) -> CacheContents {
+        let state = self.lock();
+        let usage = state.copy.usage();
+        let log_bytes: usize = state.streams.values().map(|stream| stream.log.bytes()).sum();
+        CacheContents {
+            inode_bytes: usage.meta_bytes - usage.name_bytes,
+            name_bytes: usage.name_bytes,
+            body_bytes: usage.body_bytes,
+            dirty_bytes: (log_bytes + state.buffers.bytes()) as u64,
+            leases: state.leases.len() as u64,
+        }
     }
 
     /// Returns true if no lease has ended since an answer was given. Then [`OuterCache::invalidate`] will be called before

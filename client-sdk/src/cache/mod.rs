@@ -43,4 +43,4 @@ mod write_back;
 pub use self::file::CachedFile;
 pub use self::handle::Cache;
 pub use self::inode::Inode;
-pub use self::types::{CacheOptions, Coverage, Covered, OuterCache};
+pub use self::types::{CacheContents, CacheOptions, Coverage, Covered, OuterCache};

@@ -21,6 +21,22 @@ impl Default for CacheOptions {
     }
 }
 
+/// The content of a [`Cache`](crate::Cache) at one time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CacheContents {
+    /// Memory of inodes, in bytes.
+    pub inode_bytes: u64,
+    /// Memory of names, in bytes.
+    pub name_bytes: u64,
+    /// Memory of the contents of small files, in bytes.
+    pub body_bytes: u64,
+    /// Bytes of the changes and data that are not durable yet.
+    pub dirty_bytes: u64,
+    /// Number of leased directories.
+    pub leases: u64,
+}
+
 /// A further cache that keeps answers of a [`Cache`](crate::Cache), such as that of the kernel (R43).
 pub trait OuterCache: Send + Sync + 'static {
     /// Ends the cached names in `dirs`, and the cached attributes of `inodes`. The future must not wait for calls of the

@@ -82,6 +82,7 @@ impl Plan<'_> {
                 let own = self.weights.iter_mut().filter(|(id, _)| self.placed.get(id) == Some(rank));
                 own.for_each(|(_, weight)| *weight *= factor);
                 *busy = peak.into();
+                self.busy_before.insert(*rank, *busy);
             }
         }
     }

@@ -184,6 +184,8 @@ pub struct Decision {
     pub merges: Vec<SubtreeId>,
     /// Load of the ranks at the time of the decision.
     pub ranks: Vec<RankStats>,
+    /// Predicted effect on the busiest rank that loses load.
+    pub gain: Option<mon::Gain>,
 }
 
 /// Load of a rank at the time of a decision.
@@ -237,6 +239,7 @@ impl Decision {
             ranks: self.ranks.iter().map(figure).collect(),
             times,
             last_at: at,
+            gain: self.gain,
         }
     }
 }
@@ -268,6 +271,8 @@ struct Plan<'a> {
     history: &'a History,
     /// Expected load of each rank that has reported, in thousandths of its time.
     busy: BTreeMap<Rank, f64>,
+    /// Load of each rank before the moves and splits of this plan.
+    busy_before: BTreeMap<Rank, f64>,
     /// Expected owner of each subtree.
     placed: BTreeMap<SubtreeId, Rank>,
     /// Load of each subtree, in thousandths of its rank's time.
@@ -285,10 +290,23 @@ impl<'a> Plan<'a> {
         let placed = map.subtrees.iter().map(|(id, subtree)| (*id, subtree.owner)).collect();
         let weights = load::weights(map, loads);
         let (moves, splits, merges) = (Vec::new(), Vec::new(), Vec::new());
-        let mut plan = Self { map, loads, policy, history, busy, placed, weights, moves, splits, merges };
+        let mut plan = Self {
+            map,
+            loads,
+            policy,
+            history,
+            busy,
+            busy_before: BTreeMap::new(),
+            placed,
+            weights,
+            moves,
+            splits,
+            merges,
+        };
         for (id, subtree) in map.subtrees.iter().filter(|(_, subtree)| subtree.move_id != 0) {
             plan.apply_load(*id, subtree.moving_to);
         }
+        plan.busy_before = plan.busy.clone();
         plan
     }
 
@@ -355,10 +373,26 @@ impl<'a> Plan<'a> {
         self.map.subtrees.values().map(|subtree| subtree.root).collect()
     }
 
+    fn predict_gain(&self) -> Option<mon::Gain> {
+        // A gain of less than 1 % is noise.
+        let relieved = self.busy_before.iter().filter(|(rank, before)| **before - self.busy(**rank) >= 10.0);
+        let (rank, before) = relieved.max_by(|one, other| one.1.total_cmp(other.1))?;
+        Some(mon::Gain {
+            rank: rank.0,
+            busy_before_permille: before.round() as u32,
+            busy_predicted_permille: self.busy(*rank).round() as u32,
+            ops_per_s_before: self.loads.values().map(|load| load.ops).sum(),
+            ..mon::Gain::default()
+        })
+    }
+
     fn into_decision(mut self, reasons: &[String]) -> Decision {
         // Moves with a higher priority come first, because the number of moves is limited.
         self.moves.sort_by_key(|one| one.cause);
-        self.moves.truncate(self.policy.max_moves);
+        for postponed in self.moves.split_off(self.policy.max_moves.min(self.moves.len())) {
+            self.apply_load(postponed.subtree, postponed.from);
+        }
+        let gain = self.predict_gain();
         let figure = |(rank, load): (&Rank, &Load)| RankStats {
             rank: *rank,
             busy: load.busy,
@@ -366,7 +400,14 @@ impl<'a> Plan<'a> {
             subtrees: self.map.subtrees.values().filter(|subtree| subtree.owner == *rank).count() as u32,
         };
         let ranks = self.loads.iter().map(figure).collect();
-        Decision { reason: reasons.join("; "), moves: self.moves, splits: self.splits, merges: self.merges, ranks }
+        Decision {
+            reason: reasons.join("; "),
+            moves: self.moves,
+            splits: self.splits,
+            merges: self.merges,
+            ranks,
+            gain,
+        }
     }
 }
 

@@ -13,7 +13,7 @@ fn submit(requests: usize) -> Submit {
     let queued_bytes = Arc::new(QueuedBytes::new(Arc::new(AtomicUsize::new(0))));
     let connection = Arc::new(Connection::new(ClientId(1), sender, queued_bytes));
     let requests = (1..=requests as u64).map(|id| Request { id, ..Request::default() }).collect();
-    Submit { connection, lowest_unanswered: 0, requests }
+    Submit { connection, lowest_unanswered: 0, requests, stopwatch: crate::trace::Stopwatch::start(Duration::ZERO) }
 }
 
 fn sizes(submits: Vec<Submit>) -> Vec<usize> {

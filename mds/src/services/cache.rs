@@ -4,16 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
-use pando_mds_core::api::RecordCounters;
 use pando_proto::SubtreeId;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::cache_service_server::{CacheService, CacheServiceServer};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Outcome;
 use pando_proto::mds::{
-    CachedRecords, DirectoryInlineLimit, GetCacheStatusRequest, GetCacheStatusResponse, GetInlineLimitRequest,
-    Operation, Target,
+    DirectoryInlineLimit, GetCacheStatusRequest, GetCacheStatusResponse, GetInlineLimitRequest, Operation, Target,
 };
+use pando_proto::mon::CacheReport;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
@@ -34,18 +33,6 @@ pub(crate) fn service(
     state: &watch::Receiver<CacheState>,
 ) -> CacheServiceServer<CacheStatus> {
     CacheServiceServer::new(CacheStatus { registry: Arc::clone(registry), state: state.clone() })
-}
-
-fn cached(bytes: u64, records: u64, counters: &RecordCounters) -> Option<CachedRecords> {
-    Some(CachedRecords {
-        bytes,
-        records,
-        lookups: counters.lookups,
-        misses: counters.misses,
-        evictions: counters.evictions,
-        misses_saved_by_next_mib: counters.saved_misses,
-        bytes_saved_by_next_mib: counters.saved_bytes,
-    })
 }
 
 impl CacheStatus {
@@ -79,16 +66,17 @@ impl CacheService for CacheStatus {
         &self,
         _: Request<GetCacheStatusRequest>,
     ) -> Result<Response<GetCacheStatusResponse>, Status> {
-        let CacheState { usage, counters } = *self.state.borrow();
+        let state = *self.state.borrow();
+        let CacheReport { budget_bytes, inodes, names, bodies } = state.report();
         Ok(Response::new(GetCacheStatusResponse {
             rank: self.registry.rank.0,
             incarnation: self.registry.incarnation,
-            budget_bytes: self.registry.cache_bytes,
-            pinned_bytes: usage.pinned_bytes,
+            budget_bytes,
+            pinned_bytes: state.usage.pinned_bytes,
             imported_bytes: self.registry.imports.bytes().bytes(),
-            inodes: cached(usage.meta_bytes - usage.name_bytes, usage.inodes, &counters.inodes),
-            names: cached(usage.name_bytes, usage.names, &counters.names),
-            bodies: cached(usage.body_bytes, usage.bodies, &counters.bodies),
+            inodes,
+            names,
+            bodies,
             inline_limits: self.inline_limits().await,
         }))
     }

@@ -26,6 +26,7 @@ use crate::session::{
     Connection, KeepAliveTargets, OUTGOING, OutgoingMessage, QueuedBytes, WINDOW, refuse, stale_session,
 };
 use crate::subtree::{KeptAlive, Submit};
+use crate::trace::Stopwatch;
 
 /// Items in one frame, at most.
 const FRAME_ITEMS: usize = 512;
@@ -271,7 +272,8 @@ async fn dispatch(
     lowest_unanswered: u64,
     requests: Vec<mds::Request>,
 ) -> Result<(), Error> {
-    let submit = Submit { connection: Arc::clone(connection), lowest_unanswered, requests };
+    let stopwatch = Stopwatch::start(registry.clock.boottime());
+    let submit = Submit { connection: Arc::clone(connection), lowest_unanswered, requests, stopwatch };
     let Err(submit) = registry.try_submit(subtree, submit) else { return Ok(()) };
     let Some(handle) = registry.served(subtree) else {
         registry.queue_or_refuse(subtree, submit);

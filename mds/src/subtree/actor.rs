@@ -41,7 +41,7 @@ use crate::backends::Backends;
 use crate::command::SubtreeCommand;
 use crate::dedup::Dedup;
 use crate::full_pgs::FullPgs;
-use crate::load::Gauge;
+use crate::load::Loads;
 use crate::memory::{Memory, Share};
 use crate::ownership::Ownership;
 use crate::session::{SessionSubscriptions, Sessions, awaited};
@@ -69,7 +69,7 @@ pub(crate) struct ActorDeps {
     pub topology_cache: TopologyCache,
     pub sessions: Sessions,
     /// Receives the load of the subtree.
-    pub gauge: Arc<Gauge>,
+    pub loads: Arc<Loads>,
     /// The cache with which the subtree is opened.
     pub warm: Option<Namespace>,
     /// Commands to the supervisor of this subtree.
@@ -177,6 +177,8 @@ impl Subtree {
             incarnation: deps.incarnation,
             backends: deps.backends,
             leases: Leases::restore(own.subtree, opened.logs, deps.clock.boottime()),
+            jobs: Jobs::new(Arc::clone(&deps.clock)),
+            replies: Replies::new(Arc::clone(&deps.clock)),
             clock: deps.clock,
             lease: deps.lease,
             maps: deps.maps,
@@ -186,15 +188,13 @@ impl Subtree {
             topology_cache: deps.topology_cache,
             topology: None,
             subscriptions: Rc::new(SessionSubscriptions::new(deps.sessions, own.subtree)),
-            load: LoadReport::new(deps.gauge),
+            load: LoadReport::new(deps.loads, own.subtree),
             run_state: RunState::default(),
             cache_copy: CacheCopy::default(),
             control: deps.control,
             full_pgs: deps.full_pgs,
             namespace,
             dedup: opened.dedup,
-            jobs: Jobs::default(),
-            replies: Replies::default(),
             commits: Commits::new(own, opened.pipeline),
             fetches: Fetches::default(),
             transactions: Transactions::restore(own, deps.transaction_counter, opened.transactions),

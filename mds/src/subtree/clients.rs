@@ -21,11 +21,12 @@ use crate::dedup::Verdict;
 use crate::ownership::{Ownership, ownership};
 use crate::results::error_result;
 use crate::session::{Connection, stale_session};
+use crate::trace::Stopwatch;
 
 impl Subtree {
     /// Checks and queues the requests of one frame of a connection.
     pub(super) fn submit(&mut self, submit: Submit) {
-        let Submit { connection, lowest_unanswered, requests } = submit;
+        let Submit { connection, lowest_unanswered, requests, stopwatch } = submit;
         if connection.is_replaced() {
             return;
         }
@@ -41,7 +42,7 @@ impl Subtree {
         let is_awaited = self.reclaims.contains(client);
         let ends_reclaims = is_awaited && ends_reclaiming(&self.own, &requests);
         for request in requests {
-            self.accept_request(&connection, request);
+            self.accept_request(&connection, request, stopwatch);
         }
         if ends_reclaims {
             self.on_reclaim_done(client);
@@ -85,7 +86,7 @@ impl Subtree {
     }
 
     /// Queues a request as a job, unless it was answered before or is not valid.
-    fn accept_request(&mut self, connection: &Arc<Connection>, request: Request) {
+    fn accept_request(&mut self, connection: &Arc<Connection>, request: Request, stopwatch: Stopwatch) {
         let (client, id) = (connection.client, request.id);
         let to = ReplyTo::Stream(Arc::clone(connection));
         let maybe_duplicate = match self.dedup.judge(client, id, connection) {
@@ -106,7 +107,7 @@ impl Subtree {
         let addressed_subtree = if request.subtree == 0 { ROOT_SUBTREE.0 } else { request.subtree };
         let operation = request.operation.unwrap_or_default();
         self.begin_reclaim(client, &operation);
-        let job = self.new_job(Work::Operation(operation), client, id, to);
+        let job = self.new_timed_job(Work::Operation(operation), client, id, to, stopwatch);
         self.enqueue(Job { maybe_duplicate, route_versions, second_subtree, addressed_subtree, ..job });
     }
 

@@ -16,6 +16,7 @@ use super::job::Job;
 use super::messages::Event;
 use crate::backends::Page;
 use crate::memory::Kind;
+use crate::trace::Cause;
 
 /// Keys in one call.
 const MAX_KEYS_PER_CALL: usize = 256;
@@ -43,7 +44,7 @@ impl Subtree {
                 self.fetches.begin(fetch, token, id);
             }
         }
-        self.jobs.park(job);
+        self.jobs.park(job, Cause::Fetch);
     }
 
     /// Sends the fetches of this turn.

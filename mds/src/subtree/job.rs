@@ -15,6 +15,7 @@ use super::messages::DirectoryLocation;
 use super::transactions::ValidatedPrepare;
 use crate::permit::Permit;
 use crate::session::Connection;
+use crate::trace::{Stopwatch, Trace};
 
 /// The task of a job.
 #[derive(Debug)]
@@ -80,9 +81,17 @@ pub(super) struct Job {
     pub raised_routes: SmallVec<[SubtreeId; 2]>,
     /// The time at which the job began to wait for earlier appends (R60).
     pub awaits_appends_since: Option<Duration>,
+    /// The waits of the request since its arrival at this rank.
+    pub stopwatch: Stopwatch,
 }
 
 impl Job {
+    /// Returns the trace of the job, if it is an ordinary request.
+    pub fn trace(&self, result: &OperationResult) -> Option<Trace> {
+        let Work::Operation(operation) = &self.work else { return None };
+        Some(Trace::of_operation(self.client, self.stopwatch, operation, result))
+    }
+
     /// Returns the inode whose locks the job changes or tests.
     pub fn locked_inode(&self) -> Option<Ino> {
         let Work::Operation(Operation { op: Some(Op::Lock(request)) }) = &self.work else { return None };

@@ -1,11 +1,14 @@
 //! Operations that have no outcome yet: those that can run, and those that wait.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use pando_proto::{Ino, ShardId, SubtreeId};
+use pando_rpc::Clock;
 
 use super::job::Job;
 use super::run_queue::RunQueue;
+use crate::trace::Cause;
 
 /// Operations that may wait for events, and operations that may wait for records or timers (I8). The limit also bounds
 /// the records that they pin in the cache.
@@ -34,9 +37,27 @@ pub(super) enum WaitFor {
     LeaseHolders,
 }
 
+impl WaitFor {
+    fn cause(self) -> Cause {
+        match self {
+            Self::Recall(_) | Self::LeaseHolders => Cause::Recall,
+            Self::Merge(_) => Cause::Move,
+            Self::Inode(_)
+            | Self::InodeNumbers(_)
+            | Self::Spill(_)
+            | Self::Usage
+            | Self::Redirect
+            | Self::RouteChange => Cause::Other,
+        }
+    }
+}
+
 /// All operations of a subtree that have no outcome yet.
-#[derive(Default)]
 pub(super) struct Jobs {
+    /// The clock for the stopwatches of the jobs.
+    clock: Arc<dyn Clock>,
+    /// The jobs that could run wait for a change of ownership.
+    is_paused: bool,
     last_id: u64,
     /// Number of jobs without an outcome, including the one that runs.
     open: usize,
@@ -53,6 +74,36 @@ pub(super) struct Jobs {
 }
 
 impl Jobs {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self {
+            clock,
+            is_paused: false,
+            last_id: 0,
+            open: 0,
+            data_bytes: 0,
+            priority: VecDeque::new(),
+            runnable: RunQueue::default(),
+            by_id: BTreeMap::new(),
+            by_event: BTreeMap::new(),
+            waiting_for_events: 0,
+        }
+    }
+
+    /// Notes whether the jobs that could run wait for a change of ownership. Only their stopwatches depend on that.
+    pub fn set_paused(&mut self, is_paused: bool) {
+        if std::mem::replace(&mut self.is_paused, is_paused) != is_paused {
+            let cause = self.cause_in_queue();
+            let now = self.clock.boottime();
+            for job in self.runnable.iter_mut() {
+                job.stopwatch.switch(cause, now);
+            }
+        }
+    }
+
+    fn cause_in_queue(&self) -> Cause {
+        if self.is_paused { Cause::Move } else { Cause::Queue }
+    }
+
     /// Counts a new job that carries so many bytes of data, and returns its number.
     pub fn open(&mut self, data_bytes: usize) -> u64 {
         self.open += 1;
@@ -78,7 +129,10 @@ impl Jobs {
     }
 
     /// Queues a job that can run.
-    pub fn push(&mut self, job: Job) {
+    pub fn push(&mut self, mut job: Job) {
+        if self.is_paused {
+            job.stopwatch.switch(Cause::Move, self.clock.boottime());
+        }
         self.runnable.push(job.client, job);
     }
 
@@ -122,7 +176,8 @@ impl Jobs {
     }
 
     /// Keeps a job until [`Self::resume`] is called with its number.
-    pub fn park(&mut self, job: Job) {
+    pub fn park(&mut self, mut job: Job, cause: Cause) {
+        job.stopwatch.switch(cause, self.clock.boottime());
         self.by_id.insert(job.id, job);
     }
 
@@ -133,13 +188,21 @@ impl Jobs {
 
     /// Takes a job that was parked by its number.
     pub fn resume(&mut self, id: u64) -> Option<Job> {
-        self.by_id.remove(&id)
+        let mut job = self.by_id.remove(&id)?;
+        job.stopwatch.switch(self.cause_in_queue(), self.clock.boottime());
+        Some(job)
     }
 
     /// Keeps a job until an event.
-    pub fn park_for(&mut self, event: WaitFor, job: Job) {
+    pub fn park_for(&mut self, event: WaitFor, mut job: Job) {
+        job.stopwatch.switch(event.cause(), self.clock.boottime());
         self.waiting_for_events += 1;
         self.by_event.entry(event).or_default().push(job);
+    }
+
+    /// Returns the events for which jobs wait, each with these jobs.
+    pub fn waiting_mut(&mut self) -> impl Iterator<Item = (WaitFor, &mut [Job])> {
+        self.by_event.iter_mut().map(|(event, jobs)| (*event, &mut jobs[..]))
     }
 
     /// True if jobs wait for an event.
@@ -149,7 +212,10 @@ impl Jobs {
 
     /// Takes all jobs that wait for an event, in the order of their arrival.
     pub fn resume_all(&mut self, event: WaitFor) -> Vec<Job> {
-        let jobs = self.by_event.remove(&event).unwrap_or_default();
+        let mut jobs = self.by_event.remove(&event).unwrap_or_default();
+        for job in &mut jobs {
+            job.stopwatch.switch(self.cause_in_queue(), self.clock.boottime());
+        }
         self.waiting_for_events -= jobs.len();
         jobs
     }

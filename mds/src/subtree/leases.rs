@@ -12,6 +12,7 @@
 //! | `recalls` | conflicts and recalls |
 //! | `log` | the logs of sessions with exclusive leases |
 //! | `silent` | sessions whose leases have ended by time |
+//! | `usage` | the report about leases, and about the sessions that wait for them |
 //! | `fence` | the fence for a session that loses exclusive leases |
 
 mod events;
@@ -23,6 +24,7 @@ mod log;
 mod recalls;
 mod silent;
 mod streams;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,20 +1,26 @@
-//! Reports of a subtree's load to the balancer.
+//! Reports of a subtree's load to the balancer, and of its requests and leases to administrators.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use pando_mds_core::Namespace;
-use pando_proto::ClientId;
+use pando_proto::{ClientId, SubtreeId};
 
 use super::reclaims::Reclaims;
-use crate::load::Gauge;
+use crate::activity::LeaseUse;
+use crate::load::{Gauge, Loads};
+use crate::trace::Trace;
 
 /// Pause between two reports of the load of the root's child directories.
 const HEAT_PAUSE: Duration = Duration::from_millis(200);
 
 /// The gauge of a subtree, and the reports that it got.
 pub(super) struct LoadReport {
+    subtree: SubtreeId,
+    loads: Arc<Loads>,
     gauge: Arc<Gauge>,
+    /// Number of recalls in the reports so far.
+    recalls: u64,
     heat_reported_at: Duration,
     /// Operations since then.
     operations: u64,
@@ -23,13 +29,38 @@ pub(super) struct LoadReport {
 }
 
 impl LoadReport {
-    pub fn new(gauge: Arc<Gauge>) -> Self {
-        Self { gauge, heat_reported_at: Duration::ZERO, operations: 0, awaited_sessions: None }
+    pub fn new(loads: Arc<Loads>, subtree: SubtreeId) -> Self {
+        let gauge = loads.gauge(subtree);
+        Self {
+            subtree,
+            loads,
+            gauge,
+            recalls: 0,
+            heat_reported_at: Duration::ZERO,
+            operations: 0,
+            awaited_sessions: None,
+        }
     }
 
     /// Reports the holder of a lease for which operations have waited longest, and the beginning of that wait (R59).
     pub fn awaits_holder(&self, holder: Option<(ClientId, Duration)>) {
         self.gauge.awaits_holder(holder);
+    }
+
+    /// Reports the present leases, and the number of recalls since the actor has started.
+    pub fn set_leases(&mut self, leases: LeaseUse, recalls: u64) {
+        let mut activity = self.loads.activity.lock();
+        activity.set_leases(self.subtree, leases);
+        activity.recalls.inc_by(recalls.saturating_sub(self.recalls) as f64);
+        self.recalls = recalls;
+    }
+
+    /// Reports requests whose answers have left.
+    pub fn count_requests(&self, traces: impl Iterator<Item = Trace>, now: Duration) {
+        let mut activity = self.loads.activity.lock();
+        for trace in traces {
+            activity.count_request(self.subtree, &trace, now);
+        }
     }
 
     /// Reports a turn that began and ended at these times, and ran so many operations.

@@ -22,6 +22,7 @@ use super::transactions::{Ending, Prepare, TransactionEvent};
 use crate::ownership::Ownership;
 use crate::results::not_served;
 use crate::session::Connection;
+use crate::trace::Stopwatch;
 
 /// Sends a message that contains a channel for the reply, and waits for the reply.
 pub(crate) async fn ask<A, M, T>(actor: &Addr<A>, message: impl FnOnce(oneshot::Sender<T>) -> M) -> Result<T, Error>
@@ -40,6 +41,8 @@ pub(crate) struct Submit {
     /// The session has the answers to all requests with lower numbers (R9).
     pub lowest_unanswered: u64,
     pub requests: Vec<Request>,
+    /// The waits of the frame since its arrival.
+    pub stopwatch: Stopwatch,
 }
 
 /// A keep-alive of a session says that it has more answers than the actor knows of (R9).

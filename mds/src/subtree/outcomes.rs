@@ -141,6 +141,9 @@ impl Subtree {
         let jobs = self.jobs.take_all();
         debug_assert_eq!(open, jobs.len(), "each operation is counted until it has its outcome");
         for job in jobs {
+            if let Some(trace) = job.trace(&retry) {
+                self.replies.add_trace(trace, None);
+            }
             refuse(job.to, job.client, job.request, retry.clone(), &mut self.dedup);
         }
     }

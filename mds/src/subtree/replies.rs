@@ -8,12 +8,17 @@ use pando_mds_core::api::{BatchId, Reads};
 use pando_mds_core::pipeline::CompletedRef;
 use pando_proto::mds::OperationResult;
 use pando_proto::{ClientId, Error, Ino, Reason};
+use pando_rpc::Clock;
 use prost::Message as _;
 
 use super::commits::Commits;
 use super::job::{Job, ReplyTo};
 use crate::dedup::Dedup;
 use crate::results::{error_of, error_result};
+use crate::trace::{Cause, Trace};
+
+/// Largest number of waiting traces without a reply (I8). Further ones are counted without their wait for the commit.
+const MAX_WAITING_TRACES: usize = 16 << 10;
 
 /// The result of an operation, on its way to the client.
 pub(super) struct Reply {
@@ -33,6 +38,8 @@ pub(super) struct Reply {
     is_change: bool,
     /// Encoded size of the result.
     bytes: usize,
+    /// The trace is set for the request of a client.
+    trace: Option<Trace>,
 }
 
 /// The encoded result of a request, stored for repetitions of it (R9).
@@ -45,9 +52,22 @@ pub(super) struct Remember {
 impl Reply {
     /// A reply that leaves when `reads` are durable.
     pub fn new(job: Job, result: OperationResult, reads: Reads, remember: Option<Remember>) -> Self {
+        let trace = job.trace(&result);
         let Job { to, client, request, is_tracked, .. } = job;
         let bytes = result.encoded_len();
-        Self { to, client, request, result, reads, remember, after_truncate: None, is_tracked, is_change: false, bytes }
+        Self {
+            to,
+            client,
+            request,
+            result,
+            reads,
+            remember,
+            after_truncate: None,
+            is_tracked,
+            is_change: false,
+            bytes,
+            trace,
+        }
     }
 
     /// A reply to a change that `batch` contains. It leaves when the batch is durable, and objects of `after_truncate`
@@ -81,8 +101,14 @@ struct ReadyReply {
 }
 
 /// All replies of a subtree that have not left yet.
-#[derive(Default)]
 pub(super) struct Replies {
+    /// The clock for the traces.
+    clock: Arc<dyn Clock>,
+    /// Traces of requests whose answers wait in a lease stream, by the batch that they wait for.
+    waiting_traces: BTreeMap<BatchId, Vec<Trace>>,
+    waiting_trace_count: usize,
+    /// Traces of the requests that are answered in this turn.
+    ready_traces: Vec<Trace>,
     by_batch: BTreeMap<BatchId, Vec<Reply>>,
     by_truncate: BTreeMap<Ino, Vec<Reply>>,
     waiting_bytes: usize,
@@ -92,6 +118,35 @@ pub(super) struct Replies {
 }
 
 impl Replies {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self {
+            clock,
+            waiting_traces: BTreeMap::new(),
+            waiting_trace_count: 0,
+            ready_traces: Vec::new(),
+            by_batch: BTreeMap::new(),
+            by_truncate: BTreeMap::new(),
+            waiting_bytes: 0,
+            ready: Vec::new(),
+            ready_bytes: 0,
+        }
+    }
+
+    /// Adds the trace of a request whose answer takes another way. `batch` is not durable yet, and delays that answer.
+    pub fn add_trace(&mut self, mut trace: Trace, batch: Option<BatchId>) {
+        let Some(batch) = batch.filter(|_| self.waiting_trace_count < MAX_WAITING_TRACES) else {
+            return self.ready_traces.push(trace);
+        };
+        trace.stopwatch.switch(Cause::Commit, self.clock.boottime());
+        self.waiting_traces.entry(batch).or_default().push(trace);
+        self.waiting_trace_count += 1;
+    }
+
+    /// Removes the traces of the requests that were answered.
+    pub fn take_traces(&mut self) -> impl Iterator<Item = Trace> {
+        self.ready_traces.drain(..)
+    }
+
     /// Bytes of all replies that have not left yet.
     pub fn bytes(&self) -> usize {
         self.waiting_bytes + self.ready_bytes
@@ -104,13 +159,16 @@ impl Replies {
 
     /// Keeps a reply until it may leave.
     pub fn add(&mut self, mut reply: Reply, dedup: &mut Dedup, commits: &mut Commits) {
-        let waiting = if let Some(batch) = commits.first_undurable(&reply.reads) {
-            self.by_batch.entry(batch).or_default()
+        let (waiting, cause) = if let Some(batch) = commits.first_undurable(&reply.reads) {
+            (self.by_batch.entry(batch).or_default(), Cause::Commit)
         } else if let Some(ino) = reply.after_truncate {
-            self.by_truncate.entry(ino).or_default()
+            (self.by_truncate.entry(ino).or_default(), Cause::Other)
         } else {
             return self.release(reply, dedup, commits);
         };
+        if let Some(trace) = &mut reply.trace {
+            trace.stopwatch.switch(cause, self.clock.boottime());
+        }
         reply.track(dedup);
         self.waiting_bytes += reply.bytes;
         waiting.push(reply);
@@ -136,13 +194,20 @@ impl Replies {
                 reply.to = ReplyTo::Stream(newest);
             }
         }
-        let Reply { to, request, result, bytes, .. } = reply;
+        let Reply { to, request, result, bytes, trace, .. } = reply;
+        if let Some(trace) = trace {
+            self.ready_traces.push(trace);
+        }
         self.ready_bytes += bytes;
         self.ready.push(ReadyReply { to, request, result, bytes });
     }
 
     /// Continues with the replies that waited for a batch.
     pub fn batch_is_durable(&mut self, batch: BatchId, dedup: &mut Dedup, commits: &mut Commits) {
+        if let Some(traces) = self.waiting_traces.remove(&batch) {
+            self.waiting_trace_count -= traces.len();
+            self.ready_traces.extend(traces);
+        }
         for reply in self.by_batch.remove(&batch).unwrap_or_default() {
             self.waiting_bytes -= reply.bytes;
             self.add(reply, dedup, commits);
@@ -191,6 +256,8 @@ impl Replies {
         retry: &OperationResult,
         dedup: &mut Dedup,
     ) {
+        let waiting = self.by_batch.values_mut().chain(self.by_truncate.values_mut()).flatten();
+        self.ready_traces.extend(waiting.filter_map(|reply| reply.trace.take()));
         for (batch, replies) in std::mem::take(&mut self.by_batch) {
             for reply in replies {
                 let result = if reply.is_change && refused.contains(&batch) { reason } else { retry };

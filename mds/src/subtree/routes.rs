@@ -14,6 +14,7 @@ use super::jobs::WaitFor;
 use super::messages::Event;
 use super::raise_routes::raise;
 use crate::results::crossings_to_proto;
+use crate::trace::Cause;
 
 impl Subtree {
     /// An operation changes the path of these subtrees: their route versions are raised first.
@@ -24,7 +25,7 @@ impl Subtree {
         }
         self.track(&mut job);
         self.route_change = Some(job.id);
-        self.jobs.park(job);
+        self.jobs.park(job, Cause::Other);
         let (mons, peers) = (Rc::clone(&self.backends.mons), Rc::clone(&self.backends.peers));
         let raising = raise(mons, peers, self.maps.clone(), subtrees);
         self.spawn(async move { Event::RoutesRaised(raising.await) });

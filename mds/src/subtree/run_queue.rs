@@ -62,6 +62,11 @@ impl<T> RunQueue<T> {
         item
     }
 
+    /// Returns all items, in no order.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.first.iter_mut().chain(self.by_session.values_mut().flatten())
+    }
+
     /// Removes all items, in the order in which they would run.
     pub fn take_all(&mut self) -> Vec<T> {
         std::iter::from_fn(|| self.pop()).collect()

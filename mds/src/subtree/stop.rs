@@ -4,6 +4,7 @@ use pando_mds_core::Namespace;
 use pando_proto::{Error, Reason};
 
 use super::actor::Subtree;
+use crate::activity::LeaseUse;
 use crate::memory::discard_cache;
 
 impl Subtree {
@@ -39,9 +40,12 @@ impl Subtree {
     pub(super) fn end(&mut self) {
         let Some(error) = self.stop_reason.clone() else { return };
         self.tasks.abort_all();
+        self.load.set_leases(LeaseUse::default(), self.leases.recall_count());
+        self.load.awaits_holder(None);
         self.leases = Default::default();
         self.send_replies();
         self.refuse_all(&error);
+        self.load.count_requests(self.replies.take_traces(), self.clock.boottime());
         let config = self.namespace.config().clone();
         discard_cache(std::mem::replace(&mut self.namespace, Namespace::new(config)));
         self.report_end();

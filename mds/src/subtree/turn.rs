@@ -15,6 +15,7 @@ use super::leases::LeaseEvent;
 use super::messages::Event;
 use super::transactions::TransactionEvent;
 use crate::memory::Kind;
+use crate::trace::Stopwatch;
 
 /// Operations in one turn.
 const OPERATIONS_PER_TURN: usize = 128;
@@ -46,6 +47,7 @@ impl Subtree {
         self.now = self.clock.wall_nanos();
         let began = self.clock.boottime();
         self.namespace.set_awaited_sessions(self.reclaims.len());
+        self.jobs.set_paused(!self.may_run());
         let (mut left, mut operations) = (OPERATIONS_PER_TURN, 0);
         while left > 0 {
             if let Some(event) = self.events.pop_front() {
@@ -66,7 +68,9 @@ impl Subtree {
             }
         }
         let is_evicting = self.flush();
-        self.load.turn(began, self.clock.boottime(), operations, &mut self.namespace, &self.reclaims);
+        let ended = self.clock.boottime();
+        self.load.count_requests(self.replies.take_traces(), ended);
+        self.load.turn(began, ended, operations, &mut self.namespace, &self.reclaims);
         is_evicting || !self.events.is_empty() || self.has_jobs()
     }
 
@@ -107,6 +111,7 @@ impl Subtree {
             }
         }
         self.check_drained();
+        self.jobs.set_paused(!self.may_run());
         self.share.report([
             self.jobs.open_jobs(),
             self.jobs.data_bytes(),
@@ -195,6 +200,18 @@ impl Subtree {
 
     /// Creates a job. Every job must reach [`Subtree::close_job`], or be answered when the actor ends.
     pub(super) fn new_job(&mut self, work: Work, client: ClientId, request: u64, to: ReplyTo) -> Job {
+        self.new_timed_job(work, client, request, to, Stopwatch::start(self.clock.boottime()))
+    }
+
+    /// Creates the job of a request that has arrived earlier.
+    pub(super) fn new_timed_job(
+        &mut self,
+        work: Work,
+        client: ClientId,
+        request: u64,
+        to: ReplyTo,
+        stopwatch: Stopwatch,
+    ) -> Job {
         let bytes = match &work {
             Work::Operation(operation) => operation.data_bytes(),
             _ => 0,
@@ -217,6 +234,7 @@ impl Subtree {
             addressed_subtree: self.own.subtree.0,
             raised_routes: SmallVec::new(),
             awaits_appends_since: None,
+            stopwatch,
         }
     }
 
@@ -321,6 +339,9 @@ impl Subtree {
             return false;
         }
         self.track(&mut job);
+        if let Some(holder) = self.leases.holder_behind(event, job.client) {
+            job.stopwatch.lease_holder = holder;
+        }
         self.jobs.park_for(event, job);
         true
     }

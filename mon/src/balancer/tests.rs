@@ -284,3 +284,28 @@ fn a_move_that_ends_at_once_is_recorded_with_its_decision() {
     let decisions = balancer.decisions(0);
     assert!(decisions.iter().flat_map(|decision| &decision.moves).all(|planned| planned.move_id != 999));
 }
+
+#[test]
+fn a_decision_gets_its_realized_gain_when_the_moves_have_ended() {
+    let mut map = map(8);
+    let mut balancer = Balancer::default();
+    let mut now = Duration::ZERO;
+    let gain = |balancer: &Balancer| balancer.decisions(0).iter().rev().find_map(|decision| decision.gain).unwrap();
+    let mut commands = until_due(&mut balancer, &map, [990, 0, 0], &mut now);
+    let predicted = gain(&balancer);
+    assert_eq!((predicted.rank, predicted.busy_before_permille, predicted.busy_predicted_permille), (0, 990, 330));
+    for second in 1..15 {
+        for command in commands {
+            let Command::StartMove(StartMove { subtree, to, .. }) = command else { panic!("{command:?}") };
+            let CommandValue::Move(move_id) = map.apply(&command).unwrap().value else { panic!() };
+            balancer.on_move_started(SubtreeId(subtree), Rank(to), move_id);
+            let epoch = map.subtrees[&SubtreeId(subtree)].epoch.0;
+            map.apply(&Command::CommitMove(CommitMove { subtree, from: 0, epoch, move_id })).unwrap();
+        }
+        now += SECOND;
+        report_all(&mut balancer, &map, [if second < 13 { 400 } else { 100 }, 350, 350], now);
+        commands = balancer.due_commands(now, 1, &map);
+        assert!(second >= 10 || gain(&balancer).busy_realized_permille.is_none());
+    }
+    assert_eq!(gain(&balancer).busy_realized_permille, Some(400));
+}

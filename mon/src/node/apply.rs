@@ -76,7 +76,9 @@ impl Node {
         }
         let entries = ready.take_entries();
         if ready.must_sync() {
+            let began = self.clock.boottime();
             let installed = self.raw.mut_store().persist(entries, ready.hs(), ready.snapshot())?;
+            self.metrics.sync_times.observe(self.clock.boottime().saturating_sub(began).as_secs_f64());
             if let Some(map) = installed {
                 self.map = map;
                 self.unpublished = Difference::Unknown;
@@ -114,6 +116,7 @@ impl Node {
         if entries.is_empty() {
             return Ok(());
         }
+        self.metrics.applied_entries.inc_by(entries.len() as f64);
         for entry in entries {
             let DecodedEntry { command, members } = decode_entry(&entry)?;
             self.applied = Position { index: entry.index, term: entry.term };
@@ -217,6 +220,9 @@ impl Node {
         }
         let now =
             Leadership { leader: self.leader(), term, lacks_confirmed_entries: self.members.lacks_confirmed_entries() };
+        if now.leader != 0 && now.leader != self.leadership.borrow().leader {
+            self.metrics.leader_changes.inc();
+        }
         self.leadership.send_if_modified(|known| std::mem::replace(known, now) != now);
     }
 

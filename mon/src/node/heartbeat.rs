@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pando_cluster_map::reachability::Reporter;
 use pando_cluster_map::{ClusterMap, Command, DaemonState, settings};
-use pando_mon_client::Daemon;
+use pando_mon_client::{Awaited, Daemon};
 use pando_proto::mon::Wait;
 use pando_proto::{ClientId, Error, OsdId, Rank, Reason};
 
@@ -87,6 +87,17 @@ impl Node {
         }
         self.reachability.report(Reporter::Client(client), osds, self.clock.boottime(), &self.map);
         self.progress.report(Reporter::Client(client), waits, self.clock.boottime());
+        Ok(())
+    }
+
+    /// Records the wait of an OSD that cannot send heartbeats (R59).
+    pub(super) fn report_hanging_disk(&mut self, osd: OsdId, age: Duration) -> Result<(), Error> {
+        if !self.is_ready_leader() {
+            return Err(self.not_leader());
+        }
+        if self.map.osds.contains_key(&osd) {
+            self.progress.report(Reporter::Osd(osd), &[Awaited::Disk.to_proto(age)], self.clock.boottime());
+        }
         Ok(())
     }
 

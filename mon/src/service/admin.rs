@@ -1,6 +1,8 @@
 //! `AdminService`: calls for administrators and tools.
 
 mod access;
+mod activity;
+mod clients;
 mod explain;
 mod health;
 mod pg;
@@ -15,6 +17,7 @@ use pando_cluster_map::{
     SetMon, SetSetting, StartScrub, Subtree, settings,
 };
 use pando_mon_client::CLUSTER_HEADER;
+use pando_proto::access::{Principal, Role};
 use pando_proto::mon::admin_service_client::AdminServiceClient;
 use pando_proto::mon::admin_service_server::AdminService;
 use pando_proto::{ClientId, Error, MAX_MESSAGE_BYTES, PoolId, Rank, Reason, SubtreeId, mon};
@@ -22,6 +25,7 @@ use pando_rpc::Peer;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+pub(super) use self::status::ClusterState;
 use super::subtree;
 use crate::input::Input;
 use crate::mon::Mon;
@@ -37,6 +41,16 @@ const FORWARDED: &str = "pando-forwarded";
 impl Admin {
     async fn read(&self) -> Result<Arc<ClusterMap>, Status> {
         self.0.read().await.map_err(|error| self.0.to_status(error))
+    }
+
+    /// Reads the map, and fails unless this mon leads. Another one may have won an election during the read, and only that
+    /// one gets heartbeats.
+    async fn read_as_leader(&self) -> Result<Arc<ClusterMap>, Status> {
+        let map = self.read().await?;
+        if !self.0.is_leader() {
+            return Err(self.0.to_status(Error::new(Reason::NotOwner, "another mon has just been elected: ask again")));
+        }
+        Ok(map)
     }
 
     async fn propose(&self, command: Command) -> Result<CommandResult, Status> {
@@ -76,10 +90,38 @@ impl AdminService for Admin {
         if let Some((mut client, request)) = self.forward(&request, mon::GetStatusRequest {}) {
             return self.0.wait_for_leader_answer(client.get_status(request)).await;
         }
-        let map = self.read().await?;
-        let known = self.0.ask_node(|reply| Input::Status { reply }).await?;
-        let leadership = *self.0.leadership.borrow();
-        Ok(Response::new(status::status(&map, &known, leadership)))
+        Ok(Response::new(ClusterState::of(&self.0, self.read().await?).await?.status))
+    }
+
+    async fn get_activity(&self, request: Request<mon::GetActivityRequest>) -> Answer<mon::GetActivityResponse> {
+        let message = *request.get_ref();
+        if let Some((mut client, request)) = self.forward(&request, message) {
+            return self.0.wait_for_leader_answer(client.get_activity(request)).await;
+        }
+        let state = ClusterState::of(&self.0, self.read_as_leader().await?).await?;
+        let loads = self.0.ask_node(|reply| Input::Loads { reply }).await?;
+        Ok(Response::new(activity::summarize(&self.0, state, loads, message)))
+    }
+
+    async fn get_history(&self, request: Request<mon::GetHistoryRequest>) -> Answer<mon::GetHistoryResponse> {
+        let message = *request.get_ref();
+        let mut history = if let Some((mut client, request)) = self.forward(&request, message) {
+            self.0.wait_for_leader_answer(client.get_history(request)).await?.into_inner()
+        } else {
+            self.read_as_leader().await?;
+            self.0.observer.lock().history.read(message, self.0.wall_millis())
+        };
+        // A viewer sees no names of files.
+        if Principal::of(&request).is_some_and(|caller| caller.role == Role::Viewer) {
+            for slow in &mut history.slow_requests {
+                slow.target.clear();
+            }
+        }
+        Ok(Response::new(history))
+    }
+
+    async fn open_console(&self, request: Request<mon::OpenConsoleRequest>) -> Answer<mon::OpenConsoleResponse> {
+        Ok(Response::new(access::open_console(&self.0, Peer::of(&request).identity())?))
     }
 
     async fn list_osds(&self, request: Request<mon::ListOsdsRequest>) -> Answer<mon::ListOsdsResponse> {

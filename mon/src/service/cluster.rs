@@ -199,6 +199,10 @@ impl ClusterService for Cluster {
         });
         let answer = self.0.ask_node(|reply| Input::Heartbeat { heartbeat, reply }).await?;
         let granted = answer.map_err(|error| self.0.to_status(error))?;
+        if let Some(report) = request.activity {
+            let map = Arc::clone(&self.0.map.borrow());
+            self.0.observer.lock().add_report(daemon, report, &map, arrived, self.0.wall_millis());
+        }
         let lease_millis = u64::try_from(granted.lease.as_millis()).unwrap_or(u64::MAX);
         Ok(Response::new(mon::HeartbeatResponse {
             lease_millis,
@@ -207,6 +211,17 @@ impl ClusterService for Cluster {
             merges: granted.hints.merges,
             removals: granted.removals.into_iter().map(removal).chain(granted.handovers).collect(),
         }))
+    }
+
+    async fn report_hanging_disk(
+        &self,
+        request: Request<mon::ReportHangingDiskRequest>,
+    ) -> Answer<mon::ReportHangingDiskResponse> {
+        let osd = OsdId(request.get_ref().osd_id);
+        let age = Duration::from_millis(request.get_ref().millis);
+        let answer = self.0.ask_node(|reply| Input::HangingDisk { osd, age, reply }).await?;
+        answer.map_err(|error| self.0.to_status(error))?;
+        Ok(Response::new(mon::ReportHangingDiskResponse {}))
     }
 
     async fn confirm_upload(&self, request: Request<mon::ConfirmMemberRequest>) -> Answer<mon::ConfirmMemberResponse> {

@@ -1,9 +1,12 @@
-//! The gRPC services of a mon.
+//! The gRPC services of a mon, its HTTP pages, and the task that keeps their history.
 
 mod admin;
 mod callers;
 mod cluster;
+mod console;
+mod metrics;
 mod raft;
+mod recorder;
 mod subtree;
 mod watch;
 mod watch_route;
@@ -19,7 +22,13 @@ use tonic::Request;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
+pub(crate) use self::recorder::keep_history;
 use crate::mon::Mon;
+
+/// All pages of a mon's HTTP port.
+pub(crate) fn http_routes(mon: Arc<Mon>) -> axum::Router {
+    console::routes().merge(metrics::routes()).with_state(mon)
+}
 
 /// All services of a mon.
 pub(crate) async fn routes(mon: &Arc<Mon>) -> Routes {

@@ -13,11 +13,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use pando_metrics::Histogram;
 use pando_proto::PgId;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -98,6 +99,8 @@ struct Counters {
     transactions: AtomicU64,
     bytes: AtomicU64,
     max_batch: AtomicU64,
+    /// The receiver of the duration of each commit.
+    times: OnceLock<Histogram>,
 }
 
 type Outcome = Result<(), CommitError>;
@@ -317,6 +320,11 @@ impl GroupCommit {
     pub fn waiting(&self) -> (usize, usize) {
         let queue = self.handle.shared.lock();
         (queue.waiting.len(), queue.bytes)
+    }
+
+    /// Adds the duration of each later commit to a histogram. Simulated commits are not measured.
+    pub(crate) fn measure_in(&self, times: &Histogram) {
+        self.handle.shared.counters.times.get_or_init(|| times.clone());
     }
 
     /// Returns the statistics of the commits.

@@ -92,6 +92,23 @@ pub(crate) enum Call {
     Read(Fetch),
 }
 
+impl Call {
+    /// Returns the name of the call in metrics.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Write(Request::Commit(_)) => "commit",
+            Self::Write(Request::RaiseFence { .. }) => "raise_fence",
+            Self::Write(Request::Purge(_)) => "purge",
+            Self::Write(_) => "write",
+            Self::Read(Fetch::Get { .. }) => "get",
+            Self::Read(Fetch::Scan { .. }) => "scan",
+            Self::Read(Fetch::Read { .. }) => "read",
+            Self::Read(Fetch::Stat { .. }) => "stat",
+            Self::Read(Fetch::List { .. }) => "list",
+        }
+    }
+}
+
 /// Answer to a call.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Answer {

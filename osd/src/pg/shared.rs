@@ -73,6 +73,7 @@ impl Database {
         let must_exist = osd.view().map.pgs.get(&id).is_some_and(|pg| pg.has_database);
         let engine = Arc::clone(&bucket).open(id, must_exist, closed.clone()).await?;
         let io = EngineIo::start(&engine, &osd.config, READ_THREADS).map_err(engine_error)?;
+        io.commits.measure_in(&osd.activity.commit_times);
         let database = Self { io, config, bucket, engine, closed, waiting_since: None };
         let stored = super::damage::stored(&database.io, id).await?;
         // The last OSD to open a database wins, also if it is a late one. So the stored configuration decides (R25).

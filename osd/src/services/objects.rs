@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use pando_proto::access::{Principal, Role};
+use pando_proto::mon::Work;
 use pando_proto::osd::object_service_server::ObjectService;
 use pando_proto::osd::{
     ListRequest, ListResponse, Mutation, ObjectId, ObjectToken, ReadRequest, ReadResponse, StatRequest, StatResponse,
     TrimKind, TrimRequest, TrimResponse, WriteRequest, WriteResponse,
 };
 use pando_proto::{ClientId, Epoch, Error, Reason};
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::check::{self, Checked};
@@ -68,8 +70,13 @@ impl ObjectService for Objects {
         let (client, request) = parts(request);
         let end = request.offset.saturating_add(request.data.len() as u64);
         let claim = write_claim(request.object, request.mutation, end);
+        let session = claim.session;
+        let bytes = Work { written_bytes: request.data.len() as u64, ..Work::default() };
+        let began = Instant::now();
         let call = check::write(&self.0.view().map, request);
-        match self.run(client, claim, call).await? {
+        let answer = self.run(client, claim, call).await?;
+        self.0.activity.count_transfer("write", session, bytes, began.elapsed());
+        match answer {
             // The answer to a repeated write has the size of the object, and nothing vouches for this token.
             (Answer::Write(_), Admission::Expired(_)) => Ok(Response::new(WriteResponse::default())),
             (Answer::Write(response), _) => Ok(Response::new(response)),
@@ -98,10 +105,11 @@ impl ObjectService for Objects {
         let (client, request) = parts(request);
         let claim = read_claim(request.object, request.session, request.token, request.map_epoch);
         let call = check::read(&self.0.view().map, &request);
-        match self.run(client, claim, call).await?.0 {
-            Answer::Read(response) => Ok(Response::new(response)),
-            _ => Err(mismatch()),
-        }
+        let began = Instant::now();
+        let Answer::Read(response) = self.run(client, claim, call).await?.0 else { return Err(mismatch()) };
+        let bytes = Work { read_bytes: response.data.len() as u64, ..Work::default() };
+        self.0.activity.count_transfer("read", ClientId(request.session), bytes, began.elapsed());
+        Ok(Response::new(response))
     }
 
     async fn stat(&self, request: Request<StatRequest>) -> Result<Response<StatResponse>, Status> {

@@ -16,6 +16,8 @@ use crate::cluster::{Cluster, DEADLINE, batch, bytes};
 struct Faulty {
     inner: MemoryEngine,
     fail_commits: AtomicBool,
+    /// Commits on the thread of the heartbeats wait for this lock.
+    in_place: parking_lot::Mutex<()>,
     corrupt_reads: AtomicBool,
     used_percent: AtomicU64,
 }
@@ -25,6 +27,7 @@ impl Faulty {
         Arc::new(Self {
             inner: MemoryEngine::new(1 << 30),
             fail_commits: AtomicBool::new(false),
+            in_place: Default::default(),
             corrupt_reads: AtomicBool::new(false),
             used_percent: AtomicU64::new(10),
         })
@@ -42,6 +45,9 @@ impl Engine for Faulty {
     fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
         if self.fail_commits.load(Ordering::SeqCst) {
             return Err(EngineError::Io("no such luck".to_owned()));
+        }
+        if tokio::runtime::Handle::try_current().is_ok() {
+            drop(self.in_place.lock());
         }
         self.inner.commit(transactions)
     }
@@ -295,4 +301,27 @@ async fn placement_groups_move_to_a_new_osd_while_they_serve() {
         }
     };
     tokio::time::timeout(DEADLINE, given_up).await.expect("old copies go");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[allow(clippy::await_holding_lock, reason = "the lock is the fault")]
+async fn r59_a_disk_that_blocks_the_heartbeats_is_named() {
+    let faulty = Faulty::new();
+    let cluster = Cluster::with_engines(vec![Arc::clone(&faulty) as Arc<dyn Engine>], 1).await;
+    let records = cluster.records();
+    let _hanging = faulty.in_place.lock();
+    let writer = tokio::spawn(async move {
+        for number in 1.. {
+            let _ = records.commit(batch(0, 1, number, &[("k", "v")])).await;
+        }
+    });
+    cluster.map_with("the OSD is down", |map| map.osds.values().all(|osd| !osd.up)).await;
+    let admin = cluster.mon.admin();
+    let named = async {
+        while !admin.status().await.unwrap().warnings.iter().any(|text| text.contains("its disk did not answer")) {
+            tokio::time::sleep(DEADLINE / 300).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, named).await.expect("the status names the disk");
+    writer.abort();
 }

@@ -1,6 +1,7 @@
 //! [`Guard`]: the check of each call at a secured listener, and the end of connections that lose their admission (R72).
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, UNIX_EPOCH};
@@ -71,15 +72,27 @@ impl Guard {
         let _ = self.list.subscribe().wait_for(|list| list.admit(identity).is_ok() == is_admitted).await;
     }
 
-    /// Decides about a call, and logs the decision if it matters to an administrator.
+    /// Decides about a call by the newest list.
     async fn check(&self, peer: &Peer, path: &str) -> Result<Principal, Status> {
         let identity = peer.identity();
         if matches!(self.list.borrow().admit(identity), Err(Refusal::Unknown(_))) {
             let _ = timeout(NEW_USER_WAIT, self.wait_until_admission_is(true, identity)).await;
         }
+        let list = Arc::clone(&self.list.borrow());
+        self.decide(&list, identity, peer.address(), path)
+    }
+
+    /// Decides about a call by a list, and logs the decision if it matters to an administrator.
+    pub fn decide(
+        &self,
+        list: &AccessList,
+        identity: Option<&Identity>,
+        address: Option<IpAddr>,
+        path: &str,
+    ) -> Result<Principal, Status> {
         let name = identity.map_or("nobody", |identity| &identity.name);
         let serial = identity.map(|identity| identity.serial.as_str());
-        let address = peer.address().map(tracing::field::display);
+        let address = address.map(tracing::field::display);
         let refuse = |error: Error| {
             if let Some(times) = self.refusals.lock().count() {
                 // The peer chooses the path, so only a known one is logged.
@@ -88,8 +101,7 @@ impl Guard {
             }
             error.to_tonic()
         };
-        let admitted = self.list.borrow().admit(identity);
-        let principal = admitted.map_err(|refusal| refuse(refusal.into()))?;
+        let principal = list.admit(identity).map_err(|refusal| refuse(refusal.into()))?;
         // Callers recognize an older daemon by this status.
         let rule = rule_of(path).ok_or_else(|| Status::unimplemented(""))?;
         if !rule.roles.contains(&principal.role) {

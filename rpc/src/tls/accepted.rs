@@ -21,7 +21,7 @@ use crate::rate_limited_log::RateLimitedLog;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first byte of a TLS connection (RFC 8446, section 5.1). HTTP/2 begins with `P`.
-const HANDSHAKE_RECORD: u8 = 22;
+pub(super) const HANDSHAKE_RECORD: u8 = 22;
 
 /// The state that the connections of a listener share.
 pub(super) struct Acceptor {

@@ -31,7 +31,8 @@ pub(super) struct Credential {
     pub identity: Identity,
     pub client: Arc<ClientConfig>,
     pub server: Arc<ServerConfig>,
-    certificate: CertificateDer<'static>,
+    pub key: Arc<CertifiedKey>,
+    pub authorities: Arc<RootCertStore>,
     server_verifier: Arc<WebPkiServerVerifier>,
     client_verifier: Arc<dyn ClientCertVerifier>,
 }
@@ -39,7 +40,7 @@ pub(super) struct Credential {
 /// The parts of a file, whether or not they are valid now.
 pub(super) struct Parts {
     pub key: Arc<CertifiedKey>,
-    others: Vec<CertificateDer<'static>>,
+    pub others: Vec<CertificateDer<'static>>,
 }
 
 pub(super) fn daemon_name() -> ServerName<'static> {
@@ -150,13 +151,14 @@ impl Credential {
         let client_verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&authorities), Arc::clone(&provider));
         let client_verifier = client_verifier.build().map_err(|_| DAMAGED)?;
-        let server_verifier = WebPkiServerVerifier::builder_with_provider(authorities, Arc::clone(&provider));
+        let server_verifier =
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(&authorities), Arc::clone(&provider));
         let server_verifier = server_verifier.build().map_err(|_| DAMAGED)?;
         client_verifier
             .verify_client_cert(&certificate, &[], UnixTime::now())
             .map_err(|error| explain(&error, &identity))?;
 
-        let own = Arc::new(SingleCertAndKey::from(parts.key));
+        let own = Arc::new(SingleCertAndKey::from(Arc::clone(&parts.key)));
         let versions = [&rustls::version::TLS13];
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions)
@@ -178,7 +180,8 @@ impl Credential {
             identity,
             client: Arc::new(client),
             server: Arc::new(server),
-            certificate,
+            key: parts.key,
+            authorities,
             server_verifier,
             client_verifier,
         })
@@ -193,7 +196,7 @@ impl Credential {
     /// Checks that callers would accept the credential as that of a daemon.
     pub fn check_server(&self) -> Result<(), String> {
         let checked =
-            self.server_verifier.verify_server_cert(&self.certificate, &[], &daemon_name(), &[], UnixTime::now());
+            self.server_verifier.verify_server_cert(&self.key.cert[0], &[], &daemon_name(), &[], UnixTime::now());
         checked.map(drop).map_err(|_| {
             format!("is not valid for a server: issue it with the DNS name {DAEMON_DNS_NAME} and the usage serverAuth")
         })

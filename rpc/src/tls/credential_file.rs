@@ -21,9 +21,9 @@ const MAX_BYTES: u64 = 256 << 10;
 const OTHERS_BITS: u32 = 0o077;
 
 /// The attributes that change when a file is written, replaced, or gets other permissions.
-type FileVersion = (u64, u64, i64, i64);
+pub(super) type FileVersion = (u64, u64, i64, i64);
 
-fn version_of(path: &Path) -> Option<FileVersion> {
+pub(super) fn version_of(path: &Path) -> Option<FileVersion> {
     let found = fs::metadata(path).ok()?;
     Some((found.ino(), found.len(), found.ctime(), found.ctime_nsec()))
 }

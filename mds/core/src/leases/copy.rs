@@ -71,6 +71,11 @@ impl LeasedCopy {
         self.covered.bytes()
     }
 
+    /// Returns the memory of the records.
+    pub fn usage(&self) -> crate::api::CacheUsage {
+        self.namespace.usage()
+    }
+
     /// Returns the largest size of a file, in bytes.
     pub fn max_file_size(&self) -> u64 {
         self.namespace.config.max_file_size

@@ -95,6 +95,16 @@ impl LeaseTable {
         self.by_holder.range((holder, false)..=(holder, true)).flat_map(|(_, dirs)| dirs).copied()
     }
 
+    /// Returns the sessions that have a lease on the directory.
+    pub fn holders_of(&self, dir: Ino) -> impl Iterator<Item = ClientId> {
+        self.on(dir).map(|(holder, _)| holder)
+    }
+
+    /// Returns the sessions, each with whether its leases are exclusive, and with their number.
+    pub fn counts(&self) -> impl Iterator<Item = (ClientId, bool, usize)> {
+        self.by_holder.iter().map(|((holder, is_exclusive), dirs)| (*holder, *is_exclusive, dirs.len()))
+    }
+
     /// Returns the number of exclusive leases of a session.
     pub fn exclusive_count(&self, holder: ClientId) -> usize {
         self.by_holder.get(&(holder, true)).map_or(0, BTreeSet::len)

@@ -21,6 +21,7 @@ use crate::subtree::messages::Event;
 use crate::subtree::replies::Remember;
 use crate::subtree::transactions::prepare_round::RoundOutcome;
 use crate::subtree::transactions::{Ending, Plan, TransactionEvent};
+use crate::trace::Cause;
 
 /// Delay before a client repeats a request that failed because of a split.
 const SPLIT_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -95,7 +96,7 @@ impl Subtree {
         let control = self.control.clone();
         let maps = self.maps.clone();
         let id = job.id;
-        self.jobs.park(job);
+        self.jobs.park(job, Cause::Other);
         self.spawn(async move {
             let ending = match (round.run().await, refusal) {
                 (RoundOutcome::Refused(error, _) | RoundOutcome::TimedOut(error, _), _) => Ending::Refused(error),
@@ -121,7 +122,7 @@ impl Subtree {
         let id = job.as_ref().map(|job| job.id);
         if let Some(job) = job {
             record.completed = op.reply.as_ref().and_then(|reply| completed_of(&job, reply));
-            self.jobs.park(job);
+            self.jobs.park(job, Cause::Commit);
         }
         let effects = self.transactions.begin(record, id, op, reads);
         self.apply_transaction_effects(effects);
@@ -183,7 +184,7 @@ impl Subtree {
             return self.fail_when_durable(job, error, Reads::new());
         };
         self.spawn_timer(pause, Event::RetryJob(job.id));
-        self.jobs.park(job);
+        self.jobs.park(job, Cause::Other);
     }
 
     /// Runs a job again whose pause is over.

@@ -16,6 +16,7 @@ use crate::subtree::jobs::WaitFor;
 use crate::subtree::leases::{Conditions, GrantDecision, LeaseEffect, LeaseEvent, fence_session};
 use crate::subtree::messages::{AttachHolder, Event, HolderRequest};
 use crate::subtree::run_state::RunState;
+use crate::trace::Trace;
 
 impl Subtree {
     fn lease_conditions(&self) -> Conditions {
@@ -113,6 +114,8 @@ impl Subtree {
         }
         self.drive_leases(LeaseEvent::Timer);
         self.load.awaits_holder(self.leases.oldest_wait());
+        let leases = self.leases.usage(&mut self.jobs, self.clock.boottime());
+        self.load.set_leases(leases, self.leases.recall_count());
         self.namespace.set_lease_bytes(self.leases.bytes());
         self.namespace.journals().forget_old(self.clock.boottime());
     }
@@ -220,6 +223,8 @@ impl Subtree {
         self.release_job(&job);
         self.close_job(&job);
         if let Work::Acquire(stream, request) = job.work {
+            let trace = Trace::of_acquire(job.client, job.stopwatch, &request, &grant);
+            self.replies.add_trace(trace, self.commits.first_undurable(&reads));
             let request = Acquire { more_files: Vec::new(), waits_for_space: false, ..request };
             self.leases.answer_acquire(job.client, stream, Grant { request: Some(request), ..grant }, reads);
         }

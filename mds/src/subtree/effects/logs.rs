@@ -10,6 +10,7 @@ use crate::memory::Kind;
 use crate::session::stale_session;
 use crate::subtree::actor::Subtree;
 use crate::subtree::job::{Job, ReplyTo, Work};
+use crate::trace::{Stopwatch, Trace};
 
 /// Inode numbers that a log gets at once.
 const INOS_PER_RANGE: u64 = 8192;
@@ -21,7 +22,8 @@ impl Subtree {
             return;
         }
         let Some(yields) = self.leases.begin_log_job(client) else { return };
-        let job = self.new_job(Work::RunLog, client, 0, ReplyTo::Nobody);
+        let arrival = self.leases.next_arrival(client).unwrap_or_else(|| self.clock.boottime());
+        let job = self.new_timed_job(Work::RunLog, client, 0, ReplyTo::Nobody, Stopwatch::start(arrival));
         if yields { self.jobs.push(job) } else { self.jobs.push_front(job) }
     }
 
@@ -84,6 +86,7 @@ impl Subtree {
     fn commit_entry(&mut self, job: &Job, reply: Option<Reply>, reads: Reads, change: Option<Change>) {
         let client = job.client;
         let Some(entry) = self.leases.take_entry(client) else { return };
+        let trace = Trace::of_entry(client, job.stopwatch, &entry);
         let mut answer = LogDurable::default();
         // R54: the token is issued now, although the answer may leave after a fence.
         let written = match (&entry.action, &reply) {
@@ -111,6 +114,8 @@ impl Subtree {
             }
             _ => {}
         }
+        let batch = self.leases.last_batch(client).filter(|batch| !self.commits.are_durable(&[*batch]));
+        self.replies.add_trace(trace, batch);
         self.leases.acknowledge(client, answer, reads);
     }
 

@@ -72,8 +72,8 @@ pub(super) struct Log {
     pub position: u64,
     /// The batch of the last change. The next change must not become durable earlier (R38).
     pub last_batch: Option<BatchId>,
-    /// The entries that have not run. The last entry of a message holds the memory of the message.
-    pub queue: VecDeque<(LogEntry, Option<OwnedSemaphorePermit>)>,
+    /// The entries that have not run.
+    pub queue: VecDeque<QueuedEntry>,
     /// The acknowledgements that wait for their batches.
     pub acks: VecDeque<(Reads, LogDurable)>,
     /// A job for the first entry of the queue exists.
@@ -82,6 +82,15 @@ pub(super) struct Log {
     pub is_paused: bool,
     /// The client may write objects, because the open log has reserved some, or stems from an earlier owner.
     pub may_write_objects: bool,
+}
+
+/// An entry of a log that has not run.
+pub(super) struct QueuedEntry {
+    pub entry: LogEntry,
+    /// The time at which the entry has arrived.
+    pub arrival: Duration,
+    /// The last entry of a message holds the memory of the message.
+    pub memory: Option<OwnedSemaphorePermit>,
 }
 
 impl Holder {

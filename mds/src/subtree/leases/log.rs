@@ -11,7 +11,7 @@ use pando_proto::mds::{LogDurable, LogEntry};
 use pando_proto::{ClientId, Ino, ShardId};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::holder::Log;
+use super::holder::{Log, QueuedEntry};
 use super::{LeaseEffect, Leases};
 
 /// Entries of one log that run in a row, before other jobs get their turn.
@@ -80,11 +80,12 @@ impl Leases {
         client: ClientId,
         entries: Vec<LogEntry>,
         memory: Option<OwnedSemaphorePermit>,
+        arrival: Duration,
     ) {
         let Some(log) = self.log_mut(client).filter(|_| !entries.is_empty()) else { return };
-        log.queue.extend(entries.into_iter().map(|entry| (entry, None)));
+        log.queue.extend(entries.into_iter().map(|entry| QueuedEntry { entry, arrival, memory: None }));
         if let Some(last) = log.queue.back_mut() {
-            last.1 = memory;
+            last.memory = memory;
         }
         self.active.insert(client);
         self.effects.push(LeaseEffect::RunLog(client));
@@ -114,7 +115,12 @@ impl Leases {
 
     /// Returns the entry of a log that runs next.
     pub fn next_entry(&self, client: ClientId) -> Option<&LogEntry> {
-        self.log(client)?.queue.front().map(|(entry, _)| entry)
+        self.log(client)?.queue.front().map(|queued| &queued.entry)
+    }
+
+    /// Returns the time at which that entry has arrived.
+    pub fn next_arrival(&self, client: ClientId) -> Option<Duration> {
+        self.log(client)?.queue.front().map(|queued| queued.arrival)
     }
 
     /// Checks that the leases of a session allow the outcome of its next entry. The error is the reason for the client.
@@ -151,7 +157,7 @@ impl Leases {
     /// Removes the next entry from a log, because it has run.
     pub fn take_entry(&mut self, client: ClientId) -> Option<LogEntry> {
         let log = self.log_mut(client)?;
-        let (entry, _) = log.queue.pop_front()?;
+        let entry = log.queue.pop_front()?.entry;
         log.position += 1;
         log.may_write_objects |= matches!(entry.action, Some(Action::ReserveObjects(_)));
         if entry.new_ino != 0 {

@@ -85,7 +85,7 @@ impl Leases {
             Request::GiveBack(wish) => self.recall_on_request(client, wish, conditions.now),
             Request::Release(id) => self.release(client, id, conditions),
             Request::Keep(id) => self.cancel_recall(client, id),
-            Request::Log(log) => self.queue_entries(client, log.entries, memory),
+            Request::Log(log) => self.queue_entries(client, log.entries, memory, conditions.now),
             Request::Detach(_) => self.remove_holder(client, conditions),
             Request::Attach(_) => self.revoke(client, "the stream was attached twice"),
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use pando_cluster_map::{ClusterMap, settings};
 use pando_proto::mds::{CacheItem, ImportFrame};
-use pando_proto::mon::CommitMoveRequest;
+use pando_proto::mon::{CommitMoveRequest, FinishedMove};
 use pando_proto::{Error, Rank, Reason};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -69,6 +69,11 @@ pub(crate) fn millis(time: Duration) -> f64 {
 }
 
 impl MoveTimings {
+    /// Returns the time in which clients had to give up their leases, or had to wait.
+    fn pause(&self) -> Duration {
+        self.drain + self.delta + self.commit + self.map
+    }
+
     fn log(&self, change: &OwnershipChange, wanted: RequestedMove) {
         tracing::info!(
             subtree = %change.own.subtree, to = %wanted.to, move_id = wanted.move_id,
@@ -76,7 +81,7 @@ impl MoveTimings {
             rounds = self.rounds, rounds_ms = millis(self.rounds_took), round_items = self.round_items,
             drain_ms = millis(self.drain), delta_ms = millis(self.delta), delta_items = self.delta_items,
             commit_ms = millis(self.commit), map_ms = millis(self.map),
-            frozen_ms = millis(self.drain + self.delta + self.commit + self.map),
+            frozen_ms = millis(self.pause()),
             "a subtree was moved"
         );
     }
@@ -86,9 +91,20 @@ impl MoveTimings {
 /// before.
 pub(crate) async fn move_subtree(change: OwnershipChange, wanted: RequestedMove) -> ChangeResult {
     let subtree = change.own.subtree;
+    let activity = &change.context.deps.loads.activity;
     match change.run_move(wanted).await {
-        Ok(timings) => timings.log(&change, wanted),
+        Ok(timings) => {
+            timings.log(&change, wanted);
+            let pause_micros = timings.pause().as_micros() as u64;
+            activity.lock().count_move(FinishedMove {
+                subtree: subtree.0,
+                move_id: wanted.move_id,
+                to: wanted.to.0,
+                pause_micros,
+            });
+        }
         Err(error) => {
+            activity.lock().failed_moves.inc();
             tracing::warn!(%subtree, to = %wanted.to, move_id = wanted.move_id, %error, "a move was given up");
             // R12: a proposed and refused move was cancelled already.
             let cancelled = change.committing.replace(false);

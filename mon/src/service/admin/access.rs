@@ -1,4 +1,4 @@
-//! Warnings about credentials, and the check of a revocation (R72).
+//! Warnings about credentials, the check of a revocation (R72), and tickets (R77).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,6 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use pando_cluster_map::ClusterMap;
 use pando_proto::access::{ANONYMOUS, Identity, Role, parse_serial};
+use pando_proto::ticket::TICKET_LIFETIME;
 use pando_proto::{Error, Reason, mon};
 
 /// Largest number of warnings about the credentials of clients.
@@ -18,6 +19,28 @@ pub(super) fn check_revocation(caller: Option<&Identity>, request: &mon::RevokeR
         return Err(Error::new(Reason::InUse, "that is the credential of this call: revoke it with another one"));
     }
     Ok(())
+}
+
+/// Returns the console of this mon, with a ticket for a caller that has a credential. The mon uses its own map, because
+/// the console has to open without a quorum too.
+pub(super) fn open_console(
+    own: &crate::mon::Mon,
+    caller: Option<&Identity>,
+) -> Result<mon::OpenConsoleResponse, Error> {
+    let map = own.map.borrow();
+    let others = map.mons.iter().filter(|(id, other)| **id != own.id && !other.address.is_empty());
+    let mut answer = mon::OpenConsoleResponse {
+        url: own.console_url.clone().unwrap_or_default(),
+        other_mons: others.map(|(_, other)| other.address.clone()).collect(),
+        ..mon::OpenConsoleResponse::default()
+    };
+    if let Some(caller) = caller {
+        let no_key = || Error::new(Reason::Unavailable, "the mons have no key for tickets yet: see `pando status`");
+        let key = map.token_key.as_ref().ok_or_else(no_key)?;
+        answer.expires = caller.expires.min(own.wall_millis() as u64 / 1000 + TICKET_LIFETIME.as_secs());
+        answer.ticket = key.issue_ticket(&Identity { expires: answer.expires, ..caller.clone() });
+    }
+    Ok(answer)
 }
 
 /// Returns the warnings about a cluster that is open to everybody, and about credentials that need attention.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pando_cluster_map::reachability::Reporter;
 use pando_cluster_map::{ClusterMap, FEATURE_LEVEL, PgState, Store};
 use pando_mon_client::Awaited;
-use pando_proto::{PgId, mon};
+use pando_proto::{PgId, mon, shown};
 
 use super::status::place;
 use crate::input::Status;
@@ -27,6 +27,8 @@ const MAX_NAMES: usize = 5;
 /// Draws the verdict from the reported waits and from the other problems, which are ordered by their weight.
 pub(super) fn judge(map: &ClusterMap, known: &Status, others: Vec<String>) -> mon::Health {
     let problems = [wait_problems(map, &known.waits), others].concat();
+    // The sentences contain names that other processes have chosen.
+    let problems: Vec<_> = problems.iter().map(|problem| shown(problem.as_bytes())).collect();
     let verdict = match &problems[..] {
         [] => "Healthy: all daemons work, and no request waits.".to_owned(),
         [only] => format!("Not healthy: {only}."),
@@ -60,7 +62,7 @@ fn wait_problems(map: &ClusterMap, waits: &[ReportedWait]) -> Vec<String> {
 
 /// Follows a wait to the process that does not answer: a client may wait for a rank, which waits for a placement group,
 /// one of whose OSDs waits for its disk.
-fn root_cause<'w>(map: &ClusterMap, waits: &'w [ReportedWait], wait: &'w ReportedWait) -> &'w ReportedWait {
+pub(super) fn root_cause<'w>(map: &ClusterMap, waits: &'w [ReportedWait], wait: &'w ReportedWait) -> &'w ReportedWait {
     let oldest_of = |is_awaited: &dyn Fn(Reporter) -> bool| {
         let of_awaited = waits.iter().filter(|other| is_awaited(other.reporter) && other.age >= MIN_CAUSE_WAIT);
         of_awaited.max_by_key(|other| other.age)
@@ -80,7 +82,7 @@ fn root_cause<'w>(map: &ClusterMap, waits: &'w [ReportedWait], wait: &'w Reporte
     wait
 }
 
-fn describe_cause(map: &ClusterMap, wait: &ReportedWait) -> String {
+pub(super) fn describe_cause(map: &ClusterMap, wait: &ReportedWait) -> String {
     match wait.awaited {
         Awaited::Disk => format!("the disk of {}, which completes nothing: check that disk", place(map, wait.reporter)),
         Awaited::Pg(id) => describe_pg(map, id),

@@ -1,23 +1,45 @@
 //! State of the cluster, with warnings for the administrator.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_cluster_map::reachability::Reporter;
 use pando_cluster_map::{ClusterMap, Mon, Pg, PgState, settings};
-use pando_mon_client::Daemon;
+use pando_mon_client::{Daemon, MIN_REPORTED_WAIT};
 use pando_proto::ids::METADATA_POOL;
-use pando_proto::{OsdId, PgId, mon};
+use pando_proto::{Error, OsdId, PgId, mon};
 
 use super::space::Space;
 use super::{access, health};
-use crate::input::{MonStates, Status};
+use crate::input::{Input, MonStates, Status};
 use crate::node::Leadership;
 
 /// Disk usage in percent from which on an OSD causes a warning.
 const NEARLY_FULL_PERCENT: u64 = 85;
 
-pub(super) fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -> mon::GetStatusResponse {
+/// The source of `pando status`, of the console and of the metrics about the cluster.
+pub(crate) struct ClusterState {
+    pub map: Arc<ClusterMap>,
+    pub known: Status,
+    pub status: mon::GetStatusResponse,
+}
+
+impl ClusterState {
+    /// Adds the knowledge of the leader to a map.
+    pub async fn of(leader: &crate::mon::Mon, map: Arc<ClusterMap>) -> Result<Self, Error> {
+        let known = leader.ask_node(|reply| Input::Status { reply }).await?;
+        let status = status(&map, &known, *leader.leadership.borrow());
+        Ok(Self { map, known, status })
+    }
+}
+
+/// Returns true if an OSD refuses writes.
+pub(super) fn is_full(disk: &mon::DiskUsage) -> bool {
+    disk.total_bytes > 0 && disk.writable_bytes == 0
+}
+
+fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -> mon::GetStatusResponse {
     let count = |state| pgs_in_state(map, state).count() as u32;
     let space = Space::of(map, &known.disks);
     let report = |daemon: Daemon| mon::StoreReport {
@@ -192,7 +214,7 @@ fn osd_warnings(map: &ClusterMap, known: &Status, warnings: &mut Vec<String>) {
             let places = map.pgs.values().any(|pg| pg.members.contains(id) || pg.absent.contains(id));
             let rest = if let Some(failure) = known.failures.get(&Daemon::Osd(*id)) {
                 format!("it has ended: {failure}")
-            } else if known.suspended.contains(&Daemon::Osd(*id)) {
+            } else if known.suspended.contains(&Daemon::Osd(*id)) || known.disk_wait(*id) >= MIN_REPORTED_WAIT {
                 "its disk did not answer; the OSD returns by itself when the disk works".to_owned()
             } else if places {
                 format!("start it; after {minutes} minutes other OSDs take its places")
@@ -201,7 +223,7 @@ fn osd_warnings(map: &ClusterMap, known: &Status, warnings: &mut Vec<String>) {
             };
             warnings.push(format!("{id} ({address} on {host}) is down: {rest}"));
         }
-        if osd.up && known.disks.get(id).is_some_and(|disk| disk.total_bytes > 0 && disk.writable_bytes == 0) {
+        if osd.up && known.disks.get(id).is_some_and(is_full) {
             warnings.push(format!("{id} is full and takes deletes only: add OSDs, or delete something"));
         }
     }

@@ -160,7 +160,11 @@ fn take(queue: &mut Queue, shared: &Shared) -> Option<Batch> {
 fn commit_alone(shared: &Shared, engine: &dyn Engine, batch: Batch) -> Outcomes {
     let (transactions, begun) = (batch.transactions.len(), Instant::now());
     let outcomes = commit(shared, engine, batch);
-    shared.lock().lone_commits.count(transactions, begun.elapsed(), shared.reads.started());
+    let time = begun.elapsed();
+    if let Some(times) = shared.counters.times.get() {
+        times.observe(time.as_secs_f64());
+    }
+    shared.lock().lone_commits.count(transactions, time, shared.reads.started());
     outcomes
 }
 

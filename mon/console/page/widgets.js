@@ -1,0 +1,63 @@
+// Parts that several pages use. A tone is `good`, `warning`, `bad`, or empty.
+
+import { element } from "./dom.js";
+
+export function card(title, ...content) {
+  return element("section.card", { "aria-label": title }, element("h2", title), content);
+}
+
+export function badge(tone, text) {
+  return element(`span.badge.${tone}`, text);
+}
+
+export function empty(text) {
+  return element("p.empty", sentence(text));
+}
+
+/** Returns a sentence of the mons. Its commands stand in backticks. */
+export function sentence(text) {
+  const capitalized = text.replace(/^[a-z]+(?= )/, (word) => word[0].toUpperCase() + word.slice(1));
+  return capitalized.split(/`(pando[^`]*)`/).map((part, index) => (index % 2 ? element("code", part) : part));
+}
+
+/** Returns a bar of parts, each with a class for its colour, and with its share of the whole. */
+export function bar(...parts) {
+  const width = (share) => `width: ${(Math.min(share || 0, 1) * 100).toFixed(1)}%`;
+  return element(
+    "span.bar",
+    parts.map(([colour, share]) => element(`i.${colour}`, { style: width(share) })),
+  );
+}
+
+export function legend(colour, ...text) {
+  return element("span.legend", element(`i.${colour}`), text);
+}
+
+export function figure(label, value, detail) {
+  return element(
+    "div.figure",
+    element("span.muted", label),
+    element("strong", value),
+    detail && element("small", detail),
+  );
+}
+
+/** Returns a table. Each column is a heading, a class, and the function that makes a cell from a row. */
+export function table(columns, rows) {
+  const cells = (row) =>
+    columns.map(([heading, kind, cell]) => element(`td.${kind}`, { "data-heading": heading }, cell(row)));
+  return element(
+    "table",
+    element(
+      "thead",
+      element(
+        "tr",
+        columns.map(([heading, kind]) => element(`th.${kind}`, heading)),
+      ),
+    ),
+    element(
+      "tbody",
+      rows.map((row) => element("tr", cells(row))),
+    ),
+  );
+}

@@ -1,0 +1,126 @@
+//! The load of each client, and the requests that wait, for the summary of the activity.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use pando_cluster_map::ClusterMap;
+use pando_cluster_map::reachability::Reporter;
+use pando_mon_client::{Awaited, Daemon, MIN_REPORTED_WAIT};
+use pando_proto::activity::weight;
+use pando_proto::{ClientId, Rank, SubtreeId, mon, shown};
+
+use super::health::{describe_cause, root_cause};
+use super::status::place;
+use crate::observer::{RecentReports, add_rates, short_text, subtree_text};
+use crate::progress::ReportedWait;
+
+/// A client is named if it sends this share of the requests of a rank that is at least so busy.
+const FLOOD_SHARE: f64 = 2.0 / 3.0;
+const FLOOD_BUSY_PERMILLE: u32 = 500;
+/// Fewer requests cannot be the cause of a busy rank.
+const FLOOD_REQUESTS_PER_S: f64 = 1000.0;
+/// Sessions that take turns wait for a shorter time (R67).
+const MIN_LEASE_WAIT_MILLIS: u64 = 250;
+const MAX_LISTED_WAITS: usize = 32;
+
+fn lease_waits(recent: &RecentReports) -> impl Iterator<Item = &mon::LeaseWait> {
+    let reports = recent.iter().filter_map(|(_, reports)| reports.last());
+    reports.flat_map(|report| &report.lease_waits).filter(|wait| wait.millis >= MIN_LEASE_WAIT_MILLIS)
+}
+
+/// Lists the clients that block others or wait, and then the busiest ones.
+pub(super) fn list(map: &ClusterMap, recent: &RecentReports, limit: usize) -> Vec<mon::ClientActivity> {
+    if limit == 0 {
+        return Vec::new();
+    }
+    let mut reported = sum_reports(recent);
+    let sessions = map.sessions.iter().filter(|(_, session)| !session.is_of_rank());
+    let mut clients: Vec<_> =
+        sessions.map(|(id, session)| (id, session, reported.remove(&id.0).unwrap_or_default())).collect();
+    clients.sort_by_cached_key(|(_, _, client)| {
+        let traffic = client.traffic.unwrap_or_default();
+        let load = weight(traffic.requests_per_s, traffic.read_bytes_per_s + traffic.written_bytes_per_s).ceil() as u64;
+        Reverse((client.blocks.len(), client.waits_for.len(), load, client.exclusive_leases, client.shared_leases))
+    });
+    let described = clients.into_iter().take(limit).map(|(id, session, client)| mon::ClientActivity {
+        id: id.0,
+        description: short_text(&session.description),
+        host: session.address.clone(),
+        identity: session.identity.clone(),
+        traffic: Some(client.traffic.unwrap_or_default()),
+        ..client
+    });
+    described.collect()
+}
+
+/// Returns the figures of all daemons, by session.
+fn sum_reports(recent: &RecentReports) -> BTreeMap<u64, mon::ClientActivity> {
+    let mut clients: BTreeMap<u64, mon::ClientActivity> = BTreeMap::new();
+    for (_, reports) in recent.iter() {
+        for (id, traffic) in reports.traffic_by_client() {
+            add_rates(clients.entry(id.0).or_default().traffic.get_or_insert_default(), traffic);
+        }
+        for report in reports.last().iter().flat_map(|report| &report.clients) {
+            let client = clients.entry(report.client).or_default();
+            client.shared_leases = client.shared_leases.saturating_add(report.shared_leases);
+            client.exclusive_leases = client.exclusive_leases.saturating_add(report.exclusive_leases);
+        }
+    }
+    for wait in lease_waits(recent) {
+        let waiter = clients.entry(wait.client).or_default();
+        if !waiter.waits_for.contains(&wait.holder) {
+            waiter.waits_for.push(wait.holder);
+            clients.entry(wait.holder).or_default().blocks.push(wait.client);
+        }
+    }
+    clients
+}
+
+/// Names the client that causes most of the load of a busy rank.
+pub(super) fn describe_flood(map: &ClusterMap, recent: &RecentReports, rank: &mon::RankActivity) -> Option<String> {
+    let busy = rank.busy_permille.filter(|busy| *busy >= FLOOD_BUSY_PERMILLE)?;
+    let all = rank.traffic?.requests_per_s;
+    let mut clients = recent.of(Daemon::Rank(Rank(rank.rank)))?.traffic_by_client();
+    let (client, traffic) = clients.find(|(_, it)| it.requests_per_s >= FLOOD_REQUESTS_PER_S.max(all * FLOOD_SHARE))?;
+    Some(format!(
+        "{} sends {:.0} % of the requests of {}, which is {} % busy: if others are slow, give its directory a rank of its own",
+        place(map, Reporter::Client(client)),
+        100.0 * traffic.requests_per_s / all,
+        Rank(rank.rank),
+        busy / 10,
+    ))
+}
+
+/// Lists the requests that wait, each with the root cause.
+pub(super) fn open_waits(map: &ClusterMap, recent: &RecentReports, reported: &[ReportedWait]) -> Vec<mon::OpenWait> {
+    let for_leases: Vec<_> = lease_waits(recent).collect();
+    let name = |client| match client {
+        0 => "a request without a session".to_owned(),
+        _ => place(map, Reporter::Client(ClientId(client))),
+    };
+    let describe = |wait: &&mon::LeaseWait| mon::OpenWait {
+        waiter: name(wait.client),
+        cause: format!("{}, which has a lease in {}", name(wait.holder), subtree_text(map, SubtreeId(wait.subtree))),
+        millis: wait.millis,
+    };
+    let mut waits: Vec<_> = for_leases.iter().map(describe).collect();
+
+    // The client and the rank report a wait for a lease too, but each knows only one end.
+    let is_listed = |wait: &ReportedWait| match (wait.reporter, wait.awaited) {
+        (Reporter::Client(client), Awaited::Subtree(_)) => for_leases.iter().any(|known| known.client == client.0),
+        (_, Awaited::Client(holder)) => for_leases.iter().any(|known| known.holder == holder.0),
+        _ => false,
+    };
+    let mut others: Vec<_> = reported.iter().filter(|wait| wait.age >= MIN_REPORTED_WAIT && !is_listed(wait)).collect();
+    others.sort_by_key(|wait| Reverse(wait.age));
+    for wait in others.into_iter().take(MAX_LISTED_WAITS) {
+        let waiter = shown(place(map, wait.reporter).as_bytes());
+        let cause = shown(describe_cause(map, root_cause(map, reported, wait)).as_bytes());
+        if !waits.iter().any(|known| known.waiter == waiter && known.cause == cause) {
+            waits.push(mon::OpenWait { waiter, cause, millis: wait.age.as_millis() as u64 });
+        }
+    }
+    waits.sort_by_key(|wait| Reverse(wait.millis));
+    waits.truncate(MAX_LISTED_WAITS);
+    waits
+}

@@ -1,0 +1,99 @@
+//! The task that fills the history. The leader records it, and the other mons copy it, so that it outlasts the leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_proto::mon::GetHistoryRequest;
+use pando_proto::mon::admin_service_server::AdminService as _;
+use tokio::time::{MissedTickBehavior, timeout};
+use tonic::Request;
+
+use super::admin::{Admin, ClusterState};
+use crate::mon::Mon;
+use crate::observer::{EventWatch, SAMPLE_INTERVAL};
+
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const LOOKS_PER_SAMPLE: u64 = SAMPLE_INTERVAL.as_secs() / LOOK_INTERVAL.as_secs();
+/// So many looks in sequence without a leader are more than an election.
+const LOOKS_WITHOUT_QUORUM: u64 = 3;
+/// The problems during the first looks of a mon are no events, because the other daemons may be starting too.
+const STARTING_LOOKS: u64 = 5;
+
+struct Recorder {
+    mon: Arc<Mon>,
+    /// The watch is set while this mon leads.
+    events: Option<EventWatch>,
+    /// The term of the leader from which the history was copied, and the time up to which the copy is complete.
+    copied: (u64, i64),
+}
+
+/// Runs until the mon stops.
+pub(crate) async fn keep_history(mon: Arc<Mon>) {
+    let shutdown = mon.shutdown.clone();
+    tokio::select! {
+        biased;
+        () = shutdown.stopped() => {}
+        () = Recorder { mon, events: None, copied: (0, 0) }.run() => {}
+    }
+}
+
+impl Recorder {
+    async fn run(mut self) {
+        let mut ticker = tokio::time::interval(LOOK_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut looks_without_leader = 0;
+        for look in 1_u64.. {
+            ticker.tick().await;
+            let is_sample_due = look.is_multiple_of(LOOKS_PER_SAMPLE);
+            let leader = self.mon.leadership.borrow().leader;
+            looks_without_leader = if leader == 0 { looks_without_leader + 1 } else { 0 };
+            if leader == self.mon.id {
+                self.record(is_sample_due, look <= STARTING_LOOKS).await;
+                continue;
+            }
+            self.events = None;
+            if looks_without_leader == LOOKS_WITHOUT_QUORUM {
+                let text = format!("mon {} found no quorum", self.mon.id);
+                self.mon.observer.lock().history.add_event(self.mon.wall_millis(), &text, true);
+            } else if leader != 0 && is_sample_due {
+                self.copy().await;
+            }
+        }
+    }
+
+    async fn record(&mut self, is_sample_due: bool, is_starting: bool) {
+        let map = Arc::clone(&self.mon.map.borrow());
+        let Ok(ClusterState { map, known, status }) = ClusterState::of(&self.mon, map).await else { return };
+        let now = self.mon.clock.boottime();
+        let at_millis = self.mon.wall_millis();
+        let mut observer = self.mon.observer.lock();
+        observer.history.forget_future(at_millis);
+        if self.events.is_none() {
+            observer.history.add_event(at_millis, &format!("mon {} leads the mons", self.mon.id), false);
+            observer.tasks = Default::default();
+        }
+        let watch = self.events.get_or_insert_with(|| EventWatch::new(&map));
+        let problems = if is_starting { Vec::new() } else { status.health.unwrap_or_default().problems };
+        for (text, is_problem) in watch.look(&map, &problems) {
+            observer.history.add_event(at_millis, &text, is_problem);
+        }
+        observer.expire(&map, now);
+        observer.tasks.update(&map, &known.storage, now);
+        if is_sample_due && let Some(traffic) = observer.recent.traffic() {
+            observer.history.add_sample(at_millis, traffic);
+        }
+    }
+
+    /// Copies the new entries of the leader. The next call makes up for a failure.
+    async fn copy(&mut self) {
+        let term = self.mon.leadership.borrow().term;
+        let after_millis = if self.copied.0 == term { self.copied.1 } else { 0 };
+        let request = Request::new(GetHistoryRequest { after_millis, max_age_millis: 0, slow_requests: u32::MAX });
+        let admin = Admin(Arc::clone(&self.mon));
+        let Ok(Ok(answer)) = timeout(SAMPLE_INTERVAL, admin.get_history(request)).await else { return };
+        let history = answer.into_inner();
+        // The next answer overlaps in the last sample. An answer without it shows that the leader's clock was set back.
+        self.copied = (term, history.samples.last().map_or(0, |sample| sample.at_millis - 1));
+        self.mon.observer.lock().history.merge(history);
+    }
+}
