@@ -1,0 +1,93 @@
+# docs/monitor.md says what to do for each alert.
+groups:
+  - name: pando
+    rules:
+      - alert: PandoNoQuorum
+        expr: max by (job) (up{job=~"pando.*"}) unless on (job) (pando_mon_raft_is_leader == 1)
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "No mon of {{ $labels.job }} leads, so the cluster serves nothing." }
+
+      - alert: PandoDataUnavailable
+        expr: max by (job) (pando_cluster_pgs{state="down"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "{{ $value }} placement groups take no writes." }
+
+      - alert: PandoRequestsWait
+        expr: max by (job, cause) (pando_cluster_longest_wait_seconds{cause!="disk"}) > 30
+        labels: { severity: critical }
+        annotations: { summary: "A request has long waited for a {{ $labels.cause }}." }
+
+      - alert: PandoDiskHangs
+        expr: max by (job) (pando_cluster_longest_wait_seconds{cause="disk"}) > 8
+        labels: { severity: critical }
+        annotations: { summary: "The disk of an OSD completes nothing." }
+
+      - alert: PandoDiskFull
+        expr: pando_osd_disk_writable_bytes == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "{{ $labels.instance }} is full, and takes only deletes." }
+
+      - alert: PandoDataDamaged
+        expr: max by (job) (pando_cluster_scrub_damaged_parts) > 0
+        labels: { severity: critical }
+        annotations: { summary: "A scrub has found data that it cannot repair." }
+
+      - alert: PandoDaemonDown
+        expr: max by (job, daemon) (pando_cluster_daemon_up) == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.daemon }} is down." }
+
+      - alert: PandoNotHealthy
+        expr: max by (job) (pando_cluster_healthy) == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "`pando health` has named a problem for 15 minutes." }
+
+      - alert: PandoDiskNearlyFull
+        expr: pando_osd_disk_used_bytes / pando_osd_disk_size_bytes >= 0.85
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "The disk of {{ $labels.instance }} is nearly full." }
+
+      - alert: PandoPoolFillsUp
+        expr: min by (job, pool) (pando_cluster_pool_until_full_seconds) < 4 * 3600
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "The pool {{ $labels.pool }} will be full within 4 hours." }
+
+      - alert: PandoSlowCommits
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(pando_osd_commit_duration_seconds_bucket[5m]))) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "Commits of {{ $labels.instance }} take more than a second." }
+
+      - alert: PandoRankSaturated
+        expr: avg_over_time(pando_mds_busy_ratio[5m]) > 0.9
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.instance }} is busy all the time." }
+
+      - alert: PandoLeaderChanges
+        expr: max by (job) (increase(pando_mon_raft_leader_changes_total[15m])) > 5
+        labels: { severity: warning }
+        annotations: { summary: "The mons keep electing leaders." }
+
+      - alert: PandoCredentialEnds
+        expr: min by (job, daemon) (pando_cluster_credential_expiry_timestamp_seconds) - time() < 30 * 86400
+        labels: { severity: warning }
+        annotations: { summary: "The credential of {{ $labels.daemon }} ends within 30 days." }
+
+      - alert: PandoMountErrors
+        expr: sum by (job, instance) (increase(pando_mount_errors_total{errno="EIO"}[10m])) > 0
+        labels: { severity: warning }
+        annotations: { summary: "Calls on the mount {{ $labels.instance }} fail with EIO." }
+
+      - alert: PandoMetricsMissing
+        expr: up{job=~"pando.*"} == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "Prometheus cannot scrape {{ $labels.instance }}." }
