@@ -1,0 +1,113 @@
+// Measures the cost of the metrics and the console. docs/performance.md has the command and the figures.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { setTimeout } from "node:timers/promises";
+import { launch, PAGES, Tab } from "./support/browser.js";
+import { eventually, Sandbox } from "./support/processes.js";
+import { finds, startPrometheus } from "./support/prometheus.js";
+
+const URL = "http://127.0.0.1:7180/";
+/** The command for the cluster to compare with. */
+const BASELINE = process.env.PANDO_BASELINE ?? "pando up --http off";
+const PAIRS = Number(process.env.PANDO_PAIRS ?? 12);
+const TICKS_PER_SECOND = 100;
+
+function summary(values, digits) {
+  const sorted = values.toSorted((one, other) => one - other);
+  const median = (sorted[(sorted.length - 1) >> 1] + sorted[sorted.length >> 1]) / 2;
+  return `median ${median.toFixed(digits)}, from ${sorted[0].toFixed(digits)} to ${sorted.at(-1).toFixed(digits)}`;
+}
+
+async function startCluster(line) {
+  const box = new Sandbox();
+  box.env.PANDO_MONS = "127.0.0.1";
+  box.start("cluster", line);
+  await eventually(() => box.run("pando health"));
+  return box;
+}
+
+function clusterSeconds(box) {
+  const fields = readFileSync(`/proc/${box.children.get("cluster").pid}/stat`, "utf8").split(" ");
+  return (Number(fields[13]) + Number(fields[14])) / TICKS_PER_SECOND;
+}
+
+async function browserSeconds() {
+  const { processInfo } = await browserSession.send("SystemInfo.getProcessInfo");
+  return processInfo.reduce((sum, { cpuTime }) => sum + cpuTime, 0);
+}
+
+/** Returns the CPU seconds of a replay. With a page, Prometheus and the browser watch it. */
+async function replay(page) {
+  const box = await startCluster(page ? "pando up" : BASELINE);
+  const tab = page && (await Tab.open(browser, `${URL}#${page.toLowerCase()}`));
+  if (page) {
+    startPrometheus(box, (config) => config.replaceAll(/(scrape|evaluation)_interval: 15s/g, "$1_interval: 5s"));
+    await finds("count(up == 1) == 5");
+  }
+  const before = { cluster: clusterSeconds(box), browser: await browserSeconds() };
+  const line = "loadgen replay --trace small --clients 16 --target pando:127.0.0.1:7100 &>replay.log";
+  const [user, system] = (await box.run(`TIMEFORMAT='%U %S'; { time ${line}; } 2>&1`)).split(" ").map(Number);
+  const cluster = clusterSeconds(box) - before.cluster;
+  const seconds = { all: cluster + user + system, cluster, browser: (await browserSeconds()) - before.browser };
+  await tab?.close();
+  await box.close();
+  console.log(page ?? "baseline", JSON.stringify(seconds));
+  return seconds;
+}
+
+async function compareReplays() {
+  const pairs = [];
+  for (let pair = 0; pair < PAIRS; pair++) {
+    const first = pair % 2 ? await replay() : null;
+    pairs.push([await replay(PAGES[pair % PAGES.length]), first ?? (await replay())]);
+  }
+  console.log(
+    "CPU of cluster and clients, watched / baseline:",
+    summary(
+      pairs.map(([one, other]) => one.all / other.all),
+      3,
+    ),
+  );
+  console.log(
+    "CPU of the browser / baseline:",
+    summary(
+      pairs.map(([one, other]) => one.browser / other.all),
+      3,
+    ),
+  );
+}
+
+async function paintManySubtrees() {
+  const box = await startCluster("pando up --mds 3");
+  await box.run("pando balancer manual");
+  for (let group = 0; group < 21; group++) {
+    await box.run(
+      `pando mkdir /g${group}{,/dir-{1..194}}; pando subtree split /g${group}; pando subtree move /g${group} ${group % 3}`,
+    );
+    for (let dir = 1; dir <= 194; dir++) await box.run(`pando subtree split /g${group}/dir-${dir}`);
+  }
+  await setTimeout(10_000);
+  for (const name of PAGES) {
+    const times = [];
+    for (let run = 0; run < 7; run++) {
+      const page = await browser.newPage();
+      await page.goto(`${URL}#${name.toLowerCase()}`, { waitUntil: "commit" });
+      await page.waitForFunction(() => document.querySelector("main")?.hidden === false);
+      // The frame with the figures is painted when the next one begins.
+      times.push(await page.evaluate(() => new Promise(requestAnimationFrame).then(() => performance.now())));
+      await page.close();
+    }
+    console.log(`${name}, ms until the figures are painted:`, summary(times, 0));
+  }
+  const tab = await Tab.open(browser, `${URL}#subtrees`);
+  await eventually(async () => assert.equal(await tab.page.locator("[data-subtree]").count(), 4096));
+  await tab.screenshot("many-subtrees");
+  await tab.close();
+  await box.close();
+}
+
+const browser = await launch();
+const browserSession = await browser.newBrowserCDPSession();
+await (PAIRS > 0 ? compareReplays() : paintManySubtrees());
+await browser.close();

@@ -1,0 +1,147 @@
+// The pages and the commands beside the load of `pando up --demo`, without credentials.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { createServer } from "node:http";
+import { join } from "node:path";
+import { after, before, test } from "node:test";
+import { DESKTOP, launch, PAGES, Tab } from "./support/browser.js";
+import { eventually, OUTPUT, Sandbox } from "./support/processes.js";
+
+const HOSTILE = String.raw`$'<img src=x onerror=alert(1)>"\'\n\e[2J\xff'`;
+const HOSTILE_AS_TEXT = String.raw`<img src=x onerror=alert(1)>"'\n\u{1b}[2J\xff`;
+
+const box = new Sandbox();
+// A foreign site, which also takes the usual port of the console.
+const foreignSite = createServer((_, response) => response.setHeader("Content-Type", "text/html").end("<p>foreign"));
+let browser;
+let tab;
+let url;
+
+before(async () => {
+  await once(foreignSite.listen(7180, "127.0.0.1"), "listening");
+  Object.assign(box.env, { PANDO_MONS: "127.0.0.1", TMPDIR: box.dir });
+  box.start("demo", "pando up --demo");
+  url = await eventually(() => /The console is at (\S+)/.exec(readFileSync(join(OUTPUT, "demo.log"), "utf8"))[1]);
+  browser = await launch();
+  tab = await Tab.open(browser, url);
+});
+
+after(async () => {
+  foreignSite.close();
+  await browser?.close();
+  await box.close();
+});
+
+test("the console takes a free port if the usual one is in use, unless that was asked for", async () => {
+  assert.notEqual(new URL(url).port, "7180");
+  assert.equal(await box.run("pando console"), `${url}\n`);
+  await assert.rejects(box.run("pando up --mon-port 0 --http 127.0.0.1:7180"), /--http: 127.0.0.1:7180 is in use/);
+});
+
+test("each page shows the load", async () => {
+  await tab.shows("Verdict", /^Healthy .* Ranks up 3 of 3 OSDs up 3 of 3 Clients 15/);
+  await tab.shows("Requests per second", /second [1-9][\d,]{2}/);
+  await tab.shows("Latency", /ms ?p99 .* ms ?median/);
+  await tab.shows("Throughput", /iB\/s ?read .*iB\/s ?written/);
+  await tab.shows("Events", /moved from mds.\d to mds.\d, with a pause of/);
+  await tab.page.locator('.chart .line[d*="L"]').first().waitFor({ state: "attached" });
+  await tab.go("Subtrees");
+  await tab.shows(null, /16 subtrees on 3 ranks/);
+  const area = (path) =>
+    tab.page.locator(`[title^="${path}"]`).evaluate((tile) => tile.offsetWidth * tile.offsetHeight);
+  await eventually(async () => assert.ok((await area("/builds/linux")) > 3 * (await area("/tools"))));
+  await tab.go("Storage");
+  await tab.shows("OSDs", /osd.3 ?up host-2 \d+ % of .* ms .* ms/);
+  await tab.shows("Cache of mds.1", /inodes [\d.]+ KiB .* bodies [\d.]+ [KM]iB .* more memory would bring nothing/);
+  await tab.go("Clients");
+  await tab.shows("Clients", /demo client in \/builds\/linux 127.0.0.1 – [1-9]\d* % [1-9]/);
+  await tab.shows("Slowest requests of the last 5 minutes", /write_file .* commit \d+ %/);
+});
+
+test("each page has a light and a dark form", async () => {
+  const background = () => tab.page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+  const light = await background();
+  for (const theme of ["light", "dark"]) {
+    assert.equal((await background()) === light, theme === "light");
+    for (const name of PAGES) {
+      await tab.go(name);
+      await tab.page.locator(name === "Subtrees" ? ".news >> nth=0" : "main").waitFor();
+      await tab.screenshot(`${name}-${theme}`);
+    }
+    await tab.page.locator("#theme").click();
+  }
+});
+
+test("hostile names stay text, and each page fits a phone", async () => {
+  await box.run(`pando mkdir /${HOSTILE} /${"w".repeat(255)}; mkdir ${HOSTILE}`);
+  await box.run(
+    `pando subtree split /${HOSTILE}; pando subtree split /${"w".repeat(255)}; pando subtree move /${HOSTILE} 2`,
+  );
+  box.start("hostile-mount", `pando mount / ${HOSTILE}`);
+  await tab.page.setViewportSize({ width: 360, height: 740 });
+  for (const name of PAGES) {
+    await tab.go(name);
+    // The description of a mount loses its control characters.
+    const expected = { Storage: "osd.1", Clients: HOSTILE_AS_TEXT.split("\\")[0] }[name] ?? HOSTILE_AS_TEXT;
+    await eventually(async () => assert.ok((await tab.text()).includes(expected), await tab.text()));
+    await tab.screenshot(`${name}-phone`);
+    assert.equal(await tab.page.locator("main img").count(), 0);
+    assert.equal(await tab.page.evaluate(() => document.documentElement.scrollWidth), 360, name);
+  }
+  await tab.page.setViewportSize(DESKTOP);
+  const printed = await box.run("pando top; pando slow -n 1000; pando status");
+  assert.ok(printed.includes(HOSTILE_AS_TEXT) && !printed.includes("\x1b"), printed);
+  const targets = await (await fetch(`${url}targets`)).json();
+  assert.equal(targets.length, 6);
+  for (const address of [new URL(url).host, ...targets.flatMap((target) => target.targets)]) {
+    assert.doesNotMatch(await box.run(`curl -sf ${address}/metrics`), /img|linux/);
+  }
+});
+
+test("a foreign page can neither read nor change anything", async () => {
+  const page = await browser.newPage();
+  await page.goto("http://127.0.0.1:7180/");
+  const outcomes = await page.evaluate(async (url) => {
+    const pin = { method: "POST", body: '{"rank": 1}', headers: { "Content-Type": "application/json" } };
+    const calls = [
+      fetch(`${url}api/activity`),
+      fetch(`${url}metrics`, { mode: "no-cors" }),
+      fetch(`${url}api/subtrees/1/pin`, pin),
+      fetch(`${url}api/subtrees/1/pin`, { ...pin, mode: "no-cors" }),
+    ];
+    await new Promise((onload) =>
+      document.body.append(Object.assign(document.createElement("iframe"), { src: url, onload })),
+    );
+    return (await Promise.allSettled(calls)).map(({ status }) => status);
+  }, url);
+  assert.deepEqual(outcomes, Array(4).fill("rejected"));
+  assert.equal(await page.frames()[1].locator(".brand").count(), 0);
+  // The name of a foreign site may lead to this machine.
+  assert.equal((await page.goto(`${url.replace("127.0.0.1", "foreign.test")}api/activity`)).status(), 403);
+  await page.close();
+  const pin = `curl -s -H 'Origin: http://127.0.0.1:7180' --json '{"rank": 1}' ${url}api/subtrees/1/pin`;
+  assert.match(await box.run(pin), /page of another site/);
+  const [{ subtrees }] = await box.json("top");
+  assert.equal(subtrees.find(({ id }) => id === 1).pin, null);
+});
+
+test("without a connection, the page and `pando top` show no figures until it is back", async (t) => {
+  const tmux = (line) => box.run(`tmux -S tmux ${line}`);
+  const screenShows = (pattern) => eventually(async () => assert.match(await tmux("capture-pane -p"), pattern));
+  await tmux(`new-session -d -x 80 -y 24 'pando top; echo "ended with $?"; stty -a; read'`);
+  t.after(() => tmux("kill-server"));
+  await screenShows(/^Healthy.*mds\.2.*osd\.3.*subtree\..*client\./s);
+  box.signal("demo", "SIGSTOP");
+  await tab.shows(null, /No connection The mon at .* does not answer/);
+  assert.doesNotMatch(await tab.text(), /Healthy|client\./);
+  await screenShows(/^The mons at .* give no figures(?!.*mds\.0)/s);
+  box.signal("demo", "SIGCONT");
+  await tab.shows("Clients", /demo client/);
+  await screenShows(/mds\.2/);
+  await tmux("send-keys q");
+  await screenShows(/ended with 0.*\sicanon/s);
+});
+
+test("no script has failed, and nothing came from elsewhere", () => tab.close());
