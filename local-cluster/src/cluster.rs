@@ -203,7 +203,7 @@ impl LocalCluster {
                 &self.options,
                 id,
                 &self.credentials,
-                self.http(mon == 0),
+                self.http(Some(mon)),
             ),
             Err(error) => Box::pin(std::future::ready(Err(error))),
         }
@@ -212,20 +212,21 @@ impl LocalCluster {
     fn osd(&self, osd: u32) -> start::Starting {
         let dir = self.dir(&format!("osd.{osd}"));
         let stats = self.started_osds.clone();
-        start::osd(osd, &self.mon_addresses(), dir, &self.options, stats, &self.credentials, self.http(false))
+        start::osd(osd, &self.mon_addresses(), dir, &self.options, stats, &self.credentials, self.http(None))
     }
 
     fn rank(&self, rank: u32) -> start::Starting {
-        start::mds(rank, &self.mon_addresses(), &self.options, &self.credentials, self.http(false))
+        start::mds(rank, &self.mon_addresses(), &self.options, &self.credentials, self.http(None))
     }
 
-    /// Returns the HTTP port of a daemon.
-    fn http(&self, is_first_mon: bool) -> Option<HttpOptions> {
+    /// Returns the HTTP port of the mon with this number, or of another daemon.
+    fn http(&self, mon: Option<u32>) -> Option<HttpOptions> {
         let mut http = self.console.clone()?;
-        let is_port_of_mon = self.peers.iter().any(|mon| mon.port() == http.listen.port());
-        if !is_first_mon || is_port_of_mon && http.allows_other_port {
-            http.listen.set_port(0);
-        }
+        let first = http.listen.port();
+        let port = mon.filter(|_| first != 0).and_then(|mon| first.checked_add(mon as u16)).unwrap_or(0);
+        http.allows_other_port |= mon != Some(0);
+        let is_port_of_mon = self.peers.iter().any(|mon| mon.port() == port);
+        http.listen.set_port(if is_port_of_mon && http.allows_other_port { 0 } else { port });
         Some(http)
     }
 

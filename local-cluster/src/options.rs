@@ -52,7 +52,7 @@ pub struct Options {
 pub struct Access {
     /// The cluster is secured, as by [`start_secured`](crate::LocalCluster::start_secured).
     pub is_secured: bool,
-    /// The console of the first mon. The other daemons then serve their metrics on free ports of the same address.
+    /// The console of the first mon. Further mons take the next ports, and the other daemons free ones for their metrics.
     pub console: Option<HttpOptions>,
 }
 

@@ -14,8 +14,9 @@ use pando_proto::{ClientId, shown_end};
 const MAX_PATH_BYTES: usize = 120;
 
 /// The cause of a wait, in the order of [`WAIT_CAUSES`]. [`WaitTimes`] describes each one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Cause {
+    #[default]
     Queue,
     Fetch,
     Recall,
@@ -25,7 +26,7 @@ pub(crate) enum Cause {
 }
 
 /// The waits of a request so far. Each moment since its arrival belongs to one cause.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stopwatch {
     /// The cause of the present wait, and its beginning in microseconds.
     cause: Cause,
@@ -39,12 +40,18 @@ pub(crate) struct Stopwatch {
 impl Stopwatch {
     /// Begins with a wait in the queue.
     pub fn start(arrival: Duration) -> Self {
-        Self {
-            cause: Cause::Queue,
-            since_micros: arrival.as_micros() as u64,
-            micros: [0; _],
-            lease_holder: ClientId(0),
-        }
+        Self { since_micros: arrival.as_micros() as u64, ..Self::default() }
+    }
+
+    /// Returns the stopwatch of a later request that had to wait for this one. Its wait has the same causes, in the same
+    /// proportions.
+    pub fn of_successor(&self, arrival: Duration) -> Self {
+        let arrival_micros = arrival.as_micros() as u64;
+        let total: u64 = self.micros.iter().copied().map(u64::from).sum();
+        let common = self.since_micros.saturating_sub(arrival_micros).min(total);
+        let share = common as f64 / total.max(1) as f64;
+        let micros = self.micros.map(|micros| (f64::from(micros) * share).round() as u32);
+        Self { cause: self.cause, since_micros: arrival_micros + common, micros, lease_holder: ClientId(0) }
     }
 
     /// Ends the present wait, and begins the next one.
@@ -149,6 +156,16 @@ impl Trace {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_behind_another_one_has_the_causes_of_that_one() {
+        let at = Duration::from_micros;
+        let mut first = Stopwatch::start(at(0));
+        first.switch(Cause::Fetch, at(0));
+        first.switch(Cause::Commit, at(200));
+        let waits = [0, 150, 210].map(|arrival| first.of_successor(at(arrival)).read(at(230)).micros());
+        assert_eq!(waits, [[0, 200, 0, 30, 0, 0], [0, 50, 0, 30, 0, 0], [0, 0, 0, 20, 0, 0]]);
+    }
 
     #[test]
     fn each_moment_belongs_to_one_cause() {

@@ -278,6 +278,10 @@ impl Targets {
             let error = match handshake {
                 Some(error) => error,
                 None if is_no_mon => not_a_mon_error(&address),
+                None if status.code() == Code::Unimplemented => Error {
+                    message: "a mon has an older version, which does not know this call: update all mons".to_owned(),
+                    ..Error::from_tonic(&status)
+                },
                 None => Error::from_tonic(&status),
             };
             // A single mon may refuse wrongly, because it has an old map, or because its own credential has expired.

@@ -14,7 +14,7 @@ const MAX_PARALLEL_MOVES: usize = 4;
 const MOVE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time after which a requested move counts as refused, if the map does not show it.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time without moves after which the effect of a decision is measured. The clients have their leases again by then.
+/// Time after a decision's last move at which its effect is measured. The clients have their leases again by then.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Largest number of decisions that are remembered.
 const MAX_DECISIONS: usize = 256;
@@ -51,8 +51,8 @@ struct DecisionEntry {
     times: u32,
     /// The move ids of the moves that this decision has started.
     started_moves: BTreeMap<SubtreeId, u64>,
-    /// The decision is being carried out, and its effect is not measured yet.
-    awaits_effect: bool,
+    /// The boottime at which the effect is measured, if the decision is being carried out.
+    measure_at: Option<Duration>,
 }
 
 /// State of the balancer. All times are boottime, unless a comment says otherwise.
@@ -72,8 +72,6 @@ pub(crate) struct Balancer {
     requested: BTreeMap<SubtreeId, (Rank, Duration)>,
     /// Moves in the map: move id, and the time when this mon first saw the move.
     under_way: BTreeMap<SubtreeId, (u64, Duration)>,
-    /// The time at which a move was last under way, or a split was requested.
-    changed_at: Duration,
     /// Hints that wait for the next heartbeat of each rank.
     hints: BTreeMap<Rank, Hints>,
     /// The newest decisions, oldest first.
@@ -109,7 +107,7 @@ impl Balancer {
     pub(crate) fn on_elected(&mut self) {
         *self = Self { decisions: std::mem::take(&mut self.decisions), ..Self::default() };
         for entry in &mut self.decisions {
-            entry.awaits_effect = false;
+            entry.measure_at = None;
         }
     }
 
@@ -159,17 +157,20 @@ impl Balancer {
         commands
     }
 
-    /// Adds the present load to the decisions that were carried out, when the subtrees have come to rest.
+    /// Adds the present load to the decisions that were carried out, when their subtrees have come to rest.
     fn measure_effects(&mut self, now: Duration, map: &ClusterMap) {
-        if !self.under_way.is_empty() || !self.requested.is_empty() {
-            self.changed_at = now;
+        for entry in self.decisions.iter_mut().filter(|entry| entry.measure_at.is_some()) {
+            let is_under_way = |(id, move_id): (_, &u64)| self.under_way.get(id).is_some_and(|it| it.0 == *move_id);
+            if entry.started_moves.iter().any(is_under_way) {
+                entry.measure_at = Some(now + SETTLE_TIME);
+            }
         }
-        if now < self.changed_at + SETTLE_TIME || !self.decisions.iter().any(|entry| entry.awaits_effect) {
+        if self.decisions.iter().all(|entry| entry.measure_at.is_none_or(|at| now < at)) {
             return;
         }
         let loads = self.recent_loads(now, map);
         for entry in &mut self.decisions {
-            if std::mem::take(&mut entry.awaits_effect)
+            if entry.measure_at.take_if(|at| now >= *at).is_some()
                 && let Some(gain) = &mut entry.decision.gain
                 && let Some(load) = loads.get(&Rank(gain.rank))
             {
@@ -235,9 +236,8 @@ impl Balancer {
         }
         let has_splits = decision.splits.iter().any(|split| split.to.is_some() && split.cause.is_allowed(policy.mode));
         self.record(wall, map.epoch, decision);
-        if has_splits && let Some(entry) = self.decisions.back_mut() {
-            entry.awaits_effect = true;
-            self.changed_at = now;
+        if has_splits && let Some(entry) = self.decisions.back_mut().filter(|entry| entry.times == 1) {
+            entry.measure_at = Some(now + SETTLE_TIME);
         }
     }
 
@@ -252,9 +252,6 @@ impl Balancer {
         {
             last.times = last.times.saturating_add(1);
             (last.last_at, last.decision.ranks) = (at, decision.ranks);
-            if last.started_moves.is_empty() {
-                last.decision.gain = decision.gain;
-            }
             return;
         }
         if self.decisions.len() >= MAX_DECISIONS {
@@ -267,7 +264,7 @@ impl Balancer {
             decision,
             times: 1,
             started_moves: BTreeMap::new(),
-            awaits_effect: false,
+            measure_at: None,
         });
     }
 
@@ -287,19 +284,22 @@ impl Balancer {
     /// Records that the map has begun a move.
     pub(crate) fn on_move_started(&mut self, id: SubtreeId, to: Rank, move_id: u64) {
         // The move may end before the next tick looks at the map.
-        if move_id != 0 && self.requested.get(&id).is_some_and(|(requested, _)| *requested == to) {
+        if move_id != 0
+            && let Some(&(requested, at)) = self.requested.get(&id)
+            && requested == to
+        {
             self.requested.remove(&id);
-            self.record_started_move(id, to, move_id);
+            self.record_started_move(id, to, move_id, at);
         }
     }
 
     /// Adds the move id to the decision that caused the move. `pando explain` needs it.
-    fn record_started_move(&mut self, id: SubtreeId, to: Rank, move_id: u64) {
+    fn record_started_move(&mut self, id: SubtreeId, to: Rank, move_id: u64, at: Duration) {
         let planned = |one: &Move| one.subtree == id && one.to == to;
         let decided = self.decisions.iter_mut().rev().find(|recorded| recorded.decision.moves.iter().any(planned));
         if let Some(recorded) = decided {
             recorded.started_moves.insert(id, move_id);
-            recorded.awaits_effect = true;
+            recorded.measure_at = Some(at + SETTLE_TIME);
         }
     }
 

@@ -6,12 +6,14 @@ mod history;
 mod recent;
 mod tasks;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pando_cluster_map::ClusterMap;
 use pando_mon_client::Daemon;
-use pando_proto::mon::{ActivityReport, FinishedMove, SlowRequest};
+use pando_proto::mon::{
+    ActivityReport, FinishedMove, GetHistoryRequest, GetHistoryResponse, MetricsTarget, SlowRequest,
+};
 use pando_proto::{ClientId, Rank, SubtreeId, shown, shown_end};
 
 pub(crate) use self::events::EventWatch;
@@ -34,7 +36,7 @@ pub(crate) struct Observer {
     /// The last reported move of each subtree.
     pub moves: BTreeMap<SubtreeId, FinishedMove>,
     /// The addresses of the daemons' metrics. They stay while a daemon is down, so that Prometheus notices that.
-    pub http_addresses: BTreeMap<Daemon, String>,
+    pub http_addresses: BTreeMap<String, String>,
 }
 
 /// Returns a name that a client or a daemon has chosen, as a short text.
@@ -57,7 +59,7 @@ impl Observer {
         now: Duration,
         at_millis: i64,
     ) {
-        self.http_addresses.insert(daemon, short_text(std::mem::take(&mut report.http_address)));
+        self.http_addresses.insert(daemon.to_string(), short_text(std::mem::take(&mut report.http_address)));
         let slow_requests = std::mem::take(&mut report.slow_requests);
         let moves = std::mem::take(&mut report.moves);
         self.recent.add(daemon, report, now);
@@ -85,10 +87,26 @@ impl Observer {
     pub fn expire(&mut self, map: &ClusterMap, now: Duration) {
         self.recent.expire(map, now);
         self.moves.retain(|id, _| map.subtrees.contains_key(id));
-        self.http_addresses.retain(|daemon, _| match daemon {
-            Daemon::Osd(osd) => map.osds.contains_key(osd),
-            Daemon::Rank(rank) => map.ranks.contains_key(rank),
-        });
+        let ranks = map.ranks.keys().map(ToString::to_string);
+        let daemons: BTreeSet<_> = map.osds.keys().map(ToString::to_string).chain(ranks).collect();
+        self.http_addresses.retain(|daemon, _| daemons.contains(daemon));
+    }
+
+    /// Returns the history with the addresses of the metrics, for another mon.
+    pub fn export(&self, request: GetHistoryRequest, now_millis: i64) -> GetHistoryResponse {
+        let targets =
+            self.http_addresses.clone().into_iter().map(|(daemon, address)| MetricsTarget { daemon, address });
+        GetHistoryResponse { targets: targets.collect(), ..self.history.read(request, now_millis) }
+    }
+
+    /// Adds the export of another mon. Only the addresses of a leader are newer than the own ones.
+    pub fn import(&mut self, mut other: GetHistoryResponse, is_from_leader: bool) {
+        for MetricsTarget { daemon, address } in std::mem::take(&mut other.targets) {
+            if is_from_leader || !self.http_addresses.contains_key(&daemon) {
+                self.http_addresses.insert(daemon, address);
+            }
+        }
+        self.history.merge(other);
     }
 }
 

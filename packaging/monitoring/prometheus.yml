@@ -9,7 +9,7 @@ rule_files:
 scrape_configs:
   # The rules and the dashboard tell clusters apart by their job, whose name has to begin with `pando`.
   - job_name: pando
-    # All mons, and the mounts that have the option `http`.
+    # All mons, and the mounts that have the option `http`. `pando up --mons 3` also has 7181 and 7182.
     static_configs:
       - targets: ["127.0.0.1:7180"]
     # Each mon lists the ranks and OSDs. Name all mons; Prometheus scrapes a daemon only once.

@@ -20,7 +20,7 @@ const MIN_NAMED_SHARE: f64 = 0.02;
 pub async fn run(session: &Session, args: &SlowArgs) -> Result<(), Failure> {
     let admin = session.admin()?;
     let max_age_millis = args.since.as_millis() as u64;
-    let request = GetHistoryRequest { after_millis: 0, max_age_millis, slow_requests: args.limit };
+    let request = GetHistoryRequest { max_age_millis, slow_requests: args.limit, ..GetHistoryRequest::default() };
     let requests = admin.history(request).await?.slow_requests;
     if session.json {
         return requests.iter().try_for_each(|request| output::line(json!(request).to_string()));

@@ -28,8 +28,7 @@ export class Lanes {
     const fullLoad = Math.max(subtrees[0]?.ops_per_s ?? 0, MIN_FULL_LOAD);
     this.tiles = new Map(subtrees.map((subtree) => [subtree.id, this.tiles.get(subtree.id) ?? new Tile(subtree)]));
     const tiles = [...this.tiles.values()];
-    const downRanks = new Set(ranks.filter((rank) => !rank.is_up).map((rank) => rank.rank));
-    for (const subtree of subtrees) this.tiles.get(subtree.id).follow(subtree, fullLoad, downRanks);
+    for (const subtree of subtrees) this.tiles.get(subtree.id).follow(subtree, fullLoad);
 
     const travelling = tiles.filter((tile) => tile.hasJustMoved).slice(0, MAX_TRAVELLING_TILES);
     const watched = [...new Set([...travelling, ...tiles.filter((tile) => tile.isNamed)])];
@@ -108,12 +107,9 @@ class Tile {
     this.subtree = subtree;
   }
 
-  follow(subtree, fullLoad, downRanks) {
+  follow(subtree, fullLoad) {
     this.hasJustMoved = subtree.rank !== this.subtree.rank;
-    if (this.hasJustMoved) {
-      this.arrivedAt = Date.now();
-      this.wasTakenOver = downRanks.has(this.subtree.rank);
-    }
+    if (this.hasJustMoved) this.arrivedAt = Date.now();
     this.subtree = subtree;
     // The new owner needs some reports to know the load.
     if (Date.now() - this.arrivedAt < 2 * TRAVEL_MILLIS) return;
@@ -123,17 +119,18 @@ class Tile {
 
   /** Returns the text about a move that is under way, or has just ended. */
   news() {
-    const { moving_to, pause_micros } = this.subtree;
+    const { moving_to, pause_micros, taken_from } = this.subtree;
     if (moving_to !== null) return `to mds.${moving_to}`;
+    if (taken_from !== null) return "taken over";
     if (Date.now() - this.arrivedAt > ARRIVAL_MILLIS) return null;
     if (pause_micros !== null) return `${latency(pause_micros / 1e6)} pause`;
-    return this.wasTakenOver ? "taken over" : "moved";
+    return "moved";
   }
 
   /** Returns a number that is higher for the tiles that need a name more. */
   interest(selected) {
     if (this.subtree.id === selected) return 100;
-    return (this.news() ? 10 : 0) + 2 * this.size + Math.sign(this.subtree.ops_per_s) + (this.isNamed ? 0.5 : 0);
+    return (this.news() ? 2 : 0) + 4 * this.size + Math.sign(this.subtree.ops_per_s) + (this.isNamed ? 0.5 : 0);
   }
 
   draw(isNamed, selected, hasLoad) {

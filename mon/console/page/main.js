@@ -2,7 +2,7 @@
 //
 // A page has a `root`, the `selection` of the activity that it needs, and `update`. It may have `load`, for further data.
 
-import { forgetTicket, get, takeTicket } from "./api.js";
+import { CallError, forgetTicket, get, takeTicket } from "./api.js";
 import { ClientsPage } from "./clients.js";
 import { element, render } from "./dom.js";
 import { clock } from "./format.js";
@@ -52,7 +52,10 @@ async function update() {
     const more = await page.load?.(answer.activity);
     if (round === lastRound) showFigures(answer, more);
   } catch (error) {
+    if (!(error instanceof CallError)) reportError(error);
     if (round === lastRound) showFailure(error);
+    // Only another ticket helps, and that opens the page anew.
+    if (error.status === 401) return;
   }
   if (round === lastRound) timer = setTimeout(update, UPDATE_MILLIS);
 }

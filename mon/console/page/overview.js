@@ -7,7 +7,8 @@ import { byteRate, bytes, clock, count, latency, roughTime } from "./format.js";
 import { bar, card, empty, figure, sentence } from "./widgets.js";
 
 const HOUR_MILLIS = 3_600_000;
-const MAX_EVENTS = 400;
+/** The whole history is fetched again after this time, because a new leader adds old entries. */
+const RELOAD_MILLIS = 20_000;
 const MAX_PAST_PROBLEMS = 5;
 
 export class OverviewPage {
@@ -49,15 +50,13 @@ export class OverviewPage {
   /** Returns the history. Only the entries since the last sample are fetched. */
   async load({ at_millis, cluster_id, leader }) {
     const known = this.history;
-    const source = `${cluster_id} ${leader}`;
+    const source = `${cluster_id} ${leader} ${Math.floor(at_millis / RELOAD_MILLIS)}`;
     const last = known.samples.at(-1)?.at_millis;
     const after = known.source === source && last <= at_millis ? last - 1 : 0;
     const later = await get("history", { after_millis: after });
     const join = (list) => known[list].filter((entry) => entry.at_millis <= after).concat(later[list]);
     const samples = join("samples").filter((sample) => sample.at_millis >= at_millis - HOUR_MILLIS);
-    // The mon knows which events to keep, so a page that has too many begins anew.
-    const events = join("events");
-    return { source: events.length > 2 * MAX_EVENTS ? null : source, samples, events };
+    return { source, samples, events: join("events") };
   }
 
   update({ activity }, history) {

@@ -81,7 +81,7 @@ function cache({ cache, is_up }) {
     ["Kind", "wide", (kind) => legend(kind.colour, kind.name)],
     ["Memory", "number", (kind) => bytes(kind.bytes)],
     ["Records", "number", (kind) => count(kind.records)],
-    ["Hits", "number", hitRate],
+    ["Hits since start", "number", hitRate],
   ];
   const saved = Math.max(...kinds.map((kind) => kind.misses_saved_by_next_mib));
   const gain =

@@ -25,7 +25,7 @@ before(async () => {
   await box.run(`${monLine(1)} --bootstrap --replicas 3`);
   for (const id of MONS) box.start(`mon.${id}`, monLine(id));
   for (const id of [1, 2, 3]) {
-    box.start(`osd.${id}`, `pando daemon osd --data-dir disk${id}/osd --host host${id} --http 127.0.0.1`);
+    box.start(`osd.${id}`, `pando daemon osd --data-dir disk${id}/osd --host '<img/src=${id}>' --http 127.0.0.1`);
     await eventually(async () => assert.equal((await box.json("osd ls")).length, id));
   }
   startRank(0);
@@ -51,7 +51,7 @@ afterEach(() => tab.close());
 
 test("a healthy cluster fires no critical alert", async () => {
   await finds("count(up == 1) == 9");
-  await eventually(async () => assert.deepEqual(await query('ALERTS{severity="critical"}'), []));
+  await eventually(async () => assert.deepEqual(await query('max_over_time(ALERTS{severity="critical"}[3s])'), []));
 });
 
 test("an administrator moves and pins a subtree, whose tile travels and shows the pause", async () => {
@@ -78,15 +78,17 @@ test("an administrator moves and pins a subtree, whose tile travels and shows th
 
 test("a dead rank is named, and its tiles spread over the others", async (t) => {
   await tab.go("Subtrees");
-  await tab.shows("mds.0", /4 subtrees/);
+  await box.run("pando subtree move /one 0");
+  await tab.shows("mds.0", /5 subtrees/);
   await box.kill("mds.0");
   t.after(() => startRank(0));
   await tab.shows("mds.0", /^mds.0 down 0 subtrees$/);
-  await tab.shows(null, /mds.1 (.*?taken over){4}/);
+  await tab.shows("mds.1", /taken over/);
+  await tab.shows("mds.2", /taken over/);
   await tab.screenshot("dead-rank");
   await tab.go("Overview");
   await tab.shows("Verdict", /Not healthy .* mds.0 \(last at .*\) is down.* Start its pando-mds/);
-  await tab.shows("Events", /4 subtrees were taken over from mds.0/);
+  await tab.shows("Events", /5 subtrees were taken over from mds.0/);
   await tab.shows("Last problems", /mds.0 .* is down/);
   await fires("PandoDaemonDown", 'daemon="mds.0"');
 });
@@ -170,7 +172,7 @@ test("a full disk is named", async (t) => {
   t.after(() => box.run("rm disk1/other"));
   await tab.shows("Verdict", /osd.1 is full and takes deletes only Add OSDs/);
   await tab.go("Storage");
-  await tab.shows("OSDs", /osd.1 ?full host1 9\d % .* full now/);
+  await tab.shows("OSDs", /osd.1 ?full <img\/src=1> 9\d % .* full now/);
   await tab.screenshot("full-disk");
   await fires("PandoDiskFull", 'instance="osd.1"');
   await fires("PandoDiskNearlyFull", 'instance="osd.1"');
@@ -183,7 +185,7 @@ test("the history outlasts the leader, and without a quorum the page shows only 
   const [first, second] = MONS.filter((id) => id !== follower).sort((id) => (id === leader ? -1 : 1));
   await box.kill(`mon.${first}`);
   await tab.shows("Verdict", new RegExp(`Mon ${first} at .* does not answer`));
-  await tab.shows("Events", /4 subtrees were taken over from mds.0/);
+  await tab.shows("Events", /5 subtrees were taken over from mds.0/);
   assert.ok((await slowRequests()).some(({ lease_holder }) => lease_holder > 0));
 
   await box.kill(`mon.${second}`);
@@ -194,5 +196,6 @@ test("the history outlasts the leader, and without a quorum the page shows only 
   await fires("PandoNoQuorum");
   await fires("PandoMetricsMissing");
   box.start(`mon.${second}`, monLine(second));
-  await tab.shows("Verdict", /Ranks up/);
+  await tab.page.reload();
+  await tab.shows("Events", /5 subtrees were taken over from mds.0/);
 });

@@ -99,6 +99,6 @@ impl History {
         let mut slow: Vec<_> = in_periods.filter(|slow| slow.at_millis >= from).collect();
         slow.sort_by_key(|slow| Reverse(slow.total_micros));
         let slow_requests = slow.into_iter().take(request.slow_requests as usize).cloned().collect();
-        GetHistoryResponse { samples: samples.collect(), events, slow_requests }
+        GetHistoryResponse { samples: samples.collect(), events, slow_requests, targets: Vec::new() }
     }
 }

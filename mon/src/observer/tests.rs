@@ -7,7 +7,8 @@ use crate::storage_watch::StorageStatus;
 
 const SECOND: Duration = Duration::from_secs(1);
 const RANK: Daemon = Daemon::Rank(Rank(0));
-const EVERYTHING: GetHistoryRequest = GetHistoryRequest { after_millis: 0, max_age_millis: 0, slow_requests: u32::MAX };
+const EVERYTHING: GetHistoryRequest =
+    GetHistoryRequest { after_millis: 0, max_age_millis: 0, slow_requests: u32::MAX, is_local: true };
 
 /// Rank 0 with ten subtrees, and a session. All names are long, and need escapes.
 fn map() -> ClusterMap {

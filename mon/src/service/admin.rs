@@ -105,7 +105,9 @@ impl AdminService for Admin {
 
     async fn get_history(&self, request: Request<mon::GetHistoryRequest>) -> Answer<mon::GetHistoryResponse> {
         let message = *request.get_ref();
-        let mut history = if let Some((mut client, request)) = self.forward(&request, message) {
+        let mut history = if message.is_local {
+            self.0.observer.lock().export(message, self.0.wall_millis())
+        } else if let Some((mut client, request)) = self.forward(&request, message) {
             self.0.wait_for_leader_answer(client.get_history(request)).await?.into_inner()
         } else {
             self.read_as_leader().await?;

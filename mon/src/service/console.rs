@@ -76,7 +76,12 @@ impl FromRequestParts<Arc<Mon>> for Visitor {
             let ticket = header.to_str().unwrap_or_default().trim_start_matches("Bearer ");
             let now = mon.wall_millis() as u64 / 1000;
             let holder = mon.map.borrow().token_key.as_ref().and_then(|key| key.verify_ticket(ticket, now));
-            caller.identity = Some(holder.ok_or_else(|| needs_ticket("the ticket has ended, or is not valid"))?);
+            if holder.is_none() {
+                let cause = "the ticket has ended, or is not valid";
+                caller.log_refusal(cause);
+                return Err(needs_ticket(cause));
+            }
+            caller.identity = holder;
         }
         Ok(Self { admin: Admin(Arc::clone(mon)), caller })
     }
@@ -129,12 +134,17 @@ async fn get_activity(
             user: principal.map(|principal| principal.name),
         })),
         Ok(Err(refusal)) if refusal.0 != StatusCode::SERVICE_UNAVAILABLE => Err(refusal),
-        _ => Err(HttpRefusal(StatusCode::SERVICE_UNAVAILABLE, explain_missing_leader(&visitor.admin.0).await)),
+        _ => Err(explain_missing_leader(&visitor.admin.0).await),
     }
 }
 
 /// Names the mons that this one does not reach.
-async fn explain_missing_leader(mon: &Mon) -> String {
+async fn explain_missing_leader(mon: &Mon) -> HttpRefusal {
+    let leader = mon.leadership.borrow().leader;
+    if leader != 0 {
+        let cure = "if that lasts, check its load, its disk and the network";
+        return HttpRefusal(StatusCode::GATEWAY_TIMEOUT, format!("the leader, mon {leader}, has not answered: {cure}"));
+    }
     let states = mon.ask_node(|reply| Input::Status { reply }).await.unwrap_or_default().mons;
     let map = mon.map.borrow();
     let silent = map.mons.iter().filter(|(id, _)| states.unreachable.contains_key(id));
@@ -144,18 +154,21 @@ async fn explain_missing_leader(mon: &Mon) -> String {
         _ => format!("gets no answer from {}", silent.join(" and ")),
     };
     let voters = states.voters.len().max(1);
-    format!(
+    let text = format!(
         "mon {} {cause}. The cluster works only while {} of its {voters} mons reach each other: start the others, or check \
          the network",
         mon.id,
         voters / 2 + 1
-    )
+    );
+    HttpRefusal(StatusCode::SERVICE_UNAVAILABLE, text)
 }
 
 async fn get_history(visitor: Visitor, Query(selection): Query<Selection>) -> Answer<mon::GetHistoryResponse> {
     let Selection { after_millis, max_age_millis, slow_requests, .. } = selection;
-    let request =
-        visitor.request("GetHistory", mon::GetHistoryRequest { after_millis, max_age_millis, slow_requests })?;
+    let request = visitor.request(
+        "GetHistory",
+        mon::GetHistoryRequest { after_millis, max_age_millis, slow_requests, is_local: false },
+    )?;
     Ok(Json(visitor.admin.get_history(request).await?.into_inner()))
 }
 

@@ -3,16 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_proto::mon::GetHistoryRequest;
-use pando_proto::mon::admin_service_server::AdminService as _;
+use futures_util::future::join_all;
+use pando_mon_client::CLUSTER_HEADER;
+use pando_proto::MAX_MESSAGE_BYTES;
+use pando_proto::mon::admin_service_client::AdminServiceClient;
+use pando_proto::mon::{GetHistoryRequest, GetHistoryResponse};
 use tokio::time::{MissedTickBehavior, timeout};
 use tonic::Request;
+use tonic::metadata::MetadataValue;
 
-use super::admin::{Admin, ClusterState};
+use super::admin::ClusterState;
 use crate::mon::Mon;
 use crate::observer::{EventWatch, SAMPLE_INTERVAL};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 const LOOKS_PER_SAMPLE: u64 = SAMPLE_INTERVAL.as_secs() / LOOK_INTERVAL.as_secs();
 /// So many looks in sequence without a leader are more than an election.
 const LOOKS_WITHOUT_QUORUM: u64 = 3;
@@ -48,6 +53,9 @@ impl Recorder {
             let leader = self.mon.leadership.borrow().leader;
             looks_without_leader = if leader == 0 { looks_without_leader + 1 } else { 0 };
             if leader == self.mon.id {
+                if self.events.is_none() {
+                    self.collect().await;
+                }
                 self.record(is_sample_due, look <= STARTING_LOOKS).await;
                 continue;
             }
@@ -56,7 +64,7 @@ impl Recorder {
                 let text = format!("mon {} found no quorum", self.mon.id);
                 self.mon.observer.lock().history.add_event(self.mon.wall_millis(), &text, true);
             } else if leader != 0 && is_sample_due {
-                self.copy().await;
+                self.copy(leader).await;
             }
         }
     }
@@ -85,15 +93,33 @@ impl Recorder {
     }
 
     /// Copies the new entries of the leader. The next call makes up for a failure.
-    async fn copy(&mut self) {
+    async fn copy(&mut self, leader: u64) {
         let term = self.mon.leadership.borrow().term;
         let after_millis = if self.copied.0 == term { self.copied.1 } else { 0 };
-        let request = Request::new(GetHistoryRequest { after_millis, max_age_millis: 0, slow_requests: u32::MAX });
-        let admin = Admin(Arc::clone(&self.mon));
-        let Ok(Ok(answer)) = timeout(SAMPLE_INTERVAL, admin.get_history(request)).await else { return };
-        let history = answer.into_inner();
+        let Some(history) = self.fetch(leader, after_millis).await else { return };
         // The next answer overlaps in the last sample. An answer without it shows that the leader's clock was set back.
         self.copied = (term, history.samples.last().map_or(0, |sample| sample.at_millis - 1));
-        self.mon.observer.lock().history.merge(history);
+        self.mon.observer.lock().import(history, true);
+    }
+
+    /// Adds the copies of all other mons to that of a new leader, which may just have started.
+    async fn collect(&self) {
+        let others: Vec<u64> = self.mon.channels.borrow().keys().copied().collect();
+        for history in join_all(others.into_iter().map(|other| self.fetch(other, 0))).await.into_iter().flatten() {
+            self.mon.observer.lock().import(history, false);
+        }
+    }
+
+    async fn fetch(&self, other: u64, after_millis: i64) -> Option<GetHistoryResponse> {
+        let mut client =
+            AdminServiceClient::new(self.mon.channel_to(other)?).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let mut request = Request::new(GetHistoryRequest {
+            after_millis,
+            max_age_millis: 0,
+            slow_requests: u32::MAX,
+            is_local: true,
+        });
+        request.metadata_mut().insert_bin(CLUSTER_HEADER, MetadataValue::from_bytes(&self.mon.cluster_id_bytes()));
+        Some(timeout(FETCH_TIMEOUT, client.get_history(request)).await.ok()?.ok()?.into_inner())
     }
 }

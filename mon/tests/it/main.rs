@@ -1,5 +1,6 @@
 //! Tests of mons, over TCP on free ports of this machine and on a simulated network.
 
+mod activity;
 mod forged_messages;
 mod group;
 mod leases;

@@ -32,7 +32,7 @@ const LOGGED_CALLS_PER_MINUTE: u32 = 600;
 /// See the [module](self).
 pub(super) struct Guard {
     list: watch::Sender<Arc<AccessList>>,
-    refusals: Mutex<RateLimitedLog>,
+    pub refusals: Mutex<RateLimitedLog>,
     calls: Mutex<RateLimitedLog>,
 }
 

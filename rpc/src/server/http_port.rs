@@ -71,6 +71,14 @@ impl HttpCaller {
         self.guard.is_some()
     }
 
+    /// Logs a refusal that the page has decided itself, unless there are too many such messages.
+    pub fn log_refusal(&self, cause: &str) {
+        if let Some(times) = self.guard.as_ref().and_then(|guard| guard.refusals.lock().count()) {
+            let address = self.address.map(tracing::field::display);
+            tracing::warn!(target: crate::audit::TARGET, address, times, "refused: {cause}");
+        }
+    }
+
     /// Decides about the request as about a call of the gRPC method with this path (R72). A port without a guard knows
     /// no principal, and allows everything.
     pub fn authorize(&self, list: &AccessList, path: &str) -> Result<Option<Principal>, HttpRefusal> {

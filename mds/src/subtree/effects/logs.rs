@@ -10,7 +10,7 @@ use crate::memory::Kind;
 use crate::session::stale_session;
 use crate::subtree::actor::Subtree;
 use crate::subtree::job::{Job, ReplyTo, Work};
-use crate::trace::{Stopwatch, Trace};
+use crate::trace::{Cause, Stopwatch, Trace};
 
 /// Inode numbers that a log gets at once.
 const INOS_PER_RANGE: u64 = 8192;
@@ -19,11 +19,13 @@ impl Subtree {
     /// Queues the job for the next entry of a log, unless the entry has to wait.
     pub(super) fn start_log_job(&mut self, client: ClientId) {
         if !self.share.has_room(Kind::PendingBytes, self.commits.pending_bytes()) {
-            return;
+            return self.leases.note_wait_for_commits(client, self.clock.boottime());
         }
         let Some(yields) = self.leases.begin_log_job(client) else { return };
-        let arrival = self.leases.next_arrival(client).unwrap_or_else(|| self.clock.boottime());
-        let job = self.new_timed_job(Work::RunLog, client, 0, ReplyTo::Nobody, Stopwatch::start(arrival));
+        let now = self.clock.boottime();
+        let mut stopwatch = self.leases.next_stopwatch(client).unwrap_or(Stopwatch::start(now));
+        stopwatch.switch(Cause::Queue, now);
+        let job = self.new_timed_job(Work::RunLog, client, 0, ReplyTo::Nobody, stopwatch);
         if yields { self.jobs.push(job) } else { self.jobs.push_front(job) }
     }
 
@@ -69,7 +71,7 @@ impl Subtree {
     fn end_log_job(&mut self, job: &Job) {
         self.release_job(job);
         self.close_job(job);
-        self.leases.end_log_job(job.client);
+        self.leases.end_log_job(job.client, job.stopwatch);
     }
 
     /// Ends the job of an entry that could not run. The entry is tried again if that can help (R42).

@@ -11,6 +11,8 @@ use pando_proto::{Epoch, Ino, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tonic::Status;
 
+use crate::trace::Stopwatch;
+
 /// A session that uses leases in the subtree.
 #[derive(Default)]
 pub(super) struct Holder {
@@ -74,6 +76,8 @@ pub(super) struct Log {
     pub last_batch: Option<BatchId>,
     /// The entries that have not run.
     pub queue: VecDeque<QueuedEntry>,
+    /// The waits of the entry that has run last, and the cause for which the next one has waited since then.
+    pub stopwatch: Stopwatch,
     /// The acknowledgements that wait for their batches.
     pub acks: VecDeque<(Reads, LogDurable)>,
     /// A job for the first entry of the queue exists.

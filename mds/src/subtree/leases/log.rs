@@ -13,6 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::holder::{Log, QueuedEntry};
 use super::{LeaseEffect, Leases};
+use crate::trace::{Cause, Stopwatch};
 
 /// Entries of one log that run in a row, before other jobs get their turn.
 const ENTRIES_IN_A_ROW: u64 = 64;
@@ -100,9 +101,10 @@ impl Leases {
     }
 
     /// Counts the end of the job of a log.
-    pub fn end_log_job(&mut self, client: ClientId) {
+    pub fn end_log_job(&mut self, client: ClientId, stopwatch: Stopwatch) {
         if let Some(log) = self.log_mut(client) {
             log.has_job = false;
+            log.stopwatch = stopwatch;
         }
     }
 
@@ -118,9 +120,17 @@ impl Leases {
         self.log(client)?.queue.front().map(|queued| &queued.entry)
     }
 
-    /// Returns the time at which that entry has arrived.
-    pub fn next_arrival(&self, client: ClientId) -> Option<Duration> {
-        self.log(client)?.queue.front().map(|queued| queued.arrival)
+    /// Returns the waits of that entry so far.
+    pub fn next_stopwatch(&self, client: ClientId) -> Option<Stopwatch> {
+        let log = self.log(client)?;
+        Some(log.stopwatch.of_successor(log.queue.front()?.arrival))
+    }
+
+    /// Notes that the next entry of a log waits until earlier changes are durable.
+    pub fn note_wait_for_commits(&mut self, client: ClientId, now: Duration) {
+        if let Some(log) = self.log_mut(client).filter(|log| !log.queue.is_empty()) {
+            log.stopwatch.switch(Cause::Commit, now);
+        }
     }
 
     /// Checks that the leases of a session allow the outcome of its next entry. The error is the reason for the client.

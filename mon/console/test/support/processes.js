@@ -2,7 +2,7 @@
 
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdirSync, mkdtempSync, openSync, rmSync } from "node:fs";
+import { mkdirSync, mkdtempSync, openSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { setTimeout } from "node:timers/promises";
@@ -70,10 +70,7 @@ export class Sandbox {
 
   async close() {
     await Promise.all([...this.children.keys()].map((name) => this.kill(name)));
-    const { filesystems } = JSON.parse(await this.run("findmnt --list --json --output target"));
-    for (const { target } of filesystems) {
-      if (target.startsWith(`${this.dir}/`)) await promisify(execFile)("umount", ["--lazy", target]);
-    }
-    rmSync(this.dir, { recursive: true });
+    await this.run(`for dir in "$PWD"/*; do umount --lazy "$dir" || true; done`);
+    await this.run(`rm -r --one-file-system "$PWD"`);
   }
 }

@@ -9,6 +9,7 @@ use pando_proto::ids::hex_id;
 use pando_proto::{OsdId, Rank, SubtreeId, mon, shown};
 
 use super::clients;
+use super::health::names;
 use super::status::{ClusterState, is_full};
 use crate::input::Status;
 use crate::mon::Mon;
@@ -35,7 +36,10 @@ pub(super) fn summarize(
         at_millis: leader.wall_millis(),
         cluster_id: hex_id(&map.cluster_id),
         leader: status.leader_id,
-        advice: floods.chain(warnings.map(|warning| shown(warning.as_bytes()))).collect(),
+        advice: floods
+            .chain(describe_older_ranks(&ranks))
+            .chain(warnings.map(|warning| shown(warning.as_bytes())))
+            .collect(),
         health: Some(health),
         traffic: observer.recent.traffic(),
         ranks,
@@ -49,6 +53,13 @@ pub(super) fn summarize(
         used_bytes: status.used_bytes,
         writable_bytes: status.writable_bytes,
     }
+}
+
+/// Names the ranks that report their load to the balancer, but no activity.
+fn describe_older_ranks(ranks: &[mon::RankActivity]) -> Option<String> {
+    let older = ranks.iter().filter(|rank| rank.busy_permille.is_some() && rank.traffic.is_none());
+    let older = names(older.map(|rank| Rank(rank.rank).to_string()));
+    (!older.is_empty()).then(|| format!("the figures lack the requests and leases of older ranks: update {older}"))
 }
 
 /// Leaves out the last reports of ranks that are down or silent.
@@ -76,7 +87,7 @@ fn list_ranks(map: &ClusterMap, observer: &Observer, loads: &RankLoads) -> Vec<m
             traffic: reports.map(|reports| reports.traffic()),
             waits: reports.map(|reports| reports.waits()),
             cache: reports.and_then(|reports| reports.last()?.cache),
-            http_address: observer.http_addresses.get(&Daemon::Rank(*rank)).cloned().unwrap_or_default(),
+            http_address: observer.http_addresses.get(&rank.to_string()).cloned().unwrap_or_default(),
         }
     });
     ranks.collect()
@@ -106,7 +117,7 @@ fn describe_osd(id: OsdId, osd: &Osd, known: &Status, observer: &Observer) -> mo
         seconds_until_full: known.storage.disks_full_in.get(&id).filter(|_| osd.up).map(Duration::as_secs),
         disk_wait_millis: disk_wait.as_millis() as u64,
         traffic: observer.recent.of(Daemon::Osd(id)).map(|reports| reports.traffic()),
-        http_address: observer.http_addresses.get(&Daemon::Osd(id)).cloned().unwrap_or_default(),
+        http_address: observer.http_addresses.get(&id.to_string()).cloned().unwrap_or_default(),
     }
 }
 
@@ -123,7 +134,7 @@ fn list_subtrees(map: &ClusterMap, observer: &Observer, loads: &RankLoads, limit
             observer.moves.get(id).filter(|it| it.move_id == subtree.last_move && subtree.taken_from.is_none());
         mon::SubtreeActivity {
             id: id.0,
-            path: subtree_text(map, *id),
+            path: String::new(),
             rank: subtree.owner.0,
             // The average of an idle subtree never reaches 0.
             ops_per_s: load.map_or(0.0, |load| (load.ops_per_s * 10.0).round() / 10.0),
@@ -131,10 +142,17 @@ fn list_subtrees(map: &ClusterMap, observer: &Observer, loads: &RankLoads, limit
             pin: balancer::pinned_to(map, *id).map(|rank| rank.0),
             moving_to: (subtree.move_id != 0).then_some(subtree.moving_to.0),
             pause_micros: last_move.map(|finished| finished.pause_micros),
+            taken_from: subtree
+                .taken_from
+                .filter(|rank| map.ranks.get(rank).is_some_and(|it| !it.up))
+                .map(|rank| rank.0),
         }
     };
     let mut subtrees: Vec<_> = map.subtrees.iter().map(describe).collect();
     subtrees.sort_by(|one, other| other.ops_per_s.total_cmp(&one.ops_per_s));
     subtrees.truncate(limit);
+    for subtree in &mut subtrees {
+        subtree.path = subtree_text(map, SubtreeId(subtree.id));
+    }
     subtrees
 }

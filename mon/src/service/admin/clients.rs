@@ -9,7 +9,7 @@ use pando_mon_client::{Awaited, Daemon, MIN_REPORTED_WAIT};
 use pando_proto::activity::weight;
 use pando_proto::{ClientId, Rank, SubtreeId, mon, shown};
 
-use super::health::{describe_cause, root_cause};
+use super::health::{describe_cause, root_cause, storage_wait_of};
 use super::status::place;
 use crate::observer::{RecentReports, add_rates, short_text, subtree_text};
 use crate::progress::ReportedWait;
@@ -98,10 +98,13 @@ pub(super) fn open_waits(map: &ClusterMap, recent: &RecentReports, reported: &[R
         0 => "a request without a session".to_owned(),
         _ => place(map, Reporter::Client(ClientId(client))),
     };
-    let describe = |wait: &&mon::LeaseWait| mon::OpenWait {
-        waiter: name(wait.client),
-        cause: format!("{}, which has a lease in {}", name(wait.holder), subtree_text(map, SubtreeId(wait.subtree))),
-        millis: wait.millis,
+    let describe = |wait: &&mon::LeaseWait| {
+        let mut cause =
+            format!("{}, which has a lease in {}", name(wait.holder), subtree_text(map, SubtreeId(wait.subtree)));
+        if let Some(own) = storage_wait_of(ClientId(wait.holder), reported) {
+            cause += &format!(", and waits itself for {}", describe_cause(map, root_cause(map, reported, own)));
+        }
+        mon::OpenWait { waiter: name(wait.client), cause: shown(cause.as_bytes()), millis: wait.millis }
     };
     let mut waits: Vec<_> = for_leases.iter().map(describe).collect();
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pando_cluster_map::reachability::Reporter;
 use pando_cluster_map::{ClusterMap, FEATURE_LEVEL, PgState, Store};
 use pando_mon_client::Awaited;
-use pando_proto::{PgId, mon, shown};
+use pando_proto::{ClientId, PgId, mon, shown};
 
 use super::status::place;
 use crate::input::Status;
@@ -73,6 +73,9 @@ pub(super) fn root_cause<'w>(map: &ClusterMap, waits: &'w [ReportedWait], wait: 
     {
         wait = oldest_of(&|reporter| reporter == Reporter::Rank(owner)).unwrap_or(wait);
     }
+    if let Awaited::Client(holder) = wait.awaited {
+        wait = storage_wait_of(holder, waits).unwrap_or(wait);
+    }
     if let Awaited::Pg(id) = wait.awaited
         && let Some(pg) = map.pgs.get(&id)
     {
@@ -80,6 +83,12 @@ pub(super) fn root_cause<'w>(map: &ClusterMap, waits: &'w [ReportedWait], wait: 
         wait = oldest_of(&has_copy).unwrap_or(wait);
     }
     wait
+}
+
+/// Returns the wait of a client for OSDs. Such a client cannot store its data, and so cannot return its leases.
+pub(super) fn storage_wait_of(client: ClientId, waits: &[ReportedWait]) -> Option<&ReportedWait> {
+    let own = waits.iter().filter(|wait| wait.reporter == Reporter::Client(client));
+    own.filter(|wait| matches!(wait.awaited, Awaited::Pg(_)) && wait.age >= MIN_CAUSE_WAIT).max_by_key(|wait| wait.age)
 }
 
 pub(super) fn describe_cause(map: &ClusterMap, wait: &ReportedWait) -> String {
@@ -177,7 +186,7 @@ fn version_notes(map: &ClusterMap, versions: &[mon::DaemonVersion]) -> Vec<Strin
 }
 
 /// Joins the first few names, and counts the rest.
-fn names(mut all: impl Iterator<Item = String>) -> String {
+pub(super) fn names(mut all: impl Iterator<Item = String>) -> String {
     let first: Vec<String> = all.by_ref().take(MAX_NAMES).collect();
     match all.count() {
         0 => first.join(", "),

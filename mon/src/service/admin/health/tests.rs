@@ -37,6 +37,14 @@ fn r59_the_verdict_names_the_oldest_wait_and_its_root_cause() {
         (vec![of_client, of_rank], "for osd.1"),
         (vec![of_client, of_rank, (Reporter::Osd(OsdId(2)), Awaited::Disk, 10)], "for the disk of osd.2"),
         (vec![of_client, (RANK, Awaited::Client(ClientId(8)), 9)], "(mount /mnt on beta)"),
+        (
+            vec![
+                of_client,
+                (RANK, Awaited::Client(ClientId(8)), 9),
+                (Reporter::Client(ClientId(8)), Awaited::Pg(PG), 8),
+            ],
+            "for osd.1",
+        ),
         (vec![of_client, (RANK, Awaited::Database, 9)], "for the database"),
     ] {
         let health = health(&map, &waits);
