@@ -108,7 +108,8 @@ pub(crate) fn new_raft_id(config: &Config, clock: &dyn Clock) -> u64 {
     let random = match config.election_seed {
         None => uuid::Uuid::new_v4().as_u64_pair().1,
         Some(seed) => {
-            seed.rotate_left(32) ^ (clock.wall_nanos() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ config.id
+            // The lowest two bits are dropped below, and mons that start at the same time must still differ.
+            seed.rotate_left(32) ^ (clock.wall_nanos() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ config.id << 2
         }
     };
     random >> 2 | 1 << 62
