@@ -26,16 +26,23 @@ impl View<'_> {
         }
     }
 
-    /// Counts what the operation read, or what it has to fetch before it runs again.
-    fn count_lookups(&mut self, step: &OpResult<OperationResult>) {
+    /// Counts the records that have to be fetched.
+    pub(crate) fn count_misses(&mut self) {
         let counters = &mut self.ns.cache.counters;
-        match step {
-            Err(Interrupt::Missing) => self.missing.iter().for_each(|fetch| match fetch {
+        for fetch in &self.missing {
+            match fetch {
                 Fetch::Record(Key::Inode(_)) => counters.inodes.misses += 1,
                 Fetch::Record(Key::Body(_)) => counters.bodies.misses += 1,
                 Fetch::Record(Key::Dentry(..)) | Fetch::Dentries { .. } => counters.names.misses += 1,
                 Fetch::Record(_) | Fetch::BackLinks { .. } => {}
-            }),
+            }
+        }
+    }
+
+    /// Counts what the operation read, or what it has to fetch before it runs again.
+    fn count_lookups(&mut self, step: &OpResult<OperationResult>) {
+        match step {
+            Err(Interrupt::Missing) => self.count_misses(),
             Ok(_) | Err(Interrupt::Posix(_) | Interrupt::Error(_) | Interrupt::Cross | Interrupt::CrossSubtree(_)) => {
                 self.ns.cache.count_lookups(self.lookups);
             }

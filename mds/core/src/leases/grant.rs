@@ -38,8 +38,10 @@ impl Namespace {
         let mut view = View::new(self, ctx);
         let grant = collect(&mut view, request);
         if matches!(grant, Err(Interrupt::Missing)) {
+            view.count_misses();
             return Offer::Missing(view.missing);
         }
+        view.ns.cache.counters += view.lookups;
         view.forget_foreign();
         Offer::Ready(grant.unwrap_or_default(), view.reads)
     }

@@ -5,6 +5,7 @@ mod budget;
 mod cache_policy;
 mod cache_traces;
 mod copies;
+mod counters;
 mod forest;
 mod grants;
 mod hostile;
