@@ -210,6 +210,9 @@ impl Task {
                     Err(error) if error.is_retryable() && error.reason != Reason::StaleEpoch => {
                         tracing::debug!(%pg, %other, ?change, %error, "the mon does not accept the change of the configuration yet");
                     }
+                    // The placement group has a newer configuration, as it does after each start of a member.
+Err(error) if error.reason == Reason::StaleEpoch => {
+tracing::debug!(%pg, %other, ?change, %error, "the configuration has changed meanwhile"); break; }
                     Err(error) => {
                         tracing::warn!(%pg, %other, ?change, %error, "the mon refused to change the configuration");
                         break;
