@@ -96,7 +96,8 @@ impl Mount {
         let http = crate::metrics::bind(options).await.map_err(|error| MountError::Metrics(error.message))?;
         // The rest of the memory is for the tables of the kernel's cache, for buffers, and for the allocator.
         let cache = CacheOptions { bytes: options.cache.bytes / 8 * 5, ..options.cache };
-        let description = format!("mount of {} on {}", source.display(), mount_point.display());
+        let place = std::path::absolute(mount_point).unwrap_or_else(|_| mount_point.to_owned());
+        let description = format!("mount of {} on {}", source.display(), place.display());
         let settings =
             SessionSettings { mons: mons.to_owned(), credential: options.credential.clone(), description, cache };
         let (client, root) = find_root(&settings, source, options.wait).await?;

@@ -62,7 +62,9 @@ impl HttpFlags {
             None | Some("off") => return Ok(None),
             Some(text) => text,
         };
-        let listen = address::parse_listen(text, default_port).map_err(|cause| format!("--http: {cause}"))?;
+        // The examples in these errors have the main port of a mon.
+        let listen = address::parse_listen(text, default_port)
+            .map_err(|cause| format!("--http: {}", cause.replace("10.0.0.1:7100", "127.0.0.1:7180")))?;
         let name = match &self.http_name {
             Some(name) => match address::split(name) {
                 Ok((host, None)) => Some(host),

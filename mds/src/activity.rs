@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pando_cluster_map::ClusterMap;
 use pando_metrics::{Counter, Histogram, HistogramVec, Latencies, Metrics, Scrape, WorkMeter};
 use pando_proto::activity::WAIT_CAUSES;
 use pando_proto::mon::{ActivityReport, FinishedMove, LeaseWait, SlowRequest, WaitTimes};
@@ -66,14 +67,19 @@ impl RankActivity {
     }
 
     /// Counts a request whose answer has left.
-    pub fn count_request(&mut self, subtree: SubtreeId, trace: &Trace, now: Duration) {
+    pub fn count_request(&mut self, subtree: SubtreeId, trace: &Trace, map: &ClusterMap, now: Duration) {
         let waits = trace.stopwatch.read(now);
         let total_micros: u64 = waits.micros().iter().sum();
         let times = self.times_by_operation.entry(trace.operation);
         times
             .or_insert_with(|| self.request_times.with_label_values(&[trace.operation]))
             .observe(total_micros as f64 / 1e6);
-        self.meter.add(trace.client, trace.work);
+        if let Some(report) = self.meter.add(trace.client, trace.work)
+            && report.host.is_empty()
+            && let Some(session) = map.sessions.get(&trace.client)
+        {
+            report.host.clone_from(&session.address);
+        }
         self.waits += waits;
 
         if self.slow_requests.get(MAX_SLOW_REQUESTS - 1).is_some_and(|last| last.total_micros >= total_micros) {
@@ -83,6 +89,7 @@ impl RankActivity {
             operation: trace.operation.to_owned(),
             subtree: subtree.0,
             client: trace.client.0,
+            client_description: map.sessions.get(&trace.client).map(|it| it.description.clone()).unwrap_or_default(),
             target: trace.target(),
             total_micros,
             waits: Some(waits),

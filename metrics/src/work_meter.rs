@@ -40,8 +40,8 @@ impl WorkMeter {
         }
     }
 
-    /// Counts work. The client 0 stands for callers without a session.
-    pub fn add(&mut self, client: ClientId, work: Work) {
+    /// Counts work. The client 0 stands for callers without a session. Returns the entry of any other.
+    pub fn add(&mut self, client: ClientId, work: Work) -> Option<&mut ClientReport> {
         self.work += work;
         if work.read_bytes > 0 {
             self.read_bytes.inc_by(work.read_bytes as f64);
@@ -49,9 +49,9 @@ impl WorkMeter {
         if work.written_bytes > 0 {
             self.written_bytes.inc_by(work.written_bytes as f64);
         }
-        if let Some(report) = self.client_mut(client) {
-            *report.work.get_or_insert_default() += work;
-        }
+        let report = self.client_mut(client)?;
+        *report.work.get_or_insert_default() += work;
+        Some(report)
     }
 
     /// Returns the entry of a session in the next report.
@@ -59,7 +59,7 @@ impl WorkMeter {
         if client.0 == 0 || self.clients.len() >= MAX_COUNTED_CLIENTS {
             return None;
         }
-        Some(self.clients.entry(client).or_insert(ClientReport { client: client.0, ..ClientReport::default() }))
+        Some(self.clients.entry(client).or_insert_with(|| ClientReport { client: client.0, ..ClientReport::default() }))
     }
 
     /// Returns the work since the last call. `latencies` are those since the start of the daemon.

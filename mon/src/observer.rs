@@ -14,7 +14,7 @@ use pando_mon_client::Daemon;
 use pando_proto::mon::{
     ActivityReport, FinishedMove, GetHistoryRequest, GetHistoryResponse, MetricsTarget, SlowRequest,
 };
-use pando_proto::{ClientId, Rank, SubtreeId, shown, shown_end};
+use pando_proto::{Rank, SubtreeId, shown, shown_end};
 
 pub(crate) use self::events::EventWatch;
 use self::history::History;
@@ -65,15 +65,13 @@ impl Observer {
         self.recent.add(daemon, report, now);
         let Daemon::Rank(rank) = daemon else { return };
         for request in slow_requests {
-            // The session and the subtree may be gone when somebody asks.
-            let session = map.sessions.get(&ClientId(request.client));
             self.history.add_slow_request(SlowRequest {
                 at_millis,
                 rank: rank.0,
                 operation: short_text(&request.operation),
                 target: short_text(&request.target),
                 subtree_path: subtree_text(map, SubtreeId(request.subtree)),
-                client_description: session.map(|session| short_text(&session.description)).unwrap_or_default(),
+                client_description: short_text(&request.client_description),
                 ..request
             });
         }

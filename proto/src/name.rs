@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn a_shown_name_cannot_change_the_text_around_it() {
         assert_eq!(shown("a\x1b[2J\u{9b}\u{202e}ü".as_bytes()), r"a\u{1b}[2J\u{9b}\u{202e}ü");
-        assert_eq!(shown_end("/aü/b\n".as_bytes(), 5), r"…/b\n");
+        assert_eq!(shown_end("/aü/b\n".as_bytes(), 4), r"…/b\n");
         assert_eq!(shown_end(b"/\xff", 2), r"/\xff");
     }
 

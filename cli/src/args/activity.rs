@@ -11,7 +11,7 @@ pub struct TopArgs {
     #[arg(value_parser = duration::within(SECOND, 100 * MILLISECOND..=60 * MINUTE))]
     pub interval: Duration,
     /// Print so many updates, and end [default: 1 with --json or without a terminal].
-    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub count: Option<u64>,
     /// Largest number of subtrees, and of clients [default: 20, or as many as fit the terminal].
     #[arg(long, value_name = "N")]
@@ -25,6 +25,6 @@ pub struct SlowArgs {
     #[arg(value_parser = duration::within(SECOND, SECOND..=60 * MINUTE))]
     pub since: Duration,
     /// Largest number of requests.
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub limit: u32,
 }

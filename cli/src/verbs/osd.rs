@@ -110,7 +110,7 @@ async fn ls(session: &Session) -> Result<(), Failure> {
             bytes_text(osd.writable_bytes),
             bytes_text(osd.total_bytes),
             osd.weight.to_string(),
-            osd.host,
+            output::shown(osd.host.as_bytes()),
             osd.address,
         ]);
     }

@@ -194,6 +194,9 @@ async fn announce(args: &UpArgs, cluster: &LocalCluster, console: Option<OpenCon
         } else {
             output::line(format!("The console is at {}; `{pando}{flag} console` prints a ticket.", console.url))?;
         }
+        if !console.ticket.is_empty() && args.http.http_cert.is_none() {
+            output::line("Browsers warn of its certificate, unless --http-cert names one that they trust.")?;
+        }
         if mds.len() == 1 {
             output::line(format!("To watch subtrees move between ranks there, start `{pando} up --demo` instead."))?;
         }

@@ -40,6 +40,14 @@ fn a_request_appears_with_its_waits_in_the_commands_and_the_metrics() {
     assert!(metrics.contains("pando_mds_request_duration_seconds_count{operation=\"mkdir\"}"), "{metrics}");
     assert!(!metrics.contains("{cause=\"fetch\"} 0\n"), "a new rank fetches the root");
 
+    run(&["put", "Cargo.toml", "/small"]);
+    wait_until("the reads of ended clients appear", || {
+        let copy = tempfile::tempdir().unwrap();
+        run(&["get", "-r", "/", copy.path().join("all").to_str().unwrap()]);
+        let first = &objects(&run(&["top", "--json"]))[0]["clients"][0];
+        first["id"] == 0 && first["host"] == "127.0.0.1" && first["traffic"]["read_bytes_per_s"] != 0.0
+    });
+
     let url = run(&["console"]);
     let console = url.split('/').nth(2).unwrap();
     assert!(get(console, console, "/").contains("<title>Pando</title>"));

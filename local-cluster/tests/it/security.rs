@@ -160,7 +160,7 @@ async fn r72_each_method_admits_exactly_the_roles_of_its_rule() {
             let (service, method) = path.rsplit_once('.').unwrap().1.split_once('/').unwrap();
             let is_expected = match name {
                 "viewer" => {
-                    ["Get", "List", "Explain", "Watch"].iter().any(|verb| method.starts_with(verb))
+                    ["Get", "List", "Explain", "Watch", "OpenConsole"].iter().any(|verb| method.starts_with(verb))
                         && ["AdminService", "ClusterService", "CacheService"].contains(&service)
                 }
                 "client" => {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
 use pando_proto::{ClientId, SubtreeId};
 
@@ -56,10 +57,10 @@ impl LoadReport {
     }
 
     /// Reports requests whose answers have left.
-    pub fn count_requests(&self, traces: impl Iterator<Item = Trace>, now: Duration) {
+    pub fn count_requests(&self, traces: impl Iterator<Item = Trace>, map: &ClusterMap, now: Duration) {
         let mut activity = self.loads.activity.lock();
         for trace in traces {
-            activity.count_request(self.subtree, &trace, now);
+            activity.count_request(self.subtree, &trace, map, now);
         }
     }
 

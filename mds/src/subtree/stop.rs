@@ -45,7 +45,7 @@ impl Subtree {
         self.leases = Default::default();
         self.send_replies();
         self.refuse_all(&error);
-        self.load.count_requests(self.replies.take_traces(), self.clock.boottime());
+        self.load.count_requests(self.replies.take_traces(), &self.map, self.clock.boottime());
         let config = self.namespace.config().clone();
         discard_cache(std::mem::replace(&mut self.namespace, Namespace::new(config)));
         self.report_end();

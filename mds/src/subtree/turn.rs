@@ -69,7 +69,7 @@ impl Subtree {
         }
         let is_evicting = self.flush();
         let ended = self.clock.boottime();
-        self.load.count_requests(self.replies.take_traces(), ended);
+        self.load.count_requests(self.replies.take_traces(), &self.map, ended);
         self.load.turn(began, ended, operations, &mut self.namespace, &self.reclaims);
         is_evicting || !self.events.is_empty() || self.has_jobs()
     }

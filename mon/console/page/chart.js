@@ -63,6 +63,7 @@ export class Chart {
       element("small", this.format(this.top), this.floor && ", logarithmic"),
       element(
         "div.plot",
+        this.floor && element("small", this.format(Math.sqrt(this.floor * this.top))),
         element(
           "svg",
           frame,

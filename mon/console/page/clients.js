@@ -45,7 +45,7 @@ export class ClientsPage {
 
   update({ activity }, { slow_requests }) {
     const { clients, client_count, waits, traffic } = activity;
-    const others = client_count - clients.length;
+    const others = client_count - clients.filter(({ id }) => id).length;
     render(
       this.root,
       card("Who waits for whom", waits.length > 0 ? table(WAIT_COLUMNS, waits) : empty("No request waits for long.")),
@@ -85,7 +85,7 @@ function leases({ shared_leases, exclusive_leases }) {
 
 function name({ id, description, blocks, waits_for }) {
   return [
-    element("b", `client.${id}`),
+    element("b", id ? `client.${id}` : "Ended clients"),
     blocks.length > 0 && badge("bad", `blocks ${plural(blocks.length, "client")}`),
     waits_for.map((holder) => badge("warning", `waits for client.${holder}`)),
     element("small", description),

@@ -120,7 +120,10 @@ function tasks({ tasks, health }) {
   return card(
     "Work under way",
     tasks.length > 0 ? tasks.map(task) : empty("No recovery, drain or scrub is running."),
-    health.notes.map((note) => element("p.muted", sentence(note))),
+    // The other notes repeat the bars.
+    health.notes
+      .filter((note) => !/^recovery:|is being drained/.test(note))
+      .map((note) => element("p.muted", sentence(note))),
   );
 }
 

@@ -113,16 +113,16 @@ test("a mount that blocks another one is named, also afterwards", async (t) => {
   t.after(() => box.run("pando umount a; pando umount b"));
   await tab.go("Clients");
   await box.run("echo x >a/file; sync a/file");
-  const [, holder] = await tab.shows("Clients", /client.(\d+) mount of \/two on a [^c]* 1 exclusive/);
+  const [, holder] = await tab.shows("Clients", /client.(\d+) mount of \/two on \S+\/a [^c]* 1 exclusive/);
   box.signal("mount-a", "SIGSTOP");
   const reading = box.run("cat b/file");
   try {
     await tab.shows(
       "Who waits for whom",
-      /on b, host 127.0.0.1\) client.\d+ \(mount of \/two on a, .* has a lease in \/two/,
+      /on \S+\/b, host 127.0.0.1\) client.\d+ \(mount of \/two on \S+\/a, .* has a lease in \/two/,
     );
     await tab.shows("Clients", new RegExp(`client.${holder} ?blocks 1 client .*waits for client.${holder}`));
-    assert.match(await box.run("pando slow"), /^Now: .* on b, .* has waited .* on a, /);
+    assert.match(await box.run("pando slow"), /^Now: .* on \S+\/b, .* has waited .* on \S+\/a, /);
     await tab.screenshot("blocking-mount");
   } finally {
     box.signal("mount-a", "SIGCONT");
@@ -164,6 +164,7 @@ test("a scrub shows the time that is left", async () => {
     "pando setting set scrub_bytes_per_second 1M; head -c 40M /dev/urandom | pando put - /large; pando scrub start",
   );
   await tab.shows("Work under way", /Scrub about \d+ \w+ left \d+ of \d+ placement groups/);
+  await tab.shows("Events", /The scrub is under way/);
   await tab.screenshot("scrub");
 });
 

@@ -104,7 +104,7 @@ test("a viewer changes nothing, sees no names of files, and loses its ticket wit
   const url = await consoleOf("screen");
   const tab = await Tab.open(browser, url);
   await tab.go("Clients");
-  await tab.shows("Clients", /mount of \/ on mount 127.0.0.1 ci/);
+  await tab.shows("Clients", /mount of \/ on \S+\/mount 127.0.0.1 ci/);
   await tab.go("Subtrees");
   await tab.page.locator(".tile").click();
   await tab.shows("Subtree", /An administrator can move and pin it.$/);

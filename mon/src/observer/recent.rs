@@ -126,6 +126,12 @@ impl DaemonReports {
         sum
     }
 
+    /// Returns the sessions in the reports, each with its host.
+    pub fn hosts(&self) -> impl Iterator<Item = (u64, &str)> {
+        let clients = self.reports().flat_map(|report| &report.clients);
+        clients.filter(|it| !it.host.is_empty()).map(|it| (it.client, it.host.as_str()))
+    }
+
     pub fn traffic_by_client(&self) -> impl Iterator<Item = (ClientId, Traffic)> {
         let mut sums: BTreeMap<u64, Work> = BTreeMap::new();
         for report in self.reports().flat_map(|report| &report.clients) {

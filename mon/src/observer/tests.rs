@@ -1,4 +1,4 @@
-use pando_cluster_map::{RankInfo, Session, Subtree};
+use pando_cluster_map::{RankInfo, Subtree};
 use pando_proto::mon::{GetHistoryRequest, Traffic, Work};
 use prost::Message as _;
 
@@ -10,7 +10,7 @@ const RANK: Daemon = Daemon::Rank(Rank(0));
 const EVERYTHING: GetHistoryRequest =
     GetHistoryRequest { after_millis: 0, max_age_millis: 0, slow_requests: u32::MAX, is_local: true };
 
-/// Rank 0 with ten subtrees, and a session. All names are long, and need escapes.
+/// Rank 0 with ten subtrees, whose names are long, and need escapes.
 fn map() -> ClusterMap {
     let mut map = ClusterMap::default();
     map.ranks.insert(Rank(0), RankInfo { up: true, ..RankInfo::default() });
@@ -18,7 +18,6 @@ fn map() -> ClusterMap {
         let parent = (id > 1).then_some(SubtreeId(1));
         map.subtrees.insert(SubtreeId(id), Subtree { parent, name: vec![0x1b; 255], ..Subtree::default() });
     }
-    map.sessions.insert(ClientId(1), Session { description: "\n".repeat(256), ..Session::default() });
     map
 }
 
@@ -45,7 +44,7 @@ fn the_fullest_history_is_small_and_can_be_copied_twice() {
         let long = "x".repeat(300);
         let slow = |total_micros| SlowRequest {
             subtree: 2,
-            client: 1,
+            client_description: long.clone(),
             operation: long.clone(),
             target: long.clone(),
             total_micros,

@@ -1,5 +1,6 @@
 //! The task that fills the history. The leader records it, and the other mons copy it, so that it outlasts the leader.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ struct Recorder {
     mon: Arc<Mon>,
     /// The watch is set while this mon leads.
     events: Option<EventWatch>,
+    /// The names of the tasks at the last look.
+    tasks: BTreeSet<String>,
     /// The term of the leader from which the history was copied, and the time up to which the copy is complete.
     copied: (u64, i64),
 }
@@ -38,7 +41,7 @@ pub(crate) async fn keep_history(mon: Arc<Mon>) {
     tokio::select! {
         biased;
         () = shutdown.stopped() => {}
-        () = Recorder { mon, events: None, copied: (0, 0) }.run() => {}
+        () = Recorder { mon, events: None, tasks: BTreeSet::new(), copied: (0, 0) }.run() => {}
     }
 }
 
@@ -79,6 +82,7 @@ impl Recorder {
         if self.events.is_none() {
             observer.history.add_event(at_millis, &format!("mon {} leads the mons", self.mon.id), false);
             observer.tasks = Default::default();
+            self.tasks.clear();
         }
         let watch = self.events.get_or_insert_with(|| EventWatch::new(&map));
         let problems = if is_starting { Vec::new() } else { status.health.unwrap_or_default().problems };
@@ -86,7 +90,13 @@ impl Recorder {
             observer.history.add_event(at_millis, &text, is_problem);
         }
         observer.expire(&map, now);
-        observer.tasks.update(&map, &known.storage, now);
+        let tasks: BTreeSet<_> =
+            observer.tasks.update(&map, &known.storage, now).into_iter().map(|it| it.name).collect();
+        for name in tasks.symmetric_difference(&self.tasks) {
+            let state = if tasks.contains(name) { "is under way" } else { "has ended" };
+            observer.history.add_event(at_millis, &format!("the {name} {state}"), false);
+        }
+        self.tasks = tasks;
         if is_sample_due && let Some(traffic) = observer.recent.traffic() {
             observer.history.add_sample(at_millis, traffic);
         }

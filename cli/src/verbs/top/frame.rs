@@ -1,6 +1,10 @@
 //! The lines of one update of `pando top`. The mons have escaped all names.
 
-use pando_proto::mon::{ClientActivity, GetActivityResponse, OsdActivity, RankActivity, SubtreeActivity, Traffic};
+use std::time::Duration;
+
+use pando_proto::mon::{
+    ClientActivity, GetActivityResponse, OsdActivity, RankActivity, SubtreeActivity, TaskProgress, Traffic,
+};
 use pando_proto::{ClientId, Error, OsdId, Rank, SubtreeId};
 
 use crate::output::{self, bytes_text, latency_text, share_text};
@@ -39,7 +43,8 @@ pub fn lines(activity: &GetActivityResponse, width: usize, height: usize) -> Vec
         Emphasis::None,
         format!("{time} UTC  {requests} requests/s, p99 {p99}, read {read}/s, written {written}/s"),
     ));
-    for remark in activity.waits.iter().map(describe_wait).chain(activity.advice.clone()).take(MAX_REMARKS) {
+    let remarks = activity.waits.iter().map(describe_wait).chain(activity.tasks.iter().map(describe_task));
+    for remark in remarks.chain(activity.advice.clone()).take(MAX_REMARKS) {
         lines.extend(wrap(Emphasis::Warning, &remark, width));
     }
 
@@ -53,10 +58,12 @@ pub fn lines(activity: &GetActivityResponse, width: usize, height: usize) -> Vec
         // A row that shows a problem is never left out.
         rows.sort_by_key(|(emphasis, _)| *emphasis == Emphasis::None);
         let (emphases, cells): (Vec<_>, Vec<_>) = rows.into_iter().take(limit).unzip();
-        let mut texts = output::table_lines(head, &cells);
+        let first = format!("{} {}/{total}", head[0], cells.len());
+        let mut head = head.to_vec();
         if cells.len() < total {
-            texts[0] += &format!("  ({} of {total})", cells.len());
+            head[0] = &first;
         }
+        let texts = output::table_lines(&head, &cells);
         lines.push(Line(Emphasis::None, String::new()));
         lines.extend(
             [Emphasis::Heading].into_iter().chain(emphases).zip(texts).map(|(emphasis, text)| Line(emphasis, text)),
@@ -71,6 +78,12 @@ pub fn lines_without_figures(mons: &str, error: &Error, width: usize) -> Vec<Lin
     wrap(Emphasis::Bad, &format!("The mons at {mons} give no figures: {cause} (trying again; q ends)"), width)
 }
 
+fn describe_task(TaskProgress { name, done, total, unit, seconds_left }: &TaskProgress) -> String {
+    let time =
+        seconds_left.map(|seconds| format!(", about {} left", pando_rpc::rough_duration(Duration::from_secs(seconds))));
+    format!("{name}: {done} of {total} {unit} are done{}", time.unwrap_or_default())
+}
+
 fn wrap(emphasis: Emphasis, text: &str, width: usize) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
     for word in text.split(' ') {
@@ -83,14 +96,17 @@ fn wrap(emphasis: Emphasis, text: &str, width: usize) -> Vec<Line> {
 }
 
 fn tables(activity: &GetActivityResponse) -> [Table; 4] {
+    let mut ranks: Vec<_> = activity.ranks.iter().collect();
+    // Steps of 10 % keep the order from changing with each update.
+    ranks.sort_by_key(|rank| std::cmp::Reverse(rank.busy_permille.map(|busy| busy / 100)));
     [
         Table {
             head: &["RANK", "STATE", "BUSY", "REQ/S", "P99", "SUBTREES", "CACHE", "WAITS MOST FOR"],
-            rows: activity.ranks.iter().map(rank_row).collect(),
+            rows: ranks.into_iter().map(rank_row).collect(),
             total: activity.ranks.len(),
         },
         Table {
-            head: &["OSD", "STATE", "USED", "REQ/S", "READ/S", "WRITTEN/S", "COMMIT P99", "HOST"],
+            head: &["OSD", "STATE", "USED", "REQ/S", "OBJ OUT/S", "OBJ IN/S", "COMMIT P99", "HOST"],
             rows: activity.osds.iter().map(osd_row).collect(),
             total: activity.osds.len(),
         },
@@ -190,8 +206,9 @@ fn client_row(client: &ClientActivity) -> Row {
     let identity = if client.identity.is_empty() { String::new() } else { format!("{}: ", client.identity) };
     let [requests, read, written, _] = traffic_cells(client.traffic);
     let leases = client.shared_leases.saturating_add(client.exclusive_leases).to_string();
+    let name = if client.id == 0 { "ended".to_owned() } else { ClientId(client.id).to_string() };
     let description = state + &identity + &client.description;
-    (emphasis, vec![ClientId(client.id).to_string(), requests, read, written, leases, client.host.clone(), description])
+    (emphasis, vec![name, requests, read, written, leases, client.host.clone(), description])
 }
 
 #[cfg(test)]
@@ -211,7 +228,7 @@ mod tests {
         };
         let lines = lines(&activity, 80, 24);
         assert_eq!(lines.len(), 23);
-        for part in ["osd.77  hanging", "(4 of 4096)", "client.0"] {
+        for part in ["hanging", "SUBTREE 4/4096", "ended"] {
             assert!(lines.iter().any(|Line(_, text)| text.contains(part)), "{part}");
         }
     }

@@ -35,22 +35,44 @@ pub(super) fn list(map: &ClusterMap, recent: &RecentReports, limit: usize) -> Ve
     }
     let mut reported = sum_reports(recent);
     let sessions = map.sessions.iter().filter(|(_, session)| !session.is_of_rank());
-    let mut clients: Vec<_> =
-        sessions.map(|(id, session)| (id, session, reported.remove(&id.0).unwrap_or_default())).collect();
-    clients.sort_by_cached_key(|(_, _, client)| {
+    let with_id = |id: u64| mon::ClientActivity { id, ..reported.remove(&id).unwrap_or_default() };
+    let mut clients: Vec<_> = sessions.map(|(id, _)| id.0).map(with_id).collect();
+    reported.retain(|id, _| !map.sessions.contains_key(&ClientId(*id)));
+    clients.extend(sum_by_host(recent, reported));
+    clients.sort_by_cached_key(|client| {
         let traffic = client.traffic.unwrap_or_default();
         let load = weight(traffic.requests_per_s, traffic.read_bytes_per_s + traffic.written_bytes_per_s).ceil() as u64;
         Reverse((client.blocks.len(), client.waits_for.len(), load, client.exclusive_leases, client.shared_leases))
     });
-    let described = clients.into_iter().take(limit).map(|(id, session, client)| mon::ClientActivity {
-        id: id.0,
-        description: short_text(&session.description),
-        host: session.address.clone(),
-        identity: session.identity.clone(),
-        traffic: Some(client.traffic.unwrap_or_default()),
-        ..client
-    });
-    described.collect()
+    clients.truncate(limit);
+    for client in &mut clients {
+        client.traffic.get_or_insert_default();
+        if let Some(session) = map.sessions.get(&ClientId(client.id)) {
+            client.description = short_text(&session.description);
+            client.host.clone_from(&session.address);
+            client.identity.clone_from(&session.identity);
+        }
+    }
+    clients
+}
+
+/// Adds up the sessions that have ended. A script that runs one command after the other can flood a rank too.
+fn sum_by_host(recent: &RecentReports, ended: BTreeMap<u64, mon::ClientActivity>) -> Vec<mon::ClientActivity> {
+    let hosts: BTreeMap<u64, &str> = recent.iter().flat_map(|(_, reports)| reports.hosts()).collect();
+    let mut sums: BTreeMap<&str, (usize, mon::Traffic)> = BTreeMap::new();
+    for (id, client) in ended {
+        let Some(host) = hosts.get(&id) else { continue };
+        let (count, sum) = sums.entry(host).or_default();
+        *count += 1;
+        add_rates(sum, client.traffic.unwrap_or_default());
+    }
+    let describe = |(host, (count, traffic))| mon::ClientActivity {
+        description: format!("{count} in the last seconds"),
+        host: short_text(host),
+        traffic: Some(traffic),
+        ..mon::ClientActivity::default()
+    };
+    sums.into_iter().map(describe).collect()
 }
 
 /// Returns the figures of all daemons, by session.

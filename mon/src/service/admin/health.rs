@@ -30,7 +30,7 @@ pub(super) fn judge(map: &ClusterMap, known: &Status, others: Vec<String>) -> mo
     // The sentences contain names that other processes have chosen.
     let problems: Vec<_> = problems.iter().map(|problem| shown(problem.as_bytes())).collect();
     let verdict = match &problems[..] {
-        [] => "Healthy: all daemons work, and no request waits.".to_owned(),
+        [] => "Healthy: all daemons work, and no request waits for long.".to_owned(),
         [only] => format!("Not healthy: {only}."),
         [first, _] => format!("Not healthy: {first} (and 1 more problem)."),
         [first, rest @ ..] => format!("Not healthy: {first} (and {} more problems).", rest.len()),
