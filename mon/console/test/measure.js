@@ -8,9 +8,9 @@ import { eventually, Sandbox } from "./support/processes.js";
 import { finds, startPrometheus } from "./support/prometheus.js";
 
 const URL = "http://127.0.0.1:7180/";
-/** The command for the cluster to compare with. */
-const BASELINE = process.env.PANDO_BASELINE ?? "pando up --http off";
-const PAIRS = Number(process.env.PANDO_PAIRS ?? 12);
+/** The directory with the `pando` and `loadgen` to compare with. Without it, the first paint is measured. */
+const BASELINE = process.env.PANDO_BASELINE;
+const PAIRS = 12;
 const TICKS_PER_SECOND = 100;
 
 function summary(values, digits) {
@@ -19,9 +19,10 @@ function summary(values, digits) {
   return `median ${median.toFixed(digits)}, from ${sorted[0].toFixed(digits)} to ${sorted.at(-1).toFixed(digits)}`;
 }
 
-async function startCluster(line) {
+async function startCluster(line, port = 7100, programs = null) {
   const box = new Sandbox();
-  box.env.PANDO_MONS = "127.0.0.1";
+  box.env.PANDO_MONS = `127.0.0.1:${port}`;
+  if (programs) box.env.PATH = `${programs}:${box.env.PATH}`;
   box.start("cluster", line);
   await eventually(() => box.run("pando health"));
   return box;
@@ -37,45 +38,35 @@ async function browserSeconds() {
   return processInfo.reduce((sum, { cpuTime }) => sum + cpuTime, 0);
 }
 
-/** Returns the CPU seconds of a replay. With a page, Prometheus and the browser watch it. */
-async function replay(page) {
-  const box = await startCluster(page ? "pando up" : BASELINE);
-  const tab = page && (await Tab.open(browser, `${URL}#${page.toLowerCase()}`));
-  if (page) {
-    startPrometheus(box, (config) => config.replaceAll(/(scrape|evaluation)_interval: 15s/g, "$1_interval: 5s"));
-    await finds("count(up == 1) == 5");
-  }
-  const before = { cluster: clusterSeconds(box), browser: await browserSeconds() };
-  const line = "loadgen replay --trace small --clients 16 --target pando:127.0.0.1:7100 &>replay.log";
+/** Returns the CPU seconds of the cluster and its clients for a replay. */
+async function replay(box) {
+  const before = clusterSeconds(box);
+  const line = "loadgen replay --trace small --clients 16 --target pando:$PANDO_MONS &>replay.log";
   const [user, system] = (await box.run(`TIMEFORMAT='%U %S'; { time ${line}; } 2>&1`)).split(" ").map(Number);
-  const cluster = clusterSeconds(box) - before.cluster;
-  const seconds = { all: cluster + user + system, cluster, browser: (await browserSeconds()) - before.browser };
-  await tab?.close();
-  await box.close();
-  console.log(page ?? "baseline", JSON.stringify(seconds));
-  return seconds;
+  return clusterSeconds(box) - before + user + system;
+}
+
+/** Both replays run at once, so that the browser and the changing speed of the machine affect them alike. */
+async function replayPair(page) {
+  const boxes = await Promise.all([startCluster("pando up"), startCluster("pando up --mon-port 7200", 7200, BASELINE)]);
+  const tab = await Tab.open(browser, `${URL}#${page.toLowerCase()}`);
+  startPrometheus(boxes[0], (config) => config.replaceAll(/(scrape|evaluation)_interval: 15s/g, "$1_interval: 5s"));
+  await finds("count(up == 1) == 5");
+  const before = { browser: await browserSeconds(), millis: performance.now() };
+  const [watched, baseline] = await Promise.all(boxes.map(replay));
+  const browserCores = (1000 * ((await browserSeconds()) - before.browser)) / (performance.now() - before.millis);
+  await tab.close();
+  for (const box of boxes) await box.close();
+  console.log(`${page}: ${watched.toFixed(2)} s of CPU, baseline ${baseline.toFixed(2)} s`);
+  return { ratio: watched / baseline, browserCores };
 }
 
 async function compareReplays() {
   const pairs = [];
-  for (let pair = 0; pair < PAIRS; pair++) {
-    const first = pair % 2 ? await replay() : null;
-    pairs.push([await replay(PAGES[pair % PAGES.length]), first ?? (await replay())]);
-  }
-  console.log(
-    "CPU of cluster and clients, watched / baseline:",
-    summary(
-      pairs.map(([one, other]) => one.all / other.all),
-      3,
-    ),
-  );
-  console.log(
-    "CPU of the browser / baseline:",
-    summary(
-      pairs.map(([one, other]) => one.browser / other.all),
-      3,
-    ),
-  );
+  for (let pair = 0; pair < PAIRS; pair++) pairs.push(await replayPair(PAGES[pair % PAGES.length]));
+  const column = (name) => pairs.map((pair) => pair[name]);
+  console.log("CPU of cluster and clients, watched / baseline:", summary(column("ratio"), 3));
+  console.log("Cores of the browser:", summary(column("browserCores"), 3));
 }
 
 async function paintManySubtrees() {
@@ -92,6 +83,8 @@ async function paintManySubtrees() {
     const times = [];
     for (let run = 0; run < 7; run++) {
       const page = await browser.newPage();
+      // A new window is busy with its own start.
+      await setTimeout(1000);
       await page.goto(`${URL}#${name.toLowerCase()}`, { waitUntil: "commit" });
       await page.waitForFunction(() => document.querySelector("main")?.hidden === false);
       // The frame with the figures is painted when the next one begins.
@@ -109,5 +102,5 @@ async function paintManySubtrees() {
 
 const browser = await launch();
 const browserSession = await browser.newBrowserCDPSession();
-await (PAIRS > 0 ? compareReplays() : paintManySubtrees());
+await (BASELINE ? compareReplays() : paintManySubtrees());
 await browser.close();
