@@ -101,10 +101,13 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: Ra
             _ = map.changed() => {}
             () = context.warm_caches.changed() => {}
             () = &mut watching_space => {}
-            Some(ended) = supervisors.join_next() => {
-                match ended {
-                    Ok(subtree) => drop(owned.remove(&subtree)),
-                    Err(error) => context.registry.fail(format!("the supervisor of a subtree has failed: {error}")),
+            Some(first) = supervisors.join_next() => {
+                // Thousands may end at once, and each round of the outer loop reads all subtrees of the map.
+                for ended in std::iter::successors(Some(first), |_| supervisors.try_join_next()) {
+                    match ended {
+                        Ok(subtree) => drop(owned.remove(&subtree)),
+                        Err(error) => context.registry.fail(format!("the supervisor of a subtree has failed: {error}")),
+                    }
                 }
             }
             () = context.memory.over_budget() => {

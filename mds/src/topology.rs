@@ -3,17 +3,25 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use pando_cluster_map::{ClusterMap, Subtree};
 use pando_mds_core::{DirectoryLimit, SubtreeBounds, SubtreeIndex};
-use pando_proto::{Ino, SubtreeId};
+use pando_proto::{Epoch, Ino, SubtreeId};
 
-/// The topology of the newest map that a subtree of this rank has seen. Clones share it.
+/// The topologies of the maps that the subtrees of this rank use. Clones share them.
+///
+/// While the map changes quickly, most actors are a few maps behind. If each of them built its own topology, the work
+/// would grow with the square of the number of subtrees, and delay the rank's heartbeats.
 #[derive(Clone, Default)]
-pub(crate) struct TopologyCache(Rc<RefCell<Option<Newest>>>);
+pub(crate) struct TopologyCache(Rc<RefCell<Topologies>>);
 
-type Newest = (Arc<ClusterMap>, Rc<Topology>);
+#[derive(Default)]
+struct Topologies {
+    newest: Option<(Arc<ClusterMap>, Rc<Topology>)>,
+    /// An entry stays while its map is in use.
+    by_epoch: BTreeMap<Epoch, (Weak<ClusterMap>, Rc<Topology>)>,
+}
 
 /// Parents, children and roots of all subtrees. Two maps with the same topology share one value.
 #[derive(Debug)]
@@ -24,7 +32,10 @@ pub(crate) struct Topology {
 
 impl TopologyCache {
     pub fn of(&self, map: &Arc<ClusterMap>) -> Rc<Topology> {
-        let mut newest = self.0.borrow_mut();
+        let Topologies { newest, by_epoch } = &mut *self.0.borrow_mut();
+        if let Some((_, topology)) = by_epoch.get(&map.epoch) {
+            return Rc::clone(topology);
+        }
         let topology = match &*newest {
             Some((known_map, topology)) if is_same_topology(known_map, map) => Rc::clone(topology),
             _ => Rc::new(Topology::new(map)),
@@ -32,6 +43,8 @@ impl TopologyCache {
         if newest.as_ref().is_none_or(|(known_map, _)| known_map.epoch < map.epoch) {
             *newest = Some((Arc::clone(map), Rc::clone(&topology)));
         }
+        by_epoch.retain(|_, (map, _)| map.strong_count() > 0);
+        by_epoch.insert(map.epoch, (Arc::downgrade(map), Rc::clone(&topology)));
         topology
     }
 }
@@ -67,19 +80,16 @@ impl Topology {
 }
 
 /// Returns true if two maps have the same subtrees with the same roots, parents and inherited limits.
-fn is_same_topology(one: &Arc<ClusterMap>, other: &Arc<ClusterMap>) -> bool {
-    Arc::ptr_eq(one, other)
-        || one.subtrees.len() == other.subtrees.len()
-            && one.subtrees.iter().zip(&other.subtrees).all(|((one_id, one), (other_id, other))| {
-                let place = |subtree: &Subtree| (subtree.root, subtree.parent, subtree.parent_dir);
-                one_id == other_id && place(one) == place(other) && one.inherited_limit == other.inherited_limit
-            })
+fn is_same_topology(one: &ClusterMap, other: &ClusterMap) -> bool {
+    one.subtrees.len() == other.subtrees.len()
+        && one.subtrees.iter().zip(&other.subtrees).all(|((one_id, one), (other_id, other))| {
+            let place = |subtree: &Subtree| (subtree.root, subtree.parent, subtree.parent_dir);
+            one_id == other_id && place(one) == place(other) && one.inherited_limit == other.inherited_limit
+        })
 }
 
 #[cfg(test)]
 mod tests {
-    use pando_proto::Epoch;
-
     use super::*;
 
     const DIR: Ino = Ino(7 << 40);
@@ -116,5 +126,16 @@ mod tests {
         let late = cache.of(&map(2, 1));
         assert_eq!(late.view_of(SubtreeId(2), &map(2, 1)).children, []);
         assert!(Rc::ptr_eq(&moved, &cache.of(&map(4, 2))));
+    }
+
+    #[test]
+    fn actors_with_an_older_map_share_its_topology_until_the_map_is_dropped() {
+        let (cache, older) = (TopologyCache::default(), map(1, 1));
+        cache.of(&map(2, 2));
+        let shared = cache.of(&older);
+        assert!(Rc::ptr_eq(&shared, &cache.of(&older)));
+        drop(older);
+        cache.of(&map(3, 2));
+        assert_eq!(Rc::strong_count(&shared), 1);
     }
 }
