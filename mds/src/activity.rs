@@ -82,7 +82,8 @@ impl RankActivity {
         }
         self.waits += waits;
 
-        if self.slow_requests.get(MAX_SLOW_REQUESTS - 1).is_some_and(|last| last.total_micros >= total_micros) {
+        let last_place = self.slow_requests.get(MAX_SLOW_REQUESTS - 1);
+        if trace.is_background || last_place.is_some_and(|last| last.total_micros >= total_micros) {
             return;
         }
         let request = SlowRequest {
@@ -149,5 +150,30 @@ impl RankActivity {
         }
         scrape.values("leases", "Leases of clients on directories.", "kind", leases);
         scrape
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_proto::mds::operation::Op;
+    use pando_proto::mds::{MkdirRequest, Operation, OperationResult, ReclaimRequest, ReclaimedHandle};
+
+    use super::*;
+    use crate::trace::Stopwatch;
+
+    #[test]
+    fn the_empty_reclaims_after_a_move_displace_no_slow_request() {
+        let mut activity = RankActivity::new(Duration::ZERO);
+        let reclaim = |handles| Op::Reclaim(ReclaimRequest { handles: vec![ReclaimedHandle::default(); handles] });
+        let mut requests = vec![(reclaim(0), 100); MAX_SLOW_REQUESTS];
+        requests.extend([(Op::Mkdir(MkdirRequest::default()), 5), (reclaim(1), 50)]);
+        for (op, micros) in requests {
+            let operation = Operation { op: Some(op) };
+            let trace = Trace::of_operation(ClientId(1), Stopwatch::default(), &operation, &OperationResult::default());
+            activity.count_request(SubtreeId(1), &trace, &ClusterMap::default(), Duration::from_micros(micros));
+        }
+        let report = activity.take_report(Duration::from_secs(1));
+        let listed: Vec<_> = report.slow_requests.iter().map(|it| (it.operation.as_str(), it.total_micros)).collect();
+        assert_eq!(listed, [("reclaim", 50), ("mkdir", 5)]);
     }
 }

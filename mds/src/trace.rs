@@ -77,6 +77,8 @@ pub(crate) struct Trace {
     pub client: ClientId,
     pub stopwatch: Stopwatch,
     pub work: Work,
+    /// True for a reclaim without open files. Sessions send one after a move, and no application waits for its answer.
+    pub is_background: bool,
     /// The inode of the request, or the directory where its path begins; 0 if the request names none.
     ino: u64,
     /// A copy of the end of the path. A slice would keep the whole frame of the request in memory.
@@ -87,7 +89,8 @@ impl Trace {
     fn new(operation: &'static str, client: ClientId, stopwatch: Stopwatch, ino: u64, path: &[u8]) -> Self {
         // One more byte shows that the path was longer.
         let path = path[path.len().saturating_sub(MAX_PATH_BYTES + 1)..].into();
-        Self { operation, client, stopwatch, work: Work { requests: 1, ..Work::default() }, ino, path }
+        let work = Work { requests: 1, ..Work::default() };
+        Self { operation, client, stopwatch, work, is_background: false, ino, path }
     }
 
     fn of_request(client: ClientId, stopwatch: Stopwatch, operation: &Operation) -> Self {
@@ -104,6 +107,7 @@ impl Trace {
         result: &OperationResult,
     ) -> Self {
         let mut trace = Self::of_request(client, stopwatch, operation);
+        trace.is_background = matches!(&operation.op, Some(Op::Reclaim(reclaim)) if reclaim.handles.is_empty());
         let length = |body: &Option<bytes::Bytes>| body.as_ref().map_or(0, |body| body.len() as u64);
         match &result.result {
             Some(Reply::ReadFile(reply)) => trace.work.read_bytes = length(&reply.body),
