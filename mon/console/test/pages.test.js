@@ -57,7 +57,17 @@ test("each page shows the load", async () => {
   await tab.shows("Cache of mds.1", /inodes [\d.]+ KiB .* bodies [\d.]+ [KM]iB .* more memory would bring nothing/);
   await tab.go("Clients");
   await tab.shows("Clients", /demo client in \/builds\/linux 127.0.0.1 – [1-9]\d* % [1-9]/);
-  await tab.shows("Slowest requests of the last 5 minutes", /write_file .* commit \d+ %/);
+});
+
+test("the page shows the slowest request of `pando slow`, with its longest wait", async () => {
+  await tab.go("Clients");
+  // The speed of the machine decides which request that is.
+  await eventually(async () => {
+    const [{ operation, rank, waits }] = await box.json("slow --since 5m -n 1");
+    const [[longest]] = Object.entries(waits).sort(([, one], [, other]) => other - one);
+    const row = await tab.page.locator('[aria-label^="Slowest requests"] tbody tr').first().innerText();
+    assert.match(row, new RegExp(`^${operation}\\s.*at mds.${rank}.*${longest.replace("_micros", "")} \\d+ %`, "s"));
+  });
 });
 
 test("each page has a light and a dark form", async () => {
