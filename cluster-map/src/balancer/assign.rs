@@ -59,7 +59,7 @@ fn average_weight(known: &BTreeMap<SubtreeId, f64>) -> f64 {
 /// Load of a rank: the sum over its current subtrees, because its last report may be older than the last moves.
 fn load_of_rank(map: &ClusterMap, loads: &BTreeMap<Rank, Load>, known: &BTreeMap<SubtreeId, f64>, rank: Rank) -> f64 {
     let own: Vec<SubtreeId> = owned(map, rank).collect();
-    if own.iter().any(|id| known.contains_key(id)) {
+    if own.is_empty() || own.iter().any(|id| known.contains_key(id)) {
         own.iter().map(|id| known.get(id).copied().unwrap_or(average_weight(known))).sum()
     } else {
         loads.get(&rank).map_or(0.0, |load| f64::from(load.busy))

@@ -44,6 +44,15 @@ fn assignment_after_a_failure_counts_the_current_subtrees_of_each_rank() {
 }
 
 #[test]
+fn ranks_without_subtrees_count_as_idle() {
+    let world = with_subtrees(3, &[1.0; 5], |_| 0);
+    let mut loads = world.loads();
+    loads.get_mut(&Rank(1)).unwrap().busy = 30;
+    let assigned = assign(&world.map, &loads, Rank(0));
+    assert_eq!([1, 2].map(|rank| assigned.iter().filter(|(_, to)| *to == Rank(rank)).count()), [3, 3]);
+}
+
+#[test]
 fn subtrees_without_a_report_count_as_average_ones() {
     let world = with_subtrees(3, &[100.0; 12], |number| number as u32 % 3);
     let untold = |load: &mut Load| load.subtrees.retain(|id, _| *id == ROOT_SUBTREE || id.0 % 2 == 0);
