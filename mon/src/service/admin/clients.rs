@@ -14,9 +14,10 @@ use super::status::place;
 use crate::observer::{RecentReports, add_rates, short_text, subtree_text};
 use crate::progress::ReportedWait;
 
-/// A client is named if it sends this share of the requests of a rank that is at least so busy.
+/// A client is named if it sends this share of the requests of a busy rank.
 const FLOOD_SHARE: f64 = 2.0 / 3.0;
-const FLOOD_BUSY_PERMILLE: u32 = 500;
+/// A client that awaits each of its batches leaves the rank idle for most of the time. Others still queue behind them.
+const FLOOD_BUSY_PERMILLE: u32 = 250;
 /// Fewer requests cannot be the cause of a busy rank.
 const FLOOD_REQUESTS_PER_S: f64 = 1000.0;
 /// Sessions that take turns wait for a shorter time (R67).
