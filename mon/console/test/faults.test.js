@@ -113,7 +113,12 @@ test("a mount that blocks another one is named, also afterwards", async (t) => {
   t.after(() => box.run("pando umount a; pando umount b"));
   await tab.go("Clients");
   await box.run("echo x >a/file; sync a/file");
-  const [, holder] = await tab.shows("Clients", /client.(\d+) mount of \/two on \S+\/a [^c]* 1 exclusive/);
+  // A lease stays exclusive only while its holder writes.
+  const holder = await eventually(async () => {
+    await box.run("touch a/file");
+    const text = await tab.text("Clients");
+    return /client.(\d+) mount of \/two on \S+\/a [^c]* 1 exclusive/.exec(text)?.[1] ?? assert.fail(text);
+  });
   box.signal("mount-a", "SIGSTOP");
   const reading = box.run("cat b/file");
   try {
@@ -156,7 +161,12 @@ test("a flooding client is named, and the move of its subtree has a predicted an
   );
   await tab.screenshot("gain");
   assert.match(await box.run("pando balancer log"), /gain: mds.1 was \d+ % busy; predicted \d+ %, realized \d+ %/);
-  await finds('pando_mds_wait_seconds_total{cause="move"} > 0');
+  await box.run("pando subtree unpin /");
+  // A short pause may fall between two batches of the client.
+  await eventually(async () => {
+    await box.run("pando subtree move / 1; pando subtree move / 0");
+    assert.notDeepEqual(await query('pando_mds_wait_seconds_total{cause="move"} > 0'), []);
+  });
 });
 
 test("a scrub shows the time that is left", async () => {

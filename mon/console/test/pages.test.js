@@ -140,7 +140,7 @@ test("a foreign page can neither read nor change anything", async () => {
 test("without a connection, the page and `pando top` show no figures until it is back", async (t) => {
   const tmux = (line) => box.run(`tmux -S tmux ${line}`);
   const screenShows = (pattern) => eventually(async () => assert.match(await tmux("capture-pane -p"), pattern));
-  await tmux(`new-session -d -x 80 -y 24 'pando top; echo "ended with $?"; stty -a; read'`);
+  await tmux(`new-session -d -x 80 -y 30 'pando top; echo "ended with $?"; stty -a; read'`);
   t.after(() => tmux("kill-server"));
   await screenShows(/^Healthy.*mds\.2.*osd\.3.*subtree\..*client\./s);
   box.signal("demo", "SIGSTOP");
