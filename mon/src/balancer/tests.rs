@@ -248,7 +248,10 @@ fn i8_reports_have_a_limited_size() {
 /// R13: new owners of the subtrees of a dead rank.
 #[test]
 fn assignments_follow_the_reports() {
-    let (map, mut balancer) = (map(5), Balancer::default());
+    let (mut map, mut balancer) = (map(7), Balancer::default());
+    for (subtree, rank) in [(7, 1), (8, 2)] {
+        map.subtrees.get_mut(&SubtreeId(subtree)).unwrap().owner = Rank(rank);
+    }
     report_all(&mut balancer, &map, [900, 600, 100], SECOND);
     let assigned = balancer.assignments(&map, Rank(0));
     assert_eq!(assigned.len(), 6);
