@@ -9,6 +9,8 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
@@ -31,7 +33,9 @@ pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
 
 /// Returns a free port below those of outgoing connections, which could take it while a server restarts.
 fn free_port() -> u16 {
-    let mut ports = (0..1000).map(|attempt| 10_000 + (RandomState::new().hash_one(attempt) % 22_000) as u16);
+    // The ports are given in sequence, so that no other test gets that of a server which is down for a moment.
+    static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| RandomState::new().hash_one(0).into());
+    let mut ports = (0..1000).map(|_| 10_000 + (NEXT.fetch_add(1, Ordering::Relaxed) % 22_000) as u16);
     ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("some port is free")
 }
 
