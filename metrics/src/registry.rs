@@ -7,7 +7,7 @@ use prometheus::{Counter, CounterVec, Histogram, HistogramOpts, HistogramVec, Op
 
 use crate::latencies::BOUNDS;
 
-/// See the [module](self). Clones share the metrics.
+/// The counters and histograms of one daemon or mount. Clones share the metrics.
 #[derive(Clone)]
 pub struct Metrics {
     part: &'static str,

@@ -39,7 +39,7 @@ const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
 const LAST_REQUEST_TIME: Duration = Duration::from_secs(30);
 const MAX_HEADER_BYTES: usize = 64 << 10;
 
-/// See the [module](self).
+/// The port on which a daemon or mount serves its metrics, and a mon the console.
 pub struct HttpPort {
     listener: Listener,
     /// `host:port` for URLs.
