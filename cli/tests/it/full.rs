@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use pando_client::Client;
 use pando_proto::Errno;
 use pando_proto::ids::ROOT_SUBTREE;
+use pando_test_support::disk::SmallDisk;
 use tokio::runtime::Runtime;
 
-use crate::disk::SmallDisk;
 use crate::mount::Mounted;
 use crate::{LIMIT, Up};
 

@@ -3,8 +3,6 @@
 mod activity;
 mod bench;
 mod buckets;
-#[path = "../../../osd/tests/engine/disk.rs"]
-mod disk;
 mod documents;
 mod fsck;
 mod full;

@@ -2,8 +2,8 @@
 
 use loadgen::report::Report;
 
-use crate::disk::SmallDisk;
 use crate::ranks::loadgen;
+use pando_test_support::disk::SmallDisk;
 
 fn run(words: &str) -> Report {
     let dir = tempfile::tempdir().unwrap();

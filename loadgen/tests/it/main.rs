@@ -1,8 +1,6 @@
 //! The integration tests of loadgen.
 
 mod data;
-#[path = "../../../osd/tests/engine/disk.rs"]
-mod disk;
 mod faulty;
 
 mod compare;

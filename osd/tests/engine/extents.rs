@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use pando_osd::engine::logged::LoggedEngine;
 use pando_osd::engine::{self, Change, Engine, EngineError, EngineKind, EngineOptions};
+use pando_test_support::disk::SmallDisk;
 
 use crate::corruption::files;
-use crate::disk::SmallDisk;
 use crate::full::{DEADLINE, commit_when_possible, random_bytes};
 use crate::snapshot::copy;
 use crate::store::{PG, Store, object, options, put, transaction, write};

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use pando_osd::engine::fjall::FjallEngine;
 use pando_osd::engine::{self, Change, Engine, EngineError, EngineKind, EngineOptions};
+use pando_test_support::disk::SmallDisk;
 
-use crate::disk::SmallDisk;
 use crate::store::{PG, object, put, transaction, write};
 
 const MIB: u64 = 1 << 20;

@@ -7,7 +7,6 @@ mod corruption;
 mod crash;
 mod damage;
 mod directory;
-mod disk;
 mod extents;
 mod file;
 mod full;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pando_osd::engine::{self, Change, Engine, EngineKind, EngineOptions};
+use pando_test_support::disk::SmallDisk;
 
-use crate::disk::SmallDisk;
 use crate::full::{DEADLINE, commit_when_possible, random_bytes};
 use crate::store::{PG, object, put, write};
 

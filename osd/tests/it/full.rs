@@ -9,9 +9,9 @@ use pando_osd::engine::{self, Engine, EngineKind, EngineOptions};
 use pando_proto::Reason;
 use pando_proto::ids::DATA_POOL;
 use pando_proto::osd::{ObjectId, TrimKind};
+use pando_test_support::disk::SmallDisk;
 
 use crate::cluster::{Cluster, DEADLINE};
-use crate::disk::SmallDisk;
 
 const OSDS: usize = 3;
 /// Number of parallel writes.

@@ -2,8 +2,6 @@
 
 mod cluster;
 mod damage;
-#[path = "../engine/disk.rs"]
-mod disk;
 mod faults;
 mod full;
 mod hostile;

@@ -2,6 +2,7 @@
 //!
 //! This crate is internal to Pando. `pando-local-cluster` exports [`servers`] and [`process::Process`], which stay stable.
 
+pub mod disk;
 pub mod history;
 pub mod process;
 pub mod servers;

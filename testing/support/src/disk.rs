@@ -5,7 +5,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-/// A tmpfs. Only root can mount one.
+/// A tmpfs of a fixed size. Only root can mount one.
 pub struct SmallDisk(TempDir);
 
 impl SmallDisk {
@@ -18,12 +18,13 @@ impl SmallDisk {
             Ok(done) if done.status.success() => Some(Self(dir)),
             failed => {
                 let why = failed.map_or_else(|e| e.to_string(), |done| String::from_utf8_lossy(&done.stderr).into());
-                pando_test_support::skip(format_args!("root, who can mount a tmpfs ({})", why.trim()));
+                crate::skip(format_args!("root, who can mount a tmpfs ({})", why.trim()));
                 None
             }
         }
     }
 
+    /// Returns the mount point.
     pub fn path(&self) -> &Path {
         self.0.path()
     }
