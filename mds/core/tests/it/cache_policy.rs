@@ -107,7 +107,7 @@ fn the_counters_tell_how_many_misses_more_memory_saves() {
 }
 
 /// Prints hit rates for many traces, limits and budgets:
-/// `cargo test -p pando-mds-core --test it -- --ignored --nocapture hit_rates_of_all_traces`.
+/// `cargo test --workspace --test mds-core -- --ignored --nocapture hit_rates_of_all_traces`.
 /// `PANDO_TRACE` names another recorded build.
 #[test]
 #[ignore = "takes minutes, and prints a table"]

@@ -1,0 +1,66 @@
+//! `pando top`, `pando slow`, `pando console` and the HTTP port. `.ci/console` tests them with a browser and Prometheus.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use pando_test_support::servers::wait_until;
+
+use crate::cli::{LIMIT, Up, failure, objects, pando, stdout, up_command};
+
+fn get(address: &str, host: &str, path: &str) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(LIMIT)).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    answer
+}
+
+#[test]
+fn a_request_appears_with_its_waits_in_the_commands_and_the_metrics() {
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::start(&dir.path().join("data"));
+    let run = |args: &[&str]| stdout(&pando(&up.mons, args));
+    let mut count = 0;
+    wait_until("a rank reports a mkdir", || {
+        count += 1;
+        run(&["mkdir", &format!("/{count}\x1b[2J")]);
+        run(&["slow"]).contains(r"\u{1b}[2J")
+    });
+    let slow = objects(&run(&["slow", "--json"]));
+    let mkdir = slow.iter().find(|request| request["operation"] == "mkdir").unwrap();
+    let waits = mkdir["waits"].as_object().unwrap();
+    assert!(waits["commit_micros"] != 0 && waits["recall_micros"] == 0, "{mkdir}");
+    assert_eq!(mkdir["total_micros"], waits.values().map(|micros| micros.as_u64().unwrap()).sum::<u64>());
+
+    let updates = objects(&run(&["top", "--json", "-n", "2", "--interval", "100ms"]));
+    assert_eq!(updates[1]["subtrees"][0]["path"], "/");
+    let rank = updates[1]["ranks"][0]["http_address"].as_str().unwrap();
+    let metrics = get(rank, "localhost", "/metrics");
+    assert!(metrics.contains("pando_mds_request_duration_seconds_count{operation=\"mkdir\"}"), "{metrics}");
+    assert!(!metrics.contains("{cause=\"fetch\"} 0\n"), "a new rank fetches the root");
+
+    run(&["put", "Cargo.toml", "/small"]);
+    wait_until("the reads of ended clients appear", || {
+        let copy = tempfile::tempdir().unwrap();
+        run(&["get", "-r", "/", copy.path().join("all").to_str().unwrap()]);
+        let first = &objects(&run(&["top", "--json"]))[0]["clients"][0];
+        first["id"] == 0 && first["host"] == "127.0.0.1" && first["traffic"]["read_bytes_per_s"] != 0.0
+    });
+
+    let url = run(&["console"]);
+    let console = url.split('/').nth(2).unwrap();
+    assert!(get(console, console, "/").contains("<title>Pando</title>"));
+    for address in [rank, console] {
+        assert!(get(address, "foreign.example", "/metrics").starts_with("HTTP/1.1 403"));
+    }
+}
+
+#[test]
+fn a_cluster_without_a_console_names_the_flag() {
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::run(up_command(&dir.path().join("data"), &["--http", "off"]));
+    let (code, message) = failure(&pando(&up.mons, &["console"]));
+    assert!(code == 1 && message.contains("start one with --http"), "{message}");
+    assert!(stdout(&pando(&up.mons, &["top"])).contains("osd.1"));
+}

@@ -1,0 +1,50 @@
+//! Tests of `pando bench`, which needs no cluster.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Instant;
+
+use pando_local_cluster::process::Process;
+use rustix::process::Signal;
+
+use crate::cli::{LIMIT, failure, objects, pando, stdout};
+
+fn is_empty(dir: &Path) -> bool {
+    std::fs::read_dir(dir).unwrap().next().is_none()
+}
+
+#[test]
+fn both_directories_are_measured_and_left_empty() {
+    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dirs = [first.path(), second.path()].map(|dir| dir.to_str().unwrap());
+    let bench =
+        |more: &[&str]| pando("", &[&["bench", dirs[0], "--compare", dirs[1], "--seconds", "1"], more].concat());
+    let tests = objects(&stdout(&bench(&["--json"])));
+    let names: Vec<_> =
+        tests.iter().filter_map(|test| test["test"].as_str()).filter(|name| *name != "git status").collect();
+    assert_eq!(names, ["unpack", "stat", "read", "list", "copy", "remove", "write large", "read large"]);
+    for test in &tests {
+        assert!(test["dir"]["per_s"].as_f64() > Some(0.0) && test["compare"]["per_s"].as_f64() > Some(0.0), "{test}");
+        assert_eq!((&test["dir"]["path"], &test["compare"]["path"]), (&dirs[0].into(), &dirs[1].into()));
+    }
+    let table = stdout(&bench(&[]));
+    assert!(table.contains("read large") && table.contains("in the same file system"), "{table}");
+    assert!(is_empty(first.path()) && is_empty(second.path()));
+    let (code, text) = failure(&pando("", &["bench", "/nonexistent"]));
+    assert!(code == 1 && text.contains("/nonexistent"), "{text}");
+}
+
+#[test]
+fn an_interrupted_measurement_removes_its_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Command::new(crate::pando_program());
+    command.arg("bench").arg(dir.path()).arg("--compare").arg(dir.path());
+    let mut process = Process::spawn(&mut command).unwrap();
+    let start = Instant::now();
+    while is_empty(dir.path()) {
+        assert!(start.elapsed() < LIMIT, "nothing is created");
+        std::thread::yield_now();
+    }
+    assert_eq!(process.end_by(Signal::INT, LIMIT).unwrap().code(), Some(130));
+    assert!(is_empty(dir.path()));
+}

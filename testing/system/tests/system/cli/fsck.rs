@@ -1,0 +1,165 @@
+//! Tests of `pando fsck`, with records and objects that are damaged on purpose.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::Bytes;
+use pando_client::{Client, OpenOptions};
+use pando_mds_core::pipeline::redo::decode_record;
+use pando_mds_core::records::{FORMAT, Key};
+use pando_osd_client::{ObjectClient, RecordClient};
+use pando_proto::Ino;
+use pando_proto::ids::DATA_POOL;
+use pando_proto::mds::InodeRecord;
+use pando_proto::osd::{CommitRequest, ObjectId, Record, TrimKind};
+use pando_rpc::{Shutdown, TcpNet};
+use prost::Message as _;
+
+use crate::cli::{Up, objects, pando, stdout, up_command};
+
+/// Number of rounds of the load before the check begins.
+const WARM_UP: u64 = 3;
+/// Number of checks of which one has to overlap the load.
+const MAX_CHECKS: usize = 200;
+/// Size of files whose data are in objects.
+const LARGE: usize = 300_000;
+
+/// Creates, links, renames and removes files and directories until `stop`.
+async fn load(mons: String, name: &str, stop: &AtomicBool, rounds: &AtomicU64) {
+    let client = Client::builder(mons).connect().await.unwrap();
+    let path = |rest: &str| format!("/{name}{rest}");
+    client.create_dir(path("")).await.unwrap();
+    client.create_dir(path("/other")).await.unwrap();
+    while !stop.load(Ordering::Relaxed) {
+        client.create_dir(path("/dir")).await.unwrap();
+        client.write(path("/dir/small"), vec![1; 100]).await.unwrap();
+        client.write(path("/dir/large"), vec![2; LARGE]).await.unwrap();
+        client.hard_link(path("/dir/small"), path("/other/link")).await.unwrap();
+        client.rename(path("/dir/large"), path("/other/large")).await.unwrap();
+        client.rename(path("/dir"), path("/other/dir")).await.unwrap();
+        client.remove_file(path("/other/dir/small")).await.unwrap();
+        client.remove_dir(path("/other/dir")).await.unwrap();
+        client.remove_file(path("/other/link")).await.unwrap();
+        client.remove_file(path("/other/large")).await.unwrap();
+        rounds.fetch_add(1, Ordering::Relaxed);
+    }
+    client.close().await.unwrap();
+}
+
+fn block_on<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
+}
+
+/// Raises the link count of one file, deletes the object of another one, and writes an object that belongs to no file.
+async fn damage(mons: &str) -> [u64; 3] {
+    let client = Client::builder(mons).connect().await.unwrap();
+    client.write("/linked", "text").await.unwrap();
+    client.write("/large", vec![3; LARGE]).await.unwrap();
+    let linked = Ino(client.metadata("/linked").await.unwrap().ino());
+    let large = client.metadata("/large").await.unwrap().ino();
+    let shutdown = Shutdown::default();
+    let newest = client.map();
+    let (stranger, subtree) = newest.subtrees.last_key_value().unwrap();
+    let map = client.mon().unwrap().watch(client.map(), shutdown.clone());
+    let records = RecordClient::new(Arc::new(TcpNet), map.clone(), shutdown.clone());
+    let key = Key::Inode(linked).encode();
+    let stored = records.get(linked.shard(), vec![key.clone()]).await.unwrap().remove(0).unwrap();
+    let mut inode: InodeRecord = decode_record(&stored).unwrap();
+    inode.nlink += 1;
+    let value = Bytes::from([&[FORMAT][..], &inode.encode_to_vec()].concat());
+    // The OSD accepts a batch of each subtree in the map. This one does not use the shard itself.
+    let (stranger, epoch) = (*stranger, subtree.epoch);
+    records.raise_fence(linked.shard(), stranger, epoch).await.unwrap();
+    let commit = CommitRequest {
+        shard: linked.shard().0.into(),
+        subtree: stranger.0,
+        epoch: epoch.0,
+        batch: 1,
+        puts: vec![Record { key, value }],
+        ..Default::default()
+    };
+    records.commit(commit).await.unwrap();
+
+    // A session numbers its mutations, so this one must not have written objects before.
+    let other = Client::builder(mons).connect().await.unwrap();
+    let objects = ObjectClient::new(Arc::new(TcpNet), map, other.id(), shutdown.clone());
+    objects.raise_barrier(other.map().epoch);
+    let object = |ino| ObjectId { pool: DATA_POOL.0, ino, index: 0 };
+    let generation = objects.stat(object(large)).await.unwrap().generation;
+    objects.trim(object(large), generation, TrimKind::Delete, 0, 0).await.unwrap();
+    let nobody = Ino::new(linked.shard(), 1 << 40).unwrap().0;
+    objects.write(object(nobody), 1, 0, Bytes::from_static(b"leaked")).await.unwrap();
+    shutdown.stop();
+    other.close().await.unwrap();
+    client.close().await.unwrap();
+    [linked.0, large, nobody]
+}
+
+#[test]
+fn sparse_files_in_many_shards_are_counted_and_clean() {
+    const DIRECTORIES: u64 = 20;
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::run(up_command(&dir.path().join("data"), &["--engine", "memory"]));
+    let check = || objects(&stdout(&pando(&up.mons, &["fsck", "--json"]))).remove(0);
+    block_on(async {
+        let client = Client::builder(&up.mons).connect().await.unwrap();
+        client.metadata("/").await.unwrap();
+        assert_eq!(check()["inodes"], 1);
+        for number in 0..DIRECTORIES {
+            client.create_dir(format!("/{number}")).await.unwrap();
+            let path = format!("/{number}/sparse");
+            let file = OpenOptions::new().write(true).create(true).open(&client, path).await.unwrap();
+            // After the overwrite, the missing objects are larger than the known holes.
+            for _ in 0..2 {
+                file.write_at(1 << (30 + number), "data").await.unwrap();
+            }
+            file.close().await.unwrap();
+        }
+        client.close().await.unwrap();
+    });
+    let summary = check();
+    assert_eq!((&summary["verdict"], &summary["inodes"]), (&"clean".into(), &(1 + 2 * DIRECTORIES).into()));
+    assert_eq!(up.stop(), Some(0));
+}
+
+#[test]
+fn a_working_cluster_is_clean_and_each_damage_is_found() {
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::run(up_command(&dir.path().join("data"), &["--engine", "memory"]));
+    let (stop, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
+    let under_load = std::thread::scope(|scope| {
+        for name in ["a", "b"] {
+            let (mons, stop, rounds) = (up.mons.clone(), &stop, &rounds);
+            scope.spawn(move || block_on(load(mons, name, stop, rounds)));
+        }
+        while rounds.load(Ordering::Relaxed) < WARM_UP {
+            std::thread::yield_now();
+        }
+        // A check of so few files may end before a round of the load does.
+        let overlapping = (0..MAX_CHECKS).find_map(|_| {
+            let before = rounds.load(Ordering::Relaxed);
+            let output = pando(&up.mons, &["fsck", "--json"]);
+            (!output.status.success() || rounds.load(Ordering::Relaxed) > before).then_some(output)
+        });
+        stop.store(true, Ordering::Relaxed);
+        overlapping.expect("the load went on during a check")
+    });
+    let summary = &objects(&stdout(&under_load))[0];
+    assert_eq!((&summary["verdict"], &summary["problems"]), (&"clean".into(), &0.into()), "{summary}");
+
+    stdout(&pando(&up.mons, &["subtree", "split", "/a"]));
+    let [linked, large, leaked] = block_on(damage(&up.mons));
+    let output = pando(&up.mons, &["fsck", "--json"]);
+    assert_eq!(output.status.code(), Some(1));
+    let found = objects(&String::from_utf8(output.stdout).unwrap());
+    let problems: Vec<_> = found.iter().filter(|line| line["kind"].is_string()).collect();
+    let is_found = |kind: &str, ino: u64| problems.iter().any(|line| line["kind"] == kind && line["ino"] == ino);
+    assert!(is_found("inode", linked) && is_found("missing-object", large) && is_found("leaked-object", leaked));
+    assert_eq!((problems.len(), &found[3]["verdict"]), (3, &"damaged".into()), "{found:?}");
+    let text = String::from_utf8(pando(&up.mons, &["fsck", "--allow-holes"]).stdout).unwrap();
+    assert!(
+        text.contains("/linked: ") && text.contains("wrong link count, by +1") && text.contains("2 problems"),
+        "{text}"
+    );
+    assert_eq!(up.stop(), Some(0));
+}

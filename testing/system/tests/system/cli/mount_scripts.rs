@@ -1,0 +1,163 @@
+//! Shell scripts that use mounts as administrators and containers do.
+//!
+//! A script runs in mount and PID namespaces of its own, so its mounts and processes end with it.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::cli::mount::can_mount;
+
+/// The start of each script. `/sbin` gets the helpers of mount(8), and `$PANDO_MONS` names a running cluster.
+const PRELUDE: &str = r#"
+set -eux -o pipefail
+wait_for() { for _ in $(seq 600); do "$@" && return; sleep 0.1; done; false; }
+fails() { ! "$@"; }
+start_cluster() {
+  : >up.json
+  pando up --json --osds 1 --data data --mon-port "${port:-0}" >up.json &
+  cluster=$!
+  wait_for test -s up.json
+  PANDO_MONS=$(sed -n 's/.*"mons":\["\([^"]*\)".*/\1/p' up.json)
+  export PANDO_MONS
+}
+# start_mount DIR [OPTIONS]
+start_mount() { mkdir -p "$1" && pando mount --background -o "allow_other,log_file=$1.log,${2:-}" / "$1"; }
+as_user() { setpriv --reuid 1234 --regid 1234 --clear-groups "$@"; }
+chmod 755 .
+mkdir sbin
+cp -a "$PROJECT"/packaging/*mount.*pando sbin
+ln -s "$PANDO" sbin
+mount -t overlay overlay -o "lowerdir=$PWD/sbin:/sbin/" /sbin/
+mount -t tmpfs tmpfs /run
+cc -Wall -Werror -o syscalls "$PROJECT/testing/system/tests/system/cli/syscalls.c"
+"#;
+/// Deadline of a script, in seconds.
+const SCRIPT_SECONDS: &str = "150";
+
+/// Runs a script, and fails if one of its commands does.
+#[track_caller]
+pub fn run_script(script: &str) {
+    if !can_mount() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let pando = Path::new(crate::pando_program());
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let mut command = Command::new("timeout");
+    command.args(["--signal=KILL", SCRIPT_SECONDS, "unshare", "--mount-proc", "--pid", "--kill-child", "bash", "-c"]);
+    command.arg(format!("{PRELUDE}{script}")).current_dir(dir.path()).env_remove("RUST_LOG");
+    command.env("PANDO", pando).env("PROJECT", concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
+    command.env("PATH", format!("{}:{}", pando.parent().unwrap().display(), std::env::var("PATH").unwrap()));
+    let status = command.stdout(log.as_file().try_clone().unwrap()).stderr(log.as_file().try_clone().unwrap()).status();
+    assert!(status.unwrap().success(), "{}", String::from_utf8_lossy(&std::fs::read(log.path()).unwrap()));
+}
+
+#[test]
+fn r44_writes_agree_with_a_shared_mapping() {
+    run_script("start_cluster; start_mount a; ./syscalls mapping a/file");
+}
+
+#[test]
+fn r49_a_lock_is_free_on_all_mounts_when_its_close_has_returned() {
+    run_script(
+        r#"start_cluster; start_mount a; start_mount b
+        for other in a b; do
+          ./syscalls unlocks a/file $other/file
+          for _ in $(seq 10); do flock a/file true; flock --nonblock $other/file true; done
+        done
+        # A copy of the descriptor keeps the lock.
+        exec 7>a/file 8>&7; flock 7; exec 7>&-
+        fails flock --nonblock b/file true"#,
+    );
+}
+
+#[test]
+fn r60_a_killed_appender_leaves_no_zeros() {
+    run_script(
+        r#"start_cluster; start_mount a; start_mount b
+        head -c 100000 /dev/zero | tr '\0' x >a/log
+        exec 7>>b/log
+        for _ in $(seq 15); do
+          while :; do echo killed; done >>a/log 2>/dev/null &
+          for _ in 1 2 3 4 5; do echo other >&7; done
+          kill $!; wait $! || true
+        done
+        echo last >&7; sync b
+        [ "$(pando cat /log | tr -dc '\0' | wc -c)" = 0 ]
+        [ "$(pando cat /log | grep -c other)" = 75 ]"#,
+    );
+}
+
+#[test]
+fn r61_moved_files_survive_a_disk_that_fills_at_that_moment() {
+    run_script(
+        r#"mkdir data source; mount -t tmpfs -o size=600M tmpfs data
+        start_cluster; start_mount a; start_mount b
+        head -c 200000 /dev/urandom >sample
+        mkdir a/out; cp sample a/out/first; sync a
+        for name in $(seq 20); do cp sample source/$name; done
+        # The stopped cluster cannot store the data before the disk is full.
+        kill -STOP $cluster
+        mv source/* a/out; echo ok >a/out/done
+        fallocate -l $(($(df -B1 --output=avail data | tail -1) - (20 << 20))) data/other
+        sleep 1; kill -CONT $cluster
+        fails sync a
+        fails umount a 2>message; grep -q 'stays mounted.*ENOSPC' message
+        fails cp sample a/out/refused
+        rm data/other
+        wait_for sync a
+        for name in $(seq 20); do cmp sample b/out/$name; done
+        grep -q ok b/out/done"#,
+    );
+}
+
+#[test]
+fn r61_a_directory_whose_data_wait_for_space_can_be_copied_away() {
+    run_script(
+        r#"mkdir -p data tree/part; mount -t tmpfs -o size=600M tmpfs data
+        start_cluster
+        head -c 200000 /dev/urandom >sample
+        cp sample tree/part/kept; cp sample tree/sparse; truncate -s 20M tree/sparse
+        pando put -r tree /out; pando subtree split /out; pando subtree split /out/part
+        start_mount a
+        # Leases return at most a second after the last ordinary change.
+        sleep 1; ls a/out; cp sample a/out/first; sync a
+        kill -STOP $cluster
+        cp sample a/out/waiting
+        fallocate -l $(($(df -B1 --output=avail data | tail -1) - (20 << 20))) data/other
+        sleep 1; kill -CONT $cluster
+        fails sync a
+        cp -r a/out copy
+        cp sample tree/first; cp sample tree/waiting; diff -r tree copy"#,
+    );
+}
+
+#[test]
+fn a_slow_call_is_logged_with_what_it_waits_for() {
+    run_script(
+        r#"start_cluster; start_mount a
+        kill -STOP $cluster
+        stat a/file &
+        wait_for grep -q 'more than a second.*waits_for="a \(lease\|rank\)"' a.log
+        kill -CONT $cluster
+        wait_for grep -q 'slow call has ended' a.log"#,
+    );
+}
+
+#[test]
+fn a_direct_read_can_be_killed_while_the_cluster_is_away() {
+    run_script(
+        r#"start_cluster; start_mount a
+        head -c 200000 /dev/urandom >a/file; sync a/file
+        mkfifo go
+        # Opens the file, skips nothing, and waits for its output before the first read.
+        dd if=a/file of=go iflag=direct bs=4096 &
+        reader=$!
+        wait_for test -e /proc/$reader/fd/0 -a /proc/$reader/fd/0 -ef a/file
+        kill -STOP $cluster
+        cat go >/dev/null &
+        wait_for grep -q 'more than a second.*operation="read"' a.log
+        kill $reader; wait $reader || true
+        kill -CONT $cluster"#,
+    );
+}

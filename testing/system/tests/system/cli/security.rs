@@ -1,0 +1,238 @@
+//! Secured clusters as an administrator sets them up.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use pando_local_cluster::process::Process;
+use pando_test_support::servers::wait_until;
+
+use crate::cli::mount::{Mounted, can_mount};
+use crate::cli::{LIMIT, Up, failure, objects, pando, stdout, up_command};
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+fn with(credential: &Path, mons: &str, args: &[&str]) -> Output {
+    pando(mons, &[&["--credential", text(credential)], args].concat())
+}
+
+/// Checks that a command has failed with one line that has this text.
+#[track_caller]
+fn is_refused(output: &Output, cause: &str) {
+    let (code, message) = failure(output);
+    assert!(
+        code != 0 && message.contains(cause) && message.lines().count() == 1 && !message.contains("--uid"),
+        "{code}: {message}"
+    );
+}
+
+/// Starts a daemon, and returns it with its address.
+fn daemon(args: &[&str], credential: &Path) -> (Process, String) {
+    let mut command = Command::new(crate::pando_program());
+    let process = Process::spawn(command.arg("daemon").args(args).args(["--credential", text(credential)])).unwrap();
+    let address = process.wait_for_line(LIMIT, |line| Some(line.rsplit_once(" on ")?.1.to_owned())).unwrap();
+    (process, address)
+}
+
+#[test]
+fn daemons_with_credentials_admit_only_their_users() {
+    let dir = tempfile::tempdir().unwrap();
+    let [keys, foreign, mon_dir, osd_dir] = ["keys", "foreign", "mon", "osd"].map(|name| dir.path().join(name));
+    is_refused(&pando("", &["secure", "init", "--dir", text(&keys), "mon.one"]), "is no name of an identity");
+    for keys in [&keys, &foreign] {
+        stdout(&pando("", &["secure", "init", "--dir", text(keys)]));
+    }
+    let key = |name: &str| keys.join(format!("{name}.pem"));
+    let mon_flags = ["mon", "--listen", "127.0.0.1:0", "--data-dir", text(&mon_dir)];
+    stdout(&pando("", &[&["daemon"], &mon_flags[..], &["--bootstrap"]].concat()));
+    let (mon, mons) = daemon(&mon_flags, &key("mon.1"));
+    let _osd = daemon(&["osd", "--mons", &mons, "--data-dir", text(&osd_dir)], &key("osd.1"));
+    let _rank = daemon(&["mds", "--mons", &mons], &key("mds.0"));
+
+    let admin = |args: &[&str]| stdout(&with(&key("admin.root"), &mons, args));
+    admin(&["user", "add", "ci", "--dir", text(&keys)]);
+    admin(&["user", "add", "screen", "--viewer", "--dir", text(&keys)]);
+    stdout(&with(&key("ci"), &mons, &["put", crate::pando_program(), "/large"]));
+    stdout(&with(&key("screen"), &mons, &["cache"]));
+    admin(&["mkdir", "/d"]);
+    admin(&["subtree", "split", "/d"]);
+    admin(&["fsck"]);
+    is_refused(&with(&key("ci"), &mons, &["setting", "set", "inline_limit", "0"]), "with the role admin");
+    let health = with(&key("ci"), &mons, &["health"]);
+    assert!(health.status.code() == Some(1) && health.stdout.starts_with(b"Unknown: "), "{health:?}");
+    is_refused(&with(&key("screen"), &mons, &["ls", "/"]), "with the role admin or client");
+    is_refused(&pando(&mons, &["ls", "/"]), "this cluster needs a credential");
+    is_refused(&with(&foreign.join("admin.root.pem"), &mons, &["status"]), "has another authority");
+    is_refused(&with(&key("missing"), &mons, &["ls", "/"]), "does not exist");
+    is_refused(&pando(&mons, &["daemon", "mds", "--rank", "1"]), "this cluster needs a credential");
+    is_refused(&pando(&mons, &["daemon", "osd", "--engine", "memory"]), "this cluster needs a credential");
+    is_refused(&with(&key("mds.0"), &mons, &["daemon", "mds", "--rank", "1"]), "belongs to mds.0");
+
+    let serial = objects(&stdout(&pando("", &["--json", "secure", "show", text(&key("ci"))])))[0]["serial"].clone();
+    admin(&["user", "revoke", "--serial", serial.as_str().unwrap()]);
+    is_refused(&with(&key("ci"), &mons, &["ls", "/"]), "was revoked");
+    stdout(&pando("", &["secure", "issue", "ci", "screen", "--valid-for", "7", "--dir", text(&keys)]));
+    stdout(&with(&key("ci"), &mons, &["ls", "/"]));
+    assert!(stdout(&with(&key("screen"), &mons, &["status"])).contains("warning   the credential of screen ends on"));
+    let roles: Vec<_> = objects(&admin(&["--json", "user", "ls"])).iter().map(|entry| entry["role"].clone()).collect();
+    assert_eq!(roles, ["client", "viewer", "revoked"]);
+
+    drop(mon);
+    let log = dir.path().join("log");
+    let mut command = Command::new(crate::pando_program());
+    let mut open =
+        Process::spawn(command.arg("daemon").args(mon_flags).stderr(fs::File::create(&log).unwrap())).unwrap();
+    assert!(!open.wait(LIMIT).expect("a mon without a credential stops").success());
+    assert!(fs::read_to_string(log).unwrap().contains("this cluster is secured"));
+}
+
+#[test]
+fn a_cluster_is_secured_below_a_running_mount() {
+    if !can_mount() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::start(dir.path());
+    let mons = up.mons.clone();
+    let old = Mounted::at(&mons, "rw");
+    let content = vec![7; 1 << 20];
+    fs::write(old.dir.join("before"), &content).unwrap();
+    stdout(&pando(&mons, &["user", "add", "anonymous"]));
+    let mut forgotten = Command::new(crate::pando_program());
+    let mut forgotten = Process::spawn(forgotten.args(["daemon", "mds", "--rank", "1", "--mons", &mons])).unwrap();
+    forgotten.wait_for_line(LIMIT, |line| line.contains("listens on").then_some(())).unwrap();
+    assert_eq!(up.stop(), Some(0));
+
+    let _up = Up::run(up_command(dir.path(), &["--secure"]));
+    let keys = dir.path().join("credentials");
+    let admin = |args: &[&str]| stdout(&with(&keys.join("admin.root.pem"), &mons, args));
+    forgotten.wait(LIMIT).expect("a rank without a credential stops");
+    fs::write(old.dir.join("during"), &content).unwrap();
+    fs::File::open(&old.dir).unwrap().sync_all().unwrap();
+    assert!(admin(&["status"]).contains("all files are open"));
+    is_refused(&pando(&mons, &["user", "add", "intruder"]), "anonymous has the role client");
+
+    admin(&["user", "add", "ci", "--dir", text(&keys)]);
+    let new = Mounted::at(&mons, &format!("credential={}", text(&keys.join("ci.pem"))));
+    admin(&["user", "revoke", "anonymous"]);
+    assert!(!admin(&["status"]).contains("all files are open"));
+    wait_until("the old mount fails", || fs::read(old.dir.join("before")).is_err());
+    for name in ["before", "during"] {
+        assert!(fs::read(new.dir.join(name)).unwrap() == content, "{name}");
+    }
+
+    // A mount fails while its credential is refused, and works again with a renewed one.
+    let shown = objects(&stdout(&pando("", &["--json", "secure", "show", text(&keys.join("ci.pem"))])));
+    admin(&["user", "revoke", "--serial", shown[0]["serial"].as_str().unwrap()]);
+    wait_until("the new mount fails", || fs::read(new.dir.join("before")).is_err());
+    stdout(&pando("", &["secure", "issue", "ci", "--dir", text(&keys)]));
+    wait_until("the new mount works", || fs::read(new.dir.join("before")).is_ok_and(|found| found == content));
+}
+
+#[test]
+fn a_user_gets_and_loses_directories_and_mounts_one_with_root_squash() {
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::run(up_command(dir.path(), &["--secure"]));
+    let keys = dir.path().join("credentials");
+    let admin = |args: &[&str]| with(&keys.join("admin.root.pem"), &up.mons, args);
+    let ci = |args: &[&str]| with(&keys.join("ci.pem"), &up.mons, args);
+    let add = |args: &[&str]| admin(&[&["user", "add", "ci"], args].concat());
+    is_refused(&add(&["--path", "/builds", "--rw"]), "does not exist: create it");
+    stdout(&admin(&["mkdir", "-p", "/builds", "/shared/data"]));
+    stdout(&add(&["--path", "/builds", "--rw"]));
+    stdout(&add(&["--path", "/shared/data"]));
+    is_refused(&add(&["--rw"]), "name the directory with --path");
+    stdout(&ci(&["mkdir", "-p", "/builds"]));
+    assert!(stdout(&add(&["--path", "/builds"])).contains("It may use /builds (rw), /shared/data (ro), as any user."));
+    stdout(&ci(&["put", crate::pando_program(), "/builds/large"]));
+    stdout(&ci(&["ls", "/shared/data"]));
+    is_refused(&ci(&["ls", "/shared"]), "ci has no right outside of /builds, /shared/data");
+    is_refused(&ci(&["mkdir", "/shared/data/new"]), "ci may only read in /shared/data");
+    is_refused(&admin(&["rm", "-r", "/shared"]), "pando user withdraw ci");
+    is_refused(&admin(&["user", "withdraw", "ci", "--path", "/shared"]), "no right of ci names this directory");
+    stdout(&admin(&["user", "withdraw", "ci", "--path", "/shared/data"]));
+    stdout(&admin(&["rm", "-r", "/shared"]));
+
+    stdout(&add(&["--root-squash"]));
+    let listed = objects(&stdout(&admin(&["--json", "user", "ls"]))).remove(0);
+    assert_eq!((&listed["acts_as"], &listed["rights"][0]["path"]), (&"any user but root".into(), &"/builds".into()));
+    if can_mount() {
+        stdout(&admin(&["chmod", "777", "/builds"]));
+        let mount = Mounted::of(
+            &format!("{}:/builds", up.mons),
+            &format!("allow_other,credential={}", text(&keys.join("ci.pem"))),
+        );
+        fs::copy(mount.dir.join("large"), mount.dir.join("copy")).unwrap();
+        assert_eq!(std::os::unix::fs::MetadataExt::uid(&fs::metadata(mount.dir.join("copy")).unwrap()), 65534);
+        // The searches and listings of other users must not run as the squashed root.
+        let mut private = Command::new("sh");
+        private.args(["-c", "umask 077 && mkdir own && echo text >own/file && ls own"]).current_dir(&mount.dir);
+        assert_eq!(stdout(&std::os::unix::process::CommandExt::uid(&mut private, 1000).output().unwrap()), "file\n");
+        for outcome in [
+            fs::OpenOptions::new().append(true).open(mount.dir.join("large")).map(drop),
+            fs::read(mount.dir.join("own/file")).map(drop),
+            fs::read_dir(mount.dir.join("own")).map(drop),
+        ] {
+            assert_eq!(outcome.unwrap_err().kind(), std::io::ErrorKind::PermissionDenied);
+        }
+        fs::File::open(&mount.dir).unwrap().sync_all().unwrap();
+        assert!(stdout(&add(&["--no-squash"])).contains("Its sessions have ended"));
+        wait_until("the mount has a new session", || fs::read(mount.dir.join("own/file")).is_ok());
+    }
+}
+
+/// Returns whether a program exists. If not, the test is reported as skipped.
+fn has_program(name: &str) -> bool {
+    let exists = Command::new(name).arg("-help").output().is_ok();
+    if !exists {
+        pando_test_support::skip(name);
+    }
+    exists
+}
+
+#[test]
+fn grpcurl_takes_a_credential() {
+    if !has_program("grpcurl") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::run(up_command(dir.path(), &["--secure"]));
+    let admin = dir.path().join("credentials/admin.root.pem");
+    let grpcurl = |flags: &[&str], call: &str| {
+        Command::new("grpcurl").args(flags).args([up.mons.as_str(), call]).output().unwrap()
+    };
+    let flags = ["-cacert", text(&admin), "-cert", text(&admin), "-key", text(&admin), "-authority", "pando.internal"];
+    assert!(stdout(&grpcurl(&flags, "list")).contains("pando.mon.v1.AdminService"));
+    assert!(stdout(&grpcurl(&flags, "pando.mon.v1.AdminService/GetStatus")).contains("\"osdsUp\": 1"));
+    is_refused(&grpcurl(&["-plaintext"], "list"), "this cluster needs a credential");
+}
+
+#[test]
+fn an_own_intermediate_authority_works_and_its_root_is_not_trusted() {
+    if !has_program("openssl") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let script = r#"
+        umask 077
+        sign() { # NAME ISSUER KEY EXTENSIONS
+          openssl req -new -nodes -newkey $3 -keyout $1.key -subj "/O=Example/CN=$1" |
+            openssl x509 -req -days 90 -CA $2.crt -CAkey $2.key -out $1.crt -extfile <(printf "$4")
+          cat root.crt $1.crt cluster.crt $1.key >$1.pem
+        }
+        openssl req -x509 -nodes -newkey ed25519 -keyout root.key -out root.crt -subj /CN=root
+        sign cluster root rsa:2048 'basicConstraints=critical,CA:true'
+        sign mon.1 cluster ed25519 'extendedKeyUsage=clientAuth,serverAuth\nsubjectAltName=DNS:pando.internal'
+        sign admin.inside cluster rsa:2048 'extendedKeyUsage=clientAuth'
+        sign admin.outside root ed25519 'extendedKeyUsage=clientAuth'
+    "#;
+    stdout(&Command::new("bash").args(["-eo", "pipefail", "-c", script]).current_dir(dir.path()).output().unwrap());
+    let data = dir.path().join("mon");
+    let flags = ["mon", "--listen", "127.0.0.1:0", "--data-dir", text(&data)];
+    stdout(&pando("", &[&["daemon"], &flags[..], &["--bootstrap"]].concat()));
+    let (_mon, mons) = daemon(&flags, &dir.path().join("mon.1.pem"));
+    stdout(&with(&dir.path().join("admin.inside.pem"), &mons, &["user", "ls"]));
+    is_refused(&with(&dir.path().join("admin.outside.pem"), &mons, &["user", "ls"]), "not signed by an authority");
+}

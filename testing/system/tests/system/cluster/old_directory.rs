@@ -1,0 +1,79 @@
+//! Start of today's cluster on a data directory of an earlier version.
+
+#[expect(dead_code, reason = "the old version called the functions that write the tree")]
+mod tree;
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use pando_client::{Client, Rank};
+use pando_local_cluster::Options;
+
+use crate::cluster::with_cluster;
+
+const MONS: u16 = 3;
+
+/// Returns the first of some consecutive free ports. The system gives ports below 32768 to no outgoing connection.
+fn free_ports(count: u16) -> u16 {
+    let is_free =
+        |first: &u16| (*first..*first + count).all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok());
+    // Tests of this process run at the same time, so each one searches in another place.
+    static SEARCHES: AtomicU16 = AtomicU16::new(0);
+    let start = 12_000 + (std::process::id() % 10_000) as u16 + 100 * SEARCHES.fetch_add(1, Ordering::Relaxed);
+    (start..32_000).step_by(count.into()).find(is_free).expect("free ports")
+}
+
+/// Starts a cluster on a directory, compares its files with the manifest, and runs `check`. Changes have to survive a
+/// restart. The mon ports of the directory may be in use here, so the mons get others, as a user would do it.
+async fn open_and_change(archive: &[u8], manifest: &str, ranks: u32, check: impl AsyncFnOnce(&Client)) {
+    let dir = tempfile::tempdir().unwrap();
+    tar::Archive::new(ruzstd::decoding::StreamingDecoder::new(archive).unwrap()).unpack(dir.path()).unwrap();
+    let options = Options {
+        data: Some(dir.path().join("data")),
+        mons: MONS.into(),
+        osds: 2,
+        mds: ranks,
+        replicas: 2,
+        mon_port: free_ports(MONS),
+        ..Options::default()
+    };
+    let cluster = with_cluster(options.clone(), |cluster, client| async move {
+        assert_eq!(tree::describe(&client).await.unwrap(), manifest);
+        assert_eq!(cluster.admin().admin().status().await.unwrap().voting_mons, [1, 2, 3]);
+        check(&client).await;
+        client.write("/tree/project/new", b"new").await.unwrap();
+        client.remove_file("/tree/in-objects").await.unwrap();
+        cluster
+    });
+    cluster.await.shutdown().await;
+    let cluster = with_cluster(options, |cluster, client| async move {
+        assert_eq!(client.read("/tree/project/new").await.unwrap(), &b"new"[..]);
+        assert!(!client.try_exists("/tree/in-objects").await.unwrap());
+        cluster
+    });
+    cluster.await.shutdown().await;
+}
+
+/// The mons of that version have no Raft ids, and the OSDs no record of their synced commits (R45, R46). The cluster was
+/// killed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_directory_of_847f3f8_opens_with_all_files() {
+    let archive = include_bytes!("../../data/847f3f8/data.tar.zst");
+    let check = async |client: &Client| {
+        assert_eq!(client.map().inline_limit(), 4096, "only new clusters begin with a larger limit");
+    };
+    open_and_change(archive, include_str!("../../data/847f3f8/manifest.txt"), 1, check).await;
+}
+
+/// The cluster was killed while its last changes were only in the write-ahead logs of the OSDs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_directory_of_2d855d9_opens_with_all_files_and_settings() {
+    let archive = include_bytes!("../../data/2d855d9/data.tar.zst");
+    let check = async |client: &Client| {
+        assert_eq!(client.inline_limit("/tree/project/src").await.unwrap().bytes, 128 << 10);
+        let subtree = client.locate("/tree/project/src").await.unwrap().subtree;
+        assert_eq!(client.map().subtrees[&subtree].pin, Some(Rank(1)));
+        assert_eq!(client.mon().unwrap().admin().get_setting("down_out_millis").await.unwrap(), "300000");
+    };
+    open_and_change(archive, include_str!("../../data/2d855d9/manifest.txt"), 2, check).await;
+}

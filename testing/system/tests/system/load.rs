@@ -1,0 +1,16 @@
+//! Tests of `loadgen`, and of clusters under its workloads.
+
+mod crash;
+mod data;
+mod faulty;
+mod inline_limit;
+mod interrupted;
+mod lost_mons;
+mod pando;
+mod ranks;
+mod replay;
+mod sharing;
+mod stores;
+mod torture;
+mod usage;
+mod yardstick;
