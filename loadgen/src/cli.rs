@@ -320,7 +320,7 @@ impl Cli {
             Command::Failover(args) => args.run(),
             Command::Rename(args) => args.run(),
             Command::Torture(args) => args.run(),
-            Command::TortureClients => crate::torture::clients::serve().map(|()| ExitCode::SUCCESS),
+            Command::TortureClients => pando_torture::clients::serve().map(|()| ExitCode::SUCCESS),
             Command::Compare { a, b } => {
                 print!("{}", compare::compare(&Report::read(&a)?, &Report::read(&b)?));
                 Ok(ExitCode::SUCCESS)

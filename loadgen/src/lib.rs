@@ -6,27 +6,20 @@
 #![forbid(unsafe_code)]
 
 pub mod cli;
-pub mod clients;
 pub mod compare;
-pub mod content;
 pub mod data;
 mod figures;
 pub mod floor;
 pub mod inline_limit;
-pub mod leftovers;
 pub mod many_clients;
-pub mod measure;
 pub mod model;
-mod network;
-mod output;
 pub mod progress;
-mod random;
 pub mod ranks;
 pub mod replay;
-pub mod report;
 pub mod small_files;
 pub mod state;
-pub mod target;
-pub mod torture;
 pub mod trace;
 pub mod two_mounts;
+
+use loadgen_harness::{clients, network, output, random};
+pub use loadgen_harness::{content, leftovers, measure, report, target};

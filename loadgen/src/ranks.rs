@@ -4,7 +4,6 @@
 //! |---|---|
 //! | `cluster` | a cluster with ranks as threads or as processes |
 //! | `process`, `quota` | a rank as a process, and the limit of its CPU time |
-//! | `tree` | splits, merges and moves of subtrees |
 //! | `observe` | the load of each rank and the owners of subtrees over time |
 //! | `chaos` | moves and kills during a run |
 //! | `rotate` | moves that give each rank the largest number of trees for the same time |
@@ -26,6 +25,5 @@ mod quota;
 pub mod rename;
 mod rotate;
 pub mod run;
-pub mod tree;
 pub(crate) mod usage;
 mod work;

@@ -8,60 +8,14 @@ use pando_proto::Errno;
 pub use parse::{MAX_CALL_BYTES, Problem, TraceError, parse};
 pub use source::{LoadError, Source, load};
 
+pub use crate::target::{Attributes, Kind, OpenFlags};
+
 /// Path, or target of a symlink, as an index into [`Trace::paths`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PathId(pub u32);
 
 /// Number of an open file within a phase.
 pub type HandleId = u32;
-
-/// Kind of a file that `stat` returned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Kind {
-    /// A regular file.
-    File,
-    /// A directory.
-    Dir,
-    /// A symlink.
-    Symlink,
-}
-
-/// Kind and size of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Attributes {
-    /// Kind of the file.
-    pub kind: Kind,
-    /// Size in bytes. It is 0 for everything except regular files.
-    pub size: u64,
-}
-
-/// Flags of an `open`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct OpenFlags(pub u16);
-
-impl OpenFlags {
-    /// The file is opened for reading.
-    pub const READ: u16 = 1;
-    /// The file is opened for writing.
-    pub const WRITE: u16 = 2;
-    /// `O_CREAT`
-    pub const CREATE: u16 = 4;
-    /// `O_EXCL`
-    pub const EXCLUSIVE: u16 = 8;
-    /// `O_TRUNC`
-    pub const TRUNCATE: u16 = 16;
-    /// `O_APPEND`
-    pub const APPEND: u16 = 32;
-    /// `O_DIRECTORY`
-    pub const DIRECTORY: u16 = 64;
-    /// `O_NOFOLLOW`
-    pub const NO_FOLLOW: u16 = 128;
-
-    /// Returns true if all bits of `flag` are set.
-    pub fn has(self, flag: u16) -> bool {
-        self.0 & flag == flag
-    }
-}
 
 /// One file operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum as _};
 use pando_grammar::duration::{self, DAY, MILLISECOND, MINUTE, SECOND};
-
-use crate::torture::{self, FaultKind, Pace, ProgramDir, Programs};
+use pando_torture::{FaultKind, Pace, ProgramDir, Programs};
 
 #[derive(Args)]
 pub(super) struct TortureArgs {
@@ -52,7 +51,7 @@ pub(super) struct TortureArgs {
 
 impl TortureArgs {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        let report = torture::run(&torture::Options {
+        let report = pando_torture::run(&pando_torture::Options {
             duration: self.minutes,
             seed: self.seed,
             faults: if self.no_faults { Vec::new() } else { self.faults },

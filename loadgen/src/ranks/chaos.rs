@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use clap::ValueEnum;
+use loadgen_harness::tree::{Tree, is_passing};
 use pando_client::FileKind;
 use pando_cluster_map::ClusterMap;
 use pando_proto::{Error, Rank, Reason, SubtreeId};
@@ -18,7 +19,6 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;
-use super::tree::{Tree, is_passing};
 use crate::content::mix;
 use crate::random::Random;
 

@@ -5,13 +5,13 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use loadgen_harness::tree::Tree;
 use pando_cluster_map::settings;
 use pando_local_cluster::Options as ClusterOptions;
 use pando_proto::{Rank, SubtreeId};
 use serde::Serialize;
 
 use super::cluster::{Cluster, Plan};
-use super::tree::Tree;
 use super::work::{self, Done, Load};
 use crate::measure::rate;
 use crate::replay::Mismatches;

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use loadgen_harness::tree::Tree;
 use pando_cluster_map::settings;
 use pando_local_cluster::Options as ClusterOptions;
 use pando_proto::{Error, Rank, SubtreeId};
 use serde::Serialize;
 
 use super::cluster::{Cluster, Plan};
-use super::tree::Tree;
 use super::work::{self, Load, Slow, Warm, millis};
 use crate::measure::median;
 use crate::replay::Mismatches;

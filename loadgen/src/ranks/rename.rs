@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use loadgen_harness::tree::Tree;
 use pando_client::Client;
 use pando_cluster_map::settings;
 use pando_local_cluster::Options as ClusterOptions;
@@ -12,7 +13,6 @@ use pando_proto::{Errno, Error, Rank};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::{Cluster, Plan};
-use super::tree::Tree;
 use super::work::millis;
 use crate::clients;
 use crate::measure::{Recorder, median};

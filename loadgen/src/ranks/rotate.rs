@@ -6,10 +6,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use loadgen_harness::tree::Tree;
 use pando_proto::Rank;
 use pando_rpc::Shutdown;
-
-use super::tree::Tree;
 
 /// Longest time for a move.
 const LIMIT: Duration = Duration::from_secs(30);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use loadgen_harness::tree::Tree;
 use pando_cluster_map::settings;
 use parking_lot::Mutex;
 
@@ -14,7 +15,6 @@ use super::cluster::Cluster;
 use super::html;
 use super::observe::{Observed, Observer};
 use super::rotate::Rotation;
-use super::tree::Tree;
 use super::usage::{Usage, Used};
 use crate::replay;
 use crate::report::{Mismatch, Report};

@@ -1,0 +1,276 @@
+//! Processes of a run: mons, OSDs, ranks and mounts, all with their default settings.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Context as _;
+use loadgen_harness::leftovers::{MountPoint, Program, run_tool};
+use loadgen_harness::network;
+use loadgen_harness::tree::Tree;
+use pando_local_cluster::process::START;
+use pando_mon_client::MonClient;
+use pando_proto::Rank;
+use pando_proto::ids::ROOT_SUBTREE;
+use pando_proto::mon::User;
+use pando_proto::rights::Right;
+use pando_rpc::tls::{Authority, DEFAULT_LIFETIME};
+use rustix::process::Signal;
+
+use super::clients::files::{self, RANKS, ROOT};
+use super::disk::Disk;
+use super::messages::{MOUNTS, client_group, client_name};
+use super::programs::Programs;
+use super::sandbox::{Sandbox, child_command};
+
+const MONS: u32 = 3;
+/// The identities of the run itself and of the mounts, if the cluster is secured.
+const ADMIN: &str = "admin.torture";
+const USER: &str = "torture";
+
+/// Daemon of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Daemon {
+    Mon(u32),
+    Osd(u32),
+    Rank(u32),
+}
+
+impl Daemon {
+    /// Returns all daemons of a cluster with so many OSDs, in the order of their start.
+    pub fn all(osds: u32) -> Vec<Self> {
+        let mons = (1..=MONS).map(Self::Mon);
+        mons.chain((1..=osds).map(Self::Osd)).chain((0..RANKS).map(Self::Rank)).collect()
+    }
+
+    /// Returns the name in the daemon's credential.
+    fn identity(self) -> String {
+        match self {
+            Self::Mon(id) => format!("mon.{id}"),
+            Self::Osd(id) => format!("osd.{id}"),
+            Self::Rank(rank) => format!("mds.{rank}"),
+        }
+    }
+
+    /// Returns the address in the network of the run, where all ports are free.
+    fn address(self) -> String {
+        let port = match self {
+            Self::Mon(id) => 7100 + id,
+            Self::Osd(id) => 7200 + id,
+            Self::Rank(rank) => 7300 + rank,
+        };
+        format!("127.0.0.1:{port}")
+    }
+}
+
+impl fmt::Display for Daemon {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Mon(id) => write!(f, "mon-{id}"),
+            Self::Osd(id) => write!(f, "osd-{id}"),
+            Self::Rank(rank) => write!(f, "rank-{rank}"),
+        }
+    }
+}
+
+/// Returns the addresses of the mons, separated by commas.
+pub fn mon_addresses() -> String {
+    (1..=MONS).map(|id| Daemon::Mon(id).address()).collect::<Vec<_>>().join(",")
+}
+
+struct Mount {
+    // This field is before `program`, because the forced unmount ends calls for which the process may wait.
+    _mount_point: MountPoint,
+    program: Program,
+    dir: PathBuf,
+}
+
+/// Running cluster. Dropping it ends all processes, in the order of the fields. No disk may be frozen then.
+pub struct Cluster {
+    mounts: Vec<Mount>,
+    running: BTreeMap<Daemon, Program>,
+    disks: BTreeMap<Daemon, Disk>,
+    pub sandbox: Sandbox,
+    programs: Programs,
+    authority: Option<Authority>,
+    osds: u32,
+    logs: PathBuf,
+}
+
+impl Cluster {
+    /// Creates a cluster in `dir` with the directories of the load, and mounts it.
+    pub fn start(programs: &Programs, osds: u32, is_secured: bool, dir: &Path, logs: &Path) -> anyhow::Result<Self> {
+        let authority = is_secured.then(|| issue_credentials(&dir.join("credentials"), osds)).transpose()?;
+        network::use_credential(authority.as_ref().map(|authority| authority.path_of(ADMIN)).as_deref())?;
+        let mut cluster = Self {
+            mounts: Vec::new(),
+            running: BTreeMap::new(),
+            disks: BTreeMap::new(),
+            sandbox: Sandbox::enter(dir, logs)?,
+            programs: programs.clone(),
+            authority,
+            osds,
+            logs: logs.to_owned(),
+        };
+        for daemon in Daemon::all(osds) {
+            if !matches!(daemon, Daemon::Rank(_)) {
+                let disk = Disk::create(dir, &daemon.to_string()).context("cannot make a disk")?;
+                cluster.disks.insert(daemon, disk);
+            }
+        }
+        let creation = ["--bootstrap", "--replicas", "3", "--expected-osds", &osds.to_string()];
+        run_tool(cluster.command(Daemon::Mon(1)).args(creation)).context("cannot create the cluster")?;
+        cluster.start_missing_daemons()?;
+        distribute_directories().context("cannot create the directories of the load")?;
+        if is_secured {
+            add_user().context("cannot add the user of the mounts")?;
+        }
+        for client in 0..MOUNTS {
+            cluster.mount(client, dir.join(client_name(client)))?;
+        }
+        Ok(cluster)
+    }
+
+    fn command(&self, daemon: Daemon) -> Command {
+        let mut command;
+        match daemon {
+            Daemon::Mon(id) => {
+                command = child_command(&self.programs.mon, None);
+                command.args(["--id", &id.to_string()]);
+                for peer in 1..=MONS {
+                    command.args(["--peer", &format!("{peer}={}", Daemon::Mon(peer).address())]);
+                }
+            }
+            Daemon::Osd(_) => {
+                command = child_command(&self.programs.osd, None);
+                command.args(["--mons", &mon_addresses(), "--host", &daemon.to_string()]);
+            }
+            Daemon::Rank(rank) => {
+                command = child_command(&self.programs.mds, None);
+                command.args(["--mons", &mon_addresses(), "--rank", &rank.to_string()]);
+            }
+        }
+        command.args(["--listen", &daemon.address()]);
+        self.add_credential(&mut command, &daemon.identity());
+        if let Some(disk) = self.disks.get(&daemon) {
+            command.arg("--data-dir").arg(disk.data_dir());
+        }
+        command
+    }
+
+    fn add_credential(&self, command: &mut Command, name: &str) {
+        if let Some(authority) = &self.authority {
+            command.arg("--credential").arg(authority.path_of(name));
+        }
+    }
+
+    /// Opens the log of a process. A restarted process continues it.
+    pub fn open_log(&self, name: &str) -> std::io::Result<File> {
+        File::options().create(true).append(true).open(self.logs.join(format!("{name}.log")))
+    }
+
+    /// Starts each daemon that does not run, and waits until it serves.
+    pub fn start_missing_daemons(&mut self) -> anyhow::Result<()> {
+        self.running.retain(|_, program| !program.has_ended());
+        for daemon in Daemon::all(self.osds) {
+            if self.running.contains_key(&daemon) {
+                continue;
+            }
+            let program = Program::start(self.command(daemon).stderr(self.open_log(&daemon.to_string())?))?;
+            let has_address = |line: &str| line.ends_with(&daemon.address()).then_some(());
+            program.process().wait_for_line(START, has_address).with_context(|| format!("{daemon} does not start"))?;
+            self.running.insert(daemon, program);
+        }
+        Ok(())
+    }
+
+    fn mount(&mut self, client: usize, dir: PathBuf) -> anyhow::Result<()> {
+        let name = client_name(client);
+        let mount_point = MountPoint::new(&dir, || Ok(()))?;
+        let mut command = child_command(&self.programs.mount, Some(client_group(client)));
+        // The clients have another group than the mount.
+        command.args(["mount", "--options", "allow_other", &format!("{}:/", mon_addresses())]).arg(&dir);
+        self.add_credential(&mut command, USER);
+        let program = Program::start(command.stderr(self.open_log(&name)?))?;
+        let is_mounted = |line: &str| line.contains("is mounted").then_some(());
+        program.process().wait_for_line(START, is_mounted).with_context(|| format!("{name} does not start"))?;
+        self.mounts.push(Mount { _mount_point: mount_point, program, dir });
+        Ok(())
+    }
+
+    pub fn mount_points(&self) -> Vec<PathBuf> {
+        self.mounts.iter().map(|mount| mount.dir.clone()).collect()
+    }
+
+    /// Returns the disk of a mon or an OSD.
+    pub fn disk(&self, daemon: Daemon) -> anyhow::Result<&Disk> {
+        self.disks.get(&daemon).with_context(|| format!("{daemon} has no disk"))
+    }
+
+    /// Kills daemons at the same moment, and waits for their end.
+    pub fn kill_daemons(&mut self, daemons: &[Daemon]) {
+        self.signal_daemons(daemons, Signal::KILL);
+        self.running.retain(|daemon, _| !daemons.contains(daemon));
+    }
+
+    pub fn signal_daemons(&self, daemons: &[Daemon], signal: Signal) {
+        for program in daemons.iter().filter_map(|daemon| self.running.get(daemon)) {
+            program.process().signal(signal);
+        }
+    }
+
+    pub fn signal_mount(&self, client: usize, signal: Signal) {
+        self.mounts[client].program.process().signal(signal);
+    }
+
+    /// Returns the name of a process that has ended by itself, other than `excused`.
+    pub fn find_ended_process(&self, excused: Option<Daemon>) -> Option<String> {
+        let daemon = self.running.iter().find(|(daemon, program)| Some(**daemon) != excused && program.has_ended());
+        let mount = self.mounts.iter().position(|mount| mount.program.has_ended());
+        daemon.map(|(daemon, _)| daemon.to_string()).or(mount.map(client_name))
+    }
+}
+
+fn issue_credentials(dir: &Path, osds: u32) -> anyhow::Result<Authority> {
+    let authority = Authority::create(dir)?;
+    for name in Daemon::all(osds).into_iter().map(Daemon::identity).chain([ADMIN, USER].map(str::to_owned)) {
+        authority.issue(&name, DEFAULT_LIFETIME)?;
+    }
+    Ok(authority)
+}
+
+/// Adds a user that may write only in the directory of the load. Its mounts need signed tokens.
+fn add_user() -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let mons = MonClient::new(network::net(), vec![mon_addresses()])?;
+        let tree = Tree::connect(&mon_addresses(), START).await?;
+        let rights = vec![Right::Read.to(ROOT_SUBTREE), Right::Write.to(tree.split(ROOT).await?)];
+        tree.close().await;
+        mons.admin().add_user(User { rights, ..User::client(USER) }).await?;
+        Ok(())
+    })
+}
+
+/// Creates the directories of the load if they are missing, and moves each subtree to its rank. After a failover, one
+/// rank has all subtrees.
+pub fn distribute_directories() -> anyhow::Result<()> {
+    let distribute = async {
+        let tree = Tree::connect(&mon_addresses(), START).await?;
+        tree.make_dir(ROOT).await?;
+        for rank in 0..RANKS {
+            let path = format!("{ROOT}/{}", files::subtree(rank));
+            tree.make_dir(&path).await?;
+            tree.move_to(tree.split(&path).await?, Rank(rank)).await?;
+        }
+        for dir in files::directories().into_iter().chain((0..RANKS).map(files::journal_dir)) {
+            tree.make_dir(&format!("{ROOT}/{dir}")).await?;
+        }
+        tree.close().await;
+        Ok(())
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async { tokio::time::timeout(START, distribute).await })?
+}

@@ -1,0 +1,99 @@
+//! Start and end of each kind of fault.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
+use std::time::Duration;
+
+use loadgen_harness::leftovers::Frozen;
+use rustix::process::Signal;
+
+use super::clients::files::{self, RANKS, ROOT};
+use super::cluster::{Cluster, Daemon};
+use super::journal::KILLED_RECORD;
+use super::messages::client_group;
+use super::sandbox::child_command;
+use super::schedule::Fault;
+
+/// Busy threads for each processor.
+const BUSY_THREADS_PER_CPU: usize = 3;
+/// Time for which a program appends before it is killed.
+const APPENDER_LIFETIME: Duration = Duration::from_millis(60);
+
+/// Fault that lasts. Dropping it thaws its disk, and ends its threads.
+pub struct ActiveFault {
+    fault: Fault,
+    frozen: Option<Frozen>,
+    filler: Option<File>,
+    /// Each thread runs until its sender is dropped.
+    threads: Vec<mpsc::Sender<()>>,
+}
+
+impl ActiveFault {
+    /// Causes a fault.
+    pub fn begin(fault: Fault, cluster: &mut Cluster) -> anyhow::Result<Self> {
+        let mut active = Self { fault, frozen: None, filler: None, threads: Vec::new() };
+        match &active.fault {
+            Fault::Kill(daemons) => cluster.kill_daemons(daemons),
+            Fault::Pause(daemons) => cluster.signal_daemons(daemons, Signal::STOP),
+            Fault::PauseMount(client) => cluster.signal_mount(*client, Signal::STOP),
+            Fault::DiskHang(daemon) => active.frozen = Some(cluster.disk(*daemon)?.freeze()?),
+            Fault::DiskFull { osd, left_bytes } => active.filler = Some(cluster.disk(*osd)?.fill(*left_bytes)?),
+            Fault::CutOff(client) => cluster.sandbox.cut_off(client_group(*client))?,
+            Fault::BusyCpu => {
+                let count = BUSY_THREADS_PER_CPU * std::thread::available_parallelism()?.get();
+                active.threads = (0..count).map(|_| start_busy_thread()).collect();
+            }
+            Fault::KillAppenders(client) => {
+                let root = cluster.mount_points()[*client].join(ROOT.trim_start_matches('/'));
+                active.threads = (0..RANKS).map(|rank| start_killer(root.join(files::journal(rank)))).collect();
+            }
+        }
+        Ok(active)
+    }
+
+    /// Returns the daemon that may end by itself because of this fault.
+    pub fn excused_daemon(&self) -> Option<Daemon> {
+        match self.fault {
+            Fault::DiskHang(daemon) => Some(daemon),
+            _ => None,
+        }
+    }
+
+    /// Ends the fault. Daemons that have ended are not started again.
+    pub fn end(self, cluster: &Cluster) -> anyhow::Result<()> {
+        match &self.fault {
+            Fault::Pause(daemons) => cluster.signal_daemons(daemons, Signal::CONT),
+            Fault::PauseMount(client) => cluster.signal_mount(*client, Signal::CONT),
+            Fault::CutOff(_) => cluster.sandbox.reconnect()?,
+            Fault::Kill(_) | Fault::DiskHang(_) | Fault::DiskFull { .. } | Fault::BusyCpu | Fault::KillAppenders(_) => {
+            }
+        }
+        Ok(())
+    }
+}
+
+fn start_busy_thread() -> mpsc::Sender<()> {
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || while receiver.try_recv() == Err(TryRecvError::Empty) {});
+    sender
+}
+
+/// Starts a thread that starts and kills programs which append to a journal.
+fn start_killer(journal: PathBuf) -> mpsc::Sender<()> {
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut command = child_command("sh", None);
+        command.args(["-c", r#"while printf %s "$0"; do :; done >>"$1""#, KILLED_RECORD]).arg(journal);
+        while let Ok(mut appender) = command.stderr(Stdio::null()).spawn() {
+            let goes_on = receiver.recv_timeout(APPENDER_LIFETIME) == Err(RecvTimeoutError::Timeout);
+            // Both calls fail only if the program has ended by itself.
+            let _ = appender.kill().and_then(|()| appender.wait());
+            if !goes_on {
+                break;
+            }
+        }
+    });
+    sender
+}
