@@ -5,6 +5,8 @@ mod sessions;
 
 use std::time::{Duration, Instant};
 
+use loadgen_harness::runtime::Runtime;
+
 use crate::figures::Figures;
 use crate::report::page::Page;
 use crate::report::{PhaseReport, Report};
@@ -32,7 +34,7 @@ pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
     let most = options.sessions.last().copied().unwrap_or_default();
     let mut report = Report::new("many-clients", format!("pando:{}", options.mons), most);
     let mut figures = Figures::default();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = Runtime::new()?;
     let began = Instant::now();
     let calls = runtime.block_on(flood::run(options, &mut figures))?;
     report.phases.push(PhaseReport::new("flood", began.elapsed().as_secs_f64(), calls));

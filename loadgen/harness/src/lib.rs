@@ -3,7 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`target`], [`network`], [`tree`] | reach the file system under test, and change its subtrees |
-//! | [`clients`] | runs many clients on a few threads |
+//! | [`clients`], [`runtime`] | run many clients on a few threads |
 //! | [`content`], [`random`] | derive the bytes of files, and all choices, from a seed |
 //! | [`measure`], [`report`], [`output`] | record latencies, and print or write the results |
 //! | [`leftovers`] | removes processes, mounts and directories, also after a signal |
@@ -20,5 +20,6 @@ pub mod network;
 pub mod output;
 pub mod random;
 pub mod report;
+pub mod runtime;
 pub mod target;
 pub mod tree;

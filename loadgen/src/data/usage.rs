@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use loadgen_harness::runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
 use super::MIB;
@@ -26,7 +27,7 @@ pub(super) struct OsdBytes {
 /// Waits until the target has come to rest. Returns its OSDs.
 pub(super) fn settle(target: &impl Target) -> anyhow::Result<Vec<OsdBytes>> {
     std::thread::sleep(SETTLE_TIME);
-    let osds = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(target.osds())?;
+    let osds = Runtime::new()?.block_on(target.osds())?;
     Ok(osds
         .iter()
         .map(|osd| OsdBytes { osd: osd.id, held_bytes: osd.held_bytes, total_bytes: osd.total_bytes })

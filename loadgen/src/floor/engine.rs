@@ -6,6 +6,7 @@ use std::time::Instant;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use loadgen_harness::runtime::Runtime;
 use pando_osd::engine::commit::Limits;
 use pando_osd::engine::read_pool::ReadCounter;
 use pando_osd::engine::{self, Change, Engine, EngineOptions, GroupCommit, Transaction};
@@ -76,7 +77,7 @@ impl Store {
         recorder: &mut Recorder,
     ) -> anyhow::Result<()> {
         let limit = Turn::new(options).limit;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = Runtime::new()?;
         let (one, seconds) = runtime.block_on(async {
             let commit = GroupCommit::threaded(Arc::clone(&self.engine), Limits::default(), ReadCounter::default())?;
             let start = Instant::now();

@@ -1,6 +1,7 @@
 //! One cell of the experiment: one workload on a new cluster with one inline limit and one cache budget.
 
 use anyhow::Context as _;
+use loadgen_harness::runtime::Runtime;
 use pando_local_cluster::Options as ClusterOptions;
 use serde::{Deserialize, Serialize};
 
@@ -133,7 +134,7 @@ pub(super) fn run(
     })?;
     let cell = Cell { options, workload, target: Pando::new(cluster.mons()), tree: workload.tree(options) };
     let rank = cluster.rank_address().context("the cluster has no rank")?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = Runtime::new()?;
     let counters = || runtime.block_on(Counters::read(&rank));
 
     let disk_before = disk_bytes();

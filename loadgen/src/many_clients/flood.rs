@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
+use loadgen_harness::runtime::Runtime;
 use pando_client::Client;
 
 use super::Options;
@@ -55,7 +56,7 @@ struct Flood {
 
 /// Repeats a call until the flood is stopped.
 fn flood(mons: &str, call: Call, path: &str, state: &Flood) -> anyhow::Result<()> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    Runtime::new()?.block_on(async {
         let client = connect(mons).await?;
         let repeat = async || {
             while !state.is_stopped.load(Ordering::Relaxed) {

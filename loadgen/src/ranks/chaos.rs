@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use clap::ValueEnum;
+use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::{Tree, is_passing};
 use pando_client::FileKind;
 use pando_cluster_map::ClusterMap;
@@ -123,7 +124,7 @@ impl Chaos {
         let (moves, splits) = (kinds.contains(&Kind::Moves), kinds.contains(&Kind::Split));
         if moves || splits {
             let (mons, stop) = (mons.to_owned(), shutdown.clone());
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let runtime = Runtime::new()?;
             let moving = Moving { random: Random::new(mix(seed, 1)), moves, splits, clients, deeds: Deeds::default() };
             threads.push(named("chaos-moves").spawn(move || runtime.block_on(moving.run(&mons, stop)))?);
         }

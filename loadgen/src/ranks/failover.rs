@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::Tree;
 use pando_cluster_map::settings;
 use pando_local_cluster::Options as ClusterOptions;
@@ -77,7 +78,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     anyhow::ensure!(options.victim < ranks, "there is no rank {}: the last one is {}", options.victim, ranks - 1);
     let mut cluster = Cluster::start(options.cluster.clone(), options.plan)?;
     let mons = cluster.mons();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = Runtime::new()?;
     let prepared = runtime.block_on(prepare(&mons, options))?;
     let dirs: Vec<String> = prepared.paths.iter().map(|(path, _)| path.clone()).collect();
     let before = owners(&prepared);

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::Tree;
 use pando_cluster_map::settings;
 use pando_local_cluster::Options as ClusterOptions;
@@ -96,7 +97,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     let cluster = Cluster::start(options.cluster.clone(), options.plan)?;
     let mons = cluster.mons();
     let warm = Warm { dir: DIR.into(), directories: options.inodes.div_ceil(FILES), files: FILES.min(options.inodes) };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = Runtime::new()?;
     let (tree, subtree) = runtime.block_on(prepare(&mons, &warm, options.clients))?;
     let dirs: Vec<String> = (0..options.clients).map(client_dir).collect();
     let target = Pando::new(&mons);

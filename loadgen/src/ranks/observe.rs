@@ -6,6 +6,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use loadgen_harness::runtime::Runtime;
 use pando_cluster_map::ClusterMap;
 use pando_mon_client::{AdminClient, MonClient};
 use pando_proto::{Epoch, Rank, SubtreeId, mon};
@@ -94,7 +95,7 @@ impl Observer {
     /// Starts to observe the cluster of these mons, on a separate thread. Times count from now.
     pub fn start(mons: &str) -> anyhow::Result<Self> {
         let mons = mons.split(',').map(str::to_owned).collect();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = Runtime::new()?;
         let (mon, map) = runtime.block_on(async {
             let mon = MonClient::new(crate::network::net(), mons)?.with_limit(LIMIT);
             let map = mon.get_map(Epoch(0)).await?;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::Tree;
 use pando_client::Client;
 use pando_cluster_map::settings;
@@ -144,7 +145,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     let cluster = Cluster::start(options.cluster.clone(), options.plan)?;
     let mons = cluster.mons();
     let shape = Shape::new(options.entries, options.flat);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = Runtime::new()?;
     let tree = runtime.block_on(prepare(&mons, &shape))?;
     let start = Instant::now();
     let target = Pando::new(&mons);

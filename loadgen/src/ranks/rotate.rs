@@ -6,6 +6,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::Tree;
 use pando_proto::Rank;
 use pando_rpc::Shutdown;
@@ -58,7 +59,7 @@ impl Rotation {
         let shutdown = Shutdown::default();
         let Some(every) = every else { return Ok(Self { shutdown, thread: None }) };
         let (mons, stop) = (mons.to_owned(), shutdown.clone());
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = Runtime::new()?;
         let work = move || runtime.block_on(rotate(&mons, clients, every, stop));
         let thread = std::thread::Builder::new().name("rotation".to_owned()).spawn(work);
         Ok(Self { shutdown, thread: Some(thread.context("cannot start a thread")?) })

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::Tree;
 use pando_cluster_map::settings;
 use parking_lot::Mutex;
@@ -68,7 +69,7 @@ pub struct Options {
 
 /// Sets the mode of the balancer, and creates the subtrees.
 pub fn prepare(mons: &str, clients: usize, options: &Options) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = Runtime::new()?;
     runtime.block_on(async {
         let tree = Tree::connect(mons, LIMIT).await?;
         anyhow::ensure!(

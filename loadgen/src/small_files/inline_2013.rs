@@ -9,6 +9,7 @@
 use std::time::Instant;
 
 use anyhow::Context as _;
+use loadgen_harness::runtime::Runtime;
 use pando_local_cluster::Options as ClusterOptions;
 use serde::Serialize;
 
@@ -142,7 +143,7 @@ impl Experiment<'_> {
         let options = ClusterOptions { inline_limit: Some(inline_limit), ..cluster.clone() };
         let mut cluster = Embedded::start(options)?;
         let target = Pando::new(cluster.mons());
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = Runtime::new()?;
         let mut timings = Vec::new();
         let mut bytes = 0;
         runtime.block_on(self.write(&target)).context("cannot write the files")?;

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use loadgen_harness::content::mix;
 use loadgen_harness::random::Random;
+use loadgen_harness::runtime::Runtime;
 use loadgen_harness::target::pando::Pando;
 use loadgen_harness::target::posix::Posix;
 use loadgen_harness::target::{Outcome, Session, Target};
@@ -115,7 +116,7 @@ impl Load {
     }
 
     fn run_worker(&self, id: WorkerId, job: Job) -> io::Result<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = Runtime::new()?;
         match self.setup.mount_points.get(id.client) {
             Some(mount_point) => runtime.block_on(self.run_job(&Posix::new(mount_point), id, job)),
             None => {

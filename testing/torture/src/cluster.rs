@@ -9,6 +9,7 @@ use std::process::Command;
 use anyhow::Context as _;
 use loadgen_harness::leftovers::{MountPoint, Program, run_tool};
 use loadgen_harness::network;
+use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::Tree;
 use pando_local_cluster::process::START;
 use pando_mon_client::MonClient;
@@ -243,7 +244,7 @@ fn issue_credentials(dir: &Path, osds: u32) -> anyhow::Result<Authority> {
 
 /// Adds a user that may write only in the directory of the load. Its mounts need signed tokens.
 fn add_user() -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = Runtime::new()?;
     runtime.block_on(async {
         let mons = MonClient::new(network::net(), vec![mon_addresses()])?;
         let tree = Tree::connect(&mon_addresses(), START).await?;
@@ -271,6 +272,6 @@ pub fn distribute_directories() -> anyhow::Result<()> {
         tree.close().await;
         Ok(())
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = Runtime::new()?;
     runtime.block_on(async { tokio::time::timeout(START, distribute).await })?
 }
