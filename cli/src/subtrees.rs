@@ -2,15 +2,12 @@
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use pando_client::Client;
-use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
-use pando_proto::mds::{MergeRequest, SplitRequest, Target};
+use pando_mds_admin::{IfSplit, RetryPolicy, SubtreeAdmin};
 use pando_proto::{Epoch, Errno, Error, Reason, SubtreeId};
-use tokio::time::Instant;
 
 use crate::args::SubtreeName;
 use crate::failure::Failure;
@@ -21,10 +18,14 @@ use crate::session::{Session, finish};
 const MAX_LINKS: usize = 40;
 const BACKOFF: Duration = Duration::from_millis(50);
 
-type Owner = SubtreeServiceClient<tonic::transport::Channel>;
+fn subtree_admin(session: &Session) -> Result<SubtreeAdmin, Error> {
+    let retries = RetryPolicy { timeout: session.call_limit(), pause: BACKOFF, is_temporary };
+    Ok(SubtreeAdmin::new(session.net()?, retries))
+}
 
-fn owner(session: &Session, address: &str) -> Result<Owner, Error> {
-    Ok(SubtreeServiceClient::new(pando_rpc::channel(&session.net()?, address)?))
+/// Returns true if a retry may help, perhaps at another rank.
+fn is_temporary(error: &Error) -> bool {
+    matches!(error.reason, Reason::NotOwner | Reason::Unavailable | Reason::Overloaded)
 }
 
 /// Finds a subtree by its number or by the path of its root directory.
@@ -67,29 +68,7 @@ pub async fn split(session: &Session, path: &Path) -> Result<(SubtreeId, Epoch),
 
 async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(SubtreeId, Epoch), Failure> {
     let path = without_links(client, path).await?;
-    let deadline = Instant::now() + session.call_limit();
-    let mut asked = false;
-    loop {
-        let at = client.locate(&path).await?;
-        let map = client.map();
-        let Some(root) = map.subtrees.get(&at.subtree).map(|subtree| subtree.root) else {
-            // The rank has a newer map than this client.
-            retry(deadline, not_settled()).await?;
-            continue;
-        };
-        if asked && root == at.ino {
-            // The split succeeded, and the answer was lost.
-            return Ok((at.subtree, map.epoch));
-        }
-        let target = Target { base: root.0, path: at.path.as_os_str().as_bytes().to_vec().into() };
-        let mut owner = owner(session, &at.address)?;
-        let answer = owner.split(SplitRequest { target: Some(target) });
-        match within(deadline, answer).await {
-            Ok(done) => return Ok((SubtreeId(done.subtree), Epoch(done.map_epoch))),
-            Err(error) => retry(deadline, error).await?,
-        }
-        asked = true;
-    }
+    Ok(subtree_admin(session)?.split(client, &path, IfSplit::Fail).await?)
 }
 
 /// Asks the owner of a subtree to merge it into its parent. Returns the epoch of a map without the subtree.
@@ -97,57 +76,7 @@ async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(Su
 /// # Errors
 /// The subtree is unknown, has no parent, has children, or its parent has another owner.
 pub async fn merge(session: &Session, subtree: SubtreeId) -> Result<Epoch, Failure> {
-    let deadline = Instant::now() + session.call_limit();
-    let mut asked = false;
-    loop {
-        let address = match owner_address(session, subtree).await? {
-            Some(address) => address,
-            // The merge succeeded, and the answer was lost.
-            None if asked => return Ok(Epoch(session.admin()?.status().await?.map_epoch)),
-            None => return Err(Error::new(Reason::UnknownId, format!("there is no {subtree}")).into()),
-        };
-        let mut owner = owner(session, &address)?;
-        match within(deadline, owner.merge(MergeRequest { subtree: subtree.0 })).await {
-            Ok(done) => return Ok(Epoch(done.map_epoch)),
-            Err(error) => retry(deadline, error).await?,
-        }
-        asked = true;
-    }
-}
-
-/// Returns `None` if the map does not contain the subtree.
-async fn owner_address(session: &Session, subtree: SubtreeId) -> Result<Option<String>, Failure> {
-    let admin = session.admin()?;
-    let subtrees = admin.list_subtrees().await?;
-    let Some(owner) = subtrees.iter().find(|found| found.id == subtree.0).map(|found| found.owner) else {
-        return Ok(None);
-    };
-    let ranks = admin.list_ranks().await?;
-    Ok(ranks.into_iter().find(|rank| rank.rank == owner).map(|rank| rank.address))
-}
-
-fn not_settled() -> Error {
-    Error::new(Reason::NotOwner, "the subtree changes its owner again and again")
-}
-
-async fn within<T>(
-    deadline: Instant,
-    answer: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-) -> Result<T, Error> {
-    match tokio::time::timeout_at(deadline, answer).await {
-        Ok(answer) => Ok(answer?.into_inner()),
-        Err(_) => Err(Error::new(Reason::Timeout, "the owner of the subtree did not answer in time")),
-    }
-}
-
-/// Waits for a moment if a retry may help, perhaps at another rank.
-async fn retry(deadline: Instant, error: Error) -> Result<(), Failure> {
-    let passing = matches!(error.reason, Reason::NotOwner | Reason::Unavailable | Reason::Overloaded);
-    if !passing || Instant::now() + BACKOFF >= deadline {
-        return Err(error.into());
-    }
-    tokio::time::sleep(BACKOFF).await;
-    Ok(())
+    Ok(subtree_admin(session)?.merge(&session.admin()?, subtree).await?)
 }
 
 /// Resolves symlinks and `..` in a path, because owners accept only a plain path from the root of a subtree.
