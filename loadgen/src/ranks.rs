@@ -3,7 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `cluster` | a cluster with ranks as threads or as processes |
-//! | `process`, `quota` | a rank as a process, and the limit of its CPU time |
+//! | `quota` | the limit of a rank's CPU time |
 //! | `observe` | the load of each rank and the owners of subtrees over time |
 //! | `chaos` | moves and kills during a run |
 //! | `rotate` | moves that give each rank the largest number of trees for the same time |
@@ -20,7 +20,6 @@ pub mod html;
 pub mod migrate;
 pub mod multi_mds;
 pub mod observe;
-mod process;
 mod quota;
 pub mod rename;
 mod rotate;

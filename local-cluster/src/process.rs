@@ -1,7 +1,8 @@
 //! Daemons as separate processes, for tests that kill them and for measurements with a CPU limit.
 
+mod launch;
+
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,8 @@ use std::process::Command;
 
 pub use pando_test_support::process::{Process, START};
 use rustix::process::Signal;
+
+pub use self::launch::{Launch, open_log, wait_until_serving};
 
 /// Returns the path of a program of the workspace. Cargo puts it beside this one.
 ///
@@ -77,12 +80,11 @@ impl Daemons {
     /// A daemon does not start. Its log has the reason.
     pub fn start_with(ranks: u32, pool_flags: &str, environment: Vec<(&'static str, String)>) -> io::Result<Self> {
         let dir = tempfile::tempdir()?;
-        let flags = format!("--listen 127.0.0.1:0 --expected-osds 3 --metadata-pgs 4 --data-pgs 4 {pool_flags}");
-        let flags = with_data(&flags, dir.path(), "mon");
-        create_cluster(&flags)?;
-        let (mon, address) = start(dir.path(), "pando-mon", "mon", &flags, &[])?;
-        let (osds, mds) = Default::default();
-        let mut daemons = Self { address, mon, osds, mds, environment, dir };
+        let pools = format!("--expected-osds 3 --metadata-pgs 4 --data-pgs 4 {pool_flags}");
+        let launch = mon_launch(dir.path(), "127.0.0.1:0").words(&pools);
+        bootstrap(Command::new(program(launch.program)?).args(&launch.args))?;
+        let (mon, address) = start(dir.path(), "mon", &launch, &[])?;
+        let mut daemons = Self { address, mon, osds: BTreeMap::new(), mds: BTreeMap::new(), environment, dir };
         for osd in 1..=3 {
             daemons.start_osd(osd)?;
         }
@@ -102,8 +104,8 @@ impl Daemons {
     /// # Errors
     /// A daemon does not start.
     pub fn restart_all(&mut self) -> io::Result<()> {
-        let flags = with_data(&format!("--listen {}", self.address), self.dir.path(), "mon");
-        self.mon = start(self.dir.path(), "pando-mon", "mon", &flags, &[])?.0;
+        let launch = mon_launch(self.dir.path(), &self.address.to_string());
+        self.mon = start(self.dir.path(), "mon", &launch, &[])?.0;
         self.osds.keys().copied().collect::<Vec<_>>().into_iter().try_for_each(|osd| self.start_osd(osd))?;
         std::mem::take(&mut self.mds).into_keys().try_for_each(|rank| self.start_mds(rank))
     }
@@ -121,18 +123,18 @@ impl Daemons {
     pub fn recover_mon(&mut self, flags: &[&str]) -> io::Result<String> {
         self.kill_all();
         let dir = self.dir.path();
-        let mon_flags = with_data(&format!("--listen {}", self.address), dir, "mon");
-        let all_flags = [mon_flags.clone(), words(&[&["--recover"], flags].concat().join(" "))].concat();
-        let mut recovery = spawn(dir, "pando-mon", "recovery", &all_flags, &self.environment)?;
+        let mon = mon_launch(dir, &self.address.to_string());
+        let recover = mon.clone().words("--recover").words(&flags.join(" "));
+        let mut recovery = spawn(dir, "recovery", &recover, &self.environment)?;
         for osd in self.osds.keys().copied().collect::<Vec<_>>() {
-            let process = spawn(dir, "pando-osd", &format!("osd-{osd}"), &self.osd_flags(osd), &self.environment)?;
+            let process = spawn(dir, &format!("osd-{osd}"), &self.osd_launch(osd), &self.environment)?;
             self.osds.insert(osd, process);
         }
         let summary = recovery.wait_for_line(START, |line| line.starts_with("recovered").then(|| line.to_owned()));
         let summary = summary
             .map_err(|_| io::Error::other(std::fs::read_to_string(dir.join("recovery.log")).unwrap_or_default()))?;
         recovery.wait(START)?;
-        self.mon = start(dir, "pando-mon", "mon", &mon_flags, &[])?.0;
+        self.mon = start(dir, "mon", &mon, &[])?.0;
         for osd in self.osds.values() {
             osd.wait_for_line(START, |_| Some(()))?;
         }
@@ -140,8 +142,9 @@ impl Daemons {
         Ok(summary)
     }
 
-    fn osd_flags(&self, osd: u32) -> Vec<String> {
-        with_data(&format!("--mons {} --host host-{osd}", self.address), self.dir.path(), &format!("osd-{osd}"))
+    fn osd_launch(&self, osd: u32) -> Launch {
+        let launch = Launch::osd(&self.address.to_string(), &format!("host-{osd}"));
+        launch.option("--data-dir", self.data_dir(&format!("osd-{osd}")))
     }
 
     /// Starts an OSD on its directory. A running process of this OSD is killed before.
@@ -153,8 +156,8 @@ impl Daemons {
             running.kill();
         }
         let part = format!("osd-{osd}");
-        let flags = self.osd_flags(osd);
-        self.osds.insert(osd, start(self.dir.path(), "pando-osd", &part, &flags, &self.environment)?.0);
+        let launch = self.osd_launch(osd);
+        self.osds.insert(osd, start(self.dir.path(), &part, &launch, &self.environment)?.0);
         Ok(())
     }
 
@@ -164,23 +167,14 @@ impl Daemons {
     /// The rank does not start.
     pub fn start_mds(&mut self, rank: u32) -> io::Result<()> {
         drop(self.mds.remove(&rank));
-        let flags = format!("--mons {} --rank {rank} --stop-with-stdin", self.address);
-        self.mds.insert(
-            rank,
-            start(self.dir.path(), "pando-mds", &format!("mds-{rank}"), &words(&flags), &self.environment)?.0,
-        );
+        let launch = Launch::rank(&self.address.to_string(), rank).words("--stop-with-stdin");
+        self.mds.insert(rank, start(self.dir.path(), &format!("mds-{rank}"), &launch, &self.environment)?.0);
         Ok(())
     }
 }
 
-fn words(flags: &str) -> Vec<String> {
-    flags.split(' ').map(str::to_owned).collect()
-}
-
-fn with_data(flags: &str, dir: &Path, part: &str) -> Vec<String> {
-    let mut words = words(flags);
-    words.extend(["--data-dir".to_owned(), dir.join(part).display().to_string()]);
-    words
+fn mon_launch(dir: &Path, address: &str) -> Launch {
+    Launch::mon().option("--listen", address).option("--data-dir", dir.join("mon"))
 }
 
 /// Creates a cluster in the data directory of the mon, with these flags.
@@ -188,7 +182,11 @@ fn with_data(flags: &str, dir: &Path, part: &str) -> Vec<String> {
 /// # Errors
 /// The mon refuses. The message has the reason.
 pub fn create_cluster(mon_flags: &[String]) -> io::Result<()> {
-    let output = Command::new(program("pando-mon")?).args(mon_flags).arg("--bootstrap").output()?;
+    bootstrap(Command::new(program("pando-mon")?).args(mon_flags))
+}
+
+fn bootstrap(mon: &mut Command) -> io::Result<()> {
+    let output = mon.arg("--bootstrap").output()?;
     if output.status.success() {
         return Ok(());
     }
@@ -196,29 +194,16 @@ pub fn create_cluster(mon_flags: &[String]) -> io::Result<()> {
 }
 
 /// Starts a daemon whose log is in `dir`.
-fn spawn(dir: &Path, name: &str, part: &str, flags: &[String], environment: &[(&str, String)]) -> io::Result<Process> {
-    let log = File::options().create(true).append(true).open(dir.join(format!("{part}.log")))?;
-    let mut command = Command::new(program(name)?);
-    command.args(flags).envs(environment.to_vec()).stderr(log);
-    if std::env::var_os("RUST_LOG").is_none() {
-        command.env("RUST_LOG", "warn");
-    }
-    Process::spawn(&mut command)
+fn spawn(dir: &Path, part: &str, launch: &Launch, environment: &[(&str, String)]) -> io::Result<Process> {
+    Process::spawn(launch.command()?.envs(environment.to_vec()).stderr(open_log(dir, part)?))
 }
 
 /// Starts a daemon, and waits until it prints its address.
-fn start(
-    dir: &Path,
-    name: &str,
-    part: &str,
-    flags: &[String],
-    environment: &[(&str, String)],
-) -> io::Result<(Process, SocketAddr)> {
-    let log = dir.join(format!("{part}.log"));
-    let process = spawn(dir, name, part, flags, environment)?;
-    let address = |line: &str| line.split_whitespace().last()?.parse().ok();
-    let address = process
-        .wait_for_line(START, address)
-        .map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}; its log is {}", log.display())))?;
+fn start(dir: &Path, part: &str, launch: &Launch, environment: &[(&str, String)]) -> io::Result<(Process, SocketAddr)> {
+    let process = spawn(dir, part, launch, environment)?;
+    let address = wait_until_serving(&process).map_err(|error| {
+        let log = dir.join(format!("{part}.log"));
+        io::Error::new(error.kind(), format!("{}: {error}; its log is {}", launch.program, log.display()))
+    })?;
     Ok((process, address))
 }

@@ -1,13 +1,15 @@
 //! Cluster in this process. Its ranks are threads or separate processes.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use pando_local_cluster::{Options, process};
+use anyhow::Context as _;
+use pando_local_cluster::Options;
+use pando_local_cluster::process::{self, Launch};
 
-use super::process::RankProcess;
 use super::quota::{Quota, Quotas};
+use super::usage::cpu_of;
+use crate::leftovers::Program;
 use crate::target::embedded::Embedded;
 
 /// Number and kind of ranks.
@@ -30,10 +32,9 @@ pub struct Cluster {
 }
 
 struct Processes {
-    program: PathBuf,
     cache_bytes: u64,
     // This field is before `quotas`, because a cgroup can be removed only after its process has ended.
-    running: BTreeMap<u32, RankProcess>,
+    running: BTreeMap<u32, Program>,
     quotas: BTreeMap<u32, Quota>,
     /// CPU time of killed processes.
     spent: BTreeMap<u32, Duration>,
@@ -46,7 +47,8 @@ impl Cluster {
             let embedded = Embedded::start(Options { mds: plan.ranks, ..options })?;
             return Ok(Self { processes: None, embedded, plan });
         }
-        let program = process::program("pando-mds")?;
+        // A missing program is reported before anything starts.
+        process::program("pando-mds")?;
         let mut quotas = BTreeMap::new();
         if let Some(percent) = plan.cpu_percent {
             let found = Quotas::find()?;
@@ -56,8 +58,7 @@ impl Cluster {
         }
         let cache_bytes = options.mds_cache_bytes;
         let embedded = Embedded::start(Options { mds: 0, ..options })?;
-        let (running, spent) = Default::default();
-        let processes = Processes { program, cache_bytes, running, quotas, spent };
+        let processes = Processes { cache_bytes, running: BTreeMap::new(), quotas, spent: BTreeMap::new() };
         let mut cluster = Self { processes: Some(processes), embedded, plan };
         for rank in 0..plan.ranks {
             cluster.start_rank(rank)?;
@@ -83,7 +84,8 @@ impl Cluster {
         let Some(processes) = &mut self.processes else { return self.embedded.kill_rank(rank) };
         let killed = processes.running.remove(&rank);
         let killed = killed.ok_or_else(|| anyhow::anyhow!("rank {rank} does not run"))?;
-        *processes.spent.entry(rank).or_default() += killed.kill();
+        *processes.spent.entry(rank).or_default() += cpu_of(killed.process().id());
+        drop(killed);
         Ok(())
     }
 
@@ -91,8 +93,16 @@ impl Cluster {
     pub fn start_rank(&mut self, rank: u32) -> anyhow::Result<()> {
         let mons = self.mons();
         let Some(processes) = &mut self.processes else { return self.embedded.start_rank(rank) };
-        let quota = processes.quotas.get(&rank);
-        let started = RankProcess::start(&processes.program, rank, &mons, processes.cache_bytes, quota)?;
+        // The rank stops by itself if this process is killed.
+        let launch = Launch::rank(&mons, rank).words("--stop-with-stdin");
+        let mut command = launch.option("--cache-bytes", processes.cache_bytes.to_string()).command()?;
+        let started = Program::start(&mut command)
+            .with_context(|| format!("cannot start {}", command.get_program().display()))?;
+        // The limit for the CPU applies from the start.
+        if let Some(quota) = processes.quotas.get(&rank) {
+            quota.add(started.process().id())?;
+        }
+        process::wait_until_serving(started.process()).with_context(|| format!("rank {rank}"))?;
         processes.running.insert(rank, started);
         Ok(())
     }
@@ -102,7 +112,8 @@ impl Cluster {
         let processes = self.processes.as_ref()?;
         let mut seconds: BTreeMap<u32, f64> = BTreeMap::new();
         let spent = processes.spent.iter().map(|(rank, cpu)| (*rank, *cpu));
-        for (rank, cpu) in spent.chain(processes.running.iter().map(|(rank, running)| (*rank, running.cpu()))) {
+        let running = processes.running.iter().map(|(rank, program)| (*rank, cpu_of(program.process().id())));
+        for (rank, cpu) in spent.chain(running) {
             *seconds.entry(rank).or_default() += cpu.as_secs_f64();
         }
         Some(seconds)

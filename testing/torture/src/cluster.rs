@@ -11,7 +11,7 @@ use loadgen_harness::leftovers::{MountPoint, Program, run_tool};
 use loadgen_harness::network;
 use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::Tree;
-use pando_local_cluster::process::START;
+use pando_local_cluster::process::{self, Launch, START};
 use pando_mon_client::MonClient;
 use pando_proto::Rank;
 use pando_proto::ids::ROOT_SUBTREE;
@@ -135,25 +135,19 @@ impl Cluster {
     }
 
     fn command(&self, daemon: Daemon) -> Command {
-        let mut command;
-        match daemon {
+        let (program, launch) = match daemon {
             Daemon::Mon(id) => {
-                command = child_command(&self.programs.mon, None);
-                command.args(["--id", &id.to_string()]);
+                let mut launch = Launch::mon().option("--id", id.to_string());
                 for peer in 1..=MONS {
-                    command.args(["--peer", &format!("{peer}={}", Daemon::Mon(peer).address())]);
+                    launch = launch.option("--peer", format!("{peer}={}", Daemon::Mon(peer).address()));
                 }
+                (&self.programs.mon, launch)
             }
-            Daemon::Osd(_) => {
-                command = child_command(&self.programs.osd, None);
-                command.args(["--mons", &mon_addresses(), "--host", &daemon.to_string()]);
-            }
-            Daemon::Rank(rank) => {
-                command = child_command(&self.programs.mds, None);
-                command.args(["--mons", &mon_addresses(), "--rank", &rank.to_string()]);
-            }
-        }
-        command.args(["--listen", &daemon.address()]);
+            Daemon::Osd(_) => (&self.programs.osd, Launch::osd(&mon_addresses(), &daemon.to_string())),
+            Daemon::Rank(rank) => (&self.programs.mds, Launch::rank(&mon_addresses(), rank)),
+        };
+        let mut command = child_command(program, None);
+        command.args(launch.option("--listen", daemon.address()).args);
         self.add_credential(&mut command, &daemon.identity());
         if let Some(disk) = self.disks.get(&daemon) {
             command.arg("--data-dir").arg(disk.data_dir());
@@ -169,7 +163,7 @@ impl Cluster {
 
     /// Opens the log of a process. A restarted process continues it.
     pub fn open_log(&self, name: &str) -> std::io::Result<File> {
-        File::options().create(true).append(true).open(self.logs.join(format!("{name}.log")))
+        process::open_log(&self.logs, name)
     }
 
     /// Starts each daemon that does not run, and waits until it serves.
@@ -180,8 +174,7 @@ impl Cluster {
                 continue;
             }
             let program = Program::start(self.command(daemon).stderr(self.open_log(&daemon.to_string())?))?;
-            let has_address = |line: &str| line.ends_with(&daemon.address()).then_some(());
-            program.process().wait_for_line(START, has_address).with_context(|| format!("{daemon} does not start"))?;
+            process::wait_until_serving(program.process()).with_context(|| format!("{daemon} does not start"))?;
             self.running.insert(daemon, program);
         }
         Ok(())
