@@ -10,11 +10,13 @@
 //! | `run` | a replay with moves and kills |
 //! | `usage` | CPU time of the machine during a measurement |
 //! | `work` | a steady load that records waiting times |
+//! | `driver` | the cluster and the load of `migrate`, `failover` and `rename` |
 //! | `html` | pages about replays |
 //! | `migrate`, `failover`, `rename`, `multi_mds` | experiments |
 
 pub mod chaos;
 pub mod cluster;
+pub mod driver;
 pub mod failover;
 pub mod html;
 pub mod migrate;

@@ -71,6 +71,14 @@ impl Tree {
         }
     }
 
+    /// Creates a directory if it does not exist, makes it a subtree, and moves that to a rank.
+    pub async fn place(&self, path: &str, rank: Rank) -> Result<SubtreeId, Error> {
+        self.make_dir(path).await?;
+        let subtree = self.split(path).await?;
+        self.move_to(subtree, rank).await?;
+        Ok(subtree)
+    }
+
     /// Returns the ranks that may get subtrees, in order.
     pub fn ranks(&self) -> Vec<Rank> {
         let map = self.client.map();
@@ -81,10 +89,7 @@ impl Tree {
     pub async fn spread(&self, clients: usize) -> Result<(), Error> {
         let ranks = self.ranks();
         for (client, rank) in (0..clients).zip(ranks.iter().cycle()) {
-            let path = format!("/client-{client}");
-            self.make_dir(&path).await?;
-            let subtree = self.split(&path).await?;
-            self.move_to(subtree, *rank).await?;
+            self.place(&format!("/client-{client}"), *rank).await?;
         }
         Ok(())
     }

@@ -14,6 +14,7 @@ use super::inline_limit::InlineLimitArgs;
 use super::{ClusterArgs, OutputArgs, ReplayArgs, TargetArgs, TargetName};
 use crate::ranks::chaos::Kind;
 use crate::ranks::cluster::{Cluster, Plan};
+use crate::ranks::driver::Setup;
 use crate::ranks::run::{self, Balancer};
 use crate::ranks::{failover, migrate, multi_mds, rename};
 use crate::replay;
@@ -261,6 +262,17 @@ struct SteadyArgs {
     cluster: ClusterArgs,
 }
 
+impl SteadyArgs {
+    fn setup(&self, ranks: u32, processes: bool) -> Setup {
+        Setup {
+            clients: self.clients as usize,
+            threads: self.output.client_threads.into(),
+            cluster: self.cluster.options(),
+            plan: Plan { ranks, processes, cpu_percent: self.rank_cpu },
+        }
+    }
+}
+
 #[derive(Args)]
 pub(super) struct MigrateArgs {
     /// Number of files in the subtree. The source has all of them cached.
@@ -281,12 +293,9 @@ impl MigrateArgs {
         let steady = self.steady;
         let report = migrate::run(&migrate::Options {
             inodes: self.inodes,
-            clients: steady.clients as usize,
-            threads: steady.output.client_threads.into(),
             moves: self.moves as usize,
             seed: steady.seed,
-            cluster: steady.cluster.options(),
-            plan: Plan { ranks: 2, processes: self.processes, cpu_percent: steady.rank_cpu },
+            setup: steady.setup(2, self.processes),
         })?;
         steady.output.finish_with(&report, &migrate::page(&report), steady.html.as_deref())
     }
@@ -308,12 +317,9 @@ impl FailoverArgs {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let steady = self.steady;
         let report = failover::run(&failover::Options {
-            clients: steady.clients as usize,
-            threads: steady.output.client_threads.into(),
             victim: self.victim,
             seed: steady.seed,
-            cluster: steady.cluster.options(),
-            plan: Plan { ranks: self.ranks, processes: true, cpu_percent: steady.rank_cpu },
+            setup: steady.setup(self.ranks, true),
         })?;
         steady.output.finish_with(&report, &failover::page(&report), steady.html.as_deref())
     }
@@ -356,10 +362,12 @@ impl RenameArgs {
             flat: self.flat,
             renames: self.renames as usize,
             warm: self.warm,
-            clients: self.clients as usize,
-            threads: self.output.client_threads.into(),
-            cluster: self.cluster.options(),
-            plan: Plan { ranks: 2, processes: self.processes, cpu_percent: None },
+            setup: Setup {
+                clients: self.clients as usize,
+                threads: self.output.client_threads.into(),
+                cluster: self.cluster.options(),
+                plan: Plan { ranks: 2, processes: self.processes, cpu_percent: None },
+            },
         })?;
         self.output.finish_with(&report, &rename::page(&report), self.html.as_deref())
     }

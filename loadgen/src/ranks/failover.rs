@@ -1,26 +1,20 @@
 //! Measurement of the time without service after a rank was killed, and of the load of the other ranks afterwards.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::Tree;
 use pando_cluster_map::settings;
-use pando_local_cluster::Options as ClusterOptions;
 use pando_proto::{Rank, SubtreeId};
 use serde::Serialize;
 
-use super::cluster::{Cluster, Plan};
-use super::work::{self, Done, Load};
+use super::driver::{Disturbed, Driver, Setup, SteadyLoad, wait_for_owner};
+use super::work::Done;
 use crate::measure::rate;
-use crate::replay::Mismatches;
 use crate::report::page::Page;
 use crate::report::{Report, counted};
-use crate::target::pando::Pando;
 
-const LIMIT: Duration = Duration::from_secs(60);
 /// Time before the kill, in which the ranks report their load.
 const BEFORE: Duration = Duration::from_secs(4);
 /// Time from the kill to the end of the measurement.
@@ -33,18 +27,12 @@ const SETTLED: Duration = Duration::from_secs(5);
 /// Options of the measurement.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Number of clients. Each works in its own subtree, and the subtrees are distributed over the ranks.
-    pub clients: usize,
-    /// Number of threads for the clients.
-    pub threads: usize,
     /// The rank to kill.
     pub victim: u32,
     /// Seed of the file contents.
     pub seed: u64,
-    /// The cluster.
-    pub cluster: ClusterOptions,
-    /// Number and kind of ranks; at least two.
-    pub plan: Plan,
+    /// Clients and cluster. Each client works in its own subtree, and the subtrees are distributed over the ranks.
+    pub setup: Setup,
 }
 
 /// Results for one path.
@@ -63,7 +51,6 @@ pub struct Row {
 }
 
 struct Prepared {
-    tree: Tree,
     paths: Vec<(String, SubtreeId)>,
     lease: Duration,
 }
@@ -73,77 +60,49 @@ struct Prepared {
 /// # Errors
 /// The cluster could not start.
 pub fn run(options: &Options) -> anyhow::Result<Report> {
-    let ranks = options.plan.ranks;
+    let ranks = options.setup.plan.ranks;
     anyhow::ensure!(ranks >= 2, "a failover needs two ranks");
     anyhow::ensure!(options.victim < ranks, "there is no rank {}: the last one is {}", options.victim, ranks - 1);
-    let mut cluster = Cluster::start(options.cluster.clone(), options.plan)?;
-    let mons = cluster.mons();
-    let runtime = Runtime::new()?;
-    let prepared = runtime.block_on(prepare(&mons, options))?;
+    let mut driver = Driver::start(&options.setup)?;
+    let prepared = driver.runtime.block_on(prepare(&driver.tree, &options.setup))?;
     let dirs: Vec<String> = prepared.paths.iter().map(|(path, _)| path.clone()).collect();
-    let before = owners(&prepared);
-    let target = Pando::new(&mons);
-    let load = Load {
-        target: &target,
+    let before = owners(&driver.tree, &prepared);
+    let load = SteadyLoad {
+        workload: "failover",
+        target_label: format!("pando ({ranks} ranks, mds.{} killed)", options.victim),
         dirs: &dirs,
         warm: None,
-        threads: options.threads,
         seed: options.seed,
-        stop: AtomicBool::new(false),
-        mismatches: Mismatches::default(),
     };
-    let start = Instant::now();
-    let (done, killed) = std::thread::scope(|scope| {
-        let stop = load.stop_at_end();
-        let working = scope.spawn(|| load.run());
-        // The session behind `prepared` lives on this runtime.
-        runtime.block_on(async { tokio::time::sleep(BEFORE).await });
-        let killed = cluster.kill_rank(options.victim).map(|()| Instant::now());
-        runtime.block_on(async { tokio::time::sleep(AFTER).await });
-        drop(stop);
-        (working.join(), killed)
-    });
-    let (mut done, killed) = (done.map_err(|_| anyhow::anyhow!("the load panicked"))??, killed?);
-    let after = owners(&prepared);
-    let seconds = start.elapsed().as_secs_f64();
-    let measured = Measured { prepared: &prepared, before, after, killed };
-    let (rows, survivors) = (measured.rows(&done), measured.survivors(&done));
-    let failed: u64 = done.iter().map(|done| done.failed).sum();
-    let label = format!("pando ({ranks} ranks, mds.{} killed)", options.victim);
-    let mut report = work::report("failover", label, seconds, &mut done, load.mismatches);
-    note(&mut report, &rows, &survivors, failed, prepared.lease)?;
-    runtime.block_on(prepared.tree.close());
+    let Disturbed { mut report, clients, outcome: killed } = driver.disturb_load(load, |driver| {
+        driver.sleep(BEFORE);
+        driver.cluster.kill_rank(options.victim)?;
+        let killed = Instant::now();
+        driver.sleep(AFTER);
+        Ok(killed)
+    })?;
+    let measured = Measured { prepared: &prepared, before, after: owners(&driver.tree, &prepared), killed };
+    note(&mut report, &measured.rows(&clients), &measured.survivors(&clients), prepared.lease)?;
+    driver.finish();
     Ok(report)
 }
 
 /// Creates a subtree for each client, and distributes the subtrees over the ranks.
-async fn prepare(mons: &str, options: &Options) -> anyhow::Result<Prepared> {
-    let tree = Tree::connect(mons, LIMIT).await?;
-    tree.admin.set_setting(settings::BALANCER_MODE, &settings::BALANCER_OFF.to_string()).await?;
+async fn prepare(tree: &Tree, setup: &Setup) -> anyhow::Result<Prepared> {
     let lease = tree.admin.get_setting(settings::LEASE_MILLIS).await?;
     let lease = Duration::from_millis(lease.parse().context("the lease is no number")?);
-    let mut paths = Vec::with_capacity(options.clients);
-    for (client, rank) in (0..options.clients).zip((0..options.plan.ranks).cycle()) {
+    let mut paths = Vec::with_capacity(setup.clients);
+    for (client, rank) in (0..setup.clients).zip((0..setup.plan.ranks).map(Rank).cycle()) {
         let path = format!("/failover-{client}");
-        tree.make_dir(&path).await?;
-        let subtree = tree.split(&path).await?;
-        tree.move_to(subtree, Rank(rank)).await?;
+        let subtree = tree.place(&path, rank).await?;
+        wait_for_owner(tree, subtree, rank).await?;
         paths.push((path, subtree));
     }
-    // Waits until the map of this session contains all subtrees.
-    let start = Instant::now();
-    let shown = |subtree: &SubtreeId, rank: u32| {
-        tree.client.map().subtrees.get(subtree).is_some_and(|found| found.owner == Rank(rank))
-    };
-    while !paths.iter().zip((0..options.plan.ranks).cycle()).all(|((_, subtree), rank)| shown(subtree, rank)) {
-        anyhow::ensure!(start.elapsed() < LIMIT, "the map does not follow");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    Ok(Prepared { tree, paths, lease })
+    Ok(Prepared { paths, lease })
 }
 
-fn owners(prepared: &Prepared) -> Vec<u32> {
-    let map = prepared.tree.client.map();
+fn owners(tree: &Tree, prepared: &Prepared) -> Vec<u32> {
+    let map = tree.client.map();
     let owner = |(_, subtree): &(String, SubtreeId)| map.subtrees.get(subtree).map_or(u32::MAX, |found| found.owner.0);
     prepared.paths.iter().map(owner).collect()
 }
@@ -201,13 +160,7 @@ fn first_success(answered: &[Instant], killed: Instant, end: Instant) -> (Durati
     (back - killed, longest)
 }
 
-fn note(
-    report: &mut Report,
-    rows: &[Row],
-    survivors: &BTreeMap<u32, f64>,
-    failed: u64,
-    lease: Duration,
-) -> anyhow::Result<()> {
+fn note(report: &mut Report, rows: &[Row], survivors: &BTreeMap<u32, f64>, lease: Duration) -> anyhow::Result<()> {
     let worst = rows.iter().map(|row| row.first_success_seconds).fold(0.0, f64::max);
     let most = survivors.values().copied().fold(0.0, f64::max);
     let least = survivors.values().copied().fold(f64::INFINITY, f64::min);
@@ -216,7 +169,6 @@ fn note(
     extra.insert("paths".into(), serde_json::to_value(rows)?);
     extra.insert("worst_first_success_seconds".into(), worst.into());
     extra.insert("lease_seconds".into(), lease.as_secs_f64().into());
-    extra.insert("failed_requests".into(), failed.into());
     let named: BTreeMap<String, f64> = survivors.iter().map(|(rank, ops)| (rank.to_string(), *ops)).collect();
     extra.insert("survivors_ops_per_s".into(), serde_json::to_value(named)?);
     extra.insert("survivors_ratio".into(), ratio.into());

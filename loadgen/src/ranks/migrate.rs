@@ -1,30 +1,23 @@
 //! Measurement of the time that clients wait while their subtree moves. A subtree with many cached inodes moves back
 //! and forth between two ranks.
 
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::Tree;
-use pando_cluster_map::settings;
-use pando_local_cluster::Options as ClusterOptions;
-use pando_proto::{Error, Rank, SubtreeId};
+use pando_proto::SubtreeId;
 use serde::Serialize;
 
-use super::cluster::{Cluster, Plan};
-use super::work::{self, Load, Slow, Warm, millis};
+use super::driver::{Disturbed, Driver, Setup, SteadyLoad, wait_for_owner};
+use super::work::{Slow, Warm, millis};
 use crate::measure::median;
-use crate::replay::Mismatches;
 use crate::report::page::Page;
 use crate::report::{Report, counted};
-use crate::target::pando::Pando;
 
 const DIR: &str = "/migrate";
 /// Number of files in a directory.
 const FILES: u64 = 1000;
-const LIMIT: Duration = Duration::from_secs(60);
 /// Pause before the first move, and between two moves.
 const CALM: Duration = Duration::from_secs(1);
 /// Time after a move in which its effects may still be visible.
@@ -35,18 +28,12 @@ const AFTER: Duration = Duration::from_millis(200);
 pub struct Options {
     /// Number of inodes that the source has cached.
     pub inodes: u64,
-    /// Number of clients that work in the subtree.
-    pub clients: usize,
-    /// Number of threads for the clients.
-    pub threads: usize,
     /// Number of moves.
     pub moves: usize,
     /// Seed of the file contents.
     pub seed: u64,
-    /// The cluster.
-    pub cluster: ClusterOptions,
-    /// Number and kind of ranks; at least two.
-    pub plan: Plan,
+    /// Clients and cluster. All clients work in the subtree.
+    pub setup: Setup,
 }
 
 /// Results of one move.
@@ -93,40 +80,24 @@ impl Moved {
 /// # Errors
 /// The cluster could not start, or a move failed.
 pub fn run(options: &Options) -> anyhow::Result<Report> {
-    anyhow::ensure!(options.plan.ranks >= 2, "a move needs two ranks");
-    let cluster = Cluster::start(options.cluster.clone(), options.plan)?;
-    let mons = cluster.mons();
+    let setup = &options.setup;
+    anyhow::ensure!(setup.plan.ranks >= 2, "a move needs two ranks");
+    let mut driver = Driver::start(setup)?;
     let warm = Warm { dir: DIR.into(), directories: options.inodes.div_ceil(FILES), files: FILES.min(options.inodes) };
-    let runtime = Runtime::new()?;
-    let (tree, subtree) = runtime.block_on(prepare(&mons, &warm, options.clients))?;
-    let dirs: Vec<String> = (0..options.clients).map(client_dir).collect();
-    let target = Pando::new(&mons);
-    let load = Load {
-        target: &target,
+    let subtree = driver.runtime.block_on(prepare(&driver.tree, &warm, setup.clients))?;
+    let dirs: Vec<String> = (0..setup.clients).map(client_dir).collect();
+    let load = SteadyLoad {
+        workload: "migrate",
+        target_label: format!("pando ({}, {} ranks)", counted(options.inodes, "inode"), setup.plan.ranks),
         dirs: &dirs,
         warm: Some(&warm),
-        threads: options.threads,
         seed: options.seed,
-        stop: AtomicBool::new(false),
-        mismatches: Mismatches::default(),
     };
-    let start = Instant::now();
-    let (done, moved) = std::thread::scope(|scope| {
-        let stop = load.stop_at_end();
-        let working = scope.spawn(|| load.run());
-        let moved = runtime.block_on(moves(&tree, subtree, options.moves));
-        drop(stop);
-        (working.join(), moved)
-    });
-    let mut done = done.map_err(|_| anyhow::anyhow!("the load panicked"))??;
-    let (moved, cached) = moved?;
-    let seconds = start.elapsed().as_secs_f64();
-    let slow: Vec<Slow> = done.iter().flat_map(|done| done.slow.iter().copied()).collect();
-    let failed: u64 = done.iter().map(|done| done.failed).sum();
-    let label = format!("pando ({}, {} ranks)", counted(options.inodes, "inode"), options.plan.ranks);
-    let mut report = work::report("migrate", label, seconds, &mut done, load.mismatches);
-    note(&mut report, &moved, &slow, failed, cached)?;
-    runtime.block_on(tree.close());
+    let Disturbed { mut report, clients, outcome: (moved, cached) } =
+        driver.disturb_load(load, |driver| driver.runtime.block_on(moves(&driver.tree, subtree, options.moves)))?;
+    let slow: Vec<Slow> = clients.iter().flat_map(|done| done.slow.iter().copied()).collect();
+    note(&mut report, &moved, &slow, cached)?;
+    driver.finish();
     Ok(report)
 }
 
@@ -135,9 +106,7 @@ fn client_dir(client: usize) -> String {
 }
 
 /// Creates a subtree with files, and reads their attributes, so that they are cached.
-async fn prepare(mons: &str, warm: &Warm, clients: usize) -> anyhow::Result<(Tree, SubtreeId)> {
-    let tree = Tree::connect(mons, LIMIT).await?;
-    tree.admin.set_setting(settings::BALANCER_MODE, &settings::BALANCER_OFF.to_string()).await?;
+async fn prepare(tree: &Tree, warm: &Warm, clients: usize) -> anyhow::Result<SubtreeId> {
     tree.make_dir(DIR).await?;
     let subtree = tree.split(DIR).await?;
     for client in 0..clients {
@@ -151,7 +120,7 @@ async fn prepare(mons: &str, warm: &Warm, clients: usize) -> anyhow::Result<(Tre
         let seen = tree.client.stat_many(&paths).await;
         seen.into_iter().try_for_each(|seen| seen.map(drop))?;
     }
-    Ok((tree, subtree))
+    Ok(subtree)
 }
 
 /// Moves the subtree. Also returns the number of inodes that the owner had cached before the first move.
@@ -173,7 +142,7 @@ async fn moves(tree: &Tree, subtree: SubtreeId, count: usize) -> anyhow::Result<
         calm = end + AFTER;
         // The pause is at least as long as the move, for the comparison.
         tokio::time::sleep(AFTER + (end - start + 2 * AFTER).max(CALM)).await;
-        wait_for_map(tree, subtree, to).await.with_context(|| format!("no map of epoch {epoch} came"))?;
+        wait_for_owner(tree, subtree, to).await.with_context(|| format!("no map of epoch {epoch} came"))?;
     }
     Ok((moved, cached))
 }
@@ -184,19 +153,7 @@ async fn cached(tree: &Tree, subtree: SubtreeId) -> u64 {
     all.filter(|load| load.subtree == subtree.0).map(|load| load.cached_inodes).max().unwrap_or(0)
 }
 
-/// Waits until the map of the client names the new owner.
-async fn wait_for_map(tree: &Tree, subtree: SubtreeId, owner: Rank) -> Result<(), Error> {
-    let start = Instant::now();
-    while tree.client.map().subtrees.get(&subtree).is_none_or(|found| found.owner != owner) {
-        if start.elapsed() > LIMIT {
-            return Err(Error::new(pando_proto::Reason::Timeout, "the map does not follow"));
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    Ok(())
-}
-
-fn note(report: &mut Report, moved: &[Moved], slow: &[Slow], failed: u64, cached: u64) -> anyhow::Result<()> {
+fn note(report: &mut Report, moved: &[Moved], slow: &[Slow], cached: u64) -> anyhow::Result<()> {
     let longest =
         |slow: &mut dyn Iterator<Item = &Slow>| slow.map(|slow| millis(slow.end - slow.start)).fold(0.0, f64::max);
     let rows: Vec<Row> = moved
@@ -221,7 +178,6 @@ fn note(report: &mut Report, moved: &[Moved], slow: &[Slow], failed: u64, cached
     extra.insert("worst_stall_without_move_ms".into(), without.iter().copied().fold(0.0, f64::max).into());
     extra.insert("median_added_by_move_ms".into(), median(&added).into());
     extra.insert("quiet_longest_ms".into(), quiet.into());
-    extra.insert("failed_requests".into(), failed.into());
     extra.insert("cached_inodes".into(), cached.into());
     Ok(())
 }
@@ -283,7 +239,7 @@ mod tests {
         let all = [slow(90, 130), slow(150, 155), slow(5000, 5007), slow(9000, 9300)].into_iter().chain(before);
         let all: Vec<Slow> = all.collect();
         // The time before the second move that counts for the comparison is 299 ms long.
-        note(&mut report, &[moved(100, 200, 50), moved(5001, 5100, 400)], &all, 0, 7).unwrap();
+        note(&mut report, &[moved(100, 200, 50), moved(5001, 5100, 400)], &all, 7).unwrap();
         let stalls: Vec<f64> = report.extra["moves"]
             .as_array()
             .unwrap()

@@ -5,15 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::Tree;
 use pando_client::Client;
-use pando_cluster_map::settings;
-use pando_local_cluster::Options as ClusterOptions;
 use pando_proto::{Errno, Error, Rank};
 use serde::{Deserialize, Serialize};
 
-use super::cluster::{Cluster, Plan};
+use super::driver::{Driver, Setup};
 use super::work::millis;
 use crate::clients;
 use crate::measure::{Recorder, median};
@@ -28,7 +25,6 @@ const BIG: &str = "big";
 const EMPTY: &str = "empty";
 /// Number of files in each directory except the flat one, and in one call.
 const FILES: u64 = 1000;
-const LIMIT: Duration = Duration::from_secs(60);
 /// Pause between two renames, in which the work of the previous one ends.
 const CALM: Duration = Duration::from_millis(50);
 
@@ -43,14 +39,8 @@ pub struct Options {
     pub renames: usize,
     /// Number of files whose attributes are read before the first rename, so that they are cached.
     pub warm: u64,
-    /// Number of clients that create the files.
-    pub clients: usize,
-    /// Number of threads for the clients.
-    pub threads: usize,
-    /// The cluster.
-    pub cluster: ClusterOptions,
-    /// Number and kind of ranks; at least two.
-    pub plan: Plan,
+    /// Clients and cluster. The clients only create the files.
+    pub setup: Setup,
 }
 
 /// State of the directory before the rename.
@@ -140,24 +130,28 @@ impl Shape {
 /// # Errors
 /// The cluster could not start, or a rename failed.
 pub fn run(options: &Options) -> anyhow::Result<Report> {
-    anyhow::ensure!(options.plan.ranks >= 2, "a rename to another rank needs two ranks");
+    let setup = &options.setup;
+    anyhow::ensure!(setup.plan.ranks >= 2, "a rename to another rank needs two ranks");
     anyhow::ensure!(options.entries >= 2, "the big directory needs entries");
-    let cluster = Cluster::start(options.cluster.clone(), options.plan)?;
-    let mons = cluster.mons();
+    let driver = Driver::start(setup)?;
     let shape = Shape::new(options.entries, options.flat);
-    let runtime = Runtime::new()?;
-    let tree = runtime.block_on(prepare(&mons, &shape))?;
+    driver.runtime.block_on(prepare(&driver.tree, &shape))?;
     let start = Instant::now();
-    let target = Pando::new(&mons);
-    clients::run(options.clients, options.threads, |number| fill(&target, &shape, number, options.clients))?
+    let target = Pando::new(driver.cluster.mons());
+    clients::run(setup.clients, setup.threads, |number| fill(&target, &shape, number, setup.clients))?
         .into_iter()
         .collect::<anyhow::Result<()>>()?;
     let built = start.elapsed();
     tracing::info!(entries = shape.entries(), ?built, "the big directory is made");
-    let mut renamer =
-        Renamer { tree, shape, warm: options.warm, recorder: Recorder::default(), wrong: Mismatches::default() };
+    let mut renamer = Renamer {
+        tree: &driver.tree,
+        shape,
+        warm: options.warm,
+        recorder: Recorder::default(),
+        wrong: Mismatches::default(),
+    };
     let start = Instant::now();
-    let rows = runtime.block_on(async {
+    let rows = driver.runtime.block_on(async {
         let mut rows = Vec::new();
         for case in Case::ALL {
             rows.push(renamer.case(case, options.renames).await?);
@@ -170,9 +164,9 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
         "pando ({} entries, {} of them in one directory, {} ranks)",
         shape.entries(),
         shape.flat,
-        options.plan.ranks
+        setup.plan.ranks
     );
-    let mut report = Report::new("rename", label, options.clients);
+    let mut report = Report::new("rename", label, setup.clients);
     report.phases.push(PhaseReport::new("build", built.as_secs_f64(), shape.files()));
     report.phases.push(PhaseReport::new("rename", seconds, renamer.recorder.total()));
     report.sum_up();
@@ -181,18 +175,14 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     report.extra.insert("entries".into(), shape.entries().into());
     report.extra.insert("build_seconds".into(), built.as_secs_f64().into());
     report.extra.insert("cases".into(), serde_json::to_value(&rows)?);
-    runtime.block_on(renamer.tree.close());
+    driver.finish();
     Ok(report)
 }
 
 /// Creates both sides on two ranks, and the directories of the big one.
-async fn prepare(mons: &str, shape: &Shape) -> anyhow::Result<Tree> {
-    let tree = Tree::connect(mons, LIMIT).await?;
-    tree.admin.set_setting(settings::BALANCER_MODE, &settings::BALANCER_OFF.to_string()).await?;
+async fn prepare(tree: &Tree, shape: &Shape) -> anyhow::Result<()> {
     for (side, rank) in SIDES.iter().zip(0..) {
-        tree.make_dir(side).await?;
-        let subtree = tree.split(side).await?;
-        tree.move_to(subtree, Rank(rank)).await?;
+        tree.place(side, Rank(rank)).await?;
     }
     let side = SIDES[0];
     for name in [EMPTY, BIG, "big/flat"] {
@@ -201,7 +191,7 @@ async fn prepare(mons: &str, shape: &Shape) -> anyhow::Result<Tree> {
     for directory in 0..shape.directories {
         tree.make_dir(&format!("{side}/{BIG}/d{directory}")).await?;
     }
-    Ok(tree)
+    Ok(())
 }
 
 /// Creates the files of one client.
@@ -218,15 +208,15 @@ async fn fill(target: &Pando, shape: &Shape, number: usize, clients: usize) -> a
     Ok(())
 }
 
-struct Renamer {
-    tree: Tree,
+struct Renamer<'a> {
+    tree: &'a Tree,
     shape: Shape,
     warm: u64,
     recorder: Recorder,
     wrong: Mismatches,
 }
 
-impl Renamer {
+impl Renamer<'_> {
     /// Measures one case. Both directories are on the first side before and after it.
     async fn case(&mut self, case: Case, renames: usize) -> anyhow::Result<Row> {
         let (mut big, mut empty) = (Vec::new(), Vec::new());

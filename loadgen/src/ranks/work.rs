@@ -54,7 +54,7 @@ pub(super) struct Done {
     /// Times at which requests succeeded.
     pub(super) answered: Vec<Instant>,
     pub(super) slow: Vec<Slow>,
-    pub(super) failed: u64,
+    failed: u64,
     recorder: Recorder,
 }
 
@@ -180,7 +180,9 @@ impl Worker<'_> {
 pub(super) fn report(workload: &str, target: String, seconds: f64, done: &mut [Done], wrong: Mismatches) -> Report {
     let mut report = Report::new(workload, target, done.len());
     let mut recorder = Recorder::default();
+    let mut failed: u64 = 0;
     for one in done {
+        failed += one.failed;
         recorder.merge(std::mem::take(&mut one.recorder));
     }
     report.latencies_us = recorder.latencies();
@@ -190,6 +192,7 @@ pub(super) fn report(workload: &str, target: String, seconds: f64, done: &mut [D
     let sum = recorder.sum().as_secs_f64();
     report.extra.insert("client_latency_sum_seconds".into(), sum.into());
     report.extra.insert("longest_stall_ms".into(), millis(recorder.longest()).into());
+    report.extra.insert("failed_requests".into(), failed.into());
     report
 }
 

@@ -255,9 +255,7 @@ pub fn distribute_directories() -> anyhow::Result<()> {
         let tree = Tree::connect(&mon_addresses(), START).await?;
         tree.make_dir(ROOT).await?;
         for rank in 0..RANKS {
-            let path = format!("{ROOT}/{}", files::subtree(rank));
-            tree.make_dir(&path).await?;
-            tree.move_to(tree.split(&path).await?, Rank(rank)).await?;
+            tree.place(&format!("{ROOT}/{}", files::subtree(rank)), Rank(rank)).await?;
         }
         for dir in files::directories().into_iter().chain((0..RANKS).map(files::journal_dir)) {
             tree.make_dir(&format!("{ROOT}/{dir}")).await?;
