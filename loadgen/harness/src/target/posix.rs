@@ -224,6 +224,7 @@ impl Session for PosixSession {
 
     async fn close(&mut self, handle: OwnedFd) -> Outcome<()> {
         // A network file system may report lost writes only here (R42). Dropping the handle would ignore that error.
+        // The `close` of rustix that returns the error is unsafe.
         nix::unistd::close(handle).map_err(|errno| Errno::from_raw_os_error(errno as i32).into())
     }
 
