@@ -53,8 +53,10 @@ impl View<'_> {
 
     /// The outcome of an operation, from its result.
     pub fn finish(mut self, step: OpResult<OperationResult>, path: &Bytes) -> Outcome {
-        if !self.foreign_inodes.is_empty() && !matches!(step, Err(Interrupt::Missing)) {
-            self.forget_foreign();
+        match step {
+            Ok(_) => self.forget_unchanged_foreign(),
+            Err(Interrupt::Missing) => {}
+            Err(_) => self.forget_foreign(),
         }
         self.count_lookups(&step);
         let result = match step {

@@ -83,6 +83,17 @@ impl View<'_> {
         }
     }
 
+    /// Forgets the inodes of other subtrees after an operation that has succeeded. An inode that the operation changes
+    /// belongs to this subtree, and stays: its old record names the directory whose leases and journal the change
+    /// concerns (R29, R68).
+    pub fn forget_unchanged_foreign(&mut self) {
+        for ino in std::mem::take(&mut self.foreign_inodes) {
+            if !self.has_staged(ino) {
+                self.ns.cache.forget_foreign(ino);
+            }
+        }
+    }
+
     /// Finds the subtree of an inode without a path to a root: the inode is deleted, or an orphan.
     fn orphan_owner(&mut self, ino: Ino) -> OpResult<Option<SubtreeId>> {
         let held = self.ns.handles.is_open(ino) || self.ns.may_lack_handles() || self.ctx.awaited;

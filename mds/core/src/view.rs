@@ -344,6 +344,11 @@ impl<'a> View<'a> {
         Ok(taken.ino)
     }
 
+    /// Returns true if the operation has staged a change of the inode.
+    pub fn has_staged(&self, ino: Ino) -> bool {
+        self.delta.inodes.iter().any(|staged| staged.ino == ino)
+    }
+
     pub fn put_inode(&mut self, ino: Ino, inode: Arc<Inode>) {
         self.stage_inode(ino, Some(inode), false);
     }

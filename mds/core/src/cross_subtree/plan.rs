@@ -73,7 +73,7 @@ pub(crate) fn load_target(view: &mut View<'_>, dentry: Dentry) -> OpResult<Arc<I
     }
     let inode = view.child(dentry.ino)?;
     // The inode may belong to another subtree, whose owner can change it at any time. So the record is forgotten after
-    // the operation.
+    // an operation that does not change it.
     let own = view.ns.cache.peek(dentry.ino).is_some_and(|node| node.is_own);
     if inode.nlink > 1 && !is_dir(&inode) && !own && !view.is_only_subtree() {
         view.foreign_inodes.push(dentry.ino);

@@ -151,7 +151,7 @@ impl Journals {
             return self.clear();
         }
         for staged in &change.inodes {
-            // The cache has each inode that an operation has read. So no session has a copy of any other.
+            // The cache has each inode of this subtree that an operation changes. Any other inode is new here.
             let Some(before) = cache.peek_inode(staged.ino) else { continue };
             let Some(dir) = covering_dir(staged.ino, before) else { continue };
             match &staged.inode {

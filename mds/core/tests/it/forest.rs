@@ -225,10 +225,10 @@ impl Forest {
                     context.awaited = self.context(subtree, client).awaited;
                 }
                 Outcome::Done(done) => {
-                    let served = self.at(subtree);
-                    served.ns.unpin(waiter);
+                    self.at(subtree).ns.unpin(waiter);
                     if let Some(change) = done.change {
-                        commit(served, change);
+                        self.check_old_records(subtree, &change);
+                        commit(self.at(subtree), change);
                     }
                     return Answer::Done(done.result.map(|result| result.result.unwrap()));
                 }
@@ -236,6 +236,15 @@ impl Forest {
             }
         }
         panic!("no progress: {operation:?}");
+    }
+
+    /// Checks that the stored inodes of a change are in memory, where leases and journals look for their directories.
+    fn check_old_records(&self, subtree: SubtreeId, change: &Change) {
+        for (ino, _) in change.inodes() {
+            let is_stored = self.store.contains_key(&Key::Inode(ino).encode());
+            let is_cached = self.served[&subtree].ns.cached_inode(ino).is_some();
+            assert!(is_cached || !is_stored, "R68: the old record of {ino} is not in memory");
+        }
     }
 
     /// Raises the route versions of a subtree and of all subtrees below it (R16).

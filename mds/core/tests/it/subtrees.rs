@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use pando_mds_core::api::{Context, Crossing, Located, Outcome};
@@ -419,4 +420,40 @@ fn i7_what_another_subtree_has_removed_is_not_deleted_here() {
     };
     assert!(!removes(&[(Ino::ROOT, ROOT_SUBTREE), (Ino(77), CHILD)]), "its sessions are not heard here");
     assert!(removes(&[(Ino::ROOT, ROOT_SUBTREE)]), "it is no more");
+}
+
+/// Returns the files in the journal of `a` after an operation on `a/f`, and that file. The file has a second name, and is
+/// not in memory before the operation.
+fn missed_files_after(op: Op) -> (Vec<u64>, Ino) {
+    let mut f = forest(&["a", "b", "child"], &["child"]);
+    for setup in [write_file("a/f", b"linked"), link("a/f", "b/link"), write_file("b/other", b"other")] {
+        f.run(1, 0, setup).unwrap();
+    }
+    let dir = ino(&mut f, "a");
+    let file = ino(&mut f, "a/f");
+    let ns = &mut f.at(ROOT_SUBTREE).ns;
+    let budget = ns.config().budget_bytes;
+    ns.set_budget(0);
+    while ns.evict(1000) {}
+    ns.set_budget(budget);
+    assert!(ns.cached_inode(file).is_none());
+
+    ns.journals().begin(ClientId(2), dir, 1, Duration::ZERO);
+    f.run(1, 0, op).unwrap();
+    let (missed, _) = f.at(ROOT_SUBTREE).ns.journals().take(ClientId(2), dir).unwrap();
+    (missed.files, file)
+}
+
+#[test]
+fn r68_a_journal_has_a_fetched_file_with_two_names_that_loses_its_first() {
+    for op in [
+        mv("a/f", "a/g"),
+        mv("a/f", "b/f"),
+        mv("b/other", "a/f"),
+        rename("b/other", "a/f", RenameMode::Exchange),
+        unlink("a/f"),
+    ] {
+        let (missed, file) = missed_files_after(op.clone());
+        assert_eq!(missed, [file.0], "{op:?}");
+    }
 }
