@@ -2,7 +2,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `engine`, `engine_io` | storage engines and group commit |
+//! | `engine_io` | the commit queue and the read threads of an engine |
 //! | `config`, `daemon` | configuration and life cycle of an OSD |
 //! | `bucket` | the bucket of shared placement groups, and its checks |
 //! | `space` | space of the disk, and when it is full |
@@ -22,7 +22,6 @@ pub mod bucket;
 mod config;
 mod daemon;
 mod disk_watchdog;
-pub mod engine;
 mod engine_io;
 mod links;
 mod metrics;
@@ -38,3 +37,4 @@ mod wire;
 
 pub use config::{Config, Storage};
 pub use daemon::{Handle, start};
+pub use pando_osd_engine as engine;

@@ -7,17 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use pando_cluster_map::{ClusterMap, SavedMap};
 use pando_mon_client::MonClient;
-use pando_proto::{Epoch, Error, PgId, PoolId, Reason};
+use pando_proto::{Epoch, Error, PgId, Reason};
 use tokio::sync::watch;
 
 use crate::bucket::{BucketState, newest_saved_map};
 use crate::config::Config;
-use crate::engine::{Change, Engine, Transaction};
+use crate::engine::{Change, Engine, SAVED_MAP_PG, Transaction};
 use crate::engine_io::EngineIo;
 use crate::pg::fetch::engine_error;
 
-/// The records of the map are stored like those of a placement group. No map has this one.
-pub(crate) const SAVED_MAP_PG: PgId = PgId { pool: PoolId(0), index: 0 };
 /// Longest wait of the shared placement groups for the map on the own disk. They must go on also while the own disk is full.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before a map is written to the bucket again.

@@ -9,10 +9,10 @@ use pando_osd::engine::{Engine, EngineKind, EngineOptions};
 use pando_osd::{Config, Storage};
 use pando_proto::{Reason, ShardId};
 use pando_rpc::Env;
+use pando_test_support::snapshot::copy;
 use tempfile::TempDir;
 
 use crate::cluster::{Cluster, DEADLINE, batch, bytes};
-use crate::snapshot::copy;
 
 const OSDS: usize = 3;
 const BATCHES: u64 = 60;

@@ -1,5 +1,7 @@
 //! A mon and OSDs in one process, through gRPC.
 
+#[cfg(feature = "s3")]
+mod bucket;
 mod cluster;
 mod damage;
 mod faults;
@@ -9,5 +11,3 @@ mod losses;
 mod objects;
 mod records;
 mod replication;
-#[path = "../engine/snapshot.rs"]
-mod snapshot;

@@ -6,6 +6,7 @@ pub mod disk;
 pub mod history;
 pub mod process;
 pub mod servers;
+pub mod snapshot;
 
 use std::fmt::Display;
 use std::io::Write as _;

@@ -1,0 +1,275 @@
+//! The loop of a [`GroupCommit`](super::GroupCommit), on a thread or on a task.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::{CommitError, Outcome, Queue, Shared, Waiting};
+use crate::{Engine, EngineError, Transaction};
+
+/// The pause between two attempts to write to a full disk.
+const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Objects that the transactions of one commit delete. The commit lists all their blocks in memory.
+const MAX_DELETED_OBJECTS: usize = 256;
+
+/// Rounds of the runtime between the first transaction and the commit. In the first round, the tasks that are ready now
+/// submit their transactions. In the second round, so do those that wait for data from the network.
+const ROUNDS_BEFORE_COMMIT: usize = 2;
+
+/// The outcomes of one commit, with their receivers.
+pub(super) struct Outcomes(Vec<(oneshot::Sender<Outcome>, Outcome)>);
+
+impl Outcomes {
+    fn deliver(self) {
+        for (waiter, outcome) in self.0 {
+            // The receiver may be gone.
+            let _ = waiter.send(outcome);
+        }
+    }
+}
+
+/// Delivers outcomes on the runtime of the receivers. From the commit thread, each wakeup would cost a system call.
+pub(super) async fn deliver_outcomes(mut outcomes: mpsc::UnboundedReceiver<Outcomes>) {
+    // The channel holds no more receivers than the queue has had transactions.
+    while let Some(outcomes_of_batch) = outcomes.recv().await {
+        outcomes_of_batch.deliver();
+    }
+}
+
+/// Starts commits at the end of a round of the runtime, when transactions wait. If the first transaction woke the commit
+/// thread, it would have a commit of its own, and all others would wait for that.
+pub(super) async fn start_commits(shared: Arc<Shared>, engine: Weak<dyn Engine>) {
+    while !shared.lock().closed {
+        shared.submitted.notified().await;
+        for _ in 0..ROUNDS_BEFORE_COMMIT {
+            tokio::task::yield_now().await;
+        }
+        if !commit_in_place(&shared, &engine) {
+            shared.work.notify_one();
+        }
+    }
+}
+
+/// Commits a lone transaction on this thread, if that is allowed. Returns false if the commit thread has work.
+fn commit_in_place(shared: &Shared, engine: &Weak<dyn Engine>) -> bool {
+    let mut queue = shared.lock();
+    let is_normal = queue.committing_since.is_none() && !queue.is_full && !queue.closed;
+    let (waiting, bytes) = (queue.waiting.len(), queue.bytes);
+    if !is_normal || !queue.lone_commits.may_continue(waiting, bytes, shared.reads.started()) {
+        return false;
+    }
+    let Some(engine) = engine.upgrade().filter(|engine| !engine.is_busy()) else { return false };
+    let Some(batch) = take(&mut queue, shared) else { return false };
+    queue.committing_since = Some(Instant::now());
+    drop(queue);
+    let outcomes = commit_alone(shared, &*engine, batch);
+    drop(engine);
+    outcomes.deliver();
+    let mut queue = shared.lock();
+    // The commit thread may end from here on, so the engine was released before.
+    queue.committing_since = None;
+    queue.waiting.is_empty() && !queue.closed
+}
+
+/// The commit thread.
+pub(super) fn thread(shared: &Shared, engine: Arc<dyn Engine>, outcomes: &mpsc::UnboundedSender<Outcomes>) {
+    loop {
+        let mut queue = shared.lock();
+        if queue.is_full && !queue.closed {
+            // Closing the queue ends the pause.
+            shared.work.wait_for(&mut queue, FULL_RETRY_DELAY);
+        }
+        while queue.committing_since.is_some() || queue.waiting.is_empty() && !queue.closed {
+            shared.work.wait(&mut queue);
+        }
+        let Some(batch) = take(&mut queue, shared) else { break };
+        queue.committing_since = Some(Instant::now());
+        drop(queue);
+        let outcomes_of_batch = commit_alone(shared, &*engine, batch);
+        shared.lock().committing_since = None;
+        if let Err(mpsc::error::SendError(outcomes_of_batch)) = outcomes.send(outcomes_of_batch) {
+            outcomes_of_batch.deliver();
+        }
+    }
+    end(shared, engine);
+}
+
+/// The loop on a task, for simulation.
+pub(super) async fn task(shared: Arc<Shared>, engine: Arc<dyn Engine>, sync_latency: Duration) {
+    loop {
+        let batch = {
+            let mut queue = shared.lock();
+            match take(&mut queue, &shared) {
+                Some(batch) => Some(batch),
+                None if queue.closed => break,
+                None => None,
+            }
+        };
+        let Some(batch) = batch else {
+            shared.submitted.notified().await;
+            continue;
+        };
+        let pause = if shared.lock().is_full { FULL_RETRY_DELAY } else { sync_latency };
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
+        commit(&shared, &*engine, batch).deliver();
+    }
+    end(&shared, engine);
+}
+
+#[derive(Default)]
+struct Batch {
+    transactions: Vec<Transaction>,
+    waiters: Vec<oneshot::Sender<Outcome>>,
+    bytes: usize,
+}
+
+/// Takes the next batch: all waiting transactions, up to the limits of a batch. On a full disk a batch has one
+/// transaction: it may fit where all together do not, and a later delete frees space.
+fn take(queue: &mut Queue, shared: &Shared) -> Option<Batch> {
+    let mut batch = Batch::default();
+    let most = if queue.is_full && !queue.repeats_batch { 1 } else { shared.limits.batch_transactions.max(1) };
+    let mut deleted_objects = 0;
+    while let Some(next) = queue.waiting.front() {
+        deleted_objects += next.transaction.deleted_objects();
+        let full = batch.transactions.len() >= most
+            || batch.bytes + next.bytes > shared.limits.batch_bytes
+            || deleted_objects > MAX_DELETED_OBJECTS;
+        if full && !batch.transactions.is_empty() {
+            break;
+        }
+        let Some(next) = queue.waiting.pop_front() else { break };
+        queue.bytes -= next.bytes;
+        batch.bytes += next.bytes;
+        batch.transactions.push(next.transaction);
+        batch.waiters.push(next.done);
+    }
+    if batch.transactions.is_empty() {
+        return None;
+    }
+    shared.room.notify_waiters();
+    Some(batch)
+}
+
+/// Makes the only commit that runs, and measures it.
+fn commit_alone(shared: &Shared, engine: &dyn Engine, batch: Batch) -> Outcomes {
+    let (transactions, begun) = (batch.transactions.len(), Instant::now());
+    let outcomes = commit(shared, engine, batch);
+    let time = begun.elapsed();
+    if let Some(times) = shared.counters.times.get() {
+        times.observe(time.as_secs_f64());
+    }
+    shared.lock().lone_commits.count(transactions, time, shared.reads.started());
+    outcomes
+}
+
+fn commit(shared: &Shared, engine: &dyn Engine, mut batch: Batch) -> Outcomes {
+    let has_damaged_pg = {
+        let queue = shared.lock();
+        batch.transactions.iter().any(|transaction| queue.damaged.contains_key(&transaction.pg))
+    };
+    if has_damaged_pg {
+        return commit_individually(shared, engine, batch);
+    }
+    match commit_transactions(shared, engine, &batch.transactions, batch.bytes) {
+        Err(CommitError::Damaged(_)) => commit_individually(shared, engine, batch),
+        Err(CommitError::Failed(EngineError::Full)) if requeue(shared, engine, &mut batch) => Outcomes(Vec::new()),
+        outcome => Outcomes(batch.waiters.into_iter().map(|waiter| (waiter, outcome.clone())).collect()),
+    }
+}
+
+/// Commits the transactions one by one, because one of them builds on a damaged block. So the others are not affected.
+fn commit_individually(shared: &Shared, engine: &dyn Engine, mut batch: Batch) -> Outcomes {
+    let mut done = Vec::new();
+    while let Some(transaction) = batch.transactions.first() {
+        let (pg, bytes) = (transaction.pg, transaction.bytes());
+        let known = shared.lock().damaged.get(&pg).cloned();
+        let outcome = match known {
+            Some(error) => Err(CommitError::Damaged(error)),
+            None => commit_transactions(shared, engine, std::slice::from_ref(transaction), bytes),
+        };
+        if outcome == Err(CommitError::Failed(EngineError::Full)) && requeue(shared, engine, &mut batch) {
+            break;
+        }
+        if let Err(CommitError::Damaged(error)) = &outcome {
+            shared.lock().damaged.insert(pg, error.clone());
+        }
+        batch.transactions.remove(0);
+        done.push((batch.waiters.remove(0), outcome));
+    }
+    Outcomes(done)
+}
+
+/// Puts a batch back to the head of the queue, because the disk is full. Returns false if the queue is closed, so that
+/// nobody will repeat the batch. Then no later transaction may be written either, because its placement group would
+/// lack the earlier one (I1, R46).
+fn requeue(shared: &Shared, engine: &dyn Engine, batch: &mut Batch) -> bool {
+    let has_failed = engine.needs_reopening();
+    let mut queue = shared.lock();
+    if queue.closed {
+        queue.poisoned.get_or_insert(EngineError::Full);
+        return false;
+    }
+    queue.repeats_batch |= has_failed;
+    if !std::mem::replace(&mut queue.is_full, true) {
+        tracing::warn!("the disk is full: writes wait until there is space, reads go on");
+        shared.room.notify_waiters();
+    }
+    for (transaction, done) in batch.transactions.drain(..).zip(batch.waiters.drain(..)).rev() {
+        let bytes = transaction.bytes();
+        queue.bytes += bytes;
+        queue.waiting.push_front(Waiting { transaction, bytes, done });
+    }
+    true
+}
+
+/// Makes one commit of the engine. `Damaged` means that nothing was done, and the queue continues.
+fn commit_transactions(shared: &Shared, engine: &dyn Engine, transactions: &[Transaction], bytes: usize) -> Outcome {
+    if let Some(error) = shared.lock().poisoned.clone() {
+        return Err(CommitError::Poisoned(error));
+    }
+    // A panic of the engine is a failed commit, so that the waiting callers get an error.
+    let result = catch_unwind(AssertUnwindSafe(|| engine.commit(transactions)))
+        .unwrap_or_else(|_| Err(EngineError::Io("the storage engine panicked".to_owned())));
+    match result {
+        Ok(()) => {
+            let mut queue = shared.lock();
+            queue.repeats_batch = false;
+            if std::mem::take(&mut queue.is_full) {
+                tracing::info!("the disk has space again: writes go on");
+            }
+            drop(queue);
+            count(shared, transactions.len() as u64, bytes as u64);
+            Ok(())
+        }
+        Err(EngineError::Full) => Err(CommitError::Failed(EngineError::Full)),
+        Err(error @ (EngineError::Corrupt { .. } | EngineError::Invalid(_))) => Err(CommitError::Damaged(error)),
+        Err(error) => {
+            if error != EngineError::Closed {
+                tracing::error!(%error, transactions = transactions.len(), "commit failed: nothing more is written");
+            }
+            shared.lock().poisoned = Some(error.clone());
+            shared.room.notify_waiters();
+            Err(CommitError::Failed(error))
+        }
+    }
+}
+
+fn count(shared: &Shared, transactions: u64, bytes: u64) {
+    let counters = &shared.counters;
+    counters.commits.fetch_add(1, Ordering::Relaxed);
+    counters.transactions.fetch_add(transactions, Ordering::Relaxed);
+    counters.bytes.fetch_add(bytes, Ordering::Relaxed);
+    counters.max_batch.fetch_max(transactions, Ordering::Relaxed);
+}
+
+fn end(shared: &Shared, engine: Arc<dyn Engine>) {
+    drop(engine);
+    shared.lock().ended = true;
+    shared.room.notify_waiters();
+}

@@ -1,0 +1,234 @@
+//! Choice of addresses for the pages that a commit changes, and the new rows of the index.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use pando_proto::PgId;
+
+use super::keys::Kind;
+use super::reclaim::encode_ranges;
+use super::row::{Row, Slot};
+use super::segments::push_range;
+use super::view::{BLOCK_PAGES, page_in_block};
+use super::{PAGE_BYTES, PagedView, SPAN_PAGES};
+use crate::format::{self, Space};
+use crate::view::{KeyValues, View as _};
+use crate::{EngineError, ObjectKey};
+
+/// A commit with at most so many pages logs them all, because a second sync costs more than a second copy.
+const MAX_SMALL_COMMIT_PAGES: usize = 64;
+/// A larger commit logs the spans with at most so many changed pages, so that these keep their addresses.
+const MAX_SMALL_SPAN_PAGES: usize = 15;
+/// Pages in one log entry.
+const MAX_LOGGED_PAGES: usize = 256;
+
+/// The next numbers of a store. Each commit that changes them stores them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Allocator {
+    /// A random number that tells the segments of this store from those of others.
+    pub store_id: u64,
+    pub next_address: u64,
+    /// The number for the key of the next list of freed addresses.
+    next_list: u64,
+}
+
+impl Allocator {
+    /// Reads the stored state, or returns that of a store without pages.
+    pub fn load(values: &impl KeyValues) -> Result<Self, EngineError> {
+        let key = Kind::Allocator.key();
+        let Some(sealed) = values.get(Space::Blocks, &key)? else {
+            return Ok(Self { store_id: uuid::Uuid::new_v4().as_u64_pair().0, next_address: 0, next_list: 0 });
+        };
+        let decode = || {
+            let mut bytes = format::unseal(Space::Blocks, &key, &sealed).ok()?;
+            let mut next = || bytes.try_get_u64_le().ok();
+            Some(Self { store_id: next()?, next_address: next()?, next_list: next()? })
+        };
+        decode().ok_or_else(|| EngineError::Corrupt { what: "the next address of the extents".to_owned() })
+    }
+
+    fn encode(self) -> Bytes {
+        [self.store_id, self.next_address, self.next_list].map(u64::to_le_bytes).concat().into()
+    }
+}
+
+/// The changed pages of one span; `None` means deleted.
+#[derive(Default)]
+struct SpanChange {
+    pages: BTreeMap<u8, Option<Bytes>>,
+    /// The row before the commit.
+    row: Row,
+}
+
+impl SpanChange {
+    fn written_pages(&self) -> usize {
+        self.pages.values().flatten().count()
+    }
+}
+
+/// The changed pages of a commit, with everything that has to be read for them.
+#[derive(Default)]
+pub struct PageChanges {
+    spans: Vec<((PgId, ObjectKey, u32), SpanChange)>,
+    /// The keys and lengths of the blocks whose pages are all among the changes.
+    replaced_blocks: Vec<(Vec<u8>, u32)>,
+}
+
+impl PageChanges {
+    /// Collects the result of staging on `view`.
+    ///
+    /// # Errors
+    /// [`EngineError::Corrupt`] if a part of a damaged row or block would have to stay.
+    pub fn new(
+        view: &PagedView<'_, impl KeyValues>,
+        pages: BTreeMap<(PgId, ObjectKey, u32), Option<Bytes>>,
+    ) -> Result<Self, EngineError> {
+        let mut changes = Self::default();
+        for ((pg, object, page), content) in pages {
+            let name = (pg, object, page / SPAN_PAGES);
+            if changes.spans.last().is_none_or(|(last, _)| *last != name) {
+                changes.spans.push((name, SpanChange::default()));
+            }
+            if let Some((_, span)) = changes.spans.last_mut() {
+                span.pages.insert((page % SPAN_PAGES) as u8, content);
+            }
+        }
+        for ((pg, object, span), change) in &mut changes.spans {
+            change.row = match view.row(*pg, *object, *span) {
+                // The addresses of a damaged row are unknown, so their space stays in use.
+                Err(EngineError::Corrupt { .. }) if change.pages.len() == SPAN_PAGES as usize => Row::default(),
+                row => row?,
+            };
+            if view.has_blocks {
+                changes.replaced_blocks.extend(take_over_blocks(view, (*pg, *object, *span), change)?);
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Gives addresses to the pages. Without `may_log`, all pages get new ones, and none goes into the log.
+    pub fn plan(&self, allocator: Allocator, may_log: bool) -> Plan {
+        let mut plan = Plan {
+            values: Vec::new(),
+            direct_pages: Vec::new(),
+            logged_bytes: 0,
+            freed_bytes: 0,
+            garbage_bytes: 0,
+            allocator,
+            freed: Vec::new(),
+        };
+        let is_small = self.spans.iter().map(|(_, span)| span.written_pages()).sum::<usize>() <= MAX_SMALL_COMMIT_PAGES;
+        let mut room = if may_log { MAX_LOGGED_PAGES } else { 0 };
+        for (name, span) in &self.spans {
+            let pages = span.written_pages();
+            let is_logged = pages <= room && (is_small || pages <= MAX_SMALL_SPAN_PAGES);
+            if is_logged {
+                room -= pages;
+            }
+            plan.add_span(*name, span, is_logged);
+        }
+        for (key, length) in &self.replaced_blocks {
+            plan.values.push((key.clone(), None));
+            plan.garbage_bytes += u64::from(*length);
+        }
+        if !plan.freed.is_empty() {
+            plan.values.push((Kind::Freed.numbered(allocator.next_list), Some(encode_ranges(&plan.freed))));
+            plan.allocator.next_list += 1;
+        }
+        if plan.allocator != allocator {
+            plan.values.push((Kind::Allocator.key(), Some(plan.allocator.encode())));
+        }
+        plan
+    }
+}
+
+/// Adds the other pages of each block with a changed page to the changes. Returns the keys and lengths of these blocks.
+fn take_over_blocks(
+    view: &PagedView<'_, impl KeyValues>,
+    (pg, object, span): (PgId, ObjectKey, u32),
+    change: &mut SpanChange,
+) -> Result<Vec<(Vec<u8>, u32)>, EngineError> {
+    const SPAN_BLOCKS: u32 = SPAN_PAGES / BLOCK_PAGES;
+    let mut replaced = Vec::new();
+    for (block, length) in view.values.blocks(pg, object, span * SPAN_BLOCKS, (span + 1) * SPAN_BLOCKS - 1)? {
+        let first = (block % SPAN_BLOCKS * BLOCK_PAGES) as u8;
+        if change.pages.range(first..first + BLOCK_PAGES as u8).next().is_none() {
+            continue;
+        }
+        let stored = first..first + length.div_ceil(PAGE_BYTES as u32) as u8;
+        let kept: Vec<u8> = stored.filter(|page| !change.pages.contains_key(page)).collect();
+        // A damaged block can be replaced as a whole, because it is not read then.
+        if !kept.is_empty() {
+            let content = view.values.block(pg, object, block)?.unwrap_or_default();
+            change.pages.extend(kept.into_iter().map(|page| (page, page_in_block(&content, page.into()))));
+        }
+        replaced.push((format::block_key(pg, object, block), length));
+    }
+    Ok(replaced)
+}
+
+/// The writes that carry out [`PageChanges`].
+pub struct Plan {
+    /// The changes of [`Space::Blocks`]; `None` means deleted.
+    pub values: Vec<(Vec<u8>, Option<Bytes>)>,
+    /// The pages that have to be durable before the values, in the order of their addresses.
+    pub direct_pages: Vec<(u64, Bytes)>,
+    /// The bytes of the pages among the values. If there are any, the values have to go into the log.
+    pub logged_bytes: usize,
+    /// The bytes of segments that become free.
+    pub freed_bytes: u64,
+    /// The bytes of the tree that become garbage.
+    pub garbage_bytes: u64,
+    /// The state after the commit.
+    pub allocator: Allocator,
+    freed: Vec<Range<u64>>,
+}
+
+impl Plan {
+    fn add_span(&mut self, (pg, object, span): (PgId, ObjectKey, u32), change: &SpanChange, is_logged: bool) {
+        let mut row = change.row.clone();
+        for (page, content) in &change.pages {
+            let old = change.row.get(*page).map(|slot| slot.address);
+            // R63: only the log makes it safe to overwrite a page.
+            let kept = old.filter(|_| is_logged && content.is_some());
+            if let (Some(old), None) = (old, kept) {
+                push_range(&mut self.freed, old..old + 1);
+                self.freed_bytes += PAGE_BYTES as u64;
+            }
+            let Some(content) = content else {
+                row.remove(*page);
+                continue;
+            };
+            let address = kept.unwrap_or_else(|| self.take_address());
+            row.set(Slot::new(*page, address, content));
+            if is_logged {
+                self.log_page(
+                    Kind::LoggedPage.of_object(pg, object, span * SPAN_PAGES + u32::from(*page)),
+                    address,
+                    content,
+                );
+            } else {
+                self.direct_pages.push((address, content.clone()));
+            }
+        }
+        let value = row.encode();
+        if value.is_none() {
+            self.garbage_bytes += change.row.encode().map_or(0, |old| old.len() as u64);
+        }
+        self.values.push((Kind::Row.of_object(pg, object, span), value));
+    }
+
+    fn take_address(&mut self) -> u64 {
+        self.allocator.next_address += 1;
+        self.allocator.next_address - 1
+    }
+
+    fn log_page(&mut self, key: Vec<u8>, address: u64, content: &[u8]) {
+        let mut value = Vec::with_capacity(size_of::<u64>() + content.len());
+        value.put_u64_le(address);
+        value.put_slice(content);
+        self.logged_bytes += value.len();
+        self.values.push((key, Some(value.into())));
+    }
+}

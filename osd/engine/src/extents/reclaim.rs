@@ -1,0 +1,106 @@
+//! Return of freed pages to the file system (I9).
+//!
+//! A list of freed addresses stays in the tree until its holes are durable. Each step may be repeated after a crash.
+
+use std::ops::Range;
+
+use bytes::{Buf as _, Bytes};
+
+use super::keys::Kind;
+use super::segments::group_by_segment;
+use super::{SEGMENT_PAGES, Segments};
+use crate::EngineError;
+use crate::format::{self, Space};
+use crate::sealed::SealedChange;
+use crate::view::KeyValues;
+
+/// Bytes of the bitmap of a segment.
+const BITMAP_BYTES: usize = SEGMENT_PAGES as usize / 8;
+
+/// The addresses that one commit has freed.
+#[derive(Clone, Debug)]
+pub struct FreedPages {
+    pub key: Bytes,
+    ranges: Vec<Range<u64>>,
+}
+
+pub(super) fn encode_ranges(ranges: &[Range<u64>]) -> Bytes {
+    ranges.iter().flat_map(|range| [range.start, range.end]).flat_map(u64::to_le_bytes).collect()
+}
+
+/// Returns a sealed value, or no bytes if it is missing or damaged.
+fn get_or_empty(tree: &impl KeyValues, key: &[u8]) -> Result<Bytes, EngineError> {
+    match tree.get(Space::Blocks, key) {
+        Err(EngineError::Corrupt { .. }) => Ok(Bytes::new()),
+        stored => stored.map(Option::unwrap_or_default),
+    }
+}
+
+impl FreedPages {
+    /// Decodes a stored list. A damaged one frees nothing.
+    fn decode(key: &[u8], sealed: &Bytes) -> Self {
+        let mut bytes = format::unseal(Space::Blocks, key, sealed).unwrap_or_default();
+        let next = || Some(bytes.try_get_u64_le().ok()?..bytes.try_get_u64_le().ok()?);
+        Self { key: Bytes::copy_from_slice(key), ranges: std::iter::from_fn(next).collect() }
+    }
+
+    /// Returns the lists among these changes.
+    pub fn among<'c>(changes: impl Iterator<Item = &'c SealedChange>) -> impl Iterator<Item = Self> {
+        let lists = changes.filter(|change| Kind::Freed.matches(change));
+        lists.filter_map(|change| Some(Self::decode(&change.key, change.value.as_ref()?)))
+    }
+
+    /// Returns the lists in a tree.
+    pub fn load(tree: &impl KeyValues) -> Result<Vec<Self>, EngineError> {
+        let mut lists = Vec::new();
+        tree.lengths(Space::Blocks, &Kind::Freed.key(), Some(&Kind::Freed.end()), &mut |key, _| {
+            lists.push(Self::decode(&key, &get_or_empty(tree, &key)?));
+            Ok(true)
+        })?;
+        Ok(lists)
+    }
+}
+
+/// Turns freed pages into holes, and removes segments that have no other pages. The log must not have any of the pages.
+/// Returns the changes of the tree that record this. The caller holds no lock.
+///
+/// # Errors
+/// The first error. The other segments are done all the same.
+pub fn reclaim(
+    segments: &Segments,
+    tree: &impl KeyValues,
+    lists: &[FreedPages],
+) -> Result<Vec<SealedChange>, EngineError> {
+    // An earlier read may still need the pages.
+    segments.wait_for_reads();
+    let groups = group_by_segment(lists.iter().flat_map(|list| list.ranges.iter().cloned()));
+    let outcomes: Vec<_> =
+        groups.iter().map(|(segment, ranges)| reclaim_in(segments, tree, *segment, ranges)).collect();
+    let removals =
+        lists.iter().map(|list| Ok(SealedChange { space: Space::Blocks, key: list.key.clone(), value: None }));
+    outcomes.into_iter().chain(removals).collect()
+}
+
+fn reclaim_in(
+    segments: &Segments,
+    tree: &impl KeyValues,
+    segment: u64,
+    ranges: &[Range<u64>],
+) -> Result<SealedChange, EngineError> {
+    let key = Kind::Holes.numbered(segment);
+    // With a damaged bitmap, the file of the segment stays although it consists of holes.
+    let mut holes = format::unseal(Space::Blocks, &key, &get_or_empty(tree, &key)?).unwrap_or_default().to_vec();
+    holes.resize(BITMAP_BYTES, 0);
+    for address in ranges.iter().cloned().flatten() {
+        let page = (address % SEGMENT_PAGES) as usize;
+        holes[page / 8] |= 1 << (page % 8);
+    }
+    let value = if holes.iter().all(|byte| *byte == u8::MAX) {
+        segments.remove(segment)?;
+        None
+    } else {
+        segments.punch(segment, ranges)?;
+        Some(format::seal(Space::Blocks, &key, &holes))
+    };
+    Ok(SealedChange { space: Space::Blocks, key: key.into(), value })
+}

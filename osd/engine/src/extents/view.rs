@@ -1,0 +1,250 @@
+//! Reads of pages: from the log, from a segment, or from a block of an older format.
+
+use std::io::ErrorKind;
+
+use bytes::{Buf as _, Bytes};
+use pando_proto::PgId;
+
+use super::keys::{self, Kind, last_number};
+use super::row::{Row, Slot};
+use super::{PAGE_BYTES, SPAN_PAGES, Segments, page_of};
+use crate::format::{self, BLOCK_BYTES, Space};
+use crate::sealed::SealedChange;
+use crate::view::{KeyValues, KvView, View, readable_end};
+use crate::{EngineError, ObjectHeader, ObjectKey};
+
+/// Pages of a block.
+pub(super) const BLOCK_PAGES: u32 = (BLOCK_BYTES / PAGE_BYTES) as u32;
+
+/// A [`View`] whose blocks are pages.
+pub struct PagedView<'v, T> {
+    /// The tree, with the pending changes.
+    pub values: &'v KvView<T>,
+    pub segments: &'v Segments,
+    /// The tree had blocks when it was opened.
+    pub has_blocks: bool,
+}
+
+/// Returns whether a tree has any block.
+pub fn has_blocks(values: &impl KeyValues) -> Result<bool, EngineError> {
+    let mut is_found = false;
+    let first_pg = format::pg_key(format::pg_from_number(0));
+    values.lengths(Space::Blocks, &first_pg, Some(&keys::PREFIX), &mut |_, _| {
+        is_found = true;
+        Ok(false)
+    })?;
+    Ok(is_found)
+}
+
+/// Returns the address and the content in the value of a logged page.
+fn decode_logged_page(key: &[u8], sealed: &Bytes) -> Option<(u64, Bytes)> {
+    let mut value = format::unseal(Space::Blocks, key, sealed).ok()?;
+    let address = value.try_get_u64_le().ok()?;
+    (value.len() <= PAGE_BYTES).then_some((address, value))
+}
+
+/// Writes the logged pages among these pending changes into their segments. The caller holds no lock.
+///
+/// # Errors
+/// [`EngineError::Full`], [`EngineError::Io`].
+pub fn write_logged_pages<'c>(
+    segments: &Segments,
+    changes: impl Iterator<Item = &'c SealedChange>,
+) -> Result<(), EngineError> {
+    let decode = |change: &SealedChange| decode_logged_page(&change.key, change.value.as_ref()?);
+    let pages: Option<Vec<_>> = changes.filter(|change| keys::is_logged_page(change)).map(decode).collect();
+    let mut pages =
+        pages.ok_or_else(|| EngineError::Io("a page has changed in memory: check the memory".to_owned()))?;
+    if pages.is_empty() {
+        return Ok(());
+    }
+    pages.sort_unstable_by_key(|(address, _)| *address);
+    // An earlier read may expect the old content of a page.
+    segments.wait_for_reads();
+    segments.write(&pages)
+}
+
+fn decode_row(pg: PgId, object: ObjectKey, key: &[u8], sealed: &Bytes) -> Result<Row, EngineError> {
+    let row = format::unseal(Space::Blocks, key, sealed).ok().and_then(|bytes| Row::decode(&bytes));
+    row.ok_or_else(|| EngineError::Corrupt { what: format!("the index of object {object} of pg {pg}") })
+}
+
+impl<T: KeyValues> PagedView<'_, T> {
+    pub(super) fn row(&self, pg: PgId, object: ObjectKey, span: u32) -> Result<Row, EngineError> {
+        let key = Kind::Row.of_object(pg, object, span);
+        let sealed = self.values.0.get(Space::Blocks, &key)?;
+        sealed.map_or(Ok(Row::default()), |sealed| decode_row(pg, object, &key, &sealed))
+    }
+
+    /// See [`Engine::read`](crate::Engine::read).
+    pub fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
+        let Some(end) = readable_end(self, pg, object, offset, length)? else { return Ok(Bytes::new()) };
+        let first = page_of(offset);
+        let last = page_of(end - 1);
+        let mut buffer = vec![0; (last - first + 1) as usize * PAGE_BYTES];
+        for span in first / SPAN_PAGES..=last / SPAN_PAGES {
+            let row = self.row(pg, object, span)?;
+            let page = |slot: &Slot| span * SPAN_PAGES + u32::from(slot.page);
+            let wanted: Vec<Slot> =
+                row.slots().iter().filter(|slot| (first..=last).contains(&page(slot))).copied().collect();
+            for extent in wanted.chunk_by(Slot::is_continued_by) {
+                let at = (page(&extent[0]) - first) as usize * PAGE_BYTES;
+                self.read_extent(pg, object, span, extent, &mut buffer[at..at + extent.len() * PAGE_BYTES])?;
+            }
+        }
+        if self.has_blocks {
+            self.read_blocks(pg, object, first, &mut buffer)?;
+        }
+        let skipped = offset as usize % PAGE_BYTES;
+        Ok(Bytes::from(buffer).slice(skipped..skipped + (end - offset) as usize))
+    }
+
+    /// Fills `buffer` with the verified pages of one extent.
+    fn read_extent(
+        &self,
+        pg: PgId,
+        object: ObjectKey,
+        span: u32,
+        extent: &[Slot],
+        buffer: &mut [u8],
+    ) -> Result<(), EngineError> {
+        // The segment need not have a page that is in the log. So an error counts only if a page is wrong in the end.
+        let read = self.segments.read(extent[0].address, buffer);
+        for (slot, page) in extent.iter().zip(buffer.chunks_mut(PAGE_BYTES)) {
+            let length = usize::from(slot.length);
+            let number = span * SPAN_PAGES + u32::from(slot.page);
+            if let Some(content) = self.logged_page(pg, object, number, slot) {
+                page[..length].copy_from_slice(&content);
+            } else {
+                let read = if read.is_ok() { Ok(()) } else { self.segments.read(slot.address, page) };
+                if read.is_err() || !slot.matches(&page[..length]) {
+                    return Err(self.page_error(pg, object, number, slot, read.err()));
+                }
+            }
+            page[length..].fill(0);
+        }
+        Ok(())
+    }
+
+    /// Returns the content of a page if the log has it. A logged page may have been replaced by a large write since.
+    fn logged_page(&self, pg: PgId, object: ObjectKey, page: u32, slot: &Slot) -> Option<Bytes> {
+        let key = Kind::LoggedPage.of_object(pg, object, page);
+        let (address, content) = decode_logged_page(&key, &self.values.0.get_pending(Space::Blocks, &key)?)?;
+        (address == slot.address && slot.matches(&content)).then_some(content)
+    }
+
+    fn page_error(
+        &self,
+        pg: PgId,
+        object: ObjectKey,
+        page: u32,
+        slot: &Slot,
+        error: Option<std::io::Error>,
+    ) -> EngineError {
+        let what = format!("page {page} of object {object} of pg {pg}");
+        match error {
+            // Another attempt may succeed.
+            Some(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
+                EngineError::Io(format!("cannot read {what}: {error}"))
+            }
+            _ => EngineError::Corrupt { what: format!("{what} ({})", self.segments.diagnose(slot.address)) },
+        }
+    }
+
+    /// Copies blocks into a buffer that begins with the page `first`. No page belongs to both a block and a row.
+    fn read_blocks(&self, pg: PgId, object: ObjectKey, first: u32, buffer: &mut [u8]) -> Result<(), EngineError> {
+        let last = first + (buffer.len() / PAGE_BYTES) as u32 - 1;
+        for block in first / BLOCK_PAGES..=last / BLOCK_PAGES {
+            let Some(content) = self.values.block(pg, object, block)? else { continue };
+            for (page, content) in (block * BLOCK_PAGES..).zip(content.chunks(PAGE_BYTES)) {
+                if (first..=last).contains(&page) {
+                    buffer[(page - first) as usize * PAGE_BYTES..][..content.len()].copy_from_slice(content);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the part of a block that is a page of its object.
+pub(super) fn page_in_block(block: &Bytes, page: u32) -> Option<Bytes> {
+    let start = (page % BLOCK_PAGES) as usize * PAGE_BYTES;
+    (start < block.len()).then(|| block.slice(start..block.len().min(start + PAGE_BYTES)))
+}
+
+impl<T: KeyValues> View for PagedView<'_, T> {
+    const BLOCK_BYTES: usize = PAGE_BYTES;
+
+    fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.values.record(pg, key)
+    }
+
+    fn records(
+        &self,
+        pg: PgId,
+        start: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(Bytes, Bytes) -> bool,
+    ) -> Result<(), EngineError> {
+        self.values.records(pg, start, end, visit)
+    }
+
+    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8]) -> Result<Vec<Bytes>, EngineError> {
+        self.values.record_keys(pg, start, end)
+    }
+
+    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
+        self.values.header(pg, object)
+    }
+
+    fn headers(
+        &self,
+        pg: PgId,
+        after: Option<ObjectKey>,
+        limit: usize,
+    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
+        self.values.headers(pg, after, limit)
+    }
+
+    fn block(&self, pg: PgId, object: ObjectKey, page: u32) -> Result<Option<Bytes>, EngineError> {
+        let span = page / SPAN_PAGES;
+        if let Some(slot) = self.row(pg, object, span)?.get((page % SPAN_PAGES) as u8) {
+            let mut content = vec![0; PAGE_BYTES];
+            self.read_extent(pg, object, span, &[slot], &mut content)?;
+            content.truncate(slot.length.into());
+            return Ok(Some(content.into()));
+        }
+        if !self.has_blocks {
+            return Ok(None);
+        }
+        Ok(self.values.block(pg, object, page / BLOCK_PAGES)?.and_then(|block| page_in_block(&block, page)))
+    }
+
+    fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>, EngineError> {
+        let mut found = Vec::new();
+        let keys = Kind::Row.range(pg, object, first / SPAN_PAGES, last / SPAN_PAGES);
+        self.values.0.range(Space::Blocks, &keys.start, Some(&keys.end), &mut |key, sealed| {
+            let start = last_number(&key) * SPAN_PAGES;
+            match decode_row(pg, object, &key, &sealed) {
+                Ok(row) => {
+                    found.extend(row.slots().iter().map(|slot| (start + u32::from(slot.page), slot.length.into())))
+                }
+                // A damaged row may have any page, and can be deleted with all of them.
+                Err(_) => found.extend((start..start + SPAN_PAGES).map(|page| (page, 0))),
+            }
+            Ok(true)
+        })?;
+        if self.has_blocks {
+            for (block, length) in self.values.blocks(pg, object, first / BLOCK_PAGES, last / BLOCK_PAGES)? {
+                let lengths = (0..length).step_by(PAGE_BYTES).map(|start| (length - start).min(PAGE_BYTES as u32));
+                found.extend((block * BLOCK_PAGES..).zip(lengths));
+            }
+        }
+        found.retain(|(page, _)| (first..=last).contains(page));
+        Ok(found)
+    }
+
+    fn pg_from(&self, pg: PgId) -> Result<Option<PgId>, EngineError> {
+        self.values.pg_from(pg)
+    }
+}

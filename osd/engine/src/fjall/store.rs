@@ -1,0 +1,224 @@
+//! The open database with its three keyspaces.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
+
+use super::disk_share::DiskShare;
+use super::engine_error;
+use super::reserve::Reserve;
+use crate::position::JournalPosition;
+use crate::{EngineError, Usage};
+
+/// Keys of the engine's own values.
+pub(super) struct OwnKeys {
+    /// Key of the marker, which has no value.
+    marker: &'static [u8],
+    /// Key of the counter of deleted data, in the keyspace of the headers.
+    pub deleted: &'static [u8],
+    /// Key of the counter of collected data, in the keyspace of the headers.
+    pub collected: &'static [u8],
+    /// Key of the number of the last log entry in the tree, in the keyspace of the headers.
+    pub log_number: &'static [u8],
+}
+
+/// These keys sort before the keys of all placement groups, which have at least 8 bytes. So no read finds them.
+pub(super) const OWN_KEYS: OwnKeys =
+    OwnKeys { marker: &[0], deleted: &[0, 0], collected: &[0, 0, 0], log_number: &[0, 0, 0, 0] };
+/// After this many closed snapshots, fjall determines the oldest one that is still open.
+const SNAPSHOTS_PER_CLEANUP: usize = 10_000;
+/// The time between two checks whether fjall's workers are done.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Sealed memtables of a keyspace from which on commits wait. fjall itself waits at 4.
+const MAX_SEALED: usize = 1;
+/// Runs of new tables of a keyspace from which on commits wait. fjall itself waits at 30.
+const MAX_NEW_RUNS: usize = 20;
+/// Free bytes that a marker needs. After a failed write, fjall accepts no more writes.
+pub(super) const MARKER_BYTES: u64 = 1 << 20;
+/// Tables that one merge between two levels writes: each level is ten times as large as the one above it. The collector
+/// needs that much space before it frees any.
+pub(super) const MERGE_TABLES: u64 = 12;
+/// Tables that such a merge writes at most: 50 of the lower level, and those above them. A table with scattered keys needs
+/// that many. fjall begins the merge whatever space is free, and repeats it after each failure.
+const MAX_MERGE_TABLES: u64 = 56;
+/// Tables that fjall keeps in the first level below the new tables.
+const FIRST_LEVEL_TABLES: u64 = 4;
+
+/// Handles of one open database. Clones share it, and it closes when the last clone is dropped.
+#[derive(Clone)]
+pub(super) struct Store {
+    pub database: Database,
+    pub records: Keyspace,
+    pub headers: Keyspace,
+    pub blocks: Keyspace,
+    /// The reserved space for deletes.
+    pub reserve: Arc<Reserve>,
+    /// The databases that share the free space of the disk.
+    pub disk: Arc<DiskShare>,
+    /// Size of the tables that merges write.
+    pub table_bytes: u64,
+    /// The file with the last synced position. The lock allows one commit at a time, because a commit reads the state
+    /// that it changes. The holder may wait for fjall's workers, which never take the lock.
+    pub committing: Arc<Mutex<JournalPosition>>,
+}
+
+impl Store {
+    pub fn lock_commits(&self) -> Result<MutexGuard<'_, JournalPosition>, EngineError> {
+        self.committing.lock().map_err(|_| EngineError::Io("an earlier commit panicked".to_owned()))
+    }
+
+    pub fn keyspaces(&self) -> [&Keyspace; 3] {
+        [&self.records, &self.headers, &self.blocks]
+    }
+
+    /// Writes all memtables into tables, and deletes journals and old tables that are not needed any more.
+    ///
+    /// fjall deletes a journal when each keyspace has a newer table, and an old table when a later memtable is sealed.
+    /// So each keyspace first gets a marker, and none of them is empty.
+    ///
+    /// # Errors
+    /// The same errors as for a commit.
+    pub fn flush(&self) -> Result<(), EngineError> {
+        self.wait_for_workers()?;
+        if !self.has_space() {
+            return Err(EngineError::Full);
+        }
+        // The batch is synced like every other one, because the check of the journal after a power cut relies on that.
+        let mut batch = self.database.batch().durability(Some(PersistMode::SyncData));
+        for keyspace in self.keyspaces() {
+            batch.insert(keyspace, OWN_KEYS.marker, []);
+        }
+        batch.commit().map_err(engine_error)?;
+        for keyspace in self.keyspaces() {
+            keyspace.rotate_memtable().map_err(engine_error)?;
+        }
+        for keyspace in self.keyspaces() {
+            while keyspace.sealed_memtable_count() > 0 {
+                self.check()?;
+                std::thread::sleep(POLL_INTERVAL);
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the files that merges have replaced.
+    ///
+    /// fjall keeps these files for snapshots that may still be open. It checks this only when a memtable is sealed, and
+    /// at each 10,000th snapshot that ends. A few merges in between can fill a disk.
+    pub fn release_replaced(&self) {
+        if self.keyspaces().iter().all(|keyspace| keyspace.tree.version_free_list_len() == 0) {
+            return;
+        }
+        // The new batch makes the newest snapshot newer than all replaced files.
+        if self.put_own(OWN_KEYS.marker, &[]).is_err() {
+            return;
+        }
+        for _ in 0..SNAPSHOTS_PER_CLEANUP {
+            drop(self.database.snapshot());
+        }
+        let oldest = self.oldest_snapshot();
+        for keyspace in self.keyspaces() {
+            if let Err(error) = keyspace.tree.get_version_history_lock().maintenance(keyspace.path(), oldest) {
+                tracing::warn!(%error, "cannot delete files that are not needed any more");
+            }
+        }
+    }
+
+    /// Returns the number of a batch that all open snapshots contain. A merge may drop what this batch has replaced.
+    pub fn oldest_snapshot(&self) -> u64 {
+        self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
+    }
+
+    /// Stores one of the engine's own values.
+    ///
+    /// # Errors
+    /// The same errors as for a commit.
+    pub fn put_own(&self, key: &'static [u8], value: &[u8]) -> Result<(), EngineError> {
+        if !self.has_space() {
+            return Err(EngineError::Full);
+        }
+        self.check()?;
+        let mut batch = self.database.batch().durability(Some(PersistMode::SyncData));
+        batch.insert(&self.headers, key, value);
+        batch.commit().map_err(engine_error)
+    }
+
+    /// Checks that no worker of fjall and no commit has failed. After a failure nothing is written until the database
+    /// is opened again, and waiting for the workers would never end.
+    ///
+    /// # Errors
+    /// A worker or a commit has failed.
+    pub fn check(&self) -> Result<(), EngineError> {
+        self.database.persist(PersistMode::Buffer).map_err(engine_error)
+    }
+
+    /// Returns whether fjall's workers write or merge tables, so that a commit may have to wait for them soon.
+    pub fn is_busy(&self) -> bool {
+        let is_busy =
+            |keyspace: &&Keyspace| keyspace.sealed_memtable_count() > 0 || keyspace.tree.l0_run_count() >= MAX_NEW_RUNS;
+        self.keyspaces().iter().any(is_busy)
+    }
+
+    /// Returns whether fjall's workers write a table now, or are about to.
+    pub fn has_active_workers(&self) -> bool {
+        self.database.active_compactions() > 0 || self.is_busy()
+    }
+
+    /// Waits until fjall's workers keep up. fjall would wait within a commit, but also for workers that have failed.
+    ///
+    /// # Errors
+    /// The workers have failed.
+    pub fn wait_for_workers(&self) -> Result<(), EngineError> {
+        let is_behind = |keyspace: &&Keyspace| {
+            keyspace.sealed_memtable_count() > MAX_SEALED || keyspace.tree.l0_run_count() > MAX_NEW_RUNS
+        };
+        while self.keyspaces().iter().any(is_behind) {
+            self.check()?;
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Returns the free bytes that fjall's workers need: to write memtables into tables, and for the next merge of each
+    /// keyspace.
+    pub fn worker_bytes(&self) -> u64 {
+        let merges = self.keyspaces().map(|keyspace| self.first_merge_bytes(keyspace));
+        self.database.write_buffer_size() + merges.iter().sum::<u64>()
+    }
+
+    /// Returns the space of the disk. The needed bytes include those of the collector, and the same amount for
+    /// each other database on the disk.
+    pub fn usage(&self) -> Result<Usage, EngineError> {
+        let stored_bytes: u64 = self.keyspaces().into_iter().map(Keyspace::disk_space).sum();
+        let collector_bytes = stored_bytes.min(MERGE_TABLES * self.table_bytes);
+        let largest_keyspace = self.keyspaces().into_iter().map(bytes_of_tables).max().unwrap_or_default();
+        let merge_bytes = largest_keyspace.min(MAX_MERGE_TABLES * self.table_bytes);
+        let needed_bytes = self.worker_bytes() + collector_bytes.max(merge_bytes);
+        Ok(Usage { needed_bytes: needed_bytes * self.disk.databases(), ..self.reserve.usage()? })
+    }
+
+    /// Returns whether the disk has space for a marker.
+    fn has_space(&self) -> bool {
+        let wanted = MARKER_BYTES + self.database.write_buffer_size();
+        self.reserve.provide(wanted).is_ok() && self.reserve.usage().is_ok_and(|it| it.free_bytes() >= MARKER_BYTES)
+    }
+
+    /// Returns the bytes that the next merge of new tables reads, and at most writes: the new tables and the first level
+    /// below them.
+    pub fn first_merge_bytes(&self, keyspace: &Keyspace) -> u64 {
+        let version = keyspace.tree.current_version();
+        let mut levels = version.iter_levels().map(|level| level.size());
+        let new = levels.next().unwrap_or_default();
+        let first = levels.find(|bytes| *bytes > 0).unwrap_or_default();
+        // If all tables are in one level, and that is too large for a first level, fjall begins a level above it.
+        let is_only_level = levels.all(|bytes| bytes == 0);
+        if is_only_level && first > FIRST_LEVEL_TABLES * self.table_bytes { new } else { new + first }
+    }
+}
+
+/// Returns the bytes of the tables of a keyspace, without separated values.
+pub(super) fn bytes_of_tables(keyspace: &Keyspace) -> u64 {
+    keyspace.tree.current_version().iter_levels().map(|level| level.size()).sum()
+}

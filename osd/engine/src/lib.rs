@@ -1,0 +1,290 @@
+//! Storage engines of an OSD: one trait, four implementations, and one test suite for all.
+//!
+//! An engine stores, for each placement group, *records* (an ordered map of bytes) and *objects* (sparse byte arrays
+//! with a header). All changes enter through [`Engine::commit`]: a list of transactions, each of them atomic, all
+//! durable when the call returns. Engines know nothing of replication, fences or generations: those are records and
+//! header fields, which the caller puts into the same transaction.
+//!
+//! This crate is internal to Pando: its interface may change in any release.
+
+#![forbid(unsafe_code)]
+
+pub mod bench;
+pub mod commit;
+pub mod directory;
+mod extents;
+pub mod file;
+pub mod fjall;
+pub mod format;
+mod journal;
+pub mod logged;
+pub mod memory;
+mod position;
+pub mod read_pool;
+mod reopen;
+mod sealed;
+#[cfg(feature = "s3")]
+mod slate;
+mod stage;
+mod view;
+
+use std::fmt;
+use std::path::Path;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use pando_proto::{PgId, PoolId};
+
+pub use commit::{CommitError, GroupCommit};
+pub use directory::{Directory, DirectoryError};
+pub use extents::PAGE_BYTES;
+pub use read_pool::ReadPool;
+#[cfg(feature = "s3")]
+pub use slate::SlateEngine;
+
+pub use pando_osd_core::{Change, ObjectHeader, ObjectKey};
+
+/// The placement group under which an OSD stores the records of its saved cluster map. No map has this one.
+pub const SAVED_MAP_PG: PgId = PgId { pool: PoolId(0), index: 0 };
+
+/// A disk is nearly full if less than this part of it is free, beside the space that the engine needs.
+const NEARLY_FULL_DIVISOR: u64 = 10;
+
+/// Changes of one PG that become durable together or not at all.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transaction {
+    /// The placement group.
+    pub pg: PgId,
+    /// The changes, in order.
+    pub changes: Vec<Change>,
+}
+
+/// One page of a range scan.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScanPage {
+    /// Records in key order.
+    pub records: Vec<(Bytes, Bytes)>,
+    /// The start of the next page; `None` at the end.
+    pub next: Option<Bytes>,
+}
+
+/// Space of the engine's disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Capacity in bytes.
+    pub total_bytes: u64,
+    /// Bytes in use.
+    pub used_bytes: u64,
+    /// Free bytes that the engine needs itself: to write what it holds in memory, and to merge its files.
+    pub needed_bytes: u64,
+}
+
+impl Usage {
+    /// Bytes that can still be written.
+    pub fn free_bytes(&self) -> u64 {
+        self.total_bytes.saturating_sub(self.used_bytes)
+    }
+
+    /// Returns whether the OSD refuses writes, or soon will. Freeing space is then worth almost any cost.
+    fn is_nearly_full(&self) -> bool {
+        self.bytes_until_nearly_full() == 0
+    }
+
+    fn bytes_until_nearly_full(&self) -> u64 {
+        self.free_bytes().saturating_sub(self.needed_bytes + self.total_bytes / NEARLY_FULL_DIVISOR)
+    }
+}
+
+/// Error of an engine.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EngineError {
+    /// The operating system or the store failed. After a failed commit, the engine must not be used any more.
+    #[error("storage engine failed: {0}")]
+    Io(String),
+    /// A checksum does not match (I10): the bytes on disk are not those that were written.
+    #[error("stored bytes of {what} are corrupt: restore this copy from another replica")]
+    Corrupt {
+        /// Record key or object block.
+        what: String,
+    },
+    /// The disk is full. The caller may repeat the same commit, which was applied completely or not at all.
+    #[error("the disk of the data directory is full: free some space on it")]
+    Full,
+    /// The OSD has closed the database in the bucket while the call waited, so a commit may have been applied. Or a read
+    /// has found the engine closed, because its disk is too full to open it again.
+    #[error("the storage engine is closed at the moment")]
+    Closed,
+    /// The request exceeds the limits of the disk format ([`format`](mod@format)). Nothing was done.
+    #[error("refused {0}")]
+    Invalid(String),
+    /// This program cannot use the data directory.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+}
+
+/// A storage engine. Calls block, so they run on the commit and read threads of the OSD, never on its network thread.
+pub trait Engine: Send + Sync + 'static {
+    /// Applies transactions in order. Each of them is atomic, and all are durable (fdatasync) on return.
+    ///
+    /// # Errors
+    /// [`EngineError::Invalid`], and [`EngineError::Corrupt`] if a transaction builds on a damaged block: nothing was
+    /// done. [`EngineError::Full`]: the next commit has to be the same one. After any other error, the content of the
+    /// disk is unknown until the engine is opened again.
+    fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError>;
+
+    /// Returns a record.
+    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
+
+    /// Returns records with `start <= key < end`; an empty `end` means the end of the PG. The page has at most `limit`
+    /// records and about `max_bytes`, but at least one record if there is any.
+    fn scan(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize, max_bytes: usize)
+    -> Result<ScanPage, EngineError>;
+
+    /// Returns the header of an object, also if it is a tombstone.
+    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError>;
+
+    /// Returns the bytes `[offset, offset + length)`, up to the object's size. Holes are zeros. The read verifies the
+    /// CRC32C of each block.
+    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError>;
+
+    /// Returns the number of bytes that are stored for an object.
+    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError>;
+
+    /// Returns at most `limit` objects after `after`, in order, including tombstones.
+    fn list_objects(
+        &self,
+        pg: PgId,
+        after: Option<ObjectKey>,
+        limit: usize,
+    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError>;
+
+    /// Returns the PGs that have any content.
+    fn pgs(&self) -> Result<Vec<PgId>, EngineError>;
+
+    /// Returns the space of the disk.
+    fn usage(&self) -> Result<Usage, EngineError>;
+
+    /// Returns the bytes that the stored data take on the disk. The call may take long.
+    ///
+    /// # Errors
+    /// As [`usage`](Self::usage).
+    fn held_bytes(&self) -> Result<u64, EngineError>;
+
+    /// Returns whether a commit may have to wait for other work of the engine, beside its own sync.
+    fn is_busy(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the engine accepts no writes until it is opened again: a write failed on a full disk, or another
+    /// OSD has opened the same database.
+    fn needs_reopening(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the engine holds much space that it frees only when it is opened again (I9).
+    fn frees_space_by_reopening(&self) -> bool {
+        false
+    }
+}
+
+/// Kind of storage engine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum EngineKind {
+    /// An LSM tree with a write-ahead log, and object data in segment files: [`logged::LoggedEngine`].
+    #[default]
+    Fjall,
+    /// Objects are plain files: [`file::FileEngine`].
+    File,
+    /// Everything is in memory, and lost when the process ends: [`memory::MemoryEngine`].
+    Memory,
+}
+
+impl fmt::Display for EngineKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Fjall => "fjall",
+            Self::File => "file",
+            Self::Memory => "memory",
+        })
+    }
+}
+
+impl FromStr for EngineKind {
+    type Err = EngineError;
+
+    fn from_str(name: &str) -> Result<Self, EngineError> {
+        match name {
+            "fjall" => Ok(Self::Fjall),
+            "file" => Ok(Self::File),
+            "memory" => Ok(Self::Memory),
+            other => Err(EngineError::Invalid(format!("engine `{other}`: there are `fjall`, `file` and `memory`"))),
+        }
+    }
+}
+
+/// Options for opening an engine. The defaults suit a small machine.
+#[derive(Clone, Debug)]
+pub struct EngineOptions {
+    /// The cluster that the directory must belong to, if it belongs to one already.
+    pub cluster: Option<[u8; 16]>,
+    /// Bytes of the cache for data that was read from disk.
+    pub cache_bytes: u64,
+    /// Bytes of new writes that fjall keeps in memory, for each of its three keyspaces, before it writes a table.
+    pub memtable_bytes: u64,
+    /// Bytes from which on a memory engine is full.
+    pub memory_bytes: u64,
+    /// Logged changes are written into the tree when no commit came for this time.
+    pub idle_flush_delay: Duration,
+}
+
+impl Default for EngineOptions {
+    fn default() -> Self {
+        Self {
+            cluster: None,
+            cache_bytes: 64 << 20,
+            memtable_bytes: 32 << 20,
+            memory_bytes: 1 << 30,
+            idle_flush_delay: Duration::from_secs(1),
+        }
+    }
+}
+
+/// Opens the engine of a data directory, which is created if it does not exist. The [`Directory`] holds the lock of the
+/// directory: keep it as long as the engine.
+///
+/// # Errors
+/// [`EngineError::Directory`] says what is wrong with the directory, and what to do.
+pub fn open(
+    kind: EngineKind,
+    dir: &Path,
+    options: &EngineOptions,
+) -> Result<(Arc<dyn Engine>, Directory), EngineError> {
+    if kind == EngineKind::Memory {
+        return Ok((Arc::new(memory::MemoryEngine::new(options.memory_bytes)), Directory::in_memory()));
+    }
+    let directory = Directory::open(dir, kind, options.cluster)?;
+    let (path, options) = (directory.path().to_owned(), options.clone());
+    let open = move || -> Result<Box<dyn Engine>, EngineError> {
+        Ok(match kind {
+            EngineKind::Fjall => Box::new(logged::LoggedEngine::open(&path, &options)?),
+            EngineKind::File => Box::new(file::FileEngine::open(&path, &options)?),
+            EngineKind::Memory => unreachable!("returned above"),
+        })
+    };
+    Ok((Arc::new(reopen::ReopeningEngine::new(Box::new(open))?), directory))
+}
+
+/// Converts an error of the operating system.
+fn io_error(error: &std::io::Error) -> EngineError {
+    use std::io::ErrorKind;
+    match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => EngineError::Full,
+        // A file ends too early, or contains what no writer has written.
+        ErrorKind::UnexpectedEof | ErrorKind::InvalidData => {
+            EngineError::Corrupt { what: format!("the store ({error})") }
+        }
+        _ => EngineError::Io(error.to_string()),
+    }
+}

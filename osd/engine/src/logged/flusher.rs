@@ -1,0 +1,281 @@
+//! Thread that writes pending changes into the tree.
+//!
+//! Commits and the thread share two locks, `pending` and `progress`. Nobody takes one while it holds the other, and
+//! nobody waits for another thread while it holds `pending`. Reads take the lock of the segments before `pending`.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use super::pending::{Changes, Pending};
+use crate::extents::{FreedPages, Segments, is_logged_page, write_logged_pages};
+use crate::fjall::FjallEngine;
+use crate::format::Space;
+use crate::sealed::{SealedChange, SealedChanges};
+use crate::{Engine as _, EngineError};
+
+/// The pause between two attempts to write to a full disk.
+const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Changes that are written into the tree at once. A full disk may have space for a few, and deletes free more.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+/// Idle delays after which pending changes are written although commits go on. A slow stream of commits would otherwise
+/// keep deletes from the tree until a segment is full.
+const MAX_PENDING_DELAYS: u32 = 5;
+
+/// State of the thread.
+#[derive(Default)]
+struct Progress {
+    /// A commit has asked for all log entries up to this number to be written into the tree.
+    requested: u64,
+    /// The tree contains all log entries up to this number.
+    written: u64,
+    /// The error of the last attempt.
+    error: Option<EngineError>,
+    is_stopping: bool,
+}
+
+impl Progress {
+    fn has_work(&self) -> bool {
+        self.written < self.requested
+    }
+}
+
+/// The tree with its pending changes.
+pub(super) struct Shared {
+    pub tree: FjallEngine,
+    pub segments: Segments,
+    /// The lists of freed pages that are in the tree, and no longer in the log.
+    freed: Mutex<Vec<FreedPages>>,
+    pending: RwLock<Pending>,
+    progress: Mutex<Progress>,
+    /// Signals each change of `progress`.
+    changed: Condvar,
+}
+
+impl Shared {
+    /// Creates the state after a start, with the changes that only the log has.
+    pub fn new(tree: FjallEngine, segments: Segments, pending: Pending) -> Result<Self, EngineError> {
+        let progress =
+            Progress { requested: pending.newest.log_number, written: tree.log_number()?, ..Progress::default() };
+        let mut freed = FreedPages::load(&tree.snapshot())?;
+        // An interrupted flush has written these lists. The next one writes their pages again.
+        freed.retain(|list| pending.get(Space::Blocks, &list.key).is_none());
+        Ok(Self {
+            tree,
+            segments,
+            freed: Mutex::new(freed),
+            pending: RwLock::new(pending),
+            progress: Mutex::new(progress),
+            changed: Condvar::new(),
+        })
+    }
+
+    pub fn add_freed(&self, lists: impl Iterator<Item = FreedPages>) {
+        self.freed.lock().extend(lists);
+    }
+
+    pub fn take_freed(&self) -> Vec<FreedPages> {
+        std::mem::take(&mut self.freed.lock())
+    }
+
+    pub fn pending(&self) -> RwLockReadGuard<'_, Pending> {
+        // Nothing that can panic runs under the locks.
+        self.pending.read()
+    }
+
+    fn pending_mut(&self) -> RwLockWriteGuard<'_, Pending> {
+        self.pending.write()
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock()
+    }
+
+    /// Adds the changes of the durable log entry with this number.
+    pub fn add(&self, entry: SealedChanges, log_number: u64) {
+        let mut pending = self.pending_mut();
+        pending.newest.add(entry);
+        pending.newest.log_number = log_number;
+    }
+
+    /// Checks whether a commit may write into the log.
+    ///
+    /// # Errors
+    /// [`EngineError::Full`] if the tree has to be opened again. Other errors of the tree are final.
+    pub fn check(&self) -> Result<(), EngineError> {
+        match self.progress().error.clone() {
+            Some(EngineError::Full) if !self.tree.needs_reopening() => Ok(()),
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether a write into the tree has failed for good. The engine must not be opened again then.
+    pub fn has_final_error(&self) -> bool {
+        self.progress().error.as_ref().is_some_and(|error| *error != EngineError::Full)
+    }
+
+    /// Returns whether the thread has work.
+    pub fn is_flushing(&self) -> bool {
+        self.progress().has_work()
+    }
+
+    /// Asks the thread to write all log entries up to this number into the tree. The entries must have been added.
+    pub fn request_flush(&self, log_number: u64) {
+        let mut progress = self.progress();
+        if log_number > progress.requested {
+            progress.requested = log_number;
+            self.changed.notify_all();
+        }
+    }
+
+    /// Waits until the tree contains all log entries up to this number.
+    ///
+    /// # Errors
+    /// The tree refuses the changes, as in [`Engine::commit`](crate::Engine::commit).
+    pub fn flush_through(&self, log_number: u64) -> Result<(), EngineError> {
+        self.request_flush(log_number);
+        let waits = |progress: &mut Progress| progress.written < log_number && progress.error.is_none();
+        let mut progress = self.progress();
+        self.changed.wait_while(&mut progress, waits);
+        match &progress.error {
+            Some(error) if progress.written < log_number => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes the pages into their segments, and the other changes into the tree, deletes first. An interrupted attempt
+    /// does no harm: the log still contains all changes, and reads find them here.
+    fn write(&self, changes: &Changes) -> Result<(), EngineError> {
+        let write_pages = || write_logged_pages(&self.segments, changes.iter());
+        match write_pages() {
+            // A file system that copies on write needs space also for an overwrite.
+            Err(EngineError::Full) => self.tree.claim_space(changes.bytes as u64).and_then(|()| write_pages())?,
+            outcome => outcome?,
+        }
+        let deletes = changes.iter().filter(|change| change.value.is_none());
+        let values = changes.iter().filter(|change| change.value.is_some() && !is_logged_page(change));
+        let ordered: Vec<&SealedChange> = deletes.chain(values).collect();
+        let mut rest = &ordered[..];
+        let mut replaced_bytes = changes.replaced_bytes;
+        loop {
+            let mut bytes = 0;
+            let fits = |change: &&&SealedChange| {
+                bytes += change.key.len() + change.value.as_ref().map_or(0, |value| value.len());
+                bytes <= MAX_BATCH_BYTES
+            };
+            let (batch, later) = rest.split_at(rest.iter().take_while(fits).count().max(1).min(rest.len()));
+            rest = later;
+            let log_number = rest.is_empty().then_some(changes.log_number);
+            self.tree.apply(batch.iter().copied(), std::mem::take(&mut replaced_bytes), log_number)?;
+            if rest.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the changes of a failed attempt, or else takes the newest ones. Reads still find them.
+    fn take_changes(&self) -> Arc<Changes> {
+        let mut guard = self.pending_mut();
+        let pending = &mut *guard;
+        Arc::clone(pending.flushing.get_or_insert_with(|| Arc::new(std::mem::take(&mut pending.newest))))
+    }
+
+    /// Writes the oldest pending changes into the tree.
+    fn flush(&self) -> Result<(), EngineError> {
+        let changes = self.take_changes();
+        if let Err(error) = self.write(&changes) {
+            self.fail(error.clone());
+            return Err(error);
+        }
+        self.pending_mut().flushing = None;
+        self.add_freed(FreedPages::among(changes.iter()));
+        let mut progress = self.progress();
+        progress.written = changes.log_number;
+        progress.error = None;
+        self.changed.notify_all();
+        Ok(())
+    }
+
+    /// Ends the waits of commits with an error.
+    fn fail(&self, error: EngineError) {
+        self.progress().error = Some(error);
+        self.changed.notify_all();
+    }
+}
+
+/// Handle of the thread. Dropping the handle writes all pending changes into the tree, and ends the thread.
+pub(super) struct Flusher {
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Flusher {
+    /// Starts the thread. It also writes pending changes into the tree after a time without commits, so that the space of
+    /// deleted data can be freed.
+    pub fn start(shared: Arc<Shared>, idle_delay: Duration) -> Result<Self, EngineError> {
+        let of_thread = Arc::clone(&shared);
+        let thread = std::thread::Builder::new()
+            .name("pando-flush".to_owned())
+            .spawn(move || {
+                if catch_unwind(AssertUnwindSafe(|| run(&of_thread, idle_delay))).is_err() {
+                    of_thread.fail(EngineError::Io("the thread that writes into the tree has panicked".to_owned()));
+                }
+            })
+            .map_err(|e| EngineError::Io(format!("cannot start the thread that writes into the tree: {e}")))?;
+        Ok(Self { shared, thread: Some(thread) })
+    }
+}
+
+impl Drop for Flusher {
+    fn drop(&mut self) {
+        let log_number = self.shared.pending().newest.log_number;
+        self.shared.request_flush(log_number);
+        self.shared.progress().is_stopping = true;
+        self.shared.changed.notify_all();
+        if let Some(thread) = self.thread.take() {
+            // The tree is closed next, also if the thread panicked.
+            let _ = thread.join();
+        }
+    }
+}
+
+fn run(shared: &Shared, idle_delay: Duration) {
+    // The newest log entry at the end of the previous idle wait.
+    let mut seen = 0;
+    // Idle waits since the last write into the tree.
+    let mut delays = 0;
+    loop {
+        let is_idle = |progress: &mut Progress| !progress.has_work() && !progress.is_stopping;
+        let mut progress = shared.progress();
+        shared.changed.wait_while_for(&mut progress, is_idle, idle_delay);
+        let has_work = progress.has_work();
+        let is_stopping = progress.is_stopping;
+        drop(progress);
+        if has_work {
+            delays = 0;
+            match shared.flush() {
+                Ok(()) => {}
+                // The log has all changes for the next start.
+                Err(_) if is_stopping => return,
+                Err(EngineError::Full) => std::thread::sleep(FULL_RETRY_DELAY),
+                Err(error) => {
+                    tracing::error!(%error, "cannot write into the tree: nothing more is written");
+                    return;
+                }
+            }
+        } else if is_stopping {
+            return;
+        } else {
+            let newest = shared.pending().newest.log_number;
+            delays = MAX_PENDING_DELAYS.min(delays + 1);
+            if newest == seen || delays == MAX_PENDING_DELAYS {
+                shared.request_flush(newest);
+            }
+            seen = newest;
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! File of the write-ahead log.
+//!
+//! ```text
+//! header                 MAGIC, secret u64
+//! segment 0, segment 1   entries; each begins at a multiple of 4096 bytes
+//! ```
+//!
+//! An entry is the secret, a checksum (CRC32C of the rest), the length of the items, the number of the entry, the number
+//! of the items, replaced bytes, and the items ([`SealedChanges`]). Numbers grow by one from entry to entry.
+//!
+//! - One write with `O_DIRECT` and `O_DSYNC` makes an entry durable. The next entry is written after that. So after a
+//!   power cut only the last entry can be incomplete, and it was not acknowledged.
+//! - When a segment is full, the entries go to the other one, whose changes are in the tree by then. Old entries stay in
+//!   the file until they are overwritten. Their numbers show that they are old.
+//! - The file is filled with zeros while it grows, so that a later write changes no metadata of the file system.
+//! - Clients choose a part of the content. The secret keeps them from storing bytes that look like an entry.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use pando_rpc::directory::sync as sync_directory;
+use rustix::fs::OFlags;
+
+use crate::position::{Position, PositionFile};
+use crate::sealed::SealedChanges;
+use crate::{DirectoryError, EngineError, io_error};
+
+const FILE_NAME: &str = "write-ahead.log";
+const POSITION_FILE: &str = "write-ahead.position";
+const MAGIC: [u8; 8] = *b"PandoLg1";
+/// Unit of a direct write. Entries and segments begin at its multiples.
+const BLOCK_BYTES: usize = 4096;
+/// Bytes of an entry before its items.
+const HEAD_BYTES: usize = 8 + 4 + 4 + 8 + 4 + 8;
+/// The file grows by this many zeros.
+const GROWTH_BYTES: usize = 1 << 20;
+
+/// Largest size of the items of an entry, without its pages. Larger commits go directly to the tree.
+pub(super) const MAX_ENTRY_BYTES: usize = 512 << 10;
+/// Size of a segment.
+pub(super) const SEGMENT_BYTES: usize = 4 << 20;
+/// Length of the file when both segments were used.
+pub(super) const MAX_FILE_BYTES: u64 = (BLOCK_BYTES + 2 * SEGMENT_BYTES) as u64;
+
+/// See the [module](self).
+pub(super) struct WriteAheadLog {
+    file: File,
+    position: PositionFile,
+    secret: u64,
+    /// Number of the last entry.
+    last: u64,
+    /// The other segment contains no entry with a higher number than this one.
+    last_in_other_segment: u64,
+    /// The segment that new entries go to: 0 or 1.
+    segment: usize,
+    /// Offset of the next entry within the segment.
+    offset: usize,
+    /// Length of the file. All bytes beyond it are written as zeros before their first use.
+    length: u64,
+    /// Buffer for direct writes.
+    buffer: Vec<u8>,
+}
+
+/// Entries that are not in the tree yet, in order.
+pub(super) type Entries = Vec<SealedChanges>;
+
+impl WriteAheadLog {
+    /// Opens the log in `dir`, which is created if it does not exist. The tree contains all entries up to number
+    /// `applied`. Returns the later ones too.
+    ///
+    /// # Errors
+    /// [`DirectoryError::DamagedStore`] if an acknowledged entry is damaged or missing (R46).
+    pub fn open(dir: &Path, applied: u64) -> Result<(Self, Entries), EngineError> {
+        let io = |error: io::Error| DirectoryError::from_io(dir, &error);
+        let path = dir.join(FILE_NAME);
+        let acknowledged = Position::read_file(&dir.join(POSITION_FILE)).map_err(io)?;
+        let bytes = read(&path).map_err(io)?;
+        let secret = bytes.get(..16).filter(|header| header[..8] == MAGIC).map(|header| (&header[8..]).get_u64_le());
+        let entries = secret.map(|secret| Scan { bytes: &bytes, secret }.entries(applied)).unwrap_or_default();
+        let last = entries.last().map_or(applied, |(number, _)| *number);
+        let is_contiguous = (applied + 1..).zip(&entries).all(|(expected, (number, _))| *number == expected);
+        if !is_contiguous || acknowledged.is_some_and(|position| position.batch > last) {
+            let why = format!("lacks commits that were acknowledged after commit {applied}");
+            // The file is a part of the data directory itself.
+            return Err(DirectoryError::DamagedStore { dir: dir.to_owned(), file: path, why }.into());
+        }
+        let (secret, length) = match secret {
+            Some(secret) => (secret, (bytes.len() / BLOCK_BYTES * BLOCK_BYTES) as u64),
+            None => create(dir, &path).map_err(|error| io_error(&error))?,
+        };
+        let file = open_direct(&path).map_err(io)?;
+        let position = PositionFile::open(&dir.join(POSITION_FILE)).map_err(io)?;
+        // The entries may be in both segments. The first one is used again when their changes are in the tree.
+        let log = Self {
+            file,
+            position,
+            secret,
+            last,
+            last_in_other_segment: last,
+            segment: 1,
+            offset: SEGMENT_BYTES,
+            length,
+            buffer: Vec::new(),
+        };
+        Ok((log, entries.into_iter().map(|(_, changes)| changes).collect()))
+    }
+
+    /// Returns the number of the last entry.
+    pub fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// Returns the length of the file.
+    pub fn file_bytes(&self) -> u64 {
+        self.length
+    }
+
+    /// Returns the number of the entry that the tree must contain before [`switch_segment`](Self::switch_segment).
+    pub fn last_in_other_segment(&self) -> u64 {
+        self.last_in_other_segment
+    }
+
+    /// Returns whether an entry with so many bytes of items fits into the segment.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.offset + (HEAD_BYTES + bytes).next_multiple_of(BLOCK_BYTES) <= SEGMENT_BYTES
+    }
+
+    /// Begins the other segment. All changes in it must be in the tree.
+    pub fn switch_segment(&mut self) {
+        self.segment = 1 - self.segment;
+        self.offset = 0;
+        self.last_in_other_segment = self.last;
+    }
+
+    /// Writes an entry. The entry is durable on return.
+    ///
+    /// # Errors
+    /// [`EngineError::Full`] if the file cannot grow; nothing was written. After other errors, it is unknown what is on
+    /// the disk.
+    pub fn append(&mut self, changes: &SealedChanges) -> Result<(), EngineError> {
+        let offset = (BLOCK_BYTES + self.segment * SEGMENT_BYTES + self.offset) as u64;
+        let length = HEAD_BYTES + changes.buffer.len();
+        let padded = length.next_multiple_of(BLOCK_BYTES);
+        self.grow(offset + padded as u64)?;
+        let (number, secret) = (self.last + 1, self.secret);
+        let entry = aligned(&mut self.buffer, padded);
+        let mut out = &mut entry[..];
+        out.put_u64_le(secret);
+        out.put_u32_le(0);
+        out.put_u32_le(changes.buffer.len() as u32);
+        out.put_u64_le(number);
+        out.put_u32_le(changes.changes.len() as u32);
+        out.put_u64_le(changes.replaced_bytes);
+        out.put_slice(&changes.buffer);
+        out.fill(0);
+        let checksum = crc32c::crc32c(&entry[12..length]);
+        entry[8..12].copy_from_slice(&checksum.to_le_bytes());
+        self.file.write_all_at(entry, offset).map_err(|error| EngineError::Io(error.to_string()))?;
+        self.position.write(Position { journal: 0, batch: number });
+        self.last = number;
+        self.offset += padded;
+        Ok(())
+    }
+
+    /// Fills the file with zeros up to this length or more.
+    fn grow(&mut self, length: u64) -> Result<(), EngineError> {
+        while self.length < length {
+            let zeros = aligned(&mut self.buffer, GROWTH_BYTES);
+            zeros.fill(0);
+            self.file.write_all_at(zeros, self.length).map_err(|error| io_error(&error))?;
+            self.length += GROWTH_BYTES as u64;
+        }
+        Ok(())
+    }
+}
+
+/// Returns a part of `buffer` with this length, aligned for direct writes.
+fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
+    if buffer.len() < length + BLOCK_BYTES {
+        buffer.resize(length + BLOCK_BYTES, 0);
+    }
+    let skipped = buffer.as_ptr().align_offset(BLOCK_BYTES);
+    &mut buffer[skipped..skipped + length]
+}
+
+/// Reads the file. A missing file counts as empty.
+fn read(path: &Path) -> io::Result<Bytes> {
+    let file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Bytes::new()),
+        file => file?,
+    };
+    let mut bytes = Vec::new();
+    // The file never has more bytes.
+    file.take((BLOCK_BYTES + 2 * SEGMENT_BYTES + GROWTH_BYTES) as u64).read_to_end(&mut bytes)?;
+    Ok(bytes.into())
+}
+
+/// Creates the file with its header. Returns the secret and the length.
+fn create(dir: &Path, path: &Path) -> io::Result<(u64, u64)> {
+    let (secret, _) = uuid::Uuid::new_v4().as_u64_pair();
+    let mut header = [0; BLOCK_BYTES];
+    let mut out = &mut header[..];
+    out.put_slice(&MAGIC);
+    out.put_u64_le(secret);
+    let file = File::create(path)?;
+    file.write_all_at(&header, 0)?;
+    file.sync_all()?;
+    sync_directory(dir)?;
+    Ok((secret, BLOCK_BYTES as u64))
+}
+
+/// Opens the file so that each write is durable. Some file systems have no direct writes.
+fn open_direct(path: &Path) -> io::Result<File> {
+    let open = |flags: OFlags| File::options().write(true).custom_flags(flags.bits() as i32).open(path);
+    open(OFlags::DSYNC | OFlags::DIRECT).or_else(|_| open(OFlags::DSYNC))
+}
+
+/// Search for entries in the content of the file.
+struct Scan<'b> {
+    bytes: &'b Bytes,
+    secret: u64,
+}
+
+impl Scan<'_> {
+    /// Returns the valid entries with a higher number than `applied`, sorted by their numbers.
+    fn entries(&self, applied: u64) -> Vec<(u64, SealedChanges)> {
+        let blocks = (BLOCK_BYTES..self.bytes.len()).step_by(BLOCK_BYTES);
+        let mut found: Vec<_> = blocks.filter_map(|at| self.entry(at, applied)).collect();
+        found.sort_unstable_by_key(|(number, _)| *number);
+        found
+    }
+
+    /// Returns the entry that begins at this offset, if it is valid and newer than `applied`.
+    fn entry(&self, at: usize, applied: u64) -> Option<(u64, SealedChanges)> {
+        let mut head = self.bytes.get(at..at + HEAD_BYTES)?;
+        if head.get_u64_le() != self.secret {
+            return None;
+        }
+        let checksum = head.get_u32_le();
+        let length = head.get_u32_le() as usize;
+        let number = head.get_u64_le();
+        let (count, replaced_bytes) = (head.get_u32_le() as usize, head.get_u64_le());
+        let end = at + HEAD_BYTES + length;
+        if number <= applied || crc32c::crc32c(self.bytes.get(at + 12..end)?) != checksum {
+            return None;
+        }
+        let changes = SealedChanges::decode(self.bytes.slice(at + HEAD_BYTES..end), count, replaced_bytes)?;
+        Some((number, changes))
+    }
+}

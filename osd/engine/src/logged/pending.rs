@@ -1,0 +1,230 @@
+//! Changes that are in the log and not in the tree yet, and views of the tree with these changes.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::EngineError;
+use crate::fjall::{FjallEngine, FjallView};
+use crate::format::Space;
+use crate::sealed::{SealedChange, SealedChanges};
+use crate::view::KeyValues;
+
+type Values = BTreeMap<Bytes, SealedChange>;
+
+/// The last change of each key, from consecutive log entries.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    records: Values,
+    headers: Values,
+    blocks: Values,
+    /// Bytes of keys and values. Replaced ones count too, because they still take memory.
+    pub bytes: usize,
+    /// Bytes of blocks in the tree that the changes delete or replace.
+    pub replaced_bytes: u64,
+    /// Number of the last of the log entries, or 0 if there is none.
+    pub log_number: u64,
+}
+
+impl Changes {
+    fn space(&self, space: Space) -> &Values {
+        match space {
+            Space::Records => &self.records,
+            Space::Headers => &self.headers,
+            Space::Blocks => &self.blocks,
+        }
+    }
+
+    fn insert(&mut self, change: SealedChange) {
+        let space = match change.space {
+            Space::Records => &mut self.records,
+            Space::Headers => &mut self.headers,
+            Space::Blocks => &mut self.blocks,
+        };
+        space.insert(change.key.clone(), change);
+    }
+
+    /// Adds the changes of the next log entry.
+    pub fn add(&mut self, entry: SealedChanges) {
+        self.bytes += entry.buffer.len();
+        self.replaced_bytes += entry.replaced_bytes;
+        entry.changes.into_iter().for_each(|change| self.insert(change));
+    }
+
+    pub fn len(&self) -> usize {
+        self.records.len() + self.headers.len() + self.blocks.len()
+    }
+
+    /// Returns the changes in the order of their keys.
+    pub fn iter(&self) -> impl Iterator<Item = &SealedChange> {
+        self.records.values().chain(self.headers.values()).chain(self.blocks.values())
+    }
+
+    fn get(&self, space: Space, key: &[u8]) -> Option<&SealedChange> {
+        self.space(space).get(key)
+    }
+
+    fn range(&self, space: Space, start: &[u8], end: Option<&[u8]>) -> impl Iterator<Item = &SealedChange> {
+        let is_empty = end.is_some_and(|end| end <= start);
+        let bounds = (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
+        let range = (!is_empty).then(|| self.space(space).range::<[u8], _>(bounds));
+        range.into_iter().flatten().map(|(_, change)| change)
+    }
+}
+
+/// All pending changes, in two steps.
+#[derive(Debug, Default)]
+pub(super) struct Pending {
+    /// Changes that the flush thread has not taken yet.
+    pub newest: Changes,
+    /// Earlier changes, while they are written into the tree.
+    pub flushing: Option<Arc<Changes>>,
+}
+
+impl Pending {
+    /// Returns the pending change of a key.
+    pub fn get(&self, space: Space, key: &[u8]) -> Option<&SealedChange> {
+        self.newest.get(space, key).or_else(|| self.flushing.as_ref()?.get(space, key))
+    }
+
+    /// Returns the pending changes of a range, in the order of their keys.
+    pub fn range(&self, space: Space, start: &[u8], end: Option<&[u8]>) -> Vec<SealedChange> {
+        let older = self.flushing.iter().flat_map(|changes| changes.range(space, start, end));
+        let newest = self.newest.range(space, start, end);
+        // The later change of a key replaces the earlier one.
+        let merged: BTreeMap<&Bytes, &SealedChange> = older.chain(newest).map(|change| (&change.key, change)).collect();
+        merged.into_values().cloned().collect()
+    }
+
+    /// Returns a copy with at least the changes of these ranges.
+    pub fn part(&self, ranges: &[KeyRange<'_>]) -> Self {
+        let mut newest = Changes::default();
+        for (space, start, end) in ranges {
+            self.newest.range(*space, start, *end).for_each(|change| newest.insert(change.clone()));
+        }
+        Self { newest, flushing: self.flushing.clone() }
+    }
+
+    /// Returns whether any of these keys has a pending change.
+    pub fn contains_any(&self, changes: &[SealedChange]) -> bool {
+        changes.iter().any(|change| self.get(change.space, &change.key).is_some())
+    }
+
+    /// Returns the memory of the pending changes.
+    pub fn bytes(&self) -> usize {
+        self.newest.bytes + self.flushing.as_ref().map_or(0, |changes| changes.bytes)
+    }
+}
+
+/// A part of a space: all keys from the first one on, up to the second one.
+pub(super) type KeyRange<'k> = (Space, &'k [u8], Option<&'k [u8]>);
+
+/// One state of the tree, with the pending changes.
+pub(super) struct Merged<'p> {
+    pending: &'p Pending,
+    tree: &'p FjallEngine,
+    snapshot: OnceCell<FjallView<'p>>,
+}
+
+impl<'p> Merged<'p> {
+    /// Combines the tree with its pending changes. The state of the tree is fixed at the first read, so no changes may
+    /// leave `pending` before the last read.
+    pub fn new(tree: &'p FjallEngine, pending: &'p Pending) -> Self {
+        Self { pending, tree, snapshot: OnceCell::new() }
+    }
+
+    /// Does the same with a state of the tree that is fixed already.
+    pub fn with_snapshot(tree: &'p FjallEngine, pending: &'p Pending, snapshot: FjallView<'p>) -> Self {
+        Self { pending, tree, snapshot: OnceCell::from(snapshot) }
+    }
+
+    fn snapshot(&self) -> &FjallView<'p> {
+        self.snapshot.get_or_init(|| self.tree.snapshot())
+    }
+}
+
+impl KeyValues for Merged<'_> {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        match self.pending.get(space, key) {
+            Some(change) => Ok(change.value.clone()),
+            None => self.snapshot().get(space, key),
+        }
+    }
+
+    fn get_pending(&self, space: Space, key: &[u8]) -> Option<Bytes> {
+        self.pending.get(space, key)?.value.clone()
+    }
+
+    fn range(
+        &self,
+        space: Space,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut dyn FnMut(Bytes, Bytes) -> Result<bool, EngineError>,
+    ) -> Result<(), EngineError> {
+        let mut merge = Merge::new(self.pending.range(space, start, end), |value| value, visit);
+        self.snapshot().range(space, start, end, &mut |key, value| merge.add(key, value))?;
+        merge.finish()
+    }
+
+    fn lengths(
+        &self,
+        space: Space,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut dyn FnMut(Bytes, usize) -> Result<bool, EngineError>,
+    ) -> Result<(), EngineError> {
+        let mut merge = Merge::new(self.pending.range(space, start, end), |value| value.len(), visit);
+        self.snapshot().lengths(space, start, end, &mut |key, length| merge.add(key, length))?;
+        merge.finish()
+    }
+}
+
+/// Merge of stored values with the pending changes of the same range. `T` is a value or its length.
+struct Merge<'v, T> {
+    pending: Peekable<std::vec::IntoIter<SealedChange>>,
+    convert: fn(Bytes) -> T,
+    visit: &'v mut dyn FnMut(Bytes, T) -> Result<bool, EngineError>,
+    /// The caller wants more values.
+    continues: bool,
+}
+
+impl<'v, T> Merge<'v, T> {
+    fn new(
+        pending: Vec<SealedChange>,
+        convert: fn(Bytes) -> T,
+        visit: &'v mut dyn FnMut(Bytes, T) -> Result<bool, EngineError>,
+    ) -> Self {
+        Self { pending: pending.into_iter().peekable(), convert, visit, continues: true }
+    }
+
+    /// Passes on the next stored value, after the pending ones before it. Returns false when the caller has enough.
+    fn add(&mut self, key: Bytes, value: T) -> Result<bool, EngineError> {
+        self.pass_pending(|pending| *pending < key)?;
+        // A pending change replaces the stored value.
+        if self.continues && self.pending.peek().is_none_or(|change| change.key != key) {
+            self.continues = (self.visit)(key, value)?;
+        }
+        Ok(self.continues)
+    }
+
+    /// Passes on the remaining pending values.
+    fn finish(mut self) -> Result<(), EngineError> {
+        self.pass_pending(|_| true)
+    }
+
+    fn pass_pending(&mut self, is_next: impl Fn(&Bytes) -> bool) -> Result<(), EngineError> {
+        while self.continues
+            && let Some(SealedChange { key, value, .. }) = self.pending.next_if(|change| is_next(&change.key))
+        {
+            if let Some(value) = value {
+                self.continues = (self.visit)(key, (self.convert)(value))?;
+            }
+        }
+        Ok(())
+    }
+}

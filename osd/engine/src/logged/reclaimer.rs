@@ -1,0 +1,64 @@
+//! Thread that returns freed pages to the file system. The flush thread would delay commits with this work.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use super::flusher::Shared;
+use crate::EngineError;
+use crate::extents::{FreedPages, reclaim};
+
+/// The time between two rounds, and after an error.
+const INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Lists that are recorded as done in one batch of the tree.
+const MAX_LISTS_PER_BATCH: usize = 256;
+
+/// Handle of the thread. Dropping the handle ends the thread; the tree keeps the remaining lists for the next start.
+pub(super) struct Reclaimer(Option<(JoinHandle<()>, mpsc::Sender<()>)>);
+
+impl Reclaimer {
+    pub fn start(shared: Arc<Shared>) -> Result<Self, EngineError> {
+        let (stop, stopped) = mpsc::channel();
+        let thread = std::thread::Builder::new()
+            .name("pando-reclaim".to_owned())
+            .spawn(move || run(&shared, &stopped))
+            .map_err(|e| EngineError::Io(format!("cannot start the thread that frees pages: {e}")))?;
+        Ok(Self(Some((thread, stop))))
+    }
+}
+
+impl Drop for Reclaimer {
+    fn drop(&mut self) {
+        if let Some((thread, stop)) = self.0.take() {
+            drop(stop);
+            // The tree is closed next, also if the thread panicked.
+            let _ = thread.join();
+        }
+    }
+}
+
+fn run(shared: &Shared, stopped: &mpsc::Receiver<()>) {
+    let mut last_error = None;
+    let mut pause = INTERVAL;
+    while stopped.recv_timeout(std::mem::replace(&mut pause, INTERVAL)) == Err(RecvTimeoutError::Timeout) {
+        // On a full disk, a later batch may free the space that an earlier one needs.
+        for lists in shared.take_freed().chunks(MAX_LISTS_PER_BATCH) {
+            if stopped.try_recv() == Err(TryRecvError::Disconnected) {
+                return;
+            }
+            let Err(error) = reclaim_batch(shared, lists) else { continue };
+            shared.add_freed(lists.iter().cloned());
+            pause = RETRY_DELAY;
+            if last_error.replace(error.clone()).as_ref() != Some(&error) {
+                tracing::warn!(%error, "cannot give the space of deleted objects back yet");
+            }
+        }
+    }
+}
+
+fn reclaim_batch(shared: &Shared, lists: &[FreedPages]) -> Result<(), EngineError> {
+    let changes = reclaim(&shared.segments, &shared.tree.snapshot(), lists)?;
+    shared.tree.apply(changes.iter(), 0, None)
+}

@@ -1,0 +1,121 @@
+//! The writes of one commit, in the order that is safe against crashes: new pages first, then the log or the tree (R63).
+
+use std::sync::Arc;
+
+use super::flusher::Shared;
+use super::log::{MAX_ENTRY_BYTES, WriteAheadLog};
+use crate::extents::{Allocator, FreedPages, PAGE_BYTES, PageChanges, Plan};
+use crate::sealed::SealedChanges;
+use crate::stage::Staged;
+use crate::{Engine as _, EngineError};
+
+/// Pending changes from which on they are written into the tree.
+const MAX_PENDING: usize = 8192;
+/// Freed bytes from which on the pending changes are written into the tree. Their space returns only after that.
+const MAX_PENDING_FREED_BYTES: u64 = 8 << 20;
+/// Disk space is taken in multiples of so many pages.
+const GROWTH_PAGES: u64 = 64;
+
+/// State between commits.
+pub(super) struct Writer {
+    shared: Arc<Shared>,
+    log: WriteAheadLog,
+    allocator: Allocator,
+    /// The addresses below this one have their disk space.
+    allocated_until: u64,
+    /// The bytes that log entries have freed since this writer asked for a flush because of them.
+    freed_bytes: u64,
+    /// A failed batch may be in fjall's journal, and name pages that the next commit would overwrite.
+    is_outdated: bool,
+}
+
+impl Writer {
+    pub fn new(shared: Arc<Shared>, log: WriteAheadLog, allocator: Allocator) -> Self {
+        Self { shared, log, allocator, allocated_until: allocator.next_address, freed_bytes: 0, is_outdated: false }
+    }
+
+    /// Returns the length of the log's file.
+    pub fn log_bytes(&self) -> u64 {
+        self.log.file_bytes()
+    }
+
+    /// Makes a commit durable. `staged` has its records and headers.
+    ///
+    /// # Errors
+    /// The errors are those of [`Engine::commit`](crate::Engine::commit).
+    pub fn write(&mut self, staged: &Staged, pages: &PageChanges) -> Result<(), EngineError> {
+        if self.is_outdated {
+            return Err(EngineError::Full);
+        }
+        let encode = |plan: &Plan| SealedChanges::with_values(staged, &plan.values, plan.garbage_bytes);
+        let mut plan = pages.plan(self.allocator, true);
+        let mut changes = encode(&plan);
+        if changes.changes.is_empty() {
+            return Ok(());
+        }
+        if changes.buffer.len() - plan.logged_bytes <= MAX_ENTRY_BYTES {
+            self.write_pages(&plan)?;
+            match self.append(&changes) {
+                Ok(()) => {
+                    self.shared.add(changes, self.log.last());
+                    self.note_logged(&plan);
+                    return Ok(());
+                }
+                // The log cannot grow. The tree has a reserve for deletes.
+                Err(EngineError::Full) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if plan.logged_bytes > 0 {
+            plan = pages.plan(self.allocator, false);
+            changes = encode(&plan);
+        }
+        self.write_into_tree(&plan, &changes)
+    }
+
+    /// Takes the space for all new pages, so that a flush never lacks it, and writes those that are not logged.
+    fn write_pages(&mut self, plan: &Plan) -> Result<(), EngineError> {
+        if plan.allocator.next_address > self.allocated_until {
+            let until = plan.allocator.next_address.next_multiple_of(GROWTH_PAGES);
+            self.shared.tree.claim_space((until - self.allocated_until) * PAGE_BYTES as u64)?;
+            self.shared.segments.allocate(self.allocated_until..until)?;
+            self.allocated_until = until;
+        }
+        self.shared.segments.write(&plan.direct_pages)
+    }
+
+    /// Writes a log entry, after a change to the other segment if necessary.
+    fn append(&mut self, changes: &SealedChanges) -> Result<(), EngineError> {
+        if !self.log.has_room(changes.buffer.len()) {
+            self.shared.flush_through(self.log.last_in_other_segment())?;
+            self.log.switch_segment();
+            self.shared.request_flush(self.log.last());
+        } else if self.shared.pending().newest.len() >= MAX_PENDING {
+            self.shared.request_flush(self.log.last());
+        }
+        self.log.append(changes)
+    }
+
+    fn note_logged(&mut self, plan: &Plan) {
+        self.allocator = plan.allocator;
+        self.freed_bytes += plan.freed_bytes;
+        if self.freed_bytes >= MAX_PENDING_FREED_BYTES {
+            self.freed_bytes = 0;
+            self.shared.request_flush(self.log.last());
+        }
+    }
+
+    fn write_into_tree(&mut self, plan: &Plan, changes: &SealedChanges) -> Result<(), EngineError> {
+        let has_pending_key = self.shared.pending().contains_any(&changes.changes);
+        if has_pending_key {
+            self.shared.flush_through(self.log.last())?;
+        }
+        self.write_pages(plan)?;
+        let outcome = self.shared.tree.apply(changes.changes.iter(), changes.replaced_bytes, None);
+        self.is_outdated = outcome.is_err() && self.shared.tree.needs_reopening();
+        outcome?;
+        self.allocator = plan.allocator;
+        self.shared.add_freed(FreedPages::among(changes.changes.iter()));
+        Ok(())
+    }
+}

@@ -1,0 +1,20 @@
+//! One test suite for all storage engines, and tests of the modules that use them.
+
+#[cfg(feature = "s3")]
+mod bucket;
+mod commit;
+mod corruption;
+mod crash;
+mod damage;
+mod directory;
+mod extents;
+mod file;
+mod full;
+mod log;
+mod model;
+mod random;
+mod read_pool;
+mod reclaim;
+mod semantics;
+mod store;
+mod torn;

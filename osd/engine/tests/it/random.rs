@@ -1,0 +1,136 @@
+//! Random transactions, compared with the reference model, also after a restart.
+
+use bytes::Bytes;
+use pando_osd_engine::fjall::FjallEngine;
+use pando_osd_engine::format::BLOCK_BYTES;
+use pando_osd_engine::{Change, Engine as _, EngineKind, ObjectKey, Transaction};
+use pando_proto::{Ino, PgId, PoolId};
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use crate::model::Model;
+use crate::store::{Store, options};
+
+#[derive(Clone, Debug)]
+enum Step {
+    Commit(Vec<Transaction>),
+    Reopen,
+    Crash,
+}
+
+fn key() -> impl Strategy<Value = Bytes> {
+    vec(prop_oneof![Just(0u8), Just(b'a'), Just(b'b'), Just(0xff)], 0..4).prop_map(Bytes::from)
+}
+
+fn object() -> impl Strategy<Value = ObjectKey> {
+    (1u64..3, 0u64..2).prop_map(|(ino, index)| ObjectKey { ino: Ino(ino), index })
+}
+
+/// Returns a random offset, often near the border of a page or a block, and sometimes beyond a span.
+fn position() -> impl Strategy<Value = u64> {
+    let block = BLOCK_BYTES as u64;
+    prop_oneof![
+        3 => 0..4 * block,
+        3 => (0u64..17, 0u64..5).prop_map(move |(number, off)| (number * block / 4 + off).saturating_sub(2)),
+        3 => Just(0),
+        1 => 15 * block..20 * block,
+    ]
+}
+
+fn change() -> impl Strategy<Value = Change> {
+    let data = (position(), any::<u8>())
+        .prop_map(|(length, seed)| (0..length).map(|at| seed.wrapping_add((at / 7) as u8)).collect::<Vec<u8>>().into());
+    prop_oneof![
+        3 => (key(), vec(any::<u8>(), 0..30)).prop_map(|(key, value)| Change::Put { key, value: value.into() }),
+        1 => key().prop_map(|key| Change::Delete { key }),
+        1 => (key(), key()).prop_map(|(start, end)| Change::DeleteRange { start, end }),
+        4 => (object(), position(), data).prop_map(|(object, offset, data)| Change::Write { object, offset, data }),
+        2 => (object(), position(), position())
+            .prop_map(|(object, offset, length)| Change::Zero { object, offset, length }),
+        2 => (object(), position()).prop_map(|(object, size)| Change::Truncate { object, size }),
+        1 => (object(), 0u64..9, any::<bool>(), 0u64..9).prop_map(|(object, generation, deleted, sessions_before)| {
+            Change::SetHeader { object, generation, deleted, sessions_before }
+        }),
+        1 => object().prop_map(|object| Change::Forget { object }),
+    ]
+}
+
+fn transaction() -> impl Strategy<Value = Transaction> {
+    let pg = prop_oneof![Just((1, 0)), Just((1, u32::MAX)), Just((2, 0))];
+    (pg, vec(change(), 1..6))
+        .prop_map(|((pool, index), changes)| Transaction { pg: PgId { pool: PoolId(pool), index }, changes })
+}
+
+fn steps() -> impl Strategy<Value = Vec<Step>> {
+    vec(
+        prop_oneof![4 => vec(transaction(), 1..4).prop_map(Step::Commit), 1 => Just(Step::Reopen), 1 => Just(Step::Crash)],
+        1..10,
+    )
+}
+
+fn run(store: Store, steps: Vec<Step>) {
+    run_from(store, Model::default(), steps);
+}
+
+/// Begins with object data in blocks of the tree, as the directory formats 1 and 2 have them.
+fn run_on_blocks(old: &[Transaction], steps: Vec<Step>) {
+    let (mut store, mut model) = (Store::new(EngineKind::Fjall), Model::default());
+    store.close();
+    FjallEngine::open(&store.path().join("fjall"), &options()).unwrap().commit(old).unwrap();
+    old.iter().for_each(|transaction| model.apply(transaction));
+    store.reopen();
+    model.compare(&**store.engine());
+    run_from(store, model, steps);
+}
+
+fn run_from(mut store: Store, mut model: Model, steps: Vec<Step>) {
+    for step in steps {
+        match step {
+            Step::Commit(transactions) => {
+                store.engine().commit(&transactions).unwrap();
+                transactions.iter().for_each(|transaction| model.apply(transaction));
+            }
+            Step::Reopen => store.reopen(),
+            Step::Crash => store.crash(),
+        }
+        model.compare(&**store.engine());
+    }
+    store.reopen();
+    model.compare(&**store.engine());
+}
+
+fn cases(cases: u32) -> ProptestConfig {
+    ProptestConfig { cases, failure_persistence: None, max_shrink_iters: 2000, ..ProptestConfig::default() }
+}
+
+proptest! {
+    #![proptest_config(cases(256))]
+    #[test]
+    fn memory_behaves_like_the_model(steps in steps()) {
+        run(Store::new(EngineKind::Memory), steps);
+    }
+}
+
+proptest! {
+    #![proptest_config(cases(48))]
+    #[test]
+    fn fjall_behaves_like_the_model(steps in steps()) {
+        run(Store::new(EngineKind::Fjall), steps);
+    }
+
+    #[test]
+    fn r63_blocks_of_older_formats_behave_like_the_model(old in vec(transaction(), 8..16), steps in steps()) {
+        run_on_blocks(&old, steps);
+    }
+
+    #[cfg(feature = "s3")]
+    #[test]
+    fn slatedb_behaves_like_the_model(steps in steps()) {
+        run(Store::in_bucket(), steps);
+    }
+
+    #[test]
+    fn file_behaves_like_the_model(steps in steps()) {
+        run(Store::new(EngineKind::File), steps);
+    }
+}
