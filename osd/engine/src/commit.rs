@@ -137,7 +137,7 @@ struct Queue {
     ended: bool,
 }
 
-struct Shared {
+struct GroupState {
     queue: Mutex<Queue>,
     limits: Limits,
     counters: Counters,
@@ -150,7 +150,7 @@ struct Shared {
     room: Notify,
 }
 
-impl Shared {
+impl GroupState {
     fn new(limits: Limits, reads: ReadCounter) -> Arc<Self> {
         Arc::new(Self {
             queue: Mutex::default(),
@@ -177,7 +177,7 @@ pub struct GroupCommit {
 }
 
 struct Handle {
-    shared: Arc<Shared>,
+    group: Arc<GroupState>,
 }
 
 impl Drop for Handle {
@@ -188,10 +188,10 @@ impl Drop for Handle {
 
 impl Handle {
     fn close(&self) {
-        self.shared.lock().closed = true;
+        self.group.lock().closed = true;
         // The runtime may have ended, so the thread is woken directly.
-        self.shared.work.notify_one();
-        self.shared.submitted.notify_one();
+        self.group.work.notify_one();
+        self.group.submitted.notify_one();
     }
 }
 
@@ -202,24 +202,24 @@ impl GroupCommit {
     /// # Errors
     /// [`EngineError::Io`] if the thread cannot be started.
     pub fn threaded(engine: Arc<dyn Engine>, limits: Limits, reads: ReadCounter) -> Result<Self, EngineError> {
-        let shared = Shared::new(limits, reads);
+        let group = GroupState::new(limits, reads);
         let (outcomes, to_hand_out) = mpsc::unbounded_channel();
         tokio::spawn(run::deliver_outcomes(to_hand_out));
-        tokio::spawn(run::start_commits(Arc::clone(&shared), Arc::downgrade(&engine)));
-        let thread = Arc::clone(&shared);
+        tokio::spawn(run::start_commits(Arc::clone(&group), Arc::downgrade(&engine)));
+        let thread = Arc::clone(&group);
         std::thread::Builder::new()
             .name("pando-commit".to_owned())
             .spawn(move || run::thread(&thread, engine, &outcomes))
             .map_err(|e| EngineError::Io(format!("cannot start the commit thread: {e}")))?;
-        Ok(Self { handle: Arc::new(Handle { shared }) })
+        Ok(Self { handle: Arc::new(Handle { group }) })
     }
 
     /// Starts a task for the commits on the current runtime. Each commit follows a sleep of `sync_latency` on tokio's
     /// clock. For simulation: a crash during the sleep loses the batch, as a crash during a sync may.
     pub fn inline(engine: Arc<dyn Engine>, sync_latency: Duration) -> Self {
-        let shared = Shared::new(Limits::default(), ReadCounter::default());
-        tokio::spawn(run::task(Arc::clone(&shared), engine, sync_latency));
-        Self { handle: Arc::new(Handle { shared }) }
+        let group = GroupState::new(Limits::default(), ReadCounter::default());
+        tokio::spawn(run::task(Arc::clone(&group), engine, sync_latency));
+        Self { handle: Arc::new(Handle { group }) }
     }
 
     /// Queues a transaction, at the time of the call. The future resolves when the transaction is durable. The
@@ -234,10 +234,10 @@ impl GroupCommit {
     }
 
     fn enqueue(&self, transaction: Transaction, done: oneshot::Sender<Outcome>) {
-        let shared = &self.handle.shared;
+        let group = &self.handle.group;
         let bytes = transaction.bytes();
-        let mut queue = shared.lock();
-        if let Err(refused) = admit(&mut queue, &shared.limits, transaction.pg) {
+        let mut queue = group.lock();
+        if let Err(refused) = admit(&mut queue, &group.limits, transaction.pg) {
             drop(queue);
             drop(done.send(Err(refused)));
             return;
@@ -247,7 +247,7 @@ impl GroupCommit {
         queue.waiting.push_back(Waiting { transaction, bytes, done });
         drop(queue);
         if first {
-            shared.submitted.notify_one();
+            group.submitted.notify_one();
         }
     }
 
@@ -256,16 +256,16 @@ impl GroupCommit {
     /// # Errors
     /// [`CommitError::Poisoned`] and [`CommitError::Closed`]: the queue will accept nothing any more.
     pub async fn ready(&self) -> Result<(), CommitError> {
-        let shared = &self.handle.shared;
+        let group = &self.handle.group;
         loop {
-            let room = shared.room.notified();
+            let room = group.room.notified();
             tokio::pin!(room);
             // The notification is enabled before the check, so that no wakeup is missed.
             room.as_mut().enable();
             {
-                let queue = shared.lock();
+                let queue = group.lock();
                 refuse(&queue)?;
-                let limits = &shared.limits;
+                let limits = &group.limits;
                 // A caller that waited for a full disk could not serve reads either.
                 if queue.is_full || !is_over(&queue, limits) {
                     return Ok(());
@@ -279,10 +279,10 @@ impl GroupCommit {
     pub async fn close(&self) {
         self.handle.close();
         loop {
-            let ended = self.handle.shared.room.notified();
+            let ended = self.handle.group.room.notified();
             tokio::pin!(ended);
             ended.as_mut().enable();
-            if self.handle.shared.lock().ended {
+            if self.handle.group.lock().ended {
                 return;
             }
             ended.await;
@@ -291,39 +291,39 @@ impl GroupCommit {
 
     /// Accepts transactions of a damaged PG again. The caller has given up the refused ones, and repairs the PG.
     pub fn heal(&self, pg: PgId) {
-        self.handle.shared.lock().damaged.remove(&pg);
+        self.handle.group.lock().damaged.remove(&pg);
     }
 
     /// Returns the error after which nothing is written any more, if any.
     pub fn poisoned(&self) -> Option<EngineError> {
-        self.handle.shared.lock().poisoned.clone()
+        self.handle.group.lock().poisoned.clone()
     }
 
     /// Returns whether [`ready`](Self::ready) would wait.
     pub fn is_over_limit(&self) -> bool {
-        let (queue, limits) = (self.handle.shared.lock(), &self.handle.shared.limits);
+        let (queue, limits) = (self.handle.group.lock(), &self.handle.group.limits);
         !queue.is_full && is_over(&queue, limits)
     }
 
     /// Returns whether transactions wait because the disk is full.
     pub fn is_full(&self) -> bool {
-        self.handle.shared.lock().is_full
+        self.handle.group.lock().is_full
     }
 
     /// Returns the age of the commit that runs. Zero if none runs.
     pub fn committing_for(&self) -> Duration {
-        self.handle.shared.lock().committing_since.map_or(Duration::ZERO, |since| since.elapsed())
+        self.handle.group.lock().committing_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Returns the numbers of transactions and bytes that wait for the next commit.
     pub fn waiting(&self) -> (usize, usize) {
-        let queue = self.handle.shared.lock();
+        let queue = self.handle.group.lock();
         (queue.waiting.len(), queue.bytes)
     }
 
     /// Adds the duration of each later commit to a histogram. Simulated commits are not measured.
     pub fn measure_in(&self, times: &Histogram) {
-        self.handle.shared.counters.times.get_or_init(|| times.clone());
+        self.handle.group.counters.times.get_or_init(|| times.clone());
     }
 
     /// Returns the statistics of the commits.
@@ -333,13 +333,13 @@ impl GroupCommit {
 
     /// Returns a reader of the statistics, which does not keep the group commit open.
     pub fn stats_reader(&self) -> StatsReader {
-        StatsReader(Arc::clone(&self.handle.shared))
+        StatsReader(Arc::clone(&self.handle.group))
     }
 }
 
 /// Reader of the statistics of a [`GroupCommit`], also after its end.
 #[derive(Clone)]
-pub struct StatsReader(Arc<Shared>);
+pub struct StatsReader(Arc<GroupState>);
 
 impl StatsReader {
     /// Returns the statistics of the commits.

@@ -1,356 +1,168 @@
-//! LSM tree database of the default engine. Alone, it is the engine of directory format 1.
+//! The default engine, `--engine fjall`: an LSM tree with a write-ahead log in front of it, and object data in files of
+//! their own.
 //!
-//! One commit is one batch over three keyspaces. fjall writes the batch to its journal and syncs it with fdatasync
-//! before it becomes visible. So commits are atomic and durable, and no reader sees what can still be lost. Blocks are
-//! stored apart from their keys (key-value separation), so that compaction does not rewrite file data.
+//! | part | content |
+//! |---|---|
+//! | `log` | the write-ahead log |
+//! | `extents` | object data in segment files, and the format of their index |
+//! | `tree` | records, headers and that index in the LSM tree of the crate `fjall`, and the collection of its garbage |
+//! | `pending` | the changes that are in the log, and not in the tree yet |
+//! | `writer` | the order of the writes of one commit |
+//! | `flusher`, `reclaimer` | the threads that write pending changes into the tree, and that free deleted pages |
+//!
+//! A commit writes its changes into the log with one direct write, and keeps them in memory as *pending* changes. A
+//! thread writes them into the tree, thousands at a time and in the order of their keys. Many of them were replaced or
+//! deleted by then, and never reach the tree.
+//!
+//! - The log has two segments. When one is full, the thread writes its changes into the tree, while commits use the
+//!   other one.
+//! - The tree stores the number of the last log entry that it contains, together with the changes. After a crash, the
+//!   later entries are pending again.
+//! - A commit with many records goes directly to the tree. If one of its keys has a pending change, the pending changes
+//!   are written first, because the log would bring back the older value after a crash.
+//! - Reads combine the tree with the pending changes.
+//! - Only commits use the log. The thread has no access to it, so a commit may wait for the thread while it holds the
+//!   log.
 
-mod collection;
-mod collector;
-mod disk_share;
-mod files;
-mod garbage;
-mod reserve;
-mod rewrite;
-mod store;
+mod extents;
+mod flusher;
+mod log;
+mod pending;
+mod position;
+mod reclaimer;
+mod sealed;
+mod tree;
+mod writer;
 
-use std::io::ErrorKind;
-use std::ops::Bound;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use fjall::compaction::Leveled;
-use fjall::{
-    CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, LsmError, PersistMode, Readable,
-    Snapshot,
-};
 use pando_proto::PgId;
-use pando_rpc::directory::{create_data_directory, sync};
-use parking_lot::Mutex;
 
-use self::collector::Collector;
-use self::disk_share::DiskShare;
-use self::files::open_error;
-use self::garbage::DeletedData;
-use self::reserve::Reserve;
-use self::store::{OWN_KEYS, Store};
+pub use self::extents::PAGE_BYTES;
+use self::extents::{Allocator, PageChanges, PagedView, Segments};
+use self::flusher::{BufferedTree, Flusher};
+use self::log::{MAX_FILE_BYTES, WriteAheadLog};
+use self::pending::{KeyRange, MergedValues, Pending};
+use self::reclaimer::Reclaimer;
+pub use self::tree::Tree;
+use self::writer::CommitWriter;
 use super::format::{self, Space};
-use super::journal;
-use super::position::{JournalPosition, Position};
-use super::sealed::{SealedChange, SealedChanges};
 use super::stage::stage;
-use super::view::{self, KeyValues, KvView, View};
+use super::view::{self, KvView, View};
 use super::{
     DirectoryError, Engine, EngineError, EngineOptions, ObjectHeader, ObjectKey, ScanPage, Transaction, Usage,
 };
 
-/// Threads that write tables and compact.
-const WORKER_THREADS: usize = 2;
-/// Bytes of the journals at which fjall writes memtables into tables. fjall's smallest value keeps reopening quick.
-const MAX_JOURNAL_BYTES: u64 = 256 << 20;
-
-/// Free bytes that a commit leaves beside those that fjall's workers need.
-const MARGIN_BYTES: u64 = 2 << 20;
-/// The time for which commits leave the space alone that merges need.
-const MERGE_SPACE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A journal of at least this size is replaced by a new one when the database is opened.
-const MIN_SEALED_JOURNAL_BYTES: u64 = 2 << 20;
-/// Free bytes with which the database is opened, if the reserve has them. fjall writes what it recovers into tables.
-const OPEN_BYTES: u64 = 8 << 20;
-
-/// A merge of tables rewrites at most this part of the value files that contain many deleted values. A full disk has no
-/// space for more.
-const MAX_MOVED_FRACTION: f32 = 0.05;
-
-/// Sizes of the files that fjall writes. A new database keeps them for ever, so they depend on the size of the disk: a
-/// small disk has no space for large tables beside those that they replace.
-struct Sizes {
-    memtable: u64,
-    table: u64,
-    value_file: u64,
-}
-
-impl Sizes {
-    fn of(disk_bytes: u64, options: &EngineOptions) -> Self {
-        const MIB: u64 = 1 << 20;
-        Self {
-            memtable: (disk_bytes / 256).min(options.memtable_bytes).max(MIB),
-            table: (disk_bytes / 256).clamp(MIB, 64 * MIB),
-            value_file: (disk_bytes / 256).clamp(MIB, 64 * MIB),
-        }
-    }
-}
-
 /// See the [module](self).
 pub struct FjallEngine {
-    /// The thread that frees space. It ends before the database is closed.
-    collector: Collector,
-    /// The open database.
-    store: Store,
-    /// The directory of the database.
-    dir: PathBuf,
-    /// The time since which commits are refused for lack of space.
-    full_since: Mutex<Option<Instant>>,
+    /// The thread that writes pending changes into the tree. It ends before the tree is closed.
+    _flusher: Flusher,
+    /// The thread that frees pages. It ends before the tree is closed.
+    _reclaimer: Reclaimer,
+    buffered: Arc<BufferedTree>,
+    /// The lock allows one commit at a time.
+    writer: Mutex<CommitWriter>,
+    /// Length of the log's file, for callers that must not wait for a commit.
+    log_bytes: AtomicU64,
+    /// The store has object data of an older format.
+    has_blocks: bool,
 }
 
 impl FjallEngine {
-    /// Opens the database in `dir`, which is created if it does not exist.
+    /// Opens the database in `dir`, which exists.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if its files are damaged; [`EngineError::Directory`] if another process uses the
-    /// database, or if a journal is damaged and acknowledged commits would be lost.
+    /// [`DirectoryError::DamagedStore`] for a damaged log, and all errors of [`Tree::open`].
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, EngineError> {
-        let io = |error: std::io::Error| DirectoryError::from_io(dir, &error);
-        // fjall syncs the entries in `dir`, but not the entry of `dir` in its parent directory.
-        create_data_directory(dir).map_err(io)?;
-        files::check(dir)?;
-        let is_whole = journal::check(dir)?;
-        let reserve = Arc::new(Reserve::open(dir));
-        reserve.provide(OPEN_BYTES)?;
-        let seals_journal = is_whole && journal::newest_bytes(dir).map_err(io)? >= MIN_SEALED_JOURNAL_BYTES;
-        // A full disk may lack the space for an empty file. The database then opens with the old journal.
-        if seals_journal
-            && let Err(error) = journal::seal(dir)
-            && error.kind() != ErrorKind::StorageFull
-        {
-            return Err(io(error).into());
-        }
-        let database = Database::builder(dir)
-            .cache_size(options.cache_bytes)
-            .worker_threads(WORKER_THREADS)
-            .max_journaling_size(MAX_JOURNAL_BYTES)
-            // File data is mostly compressed or small already, and each commit waits for the journal.
-            .journal_compression(CompressionType::None)
-            .open()
-            .map_err(|e| open_error(dir, e))?;
-        let sizes = Sizes::of(super::directory::disk_usage(dir)?.total_bytes, options);
-        let keyspace = |name: &str, config: KeyspaceCreateOptions| {
-            let merging = Leveled::default().with_table_target_size(sizes.table);
-            let config = config.max_memtable_size(sizes.memtable).compaction_strategy(Arc::new(merging));
-            database.keyspace(name, || config).map_err(|e| open_error(dir, e))
-        };
-        let separate = KvSeparationOptions::default()
-            .compression(CompressionType::None)
-            .file_target_size(sizes.value_file)
-            .age_cutoff(MAX_MOVED_FRACTION);
-        let position = journal::newest(dir).and_then(|journal| JournalPosition::open(dir, journal)).map_err(io)?;
-        let store = Store {
-            records: keyspace("records", KeyspaceCreateOptions::default())?,
-            headers: keyspace("headers", KeyspaceCreateOptions::default())?,
-            blocks: keyspace("blocks", KeyspaceCreateOptions::default().with_kv_separation(Some(separate)))?,
-            database,
-            reserve,
-            disk: Arc::new(DiskShare::register(dir)),
-            table_bytes: sizes.table,
-            committing: Arc::new(position.into()),
-        };
-        // fjall does not sync the directories of new keyspaces either.
-        sync(&dir.join("keyspaces")).map_err(io)?;
-        if seals_journal && let Err(error) = store.flush() {
-            tracing::warn!(%error, "the old journal stays until its content can be written into tables");
-        }
-        let collector = Collector::start(store.clone())?;
-        Ok(Self { collector, store, dir: dir.to_owned(), full_since: Mutex::default() })
-    }
-
-    /// Writes the memtables into tables now, so that later reads come from there. For tests and measurements.
-    ///
-    /// # Errors
-    /// As [`Engine::commit`].
-    pub fn flush(&self) -> Result<(), EngineError> {
-        self.store.flush()
-    }
-
-    fn view(&self) -> KvView<FjallView<'_>> {
-        KvView(self.snapshot())
-    }
-
-    /// Returns the current state of the tree.
-    pub(super) fn snapshot(&self) -> FjallView<'_> {
-        FjallView { engine: self, snapshot: self.store.database.snapshot() }
-    }
-
-    fn space(&self, space: Space) -> &Keyspace {
-        match space {
-            Space::Records => &self.store.records,
-            Space::Headers => &self.store.headers,
-            Space::Blocks => &self.store.blocks,
-        }
-    }
-
-    /// Writes changes in one synced batch, in the given order. `log_number` is the number of the last log entry that the
-    /// changes complete in the tree.
-    ///
-    /// # Errors
-    /// All errors of [`Engine::commit`], except [`EngineError::Corrupt`].
-    pub(super) fn apply<'c>(
-        &self,
-        changes: impl Iterator<Item = &'c SealedChange>,
-        replaced_bytes: u64,
-        log_number: Option<u64>,
-    ) -> Result<(), EngineError> {
-        self.write(&mut *self.store.lock_commits()?, changes, replaced_bytes, log_number)
-    }
-
-    fn write<'c>(
-        &self,
-        position: &mut JournalPosition,
-        changes: impl Iterator<Item = &'c SealedChange>,
-        replaced_bytes: u64,
-        log_number: Option<u64>,
-    ) -> Result<(), EngineError> {
-        let mut batch = self.store.database.batch().durability(Some(PersistMode::SyncData));
-        let (mut written, mut records) = (0, 0);
-        for SealedChange { space, key, value } in changes {
-            match value {
-                Some(value) => {
-                    written += value.len() as u64;
-                    // The tree keeps copies, because parts of a shared buffer would keep all of it in memory.
-                    batch.insert(self.space(*space), &key[..], &value[..]);
-                }
-                None => {
-                    records += u64::from(*space == Space::Records);
-                    batch.remove(self.space(*space), &key[..]);
-                }
+        let tree_dir = dir.join("fjall");
+        let name_damage = |error| match error {
+            EngineError::Corrupt { what } => {
+                DirectoryError::damaged_store(&tree_dir, &tree_dir, format!("is damaged ({what})")).into()
             }
-        }
-        if let Some(number) = log_number {
-            batch.insert(&self.store.headers, OWN_KEYS.log_number, number.to_be_bytes());
-        }
-        if batch.is_empty() {
-            return Ok(());
-        }
-        // The data is written into the journal, and later into a table.
-        self.claim_space(2 * written)?;
-        let activity = self.collector.activity();
-        let newly_deleted = DeletedData { block_bytes: replaced_bytes, records };
-        let deleted = activity.deleted().plus(newly_deleted);
-        if newly_deleted != DeletedData::default() {
-            batch.insert(&self.store.headers, OWN_KEYS.deleted, deleted.encode());
-        }
-        // The batch gets this number or a later one.
-        let next = Position { journal: position.journal(), batch: self.store.database.seqno() };
-        batch.commit().map_err(|error| match engine_error(error) {
-            // `Corrupt` would mean that nothing was done, and only staging can say that.
-            EngineError::Corrupt { what } => EngineError::Io(format!("cannot write to {what}")),
             other => other,
-        })?;
-        activity.written_bytes.fetch_add(written, Ordering::Relaxed);
-        activity.set_deleted(deleted);
-        position.note(next);
-        Ok(())
-    }
-
-    /// Returns the number of the last log entry whose changes are in the tree; 0 if there was no log.
-    pub(super) fn log_number(&self) -> Result<u64, EngineError> {
-        let stored = self.store.headers.get(OWN_KEYS.log_number).map_err(engine_error)?;
-        Ok(stored.and_then(|bytes| bytes[..].try_into().ok()).map_or(0, u64::from_be_bytes))
-    }
-
-    /// Refuses to take so many bytes of the disk if fjall's workers would lack space then. A failed write of a worker
-    /// makes the database unusable until it is opened again.
-    pub(super) fn claim_space(&self, bytes: u64) -> Result<(), EngineError> {
-        self.store.wait_for_workers()?;
-        let free_bytes = self.store.reserve.usage()?.free_bytes();
-        let commit = bytes + MARGIN_BYTES;
-        let wanted = commit + self.store.worker_bytes();
-        let mut full_since = self.full_since.lock();
-        if free_bytes >= wanted {
-            *full_since = None;
-            return self.store.reserve.provide(wanted);
+        };
+        let tree = Tree::open(&tree_dir, options)?;
+        let (log, entries) = WriteAheadLog::open(dir, tree.log_number().map_err(name_damage)?)?;
+        let mut pending = Pending::default();
+        for entry in entries {
+            pending.newest.add(entry);
         }
-        self.collector.request_collection();
-        // A merge that lacks space can be repeated, and deletes may free space for it.
-        let has_waited = full_since.get_or_insert_with(Instant::now).elapsed() >= MERGE_SPACE_TIMEOUT;
-        let least = commit + self.store.database.write_buffer_size();
-        if has_waited && free_bytes >= least {
-            return self.store.reserve.provide(least);
-        }
-        Err(EngineError::Full)
-    }
-}
-
-/// One state of the tree.
-pub(super) struct FjallView<'e> {
-    engine: &'e FjallEngine,
-    snapshot: Snapshot,
-}
-
-impl FjallView<'_> {
-    fn iter(&self, space: Space, start: &[u8], end: Option<&[u8]>) -> Option<fjall::Iter> {
-        if end.is_some_and(|end| end <= start) {
-            return None;
-        }
-        let bounds = (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
-        Some(self.snapshot.range::<&[u8], _>(self.engine.space(space), bounds))
-    }
-}
-
-impl KeyValues for FjallView<'_> {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let value = self.snapshot.get(self.engine.space(space), key);
-        Ok(value.map_err(|e| value_error(space, key, e))?.map(Bytes::from))
+        pending.newest.log_number = log.last();
+        let allocator = Allocator::load(&MergedValues::new(&tree, &pending)).map_err(name_damage)?;
+        // A damaged block may be among them.
+        let has_blocks = extents::has_blocks(&MergedValues::new(&tree, &pending)).unwrap_or(true);
+        let segments = Segments::open(dir, allocator)?;
+        let buffered = Arc::new(BufferedTree::new(tree, segments, pending).map_err(name_damage)?);
+        Ok(Self {
+            _flusher: Flusher::start(Arc::clone(&buffered), options.idle_flush_delay)?,
+            _reclaimer: Reclaimer::start(Arc::clone(&buffered))?,
+            log_bytes: AtomicU64::new(log.file_bytes()),
+            writer: Mutex::new(CommitWriter::new(Arc::clone(&buffered), log, allocator)),
+            buffered,
+            has_blocks,
+        })
     }
 
-    fn range(
+    fn paged<'v, 'p>(&'v self, values: &'v KvView<MergedValues<'p>>) -> PagedView<'v, MergedValues<'p>> {
+        PagedView { values, segments: &self.buffered.segments, has_blocks: self.has_blocks }
+    }
+
+    /// Passes one state of these ranges to `read`.
+    fn with<T>(&self, ranges: &[KeyRange<'_>], read: impl FnOnce(&KvView<MergedValues<'_>>) -> T) -> T {
+        let pending = self.buffered.pending();
+        // The lock keeps pending changes from being removed before the tree's state with these changes is fixed.
+        let (part, snapshot) = (pending.part(ranges), self.buffered.tree.snapshot());
+        drop(pending);
+        read(&KvView(MergedValues::with_snapshot(&self.buffered.tree, &part, snapshot)))
+    }
+
+    /// Passes one state of these bytes of an object to `read`.
+    fn with_object<T>(
         &self,
-        space: Space,
-        start: &[u8],
-        end: Option<&[u8]>,
-        visit: &mut dyn FnMut(Bytes, Bytes) -> Result<bool, EngineError>,
-    ) -> Result<(), EngineError> {
-        for guard in self.iter(space, start, end).into_iter().flatten() {
-            let (key, value) = guard.into_inner().map_err(|e| value_error(space, start, e))?;
-            if !visit(key.into(), value.into())? {
-                break;
-            }
-        }
-        Ok(())
+        pg: PgId,
+        object: ObjectKey,
+        bytes: Range<u64>,
+        read: impl FnOnce(&PagedView<'_, MergedValues<'_>>) -> T,
+    ) -> T {
+        let header = format::object_key(pg, object);
+        let after_header = format::block_key(pg, object, 0);
+        let data = extents::ranges_of(pg, object, bytes);
+        let mut ranges = vec![(Space::Headers, &header[..], Some(&after_header[..]))];
+        ranges.extend(data.iter().map(|keys| (Space::Blocks, &keys.start[..], Some(&keys.end[..]))));
+        let _reading = self.buffered.segments.begin_read();
+        self.with(&ranges, |values| read(&self.paged(values)))
     }
-
-    fn lengths(
-        &self,
-        space: Space,
-        start: &[u8],
-        end: Option<&[u8]>,
-        visit: &mut dyn FnMut(Bytes, usize) -> Result<bool, EngineError>,
-    ) -> Result<(), EngineError> {
-        for guard in self.iter(space, start, end).into_iter().flatten() {
-            let (key, length) = key_and_length(self, space, guard).map_err(|e| value_error(space, start, e))?;
-            if !visit(key, length)? {
-                break;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Returns a key and the length of its value. Separated values are not read: their length is stored beside the key.
-fn key_and_length(view: &FjallView<'_>, space: Space, guard: fjall::Guard) -> fjall::Result<(Bytes, usize)> {
-    if space != Space::Blocks {
-        let (key, value) = guard.into_inner()?;
-        return Ok((key.into(), value.len()));
-    }
-    let key = guard.key()?;
-    let length = view.snapshot.size_of(view.engine.space(space), &key)?;
-    Ok((key.into(), length.unwrap_or_default() as usize))
 }
 
 impl Engine for FjallEngine {
     fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
-        let mut position = self.store.lock_commits()?;
-        let changes = SealedChanges::new(&stage(&self.view(), transactions)?);
-        self.write(&mut position, changes.changes.iter(), changes.replaced_bytes, None)
+        let mut writer = self.writer.lock().map_err(|_| EngineError::Io("an earlier commit panicked".to_owned()))?;
+        self.buffered.check()?;
+        // The other threads change only pages that are pending or freed, so these reads need no lock of the segments.
+        let pending = self.buffered.pending();
+        let values = KvView(MergedValues::new(&self.buffered.tree, &pending));
+        let view = self.paged(&values);
+        let mut staged = stage(&view, transactions)?;
+        let pages = PageChanges::new(&view, std::mem::take(&mut staged.blocks))?;
+        drop(values);
+        drop(pending);
+        let outcome = writer.write(&staged, &pages);
+        self.log_bytes.store(writer.log_bytes(), Ordering::Relaxed);
+        outcome
     }
 
     fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        // A read of one value needs no snapshot, because a batch becomes visible only after its sync.
-        let key = format::record_key(pg, key);
-        let sealed = self.store.records.get(&key).map_err(|e| value_error(Space::Records, &key, e))?;
-        sealed.map(|sealed| format::unseal(Space::Records, &key, &sealed.into())).transpose()
+        let full = format::record_key(pg, key);
+        let pending = self.buffered.pending().get(Space::Records, &full).cloned();
+        match pending {
+            Some(change) => change.value.map(|sealed| format::unseal(Space::Records, &full, &sealed)).transpose(),
+            // The tree contains a change before it is removed from the pending ones.
+            None => self.buffered.tree.get(pg, key),
+        }
     }
 
     fn scan(
@@ -361,19 +173,24 @@ impl Engine for FjallEngine {
         limit: usize,
         max_bytes: usize,
     ) -> Result<ScanPage, EngineError> {
-        view::scan(&self.view(), pg, start, end, limit, max_bytes)
+        let (first, last) = format::record_range(pg, start, end);
+        self.with(&[(Space::Records, &first, last.as_deref())], |view| {
+            view::scan(view, pg, start, end, limit, max_bytes)
+        })
     }
 
     fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
-        self.view().header(pg, object)
+        self.with_object(pg, object, 0..0, |view| view.header(pg, object))
     }
 
     fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
-        view::read(&self.view(), pg, object, offset, length)
+        self.with_object(pg, object, offset..offset.saturating_add(length), |view| {
+            view.read(pg, object, offset, length)
+        })
     }
 
     fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
-        view::stored_bytes(&self.view(), pg, object)
+        self.with_object(pg, object, 0..u64::MAX, |view| view::stored_bytes(view, pg, object))
     }
 
     fn list_objects(
@@ -382,65 +199,35 @@ impl Engine for FjallEngine {
         after: Option<ObjectKey>,
         limit: usize,
     ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
-        self.view().headers(pg, after, limit)
+        let (first, end) = (format::pg_key(pg), format::pg_end(pg));
+        self.with(&[(Space::Headers, &first, end.as_deref())], |view| view.headers(pg, after, limit))
     }
 
     fn pgs(&self) -> Result<Vec<PgId>, EngineError> {
-        view::pgs(&self.view())
+        self.with(&[(Space::Records, &[], None), (Space::Headers, &[], None)], |view| view::pgs(view))
     }
 
     fn held_bytes(&self) -> Result<u64, EngineError> {
-        // fjall's own figure has the whole length of the journal, most of which is a hole.
-        Ok(super::directory::bytes_below(&self.dir)?.saturating_sub(self.store.reserve.bytes()))
+        Ok(self.buffered.tree.held_bytes()? + self.buffered.segments.held_bytes()?)
     }
 
     fn usage(&self) -> Result<Usage, EngineError> {
-        self.store.usage()
+        let usage = self.buffered.tree.usage()?;
+        // Pending changes still have to be written into fjall's journal, and then into a table.
+        let pending = self.buffered.pending().bytes() as u64;
+        let log_growth = MAX_FILE_BYTES.saturating_sub(self.log_bytes.load(Ordering::Relaxed));
+        Ok(Usage { needed_bytes: usage.needed_bytes + 2 * pending + log_growth, ..usage })
     }
 
     fn is_busy(&self) -> bool {
-        self.store.committing.try_lock().is_err() || self.store.is_busy()
+        self.writer.try_lock().is_err() || self.buffered.is_flushing()
     }
 
     fn needs_reopening(&self) -> bool {
-        self.store.check().is_err()
+        !self.buffered.has_final_error() && self.buffered.tree.needs_reopening()
     }
 
-    /// fjall lets a journal grow to 64 MB, also by deletes. That may be more than a full disk has left.
     fn frees_space_by_reopening(&self) -> bool {
-        let (Ok(usage), Ok(journal_bytes)) = (self.store.reserve.usage(), journal::newest_bytes(&self.dir)) else {
-            return false;
-        };
-        let spare_bytes = (usage.free_bytes() / self.store.disk.databases()).saturating_sub(self.store.worker_bytes());
-        self.collector.needs_restart() || journal_bytes >= MIN_SEALED_JOURNAL_BYTES.max(spare_bytes / 3)
-    }
-}
-
-/// Converts an error in reading a value. fjall's own checksums have the same meaning as those of the engine.
-fn value_error(space: Space, key: &[u8], error: fjall::Error) -> EngineError {
-    match engine_error(error) {
-        EngineError::Corrupt { .. } => format::corrupt(space, key),
-        other => other,
-    }
-}
-
-fn tree_error(error: LsmError) -> EngineError {
-    engine_error(error.into())
-}
-
-fn engine_error(error: fjall::Error) -> EngineError {
-    let corrupt = |error: &fjall::Error| EngineError::Corrupt { what: format!("the database ({error})") };
-    match &error {
-        fjall::Error::Io(e) | fjall::Error::Storage(LsmError::Io(e)) => super::io_error(e),
-        fjall::Error::Storage(_)
-        | fjall::Error::JournalRecovery(_)
-        | fjall::Error::Decompress(_)
-        | fjall::Error::InvalidTrailer
-        | fjall::Error::InvalidTag(_)
-        | fjall::Error::Unrecoverable => corrupt(&error),
-        // fjall does not report why one of its workers has failed. Most often the disk was full, perhaps only for a
-        // moment. The attempt to open the database again shows the cause.
-        fjall::Error::Poisoned => EngineError::Full,
-        _ => EngineError::Io(error.to_string()),
+        !self.buffered.has_final_error() && self.buffered.tree.frees_space_by_reopening()
     }
 }

@@ -5,6 +5,16 @@
 //! durable when the call returns. Engines know nothing of replication, fences or generations: those are records and
 //! header fields, which the caller puts into the same transaction.
 //!
+//! | module | content |
+//! |---|---|
+//! | [`fjall`] | the default engine: a write-ahead log, extents for object data, and an LSM tree |
+//! | [`file`](mod@file), [`memory`], `slate` | the engines with one file for each object, in memory, and in a bucket |
+//! | `view`, `stage` | the meaning of reads and of changes, which all engines share |
+//! | [`format`](mod@format) | keys, headers and checksums |
+//! | [`directory`] | the data directory: its identity, format and lock |
+//! | `reopen` | the wrapper that opens an engine again after its disk was full |
+//! | [`commit`], [`read_pool`] | the threads through which an OSD calls its engine |
+//!
 //! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
@@ -12,17 +22,12 @@
 pub mod bench;
 pub mod commit;
 pub mod directory;
-mod extents;
 pub mod file;
 pub mod fjall;
 pub mod format;
-mod journal;
-pub mod logged;
 pub mod memory;
-mod position;
 pub mod read_pool;
 mod reopen;
-mod sealed;
 #[cfg(feature = "s3")]
 mod slate;
 mod stage;
@@ -37,9 +42,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use pando_proto::{PgId, PoolId};
 
+pub use self::fjall::PAGE_BYTES;
 pub use commit::{CommitError, GroupCommit};
 pub use directory::{Directory, DirectoryError};
-pub use extents::PAGE_BYTES;
 pub use read_pool::ReadPool;
 #[cfg(feature = "s3")]
 pub use slate::SlateEngine;
@@ -192,7 +197,7 @@ pub trait Engine: Send + Sync + 'static {
 /// Kind of storage engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EngineKind {
-    /// An LSM tree with a write-ahead log, and object data in segment files: [`logged::LoggedEngine`].
+    /// An LSM tree with a write-ahead log, and object data in segment files: [`fjall::FjallEngine`].
     #[default]
     Fjall,
     /// Objects are plain files: [`file::FileEngine`].
@@ -268,7 +273,7 @@ pub fn open(
     let (path, options) = (directory.path().to_owned(), options.clone());
     let open = move || -> Result<Box<dyn Engine>, EngineError> {
         Ok(match kind {
-            EngineKind::Fjall => Box::new(logged::LoggedEngine::open(&path, &options)?),
+            EngineKind::Fjall => Box::new(self::fjall::FjallEngine::open(&path, &options)?),
             EngineKind::File => Box::new(file::FileEngine::open(&path, &options)?),
             EngineKind::Memory => unreachable!("returned above"),
         })

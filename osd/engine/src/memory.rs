@@ -17,14 +17,14 @@ use super::{Change, Engine, EngineError, ObjectHeader, ObjectKey, ScanPage, Tran
 /// See the [module](self).
 #[derive(Debug)]
 pub struct MemoryEngine {
-    state: RwLock<State>,
+    state: RwLock<StoredValues>,
     capacity: u64,
     /// Bytes that other files take, for tests of full disks.
     occupied: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct StoredValues {
     records: BTreeMap<Bytes, Bytes>,
     headers: BTreeMap<Bytes, Bytes>,
     blocks: BTreeMap<Bytes, Bytes>,
@@ -64,17 +64,17 @@ impl MemoryEngine {
         self.write().corrupt(Space::Blocks, &format::block_key(pg, object, format::block_of(offset)))
     }
 
-    fn with<T>(&self, read: impl FnOnce(&KvView<&State>) -> T) -> T {
+    fn with<T>(&self, read: impl FnOnce(&KvView<&StoredValues>) -> T) -> T {
         // A commit only inserts complete values, so a panic leaves no half-written state.
         read(&KvView(&self.state.read()))
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, State> {
+    fn write(&self) -> RwLockWriteGuard<'_, StoredValues> {
         self.state.write()
     }
 }
 
-impl State {
+impl StoredValues {
     fn space(&self, space: Space) -> &BTreeMap<Bytes, Bytes> {
         match space {
             Space::Records => &self.records,
@@ -112,7 +112,7 @@ impl State {
     }
 }
 
-impl KeyValues for &State {
+impl KeyValues for &StoredValues {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Ok(self.space(space).get(key).cloned())
     }

@@ -27,7 +27,7 @@ struct Jobs {
     blocked_since: Option<Instant>,
 }
 
-struct Shared {
+struct JobQueue {
     jobs: Mutex<Jobs>,
     started: Arc<AtomicU64>,
     work: Condvar,
@@ -35,7 +35,7 @@ struct Shared {
     ended: tokio::sync::Notify,
 }
 
-impl Shared {
+impl JobQueue {
     fn lock(&self) -> MutexGuard<'_, Jobs> {
         // Nothing that can panic runs under the lock.
         self.jobs.lock()
@@ -55,18 +55,18 @@ impl ReadCounter {
 
 /// Runs reads on an engine. Clones share the threads, which end when the last clone is dropped.
 #[derive(Clone)]
-pub struct ReadPool(Arc<Kind>);
+pub struct ReadPool(Arc<Executor>);
 
-enum Kind {
-    Threads(Arc<Shared>),
+enum Executor {
+    Threads(Arc<JobQueue>),
     Inline(Arc<dyn Engine>),
 }
 
-impl Drop for Kind {
+impl Drop for Executor {
     fn drop(&mut self) {
-        if let Self::Threads(shared) = self {
-            shared.lock().closed = true;
-            shared.work.notify_all();
+        if let Self::Threads(queue) = self {
+            queue.lock().closed = true;
+            queue.work.notify_all();
         }
     }
 }
@@ -77,23 +77,23 @@ impl ReadPool {
     /// # Errors
     /// [`EngineError::Io`] if a thread cannot be started.
     pub fn threaded(engine: &Arc<dyn Engine>, threads: usize) -> Result<Self, EngineError> {
-        let shared = Arc::new(Shared {
+        let queue = Arc::new(JobQueue {
             jobs: Mutex::default(),
             started: Arc::default(),
             work: Condvar::new(),
             room: Arc::new(Semaphore::new(MAX_QUEUED)),
             ended: tokio::sync::Notify::new(),
         });
-        let pool = Self(Arc::new(Kind::Threads(Arc::clone(&shared))));
+        let pool = Self(Arc::new(Executor::Threads(Arc::clone(&queue))));
         for number in 0..threads.max(1) {
-            let (shared, engine) = (Arc::clone(&shared), Arc::clone(engine));
-            shared.lock().threads += 1;
-            let of_thread = Arc::clone(&shared);
+            let (queue, engine) = (Arc::clone(&queue), Arc::clone(engine));
+            queue.lock().threads += 1;
+            let of_thread = Arc::clone(&queue);
             std::thread::Builder::new()
                 .name(format!("pando-read-{number}"))
                 .spawn(move || serve(&of_thread, engine))
                 .map_err(|e| {
-                shared.lock().threads -= 1;
+                queue.lock().threads -= 1;
                 EngineError::Io(format!("cannot start a read thread: {e}"))
             })?;
         }
@@ -102,7 +102,7 @@ impl ReadPool {
 
     /// Runs each read on the thread of the caller, for simulation.
     pub fn inline(engine: Arc<dyn Engine>) -> Self {
-        Self(Arc::new(Kind::Inline(engine)))
+        Self(Arc::new(Executor::Inline(engine)))
     }
 
     /// Runs `read` and returns its result. If the future is dropped, the read runs all the same.
@@ -114,13 +114,13 @@ impl ReadPool {
         T: Send + 'static,
         F: FnOnce(&dyn Engine) -> Result<T, EngineError> + Send + 'static,
     {
-        let shared = match &*self.0 {
-            Kind::Inline(engine) => return read(&**engine),
-            Kind::Threads(shared) => shared,
+        let queue = match &*self.0 {
+            Executor::Inline(engine) => return read(&**engine),
+            Executor::Threads(queue) => queue,
         };
         let closed = || EngineError::Io("the read pool is closed".to_owned());
-        let place = Arc::clone(&shared.room).acquire_owned().await.map_err(|_| closed())?;
-        shared.started.fetch_add(1, Ordering::Relaxed);
+        let place = Arc::clone(&queue.room).acquire_owned().await.map_err(|_| closed())?;
+        queue.started.fetch_add(1, Ordering::Relaxed);
         let (done, outcome) = oneshot::channel();
         let job: Job = Box::new(move |engine| {
             // The job owns the permit, because the caller may be gone before the job ends.
@@ -128,40 +128,40 @@ impl ReadPool {
             let _ = done.send(read(engine));
         });
         {
-            let mut jobs = shared.lock();
+            let mut jobs = queue.lock();
             if jobs.closed {
                 return Err(closed());
             }
             jobs.waiting.push_back(job);
         }
-        shared.work.notify_one();
+        queue.work.notify_one();
         outcome.await.map_err(|_| EngineError::Io("the storage engine panicked in a read".to_owned()))?
     }
 
     /// Returns the time for which all threads have been busy with the same reads. Zero if a thread is free.
     pub fn blocked_for(&self) -> Duration {
-        let Kind::Threads(shared) = &*self.0 else { return Duration::ZERO };
-        shared.lock().blocked_since.map_or(Duration::ZERO, |since| since.elapsed())
+        let Executor::Threads(queue) = &*self.0 else { return Duration::ZERO };
+        queue.lock().blocked_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Returns a counter of the reads, which does not keep the pool open.
     pub fn counter(&self) -> ReadCounter {
         match &*self.0 {
-            Kind::Threads(shared) => ReadCounter(Arc::clone(&shared.started)),
-            Kind::Inline(_) => ReadCounter::default(),
+            Executor::Threads(queue) => ReadCounter(Arc::clone(&queue.started)),
+            Executor::Inline(_) => ReadCounter::default(),
         }
     }
 
     /// Runs the waiting reads, then ends the threads. Resolves when all threads have released the engine.
     pub async fn close(&self) {
-        let Kind::Threads(shared) = &*self.0 else { return };
-        shared.lock().closed = true;
-        shared.work.notify_all();
+        let Executor::Threads(queue) = &*self.0 else { return };
+        queue.lock().closed = true;
+        queue.work.notify_all();
         loop {
-            let ended = shared.ended.notified();
+            let ended = queue.ended.notified();
             tokio::pin!(ended);
             ended.as_mut().enable();
-            if shared.lock().threads == 0 {
+            if queue.lock().threads == 0 {
                 return;
             }
             ended.await;
@@ -169,11 +169,11 @@ impl ReadPool {
     }
 }
 
-fn serve(shared: &Shared, engine: Arc<dyn Engine>) {
-    let mut jobs = shared.lock();
+fn serve(queue: &JobQueue, engine: Arc<dyn Engine>) {
+    let mut jobs = queue.lock();
     loop {
         while jobs.waiting.is_empty() && !jobs.closed {
-            shared.work.wait(&mut jobs);
+            queue.work.wait(&mut jobs);
         }
         let Some(job) = jobs.waiting.pop_front() else { break };
         jobs.busy += 1;
@@ -183,12 +183,12 @@ fn serve(shared: &Shared, engine: Arc<dyn Engine>) {
         drop(jobs);
         // A panic drops the sender in the job, so that the caller gets an error.
         let _ = catch_unwind(AssertUnwindSafe(|| job(&*engine)));
-        jobs = shared.lock();
+        jobs = queue.lock();
         jobs.busy -= 1;
         jobs.blocked_since = None;
     }
     drop(jobs);
     drop(engine);
-    shared.lock().threads -= 1;
-    shared.ended.notify_waiters();
+    queue.lock().threads -= 1;
+    queue.ended.notify_waiters();
 }

@@ -4,7 +4,7 @@
 use std::fs;
 use std::sync::Arc;
 
-use pando_osd::engine::fjall::FjallEngine;
+use pando_osd::engine::fjall::Tree;
 use pando_osd::engine::{Engine, EngineKind, EngineOptions};
 use pando_osd::{Config, Storage};
 use pando_proto::{Reason, ShardId};
@@ -18,7 +18,7 @@ const OSDS: usize = 3;
 const BATCHES: u64 = 60;
 
 fn open(dir: &TempDir) -> Arc<dyn Engine> {
-    Arc::new(FjallEngine::open(dir.path(), &EngineOptions::default()).unwrap())
+    Arc::new(Tree::open(dir.path(), &EngineOptions::default()).unwrap())
 }
 
 /// The leases are long enough to restart all OSDs. Else the mon would remove one member after the other, and the last

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::{CommitError, Outcome, Queue, Shared, Waiting};
+use super::{CommitError, GroupState, Outcome, Queue, Waiting};
 use crate::{Engine, EngineError, Transaction};
 
 /// The pause between two attempts to write to a full disk.
@@ -42,84 +42,84 @@ pub(super) async fn deliver_outcomes(mut outcomes: mpsc::UnboundedReceiver<Outco
 
 /// Starts commits at the end of a round of the runtime, when transactions wait. If the first transaction woke the commit
 /// thread, it would have a commit of its own, and all others would wait for that.
-pub(super) async fn start_commits(shared: Arc<Shared>, engine: Weak<dyn Engine>) {
-    while !shared.lock().closed {
-        shared.submitted.notified().await;
+pub(super) async fn start_commits(group: Arc<GroupState>, engine: Weak<dyn Engine>) {
+    while !group.lock().closed {
+        group.submitted.notified().await;
         for _ in 0..ROUNDS_BEFORE_COMMIT {
             tokio::task::yield_now().await;
         }
-        if !commit_in_place(&shared, &engine) {
-            shared.work.notify_one();
+        if !commit_in_place(&group, &engine) {
+            group.work.notify_one();
         }
     }
 }
 
 /// Commits a lone transaction on this thread, if that is allowed. Returns false if the commit thread has work.
-fn commit_in_place(shared: &Shared, engine: &Weak<dyn Engine>) -> bool {
-    let mut queue = shared.lock();
+fn commit_in_place(group: &GroupState, engine: &Weak<dyn Engine>) -> bool {
+    let mut queue = group.lock();
     let is_normal = queue.committing_since.is_none() && !queue.is_full && !queue.closed;
     let (waiting, bytes) = (queue.waiting.len(), queue.bytes);
-    if !is_normal || !queue.lone_commits.may_continue(waiting, bytes, shared.reads.started()) {
+    if !is_normal || !queue.lone_commits.may_continue(waiting, bytes, group.reads.started()) {
         return false;
     }
     let Some(engine) = engine.upgrade().filter(|engine| !engine.is_busy()) else { return false };
-    let Some(batch) = take(&mut queue, shared) else { return false };
+    let Some(batch) = take(&mut queue, group) else { return false };
     queue.committing_since = Some(Instant::now());
     drop(queue);
-    let outcomes = commit_alone(shared, &*engine, batch);
+    let outcomes = commit_alone(group, &*engine, batch);
     drop(engine);
     outcomes.deliver();
-    let mut queue = shared.lock();
+    let mut queue = group.lock();
     // The commit thread may end from here on, so the engine was released before.
     queue.committing_since = None;
     queue.waiting.is_empty() && !queue.closed
 }
 
 /// The commit thread.
-pub(super) fn thread(shared: &Shared, engine: Arc<dyn Engine>, outcomes: &mpsc::UnboundedSender<Outcomes>) {
+pub(super) fn thread(group: &GroupState, engine: Arc<dyn Engine>, outcomes: &mpsc::UnboundedSender<Outcomes>) {
     loop {
-        let mut queue = shared.lock();
+        let mut queue = group.lock();
         if queue.is_full && !queue.closed {
             // Closing the queue ends the pause.
-            shared.work.wait_for(&mut queue, FULL_RETRY_DELAY);
+            group.work.wait_for(&mut queue, FULL_RETRY_DELAY);
         }
         while queue.committing_since.is_some() || queue.waiting.is_empty() && !queue.closed {
-            shared.work.wait(&mut queue);
+            group.work.wait(&mut queue);
         }
-        let Some(batch) = take(&mut queue, shared) else { break };
+        let Some(batch) = take(&mut queue, group) else { break };
         queue.committing_since = Some(Instant::now());
         drop(queue);
-        let outcomes_of_batch = commit_alone(shared, &*engine, batch);
-        shared.lock().committing_since = None;
+        let outcomes_of_batch = commit_alone(group, &*engine, batch);
+        group.lock().committing_since = None;
         if let Err(mpsc::error::SendError(outcomes_of_batch)) = outcomes.send(outcomes_of_batch) {
             outcomes_of_batch.deliver();
         }
     }
-    end(shared, engine);
+    end(group, engine);
 }
 
 /// The loop on a task, for simulation.
-pub(super) async fn task(shared: Arc<Shared>, engine: Arc<dyn Engine>, sync_latency: Duration) {
+pub(super) async fn task(group: Arc<GroupState>, engine: Arc<dyn Engine>, sync_latency: Duration) {
     loop {
         let batch = {
-            let mut queue = shared.lock();
-            match take(&mut queue, &shared) {
+            let mut queue = group.lock();
+            match take(&mut queue, &group) {
                 Some(batch) => Some(batch),
                 None if queue.closed => break,
                 None => None,
             }
         };
         let Some(batch) = batch else {
-            shared.submitted.notified().await;
+            group.submitted.notified().await;
             continue;
         };
-        let pause = if shared.lock().is_full { FULL_RETRY_DELAY } else { sync_latency };
+        let pause = if group.lock().is_full { FULL_RETRY_DELAY } else { sync_latency };
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
         }
-        commit(&shared, &*engine, batch).deliver();
+        commit(&group, &*engine, batch).deliver();
     }
-    end(&shared, engine);
+    end(&group, engine);
 }
 
 #[derive(Default)]
@@ -131,14 +131,14 @@ struct Batch {
 
 /// Takes the next batch: all waiting transactions, up to the limits of a batch. On a full disk a batch has one
 /// transaction: it may fit where all together do not, and a later delete frees space.
-fn take(queue: &mut Queue, shared: &Shared) -> Option<Batch> {
+fn take(queue: &mut Queue, group: &GroupState) -> Option<Batch> {
     let mut batch = Batch::default();
-    let most = if queue.is_full && !queue.repeats_batch { 1 } else { shared.limits.batch_transactions.max(1) };
+    let most = if queue.is_full && !queue.repeats_batch { 1 } else { group.limits.batch_transactions.max(1) };
     let mut deleted_objects = 0;
     while let Some(next) = queue.waiting.front() {
         deleted_objects += next.transaction.deleted_objects();
         let full = batch.transactions.len() >= most
-            || batch.bytes + next.bytes > shared.limits.batch_bytes
+            || batch.bytes + next.bytes > group.limits.batch_bytes
             || deleted_objects > MAX_DELETED_OBJECTS;
         if full && !batch.transactions.is_empty() {
             break;
@@ -152,52 +152,52 @@ fn take(queue: &mut Queue, shared: &Shared) -> Option<Batch> {
     if batch.transactions.is_empty() {
         return None;
     }
-    shared.room.notify_waiters();
+    group.room.notify_waiters();
     Some(batch)
 }
 
 /// Makes the only commit that runs, and measures it.
-fn commit_alone(shared: &Shared, engine: &dyn Engine, batch: Batch) -> Outcomes {
+fn commit_alone(group: &GroupState, engine: &dyn Engine, batch: Batch) -> Outcomes {
     let (transactions, begun) = (batch.transactions.len(), Instant::now());
-    let outcomes = commit(shared, engine, batch);
+    let outcomes = commit(group, engine, batch);
     let time = begun.elapsed();
-    if let Some(times) = shared.counters.times.get() {
+    if let Some(times) = group.counters.times.get() {
         times.observe(time.as_secs_f64());
     }
-    shared.lock().lone_commits.count(transactions, time, shared.reads.started());
+    group.lock().lone_commits.count(transactions, time, group.reads.started());
     outcomes
 }
 
-fn commit(shared: &Shared, engine: &dyn Engine, mut batch: Batch) -> Outcomes {
+fn commit(group: &GroupState, engine: &dyn Engine, mut batch: Batch) -> Outcomes {
     let has_damaged_pg = {
-        let queue = shared.lock();
+        let queue = group.lock();
         batch.transactions.iter().any(|transaction| queue.damaged.contains_key(&transaction.pg))
     };
     if has_damaged_pg {
-        return commit_individually(shared, engine, batch);
+        return commit_individually(group, engine, batch);
     }
-    match commit_transactions(shared, engine, &batch.transactions, batch.bytes) {
-        Err(CommitError::Damaged(_)) => commit_individually(shared, engine, batch),
-        Err(CommitError::Failed(EngineError::Full)) if requeue(shared, engine, &mut batch) => Outcomes(Vec::new()),
+    match commit_transactions(group, engine, &batch.transactions, batch.bytes) {
+        Err(CommitError::Damaged(_)) => commit_individually(group, engine, batch),
+        Err(CommitError::Failed(EngineError::Full)) if requeue(group, engine, &mut batch) => Outcomes(Vec::new()),
         outcome => Outcomes(batch.waiters.into_iter().map(|waiter| (waiter, outcome.clone())).collect()),
     }
 }
 
 /// Commits the transactions one by one, because one of them builds on a damaged block. So the others are not affected.
-fn commit_individually(shared: &Shared, engine: &dyn Engine, mut batch: Batch) -> Outcomes {
+fn commit_individually(group: &GroupState, engine: &dyn Engine, mut batch: Batch) -> Outcomes {
     let mut done = Vec::new();
     while let Some(transaction) = batch.transactions.first() {
         let (pg, bytes) = (transaction.pg, transaction.bytes());
-        let known = shared.lock().damaged.get(&pg).cloned();
+        let known = group.lock().damaged.get(&pg).cloned();
         let outcome = match known {
             Some(error) => Err(CommitError::Damaged(error)),
-            None => commit_transactions(shared, engine, std::slice::from_ref(transaction), bytes),
+            None => commit_transactions(group, engine, std::slice::from_ref(transaction), bytes),
         };
-        if outcome == Err(CommitError::Failed(EngineError::Full)) && requeue(shared, engine, &mut batch) {
+        if outcome == Err(CommitError::Failed(EngineError::Full)) && requeue(group, engine, &mut batch) {
             break;
         }
         if let Err(CommitError::Damaged(error)) = &outcome {
-            shared.lock().damaged.insert(pg, error.clone());
+            group.lock().damaged.insert(pg, error.clone());
         }
         batch.transactions.remove(0);
         done.push((batch.waiters.remove(0), outcome));
@@ -208,9 +208,9 @@ fn commit_individually(shared: &Shared, engine: &dyn Engine, mut batch: Batch) -
 /// Puts a batch back to the head of the queue, because the disk is full. Returns false if the queue is closed, so that
 /// nobody will repeat the batch. Then no later transaction may be written either, because its placement group would
 /// lack the earlier one (I1, R46).
-fn requeue(shared: &Shared, engine: &dyn Engine, batch: &mut Batch) -> bool {
+fn requeue(group: &GroupState, engine: &dyn Engine, batch: &mut Batch) -> bool {
     let has_failed = engine.needs_reopening();
-    let mut queue = shared.lock();
+    let mut queue = group.lock();
     if queue.closed {
         queue.poisoned.get_or_insert(EngineError::Full);
         return false;
@@ -218,7 +218,7 @@ fn requeue(shared: &Shared, engine: &dyn Engine, batch: &mut Batch) -> bool {
     queue.repeats_batch |= has_failed;
     if !std::mem::replace(&mut queue.is_full, true) {
         tracing::warn!("the disk is full: writes wait until there is space, reads go on");
-        shared.room.notify_waiters();
+        group.room.notify_waiters();
     }
     for (transaction, done) in batch.transactions.drain(..).zip(batch.waiters.drain(..)).rev() {
         let bytes = transaction.bytes();
@@ -229,8 +229,8 @@ fn requeue(shared: &Shared, engine: &dyn Engine, batch: &mut Batch) -> bool {
 }
 
 /// Makes one commit of the engine. `Damaged` means that nothing was done, and the queue continues.
-fn commit_transactions(shared: &Shared, engine: &dyn Engine, transactions: &[Transaction], bytes: usize) -> Outcome {
-    if let Some(error) = shared.lock().poisoned.clone() {
+fn commit_transactions(group: &GroupState, engine: &dyn Engine, transactions: &[Transaction], bytes: usize) -> Outcome {
+    if let Some(error) = group.lock().poisoned.clone() {
         return Err(CommitError::Poisoned(error));
     }
     // A panic of the engine is a failed commit, so that the waiting callers get an error.
@@ -238,13 +238,13 @@ fn commit_transactions(shared: &Shared, engine: &dyn Engine, transactions: &[Tra
         .unwrap_or_else(|_| Err(EngineError::Io("the storage engine panicked".to_owned())));
     match result {
         Ok(()) => {
-            let mut queue = shared.lock();
+            let mut queue = group.lock();
             queue.repeats_batch = false;
             if std::mem::take(&mut queue.is_full) {
                 tracing::info!("the disk has space again: writes go on");
             }
             drop(queue);
-            count(shared, transactions.len() as u64, bytes as u64);
+            count(group, transactions.len() as u64, bytes as u64);
             Ok(())
         }
         Err(EngineError::Full) => Err(CommitError::Failed(EngineError::Full)),
@@ -253,23 +253,23 @@ fn commit_transactions(shared: &Shared, engine: &dyn Engine, transactions: &[Tra
             if error != EngineError::Closed {
                 tracing::error!(%error, transactions = transactions.len(), "commit failed: nothing more is written");
             }
-            shared.lock().poisoned = Some(error.clone());
-            shared.room.notify_waiters();
+            group.lock().poisoned = Some(error.clone());
+            group.room.notify_waiters();
             Err(CommitError::Failed(error))
         }
     }
 }
 
-fn count(shared: &Shared, transactions: u64, bytes: u64) {
-    let counters = &shared.counters;
+fn count(group: &GroupState, transactions: u64, bytes: u64) {
+    let counters = &group.counters;
     counters.commits.fetch_add(1, Ordering::Relaxed);
     counters.transactions.fetch_add(transactions, Ordering::Relaxed);
     counters.bytes.fetch_add(bytes, Ordering::Relaxed);
     counters.max_batch.fetch_max(transactions, Ordering::Relaxed);
 }
 
-fn end(shared: &Shared, engine: Arc<dyn Engine>) {
+fn end(group: &GroupState, engine: Arc<dyn Engine>) {
     drop(engine);
-    shared.lock().ended = true;
-    shared.room.notify_waiters();
+    group.lock().ended = true;
+    group.room.notify_waiters();
 }

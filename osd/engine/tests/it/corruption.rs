@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pando_osd_engine::fjall::FjallEngine;
+use pando_osd_engine::fjall::Tree;
 use pando_osd_engine::memory::MemoryEngine;
 use pando_osd_engine::{self as engine, DirectoryError, Engine, EngineError, EngineKind};
 
@@ -65,14 +65,14 @@ fn i10_memory_detects_damaged_values() {
 #[test]
 fn i10_fjall_detects_damage_in_its_tables() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = FjallEngine::open(dir.path(), &options()).unwrap();
+    let engine = Tree::open(dir.path(), &options()).unwrap();
     engine.commit(&[transaction(vec![put(b"k", RECORD), write(object(0), 0, DATA)])]).unwrap();
     engine.flush().unwrap();
     drop(engine);
     // After a flush, the journal is not needed but may still exist. Only tables count here.
     assert!(rot(&dir.path().join("keyspaces"), RECORD) >= 1);
     assert!(rot(&dir.path().join("keyspaces"), DATA) >= 1);
-    match FjallEngine::open(dir.path(), &options()) {
+    match Tree::open(dir.path(), &options()) {
         Ok(engine) => {
             assert!(is_corrupt(engine.get(PG, b"k")));
             assert!(is_corrupt(engine.scan(PG, b"", b"", 10, 10)));

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use pando_osd_engine::fjall::FjallEngine;
+use pando_osd_engine::fjall::Tree;
 use pando_osd_engine::{self as engine, DirectoryError, Engine, EngineError, EngineKind};
 use pando_test_support::snapshot::copy;
 
@@ -45,7 +45,7 @@ fn store() -> Store {
         }
         store.close();
         if round < ROUNDS - 1 {
-            FjallEngine::open(&store.path().join("fjall"), &options()).unwrap().flush().unwrap();
+            Tree::open(&store.path().join("fjall"), &options()).unwrap().flush().unwrap();
             store.reopen();
         }
     }

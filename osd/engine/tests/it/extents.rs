@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use pando_osd_engine::logged::LoggedEngine;
+use pando_osd_engine::fjall::FjallEngine;
 use pando_osd_engine::{self as engine, Change, Engine, EngineError, EngineKind, EngineOptions};
 use pando_test_support::disk::SmallDisk;
 use pando_test_support::snapshot::copy;
@@ -107,7 +107,7 @@ fn r63_a_power_cut_during_the_overwrite_of_pages_loses_nothing() {
     }
     // The first start has the pages in its log, and the second one in the segment.
     for _ in 0..2 {
-        let engine = LoggedEngine::open(dir.path(), &options()).unwrap();
+        let engine = FjallEngine::open(dir.path(), &options()).unwrap();
         assert!(engine.read(PG, object(0), 0, u64::MAX).unwrap() == expected);
     }
 }
@@ -121,7 +121,7 @@ fn r63_a_large_write_whose_commit_was_cut_off_leaves_the_old_data() {
     store.reopen();
     store.commit(vec![write(object(0), 0, &random_bytes(2, MIB))]);
     fs::copy(first_segment(store.path()), first_segment(dir.path())).unwrap();
-    let engine = LoggedEngine::open(dir.path(), &options()).unwrap();
+    let engine = FjallEngine::open(dir.path(), &options()).unwrap();
     let later = random_bytes(3, MIB / 2);
     engine.commit(&[transaction(vec![write(object(1), 0, &later)])]).unwrap();
     assert!(engine.read(PG, object(0), 0, u64::MAX).unwrap() == old);
@@ -131,7 +131,7 @@ fn r63_a_large_write_whose_commit_was_cut_off_leaves_the_old_data() {
 #[test]
 fn i9_holes_truncates_and_deletes_free_their_pages_and_empty_segments_go() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = LoggedEngine::open(dir.path(), &EngineOptions::default()).unwrap();
+    let engine = FjallEngine::open(dir.path(), &EngineOptions::default()).unwrap();
     let commit = |changes| engine.commit(&[transaction(changes)]).unwrap();
     let data = random_bytes(1, 4 * MIB);
     (0..17).for_each(|index| commit(vec![write(object(index), 0, &data)]));
@@ -158,7 +158,7 @@ fn i9_pages_that_were_freed_before_a_crash_return_after_it() {
 fn r63_reads_see_whole_commits_while_pages_are_overwritten_and_freed() {
     let dir = tempfile::tempdir().unwrap();
     let options = EngineOptions { idle_flush_delay: Duration::from_micros(200), ..options() };
-    let engine = LoggedEngine::open(dir.path(), &options).unwrap();
+    let engine = FjallEngine::open(dir.path(), &options).unwrap();
     let (small, large) = (8 * PAGE as usize, MIB as usize);
     let is_done = AtomicBool::new(false);
     let write_both = |round: u8| {

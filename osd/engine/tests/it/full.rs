@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pando_osd_engine::fjall::FjallEngine;
+use pando_osd_engine::fjall::Tree;
 use pando_osd_engine::{self as engine, Change, Engine, EngineError, EngineKind, EngineOptions};
 use pando_test_support::disk::SmallDisk;
 
@@ -93,7 +93,7 @@ fn delete_all(mib: u64, kind: Kind, restart: Restart) {
     let open = || -> (Arc<dyn Engine>, _) {
         match kind {
             // Only directory format 1 keeps objects in the tree.
-            Kind::Objects => (Arc::new(FjallEngine::open(&disk.path().join("fjall"), &options).unwrap()), None),
+            Kind::Objects => (Arc::new(Tree::open(&disk.path().join("fjall"), &options).unwrap()), None),
             // fjall's merges of records may fill the disk. An OSD then opens the tree again.
             Kind::Records => {
                 let (engine, directory) = engine::open(EngineKind::Fjall, disk.path(), &options).unwrap();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use pando_osd_engine::logged::LoggedEngine;
+use pando_osd_engine::fjall::FjallEngine;
 use pando_osd_engine::{Change, DirectoryError, Engine, EngineError, EngineOptions};
 use pando_test_support::snapshot::copy;
 
@@ -17,8 +17,8 @@ const COMMITS: u8 = 6;
 const LOG: &str = "write-ahead.log";
 const POSITION: &str = "write-ahead.position";
 
-fn open(dir: &Path) -> Result<LoggedEngine, EngineError> {
-    LoggedEngine::open(dir, &options())
+fn open(dir: &Path) -> Result<FjallEngine, EngineError> {
+    FjallEngine::open(dir, &options())
 }
 
 /// Returns a commit with changes of all kinds. Its log entry has several blocks.
@@ -78,7 +78,7 @@ impl Crashed {
 }
 
 /// Checks that the engine has all commits up to the last one, and returns the number of the last one.
-fn check(engine: &LoggedEngine) -> u8 {
+fn check(engine: &FjallEngine) -> u8 {
     let last = engine.get(PG, b"last").unwrap().unwrap()[0];
     for number in 0..COMMITS {
         let exists = number <= last;
@@ -167,7 +167,7 @@ fn a_large_commit_replaces_logged_values_also_after_a_crash() {
 fn a_large_commit_ends_although_the_idle_timer_fires_meanwhile() {
     let dir = tempfile::tempdir().unwrap();
     let options = EngineOptions { idle_flush_delay: Duration::from_micros(200), ..options() };
-    let engine = LoggedEngine::open(dir.path(), &options).unwrap();
+    let engine = FjallEngine::open(dir.path(), &options).unwrap();
     let (done, result) = mpsc::channel();
     std::thread::spawn(move || {
         let large = vec![7; 2 << 20];

@@ -1,7 +1,7 @@
 //! Random transactions, compared with the reference model, also after a restart.
 
 use bytes::Bytes;
-use pando_osd_engine::fjall::FjallEngine;
+use pando_osd_engine::fjall::Tree;
 use pando_osd_engine::format::BLOCK_BYTES;
 use pando_osd_engine::{Change, Engine as _, EngineKind, ObjectKey, Transaction};
 use pando_proto::{Ino, PgId, PoolId};
@@ -76,7 +76,7 @@ fn run(store: Store, steps: Vec<Step>) {
 fn run_on_blocks(old: &[Transaction], steps: Vec<Step>) {
     let (mut store, mut model) = (Store::new(EngineKind::Fjall), Model::default());
     store.close();
-    FjallEngine::open(&store.path().join("fjall"), &options()).unwrap().commit(old).unwrap();
+    Tree::open(&store.path().join("fjall"), &options()).unwrap().commit(old).unwrap();
     old.iter().for_each(|transaction| model.apply(transaction));
     store.reopen();
     model.compare(&**store.engine());

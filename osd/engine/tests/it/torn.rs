@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use pando_osd_engine::fjall::FjallEngine;
+use pando_osd_engine::fjall::Tree;
 use pando_osd_engine::{Change, Engine};
 use pando_test_support::snapshot::copy;
 
@@ -42,7 +42,7 @@ fn commit(number: u8) -> Vec<Change> {
 
 /// Creates a database with this number of commits, and returns where in its journal the last one begins and ends.
 fn database(dir: &Path) -> (Vec<u8>, usize, usize) {
-    let engine = FjallEngine::open(dir, &options()).unwrap();
+    let engine = Tree::open(dir, &options()).unwrap();
     let mut ends = Vec::new();
     let mut noted = Vec::new();
     for number in 0..COMMITS {
@@ -70,11 +70,11 @@ fn open_with(original: &Path, content: &[u8], length: u64, what: &str) -> bool {
     file.write_all(content).unwrap();
     file.set_len(length).unwrap();
     drop(file);
-    let engine = FjallEngine::open(dir.path(), &options()).unwrap_or_else(|error| panic!("{what}: {error}"));
+    let engine = Tree::open(dir.path(), &options()).unwrap_or_else(|error| panic!("{what}: {error}"));
     let there = check(&engine, what);
     engine.commit(&[transaction(commit(COMMITS))]).unwrap();
     drop(engine);
-    let engine = FjallEngine::open(dir.path(), &options()).unwrap_or_else(|error| panic!("after {what}: {error}"));
+    let engine = Tree::open(dir.path(), &options()).unwrap_or_else(|error| panic!("after {what}: {error}"));
     assert_eq!(check(&engine, what), there);
     assert_whole(&engine, COMMITS, what);
     there

@@ -8,7 +8,7 @@ use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
 use super::disk_share::DiskShare;
 use super::engine_error;
 use super::reserve::Reserve;
-use crate::position::JournalPosition;
+use crate::fjall::position::JournalPosition;
 use crate::{EngineError, Usage};
 
 /// Keys of the engine's own values.

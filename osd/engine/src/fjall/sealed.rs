@@ -2,8 +2,8 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
-use super::format::{self, Space, seal_into};
-use super::stage::Staged;
+use crate::format::{self, Space, seal_into};
+use crate::stage::Staged;
 
 /// Length of a deleted value in the buffer.
 const DELETED: u32 = u32::MAX;

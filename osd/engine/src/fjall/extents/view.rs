@@ -5,11 +5,11 @@ use std::io::ErrorKind;
 use bytes::{Buf as _, Bytes};
 use pando_proto::PgId;
 
-use super::keys::{self, Kind, last_number};
+use super::keys::{self, KeyKind, last_number};
 use super::row::{Row, Slot};
 use super::{PAGE_BYTES, SPAN_PAGES, Segments, page_of};
+use crate::fjall::sealed::SealedChange;
 use crate::format::{self, BLOCK_BYTES, Space};
-use crate::sealed::SealedChange;
 use crate::view::{KeyValues, KvView, View, readable_end};
 use crate::{EngineError, ObjectHeader, ObjectKey};
 
@@ -71,7 +71,7 @@ fn decode_row(pg: PgId, object: ObjectKey, key: &[u8], sealed: &Bytes) -> Result
 
 impl<T: KeyValues> PagedView<'_, T> {
     pub(super) fn row(&self, pg: PgId, object: ObjectKey, span: u32) -> Result<Row, EngineError> {
-        let key = Kind::Row.of_object(pg, object, span);
+        let key = KeyKind::Row.of_object(pg, object, span);
         let sealed = self.values.0.get(Space::Blocks, &key)?;
         sealed.map_or(Ok(Row::default()), |sealed| decode_row(pg, object, &key, &sealed))
     }
@@ -128,7 +128,7 @@ impl<T: KeyValues> PagedView<'_, T> {
 
     /// Returns the content of a page if the log has it. A logged page may have been replaced by a large write since.
     fn logged_page(&self, pg: PgId, object: ObjectKey, page: u32, slot: &Slot) -> Option<Bytes> {
-        let key = Kind::LoggedPage.of_object(pg, object, page);
+        let key = KeyKind::LoggedPage.of_object(pg, object, page);
         let (address, content) = decode_logged_page(&key, &self.values.0.get_pending(Space::Blocks, &key)?)?;
         (address == slot.address && slot.matches(&content)).then_some(content)
     }
@@ -222,7 +222,7 @@ impl<T: KeyValues> View for PagedView<'_, T> {
 
     fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>, EngineError> {
         let mut found = Vec::new();
-        let keys = Kind::Row.range(pg, object, first / SPAN_PAGES, last / SPAN_PAGES);
+        let keys = KeyKind::Row.range(pg, object, first / SPAN_PAGES, last / SPAN_PAGES);
         self.values.0.range(Space::Blocks, &keys.start, Some(&keys.end), &mut |key, sealed| {
             let start = last_number(&key) * SPAN_PAGES;
             match decode_row(pg, object, &key, &sealed) {

@@ -23,9 +23,9 @@ use std::path::{Path, PathBuf};
 use pando_rpc::directory::sync as sync_directory;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::DirectoryError;
-use super::directory::allocated_bytes;
-use super::position::Position;
+use crate::DirectoryError;
+use crate::directory::allocated_bytes;
+use crate::fjall::position::Position;
 
 const START: u8 = 1;
 const ITEM: u8 = 2;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::flusher::Shared;
+use super::extents::{Allocator, FreedPages, PAGE_BYTES, PageChanges, PagePlan};
+use super::flusher::BufferedTree;
 use super::log::{MAX_ENTRY_BYTES, WriteAheadLog};
-use crate::extents::{Allocator, FreedPages, PAGE_BYTES, PageChanges, Plan};
-use crate::sealed::SealedChanges;
+use super::sealed::SealedChanges;
 use crate::stage::Staged;
 use crate::{Engine as _, EngineError};
 
@@ -17,8 +17,8 @@ const MAX_PENDING_FREED_BYTES: u64 = 8 << 20;
 const GROWTH_PAGES: u64 = 64;
 
 /// State between commits.
-pub(super) struct Writer {
-    shared: Arc<Shared>,
+pub(super) struct CommitWriter {
+    buffered: Arc<BufferedTree>,
     log: WriteAheadLog,
     allocator: Allocator,
     /// The addresses below this one have their disk space.
@@ -29,9 +29,9 @@ pub(super) struct Writer {
     is_outdated: bool,
 }
 
-impl Writer {
-    pub fn new(shared: Arc<Shared>, log: WriteAheadLog, allocator: Allocator) -> Self {
-        Self { shared, log, allocator, allocated_until: allocator.next_address, freed_bytes: 0, is_outdated: false }
+impl CommitWriter {
+    pub fn new(buffered: Arc<BufferedTree>, log: WriteAheadLog, allocator: Allocator) -> Self {
+        Self { buffered, log, allocator, allocated_until: allocator.next_address, freed_bytes: 0, is_outdated: false }
     }
 
     /// Returns the length of the log's file.
@@ -47,7 +47,7 @@ impl Writer {
         if self.is_outdated {
             return Err(EngineError::Full);
         }
-        let encode = |plan: &Plan| SealedChanges::with_values(staged, &plan.values, plan.garbage_bytes);
+        let encode = |plan: &PagePlan| SealedChanges::with_values(staged, &plan.values, plan.garbage_bytes);
         let mut plan = pages.plan(self.allocator, true);
         let mut changes = encode(&plan);
         if changes.changes.is_empty() {
@@ -57,7 +57,7 @@ impl Writer {
             self.write_pages(&plan)?;
             match self.append(&changes) {
                 Ok(()) => {
-                    self.shared.add(changes, self.log.last());
+                    self.buffered.add(changes, self.log.last());
                     self.note_logged(&plan);
                     return Ok(());
                 }
@@ -74,48 +74,48 @@ impl Writer {
     }
 
     /// Takes the space for all new pages, so that a flush never lacks it, and writes those that are not logged.
-    fn write_pages(&mut self, plan: &Plan) -> Result<(), EngineError> {
+    fn write_pages(&mut self, plan: &PagePlan) -> Result<(), EngineError> {
         if plan.allocator.next_address > self.allocated_until {
             let until = plan.allocator.next_address.next_multiple_of(GROWTH_PAGES);
-            self.shared.tree.claim_space((until - self.allocated_until) * PAGE_BYTES as u64)?;
-            self.shared.segments.allocate(self.allocated_until..until)?;
+            self.buffered.tree.claim_space((until - self.allocated_until) * PAGE_BYTES as u64)?;
+            self.buffered.segments.allocate(self.allocated_until..until)?;
             self.allocated_until = until;
         }
-        self.shared.segments.write(&plan.direct_pages)
+        self.buffered.segments.write(&plan.direct_pages)
     }
 
     /// Writes a log entry, after a change to the other segment if necessary.
     fn append(&mut self, changes: &SealedChanges) -> Result<(), EngineError> {
         if !self.log.has_room(changes.buffer.len()) {
-            self.shared.flush_through(self.log.last_in_other_segment())?;
+            self.buffered.flush_through(self.log.last_in_other_segment())?;
             self.log.switch_segment();
-            self.shared.request_flush(self.log.last());
-        } else if self.shared.pending().newest.len() >= MAX_PENDING {
-            self.shared.request_flush(self.log.last());
+            self.buffered.request_flush(self.log.last());
+        } else if self.buffered.pending().newest.len() >= MAX_PENDING {
+            self.buffered.request_flush(self.log.last());
         }
         self.log.append(changes)
     }
 
-    fn note_logged(&mut self, plan: &Plan) {
+    fn note_logged(&mut self, plan: &PagePlan) {
         self.allocator = plan.allocator;
         self.freed_bytes += plan.freed_bytes;
         if self.freed_bytes >= MAX_PENDING_FREED_BYTES {
             self.freed_bytes = 0;
-            self.shared.request_flush(self.log.last());
+            self.buffered.request_flush(self.log.last());
         }
     }
 
-    fn write_into_tree(&mut self, plan: &Plan, changes: &SealedChanges) -> Result<(), EngineError> {
-        let has_pending_key = self.shared.pending().contains_any(&changes.changes);
+    fn write_into_tree(&mut self, plan: &PagePlan, changes: &SealedChanges) -> Result<(), EngineError> {
+        let has_pending_key = self.buffered.pending().contains_any(&changes.changes);
         if has_pending_key {
-            self.shared.flush_through(self.log.last())?;
+            self.buffered.flush_through(self.log.last())?;
         }
         self.write_pages(plan)?;
-        let outcome = self.shared.tree.apply(changes.changes.iter(), changes.replaced_bytes, None);
-        self.is_outdated = outcome.is_err() && self.shared.tree.needs_reopening();
+        let outcome = self.buffered.tree.apply(changes.changes.iter(), changes.replaced_bytes, None);
+        self.is_outdated = outcome.is_err() && self.buffered.tree.needs_reopening();
         outcome?;
         self.allocator = plan.allocator;
-        self.shared.add_freed(FreedPages::among(changes.changes.iter()));
+        self.buffered.add_freed(FreedPages::among(changes.changes.iter()));
         Ok(())
     }
 }

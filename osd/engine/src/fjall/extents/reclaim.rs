@@ -6,12 +6,12 @@ use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
 
-use super::keys::Kind;
+use super::keys::KeyKind;
 use super::segments::group_by_segment;
 use super::{SEGMENT_PAGES, Segments};
 use crate::EngineError;
+use crate::fjall::sealed::SealedChange;
 use crate::format::{self, Space};
-use crate::sealed::SealedChange;
 use crate::view::KeyValues;
 
 /// Bytes of the bitmap of a segment.
@@ -46,14 +46,14 @@ impl FreedPages {
 
     /// Returns the lists among these changes.
     pub fn among<'c>(changes: impl Iterator<Item = &'c SealedChange>) -> impl Iterator<Item = Self> {
-        let lists = changes.filter(|change| Kind::Freed.matches(change));
+        let lists = changes.filter(|change| KeyKind::Freed.matches(change));
         lists.filter_map(|change| Some(Self::decode(&change.key, change.value.as_ref()?)))
     }
 
     /// Returns the lists in a tree.
     pub fn load(tree: &impl KeyValues) -> Result<Vec<Self>, EngineError> {
         let mut lists = Vec::new();
-        tree.lengths(Space::Blocks, &Kind::Freed.key(), Some(&Kind::Freed.end()), &mut |key, _| {
+        tree.lengths(Space::Blocks, &KeyKind::Freed.key(), Some(&KeyKind::Freed.end()), &mut |key, _| {
             lists.push(Self::decode(&key, &get_or_empty(tree, &key)?));
             Ok(true)
         })?;
@@ -87,7 +87,7 @@ fn reclaim_in(
     segment: u64,
     ranges: &[Range<u64>],
 ) -> Result<SealedChange, EngineError> {
-    let key = Kind::Holes.numbered(segment);
+    let key = KeyKind::Holes.numbered(segment);
     // With a damaged bitmap, the file of the segment stays although it consists of holes.
     let mut holes = format::unseal(Space::Blocks, &key, &get_or_empty(tree, &key)?).unwrap_or_default().to_vec();
     holes.resize(BITMAP_BYTES, 0);

@@ -8,17 +8,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::sealed::{SealedChange, SealedChanges};
+use super::tree::{Tree, TreeSnapshot};
 use crate::EngineError;
-use crate::fjall::{FjallEngine, FjallView};
 use crate::format::Space;
-use crate::sealed::{SealedChange, SealedChanges};
 use crate::view::KeyValues;
 
 type Values = BTreeMap<Bytes, SealedChange>;
 
 /// The last change of each key, from consecutive log entries.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct ChangeSet {
     records: Values,
     headers: Values,
     blocks: Values,
@@ -30,7 +30,7 @@ pub(super) struct Changes {
     pub log_number: u64,
 }
 
-impl Changes {
+impl ChangeSet {
     fn space(&self, space: Space) -> &Values {
         match space {
             Space::Records => &self.records,
@@ -80,9 +80,9 @@ impl Changes {
 #[derive(Debug, Default)]
 pub(super) struct Pending {
     /// Changes that the flush thread has not taken yet.
-    pub newest: Changes,
+    pub newest: ChangeSet,
     /// Earlier changes, while they are written into the tree.
-    pub flushing: Option<Arc<Changes>>,
+    pub flushing: Option<Arc<ChangeSet>>,
 }
 
 impl Pending {
@@ -102,7 +102,7 @@ impl Pending {
 
     /// Returns a copy with at least the changes of these ranges.
     pub fn part(&self, ranges: &[KeyRange<'_>]) -> Self {
-        let mut newest = Changes::default();
+        let mut newest = ChangeSet::default();
         for (space, start, end) in ranges {
             self.newest.range(*space, start, *end).for_each(|change| newest.insert(change.clone()));
         }
@@ -124,30 +124,30 @@ impl Pending {
 pub(super) type KeyRange<'k> = (Space, &'k [u8], Option<&'k [u8]>);
 
 /// One state of the tree, with the pending changes.
-pub(super) struct Merged<'p> {
+pub(super) struct MergedValues<'p> {
     pending: &'p Pending,
-    tree: &'p FjallEngine,
-    snapshot: OnceCell<FjallView<'p>>,
+    tree: &'p Tree,
+    snapshot: OnceCell<TreeSnapshot<'p>>,
 }
 
-impl<'p> Merged<'p> {
+impl<'p> MergedValues<'p> {
     /// Combines the tree with its pending changes. The state of the tree is fixed at the first read, so no changes may
     /// leave `pending` before the last read.
-    pub fn new(tree: &'p FjallEngine, pending: &'p Pending) -> Self {
+    pub fn new(tree: &'p Tree, pending: &'p Pending) -> Self {
         Self { pending, tree, snapshot: OnceCell::new() }
     }
 
     /// Does the same with a state of the tree that is fixed already.
-    pub fn with_snapshot(tree: &'p FjallEngine, pending: &'p Pending, snapshot: FjallView<'p>) -> Self {
+    pub fn with_snapshot(tree: &'p Tree, pending: &'p Pending, snapshot: TreeSnapshot<'p>) -> Self {
         Self { pending, tree, snapshot: OnceCell::from(snapshot) }
     }
 
-    fn snapshot(&self) -> &FjallView<'p> {
+    fn snapshot(&self) -> &TreeSnapshot<'p> {
         self.snapshot.get_or_init(|| self.tree.snapshot())
     }
 }
 
-impl KeyValues for Merged<'_> {
+impl KeyValues for MergedValues<'_> {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         match self.pending.get(space, key) {
             Some(change) => Ok(change.value.clone()),

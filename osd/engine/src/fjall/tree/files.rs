@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use fjall::LsmError;
 
 use super::engine_error;
-use crate::journal::is_empty;
-use crate::position::Position;
+use super::journal::is_empty;
+use crate::fjall::position::Position;
 use crate::{DirectoryError, EngineError};
 
 const VERSION: &str = "version";

@@ -24,8 +24,8 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use pando_rpc::directory::sync as sync_directory;
 use rustix::fs::OFlags;
 
-use crate::position::{Position, PositionFile};
-use crate::sealed::SealedChanges;
+use super::position::{Position, PositionFile};
+use super::sealed::SealedChanges;
 use crate::{DirectoryError, EngineError, io_error};
 
 const FILE_NAME: &str = "write-ahead.log";
@@ -79,7 +79,7 @@ impl WriteAheadLog {
         let acknowledged = Position::read_file(&dir.join(POSITION_FILE)).map_err(io)?;
         let bytes = read(&path).map_err(io)?;
         let secret = bytes.get(..16).filter(|header| header[..8] == MAGIC).map(|header| (&header[8..]).get_u64_le());
-        let entries = secret.map(|secret| Scan { bytes: &bytes, secret }.entries(applied)).unwrap_or_default();
+        let entries = secret.map(|secret| EntryScanner { bytes: &bytes, secret }.entries(applied)).unwrap_or_default();
         let last = entries.last().map_or(applied, |(number, _)| *number);
         let is_contiguous = (applied + 1..).zip(&entries).all(|(expected, (number, _))| *number == expected);
         if !is_contiguous || acknowledged.is_some_and(|position| position.batch > last) {
@@ -219,12 +219,12 @@ fn open_direct(path: &Path) -> io::Result<File> {
 }
 
 /// Search for entries in the content of the file.
-struct Scan<'b> {
+struct EntryScanner<'b> {
     bytes: &'b Bytes,
     secret: u64,
 }
 
-impl Scan<'_> {
+impl EntryScanner<'_> {
     /// Returns the valid entries with a higher number than `applied`, sorted by their numbers.
     fn entries(&self, applied: u64) -> Vec<(u64, SealedChanges)> {
         let blocks = (BLOCK_BYTES..self.bytes.len()).step_by(BLOCK_BYTES);

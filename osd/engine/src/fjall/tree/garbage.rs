@@ -43,12 +43,12 @@ impl DeletedData {
 
 /// The stored counters of a database.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Counters {
+pub(super) struct GarbageCounters {
     pub deleted: DeletedData,
     pub collected: DeletedData,
 }
 
-impl Counters {
+impl GarbageCounters {
     /// Reads the counters. Returns `None` if nothing was counted yet: the database is new, or from an older version.
     ///
     /// # Errors

@@ -5,9 +5,9 @@ use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::flusher::Shared;
+use super::extents::{FreedPages, reclaim};
+use super::flusher::BufferedTree;
 use crate::EngineError;
-use crate::extents::{FreedPages, reclaim};
 
 /// The time between two rounds, and after an error.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -19,11 +19,11 @@ const MAX_LISTS_PER_BATCH: usize = 256;
 pub(super) struct Reclaimer(Option<(JoinHandle<()>, mpsc::Sender<()>)>);
 
 impl Reclaimer {
-    pub fn start(shared: Arc<Shared>) -> Result<Self, EngineError> {
+    pub fn start(buffered: Arc<BufferedTree>) -> Result<Self, EngineError> {
         let (stop, stopped) = mpsc::channel();
         let thread = std::thread::Builder::new()
             .name("pando-reclaim".to_owned())
-            .spawn(move || run(&shared, &stopped))
+            .spawn(move || run(&buffered, &stopped))
             .map_err(|e| EngineError::Io(format!("cannot start the thread that frees pages: {e}")))?;
         Ok(Self(Some((thread, stop))))
     }
@@ -39,17 +39,17 @@ impl Drop for Reclaimer {
     }
 }
 
-fn run(shared: &Shared, stopped: &mpsc::Receiver<()>) {
+fn run(buffered: &BufferedTree, stopped: &mpsc::Receiver<()>) {
     let mut last_error = None;
     let mut pause = INTERVAL;
     while stopped.recv_timeout(std::mem::replace(&mut pause, INTERVAL)) == Err(RecvTimeoutError::Timeout) {
         // On a full disk, a later batch may free the space that an earlier one needs.
-        for lists in shared.take_freed().chunks(MAX_LISTS_PER_BATCH) {
+        for lists in buffered.take_freed().chunks(MAX_LISTS_PER_BATCH) {
             if stopped.try_recv() == Err(TryRecvError::Disconnected) {
                 return;
             }
-            let Err(error) = reclaim_batch(shared, lists) else { continue };
-            shared.add_freed(lists.iter().cloned());
+            let Err(error) = reclaim_batch(buffered, lists) else { continue };
+            buffered.add_freed(lists.iter().cloned());
             pause = RETRY_DELAY;
             if last_error.replace(error.clone()).as_ref() != Some(&error) {
                 tracing::warn!(%error, "cannot give the space of deleted objects back yet");
@@ -58,7 +58,7 @@ fn run(shared: &Shared, stopped: &mpsc::Receiver<()>) {
     }
 }
 
-fn reclaim_batch(shared: &Shared, lists: &[FreedPages]) -> Result<(), EngineError> {
-    let changes = reclaim(&shared.segments, &shared.tree.snapshot(), lists)?;
-    shared.tree.apply(changes.iter(), 0, None)
+fn reclaim_batch(buffered: &BufferedTree, lists: &[FreedPages]) -> Result<(), EngineError> {
+    let changes = reclaim(&buffered.segments, &buffered.tree.snapshot(), lists)?;
+    buffered.tree.apply(changes.iter(), 0, None)
 }

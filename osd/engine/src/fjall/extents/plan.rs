@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use pando_proto::PgId;
 
-use super::keys::Kind;
+use super::keys::KeyKind;
 use super::reclaim::encode_ranges;
 use super::row::{Row, Slot};
 use super::segments::push_range;
@@ -36,7 +36,7 @@ pub struct Allocator {
 impl Allocator {
     /// Reads the stored state, or returns that of a store without pages.
     pub fn load(values: &impl KeyValues) -> Result<Self, EngineError> {
-        let key = Kind::Allocator.key();
+        let key = KeyKind::Allocator.key();
         let Some(sealed) = values.get(Space::Blocks, &key)? else {
             return Ok(Self { store_id: uuid::Uuid::new_v4().as_u64_pair().0, next_address: 0, next_list: 0 });
         };
@@ -108,8 +108,8 @@ impl PageChanges {
     }
 
     /// Gives addresses to the pages. Without `may_log`, all pages get new ones, and none goes into the log.
-    pub fn plan(&self, allocator: Allocator, may_log: bool) -> Plan {
-        let mut plan = Plan {
+    pub fn plan(&self, allocator: Allocator, may_log: bool) -> PagePlan {
+        let mut plan = PagePlan {
             values: Vec::new(),
             direct_pages: Vec::new(),
             logged_bytes: 0,
@@ -133,11 +133,11 @@ impl PageChanges {
             plan.garbage_bytes += u64::from(*length);
         }
         if !plan.freed.is_empty() {
-            plan.values.push((Kind::Freed.numbered(allocator.next_list), Some(encode_ranges(&plan.freed))));
+            plan.values.push((KeyKind::Freed.numbered(allocator.next_list), Some(encode_ranges(&plan.freed))));
             plan.allocator.next_list += 1;
         }
         if plan.allocator != allocator {
-            plan.values.push((Kind::Allocator.key(), Some(plan.allocator.encode())));
+            plan.values.push((KeyKind::Allocator.key(), Some(plan.allocator.encode())));
         }
         plan
     }
@@ -169,7 +169,7 @@ fn take_over_blocks(
 }
 
 /// The writes that carry out [`PageChanges`].
-pub struct Plan {
+pub struct PagePlan {
     /// The changes of [`Space::Blocks`]; `None` means deleted.
     pub values: Vec<(Vec<u8>, Option<Bytes>)>,
     /// The pages that have to be durable before the values, in the order of their addresses.
@@ -185,7 +185,7 @@ pub struct Plan {
     freed: Vec<Range<u64>>,
 }
 
-impl Plan {
+impl PagePlan {
     fn add_span(&mut self, (pg, object, span): (PgId, ObjectKey, u32), change: &SpanChange, is_logged: bool) {
         let mut row = change.row.clone();
         for (page, content) in &change.pages {
@@ -204,7 +204,7 @@ impl Plan {
             row.set(Slot::new(*page, address, content));
             if is_logged {
                 self.log_page(
-                    Kind::LoggedPage.of_object(pg, object, span * SPAN_PAGES + u32::from(*page)),
+                    KeyKind::LoggedPage.of_object(pg, object, span * SPAN_PAGES + u32::from(*page)),
                     address,
                     content,
                 );
@@ -216,7 +216,7 @@ impl Plan {
         if value.is_none() {
             self.garbage_bytes += change.row.encode().map_or(0, |old| old.len() as u64);
         }
-        self.values.push((Kind::Row.of_object(pg, object, span), value));
+        self.values.push((KeyKind::Row.of_object(pg, object, span), value));
     }
 
     fn take_address(&mut self) -> u64 {

@@ -8,15 +8,15 @@ use pando_proto::PgId;
 
 use super::{SPAN_PAGES, page_of};
 use crate::ObjectKey;
+use crate::fjall::sealed::SealedChange;
 use crate::format::{self, BLOCK_BYTES, Space};
-use crate::sealed::SealedChange;
 
 /// All keys of this module begin with these bytes, and one more for their kind.
 pub(super) const PREFIX: [u8; 4] = [0xff; 4];
 
 #[derive(Clone, Copy)]
 #[repr(u8)]
-pub(super) enum Kind {
+pub(super) enum KeyKind {
     /// The state of the allocator.
     Allocator = b'a',
     /// A bitmap of the pages of a segment that are holes again.
@@ -29,7 +29,7 @@ pub(super) enum Kind {
     LoggedPage = b'p',
 }
 
-impl Kind {
+impl KeyKind {
     /// Returns the start of all keys of this kind.
     pub fn key(self) -> Vec<u8> {
         [&PREFIX[..], &[self as u8]].concat()
@@ -67,13 +67,13 @@ fn successor(mut key: Vec<u8>) -> Vec<u8> {
     key
 }
 
-/// Returns the number of the span or page in a key of [`Kind::of_object`].
+/// Returns the number of the span or page in a key of [`KeyKind::of_object`].
 pub(super) fn last_number(key: &[u8]) -> u32 {
     key.last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes))
 }
 
 pub fn is_logged_page(change: &SealedChange) -> bool {
-    Kind::LoggedPage.matches(change)
+    KeyKind::LoggedPage.matches(change)
 }
 
 /// Returns all keys of [`Space::Blocks`] that a read of these bytes of an object may need.
@@ -84,7 +84,7 @@ pub fn ranges_of(pg: PgId, object: ObjectKey, bytes: Range<u64>) -> [Range<Vec<u
         |offset: u64| format::block_key(pg, object, u32::try_from(offset / BLOCK_BYTES as u64).unwrap_or(u32::MAX));
     [
         block(bytes.start)..successor(block(bytes.end)),
-        Kind::Row.range(pg, object, first / SPAN_PAGES, last / SPAN_PAGES),
-        Kind::LoggedPage.range(pg, object, first, last),
+        KeyKind::Row.range(pg, object, first / SPAN_PAGES, last / SPAN_PAGES),
+        KeyKind::LoggedPage.range(pg, object, first, last),
     ]
 }

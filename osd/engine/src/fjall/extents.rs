@@ -17,7 +17,7 @@ mod segments;
 mod view;
 
 pub(super) use keys::{is_logged_page, ranges_of};
-pub(super) use plan::{Allocator, PageChanges, Plan};
+pub(super) use plan::{Allocator, PageChanges, PagePlan};
 pub(super) use reclaim::{FreedPages, reclaim};
 pub(super) use segments::Segments;
 pub(super) use view::{PagedView, has_blocks, write_logged_pages};

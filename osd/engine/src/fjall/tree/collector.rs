@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use super::collection::Collection;
-use super::garbage::{Counters, DeletedData};
+use super::garbage::{DeletedData, GarbageCounters};
 use super::store::{MARKER_BYTES, OWN_KEYS, Store};
 use crate::{EngineError, Usage};
 
@@ -36,14 +36,14 @@ const IDLE_BYTES: u64 = 8 << 20;
 
 /// Statistics of the commits.
 #[derive(Debug, Default)]
-pub(super) struct Activity {
+pub(super) struct CommitActivity {
     /// Everything that was deleted since the database was created.
     deleted: Mutex<DeletedData>,
     /// Bytes that were written since the database was opened.
     pub written_bytes: AtomicU64,
 }
 
-impl Activity {
+impl CommitActivity {
     pub fn deleted(&self) -> DeletedData {
         *self.deleted.lock()
     }
@@ -60,12 +60,12 @@ fn estimate_bytes(garbage: DeletedData, store: &Store) -> u64 {
 }
 
 /// Returns the counters with which the collector begins. An earlier process may have deleted data and not collected it.
-fn initial_counters(store: &Store) -> Counters {
-    let stored = Counters::load(store).unwrap_or_else(|error| {
+fn initial_counters(store: &Store) -> GarbageCounters {
+    let stored = GarbageCounters::load(store).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read how much deleted data is on the disk: the engine estimates it");
         None
     });
-    let Counters { deleted, collected } = stored.unwrap_or_default();
+    let GarbageCounters { deleted, collected } = stored.unwrap_or_default();
     let known = deleted.minus(collected);
     let usage = store.usage().unwrap_or_default();
     let suspected = if usage.is_nearly_full() {
@@ -78,12 +78,12 @@ fn initial_counters(store: &Store) -> Counters {
     } else {
         DeletedData::default()
     };
-    Counters { deleted: deleted.plus(suspected.minus(known)), collected }
+    GarbageCounters { deleted: deleted.plus(suspected.minus(known)), collected }
 }
 
 #[derive(Default)]
-struct Shared {
-    activity: Activity,
+struct CollectorState {
+    activity: CommitActivity,
     is_urgent: AtomicBool,
     /// A merge of the collector has run out of space. fjall deletes its output only when the database is opened.
     has_leftovers: AtomicBool,
@@ -93,42 +93,42 @@ struct Shared {
 
 /// Handle of the thread. Dropping the handle ends the thread.
 pub(super) struct Collector {
-    shared: Arc<Shared>,
+    state: Arc<CollectorState>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Collector {
     pub fn start(store: Store) -> Result<Self, EngineError> {
-        let shared = Arc::new(Shared::default());
-        let Counters { deleted, collected } = initial_counters(&store);
-        shared.activity.set_deleted(deleted);
-        let of_thread = Arc::clone(&shared);
+        let state = Arc::new(CollectorState::default());
+        let GarbageCounters { deleted, collected } = initial_counters(&store);
+        state.activity.set_deleted(deleted);
+        let of_thread = Arc::clone(&state);
         let thread = std::thread::Builder::new()
             .name("pando-collect".to_owned())
             .spawn(move || run(&store, &of_thread, collected))
             .map_err(|e| EngineError::Io(format!("cannot start the thread that frees space: {e}")))?;
-        Ok(Self { shared, thread: Some(thread) })
+        Ok(Self { state, thread: Some(thread) })
     }
 
     /// Starts a collection soon, also if the disk is not idle, because commits wait for space.
     pub fn request_collection(&self) {
-        self.shared.is_urgent.store(true, Ordering::Relaxed);
+        self.state.is_urgent.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether the disk has files of a failed merge, or the thread has panicked.
     pub fn needs_restart(&self) -> bool {
-        self.shared.has_leftovers.load(Ordering::Relaxed) || self.thread.as_ref().is_some_and(JoinHandle::is_finished)
+        self.state.has_leftovers.load(Ordering::Relaxed) || self.thread.as_ref().is_some_and(JoinHandle::is_finished)
     }
 
-    pub fn activity(&self) -> &Activity {
-        &self.shared.activity
+    pub fn activity(&self) -> &CommitActivity {
+        &self.state.activity
     }
 }
 
 impl Drop for Collector {
     fn drop(&mut self) {
-        *self.shared.is_stopping.lock() = true;
-        self.shared.stop.notify_all();
+        *self.state.is_stopping.lock() = true;
+        self.state.stop.notify_all();
         if let Some(thread) = self.thread.take() {
             // The database is closed next, also if the thread panicked.
             let _ = thread.join();
@@ -136,7 +136,7 @@ impl Drop for Collector {
     }
 }
 
-impl Shared {
+impl CollectorState {
     fn is_stopping(&self) -> bool {
         *self.is_stopping.lock()
     }
@@ -169,20 +169,20 @@ impl Shared {
     }
 }
 
-/// The values of the [`Activity`] at one time.
+/// The values of the [`CommitActivity`] at one time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Totals {
     deleted: DeletedData,
     written_bytes: u64,
 }
 
-fn run(store: &Store, shared: &Shared, collected: DeletedData) {
-    let activity = &shared.activity;
+fn run(store: &Store, state: &CollectorState, collected: DeletedData) {
+    let activity = &state.activity;
     // The totals at the start of the last complete collection, and at the last check.
     let mut collected = Totals { deleted: collected, written_bytes: 0 };
     let mut checked = collected;
     let mut rest = Duration::ZERO;
-    while shared.wait_for_turn(store, std::mem::take(&mut rest)) {
+    while state.wait_for_turn(store, std::mem::take(&mut rest)) {
         let Ok(usage) = store.usage() else { continue };
         if let Err(error) = store.reserve.refill(usage.needed_bytes) {
             tracing::warn!(%error, "cannot look after the reserve");
@@ -191,7 +191,7 @@ fn run(store: &Store, shared: &Shared, collected: DeletedData) {
         let is_idle = now.written_bytes - checked.written_bytes < IDLE_BYTES;
         checked = now;
         let mut garbage_bytes = estimate_bytes(now.deleted.minus(collected.deleted), store);
-        let mut is_due = shared.is_urgent.swap(false, Ordering::Relaxed);
+        let mut is_due = state.is_urgent.swap(false, Ordering::Relaxed);
         is_due |= (is_idle || is_low(&usage)) && garbage_bytes >= min_garbage_bytes(&usage);
         // Without deletes, a collection may free nothing. So it must not use up the reserve.
         let is_worth_trying = now.deleted != collected.deleted
@@ -206,7 +206,7 @@ fn run(store: &Store, shared: &Shared, collected: DeletedData) {
             continue;
         }
         let began = Instant::now();
-        if collect(store, shared, garbage_bytes, is_low(&usage)) {
+        if collect(store, state, garbage_bytes, is_low(&usage)) {
             collected = now;
             if let Err(error) = store.put_own(OWN_KEYS.collected, &now.deleted.encode()) {
                 tracing::debug!(%error, "cannot store how much was collected: a restart collects it again");
@@ -217,12 +217,12 @@ fn run(store: &Store, shared: &Shared, collected: DeletedData) {
 }
 
 /// Runs one collection. Returns false if it has to be repeated.
-fn collect(store: &Store, shared: &Shared, garbage_bytes: u64, is_low: bool) -> bool {
+fn collect(store: &Store, state: &CollectorState, garbage_bytes: u64, is_low: bool) -> bool {
     let began = Instant::now();
-    let is_stopping = || shared.is_stopping();
+    let is_stopping = || state.is_stopping();
     let collection = Collection::new(store, is_low, &is_stopping);
     let outcome = collection.run(garbage_bytes);
-    shared.has_leftovers.fetch_or(collection.has_failed_merge(), Ordering::Relaxed);
+    state.has_leftovers.fetch_or(collection.has_failed_merge(), Ordering::Relaxed);
     match outcome {
         Ok(is_complete) => {
             tracing::debug!(garbage_bytes, is_complete, took = ?began.elapsed(), "gave back the space of deleted data");

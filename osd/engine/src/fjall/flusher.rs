@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use super::pending::{Changes, Pending};
-use crate::extents::{FreedPages, Segments, is_logged_page, write_logged_pages};
-use crate::fjall::FjallEngine;
+use super::Tree;
+use super::extents::{FreedPages, Segments, is_logged_page, write_logged_pages};
+use super::pending::{ChangeSet, Pending};
+use super::sealed::{SealedChange, SealedChanges};
 use crate::format::Space;
-use crate::sealed::{SealedChange, SealedChanges};
 use crate::{Engine as _, EngineError};
 
 /// The pause between two attempts to write to a full disk.
@@ -27,7 +27,7 @@ const MAX_PENDING_DELAYS: u32 = 5;
 
 /// State of the thread.
 #[derive(Default)]
-struct Progress {
+struct FlushProgress {
     /// A commit has asked for all log entries up to this number to be written into the tree.
     requested: u64,
     /// The tree contains all log entries up to this number.
@@ -37,29 +37,32 @@ struct Progress {
     is_stopping: bool,
 }
 
-impl Progress {
+impl FlushProgress {
     fn has_work(&self) -> bool {
         self.written < self.requested
     }
 }
 
 /// The tree with its pending changes.
-pub(super) struct Shared {
-    pub tree: FjallEngine,
+pub(super) struct BufferedTree {
+    pub tree: Tree,
     pub segments: Segments,
     /// The lists of freed pages that are in the tree, and no longer in the log.
     freed: Mutex<Vec<FreedPages>>,
     pending: RwLock<Pending>,
-    progress: Mutex<Progress>,
+    progress: Mutex<FlushProgress>,
     /// Signals each change of `progress`.
     changed: Condvar,
 }
 
-impl Shared {
+impl BufferedTree {
     /// Creates the state after a start, with the changes that only the log has.
-    pub fn new(tree: FjallEngine, segments: Segments, pending: Pending) -> Result<Self, EngineError> {
-        let progress =
-            Progress { requested: pending.newest.log_number, written: tree.log_number()?, ..Progress::default() };
+    pub fn new(tree: Tree, segments: Segments, pending: Pending) -> Result<Self, EngineError> {
+        let progress = FlushProgress {
+            requested: pending.newest.log_number,
+            written: tree.log_number()?,
+            ..FlushProgress::default()
+        };
         let mut freed = FreedPages::load(&tree.snapshot())?;
         // An interrupted flush has written these lists. The next one writes their pages again.
         freed.retain(|list| pending.get(Space::Blocks, &list.key).is_none());
@@ -90,7 +93,7 @@ impl Shared {
         self.pending.write()
     }
 
-    fn progress(&self) -> MutexGuard<'_, Progress> {
+    fn progress(&self) -> MutexGuard<'_, FlushProgress> {
         self.progress.lock()
     }
 
@@ -138,7 +141,7 @@ impl Shared {
     /// The tree refuses the changes, as in [`Engine::commit`](crate::Engine::commit).
     pub fn flush_through(&self, log_number: u64) -> Result<(), EngineError> {
         self.request_flush(log_number);
-        let waits = |progress: &mut Progress| progress.written < log_number && progress.error.is_none();
+        let waits = |progress: &mut FlushProgress| progress.written < log_number && progress.error.is_none();
         let mut progress = self.progress();
         self.changed.wait_while(&mut progress, waits);
         match &progress.error {
@@ -149,7 +152,7 @@ impl Shared {
 
     /// Writes the pages into their segments, and the other changes into the tree, deletes first. An interrupted attempt
     /// does no harm: the log still contains all changes, and reads find them here.
-    fn write(&self, changes: &Changes) -> Result<(), EngineError> {
+    fn write(&self, changes: &ChangeSet) -> Result<(), EngineError> {
         let write_pages = || write_logged_pages(&self.segments, changes.iter());
         match write_pages() {
             // A file system that copies on write needs space also for an overwrite.
@@ -178,7 +181,7 @@ impl Shared {
     }
 
     /// Returns the changes of a failed attempt, or else takes the newest ones. Reads still find them.
-    fn take_changes(&self) -> Arc<Changes> {
+    fn take_changes(&self) -> Arc<ChangeSet> {
         let mut guard = self.pending_mut();
         let pending = &mut *guard;
         Arc::clone(pending.flushing.get_or_insert_with(|| Arc::new(std::mem::take(&mut pending.newest))))
@@ -209,15 +212,15 @@ impl Shared {
 
 /// Handle of the thread. Dropping the handle writes all pending changes into the tree, and ends the thread.
 pub(super) struct Flusher {
-    shared: Arc<Shared>,
+    buffered: Arc<BufferedTree>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Flusher {
     /// Starts the thread. It also writes pending changes into the tree after a time without commits, so that the space of
     /// deleted data can be freed.
-    pub fn start(shared: Arc<Shared>, idle_delay: Duration) -> Result<Self, EngineError> {
-        let of_thread = Arc::clone(&shared);
+    pub fn start(buffered: Arc<BufferedTree>, idle_delay: Duration) -> Result<Self, EngineError> {
+        let of_thread = Arc::clone(&buffered);
         let thread = std::thread::Builder::new()
             .name("pando-flush".to_owned())
             .spawn(move || {
@@ -226,16 +229,16 @@ impl Flusher {
                 }
             })
             .map_err(|e| EngineError::Io(format!("cannot start the thread that writes into the tree: {e}")))?;
-        Ok(Self { shared, thread: Some(thread) })
+        Ok(Self { buffered, thread: Some(thread) })
     }
 }
 
 impl Drop for Flusher {
     fn drop(&mut self) {
-        let log_number = self.shared.pending().newest.log_number;
-        self.shared.request_flush(log_number);
-        self.shared.progress().is_stopping = true;
-        self.shared.changed.notify_all();
+        let log_number = self.buffered.pending().newest.log_number;
+        self.buffered.request_flush(log_number);
+        self.buffered.progress().is_stopping = true;
+        self.buffered.changed.notify_all();
         if let Some(thread) = self.thread.take() {
             // The tree is closed next, also if the thread panicked.
             let _ = thread.join();
@@ -243,21 +246,21 @@ impl Drop for Flusher {
     }
 }
 
-fn run(shared: &Shared, idle_delay: Duration) {
+fn run(buffered: &BufferedTree, idle_delay: Duration) {
     // The newest log entry at the end of the previous idle wait.
     let mut seen = 0;
     // Idle waits since the last write into the tree.
     let mut delays = 0;
     loop {
-        let is_idle = |progress: &mut Progress| !progress.has_work() && !progress.is_stopping;
-        let mut progress = shared.progress();
-        shared.changed.wait_while_for(&mut progress, is_idle, idle_delay);
+        let is_idle = |progress: &mut FlushProgress| !progress.has_work() && !progress.is_stopping;
+        let mut progress = buffered.progress();
+        buffered.changed.wait_while_for(&mut progress, is_idle, idle_delay);
         let has_work = progress.has_work();
         let is_stopping = progress.is_stopping;
         drop(progress);
         if has_work {
             delays = 0;
-            match shared.flush() {
+            match buffered.flush() {
                 Ok(()) => {}
                 // The log has all changes for the next start.
                 Err(_) if is_stopping => return,
@@ -270,10 +273,10 @@ fn run(shared: &Shared, idle_delay: Duration) {
         } else if is_stopping {
             return;
         } else {
-            let newest = shared.pending().newest.log_number;
+            let newest = buffered.pending().newest.log_number;
             delays = MAX_PENDING_DELAYS.min(delays + 1);
             if newest == seen || delays == MAX_PENDING_DELAYS {
-                shared.request_flush(newest);
+                buffered.request_flush(newest);
             }
             seen = newest;
         }
