@@ -52,10 +52,8 @@ pub use self::tree::Tree;
 use self::writer::CommitWriter;
 use super::format::{self, Space};
 use super::stage::stage;
-use super::view::{self, KvView, View};
-use super::{
-    DirectoryError, Engine, EngineError, EngineOptions, ObjectHeader, ObjectKey, ScanPage, Transaction, Usage,
-};
+use super::view::KvView;
+use super::{DirectoryError, Engine, EngineError, EngineOptions, ObjectKey, ReadScope, Transaction, Usage, ViewReader};
 
 /// See the [module](self).
 pub struct FjallEngine {
@@ -112,7 +110,7 @@ impl FjallEngine {
     }
 
     /// Passes one state of these ranges to `read`.
-    fn with<T>(&self, ranges: &[KeyRange<'_>], read: impl FnOnce(&KvView<MergedValues<'_>>) -> T) -> T {
+    fn with_ranges<T>(&self, ranges: &[KeyRange<'_>], read: impl FnOnce(&KvView<MergedValues<'_>>) -> T) -> T {
         let pending = self.buffered.pending();
         // The lock keeps pending changes from being removed before the tree's state with these changes is fixed.
         let (part, snapshot) = (pending.part(ranges), self.buffered.tree.snapshot());
@@ -121,20 +119,20 @@ impl FjallEngine {
     }
 
     /// Passes one state of these bytes of an object to `read`.
-    fn with_object<T>(
+    fn with_object(
         &self,
         pg: PgId,
         object: ObjectKey,
         bytes: Range<u64>,
-        read: impl FnOnce(&PagedView<'_, MergedValues<'_>>) -> T,
-    ) -> T {
+        read: &mut ViewReader<'_>,
+    ) -> Result<(), EngineError> {
         let header = format::object_key(pg, object);
         let after_header = format::block_key(pg, object, 0);
         let data = extents::ranges_of(pg, object, bytes);
         let mut ranges = vec![(Space::Headers, &header[..], Some(&after_header[..]))];
         ranges.extend(data.iter().map(|keys| (Space::Blocks, &keys.start[..], Some(&keys.end[..]))));
         let _reading = self.buffered.segments.begin_read();
-        self.with(&ranges, |values| read(&self.paged(values)))
+        self.with_ranges(&ranges, |values| read(&self.paged(values)))
     }
 }
 
@@ -165,46 +163,26 @@ impl Engine for FjallEngine {
         }
     }
 
-    fn scan(
-        &self,
-        pg: PgId,
-        start: &[u8],
-        end: &[u8],
-        limit: usize,
-        max_bytes: usize,
-    ) -> Result<ScanPage, EngineError> {
-        let (first, last) = format::record_range(pg, start, end);
-        self.with(&[(Space::Records, &first, last.as_deref())], |view| {
-            view::scan(view, pg, start, end, limit, max_bytes)
-        })
-    }
-
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
-        self.with_object(pg, object, 0..0, |view| view.header(pg, object))
-    }
-
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
-        self.with_object(pg, object, offset..offset.saturating_add(length), |view| {
-            view.read(pg, object, offset, length)
-        })
-    }
-
-    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
-        self.with_object(pg, object, 0..u64::MAX, |view| view::stored_bytes(view, pg, object))
-    }
-
-    fn list_objects(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
-        let (first, end) = (format::pg_key(pg), format::pg_end(pg));
-        self.with(&[(Space::Headers, &first, end.as_deref())], |view| view.headers(pg, after, limit))
-    }
-
-    fn pgs(&self) -> Result<Vec<PgId>, EngineError> {
-        self.with(&[(Space::Records, &[], None), (Space::Headers, &[], None)], |view| view::pgs(view))
+    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+        match scope {
+            ReadScope::Records { pg, start, end } => {
+                let (start, end) = format::record_range(pg, start, end);
+                self.with_ranges(&[(Space::Records, &start, end.as_deref())], |values| read(values))
+            }
+            ReadScope::Header { pg, object } => self.with_object(pg, object, 0..0, read),
+            ReadScope::Data { pg, object, offset, length } => {
+                self.with_object(pg, object, offset..offset.saturating_add(length), read)
+            }
+            ReadScope::BlockLengths { pg, object } => self.with_object(pg, object, 0..u64::MAX, read),
+            ReadScope::Headers { pg } => {
+                let start = format::pg_key(pg);
+                let end = format::pg_end(pg);
+                self.with_ranges(&[(Space::Headers, &start, end.as_deref())], |values| read(values))
+            }
+            ReadScope::Pgs => {
+                self.with_ranges(&[(Space::Records, &[], None), (Space::Headers, &[], None)], |values| read(values))
+            }
+        }
     }
 
     fn held_bytes(&self) -> Result<u64, EngineError> {

@@ -49,6 +49,8 @@ pub use read_pool::ReadPool;
 #[cfg(feature = "s3")]
 pub use slate::SlateEngine;
 
+pub use view::{ReadScope, View, ViewReader};
+
 pub use pando_osd_core::{Change, ObjectHeader, ObjectKey};
 
 /// The placement group under which an OSD stores the records of its saved cluster map. No map has this one.
@@ -130,6 +132,8 @@ pub enum EngineError {
 }
 
 /// A storage engine. Calls block, so they run on the commit and read threads of the OSD, never on its network thread.
+///
+/// An engine implements [`get`](Self::get) and [`with_view`](Self::with_view). All other reads are built on the view.
 pub trait Engine: Send + Sync + 'static {
     /// Applies transactions in order. Each of them is atomic, and all are durable (fdatasync) on return.
     ///
@@ -139,23 +143,42 @@ pub trait Engine: Send + Sync + 'static {
     /// disk is unknown until the engine is opened again.
     fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError>;
 
-    /// Returns a record.
+    /// Returns a record. This read is the most frequent one, and an engine can answer it without the cost of a view.
     fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
+
+    /// Calls `read` once with one state of the store, and returns its outcome. The view is valid only for `scope`.
+    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError>;
 
     /// Returns records with `start <= key < end`; an empty `end` means the end of the PG. The page has at most `limit`
     /// records and about `max_bytes`, but at least one record if there is any.
-    fn scan(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize, max_bytes: usize)
-    -> Result<ScanPage, EngineError>;
+    fn scan(
+        &self,
+        pg: PgId,
+        start: &[u8],
+        end: &[u8],
+        limit: usize,
+        max_bytes: usize,
+    ) -> Result<ScanPage, EngineError> {
+        read_view(self, ReadScope::Records { pg, start, end }, |view| {
+            view::scan(view, pg, start, end, limit, max_bytes)
+        })
+    }
 
     /// Returns the header of an object, also if it is a tombstone.
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError>;
+    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
+        read_view(self, ReadScope::Header { pg, object }, |view| view.header(pg, object))
+    }
 
     /// Returns the bytes `[offset, offset + length)`, up to the object's size. Holes are zeros. The read verifies the
     /// CRC32C of each block.
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError>;
+    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
+        read_view(self, ReadScope::Data { pg, object, offset, length }, |view| view.read(pg, object, offset, length))
+    }
 
     /// Returns the number of bytes that are stored for an object.
-    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError>;
+    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
+        read_view(self, ReadScope::BlockLengths { pg, object }, |view| view::stored_bytes(view, pg, object))
+    }
 
     /// Returns at most `limit` objects after `after`, in order, including tombstones.
     fn list_objects(
@@ -163,10 +186,14 @@ pub trait Engine: Send + Sync + 'static {
         pg: PgId,
         after: Option<ObjectKey>,
         limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError>;
+    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
+        read_view(self, ReadScope::Headers { pg }, |view| view.headers(pg, after, limit))
+    }
 
     /// Returns the PGs that have any content.
-    fn pgs(&self) -> Result<Vec<PgId>, EngineError>;
+    fn pgs(&self) -> Result<Vec<PgId>, EngineError> {
+        read_view(self, ReadScope::Pgs, view::pgs)
+    }
 
     /// Returns the space of the disk.
     fn usage(&self) -> Result<Usage, EngineError>;
@@ -192,6 +219,21 @@ pub trait Engine: Send + Sync + 'static {
     fn frees_space_by_reopening(&self) -> bool {
         false
     }
+}
+
+/// Runs `read` on a view of the engine, and returns its result.
+fn read_view<T>(
+    engine: &(impl Engine + ?Sized),
+    scope: ReadScope<'_>,
+    read: impl Fn(&dyn View) -> Result<T, EngineError>,
+) -> Result<T, EngineError> {
+    // A method of a trait object cannot be generic over the result, so the closure stores it here.
+    let mut result = None;
+    engine.with_view(scope, &mut |view| {
+        result = Some(read(view)?);
+        Ok(())
+    })?;
+    Ok(result.expect("an engine that reports success has called the reader"))
 }
 
 /// Kind of storage engine.

@@ -11,8 +11,8 @@ use parking_lot::{RwLock, RwLockWriteGuard};
 
 use super::format::{self, Space, seal};
 use super::stage::stage;
-use super::view::{self, KeyValues, KvView, View};
-use super::{Change, Engine, EngineError, ObjectHeader, ObjectKey, ScanPage, Transaction, Usage};
+use super::view::{KeyValues, KvView, View};
+use super::{Change, Engine, EngineError, ObjectKey, ReadScope, Transaction, Usage, ViewReader};
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -165,40 +165,8 @@ impl Engine for MemoryEngine {
         self.with(|view| view.record(pg, key))
     }
 
-    fn scan(
-        &self,
-        pg: PgId,
-        start: &[u8],
-        end: &[u8],
-        limit: usize,
-        max_bytes: usize,
-    ) -> Result<ScanPage, EngineError> {
-        self.with(|view| view::scan(view, pg, start, end, limit, max_bytes))
-    }
-
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
-        self.with(|view| view.header(pg, object))
-    }
-
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
-        self.with(|view| view::read(view, pg, object, offset, length))
-    }
-
-    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
-        self.with(|view| view::stored_bytes(view, pg, object))
-    }
-
-    fn list_objects(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
-        self.with(|view| view.headers(pg, after, limit))
-    }
-
-    fn pgs(&self) -> Result<Vec<PgId>, EngineError> {
-        self.with(|view| view::pgs(view))
+    fn with_view(&self, _: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+        self.with(|view| read(view))
     }
 
     fn held_bytes(&self) -> Result<u64, EngineError> {

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use pando_proto::PgId;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
-use super::{DirectoryError, Engine, EngineError, ObjectHeader, ObjectKey, ScanPage, Transaction, Usage};
+use super::{DirectoryError, Engine, EngineError, ReadScope, Transaction, Usage, ViewReader};
 
 /// A disk counts as not full if more than this part of it is free.
 const AMPLE_SPACE_DIVISOR: u64 = 8;
@@ -167,40 +167,8 @@ impl Engine for ReopeningEngine {
         self.with(|engine| engine.get(pg, key))
     }
 
-    fn scan(
-        &self,
-        pg: PgId,
-        start: &[u8],
-        end: &[u8],
-        limit: usize,
-        max_bytes: usize,
-    ) -> Result<ScanPage, EngineError> {
-        self.with(|engine| engine.scan(pg, start, end, limit, max_bytes))
-    }
-
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
-        self.with(|engine| engine.header(pg, object))
-    }
-
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
-        self.with(|engine| engine.read(pg, object, offset, length))
-    }
-
-    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
-        self.with(|engine| engine.stored_bytes(pg, object))
-    }
-
-    fn list_objects(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
-        self.with(|engine| engine.list_objects(pg, after, limit))
-    }
-
-    fn pgs(&self) -> Result<Vec<PgId>, EngineError> {
-        self.with(|engine| engine.pgs())
+    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+        self.with(|engine| engine.with_view(scope, read))
     }
 
     fn held_bytes(&self) -> Result<u64, EngineError> {

@@ -30,8 +30,8 @@ use self::clock::DatabaseClock;
 use self::shrink::{Activity, DELETED_KEY, Shrinker, flush_table};
 use super::format::{self, MAX_OBJECT_BYTES, MAX_READ_BYTES, Space};
 use super::stage::stage;
-use super::view::{self, KeyValues, KvView, View};
-use super::{Engine, EngineError, ObjectHeader, ObjectKey, ScanPage, Transaction, Usage};
+use super::view::{KeyValues, KvView, View};
+use super::{Engine, EngineError, ObjectKey, ReadScope, Transaction, Usage, ViewReader};
 
 /// First byte of the key of a block's length.
 const LENGTHS: u8 = b'l';
@@ -188,6 +188,24 @@ struct Snapshot<'a> {
 type Visitor<'a, T> = &'a mut dyn FnMut(Bytes, T) -> Result<bool, EngineError>;
 
 impl Snapshot<'_> {
+    /// Fetches all blocks for a read with one scan, instead of one request for each block.
+    fn fetch_blocks(&mut self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<(), EngineError> {
+        let key = |offset: u64| format::block_key(pg, object, format::block_of(offset.min(MAX_OBJECT_BYTES)));
+        let mut last = offset.saturating_add(length.clamp(1, MAX_READ_BYTES) - 1);
+        if last - last % PREFETCH_BYTES >= offset {
+            last |= PREFETCH_BYTES - 1;
+        }
+        // The smallest key after that of the last block has a zero byte at its end.
+        let end = [key(last), vec![0]].concat();
+        let mut blocks = BTreeMap::new();
+        self.range(Space::Blocks, &key(offset), Some(&end), &mut |key, value| {
+            blocks.insert(key, value);
+            Ok(true)
+        })?;
+        self.blocks = Some(blocks);
+        Ok(())
+    }
+
     fn scan(&self, first: u8, start: &[u8], end: Option<&[u8]>, visit: Visitor<'_, Bytes>) -> Result<(), EngineError> {
         let range = full_key(first, start)..end.map_or_else(|| full_key(first + 1, &[]), |end| full_key(first, end));
         if range.is_empty() {
@@ -291,53 +309,12 @@ impl Engine for SlateEngine {
         self.view().record(pg, key)
     }
 
-    fn scan(
-        &self,
-        pg: PgId,
-        start: &[u8],
-        end: &[u8],
-        limit: usize,
-        max_bytes: usize,
-    ) -> Result<ScanPage, EngineError> {
-        view::scan(&self.view(), pg, start, end, limit, max_bytes)
-    }
-
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
-        self.view().header(pg, object)
-    }
-
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
-        let (mut view, mut blocks) = (self.view(), BTreeMap::new());
-        let key = |offset: u64| format::block_key(pg, object, format::block_of(offset.min(MAX_OBJECT_BYTES)));
-        let mut last = offset.saturating_add(length.clamp(1, MAX_READ_BYTES) - 1);
-        if last - last % PREFETCH_BYTES >= offset {
-            last |= PREFETCH_BYTES - 1;
+    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+        let mut view = self.view();
+        if let ReadScope::Data { pg, object, offset, length } = scope {
+            view.0.fetch_blocks(pg, object, offset, length)?;
         }
-        // The smallest key after that of the last block has a zero byte at its end.
-        let end = [key(last), vec![0]].concat();
-        view.0.range(Space::Blocks, &key(offset), Some(&end), &mut |key, value| {
-            blocks.insert(key, value);
-            Ok(true)
-        })?;
-        view.0.blocks = Some(blocks);
-        view::read(&view, pg, object, offset, length)
-    }
-
-    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
-        view::stored_bytes(&self.view(), pg, object)
-    }
-
-    fn list_objects(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
-        self.view().headers(pg, after, limit)
-    }
-
-    fn pgs(&self) -> Result<Vec<PgId>, EngineError> {
-        view::pgs(&self.view())
+        read(&view)
     }
 
     fn usage(&self) -> Result<Usage, EngineError> {

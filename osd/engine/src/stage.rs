@@ -18,7 +18,7 @@ use super::{Change, EngineError, ObjectHeader, ObjectKey, Transaction};
 pub(crate) struct Staged {
     pub records: BTreeMap<(PgId, Bytes), Option<Bytes>>,
     pub headers: BTreeMap<(PgId, ObjectKey), Option<ObjectHeader>>,
-    /// Blocks have at most [`View::BLOCK_BYTES`], and no byte beyond the object's size.
+    /// Blocks have at most [`View::block_bytes`], and no byte beyond the object's size.
     pub blocks: BTreeMap<(PgId, ObjectKey, u32), Option<Bytes>>,
     /// Bytes of stored blocks that the commit deletes or replaces. Holes that the commit fills may be included.
     pub replaced_bytes: u64,
@@ -117,12 +117,12 @@ struct Stager<'v, V> {
 }
 
 impl<V: View> Stager<'_, V> {
-    fn block_of(offset: u64) -> u32 {
-        (offset / V::BLOCK_BYTES as u64) as u32
+    fn block_of(&self, offset: u64) -> u32 {
+        (offset / self.view.block_bytes() as u64) as u32
     }
 
-    fn block_start(block: u32) -> u64 {
-        u64::from(block) * V::BLOCK_BYTES as u64
+    fn block_start(&self, block: u32) -> u64 {
+        u64::from(block) * self.view.block_bytes() as u64
     }
 
     fn apply(&mut self, pg: PgId, change: &Change) -> Result<(), EngineError> {
@@ -200,18 +200,18 @@ impl<V: View> Stager<'_, V> {
             return Ok(());
         }
         let end = offset + data.len() as u64;
-        for block in Self::block_of(offset)..=Self::block_of(end - 1) {
-            let start = Self::block_start(block);
+        for block in self.block_of(offset)..=self.block_of(end - 1) {
+            let start = self.block_start(block);
             let from = offset.max(start);
-            let to = end.min(start + V::BLOCK_BYTES as u64);
+            let to = end.min(start + self.view.block_bytes() as u64);
             let part = data.slice((from - offset) as usize..(to - offset) as usize);
             // No bytes are stored beyond the size, so a write that covers everything up to there does not need the old
             // block.
-            let covers = from == start && (part.len() == V::BLOCK_BYTES || to >= header.size);
+            let covers = from == start && (part.len() == self.view.block_bytes() || to >= header.size);
             let old = if covers || start >= header.size { None } else { self.block(pg, object, block)? };
             let content = if covers { part } else { overwrite(old, (from - start) as usize, &part) };
             if start < header.size {
-                self.out.replaced_bytes += V::BLOCK_BYTES as u64;
+                self.out.replaced_bytes += self.view.block_bytes() as u64;
             }
             self.out.blocks.insert((pg, object, block), Some(content));
         }
@@ -226,12 +226,12 @@ impl<V: View> Stager<'_, V> {
         if offset >= end {
             return Ok(());
         }
-        let first = Self::block_of(offset);
-        let last = Self::block_of(end - 1);
+        let first = self.block_of(offset);
+        let last = self.block_of(end - 1);
         self.zero_in_block(pg, object, first, offset, end)?;
         if last > first {
             self.drop_blocks(pg, object, first + 1, last - 1)?;
-            self.zero_in_block(pg, object, last, Self::block_start(last), end)?;
+            self.zero_in_block(pg, object, last, self.block_start(last), end)?;
         }
         Ok(())
     }
@@ -244,9 +244,9 @@ impl<V: View> Stager<'_, V> {
         from: u64,
         to: u64,
     ) -> Result<(), EngineError> {
-        let from = (from - Self::block_start(block)) as usize;
-        let to = ((to - Self::block_start(block)) as usize).min(V::BLOCK_BYTES);
-        if from == 0 && to == V::BLOCK_BYTES {
+        let from = (from - self.block_start(block)) as usize;
+        let to = ((to - self.block_start(block)) as usize).min(self.view.block_bytes());
+        if from == 0 && to == self.view.block_bytes() {
             return self.drop_blocks(pg, object, block, block);
         }
         let Some(mut content) = self.block(pg, object, block)? else { return Ok(()) };
@@ -262,10 +262,10 @@ impl<V: View> Stager<'_, V> {
     fn truncate(&mut self, pg: PgId, object: ObjectKey, size: u64) -> Result<(), EngineError> {
         let mut header = self.header(pg, object)?.unwrap_or_default();
         if size < header.size {
-            let first_gone = size.div_ceil(V::BLOCK_BYTES as u64) as u32;
+            let first_gone = size.div_ceil(self.view.block_bytes() as u64) as u32;
             self.drop_blocks(pg, object, first_gone, u32::MAX)?;
-            if !size.is_multiple_of(V::BLOCK_BYTES as u64) {
-                self.zero_in_block(pg, object, Self::block_of(size), size, header.size)?;
+            if !size.is_multiple_of(self.view.block_bytes() as u64) {
+                self.zero_in_block(pg, object, self.block_of(size), size, header.size)?;
             }
         }
         header.size = size;

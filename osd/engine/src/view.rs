@@ -9,11 +9,35 @@ use pando_proto::PgId;
 use super::format::{self, BLOCK_BYTES, MAX_READ_BYTES, Space, block_of, block_start};
 use super::{EngineError, ObjectHeader, ObjectKey, ScanPage};
 
-/// One state of the store, between two commits.
-pub(crate) trait View {
-    /// The unit in which the store changes objects.
-    const BLOCK_BYTES: usize = BLOCK_BYTES;
+/// The part of a store that one read uses. An engine copies, locks or fetches only this part for its [`View`].
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs, reason = "the fields are the arguments of the methods of `Engine`")]
+pub enum ReadScope<'k> {
+    /// The records with `start <= key < end`. An empty `end` means the end of the PG.
+    Records { pg: PgId, start: &'k [u8], end: &'k [u8] },
+    /// The header of one object.
+    Header { pg: PgId, object: ObjectKey },
+    /// The header of one object, and its bytes `[offset, offset + length)`.
+    Data { pg: PgId, object: ObjectKey, offset: u64, length: u64 },
+    /// The numbers and lengths of all blocks of one object.
+    BlockLengths { pg: PgId, object: ObjectKey },
+    /// The headers of all objects of a PG.
+    Headers { pg: PgId },
+    /// The keys of the records and headers of all PGs.
+    Pgs,
+}
 
+/// A function that reads from a [`View`].
+pub type ViewReader<'r> = dyn FnMut(&dyn View) -> Result<(), EngineError> + 'r;
+
+/// One state of the store, between two commits.
+pub trait View {
+    /// Returns the size of a block: the unit in which the store changes objects.
+    fn block_bytes(&self) -> usize {
+        BLOCK_BYTES
+    }
+
+    /// Returns the value of a record.
     fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
     /// Passes the records of a range to `visit` in order, until it returns false.
@@ -28,8 +52,10 @@ pub(crate) trait View {
     /// Returns the record keys of a range. Values are not read, so that damaged ones can be deleted.
     fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8]) -> Result<Vec<Bytes>, EngineError>;
 
+    /// Returns the header of an object, also if it is a tombstone.
     fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError>;
 
+    /// Returns at most `limit` objects after `after`, in order.
     fn headers(
         &self,
         pg: PgId,
@@ -37,7 +63,7 @@ pub(crate) trait View {
         limit: usize,
     ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError>;
 
-    /// Returns the verified bytes of a block. Bytes that are missing up to [`Self::BLOCK_BYTES`] are zeros.
+    /// Returns the verified bytes of a block. Bytes that are missing up to [`Self::block_bytes`] are zeros.
     fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>, EngineError>;
 
     /// Returns the numbers and stored lengths of the blocks from `first` to `last`.
@@ -45,6 +71,12 @@ pub(crate) trait View {
 
     /// Returns the first PG from `pg` on that has any content.
     fn pg_from(&self, pg: PgId) -> Result<Option<PgId>, EngineError>;
+
+    /// Returns bytes of an object, as [`Engine::read`](crate::Engine::read) does. A view whose blocks do not have
+    /// [`BLOCK_BYTES`] replaces this method.
+    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
+        read_blocks(self, pg, object, offset, length)
+    }
 }
 
 /// Ordered keys and sealed values: the part of a [`View`] that an engine on a key-value store has to implement.
@@ -177,7 +209,7 @@ impl<T: KeyValues> View for KvView<T> {
 
 /// See [`super::Engine::scan`].
 pub(crate) fn scan(
-    view: &impl View,
+    view: &dyn View,
     pg: PgId,
     start: &[u8],
     end: &[u8],
@@ -200,7 +232,7 @@ pub(crate) fn scan(
 
 /// Returns the offset at which a read ends. `None` means that the read has no bytes.
 pub(crate) fn readable_end(
-    view: &impl View,
+    view: &(impl View + ?Sized),
     pg: PgId,
     object: ObjectKey,
     offset: u64,
@@ -215,9 +247,9 @@ pub(crate) fn readable_end(
     Ok((bytes > 0).then_some(end))
 }
 
-/// See [`super::Engine::read`]. The blocks of the view have [`BLOCK_BYTES`].
-pub(crate) fn read(
-    view: &impl View,
+/// Implements [`View::read`] for blocks of [`BLOCK_BYTES`].
+fn read_blocks(
+    view: &(impl View + ?Sized),
     pg: PgId,
     object: ObjectKey,
     offset: u64,
@@ -241,7 +273,7 @@ pub(crate) fn read(
 
 /// Reads within one block. The bytes are copied only if zeros have to be added.
 fn read_in_block(
-    view: &impl View,
+    view: &(impl View + ?Sized),
     pg: PgId,
     object: ObjectKey,
     block: u32,
@@ -267,13 +299,13 @@ fn stored_part(stored: Option<Bytes>, block: u32, from: u64, to: u64) -> Bytes {
 }
 
 /// See [`super::Engine::stored_bytes`].
-pub(crate) fn stored_bytes(view: &impl View, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
+pub(crate) fn stored_bytes(view: &dyn View, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
     let blocks = view.blocks(pg, object, 0, u32::MAX)?;
     Ok(blocks.iter().map(|(_, length)| u64::from(*length)).sum())
 }
 
 /// See [`super::Engine::pgs`].
-pub(crate) fn pgs(view: &impl View) -> Result<Vec<PgId>, EngineError> {
+pub(crate) fn pgs(view: &dyn View) -> Result<Vec<PgId>, EngineError> {
     let mut found = Vec::new();
     let mut from = Some(0);
     while let Some(number) = from {

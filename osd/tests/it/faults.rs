@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use pando_osd::engine::memory::MemoryEngine;
-use pando_osd::engine::{Engine, EngineError, ObjectHeader, ObjectKey, ScanPage, Transaction, Usage};
+use pando_osd::engine::{Engine, EngineError, ReadScope, Transaction, Usage, ViewReader};
 use pando_proto::ids::DATA_POOL;
 use pando_proto::osd::{CommitOutcome, ObjectId, TrimKind};
 use pando_proto::{PgId, Reason, ShardId};
@@ -56,34 +56,11 @@ impl Engine for Faulty {
         self.inner.get(pg, key)
     }
 
-    fn scan(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize, max: usize) -> Result<ScanPage, EngineError> {
-        self.inner.scan(pg, start, end, limit, max)
-    }
-
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
-        self.inner.header(pg, object)
-    }
-
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
-        self.check()?;
-        self.inner.read(pg, object, offset, length)
-    }
-
-    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
-        self.inner.stored_bytes(pg, object)
-    }
-
-    fn list_objects(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
-        self.inner.list_objects(pg, after, limit)
-    }
-
-    fn pgs(&self) -> Result<Vec<PgId>, EngineError> {
-        self.inner.pgs()
+    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+        if let ReadScope::Data { .. } = scope {
+            self.check()?;
+        }
+        self.inner.with_view(scope, read)
     }
 
     fn held_bytes(&self) -> Result<u64, EngineError> {

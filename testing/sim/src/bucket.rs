@@ -12,7 +12,7 @@ use pando_client::Client;
 use pando_cluster_map::Store;
 use pando_osd::bucket::Bucket;
 use pando_osd::engine::memory::MemoryEngine;
-use pando_osd::engine::{Engine, EngineError, ObjectHeader, ObjectKey, ScanPage, Transaction, Usage};
+use pando_osd::engine::{Engine, EngineError, ReadScope, Transaction, Usage, ViewReader};
 use pando_osd_core::{Stored, keys};
 use pando_proto::{Error, OsdId, PgId, Reason};
 use pando_rpc::Shutdown;
@@ -124,29 +124,8 @@ impl Engine for Database {
         self.bucket.content.get(pg, key)
     }
 
-    fn scan(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize, max_bytes: usize) -> Outcome<ScanPage> {
-        self.bucket.content.scan(pg, start, end, limit, max_bytes)
-    }
-
-    fn header(&self, pg: PgId, object: ObjectKey) -> Outcome<Option<ObjectHeader>> {
-        self.bucket.content.header(pg, object)
-    }
-
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Outcome<Bytes> {
-        self.bucket.content.read(pg, object, offset, length)
-    }
-
-    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Outcome<u64> {
-        self.bucket.content.stored_bytes(pg, object)
-    }
-
-    fn list_objects(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Outcome<Vec<(ObjectKey, ObjectHeader)>> {
-        self.bucket.content.list_objects(pg, after, limit)
+    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Outcome<()> {
+        self.bucket.content.with_view(scope, read)
     }
 
     fn pgs(&self) -> Outcome<Vec<PgId>> {

@@ -28,8 +28,8 @@ use bytes::Bytes;
 use pando_proto::PgId;
 
 use super::stage::stage;
-use super::view::{self, View};
-use super::{Engine, EngineError, EngineOptions, ObjectHeader, ObjectKey, ScanPage, Transaction, Usage};
+use super::view::View;
+use super::{Engine, EngineError, EngineOptions, ReadScope, Transaction, Usage, ViewReader};
 use commit::CommitState;
 use files::Files;
 use tables::{FileView, Tables};
@@ -93,41 +93,13 @@ impl Engine for FileEngine {
         self.tables.record(pg, key)
     }
 
-    fn scan(
-        &self,
-        pg: PgId,
-        start: &[u8],
-        end: &[u8],
-        limit: usize,
-        max_bytes: usize,
-    ) -> Result<ScanPage, EngineError> {
-        view::scan(&self.view()?, pg, start, end, limit, max_bytes)
-    }
-
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
-        self.view()?.header(pg, object)
-    }
-
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
-        let _unchanged = self.files.read_lock(pg, object);
-        view::read(&self.view()?, pg, object, offset, length)
-    }
-
-    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
-        view::stored_bytes(&self.view()?, pg, object)
-    }
-
-    fn list_objects(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
-        self.view()?.headers(pg, after, limit)
-    }
-
-    fn pgs(&self) -> Result<Vec<PgId>, EngineError> {
-        view::pgs(&self.view()?)
+    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+        // Only reads of data use the file of the object. The lock comes before the view: see the module.
+        let _unchanged = match scope {
+            ReadScope::Data { pg, object, .. } => Some(self.files.read_lock(pg, object)),
+            _ => None,
+        };
+        read(&self.view()?)
     }
 
     fn held_bytes(&self) -> Result<u64, EngineError> {

@@ -42,10 +42,8 @@ use super::position::{JournalPosition, Position};
 use super::sealed::{SealedChange, SealedChanges};
 use crate::format::{self, Space};
 use crate::stage::stage;
-use crate::view::{self, KeyValues, KvView, View};
-use crate::{
-    DirectoryError, Engine, EngineError, EngineOptions, ObjectHeader, ObjectKey, ScanPage, Transaction, Usage,
-};
+use crate::view::{KeyValues, KvView};
+use crate::{DirectoryError, Engine, EngineError, EngineOptions, ReadScope, Transaction, Usage, ViewReader};
 
 /// Threads that write tables and compact.
 const WORKER_THREADS: usize = 2;
@@ -354,40 +352,8 @@ impl Engine for Tree {
         sealed.map(|sealed| format::unseal(Space::Records, &key, &sealed.into())).transpose()
     }
 
-    fn scan(
-        &self,
-        pg: PgId,
-        start: &[u8],
-        end: &[u8],
-        limit: usize,
-        max_bytes: usize,
-    ) -> Result<ScanPage, EngineError> {
-        view::scan(&self.view(), pg, start, end, limit, max_bytes)
-    }
-
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
-        self.view().header(pg, object)
-    }
-
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
-        view::read(&self.view(), pg, object, offset, length)
-    }
-
-    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
-        view::stored_bytes(&self.view(), pg, object)
-    }
-
-    fn list_objects(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
-        self.view().headers(pg, after, limit)
-    }
-
-    fn pgs(&self) -> Result<Vec<PgId>, EngineError> {
-        view::pgs(&self.view())
+    fn with_view(&self, _: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+        read(&self.view())
     }
 
     fn held_bytes(&self) -> Result<u64, EngineError> {

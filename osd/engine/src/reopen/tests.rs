@@ -33,33 +33,8 @@ impl Engine for EmptyEngine {
         Ok(None)
     }
 
-    fn scan(&self, _: PgId, _: &[u8], _: &[u8], _: usize, _: usize) -> Result<ScanPage, EngineError> {
-        Err(EngineError::Invalid("the tests do not scan".to_owned()))
-    }
-
-    fn header(&self, _: PgId, _: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
-        Ok(None)
-    }
-
-    fn read(&self, _: PgId, _: ObjectKey, _: u64, _: u64) -> Result<Bytes, EngineError> {
-        Ok(Bytes::new())
-    }
-
-    fn stored_bytes(&self, _: PgId, _: ObjectKey) -> Result<u64, EngineError> {
-        Ok(0)
-    }
-
-    fn list_objects(
-        &self,
-        _: PgId,
-        _: Option<ObjectKey>,
-        _: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
-        Ok(Vec::new())
-    }
-
-    fn pgs(&self) -> Result<Vec<PgId>, EngineError> {
-        Ok(Vec::new())
+    fn with_view(&self, _: ReadScope<'_>, _: &mut ViewReader<'_>) -> Result<(), EngineError> {
+        Err(EngineError::Invalid("the tests read only single records".to_owned()))
     }
 
     fn usage(&self) -> Result<Usage, EngineError> {

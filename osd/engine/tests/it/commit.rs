@@ -8,9 +8,7 @@ use futures_util::future::join_all;
 use pando_osd_engine::commit::{Limits, Stats};
 use pando_osd_engine::memory::MemoryEngine;
 use pando_osd_engine::read_pool::ReadCounter;
-use pando_osd_engine::{
-    CommitError, Engine, EngineError, GroupCommit, ObjectHeader, ObjectKey, ScanPage, Transaction, Usage,
-};
+use pando_osd_engine::{CommitError, Engine, EngineError, GroupCommit, ReadScope, Transaction, Usage, ViewReader};
 use pando_proto::PgId;
 use tokio::time::{Instant, timeout};
 
@@ -69,28 +67,8 @@ impl Engine for Gated {
     fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.inner.get(pg, key)
     }
-    fn scan(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize, bytes: usize) -> Result<ScanPage, EngineError> {
-        self.inner.scan(pg, start, end, limit, bytes)
-    }
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
-        self.inner.header(pg, object)
-    }
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
-        self.inner.read(pg, object, offset, length)
-    }
-    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
-        self.inner.stored_bytes(pg, object)
-    }
-    fn list_objects(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
-        self.inner.list_objects(pg, after, limit)
-    }
-    fn pgs(&self) -> Result<Vec<PgId>, EngineError> {
-        self.inner.pgs()
+    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+        self.inner.with_view(scope, read)
     }
 
     fn held_bytes(&self) -> Result<u64, EngineError> {

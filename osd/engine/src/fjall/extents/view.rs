@@ -76,29 +76,6 @@ impl<T: KeyValues> PagedView<'_, T> {
         sealed.map_or(Ok(Row::default()), |sealed| decode_row(pg, object, &key, &sealed))
     }
 
-    /// See [`Engine::read`](crate::Engine::read).
-    pub fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
-        let Some(end) = readable_end(self, pg, object, offset, length)? else { return Ok(Bytes::new()) };
-        let first = page_of(offset);
-        let last = page_of(end - 1);
-        let mut buffer = vec![0; (last - first + 1) as usize * PAGE_BYTES];
-        for span in first / SPAN_PAGES..=last / SPAN_PAGES {
-            let row = self.row(pg, object, span)?;
-            let page = |slot: &Slot| span * SPAN_PAGES + u32::from(slot.page);
-            let wanted: Vec<Slot> =
-                row.slots().iter().filter(|slot| (first..=last).contains(&page(slot))).copied().collect();
-            for extent in wanted.chunk_by(Slot::is_continued_by) {
-                let at = (page(&extent[0]) - first) as usize * PAGE_BYTES;
-                self.read_extent(pg, object, span, extent, &mut buffer[at..at + extent.len() * PAGE_BYTES])?;
-            }
-        }
-        if self.has_blocks {
-            self.read_blocks(pg, object, first, &mut buffer)?;
-        }
-        let skipped = offset as usize % PAGE_BYTES;
-        Ok(Bytes::from(buffer).slice(skipped..skipped + (end - offset) as usize))
-    }
-
     /// Fills `buffer` with the verified pages of one extent.
     fn read_extent(
         &self,
@@ -173,7 +150,9 @@ pub(super) fn page_in_block(block: &Bytes, page: u32) -> Option<Bytes> {
 }
 
 impl<T: KeyValues> View for PagedView<'_, T> {
-    const BLOCK_BYTES: usize = PAGE_BYTES;
+    fn block_bytes(&self) -> usize {
+        PAGE_BYTES
+    }
 
     fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.values.record(pg, key)
@@ -246,5 +225,27 @@ impl<T: KeyValues> View for PagedView<'_, T> {
 
     fn pg_from(&self, pg: PgId) -> Result<Option<PgId>, EngineError> {
         self.values.pg_from(pg)
+    }
+
+    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
+        let Some(end) = readable_end(self, pg, object, offset, length)? else { return Ok(Bytes::new()) };
+        let first = page_of(offset);
+        let last = page_of(end - 1);
+        let mut buffer = vec![0; (last - first + 1) as usize * PAGE_BYTES];
+        for span in first / SPAN_PAGES..=last / SPAN_PAGES {
+            let row = self.row(pg, object, span)?;
+            let page = |slot: &Slot| span * SPAN_PAGES + u32::from(slot.page);
+            let wanted: Vec<Slot> =
+                row.slots().iter().filter(|slot| (first..=last).contains(&page(slot))).copied().collect();
+            for extent in wanted.chunk_by(Slot::is_continued_by) {
+                let at = (page(&extent[0]) - first) as usize * PAGE_BYTES;
+                self.read_extent(pg, object, span, extent, &mut buffer[at..at + extent.len() * PAGE_BYTES])?;
+            }
+        }
+        if self.has_blocks {
+            self.read_blocks(pg, object, first, &mut buffer)?;
+        }
+        let skipped = offset as usize % PAGE_BYTES;
+        Ok(Bytes::from(buffer).slice(skipped..skipped + (end - offset) as usize))
     }
 }
