@@ -152,14 +152,19 @@ async fn has_outage(bucket: &BucketState, unreadable_since: &mut Option<Instant>
 
 /// Checks the bucket of the map regularly, and reports its state to the placement groups and the mons.
 pub(crate) async fn watch(osd: &Osd) {
-    let (mut maps, mut url, mut bucket) = (osd.map.clone(), String::new(), unchecked());
-    let (mut next_check, mut report) = (Instant::now(), StoreReport::default());
+    let mut maps = osd.map.clone();
+    let mut url = String::new();
+    let mut bucket = unchecked();
+    let mut next_check = Instant::now();
+    let mut report = StoreReport::default();
     let mut changed_at = Instant::now();
     let mut unreadable_since = None;
     loop {
         let map = maps.current();
         if url != map.stores.bucket {
-            (url, next_check, report) = (map.stores.bucket.clone(), Instant::now(), StoreReport::default());
+            url = map.stores.bucket.clone();
+            next_check = Instant::now();
+            report = StoreReport::default();
             bucket = if url.is_empty() { unchecked() } else { connect(&osd.config, &map) };
             drop(osd.bucket.send_replace(unchecked()));
             osd.has_bucket_outage.store(true, Relaxed);
@@ -174,7 +179,8 @@ pub(crate) async fn watch(osd: &Osd) {
             if report.is_usable != state.is_ok() {
                 changed_at = Instant::now();
             }
-            (report.is_usable, report.problem) = (state.is_ok(), problem);
+            report.is_usable = state.is_ok();
+            report.problem = problem;
             if report.is_usable {
                 unreadable_since = None;
                 osd.has_bucket_outage.store(false, Relaxed);

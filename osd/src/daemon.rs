@@ -188,7 +188,9 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
             .map_err(|error| Error::new(Reason::Unavailable, format!("cannot start a thread: {error}")))?;
     }
     // Leftover copies are opened too, so that their content is deleted.
-    stored.into_iter().for_each(|pg| drop(osd.open(pg)));
+    for pg in stored {
+        drop(osd.open(pg));
+    }
     osd.map_changed(MapView::new(map)).await;
     let asked = Arc::clone(&osd);
     let removals = move |members| {
@@ -316,7 +318,8 @@ async fn watch_space(osd: Arc<Osd>) {
                     osd.space.update(usage, committed);
                     let is_full = osd.is_full();
                     if std::mem::replace(&mut was_full, is_full) != is_full {
-                        let (used, total) = (usage.used_bytes >> 20, usage.total_bytes >> 20);
+                        let used = usage.used_bytes >> 20;
+                        let total = usage.total_bytes >> 20;
                         let now = if is_full { "full: only deletes are accepted" } else { "no longer full" };
                         tracing::warn!(osd = %osd.me, "the disk is {now} ({used} of {total} MiB are in use)");
                     }

@@ -45,7 +45,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn moves_share_their_pauses_and_only_while_clients_work() {
-        let (pacer, page) = (MovePacer::default(), Duration::from_millis(10));
+        let pacer = MovePacer::default();
+        let page = Duration::from_millis(10);
         assert_eq!(pacer.next_turn(page), None);
         pacer.note_client();
         let turns = [pacer.next_turn(page), pacer.next_turn(page)];

@@ -108,7 +108,8 @@ impl Scrubber {
             }
         };
         let rechecking = async {
-            let (mut interval, mut count) = (MIN_RECHECK_INTERVAL, 0);
+            let mut interval = MIN_RECHECK_INTERVAL;
+            let mut count = 0;
             loop {
                 sleep(interval).await;
                 self.recheck_damage().await;

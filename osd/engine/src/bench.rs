@@ -22,7 +22,8 @@ pub fn synced_commits(
     let value = Bytes::from(vec![0x5a; value_bytes]);
     let put = |number: usize| Change::Put { key: format!("bench/{number:08}").into(), value: value.clone() };
     let transaction = [Transaction { pg, changes: (0..records).map(put).collect() }];
-    let (start, mut commits) = (Instant::now(), 0u32);
+    let start = Instant::now();
+    let mut commits = 0u32;
     while start.elapsed() < time {
         engine.commit(&transaction)?;
         commits += 1;

@@ -111,8 +111,8 @@ struct Waiting {
     done: oneshot::Sender<Outcome>,
 }
 
-#[derive(Default)]
 /// State of the queue.
+#[derive(Default)]
 struct Queue {
     /// The waiting transactions, oldest first.
     waiting: VecDeque<Waiting>,
@@ -301,7 +301,8 @@ impl GroupCommit {
 
     /// Returns whether [`ready`](Self::ready) would wait.
     pub fn is_over_limit(&self) -> bool {
-        let (queue, limits) = (self.handle.group.lock(), &self.handle.group.limits);
+        let queue = self.handle.group.lock();
+        let limits = &self.handle.group.limits;
         !queue.is_full && is_over(&queue, limits)
     }
 

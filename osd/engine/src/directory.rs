@@ -330,7 +330,8 @@ pub(super) fn allocated_bytes(metadata: &fs::Metadata) -> u64 {
 
 /// Returns the bytes that all files below a directory take on the disk. Files that disappear meanwhile do not count.
 pub(crate) fn bytes_below(dir: &Path) -> Result<u64, EngineError> {
-    let (mut bytes, mut open) = (0, vec![dir.to_owned()]);
+    let mut bytes = 0;
+    let mut open = vec![dir.to_owned()];
     while let Some(dir) = open.pop() {
         let entries = match std::fs::read_dir(&dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,

@@ -113,7 +113,8 @@ impl FjallEngine {
     fn with_ranges<T>(&self, ranges: &[KeyRange<'_>], read: impl FnOnce(&KvView<MergedValues<'_>>) -> T) -> T {
         let pending = self.buffered.pending();
         // The lock keeps pending changes from being removed before the tree's state with these changes is fixed.
-        let (part, snapshot) = (pending.part(ranges), self.buffered.tree.snapshot());
+        let part = pending.part(ranges);
+        let snapshot = self.buffered.tree.snapshot();
         drop(pending);
         read(&KvView(MergedValues::with_snapshot(&self.buffered.tree, &part, snapshot)))
     }

@@ -312,7 +312,8 @@ pub fn open(
         return Ok((Arc::new(memory::MemoryEngine::new(options.memory_bytes)), Directory::in_memory()));
     }
     let directory = Directory::open(dir, kind, options.cluster)?;
-    let (path, options) = (directory.path().to_owned(), options.clone());
+    let path = directory.path().to_owned();
+    let options = options.clone();
     let open = move || -> Result<Box<dyn Engine>, EngineError> {
         Ok(match kind {
             EngineKind::Fjall => Box::new(self::fjall::FjallEngine::open(&path, &options)?),

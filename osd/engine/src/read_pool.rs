@@ -86,7 +86,8 @@ impl ReadPool {
         });
         let pool = Self(Arc::new(Executor::Threads(Arc::clone(&queue))));
         for number in 0..threads.max(1) {
-            let (queue, engine) = (Arc::clone(&queue), Arc::clone(engine));
+            let queue = Arc::clone(&queue);
+            let engine = Arc::clone(engine);
             queue.lock().threads += 1;
             let of_thread = Arc::clone(&queue);
             std::thread::Builder::new()

@@ -141,7 +141,8 @@ impl<V: View> Stager<'_, V> {
             Change::Truncate { object, size } => self.truncate(pg, *object, *size),
             Change::SetHeader { object, generation, deleted, sessions_before } => {
                 let mut header = self.header(pg, *object)?.unwrap_or_default();
-                (header.generation, header.deleted) = (*generation, *deleted);
+                header.generation = *generation;
+                header.deleted = *deleted;
                 header.sessions_before = *sessions_before;
                 if *deleted {
                     self.drop_blocks(pg, *object, 0, u32::MAX)?;

@@ -217,7 +217,8 @@ pub(crate) fn scan(
     max_bytes: usize,
 ) -> Result<ScanPage, EngineError> {
     let mut page = ScanPage::default();
-    let (limit, mut bytes) = (limit.max(1), 0);
+    let limit = limit.max(1);
+    let mut bytes = 0;
     view.records(pg, start, end, &mut |key, value| {
         bytes += key.len() + value.len();
         if page.records.len() == limit || (bytes > max_bytes && !page.records.is_empty()) {
@@ -256,7 +257,8 @@ fn read_blocks(
     length: u64,
 ) -> Result<Bytes, EngineError> {
     let Some(end) = readable_end(view, pg, object, offset, length)? else { return Ok(Bytes::new()) };
-    let (first, last) = (block_of(offset), block_of(end - 1));
+    let first = block_of(offset);
+    let last = block_of(end - 1);
     if first == last {
         return read_in_block(view, pg, object, first, offset, end);
     }

@@ -68,7 +68,9 @@ impl S3Bucket {
         let environment = Environment::read(variables).map_err(invalid)?;
         DESCRIBED.call_once(|| {
             tracing::info!("the keys for {url} come from {}", environment.key_source());
-            environment.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            for warning in &environment.warnings {
+                tracing::warn!("{warning}");
+            }
         });
         // Only an endpoint that the administrator has named can begin with `http://`.
         let built = environment.builder.with_bucket_name(split(url).0).with_allow_http(true).with_retry(retry).build();

@@ -67,7 +67,8 @@ fn osd(other: &str) -> Arc<Osd> {
 async fn serve(routes: tonic::service::Routes) -> (String, Shutdown) {
     let net: Arc<dyn Net> = Arc::new(TcpNet);
     let listener = pando_rpc::bind(&net, ([127, 0, 0, 1], 0).into()).await.unwrap();
-    let (address, shutdown) = (listener.local.to_string(), Shutdown::default());
+    let address = listener.local.to_string();
+    let shutdown = Shutdown::default();
     tokio::spawn(pando_rpc::serve(listener, routes, shutdown.clone()));
     (address, shutdown)
 }

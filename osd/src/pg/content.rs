@@ -115,7 +115,8 @@ fn objects_page(
     content: bool,
 ) -> Result<Page, EngineError> {
     let mut digest = Digest::default();
-    let (mut objects, mut copies) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut copies = Vec::new();
     let mut is_damaged = false;
     let mut bytes = 0;
     let mut last = after;

@@ -94,7 +94,9 @@ impl Task {
             stored => stored?,
         };
         self.io.commits.heal(self.id);
-        let (id, me, headers) = (self.id, self.osd.me, self.osd.config.header_cache);
+        let id = self.id;
+        let me = self.osd.me;
+        let headers = self.osd.config.header_cache;
         let config = self.pg.status().config;
         self.pg = match failure_scope {
             FailureScope::Request(_) => Pg::new(id, me, stored, headers),

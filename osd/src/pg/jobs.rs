@@ -47,7 +47,8 @@ enum MemberChange {
 
 impl Task {
     pub(super) fn fetch(&mut self, reads: Vec<(Token, Arc<Fetch>)>) {
-        let (pool, pg) = (self.io.reads.clone(), self.id);
+        let pool = self.io.reads.clone();
+        let pg = self.id;
         let tokens: Vec<_> = reads.iter().map(|(token, _)| *token).collect();
         self.jobs.push(Box::pin(async move {
             let evaluate = move |engine: &dyn Engine| {
@@ -64,7 +65,8 @@ impl Task {
     }
 
     pub(super) fn load(&mut self, ticket: u64, load: Load) {
-        let (pool, pg) = (self.io.reads.clone(), self.id);
+        let pool = self.io.reads.clone();
+        let pg = self.id;
         self.jobs.push(Box::pin(async move {
             let read = move |engine: &dyn Engine| match load {
                 Load::Fence(shard, subtree) => engine.get(pg, &keys::fence(shard, subtree)).map(Loaded::Fence),
@@ -75,10 +77,12 @@ impl Task {
     }
 
     pub(super) fn load_sessions(&mut self, ticket: u64) {
-        let (pool, pg) = (self.io.reads.clone(), self.id);
+        let pool = self.io.reads.clone();
+        let pg = self.id;
         self.jobs.push(Box::pin(async move {
             let read = move |engine: &dyn Engine| {
-                let (mut records, mut start) = (Vec::new(), keys::REPLICATED);
+                let mut records = Vec::new();
+                let mut start = keys::REPLICATED;
                 loop {
                     let page = engine.scan(pg, &start, &keys::SESSIONS_END, 1024, 4 << 20)?;
                     records.extend(page.records);
@@ -93,7 +97,8 @@ impl Task {
     }
 
     pub(super) fn list_tombstones(&mut self, ticket: u64, after: Option<ObjectKey>) {
-        let (pool, pg) = (self.io.reads.clone(), self.id);
+        let pool = self.io.reads.clone();
+        let pg = self.id;
         self.jobs.push(Box::pin(async move {
             let list = move |engine: &dyn Engine| engine.list_objects(pg, after, MAX_LISTED_OBJECTS);
             let listed = pool.run(list).await.map_err(engine_error).map(|objects| {
@@ -107,7 +112,8 @@ impl Task {
     }
 
     pub(super) fn list_objects(&mut self, ticket: u64, after: Option<ObjectKey>) {
-        let (pool, pg) = (self.io.reads.clone(), self.id);
+        let pool = self.io.reads.clone();
+        let pg = self.id;
         self.jobs.push(Box::pin(async move {
             let list = move |engine: &dyn Engine| engine.list_objects(pg, after, MAX_PURGED_OBJECTS);
             let listed = pool.run(list).await.map_err(engine_error).map(|objects| {
@@ -119,7 +125,9 @@ impl Task {
     }
 
     pub(super) fn page(&mut self, ticket: u64, query: PageQuery) {
-        let (pool, pg, me) = (self.io.reads.clone(), self.id, self.osd.me);
+        let pool = self.io.reads.clone();
+        let pg = self.id;
+        let me = self.osd.me;
         self.jobs.push(Box::pin(async move {
             let page = pool.run(move |engine| content::page(engine, pg, me, &query)).await;
             if let Err(error) = &page {
@@ -196,7 +204,8 @@ impl Task {
 
     /// Repeats a request to the mon, until the mon accepts it or the configuration changes.
     fn request_change(&mut self, other: OsdId, change: MemberChange) {
-        let (osd, pg) = (Arc::clone(&self.osd), self.id);
+        let osd = Arc::clone(&self.osd);
+        let pg = self.id;
         let config = self.pg.status().config;
         self.jobs.push(Box::pin(async move {
             while osd.map.current().pgs.get(&pg).is_some_and(|found| found.config == config) {
@@ -225,7 +234,8 @@ tracing::debug!(%pg, %other, ?change, %error, "the configuration has changed mea
     }
 
     pub(super) fn list_leftover(&mut self) {
-        let (pool, pg) = (self.io.reads.clone(), self.id);
+        let pool = self.io.reads.clone();
+        let pg = self.id;
         self.jobs.push(Box::pin(async move {
             let list = move |engine: &dyn Engine| {
                 let mut objects = Vec::new();

@@ -82,7 +82,8 @@ pub(super) async fn next_round(upload: &mut Option<Upload>) -> Result<Copier, Er
 impl Task {
     /// Ends a void upload, and begins one if the map asks for it.
     pub(super) fn update_upload(&mut self) {
-        let (status, id) = (self.pg.status(), self.id);
+        let status = self.pg.status();
+        let id = self.id;
         self.upload.take_if(|upload| !status.active || upload.config != status.config);
         let is_due = status.active && self.view.map.needs_upload(id) && Instant::now() >= self.next_upload;
         if is_due
@@ -106,7 +107,8 @@ impl Task {
             Ok(copier) => copier,
             Err(error) => return self.upload_failed(&error),
         };
-        let (changed, mut held) = (std::mem::take(&mut upload.changed), Vec::new());
+        let changed = std::mem::take(&mut upload.changed);
+        let mut held = Vec::new();
         upload.rounds += 1;
         let is_small = changed.objects.len() + changed.records.len() / RECORDS_PER_COMMIT <= MAX_LAST_CHANGES;
         let mut is_shared = None;
@@ -128,7 +130,9 @@ impl Task {
                 self.upload = Some(upload);
             }
         }
-        held.into_iter().for_each(|input| self.input(input));
+        for input in held {
+            self.input(input);
+        }
     }
 
     fn upload_failed(&mut self, error: &Error) {
@@ -171,7 +175,8 @@ impl Copier {
     }
 
     async fn read(&self, query: PageQuery) -> Result<Part, Error> {
-        let (id, me) = (self.id, self.osd.me);
+        let id = self.id;
+        let me = self.osd.me;
         let page =
             self.osd.disk.reads.run(move |engine| content::page(engine, id, me, &query)).await.map_err(engine_error)?;
         Ok(page.part.expect("the query asks for the content"))
@@ -180,7 +185,8 @@ impl Copier {
     async fn copy_changes(&self, changed: &Changed) -> Result<(), Error> {
         let id = self.id;
         self.osd.disk.wait_for_commits(id).await?;
-        let (mut changes, mut bytes) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
         for &object in &changed.objects {
             let range = PageRange::Objects { after: object.previous(), through: Some(object) };
             let part = self.read(PageQuery::Range { range, content: true }).await?;
@@ -208,7 +214,9 @@ impl Copier {
     /// Runs the last round, and asks the mon to make the placement group a shared one. Returns whether it is one,
     /// or `None` if the round has failed or taken too long.
     async fn finish(&self, changed: &Changed) -> Option<bool> {
-        let (osd, id, config) = (&self.osd, self.id, self.database.config);
+        let osd = &self.osd;
+        let id = self.id;
+        let config = self.database.config;
         let copying = async {
             self.copy_changes(changed).await?;
             self.store_state(false).await

@@ -63,7 +63,12 @@ impl Records {
         }
         let request_memory = match self.0.reserve_memory(bytes) {
             Ok(request_memory) => request_memory,
-            Err(error) => return checked.into_iter().for_each(|(_, responder)| responder.answer(Err(error.clone()))),
+            Err(error) => {
+                for (_, responder) in checked {
+                    responder.answer(Err(error.clone()));
+                }
+                return;
+            }
         };
         let mut shares: BTreeMap<PgId, Vec<Client>> = BTreeMap::new();
         for (Checked { pg, map_epoch, call, .. }, responder) in checked {

@@ -58,7 +58,8 @@ pub(super) async fn start_commits(group: Arc<GroupState>, engine: Weak<dyn Engin
 fn commit_in_place(group: &GroupState, engine: &Weak<dyn Engine>) -> bool {
     let mut queue = group.lock();
     let is_normal = queue.committing_since.is_none() && !queue.is_full && !queue.closed;
-    let (waiting, bytes) = (queue.waiting.len(), queue.bytes);
+    let waiting = queue.waiting.len();
+    let bytes = queue.bytes;
     if !is_normal || !queue.lone_commits.may_continue(waiting, bytes, group.reads.started()) {
         return false;
     }
@@ -158,7 +159,8 @@ fn take(queue: &mut Queue, group: &GroupState) -> Option<Batch> {
 
 /// Makes the only commit that runs, and measures it.
 fn commit_alone(group: &GroupState, engine: &dyn Engine, batch: Batch) -> Outcomes {
-    let (transactions, begun) = (batch.transactions.len(), Instant::now());
+    let transactions = batch.transactions.len();
+    let begun = Instant::now();
     let outcomes = commit(group, engine, batch);
     let time = begun.elapsed();
     if let Some(times) = group.counters.times.get() {
@@ -187,7 +189,8 @@ fn commit(group: &GroupState, engine: &dyn Engine, mut batch: Batch) -> Outcomes
 fn commit_individually(group: &GroupState, engine: &dyn Engine, mut batch: Batch) -> Outcomes {
     let mut done = Vec::new();
     while let Some(transaction) = batch.transactions.first() {
-        let (pg, bytes) = (transaction.pg, transaction.bytes());
+        let pg = transaction.pg;
+        let bytes = transaction.bytes();
         let known = group.lock().damaged.get(&pg).cloned();
         let outcome = match known {
             Some(error) => Err(CommitError::Damaged(error)),
@@ -216,7 +219,8 @@ fn requeue(group: &GroupState, engine: &dyn Engine, batch: &mut Batch) -> bool {
         return false;
     }
     queue.repeats_batch |= has_failed;
-    if !std::mem::replace(&mut queue.is_full, true) {
+    if !queue.is_full {
+        queue.is_full = true;
         tracing::warn!("the disk is full: writes wait until there is space, reads go on");
         group.room.notify_waiters();
     }

@@ -81,7 +81,8 @@ impl FileEngine {
         }
         if committing.deferred_blocks > MAX_DEFERRED_BLOCKS || committing.deferred_bytes > MAX_DEFERRED_BYTES {
             self.flush_deferred()?;
-            (committing.deferred_blocks, committing.deferred_bytes) = (0, 0);
+            committing.deferred_blocks = 0;
+            committing.deferred_bytes = 0;
         }
         Ok(())
     }

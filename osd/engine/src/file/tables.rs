@@ -235,7 +235,8 @@ impl FileView<'_> {
 
     /// Returns keys and bytes of deferred blocks, in order. Stops after about `max_bytes`.
     pub fn deferred(&self, max_bytes: usize) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         visit(&self.tables.0.deferred, &[], None, &mut |key, value| {
             let value = Bytes::copy_from_slice(value);
             bytes += value.len();

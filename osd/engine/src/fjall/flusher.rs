@@ -165,12 +165,7 @@ impl BufferedTree {
         let mut rest = &ordered[..];
         let mut replaced_bytes = changes.replaced_bytes;
         loop {
-            let mut bytes = 0;
-            let fits = |change: &&&SealedChange| {
-                bytes += change.key.len() + change.value.as_ref().map_or(0, |value| value.len());
-                bytes <= MAX_BATCH_BYTES
-            };
-            let (batch, later) = rest.split_at(rest.iter().take_while(fits).count().max(1).min(rest.len()));
+            let (batch, later) = rest.split_at(batch_length(rest));
             rest = later;
             let log_number = rest.is_empty().then_some(changes.log_number);
             self.tree.apply(batch.iter().copied(), std::mem::take(&mut replaced_bytes), log_number)?;
@@ -208,6 +203,18 @@ impl BufferedTree {
         self.progress().error = Some(error);
         self.changed.notify_all();
     }
+}
+
+/// Returns how many of the first changes go into one batch of the tree. A larger change has a batch of its own.
+fn batch_length(changes: &[&SealedChange]) -> usize {
+    let mut bytes = 0;
+    for (index, change) in changes.iter().enumerate() {
+        bytes += change.key.len() + change.value.as_ref().map_or(0, |value| value.len());
+        if bytes > MAX_BATCH_BYTES {
+            return index.max(1);
+        }
+    }
+    changes.len()
 }
 
 /// Handle of the thread. Dropping the handle writes all pending changes into the tree, and ends the thread.

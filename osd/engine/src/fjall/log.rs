@@ -145,7 +145,8 @@ impl WriteAheadLog {
         let length = HEAD_BYTES + changes.buffer.len();
         let padded = length.next_multiple_of(BLOCK_BYTES);
         self.grow(offset + padded as u64)?;
-        let (number, secret) = (self.last + 1, self.secret);
+        let number = self.last + 1;
+        let secret = self.secret;
         let entry = aligned(&mut self.buffer, padded);
         let mut out = &mut entry[..];
         out.put_u64_le(secret);
@@ -242,7 +243,8 @@ impl EntryScanner<'_> {
         let checksum = head.get_u32_le();
         let length = head.get_u32_le() as usize;
         let number = head.get_u64_le();
-        let (count, replaced_bytes) = (head.get_u32_le() as usize, head.get_u64_le());
+        let count = head.get_u32_le() as usize;
+        let replaced_bytes = head.get_u64_le();
         let end = at + HEAD_BYTES + length;
         if number <= applied || crc32c::crc32c(self.bytes.get(at + 12..end)?) != checksum {
             return None;

@@ -52,7 +52,9 @@ impl ChangeSet {
     pub fn add(&mut self, entry: SealedChanges) {
         self.bytes += entry.buffer.len();
         self.replaced_bytes += entry.replaced_bytes;
-        entry.changes.into_iter().for_each(|change| self.insert(change));
+        for change in entry.changes {
+            self.insert(change);
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -69,10 +71,9 @@ impl ChangeSet {
     }
 
     fn range(&self, space: Space, start: &[u8], end: Option<&[u8]>) -> impl Iterator<Item = &SealedChange> {
-        let is_empty = end.is_some_and(|end| end <= start);
-        let bounds = (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
-        let range = (!is_empty).then(|| self.space(space).range::<[u8], _>(bounds));
-        range.into_iter().flatten().map(|(_, change)| change)
+        // `BTreeMap::range` panics for an end before the start. An end at the start gives no keys either.
+        let end = end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.max(start)));
+        self.space(space).range::<[u8], _>((Bound::Included(start), end)).map(|(_, change)| change)
     }
 }
 
@@ -104,7 +105,9 @@ impl Pending {
     pub fn part(&self, ranges: &[KeyRange<'_>]) -> Self {
         let mut newest = ChangeSet::default();
         for (space, start, end) in ranges {
-            self.newest.range(*space, start, *end).for_each(|change| newest.insert(change.clone()));
+            for change in self.newest.range(*space, start, *end) {
+                newest.insert(change.clone());
+            }
         }
         Self { newest, flushing: self.flushing.clone() }
     }

@@ -42,7 +42,8 @@ impl Drop for Reclaimer {
 fn run(buffered: &BufferedTree, stopped: &mpsc::Receiver<()>) {
     let mut last_error = None;
     let mut pause = INTERVAL;
-    while stopped.recv_timeout(std::mem::replace(&mut pause, INTERVAL)) == Err(RecvTimeoutError::Timeout) {
+    while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+        pause = INTERVAL;
         // On a full disk, a later batch may free the space that an earlier one needs.
         for lists in buffered.take_freed().chunks(MAX_LISTS_PER_BATCH) {
             if stopped.try_recv() == Err(TryRecvError::Disconnected) {
@@ -51,8 +52,9 @@ fn run(buffered: &BufferedTree, stopped: &mpsc::Receiver<()>) {
             let Err(error) = reclaim_batch(buffered, lists) else { continue };
             buffered.add_freed(lists.iter().cloned());
             pause = RETRY_DELAY;
-            if last_error.replace(error.clone()).as_ref() != Some(&error) {
+            if last_error.as_ref() != Some(&error) {
                 tracing::warn!(%error, "cannot give the space of deleted objects back yet");
+                last_error = Some(error);
             }
         }
     }

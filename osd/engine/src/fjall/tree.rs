@@ -202,7 +202,8 @@ impl Tree {
         log_number: Option<u64>,
     ) -> Result<(), EngineError> {
         let mut batch = self.store.database.batch().durability(Some(PersistMode::SyncData));
-        let (mut written, mut records) = (0, 0);
+        let mut written = 0;
+        let mut records = 0;
         for SealedChange { space, key, value } in changes {
             match value {
                 Some(value) => {

@@ -149,7 +149,9 @@ mod tests {
         let often =
             Some(GarbageCollectorDirectoryOptions { interval: Some(MOMENT), min_age: 10 * MOMENT, dry_run: false });
         let collector = settings.garbage_collector_options.as_mut().unwrap();
-        (collector.manifest_options, collector.wal_options, collector.compacted_options) = (often, often, often);
+        collector.manifest_options = often;
+        collector.wal_options = often;
+        collector.compacted_options = often;
         Arc::new(
             SlateEngine::open_with(Arc::clone(store), "pg".into(), Shutdown::default(), settings, idle_time)
                 .await

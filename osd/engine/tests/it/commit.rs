@@ -81,7 +81,8 @@ impl Engine for Gated {
 }
 
 fn gated(limits: Limits) -> (GroupCommit, Arc<MemoryEngine>, Arc<Gate>) {
-    let (inner, gate) = (Arc::new(MemoryEngine::new(1 << 20)), Arc::new(Gate::default()));
+    let inner = Arc::new(MemoryEngine::new(1 << 20));
+    let gate = Arc::new(Gate::default());
     let engine = Arc::new(Gated { inner: Arc::clone(&inner), gate: Arc::clone(&gate) });
     (GroupCommit::threaded(engine, limits, ReadCounter::default()).unwrap(), inner, gate)
 }
@@ -271,7 +272,8 @@ async fn i1_no_later_transaction_is_written_after_one_that_found_no_space() {
 
 #[tokio::test]
 async fn a_panic_of_the_engine_is_a_failed_commit() {
-    let (inner, gate) = (Arc::new(MemoryEngine::new(1 << 20)), Arc::new(Gate::default()));
+    let inner = Arc::new(MemoryEngine::new(1 << 20));
+    let gate = Arc::new(Gate::default());
     let poison = Arc::clone(&gate);
     // Poisons the mutex in the engine, so that its next commit panics.
     let _ = std::thread::spawn(move || {

@@ -134,7 +134,9 @@ fn i9_holes_truncates_and_deletes_free_their_pages_and_empty_segments_go() {
     let engine = FjallEngine::open(dir.path(), &EngineOptions::default()).unwrap();
     let commit = |changes| engine.commit(&[transaction(changes)]).unwrap();
     let data = random_bytes(1, 4 * MIB);
-    (0..17).for_each(|index| commit(vec![write(object(index), 0, &data)]));
+    for index in 0..17 {
+        commit(vec![write(object(index), 0, &data)]);
+    }
     commit(vec![Change::Zero { object: object(16), offset: 1, length: 2 * MIB }]);
     commit(vec![Change::Truncate { object: object(16), size: 3 * MIB }]);
     commit((0..16).map(|index| Change::Forget { object: object(index) }).collect());
@@ -159,7 +161,8 @@ fn r63_reads_see_whole_commits_while_pages_are_overwritten_and_freed() {
     let dir = tempfile::tempdir().unwrap();
     let options = EngineOptions { idle_flush_delay: Duration::from_micros(200), ..options() };
     let engine = FjallEngine::open(dir.path(), &options).unwrap();
-    let (small, large) = (8 * PAGE as usize, MIB as usize);
+    let small = 8 * PAGE as usize;
+    let large = MIB as usize;
     let is_done = AtomicBool::new(false);
     let write_both = |round: u8| {
         engine.commit(&[transaction(vec![write(object(0), 0, &vec![round; small])])]).unwrap();
@@ -168,7 +171,8 @@ fn r63_reads_see_whole_commits_while_pages_are_overwritten_and_freed() {
     write_both(1);
     std::thread::scope(|scope| {
         for (index, length) in [(0, small), (1, large)] {
-            let (engine, is_done) = (&engine, &is_done);
+            let engine = &engine;
+            let is_done = &is_done;
             scope.spawn(move || {
                 let began = Instant::now();
                 while !is_done.load(Ordering::Relaxed) && began.elapsed() < DEADLINE {
@@ -178,7 +182,9 @@ fn r63_reads_see_whole_commits_while_pages_are_overwritten_and_freed() {
                 }
             });
         }
-        (2..100).for_each(write_both);
+        for round in 2..100 {
+            write_both(round);
+        }
         is_done.store(true, Ordering::Relaxed);
     });
 }

@@ -34,7 +34,8 @@ fn freed_blocks_leave_a_hole_in_the_file() {
     store.commit(vec![write(object(0), 0, &vec![1; 64 * BLOCK_BYTES])]);
     let room = || fs::metadata(&files(&store)[0]).unwrap().blocks();
     let before = room();
-    let (offset, length) = (2 * BLOCK_BYTES as u64, 60 * BLOCK_BYTES as u64);
+    let offset = 2 * BLOCK_BYTES as u64;
+    let length = 60 * BLOCK_BYTES as u64;
     store.commit(vec![Change::Zero { object: object(0), offset, length }]);
     assert!(room() < before, "{} sectors before, {} after", before, room());
     assert!(store.read(object(0), offset, length).iter().all(|byte| *byte == 0));

@@ -113,7 +113,8 @@ fn delete_all(mib: u64, kind: Kind, restart: Restart) {
     }
     let deleted = Instant::now();
     while used(&*engine) > OVERHEAD {
-        let (now, elapsed) = (used(&*engine) / MIB, deleted.elapsed());
+        let now = used(&*engine) / MIB;
+        let elapsed = deleted.elapsed();
         assert!(elapsed < DEADLINE, "{now} of {mib} MiB are in use, {count} MiB of {kind:?} were deleted");
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -232,7 +233,9 @@ fn i9_deletes_succeed_when_other_files_fill_the_disk() {
     let Some(disk) = SmallDisk::mount(600) else { return };
     let (engine, _directory) = engine::open(EngineKind::Fjall, disk.path(), &EngineOptions::default()).unwrap();
     let kind = Kind::Objects;
-    (0..60).for_each(|number| engine.commit(&[transaction(kind.put(number))]).unwrap());
+    for number in 0..60 {
+        engine.commit(&[transaction(kind.put(number))]).unwrap();
+    }
     wait_for_reserve(&disk);
     let other = fill_up(&disk);
     for number in 0..60 {

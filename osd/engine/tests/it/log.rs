@@ -41,7 +41,8 @@ struct Crashed {
 
 impl Crashed {
     fn new() -> Self {
-        let (original, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let original = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let engine = open(original.path()).unwrap();
         let mut entries = Vec::new();
         for number in 0..COMMITS {
@@ -147,7 +148,8 @@ fn i10_damaged_and_missing_log_entries_are_reported() {
 
 #[test]
 fn a_large_commit_replaces_logged_values_also_after_a_crash() {
-    let (original, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let original = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let engine = open(original.path()).unwrap();
     engine.commit(&[transaction(vec![put(b"replaced", b"old"), put(b"kept", b"value")])]).unwrap();
     let large = vec![7; 2 << 20];

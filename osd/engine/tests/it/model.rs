@@ -77,7 +77,8 @@ impl Model {
 
     fn compare_records(&self, engine: &dyn Engine, pg: PgId) {
         let expected: Vec<_> = self.records.iter().filter(|((of, _), _)| *of == pg).collect();
-        let (mut seen, mut start) = (Vec::new(), Some(Vec::new()));
+        let mut seen = Vec::new();
+        let mut start = Some(Vec::new());
         while let Some(from) = start {
             let page = engine.scan(pg, &from, b"", 3, 40).unwrap();
             assert!(!page.records.is_empty() || page.next.is_none());
@@ -94,7 +95,8 @@ impl Model {
 
     fn compare_objects(&self, engine: &dyn Engine, pg: PgId) {
         let expected: Vec<_> = self.objects.iter().filter(|((of, _), _)| *of == pg).collect();
-        let (mut seen, mut after) = (Vec::new(), None);
+        let mut seen = Vec::new();
+        let mut after = None;
         loop {
             let page = engine.list_objects(pg, after, 2).unwrap();
             let Some((last, _)) = page.last() else { break };
@@ -107,7 +109,8 @@ impl Model {
             let read = engine.read(pg, *object, 0, u64::MAX).unwrap();
             assert!(read == bytes[..], "object {object} of {} bytes differs", bytes.len());
             assert!(engine.stored_bytes(pg, *object).unwrap() <= header.size);
-            let (from, to) = (bytes.len() / 3, bytes.len() * 2 / 3);
+            let from = bytes.len() / 3;
+            let to = bytes.len() * 2 / 3;
             let part = engine.read(pg, *object, from as u64, (to - from) as u64).unwrap();
             assert!(part == bytes[from..to], "part {from}..{to} of object {object} differs");
         }

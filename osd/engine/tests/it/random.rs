@@ -74,10 +74,13 @@ fn run(store: Store, steps: Vec<Step>) {
 
 /// Begins with object data in blocks of the tree, as the directory formats 1 and 2 have them.
 fn run_on_blocks(old: &[Transaction], steps: Vec<Step>) {
-    let (mut store, mut model) = (Store::new(EngineKind::Fjall), Model::default());
+    let mut store = Store::new(EngineKind::Fjall);
+    let mut model = Model::default();
     store.close();
     Tree::open(&store.path().join("fjall"), &options()).unwrap().commit(old).unwrap();
-    old.iter().for_each(|transaction| model.apply(transaction));
+    for transaction in old {
+        model.apply(transaction);
+    }
     store.reopen();
     model.compare(&**store.engine());
     run_from(store, model, steps);
@@ -88,7 +91,9 @@ fn run_from(mut store: Store, mut model: Model, steps: Vec<Step>) {
         match step {
             Step::Commit(transactions) => {
                 store.engine().commit(&transactions).unwrap();
-                transactions.iter().for_each(|transaction| model.apply(transaction));
+                for transaction in &transactions {
+                    model.apply(transaction);
+                }
             }
             Step::Reopen => store.reopen(),
             Step::Crash => store.crash(),

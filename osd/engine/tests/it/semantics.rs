@@ -202,7 +202,8 @@ fn many_objects_survive_a_restart(mut store: Store) {
 fn usage_includes_the_stored_bytes(store: Store) {
     let bytes = vec![0x5a; 64 * BLOCK_BYTES];
     store.commit(vec![write(object(0), 0, &bytes)]);
-    let (held, usage) = (store.engine().held_bytes().unwrap(), store.engine().usage().unwrap());
+    let held = store.engine().held_bytes().unwrap();
+    let usage = store.engine().usage().unwrap();
     assert!(held >= bytes.len() as u64, "{held}");
     assert!(usage.used_bytes >= bytes.len() as u64 && usage.used_bytes <= usage.total_bytes, "{usage:?}");
 }

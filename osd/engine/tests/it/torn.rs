@@ -90,7 +90,9 @@ fn assert_whole(engine: &dyn Engine, number: u8, what: &str) {
 
 /// Checks that all acknowledged commits exist. The last commit is complete or absent.
 fn check(engine: &dyn Engine, what: &str) -> bool {
-    (0..COMMITS - 1).for_each(|number| assert_whole(engine, number, what));
+    for number in 0..COMMITS - 1 {
+        assert_whole(engine, number, what);
+    }
     let last = COMMITS - 1;
     let parts = [
         engine.get(PG, &[b'a', last]).unwrap().is_some(),

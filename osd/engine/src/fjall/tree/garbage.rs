@@ -58,9 +58,11 @@ impl GarbageCounters {
             let value = store.headers.get(key).map_err(engine_error)?;
             Ok::<_, EngineError>(value.and_then(|bytes| DeletedData::decode(&bytes)))
         };
-        let (deleted, collected) = (read(OWN_KEYS.deleted)?, read(OWN_KEYS.collected)?);
+        let deleted = read(OWN_KEYS.deleted)?;
+        let collected = read(OWN_KEYS.collected)?;
         let is_known = deleted.is_some() || collected.is_some();
-        let (deleted, collected) = (deleted.unwrap_or_default(), collected.unwrap_or_default());
+        let deleted = deleted.unwrap_or_default();
+        let collected = collected.unwrap_or_default();
         // A collector that only suspects garbage also collects more than the commits have counted.
         Ok(is_known.then(|| Self { deleted: deleted.max(collected), collected }))
     }

@@ -162,23 +162,32 @@ enum JournalEnd {
 /// Finds out how a journal ends. Nothing was being written in a `sealed` journal.
 fn find_end(bytes: &[u8], sealed: bool) -> JournalEnd {
     let bytes = &bytes[..written_length(bytes)];
-    let (mut good, mut last, mut before) = (0, None, (0, None));
+    // The complete batches end at `good`, and the last one of them has the number `last`.
+    let mut good = 0;
+    let mut last = None;
+    // These two have the same meaning, without the last complete batch.
+    let mut good_before = 0;
+    let mut last_before = None;
     let mut stopped = loop {
         match batch(&bytes[good..]) {
             Ok(batch) => {
-                before = (good, last);
-                (good, last) = (good + batch.length, Some(batch.number));
+                good_before = good;
+                last_before = last;
+                good += batch.length;
+                last = Some(batch.number);
             }
             Err(at) => break good + at,
         }
     };
     // The last batch may look complete although sectors in its middle are missing.
-    if !sealed && !is_intact(&bytes[before.0..good]) && lacks_sectors(&bytes[..good], before.0) {
+    if !sealed && !is_intact(&bytes[good_before..good]) && lacks_sectors(&bytes[..good], good_before) {
         if good < bytes.len() {
             // Another batch follows, so this one had been synced, and the damage is no torn write.
-            return JournalEnd::Damaged(before.0);
+            return JournalEnd::Damaged(good_before);
         }
-        ((good, last), stopped) = (before, good);
+        stopped = good;
+        good = good_before;
+        last = last_before;
     }
     let rest = &bytes[good..];
     if rest.is_empty() {

@@ -79,7 +79,7 @@ impl Store {
     /// So each keyspace first gets a marker, and none of them is empty.
     ///
     /// # Errors
-    /// The same errors as for a commit.
+    /// The errors are those of a commit.
     pub fn flush(&self) -> Result<(), EngineError> {
         self.wait_for_workers()?;
         if !self.has_space() {
@@ -134,7 +134,7 @@ impl Store {
     /// Stores one of the engine's own values.
     ///
     /// # Errors
-    /// The same errors as for a commit.
+    /// The errors are those of a commit.
     pub fn put_own(&self, key: &'static [u8], value: &[u8]) -> Result<(), EngineError> {
         if !self.has_space() {
             return Err(EngineError::Full);
