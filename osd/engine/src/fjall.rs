@@ -61,6 +61,7 @@ pub struct FjallEngine {
     _flusher: Flusher,
     /// The thread that frees pages. It ends before the tree is closed.
     _reclaimer: Reclaimer,
+    /// The stored content, which commits, reads and both threads use.
     buffered: Arc<BufferedTree>,
     /// The lock allows one commit at a time.
     writer: Mutex<CommitWriter>,
@@ -83,15 +84,22 @@ impl FjallEngine {
             }
             other => other,
         };
+
+        // 1. The tree recovers from its own journal. The tree then has the number of the last log entry that it
+        // contains.
         let tree = Tree::open(&tree_dir, options)?;
+
+        // 2. The later log entries become pending again. The flush thread writes them into the tree when it starts.
         let (log, entries) = WriteAheadLog::open(dir, tree.log_number().map_err(name_damage)?)?;
         let mut pending = Pending::default();
         for entry in entries {
             pending.newest.add(entry);
         }
         pending.newest.log_number = log.last();
+
+        // 3. The newest state of the allocator may be only in the log, so this read includes the pending changes.
         let allocator = Allocator::load(&MergedValues::new(&tree, &pending)).map_err(name_damage)?;
-        // A damaged block may be among them.
+        // A tree that cannot answer may have a damaged block, so reads have to look for blocks.
         let has_blocks = extents::has_blocks(&MergedValues::new(&tree, &pending)).unwrap_or(true);
         let segments = Segments::open(dir, allocator)?;
         let buffered = Arc::new(BufferedTree::new(tree, segments, pending).map_err(name_damage)?);
@@ -127,11 +135,13 @@ impl FjallEngine {
         bytes: Range<u64>,
         read: &mut ViewReader<'_>,
     ) -> Result<(), EngineError> {
+        // No other header has a key between these two.
         let header = format::object_key(pg, object);
         let after_header = format::block_key(pg, object, 0);
         let data = extents::ranges_of(pg, object, bytes);
         let mut ranges = vec![(Space::Headers, &header[..], Some(&after_header[..]))];
         ranges.extend(data.iter().map(|keys| (Space::Blocks, &keys.start[..], Some(&keys.end[..]))));
+        // The lock comes before the view, so that no page that the view names is overwritten or freed meanwhile.
         let _reading = self.buffered.segments.begin_read();
         self.with_ranges(&ranges, |values| read(&self.paged(values)))
     }
@@ -141,14 +151,19 @@ impl Engine for FjallEngine {
     fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
         let mut writer = self.writer.lock().map_err(|_| EngineError::Io("an earlier commit panicked".to_owned()))?;
         self.buffered.check()?;
-        // The other threads change only pages that are pending or freed, so these reads need no lock of the segments.
+
+        // 1. Staging computes the new values from the present state, and writes nothing. The other threads change only
+        //    pages that are pending or freed, so these reads need no lock of the segments.
         let pending = self.buffered.pending();
         let values = KvView(MergedValues::new(&self.buffered.tree, &pending));
         let view = self.paged(&values);
         let mut staged = stage(&view, transactions)?;
         let pages = PageChanges::new(&view, std::mem::take(&mut staged.blocks))?;
+        // The writer changes the pending changes, and may wait for the flush thread. Both need their write lock.
         drop(values);
         drop(pending);
+
+        // 2. The writer makes the result durable, and then visible.
         let outcome = writer.write(&staged, &pages);
         self.log_bytes.store(writer.log_bytes(), Ordering::Relaxed);
         outcome

@@ -145,12 +145,14 @@ fn run(slot: &EngineSlot, stopped: &mpsc::Receiver<()>) {
 impl Engine for ReopeningEngine {
     fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
         let mut commits = self.slot.lock_commits();
+        // This commit repeats one that has found the disk full. The failed write may have closed the store.
         if commits.is_full && self.slot.should_reopen() {
             self.slot.reopen()?;
         }
         let outcome = self.slot.read().as_deref().map_or(Err(EngineError::Full), |engine| engine.commit(transactions));
         commits.has_io_error |= matches!(outcome, Err(EngineError::Io(_)));
         commits.is_full = outcome == Err(EngineError::Full);
+        // fjall reports each failed worker as a full disk. Repeated failures on a disk with space have another cause.
         if outcome.is_ok() {
             commits.failures = 0;
         } else if commits.is_full && self.slot.has_failed_with_space() {

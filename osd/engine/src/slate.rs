@@ -283,6 +283,7 @@ impl Engine for SlateEngine {
         let newly_deleted = staged.replaced_bytes + deleted_records * RECORD_BYTES;
         let deleted_bytes = self.activity.deleted_bytes.load(Relaxed).saturating_add(newly_deleted);
         batch.put(DELETED_KEY, deleted_bytes.to_be_bytes());
+        // The flush uploads the batch at once. Reads get the new snapshot only after the bucket has the batch.
         let written = self.block_on(async {
             let write = self.db.write(batch).await?;
             self.db.flush().await?;

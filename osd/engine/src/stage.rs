@@ -163,6 +163,7 @@ impl<V: View> Stager<'_, V> {
         if !end.is_empty() && end <= start {
             return Ok(());
         }
+        // The range has two kinds of records: those that this commit has staged, and the stored ones.
         let upper = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded((pg, end.clone())) };
         let staged = self.out.records.range_mut((Bound::Included((pg, start.clone())), upper));
         for (_, value) in staged.take_while(|((of, _), _)| *of == pg) {
@@ -230,6 +231,7 @@ impl<V: View> Stager<'_, V> {
         let first = self.block_of(offset);
         let last = self.block_of(end - 1);
         self.zero_in_block(pg, object, first, offset, end)?;
+        // The blocks between the first and the last one are freed without a read.
         if last > first {
             self.drop_blocks(pg, object, first + 1, last - 1)?;
             self.zero_in_block(pg, object, last, self.block_start(last), end)?;
@@ -265,6 +267,7 @@ impl<V: View> Stager<'_, V> {
         if size < header.size {
             let first_gone = size.div_ceil(self.view.block_bytes() as u64) as u32;
             self.drop_blocks(pg, object, first_gone, u32::MAX)?;
+            // The last block loses its bytes beyond the size, so that an object that grows again has zeros there.
             if !size.is_multiple_of(self.view.block_bytes() as u64) {
                 self.zero_in_block(pg, object, self.block_of(size), size, header.size)?;
             }

@@ -84,14 +84,17 @@ pub(super) fn thread(group: &GroupState, engine: Arc<dyn Engine>, outcomes: &mps
             // Closing the queue ends the pause.
             group.work.wait_for(&mut queue, FULL_RETRY_DELAY);
         }
+        // Only one commit runs at a time, and the runtime may be making one in place.
         while queue.committing_since.is_some() || queue.waiting.is_empty() && !queue.closed {
             group.work.wait(&mut queue);
         }
+        // After the wait, an empty queue is a closed one.
         let Some(batch) = take(&mut queue, group) else { break };
         queue.committing_since = Some(Instant::now());
         drop(queue);
         let outcomes_of_batch = commit_alone(group, &*engine, batch);
         group.lock().committing_since = None;
+        // The runtime delivers the outcomes. If it has ended, this thread does.
         if let Err(mpsc::error::SendError(outcomes_of_batch)) = outcomes.send(outcomes_of_batch) {
             outcomes_of_batch.deliver();
         }
@@ -170,6 +173,7 @@ fn commit_alone(group: &GroupState, engine: &dyn Engine, batch: Batch) -> Outcom
     outcomes
 }
 
+/// Commits a batch, and returns the outcomes. A batch that waits for space returns to the queue, and has none yet.
 fn commit(group: &GroupState, engine: &dyn Engine, mut batch: Batch) -> Outcomes {
     let has_damaged_pg = {
         let queue = group.lock();
@@ -179,6 +183,7 @@ fn commit(group: &GroupState, engine: &dyn Engine, mut batch: Batch) -> Outcomes
         return commit_individually(group, engine, batch);
     }
     match commit_transactions(group, engine, &batch.transactions, batch.bytes) {
+        // Nothing was written, and the error does not name the transaction that has caused it.
         Err(CommitError::Damaged(_)) => commit_individually(group, engine, batch),
         Err(CommitError::Failed(EngineError::Full)) if requeue(group, engine, &mut batch) => Outcomes(Vec::new()),
         outcome => Outcomes(batch.waiters.into_iter().map(|waiter| (waiter, outcome.clone())).collect()),
@@ -218,12 +223,14 @@ fn requeue(group: &GroupState, engine: &dyn Engine, batch: &mut Batch) -> bool {
         queue.poisoned.get_or_insert(EngineError::Full);
         return false;
     }
+    // An engine that has to be opened again may have written the batch.
     queue.repeats_batch |= has_failed;
     if !queue.is_full {
         queue.is_full = true;
         tracing::warn!("the disk is full: writes wait until there is space, reads go on");
         group.room.notify_waiters();
     }
+    // The last transaction returns first, so that the queue has its old order.
     for (transaction, done) in batch.transactions.drain(..).zip(batch.waiters.drain(..)).rev() {
         let bytes = transaction.bytes();
         queue.bytes += bytes;
@@ -253,6 +260,7 @@ fn commit_transactions(group: &GroupState, engine: &dyn Engine, transactions: &[
         }
         Err(EngineError::Full) => Err(CommitError::Failed(EngineError::Full)),
         Err(error @ (EngineError::Corrupt { .. } | EngineError::Invalid(_))) => Err(CommitError::Damaged(error)),
+        // After any other error, the content of the disk is unknown. A later commit could build on a lost one.
         Err(error) => {
             if error != EngineError::Closed {
                 tracing::error!(%error, transactions = transactions.len(), "commit failed: nothing more is written");

@@ -43,13 +43,17 @@ impl FlushProgress {
     }
 }
 
-/// The tree with its pending changes.
+/// The tree and the segments, with the pending changes that are buffered in front of them.
 pub(super) struct BufferedTree {
+    /// The tree has the records, the headers and the index of the pages.
     pub tree: Tree,
+    /// The segments have the pages of the objects.
     pub segments: Segments,
     /// The lists of freed pages that are in the tree, and no longer in the log.
     freed: Mutex<Vec<FreedPages>>,
+    /// Commits add pending changes, and the thread removes them when the tree has them.
     pending: RwLock<Pending>,
+    /// Commits request flushes here, and wait for their outcome.
     progress: Mutex<FlushProgress>,
     /// Signals each change of `progress`.
     changed: Condvar,
@@ -153,12 +157,16 @@ impl BufferedTree {
     /// Writes the pages into their segments, and the other changes into the tree, deletes first. An interrupted attempt
     /// does no harm: the log still contains all changes, and reads find them here.
     fn write(&self, changes: &ChangeSet) -> Result<(), EngineError> {
+        // 1. The logged pages are synced in their segments before the tree says that the log is not needed for them.
         let write_pages = || write_logged_pages(&self.segments, changes.iter());
         match write_pages() {
             // A file system that copies on write needs space also for an overwrite.
             Err(EngineError::Full) => self.tree.claim_space(changes.bytes as u64).and_then(|()| write_pages())?,
             outcome => outcome?,
         }
+
+        // 2. The other changes go into the tree in batches. Deletes come first, because a full disk may have space only
+        // for them.
         let deletes = changes.iter().filter(|change| change.value.is_none());
         let values = changes.iter().filter(|change| change.value.is_some() && !is_logged_page(change));
         let ordered: Vec<&SealedChange> = deletes.chain(values).collect();
@@ -167,6 +175,7 @@ impl BufferedTree {
         loop {
             let (batch, later) = rest.split_at(batch_length(rest));
             rest = later;
+            // Only the last batch stores the log number. After a crash before it, all these entries are pending again.
             let log_number = rest.is_empty().then_some(changes.log_number);
             self.tree.apply(batch.iter().copied(), std::mem::take(&mut replaced_bytes), log_number)?;
             if rest.is_empty() {
@@ -189,7 +198,9 @@ impl BufferedTree {
             self.fail(error.clone());
             return Err(error);
         }
+        // The tree has the changes, so reads do not need them here any more.
         self.pending_mut().flushing = None;
+        // No start replays these entries any more, so nothing can write into the pages that they have freed.
         self.add_freed(FreedPages::among(changes.iter()));
         let mut progress = self.progress();
         progress.written = changes.log_number;
@@ -280,6 +291,8 @@ fn run(buffered: &BufferedTree, idle_delay: Duration) {
         } else if is_stopping {
             return;
         } else {
+            // Nobody has asked for a flush. The thread asks itself if no commit came during the wait, or if changes
+            // have been pending for long.
             let newest = buffered.pending().newest.log_number;
             delays = MAX_PENDING_DELAYS.min(delays + 1);
             if newest == seen || delays == MAX_PENDING_DELAYS {

@@ -76,17 +76,27 @@ impl WriteAheadLog {
     pub fn open(dir: &Path, applied: u64) -> Result<(Self, Entries), EngineError> {
         let io = |error: io::Error| DirectoryError::from_io(dir, &error);
         let path = dir.join(FILE_NAME);
+
+        // 1. Read both files. A log without a valid header counts as empty: the first start may have been interrupted.
         let acknowledged = Position::read_file(&dir.join(POSITION_FILE)).map_err(io)?;
         let bytes = read(&path).map_err(io)?;
         let secret = bytes.get(..16).filter(|header| header[..8] == MAGIC).map(|header| (&header[8..]).get_u64_le());
+
+        // 2. Find the entries that the tree lacks. A write that a power cut has torn fails its checksum, and is
+        // skipped.
         let entries = secret.map(|secret| EntryScanner { bytes: &bytes, secret }.entries(applied)).unwrap_or_default();
         let last = entries.last().map_or(applied, |(number, _)| *number);
+
+        // 3. Only the last entry may be lost, and only if it was never acknowledged. A gap in the numbers shows damage
+        // in the middle. The position file shows damage at the end, which otherwise looks like a torn write.
         let is_contiguous = (applied + 1..).zip(&entries).all(|(expected, (number, _))| *number == expected);
         if !is_contiguous || acknowledged.is_some_and(|position| position.batch > last) {
             let why = format!("lacks commits that were acknowledged after commit {applied}");
             // The file is a part of the data directory itself.
             return Err(DirectoryError::DamagedStore { dir: dir.to_owned(), file: path, why }.into());
         }
+
+        // 4. Open the file for writes. The current segment counts as full, so the first commit changes to segment 0.
         let (secret, length) = match secret {
             Some(secret) => (secret, (bytes.len() / BLOCK_BYTES * BLOCK_BYTES) as u64),
             None => create(dir, &path).map_err(|error| io_error(&error))?,
@@ -150,6 +160,7 @@ impl WriteAheadLog {
         let entry = aligned(&mut self.buffer, padded);
         let mut out = &mut entry[..];
         out.put_u64_le(secret);
+        // The checksum is filled in below. It covers all later bytes, except the padding.
         out.put_u32_le(0);
         out.put_u32_le(changes.buffer.len() as u32);
         out.put_u64_le(number);
@@ -159,6 +170,7 @@ impl WriteAheadLog {
         out.fill(0);
         let checksum = crc32c::crc32c(&entry[12..length]);
         entry[8..12].copy_from_slice(&checksum.to_le_bytes());
+        // This write is the commit. Each error is final, because a part of the entry may be on the disk.
         self.file.write_all_at(entry, offset).map_err(|error| EngineError::Io(error.to_string()))?;
         self.position.write(Position { journal: 0, batch: number });
         self.last = number;
@@ -228,6 +240,7 @@ struct EntryScanner<'b> {
 impl EntryScanner<'_> {
     /// Returns the valid entries with a higher number than `applied`, sorted by their numbers.
     fn entries(&self, applied: u64) -> Vec<(u64, SealedChanges)> {
+        // The search tries each block, so that a damaged entry does not hide the later ones.
         let blocks = (BLOCK_BYTES..self.bytes.len()).step_by(BLOCK_BYTES);
         let mut found: Vec<_> = blocks.filter_map(|at| self.entry(at, applied)).collect();
         found.sort_unstable_by_key(|(number, _)| *number);

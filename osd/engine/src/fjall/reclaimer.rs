@@ -50,6 +50,7 @@ fn run(buffered: &BufferedTree, stopped: &mpsc::Receiver<()>) {
                 return;
             }
             let Err(error) = reclaim_batch(buffered, lists) else { continue };
+            // The lists are tried again in the next round. An error that repeats is logged once.
             buffered.add_freed(lists.iter().cloned());
             pause = RETRY_DELAY;
             if last_error.as_ref() != Some(&error) {
@@ -61,6 +62,7 @@ fn run(buffered: &BufferedTree, stopped: &mpsc::Receiver<()>) {
 }
 
 fn reclaim_batch(buffered: &BufferedTree, lists: &[FreedPages]) -> Result<(), EngineError> {
+    // The holes are durable before the tree forgets the lists. A crash in between only repeats the work.
     let changes = reclaim(&buffered.segments, &buffered.tree.snapshot(), lists)?;
     buffered.tree.apply(changes.iter(), 0, None)
 }

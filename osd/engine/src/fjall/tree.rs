@@ -105,10 +105,12 @@ impl Tree {
         let io = |error: std::io::Error| DirectoryError::from_io(dir, &error);
         // fjall syncs the entries in `dir`, but not the entry of `dir` in its parent directory.
         create_data_directory(dir).map_err(io)?;
+        // fjall would accept missing files and a damaged journal, and lose commits. So these checks come first.
         files::check(dir)?;
         let is_whole = journal::check(dir)?;
         let reserve = Arc::new(Reserve::open(dir));
         reserve.provide(OPEN_BYTES)?;
+        // fjall deletes only sealed journals. So a long journal is sealed now, and the flush below frees its space.
         let seals_journal = is_whole && journal::newest_bytes(dir).map_err(io)? >= MIN_SEALED_JOURNAL_BYTES;
         // A full disk may lack the space for an empty file. The database then opens with the old journal.
         if seals_journal
@@ -217,6 +219,7 @@ impl Tree {
                 }
             }
         }
+        // The number is in the same batch as the changes, so a crash keeps both or neither.
         if let Some(number) = log_number {
             batch.insert(&self.store.headers, OWN_KEYS.log_number, number.to_be_bytes());
         }
@@ -225,6 +228,7 @@ impl Tree {
         }
         // The data is written into the journal, and later into a table.
         self.claim_space(2 * written)?;
+        // The counter of deleted data is in the batch too, so that the collector knows the garbage after a crash.
         let activity = self.collector.activity();
         let newly_deleted = DeletedData { block_bytes: replaced_bytes, records };
         let deleted = activity.deleted().plus(newly_deleted);
@@ -262,6 +266,7 @@ impl Tree {
             *full_since = None;
             return self.store.reserve.provide(wanted);
         }
+        // The disk is short of space. Commits are refused for a while, so that merges and the collector can free some.
         self.collector.request_collection();
         // A merge that lacks space can be repeated, and deletes may free space for it.
         let has_waited = full_since.get_or_insert_with(Instant::now).elapsed() >= MERGE_SPACE_TIMEOUT;

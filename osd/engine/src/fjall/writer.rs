@@ -47,16 +47,22 @@ impl CommitWriter {
         if self.is_outdated {
             return Err(EngineError::Full);
         }
+
+        // The first plan puts small writes of objects into the log entry.
         let encode = |plan: &PagePlan| SealedChanges::with_values(staged, &plan.values, plan.garbage_bytes);
         let mut plan = pages.plan(self.allocator, true);
         let mut changes = encode(&plan);
         if changes.changes.is_empty() {
             return Ok(());
         }
+
+        // The usual way: the pages that are not logged are synced, and then one log entry commits everything. After a
+        // crash between the two, no index names these pages, and their addresses are given out again.
         if changes.buffer.len() - plan.logged_bytes <= MAX_ENTRY_BYTES {
             self.write_pages(&plan)?;
             match self.append(&changes) {
                 Ok(()) => {
+                    // Reads find the changes only now that the entry is durable.
                     self.buffered.add(changes, self.log.last());
                     self.note_logged(&plan);
                     return Ok(());
@@ -66,6 +72,9 @@ impl CommitWriter {
                 Err(error) => return Err(error),
             }
         }
+
+        // The other way leads directly into the tree. Without the log, an overwrite could be left half done, so the
+        // second plan gives each page a new address.
         if plan.logged_bytes > 0 {
             plan = pages.plan(self.allocator, false);
             changes = encode(&plan);
@@ -87,7 +96,9 @@ impl CommitWriter {
     /// Writes a log entry, after a change to the other segment if necessary.
     fn append(&mut self, changes: &SealedChanges) -> Result<(), EngineError> {
         if !self.log.has_room(changes.buffer.len()) {
+            // The new entries overwrite the other segment, so its changes have to be in the tree.
             self.buffered.flush_through(self.log.last_in_other_segment())?;
+            // The thread writes the full segment into the tree while commits fill the other one.
             self.log.switch_segment();
             self.buffered.request_flush(self.log.last());
         } else if self.buffered.pending().newest.len() >= MAX_PENDING {
@@ -96,6 +107,7 @@ impl CommitWriter {
         self.log.append(changes)
     }
 
+    /// Takes over the addresses of a logged commit, and asks for a flush if much freed space waits for one.
     fn note_logged(&mut self, plan: &PagePlan) {
         self.allocator = plan.allocator;
         self.freed_bytes += plan.freed_bytes;
@@ -105,7 +117,9 @@ impl CommitWriter {
         }
     }
 
+    /// Commits without the log: syncs the new pages, and then writes one batch into the tree.
     fn write_into_tree(&mut self, plan: &PagePlan, changes: &SealedChanges) -> Result<(), EngineError> {
+        // An older pending change would hide the new value, and the log would bring it back after a crash.
         let has_pending_key = self.buffered.pending().contains_any(&changes.changes);
         if has_pending_key {
             self.buffered.flush_through(self.log.last())?;
@@ -113,6 +127,7 @@ impl CommitWriter {
         self.write_pages(plan)?;
         let outcome = self.buffered.tree.apply(changes.changes.iter(), changes.replaced_bytes, None);
         self.is_outdated = outcome.is_err() && self.buffered.tree.needs_reopening();
+        // The addresses count as used, and the old pages as free, only after the batch is durable.
         outcome?;
         self.allocator = plan.allocator;
         self.buffered.add_freed(FreedPages::among(changes.changes.iter()));

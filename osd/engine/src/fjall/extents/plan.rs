@@ -85,6 +85,7 @@ impl PageChanges {
         pages: BTreeMap<(PgId, ObjectKey, u32), Option<Bytes>>,
     ) -> Result<Self, EngineError> {
         let mut changes = Self::default();
+        // The pages are sorted, so those of one span follow each other.
         for ((pg, object, page), content) in pages {
             let name = (pg, object, page / SPAN_PAGES);
             if changes.spans.last().is_none_or(|(last, _)| *last != name) {
@@ -94,6 +95,7 @@ impl PageChanges {
                 span.pages.insert((page % SPAN_PAGES) as u8, content);
             }
         }
+        // The new row of a span is its old row with the changed pages, so each old row is read now.
         for ((pg, object, span), change) in &mut changes.spans {
             change.row = match view.row(*pg, *object, *span) {
                 // The addresses of a damaged row are unknown, so their space stays in use.
@@ -118,6 +120,7 @@ impl PageChanges {
             allocator,
             freed: Vec::new(),
         };
+        // Each span goes either into the log entry, or directly into a segment.
         let is_small = self.spans.iter().map(|(_, span)| span.written_pages()).sum::<usize>() <= MAX_SMALL_COMMIT_PAGES;
         let mut room = if may_log { MAX_LOGGED_PAGES } else { 0 };
         for (name, span) in &self.spans {
@@ -132,6 +135,7 @@ impl PageChanges {
             plan.values.push((key.clone(), None));
             plan.garbage_bytes += u64::from(*length);
         }
+        // The list of freed addresses and the allocator are in the same commit as the rows, so a crash loses no space.
         if !plan.freed.is_empty() {
             plan.values.push((KeyKind::Freed.numbered(allocator.next_list), Some(encode_ranges(&plan.freed))));
             plan.allocator.next_list += 1;

@@ -74,6 +74,7 @@ pub fn reclaim(
     // An earlier read may still need the pages.
     segments.wait_for_reads();
     let groups = group_by_segment(lists.iter().flat_map(|list| list.ranges.iter().cloned()));
+    // All segments are tried before an error is returned, because each of them may free space on a full disk.
     let outcomes: Vec<_> =
         groups.iter().map(|(segment, ranges)| reclaim_in(segments, tree, *segment, ranges)).collect();
     let removals =
@@ -81,6 +82,7 @@ pub fn reclaim(
     outcomes.into_iter().chain(removals).collect()
 }
 
+/// Frees pages of one segment. Returns the change of its bitmap of holes.
 fn reclaim_in(
     segments: &Segments,
     tree: &impl KeyValues,
@@ -95,6 +97,7 @@ fn reclaim_in(
         let page = (address % SEGMENT_PAGES) as usize;
         holes[page / 8] |= 1 << (page % 8);
     }
+    // No address is given out twice, so a segment that consists of holes is never used again.
     let value = if holes.iter().all(|byte| *byte == u8::MAX) {
         segments.remove(segment)?;
         None

@@ -231,6 +231,7 @@ impl<T: KeyValues> View for PagedView<'_, T> {
         let Some(end) = readable_end(self, pg, object, offset, length)? else { return Ok(Bytes::new()) };
         let first = page_of(offset);
         let last = page_of(end - 1);
+        // The buffer has whole pages. Those that no row names are holes, and stay zeros.
         let mut buffer = vec![0; (last - first + 1) as usize * PAGE_BYTES];
         for span in first / SPAN_PAGES..=last / SPAN_PAGES {
             let row = self.row(pg, object, span)?;

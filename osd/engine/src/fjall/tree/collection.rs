@@ -72,6 +72,7 @@ impl<'s> Collection<'s> {
     /// Frees the space of about `garbage_bytes` of deleted values. Returns false if another pass may free more.
     pub fn run(&self, garbage_bytes: u64) -> Result<bool, EngineError> {
         self.flush()?;
+        // The flush has written all deletes into tables, where merges find them.
         let mut is_complete = true;
         for keyspace in self.store.keyspaces() {
             if (self.is_stopping)() {
@@ -84,6 +85,7 @@ impl<'s> Collection<'s> {
                 is_complete &= self.rewrite_tables(keyspace)?;
             }
         }
+        // The merges have dropped keys of blocks. The values of these keys are in files of their own.
         is_complete &= self.collect_values()?;
         Ok(is_complete && !(self.is_stopping)())
     }
@@ -223,6 +225,7 @@ impl<'s> Collection<'s> {
             if blocks.fragmented_blob_bytes() < stale_bytes {
                 continue;
             }
+            // The remaining garbage shares its files with live values. These values are committed again into new files.
             let max_bytes = (self.spare_bytes()? / REWRITE_COPIES).min(MAX_REWRITE_BYTES);
             let files = rewrite::stale_value_files(blocks, self.garbage_divisor, max_bytes)?;
             if files.is_empty() || !self.claim(max_bytes)? {

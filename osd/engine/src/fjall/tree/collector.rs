@@ -190,6 +190,8 @@ fn run(store: &Store, state: &CollectorState, collected: DeletedData) {
         let now = Totals { deleted: activity.deleted(), written_bytes: activity.written_bytes.load(Ordering::Relaxed) };
         let is_idle = now.written_bytes - checked.written_bytes < IDLE_BYTES;
         checked = now;
+        // A collection is due if a commit lacks space, or if enough garbage lies on a disk that is idle or low on
+        // space.
         let mut garbage_bytes = estimate_bytes(now.deleted.minus(collected.deleted), store);
         let mut is_due = state.is_urgent.swap(false, Ordering::Relaxed);
         is_due |= (is_idle || is_low(&usage)) && garbage_bytes >= min_garbage_bytes(&usage);
@@ -207,6 +209,7 @@ fn run(store: &Store, state: &CollectorState, collected: DeletedData) {
         }
         let began = Instant::now();
         if collect(store, state, garbage_bytes, is_low(&usage)) {
+            // Data that were deleted during the collection count for the next one.
             collected = now;
             if let Err(error) = store.put_own(OWN_KEYS.collected, &now.deleted.encode()) {
                 tracing::debug!(%error, "cannot store how much was collected: a restart collects it again");

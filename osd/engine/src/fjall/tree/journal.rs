@@ -193,12 +193,14 @@ fn find_end(bytes: &[u8], sealed: bool) -> JournalEnd {
     if rest.is_empty() {
         return JournalEnd::Whole;
     }
+    // Bytes remain after the complete batches. A valid later batch among them shows that the disk has lost synced data.
     let later = |at: usize| batch(&rest[at..]).is_ok_and(|batch| last.is_none_or(|last| batch.number > last));
     // The damaged batch begins at 0.
     let mut starts = (1..rest.len()).filter(|at| rest[*at] == START);
     if sealed || starts.any(later) {
         return JournalEnd::Damaged(good);
     }
+    // A power cut leaves a batch that ends early or lacks sectors. Other invalid batches are left to fjall.
     if stopped >= bytes.len() || lacks_sectors(bytes, good) { JournalEnd::Torn(good) } else { JournalEnd::Invalid }
 }
 
