@@ -12,7 +12,6 @@ use bytes::Bytes;
 use pando_mds_core::api::BatchId;
 use pando_proto::mds::Attr;
 use pando_proto::{Ino, SubtreeId};
-use tokio::task::AbortHandle;
 
 use super::extents::{Extents, overlap};
 
@@ -35,6 +34,7 @@ pub(super) struct Write<'d> {
 }
 
 /// The content of a buffer that was taken from its file.
+#[derive(Debug, PartialEq)]
 pub(super) struct TakenBuffer {
     pub subtree: SubtreeId,
     /// The written ranges in the order of their offsets.
@@ -49,6 +49,7 @@ pub(super) struct TakenBuffer {
 }
 
 /// A buffer for which the log has reserved objects.
+#[derive(Debug, PartialEq)]
 pub(super) struct SealedBuffer {
     /// The entry that reserves the objects.
     pub reservation: BatchId,
@@ -76,10 +77,8 @@ struct DirtyFile {
     buffered_at: Duration,
     /// The modification time of the last write to the buffer.
     modified: i64,
-    /// The sealed buffers, in the order in which they are reported as written.
+    /// The sealed buffers, in the order in which they are reported as written. The file has a writer while it has any.
     sealed: VecDeque<Arc<SealedBuffer>>,
-    /// The task that writes them.
-    writer: Option<AbortHandle>,
 }
 
 impl DirtyFile {
@@ -129,8 +128,10 @@ impl WriteBuffers {
     /// Adds the effect of a file's data to its attributes from the copy.
     pub fn apply_to(&self, attr: &mut Attr) {
         let Some(file) = self.files.get(&Ino(attr.ino)) else { return };
+        // The written bytes count as if they filled holes, also where they replace stored bytes.
         attr.hole_bytes = file.size.saturating_sub(attr.size - attr.hole_bytes + file.bytes() as u64);
         attr.size = file.size;
+        // The entry of a sealed buffer has set the times in the copy already.
         if !file.buffer.is_empty() {
             attr.mtime = file.modified;
             attr.ctime = file.modified;
@@ -179,11 +180,9 @@ impl WriteBuffers {
         self.files.entry(ino).or_default().sealed.push_back(sealed);
     }
 
-    /// Notes the task that writes the sealed buffers of a file. [`discard`](Self::discard) ends the task.
-    pub fn set_writer(&mut self, ino: Ino, writer: AbortHandle) {
-        if let Some(file) = self.files.get_mut(&ino) {
-            file.writer = Some(writer);
-        }
+    /// Returns true if this very buffer is the first sealed one of a file, and not only one with the same content.
+    pub fn is_first_sealed(&self, ino: Ino, sealed: &Arc<SealedBuffer>) -> bool {
+        self.first_sealed(ino).is_some_and(|first| Arc::ptr_eq(first, sealed))
     }
 
     pub fn first_sealed(&self, ino: Ino) -> Option<&Arc<SealedBuffer>> {
@@ -194,6 +193,8 @@ impl WriteBuffers {
     pub fn next_sealed(&self, ino: Ino, running: usize) -> Option<&Arc<SealedBuffer>> {
         let sealed = &self.files.get(&ino)?.sealed;
         let next = sealed.get(running)?;
+        // Writes of the same bytes have to keep their order. While data wait for space, a file writes one buffer at a
+        // time.
         let must_wait = |earlier: &Arc<SealedBuffer>| earlier.may_overlap(next) || self.waits_for_space();
         (!sealed.range(..running).any(must_wait)).then_some(next)
     }
@@ -227,9 +228,6 @@ impl WriteBuffers {
     /// Drops all data of a file. Returns its subtree if it had some.
     pub fn discard(&mut self, ino: Ino) -> Option<SubtreeId> {
         let file = self.files.remove(&ino)?;
-        if let Some(writer) = &file.writer {
-            writer.abort();
-        }
         self.bytes -= file.bytes();
         self.refused.remove(&ino);
         Some(file.subtree)

@@ -20,11 +20,13 @@ impl Extents {
             self.0.range(..=offset).next_back().filter(|(start, bytes)| **start + bytes.len() as u64 >= offset);
         let start = before.map_or(offset, |(start, _)| *start);
         let mut bytes = self.0.remove(&start).unwrap_or_default();
+        // The data overwrite the bytes that the range has from `offset` on, and the rest is appended.
         let at = (offset - start) as usize;
         let overlap = data.len().min(bytes.len() - at);
         bytes[at..at + overlap].copy_from_slice(&data[..overlap]);
         bytes.extend_from_slice(&data[overlap..]);
         let end = start + bytes.len() as u64;
+        // Later ranges that the data reach are absorbed. Only their bytes beyond the end remain.
         while let Some(later) = self.0.range(start..end).next().map(|(later, _)| *later) {
             let replaced = self.0.remove(&later).unwrap_or_default();
             bytes.extend_from_slice(replaced.get((end - later) as usize..).unwrap_or_default());
@@ -48,7 +50,8 @@ impl Extents {
 
 /// Returns the indexes of those of `length` bytes at `start` that lie in a range.
 pub(super) fn overlap(start: u64, length: usize, range: &Range<u64>) -> Option<Range<usize>> {
-    let (from, to) = (range.start.max(start), range.end.min(start + length as u64));
+    let from = range.start.max(start);
+    let to = range.end.min(start + length as u64);
     (from < to).then(|| (from - start) as usize..(to - start) as usize)
 }
 
@@ -56,6 +59,7 @@ pub(super) fn overlap(start: u64, length: usize, range: &Range<u64>) -> Option<R
 /// range.
 pub(super) fn overlay(range: Range<u64>, stored: Bytes, parts: &[(u64, Bytes)]) -> Bytes {
     let length = (range.end - range.start) as usize;
+    // If the uppermost layer fills the whole range, nothing has to be copied.
     let top = parts.last().map_or(&stored, |(_, bytes)| bytes);
     if top.len() == length {
         return top.clone();
@@ -80,7 +84,8 @@ mod tests {
             writes in prop::collection::vec((0..60_usize, 1..20_usize), 0..20),
             (from, length) in (0..60_usize, 1..20_usize),
         ) {
-            let (mut extents, mut array) = (Extents::default(), [255; 80]);
+            let mut extents = Extents::default();
+            let mut array = [255; 80];
             for (value, (offset, length)) in writes.into_iter().enumerate() {
                 array[offset..offset + length].fill(value as u8);
                 extents.write(offset as u64, &array[offset..offset + length]);

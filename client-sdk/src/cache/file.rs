@@ -1,33 +1,28 @@
 //! [`CachedFile`]: an open file that needs no handle while a lease covers it (R33).
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use pando_proto::mds::{Acquire, Caller, FileKind, InodeRecord, Placement};
+use pando_proto::mds::{Caller, Placement};
 use pando_proto::{Errno, Ino, Reason};
 use pando_rpc::waiting_for;
 use parking_lot::Mutex;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::OnceCell;
 
-use super::extents::{overlap, overlay};
+use super::extents::overlay;
 use super::handle::Cache;
 use super::inode::{Inode, metadata_of};
-use super::leases::Lease;
 use super::losses::lost_changes;
-use super::operations::RequestKind;
-use super::read_ahead::{CHUNK_BYTES, ContentVersion, ReadAhead};
+use super::read_ahead::ReadAhead;
 use super::read_retry::ReadRetry;
-use super::state::State;
+use super::state::{CacheState, RequestKind};
 use super::sync::SYNC_PATIENCE;
-use super::types::{Coverage, Covered, Need};
+use super::types::{ContentVersion, Covered};
 use crate::file::{FileObjects, OpenFile};
 use crate::path::{Base, Checked};
 use crate::{Error, File, Metadata, OpenOptions, Result};
 
-/// Largest number of different files that are open. Each may need two handles, and a rank allows 65,536.
-const MAX_OPEN_INODES: usize = 30_000;
 /// Signed tokens that one read tries, before it asks the rank.
 const MAX_TOKEN_TRIES: usize = 2;
 
@@ -43,19 +38,6 @@ pub struct CachedFile {
     /// The number of the file's losses that this open has reported, or that happened before it.
     reported_losses: AtomicU64,
     read_ahead: Mutex<ReadAhead>,
-}
-
-/// The sources of one read.
-struct ReadPlan {
-    range: Range<u64>,
-    /// The part of the inline body in the range.
-    inline: Bytes,
-    /// The placement of the objects, and the number of bytes to read from them.
-    objects: Option<(Placement, u64)>,
-    /// The written data that are not stored yet.
-    parts: Vec<(u64, Bytes)>,
-    /// The version of the objects, and the memory for chunks of them, if data may be read ahead.
-    ahead: Option<(ContentVersion, Arc<Semaphore>)>,
 }
 
 impl Inode<'_> {
@@ -75,22 +57,16 @@ impl Inode<'_> {
 
     async fn try_open(&self, is_writable: bool, mask: u32) -> Result<CachedFile> {
         let access = self.access_request(mask);
+        // R33: the check and the open are one step under the lock, so that each recall finds the open file.
         let local = self.cache.locally(self.ino, |state| {
-            let (inode, lease) = state.leased_inode(self.ino)?;
-            let is_refused = is_writable && state.streams.get(&lease.subtree).is_some_and(|stream| stream.is_read_only);
-            if inode.kind() != FileKind::File || is_refused {
-                return Err(Need::Rank);
-            }
-            let allowed = if mask == 0 {
-                Ok(())
-            } else {
-                self.cache.run_on_copy(state, self.ino, &access)?.answer.value.map(drop)
-            };
+            state.check_open(self.ino, is_writable)?;
+            let allowed = if mask == 0 { Ok(()) } else { state.run_on_copy(self.ino, &access)?.answer.value.map(drop) };
             Ok(allowed.map(|()| self.opened(state, self.ino, is_writable, None)))
         });
         if let Some(file) = local.await? {
             return file;
         }
+        // The open at the rank checks no permissions, so a request of its own does that first.
         if mask != 0 {
             Box::pin(self.cache.run_at_rank(&[self.ino], access)).await?;
         }
@@ -105,7 +81,7 @@ impl Inode<'_> {
         self.cache.lock().check_open_limit(Ino(0))?;
         let op = self.create_request(name, mode)?;
         let local = self.cache.locally(self.ino, |state| {
-            let created = metadata_of(self.cache.run_on_copy(state, self.ino, &op)?.answer);
+            let created = metadata_of(state.run_on_copy(self.ino, &op)?.answer);
             Ok(created.map(|created| (self.opened(state, Ino(created.value.ino()), true, None), created)))
         });
         if let Some(created) = local.await? {
@@ -126,20 +102,19 @@ impl Inode<'_> {
         let client = self.cache.client().with_caller(self.caller.clone());
         let (open, subtree) = OpenFile::open_with_subtree(&client, &path, options).await?;
         let metadata = open.last_metadata()?;
-        self.cache.lock().hints.put(Ino(metadata.ino()), subtree);
+        self.cache.lock().note_subtree(Ino(metadata.ino()), subtree);
         Ok((Box::new(File::new(open, false)), metadata))
     }
 
-    fn opened(&self, state: &mut State, ino: Ino, is_writable: bool, remote: Option<Box<File>>) -> CachedFile {
-        state.open.entry(ino).or_default().count += 1;
-        state.copy.show(ino);
+    fn opened(&self, state: &mut CacheState, ino: Ino, is_writable: bool, remote: Option<Box<File>>) -> CachedFile {
+        let reported_losses = state.open_file(ino);
         CachedFile {
             cache: self.cache.clone(),
             ino,
             caller: self.caller.clone(),
             is_writable,
             remote: OnceCell::new_with(remote),
-            reported_losses: state.losses.open(ino).into(),
+            reported_losses: reported_losses.into(),
             read_ahead: Mutex::default(),
         }
     }
@@ -149,59 +124,6 @@ fn reopen_options(is_writable: bool) -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(is_writable).no_follow(true).is_open = true;
     options
-}
-
-impl State {
-    fn check_open_limit(&self, ino: Ino) -> Result<()> {
-        let has_room = self.open.len() < MAX_OPEN_INODES || self.open.contains_key(&ino);
-        if has_room { Ok(()) } else { Err(Error::posix(Errno::ENFILE)) }
-    }
-
-    /// Fails for a file whose data were discarded with its name (R61).
-    fn check_not_discarded(&self, ino: Ino) -> Result<(), Need> {
-        if self.open.get(&ino).is_some_and(|open| open.is_discarded) { Err(Need::Space) } else { Ok(()) }
-    }
-
-    fn plan_read(&mut self, ino: Ino, offset: u64, length: usize) -> Result<ReadPlan, Need> {
-        self.check_not_discarded(ino)?;
-        let (inode, lease) = self.leased_inode(ino)?;
-        let body = self.inline_body(ino, &inode)?;
-        if let Some(credit) = self.leases.prefetch_mut(Ino(lease.grant.dir)).filter(|_| offset == 0) {
-            credit.count_hit(body.len());
-        }
-        let size = self.buffers.size_of(ino).unwrap_or(inode.size);
-        let range = offset.min(size)..offset.saturating_add(length as u64).min(size);
-        let parts = self.buffers.parts_within(ino, &range);
-        let mut stored = range.end.min(inode.size).saturating_sub(range.start);
-        let is_replaced = parts.iter().any(|(start, bytes)| *start == range.start && bytes.len() as u64 >= stored);
-        let subtree = lease.subtree;
-        let mut objects = self.object_placement(subtree, &inode).filter(|_| stored > 0 && !is_replaced);
-        if objects.is_some() && self.awaits_placement(subtree, ino) {
-            // R61: the answer does not come before there is space.
-            let stuck_log = self.log(subtree).filter(|_| self.buffers.waits_for_space_in(subtree));
-            let Some(kept_bytes) = stuck_log.and_then(|log| log.kept_bytes_if_held(ino)) else {
-                self.send_log(subtree);
-                return Err(Need::Progress("the placement of the file"));
-            };
-            stored = stored.min(kept_bytes.saturating_sub(range.start));
-        }
-        if let Some(placement) = objects.as_mut().filter(|_| stored > 0 && self.needs_signed_tokens(subtree)) {
-            let request = Acquire { ino: ino.0, ..Acquire::default() };
-            placement.token = Some(self.tokens.for_read(ino).ok_or(Need::Lease(request))?);
-        }
-        let inline = body.slice(overlap(0, body.len(), &range).unwrap_or_default());
-        let ahead = self.content_version(ino, &inode, &lease).map(|it| (it, Arc::clone(&self.read_ahead_memory)));
-        Ok(ReadPlan { range, inline, objects: objects.map(|placement| (placement, stored)), parts, ahead })
-    }
-
-    /// Returns the version of a large file, if its objects cannot change without a change of the version (R64).
-    fn content_version(&mut self, ino: Ino, inode: &InodeRecord, lease: &Lease) -> Option<ContentVersion> {
-        if inode.size <= CHUNK_BYTES || self.buffers.contains(ino) {
-            return None;
-        }
-        let Coverage(invalidations) = self.check_read(&[Ino(lease.grant.dir)]).ok()??;
-        Some(ContentVersion { invalidations, inode_version: inode.version, size: inode.size })
-    }
 }
 
 impl CachedFile {
@@ -263,9 +185,12 @@ impl CachedFile {
                 None => Ok(plan.inline),
             };
             match (stored, plan.objects.and_then(|(placement, _)| placement.token)) {
+                // R76: the signed token is too old. The next round asks for a new one.
                 (Err(error), Some(token)) if error.reason() == Reason::StaleEpoch => {
-                    self.cache.lock().tokens.forget_for_reads(&token);
+                    self.cache.lock().forget_read_token(&token);
                 }
+                // The placement in the copy is outdated, or the OSDs do not answer. The read continues through a
+                // handle.
                 (Err(error), _) if error.reason() == Reason::StaleGeneration || error.is_retryable() => break,
                 (stored, _) => return Ok(Some(overlay(plan.range, stored?, &plan.parts))),
             }
@@ -278,7 +203,7 @@ impl CachedFile {
         &self,
         placement: Placement,
         range: Range<u64>,
-        ahead: Option<(ContentVersion, Arc<Semaphore>)>,
+        ahead: Option<ContentVersion>,
     ) -> Result<Bytes> {
         let ino = self.ino.0;
         let read = move |cache: Cache, range: Range<u64>| async move {
@@ -286,12 +211,14 @@ impl CachedFile {
                 .read(range.start, range.end - range.start)
                 .await
         };
-        let Some((version, memory)) = ahead else { return read(self.cache.clone(), range).await };
-        let (prefetched, fetches) = self.read_ahead.lock().note_read(version, range.clone(), &memory);
+        let Some(version) = ahead else { return read(self.cache.clone(), range).await };
+        let (prefetched, fetches) =
+            self.read_ahead.lock().note_read(version, range.clone(), self.cache.read_ahead_memory());
         for fetch in fetches {
             let reading = read(self.cache.clone(), fetch.range.clone());
             self.cache.spawn(fetch.run(async { reading.await.ok() }));
         }
+        // If a fetch has failed or its chunk has expired, the call reads the bytes itself.
         if let Some(prefetched) = prefetched
             && let Some(data) = waiting_for("an OSD", prefetched.wait()).await
         {
@@ -313,16 +240,17 @@ impl CachedFile {
         let mut had_lost_locks = None;
         let buffering = self.cache.locally(self.ino, |state| {
             // R49: the caller may rely on a lock that is lost while the write waits.
-            let has_lost_locks = state.open.get(&self.ino).is_some_and(|open| open.has_lost_locks);
+            let has_lost_locks = state.has_lost_locks(self.ino);
             if *had_lost_locks.get_or_insert(has_lost_locks) != has_lost_locks {
                 return Ok(Err(lost_changes(Errno::EIO)));
             }
             state.check_not_discarded(self.ino)?;
-            self.cache.buffer_write(state, self.ino, offset, &data).map(Ok)
+            state.buffer_write(self.ino, offset, &data).map(Ok)
         });
         if let Some(outcome) = buffering.await? {
             return outcome;
         }
+        // R34: a write through the handle has to follow the buffered ones.
         Box::pin(self.cache.prepare_request(&[self.ino], RequestKind::Change)).await?;
         let file = self.uncached().await?;
         match offset {
@@ -346,7 +274,7 @@ impl CachedFile {
     /// (R41). The call does not wait, and must happen within the runtime.
     pub fn order_later_changes(&self) {
         if self.is_writable {
-            self.cache.seal_at_close(&mut self.cache.lock(), self.ino);
+            self.cache.lock().seal_at_close(self.ino);
         }
     }
 
@@ -360,27 +288,23 @@ impl CachedFile {
     ///
     /// Errors: EIO or ENOSPC.
     pub fn check_losses(&self) -> Result<()> {
-        let Some((count, errno)) = self.cache.lock().losses.report_open(self.ino) else { return Ok(()) };
+        let Some((count, errno)) = self.cache.lock().report_losses_of_open_file(self.ino) else { return Ok(()) };
         if self.reported_losses.swap(count, Ordering::Relaxed) == count { Ok(()) } else { Err(lost_changes(errno)) }
     }
 
     /// Returns true if locks on the file may have been lost, with a log or with the session (R49).
     pub fn has_lost_locks(&self) -> bool {
-        self.cache.client().is_ended() || self.cache.lock().open.get(&self.ino).is_some_and(|open| open.has_lost_locks)
+        self.cache.client().is_ended() || self.cache.lock().has_lost_locks(self.ino)
     }
 }
 
 impl Drop for CachedFile {
     fn drop(&mut self) {
-        let state = &mut *self.cache.lock();
+        let mut state = self.cache.lock();
+        // Sealing may spawn a task. Outside a runtime, the periodic work seals the buffer later.
         if self.is_writable && tokio::runtime::Handle::try_current().is_ok() {
-            self.cache.seal_at_close(state, self.ino);
+            state.seal_at_close(self.ino);
         }
-        let Some(open) = state.open.get_mut(&self.ino) else { return };
-        open.count -= 1;
-        if open.count == 0 {
-            state.losses.close(self.ino);
-            state.open.remove(&self.ino);
-        }
+        state.close_file(self.ino);
     }
 }

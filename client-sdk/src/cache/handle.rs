@@ -1,12 +1,15 @@
 //! [`Cache`]: the lock around the state, and waits for changes of the state.
 
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
+use tokio::sync::{Notify, Semaphore};
 
-use super::state::State;
+use super::io::CacheIo;
+use super::read_ahead;
+use super::state::CacheState;
 use super::types::{CacheContents, CacheOptions, Coverage, OuterCache};
 use crate::Client;
 
@@ -22,9 +25,62 @@ pub struct Cache(Arc<CacheParts>);
 struct CacheParts {
     client: Client,
     outer: Option<Arc<dyn OuterCache>>,
-    state: Mutex<State>,
+    /// Code under this lock never waits. The lock is taken before those of the session.
+    guarded: Mutex<Guarded>,
+    /// The chunks that open files may still read ahead.
+    read_ahead_memory: Arc<Semaphore>,
     /// This signal wakes all calls that wait for a change of the state.
     changed: Notify,
+}
+
+/// The values under the lock of a cache.
+struct Guarded {
+    state: CacheState,
+    io: CacheIo,
+}
+
+/// The locked state of a cache. Dropping it carries out the effects of all steps, and then releases the lock.
+pub(super) struct LockedState<'c> {
+    cache: &'c Cache,
+    guard: MutexGuard<'c, Guarded>,
+}
+
+impl LockedState<'_> {
+    /// Returns the connections, tasks and handles, as they are before the effects of the present steps.
+    pub fn io(&mut self) -> &mut CacheIo {
+        &mut self.guard.io
+    }
+
+    // Most calls have no effects, so the loop stays out of their code.
+    #[inline(never)]
+    fn carry_out_effects(&mut self) {
+        let Guarded { state, io } = &mut *self.guard;
+        for effect in state.take_effects() {
+            io.carry_out(self.cache, effect);
+        }
+    }
+}
+
+impl Deref for LockedState<'_> {
+    type Target = CacheState;
+
+    fn deref(&self) -> &CacheState {
+        &self.guard.state
+    }
+}
+
+impl DerefMut for LockedState<'_> {
+    fn deref_mut(&mut self) -> &mut CacheState {
+        &mut self.guard.state
+    }
+}
+
+impl Drop for LockedState<'_> {
+    fn drop(&mut self) {
+        if self.has_effects() {
+            self.carry_out_effects();
+        }
+    }
 }
 
 impl std::fmt::Debug for Cache {
@@ -35,8 +91,11 @@ impl std::fmt::Debug for Cache {
 
 impl Cache {
     pub(super) fn new(client: Client, options: CacheOptions, outer: Option<Arc<dyn OuterCache>>) -> Self {
-        let state = Mutex::new(State::new(Arc::clone(client.session()), options));
-        Self(Arc::new(CacheParts { client, outer, state, changed: Notify::new() }))
+        let session = client.session();
+        let state = CacheState::new(session.client, Arc::clone(&session.clock), session.map.clone(), options);
+        let guarded = Mutex::new(Guarded { state, io: CacheIo::default() });
+        let read_ahead_memory = read_ahead::memory_for(options.bytes);
+        Self(Arc::new(CacheParts { client, outer, guarded, read_ahead_memory, changed: Notify::new() }))
     }
 
     /// Returns the client of the session.
@@ -46,27 +105,19 @@ impl Cache {
 
     /// Returns the memory and the leases that the cache has now.
     pub fn contents(&self) -> CacheContents {
-        let state = self.lock();
-        let usage = state.copy.usage();
-        let log_bytes: usize = state.streams.values().map(|stream| stream.log.bytes()).sum();
-        CacheContents {
-            inode_bytes: usage.meta_bytes - usage.name_bytes,
-            name_bytes: usage.name_bytes,
-            body_bytes: usage.body_bytes,
-            dirty_bytes: (log_bytes + state.buffers.bytes()) as u64,
-            leases: state.leases.len() as u64,
-        }
+        self.lock().contents()
     }
 
     /// Returns true if no lease has ended since an answer was given. Then [`OuterCache::invalidate`] will be called before
     /// another client changes what the answer shows.
     pub fn still_covers(&self, coverage: Option<Coverage>) -> bool {
-        coverage.is_some_and(|Coverage(invalidations)| self.lock().leases.invalidations() == invalidations)
+        coverage.is_some_and(|coverage| self.lock().still_covers(coverage))
     }
 
     /// Ends names and attributes in the outer cache, also those of answers that are on their way there.
     pub(super) async fn invalidate(&self, dirs: Vec<u64>, inodes: Vec<u64>) {
-        self.lock().leases.count_invalidation();
+        // The coverage ends first, so that the outer cache does not store an old answer after the invalidation.
+        self.lock().end_coverage();
         if let Some(outer) = &self.0.outer {
             Arc::clone(outer).invalidate(dirs, inodes).await;
         }
@@ -77,19 +128,26 @@ impl Cache {
         self.0.changed.notified()
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock()
+    pub(super) fn read_ahead_memory(&self) -> &Arc<Semaphore> {
+        &self.0.read_ahead_memory
     }
 
-    /// Changes the state, and wakes the calls that wait.
-    pub(super) fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    /// Locks the state for steps that no call waits for. Other steps use [`update`](Self::update).
+    pub(super) fn lock(&self) -> LockedState<'_> {
+        LockedState { cache: self, guard: self.0.guarded.lock() }
+    }
+
+    /// Changes the state, releases the lock, and then wakes the calls that wait.
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut LockedState<'_>) -> T) -> T {
         let result = change(&mut self.lock());
         self.0.changed.notify_waiters();
         result
     }
 
-    pub(super) async fn wait_until(&self, mut is_done: impl FnMut(&mut State) -> bool) {
+    /// Checks a condition now and after each [`update`](Self::update), until it holds.
+    pub(super) async fn wait_until(&self, mut is_done: impl FnMut(&mut CacheState) -> bool) {
         loop {
+            // The wait begins before the check, so that no update between the two is missed.
             let changed = self.0.changed.notified();
             if is_done(&mut self.lock()) {
                 return;

@@ -1,14 +1,13 @@
 //! [`Inode`]: calls on an inode that the caller knows by its number, as a mount does.
 
 use bytes::Bytes;
-use pando_mds_core::leases::LeasedCopy;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{self, Caller, OpenFlag, Target};
 use pando_proto::{Errno, Ino};
 
 use super::handle::Cache;
-use super::operations::attr_of;
+use super::state::attr_of;
 use super::types::Covered;
 use crate::client::wrong_answer;
 use crate::{AttributeChanges, DirEntry, Error, FileKind, Metadata, RenameMode, Result, XattrMode, path};
@@ -79,15 +78,7 @@ impl Inode<'_> {
     /// Returns the attributes of a listed file, if the cache has them without a request. The call finds only regular files
     /// whose first name is still this entry of this directory, and checks no permissions.
     pub fn find_listed(&self, name: &[u8], ino: u64) -> Option<Covered<Metadata>> {
-        let mut state = self.cache.lock();
-        let inode = state.copy.inode(Ino(ino))?;
-        if inode.kind() != mds::FileKind::File || inode.dead || inode.parent != self.ino.0 || inode.name != name {
-            return None;
-        }
-        let coverage = state.check_read(&[self.ino]).ok()?;
-        state.copy.show(Ino(ino));
-        let mut attr = LeasedCopy::attr(Ino(ino), &inode);
-        state.buffers.apply_to(&mut attr);
+        let Covered { value: attr, coverage } = self.cache.lock().find_listed(self.ino, name, Ino(ino))?;
         Some(Covered { value: Metadata::from_proto(Some(attr)).ok()?, coverage })
     }
 
@@ -119,15 +110,17 @@ impl Inode<'_> {
     }
 
     pub(super) fn create_request(&self, name: &[u8], mode: u32) -> Result<Op> {
-        let (caller, target, flags) =
-            (self.caller(), self.entry(name)?, OpenFlag::Create as u32 | OpenFlag::Exclusive as u32);
+        let caller = self.caller();
+        let target = self.entry(name)?;
+        let flags = OpenFlag::Create as u32 | OpenFlag::Exclusive as u32;
         Ok(Op::WriteFile(mds::WriteFileRequest { caller, target, flags, mode, data: Bytes::new() }))
     }
 
     /// Creates an empty file, a directory, a FIFO, a socket or a device in this directory. `device` is the number of a
     /// device, as for mknod(2).
     pub async fn create_node(&self, name: &[u8], kind: FileKind, mode: u32, device: u32) -> Result<Covered<Metadata>> {
-        let (caller, target) = (self.caller(), self.entry(name)?);
+        let caller = self.caller();
+        let target = self.entry(name)?;
         let kind = match kind {
             FileKind::File => return self.run_for_metadata(self.create_request(name, mode)?).await,
             FileKind::Directory => {
@@ -144,13 +137,16 @@ impl Inode<'_> {
 
     /// Creates a symlink to `link_target` in this directory.
     pub async fn create_symlink(&self, name: &[u8], link_target: &[u8]) -> Result<Covered<Metadata>> {
-        let (caller, target, link_target) = (self.caller(), self.entry(name)?, Bytes::copy_from_slice(link_target));
+        let caller = self.caller();
+        let target = self.entry(name)?;
+        let link_target = Bytes::copy_from_slice(link_target);
         self.run_for_metadata(Op::Symlink(mds::SymlinkRequest { caller, target, link_target })).await
     }
 
     /// Creates a hard link to the inode `existing` in this directory.
     pub async fn create_link(&self, name: &[u8], existing: u64) -> Result<Covered<Metadata>> {
-        let (caller, link) = (self.caller(), self.entry(name)?);
+        let caller = self.caller();
+        let link = self.entry(name)?;
         let request = mds::LinkRequest { caller, existing: Some(path::by_ino(existing)), link, follow: false };
         metadata_of(self.cache.run(&[Ino(existing), self.ino], Op::Link(request)).await)
     }
@@ -167,7 +163,8 @@ impl Inode<'_> {
 
     /// Renames the entry `from` of this directory to `to` in the directory `to_dir`.
     pub async fn rename(&self, from: &[u8], to_dir: u64, to: &[u8], mode: RenameMode) -> Result<Covered<()>> {
-        let (from, to) = (self.entry(from)?, entry_of(to_dir, to)?);
+        let from = self.entry(from)?;
+        let to = entry_of(to_dir, to)?;
         let request = mds::RenameRequest { caller: self.caller(), from, to, mode: mode.to_wire().into() };
         let Covered { value, coverage } = self.cache.run(&[self.ino, Ino(to_dir)], Op::Rename(request)).await;
         value.map(|_| Covered { value: (), coverage })
@@ -181,7 +178,9 @@ impl Inode<'_> {
     /// Returns the next entries of this directory after a name, without attributes, and whether they are the last ones.
     /// An empty name asks for the first entries.
     pub async fn read_dir(&self, after: &[u8]) -> Result<(Vec<DirEntry>, bool)> {
-        let (caller, target, after) = (self.caller(), self.itself(), Bytes::copy_from_slice(after));
+        let caller = self.caller();
+        let target = self.itself();
+        let after = Bytes::copy_from_slice(after);
         let page = call!(self, Readdir, mds::ReaddirRequest { caller, target, after, ..Default::default() })?;
         let is_last = page.end || page.entries.is_empty();
         Ok((page.entries.into_iter().map(DirEntry::from_proto).collect::<Result<_>>()?, is_last))
@@ -189,14 +188,17 @@ impl Inode<'_> {
 
     /// Returns the value of an extended attribute.
     pub async fn get_xattr(&self, name: &[u8]) -> Result<Bytes> {
-        let (caller, target, name) = (self.caller(), self.itself(), path::check_xattr_name(name)?);
+        let caller = self.caller();
+        let target = self.itself();
+        let name = path::check_xattr_name(name)?;
         Ok(call!(self, GetXattr, mds::GetXattrRequest { caller, target, name, follow: false })?.value)
     }
 
     /// Sets an extended attribute.
     pub async fn set_xattr(&self, name: &[u8], value: &[u8], mode: XattrMode) -> Result<()> {
-        let (caller, target, request) =
-            (self.caller(), self.itself(), crate::ops::set_xattr_request(name, value, mode)?);
+        let caller = self.caller();
+        let target = self.itself();
+        let request = crate::ops::set_xattr_request(name, value, mode)?;
         call!(self, SetXattr, mds::SetXattrRequest { caller, target, follow: false, ..request }).map(drop)
     }
 
@@ -208,7 +210,9 @@ impl Inode<'_> {
 
     /// Removes an extended attribute.
     pub async fn remove_xattr(&self, name: &[u8]) -> Result<()> {
-        let (caller, target, name) = (self.caller(), self.itself(), path::check_xattr_name(name)?);
+        let caller = self.caller();
+        let target = self.itself();
+        let name = path::check_xattr_name(name)?;
         call!(self, RemoveXattr, mds::RemoveXattrRequest { caller, target, name, follow: false }).map(drop)
     }
 

@@ -11,6 +11,8 @@ use super::prefetch::PrefetchCredit;
 
 /// Time for which the cache does not repeat a request for a lease that was denied.
 const DENIAL_TIME: Duration = Duration::from_millis(100);
+/// A lease that another session wants is given back after this time without a use (R67).
+pub(super) const TURN_IDLE_TIME: Duration = Duration::from_millis(3);
 
 /// A lease on a directory.
 #[derive(Clone, Copy, Debug)]
@@ -214,7 +216,9 @@ impl Leases {
     /// Notes that another session waits for a lease. Returns the beginning of such a wait, if it is after `forgotten`.
     pub fn note_needed(&mut self, dir: Ino, forgotten: Duration, now: Duration) -> Duration {
         let Some(lease) = self.by_dir.get_mut(&dir) else { return now };
-        *lease.needed_since.insert(lease.needed_since.filter(|since| *since > forgotten).unwrap_or(now))
+        let since = lease.needed_since.filter(|since| *since > forgotten).unwrap_or(now);
+        lease.needed_since = Some(since);
+        since
     }
 
     pub fn has_recalls(&self) -> bool {

@@ -3,27 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_proto::Ino;
-
 use super::handle::Cache;
-use super::losses::{LossReason, lost_changes};
-use super::state::{CHECK_INTERVAL, State};
+use super::losses::lost_changes;
+use super::state::CHECK_INTERVAL;
 use super::sync::SYNC_PATIENCE;
 use super::types::{CacheOptions, NoSpace, OuterCache};
 use crate::{Client, Result};
 
 /// Longest wait for the ranks to confirm the end of the leases. Without a confirmation, the leases end by time.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time between two searches for leases that are not needed.
-const GIVE_BACK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cache {
     /// Starts the cache of a session. A session can have only one.
     ///
     /// Errors: the mons cannot be reached.
     pub async fn start(client: Client, options: CacheOptions, outer: Option<Arc<dyn OuterCache>>) -> Result<Self> {
+        // R19: the cache opens files without a request, so new owners have to wait for its reclaims from now on.
         client.session().announce_handles(client.deadline()).await?;
         let cache = Self::new(client, options, outer);
+        // This task outlives the session, because it cleans up after the end.
         tokio::spawn(cache.clone().maintain());
         cache.spawn(cache.clone().watch_space());
         Ok(cache)
@@ -31,10 +29,10 @@ impl Cache {
 
     /// Takes over the duty to report the lost changes of a cache whose session has ended (R42).
     pub async fn inherit_losses(&self, ended: &Self) {
-        ended.wait_until(|state| state.is_closed && state.streams.is_empty()).await;
+        ended.wait_until(|state| state.has_ended()).await;
+        // The lock of the ended cache is taken before the lock of its successor.
         let ended = ended.lock();
-        let State { losses, open, .. } = &mut *self.lock();
-        losses.inherit(&ended.losses, |ino| open.contains_key(&ino));
+        self.lock().inherit_losses(&ended);
     }
 
     /// Waits until all earlier changes are durable (R41).
@@ -60,7 +58,7 @@ impl Cache {
         let synced = self.report_losses();
         self.lock().detach_all();
         let closing = async {
-            self.wait_until(|state| state.streams.values().all(|stream| !stream.is_attached())).await;
+            self.wait_until(|state| !state.has_attached_streams()).await;
             self.client().clone().close().await
         };
         // A session that the mons do not end now ends by its timeout.
@@ -70,14 +68,15 @@ impl Cache {
     }
 
     async fn store_all(&self, patience: Duration) -> Result<(), NoSpace> {
-        let dirty: Vec<Ino> = self.lock().buffers.files().collect();
+        // The data go first, because they add entries to the logs.
+        let dirty = self.lock().dirty_files();
         self.write_back(&dirty, patience).await?;
-        let subtrees: Vec<_> = self.lock().streams.keys().copied().collect();
+        let subtrees = self.lock().subtrees();
         self.sync_logs(&subtrees, patience).await
     }
 
     fn report_losses(&self) -> Result<()> {
-        match self.lock().losses.report_all() {
+        match self.lock().report_all_losses() {
             Some(errno) => Err(lost_changes(errno)),
             None => Ok(()),
         }
@@ -85,26 +84,13 @@ impl Cache {
 
     /// Does the periodic work of the cache, and ends all leases when the session ends.
     async fn maintain(self) {
-        let mut next_search = Duration::ZERO;
         while tokio::time::timeout(CHECK_INTERVAL, self.client().ended()).await.is_err() {
-            let expired = self.update(|state| {
-                self.seal_old_buffers(state);
-                if state.must_give_back_leases() || state.now() >= next_search {
-                    next_search = state.now() + GIVE_BACK_INTERVAL;
-                    state.give_back_leases();
-                }
-                state.take_expired()
-            });
+            let expired = self.update(|state| state.tick());
             self.invalidate_dirs(&expired).await;
         }
-        let dirs = self.update(|state| {
-            state.is_closed = true;
-            for subtree in state.streams.keys().copied().collect::<Vec<_>>() {
-                self.lose_log(state, subtree, &LossReason::SessionEnded);
-            }
-            state.leases.dirs_where(|_| true)
-        });
+        let dirs = self.update(|state| state.end_session());
+        // The copy is freed last, because the invalidation needs its list of inodes.
         self.invalidate_dirs(&dirs).await;
-        self.update(State::clear);
+        self.update(|state| state.clear());
     }
 }

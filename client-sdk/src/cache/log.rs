@@ -207,6 +207,7 @@ impl Log {
 
     /// Appends an entry. [`release`](Self::release) has to follow, as after each of the calls below.
     pub fn append(&mut self, batch: BatchId, message: LogEntry) {
+        // The entry has used the next inode number of its shard.
         if let Some(inos) = self.inos.get_mut(&Ino(message.new_ino).shard()).filter(|_| message.new_ino != 0) {
             inos.start += 1;
         }
@@ -219,6 +220,7 @@ impl Log {
 
     /// Appends a request for the placement of a file, after a change that keeps the first `kept_bytes` of its objects.
     pub fn request_placement(&mut self, batch: BatchId, ino: Ino, kept_bytes: u64) {
+        // Of several truncates that wait for their answers, the shortest one decides.
         let kept_so_far = self.awaited_placements.get(&ino).and_then(|awaited| awaited.kept_bytes);
         let kept_bytes = Some(kept_bytes.min(kept_so_far.unwrap_or(u64::MAX)));
         self.awaited_placements.insert(ino, AwaitedPlacement { batch, kept_bytes });
@@ -236,12 +238,14 @@ impl Log {
     pub fn append_ahead(&mut self, batch: BatchId, ino: Ino, message: LogEntry) {
         let entry = self.entry_ahead(batch, message);
         self.push_released(entry);
+        // The stand-in takes the place of the entry in the order of the copy.
         self.append(batch, get_placement(ino));
     }
 
     /// Adds the report that the buffer with this reservation is in objects.
     pub fn append_report(&mut self, batch: BatchId, ino: Ino, reservation: BatchId, message: LogEntry) {
         let awaits_it = |barrier: &Barrier| barrier.ino == ino && barrier.reservation >= reservation;
+        // A report that no barrier awaits is an entry like all others.
         let Some(index) = self.barriers.iter().position(awaits_it) else { return self.append(batch, message) };
         let report = self.entry_ahead(batch, message);
         let barrier = &mut self.barriers[index];
@@ -252,6 +256,7 @@ impl Log {
 
     /// Holds the entries after `closed_at` until the buffer with this reservation is reported.
     pub fn add_barrier(&mut self, ino: Ino, reservation: BatchId, closed_at: BatchId) {
+        // A further close without new data needs no further barrier.
         if !self.barriers.iter().rev().any(|barrier| barrier.reservation == reservation) {
             self.barriers.push_back(Barrier { ino, closed_at, reservation, reports: Vec::new(), is_complete: false });
         }
@@ -282,9 +287,11 @@ impl Log {
             while let Some(entry) = self.pop_held(&is_in_flight) {
                 self.push_released(entry);
             }
+            // Barriers end in the order of their closes, also if a later file is written first.
             if !self.barriers.front().is_some_and(|barrier| barrier.is_complete) {
                 return has_ended_barrier;
             }
+            // The reports go first. The next round releases the entries that this barrier has held.
             for report in self.barriers.pop_front().into_iter().flat_map(|barrier| barrier.reports) {
                 self.last_report = self.last_report.max(report.batch);
                 self.push_released(report);
@@ -298,6 +305,7 @@ impl Log {
         let entry = self.held.front()?;
         let may_pass = match entry.message.action {
             _ if self.barriers.front().is_none_or(|barrier| entry.batch <= barrier.closed_at) => true,
+            // A request for inode numbers changes no file, and a call may wait for its answer.
             Some(Action::TakeInos(_)) => true,
             // A stand-in must not become durable before the report for which it stands.
             Some(Action::GetPlacement(_)) => {
@@ -340,6 +348,7 @@ impl Log {
             self.position += 1;
             self.sent = self.sent.saturating_sub(1);
             self.bytes -= bytes_of(&entry.message);
+            // For the copy, an entry that went ahead becomes durable with its stand-in.
             if !entry.is_ahead {
                 acknowledged.batches.push(entry.batch);
             }
@@ -353,6 +362,7 @@ impl Log {
                         self.inos.insert(shard, ack.first_ino..ack.end_ino);
                     }
                 }
+                // Only the newest request for a file counts. Stand-ins and earlier requests end no wait.
                 Some(Action::GetPlacement(ino))
                     if self.awaited_placements.get(&Ino(ino)).is_some_and(|awaited| awaited.batch == entry.batch) =>
                 {

@@ -135,6 +135,7 @@ impl Losses {
 
     /// Notes an open of a file. Returns the number of its losses that this open need not report.
     pub fn open(&mut self, ino: Ino) -> u64 {
+        // This open has to report a loss that no call has reported so far.
         if let Some(errno) = self.closed.pop(&ino) {
             self.add_to_file(ino, true, errno);
         }

@@ -1,27 +1,35 @@
 //! [`Cache`]: calls on inodes that use leases on directories (docs/internals/protocol.md).
 //!
-//! No file imports from a row above its own.
+//! `CacheState` takes all decisions, and needs no runtime. Each of its steps runs under one lock, and queues *effects*:
+//! requests to send, and tasks to spawn, wake or abort. The other files of the first table are the *shell*, which waits,
+//! and carries out the effects before it releases the lock.
 //!
-//! | file | contents |
+//! | shell | contents |
 //! |---|---|
 //! | `lifecycle.rs`, `inode.rs`, `file.rs` | the calls |
 //! | `operations.rs`, `read_retry.rs` | an operation runs on the copy, or goes to the rank |
 //! | `attach.rs` | the task that keeps a lease stream to the owner of one subtree |
-//! | `recall.rs` | the end of leases: by recall, by time, or for lack of memory |
-//! | `turns.rs` | turns at directories that other sessions need, and copies that are kept between two leases |
-//! | `write_back.rs`, `sync.rs` | written data go into the log or to objects; calls wait until changes are durable |
-//! | `handle.rs` | [`Cache`] itself: the lock around the state, and waits for its changes |
-//! | `state.rs`, `commit.rs` | all parts together: the checks that a call may use the copy; changes of copy and log |
-//! | `leases.rs`, `buffers.rs`, `losses.rs`, `log.rs`, `stream.rs`, `tokens.rs`, `read_ahead.rs` | the parts of the state, and of an open file |
-//! | `types.rs`, `extents.rs`, `prefetch.rs`, `window.rs` | plain data |
+//! | `recall.rs` | the tasks that answer recalls, and end turns |
+//! | `write_back.rs`, `sync.rs` | the task that writes data to objects; calls wait until changes are durable |
+//! | `read_ahead.rs` | the data that are fetched ahead for an open file |
+//! | `handle.rs`, `io.rs` | [`Cache`] itself: the lock around the state, and the execution of effects |
+//!
+//! No file of the second table imports from the shell, or from a row above its own.
+//!
+//! | state | contents |
+//! |---|---|
+//! | `state.rs`, `state/` | `CacheState`: all parts together, and the steps that change them |
+//! | `leases.rs`, `losses.rs`, `stream.rs`, `tokens.rs`, `effects.rs`, `buffers.rs`, `log.rs` | the parts of the state |
+//! | `types.rs`, `extents.rs`, `prefetch.rs`, `running_recall.rs`, `space.rs`, `window.rs` | plain data |
 
 mod attach;
 mod buffers;
-mod commit;
+mod effects;
 mod extents;
 mod file;
 mod handle;
 mod inode;
+mod io;
 mod leases;
 mod lifecycle;
 mod log;
@@ -31,11 +39,12 @@ mod prefetch;
 mod read_ahead;
 mod read_retry;
 mod recall;
+mod running_recall;
+mod space;
 mod state;
 mod stream;
 mod sync;
 mod tokens;
-mod turns;
 mod types;
 mod window;
 mod write_back;

@@ -9,9 +9,8 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::extents::overlap;
+use super::types::{CHUNK_BYTES, ContentVersion};
 
-/// Bytes of one request. Chunks begin at multiples of this size.
-pub(super) const CHUNK_BYTES: u64 = 1 << 20;
 /// The data ahead of a reader are as many as it has read in sequence, up to this size.
 const MAX_WINDOW_BYTES: u64 = 16 << 20;
 /// A read within this distance of the end of the last one continues it. The kernel sends several at a time.
@@ -25,14 +24,6 @@ const MAX_CHUNKS: u64 = 1024;
 /// Returns one permit for each chunk that a cache with this budget may hold.
 pub(super) fn memory_for(budget_bytes: u64) -> Arc<Semaphore> {
     Arc::new(Semaphore::new((budget_bytes / BUDGET_DIVISOR / CHUNK_BYTES).min(MAX_CHUNKS) as usize))
-}
-
-/// Identity of the content of a file. It changes with each change, and with the end of any lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ContentVersion {
-    pub invalidations: u64,
-    pub inode_version: u64,
-    pub size: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -61,6 +52,7 @@ impl Fetch {
         };
         tokio::select! {
             biased;
+            // The open file and all readers have dropped the chunk.
             () = self.state.closed() => {}
             () = offering => {}
         }
@@ -111,11 +103,13 @@ impl ReadAhead {
         range: Range<u64>,
         memory: &Arc<Semaphore>,
     ) -> (Option<Prefetched>, Vec<Fetch>) {
+        // A change of the file, or a jump, begins a new sequence. Dropping the chunks ends their fetches.
         if self.version != Some(version) || range.start.abs_diff(self.sequence.end) > MAX_GAP_BYTES {
             *self = Self { version: Some(version), sequence: range, chunks: BTreeMap::new() };
             return (None, Vec::new());
         }
         self.sequence.end = self.sequence.end.max(range.end);
+        // Chunks stay for a while behind the reader, because reads may arrive out of order.
         self.chunks.retain(|start, _| start + CHUNK_BYTES + MAX_GAP_BYTES > range.start);
         let starts = (range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES)).map(|chunk| chunk * CHUNK_BYTES);
         let chunks: Option<Vec<_>> = starts.map(|start| Some((start, self.chunks.get(&start)?.clone()))).collect();
@@ -130,6 +124,7 @@ impl ReadAhead {
         }
         let mut fetches = Vec::new();
         while start < size.min(self.sequence.end + window) {
+            // A reader never waits for memory. Without memory, the reader fetches its bytes itself.
             let Ok(permit) = Arc::clone(memory).try_acquire_owned() else { break };
             let (state, chunk) = watch::channel(ChunkState::Fetching);
             self.chunks.insert(start, chunk);
@@ -154,7 +149,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_sequential_reader_gets_fetched_chunks_until_they_expire() {
-        let (mut ahead, memory) = (ReadAhead::default(), Arc::new(Semaphore::new(16)));
+        let mut ahead = ReadAhead::default();
+        let memory = Arc::new(Semaphore::new(16));
         let fetches = warm_up(&mut ahead, &memory);
         assert_eq!(fetches.iter().map(|fetch| fetch.range.start / CHUNK_BYTES).collect::<Vec<_>>(), [1, 2, 3]);
         for fetch in fetches {

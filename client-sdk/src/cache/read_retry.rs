@@ -9,8 +9,8 @@ use super::handle::Cache;
 use crate::Error;
 
 /// Time for which a read is repeated. It outlasts a transaction whose coordinator is silent (R18).
-const PATIENCE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_TIME: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The repetitions of one read.
 pub(super) struct ReadRetry {
@@ -29,14 +29,14 @@ impl ReadRetry {
         if error.errno() != Errno::ENOSPC || !self.may_get_lease(cache) {
             return Err(error);
         }
-        waiting_for("a lease, or space for written data", tokio::time::sleep(PAUSE)).await;
+        waiting_for("a lease, or space for written data", tokio::time::sleep(RETRY_DELAY)).await;
         Ok(())
     }
 
     fn may_get_lease(&mut self, cache: &Cache) -> bool {
         let state = cache.lock();
         // No lease covers a file without a name (R28).
-        let is_removed = state.copy.has_pending_change(self.ino) && state.copy.covering_dir(self.ino).is_none();
-        !is_removed && state.now() < *self.first_refusal.get_or_insert(state.now()) + PATIENCE
+        let is_removed = state.is_removed(self.ino);
+        !is_removed && state.now() < *self.first_refusal.get_or_insert(state.now()) + RETRY_TIME
     }
 }

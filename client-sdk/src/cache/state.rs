@@ -1,4 +1,24 @@
-//! State of a cache, and the checks that a call may use the copy.
+//! [`CacheState`]: all decisions of a cache, without I/O. This file has the checks that a call may use the copy.
+//!
+//! | file in `state/` | steps |
+//! |---|---|
+//! | `operations.rs`, `files.rs` | an operation runs on the copy; files are opened, read and closed |
+//! | `seal.rs` | written data go into the log, or to the task that writes objects |
+//! | `commit.rs` | copy and log change together: new entries, acknowledgements and losses |
+//! | `progress.rs` | the conditions for which calls wait |
+//! | `streams.rs` | streams begin and end; requests for leases; the events of the rank |
+//! | `recall.rs` | a recall, from its arrival to its answer |
+//! | `give_back.rs`, `turns.rs` | the cache gives back leases that are idle, too many, or wanted by another session |
+
+mod commit;
+mod files;
+mod give_back;
+mod operations;
+mod progress;
+mod recall;
+mod seal;
+mod streams;
+mod turns;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -9,152 +29,203 @@ use bytes::Bytes;
 use lru::LruCache;
 use pando_mds_core::api::BatchId;
 use pando_mds_core::leases::{LeasedCopy, MAX_LOG_ENTRIES, covering_dir};
+use pando_mon_client::MapWatch;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{Acquire, InodeRecord, Placement, WantedRecords};
-use pando_proto::{Ino, Rank, SubtreeId};
-use tokio::sync::Semaphore;
-use tonic::transport::Channel;
+use pando_proto::{ClientId, Ino, SubtreeId};
+use pando_rpc::Clock;
 
+use self::files::OpenInode;
+pub(super) use self::operations::{LocalResult, RequestKind, attr_of, is_allowed_while_full};
+pub(super) use self::progress::Progress;
+pub(super) use self::recall::RecallWhileFull;
+pub(super) use self::streams::AcquireError;
 use super::buffers::WriteBuffers;
+use super::effects::Effect;
 use super::leases::{Lease, Leases};
 use super::log::Log;
-use super::losses::Losses;
-use super::read_ahead;
+use super::losses::{LossReason, Losses};
+use super::space::SpaceLimits;
 use super::stream::Stream;
 use super::tokens::Tokens;
-use super::types::{CacheOptions, Coverage, Need};
-use crate::session::{ReadHandle, Session};
+use super::types::{CacheContents, CacheOptions, Coverage, Need};
 
 /// Time between two checks for leases that have ended by time.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of inodes whose subtree the cache remembers.
 const MAX_HINTS: NonZeroUsize = NonZeroUsize::new(16 * 1024).unwrap();
-/// Largest size of all logs, in bytes (R42).
-const MAX_LOG_BYTES: usize = 16 << 20;
-/// Largest size of all logs while the cluster has little space. They have to fit into the reserve of a full disk (R42).
-const LOW_SPACE_LOG_BYTES: usize = 1 << 20;
-/// The logs take at most this part of the free space, but may always take so many bytes. A small cluster fills up
-/// between two questions about its space, and its reserve has to take the logs of several clients.
-const FREE_SPACE_DIVISOR: u64 = 256;
-const MIN_LOG_BYTES: usize = 128 << 10;
-/// The cluster has little space if fewer bytes are free, and less than half of it (R42).
-const MIN_FREE_BYTES: u64 = 2 << 30;
 /// Largest number of entries in all logs while data wait for space. Only deletes and locks are added then (R61).
 const MAX_ENTRIES_WHILE_FULL: usize = 3 * MAX_LOG_ENTRIES;
 
-/// A file that is open through the cache.
-#[derive(Default)]
-pub(super) struct OpenInode {
-    /// The number of opens.
-    pub count: usize,
-    /// The handle that keeps the file after its removal, once no lease does that (R33).
-    pub handle: Option<Arc<ReadHandle>>,
-    /// A lock on the file was lost with a log.
-    pub has_lost_locks: bool,
-    /// The file was removed with data that waited for space. Its content is wrong, so reads and writes fail (R61).
-    pub is_discarded: bool,
-}
-
 /// State of a cache. All calls and tasks share it under one lock.
-pub(super) struct State {
-    /// The session of the cache.
-    pub session: Arc<Session>,
+pub(super) struct CacheState {
+    /// The id of the session that has the leases.
+    client: ClientId,
+    /// The clock for leases and modification times. A step reads it after the copy, so it is no argument (R31).
+    clock: Arc<dyn Clock>,
+    /// The newest cluster map of the session.
+    map: MapWatch,
+    /// The settings of the cache.
     options: CacheOptions,
     /// The records that the leases cover.
-    pub copy: LeasedCopy,
+    copy: LeasedCopy,
     /// The leases on directories.
-    pub leases: Leases,
+    leases: Leases,
     /// The data that are neither in the log nor in objects.
-    pub buffers: WriteBuffers,
-    /// The chunks that open files may still read ahead.
-    pub read_ahead_memory: Arc<Semaphore>,
+    buffers: WriteBuffers,
     /// The changes that could not be stored.
-    pub losses: Losses,
+    losses: Losses,
     /// The signed tokens for objects.
-    pub tokens: Tokens,
+    tokens: Tokens,
     /// The open files.
-    pub open: BTreeMap<Ino, OpenInode>,
+    open: BTreeMap<Ino, OpenInode>,
     /// The streams to the owners of subtrees, with their logs.
-    pub streams: BTreeMap<SubtreeId, Stream>,
+    streams: BTreeMap<SubtreeId, Stream>,
     /// The number of the last stream.
-    pub last_stream: u64,
-    /// The connections that carry the streams, each with the incarnation of its rank.
-    pub channels: BTreeMap<Rank, (u64, Channel)>,
+    last_stream: u64,
     /// The subtrees in which inodes were seen last.
-    pub hints: LruCache<Ino, SubtreeId>,
+    hints: LruCache<Ino, SubtreeId>,
     /// The number of the last entry of all logs.
-    pub last_batch: BatchId,
-    /// The data pool may refuse writes soon, so they are not buffered (R42).
-    pub is_space_low: bool,
-    /// The largest size of all logs that the free space of the cluster allows (R42).
-    max_log_bytes: usize,
+    last_batch: BatchId,
+    /// The limits that follow from the free space of the cluster (R42).
+    space: SpaceLimits,
     /// The last time at which the cache has downgraded idle leases for a reader.
-    pub made_way_at: Duration,
+    downgraded_for_reader_at: Duration,
+    /// The time of the next search for leases that are not needed.
+    next_give_back: Duration,
     /// The cache has given up its leases for good.
-    pub is_closed: bool,
+    is_closed: bool,
+    /// The effects of the present step. The shell takes them before it releases the lock.
+    effects: Vec<Effect>,
 }
 
-impl State {
-    pub fn new(session: Arc<Session>, options: CacheOptions) -> Self {
+impl CacheState {
+    pub fn new(client: ClientId, clock: Arc<dyn Clock>, map: MapWatch, options: CacheOptions) -> Self {
         Self {
-            copy: LeasedCopy::new(session.client, options.bytes / 2),
-            session,
+            client,
+            clock,
+            map,
             options,
+            copy: LeasedCopy::new(client, options.bytes / 2),
             leases: Leases::default(),
             buffers: WriteBuffers::default(),
-            read_ahead_memory: read_ahead::memory_for(options.bytes),
             losses: Losses::new(),
             tokens: Tokens::new(),
             open: BTreeMap::new(),
             streams: BTreeMap::new(),
             last_stream: 0,
-            channels: BTreeMap::new(),
             hints: LruCache::new(MAX_HINTS),
             last_batch: BatchId(0),
-            is_space_low: false,
-            made_way_at: Duration::ZERO,
-            max_log_bytes: MAX_LOG_BYTES,
+            space: SpaceLimits::AMPLE,
+            downgraded_for_reader_at: Duration::ZERO,
+            next_give_back: Duration::ZERO,
             is_closed: false,
+            effects: Vec::new(),
         }
     }
 
-    /// Frees the records and leases of a session that has ended. Open files may keep the state for a long time.
-    pub fn clear(&mut self) {
-        self.copy = LeasedCopy::new(self.session.client, 0);
-        self.leases.clear();
-        self.streams.clear();
-        self.channels.clear();
+    pub fn has_effects(&self) -> bool {
+        !self.effects.is_empty()
+    }
+
+    /// Returns the effects of the steps since the last call, in their order. The queue keeps its memory.
+    pub fn take_effects(&mut self) -> impl Iterator<Item = Effect> {
+        self.effects.drain(..)
+    }
+
+    /// Does the periodic work. Returns the directories whose answers the outer cache has to drop.
+    pub fn tick(&mut self) -> Vec<Ino> {
+        self.seal_old_buffers();
+        self.give_back_if_due();
+        self.take_expired()
     }
 
     /// Gives up all leases for good.
     pub fn detach_all(&mut self) {
         self.is_closed = true;
-        self.streams.values_mut().for_each(Stream::detach);
-    }
-
-    /// Stops using the present stream to a subtree.
-    pub fn disconnect(&mut self, subtree: SubtreeId) {
-        let Some(stream) = self.streams.get_mut(&subtree) else { return };
-        for token in stream.disconnect() {
-            self.copy.end_fetch(token);
+        for stream in self.streams.values_mut() {
+            stream.detach(&mut self.effects);
         }
     }
 
+    /// Discards all changes that are not durable, because the session has ended (R42). Returns the leased directories.
+    pub fn end_session(&mut self) -> Vec<Ino> {
+        self.is_closed = true;
+        for subtree in self.subtrees() {
+            self.lose_log(subtree, &LossReason::SessionEnded);
+        }
+        self.leases.dirs_where(|_| true)
+    }
+
+    /// Frees the records and leases of a session that has ended. Open files may keep the state for a long time.
+    pub fn clear(&mut self) {
+        self.copy = LeasedCopy::new(self.client, 0);
+        self.leases.clear();
+        self.streams.clear();
+        self.effects.push(Effect::ForgetConnections);
+    }
+
+    /// Returns true if the cache is closed, and has no log left that could be lost.
+    pub fn has_ended(&self) -> bool {
+        self.is_closed && self.streams.is_empty()
+    }
+
+    /// Returns the memory and the leases that the cache has now.
+    pub fn contents(&self) -> CacheContents {
+        let usage = self.copy.usage();
+        CacheContents {
+            inode_bytes: usage.meta_bytes - usage.name_bytes,
+            name_bytes: usage.name_bytes,
+            body_bytes: usage.body_bytes,
+            dirty_bytes: (self.log_bytes() + self.buffers.bytes()) as u64,
+            leases: self.leases.len() as u64,
+        }
+    }
+
+    /// Returns true if no lease has stopped covering answers since this coverage was given.
+    pub fn still_covers(&self, Coverage(invalidations): Coverage) -> bool {
+        self.leases.invalidations() == invalidations
+    }
+
+    /// Ends the coverage of all answers that were given so far.
+    pub fn end_coverage(&mut self) {
+        self.leases.count_invalidation();
+    }
+
+    /// Returns the inodes that the outer cache may have got under the leases on these directories.
+    pub fn inodes_in(&self, dirs: &[Ino]) -> impl Iterator<Item = Ino> {
+        dirs.iter().flat_map(|dir| self.copy.covered_by(*dir))
+    }
+
     pub fn now(&self) -> Duration {
-        self.session.clock.boottime()
+        self.clock.boottime()
+    }
+
+    /// Returns the subtrees that have a log.
+    pub fn subtrees(&self) -> Vec<SubtreeId> {
+        self.streams.keys().copied().collect()
+    }
+
+    /// Remembers the subtree in which a rank has found an inode.
+    pub fn note_subtree(&mut self, ino: Ino, subtree: SubtreeId) {
+        self.hints.put(ino, subtree);
+    }
+
+    fn log_bytes(&self) -> usize {
+        self.streams.values().map(|stream| stream.log.bytes()).sum()
     }
 
     /// Returns the memory for written data, and again for the leases and their index, in bytes.
-    pub fn eighth_of_budget(&self) -> usize {
+    fn eighth_of_budget(&self) -> usize {
         usize::try_from(self.options.bytes / 8).unwrap_or(usize::MAX)
     }
 
-    pub fn log(&self, subtree: SubtreeId) -> Option<&Log> {
+    fn log(&self, subtree: SubtreeId) -> Option<&Log> {
         self.streams.get(&subtree).map(|stream| &stream.log)
     }
 
     /// Returns the lease that covers an inode of the copy. The lease may have ended by time.
-    pub fn lease_of(&self, ino: Ino) -> Option<Lease> {
+    fn lease_of(&self, ino: Ino) -> Option<Lease> {
         self.leases.get(self.copy.covering_dir(ino)?).copied()
     }
 
@@ -163,7 +234,8 @@ impl State {
         let mut find =
             |ino: &Ino| self.lease_of(*ino).map(|lease| lease.subtree).or_else(|| self.hints.get(ino).copied());
         let known = inodes.iter().find_map(&mut find);
-        known.and_then(|subtree| self.session.map.current().successor(subtree)).unwrap_or(ROOT_SUBTREE)
+        // A remembered subtree may have been merged into another one since.
+        known.and_then(|subtree| self.map.current().successor(subtree)).unwrap_or(ROOT_SUBTREE)
     }
 
     /// Returns the files in these directories that have written data.
@@ -182,13 +254,15 @@ impl State {
     }
 
     /// Checks that the leases on these directories allow a read. The caller has read the copy before (R31).
-    pub fn check_read(&mut self, dirs: &[Ino]) -> Result<Option<Coverage>, Need> {
+    fn check_read(&mut self, dirs: &[Ino]) -> Result<Option<Coverage>, Need> {
+        // R28: no lease covers an inode without a name.
         if dirs.is_empty() {
             return Err(Need::Rank);
         }
         let now = self.now();
         let mut is_covered = true;
         for dir in dirs {
+            // R68: a kept copy answers nothing until a grant has brought the missed changes.
             if self.leases.suspended(*dir).is_some() {
                 return Err(Need::Lease(Acquire { ino: dir.0, ..Acquire::default() }));
             }
@@ -197,22 +271,26 @@ impl State {
             if lease.ends_at.is_some_and(|end| now >= end) {
                 return Err(Need::Progress("the end of a lease"));
             }
+            // R40: the rank may lack changes under this lease, so the call waits instead of asking the rank.
             if lease.grant.exclusive && now >= stream.exclusive_until {
                 return Err(Need::Progress("the renewal of a lease"));
             }
+            // R31: a shared lease without time stays, and is used again after the next renewal.
             if !lease.grant.exclusive && now >= stream.shared_until {
                 return Err(Need::Rank);
             }
             // The outer cache may keep the answer only if the next check still comes in time.
             is_covered &= lease.ends_at.is_none() && now + CHECK_INTERVAL < stream.shared_until;
+            // R68: after a brief lease, the outer cache keeps nothing at the start of the next one.
             is_covered &= now >= lease.covers_from;
         }
         Ok(is_covered.then_some(Coverage(self.leases.invalidations())))
     }
 
     /// Checks that the leases on these directories, and the log, allow a change. Returns the subtree of the log.
-    pub fn check_change(&mut self, dirs: &[Ino]) -> Result<SubtreeId, Need> {
+    fn check_change(&mut self, dirs: &[Ino]) -> Result<SubtreeId, Need> {
         self.check_read(dirs)?;
+        // R37: one log has to take the change, so all leases must be in one subtree.
         let subtree = self.leases.get(dirs[0]).ok_or(Need::Rank)?.subtree;
         let is_elsewhere = |dir: &Ino| self.leases.get(*dir).is_none_or(|lease| lease.subtree != subtree);
         if !self.options.writes_back || dirs.iter().any(is_elsewhere) {
@@ -229,6 +307,7 @@ impl State {
             }
             self.leases.touch_for_change(dir);
         }
+        // R32: further changes would create new leases while the rank recalls all of them.
         let is_ending = self.streams.get(&subtree).is_some_and(|stream| self.now() < stream.ending_until);
         if is_ending && !self.buffers.waits_for_space_in(subtree) {
             return Err(Need::Progress("the recall of a lease"));
@@ -239,27 +318,29 @@ impl State {
 
     /// Limits buffers and logs to what the cluster can still store (R42).
     pub fn note_space(&mut self, free_bytes: u64, total_bytes: u64) {
-        self.is_space_low = free_bytes < MIN_FREE_BYTES.min(total_bytes / 2);
-        let largest = if self.is_space_low { LOW_SPACE_LOG_BYTES } else { MAX_LOG_BYTES };
-        let share = usize::try_from(free_bytes / FREE_SPACE_DIVISOR).unwrap_or(largest);
-        self.max_log_bytes = share.clamp(MIN_LOG_BYTES, largest);
+        self.space = SpaceLimits::new(free_bytes, total_bytes);
+    }
+
+    /// Returns true if a change of the free space matters: the cache may buffer writes, or has stopped that (R42).
+    pub fn needs_space_reports(&self) -> bool {
+        self.space.is_low || self.leases.max_exclusive_count() > 0
     }
 
     /// Checks that the logs can take another change in a subtree.
     fn check_log_room(&self, subtree: SubtreeId) -> Result<(), Need> {
         let entries: usize = self.streams.values().map(|stream| stream.log.len()).sum();
+        // R61: a wait for room would not end before there is space, so deletes and locks get a larger limit.
         if self.buffers.waits_for_space() {
             return if entries < MAX_ENTRIES_WHILE_FULL { Ok(()) } else { Err(Need::Space) };
         }
-        let bytes: usize = self.streams.values().map(|stream| stream.log.bytes()).sum();
         let has_room = self.streams.get(&subtree).is_none_or(Stream::has_room)
             && entries < MAX_LOG_ENTRIES
-            && bytes <= self.max_log_bytes.min(self.eighth_of_budget());
+            && self.log_bytes() <= self.space.max_log_bytes.min(self.eighth_of_budget());
         if has_room { Ok(()) } else { Err(Need::Progress("room in the log")) }
     }
 
     /// Returns an inode that a lease covers, and the lease.
-    pub fn leased_inode(&mut self, ino: Ino) -> Result<(Arc<InodeRecord>, Lease), Need> {
+    fn leased_inode(&mut self, ino: Ino) -> Result<(Arc<InodeRecord>, Lease), Need> {
         let inode = self.copy.inode(ino).ok_or(Need::Lease(Acquire { ino: ino.0, ..Acquire::default() }))?;
         let dir = covering_dir(ino, &inode).ok_or(Need::Rank)?;
         self.check_read(&[dir])?;
@@ -267,19 +348,19 @@ impl State {
     }
 
     /// Returns the placement of a file in objects, with the token of the stream whose lease covers the file (R54).
-    pub fn object_placement(&self, subtree: SubtreeId, inode: &InodeRecord) -> Option<Placement> {
+    fn object_placement(&self, subtree: SubtreeId, inode: &InodeRecord) -> Option<Placement> {
         let placement = LeasedCopy::object_placement(inode)?;
         let token_epoch = self.streams.get(&subtree).map_or(0, |stream| stream.token_epoch);
         Some(Placement { token_epoch, ..placement })
     }
 
     /// Returns true if the token of a stream does not suffice (R76).
-    pub fn needs_signed_tokens(&self, subtree: SubtreeId) -> bool {
+    fn needs_signed_tokens(&self, subtree: SubtreeId) -> bool {
         self.streams.get(&subtree).is_some_and(|stream| stream.needs_signed_tokens)
     }
 
     /// Returns the inline body of a file. The body of a file in objects is empty.
-    pub fn inline_body(&mut self, ino: Ino, inode: &InodeRecord) -> Result<Bytes, Need> {
+    fn inline_body(&mut self, ino: Ino, inode: &InodeRecord) -> Result<Bytes, Need> {
         if inode.size == 0 || LeasedCopy::object_placement(inode).is_some() {
             return Ok(Bytes::new());
         }
@@ -287,3 +368,6 @@ impl State {
         self.copy.body(ino).ok_or(Need::Lease(request))
     }
 }
+
+#[cfg(test)]
+mod tests;

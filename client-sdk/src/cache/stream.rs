@@ -1,26 +1,31 @@
 //! The cache's side of the lease streams to the owner of one subtree (R30, R31).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use pando_mds_core::api::FetchToken;
 use pando_mds_core::leases::EXCLUSIVE_LEASE_TIME;
-use pando_mon_client::Waiting;
-use pando_proto::Ino;
 use pando_proto::mds::lease_request::Request;
 use pando_proto::mds::{Acquire, LogEntries, Recall, Renew, Renewed};
-use tokio::sync::{Notify, mpsc};
+use pando_proto::{Error, Ino, Reason, SubtreeId};
 
+use super::effects::Effect;
 use super::log::Log;
 use super::window::Window;
+
+/// Returns the error with which a stream ends.
+pub(super) fn unavailable(message: &str) -> Error {
+    Error::new(Reason::Unavailable, message)
+}
 
 /// See the [module](self). The state outlives each single stream.
 #[derive(Default)]
 pub(super) struct Stream {
+    /// The subtree to whose owner the streams go.
+    subtree: SubtreeId,
     /// The number of the present stream. 0 while there is none.
     pub number: u64,
-    /// The queue of requests, after the rank has accepted the stream. The limits of the log bound its length.
-    requests: Option<mpsc::UnboundedSender<Request>>,
+    /// The rank has accepted the present stream.
+    is_attached: bool,
     /// The last stream has failed. Calls go to the rank instead of waiting for leases.
     has_failed: bool,
     /// The cache needs no further stream.
@@ -45,16 +50,36 @@ pub(super) struct Stream {
     pub used_at: Duration,
     /// The changes that the rank has not acknowledged.
     pub log: Log,
+    /// The number of entries that may wait for the rank (R71).
     pub window: Window,
-    /// The wait for the next acknowledgement (R59).
-    pub waiting: Option<Waiting>,
-    /// This signal wakes the task of the stream, because entries can be sent or the stream has to end.
-    pub wake: Arc<Notify>,
+    /// The cache waits for an acknowledgement, and reports that to the mons (R59).
+    is_waiting: bool,
 }
 
 impl Stream {
+    pub fn new(subtree: SubtreeId) -> Self {
+        Self { subtree, ..Self::default() }
+    }
+
     pub fn is_attached(&self) -> bool {
-        self.requests.is_some()
+        self.is_attached
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        self.is_waiting
+    }
+
+    /// Begins the wait for an acknowledgement, or begins it anew.
+    pub fn begin_wait(&mut self, effects: &mut Vec<Effect>) {
+        self.is_waiting = true;
+        effects.push(Effect::BeginWait(self.subtree));
+    }
+
+    pub fn end_wait(&mut self, effects: &mut Vec<Effect>) {
+        if self.is_waiting {
+            self.is_waiting = false;
+            effects.push(Effect::EndWait(self.subtree));
+        }
     }
 
     pub fn is_detached(&self) -> bool {
@@ -67,18 +92,18 @@ impl Stream {
     }
 
     /// Sends a request. Without a stream the request is dropped, because the next stream begins with the whole state.
-    pub fn send(&self, request: Request) {
-        if let Some(requests) = &self.requests {
-            let _ = requests.send(request);
+    pub fn send(&self, request: Request, effects: &mut Vec<Effect>) {
+        if self.is_attached {
+            effects.push(Effect::Send(self.subtree, request));
         }
     }
 
     /// Sends the released entries of the log that were not sent yet.
-    pub fn send_log(&mut self) {
+    pub fn send_log(&mut self, effects: &mut Vec<Effect>) {
         while self.is_attached()
             && let Some(entries) = self.log.next_group()
         {
-            self.send(Request::Log(LogEntries { entries }));
+            self.send(Request::Log(LogEntries { entries }), effects);
         }
     }
 
@@ -109,9 +134,16 @@ impl Stream {
     }
 
     /// Asks for a lease. `token` protects the copy from the records in the answer (R8).
-    pub fn acquire(&mut self, request: Acquire, more_files: Vec<u64>, waits_for_space: bool, token: FetchToken) {
+    pub fn acquire(
+        &mut self,
+        request: Acquire,
+        more_files: Vec<u64>,
+        waits_for_space: bool,
+        token: FetchToken,
+        effects: &mut Vec<Effect>,
+    ) {
         // The answer names the request without these two fields.
-        self.send(Request::Acquire(Acquire { more_files, waits_for_space, ..request.clone() }));
+        self.send(Request::Acquire(Acquire { more_files, waits_for_space, ..request.clone() }), effects);
         self.acquires.push((request, token));
     }
 
@@ -122,48 +154,51 @@ impl Stream {
     }
 
     /// Asks the rank to recall leases.
-    pub fn give_back(&self, dirs: &[Ino], keeps_shared: bool) {
+    pub fn give_back(&self, dirs: &[Ino], keeps_shared: bool, effects: &mut Vec<Effect>) {
         let dirs = dirs.iter().map(|dir| dir.0).collect();
-        self.send(Request::GiveBack(Recall { dirs, keeps_shared, ..Recall::default() }));
+        self.send(Request::GiveBack(Recall { dirs, keeps_shared, ..Recall::default() }), effects);
     }
 
     /// Begins to use a stream that the rank has accepted.
-    pub fn attach(&mut self, requests: mpsc::UnboundedSender<Request>, now: Duration) {
-        self.requests = Some(requests);
+    pub fn attach(&mut self, now: Duration, effects: &mut Vec<Effect>) {
+        self.is_attached = true;
         self.has_failed = false;
-        self.renew(now);
+        // R31: the leases get their time from the answer to this renewal.
+        self.renew(now, effects);
+        // Calls have asked for these leases before the rank accepted the stream.
         for (request, _) in &self.acquires {
-            self.send(Request::Acquire(request.clone()));
+            self.send(Request::Acquire(request.clone()), effects);
         }
         self.log.rewind();
-        self.send_log();
+        self.send_log(effects);
     }
 
     /// Stops using the present stream. Returns the tokens of the requests for leases that get no answer.
-    pub fn disconnect(&mut self) -> Vec<FetchToken> {
+    pub fn disconnect(&mut self, effects: &mut Vec<Effect>) -> Vec<FetchToken> {
         self.number = 0;
-        self.requests = None;
+        self.is_attached = false;
         self.has_failed = true;
         self.ending_until = Duration::ZERO;
         self.window.interrupt();
-        self.wake.notify_one();
+        effects.push(Effect::Disconnect(self.subtree));
         self.acquires.drain(..).map(|(_, token)| token).collect()
     }
 
     /// Ends the stream with all its leases.
-    pub fn detach(&mut self) {
-        self.send(Request::Detach(true));
+    pub fn detach(&mut self, effects: &mut Vec<Effect>) {
+        self.send(Request::Detach(true), effects);
         self.is_detached = true;
         self.shared_until = Duration::ZERO;
         self.exclusive_until = Duration::ZERO;
     }
 
-    pub fn renew(&self, now: Duration) {
-        self.send(Request::Renew(Renew { sent: now.as_nanos() as u64, last_recall: self.last_recall }));
+    pub fn renew(&self, now: Duration, effects: &mut Vec<Effect>) {
+        self.send(Request::Renew(Renew { sent: now.as_nanos() as u64, last_recall: self.last_recall }), effects);
     }
 
     /// Extends the leases. The client uses 90 % of each time, because clocks run at different speeds.
     pub fn renewed(&mut self, renewed: Renewed) {
+        // R31: the time counts from the sending of the renewal, so a delayed answer extends nothing.
         let sent = Duration::from_nanos(renewed.sent);
         let remaining = Duration::from_nanos(renewed.remaining);
         self.shared_until = sent + remaining * 9 / 10;

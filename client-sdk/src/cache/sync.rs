@@ -6,39 +6,18 @@ use pando_proto::SubtreeId;
 use pando_rpc::waiting_for;
 
 use super::handle::Cache;
-use super::state::State;
+use super::state::{CacheState, Progress};
 use super::types::NoSpace;
 
 /// Time for which a sync waits for space. An OSD needs a second to notice space that was freed just before.
 pub(super) const SYNC_PATIENCE: Duration = Duration::from_secs(2);
-
-/// The state of work for which a call waits.
-pub(super) enum Progress {
-    Done,
-    UnderWay,
-    /// The work cannot end before the cluster has space.
-    NeedsSpace,
-}
-
-impl State {
-    /// Returns the progress of work that is ordered after the written data of a subtree.
-    pub fn progress_in(&self, subtree: SubtreeId, is_done: bool) -> Progress {
-        if is_done {
-            Progress::Done
-        } else if self.buffers.waits_for_space_in(subtree) {
-            Progress::NeedsSpace
-        } else {
-            Progress::UnderWay
-        }
-    }
-}
 
 impl Cache {
     /// Waits until work is done, or has needed space for the time `patience`.
     pub(super) async fn wait_unless_full(
         &self,
         patience: Duration,
-        mut progress: impl FnMut(&mut State) -> Progress,
+        mut progress: impl FnMut(&mut CacheState) -> Progress,
     ) -> Result<(), NoSpace> {
         let mut needs_space_since = None;
         let mut outcome = Ok(());
@@ -61,28 +40,17 @@ impl Cache {
     /// Waits until the present entries of the logs in these subtrees are durable or lost, and also the data of the files
     /// that are closed there.
     pub(super) async fn sync_logs(&self, subtrees: &[SubtreeId], patience: Duration) -> Result<(), NoSpace> {
-        let mut last = {
-            let mut state = self.lock();
-            for subtree in subtrees {
-                state.send_log(*subtree);
-            }
-            state.last_batch
-        };
+        let mut last = self.lock().begin_sync(subtrees);
         for &subtree in subtrees {
+            // R59: the mons learn of the wait, in case the rank is stalled.
             let _waiting = self.client().session().begin_wait(subtree);
-            let has_barrier = |state: &State, last| state.log(subtree).is_some_and(|log| log.has_barrier_up_to(last));
-            if has_barrier(&self.lock(), last) {
-                let writing =
-                    self.wait_unless_full(patience, |state| state.progress_in(subtree, !has_barrier(state, last)));
+            if self.lock().progress_of_closed_files(subtree, last) != Progress::Done {
+                let writing = self.wait_unless_full(patience, |state| state.progress_of_closed_files(subtree, last));
                 waiting_for("the data of closed files", writing).await?;
             }
             // The reports of these data are newer than the call.
-            last = self.lock().log(subtree).map_or(last, |log| last.max(log.last_report()));
-            let committing = self.wait_unless_full(patience, |state| match state.log(subtree) {
-                Some(log) if log.holds_up_to(last) => state.progress_in(subtree, false),
-                Some(log) if !log.is_durable(last) => Progress::UnderWay,
-                _ => Progress::Done,
-            });
+            last = last.max(self.lock().last_report(subtree));
+            let committing = self.wait_unless_full(patience, |state| state.progress_of_log(subtree, last));
             waiting_for("a rank to store earlier changes", committing).await?;
         }
         Ok(())

@@ -6,6 +6,9 @@ use futures_util::future::BoxFuture;
 use pando_proto::mds::Acquire;
 use pando_proto::{Ino, SubtreeId};
 
+/// Bytes of one request that reads ahead (R64). Chunks begin at multiples of this size.
+pub(super) const CHUNK_BYTES: u64 = 1 << 20;
+
 /// Settings of a [`Cache`](crate::Cache).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CacheOptions {
@@ -57,7 +60,16 @@ pub struct Covered<T> {
     pub coverage: Option<Coverage>,
 }
 
+/// Identity of the content of a file. It changes with each change, and with the end of any lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ContentVersion {
+    pub invalidations: u64,
+    pub inode_version: u64,
+    pub size: u64,
+}
+
 /// Reason why a call cannot be answered from the copy now.
+#[derive(Debug, PartialEq)]
 pub(super) enum Need {
     /// The call needs a lease or records.
     Lease(Acquire),

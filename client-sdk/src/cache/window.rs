@@ -49,6 +49,7 @@ impl Window {
             return;
         };
         let delay = now.saturating_sub(since).max(Duration::from_micros(1));
+        // At the measured rate, the rank makes so many entries durable within the target delay.
         let in_time = ((position - positions.start) as f64 * TARGET_DELAY.div_duration_f64(delay)) as usize;
         // A few entries that came back in time do not show a limit of the rank.
         let least = if delay <= TARGET_DELAY { self.entries } else { self.entries / 2 };

@@ -1,15 +1,19 @@
 //! Changes of the copy together with the log: new entries, acknowledgements and losses (R38, R42).
 
+use std::time::Duration;
+
 use pando_mds_core::api::{BatchId, Done, Outcome};
 use pando_mds_core::leases::LeasedCopy;
 use pando_proto::mds::log_entry::Action;
-use pando_proto::mds::{LogDurable, LogEntry};
-use pando_proto::{Ino, ShardId, SubtreeId};
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::{LockKind, LockRequest, LogDurable, LogEntry, Operation};
+use pando_proto::{Errno, Ino, ShardId, SubtreeId};
 
-use super::log::Log;
-use super::losses::LossReason;
-use super::state::State;
-use super::types::Need;
+use super::CacheState;
+use crate::cache::effects::Effect;
+use crate::cache::log::Log;
+use crate::cache::losses::LossReason;
+use crate::cache::types::Need;
 
 /// The place of a new entry in the log.
 #[derive(Clone, Copy)]
@@ -22,10 +26,10 @@ pub(super) enum Place {
     Report(Ino, BatchId),
 }
 
-impl State {
+impl CacheState {
     /// Makes the change of a decided entry in the copy, and adds the entry to the log. The entry needs the leases on
     /// `dirs`.
-    pub fn commit(
+    pub(super) fn commit(
         &mut self,
         subtree: SubtreeId,
         dirs: &[Ino],
@@ -35,9 +39,11 @@ impl State {
     ) -> Outcome {
         let batch = BatchId(self.last_batch.0 + 1);
         let outcome = self.copy.commit(&entry, outcome, batch);
+        // R38: the rank refuses the rest of a log after an entry that fails, so such an entry stays out of the log.
         if !matches!(outcome, Outcome::Done(Done { result: Ok(_), .. })) {
             return outcome;
         }
+        // R61: a recall has to know the last entry that needs each lease.
         for dir in dirs {
             self.leases.note_entry(*dir, batch, matches!(place, Place::Ahead(_)));
         }
@@ -57,33 +63,34 @@ impl State {
     }
 
     /// Changes a log, and arranges that the entries are sent which are free to go afterwards.
-    pub fn change_log(&mut self, subtree: SubtreeId, change: impl FnOnce(&mut Log)) {
+    pub(super) fn change_log(&mut self, subtree: SubtreeId, change: impl FnOnce(&mut Log)) {
         let Some(stream) = self.streams.get_mut(&subtree) else { return };
         let had_unsent = stream.log.has_unsent();
         change(&mut stream.log);
         let has_ended_barrier = stream.log.release(|ino| self.buffers.is_filling(ino));
-        if stream.waiting.is_none() && stream.log.awaits_rank() {
-            stream.waiting = self.session.begin_wait(subtree);
+        if !stream.is_waiting() && stream.log.awaits_rank() {
+            stream.begin_wait(&mut self.effects);
         }
-        stream.time_entries(self.session.clock.boottime());
+        stream.time_entries(self.clock.boottime());
         // The entries behind a barrier have waited already.
         if has_ended_barrier || stream.has_full_group() {
-            stream.send_log();
+            stream.send_log(&mut self.effects);
         }
+        // R38: the first unsent entry starts the delay, and later ones leave with it.
         if !had_unsent && stream.log.has_unsent() {
-            stream.wake.notify_one();
+            self.effects.push(Effect::WakeStream(subtree));
         }
     }
 
     /// Sends the entries of a log without delay, because a call waits for them.
     pub fn send_log(&mut self, subtree: SubtreeId) {
         if let Some(stream) = self.streams.get_mut(&subtree) {
-            stream.send_log();
+            stream.send_log(&mut self.effects);
         }
     }
 
     /// Asks the rank for inode numbers.
-    pub fn request_inos(&mut self, subtree: SubtreeId, shard: ShardId) -> Need {
+    pub(super) fn request_inos(&mut self, subtree: SubtreeId, shard: ShardId) -> Need {
         if self.log(subtree).is_some_and(|log| !log.awaits_inos(shard)) {
             let entry = LogEntry { action: Some(Action::TakeInos(shard.0.into())), ..LogEntry::default() };
             self.add_entry(subtree, |log, batch| log.append(batch, entry));
@@ -97,7 +104,7 @@ impl State {
     }
 
     /// Asks the rank for the placement of a file after a change of its layout, if the file is in objects.
-    pub fn request_placement(&mut self, subtree: SubtreeId, ino: Ino, size_before: u64) {
+    pub(super) fn request_placement(&mut self, subtree: SubtreeId, ino: Ino, size_before: u64) {
         if self.is_in_objects(ino) {
             let kept_bytes = self.copy.inode(ino).map_or(0, |inode| inode.size.min(size_before));
             self.add_entry(subtree, |log, batch| log.request_placement(batch, ino, kept_bytes));
@@ -113,12 +120,12 @@ impl State {
     }
 
     /// Returns true if the objects of a file must not be used yet.
-    pub fn awaits_placement(&self, subtree: SubtreeId, ino: Ino) -> bool {
+    pub(super) fn awaits_placement(&self, subtree: SubtreeId, ino: Ino) -> bool {
         self.log(subtree).is_some_and(|log| log.awaits_placement(ino))
     }
 
     /// Removes the entries that are durable.
-    pub fn acknowledge(&mut self, subtree: SubtreeId, ack: &LogDurable) {
+    pub(super) fn acknowledge(&mut self, subtree: SubtreeId, ack: &LogDurable) {
         let Some(stream) = self.streams.get_mut(&subtree) else { return };
         if let Some(token) = ack.token {
             self.tokens.insert(token);
@@ -126,12 +133,17 @@ impl State {
         let before = stream.log.position();
         let acknowledged = stream.log.acknowledge(ack);
         if stream.log.position() > before {
-            let now = self.session.clock.boottime();
+            let now = self.clock.boottime();
             stream.window.acknowledged(stream.log.position(), now);
             stream.time_entries(now);
             // R59: the wait for the next acknowledgement begins now.
-            stream.waiting = if stream.log.awaits_rank() { self.session.begin_wait(subtree) } else { None };
+            if stream.log.awaits_rank() {
+                stream.begin_wait(&mut self.effects);
+            } else {
+                stream.end_wait(&mut self.effects);
+            }
         }
+        // The copy may evict these records now, because the rank can send them again.
         for batch in acknowledged.batches {
             self.copy.durable(batch);
         }
@@ -139,21 +151,27 @@ impl State {
             if let Some(placement) = placement {
                 self.copy.set_layout(ino, &placement);
             } else if self.is_in_objects(ino) {
+                // The acknowledgement has no answer to this request, for example because it was lost with a stream.
                 self.add_entry(subtree, |log, batch| log.repeat_placement_request(batch, ino));
             }
         }
     }
 
     /// Drops the written data of a file. Returns false if it has none.
-    pub fn discard_data(&mut self, ino: Ino) -> bool {
+    pub(super) fn discard_data(&mut self, ino: Ino) -> bool {
+        let has_writer = self.buffers.first_sealed(ino).is_some();
         let Some(subtree) = self.buffers.discard(ino) else { return false };
+        if has_writer {
+            self.effects.push(Effect::AbortWriter(ino));
+        }
         self.copy.unpin(ino);
+        // R41: no report follows, so the entries behind the barriers of the file must not wait for one.
         self.change_log(subtree, |log| log.cancel_barriers(ino));
         true
     }
 
     /// Drops the written data of a file that cannot be stored, and records the loss (R42).
-    pub fn lose_data(&mut self, ino: Ino, reason: &LossReason) {
+    pub(super) fn lose_data(&mut self, ino: Ino, reason: &LossReason) {
         let name = self.copy.inode(ino).map(|inode| inode.name.clone()).unwrap_or_default();
         if self.discard_data(ino) {
             self.losses.add(ino, &name, self.open.contains_key(&ino), reason);
@@ -161,12 +179,77 @@ impl State {
     }
 
     /// Removes the change of a lost entry from the copy, and records the loss for its inodes (R42).
-    pub fn lose_change(&mut self, batch: BatchId, reason: &LossReason) {
+    fn lose_change(&mut self, batch: BatchId, reason: &LossReason) {
         for (ino, name) in self.copy.discard(batch) {
             // An earlier entry has removed the inode from the copy, if the name is unknown.
             if !name.is_empty() || !self.losses.is_unreported(ino) {
                 self.losses.add(ino, &name, self.open.contains_key(&ino), reason);
             }
         }
+    }
+
+    /// Discards the changes that the rank will not get, and stops all use of the subtree's leases (R42).
+    pub(super) fn lose_log(&mut self, subtree: SubtreeId, reason: &LossReason) {
+        // The stream ends first, so that the rank gets no entry that the following steps release.
+        self.disconnect(subtree);
+        // The copy shows changes that the rank lacks, so reads stop at once. As shared leases, the leases then end
+        // with the stream, and the next stream does not name them (R36).
+        for dir in self.leases.dirs_where(|lease| lease.subtree == subtree) {
+            self.leases.downgrade(dir);
+            self.leases.end_reads_at(dir, Duration::ZERO);
+        }
+        let dirty = self.buffers.files().filter(|ino| self.buffers.subtree_of(*ino) == Some(subtree));
+        for ino in dirty.collect::<Vec<_>>() {
+            self.lose_data(ino, reason);
+        }
+        let Some(stream) = self.streams.get_mut(&subtree) else { return };
+        stream.end_wait(&mut self.effects);
+        for (batch, entry) in std::mem::take(&mut stream.log).into_changes() {
+            self.lose_change(batch, reason);
+            if let Some(Action::Operation(Operation { op: Some(Op::Lock(request)) })) = entry.action {
+                self.lose_lock_request(request);
+            }
+        }
+    }
+
+    /// Repeats an unlock of a lost log, or notes that a lock was not taken (R49).
+    fn lose_lock_request(&mut self, request: LockRequest) {
+        // Such a request only marks locks, and neither takes nor releases one.
+        if request.announces_close {
+            return;
+        }
+        let ino = Ino(request.target.as_ref().map_or(0, |target| target.base));
+        // The repeated unlock may also end a lock that the owner takes meanwhile.
+        if let Some(open) = self.open.get_mut(&ino) {
+            open.has_lost_locks = true;
+        }
+        if request.lock.is_some_and(|lock| lock.kind() == LockKind::Unspecified) {
+            self.effects.push(Effect::RepeatUnlock(ino, request));
+        }
+    }
+
+    /// Returns true if changes of any file were lost, as far as the cache remembers.
+    pub fn has_losses(&self) -> bool {
+        !self.losses.is_empty()
+    }
+
+    /// Returns the error of an inode's unreported loss, and counts the loss as reported.
+    pub fn report_loss(&mut self, ino: Ino) -> Option<Errno> {
+        self.losses.report(ino)
+    }
+
+    /// Returns the number of losses of an open file with the last error, and counts them as reported.
+    pub fn report_losses_of_open_file(&mut self, ino: Ino) -> Option<(u64, Errno)> {
+        self.losses.report_open(ino)
+    }
+
+    /// Returns the error of the last loss since the previous call.
+    pub fn report_all_losses(&mut self) -> Option<Errno> {
+        self.losses.report_all()
+    }
+
+    /// Takes over the unreported losses of a cache whose session has ended.
+    pub fn inherit_losses(&mut self, ended: &Self) {
+        self.losses.inherit(&ended.losses, |ino| self.open.contains_key(&ino));
     }
 }

@@ -8,12 +8,9 @@ use pando_proto::mds::lease_request::Request;
 use pando_proto::mds::{MissedChanges, Recall};
 use pando_proto::{Ino, SubtreeId};
 
-use super::handle::Cache;
-use super::leases::{Lease, Suspended};
-use super::state::State;
+use super::CacheState;
+use crate::cache::leases::{Lease, Suspended, TURN_IDLE_TIME};
 
-/// A lease that another session wants is given back after this time without a use.
-const IDLE_TIME: Duration = Duration::from_millis(3);
 /// A directory that was changed within this time is probably changed again.
 const WRITING_TIME: Duration = Duration::from_millis(500);
 /// A lease that has ended within this time is probably followed by another brief one.
@@ -22,17 +19,17 @@ const BRIEF_LEASE_TIME: Duration = Duration::from_millis(500);
 /// after one turn, which takes longer than the answers that it saves.
 const UNCOVERED_TIME: Duration = TURN_TIME.saturating_add(Duration::from_millis(20));
 
-impl State {
+impl CacheState {
     /// Returns true if the cache has lost the lease on a directory while it changed the directory. The next request then
     /// asks for an exclusive lease at once, because a shared one would cost another turn.
-    pub fn was_writing(&self, dir: Ino) -> bool {
+    pub(super) fn was_writing(&self, dir: Ino) -> bool {
         self.leases.suspended(dir).is_some_and(|Suspended { lease, .. }| {
             lease.grant.exclusive && lease.last_entry > BatchId(0) && self.now() < lease.changed_at + WRITING_TIME
         })
     }
 
     /// Brings the kept copy of a directory up to date for a new lease, or drops the copy.
-    pub fn resume(&mut self, lease: &mut Lease, missed: Option<MissedChanges>) {
+    pub(super) fn resume(&mut self, lease: &mut Lease, missed: Option<MissedChanges>) {
         let dir = Ino(lease.grant.dir);
         let Some(suspended) = self.leases.take_suspended(dir) else { return };
         if suspended.since < suspended.lease.granted_at + BRIEF_LEASE_TIME {
@@ -48,7 +45,7 @@ impl State {
     }
 
     /// Drops the kept copies that no grant will continue, or all of them.
-    pub fn drop_kept_copies(&mut self, drops_all: bool) {
+    pub(super) fn drop_kept_copies(&mut self, drops_all: bool) {
         let now = self.now();
         let streams = &self.streams;
         let dirs = self.leases.take_suspended_where(|suspended| {
@@ -61,37 +58,23 @@ impl State {
     }
 
     /// Gives wanted leases back if no call uses them. Returns false while the turn goes on.
-    fn end_idle_turn(&mut self, subtree: SubtreeId, number: u64, wish: &Recall) -> bool {
+    pub fn end_idle_turn(&mut self, subtree: SubtreeId, number: u64, wish: &Recall) -> bool {
         let now = self.now();
         let Some(stream) = self.streams.get_mut(&subtree).filter(|stream| stream.number == number) else { return true };
+        // A call that waits for records or inode numbers is about to use the leases.
         let mut is_used = stream.awaits_records() || stream.log.awaits_any_inos();
         for dir in wish.dirs.iter().map(|dir| Ino(*dir)) {
+            // The turn is over already if a lease has ended, or is being recalled.
             let Some(lease) = self.leases.get(dir).filter(|_| !self.leases.is_recalled(dir)) else { return true };
             // A lease that is only to be downgraded still allows reads afterwards.
             let last_use = if wish.keeps_shared { lease.changed_at } else { lease.used_at };
-            is_used |= now < last_use + IDLE_TIME;
+            is_used |= now < last_use + TURN_IDLE_TIME;
         }
         // The recall will then find little to wait for.
-        stream.send_log();
+        stream.send_log(&mut self.effects);
         if !is_used {
-            stream.send(Request::GiveBack(wish.clone()));
+            stream.send(Request::GiveBack(wish.clone()), &mut self.effects);
         }
         !is_used
-    }
-}
-
-impl Cache {
-    /// Ends the turn of leases that another session wants as soon as they are idle. Otherwise the rank recalls them.
-    pub(super) async fn yield_turn(self, subtree: SubtreeId, stream: u64, wish: Recall) {
-        let end = self.lock().now() + TURN_TIME;
-        loop {
-            {
-                let mut state = self.lock();
-                if state.end_idle_turn(subtree, stream, &wish) || state.now() >= end {
-                    return;
-                }
-            }
-            tokio::time::sleep(IDLE_TIME).await;
-        }
     }
 }

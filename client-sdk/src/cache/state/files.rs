@@ -1,0 +1,148 @@
+//! Open files, and the sources of their reads (R33, R64).
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use pando_proto::mds::{Acquire, FileKind, InodeRecord, Placement};
+use pando_proto::osd::ObjectToken;
+use pando_proto::{Errno, Ino};
+
+use super::CacheState;
+use crate::cache::effects::Effect;
+use crate::cache::extents::overlap;
+use crate::cache::leases::Lease;
+use crate::cache::types::{CHUNK_BYTES, ContentVersion, Coverage, Need};
+use crate::{Error, Result};
+
+/// Largest number of different files that are open. Each may need two handles, and a rank allows 65,536.
+const MAX_OPEN_INODES: usize = 30_000;
+
+/// A file that is open through the cache.
+#[derive(Default)]
+pub(super) struct OpenInode {
+    /// The number of opens.
+    pub count: usize,
+    /// A handle keeps the file after its removal, so that no lease has to (R33).
+    pub has_handle: bool,
+    /// A lock on the file was lost with a log.
+    pub has_lost_locks: bool,
+    /// The file was removed with data that waited for space. Its content is wrong, so reads and writes fail (R61).
+    pub is_discarded: bool,
+}
+
+/// The sources of one read.
+pub(in crate::cache) struct ReadPlan {
+    pub range: Range<u64>,
+    /// The part of the inline body in the range.
+    pub inline: Bytes,
+    /// The placement of the objects, and the number of bytes to read from them.
+    pub objects: Option<(Placement, u64)>,
+    /// The written data that are not stored yet.
+    pub parts: Vec<(u64, Bytes)>,
+    /// The version of the objects, if data may be read ahead.
+    pub ahead: Option<ContentVersion>,
+}
+
+impl CacheState {
+    /// Fails with ENFILE if the cache cannot open this file in addition to the others.
+    pub fn check_open_limit(&self, ino: Ino) -> Result<()> {
+        let has_room = self.open.len() < MAX_OPEN_INODES || self.open.contains_key(&ino);
+        if has_room { Ok(()) } else { Err(Error::posix(Errno::ENFILE)) }
+    }
+
+    /// Checks that a file can be opened under a lease. The caller checks the permissions.
+    pub fn check_open(&mut self, ino: Ino, is_writable: bool) -> Result<(), Need> {
+        let (inode, lease) = self.leased_inode(ino)?;
+        // R74: the rank refuses the open, with its own error.
+        let is_refused = is_writable && self.streams.get(&lease.subtree).is_some_and(|stream| stream.is_read_only);
+        if inode.kind() != FileKind::File || is_refused { Err(Need::Rank) } else { Ok(()) }
+    }
+
+    /// Counts an open of a file. Returns the number of the file's losses that this open need not report.
+    pub fn open_file(&mut self, ino: Ino) -> u64 {
+        self.open.entry(ino).or_default().count += 1;
+        // A recall looks for open files only among the inodes that were shown under the lease.
+        self.copy.show(ino);
+        self.losses.open(ino)
+    }
+
+    /// Counts the end of an open.
+    pub fn close_file(&mut self, ino: Ino) {
+        let Some(open) = self.open.get_mut(&ino) else { return };
+        open.count -= 1;
+        if open.count == 0 {
+            if open.has_handle {
+                self.effects.push(Effect::CloseHandle(ino));
+            }
+            self.losses.close(ino);
+            self.open.remove(&ino);
+        }
+    }
+
+    /// Notes a new handle for a file. Returns false if the handle is not needed: the file was closed meanwhile, or has one.
+    pub fn accept_handle(&mut self, ino: Ino) -> bool {
+        let Some(open) = self.open.get_mut(&ino).filter(|open| !open.has_handle) else { return false };
+        open.has_handle = true;
+        true
+    }
+
+    /// Returns true if a lock on an open file may have been lost with a log (R49).
+    pub fn has_lost_locks(&self, ino: Ino) -> bool {
+        self.open.get(&ino).is_some_and(|open| open.has_lost_locks)
+    }
+
+    /// Forgets a signed token that an OSD has refused, so that the next read asks for a new one (R76).
+    pub fn forget_read_token(&mut self, refused: &ObjectToken) {
+        self.tokens.forget_for_reads(refused);
+    }
+
+    /// Fails for a file whose data were discarded with its name (R61).
+    pub fn check_not_discarded(&self, ino: Ino) -> Result<(), Need> {
+        if self.open.get(&ino).is_some_and(|open| open.is_discarded) { Err(Need::Space) } else { Ok(()) }
+    }
+
+    /// Returns the sources of a read. The shell reads the objects, and lays the written data over the stored ones.
+    pub fn plan_read(&mut self, ino: Ino, offset: u64, length: usize) -> Result<ReadPlan, Need> {
+        self.check_not_discarded(ino)?;
+        let (inode, lease) = self.leased_inode(ino)?;
+        let body = self.inline_body(ino, &inode)?;
+        // R69: only a read from the start earns credit, so that a body does not count once for each of its parts.
+        if let Some(credit) = self.leases.prefetch_mut(Ino(lease.grant.dir)).filter(|_| offset == 0) {
+            credit.count_hit(body.len());
+        }
+        let size = self.buffers.size_of(ino).unwrap_or(inode.size);
+        let range = offset.min(size)..offset.saturating_add(length as u64).min(size);
+        let parts = self.buffers.parts_within(ino, &range);
+        // The objects are not read if the range has no stored bytes, or if one written part replaces them all.
+        let mut stored = range.end.min(inode.size).saturating_sub(range.start);
+        let is_replaced = parts.iter().any(|(start, bytes)| *start == range.start && bytes.len() as u64 >= stored);
+        let subtree = lease.subtree;
+        let mut objects = self.object_placement(subtree, &inode).filter(|_| stored > 0 && !is_replaced);
+        if objects.is_some() && self.awaits_placement(subtree, ino) {
+            // R61: the answer does not come before there is space.
+            let stuck_log = self.log(subtree).filter(|_| self.buffers.waits_for_space_in(subtree));
+            let Some(kept_bytes) = stuck_log.and_then(|log| log.kept_bytes_if_held(ino)) else {
+                self.send_log(subtree);
+                return Err(Need::Progress("the placement of the file"));
+            };
+            stored = stored.min(kept_bytes.saturating_sub(range.start));
+        }
+        // R76: a grant brings the signed token for the file.
+        if let Some(placement) = objects.as_mut().filter(|_| stored > 0 && self.needs_signed_tokens(subtree)) {
+            let request = Acquire { ino: ino.0, ..Acquire::default() };
+            placement.token = Some(self.tokens.for_read(ino).ok_or(Need::Lease(request))?);
+        }
+        let inline = body.slice(overlap(0, body.len(), &range).unwrap_or_default());
+        let ahead = self.content_version(ino, &inode, &lease);
+        Ok(ReadPlan { range, inline, objects: objects.map(|placement| (placement, stored)), parts, ahead })
+    }
+
+    /// Returns the version of a large file, if its objects cannot change without a change of the version (R64).
+    fn content_version(&mut self, ino: Ino, inode: &InodeRecord, lease: &Lease) -> Option<ContentVersion> {
+        if inode.size <= CHUNK_BYTES || self.buffers.contains(ino) {
+            return None;
+        }
+        let Coverage(invalidations) = self.check_read(&[Ino(lease.grant.dir)]).ok()??;
+        Some(ContentVersion { invalidations, inode_version: inode.version, size: inode.size })
+    }
+}

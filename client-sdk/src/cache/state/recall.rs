@@ -1,0 +1,184 @@
+//! Steps of a recall (R29, R31, R33, R39). The shell waits between them.
+//!
+//! 1. `begin_recall` stops changes under the leases, and limits reads under the shared ones.
+//! 2. The changes under the exclusive leases become durable. If they wait for space for longer than `patience_for`
+//!    allows, `decline_or_lose` decides how the recall goes on.
+//! 3. `limit_exclusive_reads` limits the remaining reads. The outer cache drops its answers.
+//! 4. `stop_reads` ends all reads. The open files get handles.
+//! 5. `finish_recall` answers the rank, and ends the leases.
+//!
+//! A downgrade omits the steps 3 and 4.
+
+use std::time::Duration;
+
+use pando_proto::mds::Recall;
+use pando_proto::mds::lease_request::Request;
+use pando_proto::{Ino, SubtreeId};
+
+use super::{CacheState, Progress};
+use crate::cache::losses::LossReason;
+use crate::cache::running_recall::RunningRecall;
+
+/// Longest time for which another client waits for changes that wait for space (R61).
+const RECALL_PATIENCE: Duration = Duration::from_secs(15);
+/// Longest wait for the recall of the directories that the log has created during a recall of all leases (R32).
+const NEXT_RECALL_WAIT: Duration = Duration::from_secs(1);
+
+/// The decision about a recall whose changes wait for space (R61).
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::cache) enum RecallWhileFull {
+    /// The cache keeps the leases with their changes, and the recall is over.
+    LeasesKept,
+    /// The cache has discarded the log, and the recall goes on.
+    LogLost,
+}
+
+impl CacheState {
+    /// Stops changes under recalled leases. The shell has to take the result through the further steps.
+    pub(super) fn begin_recall(&mut self, subtree: SubtreeId, recall: Recall) -> RunningRecall {
+        let stream = self.streams.get(&subtree).map_or(0, |stream| stream.number);
+        let mut held = Vec::new();
+        let mut exclusive = Vec::new();
+        let mut shared = Vec::new();
+        for dir in recall.dirs.iter().map(|dir| Ino(*dir)) {
+            // The directory takes no grant until the recall ends, also if the cache has no lease on it.
+            self.leases.begin_recall(dir);
+            let Some(lease) = self.leases.get(dir).filter(|lease| lease.subtree == subtree) else { continue };
+            held.push(dir);
+            if lease.grant.exclusive { exclusive.push(dir) } else { shared.push(dir) }
+        }
+        if !recall.keeps_shared {
+            // R31: later renewals do not extend these leases. Reads continue for a moment, because the outer cache may
+            // have to wait for them (R43).
+            self.limit_reads(subtree, &shared);
+        } else if !recall.is_optional {
+            self.downgrade_for_reader(&exclusive);
+        }
+        let running = RunningRecall { subtree, stream, recall, held, exclusive };
+        // The pause gets its end when the recall ends.
+        if let Some(end) = self.pause_of(&running) {
+            *end = Duration::MAX;
+        }
+        running
+    }
+
+    /// Begins to end the shared leases of a stream that has ended, as a recall does (R30). The rank gets no answer.
+    pub fn recall_shared_leases(&mut self, subtree: SubtreeId) -> RunningRecall {
+        let dirs = self.leases.dirs_where(|lease| lease.subtree == subtree && !lease.grant.exclusive);
+        let recall = Recall { dirs: dirs.iter().map(|dir| dir.0).collect(), ..Recall::default() };
+        self.begin_recall(subtree, recall)
+    }
+
+    /// Returns the time for which the changes under the leases of a recall may wait for space (R61). A recall that the
+    /// next owner repeats continues the time of the first one.
+    pub fn patience_for(&mut self, running: &RunningRecall) -> Duration {
+        let now = self.now();
+        // No other session waits, so the cache declines as soon as the changes need space.
+        if running.may_be_declined() {
+            return Duration::ZERO;
+        }
+        let forgotten = now.saturating_sub(2 * RECALL_PATIENCE);
+        let begins = running.exclusive.iter().map(|dir| self.leases.note_needed(*dir, forgotten, now));
+        RECALL_PATIENCE.saturating_sub(now - begins.min().unwrap_or(now))
+    }
+
+    /// Sends the log, and returns the progress of the changes under the exclusive leases of a recall.
+    pub fn progress_of_recall(&mut self, running: &RunningRecall) -> Progress {
+        self.send_log(running.subtree);
+        // R61: if data wait for space, only the changes in these directories count. They may include later deletes.
+        self.progress_in(running.subtree, !self.has_unstored_changes(&running.exclusive))
+    }
+
+    /// Handles a recall whose changes wait for space (R61).
+    pub fn decline_or_lose(&mut self, running: &RunningRecall) -> RecallWhileFull {
+        let has_stream = self.has_stream(running.subtree, running.stream);
+        if has_stream && running.may_be_declined() {
+            self.send(running.subtree, Request::Keep(running.recall.id));
+        } else if has_stream || running.has_shared() {
+            self.lose_log(running.subtree, &LossReason::RecalledWhileFull);
+            return RecallWhileFull::LogLost;
+        }
+        // A recall that was not declined has ended with its stream. The next owner recalls the leases again if it needs
+        // them.
+        self.forget_recall(running);
+        RecallWhileFull::LeasesKept
+    }
+
+    /// Limits reads under the exclusive leases of a recall, as those under the shared ones are since its arrival.
+    pub fn limit_exclusive_reads(&mut self, running: &RunningRecall) {
+        self.limit_reads(running.subtree, &running.exclusive);
+    }
+
+    /// Stops reads under the leases of a recall. Returns the open files that need handles now (R33).
+    pub fn stop_reads(&mut self, running: &RunningRecall) -> Vec<Ino> {
+        for dir in &running.held {
+            self.leases.end_reads_at(*dir, Duration::ZERO);
+        }
+        let lacks_handle = |ino: &Ino| self.open.get(ino).is_some_and(|open| !open.has_handle);
+        self.inodes_in(&running.held).filter(lacks_handle).collect()
+    }
+
+    /// Ends or downgrades the leases of a recall, and answers it.
+    pub fn finish_recall(&mut self, running: &RunningRecall) {
+        let RunningRecall { subtree, recall, held, .. } = running;
+        // The id of a recall is valid only on the stream that has brought it.
+        let is_answered = self.has_stream(*subtree, running.stream);
+        let now = self.now();
+        if is_answered {
+            self.send(*subtree, Request::Release(recall.id));
+        }
+        for dir in held {
+            if !recall.keeps_shared {
+                // Two recalls of one lease mean that it has ended by time in between, and the copy has missed changes.
+                // The second one to finish finds no lease, and drops the copy.
+                let may_keep = recall.keeps_copy && is_answered && !self.copy.has_pending_change(*dir);
+                if may_keep && self.leases.suspend(*dir, (running.stream, recall.id), now) {
+                    self.copy.suspend(*dir);
+                } else {
+                    self.leases.remove(*dir);
+                    self.copy.forget(*dir);
+                }
+                // The next request for this lease goes to the same subtree.
+                self.hints.put(*dir, *subtree);
+            } else if is_answered {
+                // Otherwise a later stream has named the lease as an exclusive one, or will do so.
+                self.leases.downgrade(*dir);
+            }
+        }
+        // A later stream may have named these leases as exclusive ones (R36), so its rank has to learn of their end.
+        if !is_answered
+            && !recall.keeps_shared
+            && let Some(later) = self.streams.get(subtree)
+        {
+            later.give_back(held, false, &mut self.effects);
+        }
+        self.forget_recall(running);
+    }
+
+    /// Returns the end of the pause of all changes in the subtree, if the recall causes such a pause (R32).
+    fn pause_of(&mut self, running: &RunningRecall) -> Option<&mut Duration> {
+        let stream = self.streams.get_mut(&running.subtree).filter(|present| present.number == running.stream)?;
+        running.pauses_changes().then_some(&mut stream.ending_until)
+    }
+
+    /// Lets the directories of a recall take grants and changes again.
+    fn forget_recall(&mut self, running: &RunningRecall) {
+        // R32: the pause lasts a moment longer, because the log may have created directories that the rank recalls
+        // next.
+        let latest = self.now() + NEXT_RECALL_WAIT;
+        if let Some(end) = self.pause_of(running) {
+            *end = latest.min(*end);
+        }
+        for dir in &running.recall.dirs {
+            self.leases.end_recall(Ino(*dir));
+        }
+    }
+
+    /// Lets reads under these leases continue only for the time that the stream has now.
+    fn limit_reads(&mut self, subtree: SubtreeId, dirs: &[Ino]) {
+        let until = self.streams.get(&subtree).map_or(Duration::ZERO, |stream| stream.shared_until);
+        for dir in dirs {
+            self.leases.end_reads_at(*dir, until);
+        }
+    }
+}
