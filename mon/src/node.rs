@@ -6,6 +6,7 @@
 mod apply;
 mod check;
 mod heartbeat;
+mod leader;
 mod members;
 mod metrics;
 mod raft_state;
@@ -16,7 +17,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_cluster_map::reachability::Reachability;
 use pando_cluster_map::{ClusterMap, CommandResult, FEATURE_LEVEL};
 use pando_mon_client::Daemon;
 use pando_proto::random;
@@ -28,18 +28,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
 pub(crate) use self::apply::decode_entry;
+use self::leader::Leader;
 use crate::addresses::Addresses;
-use crate::balancer::Balancer;
 use crate::feed::{Difference, MapFeed};
 use crate::input::{Input, Reply, Status};
-use crate::leases::Leases;
 use crate::peers::Peers;
-use crate::progress::Progress;
 use crate::reads::{Reads, Waiter};
 use crate::storage::{Position, RaftStorage};
 use crate::storage_watch::StorageWatch;
-use crate::token_periods::TokenPeriods;
-use crate::versions::Versions;
 
 /// Largest number of inputs that wait for the node.
 pub(crate) const MAX_QUEUED_INPUTS: usize = 4096;
@@ -131,26 +127,17 @@ pub(crate) struct Node {
     planned: Option<ClusterMap>,
     /// The reads and heartbeats that wait until Raft confirms the leadership.
     reads: Reads,
-    /// The leases of all daemons. Only the leader's are valid.
-    leases: Leases,
-    /// The balancer. Only the leader runs it.
-    balancer: Balancer,
-    /// The reports about OSDs that cannot be reached. Only the leader's are valid.
-    reachability: Reachability,
-    /// The reported waits and the stalled daemons. Only the leader's are valid.
-    progress: Progress,
-    /// The versions of OSDs and ranks. Only the leader's are valid.
-    versions: Versions,
-    /// The timer for the expiry of object tokens. Only the leader uses it.
-    token_periods: TokenPeriods,
+    /// The state of this mon as the leader. `None` while this mon does not lead.
+    leading: Option<Leader>,
+    /// The state at the end of this mon's last term as the leader, and empty during a term. The next term continues parts
+    /// of it. Meanwhile it answers questions about the status, but decides nothing.
+    former_leader: Leader,
     /// The observations of the stored data.
     storage: StorageWatch,
     /// The errors with which daemons have ended, as far as they were reported to this mon.
     failures: BTreeMap<Daemon, String>,
     /// The last term in which this mon has proposed the beginning of an era (R57).
     era_term: u64,
-    /// The term in which this mon leads. `None` while another mon leads.
-    leading: Option<u64>,
     /// The state of the group's members that is not in the map.
     members: members::Members,
     /// The counters for Prometheus.
@@ -204,21 +191,16 @@ impl Node {
             pending: BTreeMap::new(),
             planned: None,
             reads: Reads::new(parts.id, process_nonce),
-            leases: Leases::default(),
-            balancer: Balancer::default(),
-            reachability: Reachability::default(),
-            progress: Progress::default(),
-            versions: Versions::default(),
-            token_periods: TokenPeriods::default(),
+            leading: None,
+            former_leader: Leader::default(),
             storage: StorageWatch::default(),
             failures: BTreeMap::new(),
             era_term: 0,
-            leading: None,
             members: members::Members::default(),
             metrics: metrics::RaftMetrics::new(),
             last_refusal: None,
         };
-        node.leases.observe_map(&node.map, node.clock.boottime());
+        node.observe_lease_length();
         node.connect_peers();
         node.seed_election_timeout();
         if node.raw.raft.prs().conf().voters().ids().len() == 1 && node.raw.raft.promotable() {
@@ -268,34 +250,44 @@ impl Node {
         self.connect_peers();
         self.ask_peers();
         self.reads.tick();
-        self.reachability.expire(now, &self.map);
-        self.progress.expire(now);
+        self.leading.as_mut().unwrap_or(&mut self.former_leader).expire_reports(now, &self.map);
         if self.is_ready_leader() {
-            for (daemon, command) in self.leases.due_commands(now, &self.map) {
-                let command = self.with_assignments(command);
-                tracing::warn!(%daemon, "its lease has ended");
-                self.propose(&command, None);
-            }
-            if let Some(command) = self.leases.forget_previous_length(now) {
-                self.propose(&command, None);
-            }
-            if let Some(command) = self.token_periods.due_command(now, &self.map) {
-                self.propose(&command, None);
-            }
-            self.storage.tick(now, &self.map, || !self.reachability.pairs(&self.map).is_empty());
-            for command in self.balancer.due_commands(now, self.clock.wall_nanos(), &self.map) {
-                self.propose(&command, None);
-            }
-            // Pending commands may register daemons whose versions are not known yet.
-            if self.map.feature_level < FEATURE_LEVEL
-                && self.pending.is_empty()
-                && let Some(command) = self.versions.due_command(&self.map, &self.peers.versions())
-            {
-                tracing::info!("all daemons are updated: the feature level rises");
-                self.propose(&command, None);
-            }
+            self.propose_due_commands(now);
+            self.raise_feature_level();
             self.promote_learners();
         }
+    }
+
+    fn propose_due_commands(&mut self, now: Duration) {
+        let Some(leader) = &mut self.leading else { return };
+        self.storage.tick(now, &self.map, || !leader.reachability.pairs(&self.map).is_empty());
+        for command in leader.due_commands(now, self.clock.wall_nanos(), &self.map) {
+            self.propose(&command, None);
+        }
+    }
+
+    /// Proposes a higher feature level if all daemons support it (R56).
+    fn raise_feature_level(&mut self) {
+        // Pending commands may register daemons whose versions are not known yet.
+        if self.map.feature_level < FEATURE_LEVEL
+            && self.pending.is_empty()
+            && let Some(leader) = &self.leading
+            && let Some(command) = leader.versions.due_command(&self.map, &self.peers.versions())
+        {
+            tracing::info!("all daemons are updated: the feature level rises");
+            self.propose(&command, None);
+        }
+    }
+
+    /// Returns the state of this mon's present or last term as the leader.
+    fn latest_leader(&self) -> &Leader {
+        self.leading.as_ref().unwrap_or(&self.former_leader)
+    }
+
+    /// Looks for a lowered lease length in the map. A follower does that too, so that its waiting time begins early.
+    fn observe_lease_length(&mut self) {
+        let latest = self.leading.as_mut().unwrap_or(&mut self.former_leader);
+        latest.leases.observe_map(&self.map, self.clock.boottime());
     }
 
     fn handle(&mut self, input: Input) {
@@ -316,8 +308,8 @@ impl Node {
                 self.connect_peers();
             }
             Input::Status { reply } => drop(reply.send(self.status())),
-            Input::Decisions { limit, reply } => drop(reply.send(self.balancer.decisions(limit))),
-            Input::Loads { reply } => drop(reply.send(self.balancer.loads(self.clock.boottime()))),
+            Input::Decisions { limit, reply } => drop(reply.send(self.latest_leader().balancer.decisions(limit))),
+            Input::Loads { reply } => drop(reply.send(self.latest_leader().balancer.loads(self.clock.boottime()))),
             Input::MonUnreachable(mon) => {
                 if let Some(raft_id) = self.raft_id_of(mon) {
                     self.raw.report_unreachable(raft_id);
@@ -333,16 +325,17 @@ impl Node {
     }
 
     fn status(&self) -> Status {
+        let leader = self.latest_leader();
         Status {
-            disks: self.leases.disks().clone(),
-            stores: self.leases.stores.clone(),
+            disks: leader.leases.disks().clone(),
+            stores: leader.leases.stores.clone(),
             mons: self.mon_states(),
             broken_links: self.broken_links(),
-            waits: self.progress.waits().collect(),
-            suspended: self.progress.suspended(self.clock.boottime()),
+            waits: leader.progress.waits().collect(),
+            suspended: leader.progress.suspended(self.clock.boottime()),
             failures: self.failures.clone(),
             storage: self.storage.status(self.clock.boottime(), &self.map),
-            versions: self.versions.list(&self.map, &self.peers.versions()),
+            versions: leader.versions.list(&self.map, &self.peers.versions()),
         }
     }
 

@@ -3,16 +3,15 @@
 
 use std::sync::Arc;
 
-use pando_cluster_map::reachability::Reachability;
 use pando_cluster_map::{Command, CommandError, CommandResult, CommandValue, FEATURE_LEVEL, invariants};
 use pando_mon_client::Daemon;
 use pando_proto::{Error, Rank, Reason, SubtreeId};
 use raft::SnapshotStatus;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
 
+use super::leader::Leader;
 use super::{Leadership, Node, Pending};
 use crate::feed::Difference;
-use crate::progress::Progress;
 use crate::storage::Position;
 
 /// The content of a log entry. The first entry of a term has none.
@@ -84,7 +83,7 @@ impl Node {
                 self.unpublished = Difference::Unknown;
                 self.spare_map.discard();
                 (self.applied, _) = self.raw.store().applied();
-                self.leases.observe_map(&self.map, self.clock.boottime());
+                self.observe_lease_length();
             }
         } else if let Some(hard_state) = ready.hs() {
             // The hard state has only a higher commit index, which need not be durable.
@@ -159,7 +158,7 @@ impl Node {
         {
             panic!("{violation}, after {command:?}");
         }
-        self.leases.observe_map(&self.map, self.clock.boottime());
+        self.observe_lease_length();
         if let Ok(result) = &result {
             self.observe_command(command, result);
         }
@@ -169,11 +168,15 @@ impl Node {
     /// Updates leases and balancer after a command. A daemon that was registered gets a full lease time for its first
     /// heartbeat.
     fn observe_command(&mut self, command: &Command, result: &CommandResult) {
-        if matches!(command, Command::PinSubtree(_) | Command::SpreadSubtree(_) | Command::DrainRank(_)) {
-            self.balancer.request_constraints();
+        if matches!(command, Command::PinSubtree(_) | Command::SpreadSubtree(_) | Command::DrainRank(_))
+            && let Some(leader) = &mut self.leading
+        {
+            leader.balancer.request_constraints();
         }
         if let (Command::StartMove(start), CommandValue::Move(move_id)) = (command, result.value) {
-            self.balancer.on_move_started(SubtreeId(start.subtree), Rank(start.to), move_id);
+            // A move that this mon has proposed may be committed by the next leader.
+            let latest = self.leading.as_mut().unwrap_or(&mut self.former_leader);
+            latest.balancer.on_move_started(SubtreeId(start.subtree), Rank(start.to), move_id);
         }
         if matches!(command, Command::AddMon(_) | Command::RemoveMon(_) | Command::SetMon(_)) {
             self.connect_peers();
@@ -186,8 +189,9 @@ impl Node {
             _ => return,
         };
         self.failures.remove(&daemon);
-        let now = self.clock.boottime();
-        self.leases.grant(daemon, now, &self.map);
+        if let Some(leader) = &mut self.leading {
+            leader.leases.grant(daemon, self.clock.boottime(), &self.map);
+        }
     }
 
     /// Sends the result to the caller that proposed the entry, if this process has proposed it.
@@ -195,8 +199,10 @@ impl Node {
         let context = entry.context.strip_prefix(self.process_nonce.to_be_bytes().as_slice());
         let number = context.and_then(|number| number.try_into().ok()).map(u64::from_be_bytes);
         let Some(Pending { reply, frozen }) = number.and_then(|number| self.pending.remove(&number)) else { return };
-        if let Some(daemon) = frozen {
-            self.leases.thaw(daemon);
+        if let Some(daemon) = frozen
+            && let Some(leader) = &mut self.leading
+        {
+            leader.leases.thaw(daemon);
         }
         if let Some(reply) = reply {
             let _ = reply.send(result.map_err(Error::from));
@@ -207,15 +213,15 @@ impl Node {
     fn update_leadership(&mut self) {
         let term = self.raw.raft.term;
         let leading = self.is_leader().then_some(term);
-        if leading != self.leading {
-            self.leading = leading;
+        if leading != self.leading.as_ref().map(|leader| leader.term) {
+            if let Some(ended) = self.leading.take() {
+                self.former_leader = ended;
+            }
             self.fail_pending();
             if leading.is_some() {
                 tracing::info!(term, "this mon leads");
-                self.leases.on_elected(self.clock.boottime());
-                self.balancer.on_elected();
-                self.reachability = Reachability::default();
-                self.progress = Progress::default();
+                let former = std::mem::take(&mut self.former_leader);
+                self.leading = Some(Leader::begin_term(former, term, self.clock.boottime()));
             }
         }
         let now =

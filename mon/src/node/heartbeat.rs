@@ -20,25 +20,24 @@ const SUSPENDED_RETRY_HINT: Duration = Duration::from_millis(500);
 impl Node {
     /// Grants a lease (R13). A quorum has confirmed the leadership of this mon after the heartbeat arrived.
     pub(super) fn grant_lease(&mut self, heartbeat: ReceivedHeartbeat) -> Result<HeartbeatReply, Error> {
-        if !self.is_ready_leader() {
-            return Err(self.not_leader());
-        }
+        let is_ready = self.is_ready_leader();
+        let Some(leader) = self.leading.as_mut().filter(|_| is_ready) else { return Err(self.not_leader()) };
         if let Some(seen) = heartbeat.seen_map {
             self.map.check_continues(seen, &heartbeat.daemon.to_string())?;
         }
         let up = check_incarnation(&self.map, &heartbeat)?;
         check_level(&self.map, "daemon", heartbeat.version.feature_level)?;
-        self.versions.report(heartbeat.daemon, heartbeat.incarnation, heartbeat.version.clone());
+        leader.versions.report(heartbeat.daemon, heartbeat.incarnation, heartbeat.version.clone());
         let reporter = match heartbeat.daemon {
             Daemon::Osd(osd) => Reporter::Osd(osd),
             Daemon::Rank(rank) => Reporter::Rank(rank),
         };
-        self.progress.report(reporter, &heartbeat.waits, heartbeat.arrived);
-        if self.progress.withholds_lease(heartbeat.daemon, heartbeat.client_silence, heartbeat.arrived, &self.map) {
+        leader.progress.report(reporter, &heartbeat.waits, heartbeat.arrived);
+        if leader.progress.withholds_lease(heartbeat.daemon, heartbeat.client_silence, heartbeat.arrived, &self.map) {
             let error = Error::new(Reason::Unavailable, format!("{} has made no progress", heartbeat.daemon));
             return Err(error.retry_after(SUSPENDED_RETRY_HINT));
         }
-        if self.leases.is_frozen(heartbeat.daemon) {
+        if leader.leases.is_frozen(heartbeat.daemon) {
             let error = Error::new(Reason::Unavailable, format!("a change of {} is under way", heartbeat.daemon));
             return Err(error.retry_after(RETRY_HINT));
         }
@@ -48,30 +47,32 @@ impl Node {
             let error = Error::new(Reason::Unavailable, format!("{} was down and is coming back", heartbeat.daemon));
             return Err(error.retry_after(RETRY_HINT));
         }
-        let lease = self.leases.grant(heartbeat.daemon, heartbeat.arrived, &self.map);
-        self.reachability.report(reporter, &heartbeat.unreachable, heartbeat.arrived, &self.map);
-        self.leases.stores.insert(heartbeat.daemon, *heartbeat.store.unwrap_or_default());
+        let lease = leader.leases.grant(heartbeat.daemon, heartbeat.arrived, &self.map);
+        leader.reachability.report(reporter, &heartbeat.unreachable, heartbeat.arrived, &self.map);
+        leader.leases.stores.insert(heartbeat.daemon, *heartbeat.store.unwrap_or_default());
         let mut handovers = Vec::new();
         let (hints, removals) = match heartbeat.daemon {
             Daemon::Osd(osd) => {
                 if let Some(disk) = heartbeat.disk {
-                    self.leases.report_disk(osd, disk);
+                    leader.leases.report_disk(osd, disk);
                     self.storage.report_disk(osd, disk.writable_bytes, heartbeat.arrived);
                 }
                 self.storage.report_scrub(osd, heartbeat.scrub.unwrap_or_default());
                 handovers.extend(self.storage.handovers_of(osd));
-                let mut replacements = self.reachability.replacements(osd, heartbeat.arrived, &self.map);
-                replacements.extend(self.map.move_to_usable_osd(osd, |osd| self.leases.stores.get(&Daemon::Osd(osd))));
+                let mut replacements = leader.reachability.replacements(osd, heartbeat.arrived, &self.map);
+                replacements
+                    .extend(self.map.move_to_usable_osd(osd, |osd| leader.leases.stores.get(&Daemon::Osd(osd))));
+                let removals = leader.reachability.removals(osd, &self.map);
                 for replacement in replacements {
                     self.propose(&Command::ReplaceMember(replacement), None);
                 }
-                (Hints::default(), self.reachability.removals(osd, &self.map))
+                (Hints::default(), removals)
             }
             Daemon::Rank(rank) => {
                 if let Some(load) = heartbeat.load {
-                    self.balancer.report(rank, *load, heartbeat.arrived);
+                    leader.balancer.report(rank, *load, heartbeat.arrived);
                 }
-                (self.balancer.take_hints(rank), Vec::new())
+                (leader.balancer.take_hints(rank), Vec::new())
             }
         };
         Ok(HeartbeatReply { lease, epoch: self.map.epoch.0, hints, removals, handovers })
@@ -79,24 +80,22 @@ impl Node {
 
     /// Records which OSDs a client cannot reach, and for what it waits.
     pub(super) fn report_client(&mut self, client: ClientId, osds: &[OsdId], waits: &[Wait]) -> Result<(), Error> {
-        if !self.is_ready_leader() {
-            return Err(self.not_leader());
-        }
+        let is_ready = self.is_ready_leader();
+        let Some(leader) = self.leading.as_mut().filter(|_| is_ready) else { return Err(self.not_leader()) };
         if !self.map.session_is_live(client) {
             return Err(Error::new(Reason::StaleSession, format!("session {client} has ended or was evicted")));
         }
-        self.reachability.report(Reporter::Client(client), osds, self.clock.boottime(), &self.map);
-        self.progress.report(Reporter::Client(client), waits, self.clock.boottime());
+        leader.reachability.report(Reporter::Client(client), osds, self.clock.boottime(), &self.map);
+        leader.progress.report(Reporter::Client(client), waits, self.clock.boottime());
         Ok(())
     }
 
     /// Records the wait of an OSD that cannot send heartbeats (R59).
     pub(super) fn report_hanging_disk(&mut self, osd: OsdId, age: Duration) -> Result<(), Error> {
-        if !self.is_ready_leader() {
-            return Err(self.not_leader());
-        }
+        let is_ready = self.is_ready_leader();
+        let Some(leader) = self.leading.as_mut().filter(|_| is_ready) else { return Err(self.not_leader()) };
         if self.map.osds.contains_key(&osd) {
-            self.progress.report(Reporter::Osd(osd), &[Awaited::Disk.to_proto(age)], self.clock.boottime());
+            leader.progress.report(Reporter::Osd(osd), &[Awaited::Disk.to_proto(age)], self.clock.boottime());
         }
         Ok(())
     }
@@ -107,7 +106,7 @@ impl Node {
         let now = self.clock.boottime();
         let lease = self.map.setting_u64(settings::LEASE_MILLIS);
         let is_old = |since: Duration| now.saturating_sub(since) > Duration::from_millis(lease);
-        let pairs = self.reachability.pairs(&self.map).into_iter();
+        let pairs = self.latest_leader().reachability.pairs(&self.map).into_iter();
         pairs.filter(|(_, _, since)| is_old(*since)).map(|(reporter, osd, _)| (reporter, osd)).collect()
     }
 }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use pando_cluster_map::invariants::{self, Violation};
-use pando_cluster_map::{BeginEra, ClusterMap, Command, CommandResult, Feature, MonDirectory, RankDown};
+use pando_cluster_map::{BeginEra, ClusterMap, Command, CommandResult, Feature, MonDirectory};
 use pando_mon_client::Daemon;
 use pando_proto::{Error, Rank, Reason};
 use raft::RawNode;
 
+use super::leader::Leader;
 use super::{MAX_PENDING, Node, Pending};
 use crate::input::Reply;
 use crate::leases;
@@ -19,59 +20,51 @@ pub(super) const RETRY_HINT: Duration = Duration::from_millis(20);
 
 impl Node {
     pub(super) fn on_propose(&mut self, command: &Command, reply: Reply<CommandResult>) {
-        if let Err(error) = self.admit(command) {
-            let _ = reply.send(Err(error));
-            return;
-        }
+        let leader = match self.admit(command) {
+            Ok(leader) => leader,
+            Err(error) => {
+                let _ = reply.send(Err(error));
+                return;
+            }
+        };
         let removes_member = matches!(command, Command::RemoveMon(MonDirectory { raft_id: 1.., .. }));
         if removes_member || matches!(command, Command::AdmitMon(_) | Command::ReplaceMon(_)) {
             self.propose_members(command, reply);
             return;
         }
-        let command = self.with_assignments(command.clone());
+        let command = leader.with_assignments(command.clone(), &self.map);
         self.propose(&command, Some(reply));
     }
 
-    /// Adds new owners for the subtrees of a rank that is down, chosen by load.
-    pub(super) fn with_assignments(&self, command: Command) -> Command {
-        match command {
-            Command::RankDown(down) if down.assignments.is_empty() => {
-                let assignments = self.balancer.assignments(&self.map, Rank(down.id));
-                Command::RankDown(RankDown { assignments, ..down })
-            }
-            other => other,
-        }
-    }
-
-    /// Checks whether the node may propose a command now.
-    fn admit(&self, command: &Command) -> Result<(), Error> {
+    /// Checks whether the node may propose a command now. Returns its state as the leader.
+    fn admit(&self, command: &Command) -> Result<&Leader, Error> {
         if !self.is_leader() {
             return Err(self.not_leader());
         }
-        if !self.is_ready_leader() {
+        let Some(leader) = self.leading.as_ref().filter(|_| self.is_ready_leader()) else {
             let error = Error::new(Reason::Unavailable, "this mon was elected a moment ago and is catching up");
             return Err(error.retry_after(RETRY_HINT));
-        }
+        };
         self.map.check_supported(command)?;
         if self.pending.len() >= MAX_PENDING {
             return Err(
                 Error::new(Reason::Overloaded, "too many changes of the cluster map at once").retry_after(RETRY_HINT)
             );
         }
-        if let Some(daemon) = leases::ends_lease_of(command).filter(|daemon| self.leases.is_frozen(*daemon)) {
+        if let Some(daemon) = leases::ends_lease_of(command).filter(|daemon| leader.leases.is_frozen(*daemon)) {
             let error = Error::new(Reason::Unavailable, format!("another change of {daemon} is under way"));
             return Err(error.retry_after(RETRY_HINT));
         }
-        let Command::RegisterRank(register) = command else { return Ok(()) };
+        let Command::RegisterRank(register) = command else { return Ok(leader) };
         let rank = Rank(register.rank);
         let others = self.map.ranks.get(&rank).filter(|info| info.up && info.boot_id != register.boot_id);
-        let remaining = self.leases.remaining(Daemon::Rank(rank), self.clock.boottime(), &self.map);
+        let remaining = leader.leases.remaining(Daemon::Rank(rank), self.clock.boottime(), &self.map);
         match (others, remaining) {
             (Some(info), Some(remaining)) => {
                 let message = format!("another process (at {}) may still hold the lease of {rank}", info.address);
                 Err(Error::new(Reason::Unavailable, message).retry_after(remaining))
             }
-            _ => Ok(()),
+            _ => Ok(leader),
         }
     }
 
@@ -144,8 +137,10 @@ impl Node {
             }
             return;
         }
-        if let Some(daemon) = frozen {
-            self.leases.freeze(daemon);
+        if let Some(daemon) = frozen
+            && let Some(leader) = &mut self.leading
+        {
+            leader.leases.freeze(daemon);
         }
         self.pending.insert(number, Pending { reply, frozen });
     }
