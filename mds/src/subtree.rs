@@ -12,12 +12,13 @@
 //! | `commits`, `space` | a part: changes become batches and commits; the space of the pool |
 //! | `transactions` | a part: operations that concern several subtrees (R18) |
 //! | `leases` | a part: leases of clients, and their logs (R28 to R42) |
-//! | `effects` | events for these three parts, and their effects |
+//! | `orphans` | a part: removal of unlinked inodes that nobody has open (R19) |
+//! | `effects` | events for these parts, and their effects |
 //! | `fetch`, `fetches` | records that operations miss |
 //! | `stop` | the end of the actor |
 //! | `freeze`, `run_state` | splits, merges and moves |
-//! | `background` | states of spills, purges, removals of orphans and requests for inode numbers |
-//! | `inos`, `merging`, `orphans`, `purge`, `routes`, `spill`, `statfs` | one task each that operations may wait for |
+//! | `background` | states of spills, purges and requests for inode numbers |
+//! | `inos`, `merging`, `purge`, `routes`, `spill`, `statfs` | one task each that operations may wait for |
 
 mod actor;
 mod background;

@@ -22,7 +22,7 @@ use pando_rpc::{Clock, Lease};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::background::{InoRequests, Orphans, Purges, Spills};
+use super::background::{InoRequests, Purges, Spills};
 use super::commits::Commits;
 use super::fetches::Fetches;
 use super::inherited_limits::LimitCheck;
@@ -33,6 +33,7 @@ use super::messages::{
     AttachHolder, Call, CheckBudget, Event, Export, Freeze, HolderRequest, KeptAlive, MapChanged, Release,
     ResolveDirectory, Stop, Submit, Thaw,
 };
+use super::orphans::Orphans;
 use super::reclaims::Reclaims;
 use super::replies::Replies;
 use super::run_state::{CacheCopy, RunState};
@@ -129,6 +130,7 @@ pub(crate) struct Subtree {
     pub(super) ino_requests: InoRequests,
     pub(super) spills: Spills,
     pub(super) purges: Purges,
+    /// Unlinked inodes that are to be removed (R19).
     pub(super) orphans: Orphans,
     /// Sessions that may have files open since before the takeover (R19).
     pub(super) reclaims: Reclaims,
@@ -203,7 +205,7 @@ impl Subtree {
             ino_requests: InoRequests::default(),
             spills: Spills::default(),
             purges: Purges::default(),
-            orphans: Orphans::found(opened.orphans),
+            orphans: Orphans::restore(opened.orphans),
             reclaims: Reclaims::new(awaited(&map, own.subtree)),
             usage_known_at: None,
             now: 0,

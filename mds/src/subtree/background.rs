@@ -1,5 +1,4 @@
-//! States of the work that runs beside the turns of the actor: inode numbers, spills, purges, removals of orphans, and
-//! changes of routes.
+//! States of the work that runs beside the turns of the actor: inode numbers, spills and purges.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,8 +11,6 @@ use rustc_hash::FxHashMap;
 const MAX_PURGES: usize = 16;
 /// Purges that run at once while operations wait for them. A placement group that is down then delays no other file.
 const MAX_URGENT_PURGES: usize = 256;
-/// Orphans that are removed at once. The limit leaves room for other operations that wait for records.
-const MAX_ORPHAN_REMOVALS: usize = 64;
 
 /// Requests to the mons for inode numbers (R20).
 #[derive(Default)]
@@ -87,67 +84,5 @@ impl Purges {
     /// A purge has ended.
     pub fn ended(&mut self) {
         self.running -= 1;
-    }
-}
-
-/// Unlinked inodes that nobody has open any more, and that are to be removed (I7, R19).
-#[derive(Default)]
-pub(super) struct Orphans {
-    /// Orphans from before the takeover. Sessions may have them open.
-    from_previous_epoch: BTreeSet<Ino>,
-    /// Orphans to be removed now.
-    due: BTreeSet<Ino>,
-    /// Orphans whose removal failed. They are tried again after all others.
-    failed: BTreeSet<Ino>,
-    running: usize,
-    /// No removal begins before the pause after a failure is over.
-    is_paused: bool,
-}
-
-impl Orphans {
-    /// The orphans that a takeover found.
-    pub fn found(orphans: BTreeSet<Ino>) -> Self {
-        Self { from_previous_epoch: orphans, ..Self::default() }
-    }
-
-    /// All sessions have registered their handles: orphans of the previous epoch, and these, can be removed.
-    pub fn end_grace(&mut self, deferred: impl IntoIterator<Item = Ino>) {
-        self.due.append(&mut self.from_previous_epoch);
-        self.due.extend(deferred);
-    }
-
-    /// Adds an orphan that nobody has open any more.
-    pub fn add(&mut self, ino: Ino) {
-        self.due.insert(ino);
-    }
-
-    /// Returns the next orphan to remove, and counts its removal as running.
-    pub fn start_next(&mut self) -> Option<Ino> {
-        if self.running >= MAX_ORPHAN_REMOVALS || self.is_paused {
-            return None;
-        }
-        if self.due.is_empty() {
-            std::mem::swap(&mut self.due, &mut self.failed);
-        }
-        let ino = self.due.pop_first()?;
-        self.running += 1;
-        Some(ino)
-    }
-
-    /// A removal has succeeded, or was not needed.
-    pub fn removed(&mut self) {
-        self.running -= 1;
-    }
-
-    /// A removal has failed. True if a pause begins, whose end [`Self::end_pause`] reports.
-    pub fn failed(&mut self, ino: Ino) -> bool {
-        self.running -= 1;
-        self.failed.insert(ino);
-        !std::mem::replace(&mut self.is_paused, true)
-    }
-
-    /// The pause after a failure is over.
-    pub fn end_pause(&mut self) {
-        self.is_paused = false;
     }
 }

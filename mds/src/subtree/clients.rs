@@ -17,6 +17,7 @@ use super::errors::{RETRY_IMMEDIATELY, overloaded, stale_route};
 use super::job::{Job, ReplyTo, Work};
 use super::leases::LeaseEvent;
 use super::messages::{Call, Submit};
+use super::orphans::OrphanEvent;
 use crate::dedup::Verdict;
 use crate::ownership::{Ownership, ownership};
 use crate::results::error_result;
@@ -343,7 +344,7 @@ impl Subtree {
                 self.commits.forget(reference);
             }
             for ino in self.namespace.close_session(client) {
-                self.orphan_is_unused(ino);
+                self.drive_orphans(OrphanEvent::Unused(ino));
             }
             self.stop_awaiting(client);
             self.drive_leases(LeaseEvent::SessionEnded(client));

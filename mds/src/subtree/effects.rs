@@ -5,11 +5,13 @@
 //! |---|---|
 //! | `commits` | [`Commits`](super::commits::Commits) |
 //! | `leases`, `logs` | [`Leases`](super::leases::Leases) |
+//! | `orphans` | [`Orphans`](super::orphans::Orphans) |
 //! | `transactions`, `coordinator`, `participant` | [`Transactions`](super::transactions::Transactions) |
 
 mod commits;
 mod coordinator;
 mod leases;
 mod logs;
+mod orphans;
 mod participant;
 mod transactions;

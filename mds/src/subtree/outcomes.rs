@@ -6,6 +6,7 @@ use pando_proto::{Error, Reason};
 
 use super::actor::Subtree;
 use super::job::{Job, ReplyTo, Work};
+use super::orphans::OrphanEvent;
 use super::replies::{Remember, Reply, refuse};
 use crate::results::{error_result, redirect};
 
@@ -15,7 +16,7 @@ impl Subtree {
         self.release_job(&job);
         self.end_reclaim(&job);
         if let Work::RemoveOrphan(_) = job.work {
-            self.orphan_removed();
+            self.drive_orphans(OrphanEvent::Removed);
         }
         let mut result = match done.result {
             Ok(result) => result,
@@ -50,7 +51,7 @@ impl Subtree {
         self.release_job(&job);
         self.end_reclaim(&job);
         if let Work::RemoveOrphan(ino) = job.work {
-            self.orphan_removal_failed(ino);
+            self.drive_orphans(OrphanEvent::Failed(ino));
         }
         if let Work::CheckInheritedLimits = job.work {
             self.limit_check_failed();

@@ -13,6 +13,7 @@ use super::job::{Job, ReplyTo, Work};
 use super::jobs::WaitFor;
 use super::leases::LeaseEvent;
 use super::messages::Event;
+use super::orphans::OrphanEvent;
 use super::transactions::TransactionEvent;
 use crate::memory::Kind;
 use crate::trace::Stopwatch;
@@ -166,7 +167,7 @@ impl Subtree {
             Event::Transaction(event) => self.drive_transactions(event),
             Event::Probed(job, ending, reads) => self.end_cross_subtree_op(job, *ending, reads),
             Event::RetryJob(job) => self.retry_job(job),
-            Event::RetryOrphanRemovals => self.retry_orphan_removals(),
+            Event::RetryOrphanRemovals => self.drive_orphans(OrphanEvent::PauseOver),
             Event::LeaseTimer => self.check_lease_timeouts(),
             Event::TurnOver(dir) => self.drive_leases(LeaseEvent::TurnOver(dir)),
             Event::AppendTimer(ino) => self.wake_inode(ino),

@@ -1,0 +1,35 @@
+//! Events and effects of the orphans (I7, R19).
+
+use pando_proto::ClientId;
+
+use crate::subtree::actor::Subtree;
+use crate::subtree::job::{ReplyTo, Work};
+use crate::subtree::messages::Event;
+use crate::subtree::orphans::{OrphanEffect, OrphanEvent};
+
+impl Subtree {
+    /// Passes an event to the orphans, and carries out its effects.
+    pub(in crate::subtree) fn drive_orphans(&mut self, event: OrphanEvent) {
+        for effect in self.orphans.handle(event) {
+            match effect {
+                OrphanEffect::EndReclaims => self.namespace.end_reclaims(),
+                OrphanEffect::EndGrace => {
+                    let deferred = self.namespace.end_grace();
+                    self.drive_orphans(OrphanEvent::GraceEnded(deferred));
+                }
+                OrphanEffect::Remove(ino) => {
+                    let job = self.new_job(Work::RemoveOrphan(ino), ClientId(0), 0, ReplyTo::Nobody);
+                    self.jobs.push(job);
+                }
+                OrphanEffect::Pause(time) => self.spawn_timer(time, Event::RetryOrphanRemovals),
+            }
+        }
+    }
+
+    /// Removes the orphans without handles, if no session is awaited that may have them open (R19, R33).
+    pub(in crate::subtree) fn remove_orphans_after_grace(&mut self) {
+        let awaits_reclaims = !self.reclaims.is_empty();
+        let has_silent_holders = self.leases.silent_holders().next().is_some();
+        self.drive_orphans(OrphanEvent::CheckGrace { awaits_reclaims, has_silent_holders });
+    }
+}
