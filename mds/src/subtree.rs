@@ -13,12 +13,13 @@
 //! | `transactions` | a part: operations that concern several subtrees (R18) |
 //! | `leases` | a part: leases of clients, and their logs (R28 to R42) |
 //! | `orphans` | a part: removal of unlinked inodes that nobody has open (R19) |
+//! | `purges` | a part: deletion of the objects of unlinked and truncated files (R23) |
 //! | `effects` | events for these parts, and their effects |
 //! | `fetch`, `fetches` | records that operations miss |
 //! | `stop` | the end of the actor |
 //! | `freeze`, `run_state` | splits, merges and moves |
-//! | `background` | states of spills, purges and requests for inode numbers |
-//! | `inos`, `merging`, `purge`, `routes`, `spill`, `statfs` | one task each that operations may wait for |
+//! | `background` | states of spills and requests for inode numbers |
+//! | `inos`, `merging`, `routes`, `spill`, `statfs` | one task each that operations may wait for |
 
 mod actor;
 mod background;
@@ -40,7 +41,7 @@ mod messages;
 mod orphans;
 mod outcomes;
 mod permits;
-mod purge;
+mod purges;
 mod raise_routes;
 mod reclaims;
 mod replies;

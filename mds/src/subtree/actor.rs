@@ -22,7 +22,7 @@ use pando_rpc::{Clock, Lease};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::background::{InoRequests, Purges, Spills};
+use super::background::{InoRequests, Spills};
 use super::commits::Commits;
 use super::fetches::Fetches;
 use super::inherited_limits::LimitCheck;
@@ -34,6 +34,7 @@ use super::messages::{
     ResolveDirectory, Stop, Submit, Thaw,
 };
 use super::orphans::Orphans;
+use super::purges::Purges;
 use super::reclaims::Reclaims;
 use super::replies::Replies;
 use super::run_state::{CacheCopy, RunState};
@@ -129,6 +130,7 @@ pub(crate) struct Subtree {
     pub(super) limit_check: LimitCheck,
     pub(super) ino_requests: InoRequests,
     pub(super) spills: Spills,
+    /// Files whose objects are to be deleted (R23).
     pub(super) purges: Purges,
     /// Unlinked inodes that are to be removed (R19).
     pub(super) orphans: Orphans,

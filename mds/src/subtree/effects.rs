@@ -6,6 +6,7 @@
 //! | `commits` | [`Commits`](super::commits::Commits) |
 //! | `leases`, `logs` | [`Leases`](super::leases::Leases) |
 //! | `orphans` | [`Orphans`](super::orphans::Orphans) |
+//! | `purges` | [`Purges`](super::purges::Purges) |
 //! | `transactions`, `coordinator`, `participant` | [`Transactions`](super::transactions::Transactions) |
 
 mod commits;
@@ -14,4 +15,5 @@ mod leases;
 mod logs;
 mod orphans;
 mod participant;
+mod purges;
 mod transactions;

@@ -14,6 +14,7 @@ use super::jobs::WaitFor;
 use super::leases::LeaseEvent;
 use super::messages::Event;
 use super::orphans::OrphanEvent;
+use super::purges::PurgeEvent;
 use super::transactions::TransactionEvent;
 use crate::memory::Kind;
 use crate::trace::Stopwatch;
@@ -37,7 +38,7 @@ impl Subtree {
     /// Continues what the takeover found. Called once, when the actor has started.
     pub(super) fn resume(&mut self) {
         self.remove_orphans_after_grace();
-        self.start_purges();
+        self.drive_purges(PurgeEvent::Resume);
         self.drive_transactions(TransactionEvent::Resume);
         self.note_unfinished();
         self.rename_root_if_due();
@@ -160,7 +161,7 @@ impl Subtree {
             }
             Event::Inos(shard, range) => self.inos_arrived(shard, range),
             Event::Spilled(ino, outcome) => self.spilled(ino, outcome),
-            Event::Purged(ino) => self.purged(ino),
+            Event::Purged(ino) => self.drive_purges(PurgeEvent::Ended(ino)),
             Event::Usage(usage) => self.usage_arrived(usage),
             Event::RoutesRaised(raised) => self.routes_raised(raised),
             Event::Merged(child, outcome) => self.merged(child, outcome),
@@ -350,7 +351,7 @@ impl Subtree {
     /// Parks a job until operations on the data of a file are allowed again.
     pub(super) fn wait_for_inode(&mut self, job: Job, ino: Ino) {
         if self.wait_for(WaitFor::Inode(ino), job) {
-            self.prioritize_purge(ino);
+            self.drive_purges(PurgeEvent::Awaited(ino));
         }
     }
 

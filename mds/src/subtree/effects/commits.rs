@@ -11,6 +11,7 @@ use crate::subtree::commits::{CommitEffect, OnDurable};
 use crate::subtree::job::{Job, ReplyTo};
 use crate::subtree::leases::LeaseEvent;
 use crate::subtree::messages::Event;
+use crate::subtree::purges::PurgeEvent;
 use crate::subtree::replies::Remember;
 use crate::subtree::space::Space;
 use crate::subtree::transactions::TransactionEvent;
@@ -114,7 +115,10 @@ impl Subtree {
 
     fn continue_after_commit(&mut self, step: OnDurable) {
         match step {
-            OnDurable::Purge(ino, record) => self.add_purge(ino, record),
+            OnDurable::Purge(ino, record) => {
+                let is_blocked = self.namespace.is_blocked(ino);
+                self.drive_purges(PurgeEvent::Durable { ino, record, is_blocked });
+            }
             OnDurable::Spill(ino) => self.write_spill(ino),
             OnDurable::Transaction(id) => self.drive_transactions(TransactionEvent::Stored(id)),
             OnDurable::LogClosed(client, stream) => self.drive_leases(LeaseEvent::LogClosed(client, stream)),

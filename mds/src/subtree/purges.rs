@@ -1,0 +1,152 @@
+//! Purges: deletion of the objects of unlinked and truncated files (I7, R22, R23).
+//!
+//! 1. An operation commits a record `p/`. The purge is queued when the record is durable, or when a takeover finds it.
+//! 2. A task truncates and deletes the objects, and repeats each request until it succeeds.
+//! 3. The record is deleted, and the operations that wait for the file run again.
+//!
+//! [`Purges`] takes events, and returns the effects that the actor has to carry out.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use pando_proto::Ino;
+use pando_proto::mds::PurgeRecord;
+use pando_proto::osd::TrimKind;
+use rustc_hash::FxHashMap;
+
+/// Purges that run at once.
+const MAX_PURGES: usize = 16;
+/// Purges that run at once while operations wait for them. A placement group that is down then delays no other file.
+const MAX_URGENT_PURGES: usize = 256;
+
+/// An event that starts or ends purges.
+pub(super) enum PurgeEvent {
+    /// The actor has started after a takeover.
+    Resume,
+    /// The record `p/` of a file is durable.
+    Durable {
+        ino: Ino,
+        record: PurgeRecord,
+        /// The file still exists: operations wait for the purge, or will.
+        is_blocked: bool,
+    },
+    /// An operation waits for this file, which may have a purge in the queue.
+    Awaited(Ino),
+    /// All objects of the purge are deleted, or already have a newer generation.
+    Ended(Ino),
+}
+
+/// Work of the actor that follows from an event of the purges.
+#[derive(Debug, PartialEq)]
+pub(super) enum PurgeEffect {
+    /// Send the [`trims`] of a record, and report [`PurgeEvent::Ended`].
+    Start(Ino, PurgeRecord),
+    /// Commit the deletion of the record `p/`, which unblocks the file.
+    DeleteRecord(Ino),
+    /// Release the replies that wait until the objects of the file are truncated.
+    ReleaseReplies(Ino),
+    /// Run the operations again that wait for the file.
+    WakeInode(Ino),
+}
+
+/// Purges that run or wait. The queue is as long as the list of `p/` records in the pool.
+#[derive(Default)]
+pub(super) struct Purges {
+    /// Files for which operations wait, or will wait. They are purged first.
+    urgent: VecDeque<(Ino, PurgeRecord)>,
+    /// Purges that wait and are not urgent. The map is only used for lookups, so its order has no effect.
+    records: FxHashMap<Ino, PurgeRecord>,
+    /// Order of `records`. Files that have become urgent are skipped.
+    waiting: VecDeque<Ino>,
+    /// Number of purges that have started and not ended.
+    running: usize,
+}
+
+impl Purges {
+    /// Queues a purge that is not urgent. The purge starts with a later event.
+    pub fn queue(&mut self, ino: Ino, record: PurgeRecord) {
+        self.records.insert(ino, record);
+        self.waiting.push_back(ino);
+    }
+
+    /// Handles an event. The caller carries out the effects in their order, before the next event.
+    #[must_use]
+    pub fn handle(&mut self, event: PurgeEvent) -> Vec<PurgeEffect> {
+        let mut effects = Vec::new();
+        match event {
+            PurgeEvent::Resume => {}
+            PurgeEvent::Durable { ino, record, is_blocked: true } => self.urgent.push_back((ino, record)),
+            PurgeEvent::Durable { ino, record, is_blocked: false } => self.queue(ino, record),
+            PurgeEvent::Awaited(ino) => {
+                if let Some(record) = self.records.remove(&ino) {
+                    self.urgent.push_back((ino, record));
+                }
+            }
+            PurgeEvent::Ended(ino) => {
+                self.running -= 1;
+                // Operations on the file may run before the deletion of `p/` is durable. Objects that are granted from
+                // now on are in a later batch of the same shard, and the file moves to another subtree only after the
+                // deletion.
+                effects.push(PurgeEffect::DeleteRecord(ino));
+                effects.push(PurgeEffect::ReleaseReplies(ino));
+                effects.push(PurgeEffect::WakeInode(ino));
+            }
+        }
+        while let Some((ino, record)) = self.take_next() {
+            self.running += 1;
+            effects.push(PurgeEffect::Start(ino, record));
+        }
+        effects
+    }
+
+    /// Takes the next purge that the limits allow. Urgent purges count against both limits.
+    fn take_next(&mut self) -> Option<(Ino, PurgeRecord)> {
+        if self.running < MAX_URGENT_PURGES
+            && let Some(urgent) = self.urgent.pop_front()
+        {
+            return Some(urgent);
+        }
+        while self.running < MAX_PURGES {
+            let ino = self.waiting.pop_front()?;
+            if let Some(record) = self.records.remove(&ino) {
+                return Some((ino, record));
+            }
+        }
+        None
+    }
+}
+
+/// A request to an OSD that truncates or deletes objects of a file.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Trim {
+    pub kind: TrimKind,
+    /// Index of the object in the file.
+    pub index: u64,
+    /// New size of a truncated object, in bytes.
+    pub offset: u64,
+}
+
+/// Returns the requests that delete the data of a file from `record.from` on. The object size must not be 0.
+///
+/// The cost depends on the placement groups and on the existing objects, not on `max_size`, so that a sparse file does
+/// not delay other purges and is not blocked for long (R23). For that, `first_index_per_pg` returns the first object in
+/// each placement group, if a range has more objects than there are groups.
+pub(super) fn trims(
+    record: PurgeRecord,
+    first_index_per_pg: impl FnOnce(Range<u64>) -> Option<Vec<u64>>,
+) -> impl Iterator<Item = Trim> {
+    // If the new end of the file is inside an object, this object is truncated.
+    let offset = record.from % record.object_size;
+    let truncate =
+        (offset > 0).then(|| Trim { kind: TrimKind::Truncate, index: record.from / record.object_size, offset });
+    // All later objects are deleted.
+    let deleted = record.from.div_ceil(record.object_size)..record.max_size.div_ceil(record.object_size);
+    let deletes: Box<dyn Iterator<Item = (TrimKind, u64)>> = match first_index_per_pg(deleted.clone()) {
+        Some(indexes) => Box::new(indexes.into_iter().map(|index| (TrimKind::DeleteFrom, index))),
+        None => Box::new(deleted.map(|index| (TrimKind::Delete, index))),
+    };
+    truncate.into_iter().chain(deletes.map(|(kind, index)| Trim { kind, index, offset: 0 }))
+}
+
+#[cfg(test)]
+mod tests;
