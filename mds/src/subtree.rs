@@ -14,15 +14,14 @@
 //! | `leases` | a part: leases of clients, and their logs (R28 to R42) |
 //! | `orphans` | a part: removal of unlinked inodes that nobody has open (R19) |
 //! | `purges` | a part: deletion of the objects of unlinked and truncated files (R23) |
+//! | `spills` | a part: inline bodies that move to objects (R24) |
 //! | `effects` | events for these parts, and their effects |
 //! | `fetch`, `fetches` | records that operations miss |
 //! | `stop` | the end of the actor |
 //! | `freeze`, `run_state` | splits, merges and moves |
-//! | `background` | states of spills and requests for inode numbers |
-//! | `inos`, `merging`, `routes`, `spill`, `statfs` | one task each that operations may wait for |
+//! | `inos`, `merging`, `routes`, `statfs` | one task each that operations may wait for |
 
 mod actor;
-mod background;
 mod clients;
 mod commits;
 mod effects;
@@ -49,7 +48,7 @@ mod routes;
 mod run_queue;
 mod run_state;
 mod space;
-mod spill;
+mod spills;
 mod statfs;
 mod stop;
 mod transactions;

@@ -22,10 +22,10 @@ use pando_rpc::{Clock, Lease};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::background::{InoRequests, Spills};
 use super::commits::Commits;
 use super::fetches::Fetches;
 use super::inherited_limits::LimitCheck;
+use super::inos::InoRequests;
 use super::jobs::Jobs;
 use super::leases::Leases;
 use super::load_report::LoadReport;
@@ -38,6 +38,7 @@ use super::purges::Purges;
 use super::reclaims::Reclaims;
 use super::replies::Replies;
 use super::run_state::{CacheCopy, RunState};
+use super::spills::Spills;
 use super::transactions::{Prepare, Transactions};
 use crate::backends::Backends;
 use crate::command::SubtreeCommand;
@@ -129,6 +130,7 @@ pub(crate) struct Subtree {
     /// Checks of the inline limits that child subtrees inherit.
     pub(super) limit_check: LimitCheck,
     pub(super) ino_requests: InoRequests,
+    /// Files whose inline bodies are being moved to objects (R24).
     pub(super) spills: Spills,
     /// Files whose objects are to be deleted (R23).
     pub(super) purges: Purges,

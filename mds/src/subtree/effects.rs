@@ -7,6 +7,7 @@
 //! | `leases`, `logs` | [`Leases`](super::leases::Leases) |
 //! | `orphans` | [`Orphans`](super::orphans::Orphans) |
 //! | `purges` | [`Purges`](super::purges::Purges) |
+//! | `spills` | [`Spills`](super::spills::Spills) |
 //! | `transactions`, `coordinator`, `participant` | [`Transactions`](super::transactions::Transactions) |
 
 mod commits;
@@ -16,4 +17,5 @@ mod logs;
 mod orphans;
 mod participant;
 mod purges;
+mod spills;
 mod transactions;

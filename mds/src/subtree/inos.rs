@@ -1,5 +1,7 @@
 //! Allocation of inode numbers by the mons (R20).
 
+use std::collections::BTreeSet;
+
 use pando_proto::{Error, Ino, ShardId};
 
 use super::actor::Subtree;
@@ -11,6 +13,15 @@ use super::messages::Event;
 const INOS_PER_REQUEST: u64 = 16 * 1024;
 /// When fewer numbers are left, the next range is requested in advance.
 const LOW_WATER: u64 = INOS_PER_REQUEST / 4;
+
+/// Requests to the mons for inode numbers (R20).
+#[derive(Default)]
+pub(super) struct InoRequests {
+    /// Shards for which a range of numbers was requested.
+    pub in_flight: BTreeSet<ShardId>,
+    /// Shards in which inodes are created.
+    pub used: BTreeSet<ShardId>,
+}
 
 impl Subtree {
     /// Parks a job until the mons have allocated inode numbers in a shard.

@@ -15,6 +15,7 @@ use super::leases::LeaseEvent;
 use super::messages::Event;
 use super::orphans::OrphanEvent;
 use super::purges::PurgeEvent;
+use super::spills::SpillEvent;
 use super::transactions::TransactionEvent;
 use crate::memory::Kind;
 use crate::trace::Stopwatch;
@@ -160,7 +161,7 @@ impl Subtree {
                 self.apply_commit_effects(effect);
             }
             Event::Inos(shard, range) => self.inos_arrived(shard, range),
-            Event::Spilled(ino, outcome) => self.spilled(ino, outcome),
+            Event::Spilled(ino, outcome) => self.drive_spills(SpillEvent::Written(ino, outcome)),
             Event::Purged(ino) => self.drive_purges(PurgeEvent::Ended(ino)),
             Event::Usage(usage) => self.usage_arrived(usage),
             Event::RoutesRaised(raised) => self.routes_raised(raised),

@@ -14,6 +14,7 @@ use crate::subtree::messages::Event;
 use crate::subtree::purges::PurgeEvent;
 use crate::subtree::replies::Remember;
 use crate::subtree::space::Space;
+use crate::subtree::spills::SpillEvent;
 use crate::subtree::transactions::TransactionEvent;
 use crate::takeover::{also_fenced, raise_all};
 
@@ -119,7 +120,7 @@ impl Subtree {
                 let is_blocked = self.namespace.is_blocked(ino);
                 self.drive_purges(PurgeEvent::Durable { ino, record, is_blocked });
             }
-            OnDurable::Spill(ino) => self.write_spill(ino),
+            OnDurable::Spill(ino) => self.drive_spills(SpillEvent::IntentDurable(ino)),
             OnDurable::Transaction(id) => self.drive_transactions(TransactionEvent::Stored(id)),
             OnDurable::LogClosed(client, stream) => self.drive_leases(LeaseEvent::LogClosed(client, stream)),
         }
