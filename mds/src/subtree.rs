@@ -15,8 +15,8 @@
 //! | `orphans` | a part: removal of unlinked inodes that nobody has open (R19) |
 //! | `purges` | a part: deletion of the objects of unlinked and truncated files (R23) |
 //! | `spills` | a part: inline bodies that move to objects (R24) |
+//! | `fetches` | a part: records that operations miss (R8) |
 //! | `effects` | events for these parts, and their effects |
-//! | `fetch`, `fetches` | records that operations miss |
 //! | `stop` | the end of the actor |
 //! | `freeze`, `run_state` | splits, merges and moves |
 //! | `inos`, `merging`, `routes`, `statfs` | one task each that operations may wait for |
@@ -26,7 +26,6 @@ mod clients;
 mod commits;
 mod effects;
 mod errors;
-mod fetch;
 mod fetches;
 mod freeze;
 mod inherited_limits;

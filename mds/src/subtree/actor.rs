@@ -121,6 +121,7 @@ pub(crate) struct Subtree {
     pub(super) jobs: Jobs,
     pub(super) replies: Replies,
     pub(super) commits: Commits,
+    /// Records that operations miss (R8).
     pub(super) fetches: Fetches,
     pub(super) transactions: Transactions,
     /// Leases of clients on directories.

@@ -8,10 +8,12 @@
 //! | `orphans` | [`Orphans`](super::orphans::Orphans) |
 //! | `purges` | [`Purges`](super::purges::Purges) |
 //! | `spills` | [`Spills`](super::spills::Spills) |
+//! | `fetches` | [`Fetches`](super::fetches::Fetches) |
 //! | `transactions`, `coordinator`, `participant` | [`Transactions`](super::transactions::Transactions) |
 
 mod commits;
 mod coordinator;
+mod fetches;
 mod leases;
 mod logs;
 mod orphans;

@@ -1,11 +1,30 @@
-//! Fetches of records that operations miss. Equal fetches are made once.
+//! Fetches of records that operations miss (R8).
+//!
+//! 1. A job names the records that it misses. The records are pinned, and equal fetches are made once.
+//! 2. The fetches leave at the end of the turn, so that the records of one shard share a call. A fetch waits for the
+//!    fence of its shard (R3). A large fetch also waits for memory (I8).
+//! 3. Each result is installed in the namespace. A job runs again after its last result, or fails at its first error.
+//!
+//! [`Fetches`] takes requests and results, and returns the effects that the actor has to carry out.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
+use pando_mds_core::Namespace;
 use pando_mds_core::api::{Fetch, FetchToken, Fetched};
-use pando_proto::Error;
+use pando_mds_core::records::Key;
+use pando_proto::{Error, ShardId};
 use rustc_hash::FxHashMap;
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
+
+use crate::backends::Page;
+
+/// Keys in one call.
+const MAX_KEYS_PER_CALL: usize = 256;
+/// Expected bytes of the records in one call. An OSD refuses to answer with more than 8 MiB.
+const MAX_BYTES_PER_CALL: usize = 4 << 20;
+/// Position of the name in the key of a dentry or back link. Kind and inode number are before it.
+const NAME_OFFSET: usize = 9;
 
 /// The result of a fetch.
 pub(crate) struct FetchResult {
@@ -13,11 +32,46 @@ pub(crate) struct FetchResult {
     pub result: Result<Fetched, Error>,
 }
 
+impl FetchResult {
+    /// Converts the answer to a [`FetchEffect::Get`]. An error is the result for each key.
+    pub(super) fn of_get(keys: Vec<Key>, answer: Result<Vec<Option<Bytes>>, Error>) -> Vec<Self> {
+        match answer {
+            Ok(values) => keys.into_iter().zip(values).map(record_arrived).collect(),
+            Err(error) => {
+                keys.into_iter().map(|key| Self { fetch: Fetch::Record(key), result: Err(error.clone()) }).collect()
+            }
+        }
+    }
+
+    /// Converts the answer to a [`FetchEffect::Scan`].
+    pub(super) fn of_scan(fetch: Fetch, answer: Result<Page, Error>) -> Self {
+        let result = answer.map(|page| page_arrived(&fetch, page));
+        Self { fetch, result }
+    }
+}
+
+/// Work of the actor that follows from a step of the fetches.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum FetchEffect {
+    /// Read these records in one call, and pass each result to [`Fetches::arrived`].
+    Get(ShardId, Vec<Key>),
+    /// Read up to `limit` records from `start` to before `end`, and pass the result to [`Fetches::arrived`].
+    Scan { fetch: Fetch, shard: ShardId, start: Bytes, end: Bytes, limit: u32 },
+    /// Run the parked job with this number again.
+    Resume(u64),
+    /// Fail the parked job with this number.
+    Fail(u64, Error),
+}
+
+/// The effects of one step, in the order in which they have to be carried out.
+pub(super) type FetchEffects = SmallVec<[FetchEffect; 1]>;
+
 /// A fetch that has no result yet.
-pub(super) struct InFlightFetch {
-    pub token: FetchToken,
+struct InFlightFetch {
+    /// The moment at which the fetch began. The namespace keeps records that have changed since.
+    token: FetchToken,
     /// Numbers of the jobs that wait for the result.
-    pub waiters: SmallVec<[u64; 2]>,
+    waiters: SmallVec<[u64; 2]>,
     /// Expected bytes of the result if the fetch is large and was sent, else 0.
     bytes: usize,
 }
@@ -25,6 +79,7 @@ pub(super) struct InFlightFetch {
 /// All fetches of a subtree that have no result yet.
 #[derive(Default)]
 pub(super) struct Fetches {
+    /// All fetches, sent or not. The map is only used for lookups, so its order has no effect.
     in_flight: FxHashMap<Fetch, InFlightFetch>,
     /// Number of results that each waiting job still needs.
     missing: BTreeMap<u64, usize>,
@@ -37,41 +92,79 @@ pub(super) struct Fetches {
 }
 
 impl Fetches {
-    /// Notes that a job waits for so many results.
-    pub fn wait(&mut self, job: u64, results: usize) {
-        self.missing.insert(job, results);
+    /// Queues the fetches of the job with this number, and pins their records for the job.
+    pub fn request(&mut self, job: u64, fetches: SmallVec<[Fetch; 2]>, namespace: &mut Namespace) {
+        self.missing.insert(job, fetches.len());
+        for fetch in fetches {
+            namespace.pin(job, &fetch);
+            if let Some(in_flight) = self.in_flight.get_mut(&fetch) {
+                in_flight.waiters.push(job);
+                continue;
+            }
+            let token = namespace.begin_fetch(&fetch);
+            self.in_flight.insert(fetch.clone(), InFlightFetch { token, waiters: smallvec![job], bytes: 0 });
+            self.unsent.push(fetch);
+        }
     }
 
-    /// Adds a job to the waiters of a fetch; false if there is no such fetch yet.
-    pub fn join(&mut self, fetch: &Fetch, job: u64) -> bool {
-        let Some(in_flight) = self.in_flight.get_mut(fetch) else { return false };
-        in_flight.waiters.push(job);
-        true
+    /// True if [`Self::flush`] may have something to send.
+    pub fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty() || !self.large.is_empty()
     }
 
-    /// Queues a new fetch.
-    pub fn begin(&mut self, fetch: Fetch, token: FetchToken, job: u64) {
-        self.in_flight.insert(fetch.clone(), InFlightFetch { token, waiters: smallvec::smallvec![job], bytes: 0 });
-        self.unsent.push(fetch);
+    /// Ends a turn: returns the calls that may leave now.
+    ///
+    /// `require_fence` says whether a shard may be read. `has_room` says whether a further large fetch may leave while
+    /// so many bytes are expected.
+    #[must_use]
+    pub fn flush(
+        &mut self,
+        namespace: &Namespace,
+        mut require_fence: impl FnMut(ShardId) -> bool,
+        has_room: impl Fn(usize) -> bool,
+    ) -> FetchEffects {
+        let mut effects = FetchEffects::new();
+        // The keys that leave in this turn, each with the expected bytes of its record.
+        let mut records: BTreeMap<ShardId, Vec<(Key, usize)>> = BTreeMap::new();
+
+        // Small records leave at once. Bodies and pages queue behind the large fetches of earlier turns.
+        for fetch in std::mem::take(&mut self.unsent) {
+            let shard = shard_of(&fetch);
+            if !require_fence(shard) {
+                // R3: the fence is raised first. The fetch is sent when the fence stands.
+                self.unsent.push(fetch);
+                continue;
+            }
+            match (namespace.expected_bytes(&fetch), fetch) {
+                (0, Fetch::Record(key)) => records.entry(shard).or_default().push((key, 0)),
+                (bytes, fetch) => self.large.push_back((fetch, bytes)),
+            }
+        }
+
+        // Large fetches leave while there is room. The others wait until results have arrived.
+        while has_room(self.bytes)
+            && let Some((fetch, bytes)) = self.next_large()
+        {
+            let shard = shard_of(&fetch);
+            let ((start, end), limit) = match fetch {
+                Fetch::Record(key) => {
+                    records.entry(shard).or_default().push((key, bytes));
+                    continue;
+                }
+                Fetch::Dentries { dir, ref after, limit } => (Key::dentries_after(dir, after), limit),
+                Fetch::BackLinks { ino, ref after, limit } => (Key::back_links_after(ino, after), limit),
+            };
+            effects.push(FetchEffect::Scan { fetch, shard, start, end, limit });
+        }
+
+        for (shard, keys) in records {
+            add_gets(&mut effects, shard, keys);
+        }
+        effects
     }
 
-    /// Takes all fetches that are to be sent.
-    pub fn take_unsent(&mut self) -> Vec<Fetch> {
-        std::mem::take(&mut self.unsent)
-    }
-
-    /// Queues a fetch again that cannot be sent yet.
-    pub fn postpone(&mut self, fetch: Fetch) {
-        self.unsent.push(fetch);
-    }
-
-    /// Queues a fetch whose result probably has so many bytes.
-    pub fn add_large(&mut self, fetch: Fetch, bytes: usize) {
-        self.large.push_back((fetch, bytes));
-    }
-
-    /// Takes the next large fetch, which is to be sent.
-    pub fn next_large(&mut self) -> Option<(Fetch, usize)> {
+    /// Takes the next large fetch, and counts its bytes as expected.
+    fn next_large(&mut self) -> Option<(Fetch, usize)> {
         let (fetch, bytes) = self.large.pop_front()?;
         if let Some(in_flight) = self.in_flight.get_mut(&fetch) {
             in_flight.bytes = bytes;
@@ -80,26 +173,82 @@ impl Fetches {
         Some((fetch, bytes))
     }
 
+    /// Installs a result in the namespace, and returns the effects for the jobs that need not wait any more.
+    #[must_use]
+    pub fn arrived(&mut self, FetchResult { fetch, result }: FetchResult, namespace: &mut Namespace) -> FetchEffects {
+        let mut effects = FetchEffects::new();
+        let Some(ended) = self.in_flight.remove(&fetch) else { return effects };
+        self.bytes -= ended.bytes;
+        // A record that does not decode fails its jobs in the same way as a call that has failed.
+        let outcome = match result {
+            Ok(fetched) => namespace.install(ended.token, fetched),
+            Err(error) => {
+                namespace.abandon_fetch(ended.token);
+                Err(error)
+            }
+        };
+        for job in ended.waiters {
+            // A job that has failed at another fetch is still among the waiters, but misses nothing.
+            let Some(missing) = self.missing.get_mut(&job) else { continue };
+            *missing -= 1;
+            match &outcome {
+                Ok(()) if *missing > 0 => continue,
+                Ok(()) => effects.push(FetchEffect::Resume(job)),
+                Err(error) => effects.push(FetchEffect::Fail(job, error.clone())),
+            }
+            self.missing.remove(&job);
+        }
+        effects
+    }
+
     /// Expected bytes of the results of all large fetches that were sent.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
+}
 
-    /// Ends a fetch, and returns its token and waiters.
-    pub fn end(&mut self, fetch: &Fetch) -> Option<InFlightFetch> {
-        let ended = self.in_flight.remove(fetch)?;
-        self.bytes -= ended.bytes;
-        Some(ended)
-    }
-
-    /// Counts a result for a job. True if the job can go on: it has all results, or one of them is an error.
-    pub fn has_result(&mut self, job: u64, is_error: bool) -> bool {
-        let Some(missing) = self.missing.get_mut(&job) else { return false };
-        *missing -= 1;
-        let can_go_on = *missing == 0 || is_error;
-        if can_go_on {
-            self.missing.remove(&job);
+/// Divides the keys of a shard into calls. Each key comes with the expected bytes of its record.
+fn add_gets(effects: &mut FetchEffects, shard: ShardId, keys: Vec<(Key, usize)>) {
+    let mut call = Vec::new();
+    let mut call_bytes = 0;
+    for (key, bytes) in keys {
+        if call.len() == MAX_KEYS_PER_CALL || call_bytes + bytes > MAX_BYTES_PER_CALL {
+            effects.push(FetchEffect::Get(shard, std::mem::take(&mut call)));
+            call_bytes = 0;
         }
-        can_go_on
+        call.push(key);
+        call_bytes += bytes;
+    }
+    effects.push(FetchEffect::Get(shard, call));
+}
+
+fn shard_of(fetch: &Fetch) -> ShardId {
+    match fetch {
+        Fetch::Record(key) => key.shard(),
+        Fetch::Dentries { dir, .. } => dir.shard(),
+        Fetch::BackLinks { ino, .. } => ino.shard(),
     }
 }
+
+fn record_arrived((key, value): (Key, Option<Bytes>)) -> FetchResult {
+    FetchResult { fetch: Fetch::Record(key.clone()), result: Ok(Fetched::Record(key, value)) }
+}
+
+fn page_arrived(fetch: &Fetch, (records, next): Page) -> Fetched {
+    let end = next.is_none();
+    let tail = |key: &Bytes| key.slice(NAME_OFFSET.min(key.len())..);
+    match fetch {
+        Fetch::Dentries { dir, after, .. } => {
+            let entries = records.into_iter().map(|(key, value)| (tail(&key), value)).collect();
+            Fetched::Dentries { dir: *dir, after: after.clone(), entries, end }
+        }
+        Fetch::BackLinks { ino, after, .. } => {
+            let links = records.iter().map(|(key, _)| tail(key)).collect();
+            Fetched::BackLinks { ino: *ino, after: after.clone(), links, end }
+        }
+        Fetch::Record(key) => Fetched::Record(key.clone(), None),
+    }
+}
+
+#[cfg(test)]
+mod tests;

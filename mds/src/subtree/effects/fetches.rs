@@ -1,0 +1,73 @@
+//! Jobs that miss records, and the effects of their fetches (R8).
+
+use pando_mds_core::api::Fetch;
+use pando_mds_core::records::Key;
+use smallvec::SmallVec;
+
+use crate::memory::Kind;
+use crate::subtree::actor::Subtree;
+use crate::subtree::errors::overloaded;
+use crate::subtree::fetches::{FetchEffect, FetchEffects, FetchResult};
+use crate::subtree::job::Job;
+use crate::subtree::messages::Event;
+use crate::trace::Cause;
+
+impl Subtree {
+    /// Parks a job until its records are in memory.
+    pub(in crate::subtree) fn fetch(&mut self, mut job: Job, fetches: SmallVec<[Fetch; 2]>) {
+        let pinned = self.namespace.usage().pinned_bytes;
+        // I8: only the first round is refused for memory. A job that has pinned records frees them when it ends.
+        let is_pinned =
+            job.fetch_rounds == 1 && self.memory.is_pinned(self.own.subtree, pinned) && !job.must_complete();
+        if is_pinned || self.jobs.is_full(&job) {
+            return self.fail(job, overloaded("too many operations wait for records"));
+        }
+        self.track(&mut job);
+        self.fetches.request(job.id, fetches, &mut self.namespace);
+        self.jobs.park(job, Cause::Fetch);
+    }
+
+    /// Sends the fetches of this turn.
+    pub(in crate::subtree) fn start_fetches(&mut self) {
+        if !self.fetches.has_unsent() {
+            return;
+        }
+        let require_fence = |shard| self.commits.require_fence(shard);
+        let has_room = |bytes| self.share.has_room(Kind::FetchBytes, bytes);
+        let effects = self.fetches.flush(&self.namespace, require_fence, has_room);
+        self.apply_fetch_effects(effects);
+    }
+
+    /// Installs fetched records, and resumes the operations that have all their records.
+    pub(in crate::subtree) fn fetched(&mut self, results: Vec<FetchResult>) {
+        for result in results {
+            let effects = self.fetches.arrived(result, &mut self.namespace);
+            self.apply_fetch_effects(effects);
+        }
+    }
+
+    fn apply_fetch_effects(&mut self, effects: FetchEffects) {
+        for effect in effects {
+            match effect {
+                FetchEffect::Get(shard, keys) => {
+                    let getting = self.backends.records.get(shard, keys.iter().map(Key::encode).collect());
+                    self.spawn(async move { Event::Fetched(FetchResult::of_get(keys, getting.await)) });
+                }
+                FetchEffect::Scan { fetch, shard, start, end, limit } => {
+                    let scanning = self.backends.records.scan(shard, start, end, limit);
+                    self.spawn(async move { Event::Fetched(vec![FetchResult::of_scan(fetch, scanning.await)]) });
+                }
+                FetchEffect::Resume(job) => {
+                    if let Some(job) = self.jobs.resume(job) {
+                        self.requeue(job);
+                    }
+                }
+                FetchEffect::Fail(job, error) => {
+                    if let Some(job) = self.jobs.resume(job) {
+                        self.fail(job, error);
+                    }
+                }
+            }
+        }
+    }
+}
