@@ -16,18 +16,20 @@
 //! | `purges` | a part: deletion of the objects of unlinked and truncated files (R23) |
 //! | `spills` | a part: inline bodies that move to objects (R24) |
 //! | `fetches` | a part: records that operations miss (R8) |
+//! | `freezer` | a part: the freeze for a split, merge or move (R11, R12) |
 //! | `effects` | events for these parts, and their effects |
 //! | `stop` | the end of the actor |
-//! | `freeze`, `run_state` | splits, merges and moves |
+//! | `resolve_directory`, `cache_copy` | the directory for a split; the copy of the cache for a move |
 //! | `inos`, `merging`, `routes`, `statfs` | one task each that operations may wait for |
 
 mod actor;
+mod cache_copy;
 mod clients;
 mod commits;
 mod effects;
 mod errors;
 mod fetches;
-mod freeze;
+mod freezer;
 mod inherited_limits;
 mod inos;
 mod job;
@@ -43,9 +45,9 @@ mod purges;
 mod raise_routes;
 mod reclaims;
 mod replies;
+mod resolve_directory;
 mod routes;
 mod run_queue;
-mod run_state;
 mod space;
 mod spills;
 mod statfs;

@@ -22,8 +22,10 @@ use pando_rpc::{Clock, Lease};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
+use super::cache_copy::CacheCopy;
 use super::commits::Commits;
 use super::fetches::Fetches;
+use super::freezer::{FreezeEvent, Freezer};
 use super::inherited_limits::LimitCheck;
 use super::inos::InoRequests;
 use super::jobs::Jobs;
@@ -37,7 +39,6 @@ use super::orphans::Orphans;
 use super::purges::Purges;
 use super::reclaims::Reclaims;
 use super::replies::Replies;
-use super::run_state::{CacheCopy, RunState};
 use super::spills::Spills;
 use super::transactions::{Prepare, Transactions};
 use crate::backends::Backends;
@@ -107,7 +108,9 @@ pub(crate) struct Subtree {
     /// Subscriptions to the keep-alives of sessions (R9).
     pub(super) subscriptions: Rc<SessionSubscriptions>,
     pub(super) load: LoadReport,
-    pub(super) run_state: RunState,
+    /// The freeze for a split, merge or move (R11, R12).
+    pub(super) freezer: Freezer,
+    /// The copy of the cache for a move (R12).
     pub(super) cache_copy: CacheCopy,
     /// Commands to the supervisor of this subtree.
     pub(super) control: mpsc::Sender<SubtreeCommand>,
@@ -196,7 +199,7 @@ impl Subtree {
             topology: None,
             subscriptions: Rc::new(SessionSubscriptions::new(deps.sessions, own.subtree)),
             load: LoadReport::new(deps.loads, own.subtree),
-            run_state: RunState::default(),
+            freezer: Freezer::new(own.subtree),
             cache_copy: CacheCopy::default(),
             control: deps.control,
             full_pgs: deps.full_pgs,
@@ -312,11 +315,11 @@ handlers!(
     Call => call,
     MapChanged => receive_map,
     Stop => receive_stop,
-    Freeze => freeze,
-    Thaw => thaw,
+    Freeze => receive_freeze,
+    Thaw => receive_thaw,
     Release => release_cache,
     ResolveDirectory => resolve_directory,
-    Export => export,
+    Export => receive_export,
     CheckBudget => check_budget,
     Prepare => receive_prepare,
     Event => receive_event,
@@ -333,6 +336,18 @@ impl Subtree {
 
     fn receive_stop(&mut self, Stop(reason): Stop) {
         self.stop(reason);
+    }
+
+    fn receive_freeze(&mut self, freeze: Freeze) {
+        self.drive_freezer(FreezeEvent::Freeze(freeze));
+    }
+
+    fn receive_thaw(&mut self, Thaw(token): Thaw) {
+        self.drive_freezer(FreezeEvent::Thaw(token));
+    }
+
+    fn receive_export(&mut self, Export(step, reply): Export) {
+        let _ = reply.send(self.cache_copy.next_part(step, &mut self.namespace));
     }
 
     fn receive_event(&mut self, event: Event) {

@@ -4,16 +4,18 @@
 //! | module | part |
 //! |---|---|
 //! | `commits` | [`Commits`](super::commits::Commits) |
+//! | `fetches` | [`Fetches`](super::fetches::Fetches) |
+//! | `freezer` | [`Freezer`](super::freezer::Freezer) |
 //! | `leases`, `logs` | [`Leases`](super::leases::Leases) |
 //! | `orphans` | [`Orphans`](super::orphans::Orphans) |
 //! | `purges` | [`Purges`](super::purges::Purges) |
 //! | `spills` | [`Spills`](super::spills::Spills) |
-//! | `fetches` | [`Fetches`](super::fetches::Fetches) |
 //! | `transactions`, `coordinator`, `participant` | [`Transactions`](super::transactions::Transactions) |
 
 mod commits;
 mod coordinator;
 mod fetches;
+mod freezer;
 mod leases;
 mod logs;
 mod orphans;

@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 use super::actor::Subtree;
 use super::errors::overloaded;
+use super::freezer::FreezeEvent;
 use super::job::{Job, ReplyTo, Work};
 use super::jobs::WaitFor;
 use super::leases::LeaseEvent;
@@ -90,7 +91,7 @@ impl Subtree {
 
     /// True if operations may run. Transactions from before the takeover end first (R18).
     fn may_run(&self) -> bool {
-        self.is_running() && !self.transactions.is_recovering()
+        self.freezer.is_running() && !self.transactions.is_recovering()
     }
 
     /// Sends what the turn caused; true if there is more to evict.
@@ -113,7 +114,11 @@ impl Subtree {
                 std::panic::resume_unwind(error.into_panic());
             }
         }
-        self.check_drained();
+        if self.freezer.has_freeze() {
+            // One turn can end both steps. The queued prepare requests are refused between them.
+            self.drive_freezer(FreezeEvent::CheckRecalled);
+            self.drive_freezer(FreezeEvent::CheckDrained);
+        }
         self.jobs.set_paused(!self.may_run());
         self.share.report([
             self.jobs.open_jobs(),
@@ -379,7 +384,7 @@ impl Subtree {
             Work::ResolveDirectory(_) | Work::ApplyDecision(_) | Work::RenameRoot => self.jobs.push_priority(job),
             Work::Prepare(ref prepare) if prepare.is_own() => self.jobs.push_priority(job),
             // Two frozen subtrees must not wait for each other.
-            Work::Prepare(_) if !self.is_running() => self.reply_busy(job),
+            Work::Prepare(_) if !self.freezer.is_running() => self.reply_busy(job),
             _ => self.jobs.push(job),
         }
     }

@@ -15,7 +15,6 @@ use crate::subtree::job::{Job, ReplyTo, Work};
 use crate::subtree::jobs::WaitFor;
 use crate::subtree::leases::{Conditions, GrantDecision, LeaseEffect, LeaseEvent, fence_session};
 use crate::subtree::messages::{AttachHolder, Event, HolderRequest};
-use crate::subtree::run_state::RunState;
 use crate::trace::Trace;
 
 impl Subtree {
@@ -24,7 +23,7 @@ impl Subtree {
         Conditions {
             now,
             map: Arc::clone(&self.map),
-            is_freezing: !matches!(self.run_state, RunState::Running),
+            is_freezing: self.freezer.has_freeze(),
             is_pool_full: self.full_pgs.was_any_full(now),
             rank_lease_left: self.lease.remaining(),
             is_owner: self.is_still_ours(),

@@ -20,9 +20,9 @@ impl Subtree {
             Ok(prepare) => prepare,
             Err(error) => return drop(reply.send(Err(self.with_origin(error)))),
         };
-        let admission = if self.stop_reason.is_some() || self.is_frozen() {
+        let admission = if self.stop_reason.is_some() || self.freezer.is_frozen() {
             Admission::Closed
-        } else if self.is_running() {
+        } else if self.freezer.is_running() {
             Admission::Open
         } else {
             Admission::Draining

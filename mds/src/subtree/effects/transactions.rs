@@ -142,7 +142,7 @@ impl Subtree {
         let has_name = self.map.subtrees.get(&self.own.subtree).is_some_and(|own| own.parent_dir.is_some());
         // R12: a frozen subtree changes nothing. The job is queued after the freeze, or when the subtree is opened
         // again.
-        if has_name && !self.is_frozen() && self.transactions.begin_root_rename() {
+        if has_name && !self.freezer.is_frozen() && self.transactions.begin_root_rename() {
             let job = self.new_job(Work::RenameRoot, ClientId(0), 0, ReplyTo::Nobody);
             self.jobs.push_priority(job);
         }

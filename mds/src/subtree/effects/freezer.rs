@@ -1,0 +1,40 @@
+//! Events and effects of the freezer, and the release of a frozen subtree's cache (R11, R12).
+
+use pando_mds_core::Namespace;
+use pando_proto::{Error, Reason};
+
+use crate::subtree::actor::Subtree;
+use crate::subtree::errors::RETRY_IMMEDIATELY;
+use crate::subtree::freezer::{FreezeConditions, FreezeEffect, FreezeEvent};
+use crate::subtree::leases::LeaseEvent;
+use crate::subtree::messages::{Release, Released};
+
+impl Subtree {
+    /// Passes an event to the freezer, and carries out its effect.
+    pub(in crate::subtree) fn drive_freezer(&mut self, event: FreezeEvent) {
+        let conditions = FreezeConditions {
+            namespace: &self.namespace,
+            is_stopped: self.stop_reason.is_some(),
+            has_leases: !self.leases.is_empty(),
+            has_work: !self.commits.are_drained() || !self.events.is_empty() || self.transactions.is_busy(),
+        };
+        match self.freezer.handle(event, conditions) {
+            Some(FreezeEffect::RecallLeases) => self.drive_leases(LeaseEvent::RecallAll),
+            Some(FreezeEffect::RefusePrepares) => self.refuse_queued_prepares(),
+            Some(FreezeEffect::RenameRoot) => self.rename_root_if_due(),
+            None => {}
+        }
+    }
+
+    /// Returns the cache of a frozen subtree, and ends the actor.
+    pub(in crate::subtree) fn release_cache(&mut self, Release(reply): Release) {
+        if !self.freezer.is_frozen() || self.stop_reason.is_some() {
+            return;
+        }
+        let config = self.namespace.config().clone();
+        let namespace = std::mem::replace(&mut self.namespace, Namespace::new(config));
+        let _ = reply.send(Released { own: self.own, namespace });
+        let message = "the subtree continues under another epoch";
+        self.stop(Error::new(Reason::Unavailable, message).retry_after(RETRY_IMMEDIATELY));
+    }
+}
