@@ -22,6 +22,7 @@ mod open;
 mod participant;
 pub(super) mod prepare_round;
 mod requests;
+mod start;
 mod validated_prepare;
 
 use std::cell::Cell;
@@ -39,6 +40,7 @@ use self::handles::id_of;
 use self::open::{OpenTransaction, Role};
 pub(super) use self::participant::{Admission, answer_of, prepared_response};
 pub(super) use self::requests::Plan;
+pub(super) use self::start::{Probe, ProbeDecision, Start, StartConditions};
 pub(crate) use self::validated_prepare::{Prepare, PrepareReply, ValidatedPrepare};
 use crate::ownership::Ownership;
 
@@ -108,7 +110,7 @@ impl Transactions {
     }
 
     /// True if no further transaction may begin.
-    pub fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.open.len() >= MAX_OPEN
     }
 

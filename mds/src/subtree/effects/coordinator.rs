@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use pando_cluster_map::TransactionId;
-use pando_mds_core::api::{self, Fetch, Reads};
-use pando_mds_core::cross_subtree::{CheckStage, CrossSubtreeOp, Directory, Refusal};
+use pando_mds_core::api::{self, Reads};
+use pando_mds_core::cross_subtree::CrossSubtreeOp;
 use pando_mon_client::MapWatch;
 use pando_proto::mds::operation_result::Result as OpReply;
 use pando_proto::mds::{Completed, Crossing, OperationResult, Target};
 use pando_proto::{Errno, Error, Ino, Reason, SubtreeId};
-use smallvec::{SmallVec, smallvec};
+use smallvec::smallvec;
 use tokio::sync::mpsc;
 
 use crate::command::{SubtreeCommand, run_command};
@@ -19,8 +19,7 @@ use crate::subtree::errors::overloaded;
 use crate::subtree::job::{Job, ReplyTo};
 use crate::subtree::messages::Event;
 use crate::subtree::replies::Remember;
-use crate::subtree::transactions::prepare_round::RoundOutcome;
-use crate::subtree::transactions::{Ending, Plan, TransactionEvent};
+use crate::subtree::transactions::{Ending, Plan, Probe, ProbeDecision, Start, StartConditions, TransactionEvent};
 use crate::trace::Cause;
 
 /// Delay before a client repeats a request that failed because of a split.
@@ -36,53 +35,20 @@ impl Subtree {
         reads: Reads,
     ) {
         self.track(&mut job);
-        if self.transactions.is_full() || self.jobs.is_full(&job) {
-            let error = overloaded("too many operations between subtrees are under way");
-            return self.fail_when_durable(job, error, Reads::new());
-        }
-        // I9: the records of a transaction may use the reserve. So a new link has to be refused before it begins.
-        if matches!(op.reply, Some(OpReply::Link(_)))
-            && op.refusal.is_none()
-            && self.space().is_full(self.own.root.shard())
-        {
-            return self.fail_when_durable(job, Error::no_space(), reads);
-        }
-        let to = op.remote_name.as_ref().map_or(self.own.subtree, |there| there.subtree);
-        match self.is_descendant(op.directory, to) {
-            Ok(true) if op.refusal.is_none() => {
-                op.refusal = Some(Refusal { errno: Errno::EINVAL, after: CheckStage::Permission });
-            }
-            Ok(_) => {}
-            Err(fetches) => {
+        let conditions = StartConditions {
+            map: &self.map,
+            can_park_job: !self.jobs.is_full(&job),
+            is_pool_full: self.space().is_full(self.own.root.shard()),
+        };
+        match self.transactions.decide_start(&mut op, &conditions, &mut self.namespace) {
+            Start::Overloaded(error) => self.fail_when_durable(job, error, Reads::new()),
+            Start::Refuse(error) => self.fail_when_durable(job, error, reads),
+            Start::Fetch(fetches) => {
                 job.fetch_rounds += 1;
-                return self.fetch(job, fetches);
+                self.fetch(job, fetches);
             }
-        }
-        if op.refusal.is_some() || matches!(op.directory, Directory::Plain(_)) {
-            return self.probe(job, &op, reads);
-        }
-        self.begin_transaction(Some(job), op, reads);
-    }
-
-    /// True if the subtree `to` lies below a directory that is to be moved there, by the map of this actor (R17). The
-    /// error contains the records that are missing for the answer.
-    pub(super) fn is_descendant(&mut self, directory: Directory, to: SubtreeId) -> Result<bool, SmallVec<[Fetch; 2]>> {
-        let map = &self.map;
-        match directory {
-            Directory::None => Ok(false),
-            Directory::Root(root) => Ok(map.with_descendants([root]).contains(&to)),
-            Directory::Plain(ino) => {
-                // Find the child of this subtree that is `to`, or lies above it.
-                let mut ancestor = to;
-                for _ in 0..=map.subtrees.len() {
-                    match map.subtrees.get(&ancestor).and_then(|subtree| subtree.parent) {
-                        Some(parent) if parent == self.own.subtree => break,
-                        Some(parent) => ancestor = parent,
-                        None => return Ok(false),
-                    }
-                }
-                Ok(self.namespace.children_below(ino)?.contains(&ancestor))
-            }
+            Start::Probe => self.probe(job, &op, reads),
+            Start::Transaction => self.begin_transaction(Some(job), op, reads),
         }
     }
 
@@ -91,24 +57,17 @@ impl Subtree {
     fn probe(&mut self, job: Job, op: &CrossSubtreeOp, reads: Reads) {
         let record = self.transactions.new_record(op, self.now);
         let round = Plan { op, record: &record }.probe(&job, &self.backends, &self.maps);
-        let CrossSubtreeOp { refusal, directory, .. } = *op;
-        let reply = op.reply.clone();
+        let probe = Probe::new(op);
         let control = self.control.clone();
         let maps = self.maps.clone();
         let id = job.id;
         self.jobs.park(job, Cause::Other);
         self.spawn(async move {
-            let ending = match (round.run().await, refusal) {
-                (RoundOutcome::Refused(error, _) | RoundOutcome::TimedOut(error, _), _) => Ending::Refused(error),
-                (RoundOutcome::Elsewhere(crossing, _), _) => Ending::Elsewhere(crossing),
-                (RoundOutcome::Unchanged(_), Some(_)) => Ending::Unchanged(Box::new(OperationResult { result: reply })),
-                (RoundOutcome::Busy(_) | RoundOutcome::Unchanged(_), _) => Ending::Retry,
-                (RoundOutcome::Prepared(_), Some(refusal)) => Ending::Refused(Error::posix(refusal.errno)),
-                (RoundOutcome::Prepared(_), None) => match directory {
-                    Directory::Plain(ino) => {
-                        split_directory(control, &maps, ino).await.map_or_else(Ending::Refused, |()| Ending::Retry)
-                    }
-                    Directory::None | Directory::Root(_) => Ending::Retry,
+            let ending = match probe.decide(round.run().await) {
+                ProbeDecision::End(ending) => ending,
+                ProbeDecision::Split(ino) => match split_directory(control, &maps, ino).await {
+                    Ok(()) => Ending::Retry,
+                    Err(error) => Ending::Refused(error),
                 },
             };
             Event::Probed(id, Box::new(ending), reads)

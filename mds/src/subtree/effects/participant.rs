@@ -107,7 +107,7 @@ impl Subtree {
     /// Continues a prepare request that the namespace accepts.
     fn accept_prepare(&mut self, job: Job, ready: PreparedChange) -> Option<(Job, Outcome)> {
         let Work::Prepare(prepare) = &job.work else { return None };
-        match self.is_descendant(ready.directory, prepare.coordinator()) {
+        match self.transactions.is_descendant(ready.directory, prepare.coordinator(), &self.map, &mut self.namespace) {
             Ok(false) => {}
             Ok(true) => {
                 self.fail_when_durable(job, Error::posix(Errno::EINVAL), ready.reads);

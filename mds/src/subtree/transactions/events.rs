@@ -28,7 +28,7 @@ pub enum TransactionEvent {
 }
 
 /// The end of the operation for which a transaction or a probe has begun.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub enum Ending {
     /// The operation has changed nothing, and is tried again after a pause.
     Retry,
