@@ -1,8 +1,9 @@
 //! Output of commands: text for users, JSON for programs.
 //!
-//! JSON of a file, from `pando ls`, `stat` and `find`: `name`, `kind` (`file`, `directory`, `symlink`), `ino`, `mode`
-//! (a number), `uid`, `gid`, `nlink`, `size` (bytes), `atime_ns`, `mtime_ns`, `ctime_ns`, `birth_time_ns` (since 1970,
-//! UTC), `entries` (of a directory), `target` (of a symlink).
+//! JSON of a file, from `pando ls`, `stat` and `find`: `name`, `kind` (`file`, `directory`, `symlink`, `fifo`,
+//! `socket`, `char-device`, `block-device`), `ino`, `mode` (a number), `uid`, `gid`, `nlink`, `size` (bytes),
+//! `atime_ns`, `mtime_ns`, `ctime_ns`, `birth_time_ns` (since 1970, UTC), `entries` (of a directory), `target` (of a
+//! symlink).
 //! `ls` without `-l` prints only `name`, `kind` and `ino`. So does `ls -l` for the entries of a directory that the user
 //! may not search.
 //! Bytes of a name that are not UTF-8 are printed as `\xNN`, and the object has `"escaped": true`.

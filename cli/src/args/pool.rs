@@ -9,6 +9,7 @@ pub enum PoolCommand {
     /// To and from PostgreSQL: changes wait during the copy, and an interrupted command changes nothing. To a bucket: the
     /// OSDs copy in the background, also after the command has ended, and there is no way back.
     Migrate {
+        /// The pool that gets another store.
         pool: PoolName,
         /// `osds`, postgres://USER@HOST/DATABASE or s3://BUCKET/PREFIX.
         url: String,

@@ -49,6 +49,7 @@ The file of `--config` is TOML. Its keys are the flags of the daemon, with `_` f
 | variable | meaning |
 |---|---|
 | `PANDO_MONS` | the mons, for commands, OSDs and ranks whose flags and files name none |
+| `PANDO_CREDENTIAL` | the file with the [credential](security.md), for commands and daemons whose flags and files name none |
 | `RUST_LOG` | the content of the [log](troubleshoot.md#logs) |
 | `PG*`, `AWS_*` | access to [external stores](stores.md) |
 ";
@@ -82,8 +83,9 @@ fn argument_row(argument: &Arg) -> String {
         if !choices.is_empty() {
             help += &format!(" [one of: {}]", choices.join(", "));
         }
-        for default in argument.get_default_values() {
-            help += &format!(" [default: {}]", default.display());
+        let defaults: Vec<_> = argument.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
+        if !defaults.is_empty() {
+            help += &format!(" [default: {}]", defaults.join(" "));
         }
     }
     format!("| `{short}{}` | {help} |\n", cell(argument))

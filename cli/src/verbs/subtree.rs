@@ -1,9 +1,10 @@
-//! `pando subtree`. JSON:
-//! - `ls`: `id`, `path` (a hint), `root_ino`, `parent` (0 for the root subtree), `owner` (a rank), `epoch`, `route`,
-//!   `pin` (a rank or null), `spread`, `moving_to` (a rank or null), `move_id`, `ops_per_s`, `busy_permille`,
-//!   `cached_inodes` (null without a report of the owner)
-//! - `split`, `merge`, `pin`, `unpin`, `spread`: `subtree`, `map_epoch`
-//! - `move`: also `rank` and `move_id` (0 if the rank was the owner already)
+//! `pando subtree ls`. JSON: `id`, `path` (a hint), `root_ino`, `parent` (0 for the root subtree), `owner` (a rank),
+//! `epoch`, `route`, `pin` (a rank or null), `spread`, `moving_to` (a rank or null), `move_id`, `ops_per_s`,
+//! `busy_permille`, `cached_inodes` (null without a report of the owner).
+//!
+//! `pando subtree split|merge|pin|unpin|spread`. JSON: `subtree`, `map_epoch`.
+//!
+//! `pando subtree move`. JSON: `subtree`, `map_epoch`, `rank`, `move_id` (0 if the rank was the owner already).
 
 use std::collections::BTreeMap;
 

@@ -35,7 +35,7 @@ pub struct HttpFlags {
     /// Address for metrics, and for the console of a mon; or `off`. Without a port, a mon takes 7180, and others a free one.
     #[arg(long, value_name = "HOST[:PORT]")]
     pub http: Option<String>,
-    /// Host name by which browsers and Prometheus reach that address.
+    /// Host name by which browsers and Prometheus reach the address of --http.
     #[arg(long, value_name = "HOST")]
     pub http_name: Option<String>,
     /// PEM file with a key and its certificates that browsers trust [default: the credential, if there is one].
