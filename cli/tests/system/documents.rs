@@ -109,3 +109,22 @@ fn links_lead_to_pages_and_headings() {
         }
     }
 }
+
+#[test]
+fn the_code_of_the_sdk_guide_is_an_excerpt_of_compiled_programs() {
+    // An excerpt may be indented less than its source.
+    let unindent = |code: &str| -> String { code.lines().flat_map(|line| [line.trim_start(), "\n"]).collect() };
+    let read = |path: PathBuf| unindent(&std::fs::read_to_string(path).unwrap());
+    let examples = root().join("client-sdk/examples").read_dir().unwrap();
+    let mut programs: Vec<String> = examples.map(|entry| read(entry.unwrap().path())).collect();
+    programs.push(read(root().join("testing/system/tests/system/sdk/guide.rs")));
+
+    let guide = read(root().join("docs/sdk.md"));
+    let mut seen = 0;
+    for block in guide.split("```").skip(1).step_by(2) {
+        let Some(code) = block.strip_prefix("rust\n") else { continue };
+        assert!(programs.iter().any(|program| program.contains(code)), "no program has this code:\n{code}");
+        seen += 1;
+    }
+    assert!(seen > 8, "{seen}");
+}

@@ -3,6 +3,7 @@
 mod appends;
 mod directories;
 mod faults;
+mod guide;
 mod holes;
 mod large;
 mod late_writes;

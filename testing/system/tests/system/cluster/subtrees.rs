@@ -346,7 +346,7 @@ async fn idle_directories_are_spread_and_those_made_later_too() {
     cluster.shutdown().await;
 }
 
-/// Runs the program of `docs/sdk.md`, which ends without `close()`.
+/// Runs a program that ends without `close()`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn no_rank_waits_for_a_program_that_ended_without_open_files() {
     let cluster = with_cluster(ranks(2), |cluster, client| async move {

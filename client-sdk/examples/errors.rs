@@ -1,0 +1,84 @@
+//! Errors, users, deadlines, and a new session after the end of the old one. `docs/sdk.md` explains the steps.
+//!
+//! Usage: `errors [MONS]`. Without the argument, `$PANDO_MONS` names the mons. `$PANDO_CREDENTIAL` names the credential
+//! for a secured cluster, which has to allow root everywhere.
+
+use std::io;
+use std::time::Duration;
+
+use pando_client::{Client, Errno, Error, Reason};
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let mons = std::env::args().nth(1).or(std::env::var("PANDO_MONS").ok()).ok_or("name the mons")?;
+    let mut client = connect(&mons).await?;
+    let dir = format!("/example-{}", client.id());
+    let draft = format!("{dir}/draft");
+    let report = format!("{dir}/report");
+    client.create_dir(&dir).await?;
+
+    convert_an_error(&client, &report).await;
+
+    client.write(&draft, "all is well").await?;
+    publish(&client, &draft, &report).await?;
+    assert!(!client.try_exists(&draft).await?);
+
+    // Root has created the report, with the mode 0644.
+    let alice = client.as_user(1000, 1000, []);
+    assert_eq!(alice.read(&report).await?, "all is well");
+    assert_eq!(alice.write(&report, "changed").await.unwrap_err().errno(), Errno::EACCES);
+
+    // Clones share the session, so `client` now fails as after an eviction.
+    alice.close().await?;
+    assert_eq!(read_in_any_session(&mut client, &mons, &report).await?, "all is well");
+
+    client.remove_dir_all(&dir).await?;
+    client.close().await?;
+    Ok(())
+}
+
+async fn connect(mons: &str) -> Result<Client, Error> {
+    let mut builder = Client::builder(mons).description("nightly report").deadline(Duration::from_secs(60));
+    if let Some(path) = std::env::var_os("PANDO_CREDENTIAL") {
+        builder = builder.credential(path);
+    }
+    builder.connect().await
+}
+
+async fn convert_an_error(client: &Client, missing: &str) {
+    let error = client.read(missing).await.unwrap_err();
+    assert_eq!(error.errno(), Errno::ENOENT);
+
+    // `?` makes this conversion in a function that returns `io::Result`.
+    let with_errno = io::Error::from(error.clone());
+    assert_eq!(with_errno.raw_os_error(), Some(Errno::ENOENT.0));
+    assert!(!with_errno.to_string().contains(missing));
+
+    let with_message = error.into_io_with_message();
+    assert_eq!(with_message.kind(), io::ErrorKind::NotFound);
+    assert!(with_message.to_string().contains(missing));
+}
+
+/// Renames a draft that no other client uses.
+async fn publish(client: &Client, draft: &str, name: &str) -> Result<(), Error> {
+    match client.with_deadline(Duration::from_secs(20)).rename(draft, name).await {
+        Err(error) if error.outcome_is_unknown() => {}
+        result => return result,
+    }
+    // If the first rename has happened, the second one finds no draft.
+    match client.rename(draft, name).await {
+        Err(error) if error.errno() == Errno::ENOENT && client.try_exists(name).await? => Ok(()),
+        result => result,
+    }
+}
+
+/// Reads a file, and replaces the client if its session has ended.
+async fn read_in_any_session(client: &mut Client, mons: &str, path: &str) -> Result<String, Error> {
+    match client.read_to_string(path).await {
+        Err(error) if error.reason() == Reason::StaleSession => {
+            *client = connect(mons).await?;
+            client.read_to_string(path).await
+        }
+        result => result,
+    }
+}
