@@ -57,8 +57,10 @@ fn main() -> ExitCode {
     }
     let outcome = match command {
         Command::Completion { shell } => {
-            clap_complete::generate(shell, &mut Args::command(), "pando", &mut std::io::stdout());
-            Ok(())
+            // The generator panics if a write fails, so it writes to memory.
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Args::command(), "pando", &mut script);
+            output::line(String::from_utf8_lossy(&script).trim_end())
         }
         Command::Man { dir } => std::fs::create_dir_all(&dir)
             .and_then(|()| clap_mangen::generate_to(Args::command(), &dir))

@@ -2,4 +2,5 @@
 //!
 //! This target also makes cargo build the program for the tests in `testing/system`.
 
+mod completion;
 mod documents;
