@@ -212,7 +212,7 @@ fn to_repeat_with(variables: &str, test: &str) -> String {
         (Some("deps"), Some(name)) if name != "debug" => format!(" --profile {name}"),
         _ => String::new(),
     };
-    format!("{variables} cargo test{profile} -p pando-sim {test} -- --nocapture")
+    format!("{variables} cargo test{profile} --workspace --test sim {test} -- --nocapture")
 }
 
 /// Runs a seed in a child process. The error contains the whole output of the child.
