@@ -1,12 +1,12 @@
-//! Test that the protos still contain all that commit 2d855d9 had, for its clients and for its stored records.
+//! Test that the protos still contain all that the releases had, for their clients and for their stored records.
 
 use std::collections::BTreeSet;
 
 use prost::Message as _;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-/// Result of [`list_items`] at commit 2d855d9. No line of the file may ever change.
-const OLD_ITEMS: &str = include_str!("../tests/data/2d855d9.txt");
+/// Results of [`list_items`] at the commits 2d855d9 and ffe3315. No line of the files may ever change.
+const OLD_ITEMS: [&str; 2] = [include_str!("../tests/data/2d855d9.txt"), include_str!("../tests/data/ffe3315.txt")];
 
 /// Returns one line for each method, message, field and enum value of Pando's packages.
 fn list_items() -> BTreeSet<String> {
@@ -48,6 +48,8 @@ fn list_types(scope: &str, messages: &[DescriptorProto], enums: &[EnumDescriptor
 #[test]
 fn methods_fields_and_values_keep_their_numbers_names_and_types() {
     let items = list_items();
-    let missing: Vec<&str> = OLD_ITEMS.lines().filter(|line| !items.contains(*line)).collect();
-    assert!(missing.is_empty(), "removed or changed:\n{}", missing.join("\n"));
+    for release in OLD_ITEMS {
+        let missing: Vec<&str> = release.lines().filter(|line| !items.contains(*line)).collect();
+        assert!(missing.is_empty(), "removed or changed:\n{}", missing.join("\n"));
+    }
 }
