@@ -2,16 +2,19 @@
 
 #[expect(dead_code, reason = "the old version called the functions that write the tree")]
 mod tree;
+mod users;
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use pando_client::{Client, Rank};
-use pando_local_cluster::Options;
+use pando_local_cluster::{LocalCluster, Options};
 
-use crate::cluster::with_cluster;
+use crate::cluster::DEADLINE;
 
 const MONS: u16 = 3;
+/// Content that is too large for an inode.
+static LARGE: [u8; 300_000] = [7; 300_000];
 
 /// Returns the first of some consecutive free ports. The system gives ports below 32768 to no outgoing connection.
 fn free_ports(count: u16) -> u16 {
@@ -23,9 +26,26 @@ fn free_ports(count: u16) -> u16 {
     (start..32_000).step_by(count.into()).find(is_free).expect("free ports")
 }
 
+/// Starts a cluster, runs `body` with a client of the administrator, and stops the cluster.
+async fn with_administrator(options: Options, body: impl AsyncFnOnce(&LocalCluster, &Client)) {
+    pando_rpc::log_to_stderr("error");
+    let test = async {
+        let cluster = LocalCluster::start(options).await.expect("the cluster starts");
+        let mut builder = Client::builder(cluster.mon_addresses());
+        if let Some(credential) = cluster.credential() {
+            builder = builder.credential(credential);
+        }
+        let client = builder.connect().await.expect("a client connects");
+        body(&cluster, &client).await;
+        client.close().await.unwrap();
+        cluster.shutdown().await;
+    };
+    tokio::time::timeout(DEADLINE, Box::pin(test)).await.expect("the test ends in time");
+}
+
 /// Starts a cluster on a directory, compares its files with the manifest, and runs `check`. Changes have to survive a
 /// restart. The mon ports of the directory may be in use here, so the mons get others, as a user would do it.
-async fn open_and_change(archive: &[u8], manifest: &str, ranks: u32, check: impl AsyncFnOnce(&Client)) {
+async fn open_and_change(archive: &[u8], manifest: &str, ranks: u32, check: impl AsyncFnOnce(&LocalCluster, &Client)) {
     let dir = tempfile::tempdir().unwrap();
     tar::Archive::new(ruzstd::decoding::StreamingDecoder::new(archive).unwrap()).unpack(dir.path()).unwrap();
     let options = Options {
@@ -37,21 +57,21 @@ async fn open_and_change(archive: &[u8], manifest: &str, ranks: u32, check: impl
         mon_port: free_ports(MONS),
         ..Options::default()
     };
-    let cluster = with_cluster(options.clone(), |cluster, client| async move {
-        assert_eq!(tree::describe(&client).await.unwrap(), manifest);
+    let change = async |cluster: &LocalCluster, client: &Client| {
+        assert_eq!(tree::describe(client).await.unwrap(), manifest);
         assert_eq!(cluster.admin().admin().status().await.unwrap().voting_mons, [1, 2, 3]);
-        check(&client).await;
+        check(cluster, client).await;
         client.write("/tree/project/new", b"new").await.unwrap();
+        client.write("/tree/new-in-objects", &LARGE[..]).await.unwrap();
         client.remove_file("/tree/in-objects").await.unwrap();
-        cluster
-    });
-    cluster.await.shutdown().await;
-    let cluster = with_cluster(options, |cluster, client| async move {
+    };
+    with_administrator(options.clone(), change).await;
+    let find_changes = async |_: &LocalCluster, client: &Client| {
         assert_eq!(client.read("/tree/project/new").await.unwrap(), &b"new"[..]);
+        assert!(client.read("/tree/new-in-objects").await.unwrap() == LARGE[..]);
         assert!(!client.try_exists("/tree/in-objects").await.unwrap());
-        cluster
-    });
-    cluster.await.shutdown().await;
+    };
+    with_administrator(options, find_changes).await;
 }
 
 /// The mons of that version have no Raft ids, and the OSDs no record of their synced commits (R45, R46). The cluster was
@@ -59,7 +79,7 @@ async fn open_and_change(archive: &[u8], manifest: &str, ranks: u32, check: impl
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_directory_of_847f3f8_opens_with_all_files() {
     let archive = include_bytes!("../../data/847f3f8/data.tar.zst");
-    let check = async |client: &Client| {
+    let check = async |_: &LocalCluster, client: &Client| {
         assert_eq!(client.map().inline_limit(), 4096, "only new clusters begin with a larger limit");
     };
     open_and_change(archive, include_str!("../../data/847f3f8/manifest.txt"), 1, check).await;
@@ -69,11 +89,31 @@ async fn the_directory_of_847f3f8_opens_with_all_files() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_directory_of_2d855d9_opens_with_all_files_and_settings() {
     let archive = include_bytes!("../../data/2d855d9/data.tar.zst");
-    let check = async |client: &Client| {
+    let check = async |_: &LocalCluster, client: &Client| {
         assert_eq!(client.inline_limit("/tree/project/src").await.unwrap().bytes, 128 << 10);
         let subtree = client.locate("/tree/project/src").await.unwrap().subtree;
         assert_eq!(client.map().subtrees[&subtree].pin, Some(Rank(1)));
         assert_eq!(client.mon().unwrap().admin().get_setting("down_out_millis").await.unwrap(), "300000");
     };
     open_and_change(archive, include_str!("../../data/2d855d9/manifest.txt"), 2, check).await;
+}
+
+/// The cluster is secured, and its objects are in segment files. It was killed while a record and some overwritten pages
+/// were only in the write-ahead logs of the OSDs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_directory_of_ffe3315_opens_with_all_files_users_and_rights() {
+    let archive = include_bytes!("../../data/ffe3315/data.tar.zst");
+    let check = async |cluster: &LocalCluster, client: &Client| {
+        assert_eq!(client.inline_limit("/tree/project/src").await.unwrap().bytes, 128 << 10);
+        let subtree = client.locate("/tree/project/src").await.unwrap().subtree;
+        assert_eq!(client.map().subtrees[&subtree].pin, Some(Rank(1)));
+        assert_eq!(client.map().subtrees.len(), 4);
+        assert_eq!(cluster.admin().admin().get_setting("down_out_millis").await.unwrap(), "300000");
+        let sparse = client.open("/tree/sparse").await.unwrap();
+        assert_eq!(sparse.seek_data(4 << 20).await.unwrap(), 8 << 20);
+        sparse.close().await.unwrap();
+        users::check_rights(cluster).await;
+        users::check_refusals(cluster).await;
+    };
+    open_and_change(archive, include_str!("../../data/ffe3315/manifest.txt"), 2, check).await;
 }

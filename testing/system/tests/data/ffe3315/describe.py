@@ -1,0 +1,40 @@
+"""Prints the lines of `describe` in old_directory/tree.rs, but asks the program `pando`."""
+import json
+import subprocess
+
+
+def pando(*arguments):
+    return subprocess.run(["pando", *arguments], check=True, stdout=subprocess.PIPE).stdout
+
+
+def objects(*arguments):
+    return [json.loads(line) for line in pando("--json", *arguments).splitlines()]
+
+
+def fnv1a(data):
+    value = 0xCBF29CE484222325
+    for byte in data:
+        value = (value ^ byte) * 0x100000001B3 % 2**64
+    return value
+
+
+paths = ["/tree"]
+for path in paths:
+    [found] = objects("stat", path)
+    kind = found["kind"].capitalize()
+    if kind == "Directory":
+        names = sorted(f"{path}/{entry['name']}" for entry in objects("ls", path))
+        paths.extend(names)
+        content = f"{len(names)} entries"
+    elif kind == "Symlink":
+        content = found["target"]
+    else:
+        content = f"{fnv1a(pando('cat', path)):016x}"
+    if kind != "Symlink":
+        for xattr in objects("xattr", "list", path):
+            content += f" {xattr['name']}={pando('xattr', 'get', '--raw', path, xattr['name']).decode()}"
+    times = "/".join(str(found[f"{time}_ns"]) for time in ["atime", "mtime", "ctime", "birth_time"])
+    print(
+        f"{path} {kind} ino={found['ino']} mode={found['mode']:o} owner={found['uid']}:{found['gid']}",
+        f"links={found['nlink']} size={found['size']} times={times} content={content}",
+    )
