@@ -32,6 +32,8 @@ macro_rules! assert_traits {
     };
 }
 
+pub(super) use assert_traits;
+
 assert_exhaustive!(FileKind: FileKind::File | FileKind::Directory | FileKind::Symlink | FileKind::Fifo
     | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice);
 assert_exhaustive!(SetTime: SetTime::Keep | SetTime::Now | SetTime::At(SystemTime { .. }));
