@@ -1,6 +1,9 @@
-//! Command lines, JSON keys and configuration files of commit 2d855d9, on which scripts rely.
+//! Command lines, JSON keys and configuration files of the commits 2d855d9 and ffe3315, on which scripts rely.
+
+mod metrics;
 
 use std::collections::BTreeSet;
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -9,9 +12,6 @@ use pando_local_cluster::process::{Process, program};
 use serde_json::Value;
 
 use crate::cli::{LIMIT, failure, objects, stdout};
-
-const COMMANDS: &str = include_str!("../../data/2d855d9/commands.txt");
-const OPTIONS: &str = include_str!("../../data/2d855d9/options.txt");
 
 fn data_lines(file: &str) -> impl Iterator<Item = &str> {
     file.lines().filter(|line| !line.starts_with('#'))
@@ -55,26 +55,48 @@ fn command_in(dir: &Path, name: &str) -> Command {
 }
 
 #[test]
-fn commands_keep_their_exit_codes_and_json_keys() {
+fn commands_of_2d855d9_keep_their_exit_codes_and_json_keys() {
+    check_commands(include_str!("../../data/2d855d9/commands.txt"));
+}
+
+#[test]
+fn commands_of_ffe3315_keep_their_exit_codes_and_json_keys() {
+    check_commands(include_str!("../../data/ffe3315/commands.txt"));
+}
+
+/// Runs the lines of a file `commands.txt`. The first line starts the cluster.
+fn check_commands(commands: &str) {
+    let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+    let commands = commands.replace("ADDRESS", &socket.local_addr().unwrap().to_string());
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("local")).unwrap();
     std::fs::write(dir.path().join("local/file"), "text").unwrap();
-    let mut lines = data_lines(COMMANDS).map(|line| <[&str; 3]>::try_from(Vec::from_iter(line.split('|'))).unwrap());
+    let mut lines = data_lines(&commands).map(|line| <[&str; 3]>::try_from(Vec::from_iter(line.split('|'))).unwrap());
 
-    let up = "up --json --mon-port 0 --osds 2 --replicas 1 --mds 2 --data data";
-    let up = Process::spawn(command_in(dir.path(), "pando").args(up.split(' '))).unwrap();
+    let [up, _, up_keys] = lines.next().unwrap();
+    let up = format!("{up} --json --mon-port 0 --osds 2 --replicas 1 --mds 2 --data data");
+    let up = Process::spawn(command_in(dir.path(), "pando").args(up.split_whitespace())).unwrap();
     let addresses: Value = up.wait_for_line(LIMIT, |line| serde_json::from_str(line).ok()).unwrap();
     let mon = addresses["mons"][0].as_str().unwrap().to_owned();
-    assert_eq!(missing_keys(lines.next().unwrap()[2], &[addresses]), [""; 0], "pando up");
+    let credential = addresses["credential"].as_str().map(str::to_owned);
+    assert_eq!(missing_keys(up_keys, &[addresses]), [""; 0], "pando up");
 
     for [arguments, exit_code, keys] in lines {
         let mut command = command_in(dir.path(), "pando");
         command.env("PANDO_MONS", &mon).arg("--json").args(arguments.split_whitespace());
+        if let Some(credential) = &credential {
+            command.env("PANDO_CREDENTIAL", credential);
+        }
         // Some keys appear only after a heartbeat or a round of the balancer.
         let start = Instant::now();
         loop {
             let output = command.output().unwrap();
             let (code, errors) = failure(&output);
+            // A new cluster may need a moment to become healthy.
+            if arguments.trim() == "health" && code == 1 && start.elapsed() < LIMIT {
+                std::thread::sleep(Duration::from_millis(200));
+                continue;
+            }
             assert_eq!(code.to_string(), exit_code.trim(), "pando {arguments}: {errors}");
             let missing = missing_keys(keys, &objects(&if code == 0 { stdout(&output) } else { errors }));
             if missing.is_empty() {
@@ -86,18 +108,36 @@ fn commands_keep_their_exit_codes_and_json_keys() {
     }
 }
 
-/// The unknown option at the end stops each program before it does anything. An option that no longer exists would be
-/// named instead.
 #[test]
-fn subcommands_and_options_still_exist() {
+fn subcommands_and_options_of_2d855d9_still_exist() {
+    check_options(include_str!("../../data/2d855d9/options.txt"));
+}
+
+#[test]
+fn subcommands_and_options_of_ffe3315_still_exist() {
+    check_options(include_str!("../../data/ffe3315/options.txt"));
+}
+
+/// Returns the options that have an entry in a help text. An entry begins like `  -r, --recursive` or `      --json`.
+fn options_in_help(help: &str) -> BTreeSet<&str> {
+    let entries = help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"));
+    let names = entries.flat_map(|line| line.split_whitespace().take_while(|word| word.starts_with('-')));
+    names.map(|name| name.trim_end_matches(',')).collect()
+}
+
+/// Checks the lines of a file `options.txt`. An option without an entry in the help may be hidden or an alias, so the
+/// program gets it, followed by an unknown option. That one stops the program before it does anything. An option that no
+/// longer exists would be named instead.
+fn check_options(lines: &str) {
     let dir = tempfile::tempdir().unwrap();
-    for line in data_lines(OPTIONS) {
+    for line in data_lines(lines) {
         let (options, words): (Vec<&str>, Vec<&str>) = line.split(' ').partition(|word| word.starts_with('-'));
         let run = |options: &[&str]| -> Output {
             command_in(dir.path(), words[0]).args(&words[1..]).args(options).output().unwrap()
         };
-        assert!(run(&["--help"]).status.success(), "{words:?}");
-        for option in options {
+        let help = stdout(&run(&["--help"]));
+        let listed = options_in_help(&help);
+        for option in options.into_iter().filter(|option| !listed.contains(option)) {
             let (_, message) = failure(&run(&[option, "--unknown"]));
             assert!(!message.contains(&format!("unexpected argument '{option}'")), "{words:?}: {message}");
         }
@@ -106,10 +146,8 @@ fn subcommands_and_options_still_exist() {
     }
 }
 
-/// Each daemon reads its whole file, and then refuses the value of `advertise`.
 #[test]
-fn configuration_files_keep_their_keys() {
-    let dir = tempfile::tempdir().unwrap();
+fn configuration_files_of_2d855d9_keep_their_keys() {
     let common = "listen = '127.0.0.1:0'\nadvertise = 'no address'\ncluster_id = '0123456789abcdef0123456789abcdef'";
     let mon = "id = 1\ndata_dir = 'd'\npeers = { 1 = '127.0.0.1:1' }\nexpected_osds = 3\nreplicas = 3\n\
                metadata_pgs = 4\ndata_pgs = 4\nmetadata_store = 'osds'\ndata_store = 'osds'";
@@ -117,8 +155,24 @@ fn configuration_files_keep_their_keys() {
                cache_bytes = 1048576\nfull_ratio_percent = 90";
     let mds = "mons = ['127.0.0.1:1']\nrank = 0\ncache_bytes = 1048576";
     for (daemon, settings) in [("pando-mon", mon), ("pando-osd", osd), ("pando-mds", mds)] {
-        std::fs::write(dir.path().join("config"), format!("{common}\n{settings}\n")).unwrap();
-        let (code, message) = failure(&command_in(dir.path(), daemon).args(["--config", "config"]).output().unwrap());
-        assert!(code == 2 && message.contains("--advertise: `no address` has no valid host"), "{daemon}: {message}");
+        check_configuration(daemon, &format!("{common}\n{settings}\n"));
     }
+}
+
+#[test]
+fn configuration_files_of_ffe3315_keep_their_keys() {
+    let common = "listen = '127.0.0.1:0'\nadvertise = 'no address'\ncredential = 'daemon.pem'\n\
+                  http = '127.0.0.1:0'\nhttp_name = 'localhost'\nhttp_cert = 'web.pem'";
+    let texts = "mons = '127.0.0.1:1,127.0.0.1:2'\ncache_bytes = '64M'";
+    for (daemon, settings) in [("pando-mon", "data_dir = 'd'"), ("pando-osd", texts), ("pando-mds", texts)] {
+        check_configuration(daemon, &format!("{common}\n{settings}\n"));
+    }
+}
+
+/// Checks that a daemon reads its whole file, and then refuses the value of `advertise`.
+fn check_configuration(daemon: &str, text: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("config"), text).unwrap();
+    let (code, message) = failure(&command_in(dir.path(), daemon).args(["--config", "config"]).output().unwrap());
+    assert!(code == 2 && message.contains("--advertise: `no address` has no valid host"), "{daemon}: {message}");
 }
