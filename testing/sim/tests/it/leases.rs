@@ -3,7 +3,7 @@
 //! One script makes the calls of the mounts A and B, and of the plain client C. The subtree `/s` begins on rank 1, and
 //! has the directories D (`/s/d`, with the file `x`) and T (`/s/t`).
 //!
-//! `cargo test -p pando-sim --test sim leases:: -- --include-ignored` also runs the slow scenarios.
+//! `cargo test --workspace --test sim leases:: -- --include-ignored` also runs the slow scenarios.
 
 mod appends;
 mod data;
