@@ -83,7 +83,7 @@ impl FileSizes {
     }
 }
 
-/// See the [module](self).
+/// The part of the default engine that keeps its keys in an LSM tree of fjall.
 pub struct Tree {
     /// The thread that frees space. It ends before the database is closed.
     collector: Collector,
