@@ -220,7 +220,7 @@ impl Log {
 
     /// Appends a request for the placement of a file, after a change that keeps the first `kept_bytes` of its objects.
     pub fn request_placement(&mut self, batch: BatchId, ino: Ino, kept_bytes: u64) {
-        // Of several truncates that wait for their answers, the shortest one decides.
+        // The shortest truncate that waits for its answer decides.
         let kept_so_far = self.awaited_placements.get(&ino).and_then(|awaited| awaited.kept_bytes);
         let kept_bytes = Some(kept_bytes.min(kept_so_far.unwrap_or(u64::MAX)));
         self.awaited_placements.insert(ino, AwaitedPlacement { batch, kept_bytes });

@@ -22,7 +22,7 @@ const PREFETCH_SHARE: usize = 4;
 pub(in crate::cache) enum AcquireError {
     /// The cache has given up its leases for good.
     Closed,
-    /// The same request has brought no lease a moment ago.
+    /// An equal request has brought no lease a moment ago.
     Denied,
     /// The stream to the subtree has failed, or is ending.
     NoStream,
