@@ -81,7 +81,9 @@ impl Daemons {
     pub fn start_with(ranks: u32, pool_flags: &str, environment: Vec<(&'static str, String)>) -> io::Result<Self> {
         let dir = tempfile::tempdir()?;
         let pools = format!("--expected-osds 3 --metadata-pgs 4 --data-pgs 4 {pool_flags}");
-        let launch = mon_launch(dir.path(), "127.0.0.1:0").words(&pools);
+        // The port has to stay free while the mon is down.
+        let listen = format!("127.0.0.1:{}", pando_test_support::ports::reserve_port());
+        let launch = mon_launch(dir.path(), &listen).words(&pools);
         bootstrap(Command::new(program(launch.program)?).args(&launch.args))?;
         let (mon, address) = start(dir.path(), "mon", &launch, &[])?;
         let mut daemons = Self { address, mon, osds: BTreeMap::new(), mds: BTreeMap::new(), environment, dir };

@@ -4,12 +4,18 @@
 
 pub mod disk;
 pub mod history;
+pub mod ports;
 pub mod process;
 pub mod servers;
 pub mod snapshot;
+pub mod wait;
 
 use std::fmt::Display;
 use std::io::Write as _;
+
+/// Value of the setting `lease_millis` for tests in which no lease is to end by itself. A daemon sends four heartbeats in
+/// this time, so a longer lease would delay the tests that wait for a report.
+pub const LONG_LEASE_MILLIS: u64 = 10_000;
 
 /// Reports that the running test, or a part of it, cannot run on this machine. `need` says what is missing.
 ///

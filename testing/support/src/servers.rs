@@ -3,41 +3,21 @@
 //! A test is skipped if its server is not installed, unless `$PANDO_NO_SKIP` or `$PANDO_REQUIRE_SERVERS` is set.
 
 use std::fs::File;
-use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write as _;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
 
+use crate::ports::reserve_port;
 use crate::process::{Process, START};
+pub use crate::wait::wait_until;
 
 /// User and group `nobody`. PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65_534;
-const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Waits until a condition holds.
-pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < WAIT_TIMEOUT, "timed out before {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
-/// Returns a free port below those of outgoing connections, which could take it while a server restarts.
-fn free_port() -> u16 {
-    // The ports are given in sequence, so that no other test gets that of a server which is down for a moment.
-    static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| RandomState::new().hash_one(0).into());
-    let mut ports = (0..1000).map(|_| 10_000 + (NEXT.fetch_add(1, Ordering::Relaxed) % 22_000) as u16);
-    ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("some port is free")
-}
 
 /// Returns the directory of a program: one of `$PATH`, or one of Debian's directories for servers.
 fn find_directory(program: &str) -> Option<PathBuf> {
@@ -96,7 +76,7 @@ impl Postgres {
     /// Starts PgBouncer with some settings in front of this server, if it is installed. Returns it with its URL.
     pub fn start_pooler(&self, settings: &str) -> Option<(Process, String)> {
         let program = find_directory("pgbouncer")?.join("pgbouncer");
-        let port = free_port();
+        let port = reserve_port();
         let text = format!(
             "[databases]\npostgres = host=127.0.0.1 port={} user=pando\n\
              [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n{settings}\n",
@@ -109,7 +89,7 @@ impl Postgres {
     }
 
     fn create(programs: PathBuf, program: &str, arguments: &[&str]) -> Self {
-        let mut server = Self { programs, port: free_port(), process: None, dir: tempfile::tempdir().unwrap() };
+        let mut server = Self { programs, port: reserve_port(), process: None, dir: tempfile::tempdir().unwrap() };
         if geteuid().is_root() {
             std::os::unix::fs::chown(server.dir.path(), Some(NOBODY), Some(NOBODY)).unwrap();
         }
@@ -200,7 +180,8 @@ impl S3Server {
 
     /// Starts a new server, if `weed` is installed.
     pub fn start() -> Option<Self> {
-        let (program, ports) = (find_directory("weed")?.join("weed"), Self::PARTS.map(|_| (free_port(), free_port())));
+        let (program, ports) =
+            (find_directory("weed")?.join("weed"), Self::PARTS.map(|_| (reserve_port(), reserve_port())));
         let mut server = Self { program, ports, process: None, dir: tempfile::tempdir().unwrap() };
         server.restart();
         let mut command = Command::new(&server.program);
