@@ -6,6 +6,7 @@ use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{DataHome, GrantSizeRequest, OpenFlag, Placement, SetAttrRequest, WriteRequest};
 use pando_proto::{Errno, Reason};
+use pando_test_support::wait::wait_until_async;
 
 use crate::fake::Gate;
 use crate::harness::*;
@@ -30,10 +31,9 @@ async fn outgrow(client: &mut Client, path: &str, handle: u64) -> (u64, Placemen
     (reply.attr.unwrap().ino, reply.placement.unwrap())
 }
 
-async fn until(what: impl Fn() -> bool) {
-    while !what() {
-        tokio::task::yield_now().await;
-    }
+async fn wait_for_purges(world: &World) {
+    let is_done = async || world.records.keys(|key| matches!(key, Key::Purge(_))).is_empty();
+    wait_until_async("the purge records are deleted", is_done).await;
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn r24_after_a_failed_spill_the_file_keeps_its_inline_body() {
         assert_eq!((error.reason, error.errno), (Reason::NoSpace, Errno::ENOSPC), "I9");
         assert_eq!(body_of(client.call(read_file("file")).await.unwrap()).as_deref(), Some(&b"small"[..]));
         world.objects.set_full(false);
-        until(|| world.records.keys(|key| matches!(key, Key::Purge(_))).is_empty()).await;
+        wait_for_purges(&world).await;
         let Reply::Write(reply) = client.call(write(1, 5, &[1; 8000])).await.unwrap() else { panic!() };
         assert_eq!(reply.placement.unwrap().home(), DataHome::Objects);
         rank.stop().await;
@@ -122,9 +122,9 @@ fn i7_objects_of_an_unlinked_file_are_purged_after_failures() {
         let rank = TestRank::start(&world, 2, CACHE).await;
         // Sessions that may have had the file open have ended (R19).
         rank.change_map(|map| map.sessions.clear());
-        until(|| world.objects.count() == 0).await;
+        wait_until_async("the objects are purged", async || world.objects.count() == 0).await;
         // The purge record is deleted when the purge is durable.
-        until(|| world.records.keys(|key| matches!(key, Key::Purge(_))).is_empty()).await;
+        wait_for_purges(&world).await;
         rank.stop().await;
     });
 }
@@ -202,7 +202,7 @@ fn a_purge_ends_if_another_owner_has_deleted_the_objects() {
         let (ino, placement) = outgrow(&mut client, "file", 1).await;
         world.objects.put(ino, 0, placement.generation + 9, b"later");
         client.call(truncate("file", 0)).await.unwrap();
-        until(|| world.records.keys(|key| matches!(key, Key::Purge(_))).is_empty()).await;
+        wait_for_purges(&world).await;
         assert_eq!(world.objects.object(ino, 0).unwrap().1, b"later"[..], "R22");
         rank.stop().await;
     });
@@ -270,8 +270,8 @@ fn i7_a_sparse_file_is_purged_by_its_existing_objects() {
         client.call(unlink("other")).await.unwrap();
         // Sessions that may have had the file open have ended (R19).
         rank.change_map(|map| map.sessions.clear());
-        until(|| world.objects.count() == 1).await;
-        until(|| world.records.keys(|key| matches!(key, Key::Purge(_))).is_empty()).await;
+        wait_until_async("the objects are purged", async || world.objects.count() == 1).await;
+        wait_for_purges(&world).await;
         assert!(world.objects.trims() - before <= 8, "{} trims", world.objects.trims() - before);
         rank.stop().await;
     });

@@ -8,6 +8,7 @@ use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{GrantSizeRequest, OpenFlag, SetAttrRequest, WriteRequest};
 use pando_proto::osd::Fullness;
 use pando_proto::{Errno, Error, Reason, ShardId};
+use pando_test_support::wait::wait_until_async;
 
 use crate::fake::Gate;
 use crate::harness::*;
@@ -61,9 +62,10 @@ fn a_durable_truncate_never_fails_with_enospc() {
             SetAttrRequest { caller: root(), target: at("file"), size: Some(4), ..SetAttrRequest::default() };
         let truncate = Op::SetAttr(truncate);
         let cut = client.send(vec![truncate.clone()]).await[0];
-        while world.records.keys(|key| matches!(key, Key::Purge(_))).is_empty() {
-            tokio::task::yield_now().await;
-        }
+        wait_until_async("the truncate is durable", async || {
+            !world.records.keys(|key| matches!(key, Key::Purge(_))).is_empty()
+        })
+        .await;
         assert!(client.is_unanswered(cut).await, "R22");
         world.records.refuse_next(Error::new(Reason::NoSpace, "full"));
         assert_eq!(other.call(write_file("refused", b"")).await.unwrap_err().reason, Reason::NoSpace);
@@ -72,9 +74,7 @@ fn a_durable_truncate_never_fails_with_enospc() {
         client.call(stat("file")).await.unwrap();
         client.repeat(cut, truncate).await;
         assert!(result(client.reply(cut).await).is_ok(), "R9: answered from q/");
-        while world.objects.object(ino, 0).unwrap().1 != b"0123"[..] {
-            tokio::task::yield_now().await;
-        }
+        wait_until_async("the object is cut", async || world.objects.object(ino, 0).unwrap().1 == b"0123"[..]).await;
         rank.stop().await;
     });
 }
@@ -104,9 +104,7 @@ fn r5_later_parts_and_repairs_use_the_reserve() {
         mkdir_with_missing_part(&world, &mut client).await;
         world.records.set_full(true);
         world.records.set_gate(Gate::Open);
-        while world.records.waiting() > 0 {
-            tokio::task::yield_now().await;
-        }
+        wait_until_async("the commits have passed", async || world.records.waiting() == 0).await;
         // A new epoch of the subtree would end the stream.
         client.call(unlink("file")).await.expect("R5: no later part is refused");
         world.records.set_full(false);

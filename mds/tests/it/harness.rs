@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use pando_cluster_map::{ClusterMap, Pool, RankInfo, Session, Subtree};
 use pando_mds::backends::Backends;
 use pando_mds::{Handle, RankDeps, serve};
@@ -20,20 +21,22 @@ use pando_proto::mds::session_service_client::SessionServiceClient;
 use pando_proto::mds::{self, ClientFrame, Hello, Operation, Request, Requests, ServerFrame, Target, Welcome};
 use pando_proto::{ClientId, Epoch, Error, Ino, Rank, Reason, SubtreeId};
 use pando_rpc::{Env, Lease};
+use pando_test_support::wait::within;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::fake::{FakeMons, FakeObjects, FakePeers, FakeRecords};
 
-/// Longest time for one test.
-const DEADLINE: Duration = Duration::from_secs(20);
-
 /// Runs a test on the kind of runtime that a rank needs.
-pub fn run<F: Future<Output = ()>>(test: F) {
+#[track_caller]
+pub fn run(test: impl Future<Output = ()>) {
+    run_boxed(Box::pin(within(test)));
+}
+
+/// The part of [`run`] that is compiled only once.
+fn run_boxed(test: LocalBoxFuture<'_, ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let local = tokio::task::LocalSet::new();
-    let outcome = local.block_on(&runtime, async { tokio::time::timeout(DEADLINE, test).await });
-    outcome.expect("the test did not end in time");
+    tokio::task::LocalSet::new().block_on(&runtime, test);
 }
 
 /// State that survives a crash of the rank.

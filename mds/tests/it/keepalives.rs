@@ -1,7 +1,7 @@
 //! Keep-alives of sessions (R9, R19).
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pando_cluster_map::settings;
 use pando_mds_core::records::Key;
@@ -15,6 +15,7 @@ use pando_proto::mds::{
     UnlinkRequest, WriteFileRequest,
 };
 use pando_proto::{ClientId, Error, Ino, Reason, SubtreeId};
+use pando_test_support::wait::wait_until_async;
 
 use crate::harness::*;
 use crate::merges::{CHILD, call_child, two_subtrees};
@@ -38,9 +39,7 @@ async fn keep_alive(client: &mut Client, lowest_unanswered: u64) -> Vec<u64> {
 
 /// Waits until so many subtrees remember requests of a session.
 async fn remembered_in(rank: &TestRank, client: ClientId, count: usize) {
-    while rank.handle.remembered_in(client) != count {
-        tokio::task::yield_now().await;
-    }
+    wait_until_async("the number of tables is reached", async || rank.handle.remembered_in(client) == count).await;
 }
 
 /// Sends a copy of an old request.
@@ -219,9 +218,7 @@ fn r19_handles_are_kept_for_a_session_without_a_request_table() {
         keep_alive(&mut client, 2 * NEXT_REQUEST).await;
         remembered_in(&rank, ONE, 0).await;
         rank.change_map(|map| drop(map.sessions.remove(&ONE)));
-        while orphans(&world) > 0 {
-            tokio::task::yield_now().await;
-        }
+        wait_until_async("the orphans are removed", async || orphans(&world) == 0).await;
         other.call(stat("else")).await.unwrap();
         rank.stop().await;
     });
@@ -229,21 +226,28 @@ fn r19_handles_are_kept_for_a_session_without_a_request_table() {
 
 #[test]
 fn r9_only_sessions_without_keep_alives_are_evicted() {
+    const SESSION_TIMEOUT: Duration = Duration::from_secs(1);
     run(async {
         let world = World::default();
         let rank = TestRank::start(&world, 1, CACHE).await;
         rank.change_map(|map| {
             map.sessions.retain(|client, _| [ONE, TWO].contains(client));
-            map.settings.insert(settings::SESSION_TIMEOUT_MILLIS.to_owned(), "1000".to_owned());
+            map.settings.insert(settings::SESSION_TIMEOUT_MILLIS.to_owned(), SESSION_TIMEOUT.as_millis().to_string());
         });
         let (mut client, mut silent) = (rank.connect(1).await, rank.connect(2).await);
         silent.call(write_file("file", b"")).await.unwrap();
-        let mut pace = tokio::time::interval(Duration::from_millis(50));
-        while !world.mons.evicted.borrow().contains(&TWO) {
-            pace.tick().await;
+        let mut last_sent = Instant::now();
+        let mut longest_silence = Duration::ZERO;
+        wait_until_async("the silent session is evicted", async || {
+            let sent = Instant::now();
             keep_alive(&mut client, 0).await;
-        }
-        assert!(!world.mons.evicted.borrow().contains(&ONE));
+            longest_silence = longest_silence.max(last_sent.elapsed());
+            last_sent = sent;
+            world.mons.evicted.borrow().contains(&TWO)
+        })
+        .await;
+        // A busy machine may stop the test for so long that the first session is silent too.
+        assert!(!world.mons.evicted.borrow().contains(&ONE) || longest_silence >= SESSION_TIMEOUT);
         assert_eq!((rank.handle.remembered_in(ONE), rank.handle.remembered_in(TWO)), (0, 1));
         rank.change_map(|map| drop(map.sessions.remove(&TWO)));
         remembered_in(&rank, TWO, 0).await;

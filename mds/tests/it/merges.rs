@@ -11,6 +11,7 @@ use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
 use pando_proto::mds::{self, MergeRequest, PurgeRecord};
 use pando_proto::{Epoch, Errno, Error, Ino, Rank, Reason, SubtreeId};
+use pando_test_support::wait::wait_until_async;
 
 use prost::Message as _;
 
@@ -228,9 +229,7 @@ fn r22_the_parent_continues_the_purges_of_a_merged_subtree() {
             let value = world.records.value(&key).expect("it goes when the objects are gone");
             PurgeRecord::decode(&value[1..]).unwrap()
         };
-        while claimed().subtree == CHILD.0 {
-            tokio::task::yield_now().await;
-        }
+        wait_until_async("the parent claims the purge", async || claimed().subtree != CHILD.0).await;
         assert_eq!(claimed(), PurgeRecord { subtree: 0, ..record }, "0 is the root");
         rank.stop().await;
     });

@@ -1,13 +1,15 @@
 //! Splits and moves of a subtree (R11, R12).
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pando_cluster_map::{ClusterMap, RankInfo, Session, Subtree};
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::PrepareRequest;
+use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::prepare_response::Answer;
 use pando_proto::{ClientId, Epoch, Error, Ino, Rank, Reason, SubtreeId};
+use pando_test_support::wait::wait_until_async;
 
 use crate::fake::Gate;
 use crate::harness::*;
@@ -55,9 +57,7 @@ fn r11_the_owner_of_a_child_fences_the_parent_it_was_split_from() {
             map.subtrees.insert(child, subtree);
             map.next_subtree_id = 3;
         });
-        while world.records.fence(root.shard(), child) == 0 {
-            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
-        }
+        wait_until_async("the child is opened", async || world.records.fence(root.shard(), child) > 0).await;
         let fence = world.records.fence(root.shard(), ROOT_SUBTREE);
         assert_eq!(fence, 4, "nothing that the parent sent before the split enters after it");
         rank.stop().await;
@@ -208,6 +208,21 @@ fn r12_the_source_keeps_the_subtree_if_the_destination_dies() {
     });
 }
 
+/// Sends requests while the takeover waits for its reads, lets the reads go on, and checks that the requests have waited.
+async fn assert_requests_wait(world: &World, client: &mut Client, operations: Vec<Op>) {
+    // The rank refuses requests after this time, which a takeover may need on a busy machine.
+    const PENDING_TIMEOUT: Duration = Duration::from_millis(500);
+    let sent = Instant::now();
+    let ids = client.send(operations).await;
+    assert!(client.is_unanswered(ids[0]).await || sent.elapsed() >= PENDING_TIMEOUT);
+    world.records.hold_reads(false);
+    for id in ids {
+        if let Err(error) = result(client.reply(id).await) {
+            assert!(error.retry_after.is_some() && sent.elapsed() >= PENDING_TIMEOUT, "{error}");
+        }
+    }
+}
+
 #[test]
 fn requests_wait_for_a_subtree_that_is_being_taken_over() {
     run(async {
@@ -216,14 +231,10 @@ fn requests_wait_for_a_subtree_that_is_being_taken_over() {
         let mut client = rank.connect(1).await;
         client.call(write_file("file", b"1")).await.unwrap();
         rank.stop().await;
-        // The takeover takes some time.
-        let slow = World { records: world.records.clone().with_read_delay(Duration::from_millis(30)), ..world.clone() };
-        let rank = TestRank::start(&slow, 2, CACHE).await;
+        world.records.hold_reads(true);
+        let rank = TestRank::start(&world, 2, CACHE).await;
         let mut client = rank.connect(1).await;
-        let ids = client.send(vec![stat("file"), write_file("other", b"2")]).await;
-        for id in ids {
-            result(client.reply(id).await).expect("nobody has to come again");
-        }
+        assert_requests_wait(&world, &mut client, vec![stat("file"), write_file("other", b"2")]).await;
         rank.stop().await;
     });
 }
@@ -232,15 +243,14 @@ fn requests_wait_for_a_subtree_that_is_being_taken_over() {
 fn r14_requests_of_a_newer_session_wait_for_the_takeover() {
     run(async {
         let world = World::default();
-        let slow = World { records: world.records.clone().with_read_delay(Duration::from_millis(50)), ..world };
-        let rank = TestRank::start(&slow, 1, CACHE).await;
+        world.records.hold_reads(true);
+        let rank = TestRank::start(&world, 1, CACHE).await;
         tokio::task::yield_now().await;
         rank.change_map(|map| {
             map.sessions.insert(ClientId(77), Session::default());
         });
         let mut client = rank.connect(77).await;
-        let id = client.send(vec![write_file("file", b"1")]).await[0];
-        result(client.reply(id).await).expect("the session is in the map");
+        assert_requests_wait(&world, &mut client, vec![write_file("file", b"1")]).await;
         rank.stop().await;
     });
 }

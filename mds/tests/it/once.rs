@@ -8,6 +8,7 @@ use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::server_frame::Frame as Down;
 use pando_proto::mds::{Hello, KeepAlive, OpenFlag};
 use pando_proto::{ClientId, Epoch, Errno, Error, Rank, Reason};
+use pando_test_support::wait::wait_until_async;
 
 use crate::fake::Gate;
 use crate::harness::*;
@@ -259,9 +260,7 @@ fn results_of_an_evicted_session_are_not_kept() {
             }
         }
         world.records.set_gate(Gate::Open);
-        while completed().len() <= before {
-            tokio::task::yield_now().await;
-        }
+        wait_until_async("the result is stored", async || completed().len() > before).await;
         let of_the_session = completed();
         // Deletes are sent with the next commits.
         for name in ["a", "b", "c"] {

@@ -189,8 +189,14 @@ fn r18_transactions_of_a_replaced_coordinator_are_aborted_at_once() {
             let waits = client.send(vec![stat("f")]).await[0];
             assert!(client.is_unanswered(waits).await);
             rank.change_map(end);
-            let answered = tokio::time::timeout(Duration::from_secs(4), client.reply(waits)).await;
-            assert_eq!(attr(answered.expect("not after the whole silence")), (ino, 1));
+            // The timeout for a decision would end the wait too, but it is as long as 600 of these pauses.
+            let mut pauses = 0;
+            while client.is_unanswered(waits).await {
+                pauses += 1;
+                assert!(pauses < 200, "the participant waits for the timeout");
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            assert_eq!(attr(client.reply(waits).await), (ino, 1));
         }
         rank.stop().await;
     });

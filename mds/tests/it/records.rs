@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use pando_cluster_map::Store;
@@ -16,12 +15,12 @@ use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::osd::{CommitOutcome, CommitRequest, Record};
 use pando_proto::{Epoch, Reason, ShardId};
 use pando_rpc::{Clock as _, Lease, Shutdown, SystemClock, TcpNet};
+use pando_test_support::ports::reserve_port;
+use pando_test_support::wait::{DEADLINE, within};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::fake::FakeRecords;
-
-const LIMIT: Duration = Duration::from_secs(180);
 
 /// Returns one of a few keys, some of which are the beginning of others. All are above the keys of fences.
 fn key(dice: &mut StdRng) -> Bytes {
@@ -101,17 +100,16 @@ async fn check_large_answers(records: &dyn Records) {
 async fn check(records: &dyn Records) {
     let shards = [255, 256, 32_766].map(|shard| check_random_calls(records, ShardId(shard)));
     let all = async { tokio::join!(futures_util::future::join_all(shards), check_large_answers(records)) };
-    tokio::time::timeout(LIMIT, all).await.unwrap();
+    within(all).await;
 }
 
 /// Runs the suite in a cluster without ranks, whose map accepts all epochs of the root subtree.
 async fn check_store(store: Store) {
-    let cluster = LocalCluster::start(Options { mds: 0, metadata_store: Some(store), ..Options::default().memory() })
-        .await
-        .unwrap();
+    let options = Options { mds: 0, metadata_store: Some(store), mon_port: reserve_port(), ..Options::default() };
+    let cluster = LocalCluster::start(options.memory()).await.unwrap();
     let map = cluster.admin().watch(cluster.admin().get_map(Epoch(0)).await.unwrap(), Shutdown::default());
     let lease = Arc::new(Lease::new(Arc::new(SystemClock)));
-    lease.renew(SystemClock.boottime(), LIMIT);
+    lease.renew(SystemClock.boottime(), DEADLINE);
     let osds = RecordClient::new(Arc::new(TcpNet), map.clone(), Shutdown::default());
     let pool = MetadataPool::new(osds, map, lease, Default::default());
     tokio::select! {

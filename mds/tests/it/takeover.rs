@@ -13,6 +13,7 @@ use pando_proto::mds::{
     CloseRequest, Completed, CompletedRecord, KeepAlive, OpenFlag, ReclaimRequest, ReclaimedHandle,
 };
 use pando_proto::{ClientId, Epoch, Error, Ino, Reason, ShardId};
+use pando_test_support::wait::wait_until_async;
 use prost::Message as _;
 
 use crate::fake::Gate;
@@ -123,9 +124,7 @@ fn r19_an_unlinked_open_file_survives_a_restart_of_the_rank() {
         client.call(reclaim(vec![])).await.unwrap();
         assert_eq!(orphans(&world), 1);
         rank.change_map(|map| map.sessions.clear());
-        while orphans(&world) > 0 {
-            tokio::task::yield_now().await;
-        }
+        wait_until_async("the orphan is removed", async || orphans(&world) == 0).await;
         assert!(world.records.keys(|key| *key == Key::Inode(Ino(ino))).is_empty(), "I7");
         rank.stop().await;
     });
@@ -144,9 +143,7 @@ fn r19_orphans_wait_for_every_older_session() {
         other.call(reclaim(vec![])).await.unwrap();
         assert_eq!(orphans(&world), 1, "R19: client 1 may still hold it open");
         rank.change_map(|map| map.sessions.retain(|client, _| *client == ClientId(2)));
-        while orphans(&world) > 0 {
-            tokio::task::yield_now().await;
-        }
+        wait_until_async("the orphan is removed", async || orphans(&world) == 0).await;
         rank.stop().await;
     });
 }
@@ -162,9 +159,7 @@ fn i7_a_failed_removal_of_an_orphan_is_repeated() {
         rank.connect(2).await.call(stat("absent")).await.unwrap_err();
         world.records.fail_reads(1);
         rank.change_map(|map| map.sessions.clear());
-        while orphans(&world) > 0 {
-            tokio::task::yield_now().await;
-        }
+        wait_until_async("the orphan is removed", async || orphans(&world) == 0).await;
         rank.stop().await;
     });
 }
@@ -268,9 +263,7 @@ fn r19_an_empty_reclaim_ends_the_wait_but_a_keep_alive_does_not() {
         }
         assert_eq!(orphans(&world), 1, "R19: client 1 may be about to reclaim");
         client.call(reclaim(vec![])).await.unwrap();
-        while orphans(&world) > 0 {
-            tokio::task::yield_now().await;
-        }
+        wait_until_async("the orphan is removed", async || orphans(&world) == 0).await;
         rank.stop().await;
     });
 }

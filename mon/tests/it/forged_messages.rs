@@ -5,6 +5,7 @@ use pando_proto::Epoch;
 use pando_proto::mon::DeliverRequest;
 use pando_proto::mon::raft_service_client::RaftServiceClient;
 use pando_rpc::Env;
+use pando_test_support::wait::within;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 

@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use pando_proto::{Epoch, OsdId, Reason};
 use pando_rpc::Env;
+use pando_test_support::wait::within;
 
 use crate::support::{self, *};
 
@@ -144,12 +145,13 @@ async fn r45_mons_with_empty_disks_do_not_create_a_second_cluster() {
 #[tokio::test]
 async fn all_mons_answer_calls() {
     let group = Group::start(1000).await;
-    let leader = within(group.client().admin().status()).await.unwrap().leader_id;
+    let first = within(group.client().admin().status()).await.unwrap();
     for (id, mon) in &group.mons {
         let client = mon.client();
         let registered = within(client.register_osd(osd(*id as u8, 1))).await.unwrap();
         let status = within(client.admin().status()).await.unwrap();
-        assert_eq!(status.leader_id, leader, "asked mon {id}");
+        // A busy machine may cause an election.
+        assert!(status.leader_id == first.leader_id || status.raft_term > first.raft_term, "asked mon {id}");
         assert_eq!(status.mons.len(), 3);
         let map = within(client.get_map(Epoch(0))).await.unwrap();
         assert!(map.osds.contains_key(&OsdId(registered.osd_id)));

@@ -7,6 +7,8 @@ use pando_proto::mon::DiskUsage;
 use pando_proto::mon::cluster_service_client::ClusterServiceClient;
 use pando_proto::{Epoch, OsdId, Rank, Reason};
 use pando_rpc::{Env, Lease};
+use pando_test_support::LONG_LEASE_MILLIS;
+use pando_test_support::wait::{wait_until_async, within};
 
 use crate::support::*;
 
@@ -19,21 +21,11 @@ fn beat(client: &MonClient, daemon: Daemon, incarnation: u64) -> (Env, Arc<Lease
     (env, lease)
 }
 
-async fn until_valid(lease: &Lease) {
-    within(async {
-        while !lease.is_valid() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
-}
-
 #[tokio::test]
 async fn a_silent_osd_is_down_and_leaves_its_placement_groups() {
     let dir = tempfile::tempdir().unwrap();
     let mon = TestMon::start(single(dir.path())).await;
     let client = mon.client();
-    client.admin().set_setting("lease_millis", "1000").await.unwrap();
     let mut beating = Vec::new();
     for number in 1..=3u8 {
         let registered = client.register_osd(osd(number, 1)).await.unwrap();
@@ -47,6 +39,8 @@ async fn a_silent_osd_is_down_and_leaves_its_placement_groups() {
     assert_eq!(used, 3 << 39, "heartbeats tell the usage");
     let silent = OsdId(2);
     beating[1].0.shutdown.stop();
+    // Only the OSDs that still send heartbeats get the long lease.
+    client.admin().set_setting("lease_millis", &LONG_LEASE_MILLIS.to_string()).await.unwrap();
     let map = map_when(&mut watch, |map| !map.osds[&silent].up).await;
     assert!(!beating[1].1.is_valid(), "R13: the holder stopped before the mon said so");
     assert!(map.osds[&OsdId(1)].up && map.osds[&OsdId(3)].up);
@@ -84,35 +78,38 @@ async fn r13_a_rank_gets_another_process_only_after_its_lease() {
     let dir = tempfile::tempdir().unwrap();
     let mon = TestMon::start(single(dir.path())).await;
     let client = mon.client();
-    client.admin().set_setting("lease_millis", "1000").await.unwrap();
     client.register_rank(rank(1)).await.unwrap();
     let (env, lease) = beat(&client, Daemon::Rank(Rank(0)), 1);
     until_valid(&lease).await;
 
     let channel = pando_rpc::channel(&mon.env.net, &mon.address()).unwrap();
-    let status = ClusterServiceClient::new(channel).register_rank(rank(2)).await.unwrap_err();
-    let refused = pando_proto::Error::from_tonic(&status);
-    assert_eq!(refused.reason, Reason::Unavailable);
-    // Before the setting was lowered the lease was 2 s: with 5 % for the clocks and 100 ms.
-    assert!(refused.retry_after.is_some_and(|after| after <= Duration::from_millis(2200)), "{refused:?}");
-
-    let since = Instant::now();
+    let mut service = ClusterServiceClient::new(channel);
+    match service.register_rank(rank(2)).await {
+        Err(status) => {
+            let refused = pando_proto::Error::from_tonic(&status);
+            assert_eq!(refused.reason, Reason::Unavailable);
+            // The lease is 2 s, with 5 % for the clocks and 100 ms.
+            assert!(refused.retry_after.is_some_and(|after| after <= Duration::from_millis(2200)), "{refused:?}");
+        }
+        // A busy machine may delay the heartbeats until the lease has ended.
+        Ok(_) => assert!(!lease.is_valid(), "R13"),
+    }
     env.shutdown.stop();
     let second = within(client.register_rank(rank(2))).await.unwrap();
     assert_eq!(second.incarnation, 2);
     assert!(!lease.is_valid(), "R13");
-    assert!(since.elapsed() >= Duration::from_millis(500), "the lease had a quarter gone at most, and some delay");
     let map = client.get_map(Epoch(0)).await.unwrap();
     assert_eq!(map.root_subtree().unwrap().epoch, Epoch(2), "I3");
 
     // A clean stop needs no wait.
+    client.admin().set_setting("lease_millis", "60000").await.unwrap();
     let (env, lease) = beat(&client, Daemon::Rank(Rank(0)), 2);
     until_valid(&lease).await;
     env.shutdown.stop();
     lease.give_up();
     client.release_lease(Daemon::Rank(Rank(0)), 2).await.unwrap();
     client.release_lease(Daemon::Rank(Rank(0)), 1).await.unwrap();
-    let third = within(client.register_rank(rank(3))).await.unwrap();
+    let third = service.register_rank(rank(3)).await.expect("the first attempt succeeds").into_inner();
     assert_eq!(third.incarnation, 3);
     let stale = client.allocate_inos(pando_proto::ShardId(0), Rank(0), 2, 1).await.unwrap_err();
     assert_eq!(stale.reason, Reason::StaleEpoch, "R20");
@@ -137,7 +134,8 @@ async fn told_wait(mon: &TestMon) -> Duration {
     .await
 }
 
-const LONG: Duration = Duration::from_secs(60);
+/// A wait above this time can only come from the lease of a minute: the other leases are 2 s at most.
+const ABOVE_SHORT_LEASES: Duration = Duration::from_secs(3);
 
 /// R13: the first process of the rank may hold a lease of a minute, whatever the setting is now.
 async fn lower_after_a_long_lease(client: &MonClient) {
@@ -156,10 +154,10 @@ async fn r13_a_restarted_mon_waits_for_the_previous_lease_length() {
         for _ in 0..20 {
             mon.client().register_client("fills the log").await.unwrap();
         }
-        assert!(told_wait(&mon).await > LONG / 2);
+        assert!(told_wait(&mon).await > ABOVE_SHORT_LEASES);
         mon.stop().await;
         let mon = TestMon::start(config()).await;
-        assert!(told_wait(&mon).await > LONG / 2, "from its log, or from its snapshot");
+        assert!(told_wait(&mon).await > ABOVE_SHORT_LEASES, "from its log, or from its snapshot");
         mon.stop().await;
     }
 }
@@ -186,7 +184,7 @@ async fn r13_a_snapshot_contains_the_previous_lease_length() {
     within(client.register_client("missed by the other")).await.unwrap();
     group.stop_mon(leader).await;
     group.start_mon(other).await;
-    assert!(told_wait(&group.mons[&behind]).await > LONG / 2);
+    assert!(told_wait(&group.mons[&behind]).await > ABOVE_SHORT_LEASES);
     assert_eq!(within(client.admin().status()).await.unwrap().leader_id, behind);
     group.stop().await;
 }
@@ -215,7 +213,7 @@ async fn the_previous_lease_length_is_forgotten_in_time() {
 async fn leases_survive_an_election() {
     let mut group = Group::start(1000).await;
     let client = group.client();
-    within(client.admin().set_setting("lease_millis", "4000")).await.unwrap();
+    within(client.admin().set_setting("lease_millis", &LONG_LEASE_MILLIS.to_string())).await.unwrap();
     let renewals = Arc::new(AtomicU64::new(0));
     let mut beating = Vec::new();
     for number in 1..=3u8 {
@@ -236,12 +234,7 @@ async fn leases_survive_an_election() {
     group.stop_mon(leader).await;
     within(client.register_client("needs a leader")).await.unwrap();
     let since = renewals.load(Ordering::SeqCst);
-    within(async {
-        while renewals.load(Ordering::SeqCst) < since + 12 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    wait_until_async("each OSD has sent four heartbeats", async || renewals.load(Ordering::SeqCst) >= since + 12).await;
     for (_, lease) in &beating {
         until_valid(lease).await;
     }

@@ -5,6 +5,7 @@ use pando_proto::mon::RegisterRankRequest;
 use pando_proto::mon::cluster_service_client::ClusterServiceClient;
 use pando_proto::{Epoch, Error, Reason};
 use pando_rpc::Shutdown;
+use pando_test_support::wait::within;
 
 use crate::support::*;
 

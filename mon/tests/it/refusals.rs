@@ -1,5 +1,4 @@
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use pando_mon::{Error, Storage};
@@ -9,6 +8,7 @@ use pando_proto::mon::raft_service_client::RaftServiceClient;
 use pando_proto::mon::{self, DeliverRequest, HeartbeatRequest, ProposeRequest, RegisterRankRequest};
 use pando_proto::{Epoch, OsdId, Rank, Reason};
 use pando_rpc::{Env, Lease};
+use pando_test_support::wait::within;
 
 use crate::support::*;
 
@@ -37,7 +37,7 @@ async fn directories_of_others_are_refused() {
 #[tokio::test]
 async fn r47_daemons_of_a_deleted_cluster_are_refused_and_stop() {
     let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let mon = TestMon::start(single(first.path())).await;
+    let mon = TestMon::start(single_on_reserved_port(first.path())).await;
     let address = mon.address();
     let client = mon.client();
     let old = client.register_rank(rank(1)).await.unwrap();
@@ -48,12 +48,7 @@ async fn r47_daemons_of_a_deleted_cluster_are_refused_and_stop() {
     let load = Arc::new(Default::default);
     let hints = Arc::new(|_: Vec<mon::SplitRequest>, _: Vec<u64>| {});
     client.heartbeat_rank(Rank(0), old.incarnation, Arc::clone(&lease), &env, load, hints);
-    within(async {
-        while !lease.is_valid() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
+    until_valid(&lease).await;
     mon.stop().await;
 
     let mut other = single(second.path());
@@ -78,7 +73,8 @@ async fn r47_daemons_of_a_deleted_cluster_are_refused_and_stop() {
 #[tokio::test]
 async fn a_single_mon_of_another_cluster_ends_no_session() {
     let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (mon, foreign) = (TestMon::start(single(own.path())).await, TestMon::start(single(other.path())).await);
+    let mon = TestMon::start(single_on_reserved_port(own.path())).await;
+    let foreign = TestMon::start(single(other.path())).await;
     let address = mon.address();
     // The mon at this address belongs to another cluster now.
     foreign.client().get_map(Epoch(1)).await.unwrap();

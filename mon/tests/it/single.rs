@@ -10,7 +10,7 @@ use crate::support::*;
 #[tokio::test]
 async fn a_restart_keeps_the_state() {
     let dir = tempfile::tempdir().unwrap();
-    let mon = TestMon::start(single(dir.path())).await;
+    let mon = TestMon::start_with_long_leases(dir.path()).await;
     let client = mon.client();
     for number in 1..=3 {
         client.register_osd(osd(number, 1)).await.unwrap();
@@ -64,7 +64,7 @@ async fn the_log_is_compacted_and_a_restart_reads_the_snapshot() {
 #[tokio::test]
 async fn registration_is_idempotent() {
     let dir = tempfile::tempdir().unwrap();
-    let mon = TestMon::start(single(dir.path())).await;
+    let mon = TestMon::start_with_long_leases(dir.path()).await;
     let client = mon.client();
     let first = client.register_osd(osd(1, 1)).await.unwrap();
     let again = client.register_osd(osd(1, 1)).await.unwrap();
@@ -111,7 +111,7 @@ async fn sessions_end_once_and_ids_are_not_reused() {
 #[tokio::test]
 async fn clients_cannot_imitate_the_session_of_a_rank() {
     let dir = tempfile::tempdir().unwrap();
-    let mon = TestMon::start(single(dir.path())).await;
+    let mon = TestMon::start_with_long_leases(dir.path()).await;
     let client = mon.client();
     client.register_rank(rank(1)).await.unwrap();
     let error = client.register_client("mds.0").await.unwrap_err();
@@ -134,7 +134,7 @@ async fn clients_cannot_imitate_the_session_of_a_rank() {
 /// A mon with three OSDs and one rank, and its data directory.
 async fn complete_cluster() -> (tempfile::TempDir, TestMon) {
     let dir = tempfile::tempdir().unwrap();
-    let mon = TestMon::start(single(dir.path())).await;
+    let mon = TestMon::start_with_long_leases(dir.path()).await;
     let client = mon.client();
     for number in 1..=3 {
         client.register_osd(osd(number, 1)).await.unwrap();
@@ -146,7 +146,7 @@ async fn complete_cluster() -> (tempfile::TempDir, TestMon) {
 #[tokio::test]
 async fn the_status_warns_about_missing_osds_and_ranks() {
     let dir = tempfile::tempdir().unwrap();
-    let mon = TestMon::start(single(dir.path())).await;
+    let mon = TestMon::start_with_long_leases(dir.path()).await;
     mon.client().register_osd(osd(1, 1)).await.unwrap();
     let status = mon.client().admin().status().await.unwrap();
     assert_eq!((status.leader_id, status.osds_up, status.pgs_down), (1, 1, 12));

@@ -12,10 +12,9 @@ use pando_cluster_map::ClusterMap;
 use pando_mon::{Config, Handle, PoolSpec, Storage};
 use pando_mon_client::{MapWatch, MonClient};
 use pando_proto::mon::{GetStatusResponse, RegisterOsdRequest, RegisterRankRequest};
-use pando_rpc::{Env, Shutdown};
-
-/// Deadline of all waits. A test without an error does not reach it.
-pub const LIMIT: Duration = Duration::from_secs(60);
+use pando_rpc::{Env, Lease, Shutdown};
+use pando_test_support::ports::reserve_port;
+use pando_test_support::wait::{DEADLINE, wait_until_async, within};
 
 pub struct TestMon {
     pub env: Env,
@@ -33,6 +32,13 @@ impl TestMon {
         Self { env, handle }
     }
 
+    /// Starts a single mon whose daemons stay up without heartbeats.
+    pub async fn start_with_long_leases(dir: &Path) -> Self {
+        let mon = Self::start(single(dir)).await;
+        mon.client().admin().set_setting("lease_millis", "60000").await.unwrap();
+        mon
+    }
+
     pub fn address(&self) -> String {
         self.handle.address().to_string()
     }
@@ -48,7 +54,7 @@ impl TestMon {
 }
 
 pub fn client(mons: Vec<String>) -> MonClient {
-    MonClient::new(Env::system().net, mons).unwrap().with_limit(LIMIT)
+    MonClient::new(Env::system().net, mons).unwrap().with_limit(DEADLINE)
 }
 
 pub fn any_port() -> SocketAddr {
@@ -73,8 +79,14 @@ pub fn single(dir: &Path) -> Config {
     config
 }
 
-pub async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LIMIT, future).await.expect("this takes too long")
+/// Returns the configuration of a single mon that can start again on the same address.
+pub fn single_on_reserved_port(dir: &Path) -> Config {
+    Config { listen: (Ipv4Addr::LOCALHOST, reserve_port()).into(), ..single(dir) }
+}
+
+/// Waits until a daemon has got a lease.
+pub async fn until_valid(lease: &Lease) {
+    wait_until_async("the lease is valid", async || lease.is_valid()).await;
 }
 
 /// Returns a loopback address that no other test uses. The ports of a group must stay free while a mon is stopped. On
@@ -147,7 +159,7 @@ impl Group {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        let found = tokio::time::timeout(LIMIT, waiting).await;
+        let found = tokio::time::timeout(DEADLINE, waiting).await;
         found.unwrap_or_else(|_| panic!("no such status came: {last:?}"))
     }
 
@@ -209,7 +221,7 @@ pub async fn map_when(watch: &mut MapWatch, wanted: impl Fn(&ClusterMap) -> bool
         }
         map
     };
-    tokio::time::timeout(LIMIT, waiting).await.unwrap_or_else(|_| panic!("no such map came: {:#?}", seen.current()))
+    tokio::time::timeout(DEADLINE, waiting).await.unwrap_or_else(|_| panic!("no such map came: {:#?}", seen.current()))
 }
 
 /// A watch that ends with the test.

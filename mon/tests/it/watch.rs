@@ -1,6 +1,7 @@
 use pando_proto::mon::WatchMapRequest;
 use pando_proto::mon::cluster_service_client::ClusterServiceClient;
 use pando_proto::{Epoch, MAX_MESSAGE_BYTES, Reason};
+use pando_test_support::wait::{DEADLINE, within};
 use tokio_stream::StreamExt as _;
 
 use crate::support::*;
@@ -86,7 +87,7 @@ async fn r70_a_client_that_waits_for_an_epoch_gets_it_although_its_part_is_the_s
     let watch = client.watch(first, mon.env.shutdown.clone());
     for _ in 0..3 {
         let (_, newer) = client.register_client("other").await.unwrap();
-        assert_eq!(watch.wait_for(newer.epoch, LIMIT).await.unwrap().sessions.len(), 1);
+        assert_eq!(watch.wait_for(newer.epoch, DEADLINE).await.unwrap().sessions.len(), 1);
     }
     mon.stop().await;
 }
@@ -106,7 +107,7 @@ async fn r70_changes_of_sessions_add_up_to_the_map_of_the_mon() {
             _ => drop(client.end_session(id, false).await.unwrap()),
         }
         let newest = client.get_map(Epoch(1)).await.unwrap();
-        let seen = watch.wait_for(newest.epoch, LIMIT).await.unwrap();
+        let seen = watch.wait_for(newest.epoch, DEADLINE).await.unwrap();
         assert!(seen.epoch > newest.epoch || seen == newest, "round {round}");
     }
     mon.stop().await;

@@ -2,24 +2,22 @@
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
-use pando_mon_client::{ClusterStamp, MapWatch, MonClient};
+use pando_mon_client::{ClusterStamp, Daemon, MapWatch, MonClient};
 use pando_osd::engine::memory::MemoryEngine;
 use pando_osd::engine::{Engine, EngineKind, EngineOptions, ObjectHeader, ObjectKey};
 use pando_osd::{Config, Storage};
 use pando_osd_client::{ObjectClient, RecordClient};
 use pando_proto::osd::{CommitRequest, Record};
-use pando_proto::{ClientId, PgId};
+use pando_proto::{ClientId, Epoch, PgId};
 use pando_rpc::{Env, Net, TcpNet};
+use pando_test_support::LONG_LEASE_MILLIS;
+use pando_test_support::wait::DEADLINE;
 use tokio::sync::oneshot;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-
-/// The time for everything that a test waits for.
-pub const DEADLINE: Duration = Duration::from_secs(30);
 
 pub type OsdChannel = InterceptedService<Channel, ClusterStamp>;
 
@@ -109,7 +107,12 @@ impl Cluster {
     }
 
     pub async fn with_engines(engines: Vec<Arc<dyn Engine>>, size: u32) -> Self {
+        Self::with_lease(engines, size, LONG_LEASE_MILLIS).await
+    }
+
+    pub async fn with_lease(engines: Vec<Arc<dyn Engine>>, size: u32, lease_millis: u64) -> Self {
         let (mon, env, mons) = start_mon(engines.len(), size).await;
+        mon.admin().set_setting("lease_millis", &lease_millis.to_string()).await.unwrap();
         let (client, map) = mon.register_client("test").await.unwrap();
         let map = mon.watch(map, env.shutdown.clone());
         let mut cluster = Self {
@@ -142,6 +145,13 @@ impl Cluster {
 
     pub fn kill(&mut self, number: usize) {
         self.nodes[number].take().unwrap().kill();
+    }
+
+    /// Ends the lease of a killed OSD, as the mon would do after the length of the lease.
+    pub async fn end_lease(&self, number: usize) {
+        let map = self.mon.get_map(Epoch(0)).await.unwrap();
+        let (id, osd) = map.osds.iter().find(|(_, osd)| osd.uuid == [number as u8 + 1; 16]).unwrap();
+        self.mon.release_lease(Daemon::Osd(*id), osd.incarnation).await.unwrap();
     }
 
     /// Returns the first map for which `check` returns true.
@@ -234,7 +244,6 @@ async fn start_mon(osds: usize, size: u32) -> (MonClient, Env, Vec<String>) {
         drop(dir);
     });
     let mon = MonClient::new(Arc::new(TcpNet), mons.clone()).unwrap();
-    mon.admin().set_setting("lease_millis", "600").await.unwrap();
     (mon, env, mons)
 }
 

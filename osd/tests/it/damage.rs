@@ -1,7 +1,6 @@
 //! Damaged content on a disk: the other members repair it (I10).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
@@ -12,8 +11,9 @@ use pando_osd_core::keys;
 use pando_proto::ids::DATA_POOL;
 use pando_proto::osd::{CommitOutcome, ObjectId, TrimKind};
 use pando_proto::{Ino, OsdId, PgId, Reason, ShardId, SubtreeId};
+use pando_test_support::wait::{wait_until_async, within};
 
-use crate::cluster::{Cluster, DEADLINE, batch, bytes};
+use crate::cluster::{Cluster, batch, bytes};
 
 fn object(index: u64) -> ObjectId {
     ObjectId { pool: DATA_POOL.0, ino: 9, index }
@@ -40,12 +40,8 @@ fn engine_number(map: &ClusterMap, osd: OsdId) -> usize {
 
 /// Waits until a copy has the same content as the others.
 async fn repaired(engine: &MemoryEngine, pg: PgId, expected: &[u8]) {
-    let reading = async {
-        while engine.read(pg, key(0), 0, 1 << 20).ok().as_deref() != Some(expected) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(DEADLINE, reading).await.expect("the copy is repaired");
+    let is_repaired = async || engine.read(pg, key(0), 0, 1 << 20).ok().as_deref() == Some(expected);
+    wait_until_async("the copy is repaired", is_repaired).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,7 +52,7 @@ async fn i10_a_write_on_a_damaged_block_of_a_member_is_repaired_from_the_primary
     assert!(engines[member].corrupt_block(pg, key(0), 0));
     // The write covers a part of the damaged block.
     let write = objects.write(object(0), 0, 5, bytes("new"));
-    tokio::time::timeout(DEADLINE, write).await.expect("service goes on").unwrap();
+    within(write).await.unwrap();
     let mut expected = vec![b'x'; 200_000];
     expected[5..8].copy_from_slice(b"new");
     repaired(&engines[member], pg, &expected).await;
@@ -73,7 +69,7 @@ async fn i10_a_write_on_a_damaged_block_of_the_primary_makes_it_step_down() {
     let number = engine_number(&map, map.pgs[&pg].members[0]);
     assert!(engines[number].corrupt_block(pg, key(0), 0));
     let write = objects.write(object(0), 0, 5, bytes("new"));
-    tokio::time::timeout(DEADLINE, write).await.expect("another member takes over").unwrap();
+    within(write).await.unwrap();
     // All other placement groups continue, also those of this primary.
     let records = cluster.records();
     for shard in 0..4 {
@@ -114,7 +110,7 @@ async fn i10_another_member_answers_a_read_of_a_damaged_block() {
     let number = engine_number(&map, map.pgs[&pg].members[0]);
     assert!(engines[number].corrupt_block(pg, key(0), 0));
     let read = objects.read(object(0), 0, 0, 5);
-    assert_eq!(tokio::time::timeout(DEADLINE, read).await.expect("another member takes over").unwrap(), "xxxxx");
+    assert_eq!(within(read).await.unwrap(), "xxxxx");
     repaired(&engines[number], pg, &[b'x'; 200_000]).await;
     let map = cluster.placed(3).await;
     cluster.assert_members_equal(&map);
@@ -125,6 +121,7 @@ async fn another_leads(cluster: &mut Cluster, pg: PgId) {
     let map = cluster.map.current();
     let number = engine_number(&map, map.pgs[&pg].members[0]);
     cluster.kill(number);
+    cluster.end_lease(number).await;
     cluster.map_with("its end", |map| map.pgs.values().all(|pg| pg.members.len() == 2)).await;
     cluster.start(number).await;
 }
@@ -137,7 +134,7 @@ async fn i10_a_new_primary_with_damaged_session_windows_steps_down() {
     assert!(engines[next].corrupt_record(pg, &keys::session(cluster.client)));
     another_leads(&mut cluster, pg).await;
     let write = objects.write(object(0), 0, 0, bytes("new"));
-    tokio::time::timeout(DEADLINE, write).await.expect("somebody serves the object").unwrap();
+    within(write).await.unwrap();
     let map = cluster.placed(3).await;
     cluster.assert_members_equal(&map);
 }
@@ -153,7 +150,7 @@ async fn i10_a_primary_with_a_damaged_fence_steps_down() {
     assert!(engines[next].corrupt_record(pg, &keys::fence(ShardId(0), SubtreeId(1))));
     another_leads(&mut cluster, pg).await;
     let commit = records.commit(batch(0, 1, 2, &[("k", "w")]));
-    let done = tokio::time::timeout(DEADLINE, commit).await.expect("somebody serves the subtree").unwrap();
+    let done = within(commit).await.unwrap();
     assert_eq!(done.outcome(), CommitOutcome::Done);
     let map = cluster.placed(3).await;
     cluster.assert_members_equal(&map);
@@ -165,6 +162,7 @@ async fn i10_a_copy_with_a_damaged_state_record_is_replaced() {
     let map = cluster.map.current();
     let number = engine_number(&map, map.pgs[&pg].members[0]);
     cluster.kill(number);
+    cluster.end_lease(number).await;
     cluster.map_with("its end", |map| map.pgs.values().all(|pg| pg.members.len() == 2)).await;
     assert!(engines[number].corrupt_record(pg, &keys::POSITION));
     objects.write(object(0), 0, 5, bytes("new")).await.unwrap();

@@ -8,9 +8,10 @@ use pando_osd::engine::memory::MemoryEngine;
 use pando_osd::engine::{Engine, EngineError, ReadScope, Transaction, Usage, ViewReader};
 use pando_proto::ids::DATA_POOL;
 use pando_proto::osd::{CommitOutcome, ObjectId, TrimKind};
-use pando_proto::{PgId, Reason, ShardId};
+use pando_proto::{Epoch, PgId, Reason, ShardId};
+use pando_test_support::wait::{wait_until_async, within};
 
-use crate::cluster::{Cluster, DEADLINE, batch, bytes};
+use crate::cluster::{Cluster, batch, bytes};
 
 /// A memory engine whose failures the test controls.
 struct Faulty {
@@ -107,7 +108,7 @@ async fn i9_a_full_osd_refuses_writes_and_still_deletes() {
             }
         }
     };
-    let (number, error) = tokio::time::timeout(DEADLINE, refused).await.expect("the OSD notices that it is full");
+    let (number, error) = within(refused).await;
     assert_eq!(error.reason, Reason::NoSpace);
     assert_eq!(objects.write(object(1), 0, 0, bytes("more")).await.unwrap_err().reason, Reason::NoSpace);
     assert_eq!(objects.read(object(0), 0, 0, 4).await.unwrap(), "data");
@@ -117,12 +118,10 @@ async fn i9_a_full_osd_refuses_writes_and_still_deletes() {
     unlink.uses_reserve = true;
     assert_eq!(records.commit(unlink).await.unwrap().outcome(), CommitOutcome::Done);
     faulty.used_percent.store(50, Ordering::SeqCst);
-    let accepted = async {
-        while objects.write(object(1), 0, 0, bytes("more")).await.is_err() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(DEADLINE, accepted).await.expect("it recovers when there is space again");
+    wait_until_async("the OSD takes writes again", async || {
+        objects.write(object(1), 0, 0, bytes("more")).await.is_ok()
+    })
+    .await;
 }
 
 /// The full OSD is primary of some placement groups, and a member of the others.
@@ -148,7 +147,7 @@ async fn i9_no_primary_sends_writes_to_a_full_osd_and_deletes_succeed() {
                 }
             }
         };
-        let error = tokio::time::timeout(DEADLINE, refused).await.expect("its primary hears that it is full");
+        let error = within(refused).await;
         assert_eq!(error.reason, Reason::NoSpace);
     }
     for index in 0..16 {
@@ -156,12 +155,8 @@ async fn i9_no_primary_sends_writes_to_a_full_osd_and_deletes_succeed() {
     }
     faulty.used_percent.store(50, Ordering::SeqCst);
     for index in 0..16 {
-        let accepted = async {
-            while objects.write(object(index), 1, 0, bytes("again")).await.is_err() {
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::time::timeout(DEADLINE, accepted).await.expect("it recovers when there is space again");
+        let is_accepted = async || objects.write(object(index), 1, 0, bytes("again")).await.is_ok();
+        wait_until_async("the group takes writes again", is_accepted).await;
     }
 }
 
@@ -180,7 +175,7 @@ async fn an_osd_whose_disk_fails_stops_and_the_others_serve() {
     faulty.fail_commits.store(true, Ordering::SeqCst);
     for shard in 0..4 {
         let commit = records.commit(batch(shard, 1, 2, &[("k", "w")]));
-        let done = tokio::time::timeout(DEADLINE, commit).await.expect("service goes on").unwrap();
+        let done = within(commit).await.unwrap();
         assert_eq!(done.outcome(), CommitOutcome::Done);
     }
     // The OSD has stopped by itself.
@@ -215,11 +210,12 @@ async fn an_osd_refuses_mons_of_another_cluster_than_the_configured_one() {
 async fn a_clean_stop_gives_the_lease_back() {
     let mut cluster = Cluster::new(2, 1).await;
     let records = cluster.records();
-    // The lease is so long that the test cannot wait for its end.
-    cluster.mon.admin().set_setting("lease_millis", "60000").await.unwrap();
+
     records.commit(batch(0, 1, 1, &[("k", "v")])).await.unwrap();
     cluster.nodes[0].take().unwrap().stop();
-    cluster.map_with("the end of the OSD", |map| map.osds.values().filter(|osd| osd.up).count() == 1).await;
+    // The stop has ended the lease, so the mon has nothing to wait for.
+    let map = cluster.mon.get_map(Epoch(0)).await.unwrap();
+    assert_eq!(map.osds.values().filter(|osd| osd.up).count(), 1);
     cluster.start(0).await;
     assert_eq!(records.get(ShardId(0), vec![bytes("k")]).await.unwrap(), [Some(bytes("v"))]);
 }
@@ -264,7 +260,7 @@ async fn placement_groups_move_to_a_new_osd_while_they_serve() {
         })
         .await;
     stop.store(true, Ordering::Relaxed);
-    tokio::time::timeout(DEADLINE, writer).await.unwrap().unwrap();
+    within(writer).await.unwrap();
     for shard in 0..4 {
         let keys = (1..=50).map(|number| bytes(&format!("k{number}"))).collect();
         let values: Vec<_> = (1..=50).map(|number| Some(bytes(&format!("v{number}")))).collect();
@@ -272,19 +268,15 @@ async fn placement_groups_move_to_a_new_osd_while_they_serve() {
     }
     cluster.assert_members_equal(&moved);
     // The leftover copies are deleted, so that their space is free again (I7).
-    let given_up = async {
-        while !cluster.has_no_leftovers(&cluster.map.current()) {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(DEADLINE, given_up).await.expect("old copies go");
+    wait_until_async("the old copies are deleted", async || cluster.has_no_leftovers(&cluster.map.current())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[allow(clippy::await_holding_lock, reason = "the lock is the fault")]
 async fn r59_a_disk_that_blocks_the_heartbeats_is_named() {
     let faulty = Faulty::new();
-    let cluster = Cluster::with_engines(vec![Arc::clone(&faulty) as Arc<dyn Engine>], 1).await;
+    // The lease has to end by itself.
+    let cluster = Cluster::with_lease(vec![Arc::clone(&faulty) as Arc<dyn Engine>], 1, 2000).await;
     let records = cluster.records();
     let _hanging = faulty.in_place.lock();
     let writer = tokio::spawn(async move {
@@ -294,11 +286,8 @@ async fn r59_a_disk_that_blocks_the_heartbeats_is_named() {
     });
     cluster.map_with("the OSD is down", |map| map.osds.values().all(|osd| !osd.up)).await;
     let admin = cluster.mon.admin();
-    let named = async {
-        while !admin.status().await.unwrap().warnings.iter().any(|text| text.contains("its disk did not answer")) {
-            tokio::time::sleep(DEADLINE / 300).await;
-        }
-    };
-    tokio::time::timeout(DEADLINE, named).await.expect("the status names the disk");
+    let is_named =
+        async || admin.status().await.unwrap().warnings.iter().any(|text| text.contains("its disk did not answer"));
+    wait_until_async("the status names the disk", is_named).await;
     writer.abort();
 }

@@ -10,15 +10,14 @@ use pando_proto::Reason;
 use pando_proto::ids::DATA_POOL;
 use pando_proto::osd::{ObjectId, TrimKind};
 use pando_test_support::disk::SmallDisk;
+use pando_test_support::wait::within;
 
-use crate::cluster::{Cluster, DEADLINE};
+use crate::cluster::Cluster;
 
 const OSDS: usize = 3;
 /// Number of parallel writes.
 const WRITERS: u64 = 80;
 const OBJECT_BYTES: usize = 1 << 20;
-/// The time in which the space of deleted data becomes free.
-const FREED: Duration = Duration::from_secs(60);
 
 fn object(number: u64) -> ObjectId {
     ObjectId { pool: DATA_POOL.0, ino: 9 + number, index: 0 }
@@ -43,7 +42,7 @@ async fn i9_osds_that_run_full_under_load_refuse_writes_and_continue() {
             unreachable!("the disks are small")
         }
     });
-    let ended = tokio::time::timeout(DEADLINE * 2, join_all(writers)).await.expect("no write hangs");
+    let ended = within(join_all(writers)).await;
     for (_, error) in &ended {
         assert_eq!(error.reason, Reason::NoSpace, "{error}");
     }
@@ -63,7 +62,7 @@ async fn i9_osds_that_run_full_under_load_refuse_writes_and_continue() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(FREED, accepted).await.expect("deleted data makes space");
+    within(accepted).await;
     let map = cluster.map.current();
     assert!(map.osds.values().all(|osd| osd.up), "{:?}", map.osds);
     drop((cluster, directories));

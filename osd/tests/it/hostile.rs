@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
-use pando_mon_client::MapWatch;
+use pando_mon_client::{Daemon, MapWatch};
 use pando_osd_client::{ObjectClient, RecordClient};
 use pando_proto::mon::RegisterRankRequest;
 use pando_proto::osd::object_service_client::ObjectServiceClient;
@@ -15,10 +15,11 @@ use pando_proto::osd::{
     RecordFrame, RecordRequest, ReplicaEntry, ReplicaFrame, ReplicaMessage, ReplicaProbe, TrimRequest, WriteRequest,
     record_reply, replica_message,
 };
-use pando_proto::{Epoch, Error, MAX_MESSAGE_BYTES, Reason, ShardId, SubtreeId};
+use pando_proto::{Epoch, Error, MAX_MESSAGE_BYTES, Rank, Reason, ShardId, SubtreeId};
 use pando_rpc::Shutdown;
+use pando_test_support::wait::within;
 
-use crate::cluster::{Cluster, DEADLINE, batch, bytes};
+use crate::cluster::{Cluster, batch, bytes};
 
 fn reason<T: std::fmt::Debug>(result: Result<T, tonic::Status>) -> Reason {
     Error::from_tonic(&result.unwrap_err()).reason
@@ -137,7 +138,7 @@ async fn clients_of_an_earlier_cluster_write_nothing_into_this_one() {
     cluster.objects().write(object, 0, 0, bytes("own")).await.unwrap();
     cluster.records().commit(batch(3, 1, 1, &[("k", "v")])).await.unwrap();
     session.stop();
-    let ended = tokio::time::timeout(DEADLINE, write).await.expect("it ends").unwrap();
+    let ended = within(write).await.unwrap();
     assert_eq!(ended.unwrap_err().reason, Reason::StaleSession);
     assert_eq!(cluster.objects().read(object, 0, 0, 9).await.unwrap(), "own");
     assert_eq!(cluster.records().get(ShardId(3), vec![bytes("k")]).await.unwrap(), [Some(bytes("v"))]);
@@ -217,13 +218,13 @@ async fn r26_messages_of_an_osd_that_is_not_the_primary_are_ignored() {
     }
     let records = cluster.records();
     let committed = records.commit(batch(3, 1, 2, &[("k", "w")]));
-    tokio::time::timeout(DEADLINE, committed).await.expect("service goes on").unwrap();
+    within(committed).await.unwrap();
     for number in 0..2 {
         cluster.kill(number);
         cluster.start(number).await;
     }
     let committed = records.commit(batch(3, 1, 3, &[("k", "x")]));
-    tokio::time::timeout(DEADLINE, committed).await.expect("no promise was left behind").unwrap();
+    within(committed).await.unwrap();
 }
 
 /// A fence with an epoch that no rank has would lock the owner out for good (R2).
@@ -256,6 +257,7 @@ async fn r2_a_subtree_epoch_that_the_map_does_not_have_is_refused() {
     let records = cluster.records();
     assert_eq!(records.raise_fence(ShardId(3), SubtreeId(1), epoch).await.unwrap().fence_epoch, epoch.0);
     // A new owner may have a newer map than the OSD. Its request waits for that map (R14).
+    cluster.mon.release_lease(Daemon::Rank(Rank(0)), 1).await.unwrap();
     registered(2).await.unwrap();
     let map = cluster.map_with("a new owner", |map| map.subtrees[&SubtreeId(1)].epoch > epoch).await;
     let newer: Epoch = map.subtrees[&SubtreeId(1)].epoch;

@@ -10,9 +10,10 @@ use pando_osd::{Config, Storage};
 use pando_proto::{Reason, ShardId};
 use pando_rpc::Env;
 use pando_test_support::snapshot::copy;
+use pando_test_support::wait::{wait_until_async, within};
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, DEADLINE, batch, bytes};
+use crate::cluster::{Cluster, batch, bytes};
 
 const OSDS: usize = 3;
 const BATCHES: u64 = 60;
@@ -23,16 +24,9 @@ fn open(dir: &TempDir) -> Arc<dyn Engine> {
 
 /// The leases are long enough to restart all OSDs. Else the mon would remove one member after the other, and the last
 /// one would count.
-async fn cluster(lease_millis: &str) -> (Cluster, Vec<TempDir>) {
+async fn cluster() -> (Cluster, Vec<TempDir>) {
     let dirs: Vec<_> = (0..OSDS).map(|_| tempfile::tempdir().unwrap()).collect();
-    let mut cluster = Cluster::with_engines(dirs.iter().map(open).collect(), OSDS as u32).await;
-    cluster.mon.admin().set_setting("lease_millis", lease_millis).await.unwrap();
-    // The current leases have the old length.
-    for number in 0..OSDS {
-        cluster.kill(number);
-        cluster.start(number).await;
-    }
-    cluster.placed(OSDS).await;
+    let cluster = Cluster::with_lease(dirs.iter().map(open).collect(), OSDS as u32, 60_000).await;
     (cluster, dirs)
 }
 
@@ -49,8 +43,7 @@ async fn assert_all_there(cluster: &Cluster, last: u64) {
     let records = cluster.records();
     for shard in 0..2 {
         let keys = (1..=last).map(|number| bytes(&format!("k{number}"))).collect();
-        let found =
-            tokio::time::timeout(DEADLINE, records.get(ShardId(shard), keys)).await.expect("an answer").unwrap();
+        let found = within(records.get(ShardId(shard), keys)).await.unwrap();
         let expected: Vec<_> = (1..=last).map(|number| Some(bytes(&format!("v{number}")))).collect();
         assert_eq!(found, expected, "I1");
     }
@@ -59,22 +52,17 @@ async fn assert_all_there(cluster: &Cluster, last: u64) {
 /// Kills all OSDs, and closes their databases.
 async fn kill_all(cluster: &mut Cluster) {
     (0..OSDS).for_each(|number| cluster.kill(number));
-    let closed = async {
-        for engine in std::mem::take(&mut cluster.engines) {
-            // Threads of the killed OSD may still use the database.
-            while Arc::strong_count(&engine) > 1 {
-                tokio::task::yield_now().await;
-            }
-        }
-    };
-    tokio::time::timeout(DEADLINE, closed).await.expect("the databases are closed");
+    for engine in std::mem::take(&mut cluster.engines) {
+        // Threads of the killed OSD may still use the database.
+        wait_until_async("the database is closed", async || Arc::strong_count(&engine) == 1).await;
+    }
 }
 
 /// After the restart, a disk has an earlier state, as if it had confirmed commits that it did not keep. This happens to
 /// each OSD in turn, so also to the primary of each PG.
 #[tokio::test(flavor = "multi_thread")]
 async fn i1_a_copy_that_lost_its_last_writes_overwrites_no_other_after_a_restart() {
-    let (mut cluster, dirs) = cluster("20000").await;
+    let (mut cluster, dirs) = cluster().await;
     let mut last = 0;
     for victim in 0..OSDS {
         write(&cluster, last + 1..last + 11).await;
@@ -101,7 +89,7 @@ async fn i1_a_copy_that_lost_its_last_writes_overwrites_no_other_after_a_restart
 /// Bytes in the middle of a journal are damaged while all OSDs are down.
 #[tokio::test(flavor = "multi_thread")]
 async fn i1_an_osd_with_a_damaged_journal_does_not_start_and_no_data_is_lost() {
-    let (mut cluster, dirs) = cluster("6000").await;
+    let (mut cluster, dirs) = cluster().await;
     write(&cluster, 1..BATCHES + 1).await;
     kill_all(&mut cluster).await;
     let map = cluster.map.current();
@@ -131,6 +119,7 @@ async fn i1_an_osd_with_a_damaged_journal_does_not_start_and_no_data_is_lost() {
     for number in (0..OSDS).filter(|number| *number != victim) {
         cluster.start(number).await;
     }
+    cluster.end_lease(victim).await;
     assert_all_there(&cluster, BATCHES).await;
 }
 

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use pando_mds_records::fence_key;
 use pando_proto::osd::CommitOutcome;
 use pando_proto::{Epoch, Reason, ShardId, SubtreeId};
+use pando_test_support::wait::within;
 
-use crate::cluster::{Cluster, DEADLINE, batch, bytes, engines};
+use crate::cluster::{Cluster, batch, bytes, engines};
 
 mod pando_mds_records {
     use bytes::{BufMut as _, Bytes, BytesMut};
@@ -129,7 +130,7 @@ async fn r7_large_batches_that_wait_together_are_sent_in_several_messages() {
     records.get(SHARD, vec![bytes("k")]).await.unwrap();
     let large = "x".repeat(6 << 20);
     let commits = (3..6).map(|shard| records.commit(batch(shard, 1, 1, &[("k", &large)])));
-    let committed = tokio::time::timeout(DEADLINE, futures_util::future::join_all(commits)).await.expect("in time");
+    let committed = within(futures_util::future::join_all(commits)).await;
     for response in committed {
         assert_eq!(response.unwrap().outcome(), CommitOutcome::Done);
     }

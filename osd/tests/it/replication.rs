@@ -7,8 +7,9 @@ use pando_cluster_map::ClusterMap;
 use pando_proto::ids::DATA_POOL;
 use pando_proto::osd::{CommitOutcome, ObjectId, TrimKind};
 use pando_proto::{OsdId, ShardId};
+use pando_test_support::wait::{wait_until_async, within};
 
-use crate::cluster::{Cluster, DEADLINE, batch, bytes};
+use crate::cluster::{Cluster, batch, bytes};
 
 fn osd_of(map: &ClusterMap, number: usize) -> OsdId {
     let uuid = [number as u8 + 1; 16];
@@ -47,7 +48,7 @@ async fn i1_the_group_serves_without_a_dead_member_which_returns_with_equal_cont
         fill(&cluster, 1, 30).await;
         cluster.kill(victim);
         // Some PGs have lost their primary, others a member. Clients notice only a pause.
-        tokio::time::timeout(DEADLINE, fill(&cluster, 30, 60)).await.expect("service goes on");
+        tokio::join!(within(fill(&cluster, 30, 60)), cluster.end_lease(victim));
         cluster.start(victim).await;
         let map = cluster.placed(3).await;
         let back = osd_of(&map, victim);
@@ -83,12 +84,8 @@ async fn i1_acknowledged_writes_survive_a_crash_of_all_osds() {
             })
         })
         .collect();
-    let busy = async {
-        while acknowledged.iter().map(|number| number.load(Ordering::SeqCst)).min() < Some(20) {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(DEADLINE, busy).await.unwrap();
+    let is_busy = async || acknowledged.iter().all(|number| number.load(Ordering::SeqCst) >= 20);
+    wait_until_async("each writer has 20 commits", is_busy).await;
     for victim in 0..3 {
         cluster.kill(victim);
     }
@@ -98,7 +95,7 @@ async fn i1_acknowledged_writes_survive_a_crash_of_all_osds() {
     stop.store(true, Ordering::Relaxed);
     let records = cluster.records();
     for (shard, writer) in writers.into_iter().enumerate() {
-        let last = tokio::time::timeout(DEADLINE, writer).await.expect("service comes back").unwrap();
+        let last = within(writer).await.unwrap();
         for number in 1..=last {
             let value = records.get(ShardId(shard as u16), vec![bytes(&format!("k{number}"))]).await.unwrap();
             assert_eq!(value, [Some(bytes(&number.to_string()))], "shard {shard} batch {number}");
@@ -114,6 +111,7 @@ async fn r26_below_min_size_writes_are_refused_and_reads_succeed() {
     let records = cluster.records();
     records.commit(batch(0, 1, 1, &[("k", "v")])).await.unwrap();
     cluster.kill(0);
+    cluster.end_lease(0).await;
     cluster.map_with("a map without the dead OSD", |map| map.pgs.values().all(|pg| pg.members.len() == 1)).await;
     assert_eq!(records.get(ShardId(0), vec![bytes("k")]).await.unwrap(), [Some(bytes("v"))]);
     let write = tokio::spawn({
@@ -123,7 +121,7 @@ async fn r26_below_min_size_writes_are_refused_and_reads_succeed() {
     assert_eq!(records.get(ShardId(0), vec![bytes("k")]).await.unwrap(), [Some(bytes("v"))]);
     assert!(!write.is_finished(), "R26: one member of two is too few for writes");
     cluster.start(0).await;
-    let done = tokio::time::timeout(DEADLINE, write).await.expect("writes go on").unwrap().unwrap();
+    let done = within(write).await.unwrap().unwrap();
     assert_eq!(done.outcome(), CommitOutcome::Done);
     let map = cluster.placed(2).await;
     cluster.assert_members_equal(&map);

@@ -1,6 +1,7 @@
 //! Poolers, limits and timeouts of connections, and the count of standbys.
 
-use pando_test_support::servers::{Postgres, wait_until};
+use pando_test_support::servers::Postgres;
+use pando_test_support::wait::wait_until;
 use tokio_postgres::SimpleQueryMessage;
 
 use crate::{OWNER, commit, connect, refusal, stored_batch};

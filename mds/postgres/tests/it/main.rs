@@ -3,13 +3,12 @@
 mod connections;
 mod tls;
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use pando_proto::osd::{CommitOutcome, CommitRequest, Record};
 use pando_proto::{Error, Reason, ShardId};
 use pando_sql_records::{Database, Owner};
-use pando_test_support::servers::{Postgres, wait_until};
+use pando_test_support::servers::Postgres;
+use pando_test_support::wait::{DEADLINE, wait_until};
 use tokio::task::JoinHandle;
 
 const OWNER: Owner = Owner { cluster_id: [1; 16], has_records: false };
@@ -31,7 +30,7 @@ fn commit(database: &Database, batch: u8, uses_reserve: bool) -> JoinHandle<Resu
     let request =
         CommitRequest { subtree: 1, epoch: 7, batch: batch.into(), puts, uses_reserve, ..CommitRequest::default() };
     tokio::spawn(async move {
-        let outcome = tokio::time::timeout(Duration::from_secs(120), database.commit(&request)).await.unwrap();
+        let outcome = tokio::time::timeout(DEADLINE, database.commit(&request)).await.unwrap();
         outcome.map(|response| response.outcome()).map_err(|error| error.reason)
     })
 }

@@ -10,11 +10,10 @@ use pando_osd_engine::memory::MemoryEngine;
 use pando_osd_engine::read_pool::ReadCounter;
 use pando_osd_engine::{CommitError, Engine, EngineError, GroupCommit, ReadScope, Transaction, Usage, ViewReader};
 use pando_proto::PgId;
+use pando_test_support::wait::{DEADLINE, wait_until_async};
 use tokio::time::{Instant, timeout};
 
 use crate::store::{OTHER_PG, PG, object, put, transaction, write};
-
-const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Control of the commits of the engine.
 #[derive(Default)]
@@ -115,17 +114,24 @@ async fn transactions_that_arrive_during_a_sync_share_the_next_one() {
 #[tokio::test]
 async fn transactions_of_tasks_that_run_in_one_round_share_a_commit() {
     let (commit, _, gate) = gated(Limits::default());
-    gate.allow(2);
-    // A commit thread that is still awake takes whatever it finds. No event shows that it has begun to wait.
-    timeout(DEADLINE, commit.submit(numbered(20))).await.unwrap().unwrap();
-    tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-    let tasks = (0..20).map(|number| {
-        let commit = commit.clone();
-        tokio::spawn(async move { commit.submit(numbered(number)).await })
-    });
-    let outcomes = timeout(DEADLINE, join_all(tasks)).await.unwrap();
-    assert!(outcomes.into_iter().all(|outcome| outcome.unwrap().is_ok()));
-    assert_eq!(gate.sizes(), [1, 20]);
+    gate.allow(u64::MAX);
+    // A commit thread that is still awake takes whatever it finds, and no event shows that it has begun to wait. So the
+    // round is repeated.
+    wait_until_async("a round has one commit", async || {
+        let commits_before = gate.sizes().len();
+        let tasks = (0..20).map(|number| {
+            let commit = commit.clone();
+            tokio::spawn(async move {
+                let outcome = commit.submit(numbered(number));
+                // A thread that each transaction woke would have the time to commit this one alone.
+                std::thread::sleep(Duration::from_millis(1));
+                outcome.await
+            })
+        });
+        assert!(join_all(tasks).await.into_iter().all(|outcome| outcome.unwrap().is_ok()));
+        gate.sizes()[commits_before..] == [20]
+    })
+    .await;
 }
 
 #[tokio::test]

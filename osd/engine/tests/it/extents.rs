@@ -10,9 +10,10 @@ use pando_osd_engine::fjall::FjallEngine;
 use pando_osd_engine::{self as engine, Change, Engine, EngineError, EngineKind, EngineOptions};
 use pando_test_support::disk::SmallDisk;
 use pando_test_support::snapshot::copy;
+use pando_test_support::wait::DEADLINE;
 
 use crate::corruption::files;
-use crate::full::{DEADLINE, commit_when_possible, random_bytes};
+use crate::full::{commit_when_possible, random_bytes};
 use crate::store::{PG, Store, object, options, put, transaction, write};
 
 const PAGE: u64 = 4096;

@@ -9,12 +9,11 @@ use std::time::{Duration, Instant};
 use pando_osd_engine::fjall::Tree;
 use pando_osd_engine::{self as engine, Change, Engine, EngineError, EngineKind, EngineOptions};
 use pando_test_support::disk::SmallDisk;
+use pando_test_support::wait::DEADLINE;
 
 use crate::store::{PG, object, put, transaction, write};
 
 const MIB: u64 = 1 << 20;
-/// The time in which the space of deleted data becomes free.
-pub const DEADLINE: Duration = Duration::from_secs(60);
 /// Bytes that may stay in use: a journal whose content is in tables, and a few small tables.
 const OVERHEAD: u64 = 80 * MIB;
 

@@ -1,15 +1,13 @@
 //! Reads on threads of the pool, and on the thread of the caller.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use pando_osd_engine::memory::MemoryEngine;
 use pando_osd_engine::{Engine, EngineError, ReadPool};
+use pando_test_support::wait::DEADLINE;
 use tokio::time::timeout;
 
 use crate::store::{PG, put, transaction};
-
-const DEADLINE: Duration = Duration::from_secs(20);
 
 fn engine() -> Arc<dyn Engine> {
     let engine = MemoryEngine::new(1 << 20);

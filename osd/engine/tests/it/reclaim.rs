@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use pando_osd_engine::{self as engine, Change, Engine, EngineKind, EngineOptions};
 use pando_test_support::disk::SmallDisk;
+use pando_test_support::wait::DEADLINE;
 
-use crate::full::{DEADLINE, commit_when_possible, random_bytes};
+use crate::full::{commit_when_possible, random_bytes};
 use crate::store::{PG, object, put, write};
 
 const DISK_MIB: u64 = 96;
