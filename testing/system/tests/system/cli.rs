@@ -21,16 +21,19 @@ mod up;
 mod usage;
 mod verbs;
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
 
 use pando_local_cluster::process::Process;
+use pando_test_support::ports::reserve_ports;
+use pando_test_support::wait::DEADLINE;
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// Deadline of all waits.
-const LIMIT: Duration = Duration::from_secs(60);
+/// Largest number of mons of `pando up`. They have consecutive ports.
+const MAX_MONS: u16 = 5;
 
 fn pando(mons: &str, args: &[&str]) -> Output {
     let mut command = Command::new(crate::pando_program());
@@ -41,6 +44,16 @@ fn pando(mons: &str, args: &[&str]) -> Output {
 fn stdout(output: &Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout.clone()).expect("text")
+}
+
+/// Requests a page from an HTTP port, and returns the whole answer.
+fn http_get(address: &str, host: &str, path: &str) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    answer
 }
 
 fn failure(output: &Output) -> (i32, String) {
@@ -59,7 +72,10 @@ struct Up {
 /// Returns the command `pando up` for a directory.
 fn up_command(data: &Path, flags: &[&str]) -> Command {
     let mut command = Command::new(crate::pando_program());
-    command.args(["up", "--json", "--mon-port", "0", "--data"]).arg(data).args(flags);
+    // A cluster keeps the port of its first start, which has to stay free while the cluster is down.
+    let is_new = std::fs::read_dir(data).map_or(true, |mut entries| entries.next().is_none());
+    let port = if is_new { reserve_ports(MAX_MONS) } else { 0 };
+    command.args(["up", "--json", "--mon-port", &port.to_string(), "--data"]).arg(data).args(flags);
     if !flags.contains(&"--osds") {
         command.args(["--osds", "1"]);
     }
@@ -75,7 +91,7 @@ impl Up {
     fn run(mut command: Command) -> Self {
         let process = Process::spawn(&mut command).expect("it starts");
         let up: Value =
-            process.wait_for_line(LIMIT, |line| serde_json::from_str(line).ok()).expect("it serves in time");
+            process.wait_for_line(DEADLINE, |line| serde_json::from_str(line).ok()).expect("it serves in time");
         let mons =
             up["mons"].as_array().expect("a list").iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",");
         Self { process, mons }
@@ -83,6 +99,6 @@ impl Up {
 
     /// Sends SIGTERM, and returns the exit code.
     fn stop(mut self) -> Option<i32> {
-        self.process.end_by(Signal::TERM, LIMIT).expect("it stops in time").code()
+        self.process.end_by(Signal::TERM, DEADLINE).expect("it stops in time").code()
     }
 }

@@ -14,26 +14,27 @@ mod subtrees;
 mod transactions;
 mod usage;
 
-use std::future::Future;
-use std::time::Duration;
-
+use futures_util::future::LocalBoxFuture;
 use pando_client::Client;
 use pando_local_cluster::{LocalCluster, Options};
+use pando_test_support::wait::within;
 
-/// Longest time of a test.
-const DEADLINE: Duration = Duration::from_secs(120);
+/// The body of a test. It returns the cluster, which the caller stops.
+type TestBody<'a> = Box<dyn FnOnce(LocalCluster, Client) -> LocalBoxFuture<'a, LocalCluster> + 'a>;
 
-/// Runs a test body against a cluster, with a deadline, and stops the cluster.
-async fn with_cluster<F, Fut>(options: Options, body: F) -> LocalCluster
-where
-    F: FnOnce(LocalCluster, Client) -> Fut,
-    Fut: Future<Output = LocalCluster>,
-{
+/// Starts a cluster, and runs a test body against it with a deadline.
+#[track_caller]
+fn with_cluster<'a, F: Future<Output = LocalCluster> + 'a>(
+    options: Options,
+    body: impl FnOnce(LocalCluster, Client) -> F + 'a,
+) -> impl Future<Output = LocalCluster> {
+    within(start_and_run(options, Box::new(move |cluster, client| Box::pin(body(cluster, client)))))
+}
+
+/// The part of [`with_cluster`] that is compiled only once.
+async fn start_and_run(options: Options, body: TestBody<'_>) -> LocalCluster {
     pando_rpc::log_to_stderr("error");
-    let test = async {
-        let cluster = LocalCluster::start(options).await.expect("the cluster starts");
-        let client = Client::connect(cluster.mon_addresses()).await.expect("a client connects");
-        body(cluster, client).await
-    };
-    tokio::time::timeout(DEADLINE, test).await.expect("the test ends in time")
+    let cluster = LocalCluster::start(options).await.expect("the cluster starts");
+    let client = Client::connect(cluster.mon_addresses()).await.expect("a client connects");
+    body(cluster, client).await
 }

@@ -6,6 +6,7 @@
 
 mod cli;
 mod cluster;
+mod leases;
 mod load;
 mod mounts;
 mod sdk;

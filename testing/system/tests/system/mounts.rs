@@ -10,16 +10,15 @@ mod pages;
 mod walks;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use pando_fuse::{Mount, MountError, MountOptions};
 use pando_local_cluster::{LocalCluster, Options};
+use pando_test_support::ports::reserve_port;
+use pando_test_support::wait::DEADLINE;
 use rustix::mount::{UnmountFlags, unmount};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
-
-/// Deadline of each test.
-const DEADLINE: Duration = Duration::from_secs(120);
 
 /// A cluster with mounts. The cluster is in memory.
 struct World {
@@ -81,11 +80,16 @@ impl World {
 }
 
 fn cluster_options(ranks: u32) -> Options {
-    Options { osds: 1, replicas: 1, mds: ranks, ..Options::default() }.memory()
+    Options { osds: 1, replicas: 1, mds: ranks, mon_port: reserve_port(), ..Options::default() }.memory()
 }
 
 /// Runs code that uses two mounts of one secured cluster.
 fn with_two_mounts(code: impl FnOnce(PathBuf, PathBuf) + Send + 'static) {
+    run_on_two_mounts(Box::new(code));
+}
+
+/// The part of [`with_two_mounts`] that is compiled only once.
+fn run_on_two_mounts(code: Box<dyn FnOnce(PathBuf, PathBuf) + Send>) {
     run(async {
         let cluster = LocalCluster::start_secured(cluster_options(1)).await.expect("a cluster");
         let Some(world) = World::mount(cluster, 2).await else { return };
@@ -96,6 +100,11 @@ fn with_two_mounts(code: impl FnOnce(PathBuf, PathBuf) + Send + 'static) {
 
 /// Runs a test on a runtime of two threads: the mounts of a test must be served while other tasks wait.
 fn run(test: impl Future<Output = ()>) {
+    run_boxed(Box::pin(test));
+}
+
+/// The part of [`run`] that is compiled only once.
+fn run_boxed(test: LocalBoxFuture<'_, ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(test);
 }

@@ -13,14 +13,15 @@ mod posix;
 mod random;
 mod whole;
 
-use std::time::Duration;
-
 use pando_client::Client;
 use pando_local_cluster::{LocalCluster, Options};
+use pando_test_support::wait::within;
+
+use crate::leases::with_long_leases;
 
 /// A cluster of one OSD in memory and a client.
 async fn small() -> (LocalCluster, Client) {
-    let options = Options { osds: 1, replicas: 1, ..Options::default() };
+    let options = Options { osds: 1, replicas: 1, ..with_long_leases() };
     let cluster = within(LocalCluster::start(options.memory())).await.expect("a cluster");
     let client = Client::connect(&cluster.mon_addresses()).await.expect("a client");
     (cluster, client)
@@ -29,11 +30,6 @@ async fn small() -> (LocalCluster, Client) {
 async fn end(cluster: LocalCluster, client: Client) {
     within(client.close()).await.expect("the session ends");
     within(cluster.shutdown()).await;
-}
-
-/// Waits for `future` with a deadline.
-async fn within<T>(call: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), call).await.expect("within 60 s")
 }
 
 /// Bytes whose values depend on their position, so that misplaced data are found.

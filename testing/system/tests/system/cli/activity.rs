@@ -1,20 +1,8 @@
 //! `pando top`, `pando slow`, `pando console` and the HTTP port. `.ci/console` tests them with a browser and Prometheus.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use pando_test_support::wait::wait_until;
 
-use pando_test_support::servers::wait_until;
-
-use crate::cli::{LIMIT, Up, failure, objects, pando, stdout, up_command};
-
-fn get(address: &str, host: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(LIMIT)).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
-}
+use crate::cli::{Up, failure, http_get, objects, pando, stdout, up_command};
 
 #[test]
 fn a_request_appears_with_its_waits_in_the_commands_and_the_metrics() {
@@ -36,7 +24,7 @@ fn a_request_appears_with_its_waits_in_the_commands_and_the_metrics() {
     let updates = objects(&run(&["top", "--json", "-n", "2", "--interval", "100ms"]));
     assert_eq!(updates[1]["subtrees"][0]["path"], "/");
     let rank = updates[1]["ranks"][0]["http_address"].as_str().unwrap();
-    let metrics = get(rank, "localhost", "/metrics");
+    let metrics = http_get(rank, "localhost", "/metrics");
     assert!(metrics.contains("pando_mds_request_duration_seconds_count{operation=\"mkdir\"}"), "{metrics}");
     assert!(!metrics.contains("{cause=\"fetch\"} 0\n"), "a new rank fetches the root");
 
@@ -50,9 +38,9 @@ fn a_request_appears_with_its_waits_in_the_commands_and_the_metrics() {
 
     let url = run(&["console"]);
     let console = url.split('/').nth(2).unwrap();
-    assert!(get(console, console, "/").contains("<title>Pando</title>"));
+    assert!(http_get(console, console, "/").contains("<title>Pando</title>"));
     for address in [rank, console] {
-        assert!(get(address, "foreign.example", "/metrics").starts_with("HTTP/1.1 403"));
+        assert!(http_get(address, "foreign.example", "/metrics").starts_with("HTTP/1.1 403"));
     }
 }
 

@@ -2,12 +2,21 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Instant;
 
 use pando_local_cluster::process::Process;
+use pando_test_support::wait::{DEADLINE, wait_until};
 use rustix::process::Signal;
+use tempfile::TempDir;
 
-use crate::cli::{LIMIT, failure, objects, pando, stdout};
+use crate::cli::{failure, objects, pando, stdout};
+
+/// Returns a directory in memory, if there is room. The command syncs the whole file system, so on a disk it would wait
+/// for the data of all other tests.
+fn measured_dir() -> TempDir {
+    const MEMORY: &str = "/dev/shm";
+    let has_room = rustix::fs::statvfs(MEMORY).is_ok_and(|space| space.f_bavail * space.f_frsize > 4 << 30);
+    if has_room { tempfile::tempdir_in(MEMORY).unwrap() } else { tempfile::tempdir().unwrap() }
+}
 
 fn is_empty(dir: &Path) -> bool {
     std::fs::read_dir(dir).unwrap().next().is_none()
@@ -15,7 +24,8 @@ fn is_empty(dir: &Path) -> bool {
 
 #[test]
 fn both_directories_are_measured_and_left_empty() {
-    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let first = measured_dir();
+    let second = measured_dir();
     let dirs = [first.path(), second.path()].map(|dir| dir.to_str().unwrap());
     let bench =
         |more: &[&str]| pando("", &[&["bench", dirs[0], "--compare", dirs[1], "--seconds", "1"], more].concat());
@@ -36,15 +46,11 @@ fn both_directories_are_measured_and_left_empty() {
 
 #[test]
 fn an_interrupted_measurement_removes_its_files() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = measured_dir();
     let mut command = Command::new(crate::pando_program());
     command.arg("bench").arg(dir.path()).arg("--compare").arg(dir.path());
     let mut process = Process::spawn(&mut command).unwrap();
-    let start = Instant::now();
-    while is_empty(dir.path()) {
-        assert!(start.elapsed() < LIMIT, "nothing is created");
-        std::thread::yield_now();
-    }
-    assert_eq!(process.end_by(Signal::INT, LIMIT).unwrap().code(), Some(130));
+    wait_until("the measurement begins", || !is_empty(dir.path()));
+    assert_eq!(process.end_by(Signal::INT, DEADLINE).unwrap().code(), Some(130));
     assert!(is_empty(dir.path()));
 }

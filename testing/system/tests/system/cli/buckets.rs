@@ -5,7 +5,8 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
-use pando_test_support::servers::{S3Server, wait_until};
+use pando_test_support::servers::S3Server;
+use pando_test_support::wait::wait_until;
 use tempfile::TempDir;
 
 use crate::cli::{Up, failure, pando, stdout};

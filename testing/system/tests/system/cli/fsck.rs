@@ -13,6 +13,7 @@ use pando_proto::ids::DATA_POOL;
 use pando_proto::mds::InodeRecord;
 use pando_proto::osd::{CommitRequest, ObjectId, Record, TrimKind};
 use pando_rpc::{Shutdown, TcpNet};
+use pando_test_support::wait::wait_until;
 use prost::Message as _;
 
 use crate::cli::{Up, objects, pando, stdout, up_command};
@@ -132,9 +133,7 @@ fn a_working_cluster_is_clean_and_each_damage_is_found() {
             let (mons, stop, rounds) = (up.mons.clone(), &stop, &rounds);
             scope.spawn(move || block_on(load(mons, name, stop, rounds)));
         }
-        while rounds.load(Ordering::Relaxed) < WARM_UP {
-            std::thread::yield_now();
-        }
+        wait_until("the load runs", || rounds.load(Ordering::Relaxed) >= WARM_UP);
         // A check of so few files may end before a round of the load does.
         let overlapping = (0..MAX_CHECKS).find_map(|_| {
             let before = rounds.load(Ordering::Relaxed);

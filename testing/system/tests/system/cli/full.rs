@@ -7,19 +7,18 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pando_client::Client;
 use pando_proto::Errno;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_test_support::disk::SmallDisk;
+use pando_test_support::wait::{DEADLINE, wait_until};
 use tokio::runtime::Runtime;
 
 use crate::cli::mount::Mounted;
-use crate::cli::{LIMIT, Up};
+use crate::cli::{Up, up_command};
 
-/// Time in which the writers fill the disk, also on a busy machine.
-const FILL_TIME: Duration = Duration::from_secs(240);
 /// The disk counts as full when writes have failed, and have added less than so many bytes, for so long.
 const FULL_BYTES: u64 = 1 << 20;
 const FULL_TIME: Duration = Duration::from_secs(3);
@@ -105,22 +104,19 @@ impl Writers {
     }
 
     fn wait_until_full(&self) {
-        let began = Instant::now();
-        loop {
-            let before = (self.written_bytes(), self.progress.refusals.load(Ordering::Relaxed));
+        wait_until("the disk is full", || {
+            let bytes_before = self.written_bytes();
+            let refusals_before = self.progress.refusals.load(Ordering::Relaxed);
             std::thread::sleep(FULL_TIME);
-            if self.written_bytes() < before.0 + FULL_BYTES && self.progress.refusals.load(Ordering::Relaxed) > before.1
-            {
-                return;
-            }
-            assert!(began.elapsed() < FILL_TIME, "no ENOSPC after {} bytes", before.0);
-        }
+            self.written_bytes() < bytes_before + FULL_BYTES
+                && self.progress.refusals.load(Ordering::Relaxed) > refusals_before
+        });
     }
 
     /// Ends the writers, and returns their files.
     fn stop(self) -> BTreeSet<(usize, usize)> {
         self.progress.is_stopping.store(true, Ordering::Relaxed);
-        wait_for("the end of the writers", || self.threads.iter().all(JoinHandle::is_finished));
+        wait_until("the writers have ended", || self.threads.iter().all(JoinHandle::is_finished));
         self.threads.into_iter().for_each(|thread| thread.join().unwrap());
         std::mem::take(&mut self.progress.files.lock().unwrap())
     }
@@ -140,14 +136,6 @@ fn write_files(access: &Access, writer: usize, mut number: usize, sizes: &[usize
             progress.refusals.fetch_add(1, Ordering::Relaxed);
             std::thread::sleep(RETRY_DELAY);
         }
-    }
-}
-
-fn wait_for(what: &str, has_happened: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !has_happened() {
-        assert!(began.elapsed() < LIMIT, "{what} takes too long");
-        std::thread::sleep(RETRY_DELAY);
     }
 }
 
@@ -171,10 +159,10 @@ struct Setup {
 
 impl Setup {
     fn start(&self, data: &Path, runtime: &Arc<Runtime>) -> Cluster {
-        let mut command = std::process::Command::new(crate::pando_program());
-        command.args(["up", "--json", "--mon-port", "0", "--data"]).arg(data).args(self.flags).env("RUST_LOG", "error");
+        let mut command = up_command(data, self.flags);
+        command.env("RUST_LOG", "error");
         let up = Up::run(command);
-        let client = runtime.block_on(Client::builder(up.mons.clone()).deadline(LIMIT).connect()).unwrap();
+        let client = runtime.block_on(Client::builder(up.mons.clone()).deadline(DEADLINE).connect()).unwrap();
         let mounts: Vec<_> = (0..self.mounts).map(|_| Mounted::at(&up.mons, "rw")).collect();
         let mut accesses = vec![Access::Sdk(Arc::clone(runtime), client.clone()); self.sdk_writers];
         accesses.extend(mounts.iter().map(|mount| Access::Mount(mount.dir.clone())));
@@ -215,7 +203,7 @@ impl Setup {
         let refilled_bytes = writers.written_bytes();
         let deleted_bytes = runtime.block_on(self.delete_half(&cluster, &mut files));
         assert!(deleted_bytes > filled_bytes / 4, "{deleted_bytes} of {filled_bytes} bytes were deleted");
-        wait_for("the return of the space", || writers.written_bytes() > refilled_bytes + deleted_bytes / 4);
+        wait_until("the space is free again", || writers.written_bytes() > refilled_bytes + deleted_bytes / 4);
         writers.stop();
         for (writer, number) in files {
             let found = runtime.block_on(cluster.client.read(path(writer, number))).unwrap();

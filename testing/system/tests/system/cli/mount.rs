@@ -9,9 +9,11 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use pando_local_cluster::process::{Daemons, Process, program};
+use pando_test_support::ports::reserve_port;
+use pando_test_support::wait::{DEADLINE, wait_until};
 use rustix::process::Signal;
 
-use crate::cli::{LIMIT, failure, objects, pando, stdout};
+use crate::cli::{failure, http_get, objects, pando, stdout};
 
 pub struct Mounted {
     process: Process,
@@ -33,7 +35,7 @@ impl Mounted {
         let mut command = Command::new(program("pando").unwrap());
         command.args(["mount", "-o", options, source]).arg(&dir);
         let mounted = Self { process: Process::spawn(&mut command).unwrap(), dir };
-        mounted.process.wait_for_line(LIMIT, |line| line.contains("is mounted").then_some(())).unwrap();
+        mounted.process.wait_for_line(DEADLINE, |line| line.contains("is mounted").then_some(())).unwrap();
         mounted
     }
 
@@ -98,7 +100,8 @@ fn check_build(dir: &Path, synced: usize) {
     assert!(count >= synced, "{count} files exist, {synced} were synced");
     (0..count)
         .for_each(|number| assert!(fs::read(dir.join(number.to_string())).unwrap() == content(number), "{number}"));
-    let locked = Command::new("flock").args(["-w", "90"]).arg(dir.join("lock")).arg("true").status();
+    let locked =
+        Command::new("flock").args(["-w", &DEADLINE.as_secs().to_string()]).arg(dir.join("lock")).arg("true").status();
     assert!(locked.unwrap().success(), "the lock has ended");
 }
 
@@ -112,7 +115,7 @@ fn synced_files_survive_the_death_of_any_process_during_a_build() {
         assert!(!observer.dir.join(victim).exists());
         let ((sender, progress), dir) = (mpsc::channel(), mount.dir.join(victim));
         let building = std::thread::spawn(move || build(&dir, &sender));
-        let mut synced = (0..3).map(|_| progress.recv_timeout(LIMIT).unwrap()).max().unwrap();
+        let mut synced = (0..3).map(|_| progress.recv_timeout(DEADLINE).unwrap()).max().unwrap();
         match victim {
             "rank" => drop(daemons.mds.remove(&0)),
             "osd" => daemons.start_osd(1).unwrap(),
@@ -122,18 +125,17 @@ fn synced_files_survive_the_death_of_any_process_during_a_build() {
             daemons.kill_all();
             daemons.restart_all().unwrap();
         }
-        synced = progress.try_iter().chain((0..2).flat_map(|_| progress.recv_timeout(LIMIT))).last().unwrap_or(synced);
+        synced =
+            progress.try_iter().chain((0..2).flat_map(|_| progress.recv_timeout(DEADLINE))).last().unwrap_or(synced);
         drop(progress);
         let outcome = building.join().unwrap();
         assert_eq!(outcome.is_ok(), matches!(victim, "rank" | "osd"), "{victim}: {outcome:?}");
         check_build(&observer.dir.join(victim), synced);
-        mount.process.end_by(Signal::TERM, LIMIT).unwrap();
+        mount.process.end_by(Signal::TERM, DEADLINE).unwrap();
     }
     // The files that the killed mounts had open are removed soon after their sessions have ended.
-    let (begin, report) = (Instant::now(), || objects(&stdout(&pando(&mons, &["--json", "fsck"]))).pop().unwrap());
-    while report()["open_without_name"] != 0 {
-        assert!(begin.elapsed() < LIMIT, "inodes have leaked: {}", report());
-    }
+    let report = || objects(&stdout(&pando(&mons, &["--json", "fsck"]))).pop().unwrap();
+    wait_until("no file without a name is left", || report()["open_without_name"] == 0);
     assert_eq!(report()["verdict"], "clean");
 }
 
@@ -146,7 +148,7 @@ fn r42_a_mount_that_was_stopped_reports_its_lost_changes_and_continues() {
     let mut shell = Command::new("bash");
     shell.args(["-c", script]).arg(&mount.dir).arg(mount.process.id().to_string());
     let shell = Process::spawn(&mut shell).unwrap();
-    shell.wait_for_line(LIMIT, |_| Some(())).unwrap();
+    shell.wait_for_line(DEADLINE, |_| Some(())).unwrap();
     assert_eq!(stdout(&pando(&mons, &["cat", "/file"])), "synced");
     mount.process.signal(Signal::CONT);
     let file = File::open(mount.dir.join("file")).unwrap();
@@ -179,25 +181,42 @@ fn options_map_users_and_make_changes_durable_at_once() {
     }
 }
 
+/// Returns the size of the cached records, from the metrics of a mount.
+fn cached_bytes(address: &str) -> u64 {
+    let page = http_get(address, "localhost", "/metrics");
+    let lines = page.lines().filter(|line| line.starts_with("pando_mount_cache_bytes{"));
+    let sizes: Vec<u64> = lines.map(|line| line.rsplit_once(' ').unwrap().1.parse().unwrap()).collect();
+    assert_eq!(sizes.len(), 3, "inodes, names and bodies: {page}");
+    sizes.iter().sum()
+}
+
 /// The variables `PANDO_MOUNT_*` make this test a measurement: see docs/performance.md.
 #[test]
 fn a_mount_with_many_files_keeps_its_budget_and_outlives_all_daemons() {
     let Some(mut daemons) = start_cluster(1) else { return };
     let (files, budget) = (setting("PANDO_MOUNT_FILES", 10_000), setting("PANDO_MOUNT_CACHE_MIB", 16));
-    let mount = Mounted::start(&daemons, &format!("cache_bytes={budget}M"));
+    let http = format!("127.0.0.1:{}", reserve_port());
+    let mount = Mounted::start(&daemons, &format!("cache_bytes={budget}M,http={http}"));
     let path = |number: u64| mount.dir.join(format!("{}/{number}", number / 100));
     let idle = mount.own_memory();
     let mut peak = idle;
+    // The records of all files are larger than the budget.
+    let mut check_cache = |number: u64| {
+        if number % 100 == 99 {
+            let bytes = cached_bytes(&http);
+            assert!(bytes <= budget << 20, "the cache has {bytes} bytes at file {number}");
+            peak = peak.max(mount.own_memory());
+        }
+    };
     for number in 0..files {
         fs::create_dir_all(path(number).parent().unwrap()).and_then(|()| fs::write(path(number), content(1))).unwrap();
-        peak = peak.max(mount.own_memory());
+        check_cache(number);
     }
     for number in 0..files {
         assert!(fs::read(path(number)).unwrap() == content(1));
-        peak = peak.max(mount.own_memory());
+        check_cache(number);
     }
     println!("memory: {idle} MiB at the start, at most {peak} MiB with {files} files");
-    assert!(peak <= idle + budget + 16);
 
     let script = r#"for file; do exec {fd}<>"$file"; fds+=($fd); done; echo open; read _
         for fd in "${fds[@]}"; do read -u $fd line && [ $line = 0000001 ] && echo new >&$fd || exit; done; sync . && echo done"#;
@@ -208,14 +227,14 @@ fn a_mount_with_many_files_keeps_its_budget_and_outlives_all_daemons() {
         .args((0..open).map(|number| path(number * 100)))
         .current_dir(mount.dir.join("0"));
     let mut shell = Process::spawn(&mut shell).unwrap();
-    shell.wait_for_line(LIMIT, |_| Some(())).unwrap();
+    shell.wait_for_line(DEADLINE, |_| Some(())).unwrap();
     daemons.kill_all();
     // The length of the outage is the subject of the test.
     std::thread::sleep(Duration::from_secs(setting("PANDO_MOUNT_OUTAGE_SECONDS", 3)));
     drop(shell.take_stdin());
     daemons.restart_all().unwrap();
     let back = Instant::now();
-    shell.wait_for_line(LIMIT, |line| (line == "done").then_some(())).unwrap();
+    shell.wait_for_line(DEADLINE, |line| (line == "done").then_some(())).unwrap();
     println!("{open} open files were read, written and synced {:.1?} after the daemons had started", back.elapsed());
     let mut bytes = [0; 3];
     File::open(path(100)).unwrap().read_exact_at(&mut bytes, 8).unwrap();

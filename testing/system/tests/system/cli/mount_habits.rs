@@ -57,7 +57,7 @@ fn systemd_hears_of_the_start_when_the_servers_have_come() {
     let dir = tempfile::tempdir().unwrap();
     let systemd = std::os::unix::net::UnixDatagram::bind(dir.path().join("notify")).unwrap();
     run_script(&format!(
-        r#"start_cluster; port=${{PANDO_MONS##*:}}; kill $cluster; wait $cluster; mkdir a
+        r#"start_cluster; kill $cluster; wait $cluster; mkdir a
         NOTIFY_SOCKET={}/notify pando mount -o wait / a &
         # A mount without the option gives up.
         fails pando mount / a

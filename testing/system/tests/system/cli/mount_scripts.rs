@@ -5,16 +5,19 @@
 use std::path::Path;
 use std::process::Command;
 
+use pando_test_support::ports::reserve_port;
+use pando_test_support::wait::DEADLINE;
+
 use crate::cli::mount::can_mount;
 
 /// The start of each script. `/sbin` gets the helpers of mount(8), and `$PANDO_MONS` names a running cluster.
 const PRELUDE: &str = r#"
 set -eux -o pipefail
-wait_for() { for _ in $(seq 600); do "$@" && return; sleep 0.1; done; false; }
+wait_for() { until "$@"; do sleep 0.1; done; }
 fails() { ! "$@"; }
 start_cluster() {
   : >up.json
-  pando up --json --osds 1 --data data --mon-port "${port:-0}" >up.json &
+  pando up --json --osds 1 --data data --mon-port "$port" >up.json &
   cluster=$!
   wait_for test -s up.json
   PANDO_MONS=$(sed -n 's/.*"mons":\["\([^"]*\)".*/\1/p' up.json)
@@ -23,6 +26,8 @@ start_cluster() {
 # start_mount DIR [OPTIONS]
 start_mount() { mkdir -p "$1" && pando mount --background -o "allow_other,log_file=$1.log,${2:-}" / "$1"; }
 as_user() { setpriv --reuid 1234 --regid 1234 --clear-groups "$@"; }
+# The namespace has copies of the mounts of other tests, which would keep these mounts alive.
+findmnt -rn -t fuse.pando -o TARGET | grep -F "$(dirname "$PWD")/.tmp" | xargs -r umount -cil || true
 chmod 755 .
 mkdir sbin
 cp -a "$PROJECT"/packaging/*mount.*pando sbin
@@ -31,8 +36,6 @@ mount -t overlay overlay -o "lowerdir=$PWD/sbin:/sbin/" /sbin/
 mount -t tmpfs tmpfs /run
 cc -Wall -Werror -o syscalls "$PROJECT/testing/system/tests/system/cli/syscalls.c"
 "#;
-/// Deadline of a script, in seconds.
-const SCRIPT_SECONDS: &str = "150";
 
 /// Runs a script, and fails if one of its commands does.
 #[track_caller]
@@ -44,7 +47,9 @@ pub fn run_script(script: &str) {
     let pando = Path::new(crate::pando_program());
     let log = tempfile::NamedTempFile::new().unwrap();
     let mut command = Command::new("timeout");
-    command.args(["--signal=KILL", SCRIPT_SECONDS, "unshare", "--mount-proc", "--pid", "--kill-child", "bash", "-c"]);
+    command.args(["--signal=KILL", &DEADLINE.as_secs().to_string()]);
+    command.env("port", reserve_port().to_string());
+    command.args(["unshare", "--mount-proc", "--pid", "--kill-child", "bash", "-c"]);
     command.arg(format!("{PRELUDE}{script}")).current_dir(dir.path()).env_remove("RUST_LOG");
     command.env("PANDO", pando).env("PROJECT", concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
     command.env("PATH", format!("{}:{}", pando.parent().unwrap().display(), std::env::var("PATH").unwrap()));

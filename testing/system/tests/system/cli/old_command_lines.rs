@@ -9,9 +9,10 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use pando_local_cluster::process::{Process, program};
+use pando_test_support::wait::DEADLINE;
 use serde_json::Value;
 
-use crate::cli::{LIMIT, failure, objects, stdout};
+use crate::cli::{failure, objects, stdout};
 
 fn data_lines(file: &str) -> impl Iterator<Item = &str> {
     file.lines().filter(|line| !line.starts_with('#'))
@@ -76,7 +77,7 @@ fn check_commands(commands: &str) {
     let [up, _, up_keys] = lines.next().unwrap();
     let up = format!("{up} --json --mon-port 0 --osds 2 --replicas 1 --mds 2 --data data");
     let up = Process::spawn(command_in(dir.path(), "pando").args(up.split_whitespace())).unwrap();
-    let addresses: Value = up.wait_for_line(LIMIT, |line| serde_json::from_str(line).ok()).unwrap();
+    let addresses: Value = up.wait_for_line(DEADLINE, |line| serde_json::from_str(line).ok()).unwrap();
     let mon = addresses["mons"][0].as_str().unwrap().to_owned();
     let credential = addresses["credential"].as_str().map(str::to_owned);
     assert_eq!(missing_keys(up_keys, &[addresses]), [""; 0], "pando up");
@@ -93,7 +94,7 @@ fn check_commands(commands: &str) {
             let output = command.output().unwrap();
             let (code, errors) = failure(&output);
             // A new cluster may need a moment to become healthy.
-            if arguments.trim() == "health" && code == 1 && start.elapsed() < LIMIT {
+            if arguments.trim() == "health" && code == 1 && start.elapsed() < DEADLINE {
                 std::thread::sleep(Duration::from_millis(200));
                 continue;
             }
@@ -102,7 +103,7 @@ fn check_commands(commands: &str) {
             if missing.is_empty() {
                 break;
             }
-            assert!(start.elapsed() < LIMIT, "pando {arguments} lacks {missing:?}");
+            assert!(start.elapsed() < DEADLINE, "pando {arguments} lacks {missing:?}");
             std::thread::sleep(Duration::from_millis(200));
         }
     }

@@ -1,14 +1,16 @@
 //! Secured clusters as an administrator sets them up.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output};
 
 use pando_local_cluster::process::Process;
-use pando_test_support::servers::wait_until;
+use pando_test_support::wait::{DEADLINE, wait_until};
+use tempfile::NamedTempFile;
 
 use crate::cli::mount::{Mounted, can_mount};
-use crate::cli::{LIMIT, Up, failure, objects, pando, stdout, up_command};
+use crate::cli::{Up, failure, objects, pando, stdout, up_command};
 
 fn text(path: &Path) -> &str {
     path.to_str().unwrap()
@@ -16,6 +18,14 @@ fn text(path: &Path) -> &str {
 
 fn with(credential: &Path, mons: &str, args: &[&str]) -> Output {
     pando(mons, &[&["--credential", text(credential)], args].concat())
+}
+
+/// Returns a local file that takes two objects in a cluster. Everybody may read it.
+fn large_file() -> NamedTempFile {
+    let file = NamedTempFile::new().unwrap();
+    fs::write(&file, vec![7; 5 << 20]).unwrap();
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
+    file
 }
 
 /// Checks that a command has failed with one line that has this text.
@@ -32,7 +42,7 @@ fn is_refused(output: &Output, cause: &str) {
 fn daemon(args: &[&str], credential: &Path) -> (Process, String) {
     let mut command = Command::new(crate::pando_program());
     let process = Process::spawn(command.arg("daemon").args(args).args(["--credential", text(credential)])).unwrap();
-    let address = process.wait_for_line(LIMIT, |line| Some(line.rsplit_once(" on ")?.1.to_owned())).unwrap();
+    let address = process.wait_for_line(DEADLINE, |line| Some(line.rsplit_once(" on ")?.1.to_owned())).unwrap();
     (process, address)
 }
 
@@ -54,7 +64,7 @@ fn daemons_with_credentials_admit_only_their_users() {
     let admin = |args: &[&str]| stdout(&with(&key("admin.root"), &mons, args));
     admin(&["user", "add", "ci", "--dir", text(&keys)]);
     admin(&["user", "add", "screen", "--viewer", "--dir", text(&keys)]);
-    stdout(&with(&key("ci"), &mons, &["put", crate::pando_program(), "/large"]));
+    stdout(&with(&key("ci"), &mons, &["put", text(large_file().path()), "/large"]));
     stdout(&with(&key("screen"), &mons, &["cache"]));
     admin(&["mkdir", "/d"]);
     admin(&["subtree", "split", "/d"]);
@@ -84,7 +94,7 @@ fn daemons_with_credentials_admit_only_their_users() {
     let mut command = Command::new(crate::pando_program());
     let mut open =
         Process::spawn(command.arg("daemon").args(mon_flags).stderr(fs::File::create(&log).unwrap())).unwrap();
-    assert!(!open.wait(LIMIT).expect("a mon without a credential stops").success());
+    assert!(!open.wait(DEADLINE).expect("a mon without a credential stops").success());
     assert!(fs::read_to_string(log).unwrap().contains("this cluster is secured"));
 }
 
@@ -102,13 +112,13 @@ fn a_cluster_is_secured_below_a_running_mount() {
     stdout(&pando(&mons, &["user", "add", "anonymous"]));
     let mut forgotten = Command::new(crate::pando_program());
     let mut forgotten = Process::spawn(forgotten.args(["daemon", "mds", "--rank", "1", "--mons", &mons])).unwrap();
-    forgotten.wait_for_line(LIMIT, |line| line.contains("listens on").then_some(())).unwrap();
+    forgotten.wait_for_line(DEADLINE, |line| line.contains("listens on").then_some(())).unwrap();
     assert_eq!(up.stop(), Some(0));
 
     let _up = Up::run(up_command(dir.path(), &["--secure"]));
     let keys = dir.path().join("credentials");
     let admin = |args: &[&str]| stdout(&with(&keys.join("admin.root.pem"), &mons, args));
-    forgotten.wait(LIMIT).expect("a rank without a credential stops");
+    forgotten.wait(DEADLINE).expect("a rank without a credential stops");
     fs::write(old.dir.join("during"), &content).unwrap();
     fs::File::open(&old.dir).unwrap().sync_all().unwrap();
     assert!(admin(&["status"]).contains("all files are open"));
@@ -146,7 +156,7 @@ fn a_user_gets_and_loses_directories_and_mounts_one_with_root_squash() {
     is_refused(&add(&["--rw"]), "name the directory with --path");
     stdout(&ci(&["mkdir", "-p", "/builds"]));
     assert!(stdout(&add(&["--path", "/builds"])).contains("It may use /builds (rw), /shared/data (ro), as any user."));
-    stdout(&ci(&["put", crate::pando_program(), "/builds/large"]));
+    stdout(&ci(&["put", text(large_file().path()), "/builds/large"]));
     stdout(&ci(&["ls", "/shared/data"]));
     is_refused(&ci(&["ls", "/shared"]), "ci has no right outside of /builds, /shared/data");
     is_refused(&ci(&["mkdir", "/shared/data/new"]), "ci may only read in /shared/data");

@@ -3,11 +3,11 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
+use pando_test_support::wait::wait_until;
 use serde_json::Value;
 
-use crate::cli::{LIMIT, Up, objects, pando, stdout, up_command};
+use crate::cli::{Up, objects, pando, stdout, up_command};
 
 /// Returns a large content that repeats a word.
 fn content(word: &str) -> String {
@@ -50,16 +50,10 @@ fn start(data: &Path, flags: &[&str]) -> Up {
     up
 }
 
+#[track_caller]
 fn wait_for_status(up: &Up, holds: impl Fn(&Value) -> bool) {
-    let deadline = Instant::now() + LIMIT;
-    loop {
-        let status = objects(&stdout(&pando(&up.mons, &["status", "--json"]))).remove(0);
-        if holds(&status) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{status}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    let status = || objects(&stdout(&pando(&up.mons, &["status", "--json"]))).remove(0);
+    wait_until("the status is as expected", || holds(&status()));
 }
 
 #[test]

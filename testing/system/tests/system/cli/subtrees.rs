@@ -1,11 +1,11 @@
 //! Tests of subtrees and ranks: split, move, pin, drain and merge.
 
 use std::process::Command;
-use std::time::Instant;
 
+use pando_test_support::wait::wait_until;
 use serde_json::Value;
 
-use crate::cli::{LIMIT, Up, failure, objects, pando, stdout, up_command};
+use crate::cli::{Up, failure, objects, pando, stdout, up_command};
 
 /// Returns the fields of subtrees without their load.
 fn subtrees(mons: &str) -> Vec<Value> {
@@ -172,10 +172,9 @@ fn ranks_are_pinned_to_drained_and_balanced() {
     run(&["mkdir", "-p", "/a"]);
     run(&["subtree", "split", "/a"]);
     let wait_for_owner = |owner: u32| {
-        let start = Instant::now();
-        while subtree_at(&up.mons, "/a").expect("it stays a subtree")["owner"] != owner {
-            assert!(start.elapsed() < LIMIT, "it comes to mds.{owner} in time");
-        }
+        wait_until(&format!("mds.{owner} has the subtree"), || {
+            subtree_at(&up.mons, "/a").expect("it stays a subtree")["owner"] == owner
+        });
     };
     run(&["subtree", "pin", "/a", "1"]);
     assert_eq!(subtree_at(&up.mons, "/a").unwrap()["pin"], 1);

@@ -4,14 +4,14 @@ use std::io::{Read as _, Write as _};
 use std::path::Path;
 use std::process::{ChildStdin, Command, Stdio};
 use std::sync::mpsc;
-use std::time::Instant;
 
 use pando_local_cluster::process::{Process, interrupts};
+use pando_test_support::wait::{DEADLINE, wait_until};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cli::{LIMIT, Up, failure, objects, pando, stdout};
+use crate::cli::{Up, failure, objects, pando, stdout};
 
 #[test]
 fn files_survive_a_kill_and_a_restart() {
@@ -108,10 +108,8 @@ fn half_put(mons: &str, to: &str) -> (Process, ChildStdin) {
     let mut put = Process::spawn(put.args(["--mons", mons, "put", "-", to])).unwrap();
     let mut input = put.take_stdin().unwrap();
     input.write_all(&vec![2; 4 << 20]).unwrap();
-    let (dir, start) = (Path::new(to).parent().unwrap(), Instant::now());
-    while !stdout(&pando(mons, &["ls", dir.to_str().unwrap()])).contains(".pando-put-") {
-        assert!(start.elapsed() < LIMIT, "it begins in time");
-    }
+    let dir = Path::new(to).parent().unwrap().to_str().unwrap();
+    wait_until("the put begins", || stdout(&pando(mons, &["ls", dir])).contains(".pando-put-"));
     (put, input)
 }
 
@@ -125,7 +123,7 @@ pub fn nothing_is_left(mons: &str) {
     run(&["mkdir", "-p", "/left"]);
     for (signal, code) in interrupts() {
         let (mut put, _input) = half_put(mons, "/left/file");
-        assert_eq!(put.end_by(signal, LIMIT).unwrap().code(), Some(code));
+        assert_eq!(put.end_by(signal, DEADLINE).unwrap().code(), Some(code));
         assert_eq!(run(&["ls", "/left"]), "", "{signal:?}");
     }
     let (mut put, _input) = half_put(mons, "/left/file");
@@ -163,13 +161,15 @@ pub fn got_whole_or_not_at_all(up: &Up) {
     run(&["put", source.to_str().unwrap(), "/large"]);
     std::fs::write(&file, "old").unwrap();
     for (signal, code) in interrupts() {
-        let start = Instant::now();
         // One that was quicker than the signal is tried again.
-        while interrupted_get(up, &file, signal) != Some(code) {
-            assert!(start.elapsed() < LIMIT, "one is interrupted in time by {signal:?}");
-            assert_eq!(std::fs::metadata(&file).unwrap().len(), 24 << 20, "it came to its end");
-            std::fs::write(&file, "old").unwrap();
-        }
+        wait_until(&format!("{signal:?} interrupts a get"), || {
+            let is_interrupted = interrupted_get(up, &file, signal) == Some(code);
+            if !is_interrupted {
+                assert_eq!(std::fs::metadata(&file).unwrap().len(), 24 << 20, "it came to its end");
+                std::fs::write(&file, "old").unwrap();
+            }
+            is_interrupted
+        });
         assert_eq!((names_in(&to), std::fs::read_to_string(&file).unwrap().as_str()), (vec!["file".into()], "old"));
     }
     // What is refused changes nothing either.
@@ -195,7 +195,7 @@ fn interrupted_get(up: &Up, to: &Path, signal: Signal) -> Option<i32> {
     up.process.signal(Signal::STOP);
     get.signal(signal);
     up.process.signal(Signal::CONT);
-    get.wait(LIMIT).unwrap().code()
+    get.wait(DEADLINE).unwrap().code()
 }
 
 /// Largest number of files that a copy has under way.
@@ -231,12 +231,12 @@ pub fn a_copy_stays_in_its_tree(mons: &str) {
             assert_eq!(std::io::copy(&mut pipe, &mut std::io::sink()).unwrap(), 300_000);
         }
     });
-    was_opened.recv_timeout(LIMIT).expect("the copy begins in time");
+    was_opened.recv_timeout(DEADLINE).expect("the copy begins in time");
     run(&["mv", "/out/tree/sub", "/out/moved"]);
     run(&["ln", "-s", "/out/kept", "/out/tree/sub"]);
     go_on.send(()).unwrap();
     reader.join().unwrap();
-    assert_eq!((get.wait(LIMIT).unwrap().code(), names_in(&to).len()), (Some(1), FILES_UNDER_WAY));
+    assert_eq!((get.wait(DEADLINE).unwrap().code(), names_in(&to).len()), (Some(1), FILES_UNDER_WAY));
     run(&["rm", "-r", "/out"]);
 }
 

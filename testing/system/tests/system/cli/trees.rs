@@ -6,13 +6,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
 
 use pando_local_cluster::process::Process;
+use pando_test_support::wait::{DEADLINE, wait_until};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 use rustix::process::{Signal, getuid};
 
-use crate::cli::{LIMIT, Up, failure, objects, pando, stdout};
+use crate::cli::{Up, failure, objects, pando, stdout};
 
 #[test]
 fn trees_are_copied_and_removed() {
@@ -217,27 +217,30 @@ fn interrupted_put(up: &Up, tree: &Path) -> (Option<i32>, Vec<String>) {
     };
     let mut put = Command::new(crate::pando_program());
     let mut put = Process::spawn(put.args(["--mons", &up.mons, "put", "-r"]).arg(tree).arg("/interrupted")).unwrap();
-    while names().is_empty() && !put.has_ended() {}
+    wait_until("the put begins", || !names().is_empty() || put.has_ended());
     put.signal(Signal::INT);
-    let code = put.wait(LIMIT).unwrap().code();
+    let code = put.wait(DEADLINE).unwrap().code();
     (code, names())
 }
 
 fn an_interrupted_put_leaves_only_whole_files(up: &Up) {
-    let (dir, start) = (tempfile::tempdir().unwrap(), Instant::now());
+    let dir = tempfile::tempdir().unwrap();
     let tree = dir.path().join("tree");
     fs::create_dir(&tree).unwrap();
-    for number in 0..1000 {
-        fs::write(tree.join(format!("{number}")), vec![7; 300_000]).unwrap();
+    // The names share one local file, and the copy makes a file of each.
+    fs::write(tree.join("0"), vec![7; 300_000]).unwrap();
+    for number in 1..1000 {
+        fs::hard_link(tree.join("0"), tree.join(format!("{number}"))).unwrap();
     }
-    let names = loop {
-        let (code, names) = interrupted_put(up, &tree);
-        if code == Some(130) {
-            break names;
+    let mut names = Vec::new();
+    wait_until("a signal arrives in the middle", || {
+        let code;
+        (code, names) = interrupted_put(up, &tree);
+        if code != Some(130) {
+            stdout(&pando(&up.mons, &["rm", "-r", "/interrupted"]));
         }
-        assert!(start.elapsed() < LIMIT, "a signal arrives in the middle in time");
-        stdout(&pando(&up.mons, &["rm", "-r", "/interrupted"]));
-    };
+        code == Some(130)
+    });
     assert!(names.len() < 1000 && names.iter().all(|name| !name.contains("pando")), "{names:?}");
     let listed = objects(&stdout(&pando(&up.mons, &["ls", "-l", "--json", "/interrupted"])));
     assert!(listed.iter().all(|file| file["size"] == 300_000));

@@ -3,9 +3,10 @@
 use std::process::Command;
 
 use pando_local_cluster::process::Process;
+use pando_test_support::wait::DEADLINE;
 use serde_json::Value;
 
-use crate::cli::{LIMIT, failure, pando, stdout};
+use crate::cli::{failure, pando, stdout};
 
 fn daemon(dir: &std::path::Path, words: &str) -> Command {
     let mut command = Command::new(crate::pando_program());
@@ -17,7 +18,7 @@ fn daemon(dir: &std::path::Path, words: &str) -> Command {
 /// Starts a daemon, and returns it with its address.
 fn start(command: &mut Command) -> (Process, String) {
     let process = Process::spawn(command).unwrap();
-    let address = process.wait_for_line(LIMIT, |line| Some(line.rsplit_once(" on ")?.1.to_owned())).unwrap();
+    let address = process.wait_for_line(DEADLINE, |line| Some(line.rsplit_once(" on ")?.1.to_owned())).unwrap();
     (process, address)
 }
 

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use pando_local_cluster::process::ignores_hangups;
+use pando_test_support::wait::DEADLINE;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cli::{LIMIT, Up, failure, objects, pando, stdout, up_command};
+use crate::cli::{Up, failure, objects, pando, stdout, up_command};
 
 /// Runs a start that must fail.
 fn up_failure(data: &Path) -> (i32, String) {
@@ -30,7 +31,7 @@ fn an_ignored_hangup_ends_nothing() {
         return;
     }
     let mut up = Up::start(&dir.path().join("data"));
-    assert_eq!(up.process.end_by(Signal::HUP, LIMIT).unwrap().code(), Some(0), "a clean stop");
+    assert_eq!(up.process.end_by(Signal::HUP, DEADLINE).unwrap().code(), Some(0), "a clean stop");
 }
 
 #[test]

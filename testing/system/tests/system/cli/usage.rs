@@ -55,10 +55,15 @@ fn wrong_usage_is_told_with_a_way_out() {
 fn the_timeout_covers_connecting() {
     let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mons = mute.local_addr().unwrap().to_string();
-    for verb in ["ls", "status"] {
+    // The timeout is above the default of 5 s, so a command that ignored the flag would end too early.
+    let check = |verb: &str| {
         let start = Instant::now();
-        let (code, text) = failure(&pando(&mons, &["--timeout", "1", verb]));
+        let (code, text) = failure(&pando(&mons, &["--timeout", "7", verb]));
         assert!(code == 3 && text.contains("pando status"), "{text}");
-        assert!(start.elapsed() < Duration::from_secs(5), "less than without the flag");
-    }
+        assert!(start.elapsed() >= Duration::from_millis(6500), "{verb} has ignored the flag");
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| check("ls"));
+        check("status");
+    });
 }

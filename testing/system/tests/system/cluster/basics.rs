@@ -5,9 +5,10 @@ use pando_local_cluster::{LocalCluster, Options};
 use pando_proto::{Errno, Reason};
 
 use crate::cluster::with_cluster;
+use crate::leases::with_long_leases;
 
 fn small() -> Options {
-    Options { osds: 1, replicas: 1, metadata_pgs: 4, data_pgs: 4, ..Options::default().memory() }
+    Options { osds: 1, replicas: 1, metadata_pgs: 4, data_pgs: 4, ..with_long_leases().memory() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -56,7 +57,7 @@ async fn a_file_that_outgrows_its_inline_body_keeps_every_byte() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_stopped_cluster_comes_back_as_it_was() {
     let dir = tempfile::tempdir().unwrap();
-    let options = Options { data: Some(dir.path().join("data")), osds: 3, ..Options::default() };
+    let options = Options { data: Some(dir.path().join("data")), osds: 3, ..with_long_leases() };
     let cluster = with_cluster(options.clone(), |cluster, client| async move {
         client.create_dir_all("/x/y").await.unwrap();
         client.write("/x/y/small", b"small").await.unwrap();
@@ -107,7 +108,7 @@ async fn an_occupied_port_is_named() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn single_ranks_are_started_and_stopped() {
-    let options = Options { mds: 2, osds: 1, replicas: 1, ..Options::default().memory() };
+    let options = Options { mds: 2, osds: 1, replicas: 1, ..with_long_leases().memory() };
     let cluster = with_cluster(options, |mut cluster, client| async move {
         client.write("/file", b"kept").await.unwrap();
         assert_eq!(cluster.start_mds(1).await.unwrap_err().reason, Reason::InUse);

@@ -1,16 +1,16 @@
 //! Daemons fail under load.
 
-use std::time::Duration;
-
 use pando_local_cluster::Options;
 use pando_proto::{Errno, OsdId, PgId, PoolId, Reason};
+use pando_test_support::wait::wait_until_async;
 
 use crate::cluster::with_cluster;
+use crate::leases::{fail_osd, fail_rank, with_long_leases};
 
 fn three() -> Options {
-    let pgs = Options { metadata_pgs: 8, data_pgs: 8, ..Options::default() };
+    let pgs = Options { metadata_pgs: 8, data_pgs: 8, ..with_long_leases() };
     // The larger files are in objects.
-    Options { osds: 3, replicas: 3, lease_millis: Some(600), inline_limit: Some(4096), ..pgs }
+    Options { osds: 3, replicas: 3, inline_limit: Some(4096), ..pgs }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -26,15 +26,13 @@ async fn an_osd_dies_and_returns_and_nothing_acknowledged_is_missing() {
                 }
             }
         });
-        cluster.kill_osd(1).await.unwrap();
-        tokio::time::timeout(Duration::from_secs(60), async { while client.read("/d/150").await.is_err() {} })
-            .await
-            .expect("service goes on with two of three");
+        fail_osd(&mut cluster, 1).await;
+        wait_until_async("two of three OSDs serve", async || client.read("/d/150").await.is_ok()).await;
         cluster.restart_osd(1).await.unwrap();
         writer.await.unwrap();
         wait_until_healthy(&cluster).await;
         // Another OSD may fail now, because the first one has all data again.
-        cluster.kill_osd(0).await.unwrap();
+        fail_osd(&mut cluster, 0).await;
         for number in 0..300u32 {
             let data = client.read(format!("/d/{number}")).await.unwrap();
             assert!(data.iter().all(|byte| *byte == number as u8), "file {number}");
@@ -55,7 +53,7 @@ async fn a_rank_dies_and_its_successor_knows_all_that_was_acknowledged() {
             for written in writing.collect::<Vec<_>>() {
                 written.await.unwrap();
             }
-            cluster.kill_mds(0).await.unwrap();
+            fail_rank(&mut cluster, 0).await;
             cluster.restart_mds(0).await.unwrap();
             for number in 0..40 {
                 assert_eq!(client.read(format!("{dir}/{number}")).await.unwrap(), vec![round; 100]);
@@ -80,31 +78,15 @@ async fn an_old_copy_counts_once_an_administrator_says_so() {
             OsdId(osds.iter().find(|osd| osd.address == address).unwrap().id)
         };
         let (dead, old) = (id_of(1), id_of(2));
-        cluster.kill_osd(2).await.unwrap();
+        fail_osd(&mut cluster, 2).await;
         for number in 0..20u8 {
             client.write(format!("/d/new-{number}"), vec![number; 100]).await.unwrap();
         }
-        // Placement groups without new writes lose the member only when its lease has ended.
-        let has_left = async {
-            while cluster.admin().get_map(Default::default()).await.unwrap().osds[&old].up {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(60), has_left).await.expect("the OSD is known to be down in time");
-        cluster.kill_osd(0).await.unwrap();
-        cluster.kill_osd(1).await.unwrap();
+        fail_osd(&mut cluster, 0).await;
+        fail_osd(&mut cluster, 1).await;
         cluster.restart_osd(2).await.unwrap();
         let admin = cluster.admin().admin();
-        // The mons may detect the failure of one OSD before that of the other.
-        let is_up = |map: &pando_cluster_map::ClusterMap| map.osds[&dead].up;
-        let all_down = async {
-            while admin.status().await.unwrap().pgs_down < 16
-                || is_up(&cluster.admin().get_map(Default::default()).await.unwrap())
-            {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(60), all_down).await.expect("the others are known to be down in time");
+        wait_until_async("all groups are down", async || admin.status().await.unwrap().pgs_down == 16).await;
         let pgs = admin.list_pgs(None).await.unwrap();
         for pg in pgs {
             let id = PgId { pool: PoolId(pg.pool), index: pg.index };
@@ -118,16 +100,14 @@ async fn an_old_copy_counts_once_an_administrator_says_so() {
         cluster.restart_osd(0).await.unwrap();
         cluster.restart_osd(1).await.unwrap();
         wait_until_healthy(&cluster).await;
-        let check = async {
-            for number in 0..20u8 {
-                assert_eq!(client.read(format!("/d/old-{number}")).await.unwrap(), vec![number; 20_000]);
-                let gone = client.read(format!("/d/new-{number}")).await.unwrap_err();
-                assert_eq!(gone.errno(), Errno::ENOENT, "{gone}");
-                client.write(format!("/d/new-{number}"), vec![number + 1; 100]).await.unwrap();
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(60), check).await.expect("served again in time");
-        cluster.kill_osd(2).await.unwrap();
+        for number in 0..20u8 {
+            assert_eq!(client.read(format!("/d/old-{number}")).await.unwrap(), vec![number; 20_000]);
+            let gone = client.read(format!("/d/new-{number}")).await.unwrap_err();
+            assert_eq!(gone.errno(), Errno::ENOENT, "{gone}");
+            client.write(format!("/d/new-{number}"), vec![number + 1; 100]).await.unwrap();
+        }
+
+        fail_osd(&mut cluster, 2).await;
         for number in 0..20u8 {
             assert_eq!(client.read(format!("/d/old-{number}")).await.unwrap(), vec![number; 20_000]);
             assert_eq!(client.read(format!("/d/new-{number}")).await.unwrap(), vec![number + 1; 100]);
@@ -138,14 +118,9 @@ async fn an_old_copy_counts_once_an_administrator_says_so() {
 }
 
 async fn wait_until_healthy(cluster: &pando_local_cluster::LocalCluster) {
-    let healthy = async {
-        loop {
-            let status = cluster.admin().admin().status().await.unwrap();
-            if status.pgs_degraded == 0 && status.pgs_down == 0 {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), healthy).await.expect("all replicas are back in time");
+    wait_until_async("all replicas are back", async || {
+        let status = cluster.admin().admin().status().await.unwrap();
+        status.pgs_degraded == 0 && status.pgs_down == 0
+    })
+    .await;
 }

@@ -1,14 +1,14 @@
 //! Open files that have moved to another subtree, without the knowledge of their client (R19).
 
-use std::time::Duration;
-
 use pando_client::{Client, File, OpenOptions};
 use pando_local_cluster::LocalCluster;
 use pando_proto::Rank;
+use pando_test_support::wait::wait_until_async;
 
 use crate::cluster::subtrees::{owner, ranks};
 use crate::cluster::transactions::two;
 use crate::cluster::with_cluster;
+use crate::leases::fail_rank;
 
 /// `/a/f`, opened by the first client, and renamed to `/b/f` by the second one. The third value is the handle.
 async fn renamed_while_open(cluster: &LocalCluster, client: &Client) -> (Client, File) {
@@ -23,10 +23,8 @@ async fn renamed_while_open(cluster: &LocalCluster, client: &Client) -> (Client,
 /// Kills the rank of `/b`. Returns when all sessions have reclaimed their handles at the next owner.
 async fn fail_over(cluster: &mut LocalCluster, other: &Client) {
     other.write("/b/marker", "").await.unwrap();
-    cluster.kill_mds(2).await.unwrap();
-    while owner(other, "/b").await.1 == Rank(2) {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    fail_rank(cluster, 2).await;
+    wait_until_async("the subtree has another owner", async || owner(other, "/b").await.1 != Rank(2)).await;
     // The owner does not give away a file before it knows all handles.
     other.rename("/b/marker", "/a/marker").await.unwrap();
 }

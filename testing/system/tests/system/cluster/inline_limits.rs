@@ -1,32 +1,27 @@
 //! Inline limits that change while subtrees move, ranks fail and a replica is down.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use pando_client::{Client, DirectoryLimit, InlineLimit, InlineLimitSource};
 use pando_local_cluster::Options;
 use pando_proto::{Errno, Rank};
+use pando_test_support::wait::wait_until_async;
 
 use crate::cluster::subtrees::{merge, quiet, ranks, split};
 use crate::cluster::with_cluster;
+use crate::leases::{fail_osd, fail_rank, with_long_leases};
 
 /// Waits until a limit is in force, because a change reaches other subtrees through the cluster map.
 async fn wait_for_limit(client: &Client, dir: &str, bytes: u64, source: Option<&str>) {
-    let waiting = async {
-        loop {
-            let found = client.inline_limit(dir).await.unwrap();
-            let place = match &found.source {
-                InlineLimitSource::Cluster => None,
-                InlineLimitSource::Directory { path, .. } => path.as_ref().and_then(|path| path.to_str()),
-            };
-            if (found.bytes, place) == (bytes, source) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let late = format!("{dir} has the limit {bytes} of {source:?} within 30 s");
-    tokio::time::timeout(Duration::from_secs(30), waiting).await.expect(&late);
+    wait_until_async(&format!("{dir} has the limit {bytes} of {source:?}"), async || {
+        let found = client.inline_limit(dir).await.unwrap();
+        let place = match &found.source {
+            InlineLimitSource::Cluster => None,
+            InlineLimitSource::Directory { path, .. } => path.as_ref().and_then(|path| path.to_str()),
+        };
+        (found.bytes, place) == (bytes, source)
+    })
+    .await;
 }
 
 /// Whether a file of this size is written with one request, and so is inline. The first write in a directory may need
@@ -109,8 +104,8 @@ async fn write_files(client: &Client, dir: &str, round: u8, files: &mut BTreeMap
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn files_stay_readable_while_the_limit_changes_during_failures() {
-    let pgs = Options { metadata_pgs: 4, data_pgs: 4, ..Options::default() };
-    let options = Options { osds: 3, replicas: 3, mds: 2, lease_millis: Some(500), ..pgs };
+    let pgs = Options { metadata_pgs: 4, data_pgs: 4, ..with_long_leases() };
+    let options = Options { osds: 3, replicas: 3, mds: 2, ..pgs };
     let cluster = with_cluster(options, |mut cluster, client| async move {
         quiet(&cluster).await;
         client.create_dir_all("/a/b").await.unwrap();
@@ -119,7 +114,7 @@ async fn files_stay_readable_while_the_limit_changes_during_failures() {
         write_files(&client, "/a/b", 0, &mut files).await;
 
         // One replica is down while the limits change, and catches up later.
-        cluster.kill_osd(2).await.unwrap();
+        fail_osd(&mut cluster, 2).await;
         cluster.admin().admin().set_setting("inline_limit", "4096").await.unwrap();
         write_files(&client, "/a/b", 1, &mut files).await;
         client.set_inline_limit("/a", DirectoryLimit::Bytes(256 << 10)).await.unwrap();
@@ -137,13 +132,13 @@ async fn files_stay_readable_while_the_limit_changes_during_failures() {
         wait_for_limit(&client, "/a/b", 0, Some("/a")).await;
 
         // The owner of the child subtree dies while the limit above changes; then the owner of the parent does.
-        cluster.kill_mds(1).await.unwrap();
+        fail_rank(&mut cluster, 1).await;
         client.set_inline_limit("/a", DirectoryLimit::Bytes(60_000)).await.unwrap();
         write_files(&client, "/a/b", 4, &mut files).await;
         wait_for_limit(&client, "/a/b", 60_000, Some("/a")).await;
         cluster.restart_mds(1).await.unwrap();
         client.set_inline_limit("/a", DirectoryLimit::Inherit).await.unwrap();
-        cluster.kill_mds(0).await.unwrap();
+        fail_rank(&mut cluster, 0).await;
         write_files(&client, "/a/b", 5, &mut files).await;
         wait_for_limit(&client, "/a/b", 4096, None).await;
 

@@ -4,27 +4,14 @@
 mod tree;
 mod users;
 
-use std::net::{Ipv4Addr, TcpListener};
-use std::sync::atomic::{AtomicU16, Ordering};
-
 use pando_client::{Client, Rank};
 use pando_local_cluster::{LocalCluster, Options};
-
-use crate::cluster::DEADLINE;
+use pando_test_support::ports::reserve_ports;
+use pando_test_support::wait::within;
 
 const MONS: u16 = 3;
 /// Content that is too large for an inode.
 static LARGE: [u8; 300_000] = [7; 300_000];
-
-/// Returns the first of some consecutive free ports. The system gives ports below 32768 to no outgoing connection.
-fn free_ports(count: u16) -> u16 {
-    let is_free =
-        |first: &u16| (*first..*first + count).all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok());
-    // Tests of this process run at the same time, so each one searches in another place.
-    static SEARCHES: AtomicU16 = AtomicU16::new(0);
-    let start = 12_000 + (std::process::id() % 10_000) as u16 + 100 * SEARCHES.fetch_add(1, Ordering::Relaxed);
-    (start..32_000).step_by(count.into()).find(is_free).expect("free ports")
-}
 
 /// Starts a cluster, runs `body` with a client of the administrator, and stops the cluster.
 async fn with_administrator(options: Options, body: impl AsyncFnOnce(&LocalCluster, &Client)) {
@@ -40,7 +27,7 @@ async fn with_administrator(options: Options, body: impl AsyncFnOnce(&LocalClust
         client.close().await.unwrap();
         cluster.shutdown().await;
     };
-    tokio::time::timeout(DEADLINE, Box::pin(test)).await.expect("the test ends in time");
+    within(test).await;
 }
 
 /// Starts a cluster on a directory, compares its files with the manifest, and runs `check`. Changes have to survive a
@@ -54,7 +41,7 @@ async fn open_and_change(archive: &[u8], manifest: &str, ranks: u32, check: impl
         osds: 2,
         mds: ranks,
         replicas: 2,
-        mon_port: free_ports(MONS),
+        mon_port: reserve_ports(MONS),
         ..Options::default()
     };
     let change = async |cluster: &LocalCluster, client: &Client| {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use pando_client::Client;
 use pando_local_cluster::process::{Daemons, Process, START, program};
 use pando_proto::Errno;
-
-pub(crate) const TEST: Duration = Duration::from_secs(240);
+use pando_test_support::ports::reserve_port;
+use pando_test_support::wait::{DEADLINE, within};
 
 /// Writes, renames and unlinks files in its own directory, and keeps a list of acknowledged changes.
 pub(crate) async fn load(client: Client, number: u32, operations: u32) -> BTreeMap<String, Option<Vec<u8>>> {
@@ -47,7 +47,7 @@ pub(crate) async fn check(client: &Client, acknowledged: &BTreeMap<String, Optio
 }
 
 pub(crate) async fn connect(mon: SocketAddr) -> Client {
-    Client::builder(mon.to_string()).deadline(Duration::from_secs(120)).connect().await.expect("a client connects")
+    Client::builder(mon.to_string()).deadline(DEADLINE).connect().await.expect("a client connects")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,7 +66,7 @@ async fn an_osd_and_a_rank_are_killed_in_the_middle_of_a_load() {
             check(&client, &running.await.expect("the load ends well")).await;
         }
     };
-    tokio::time::timeout(TEST, test).await.expect("the test ends in time");
+    within(test).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -74,27 +74,27 @@ async fn the_whole_process_is_killed_and_started_again() {
     let test = async {
         let dir = tempfile::tempdir().expect("a directory");
         let data = dir.path().join("data");
-        let port = std::net::TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port");
-        let mut pando = whole(&data, port.port());
+        let mon = SocketAddr::from(([127, 0, 0, 1], reserve_port()));
+        let mut pando = whole(&data, mon.port());
         let mut acknowledged = BTreeMap::new();
         for round in 0..3 {
-            let client = connect(port).await;
+            let client = connect(mon).await;
             let loads: Vec<_> =
                 (0..4).map(|number| tokio::spawn(load(client.clone(), round * 10 + number, 40))).collect();
             // This writer is interrupted. Only its acknowledged changes count.
             let (told, cut) = tokio::sync::oneshot::channel();
-            let cut_off = tokio::spawn(until_cut(connect(port).await, round, told));
+            let cut_off = tokio::spawn(until_cut(connect(mon).await, round, told));
             for running in loads {
                 acknowledged.extend(running.await.expect("the load ends well"));
             }
             cut.await.expect("it has begun");
             pando.kill();
             acknowledged.extend(cut_off.await.expect("it ends by its deadline"));
-            pando = whole(&data, port.port());
-            check(&connect(port).await, &acknowledged).await;
+            pando = whole(&data, mon.port());
+            check(&connect(mon).await, &acknowledged).await;
         }
     };
-    tokio::time::timeout(TEST, test).await.expect("the test ends in time");
+    within(test).await;
 }
 
 /// Writes until the cluster is unreachable. Sends a signal after the first write.

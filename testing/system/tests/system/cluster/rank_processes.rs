@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pando_client::Client;
 use pando_cluster_map::ClusterMap;
@@ -13,10 +13,11 @@ use pando_local_cluster::process::{Daemons, START};
 use pando_mon_client::MonClient;
 use pando_proto::{Epoch, OsdId, Rank, SubtreeId};
 use pando_rpc::TcpNet;
+use pando_test_support::wait::{wait_until_async, within};
 use rustix::process::Signal;
 use tokio::task::JoinHandle;
 
-use crate::cluster::processes::{TEST, check, connect, load};
+use crate::cluster::processes::{check, connect, load};
 use crate::cluster::subtrees::split;
 
 const RANKS: u32 = 3;
@@ -103,8 +104,32 @@ async fn map_when(admin: &MonClient, is_so: impl Fn(&ClusterMap) -> bool) -> Arc
     }
 }
 
-fn owned(map: &ClusterMap, rank: Rank) -> usize {
-    map.subtrees.values().filter(|subtree| subtree.owner == rank).count()
+/// Waits until a rank is down, and others have its subtrees.
+async fn wait_for_failover(admin: &MonClient, rank: Rank) {
+    map_when(admin, |map| !map.ranks[&rank].up && map.subtrees.values().all(|subtree| subtree.owner != rank)).await;
+}
+
+/// Waits until the load has changed the directory of each client.
+async fn wait_for_changes_of_all_clients(mon: SocketAddr) {
+    let client = connect(mon).await;
+    for number in 0..CLIENTS {
+        let modified = async || client.metadata(format!("/client-{number}")).await.expect("it is served").modified();
+        let before = modified().await;
+        wait_until_async("the directory changes", async || modified().await != before).await;
+    }
+}
+
+/// Sets the longest lease, and waits until each rank has got one.
+async fn lengthen_leases(admin: &MonClient) {
+    admin.admin().set_setting("lease_millis", "60000").await.expect("a setting");
+    let changed = Instant::now();
+    // The mon stores the load of a rank when it grants a lease.
+    wait_until_async("each rank has renewed its lease", async || {
+        let millis_since_change = changed.elapsed().as_millis() as u64;
+        let loads = admin.admin().list_loads().await.expect("the loads");
+        loads.iter().filter(|load| load.age_millis < millis_since_change).count() == RANKS as usize
+    })
+    .await;
 }
 
 async fn with_load<F: Future<Output = Daemons>>(scenario: impl FnOnce(Daemons, MonClient) -> F) {
@@ -118,7 +143,7 @@ async fn with_load<F: Future<Output = Daemons>>(scenario: impl FnOnce(Daemons, M
         let _daemons = scenario(daemons, admin).await;
         load.end(mon).await;
     };
-    tokio::time::timeout(TEST, test).await.expect("the test ends in time");
+    within(test).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -126,8 +151,7 @@ async fn each_rank_is_killed_in_turn() {
     with_load(|mut daemons, admin| async move {
         for rank in 0..RANKS {
             daemons.mds.get_mut(&rank).expect("started").kill();
-            let map = map_when(&admin, |map| owned(map, Rank(rank)) == 0).await;
-            assert!(!map.ranks[&Rank(rank)].up);
+            wait_for_failover(&admin, Rank(rank)).await;
             daemons.start_mds(rank).expect("it starts again");
             map_when(&admin, |map| map.ranks[&Rank(rank)].up).await;
         }
@@ -143,9 +167,8 @@ async fn a_rank_that_hangs_serves_no_old_state_when_it_continues() {
     with_load(|daemons, admin| async move {
         for rank in [1, 0] {
             daemons.mds[&rank].signal(Signal::STOP);
-            map_when(&admin, |map| !map.ranks[&Rank(rank)].up && owned(map, Rank(rank)) == 0).await;
-            // Other ranks open its subtrees, and clients change them.
-            tokio::time::sleep(Duration::from_millis(500)).await;
+            wait_for_failover(&admin, Rank(rank)).await;
+            wait_for_changes_of_all_clients(daemons.address).await;
             daemons.mds[&rank].signal(Signal::CONT);
             let map = map_when(&admin, |map| map.ranks[&Rank(rank)].up).await;
             let own = map.subtrees.iter().find(|(_, subtree)| subtree.owner != Rank(rank));
@@ -162,6 +185,16 @@ async fn a_rank_that_hangs_serves_no_old_state_when_it_continues() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn daemons_that_hang_for_a_while_lose_nothing() {
     with_load(|daemons, admin| async move {
+        daemons.osds[&2].signal(Signal::STOP);
+        map_when(&admin, |map| !map.osds[&OsdId(2)].up).await;
+        daemons.osds[&2].signal(Signal::CONT);
+        daemons.mon.signal(Signal::STOP);
+        // All leases end during this time.
+        tokio::time::sleep(Duration::from_millis(3000)).await;
+        daemons.mon.signal(Signal::CONT);
+        map_when(&admin, |map| map.osds.values().filter(|osd| osd.up).count() >= 2).await;
+
+        lengthen_leases(&admin).await;
         let before = admin.get_map(Epoch(0)).await.expect("a map");
         for rank in 0..RANKS {
             daemons.mds[&rank].signal(Signal::STOP);
@@ -172,14 +205,6 @@ async fn daemons_that_hang_for_a_while_lose_nothing() {
             map.subtrees.iter().map(|(id, subtree)| (*id, subtree.owner)).collect()
         };
         assert_eq!(owners(&before), owners(&admin.get_map(Epoch(0)).await.expect("a map")), "each kept what it had");
-        daemons.osds[&2].signal(Signal::STOP);
-        map_when(&admin, |map| !map.osds[&OsdId(2)].up).await;
-        daemons.osds[&2].signal(Signal::CONT);
-        daemons.mon.signal(Signal::STOP);
-        // All leases end during this time.
-        tokio::time::sleep(Duration::from_millis(3000)).await;
-        daemons.mon.signal(Signal::CONT);
-        map_when(&admin, |map| map.osds.values().filter(|osd| osd.up).count() >= 2).await;
         daemons
     })
     .await;
@@ -193,8 +218,7 @@ async fn all_ranks_are_restarted_one_after_the_other() {
             let incarnation = before.ranks[&Rank(rank)].incarnation;
             let status = daemons.mds.get_mut(&rank).expect("started").end_by(Signal::TERM, START).expect("it stops");
             assert!(status.success(), "{status}");
-            let map = map_when(&admin, |map| owned(map, Rank(rank)) == 0).await;
-            assert!(!map.ranks[&Rank(rank)].up);
+            wait_for_failover(&admin, Rank(rank)).await;
             daemons.start_mds(rank).expect("it starts again");
             map_when(&admin, |map| map.ranks[&Rank(rank)].incarnation > incarnation && map.ranks[&Rank(rank)].up).await;
         }

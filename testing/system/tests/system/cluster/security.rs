@@ -24,13 +24,14 @@ use pando_proto::osd::{ObjectId, TrimKind};
 use pando_proto::{Epoch, Error};
 use pando_rpc::tls::{self, Authority, DEFAULT_LIFETIME};
 use pando_rpc::{Net, Shutdown};
+use pando_test_support::LONG_LEASE_MILLIS;
+use pando_test_support::ports::reserve_port;
+use pando_test_support::wait::{wait_until_async, within};
 use prost::Message as _;
 use tokio::io::AsyncWriteExt as _;
 use tonic::codegen::{Service as _, http, tokio_stream};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-
-use crate::cluster::DEADLINE;
 
 /// Content that is too large for an inode.
 static LARGE: [u8; 300_000] = [7; 300_000];
@@ -41,15 +42,20 @@ struct Site {
 }
 
 async fn with_site(test: impl AsyncFnOnce(&Site)) {
-    let options = Options { osds: 1, replicas: 1, ..Options::default() };
-    let cluster = LocalCluster::start_secured(options.memory()).await.unwrap();
-    let authority = Authority::open(cluster.credential().unwrap().parent().unwrap()).unwrap();
-    let site = Site { cluster, authority };
-    tokio::time::timeout(DEADLINE, test(&site)).await.unwrap();
-    site.cluster.shutdown().await;
+    let site = within(Site::start()).await;
+    within(test(&site)).await;
+    within(site.cluster.shutdown()).await;
 }
 
 impl Site {
+    /// Starts a cluster with the default leases. A rank waits that long for a modified client that answers no recall.
+    async fn start() -> Self {
+        let options = Options { osds: 1, replicas: 1, mon_port: reserve_port(), ..Options::default() };
+        let cluster = LocalCluster::start_secured(options.memory()).await.unwrap();
+        let authority = Authority::open(cluster.credential().unwrap().parent().unwrap()).unwrap();
+        Self { cluster, authority }
+    }
+
     fn issue(&self, name: &str) -> PathBuf {
         self.authority.issue(name, DEFAULT_LIFETIME).unwrap().path
     }
@@ -64,9 +70,9 @@ impl Site {
     }
 
     async fn wait_for_warning(&self, is_wanted: impl Fn(&String) -> bool) {
-        while !self.cluster.admin().admin().status().await.unwrap().warnings.iter().any(&is_wanted) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let admin = self.cluster.admin().admin();
+        wait_until_async("the status warns", async || admin.status().await.unwrap().warnings.iter().any(&is_wanted))
+            .await;
     }
 
     fn net(&self, name: &str) -> Arc<dyn Net> {
@@ -252,9 +258,8 @@ async fn r73_the_maps_of_a_client_show_only_the_ids_of_sessions() {
         let mut others = Vec::new();
         for _ in 0..2 {
             others.push(site.connect("secret-user").await.unwrap());
-            while !a.map().sessions.contains_key(&others.last().unwrap().id()) {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
+            let newest = others.last().unwrap().id();
+            wait_until_async("the map has the session", async || a.map().sessions.contains_key(&newest)).await;
             maps.push(a.map());
         }
         maps.push(site.mons("a").get_map(Epoch(0)).await.unwrap());
@@ -334,6 +339,7 @@ async fn r72_clients_and_daemons_go_on_when_their_old_credentials_are_revoked() 
 #[tokio::test]
 async fn r72_a_thousand_unfinished_handshakes_lock_nobody_out() {
     with_site(async |site| {
+        site.cluster.admin().admin().set_setting("lease_millis", &LONG_LEASE_MILLIS.to_string()).await.unwrap();
         site.add_user("a", false).await;
         let before = site.cluster.admin().get_map(Epoch(0)).await.unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

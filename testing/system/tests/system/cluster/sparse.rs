@@ -1,7 +1,6 @@
 //! Sparse files (R22, R23, I7).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use pando_client::{Client, OpenOptions};
 use pando_local_cluster::LocalCluster;
@@ -11,6 +10,7 @@ use pando_proto::osd::ListRequest;
 use pando_proto::osd::object_service_client::ObjectServiceClient;
 use pando_proto::{Epoch, Errno, Rank};
 use pando_rpc::{Net, TcpNet};
+use pando_test_support::wait::wait_until_async;
 
 use crate::cluster::subtrees::{merge, owner, quiet, ranks, split};
 use crate::cluster::with_cluster;
@@ -44,11 +44,8 @@ async fn objects(cluster: &LocalCluster) -> usize {
     count
 }
 
-/// If the condition never holds, the deadline of the test ends the loop.
 async fn until_gone(cluster: &LocalCluster) {
-    while objects(cluster).await > 0 {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_until_async("the objects are purged", async || objects(cluster).await == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -11,11 +11,18 @@ use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
 use pando_proto::mds::{MergeRequest, SplitRequest, Target};
 use pando_proto::{Errno, Error, Rank, Reason, SubtreeId};
 use pando_rpc::{Net, TcpNet};
+use pando_test_support::wait::wait_until_async;
 
 use crate::cluster::with_cluster;
+use crate::leases::{fail_rank, with_long_leases};
 
 pub(crate) fn ranks(mds: u32) -> Options {
-    Options { osds: 1, replicas: 1, mds, metadata_pgs: 4, data_pgs: 4, ..Options::default().memory() }
+    Options { osds: 1, replicas: 1, mds, metadata_pgs: 4, data_pgs: 4, ..with_long_leases().memory() }
+}
+
+/// Returns the options for a test that waits for reports of the ranks. These come with the heartbeats.
+fn ranks_with_default_leases(mds: u32) -> Options {
+    Options { lease_millis: None, ..ranks(mds) }
 }
 
 pub(crate) async fn quiet(cluster: &LocalCluster) {
@@ -219,10 +226,11 @@ impl Workers {
     /// Waits until the clients have done this number of further steps.
     async fn progress(&self, steps: u64) {
         let goal = self.done.load(Ordering::Relaxed) + steps;
-        while self.done.load(Ordering::Relaxed) < goal {
+        wait_until_async("the workers have done their steps", async || {
             assert!(self.tasks.iter().all(|task| !task.is_finished()), "a worker has failed");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+            self.done.load(Ordering::Relaxed) >= goal
+        })
+        .await;
     }
 
     async fn finish(self) {
@@ -267,7 +275,7 @@ async fn clients_keep_working_while_subtrees_split_move_and_merge() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn survivors_take_over_what_a_dead_rank_served() {
-    let cluster = with_cluster(Options { lease_millis: Some(500), ..ranks(3) }, |mut cluster, client| async move {
+    let cluster = with_cluster(ranks(3), |mut cluster, client| async move {
         quiet(&cluster).await;
         let dirs = ["/w/0", "/w/1", "/w/2"];
         let workers = Workers::start(&cluster, &dirs).await;
@@ -277,7 +285,7 @@ async fn survivors_take_over_what_a_dead_rank_served() {
         }
         for rank in [1, 2, 0] {
             workers.progress(50).await;
-            cluster.kill_mds(rank).await.unwrap();
+            fail_rank(&mut cluster, rank).await;
             workers.progress(100).await;
             assert_ne!(owner(&client, dirs[rank as usize]).await.1, Rank(rank));
             cluster.restart_mds(rank).await.unwrap();
@@ -303,7 +311,7 @@ async fn dealt(cluster: &LocalCluster, parent: SubtreeId) -> BTreeMap<u32, usize
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn idle_directories_are_spread_and_those_made_later_too() {
-    let cluster = with_cluster(ranks(3), |cluster, client| async move {
+    let cluster = with_cluster(ranks_with_default_leases(3), |cluster, client| async move {
         let admin = cluster.admin().admin();
         admin.set_setting("balancer_interval_millis", "200").await.unwrap();
         for dir in 0..6 {
@@ -315,17 +323,12 @@ async fn idle_directories_are_spread_and_those_made_later_too() {
         assert_eq!(Error::from_tonic(&status).reason, Reason::InvalidRequest, "no directory is meant: {status}");
         let spread = split(&client, "/s").await.unwrap();
         admin.spread_subtree(spread, true).await.unwrap();
-        // The deadline of the test ends the loop.
         let wanted = |counts: [usize; 3]| (0..).zip(counts).collect::<BTreeMap<u32, usize>>();
-        while dealt(&cluster, spread).await != wanted([2, 2, 2]) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        wait_until_async("each rank has two", async || dealt(&cluster, spread).await == wanted([2, 2, 2])).await;
         for dir in 6..9 {
             client.create_dir(format!("/s/{dir}")).await.unwrap();
         }
-        while dealt(&cluster, spread).await != wanted([3, 3, 3]) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        wait_until_async("each rank has three", async || dealt(&cluster, spread).await == wanted([3, 3, 3])).await;
         for dir in 0..6 {
             client.metadata(format!("/s/.{dir}/below")).await.expect("what is in them is still there");
         }
@@ -336,9 +339,7 @@ async fn idle_directories_are_spread_and_those_made_later_too() {
         client.create_dir_all("/t/one").await.unwrap();
         let other = split(&client, "/t").await.unwrap();
         admin.spread_subtree(other, true).await.unwrap();
-        while owner(&client, "/t/one").await.0 == other {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        wait_until_async("the directory is split off", async || owner(&client, "/t/one").await.0 != other).await;
         assert_eq!(owner(&client, "/s/plain").await.0, spread);
         cluster
     })
@@ -370,8 +371,7 @@ async fn no_rank_waits_for_a_program_that_ended_without_open_files() {
         let ended = program.await.unwrap();
         let from = owner(&client, "/from").await.0;
         cluster.admin().admin().move_subtree(from, Rank(1), true).await.unwrap();
-        let short = Client::builder(cluster.mon_addresses()).deadline(Duration::from_secs(5)).connect().await.unwrap();
-        short.rename("/from/f", "/to/f").await.expect("R19: a session without open files is not waited for");
+        client.rename("/from/f", "/to/f").await.expect("R19: a session without open files is not waited for");
         assert!(client.map().session_is_live(ended), "it has not been evicted yet");
         cluster
     })
@@ -393,12 +393,7 @@ async fn a_client_that_is_dropped_at_the_end_of_main_ends_its_session() {
             })
         });
         let ended = tokio::task::spawn_blocking(|| program.join().unwrap()).await.unwrap();
-        let gone = async {
-            while client.map().session_is_live(ended) {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), gone).await.expect("long before it would be evicted");
+        wait_until_async("the session has ended", async || !client.map().session_is_live(ended)).await;
         cluster
     })
     .await;
@@ -407,7 +402,7 @@ async fn a_client_that_is_dropped_at_the_end_of_main_ends_its_session() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_session_that_others_wait_for_is_shown_and_can_be_ended() {
-    let cluster = with_cluster(ranks(2), |cluster, client| async move {
+    let cluster = with_cluster(ranks_with_default_leases(2), |cluster, client| async move {
         quiet(&cluster).await;
         let admin = cluster.admin().admin();
         for dir in ["/from", "/to"] {
@@ -428,9 +423,12 @@ async fn a_session_that_others_wait_for_is_shown_and_can_be_ended() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         };
         assert_eq!((awaited.description.as_str(), awaited.of_rank), ("a client that was killed", false));
-        let short = Client::builder(cluster.mon_addresses()).deadline(Duration::from_secs(2)).connect().await.unwrap();
-        let refused = short.rename("/from/f", "/to/f").await.unwrap_err();
-        assert!(refused.to_string().contains("pando session ls"), "R19: {refused}");
+        let short = Client::connect(cluster.mon_addresses()).await.unwrap().with_deadline(Duration::from_secs(2));
+        // On a busy machine, a call may end before the first refusal arrives.
+        wait_until_async("the error names the command (R19)", async || {
+            short.rename("/from/f", "/to/f").await.unwrap_err().to_string().contains("pando session ls")
+        })
+        .await;
         admin.evict_session(dead).await.unwrap();
         client.rename("/from/f", "/to/f").await.expect("nobody is waited for any more");
         assert!(admin.list_sessions().await.unwrap().iter().all(|one| one.client_id != dead.0));

@@ -6,11 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use pando_client::{Client, OpenOptions};
-use pando_local_cluster::{LocalCluster, Options};
+use pando_local_cluster::LocalCluster;
 use pando_proto::{Errno, Rank, SubtreeId};
+use pando_test_support::wait::wait_until_async;
 
 use crate::cluster::subtrees::{merge, owner, quiet, ranks, split};
 use crate::cluster::with_cluster;
+use crate::leases::fail_rank;
 
 /// Creates the directories `/a` and `/b`, subtrees at ranks 1 and 2.
 pub(crate) async fn two(cluster: &LocalCluster, client: &Client) -> (SubtreeId, SubtreeId) {
@@ -36,13 +38,8 @@ async fn names(client: &Client, dir: &str) -> Vec<String> {
 
 /// Waits until the map has forgotten all transactions.
 async fn forgotten(cluster: &LocalCluster) {
-    loop {
-        let map = cluster.admin().get_map(Default::default()).await.unwrap();
-        if map.transactions.is_empty() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let is_forgotten = async || cluster.admin().get_map(Default::default()).await.unwrap().transactions.is_empty();
+    wait_until_async("the map has no transactions", is_forgotten).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -480,8 +477,7 @@ async fn shuttle_directory(client: Client, stop: Arc<AtomicBool>, done: Arc<Atom
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn every_file_is_there_once_whichever_rank_dies() {
-    let options = Options { lease_millis: Some(500), ..ranks(3) };
-    let cluster = with_cluster(options, |mut cluster, client| async move {
+    let cluster = with_cluster(ranks(3), |mut cluster, client| async move {
         two(&cluster, &client).await;
         let (stop, done) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
         let mut tasks = Vec::new();
@@ -497,14 +493,15 @@ async fn every_file_is_there_once_whichever_rank_dies() {
         tasks.push(tokio::spawn(shuttle_directory(mover, Arc::clone(&stop), Arc::clone(&done))));
         let progress = async |steps: u64| {
             let goal = done.load(Ordering::Relaxed) + steps;
-            while done.load(Ordering::Relaxed) < goal {
+            wait_until_async("the workers have done their steps", async || {
                 assert!(tasks.iter().all(|task| !task.is_finished()), "a worker has failed");
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
+                done.load(Ordering::Relaxed) >= goal
+            })
+            .await;
         };
         for rank in [1, 2, 0] {
             progress(40).await;
-            cluster.kill_mds(rank).await.unwrap();
+            fail_rank(&mut cluster, rank).await;
             progress(20).await;
             cluster.restart_mds(rank).await.unwrap();
         }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use pando_local_cluster::process::{Process, create_cluster, ignores_hangups, program};
 use pando_local_cluster::{LocalCluster, Options};
+use pando_test_support::wait::DEADLINE;
 use rustix::process::Signal;
 
-/// Deadline, which is much shorter than the time for which a daemon searches for mons.
-const AT_ONCE: Duration = Duration::from_secs(8);
+use crate::leases::with_long_leases;
 
 /// Starts a daemon that must refuse its options. Returns the message.
 fn refused(dir: &Path, name: &str, flags: &str) -> String {
@@ -20,7 +20,7 @@ fn refused(dir: &Path, name: &str, flags: &str) -> String {
     command.args(flags.split(' ')).current_dir(dir).env_remove("RUST_LOG");
     command.stderr(std::fs::File::create(&log).expect("a log"));
     let mut process = Process::spawn(&mut command).expect("it starts");
-    let ended = process.wait(AT_ONCE);
+    let ended = process.wait(DEADLINE);
     let told = std::fs::read_to_string(&log).expect("a log");
     let code = ended.unwrap_or_else(|error| panic!("{name} {flags}: {error}: {told}")).code();
     assert_eq!(code, Some(2), "{name} {flags}: {told}");
@@ -59,7 +59,7 @@ fn invalid_options_are_refused_before_anything_is_created() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn who_is_named_as_a_mon_and_is_none_is_told() {
-    let options = Options { osds: 1, replicas: 1, metadata_pgs: 4, data_pgs: 4, ..Options::default().memory() };
+    let options = Options { osds: 1, replicas: 1, metadata_pgs: 4, data_pgs: 4, ..with_long_leases().memory() };
     let cluster = LocalCluster::start(options).await.expect("the cluster starts");
     let others: Vec<String> = [cluster.rank_addresses().values().next(), cluster.osd_addresses().values().next()]
         .into_iter()
@@ -86,9 +86,9 @@ fn a_hangup_stops_a_daemon_cleanly() {
     let mut command = Command::new(program("pando-mon").expect("it is built"));
     command.args(&flags).env("RUST_LOG", "warn");
     let mut mon = Process::spawn(&mut command).expect("it starts");
-    mon.wait_for_line(AT_ONCE, |line| line.contains("serves on").then_some(())).expect("it serves");
+    mon.wait_for_line(DEADLINE, |line| line.contains("serves on").then_some(())).expect("it serves");
     let signal = if ignores_hangups() { Signal::TERM } else { Signal::HUP };
-    assert_eq!(mon.end_by(signal, AT_ONCE).expect("it ends").code(), Some(0));
+    assert_eq!(mon.end_by(signal, DEADLINE).expect("it ends").code(), Some(0));
 }
 
 /// The daemon is stuck in a write to its log, as on a disk that hangs.
@@ -102,7 +102,7 @@ fn sigterm_ends_a_stuck_daemon() {
     let mut command = Command::new(program("pando-mon").expect("it is built"));
     command.args(&flags).env("RUST_LOG", "debug").stderr(log.try_clone().unwrap());
     let mut mon = Process::spawn(&mut command).expect("it starts");
-    let address = mon.wait_for_line(AT_ONCE, |line| Some(line.split_once("serves on ")?.1.to_owned())).unwrap();
+    let address = mon.wait_for_line(DEADLINE, |line| Some(line.split_once("serves on ")?.1.to_owned())).unwrap();
     // A second opening of the pipe leaves that of the daemon blocking.
     let mut filler = std::fs::File::options().write(true).open(format!("/proc/self/fd/{}", log.as_raw_fd())).unwrap();
     rustix::io::ioctl_fionbio(&filler, true).unwrap();
@@ -111,5 +111,5 @@ fn sigterm_ends_a_stuck_daemon() {
     let mut connection = std::net::TcpStream::connect(address).unwrap();
     connection.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
     connection.read(&mut [0]).expect_err("the daemon is stuck");
-    assert_eq!(mon.end_by(Signal::TERM, Duration::from_secs(60)).expect("it ends").code(), Some(1));
+    assert_eq!(mon.end_by(Signal::TERM, DEADLINE).expect("it ends").code(), Some(1));
 }

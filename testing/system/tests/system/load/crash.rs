@@ -1,11 +1,10 @@
 //! Real processes are killed with SIGKILL during a replay. Nothing that was acknowledged may be missing (I1, I4).
 
 use std::fmt::Write as _;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use loadgen::replay::acks::Acks;
 use loadgen::replay::{self, Options, verify};
@@ -13,9 +12,10 @@ use loadgen::report::Report;
 use loadgen::target::pando::Pando;
 use loadgen::trace::{self, PhaseName, Trace};
 use pando_local_cluster::process::{Daemons, Process, START, program};
+use pando_test_support::ports::reserve_port;
+use pando_test_support::wait::{DEADLINE, wait_until};
 
 const CLIENTS: usize = 3;
-pub const LIMIT: Duration = Duration::from_secs(120);
 
 /// Trace that creates files, grows them beyond the inline limit, links, renames, truncates and removes them.
 pub fn trace_text(rounds: usize) -> String {
@@ -77,17 +77,17 @@ impl Run {
     }
 
     /// Waits until this number of mutations was acknowledged.
+    #[track_caller]
     pub fn wait_for(&self, acknowledged: usize) {
-        let start = Instant::now();
-        loop {
-            let text = std::fs::read(&self.list).unwrap_or_default();
-            if text.iter().filter(|byte| **byte == b'\n').count() > acknowledged {
-                return;
-            }
-            assert!(!self.replay.is_finished(), "the replay ended before it was to be disturbed");
-            assert!(start.elapsed() < LIMIT, "the replay makes no progress");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        assert!(self.reaches(acknowledged), "the replay ended before it was to be disturbed");
+    }
+
+    /// Waits as [`wait_for`](Self::wait_for) does. Returns false if the replay ends before.
+    fn reaches(&self, acknowledged: usize) -> bool {
+        let is_reached =
+            || std::fs::read(&self.list).unwrap_or_default().split(|byte| *byte == b'\n').count() > acknowledged + 1;
+        wait_until("the replay makes progress", || self.replay.is_finished() || is_reached());
+        is_reached()
     }
 
     pub fn finish(self) -> (Report, Report) {
@@ -103,7 +103,7 @@ fn load(file: &Path) -> Trace {
 
 pub fn check(mons: &str, trace: &Path, list: &Path) -> Report {
     let acks = Acks::read(list).unwrap();
-    let target = Pando::new(mons).with_deadline(LIMIT);
+    let target = Pando::new(mons).with_deadline(DEADLINE);
     let report = verify::run(&target, &load(trace), &acks, 1).unwrap();
     assert_eq!((report.mismatches, &report.first_mismatches[..]), (0, &[][..]), "after the crash");
     assert!(report.operations > 100 && report.bytes_verified > 100_000, "there was something to check");
@@ -114,7 +114,7 @@ pub fn check(mons: &str, trace: &Path, list: &Path) -> Report {
 fn an_mds_killed_in_a_replay_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Daemons::start(1).unwrap();
-    let run = Run::start(dir.path(), &cluster.address.to_string(), 40, LIMIT);
+    let run = Run::start(dir.path(), &cluster.address.to_string(), 40, DEADLINE);
     for acknowledged in [50, 400] {
         run.wait_for(acknowledged);
         cluster.start_mds(0).unwrap();
@@ -127,7 +127,7 @@ fn an_mds_killed_in_a_replay_loses_nothing() {
 fn an_osd_killed_in_a_replay_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Daemons::start(1).unwrap();
-    let run = Run::start(dir.path(), &cluster.address.to_string(), 40, LIMIT);
+    let run = Run::start(dir.path(), &cluster.address.to_string(), 40, DEADLINE);
     for (acknowledged, osd) in [(50, 1), (400, 2)] {
         run.wait_for(acknowledged);
         cluster.osds.remove(&osd).unwrap().kill();
@@ -142,8 +142,8 @@ fn an_osd_killed_in_a_replay_loses_nothing() {
 #[test]
 fn a_whole_cluster_killed_in_a_replay_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (port, data) =
-        (TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port(), dir.path().join("data"));
+    let port = reserve_port();
+    let data = dir.path().join("data");
     let up = || {
         let mut command = Command::new(program("pando").unwrap());
         command.args(["up", "--mon-port", &port.to_string(), "--osds", "3", "--replicas", "3", "--data"]).arg(&data);
@@ -154,20 +154,23 @@ fn a_whole_cluster_killed_in_a_replay_loses_nothing() {
     let mut cluster = up();
     let mons = format!("127.0.0.1:{port}");
     // In the first round the replay waits for the daemon. In the second round it gives up.
-    let run = Run::start(dir.path(), &mons, 40, LIMIT);
+    let run = Run::start(dir.path(), &mons, 40, DEADLINE);
     run.wait_for(250);
     cluster.kill();
     cluster = up();
     let (replayed, _) = run.finish();
     assert!(!replayed.interrupted, "the replay goes on after the restart");
 
+    // On a busy machine, the replay may give up before the kill. The round begins again then.
+    let mut run = None;
+    wait_until("a replay with a short deadline is under way", || {
+        cluster.kill();
+        std::fs::remove_dir_all(&data).unwrap();
+        cluster = up();
+        run.insert(Run::start(dir.path(), &mons, 200, Duration::from_secs(2))).reaches(700)
+    });
     cluster.kill();
-    std::fs::remove_dir_all(&data).unwrap();
-    cluster = up();
-    let run = Run::start(dir.path(), &mons, 200, Duration::from_secs(2));
-    run.wait_for(700);
-    cluster.kill();
-    let Run { mons, trace, list, replay } = run;
+    let Run { mons, trace, list, replay } = run.unwrap();
     let replayed = replay.join().unwrap();
     assert!(replayed.interrupted && replayed.mismatches == 0, "{:?}", replayed.first_mismatches);
     let _cluster = up();

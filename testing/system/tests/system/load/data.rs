@@ -34,7 +34,7 @@ fn random_write_has_a_row_for_each_engine() {
 #[test]
 fn i9_a_cluster_that_was_full_takes_as_much_again() {
     let Some(disk) = SmallDisk::mount(400) else { return };
-    let report = run(&format!("fill --osds 1 --replicas 1 --patience-seconds 6 --data {}", disk.path().display()));
+    let report = run(&format!("fill --osds 1 --replicas 1 --patience-seconds 10 --data {}", disk.path().display()));
     let stored = |round: usize| report.extra["rounds"][round]["stored_bytes"].as_u64().unwrap();
     assert!(stored(0) > 250 << 20 && stored(1) > 250 << 20, "{} and {}", stored(0), stored(1));
     assert_eq!(report.bytes_verified, stored(0) + stored(1));

@@ -1,13 +1,12 @@
 //! State after an interrupted or killed loadgen: no rank and no cgroup is left, and a directory only after SIGKILL.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use pando_local_cluster::process::{Process, interrupts};
+use pando_test_support::wait::{DEADLINE, wait_until};
 use rustix::process::Signal;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Running loadgen with ranks as processes, and with its data below `dir`.
 struct Loadgen(Process);
@@ -17,21 +16,18 @@ impl Loadgen {
         std::fs::create_dir_all(dir.join("data")).unwrap();
         let mut command = Command::new(crate::loadgen_program());
         command.args(words.split(' ')).args("--engine memory --osds 1 --replicas 1 --data data".split(' '));
-        let log = std::fs::File::create(dir.join("log")).unwrap();
+        let log = File::create(dir.join("log")).unwrap();
         Self(Process::spawn(command.current_dir(dir).env("RUST_LOG", "warn").stderr(log)).unwrap())
     }
 
     /// Waits until a condition is true. Returns false if the process ended before.
-    fn wait_until(&mut self, so: impl Fn(&Self) -> bool) -> bool {
-        let start = Instant::now();
-        while !so(self) {
-            if self.0.has_ended() {
-                return false;
-            }
-            assert!(start.elapsed() < LIMIT, "it comes so far in time");
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        true
+    fn reaches(&mut self, holds: impl Fn(&Self) -> bool) -> bool {
+        let mut is_reached = false;
+        wait_until("loadgen gets so far", || {
+            is_reached = holds(self);
+            is_reached || self.0.has_ended()
+        });
+        is_reached
     }
 
     /// Returns its running ranks.
@@ -42,7 +38,7 @@ impl Loadgen {
 
     /// Returns the exit code after a signal.
     fn end_by(&mut self, signal: Signal) -> Option<i32> {
-        self.0.end_by(signal, LIMIT).unwrap().code()
+        self.0.end_by(signal, DEADLINE).unwrap().code()
     }
 }
 
@@ -61,11 +57,15 @@ fn processes() -> Vec<(u32, String)> {
 }
 
 fn wait_for_the_end_of(ranks: &[u32]) {
-    let start = Instant::now();
-    while processes().iter().any(|(rank, _)| ranks.contains(rank)) {
-        assert!(start.elapsed() < LIMIT, "the ranks end too");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_until("the ranks have ended", || !processes().iter().any(|(rank, _)| ranks.contains(rank)));
+}
+
+/// Keeps other tests, also those of other processes, from using `--rank-cpu` until the result is dropped. Each such run
+/// removes the cgroups that killed runs have left.
+pub fn lock_cgroups() -> File {
+    let lock = File::create(concat!(env!("CARGO_TARGET_TMPDIR"), "/cgroups.lock")).unwrap();
+    wait_until("no other test uses cgroups", || lock.try_lock().is_ok());
+    lock
 }
 
 /// Returns the cgroups that a process of loadgen has created.
@@ -92,7 +92,7 @@ fn an_interrupted_loadgen_takes_its_ranks_along() {
     let dir = tempfile::tempdir().unwrap();
     for (signal, code) in interrupts() {
         let mut loadgen = Loadgen::start(dir.path(), "migrate --processes --inodes 300 --moves 100000");
-        assert!(loadgen.wait_until(|it| it.ranks().len() == 2));
+        assert!(loadgen.reaches(|it| it.ranks().len() == 2));
         let ranks = loadgen.ranks();
         assert_eq!(entries(&dir.path().join("data")), 1);
         assert_eq!(loadgen.end_by(signal), Some(code));
@@ -106,7 +106,7 @@ fn an_interrupted_loadgen_takes_its_ranks_along() {
 fn the_ranks_of_a_killed_loadgen_end_by_themselves() {
     let dir = tempfile::tempdir().unwrap();
     let mut loadgen = Loadgen::start(dir.path(), "migrate --processes --inodes 300 --moves 100000");
-    assert!(loadgen.wait_until(|it| it.ranks().len() == 2));
+    assert!(loadgen.reaches(|it| it.ranks().len() == 2));
     let ranks = loadgen.ranks();
     assert_eq!(loadgen.end_by(Signal::KILL), None);
     wait_for_the_end_of(&ranks);
@@ -119,13 +119,13 @@ fn ranks_that_are_processes_are_killed_as_such() {
     std::fs::write(dir.path().join("trace"), crate::load::crash::trace_text(1000)).unwrap();
     let words = "replay --trace trace --clients 2 --ranks 2 --processes --chaos moves,kill --seed 2 --think-us 5000";
     let mut loadgen = Loadgen::start(dir.path(), words);
-    assert!(loadgen.wait_until(|it| it.ranks().len() == 2));
+    assert!(loadgen.reaches(|it| it.ranks().len() == 2));
     let first = loadgen.ranks();
     let replaced = |it: &Loadgen| {
         let now = it.ranks();
         now.len() == 2 && now.iter().any(|rank| !first.contains(rank))
     };
-    assert!(loadgen.wait_until(replaced), "{}", std::fs::read_to_string(dir.path().join("log")).unwrap());
+    assert!(loadgen.reaches(replaced), "{}", std::fs::read_to_string(dir.path().join("log")).unwrap());
     let ranks = loadgen.ranks();
     assert_eq!(loadgen.end_by(Signal::TERM), Some(143));
     wait_for_the_end_of(&ranks);
@@ -135,6 +135,7 @@ fn ranks_that_are_processes_are_killed_as_such() {
 /// The signal arrives during the load, with cgroups if this machine allows them.
 #[test]
 fn no_cgroup_is_left_behind_for_long() {
+    let _lock = lock_cgroups();
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("trace"), crate::load::crash::trace_text(1000)).unwrap();
     let words = "replay --trace trace --clients 2 --ranks 2 --spread --rank-cpu 50 --think-us 5000 --record-acks acks";
@@ -142,7 +143,7 @@ fn no_cgroup_is_left_behind_for_long() {
         let _ = std::fs::remove_file(dir.path().join("acks"));
         let mut loadgen = Loadgen::start(dir.path(), words);
         let acknowledged = || std::fs::metadata(dir.path().join("acks")).map_or(0, |file| file.len());
-        if !loadgen.wait_until(|_| acknowledged() > 10_000) {
+        if !loadgen.reaches(|_| acknowledged() > 10_000) {
             let log = std::fs::read_to_string(dir.path().join("log")).unwrap();
             assert!(log.contains("--rank-cpu needs a cgroup directory"), "{log}");
             pando_test_support::skip("a cgroup directory with the CPU controller");

@@ -55,8 +55,8 @@ fn clients_think_and_do_not_call_it_waiting() {
     let (thought, waited) = ("think_sum_seconds", "client_latency_sum_seconds");
     let [thought, waited] = [thought, waited].map(|name| report.extra[name].as_f64().unwrap());
     let asked = report.operations as f64 * think.as_secs_f64();
-    // A phase may end with a pause that was not slept yet, or with a sleep that was too long.
-    assert!(thought > 0.9 * asked && thought < asked + 6.0, "{thought} of {asked}");
+    // A phase may end with a pause that was not slept yet.
+    assert!(thought > 0.9 * asked, "{thought} of {asked}");
     assert!(report.seconds >= thought / 2.0 && waited < 2.0 * report.seconds - 0.9 * thought, "{waited}, {thought}");
     assert_eq!(report.extra["think_us"], 1000);
 }

@@ -3,12 +3,13 @@
 use std::process::Command;
 
 use pando_local_cluster::process::{Daemons, Process, program};
-use pando_test_support::servers::{Postgres, S3Server, wait_until};
+use pando_test_support::servers::{Postgres, S3Server};
+use pando_test_support::wait::{DEADLINE, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::load::crash::{LIMIT, Run, check};
+use crate::load::crash::{Run, check};
 
 pub(crate) const BUCKET: &str = "s3://pando/prefix";
 
@@ -29,7 +30,7 @@ impl Cluster {
 
     fn command(&self, words: &str) -> Command {
         let mut command = Command::new(program("pando").unwrap());
-        command.args(["--mons", &self.mons, "--timeout", "120"]).args(words.split(' '));
+        command.args(["--mons", &self.mons, "--timeout", &DEADLINE.as_secs().to_string()]).args(words.split(' '));
         command
     }
 
@@ -47,7 +48,7 @@ impl Cluster {
 
     /// Starts a replay with about 20 acknowledged changes for each round.
     pub fn replay(&self, rounds: usize) -> Run {
-        Run::start(self.dir.path(), &self.mons, rounds, LIMIT)
+        Run::start(self.dir.path(), &self.mons, rounds, DEADLINE)
     }
 
     /// Waits for the end of a replay, and checks its changes again with daemons that have nothing in memory.
@@ -80,8 +81,13 @@ pub(crate) fn start_s3() -> Option<S3Server> {
 fn output(command: &Command) -> Result<String, String> {
     let variables = command.get_envs().filter_map(|(name, value)| Some((name, value?)));
     let mut limited = Command::new("timeout");
-    let output =
-        limited.arg("300").arg(command.get_program()).args(command.get_args()).envs(variables).output().unwrap();
+    let output = limited
+        .arg((2 * DEADLINE).as_secs().to_string())
+        .arg(command.get_program())
+        .args(command.get_args())
+        .envs(variables)
+        .output()
+        .unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     if output.status.success() { Ok(text) } else { Err(text) }
 }
@@ -187,7 +193,7 @@ fn r51_an_interrupted_migration_changes_nothing() {
         cluster.wait_for_status("changes wait");
         database.wait_for("select count(*) > 0 from pg_stat_activity where wait_event = 'PgSleep'");
         assert_refused(cluster.pando(&migrate), "another migration runs");
-        assert!(!command.end_by(signal, LIMIT).unwrap().success());
+        assert!(!command.end_by(signal, DEADLINE).unwrap().success());
         cluster.pando(&format!("mkdir /after-{}", signal.as_raw())).unwrap();
         assert_eq!(cluster.status()["metadata_store"], "osds");
     }
@@ -240,7 +246,7 @@ fn up_names_the_cure_for_a_wrong_store_and_starts_after_it() {
     );
     assert_refused(output(&up("a", &format!("{url}x"), BUCKET)), "createdb");
     let started = Process::spawn(&mut up("a", &url, BUCKET)).unwrap();
-    started.wait_for_line(LIMIT, |line| line.contains("Pando is up").then_some(())).unwrap();
+    started.wait_for_line(DEADLINE, |line| line.contains("Pando is up").then_some(())).unwrap();
     drop(started);
     assert_refused(output(&up("a", "osds", BUCKET)), "pando pool migrate metadata osds");
     assert_refused(output(&up("b", "osds", BUCKET)), "use another prefix");

@@ -2,13 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use loadgen::report::Report;
 use pando_local_cluster::process::Process;
+use pando_test_support::wait::{DEADLINE, wait_until};
 use rustix::process::Signal;
-
-const DEADLINE: Duration = Duration::from_secs(180);
 
 /// Running `loadgen torture`, with its data, its report and its standard error in a directory.
 struct Torture {
@@ -56,14 +54,6 @@ impl Torture {
 
 fn entries(dir: &Path) -> Vec<PathBuf> {
     std::fs::read_dir(dir).unwrap().flatten().map(|entry| entry.path()).collect()
-}
-
-fn wait_until(event: &str, mut has_happened: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !has_happened() {
-        assert!(start.elapsed() < DEADLINE, "no {event} in time");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 /// A daemon keeps its lease for 2 s, so a paused one stalls calls for more than 1 s.

@@ -2,14 +2,12 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use pando_local_cluster::process::Process;
+use pando_test_support::wait::DEADLINE;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
 use tempfile::TempDir;
-
-const DEADLINE: Duration = Duration::from_secs(60);
 
 struct Yardstick {
     process: Process,

@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use pando_test_support::wait::wait_until;
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 
 use crate::mounts::{World, run, with_two_mounts};
@@ -152,9 +153,6 @@ fn r44_sendfile_sees_a_change_without_a_new_open() {
         };
         assert_eq!(&send(), b"a");
         File::options().write(true).open(dir.join("file")).unwrap().write_all_at(b"b", 0).unwrap();
-        // The deadline of the test ends the loop.
-        while &send() != b"b" {
-            std::thread::yield_now();
-        }
+        wait_until("the change is visible", || &send() == b"b");
     });
 }

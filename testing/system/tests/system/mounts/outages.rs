@@ -3,7 +3,8 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+
+use pando_test_support::wait::wait_until;
 
 use crate::mounts::{World, run};
 
@@ -47,12 +48,8 @@ fn a_program_that_waits_for_the_cluster_can_be_killed() {
         let killed = tokio::task::spawn_blocking(move || {
             let mut program = Command::new("cat").arg(path).stderr(Stdio::null()).spawn().unwrap();
             // The program waits for the rank as soon as it looks the file up.
-            let begin = Instant::now();
             let state = || fs::read_to_string(format!("/proc/{}/wchan", program.id())).unwrap_or_default();
-            while !state().contains("fuse") && !state().contains("request_wait") {
-                assert!(begin.elapsed() < Duration::from_secs(30), "the program does not wait: {}", state());
-                std::thread::sleep(Duration::from_millis(10));
-            }
+            wait_until("the program waits", || state().contains("fuse") || state().contains("request_wait"));
             program.kill().unwrap();
             program.wait().unwrap()
         });

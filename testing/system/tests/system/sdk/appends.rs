@@ -1,8 +1,9 @@
 use std::collections::BTreeSet;
 
 use pando_client::{Client, OpenOptions};
+use pando_test_support::wait::within;
 
-use crate::sdk::{end, small, within};
+use crate::sdk::{end, small};
 
 #[tokio::test]
 async fn concurrent_appends_lose_and_overlap_nothing() {

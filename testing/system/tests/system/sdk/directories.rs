@@ -1,8 +1,9 @@
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use pando_client::{Errno, FileKind, OpenOptions, ReadDirOptions};
+use pando_test_support::wait::within;
 
-use crate::sdk::{end, small, within};
+use crate::sdk::{end, small};
 
 #[tokio::test]
 async fn a_listing_has_every_entry_once_in_order() {

@@ -3,19 +3,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use pando_client::{Client, Errno, OpenOptions, Reason};
 use pando_local_cluster::{LocalCluster, Options};
+use pando_test_support::wait::within;
 
-use crate::sdk::{pattern, small, within};
-
-async fn short_leases() -> (LocalCluster, Client) {
-    let options = Options { osds: 1, replicas: 1, lease_millis: Some(500), ..Options::default() };
-    let cluster = within(LocalCluster::start(options.memory())).await.expect("a cluster");
-    let client = Client::connect(&cluster.mon_addresses()).await.expect("a client");
-    (cluster, client)
-}
+use crate::leases::{end_lease_of_rank, fail_osd, fail_rank, with_long_leases};
+use crate::sdk::{pattern, small};
 
 #[tokio::test]
 async fn calls_survive_a_crash_of_the_mds_and_happen_once() {
-    let (mut cluster, client) = short_leases().await;
+    let (mut cluster, client) = small().await;
     client.create_dir("/d").await.unwrap();
     let load = |worker: u32| {
         let client = client.clone();
@@ -37,7 +32,7 @@ async fn calls_survive_a_crash_of_the_mds_and_happen_once() {
             {}
         })
         .await;
-        cluster.kill_mds(0).await.unwrap();
+        fail_rank(&mut cluster, 0).await;
         within(cluster.restart_mds(0)).await.unwrap();
     }
     for worker in workers {
@@ -53,7 +48,7 @@ async fn calls_survive_a_crash_of_the_mds_and_happen_once() {
 
 #[tokio::test]
 async fn open_files_outlive_a_crash_of_the_mds() {
-    let (mut cluster, client) = short_leases().await;
+    let (mut cluster, client) = small().await;
     client.write("/inline", "abc").await.unwrap();
     client.write("/gone", "still here").await.unwrap();
     client.write("/large", pattern(1, 100_000)).await.unwrap();
@@ -63,7 +58,7 @@ async fn open_files_outlive_a_crash_of_the_mds() {
     };
     let (inline, gone, large) = (open("/inline").await, open("/gone").await, open("/large").await);
     client.remove_file("/gone").await.unwrap();
-    cluster.kill_mds(0).await.unwrap();
+    fail_rank(&mut cluster, 0).await;
     within(cluster.restart_mds(0)).await.unwrap();
     within(inline.write_at(3, b"def")).await.unwrap();
     assert_eq!(client.read("/inline").await.unwrap(), "abcdef");
@@ -78,12 +73,13 @@ async fn open_files_outlive_a_crash_of_the_mds() {
 
 #[tokio::test]
 async fn without_an_mds_a_call_ends_at_its_deadline() {
-    let (mut cluster, client) = short_leases().await;
+    let (mut cluster, client) = small().await;
     client.write("/f", "x").await.unwrap();
     cluster.kill_mds(0).await.unwrap();
     let impatient = client.with_deadline(Duration::from_millis(300));
     let error = within(impatient.read("/f")).await.unwrap_err();
     assert_eq!(error.errno(), Errno::ETIMEDOUT, "{error}");
+    end_lease_of_rank(&cluster, 0).await;
     within(cluster.restart_mds(0)).await.unwrap();
     assert_eq!(within(client.read("/f")).await.unwrap(), "x");
     crate::sdk::end(cluster, client).await;
@@ -112,7 +108,7 @@ async fn a_call_without_a_reachable_cluster_ends_at_its_deadline() {
 
 #[tokio::test]
 async fn large_files_survive_a_crash_of_an_osd() {
-    let options = Options { osds: 3, replicas: 3, lease_millis: Some(500), ..Options::default() };
+    let options = Options { osds: 3, replicas: 3, ..with_long_leases() };
     let mut cluster = within(LocalCluster::start(options.memory())).await.expect("a cluster");
     let client = Client::connect(&cluster.mon_addresses()).await.expect("a client");
     let writer = tokio::spawn({
@@ -124,7 +120,7 @@ async fn large_files_survive_a_crash_of_an_osd() {
         }
     });
     within(async { while !client.try_exists("/5").await.unwrap() {} }).await;
-    cluster.kill_osd(1).await.unwrap();
+    fail_osd(&mut cluster, 1).await;
     within(writer).await.unwrap();
     for number in 0..30 {
         let read = within(client.read(format!("/{number}"))).await.unwrap();

@@ -3,8 +3,10 @@
 use pando_client::{Client, File, OpenOptions};
 use pando_local_cluster::{LocalCluster, Options};
 use pando_proto::Errno;
+use pando_test_support::wait::within;
 
-use crate::sdk::{end, pattern, small, within};
+use crate::leases::with_long_leases;
+use crate::sdk::{end, pattern, small};
 
 const OBJECT_BYTES: u64 = 4 << 20;
 const PIB: u64 = 1 << 50;
@@ -71,7 +73,7 @@ async fn a_huge_sparse_file_is_searched_and_zeroed_by_its_objects() {
 #[tokio::test]
 async fn no_object_is_skipped_between_pages() {
     const OBJECTS: u64 = 300;
-    let options = Options { osds: 1, replicas: 1, data_pgs: 2, ..Options::default() };
+    let options = Options { osds: 1, replicas: 1, data_pgs: 2, ..with_long_leases() };
     let cluster = within(LocalCluster::start(options.memory())).await.unwrap();
     let client = Client::connect(&cluster.mon_addresses()).await.unwrap();
     let file = create(&client, "/f").await;

@@ -1,6 +1,7 @@
 use pando_client::OpenOptions;
+use pando_test_support::wait::within;
 
-use crate::sdk::{end, pattern, small, within};
+use crate::sdk::{end, pattern, small};
 
 #[tokio::test]
 async fn holes_read_as_zeros() {

@@ -11,10 +11,9 @@ use pando_client::{Cache, CacheOptions, Caller, Client, Ino, OpenOptions};
 use pando_local_cluster::{LocalCluster, Options};
 use pando_rpc::net::{BoxIo, Listener};
 use pando_rpc::{Net, TcpNet};
+use pando_test_support::wait::{DEADLINE, within};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::sync::watch;
-
-use crate::sdk::within;
 
 const LATE_DATA: &[u8] = b"late data";
 
@@ -93,7 +92,7 @@ async fn a_late_write_of_a_cut_off_cache_does_not_replace_newer_data() {
     within(file.write(Some(0), Bytes::from_static(LATE_DATA))).await.unwrap();
     within(reach(&mut state, Network::Cut)).await;
 
-    let client = Client::builder(&mons).deadline(std::time::Duration::from_secs(60)).connect().await.unwrap();
+    let client = Client::builder(&mons).deadline(DEADLINE).connect().await.unwrap();
     let newer = OpenOptions::new().read(true).write(true).open(&client, "/f").await.unwrap();
     newer.write_at(0, "newer data").await.unwrap();
     network.send_replace(Network::Delivering);

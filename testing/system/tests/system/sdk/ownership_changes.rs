@@ -10,11 +10,13 @@ use pando_proto::Error;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
 use pando_proto::mds::{MergeRequest, SplitRequest, Target};
 use pando_rpc::{Net, TcpNet};
+use pando_test_support::wait::{wait_until_async, within};
 
-use crate::sdk::{pattern, within};
+use crate::leases::{fail_rank, with_long_leases};
+use crate::sdk::pattern;
 
 async fn three_ranks() -> (LocalCluster, Client) {
-    let options = Options { osds: 1, replicas: 1, mds: 3, lease_millis: Some(500), ..Options::default() };
+    let options = Options { osds: 1, replicas: 1, mds: 3, ..with_long_leases() };
     let cluster = within(LocalCluster::start(options.memory())).await.expect("a cluster");
     let client = Client::connect(&cluster.mon_addresses()).await.expect("a client");
     // The balancer is off, so that only the test moves subtrees.
@@ -144,11 +146,9 @@ impl Worker {
 
     async fn progress(&self, more: u64) {
         let goal = self.steps.load(Ordering::Relaxed) + more;
-        within(async {
-            while self.steps.load(Ordering::Relaxed) < goal {
-                assert!(!self.task.is_finished(), "the worker has failed");
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
+        wait_until_async("the worker has done its steps", async || {
+            assert!(!self.task.is_finished(), "the worker has failed");
+            self.steps.load(Ordering::Relaxed) >= goal
         })
         .await;
     }
@@ -200,7 +200,7 @@ async fn open_files_survive_the_death_of_any_rank() {
         for worker in &workers {
             worker.progress(3).await;
         }
-        cluster.kill_mds(victim).await.unwrap();
+        fail_rank(&mut cluster, victim).await;
         for worker in &workers {
             worker.progress(3).await;
         }

@@ -1,10 +1,11 @@
 //! Random writes, truncates and appends of one file, compared with a plain buffer.
 
 use pando_client::{Client, File, OpenOptions};
+use pando_test_support::wait::within;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
-use crate::sdk::{end, pattern, small, within};
+use crate::sdk::{end, pattern, small};
 
 #[derive(Clone, Debug)]
 enum Step {

@@ -1,8 +1,9 @@
 use bytes::Bytes;
 use pando_client::{Errno, OpenOptions};
+use pando_test_support::wait::{wait_until_async, within};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 
-use crate::sdk::{end, pattern, small, within};
+use crate::sdk::{end, pattern, small};
 
 #[tokio::test]
 async fn a_file_reads_as_written_whatever_its_size() {
@@ -141,12 +142,7 @@ async fn a_dropped_file_writes_its_buffer() {
     let mut file = client.create("/f").await.unwrap();
     file.write_all(b"late").await.unwrap();
     drop(file);
-    within(async {
-        while client.read("/f").await.unwrap() != "late" {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    wait_until_async("the buffer is written", async || client.read("/f").await.unwrap() == "late").await;
     end(cluster, client).await;
 }
 

@@ -5,11 +5,12 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
+use pando_test_support::wait::DEADLINE;
 use serde_json::Value;
 
 use super::data_lines;
 use crate::cli::mount::{Mounted, can_mount};
-use crate::cli::{LIMIT, Up, pando, stdout, up_command};
+use crate::cli::{Up, pando, stdout, up_command};
 
 const METRICS: &str = include_str!("../../../data/ffe3315/metrics.txt");
 const MOUNT_PREFIX: &str = "pando_mount_";
@@ -17,7 +18,7 @@ const MOUNT_PREFIX: &str = "pando_mount_";
 /// Returns the body of a page. An answer in HTTP/1.0 has no chunks.
 fn get_page(address: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(LIMIT)).unwrap();
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
@@ -50,7 +51,7 @@ fn wait_for_metrics(is_expected: impl Fn(&str) -> bool, read_pages: impl Fn() ->
         if missing.is_empty() {
             return;
         }
-        assert!(start.elapsed() < LIMIT, "removed or changed: {missing:#?}");
+        assert!(start.elapsed() < DEADLINE, "removed or changed: {missing:#?}");
         std::thread::sleep(Duration::from_millis(200));
     }
 }

@@ -13,9 +13,9 @@ use pando_client::{
 use pando_local_cluster::process::{Daemons, Process};
 use pando_local_cluster::servers::Postgres;
 use pando_local_cluster::{Access, HttpOptions, LocalCluster, Options};
+use pando_test_support::wait::within;
 
 use super::types::assert_traits;
-use crate::cluster::DEADLINE;
 
 assert_traits!([Access]: Clone + Debug + Default + Send + Sync);
 assert_traits!([HttpOptions]: Clone + Debug + Eq + Send + Sync);
@@ -48,7 +48,7 @@ async fn a_program_of_ffe3315_compiles_and_gets_its_results() {
         use_cache(client).await.unwrap();
         cluster.shutdown().await;
     };
-    tokio::time::timeout(DEADLINE, Box::pin(test)).await.expect("the test ends in time");
+    within(test).await;
 }
 
 async fn use_cache(client: Client) -> Result<()> {

@@ -3,11 +3,12 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use pando_client::{Client, Errno, Error, File, Metadata, OpenOptions, Result, SetTime, XattrMode};
+use pando_test_support::wait::within;
 use tokio::runtime::Runtime;
 
 use super::call::{Answer, Attributes, Call, Change, Executor, OpenHow, RenameHow, Time, User, XattrHow};
 use super::generate::FILES;
-use crate::sdk::{pattern, within};
+use crate::sdk::pattern;
 
 /// Pando as one of the compared file systems.
 pub struct Sdk<'a> {
