@@ -15,6 +15,8 @@
 //! | [`log`] | log output of programs |
 //! | [`signals`] | signals that stop a daemon |
 //!
+//! [`server`], [`log`] and the authority need the feature `server`.
+//!
 //! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
@@ -26,6 +28,7 @@ pub mod channel;
 pub mod clock;
 pub mod directory;
 pub mod hold_open;
+#[cfg(feature = "server")]
 pub mod log;
 pub mod net;
 pub mod pipe;
@@ -33,7 +36,9 @@ pub mod queue;
 mod rate_limited_log;
 pub mod resolver;
 mod rough_duration;
+#[cfg(feature = "server")]
 pub mod server;
+mod shutdown;
 pub mod signals;
 pub mod tls;
 
@@ -48,10 +53,13 @@ pub use backoff::Backoff;
 pub use channel::{Keepalive, answers, channel, channel_with};
 pub use clock::{Clock, Lease, SystemClock, TokioClock};
 pub use hold_open::HoldOpenNet;
+#[cfg(feature = "server")]
 pub use log::log_to_stderr;
 pub use net::{BoxIo, Listener, Net, TcpNet};
 pub use rough_duration::rough_duration;
-pub use server::{HttpCaller, HttpPort, HttpRefusal, Peer, Shutdown, bind, serve, serve_guarded, standard_routes};
+#[cfg(feature = "server")]
+pub use server::{HttpCaller, HttpPort, HttpRefusal, Peer, bind, serve, serve_guarded, standard_routes};
+pub use shutdown::Shutdown;
 pub use signals::{StopSignals, limit_stop_time};
 
 /// The environment of a daemon.

@@ -24,6 +24,7 @@ use guard::{Guard, Guarded};
 pub use http_port::{HttpCaller, HttpPort, HttpRefusal};
 pub use peer::Peer;
 
+use crate::Shutdown;
 use crate::net::{Listener, Net};
 
 const STREAM_WINDOW: u32 = 8 << 20;
@@ -37,35 +38,6 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_CANCELLED_CALLS: usize = 16 << 10;
 /// Time that running calls get to end after a stop was requested.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Signal that stops all parts of a daemon. Clones share one state.
-#[derive(Clone)]
-pub struct Shutdown(Arc<watch::Sender<bool>>);
-
-impl Default for Shutdown {
-    fn default() -> Self {
-        Self(Arc::new(watch::channel(false).0))
-    }
-}
-
-impl Shutdown {
-    /// Requests the stop.
-    pub fn stop(&self) {
-        self.0.send_replace(true);
-    }
-
-    /// Returns whether a stop was requested.
-    pub fn is_stopping(&self) -> bool {
-        *self.0.borrow()
-    }
-
-    /// Waits until a stop is requested.
-    pub async fn stopped(&self) {
-        let mut receiver = self.0.subscribe();
-        // The sender lives as long as `self`, so there is no error.
-        let _ = receiver.wait_for(|stopping| *stopping).await;
-    }
-}
 
 /// Creates the routes that each daemon offers: health checks, and reflection (v1 and v1alpha) for the services in
 /// `package`, for example `pando.mds.v1`.

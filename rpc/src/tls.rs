@@ -11,9 +11,11 @@
 //! | `authority.rs` | [`Authority`], which signs credentials |
 
 mod accepted;
+#[cfg(feature = "server")]
 mod authority;
 mod credential;
 mod credential_file;
+#[cfg(feature = "server")]
 mod https;
 mod trusted;
 
@@ -35,10 +37,12 @@ use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 
 use self::accepted::Acceptor;
+#[cfg(feature = "server")]
 pub use self::authority::{Authority, DEFAULT_LIFETIME, Issued};
 pub use self::credential::{DAEMON_DNS_NAME, date, expiry_warning};
 use self::credential_file::CredentialFile;
 pub use self::credential_file::identity_in;
+#[cfg(feature = "server")]
 pub(crate) use self::https::HttpsAcceptor;
 use self::trusted::{Trusted, wait_until};
 use crate::net::{BoxIo, Listener, Net, TcpNet};

@@ -29,6 +29,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use pando_cluster_map::Subtree;
 use pando_mon_client::{Awaited, MapWatch, MonClient, Waiting};
 use pando_osd_client::ObjectClient;
@@ -136,15 +137,20 @@ impl Session {
     }
 
     /// Runs one operation. Returns when its outcome is known or `limit` has passed.
-    pub async fn run(
+    ///
+    /// Each call of the SDK contains this future, some of them several times. The box keeps those futures small, and
+    /// programs do not compile the retry loop again.
+    pub fn run(
         self: &Arc<Self>,
         operation: Operation,
         to: Destination,
         limit: Duration,
-    ) -> crate::Result<CallResult> {
-        let mut call = Call::new(Arc::clone(self), operation, to);
-        let outcome = tokio::time::timeout(limit, pando_rpc::waiting_for("a rank", call.run())).await;
-        outcome.unwrap_or_else(|_| Err(call.timed_out(limit)))
+    ) -> BoxFuture<'_, crate::Result<CallResult>> {
+        Box::pin(async move {
+            let mut call = Call::new(Arc::clone(self), operation, to);
+            let outcome = tokio::time::timeout(limit, pando_rpc::waiting_for("a rank", call.run())).await;
+            outcome.unwrap_or_else(|_| Err(call.timed_out(limit)))
+        })
     }
 
     /// Runs one operation on an absolute path, and returns also the end of the path within its subtree.

@@ -17,6 +17,7 @@
 //!
 //! This crate is internal to Pando: its interface may change in any release.
 
+#![cfg(feature = "simulator")]
 #![forbid(unsafe_code)]
 
 mod admin;

@@ -28,6 +28,8 @@ use self::worker::Worker;
 use super::messages::{self, CLIENTS, Event, Order, Setup, WorkerId, client_group};
 use super::pace::{Pace, Phases};
 
+/// Stack of a worker. Without optimization, each nested future of a step is copied to the stack.
+const WORKER_STACK_BYTES: usize = 8 << 20;
 /// Deadline of an SDK call. The monitor ends the run long before.
 const SDK_DEADLINE: Duration = Duration::from_secs(3600);
 /// Shortest and longest pause between two steps at the steady pace, and after a failure, in milliseconds.
@@ -103,7 +105,8 @@ fn client_in_turn(time: Duration) -> usize {
 impl Load {
     /// Starts the thread of a worker. If the worker cannot go on, the whole process ends, so that the run notices.
     fn spawn_worker<'scope>(&'scope self, scope: &'scope std::thread::Scope<'scope, '_>, id: WorkerId, job: Job) {
-        scope.spawn(move || {
+        let thread = std::thread::Builder::new().stack_size(WORKER_STACK_BYTES);
+        let spawned = thread.spawn_scoped(scope, move || {
             let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.run_worker(id, job)));
             match outcome {
                 Ok(Ok(())) => return,
@@ -113,6 +116,7 @@ impl Load {
             }
             std::process::exit(2);
         });
+        spawned.expect("the process can start a thread");
     }
 
     fn run_worker(&self, id: WorkerId, job: Job) -> io::Result<()> {
