@@ -6,6 +6,8 @@
 //! generation. A read asks the owner and the OSDs at the same time. A write reports the new size after it has written
 //! the objects. The last write of a file lets the close report the size.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -459,8 +461,10 @@ impl OpenFile {
     /// Returns the future that closes the handle. Returns `None` if the handle is closed already.
     fn closing(&self) -> Option<BoxFuture<'static, ()>> {
         let close = self.start_close()?;
-        let client = self.client.clone();
-        Some(Box::pin(async move { client.session().close_handle(close, client.deadline()).await }))
+        // A clone of the client would keep the session alive after the program has dropped its own clones.
+        let session = Arc::clone(self.client.session());
+        let deadline = self.client.deadline();
+        Some(Box::pin(async move { session.close_handle(close, deadline).await }))
     }
 
     fn start_close(&self) -> Option<CloseRequest> {

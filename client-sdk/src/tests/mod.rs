@@ -367,6 +367,20 @@ async fn a_close_without_a_next_request_leaves_soon() {
 }
 
 #[tokio::test]
+async fn a_close_without_an_answer_does_not_keep_the_session_alive() {
+    let fake = Fake::start(|seen| match op(seen) {
+        Op::Close(_) => vec![],
+        _ => vec![Act::Answer(correct(seen))],
+    })
+    .await;
+    let (client, _map) = fake.client();
+    let shutdown = client.session().shutdown.clone();
+    client.open("/x").await.unwrap().close().await.unwrap();
+    drop(client);
+    assert!(shutdown.is_stopping());
+}
+
+#[tokio::test]
 async fn a_closed_client_refuses_calls_at_once() {
     let fake = Fake::start(|seen| vec![Act::Answer(correct(seen))]).await;
     let (client, _map) = fake.client();
