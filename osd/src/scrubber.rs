@@ -49,6 +49,21 @@ struct Progress {
     record: ScrubRecord,
 }
 
+/// The cause for which a scrub cannot go on now.
+#[derive(Debug)]
+enum Interrupted {
+    /// This OSD does not lead the placement group any more, or the group has moved to a bucket.
+    NotPrimary,
+    /// The task of the placement group does not run.
+    Closed,
+    /// The placement group has refused all attempts at a step.
+    Busy,
+    /// A step had no answer within [`STEP_TIMEOUT`].
+    NoAnswer,
+    /// The result did not reach the own copy of the placement group.
+    NotStored,
+}
+
 /// See the [module](self).
 pub(crate) struct Scrubber {
     osd: Arc<Osd>,
@@ -154,7 +169,8 @@ impl Scrubber {
                     record: ScrubRecord { round, ..ScrubRecord::default() },
                 });
                 *self.running.lock() = Some(pg);
-                if self.scrub(pg, &mut progress).await.is_none() {
+                if let Err(cause) = self.scrub(pg, &mut progress).await {
+                    tracing::debug!(%pg, ?cause, "a scrub is interrupted, and goes on later");
                     interrupted.insert(pg, progress);
                 }
                 *self.running.lock() = None;
@@ -184,8 +200,8 @@ impl Scrubber {
         due.into_iter().map(|(_, pg)| pg).collect()
     }
 
-    /// Continues the scrub of a placement group. Returns `None` if it is not ready for that.
-    async fn scrub(&self, pg: PgId, progress: &mut Progress) -> Option<()> {
+    /// Continues the scrub of a placement group. An interrupted scrub can go on later from `progress`.
+    async fn scrub(&self, pg: PgId, progress: &mut Progress) -> Result<(), Interrupted> {
         while progress.cursor != Cursor::End {
             let began = Instant::now();
             let query = PageQuery::From { cursor: progress.cursor.clone(), content: false };
@@ -214,7 +230,7 @@ impl Scrubber {
         tokio::time::sleep_until(began + Duration::from_secs_f64(bytes as f64 / rate as f64)).await;
     }
 
-    async fn repair(&self, pg: PgId, range: PageRange, record: &mut ScrubRecord) -> Option<()> {
+    async fn repair(&self, pg: PgId, range: PageRange, record: &mut ScrubRecord) -> Result<(), Interrupted> {
         let object = match range {
             PageRange::Objects { through, .. } => through,
             PageRange::Records { .. } => None,
@@ -228,7 +244,7 @@ impl Scrubber {
             ScrubOutcome::Damaged(cause) => note_damage(record, pg, object, cause),
             _ => {}
         }
-        Some(())
+        Ok(())
     }
 
     async fn recheck_damage(&self) {
@@ -236,13 +252,14 @@ impl Scrubber {
             self.known.lock().iter().filter_map(|(pg, known)| Some((*pg, known.record.clone()?))).collect();
         for (pg, before) in records.into_iter().filter(|(_, record)| !record.damage.is_empty()) {
             // A placement group runs one step at a time.
-            if *self.running.lock() != Some(pg) {
-                self.recheck(pg, &before).await;
+            let is_running = *self.running.lock() == Some(pg);
+            if !is_running && let Err(cause) = self.recheck(pg, &before).await {
+                tracing::debug!(%pg, ?cause, "a check of known damage is interrupted, and is repeated later");
             }
         }
     }
 
-    async fn recheck(&self, pg: PgId, before: &ScrubRecord) -> Option<()> {
+    async fn recheck(&self, pg: PgId, before: &ScrubRecord) -> Result<(), Interrupted> {
         let (objects, others): (Vec<Damage>, Vec<Damage>) = before.damage.iter().partition(|damage| damage.ino != 0);
         let damage_count = before.damage_count.saturating_sub(objects.len() as u64);
         let mut record = ScrubRecord { damage: others, damage_count, ..*before };
@@ -253,39 +270,43 @@ impl Scrubber {
             self.keep_rate(began, RECHECK_BYTES).await;
         }
         if record.damage_count == before.damage_count || self.read_record(pg).await.as_ref() != Some(before) {
-            return Some(());
+            return Ok(());
         }
         self.store_record(pg, &record).await
     }
 
     /// Runs one step, and repeats it for a while if the placement group is busy.
-    async fn step(&self, pg: PgId, query: PageQuery) -> Option<ScrubOutcome> {
+    async fn step(&self, pg: PgId, query: PageQuery) -> Result<ScrubOutcome, Interrupted> {
         for _ in 0..MAX_ATTEMPTS {
             let (reply, outcome) = oneshot::channel();
             self.send(pg, Input::Scrub(query.clone(), reply)).await?;
-            match timeout(STEP_TIMEOUT, outcome).await.ok()? {
+            match timeout(STEP_TIMEOUT, outcome).await.map_err(|_| Interrupted::NoAnswer)? {
                 Ok(ScrubOutcome::Busy) | Err(_) => sleep(RETRY_DELAY).await,
-                Ok(outcome) => return Some(outcome),
+                Ok(outcome) => return Ok(outcome),
             }
         }
-        None
+        Err(Interrupted::Busy)
     }
 
     /// Stores a result in its placement group, and waits until the own copy has it.
-    async fn store_record(&self, pg: PgId, record: &ScrubRecord) -> Option<()> {
+    async fn store_record(&self, pg: PgId, record: &ScrubRecord) -> Result<(), Interrupted> {
         for attempt in 0..MAX_ATTEMPTS {
             self.send(pg, Input::StoreScrubRecord(record.encode_to_vec().into())).await?;
             sleep(RETRY_DELAY * (attempt + 1) / MAX_ATTEMPTS).await;
             if self.read_record(pg).await.as_ref() == Some(record) {
-                self.known.lock().get_mut(&pg)?.record = Some(record.clone());
-                return Some(());
+                self.known.lock().get_mut(&pg).ok_or(Interrupted::NotPrimary)?.record = Some(record.clone());
+                return Ok(());
             }
         }
-        None
+        Err(Interrupted::NotStored)
     }
 
-    async fn send(&self, pg: PgId, input: Input) -> Option<()> {
-        self.osd.map.current().pgs.get(&pg).filter(|found| found.primary() == Some(self.osd.me) && !found.is_shared)?;
-        self.osd.open(pg)?.send(input).await.ok()
+    async fn send(&self, pg: PgId, input: Input) -> Result<(), Interrupted> {
+        let map = self.osd.map.current();
+        if !map.pgs.get(&pg).is_some_and(|found| found.primary() == Some(self.osd.me) && !found.is_shared) {
+            return Err(Interrupted::NotPrimary);
+        }
+        let inputs = self.osd.open(pg).ok_or(Interrupted::Closed)?;
+        inputs.send(input).await.map_err(|_| Interrupted::Closed)
     }
 }
