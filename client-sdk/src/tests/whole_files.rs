@@ -116,7 +116,8 @@ async fn r19_a_new_owner_gets_the_handle_before_the_close_that_reports() {
     })
     .await;
     let (client, _map) = fake::client(osds.add_to(fake.map(1)));
-    let writing = tokio::spawn(async move { client.write("/f", "x".repeat(LENGTH)).await });
+    let writer = client.clone();
+    let writing = tokio::spawn(async move { writer.write("/f", "x".repeat(LENGTH)).await });
     // The stream breaks with the close, and a new process of the rank answers.
     fake.wait_seen(|seen| seen.len() == 1).await;
     fake.set_incarnation(2);
