@@ -56,8 +56,15 @@ impl CacheState {
     }
 
     /// Gives a new stream its number, and returns its first request.
+    ///
+    /// Errors: the cache is closed, or the caller has to end the shared leases of the subtree first (R30).
     pub fn begin_stream(&mut self, subtree: SubtreeId, epoch: Epoch, map: &ClusterMap) -> Result<Attach, Error> {
         let stream = self.streams.get_mut(&subtree).ok_or_else(|| unavailable("the cache is closed"))?;
+        // A log that is lost between two streams turns the exclusive leases into shared ones that allow no reads. The
+        // rank will not recall them, so calls would wait for as long as the new stream lasts.
+        if !self.leases.dirs_where(|lease| lease.subtree == subtree && !lease.grant.exclusive).is_empty() {
+            return Err(unavailable("shared leases of the last stream have not ended"));
+        }
         self.last_stream += 1;
         stream.number = self.last_stream;
         stream.last_recall = 0;

@@ -165,6 +165,20 @@ fn r30_only_the_shared_leases_end_with_their_stream() {
 }
 
 #[test]
+fn r42_leases_of_a_log_lost_between_streams_end_before_the_next_stream() {
+    let mut cache = Fixture::with_lease(true);
+    cache.break_stream();
+    cache.state.lose_log(SUBTREE, &crate::cache::losses::LossReason::RecalledWhileFull);
+    assert_eq!(cache.read(), Err(Need::Progress("the end of a lease")));
+    assert!(cache.state.begin_stream(SUBTREE, Epoch(1), &ClusterMap::default()).is_err());
+
+    let running = cache.state.recall_shared_leases(SUBTREE);
+    cache.finish_recall(&running);
+    cache.attach(0);
+    assert_eq!(cache.read(), Err(Need::Rank));
+}
+
+#[test]
 fn r30_a_grant_during_a_recall_counts_as_a_denial() {
     let mut cache = Fixture::with_lease(false);
     cache.begin_recall(recall_of(OTHER_DIR));
