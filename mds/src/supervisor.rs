@@ -278,10 +278,10 @@ impl SubtreeSupervisor {
         registry.serve(own.subtree, None);
         self.context.memory.forget(own.subtree);
         match ended {
-            Some(()) => self.last_served = Some(own),
+            Ok(()) => self.last_served = Some(own),
             // Nobody knows which commits were in flight, and whether shared state in this process is damaged.
             // Only another incarnation may open the subtree (R48).
-            None => registry.fail(format!("the actor of {} has panicked", own.subtree)),
+            Err(_) => registry.fail(format!("the actor of {} has panicked", own.subtree)),
         }
     }
 
@@ -293,15 +293,15 @@ impl SubtreeSupervisor {
         }
     }
 
-    /// Sends maps to the actor and runs changes of ownership, until the actor ends. Returns `None` if the actor
-    /// panicked.
+    /// Sends maps to the actor and runs changes of ownership, until the actor ends. An error means that the actor
+    /// has panicked.
     async fn supervise(
         &mut self,
         own: Ownership,
         address: &Addr<Subtree>,
         mut ended: oneshot::Receiver<()>,
         mut commands: mpsc::Receiver<SubtreeCommand>,
-    ) -> Option<()> {
+    ) -> Result<(), oneshot::error::RecvError> {
         let mut map = self.context.deps.map.clone();
         let mut running: Option<RunningChange> = None;
         let mut tried_move = 0;
@@ -312,7 +312,7 @@ impl SubtreeSupervisor {
                 // With the newer map, the actor redirects the requests that wait.
                 let _ = address.send(MapChanged(map.current())).await;
                 let _ = address.send(Stop(reason)).await;
-                return ended.await.ok();
+                return ended.await;
             }
             if running.is_none()
                 && let Some(wanted) = wanted_move(&current, own, tried_move)
@@ -326,7 +326,7 @@ impl SubtreeSupervisor {
                 () = self.context.registry.shutdown.stopped() => {}
                 result = &mut ended => {
                     self.finish_change(running).await;
-                    return result.ok();
+                    return result;
                 }
                 outcome = wait_for_change(&mut running) => {
                     running = None;
