@@ -225,6 +225,7 @@ fn r19_handles_are_kept_for_a_session_without_a_request_table() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r9_only_sessions_without_keep_alives_are_evicted() {
     const SESSION_TIMEOUT: Duration = Duration::from_secs(1);
     run(async {

@@ -130,6 +130,7 @@ async fn records_on_osds_follow_the_model() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn records_in_postgres_follow_the_model() {
     let Some(server) = Postgres::start() else { return };
     check_store(Store::Database(server.url(&[]))).await;

@@ -294,6 +294,7 @@ proptest! {
 
     /// The sender controls every byte of a message. It may mislead the mon, but must not stop it.
     #[test]
+    #[ignore = "slow: .ci/run runs it"]
     fn no_sequence_of_messages_ends_a_mon(
         is_newcomer in any::<bool>(),
         messages in prop::collection::vec(any_message(), 1..40),

@@ -36,6 +36,7 @@ fn a_lost_report_changes_no_rate_and_a_silent_rank_has_none() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_fullest_history_is_small_and_can_be_copied_twice() {
     let map = map();
     let mut observer = Observer::default();

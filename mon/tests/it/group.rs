@@ -65,6 +65,7 @@ async fn a_mon_that_missed_a_compaction_gets_a_snapshot() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_mon_that_lost_its_disk_joins_again_after_it_was_replaced() {
     let mut group = Group::start(1000).await;
     let client = group.client();
@@ -93,6 +94,7 @@ async fn a_mon_that_lost_its_disk_joins_again_after_it_was_replaced() {
 /// An outdated mon and a mon with an empty disk are a majority in number, but lack entries that the group has
 /// committed.
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn r45_a_mon_with_an_empty_disk_elects_no_outdated_leader() {
     let mut group = Group::start(1000).await;
     let client = group.client();
@@ -126,6 +128,7 @@ async fn a_start_does_not_create_a_cluster() {
 
 /// The first mon has lost its disk, and so has another one.
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn r45_mons_with_empty_disks_do_not_create_a_second_cluster() {
     let mut group = Group::start(1000).await;
     let before = group.client().get_map(Epoch(1)).await.unwrap().cluster_id;

@@ -210,6 +210,7 @@ async fn the_previous_lease_length_is_forgotten_in_time() {
 
 /// The leader stops, and no daemon is marked down.
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn leases_survive_an_election() {
     let mut group = Group::start(1000).await;
     let client = group.client();

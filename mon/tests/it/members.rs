@@ -39,6 +39,7 @@ async fn one_mon_becomes_three_and_a_client_of_the_first_goes_on_without_it() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn three_mons_become_one_but_never_lose_their_majority() {
     let mut group = Group::start(1000).await;
     let admin = group.client().admin();

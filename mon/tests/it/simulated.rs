@@ -248,6 +248,7 @@ pub fn run_with_faults(sim: &mut turmoil::Sim<'_>, seed: u64, length: Duration) 
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn nothing_acknowledged_is_lost_and_a_rank_has_one_holder() {
     // `PANDO_SEEDS=100` runs more seeds.
     let seeds = std::env::var("PANDO_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(2);

@@ -118,6 +118,7 @@ fn simulate(seed: u64, length: Duration) -> Told {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r12_the_outcome_of_a_move_never_changes() {
     // `PANDO_SEEDS=100` runs more seeds.
     let seeds: u64 = std::env::var("PANDO_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(2);

@@ -37,6 +37,7 @@ async fn a_slow_watcher_learns_how_many_epochs_it_missed() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_watch_continues_at_another_mon() {
     let mut group = Group::start(1000).await;
     let client = group.client();

@@ -134,6 +134,7 @@ impl ReplicationService for Deaf {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_stream_whose_queue_is_full_is_opened_again() {
     let (streams, mut opened) = tokio::sync::mpsc::unbounded_channel();
     let routes = pando_rpc::standard_routes("pando.osd.v1").await;

@@ -24,6 +24,7 @@ fn object(number: u64) -> ObjectId {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
 async fn i9_osds_that_run_full_under_load_refuse_writes_and_continue() {
     let Some(disks) = (0..OSDS).map(|_| SmallDisk::mount(272)).collect::<Option<Vec<_>>>() else { return };
     let open = |disk: &SmallDisk| engine::open(EngineKind::Fjall, disk.path(), &EngineOptions::default()).unwrap();

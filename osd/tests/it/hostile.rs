@@ -26,6 +26,7 @@ fn reason<T: std::fmt::Debug>(result: Result<T, tonic::Status>) -> Reason {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
 async fn invalid_requests_get_typed_errors() {
     let cluster = Cluster::new(1, 1).await;
     let address = cluster.nodes[0].as_ref().unwrap().address.clone();

@@ -61,6 +61,7 @@ async fn kill_all(cluster: &mut Cluster) {
 /// After the restart, a disk has an earlier state, as if it had confirmed commits that it did not keep. This happens to
 /// each OSD in turn, so also to the primary of each PG.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
 async fn i1_a_copy_that_lost_its_last_writes_overwrites_no_other_after_a_restart() {
     let (mut cluster, dirs) = cluster().await;
     let mut last = 0;
@@ -88,6 +89,7 @@ async fn i1_a_copy_that_lost_its_last_writes_overwrites_no_other_after_a_restart
 
 /// Bytes in the middle of a journal are damaged while all OSDs are down.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
 async fn i1_an_osd_with_a_damaged_journal_does_not_start_and_no_data_is_lost() {
     let (mut cluster, dirs) = cluster().await;
     write(&cluster, 1..BATCHES + 1).await;

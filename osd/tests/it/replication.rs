@@ -42,6 +42,7 @@ async fn acknowledged_writes_are_on_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
 async fn i1_the_group_serves_without_a_dead_member_which_returns_with_equal_content() {
     for victim in 0..3 {
         let mut cluster = Cluster::new(3, 3).await;

@@ -119,6 +119,7 @@ async fn r72_both_ends_refuse_strangers_and_name_the_cause() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn r72_a_connection_ends_with_its_certificate_and_a_renewal_needs_no_restart() {
     let site = Site::new();
     let address = server(Some(&site.issue("mon.1"))).await;

@@ -316,6 +316,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, max_shrink_iters: 4000, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow: .ci/run runs it"]
     fn a_crash_at_any_moment_leaves_what_was_durable_and_nothing_by_halves(
         steps in prop::collection::vec(step(), 1..120),
         operations in 1..6_usize,

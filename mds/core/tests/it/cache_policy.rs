@@ -68,6 +68,7 @@ fn bodies_cost_the_inodes_of_a_build_few_hits() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn bodies_cost_popular_inodes_few_hits() {
     check_loss(&zipf(5000, 1.0, 15_000));
 }
@@ -98,6 +99,7 @@ fn a_scan_does_not_evict_what_was_in_use_before() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_counters_tell_how_many_misses_more_memory_saves() {
     let measured = measure(&zipf(5000, 1.0, 15_000), 0, &[1 << 20, 2 << 20]);
     let counters = [measured[0].inodes, measured[1].inodes];

@@ -274,6 +274,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow: .ci/run runs it"]
     fn r12_a_copy_with_its_rounds_says_what_the_source_says(steps in steps()) {
         let mut rig = filled();
         let mut export = rig.ns.begin_export();

@@ -9,6 +9,7 @@ use crate::{OWNER, commit, connect, refusal, stored_batch};
 const OWN: &str = "from pg_stat_activity where application_name = 'pando'";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_transaction_pooler_is_refused_before_it_gets_a_setting() {
     let Some(server) = Postgres::start() else { return };
     for settings in
@@ -34,6 +35,7 @@ async fn a_transaction_pooler_is_refused_before_it_gets_a_setting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
 async fn three_connections_suffice_and_outlive_the_idle_timeout() {
     let Some(server) = Postgres::start() else { return };
     server.set("fsync", "off");
@@ -47,6 +49,7 @@ async fn three_connections_suffice_and_outlive_the_idle_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_client_of_the_wal_with_another_name_is_no_standby() {
     let Some(server) = Postgres::start() else { return };
     server.sql("create user plain; grant all on schema public to plain");

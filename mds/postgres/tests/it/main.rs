@@ -56,6 +56,7 @@ async fn r50_a_batch_that_waits_behind_a_new_fence_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
 async fn r50_a_batch_that_only_the_primary_has_is_not_acknowledged() {
     for restarts in [true, false] {
         let Some(mut primary) = Postgres::start() else { return };
@@ -90,6 +91,7 @@ async fn r50_a_batch_that_only_the_primary_has_is_not_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
 async fn an_unsuitable_database_is_refused_with_the_cure() {
     let Some(server) = Postgres::start() else { return };
     let url = server.url(&[]);

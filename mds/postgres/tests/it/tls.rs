@@ -75,6 +75,7 @@ impl Server {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_certificate_is_checked_as_far_as_the_mode_says() {
     let Some(server) = Server::start() else { return };
     assert!(!server.is_encrypted("").await);
@@ -105,6 +106,7 @@ async fn a_certificate_is_checked_as_far_as_the_mode_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
 async fn the_rules_of_the_server_choose_the_encryption_and_the_proof() {
     let Some(server) = Server::start() else { return };
     server.show("plain");

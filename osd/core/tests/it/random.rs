@@ -16,6 +16,7 @@ fn run(seed: u64, steps: usize) -> (u64, u64, u64) {
 /// Writes that were acknowledged, or read, survive, and in the end all copies are equal (I1, I2, R2, R22, R25, R26).
 /// `PANDO_SEEDS=1000..5000` chooses other seeds.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i1_acknowledged_writes_survive_faults_and_all_copies_become_equal() {
     let range = std::env::var("PANDO_SEEDS").unwrap_or_else(|_| "0..400".to_owned());
     let (from, to) = range.split_once("..").expect("a range");

@@ -83,6 +83,7 @@ fn i10_fjall_detects_damage_in_its_tables() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i10_fjall_detects_damage_in_its_journal() {
     let mut store = Store::new(EngineKind::Fjall);
     store.commit(vec![put(b"k", RECORD)]);
@@ -95,6 +96,7 @@ fn i10_fjall_detects_damage_in_its_journal() {
 
 /// fjall would truncate its journal there without an error.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i1_damage_within_a_journal_is_reported() {
     let mut store = Store::new(EngineKind::Fjall);
     let count = 40u8;

@@ -131,6 +131,7 @@ fn i1_fjall_keeps_acknowledged_commits_after_kill_9() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i1_file_keeps_acknowledged_commits_after_kill_9() {
     kill_repeatedly(EngineKind::File);
 }

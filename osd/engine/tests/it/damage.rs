@@ -62,6 +62,7 @@ fn lost(engine: &dyn Engine) -> usize {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i1_an_engine_with_a_damaged_file_has_all_data_or_refuses_to_open() {
     let store = store();
     let mut refused = 0;

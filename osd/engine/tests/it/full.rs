@@ -172,17 +172,20 @@ fn run_full(kind: Kind) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_the_engine_survives_a_disk_full_of_objects() {
     run_full(Kind::Objects);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_the_engine_survives_a_disk_full_of_records() {
     run_full(Kind::Records);
 }
 
 /// The file engine writes until the disk is full, and is opened again internally.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_the_file_engine_writes_again_when_a_full_disk_has_space() {
     let Some(disk) = SmallDisk::mount(100) else { return };
     let other = disk.path().join("other");
@@ -214,6 +217,7 @@ fn wait_for_reserve(disk: &SmallDisk) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_an_idle_engine_keeps_its_reserve_from_a_program_that_goes_on_writing() {
     let Some(disk) = SmallDisk::mount(272) else { return };
     let (engine, _directory) = engine::open(EngineKind::Fjall, disk.path(), &EngineOptions::default()).unwrap();
@@ -228,6 +232,7 @@ fn i9_an_idle_engine_keeps_its_reserve_from_a_program_that_goes_on_writing() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_deletes_succeed_when_other_files_fill_the_disk() {
     let Some(disk) = SmallDisk::mount(600) else { return };
     let (engine, _directory) = engine::open(EngineKind::Fjall, disk.path(), &EngineOptions::default()).unwrap();
@@ -246,26 +251,31 @@ fn i9_deletes_succeed_when_other_files_fill_the_disk() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_space_of_deleted_records_is_freed_without_further_writes() {
     delete_all(272, Kind::Records, Restart::No);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_space_of_deleted_objects_is_freed_without_further_writes() {
     delete_all(272, Kind::Objects, Restart::No);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_space_of_deleted_objects_is_freed_on_a_larger_disk() {
     delete_all(1500, Kind::Objects, Restart::No);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_a_restart_does_not_forget_the_space_of_deleted_records() {
     delete_all(272, Kind::Records, Restart::AfterDeletes);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_a_restart_does_not_forget_the_space_of_deleted_objects() {
     delete_all(1500, Kind::Objects, Restart::AfterDeletes);
 }

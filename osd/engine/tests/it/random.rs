@@ -119,11 +119,13 @@ proptest! {
 proptest! {
     #![proptest_config(cases(48))]
     #[test]
+    #[ignore = "slow: .ci/run runs it"]
     fn fjall_behaves_like_the_model(steps in steps()) {
         run(Store::new(EngineKind::Fjall), steps);
     }
 
     #[test]
+    #[ignore = "slow: .ci/run runs it"]
     fn r63_blocks_of_older_formats_behave_like_the_model(old in vec(transaction(), 8..16), steps in steps()) {
         run_on_blocks(&old, steps);
     }
@@ -135,6 +137,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow: .ci/run runs it"]
     fn file_behaves_like_the_model(steps in steps()) {
         run(Store::new(EngineKind::File), steps);
     }

@@ -105,21 +105,25 @@ fn delete_some(kind: EngineKind, values: Values, step: u64) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_fjall_frees_each_fifth_large_record() {
     delete_some(EngineKind::Fjall, Values::Records(30_000), 5);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_fjall_frees_each_second_small_record() {
     delete_some(EngineKind::Fjall, Values::Records(512), 2);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_fjall_frees_each_fifth_object() {
     delete_some(EngineKind::Fjall, Values::Objects(64 << 10), 5);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_the_file_engine_frees_each_second_record() {
     delete_some(EngineKind::File, Values::Records(30_000), 2);
 }

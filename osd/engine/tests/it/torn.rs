@@ -108,6 +108,7 @@ fn check(engine: &dyn Engine, what: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i1_a_commit_that_ends_early_is_lost_completely_and_no_earlier_one() {
     let original = tempfile::tempdir().unwrap();
     let (content, begin, end) = database(original.path());
@@ -123,6 +124,7 @@ fn i1_a_commit_that_ends_early_is_lost_completely_and_no_earlier_one() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i1_a_commit_that_lacks_sectors_is_lost_completely_and_no_earlier_one() {
     let original = tempfile::tempdir().unwrap();
     let (content, begin, end) = database(original.path());

@@ -81,11 +81,13 @@ fn fill(seed: u64, full: &'static [&'static str]) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_one_disk_that_fills_at_full_speed_refuses_writes_and_not_deletes() {
     fill(1, &["osd-2"]);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_all_disks_that_fill_at_full_speed_refuse_writes_and_not_deletes() {
     fill(2, &["osd-1", "osd-2", "osd-3"]);
 }

@@ -103,6 +103,7 @@ async fn check_files(client: &Client, renamed: u64) -> Scene {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r58_a_recovery_keeps_all_acknowledged_changes() {
     let first = number("PANDO_SIM_FIRST").unwrap_or(1);
     for seed in first..first + number("PANDO_SIM_RECOVERIES").unwrap_or(MOMENTS) {
@@ -113,6 +114,7 @@ fn r58_a_recovery_keeps_all_acknowledged_changes() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r59_a_rank_that_no_client_reaches_loses_its_subtrees() {
     let director = script("director", |cluster| async move {
         let client = cluster.connect().await?;

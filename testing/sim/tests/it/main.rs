@@ -108,6 +108,7 @@ impl Sum {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn every_seed_keeps_what_was_acknowledged() {
     let sum = run_seeds("every_seed_keeps_what_was_acknowledged", Plan::of, SEEDS);
     assert!(sum.across >= sum.runs * LEAST_ACROSS, "R18: only {} operations across subtrees", sum.across);
@@ -115,6 +116,7 @@ fn every_seed_keeps_what_was_acknowledged() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn every_seed_shows_all_mounts_the_same_state() {
     let plan = |seed| match seed {
         ..=SEEDS_WITH_MOUNTS => Plan { steps: 20, ..Plan::with_mounts(seed) },
@@ -212,14 +214,14 @@ fn to_repeat_with(variables: &str, test: &str) -> String {
         (Some("deps"), Some(name)) if name != "debug" => format!(" --profile {name}"),
         _ => String::new(),
     };
-    format!("{variables} cargo test{profile} --workspace --test sim {test} -- --nocapture")
+    format!("{variables} cargo test{profile} --workspace --test sim {test} -- --include-ignored --nocapture")
 }
 
 /// Runs a seed in a child process. The error contains the whole output of the child.
 fn in_a_child(test: &str, seed: u64) -> Result<Sum, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut child = Command::new(program);
-    child.args([test, "--exact", "--nocapture"]).env("PANDO_SIM_SEED", seed.to_string());
+    child.args([test, "--exact", "--include-ignored", "--nocapture"]).env("PANDO_SIM_SEED", seed.to_string());
     let output = child.output().map_err(|error| error.to_string())?;
     let [out, err] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
     match Sum::heard(&out).filter(|_| output.status.success()) {

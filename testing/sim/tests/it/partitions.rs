@@ -126,22 +126,26 @@ fn one_way(from: &str, to: &str) -> Fault {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn writes_go_on_while_two_osds_cannot_reach_each_other() {
     run(1, vec![cut("osd-1", "osd-2"), one_way("osd-3", "osd-1")]);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn writes_go_on_while_a_rank_and_an_osd_cannot_reach_each_other() {
     run(2, vec![cut(OWNER, "osd-1"), one_way("osd-2", OWNER)]);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn writes_go_on_while_a_client_and_an_osd_cannot_reach_each_other() {
     run(3, vec![cut(DIRECTOR, "osd-1")]);
 }
 
 /// R26: with two replicas, no member can leave before another OSD has its data.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn writes_go_on_with_two_replicas_when_another_osd_takes_a_place() {
     let director = script(DIRECTOR, |cluster| async move {
         let client = cluster.connect().await?;
@@ -175,6 +179,7 @@ fn writes_go_on_with_two_replicas_when_another_osd_takes_a_place() {
 
 /// R19: the client gives up the connection, and the rank must not conclude that the client's process has ended.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_client_that_hears_nothing_from_a_rank_keeps_its_session() {
     let director = script(DIRECTOR, |cluster| async move {
         let client = cluster.connect().await?;
@@ -246,16 +251,19 @@ fn without_the_leader(seed: u64, fault: impl Fn(&str, &str) -> Fault + Send + 's
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn service_goes_on_when_the_leading_mon_receives_and_cannot_send() {
     without_the_leader(4, one_way);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn service_goes_on_when_the_leading_mon_is_cut_off() {
     without_the_leader(5, cut);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_mon_that_hangs_delays_neither_new_clients_nor_commands() {
     const SHORT: Duration = Duration::from_secs(1);
     let director = script(DIRECTOR, |cluster| async move {

@@ -120,6 +120,7 @@ where
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r9_the_new_owner_knows_what_the_old_one_did() {
     let moved = |cluster: ScriptHost, client: Client, subtree: Option<SubtreeId>| async move {
         cluster.move_to(&client, subtree.ok_or("no subtree")?, 2).await
@@ -143,6 +144,7 @@ fn r10_a_retry_after_a_split_does_not_undo_what_was_done_before() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r10_a_retry_after_a_split_and_a_move_does_not_undo_the_operation() {
     let split = |cluster: ScriptHost, client: Client, _| async move {
         cluster.split_to(&client, "/b/d", 1).await?;
@@ -152,6 +154,7 @@ fn r10_a_retry_after_a_split_and_a_move_does_not_undo_the_operation() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r10_a_retry_after_a_merge_is_answered_by_the_parent() {
     let merged = |cluster: ScriptHost, client: Client, subtree: Option<SubtreeId>| async move {
         let child = subtree.ok_or("no subtree")?;
@@ -162,6 +165,7 @@ fn r10_a_retry_after_a_merge_is_answered_by_the_parent() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r2_a_late_batch_of_a_frozen_rank_is_refused_after_its_lease() {
     let actor = script("actor", |cluster| async move {
         let client = cluster.connect().await?;
@@ -203,6 +207,7 @@ fn r2_a_late_batch_of_a_frozen_rank_is_refused_after_its_lease() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r11_late_batches_of_the_parent_change_nothing_after_split_and_move() {
     let director = script("director", |cluster| async move {
         let client = cluster.connect().await?;
@@ -249,6 +254,7 @@ async fn point(client: &Client, to: &str) -> Scene {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r10_requests_of_a_replaced_stream_do_not_begin() {
     let actor = script("actor", |cluster| async move {
         let client = cluster.connect().await?;
@@ -370,6 +376,7 @@ async fn never_reads_what_was_before(cluster: ScriptHost, path: &'static str) ->
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r12_a_source_serves_nothing_while_the_outcome_of_its_move_is_unknown() {
     let actor = script("actor", |cluster| never_reads_what_was_before(cluster, "/e/f"));
     let director = script("director", |cluster| async move {
@@ -396,6 +403,7 @@ fn r12_a_source_serves_nothing_while_the_outcome_of_its_move_is_unknown() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r13_a_new_leader_waits_for_the_end_of_leases_that_it_has_not_granted() {
     let actor = script("actor", |cluster| never_reads_what_was_before(cluster, "/f"));
     let director = script("director", |cluster| async move {
@@ -429,6 +437,7 @@ fn lives(client: &Client) -> Vec<(Rank, bool, u64, Vec<Epoch>)> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r13_mons_that_were_frozen_do_not_mark_daemons_as_down() {
     let director = script("director", |cluster| async move {
         let client = cluster.connect().await?;
@@ -495,6 +504,7 @@ fn r16_no_client_uses_an_old_route_after_a_rename_above() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r18_an_operation_waits_for_a_lock_in_the_other_subtree() {
     let director = script("director", |cluster| async move {
         let (client, other) = (cluster.connect().await?, cluster.connect().await?);
@@ -575,6 +585,7 @@ fn crossing(are_roots: bool) -> Vec<Script> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r17_two_directories_are_not_moved_into_each_other() {
     for seed in 11..15 {
         run(seed, crossing(false));
@@ -582,6 +593,7 @@ fn r17_two_directories_are_not_moved_into_each_other() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r17_two_roots_are_not_moved_into_each_other() {
     for seed in 15..19 {
         run(seed, crossing(true));

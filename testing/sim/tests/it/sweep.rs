@@ -321,6 +321,7 @@ fn sweep(case: Case, first: u64, stride: u64) -> Result<u64, String> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_change_survives_a_crash_at_each_of_its_steps() {
     let wanted = number("PANDO_SIM_STRIDE");
     let stride = wanted.unwrap_or(STRIDE).max(1);
@@ -368,7 +369,7 @@ fn a_change_survives_a_crash_at_each_of_its_steps() {
 fn in_a_child(case: Case, stride: u64) -> Result<u64, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut child = Command::new(program);
-    child.args([&format!("sweep::{NAME}"), "--exact", "--nocapture"]);
+    child.args([&format!("sweep::{NAME}"), "--exact", "--include-ignored", "--nocapture"]);
     child.env(CASE, name_of(case)).env("PANDO_SIM_STRIDE", stride.to_string());
     let output = child.output().map_err(|error| error.to_string())?;
     let [out, err] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());

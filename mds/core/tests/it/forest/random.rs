@@ -379,17 +379,20 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow: .ci/run runs it"]
     fn a_forest_agrees_with_one_tree(steps in steps()) {
         run(steps, 64 << 20);
     }
 
     /// R11: the result does not depend on what the joined caches contained, or on unfinished look-ups.
     #[test]
+    #[ignore = "slow: .ci/run runs it"]
     fn r11_joined_caches_agree_with_one_tree(steps in divisions(), budget in prop_oneof![6_000u64..20_000, Just(64 << 20)]) {
         run(steps, budget);
     }
 
     #[test]
+    #[ignore = "slow: .ci/run runs it"]
     fn a_forest_agrees_with_one_tree_in_little_memory(steps in steps(), budget in 6_000u64..20_000) {
         run(steps, budget);
     }

@@ -57,6 +57,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow: .ci/run runs it"]
     fn random_commands_keep_the_invariants(
         commands in prop::collection::vec(any_command(), 0..120),
         expected in 1..5u32,

@@ -200,6 +200,7 @@ fn a_move_with_a_small_gain_is_not_made() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn balanced_load_causes_no_moves_although_reports_are_inexact() {
     for demand in [60.0, 80.0, 400.0] {
         let mut world = with_subtrees(3, &[demand; 36], |number| number as u32 % 3);
@@ -254,6 +255,7 @@ proptest! {
     /// For all loads, the balancer comes to rest. Then no rank is saturated while another one has much capacity left,
     /// unless a single directory is the reason.
     #[test]
+    #[ignore = "slow: .ci/run runs it"]
     fn random_loads_lead_to_a_stable_distribution(
         ranks in 2..6u32,
         demands in prop::collection::vec(1.0..600.0f64, 1..24),

@@ -25,6 +25,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s36_a_stuck_append_leaves_no_zeros_and_is_repeated_at_the_end() {
     scenario(async |world @ World { a, b, .. }| {
         let _file = world.open_x_everywhere().await;
@@ -41,6 +42,7 @@ fn s36_a_stuck_append_leaves_no_zeros_and_is_repeated_at_the_end() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s36_a_later_append_waits_for_one_that_is_a_little_slow() {
     scenario(async |world @ World { a, b, .. }| {
         let _file = world.open_x_everywhere().await;
@@ -60,6 +62,7 @@ fn s36_a_later_append_waits_for_one_that_is_a_little_slow() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s37_an_append_that_is_given_up_leaves_no_zeros_before_other_writes() {
     for fails_over in [false, true] {
         scenario(async move |world @ World { a, b, .. }| {

@@ -45,6 +45,7 @@ fn s10_the_file_also_outlives_a_broken_stream_a_move_and_a_failover() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r19_an_orphan_is_removed_if_its_session_ends_during_the_grace_period() {
     scenario(async |world @ World { c, .. }| {
         let reader = world.cluster.connect().await.unwrap();

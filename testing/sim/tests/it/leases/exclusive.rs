@@ -18,6 +18,7 @@ async fn unpack(mount: &Mount, numbers: std::ops::Range<usize>) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s14_unpacking_continues_while_the_rank_dies() {
     scenario(async |world @ World { a, .. }| {
         // The walk to T needs `/s`, and a shared lease would end with the rank.
@@ -97,6 +98,7 @@ fn s17_a_reader_sees_all_unsent_changes() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s18_two_writers_in_one_directory_lose_no_file() {
     scenario(async |world @ World { a, b, .. }| {
         cache_path(b, T).await;
@@ -148,6 +150,7 @@ fn s19_a_writer_that_stops_during_its_own_downgrade_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s20_a_stopped_writer_loses_its_lease_to_a_reader_and_reports_that() {
     scenario_with(LONG_TICK, async |world @ World { a, b, .. }| {
         stop_with_unsent_changes(world).await;
@@ -166,6 +169,7 @@ fn s20_a_stopped_writer_loses_its_lease_to_a_reader_and_reports_that() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s21_a_writer_that_cannot_reach_the_next_owner_stops_using_its_copy() {
     scenario_with(LONG_TICK, async |world @ World { a, b, c, .. }| {
         lease_exclusively(a, T).await;
@@ -183,6 +187,7 @@ fn s21_a_writer_that_cannot_reach_the_next_owner_stops_using_its_copy() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s22_a_log_runs_once_although_a_split_begins_and_answers_are_lost() {
     scenario(async |world @ World { a, c, .. }| {
         lease_exclusively(a, T).await;
@@ -201,6 +206,7 @@ fn s22_a_log_runs_once_although_a_split_begins_and_answers_are_lost() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s23_unsent_changes_become_durable_on_full_disks() {
     scenario(async |world @ World { a, .. }| {
         lease_exclusively(a, T).await;
@@ -223,6 +229,7 @@ fn s23_unsent_changes_become_durable_on_full_disks() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r71_changes_wait_for_a_rank_that_has_not_shown_its_speed() {
     scenario(async |world @ World { a, .. }| {
         lease_exclusively(a, T).await;
@@ -246,6 +253,7 @@ fn r71_changes_wait_for_a_rank_that_has_not_shown_its_speed() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r32_a_move_does_not_chase_a_client_through_its_new_directories() {
     scenario(async |world @ World { a, c, .. }| {
         let mut dir = c.metadata(T).await.unwrap().ino();
@@ -263,6 +271,7 @@ fn r32_a_move_does_not_chase_a_client_through_its_new_directories() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s24_opposite_renames_of_leased_directories_between_subtrees_end() {
     scenario(async |world @ World { a, b, c, .. }| {
         c.create_dir_all("/other/u").await.unwrap();

@@ -110,6 +110,7 @@ async fn overwrite_with_old_maps(world: &World, hosts: [&str; 2], overwrite: imp
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s31_a_late_write_does_not_replace_the_data_of_the_next_writer() {
     scenario_with(LONG_TICK, async |world @ World { a, b, c, .. }| {
         let mut options = OpenOptions::new();
@@ -135,6 +136,7 @@ fn s31_a_late_write_does_not_replace_the_data_of_the_next_writer() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s31_an_osd_with_an_old_map_learns_of_the_fence_from_a_mount() {
     scenario_with(LONG_TICK, async |world| {
         let osd = world.separate_x_from_its_records().await;
@@ -143,6 +145,7 @@ fn s31_an_osd_with_an_old_map_learns_of_the_fence_from_a_mount() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s31_an_osd_with_an_old_map_learns_of_the_fence_from_an_older_handle() {
     scenario_with(LONG_TICK, async |world @ World { c, .. }| {
         let osd = world.separate_x_from_its_records().await;
@@ -166,6 +169,7 @@ fn fail_over_after(step: impl AsyncFnOnce(&World) + Send + 'static) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s32_the_owner_fails_while_its_proposal_of_the_fence_is_on_its_way() {
     fail_over_after(async |world| {
         sleep(9 * SECOND).await;
@@ -176,6 +180,7 @@ fn s32_the_owner_fails_while_its_proposal_of_the_fence_is_on_its_way() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s32_the_owner_fails_between_the_fence_and_the_end_of_the_log() {
     fail_over_after(async |world| {
         sleep(9 * SECOND).await;
@@ -185,11 +190,13 @@ fn s32_the_owner_fails_between_the_fence_and_the_end_of_the_log() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s32_the_owner_fails_after_the_end_of_the_log() {
     fail_over_after(async |world| drop(ok(&world.b, List(D)).await));
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s33_a_new_stream_without_the_exclusive_leases_fences_the_session() {
     scenario_with(LONG_TICK, async |world @ World { a, b, c, .. }| {
         world.stop_a_during_a_write().await;
@@ -217,6 +224,7 @@ fn s33_a_new_stream_without_the_exclusive_leases_fences_the_session() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r22_a_lease_is_not_released_while_a_part_of_a_failed_write_is_on_its_way() {
     const OBJECT_BYTES: usize = 64 << 10;
     scenario_with(LONG_TICK, async |world @ World { a, b, c, .. }| {
@@ -262,6 +270,7 @@ fn r22_a_lease_is_not_released_while_a_part_of_a_failed_write_is_on_its_way() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s34_a_write_of_an_ended_session_does_not_follow_the_next_holder_of_its_lock() {
     async fn try_lock(mount: &Mount, kind: LockKind) -> bool {
         let lock = FileLock { owner: 1, kind: kind.into(), end: u64::MAX, ..FileLock::default() };
@@ -321,6 +330,7 @@ async fn wait_until_forgotten(World { cluster, c, .. }: &World, ino: u64) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s35_tombstones_expire_while_sessions_live_and_late_requests_are_refused() {
     scenario_with(LONG_TICK, async |world @ World { a, b, c, .. }| {
         set(c, "token_lifetime_millis", TOKEN_LIFETIME_MILLIS).await;
@@ -347,6 +357,7 @@ fn s35_tombstones_expire_while_sessions_live_and_late_requests_are_refused() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s35_reads_and_writes_that_outlast_their_tokens_go_on() {
     scenario_with(LONG_TICK, async |world @ World { a, b, c, .. }| {
         set(c, "token_lifetime_millis", TOKEN_LIFETIME_MILLIS).await;

@@ -14,6 +14,7 @@ fn s01_two_readers_create_files_at_the_same_time() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s02_a_delayed_grant_does_not_outlive_a_delete() {
     scenario(async |world @ World { a, b, .. }| {
         cache_path(a, "/s").await;
@@ -29,6 +30,7 @@ fn s02_a_delayed_grant_does_not_outlive_a_delete() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s03_a_lookup_during_a_create_leaves_no_absent_name() {
     scenario(async |world| {
         // Without write-back, the create and the lookup use different connections.
@@ -77,6 +79,7 @@ fn s05_a_stopped_reader_delays_a_delete_briefly_and_then_sees_it() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s05_a_shared_lease_ends_by_time_also_in_a_recall_of_all_leases() {
     scenario(async |world @ World { a, c, .. }| {
         tokio::join!(cache_path(a, X), lease_exclusively(a, T));
@@ -102,11 +105,13 @@ async fn delete_while_a_is_deaf(world: &World, before: impl Future<Output = ()>)
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s06_renewals_of_a_reader_that_cannot_receive_do_not_delay_a_change() {
     scenario(async |world| delete_while_a_is_deaf(world, async {}).await);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s07_leases_of_a_dead_rank_end_before_the_next_owner_serves() {
     scenario(async |world| delete_while_a_is_deaf(world, world.fail_over()).await);
 }
@@ -124,6 +129,7 @@ fn s08_a_move_ends_the_leases_of_all_readers() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s09_leases_end_before_a_rank_stops_cleanly() {
     scenario(async |world| {
         delete_while_a_is_deaf(world, async { world.cluster.machine(RANK).env.shutdown.stop() }).await;
@@ -132,6 +138,7 @@ fn s09_leases_end_before_a_rank_stops_cleanly() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s09_leases_end_before_a_subtree_is_opened_again() {
     scenario(async |world| {
         let epoch = world.epoch();
@@ -145,6 +152,7 @@ fn s09_leases_end_before_a_subtree_is_opened_again() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s13_many_readers_take_a_small_part_of_the_time_of_a_writer() {
     scenario(async |world| {
         let readers = join_all((0..10).map(|_| mount(&world.cluster, "others"))).await;

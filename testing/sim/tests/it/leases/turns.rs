@@ -57,6 +57,7 @@ async fn check_changed_files(a: &Mount) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s42_two_writers_in_one_directory_make_most_changes_without_a_message() {
     scenario_with(Duration::from_millis(1), async |World { a, b, c, .. }| {
         let end = Instant::now() + 2 * SECOND;
@@ -71,6 +72,7 @@ fn s42_two_writers_in_one_directory_make_most_changes_without_a_message() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s42_a_writer_keeps_most_of_its_time_while_another_mount_polls() {
     scenario_with(Duration::from_millis(1), async |World { a, b, .. }| {
         let end = Instant::now() + 2 * SECOND;
@@ -88,6 +90,7 @@ fn s42_a_writer_keeps_most_of_its_time_while_another_mount_polls() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s42_a_writer_that_stops_in_its_turn_delays_the_other_only_until_its_lease_ends() {
     scenario(async |world @ World { a, b, .. }| {
         let end = Instant::now() + SECOND;
@@ -101,6 +104,7 @@ fn s42_a_writer_that_stops_in_its_turn_delays_the_other_only_until_its_lease_end
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s43_a_reader_keeps_its_copy_and_sees_each_change() {
     scenario(async |world @ World { a, c, .. }| {
         read_many_through_a(world).await;
@@ -115,6 +119,7 @@ fn s43_a_reader_keeps_its_copy_and_sees_each_change() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s43_a_kept_copy_is_dropped_after_a_failover() {
     scenario(async |world @ World { a, c, .. }| {
         read_many_through_a(world).await;
@@ -125,6 +130,7 @@ fn s43_a_kept_copy_is_dropped_after_a_failover() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s43_a_kept_copy_is_dropped_if_the_subtree_was_away_meanwhile() {
     scenario(async |world @ World { a, c, .. }| {
         read_many_through_a(world).await;
@@ -137,6 +143,7 @@ fn s43_a_kept_copy_is_dropped_if_the_subtree_was_away_meanwhile() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s43_a_kept_copy_is_dropped_if_its_directory_becomes_a_subtree() {
     scenario(async |world @ World { a, c, .. }| {
         read_many_through_a(world).await;
@@ -148,6 +155,7 @@ fn s43_a_kept_copy_is_dropped_if_its_directory_becomes_a_subtree() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s44_a_directory_that_is_read_through_needs_few_requests() {
     scenario(async |World { a, c, .. }| {
         let paths: Vec<_> = (0..MANY).map(|number| numbered(D, number)).collect();
@@ -176,6 +184,7 @@ fn s44_a_tiny_directory_brings_its_entries_along() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s44_a_scan_of_a_directory_that_exceeds_the_copy_needs_few_requests() {
     scenario(async |world| {
         // The names take a third of the copy, and the inodes more than all of it.
@@ -200,6 +209,7 @@ fn s44_a_scan_of_a_directory_that_exceeds_the_copy_needs_few_requests() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r35_a_reader_of_a_finished_tree_waits_for_one_recall() {
     scenario(async |World { a, b, c, .. }| {
         lease_exclusively(a, T).await;

@@ -53,6 +53,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s38_a_marker_is_not_durable_before_the_data_of_a_closed_file() {
     scenario(async |world @ World { a, b, .. }| {
         world.run_job_on_a().await;
@@ -65,6 +66,7 @@ fn s38_a_marker_is_not_durable_before_the_data_of_a_closed_file() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s38_a_marker_in_a_directory_without_a_lease_waits_for_the_data() {
     scenario(async |world @ World { a, b, .. }| {
         world.run_job_on_a().await;
@@ -83,6 +85,7 @@ fn s38_a_marker_in_a_directory_without_a_lease_waits_for_the_data() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s39_data_wait_for_space_while_the_mount_reads_and_deletes() {
     scenario(async |world @ World { a, b, .. }| {
         world.fill_disks_during_job().await;
@@ -104,6 +107,7 @@ fn s39_data_wait_for_space_while_the_mount_reads_and_deletes() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s39_data_that_wait_in_the_root_of_a_subtree_can_be_reached() {
     scenario(async |world @ World { a, c, .. }| {
         world.cluster.split_to(c, T, 0).await.unwrap();
@@ -119,6 +123,7 @@ fn s39_data_that_wait_in_the_root_of_a_subtree_can_be_reached() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s39_a_removed_file_whose_unlink_waits_for_space_is_refused_at_once() {
     scenario(async |world @ World { a, .. }| {
         world.run_job_on_a().await;
@@ -141,6 +146,7 @@ enum Disturbance {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s39_reads_work_while_the_rank_grants_no_lease() {
     for disturbance in [Disturbance::Transactions, Disturbance::Failover] {
         scenario(async move |world @ World { a, c, .. }| {
@@ -184,6 +190,7 @@ fn s39_reads_work_while_the_rank_grants_no_lease() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s39_files_whose_changes_wait_behind_other_data_can_be_read() {
     let old = large("o");
     let cases = [
@@ -208,6 +215,7 @@ fn s39_files_whose_changes_wait_behind_other_data_can_be_read() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s39_the_unlink_of_a_file_that_waits_for_space_discards_its_data() {
     scenario(async |world @ World { a, b, .. }| {
         world.fill_disks_during_job().await;
@@ -219,6 +227,7 @@ fn s39_the_unlink_of_a_file_that_waits_for_space_discards_its_data() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s40_data_that_wait_for_space_do_not_block_another_client_for_ever() {
     scenario(async |world @ World { a, b, .. }| {
         world.fill_disks_during_job().await;
@@ -231,6 +240,7 @@ fn s40_data_that_wait_for_space_do_not_block_another_client_for_ever() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s40_the_wait_for_space_does_not_begin_again_with_the_next_owner() {
     // In the second case, the first recall's time ends before the next owner repeats the recall.
     for (failure, most) in [(6, 18), (14, 22)] {
@@ -244,6 +254,7 @@ fn s40_the_wait_for_space_does_not_begin_again_with_the_next_owner() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s41_an_open_file_outlives_its_name_while_its_mount_is_paused() {
     for is_exclusive in [false, true] {
         scenario(async move |world @ World { a, c, .. }| {

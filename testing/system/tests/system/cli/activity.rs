@@ -5,6 +5,7 @@ use pando_test_support::wait::wait_until;
 use crate::cli::{Up, failure, http_get, objects, pando, stdout, up_command};
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_request_appears_with_its_waits_in_the_commands_and_the_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::start(&dir.path().join("data"));

@@ -97,6 +97,7 @@ async fn damage(mons: &str) -> [u64; 3] {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn sparse_files_in_many_shards_are_counted_and_clean() {
     const DIRECTORIES: u64 = 20;
     let dir = tempfile::tempdir().unwrap();
@@ -124,6 +125,7 @@ fn sparse_files_in_many_shards_are_counted_and_clean() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_working_cluster_is_clean_and_each_damage_is_found() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::run(up_command(&dir.path().join("data"), &["--engine", "memory"]));

@@ -235,6 +235,7 @@ impl Setup {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_a_disk_that_mounts_fill_with_small_files_recovers() {
     if crate::cli::mount::can_mount() {
         let flags = &["--osds", "1"];
@@ -243,12 +244,14 @@ fn i9_a_disk_that_mounts_fill_with_small_files_recovers() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_three_replicas_on_one_full_disk_recover() {
     let flags = &["--osds", "3", "--replicas", "3"];
     Setup { disk_mib: 200, flags, sizes: MIXED_SIZES, mounts: 0, sdk_writers: 16 }.fill_restart_and_delete();
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_a_full_disk_of_the_file_engine_recovers() {
     let flags = &["--osds", "1", "--engine", "file"];
     Setup { disk_mib: 64, flags, sizes: MIXED_SIZES, mounts: 0, sdk_writers: 16 }.fill_restart_and_delete();

@@ -16,6 +16,7 @@ fn verdict(mons: &str, code: i32, words: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_exit_code_says_whether_something_is_wrong() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::start(&dir.path().join("data"));

@@ -106,6 +106,7 @@ fn check_build(dir: &Path, synced: usize) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn synced_files_survive_the_death_of_any_process_during_a_build() {
     let Some(mut daemons) = start_cluster(2) else { return };
     let (mons, observer) = (daemons.address.to_string(), Mounted::start(&daemons, "defaults"));
@@ -140,6 +141,7 @@ fn synced_files_survive_the_death_of_any_process_during_a_build() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r42_a_mount_that_was_stopped_reports_its_lost_changes_and_continues() {
     let Some(daemons) = start_cluster(1) else { return };
     let (mons, mount) = (daemons.address.to_string(), Mounted::start(&daemons, "defaults"));
@@ -164,6 +166,7 @@ fn r42_a_mount_that_was_stopped_reports_its_lost_changes_and_continues() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn options_map_users_and_make_changes_durable_at_once() {
     let Some(daemons) = start_cluster(1) else { return };
     let (plain, mut mapped) = (Mounted::start(&daemons, "ro"), Mounted::start(&daemons, "sync,uid=7:1007,gid=8:1008"));
@@ -192,6 +195,7 @@ fn cached_bytes(address: &str) -> u64 {
 
 /// The variables `PANDO_MOUNT_*` make this test a measurement: see docs/performance.md.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_mount_with_many_files_keeps_its_budget_and_outlives_all_daemons() {
     let Some(mut daemons) = start_cluster(1) else { return };
     let (files, budget) = (setting("PANDO_MOUNT_FILES", 10_000), setting("PANDO_MOUNT_CACHE_MIB", 16));

@@ -21,6 +21,7 @@ fn fstab_lines_mount_once_and_remount() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r41_a_job_that_ends_after_umount_keeps_its_output() {
     run_script(
         r#"start_cluster; mkdir a; head -c 8M /dev/urandom >sample
@@ -53,6 +54,7 @@ fn a_background_mount_leaves_its_start_directory_and_logs_to_syslog() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn systemd_hears_of_the_start_when_the_servers_have_come() {
     let dir = tempfile::tempdir().unwrap();
     let systemd = std::os::unix::net::UnixDatagram::bind(dir.path().join("notify")).unwrap();

@@ -3,6 +3,7 @@
 use crate::cli::mount_scripts::run_script;
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r62_capabilities_and_user_namespaces_count() {
     run_script(
         r#"start_cluster; start_mount a; start_mount synced sync
@@ -44,6 +45,7 @@ fn r62_root_that_is_mapped_to_a_user_has_only_the_rights_of_that_user() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r62_a_mount_in_its_own_pid_namespace_knows_groups_and_ignores_signals() {
     run_script(
         r#"start_cluster; mkdir a
@@ -57,6 +59,7 @@ fn r62_a_mount_in_its_own_pid_namespace_knows_groups_and_ignores_signals() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn writes_and_fallocate_clear_privileges_as_on_a_local_disk() {
     run_script(
         r#"start_cluster; start_mount a; mkdir local

@@ -63,6 +63,7 @@ fn r44_writes_agree_with_a_shared_mapping() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r49_a_lock_is_free_on_all_mounts_when_its_close_has_returned() {
     run_script(
         r#"start_cluster; start_mount a; start_mount b
@@ -77,6 +78,7 @@ fn r49_a_lock_is_free_on_all_mounts_when_its_close_has_returned() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r60_a_killed_appender_leaves_no_zeros() {
     run_script(
         r#"start_cluster; start_mount a; start_mount b
@@ -94,6 +96,7 @@ fn r60_a_killed_appender_leaves_no_zeros() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r61_moved_files_survive_a_disk_that_fills_at_that_moment() {
     run_script(
         r#"mkdir data source; mount -t tmpfs -o size=600M tmpfs data
@@ -117,6 +120,7 @@ fn r61_moved_files_survive_a_disk_that_fills_at_that_moment() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r61_a_directory_whose_data_wait_for_space_can_be_copied_away() {
     run_script(
         r#"mkdir -p data tree/part; mount -t tmpfs -o size=600M tmpfs data
@@ -150,6 +154,7 @@ fn a_slow_call_is_logged_with_what_it_waits_for() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_direct_read_can_be_killed_while_the_cluster_is_away() {
     run_script(
         r#"start_cluster; start_mount a

@@ -56,6 +56,7 @@ fn command_in(dir: &Path, name: &str) -> Command {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn commands_of_2d855d9_keep_their_exit_codes_and_json_keys() {
     check_commands(include_str!("../../data/2d855d9/commands.txt"));
 }
@@ -110,11 +111,13 @@ fn check_commands(commands: &str) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn subcommands_and_options_of_2d855d9_still_exist() {
     check_options(include_str!("../../data/2d855d9/options.txt"));
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn subcommands_and_options_of_ffe3315_still_exist() {
     check_options(include_str!("../../data/ffe3315/options.txt"));
 }

@@ -99,6 +99,7 @@ fn daemons_with_credentials_admit_only_their_users() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_cluster_is_secured_below_a_running_mount() {
     if !can_mount() {
         return;
@@ -142,6 +143,7 @@ fn a_cluster_is_secured_below_a_running_mount() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_user_gets_and_loses_directories_and_mounts_one_with_root_squash() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::run(up_command(dir.path(), &["--secure"]));

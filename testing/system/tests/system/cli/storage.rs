@@ -57,6 +57,7 @@ fn wait_for_status(up: &Up, holds: impl Fn(&Value) -> bool) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r65_a_scrub_repairs_from_any_good_copy_and_names_files_without_one() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
@@ -84,6 +85,7 @@ fn r65_a_scrub_repairs_from_any_good_copy_and_names_files_without_one() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r65_a_scrub_replaces_the_content_of_a_missing_segment() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
@@ -101,6 +103,7 @@ fn r65_a_scrub_replaces_the_content_of_a_missing_segment() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r66_new_files_go_to_a_further_pool_and_old_ones_stay_readable() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");

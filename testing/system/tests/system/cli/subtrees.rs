@@ -23,6 +23,7 @@ fn subtree_at(mons: &str, path: &str) -> Option<Value> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn subtrees_are_split_moved_explained_and_merged() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::run(up_command(&dir.path().join("data"), &["--mds", "3"]));
@@ -163,6 +164,7 @@ fn nothing_else_is_moved(mons: &str) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn ranks_are_pinned_to_drained_and_balanced() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::run(up_command(&dir.path().join("data"), &["--mds", "2"]));

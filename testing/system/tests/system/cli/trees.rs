@@ -15,6 +15,7 @@ use rustix::process::{Signal, getuid};
 use crate::cli::{Up, failure, objects, pando, stdout};
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn trees_are_copied_and_removed() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::start(&dir.path().join("data"));

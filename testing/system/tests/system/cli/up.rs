@@ -55,6 +55,7 @@ fn made(data: &Path) -> String {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_lost_or_swapped_directory_is_told_by_the_names_of_the_clusters() {
     let dir = tempfile::tempdir().unwrap();
     let (data, other) = (dir.path().join("data"), dir.path().join("other"));

@@ -52,6 +52,7 @@ fn wrong_usage_is_told_with_a_way_out() {
 
 /// Listens like a mon, and never answers.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_timeout_covers_connecting() {
     let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mons = mute.local_addr().unwrap().to_string();

@@ -9,6 +9,7 @@ use crate::cli::transfers::{
 use crate::cli::{Up, failure, objects, pando, stdout};
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_verbs_do_what_they_say() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::start(&dir.path().join("data"));

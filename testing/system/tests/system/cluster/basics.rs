@@ -55,6 +55,7 @@ async fn a_file_that_outgrows_its_inline_body_keeps_every_byte() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_stopped_cluster_comes_back_as_it_was() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options { data: Some(dir.path().join("data")), osds: 3, ..with_long_leases() };

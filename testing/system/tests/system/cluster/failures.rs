@@ -14,6 +14,7 @@ fn three() -> Options {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn an_osd_dies_and_returns_and_nothing_acknowledged_is_missing() {
     let cluster = with_cluster(three(), |mut cluster, client| async move {
         client.create_dir("/d").await.unwrap();
@@ -44,6 +45,7 @@ async fn an_osd_dies_and_returns_and_nothing_acknowledged_is_missing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_rank_dies_and_its_successor_knows_all_that_was_acknowledged() {
     let cluster = with_cluster(three(), |mut cluster, client| async move {
         for round in 0..3 {
@@ -66,6 +68,7 @@ async fn a_rank_dies_and_its_successor_knows_all_that_was_acknowledged() {
 
 /// R26: two of three disks are lost, and the third one was down during the last acknowledged writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn an_old_copy_counts_once_an_administrator_says_so() {
     let cluster = with_cluster(three(), |mut cluster, client| async move {
         client.create_dir("/d").await.unwrap();

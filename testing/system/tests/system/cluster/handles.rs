@@ -46,6 +46,7 @@ async fn r19_a_renamed_and_removed_file_outlives_the_rank_that_removed_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn r19_a_renamed_file_that_is_removed_after_a_failover_stays_open() {
     let cluster = with_cluster(ranks(3), |mut cluster, client| async move {
         let (other, file) = renamed_while_open(&cluster, &client).await;

@@ -37,6 +37,7 @@ async fn is_inline(client: &Client, dir: &str, size: usize) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_limit_reaches_directories_in_other_subtrees() {
     let cluster = with_cluster(ranks(2), |cluster, client| async move {
         quiet(&cluster).await;
@@ -103,6 +104,7 @@ async fn write_files(client: &Client, dir: &str, round: u8, files: &mut BTreeMap
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn files_stay_readable_while_the_limit_changes_during_failures() {
     let pgs = Options { metadata_pgs: 4, data_pgs: 4, ..with_long_leases() };
     let options = Options { osds: 3, replicas: 3, mds: 2, ..pgs };

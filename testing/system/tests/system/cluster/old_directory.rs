@@ -74,6 +74,7 @@ async fn the_directory_of_847f3f8_opens_with_all_files() {
 
 /// The cluster was killed while its last changes were only in the write-ahead logs of the OSDs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn the_directory_of_2d855d9_opens_with_all_files_and_settings() {
     let archive = include_bytes!("../../data/2d855d9/data.tar.zst");
     let check = async |_: &LocalCluster, client: &Client| {
@@ -88,6 +89,7 @@ async fn the_directory_of_2d855d9_opens_with_all_files_and_settings() {
 /// The cluster is secured, and its objects are in segment files. It was killed while a record and some overwritten pages
 /// were only in the write-ahead logs of the OSDs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn the_directory_of_ffe3315_opens_with_all_files_users_and_rights() {
     let archive = include_bytes!("../../data/ffe3315/data.tar.zst");
     let check = async |cluster: &LocalCluster, client: &Client| {

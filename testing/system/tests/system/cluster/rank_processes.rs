@@ -147,6 +147,7 @@ async fn with_load<F: Future<Output = Daemons>>(scenario: impl FnOnce(Daemons, M
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn each_rank_is_killed_in_turn() {
     with_load(|mut daemons, admin| async move {
         for rank in 0..RANKS {
@@ -163,6 +164,7 @@ async fn each_rank_is_killed_in_turn() {
 /// R13: a stopped rank loses its subtrees. When it continues, it must not answer from its cache, and its late commits
 /// are refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_rank_that_hangs_serves_no_old_state_when_it_continues() {
     with_load(|daemons, admin| async move {
         for rank in [1, 0] {
@@ -183,6 +185,7 @@ async fn a_rank_that_hangs_serves_no_old_state_when_it_continues() {
 /// A pause that is shorter than the lease has no effect. A longer pause of a mon or an OSD stops the cluster, or a part
 /// of it, only for that time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn daemons_that_hang_for_a_while_lose_nothing() {
     with_load(|daemons, admin| async move {
         daemons.osds[&2].signal(Signal::STOP);
@@ -211,6 +214,7 @@ async fn daemons_that_hang_for_a_while_lose_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn all_ranks_are_restarted_one_after_the_other() {
     with_load(|mut daemons, admin| async move {
         for rank in 0..RANKS {

@@ -123,6 +123,7 @@ fn methods() -> Vec<(String, Vec<String>)> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn r72_each_method_admits_exactly_the_roles_of_its_rule() {
     with_site(async |site| {
         site.add_user("client", false).await;
@@ -224,6 +225,7 @@ async fn r73_a_session_belongs_to_its_identity() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn r73_a_daemon_acts_only_in_its_own_name() {
     with_site(async |site| {
         site.issue("mds.7");
@@ -311,6 +313,7 @@ async fn r72_a_revoked_name_loses_its_sessions_and_its_open_streams() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn r72_clients_and_daemons_go_on_when_their_old_credentials_are_revoked() {
     with_site(async |site| {
         site.add_user("a", false).await;
@@ -337,6 +340,7 @@ async fn r72_clients_and_daemons_go_on_when_their_old_credentials_are_revoked() 
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn r72_a_thousand_unfinished_handshakes_lock_nobody_out() {
     with_site(async |site| {
         site.cluster.admin().admin().set_setting("lease_millis", &LONG_LEASE_MILLIS.to_string()).await.unwrap();

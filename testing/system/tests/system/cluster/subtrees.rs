@@ -274,6 +274,7 @@ async fn clients_keep_working_while_subtrees_split_move_and_merge() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn survivors_take_over_what_a_dead_rank_served() {
     let cluster = with_cluster(ranks(3), |mut cluster, client| async move {
         quiet(&cluster).await;
@@ -310,6 +311,7 @@ async fn dealt(cluster: &LocalCluster, parent: SubtreeId) -> BTreeMap<u32, usize
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn idle_directories_are_spread_and_those_made_later_too() {
     let cluster = with_cluster(ranks_with_default_leases(3), |cluster, client| async move {
         let admin = cluster.admin().admin();
@@ -401,6 +403,7 @@ async fn a_client_that_is_dropped_at_the_end_of_main_ends_its_session() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_session_that_others_wait_for_is_shown_and_can_be_ended() {
     let cluster = with_cluster(ranks_with_default_leases(2), |cluster, client| async move {
         quiet(&cluster).await;

@@ -43,6 +43,7 @@ async fn forgotten(cluster: &LocalCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn files_and_symlinks_go_to_another_subtree() {
     let cluster = with_cluster(ranks(3), |cluster, client| async move {
         two(&cluster, &client).await;
@@ -93,6 +94,7 @@ async fn files_and_symlinks_go_to_another_subtree() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn open_files_stay_open_on_their_way() {
     let cluster = with_cluster(ranks(3), |cluster, client| async move {
         two(&cluster, &client).await;
@@ -116,6 +118,7 @@ async fn open_files_stay_open_on_their_way() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn directories_go_whole_to_another_subtree() {
     let cluster = with_cluster(ranks(3), |cluster, client| async move {
         let (a, b) = two(&cluster, &client).await;
@@ -176,6 +179,7 @@ async fn directories_go_whole_to_another_subtree() {
 
 /// Runs an operation without a session, like grpcurl.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn unary_renames_and_links_cross_subtrees() {
     use pando_proto::mds::namespace_service_client::NamespaceServiceClient;
     use pando_proto::mds::{LinkRequest, RenameRequest, Target};
@@ -221,6 +225,7 @@ async fn unary_renames_and_links_cross_subtrees() {
 /// In a cluster with the largest number of subtrees, the rename of a directory that would have to become a subtree
 /// fails at once. Other renames work.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn r17_a_full_map_refuses_directories_and_nothing_else() {
     let cluster = with_cluster(ranks(3), |cluster, client| async move {
         two(&cluster, &client).await;
@@ -261,6 +266,7 @@ async fn nlink(client: &Client, path: &str) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_file_has_names_in_several_subtrees() {
     let cluster = with_cluster(ranks(3), |cluster, client| async move {
         let (a, b) = two(&cluster, &client).await;
@@ -318,6 +324,7 @@ async fn a_file_has_names_in_several_subtrees() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn names_of_two_subtrees_are_exchanged() {
     let cluster = with_cluster(ranks(3), |cluster, client| async move {
         let (a, b) = two(&cluster, &client).await;
@@ -476,6 +483,7 @@ async fn shuttle_directory(client: Client, stop: Arc<AtomicBool>, done: Arc<Atom
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn every_file_is_there_once_whichever_rank_dies() {
     let cluster = with_cluster(ranks(3), |mut cluster, client| async move {
         two(&cluster, &client).await;
@@ -528,6 +536,7 @@ async fn every_file_is_there_once_whichever_rank_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_rename_between_two_names_of_one_file_needs_no_permission() {
     let cluster = with_cluster(ranks(3), |cluster, client| async move {
         two(&cluster, &client).await;

@@ -111,6 +111,7 @@ pub fn check(mons: &str, trace: &Path, list: &Path) -> Report {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn an_mds_killed_in_a_replay_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Daemons::start(1).unwrap();
@@ -124,6 +125,7 @@ fn an_mds_killed_in_a_replay_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn an_osd_killed_in_a_replay_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Daemons::start(1).unwrap();
@@ -140,6 +142,7 @@ fn an_osd_killed_in_a_replay_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_whole_cluster_killed_in_a_replay_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let port = reserve_port();

@@ -16,6 +16,7 @@ fn run(words: &str) -> Report {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn stream_checks_all_bytes_and_finds_them_on_the_osds() {
     let report = run("stream --clients 3 --file-mib 9 --block-kib 700 --osds 2 --replicas 2");
     assert_eq!((report.bytes_written, report.bytes_verified), (27 << 20, 27 << 20));
@@ -24,6 +25,7 @@ fn stream_checks_all_bytes_and_finds_them_on_the_osds() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn random_write_has_a_row_for_each_engine() {
     let report = run("random-write --clients 4 --file-mib 1 --seconds 1 --osds 1 --replicas 1 --engines fjall,file");
     assert_eq!(report.bytes_verified, 2 * (4 << 20));
@@ -32,6 +34,7 @@ fn random_write_has_a_row_for_each_engine() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_a_cluster_that_was_full_takes_as_much_again() {
     let Some(disk) = SmallDisk::mount(400) else { return };
     let report = run(&format!("fill --osds 1 --replicas 1 --patience-seconds 10 --data {}", disk.path().display()));

@@ -88,6 +88,7 @@ fn entries(dir: &Path) -> usize {
 
 /// After SIGINT, SIGTERM and SIGHUP, loadgen removes everything itself.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn an_interrupted_loadgen_takes_its_ranks_along() {
     let dir = tempfile::tempdir().unwrap();
     for (signal, code) in interrupts() {
@@ -114,6 +115,7 @@ fn the_ranks_of_a_killed_loadgen_end_by_themselves() {
 
 /// `--chaos kill` sends SIGKILL to a process, and another process continues as the same rank.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn ranks_that_are_processes_are_killed_as_such() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("trace"), crate::load::crash::trace_text(1000)).unwrap();
@@ -134,6 +136,7 @@ fn ranks_that_are_processes_are_killed_as_such() {
 
 /// The signal arrives during the load, with cgroups if this machine allows them.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn no_cgroup_is_left_behind_for_long() {
     let _lock = lock_cgroups();
     let dir = tempfile::tempdir().unwrap();

@@ -62,6 +62,7 @@ fn remove_dirs(cluster: &mut Cluster, parts: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r57_osds_refuse_a_backup_of_the_mon_also_when_its_epoch_has_passed_theirs() {
     let mut cluster = Cluster::start("--replicas 3", None);
     back_up_mon(&mut cluster);
@@ -79,6 +80,7 @@ fn r57_osds_refuse_a_backup_of_the_mon_also_when_its_epoch_has_passed_theirs() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r57_osds_refuse_a_new_mon_with_the_old_cluster_id() {
     files_survive(Cluster::start("--replicas 3", None), &[], |cluster| {
         let id = cluster.status()["cluster_id"].as_str().unwrap().to_owned();
@@ -91,6 +93,7 @@ fn r57_osds_refuse_a_new_mon_with_the_old_cluster_id() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r58_a_recovery_goes_on_without_a_lost_osd_if_the_administrator_accepts_that() {
     files_survive(Cluster::start("--replicas 3", None), &["--accept-data-loss"], |cluster| {
         remove_dirs(cluster, &["mon", "osd-3"]);
@@ -98,6 +101,7 @@ fn r58_a_recovery_goes_on_without_a_lost_osd_if_the_administrator_accepts_that()
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r57_ranks_refuse_the_database_under_a_backup_of_the_mon_until_the_recovery() {
     let Some(database) = Postgres::start() else { return };
     let mut cluster = Cluster::start(&format!("--replicas 3 --metadata-store {}", database.url(&[])), None);

@@ -24,6 +24,7 @@ fn options() -> small_files::Options {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn small_files_of_all_sizes_come_back_as_written() {
     let cluster = Embedded::start(memory()).unwrap();
     let target = Pando::new(cluster.mons());
@@ -39,6 +40,7 @@ fn small_files_of_all_sizes_come_back_as_written() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn clients_in_one_directory_are_compared_with_clients_in_their_own() {
     let cluster = Embedded::start(memory()).unwrap();
     let target = Pando::new(cluster.mons());
@@ -62,6 +64,7 @@ fn clients_in_one_directory_are_compared_with_clients_in_their_own() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_2013_experiment_reads_singly_and_in_batches_with_and_without_inline() {
     // One full batch, and an incomplete one.
     let report = inline_2013::run_with(&memory(), 3, false, &[70]).unwrap();
@@ -148,6 +151,7 @@ fn the_operations_that_the_recordings_lack_agree_too() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_floor_has_all_its_figures() {
     let options =
         floor::Options { clients: 2, threads: 1, seconds: 0.3, seed: 1, cluster: ClusterOptions::default().memory() };

@@ -35,6 +35,7 @@ fn the_small_trace_replays_without_a_mismatch() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn phases_may_be_replayed_one_by_one() {
     let dir = tempfile::tempdir().unwrap();
     for phase in PhaseName::ALL {
@@ -85,6 +86,7 @@ fn broken(fault: Fault, at: u64) -> Report {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn planted_faults_are_caught_and_named() {
     for (fault, at, operation, got) in [
         (Fault::FlippedBit, 500, "read", "byte 0x"),
@@ -105,6 +107,7 @@ fn planted_faults_are_caught_and_named() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_target_that_goes_away_interrupts() {
     let report = broken(Fault::Unreachable, 1);
     assert!(report.interrupted);
@@ -122,6 +125,7 @@ fn interrupted(dir: &Path, list: &Path) -> Trace {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn what_was_acknowledged_is_found_again() {
     let dir = tempfile::tempdir().unwrap();
     let (tree, list) = (dir.path().join("tree"), dir.path().join("acks"));
@@ -157,6 +161,7 @@ fn what_was_acknowledged_is_found_again() {
 
 /// The trace has one phase more than was replayed. Files that this phase would remove must exist.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_run_that_ended_before_the_last_phase_is_found_as_it_left_all() {
     let dir = tempfile::tempdir().unwrap();
     let (tree, list) = (dir.path().join("tree"), dir.path().join("acks"));
@@ -191,6 +196,7 @@ fn next_unlink(trace: &Trace, after: u32) -> String {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_list_cut_by_a_crash_is_read_and_a_damaged_one_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (tree, list) = (dir.path().join("tree"), dir.path().join("acks"));

@@ -40,6 +40,7 @@ fn two_mounts_refuses_directories_that_are_not_the_same() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn many_clients_measures_beside_a_flood_and_beside_idle_sessions() {
     let cluster =
         Embedded::start(ClusterOptions { osds: 1, replicas: 1, ..ClusterOptions::default().memory() }).unwrap();

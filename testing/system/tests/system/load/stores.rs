@@ -112,6 +112,7 @@ fn the_small_trace_has_no_mismatch_on_any_store() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_failover_of_the_database_and_killed_ranks_lose_nothing() {
     let Some(mut primary) = Postgres::start() else { return };
     let mut standby = primary.start_standby();
@@ -157,6 +158,7 @@ fn killed_paused_and_drained_osds_and_a_killed_s3_server_lose_nothing() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r51_records_migrate_in_both_directions_during_a_replay() {
     let Some(database) = Postgres::start() else { return };
     let (mut cluster, url) = (Cluster::start("--replicas 3", None), database.url(&[]));
@@ -173,6 +175,7 @@ fn r51_records_migrate_in_both_directions_during_a_replay() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r51_an_interrupted_migration_changes_nothing() {
     let Some(database) = Postgres::start() else { return };
     let mut cluster = Cluster::start(&format!("--replicas 3 --metadata-store {}", database.url(&[])), None);

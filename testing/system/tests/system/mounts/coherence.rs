@@ -39,6 +39,7 @@ fn a_change_of_one_mount_is_visible_in_the_other_one_at_once() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn only_one_of_several_creators_gets_a_new_file() {
     with_two_mounts(|one, other| {
         let create = |dir: &Path| {
@@ -74,6 +75,7 @@ fn appends_of_two_mounts_lose_no_byte() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_file_that_is_replaced_by_rename_is_always_complete() {
     with_two_mounts(|one, other| {
         let content = |number: usize| format!("{number}").repeat(3000 + number);
@@ -111,6 +113,7 @@ fn an_open_file_survives_its_removal_by_the_other_mount() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r64_data_that_were_read_ahead_hide_no_later_write() {
     const STEP: usize = 256 << 10;
     with_two_mounts(|one, other| {

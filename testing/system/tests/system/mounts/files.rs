@@ -13,6 +13,7 @@ use rustix::fs::{CWD, FallocateFlags, FileType, Mode, RenameFlags, SeekFrom, fal
 use crate::mounts::{World, run, with_two_mounts};
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_directory_can_be_emptied_while_it_is_listed() {
     with_two_mounts(|dir, _| {
         let count = 600;
@@ -42,6 +43,7 @@ fn list(dir: &File, from: u64) -> Vec<(String, u64)> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn positions_in_a_directory_stay_valid_while_it_changes() {
     with_two_mounts(|dir, other| {
         (0..500).for_each(|number| drop(File::create(dir.join(format!("{number:04}"))).unwrap()));

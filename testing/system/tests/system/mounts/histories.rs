@@ -66,6 +66,7 @@ fn choose(random: &mut StdRng, value: u64, renames: bool) -> Call {
 /// Each round has new directories, because contended ones get no leases. All threads begin with reads, so that both
 /// kernels have the names. Only one mount renames in a round: see `rename` in docs/posix.md.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i5_histories_of_two_mounts_are_linearizable() {
     with_two_mounts(|one, other| {
         let rounds = std::env::var("PANDO_MOUNT_ROUNDS").map_or(20, |rounds| rounds.parse().unwrap());

@@ -32,6 +32,7 @@ fn view(dir: &Path) -> impl PartialEq + std::fmt::Debug + use<> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r43_each_kind_of_change_ends_what_the_other_kernel_has_cached() {
     let changes: [fn(PathBuf, PathBuf) -> std::io::Result<()>; 9] = [
         |_, other| fs::write(other, "new"),
@@ -113,6 +114,7 @@ fn r43_a_recall_leaves_file_systems_below_the_mount_attached() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r40_changes_continue_without_the_rank_also_in_an_old_directory() {
     run(async {
         let Some(mut world) = World::start(1, 2).await else { return };

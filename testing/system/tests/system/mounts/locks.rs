@@ -64,6 +64,7 @@ fn a_signal_ends_the_wait_for_a_lock() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn locks_survive_the_death_of_the_rank() {
     run(async {
         let Some(mut world) = World::start(1, 2).await else { return };

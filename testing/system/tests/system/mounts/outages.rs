@@ -9,6 +9,7 @@ use pando_test_support::wait::wait_until;
 use crate::mounts::{World, run};
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn calls_wait_while_a_rank_restarts_and_open_files_stay_usable() {
     run(async {
         let Some(mut world) = World::start(1, 1).await else { return };
@@ -40,6 +41,7 @@ fn calls_wait_while_a_rank_restarts_and_open_files_stay_usable() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_program_that_waits_for_the_cluster_can_be_killed() {
     run(async {
         let Some(mut world) = World::start(1, 1).await else { return };

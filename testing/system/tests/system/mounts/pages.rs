@@ -59,6 +59,7 @@ fn follow(path: &Path, size: usize) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r44_followers_of_a_log_that_passes_the_inline_limit_read_no_zeros() {
     const FIRST: usize = 62_000;
     const RECORD: usize = 500;
@@ -83,6 +84,7 @@ fn r44_followers_of_a_log_that_passes_the_inline_limit_read_no_zeros() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r44_many_followers_of_a_busy_log_read_no_zeros() {
     with_two_mounts(|one, _| {
         let path = one.join("log");

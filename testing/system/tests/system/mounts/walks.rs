@@ -74,6 +74,7 @@ fn r43_a_recall_ends_the_names_and_attributes_that_came_with_a_listing() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r43_contended_directories_show_all_names_and_detach_no_file_system() {
     const ROUNDS: usize = 12;
     with_two_mounts(|one, other| {

@@ -6,6 +6,7 @@ use pando_test_support::wait::within;
 use crate::sdk::{end, small};
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn concurrent_appends_lose_and_overlap_nothing() {
     let (cluster, client) = small().await;
     let mons = cluster.mon_addresses();

@@ -36,6 +36,7 @@ async fn a_listing_has_every_entry_once_in_order() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn create_dir_all_and_remove_dir_all_work() {
     let (cluster, client) = small().await;
     client.create_dir_all("/a/b/c").await.unwrap();

@@ -107,6 +107,7 @@ async fn a_call_without_a_reachable_cluster_ends_at_its_deadline() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn large_files_survive_a_crash_of_an_osd() {
     let options = Options { osds: 3, replicas: 3, ..with_long_leases() };
     let mut cluster = within(LocalCluster::start(options.memory())).await.expect("a cluster");

@@ -71,6 +71,7 @@ async fn a_huge_sparse_file_is_searched_and_zeroed_by_its_objects() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn no_object_is_skipped_between_pages() {
     const OBJECTS: u64 = 300;
     let options = Options { osds: 1, replicas: 1, data_pgs: 2, ..with_long_leases() };

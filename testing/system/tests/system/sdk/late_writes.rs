@@ -80,6 +80,7 @@ async fn reach(state: &mut watch::Receiver<Network>, wanted: Network) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_late_write_of_a_cut_off_cache_does_not_replace_newer_data() {
     let cluster = within(LocalCluster::start(Options::default())).await.unwrap();
     let mons = cluster.mon_addresses();

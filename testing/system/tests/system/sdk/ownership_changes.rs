@@ -160,6 +160,7 @@ impl Worker {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn open_files_follow_their_subtree() {
     let (cluster, client) = three_ranks().await;
     let admin = cluster.admin().admin();
@@ -189,6 +190,7 @@ async fn open_files_follow_their_subtree() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn open_files_survive_the_death_of_any_rank() {
     let (mut cluster, client) = three_ranks().await;
     let workers = [Worker::start(&cluster, "/a").await, Worker::start(&cluster, "/b").await];

@@ -73,6 +73,7 @@ async fn an_error_in_a_batch_concerns_only_its_file() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_write_beside_a_truncate_is_whole_or_truncated() {
     let (cluster, client) = small().await;
     let data = Bytes::from(pattern(5, 300_000));
@@ -184,6 +185,7 @@ async fn create_new_and_modes_are_kept() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_copy_has_the_content_and_the_permissions() {
     let (cluster, client) = small().await;
     for length in [0, 100, 70_000, (17 << 20) + 3] {

@@ -143,6 +143,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow: .ci/run runs it"]
     fn random_commands_keep_the_tree(commands in prop::collection::vec(any_rank_command(), 0..120)) {
         let mut map = with_ranks(3);
         step(&mut map, &client(200)).unwrap();

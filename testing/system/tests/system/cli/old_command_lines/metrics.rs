@@ -68,6 +68,7 @@ fn read_daemon_pages(mon: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn metrics_of_ffe3315_keep_their_names_types_and_labels() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::run(up_command(&dir.path().join("data"), &["--http", "127.0.0.1:0"]));

@@ -149,6 +149,7 @@ async fn targets_in(tree: &Tree, dir: &str) -> Vec<Target> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn r74_no_operation_of_a_modified_client_shows_or_changes_a_foreign_file() {
     with_site(async |site| {
         let tree = site.tree().await;
@@ -213,6 +214,7 @@ async fn r74_paths_through_foreign_directories_do_not_show_what_exists() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn r74_leases_claims_and_logs_stay_within_the_rights() {
     with_site(async |site| {
         let tree = site.tree().await;
@@ -252,6 +254,7 @@ async fn r74_leases_claims_and_logs_stay_within_the_rights() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn r74_a_directory_that_is_renamed_away_takes_leases_and_handles_with_it() {
     with_site(async |site| {
         let tree = site.tree().await;

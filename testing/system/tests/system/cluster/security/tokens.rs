@@ -125,6 +125,7 @@ async fn r76_only_daemons_get_the_key() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn r76_files_are_written_and_read_while_the_key_changes() {
     const STEP: usize = 1 << 20;
     with_site(async |site| {

@@ -2,7 +2,7 @@
 //! trees must be equal.
 //!
 //! `call` defines the calls, `generate` creates the calls of a seed, `system` and `sdk` run them. `system` can also
-//! test a mounted file system. `PANDO_POSIX_SEED=17 cargo test -p pando-client posix` runs one seed,
+//! test a mounted file system. `PANDO_POSIX_SEED=17 cargo test --workspace --test system posix -- --include-ignored` runs one seed,
 //! `PANDO_POSIX_SEEDS=1000` runs more seeds than usual.
 //!
 //! Intended differences from Linux:
@@ -196,6 +196,7 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn random_calls_answer_as_the_local_file_system_does() {
     if let Some((dir, answers, plan)) = system::order() {
         let plan = Plan::parse(&plan).expect("a plan");

@@ -33,7 +33,11 @@ pub fn run_in_child(test: &str, dir: &Path, steps: &str) -> Vec<String> {
     let answers = tempfile::NamedTempFile::new().expect("a file for the answers");
     let order = format!("{}\n{}\n{steps}", dir.display(), answers.path().display());
     let program = env::current_exe().expect("the path of this program");
-    let output = Command::new(program).args(["--exact", test]).env(ORDER, order).output().expect("a child process");
+    let output = Command::new(program)
+        .args(["--exact", "--include-ignored", test])
+        .env(ORDER, order)
+        .output()
+        .expect("a child process");
     assert!(output.status.success(), "the child process failed: {}", String::from_utf8_lossy(&output.stdout));
     let text = std::fs::read_to_string(answers.path()).expect("the answers");
     text.lines().map(str::to_owned).collect()
