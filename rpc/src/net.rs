@@ -27,6 +27,7 @@ pub struct BoxIo {
     io: Box<dyn Io>,
     peer: Option<IpAddr>,
     /// Set for the connections of a secured listener.
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers read it"))]
     pub(crate) proof: Option<Proof>,
 }
 

@@ -2,8 +2,8 @@
 //! trees must be equal.
 //!
 //! `call` defines the calls, `generate` creates the calls of a seed, `system` and `sdk` run them. `system` can also
-//! test a mounted file system. `PANDO_POSIX_SEED=17 cargo test --workspace --test system posix -- --include-ignored` runs one seed,
-//! `PANDO_POSIX_SEEDS=1000` runs more seeds than usual.
+//! test a mounted file system. `PANDO_POSIX_SEED=17 cargo test --workspace --test system posix -- --include-ignored`
+//! runs one seed, `PANDO_POSIX_SEEDS=1000` runs more seeds than usual.
 //!
 //! Intended differences from Linux:
 //! - Reading does not change the time of access.
