@@ -168,7 +168,7 @@ fn r30_only_the_shared_leases_end_with_their_stream() {
 fn r42_leases_of_a_log_lost_between_streams_end_before_the_next_stream() {
     let mut cache = Fixture::with_lease(true);
     cache.break_stream();
-    cache.state.lose_log(SUBTREE, &crate::cache::losses::LossReason::RecalledWhileFull);
+    cache.step(|state| state.lose_log(SUBTREE, &crate::cache::losses::LossReason::RecalledWhileFull));
     assert_eq!(cache.read(), Err(Need::Progress("the end of a lease")));
     assert!(cache.state.begin_stream(SUBTREE, Epoch(1), &ClusterMap::default()).is_err());
 
@@ -303,6 +303,8 @@ fn r67_a_wanted_lease_is_given_back_when_it_is_idle() {
 fn a_closed_cache_detaches_a_stream_that_the_rank_accepts_later() {
     let mut cache = Fixture::with_lease(false);
     cache.break_stream();
+    let running = cache.state.recall_shared_leases(SUBTREE);
+    cache.finish_recall(&running);
     assert_eq!(cache.step(CacheState::detach_all), []);
     assert_eq!(cache.attach(0), [send(Request::Detach(true))]);
     assert_eq!(cache.state.request_lease(DIR, &mut acquire(DIR, false)), Err(AcquireError::Closed));
