@@ -26,8 +26,8 @@ const SEEDS: u64 = 4;
 const SEEDS_WITH_MOUNTS: u64 = 2;
 /// Smallest average number of calls in a run that mounts answer without the cluster.
 const LEAST_LOCAL_CALLS: u64 = 50;
-/// Longest real time of a run. A longer run is stuck.
-const LIMIT: Duration = Duration::from_secs(300);
+/// Longest real time of a run. A longer run is stuck. CI gives runs the lowest priority, so they may wait for minutes.
+const LIMIT: Duration = Duration::from_secs(1800);
 /// Largest percentage of histories that the checker may leave undecided.
 const MOST_UNDECIDED_PERCENT: u64 = 2;
 /// Smallest average number of operations on names in two subtrees in a run.
