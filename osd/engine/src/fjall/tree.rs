@@ -147,6 +147,7 @@ impl Tree {
             disk: Arc::new(DiskShare::register(dir)),
             table_bytes: sizes.table,
             committing: Arc::new(position.into()),
+            has_failed_merge: Arc::default(),
         };
         // fjall does not sync the directories of new keyspaces either.
         sync(&dir.join("keyspaces")).map_err(io)?;

@@ -1,5 +1,6 @@
 //! The open database with its three keyspaces.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -62,6 +63,8 @@ pub(super) struct Store {
     /// The file with the last synced position. The lock allows one commit at a time, because a commit reads the state
     /// that it changes. The holder may wait for fjall's workers, which never take the lock.
     pub committing: Arc<Mutex<JournalPosition>>,
+    /// A merge that ran in place of a worker has failed. fjall deletes its output only when the database is opened.
+    pub has_failed_merge: Arc<AtomicBool>,
 }
 
 impl Store {
@@ -136,6 +139,7 @@ impl Store {
     /// # Errors
     /// The errors are those of a commit.
     pub fn put_own(&self, key: &'static [u8], value: &[u8]) -> Result<(), EngineError> {
+        self.wait_for_keyspace(&self.headers)?;
         if !self.has_space() {
             return Err(EngineError::Full);
         }
@@ -151,6 +155,9 @@ impl Store {
     /// # Errors
     /// A worker or a commit has failed.
     pub fn check(&self) -> Result<(), EngineError> {
+        if self.has_failed_merge.load(Ordering::Relaxed) {
+            return Err(EngineError::Full);
+        }
         self.database.persist(PersistMode::Buffer).map_err(engine_error)
     }
 
@@ -171,14 +178,32 @@ impl Store {
     /// # Errors
     /// The workers have failed.
     pub fn wait_for_workers(&self) -> Result<(), EngineError> {
-        let is_behind = |keyspace: &&Keyspace| {
-            keyspace.sealed_memtable_count() > MAX_SEALED || keyspace.tree.l0_run_count() > MAX_NEW_RUNS
-        };
-        while self.keyspaces().iter().any(is_behind) {
+        self.keyspaces().into_iter().try_for_each(|keyspace| self.wait_for_keyspace(keyspace))
+    }
+
+    fn wait_for_keyspace(&self, keyspace: &Keyspace) -> Result<(), EngineError> {
+        let has_too_many_runs = || keyspace.tree.l0_run_count() > MAX_NEW_RUNS;
+        while keyspace.sealed_memtable_count() > MAX_SEALED || has_too_many_runs() {
             self.check()?;
             std::thread::sleep(POLL_INTERVAL);
+            // fjall begins merges only after it has written a memtable, and these may all go to lower levels. No
+            // further memtable is written while commits wait, so idle workers would stay idle for ever.
+            if has_too_many_runs() && keyspace.sealed_memtable_count() == 0 && self.database.active_compactions() == 0 {
+                self.merge_as_worker(keyspace)?;
+            }
         }
         Ok(())
+    }
+
+    /// Runs the merge that a worker would choose next. A failure has the same effect as that of a worker.
+    fn merge_as_worker(&self, keyspace: &Keyspace) -> Result<(), EngineError> {
+        self.check()?;
+        let strategy = Arc::clone(&keyspace.config.compaction_strategy);
+        if let Err(error) = keyspace.tree.compact(strategy, self.oldest_snapshot()) {
+            tracing::warn!(%error, "cannot merge new tables: the database has to be opened again");
+            self.has_failed_merge.store(true, Ordering::Relaxed);
+        }
+        self.check()
     }
 
     /// Returns the free bytes that fjall's workers need: to write memtables into tables, and for the next merge of each
@@ -222,3 +247,6 @@ impl Store {
 pub(super) fn bytes_of_tables(keyspace: &Keyspace) -> u64 {
     keyspace.tree.current_version().iter_levels().map(|level| level.size()).sum()
 }
+
+#[cfg(test)]
+mod tests;
