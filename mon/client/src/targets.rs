@@ -1,10 +1,12 @@
 //! [`Targets`]: the choice of the mon for each call, and the retry loop of all calls.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::select_ok;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, select_ok};
 use pando_grammar::address;
 use pando_proto::mon::GetMapRequest;
 use pando_proto::mon::cluster_service_client::ClusterServiceClient;
@@ -35,6 +37,10 @@ const MAX_TARGETS: usize = 16;
 
 /// A connection to a mon. Each call names the cluster of the caller.
 pub(crate) type MonChannel = InterceptedService<Channel, ClusterStamp>;
+
+/// Starts one attempt of a call. The type of its response is hidden, so that the retry loop is compiled only once.
+type StartAttempt<'a> = Box<dyn FnMut(MonChannel) -> BoxFuture<'a, Result<AnyResponse, Status>> + Send + 'a>;
+type AnyResponse = Box<dyn Any + Send>;
 
 /// The known mons, and the one that gets the next call.
 pub(crate) struct Targets {
@@ -125,8 +131,8 @@ impl Targets {
         &self,
         address: &str,
         deadline: Instant,
-        call: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Result<Response<T>, Status> {
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
         tokio::pin!(call);
         let soon = deadline.min(Instant::now() + HEALTH_CHECK_DELAY);
         if let Ok(answer) = tokio::time::timeout_at(soon, &mut call).await {
@@ -210,37 +216,52 @@ impl Targets {
     /// Errors: `OVERLOADED` and `NOT_OWNER` mean that the call had no effect, and that no attempt is under way. They
     /// are returned only if this is true for all attempts. `TIMEOUT` and `UNAVAILABLE` mean that the outcome is
     /// unknown. `INVALID_REQUEST` with EPROTO means that all addresses belong to something else than a mon.
-    pub(crate) async fn call<T, F>(&self, limit: Duration, call: impl FnMut(MonChannel) -> F) -> Result<T, Error>
+    pub(crate) fn call<'a, T: Send + 'static, F>(
+        &'a self,
+        limit: Duration,
+        call: impl FnMut(MonChannel) -> F + Send + 'a,
+    ) -> impl Future<Output = Result<T, Error>> + Send + 'a
     where
-        F: Future<Output = Result<Response<T>, Status>>,
+        F: Future<Output = Result<Response<T>, Status>> + Send + 'a,
     {
-        self.call_with_attempt_limit(limit, ATTEMPT_TIMEOUT, call).await
+        self.call_with_attempt_limit(limit, ATTEMPT_TIMEOUT, call)
     }
 
     /// Like `call`, for a command that the map may refuse now and accept later. If an earlier attempt had no answer, a
     /// refusal is returned as an unknown outcome, because the earlier attempt may still arrive and be accepted (R11).
-    pub(crate) async fn call_with_open_refusals<T, F>(
-        &self,
+    pub(crate) fn call_with_open_refusals<'a, T: Send + 'static, F>(
+        &'a self,
         limit: Duration,
-        call: impl FnMut(MonChannel) -> F,
-    ) -> Result<T, Error>
+        call: impl FnMut(MonChannel) -> F + Send + 'a,
+    ) -> impl Future<Output = Result<T, Error>> + Send + 'a
     where
-        F: Future<Output = Result<Response<T>, Status>>,
+        F: Future<Output = Result<Response<T>, Status>> + Send + 'a,
     {
-        self.retry_loop(limit, ATTEMPT_TIMEOUT, false, call).await
+        self.boxed_retry_loop(limit, ATTEMPT_TIMEOUT, false, hide_type(call)).map(restore_type)
     }
 
     /// Like `call`, but one attempt may take up to `attempt_limit`.
-    pub(crate) async fn call_with_attempt_limit<T, F>(
-        &self,
+    pub(crate) fn call_with_attempt_limit<'a, T: Send + 'static, F>(
+        &'a self,
         limit: Duration,
         attempt_limit: Duration,
-        call: impl FnMut(MonChannel) -> F,
-    ) -> Result<T, Error>
+        call: impl FnMut(MonChannel) -> F + Send + 'a,
+    ) -> impl Future<Output = Result<T, Error>> + Send + 'a
     where
-        F: Future<Output = Result<Response<T>, Status>>,
+        F: Future<Output = Result<Response<T>, Status>> + Send + 'a,
     {
-        self.retry_loop(limit, attempt_limit, true, call).await
+        self.boxed_retry_loop(limit, attempt_limit, true, hide_type(call)).map(restore_type)
+    }
+
+    /// Without the box, each crate that calls a mon would compile the loop again.
+    fn boxed_retry_loop<'a>(
+        &'a self,
+        limit: Duration,
+        attempt_limit: Duration,
+        refusals_are_final: bool,
+        call: StartAttempt<'a>,
+    ) -> BoxFuture<'a, Result<AnyResponse, Error>> {
+        Box::pin(self.retry_loop(limit, attempt_limit, refusals_are_final, call))
     }
 
     /// Waits until the address of one mon is known. The first attempt reports a failure.
@@ -249,16 +270,13 @@ impl Targets {
         let _ = tokio::time::timeout(LOOKUP_TIMEOUT, select_ok(lookups)).await;
     }
 
-    async fn retry_loop<T, F>(
+    async fn retry_loop(
         &self,
         limit: Duration,
         attempt_limit: Duration,
         refusals_are_final: bool,
-        mut call: impl FnMut(MonChannel) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
+        mut call: StartAttempt<'_>,
+    ) -> Result<AnyResponse, Error> {
         self.first_lookup.get_or_init(|| self.look_up_any()).await;
         let deadline = Instant::now() + limit;
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
@@ -269,7 +287,7 @@ impl Targets {
             let (address, channel) = self.current();
             let until = deadline.min(Instant::now() + attempt_limit);
             let status = match self.wait_for_answer(&address, until, call(channel.clone())).await {
-                Ok(response) => return Ok(response.into_inner()),
+                Ok(response) => return Ok(response),
                 Err(status) => status,
             };
             let is_no_mon = status.code() == Code::Unimplemented && !is_mon(channel, deadline).await;
@@ -317,8 +335,19 @@ impl Targets {
     }
 }
 
-/// Returns whether the process at an address is a mon. Each mon knows this request, and each role may send it. A call that the mon does not know
-/// may only be newer than the mon.
+fn hide_type<'a, T: Send + 'static, F>(mut call: impl FnMut(MonChannel) -> F + Send + 'a) -> StartAttempt<'a>
+where
+    F: Future<Output = Result<Response<T>, Status>> + Send + 'a,
+{
+    Box::new(move |channel| call(channel).map(|answer| Ok(Box::new(answer?.into_inner()) as AnyResponse)).boxed())
+}
+
+fn restore_type<T: 'static>(answer: Result<AnyResponse, Error>) -> Result<T, Error> {
+    Ok(*answer?.downcast().expect("`hide_type` has boxed a response of this type"))
+}
+
+/// Returns whether the process at an address is a mon. Each mon knows this request, and each role may send it. A call
+/// that the mon does not know may only be newer than the mon.
 async fn is_mon(channel: MonChannel, deadline: Instant) -> bool {
     let mut service = ClusterServiceClient::new(channel);
     let asked = tokio::time::timeout_at(

@@ -1,4 +1,3 @@
-use std::cell::RefCell;
 use std::collections::VecDeque;
 
 use pando_rpc::Env;
@@ -25,13 +24,9 @@ async fn call_strictly(answers: impl IntoIterator<Item = Option<Reason>>) -> Err
 
 async fn call_as(strictly: bool, answers: impl IntoIterator<Item = Option<Reason>>) -> Error {
     let targets = Targets::new(Env::system().net, vec!["127.0.0.1:1".into(), "127.0.0.1:2".into()]).unwrap();
-    let answers = RefCell::new(answers.into_iter().collect::<VecDeque<_>>());
-    let next = || {
-        let mut answers = answers.borrow_mut();
-        if answers.len() > 1 { answers.pop_front().flatten() } else { answers[0] }
-    };
+    let mut answers: VecDeque<_> = answers.into_iter().collect();
     let asked = |_| {
-        let answer = next();
+        let answer = if answers.len() > 1 { answers.pop_front().flatten() } else { answers[0] };
         async move {
             match answer {
                 Some(reason) => Err::<Response<()>, _>(failed(reason).to_tonic()),
@@ -108,9 +103,9 @@ async fn an_address_without_a_mon_is_skipped_and_named() {
     assert!(began.elapsed() < LIMIT / 2, "it is told at once");
 
     let both = Targets::new(Arc::clone(&env.net), vec![address, "b:1".into()]).unwrap();
-    let tries = std::cell::Cell::new(0);
+    let mut is_first = true;
     let asked = |channel| {
-        let first = tries.replace(tries.get() + 1) == 0;
+        let first = std::mem::take(&mut is_first);
         async move { if first { status(channel).await } else { Err(failed(Reason::InUse).to_tonic()) } }
     };
     assert_eq!(both.call(LIMIT, asked).await.unwrap_err(), failed(Reason::InUse), "the other one knows");
