@@ -1,17 +1,15 @@
 //! A simulated cluster: three mons, three OSDs, several ranks, and clients with a load.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use pando_client::{CacheOptions, Client};
 use pando_cluster_map::settings;
 use pando_mon_client::MonClient;
 use pando_rpc::Env;
-use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use turmoil::Sim;
@@ -21,6 +19,7 @@ use crate::contention::{ACROSS, ContendingClient, SHARED_DIRS};
 use crate::duplicates::with_duplicates;
 use crate::dying_client::{self, DyingClient};
 use crate::faults::{DYING_CLIENT, Fault, Hosts, Schedule};
+use crate::isolation::on_a_fresh_thread;
 use crate::load::{DIRS, Load, MOVING_DIRS, SCRATCH, Tally};
 use crate::machine::Machine;
 use crate::mount::{Mount, NO_DEADLINE};
@@ -174,49 +173,6 @@ impl Outcome {
     pub fn count(&self, name: &str) -> u64 {
         self.tallies.values().filter_map(|tally| tally.done.get(name)).sum()
     }
-}
-
-/// One run at a time in a process: see [`align_task_ids`].
-static RUNNING: Mutex<()> = Mutex::new(());
-
-thread_local! {
-    /// Panics of tasks on this thread, which tokio swallows.
-    static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
-}
-
-fn note_panics() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        let before = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            // At the end of a thread, the panic cannot be stored any more.
-            let _ = PANICS.try_with(|panics| panics.borrow_mut().push(panic.to_string()));
-            before(panic);
-        }));
-    });
-}
-
-/// Runs a simulation in a new thread, because tokio and turmoil keep state in their thread-locals.
-pub(crate) fn on_a_fresh_thread<T: Send + 'static>(
-    name: String,
-    run: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    let _alone = RUNNING.lock();
-    note_panics();
-    let thread = std::thread::Builder::new().name(name).stack_size(8 << 20);
-    let run = move || {
-        align_task_ids();
-        let outcome = run();
-        match PANICS.take().first() {
-            Some(panic) => Err(format!("a task panicked: {panic}")),
-            None => outcome,
-        }
-    };
-    let joined = thread.spawn(run).map_err(|error| error.to_string())?.join();
-    joined.unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().cloned();
-        Err(text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default())
-    })
 }
 
 /// Runs a plan.
@@ -628,19 +584,4 @@ async fn connect_as(description: &str, env: &Env, deadline: Duration) -> Result<
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     Err(format!("no cluster to connect to: {last}"))
-}
-
-/// tokio keeps its tasks in shards by a process-wide id, and drops them shard by shard when a host crashes. Spawns
-/// idle tasks until the next id starts a round, so that a second run in this process drops in the same order.
-fn align_task_ids() {
-    const ROUND: u64 = 64;
-    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().build() else { return };
-    runtime.block_on(async {
-        for _ in 0..2 * ROUND {
-            let id = tokio::spawn(async { tokio::task::id().to_string() }).await;
-            if id.ok().and_then(|id| id.parse::<u64>().ok()).is_none_or(|id| id % ROUND == 0) {
-                return;
-            }
-        }
-    });
 }

@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`cluster`] | the hosts of a run, and the run itself |
+//! | `isolation` | the thread of a run, and the panics of its tasks |
 //! | [`script`] | tests in which a few clients follow a script |
 //! | [`faults`] | faults, and the times when they begin and end |
 //! | `admin` | an administrator who splits, moves and merges subtrees during the run |
@@ -29,6 +30,7 @@ mod duplicates;
 mod dying_client;
 pub mod faults;
 pub mod host_control;
+mod isolation;
 pub mod load;
 pub mod machine;
 pub mod model;

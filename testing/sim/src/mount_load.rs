@@ -115,22 +115,25 @@ impl<'a> MountLoad<'a> {
 
     /// Sometimes breaks the connections of a mount, crashes a rank, or lets a mount read a tree. The answers are not
     /// checked: the reads cause grants and downgrades during other calls, and are dropped at any moment.
-    async fn disturb(&self, client: usize, root: &str, mut dice: ChaCha8Rng) -> Option<()> {
-        let (delay, host) = (dice.random_range(Duration::ZERO..MAX_DISTURBANCE_DELAY), &self.mounts.get(client)?.0);
+    async fn disturb(&self, client: usize, root: &str, mut dice: ChaCha8Rng) {
+        let delay = dice.random_range(Duration::ZERO..MAX_DISTURBANCE_DELAY);
+        let Some((host, _)) = self.mounts.get(client) else { return };
         if dice.random_bool(0.1) {
             self.shared.schedule_fault(delay, (Fault::Reset(host.clone()), None));
         } else if dice.random_bool(0.015) {
-            let rank = self.plain.client.map().root_subtree()?.owner.0;
+            let Some(rank) = self.plain.client.map().root_subtree().map(|root| root.owner.0) else { return };
             self.shared.schedule_fault(delay, faults::crash(format!("mds-{rank}"), MAX_PAUSE));
         }
         let reader = if dice.random_bool(0.4) { client } else { dice.random_range(0..4 * self.mounts.len()) };
-        let mount = self.mount(reader)?;
+        let Some(mount) = self.mount(reader) else { return };
         let inode = |ino| mount.cache.inode(ino, Caller::default());
         let reading = mount.machine.run(async {
             sleep(delay).await;
-            let mut dirs = vec![inode(Ino::ROOT.0).find(&root.as_bytes()[1..]).await.ok()?.value?.ino()];
-            loop {
-                for entry in inode(dirs.pop()?).read_dir(b"").await.ok()?.0 {
+            let found = inode(Ino::ROOT.0).find(&root.as_bytes()[1..]).await.ok().and_then(|found| found.value);
+            let mut dirs = Vec::from_iter(found.map(|root| root.ino()));
+            while let Some(dir) = dirs.pop() {
+                let Ok(listing) = inode(dir).read_dir(b"").await else { return };
+                for entry in listing.0 {
                     if entry.kind() == FileKind::Directory {
                         dirs.push(entry.ino());
                     } else if let Ok(file) = inode(entry.ino()).open(false, 0).await {
@@ -139,7 +142,7 @@ impl<'a> MountLoad<'a> {
                 }
             }
         });
-        reading.await
+        reading.await;
     }
 
     /// Syncs all mounts, and counts the losses that they report. A mount whose session has ended gets a new one.
@@ -192,7 +195,7 @@ impl<'a> Worker<'a> {
             let disturbing = load.disturb(self.client, self.root, ChaCha8Rng::from_rng(&mut self.dice));
             tokio::select! {
                 biased;
-                () = disturbing.then(|_| std::future::pending()) => {}
+                () = disturbing.then(|()| std::future::pending()) => {}
                 row = self.run_row() => row?,
             }
             if let Some((host, _)) = load.mounts.get(self.client)

@@ -9,8 +9,9 @@ use pando_proto::{Error, Rank, Reason, SubtreeId};
 use pando_rpc::{Env, Shutdown};
 
 use crate::admin;
-use crate::cluster::{Cluster, MONS, OSDS, REPLICAS, connect, host_names, on_a_fresh_thread};
+use crate::cluster::{Cluster, MONS, OSDS, REPLICAS, connect, host_names};
 use crate::faults::{self, Fault, Hosts};
+use crate::isolation::on_a_fresh_thread;
 use crate::machine::Machine;
 use crate::shared_state::SharedState;
 use crate::verify::verify_records;

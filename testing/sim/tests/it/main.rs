@@ -6,6 +6,7 @@ mod lost_mons;
 mod partitions;
 mod scenarios;
 mod sweep;
+mod transactions;
 
 use std::process::Command;
 use std::sync::Mutex;

@@ -6,16 +6,16 @@ use bytes::Bytes;
 use pando_client::{Client, Ino, Rank, SubtreeId};
 use pando_mds_core::records::Key;
 use pando_osd_client::RecordClient;
+use pando_proto::Epoch;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::osd::{CommitOutcome, CommitRequest};
-use pando_proto::{Epoch, Errno};
 use pando_sim::faults::Fault;
 use pando_sim::script::{Script, ScriptHost, run_scripts, script};
 
 /// Time that is longer than a lease with its reserves, and than the delivery of delayed messages.
 const LONG: Duration = Duration::from_secs(4);
 /// Time that is longer than the delivery of a message, with its immediate effects.
-const SHORT: Duration = Duration::from_millis(60);
+pub(crate) const SHORT: Duration = Duration::from_millis(60);
 pub(crate) const MONS: [&str; 3] = ["mon-1", "mon-2", "mon-3"];
 pub(crate) const OSDS: [&str; 3] = ["osd-1", "osd-2", "osd-3"];
 
@@ -68,7 +68,7 @@ pub(crate) async fn with_a_cold_cache(cluster: &ScriptHost, client: &Client, sub
     Ok(())
 }
 
-fn run(seed: u64, scripts: Vec<Script>) {
+pub(crate) fn run(seed: u64, scripts: Vec<Script>) {
     if let Err(error) = run_scripts(seed, scripts) {
         panic!("{error}");
     }
@@ -501,101 +501,4 @@ fn r16_no_client_uses_an_old_route_after_a_rename_above() {
         Ok(())
     });
     run(10, vec![actor, director]);
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn r18_an_operation_waits_for_a_lock_in_the_other_subtree() {
-    let director = script("director", |cluster| async move {
-        let (client, other) = (cluster.connect().await?, cluster.connect().await?);
-        for (path, data) in [("/h/a", "a"), ("/s/b", "b"), ("/t/c", "c")] {
-            file(&client, path, data).await?;
-        }
-        cluster.split_to(&client, "/s", 1).await?;
-        cluster.split_to(&client, "/t", 2).await?;
-        cluster.move_to(&client, ROOT_SUBTREE, 0).await?;
-        holds("the way", &other, "/t/c", "c").await?;
-        // The root subtree locks /h/a, and waits for the owner of /s.
-        cluster.inject(Fault::Freeze("mds-1".to_owned())).await;
-        let first = client.exchange("/h/a", "/s/b");
-        let second = async {
-            tokio::time::sleep(SHORT).await;
-            other.exchange("/t/c", "/h/a").await
-        };
-        let thaw = async {
-            tokio::time::sleep(25 * SHORT).await;
-            cluster.inject(Fault::Thaw("mds-1".to_owned())).await;
-        };
-        let (first, second, ()) = futures_util::future::join3(first, second, thaw).await;
-        first.map_err(text)?;
-        second.map_err(text)?;
-        let mut found = Vec::new();
-        for path in ["/h/a", "/s/b", "/t/c"] {
-            found.extend(client.read(path).await.map_err(text)?);
-        }
-        found.sort_unstable();
-        expect("R18: exchanged", found, "abc")?;
-        cluster.verify(&client).await
-    });
-    run(21, vec![director]);
-}
-
-/// Renames a directory while the other script moves another one into it. One rename succeeds. The other one fails,
-/// because its directory has moved or would be below itself.
-fn mover(host: &'static str, from: &'static str, to: &'static str) -> Script {
-    script(host, move |cluster| async move {
-        let client = cluster.connect().await?;
-        cluster.wait_for_signal("ready").await;
-        let refused = client.rename(from, to).await.err().map(|error| error.errno());
-        let said = match refused {
-            None => "done",
-            Some(Errno::EINVAL | Errno::ENOENT) => "refused",
-            Some(_) => return Err(format!("rename {from} to {to}: {refused:?}")),
-        };
-        cluster.signal(&format!("{host} {said}"));
-        cluster.signal(host);
-        Ok(())
-    })
-}
-
-/// With `are_roots`, the renamed directories are subtrees already.
-fn crossing(are_roots: bool) -> Vec<Script> {
-    let director = script("director", move |cluster| async move {
-        let client = cluster.connect().await?;
-        file(&client, "/x/a/f", "a").await?;
-        file(&client, "/y/b/f", "b").await?;
-        let roots = [("/x", 1), ("/y", 2), ("/x/a", 1), ("/y/b", 2)];
-        for (path, rank) in roots.into_iter().take(if are_roots { 4 } else { 2 }) {
-            cluster.split_to(&client, path, rank).await?;
-        }
-        cluster.signal("ready");
-        cluster.wait_for_signal("one").await;
-        cluster.wait_for_signal("other").await;
-        let done = ["one", "other"].map(|mover| cluster.has_signal(&format!("{mover} done")));
-        let want = match done {
-            [true, false] => ["/y/b/a/f", "/y/b/f"],
-            [false, true] => ["/x/a/f", "/x/a/b/f"],
-            _ => return Err(format!("R17: of two that cross one is done, not {done:?}")),
-        };
-        holds("R17", &client, want[0], "a").await?;
-        holds("R17", &client, want[1], "b").await?;
-        cluster.verify(&client).await
-    });
-    vec![mover("one", "/x/a", "/y/b/a"), mover("other", "/y/b", "/x/a/b"), director]
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn r17_two_directories_are_not_moved_into_each_other() {
-    for seed in 11..15 {
-        run(seed, crossing(false));
-    }
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn r17_two_roots_are_not_moved_into_each_other() {
-    for seed in 15..19 {
-        run(seed, crossing(true));
-    }
 }
