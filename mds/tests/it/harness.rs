@@ -320,23 +320,29 @@ impl Client {
 
     pub async fn call(&mut self, op: Op) -> Result<Reply, Error> {
         // A rank that is still taking over refuses the request. The client repeats it under a new number.
-        loop {
-            let ids = self.send(vec![op.clone()]).await;
-            match result(self.reply(ids[0]).await) {
-                Err(error) if error.retry_after.is_some() => tokio::time::sleep(Duration::from_millis(5)).await,
-                other => return other,
+        within(async {
+            loop {
+                let ids = self.send(vec![op.clone()]).await;
+                match result(self.reply(ids[0]).await) {
+                    Err(error) if error.retry_after.is_some() => tokio::time::sleep(Duration::from_millis(5)).await,
+                    other => return other,
+                }
             }
-        }
+        })
+        .await
     }
 
     /// Repeats an operation while the rank assumes that the pool is full (I9).
     pub async fn call_when_there_is_room(&mut self, op: Op) -> Result<Reply, Error> {
-        loop {
-            match self.call(op.clone()).await {
-                Err(error) if error.reason == Reason::NoSpace => tokio::time::sleep(Duration::from_millis(5)).await,
-                other => return other,
+        within(async {
+            loop {
+                match self.call(op.clone()).await {
+                    Err(error) if error.reason == Reason::NoSpace => tokio::time::sleep(Duration::from_millis(5)).await,
+                    other => return other,
+                }
             }
-        }
+        })
+        .await
     }
 }
 

@@ -11,7 +11,7 @@ use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
 use pando_proto::mds::{self, MergeRequest, PurgeRecord};
 use pando_proto::{Epoch, Errno, Error, Ino, Rank, Reason, SubtreeId};
-use pando_test_support::wait::wait_until_async;
+use pando_test_support::wait::{wait_until_async, within};
 
 use prost::Message as _;
 
@@ -61,14 +61,17 @@ pub async fn call_child(
     root: Ino,
     op: impl Fn(mds::Target) -> mds::operation::Op,
 ) {
-    loop {
-        let id = client.send_to(CHILD, op(mds::Target { base: root.0, path: "in".into() })).await;
-        match result(client.reply(id).await) {
-            Err(error) if error.retry_after.is_some() => tokio::time::sleep(Duration::from_millis(5)).await,
-            other => break drop(other.unwrap()),
+    within(async {
+        loop {
+            let id = client.send_to(CHILD, op(mds::Target { base: root.0, path: "in".into() })).await;
+            match result(client.reply(id).await) {
+                Err(error) if error.retry_after.is_some() => tokio::time::sleep(Duration::from_millis(5)).await,
+                other => break drop(other.unwrap()),
+            }
+            assert!(rank.map.borrow().subtrees.contains_key(&CHILD));
         }
-        assert!(rank.map.borrow().subtrees.contains_key(&CHILD));
-    }
+    })
+    .await;
 }
 
 /// Creates the subtree `dir` with the file `in`, and the file `out` beside it, and loads all into the caches. Returns
