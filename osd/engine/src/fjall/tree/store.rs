@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
+use lsm_tree::AnyTree;
 
 use super::disk_share::DiskShare;
 use super::engine_error;
@@ -32,9 +34,9 @@ const SNAPSHOTS_PER_CLEANUP: usize = 10_000;
 /// The time between two checks whether fjall's workers are done.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Sealed memtables of a keyspace from which on commits wait. fjall itself waits at 4.
+/// Commits wait while a keyspace has more sealed memtables. fjall itself waits at 4.
 const MAX_SEALED: usize = 1;
-/// Runs of new tables of a keyspace from which on commits wait. fjall itself waits at 30.
+/// Commits wait while a keyspace has more runs of new tables. fjall itself waits at 30.
 const MAX_NEW_RUNS: usize = 20;
 /// Free bytes that a marker needs. After a failed write, fjall accepts no more writes.
 pub(super) const MARKER_BYTES: u64 = 1 << 20;
@@ -84,6 +86,8 @@ impl Store {
     /// # Errors
     /// The errors are those of a commit.
     pub fn flush(&self) -> Result<(), EngineError> {
+        // Without the lock, a commit that has passed its own wait could meet these sealed memtables inside fjall.
+        let commits = self.lock_commits()?;
         self.wait_for_workers()?;
         if !self.has_space() {
             return Err(EngineError::Full);
@@ -97,6 +101,7 @@ impl Store {
         for keyspace in self.keyspaces() {
             keyspace.rotate_memtable().map_err(engine_error)?;
         }
+        drop(commits);
         for keyspace in self.keyspaces() {
             while keyspace.sealed_memtable_count() > 0 {
                 self.check()?;
@@ -114,10 +119,15 @@ impl Store {
         if self.keyspaces().iter().all(|keyspace| keyspace.tree.version_free_list_len() == 0) {
             return;
         }
-        // The new batch makes the newest snapshot newer than all replaced files.
-        if self.put_own(OWN_KEYS.marker, &[]).is_err() {
-            return;
+        // The new batch makes the newest snapshot newer than all replaced files. It is left out if it would have to wait,
+        // because the merges for which it waits may need the space.
+        if is_behind(&self.headers) || self.put_own(OWN_KEYS.marker, &[]).is_ok() {
+            self.delete_replaced_files();
         }
+    }
+
+    /// Deletes the replaced files that are older than the newest batch or merge.
+    fn delete_replaced_files(&self) {
         for _ in 0..SNAPSHOTS_PER_CLEANUP {
             drop(self.database.snapshot());
         }
@@ -155,9 +165,7 @@ impl Store {
     /// # Errors
     /// A worker or a commit has failed.
     pub fn check(&self) -> Result<(), EngineError> {
-        if self.has_failed_merge.load(Ordering::Relaxed) {
-            return Err(EngineError::Full);
-        }
+        self.check_merges()?;
         self.database.persist(PersistMode::Buffer).map_err(engine_error)
     }
 
@@ -182,28 +190,49 @@ impl Store {
     }
 
     fn wait_for_keyspace(&self, keyspace: &Keyspace) -> Result<(), EngineError> {
-        let has_too_many_runs = || keyspace.tree.l0_run_count() > MAX_NEW_RUNS;
-        while keyspace.sealed_memtable_count() > MAX_SEALED || has_too_many_runs() {
+        self.check_merges()?;
+        while is_behind(keyspace) {
             self.check()?;
             std::thread::sleep(POLL_INTERVAL);
-            // fjall begins merges only after it has written a memtable, and these may all go to lower levels. No
-            // further memtable is written while commits wait, so idle workers would stay idle for ever.
-            if has_too_many_runs() && keyspace.sealed_memtable_count() == 0 && self.database.active_compactions() == 0 {
+            // fjall begins merges only when it opens and after it has written a memtable, and these may all go to lower
+            // levels. No further memtable is written while commits wait, so idle workers would stay idle for ever.
+            if keyspace.sealed_memtable_count() == 0 && self.database.active_compactions() == 0 {
                 self.merge_as_worker(keyspace)?;
             }
         }
         Ok(())
     }
 
-    /// Runs the merge that a worker would choose next. A failure has the same effect as that of a worker.
+    /// Runs one merge, if the keyspace has too many new tables and no merge runs. After a failure, commits are refused
+    /// until the database is opened again.
     fn merge_as_worker(&self, keyspace: &Keyspace) -> Result<(), EngineError> {
         self.check()?;
-        let strategy = Arc::clone(&keyspace.config.compaction_strategy);
-        if let Err(error) = keyspace.tree.compact(strategy, self.oldest_snapshot()) {
-            tracing::warn!(%error, "cannot merge new tables: the database has to be opened again");
-            self.has_failed_merge.store(true, Ordering::Relaxed);
+        self.reserve.provide(self.worker_bytes() + MARKER_BYTES)?;
+        let version = keyspace.tree.current_version().id();
+        // fjall tries only the level that is fullest for its size of tables. It does nothing if each merge of that level
+        // exceeds 50 tables. A larger size allows larger merges, and at last makes the new tables the fullest level.
+        let mut table_bytes = self.table_bytes;
+        while has_too_many_runs(keyspace) && !is_merging(keyspace) && keyspace.tree.current_version().id() == version {
+            let strategy = Arc::new(Leveled::default().with_table_target_size(table_bytes));
+            if let Err(error) = keyspace.tree.compact(strategy, self.oldest_snapshot()) {
+                tracing::warn!(%error, "cannot merge new tables: the database has to be opened again");
+                self.has_failed_merge.store(true, Ordering::Relaxed);
+                return Err(EngineError::Full);
+            }
+            if table_bytes > bytes_of_tables(keyspace) {
+                break;
+            }
+            table_bytes *= 2;
         }
-        self.check()
+        // The collector may wait too, and then cannot delete these files.
+        if keyspace.tree.current_version().id() != version {
+            self.delete_replaced_files();
+        }
+        Ok(())
+    }
+
+    fn check_merges(&self) -> Result<(), EngineError> {
+        if self.has_failed_merge.load(Ordering::Relaxed) { Err(EngineError::Full) } else { Ok(()) }
     }
 
     /// Returns the free bytes that fjall's workers need: to write memtables into tables, and for the next merge of each
@@ -240,6 +269,23 @@ impl Store {
         // If all tables are in one level, and that is too large for a first level, fjall begins a level above it.
         let is_only_level = levels.all(|bytes| bytes == 0);
         if is_only_level && first > FIRST_LEVEL_TABLES * self.table_bytes { new } else { new + first }
+    }
+}
+
+/// Returns whether a write into the keyspace has to wait.
+fn is_behind(keyspace: &Keyspace) -> bool {
+    keyspace.sealed_memtable_count() > MAX_SEALED || has_too_many_runs(keyspace)
+}
+
+fn has_too_many_runs(keyspace: &Keyspace) -> bool {
+    keyspace.tree.l0_run_count() > MAX_NEW_RUNS
+}
+
+/// Returns whether a worker or the collector merges tables of the keyspace now.
+fn is_merging(keyspace: &Keyspace) -> bool {
+    match &keyspace.tree {
+        AnyTree::Standard(tree) => tree.is_compacting(),
+        AnyTree::Blob(tree) => tree.index.is_compacting(),
     }
 }
 

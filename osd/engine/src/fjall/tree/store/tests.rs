@@ -1,6 +1,7 @@
 use std::path::Path;
 use std::sync::mpsc;
 
+use lsm_tree::compaction::MoveDown;
 use pando_test_support::wait::DEADLINE;
 
 use super::super::Tree;
@@ -10,17 +11,30 @@ use crate::EngineOptions;
 /// Runs of new tables at which fjall stops each commit until a merge has taken them.
 const STOPPING_RUNS: usize = 30;
 
-/// Opens a database with so many new tables of headers that commits wait. Nothing is asked to merge them.
-fn open_with_unmerged_tables(dir: &Path) -> Store {
-    // The collector ends with the tree.
-    let store = Tree::open(dir, &EngineOptions::default()).unwrap().store.clone();
+/// Opens a database without a collector, which ends with the tree.
+fn open(dir: &Path) -> Store {
+    Tree::open(dir, &EngineOptions::default()).unwrap().store.clone()
+}
+
+/// Writes a table with one header. fjall's workers do not learn of it.
+fn add_table(store: &Store, value: &[u8]) {
     let headers = &store.headers.tree;
+    let _ = headers.insert(OWN_KEYS.marker, value, store.database.supervisor.seqno.next());
+    headers.rotate_memtable().unwrap();
+    headers.flush(&headers.get_flush_lock(), 0).unwrap();
+}
+
+/// Adds so many new tables that commits wait. Nothing is asked to merge them.
+fn add_unmerged_tables(store: &Store) {
     for _ in 0..STOPPING_RUNS {
-        let _ = headers.insert(OWN_KEYS.marker, [], store.database.supervisor.seqno.next());
-        headers.rotate_memtable().unwrap();
-        headers.flush(&headers.get_flush_lock(), 0).unwrap();
+        add_table(store, b"newest");
     }
-    assert_eq!(headers.l0_run_count(), STOPPING_RUNS);
+    assert_eq!(store.headers.tree.l0_run_count(), STOPPING_RUNS);
+}
+
+fn open_with_unmerged_tables(dir: &Path) -> Store {
+    let store = open(dir);
+    add_unmerged_tables(&store);
     store
 }
 
@@ -38,6 +52,38 @@ fn i9_a_commit_merges_new_tables_that_no_worker_takes() {
     let store = open_with_unmerged_tables(dir.path());
     assert_eq!(within_deadline(&store, Store::wait_for_workers), Ok(()));
     assert!(store.headers.tree.l0_run_count() <= MAX_NEW_RUNS);
+    assert!(store.headers.tree.version_free_list_len() < STOPPING_RUNS, "older files are released");
+}
+
+#[test]
+fn i9_a_commit_goes_on_although_the_fullest_level_is_too_large_to_merge() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store { table_bytes: 1024, ..open(dir.path()) };
+    let large: Vec<u8> = (0..25_000_u32).flat_map(|n| crc32c::crc32c(&n.to_le_bytes()).to_le_bytes()).collect();
+    for level in [6, 5] {
+        add_table(&store, &large);
+        store.headers.tree.compact(Arc::new(MoveDown(0, level)), 0).unwrap();
+    }
+    add_unmerged_tables(&store);
+    assert_eq!(within_deadline(&store, Store::wait_for_workers), Ok(()));
+    assert_eq!(store.headers.tree.get(OWN_KEYS.marker, u64::MAX).unwrap().unwrap(), b"newest");
+}
+
+#[test]
+fn i9_replaced_files_are_released_without_a_wait_for_merges() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with_unmerged_tables(dir.path());
+    store.release_replaced();
+    assert_eq!(store.headers.tree.l0_run_count(), STOPPING_RUNS, "nothing was merged");
+    assert!(store.headers.tree.version_free_list_len() < STOPPING_RUNS);
+}
+
+#[test]
+fn i9_all_commits_are_refused_after_a_failed_merge() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.has_failed_merge.store(true, Ordering::Relaxed);
+    assert_eq!(store.wait_for_workers(), Err(EngineError::Full));
 }
 
 #[test]
