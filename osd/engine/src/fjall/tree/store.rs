@@ -44,7 +44,8 @@ pub(super) const MARKER_BYTES: u64 = 1 << 20;
 /// needs that much space before it frees any.
 pub(super) const MERGE_TABLES: u64 = 12;
 /// Tables that such a merge writes at most: 50 of the lower level, and those above them. A table with scattered keys needs
-/// that many. fjall begins the merge whatever space is free, and repeats it after each failure.
+/// that many. fjall begins the merge whatever space is free, and repeats it after each failure. Only
+/// [`Store::merge_as_worker`] may begin a larger one, if commits could not go on otherwise.
 const MAX_MERGE_TABLES: u64 = 56;
 /// Tables that fjall keeps in the first level below the new tables.
 const FIRST_LEVEL_TABLES: u64 = 4;

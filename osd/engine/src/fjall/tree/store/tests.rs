@@ -59,7 +59,8 @@ fn i9_a_commit_merges_new_tables_that_no_worker_takes() {
 fn i9_a_commit_goes_on_although_the_fullest_level_is_too_large_to_merge() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store { table_bytes: 1024, ..open(dir.path()) };
-    let large: Vec<u8> = (0..25_000_u32).flat_map(|n| crc32c::crc32c(&n.to_le_bytes()).to_le_bytes()).collect();
+    // With 400 KB each, level 5 is fuller than the new tables, and its merge into level 6 exceeds 50 tables.
+    let large: Vec<u8> = (0..100_000_u32).flat_map(|n| crc32c::crc32c(&n.to_le_bytes()).to_le_bytes()).collect();
     for level in [6, 5] {
         add_table(&store, &large);
         store.headers.tree.compact(Arc::new(MoveDown(0, level)), 0).unwrap();
