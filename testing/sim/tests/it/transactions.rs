@@ -11,7 +11,8 @@ use crate::scenarios::{SHORT, expect, file, holds, run, text};
 #[ignore = "slow: .ci/run runs it"]
 fn r18_an_operation_waits_for_a_lock_in_the_other_subtree() {
     let director = script("director", |cluster| async move {
-        let (client, other) = (cluster.connect().await?, cluster.connect().await?);
+        let client = cluster.connect().await?;
+        let other = cluster.connect().await?;
         for (path, data) in [("/h/a", "a"), ("/s/b", "b"), ("/t/c", "c")] {
             file(&client, path, data).await?;
         }
