@@ -13,6 +13,8 @@
 //! - open(2) refuses contradictory flags, such as O_TRUNC without write access.
 //! - A write by others than root leaves setgid on a file that its group may not execute, where it means nothing.
 //! - If several errors apply to a rename between two subtrees, Pando may return another one than Linux.
+//! - A rename between a directory and a file below it, whose name ends in `/`, has two errors. Kernels differ in which
+//!   one they return. Pando returns `ENOTDIR`.
 
 mod call;
 mod generate;
@@ -36,11 +38,15 @@ const TEST: &str = "sdk::posix::random_calls_answer_as_the_local_file_system_doe
 const STEPS: usize = 300;
 const SEEDS: u64 = 40;
 
-/// Returns whether Linux refuses a call because of a setting of the machine (`/proc/sys/fs/protected_*`), while Pando
-/// allows it. These settings also apply to a mount, because the kernel checks them before it calls the file system.
-fn is_deliberate(call: &Call, linux: &str) -> bool {
-    let refused = |errno: Errno| linux == format!("{:?}", Answer::Failed(errno));
+/// Returns whether a difference comes from the machine: from its kernel's version, or from `/proc/sys/fs/protected_*`.
+/// These settings also apply to a mount, because the kernel checks them before it calls the file system.
+fn is_deliberate(call: &Call, difference: &Difference) -> bool {
+    let failure = |errno: Errno| format!("{:?}", Answer::Failed(errno));
+    let refused = |errno: Errno| difference.linux == failure(errno);
     match call {
+        Call::Rename(from, to, _) if from.ends_with('/') || to.ends_with('/') => {
+            difference.pando == failure(Errno::ENOTDIR) && (refused(Errno::EINVAL) || refused(Errno::ENOTEMPTY))
+        }
         Call::Link(..) => refused(Errno::EPERM),
         Call::Open { how: OpenHow { create: true, .. }, .. } | Call::WriteFile(..) => refused(Errno::EACCES),
         _ => false,
@@ -149,7 +155,7 @@ impl Comparison {
         loop {
             let difference = self.run(plan)?;
             match plan.steps().get(difference.at) {
-                Some(step) if is_deliberate(&step.call, &difference.linux) => plan.chosen.remove(difference.at),
+                Some(step) if is_deliberate(&step.call, &difference) => plan.chosen.remove(difference.at),
                 _ => return Some(difference),
             };
         }
