@@ -20,7 +20,8 @@ use pando_proto::mds::{
     AwaitMapRequest, ImportFrame, ImportResponse, MergeRequest, PrepareRequest, PrepareResponse, StatRequest, Target,
 };
 use pando_proto::mon::{
-    CommitMoveRequest, DecideTransactionRequest, MergeSubtreeRequest, SetInheritedLimitsRequest, SplitSubtreeRequest,
+    CommitMoveRequest, DecideTransactionRequest, MergeSubtreeRequest, Osd, SetInheritedLimitsRequest,
+    SplitSubtreeRequest,
 };
 use pando_proto::osd::{CommitRequest, CommitResponse, ObjectId, RaiseFenceResponse, TrimKind};
 use pando_proto::{ClientId, Epoch, Error, Ino, MAX_MESSAGE_BYTES, Rank, Reason, ShardId, SubtreeId};
@@ -69,6 +70,10 @@ pub trait Mons {
     fn allocate_inos(&self, shard: ShardId, count: u64) -> Io<(Ino, u64)>;
     /// Returns the bytes that are used on all OSDs, and the bytes of files that can still be written.
     fn usage(&self) -> Io<(u64, u64)>;
+    /// Returns all OSDs, with the space of their disks.
+    fn list_osds(&self) -> Io<Vec<Osd>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
     /// Evicts sessions.
     fn evict(&self, clients: Vec<ClientId>) -> Io<()>;
     /// Makes the OSDs refuse the present tokens of a session, if the subtree still has this epoch (R54). Returns the
@@ -203,6 +208,11 @@ impl Mons for RankMons {
             let status = client.admin().status().await?;
             Ok((status.used_bytes, status.writable_bytes))
         })
+    }
+
+    fn list_osds(&self) -> Io<Vec<Osd>> {
+        let client = self.client.clone();
+        Box::pin(async move { client.admin().list_osds().await })
     }
 
     fn evict(&self, clients: Vec<ClientId>) -> Io<()> {

@@ -24,6 +24,7 @@ use pando_rpc::Clock;
 use tokio::sync::Notify;
 
 use crate::backends::{Io, Page, Records};
+use crate::room::Room;
 
 /// A placement group that refused a batch counts as exhausted for so long, whatever it reports. A database reports
 /// nothing, so the next change then tries again.
@@ -113,13 +114,14 @@ impl FullPgs {
     }
 }
 
-/// The metadata pool, whose answers update the [`FullPgs`].
+/// The metadata pool, whose answers update the [`FullPgs`], and whose commits update the [`Room`].
 #[derive(Clone)]
 pub(crate) struct WatchedRecords(Rc<Watcher>);
 
 struct Watcher {
     pool: Rc<dyn Records>,
     full_pgs: Rc<FullPgs>,
+    room: Rc<Room>,
     map: MapWatch,
     clock: Arc<dyn Clock>,
 }
@@ -133,13 +135,19 @@ impl Watcher {
 }
 
 impl WatchedRecords {
-    pub fn new(pool: Rc<dyn Records>, full_pgs: Rc<FullPgs>, map: MapWatch, clock: Arc<dyn Clock>) -> Self {
-        Self(Rc::new(Watcher { pool, full_pgs, map, clock }))
+    pub fn new(
+        pool: Rc<dyn Records>,
+        full_pgs: Rc<FullPgs>,
+        room: Rc<Room>,
+        map: MapWatch,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self(Rc::new(Watcher { pool, full_pgs, room, map, clock }))
     }
 
     /// Asks a placement group for its fullness.
     async fn probe(&self, pg: PgId, shard: ShardId) {
-        let Watcher { pool, full_pgs, map, clock } = &*self.0;
+        let Watcher { pool, full_pgs, map, clock, .. } = &*self.0;
         let mut fullness = Fullness::NotFull;
         if !map.current().stores.metadata_in_database {
             // No fence is below epoch 0, so the request writes nothing.
@@ -168,6 +176,8 @@ impl Records for WatchedRecords {
     fn commit(&self, request: CommitRequest) -> Io<CommitResponse> {
         let watcher = Rc::clone(&self.0);
         let shard = ShardId(request.shard as u16);
+        let bytes: usize = request.puts.iter().map(|record| record.key.len() + record.value.len()).sum();
+        watcher.room.note_sent(&watcher.map.current(), shard, bytes as u64);
         let committing = watcher.pool.commit(request);
         Box::pin(async move {
             let outcome = committing.await;

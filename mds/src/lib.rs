@@ -11,7 +11,8 @@
 //! | `imported_caches` | caches that other ranks send for a move |
 //! | `ownership`, `command`, `results`, `deps` | shared definitions |
 //! | `session`, `dedup` | sessions of clients; requests that have run (R9) |
-//! | [`load`], `memory`, `topology`, `full_pgs` | load reports, the budget of all caches, which subtree is where, placement groups without space |
+//! | [`load`], `memory`, `topology` | load reports, the budget of all caches, which subtree is where |
+//! | `room`, `full_pgs` | the free space of the disks, placement groups without space |
 //! | `trace`, `activity` | the waits of one request; the counters of all, for metrics and heartbeats |
 //! | [`backends`] | records, objects, mons and other ranks behind small traits |
 //!
@@ -44,6 +45,7 @@ pub mod program;
 pub mod rank;
 mod registry;
 mod results;
+mod room;
 mod services;
 mod session;
 mod subtree;

@@ -18,6 +18,7 @@
 //! | `fetches` | a part: records that operations miss (R8) |
 //! | `freezer` | a part: the freeze for a split, merge or move (R11, R12) |
 //! | `effects` | events for these parts, and their effects |
+//! | `fill_shard`, `relief` | the shard for new records (R82); bodies that leave overfull disks (R83) |
 //! | `stop` | the end of the actor |
 //! | `resolve_directory`, `cache_copy` | the directory for a split; the copy of the cache for a move |
 //! | `inos`, `merging`, `routes`, `statfs` | one task each that operations may wait for |
@@ -29,6 +30,7 @@ mod commits;
 mod effects;
 mod errors;
 mod fetches;
+mod fill_shard;
 mod freezer;
 mod inherited_limits;
 mod inos;
@@ -44,6 +46,7 @@ mod permits;
 mod purges;
 mod raise_routes;
 mod reclaims;
+mod relief;
 mod replies;
 mod resolve_directory;
 mod routes;

@@ -28,6 +28,7 @@ use crate::full_pgs::{self, FullPgs, WatchedRecords};
 use crate::memory::Memory;
 use crate::ownership::{Ownership, ownership};
 use crate::registry::{SubtreeHandle, SubtreeRegistry};
+use crate::room::Room;
 use crate::subtree::{ActorDeps, CheckBudget, MapChanged, Stop, Subtree};
 use crate::takeover::take_over;
 use crate::topology::TopologyCache;
@@ -55,9 +56,19 @@ const MAX_PENDING_COMMANDS: usize = 16;
 pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: RankDeps, memory: Memory) {
     let full_pgs = Rc::<FullPgs>::default();
     let pool = Rc::clone(&deps.backends.records);
-    let records = WatchedRecords::new(pool, Rc::clone(&full_pgs), deps.map.clone(), Arc::clone(&registry.clock));
+    let room = Rc::<Room>::default();
+    let records = WatchedRecords::new(
+        pool,
+        Rc::clone(&full_pgs),
+        Rc::clone(&room),
+        deps.map.clone(),
+        Arc::clone(&registry.clock),
+    );
     deps.backends.records = Rc::new(records.clone());
-    let watching_space = full_pgs::watch(records);
+    let watching_room = Rc::clone(&room).watch(Rc::clone(&deps.backends.mons), deps.map.clone());
+    let watching_space = async {
+        tokio::join!(biased; full_pgs::watch(records), watching_room);
+    };
     tokio::pin!(watching_space);
     let pending = Arc::clone(&registry);
     let context = RankContext {
@@ -70,6 +81,7 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: Ra
         warm_caches: WarmCaches::default(),
         transaction_counter: Rc::default(),
         full_pgs,
+        room,
     };
     let mut map = context.deps.map.clone();
     let mut supervisors = JoinSet::new();
@@ -271,6 +283,7 @@ impl SubtreeSupervisor {
             control: control.clone(),
             transaction_counter: Rc::clone(&self.context.transaction_counter),
             full_pgs: Rc::clone(&self.context.full_pgs),
+            room: Rc::clone(&self.context.room),
         };
         let (address, ended) = Subtree::launch(actor_deps, opened);
         registry.serve(own.subtree, Some(SubtreeHandle { address: address.clone(), control }));

@@ -45,6 +45,7 @@ mod reads;
 mod recipient;
 mod recovery;
 mod registration;
+mod restarts;
 mod service;
 mod start;
 mod storage;

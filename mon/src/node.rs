@@ -250,6 +250,7 @@ impl Node {
         self.connect_peers();
         self.ask_peers();
         self.reads.tick();
+        self.refuse_reads_without_majority();
         self.leading.as_mut().unwrap_or(&mut self.former_leader).expire_reports(now, &self.map);
         if self.is_ready_leader() {
             self.propose_due_commands(now);
@@ -261,7 +262,14 @@ impl Node {
     fn propose_due_commands(&mut self, now: Duration) {
         let Some(leader) = &mut self.leading else { return };
         self.storage.tick(now, &self.map, || !leader.reachability.pairs(&self.map).is_empty());
-        for command in leader.due_commands(now, self.clock.wall_nanos(), &self.map) {
+        let due = leader.due_commands(now, self.clock.wall_nanos(), &self.map);
+        for command in due.into_iter().chain(self.storage.due_commands(now, &self.map)) {
+            self.propose(&command, None);
+        }
+        // Without the first condition, each tick would repeat the command until it is applied.
+        if self.pending.is_empty()
+            && let Some(command) = self.map.due_growth()
+        {
             self.propose(&command, None);
         }
     }
@@ -393,7 +401,8 @@ impl Node {
     fn not_leader(&self) -> Error {
         let leader = self.leader();
         if leader == 0 || leader == self.id {
-            let error = Error::new(Reason::Unavailable, "the mons have no leader at the moment");
+            let cause = self.missing_majority().unwrap_or_else(|| "the mons have no leader at the moment".to_owned());
+            let error = Error::new(Reason::Unavailable, cause);
             return error.retry_after(self.tick * 2);
         }
         Error::new(Reason::NotOwner, format!("mon {leader} leads, not this one"))

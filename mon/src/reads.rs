@@ -102,6 +102,11 @@ impl Reads {
         Some([self.prefix.as_slice(), &self.last_context.to_be_bytes()].concat())
     }
 
+    /// Removes and returns the reads whose confirmation is not requested.
+    pub(crate) fn take_waiting(&mut self) -> Vec<Waiter> {
+        std::mem::take(&mut self.waiting)
+    }
+
     /// Counts a tick. Confirmations that are overdue will be requested again.
     pub(crate) fn tick(&mut self) {
         self.tick += 1;

@@ -1,13 +1,15 @@
-//! The leader's observations of the stored data: scrubs, the filling of disks, the progress of moves, and the spread of
-//! primaries. All of it is in memory. All times are boottime.
+//! The leader's observations of the stored data: scrubs, the filling of disks, the progress of moves, restarts, and the
+//! spread of primaries. All of it is in memory. All times are boottime.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Feature, add_scrub_report, placement};
+use pando_cluster_map::{ClusterMap, Command, DaemonState, Feature, Osd, add_scrub_report, placement};
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::mon::{DemoteMemberRequest, PoolOutlook, ScrubReport};
 use pando_proto::{OsdId, PgId};
+
+use crate::restarts::Restarts;
 
 /// The time between two looks at the placement groups.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -15,6 +17,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PLAN_INTERVAL: Duration = Duration::from_secs(10);
 /// Primaries change only when no copy was missing and no connection was broken for this time.
 const CALM_TIME: Duration = Duration::from_secs(10);
+/// The calm time after which avoided OSDs get copies again. It doubles with each try, because a broken connection or
+/// a lack of space shows only during a move.
+const MIN_AVOIDANCE_TIME: Duration = Duration::from_secs(30);
+const MAX_AVOIDANCE_DOUBLINGS: u32 = 7;
 /// Placement groups that one OSD hands over at a time.
 const MAX_HANDOVERS: usize = 4;
 /// The rate of a disk is that of the last one to two periods of this length.
@@ -68,6 +74,8 @@ pub(crate) struct StorageStatus {
     pub copies: CopyProgress,
     /// The time until each disk is full, if it is filling.
     pub disks_full_in: BTreeMap<OsdId, Duration>,
+    /// The OSDs that restart again and again, with the time that their latest restarts have taken.
+    pub restart_loops: BTreeMap<OsdId, Duration>,
 }
 
 /// See the [module](self).
@@ -75,6 +83,11 @@ pub(crate) struct StorageStatus {
 pub(crate) struct StorageWatch {
     scrubs: BTreeMap<OsdId, ScrubReport>,
     disks: BTreeMap<OsdId, DiskHistory>,
+    restarts: Restarts,
+    /// The tries to use avoided OSDs again, since the last long time without need for one.
+    retries: u32,
+    /// The OSDs that are avoided because a move has filled their disks.
+    filled_by_moves: BTreeSet<OsdId>,
     checked_at: Option<Duration>,
     /// The time since which nothing has disturbed the placement groups.
     calm_since: Duration,
@@ -114,6 +127,10 @@ impl StorageWatch {
         self.count_copies(now, map);
         // This mon did not lead all the time, so it knows nothing about the last seconds.
         let has_gap = age.is_none_or(|age| age > CALM_TIME);
+        if has_gap {
+            self.restarts.forget();
+        }
+        self.restarts.observe(now, map);
         if has_gap || !self.joiners.is_empty() || has_broken_links() {
             self.calm_since = now;
         }
@@ -134,10 +151,55 @@ impl StorageWatch {
         }
     }
 
+    /// Returns the commands that follow from the last check.
+    pub fn due_commands(&mut self, now: Duration, map: &ClusterMap) -> Vec<Command> {
+        if self.checked_at != Some(now) || !map.supports(Feature::HostSpread) {
+            return Vec::new();
+        }
+        let mut commands = self.due_retries(now, map);
+        // The planner counts placement groups, and one of them may be too large for its destination (R66).
+        let joining: BTreeSet<OsdId> = self.joiners.iter().map(|(_, osd)| *osd).collect();
+        for id in joining {
+            if self.is_full(id) && !placement::optional_moves_to(map, id).is_empty() {
+                self.filled_by_moves.insert(id);
+                commands.push(Command::CancelMoves(DaemonState { id: id.0, incarnation: map.osds[&id].incarnation }));
+            }
+        }
+        commands
+    }
+
+    fn is_full(&self, osd: OsdId) -> bool {
+        self.disks.get(&osd).is_some_and(|disk| disk.last.writable_bytes == 0)
+    }
+
+    /// Returns the commands that let copies move to avoided OSDs, if it is time for a try (R66, R80).
+    fn due_retries(&mut self, now: Duration, map: &ClusterMap) -> Vec<Command> {
+        if now.saturating_sub(self.calm_since) < MIN_AVOIDANCE_TIME * (1 << self.retries) {
+            return Vec::new();
+        }
+        self.filled_by_moves.retain(|id| map.osds.get(id).is_some_and(|osd| osd.is_avoided));
+        let avoided: Vec<_> =
+            map.osds.iter().filter(|(id, osd)| osd.is_avoided && osd.up && !self.is_full(**id)).collect();
+        let can_spread = !avoided.is_empty() && placement::crowded_hosts(map).values().any(|host| host.movable > 0);
+        let needed = avoided.into_iter().filter(|(id, _)| can_spread || self.filled_by_moves.contains(id));
+        let retry = |(id, osd): (&OsdId, &Osd)| {
+            Command::StopAvoidingOsd(DaemonState { id: id.0, incarnation: osd.incarnation })
+        };
+        let commands: Vec<Command> = needed.map(retry).collect();
+        if commands.is_empty() {
+            self.retries = 0;
+        } else {
+            self.retries = MAX_AVOIDANCE_DOUBLINGS.min(self.retries + 1);
+            self.calm_since = now;
+        }
+        commands
+    }
+
     fn count_copies(&mut self, now: Duration, map: &ClusterMap) {
         let has_joined = |(id, osd): &&(PgId, OsdId)| map.pgs.get(id).is_some_and(|pg| pg.members.contains(osd));
         let ended = self.joiners.iter().filter(has_joined).count();
-        self.joiners = map.pgs.iter().flat_map(|(id, pg)| pg.joining.iter().map(|osd| (*id, *osd))).collect();
+        let served = map.pgs.iter().filter(|(id, _)| map.primary(**id).is_some());
+        self.joiners = served.flat_map(|(id, pg)| pg.joining.iter().map(|osd| (*id, *osd))).collect();
         let (since, done) = self.copies.unwrap_or((now, 0));
         self.copies = (!self.joiners.is_empty()).then_some((since, done + ended));
         if self.joiners.is_empty() {
@@ -154,12 +216,14 @@ impl StorageWatch {
 
     pub fn status(&self, now: Duration, map: &ClusterMap) -> StorageStatus {
         let (since, done) = self.copies.unwrap_or((now, 0));
-        let joining: usize = map.pgs.values().map(|pg| pg.joining.len()).sum();
+        let served = map.pgs.iter().filter(|(id, _)| map.primary(**id).is_some());
+        let joining: usize = served.map(|(_, pg)| pg.joining.len()).sum();
         let planned = self.planned_copies.filter(|_| joining > 0).map_or(0, |(_, total)| total);
         let remaining = planned.saturating_sub(done).max(joining);
         let time_left = (done > 0).then(|| now.saturating_sub(since).mul_f64(remaining as f64 / done as f64));
         StorageStatus {
             scrub: self.scrub(map),
+            restart_loops: self.restarts.loops(now),
             pools: self.outlooks(map),
             copies: CopyProgress { done, remaining, time_left },
             disks_full_in: self.disks.iter().filter_map(|(osd, disk)| Some((*osd, disk.time_until_full()?))).collect(),
@@ -192,7 +256,7 @@ impl StorageWatch {
                 .iter()
                 .filter(|(osd, _)| loads.get(osd).is_some_and(|load| load.pool > 0) && map.osds[osd].up);
             let seconds_until_full =
-                disks.filter_map(|(_, disk)| disk.time_until_full()).min().map(|time| time.as_secs());
+                disks.filter_map(|(_, disk)| disk.time_until_full()).min().map(|time| time.as_secs_f64().ceil() as u64);
             Some(PoolOutlook { pool: pool.0, name: map.pools.get(&pool)?.name.clone(), seconds_until_full })
         };
         pools.into_iter().filter(|(_, is_external)| !is_external).filter_map(outlook).collect()
@@ -201,7 +265,7 @@ impl StorageWatch {
 
 #[cfg(test)]
 mod tests {
-    use pando_cluster_map::{FEATURE_LEVEL, Osd, Pg, Pool};
+    use pando_cluster_map::{FEATURE_LEVEL, Pg, Pool};
     use pando_proto::ids::DATA_POOL;
 
     use super::*;
@@ -236,6 +300,46 @@ mod tests {
         assert_eq!(until_full_after(2..101, &|at| (1000 - at) * GIB), Some(900));
         let after_the_writes = until_full_after(101..300, &|_| 900 * GIB);
         assert!(after_the_writes.unwrap() > 4_000_000, "only the slow disk fills");
+    }
+
+    #[test]
+    fn r66_a_move_that_fills_its_destination_is_cancelled_and_tried_again_later() {
+        let (mut map, mut watch) = (map(), StorageWatch::default());
+        map.osds.entry(OsdId(2)).or_default().host = "second".into();
+        map.osds.insert(OsdId(3), Osd { up: true, weight: 1000, host: "third".into(), ..Osd::default() });
+        let pg = map.pgs.values_mut().next().unwrap();
+        pg.joining.push(OsdId(3));
+        pg.leaving.push(OsdId(2));
+        let mut due = |map: &ClusterMap, now: u64, writable_bytes: u64| {
+            watch.report_disk(OsdId(3), writable_bytes, seconds(now));
+            watch.tick(seconds(now), map, || false);
+            watch.due_commands(seconds(now), map)
+        };
+        let state = DaemonState { id: 3, incarnation: 0 };
+        assert_eq!(due(&map, 0, 1), []);
+        assert_eq!(due(&map, 1, 0), [Command::CancelMoves(state)]);
+
+        map.pgs.values_mut().for_each(|pg| *pg = Pg { members: pg.members.clone(), ..Pg::default() });
+        map.osds.entry(OsdId(3)).or_default().is_avoided = true;
+        assert!((2..31).all(|now| due(&map, now, 1).is_empty()));
+        assert_eq!(due(&map, 31, 1), [Command::StopAvoidingOsd(state)]);
+    }
+
+    #[test]
+    fn r80_an_avoided_osd_gets_further_tries_while_copies_share_a_host() {
+        let (mut map, mut watch) = (map(), StorageWatch::default());
+        let avoided = Osd { up: true, weight: 1000, host: "other".into(), is_avoided: true, ..Osd::default() };
+        map.osds.insert(OsdId(3), avoided);
+        let mut tries = |map: &ClusterMap, times: std::ops::Range<u64>| {
+            let is_try = |now: &u64| {
+                watch.tick(seconds(*now), map, || false);
+                !watch.due_commands(seconds(*now), map).is_empty()
+            };
+            times.filter(is_try).collect::<Vec<_>>()
+        };
+        assert_eq!(tries(&map, 0..300), [30, 90, 210]);
+        map.osds.get_mut(&OsdId(2)).unwrap().host = "third".into();
+        assert_eq!(tries(&map, 300..1000), [0; 0]);
     }
 
     #[test]

@@ -58,6 +58,8 @@ pub struct Config {
     pub cluster: Option<[u8; 16]>,
     /// Failure domain: replicas are spread over hosts.
     pub host: String,
+    /// A new data directory is refused in the place of an OSD that the map still has, whatever disk it is on (R81).
+    pub is_strict: bool,
     /// The relative share of data; the usual value is 1000.
     pub weight: u32,
     /// Engine calls run on the runtime instead of threads, and each commit takes `inline_sync`. For simulation.
@@ -85,6 +87,7 @@ impl Config {
             storage,
             cluster: None,
             host: "localhost".to_owned(),
+            is_strict: false,
             weight: 1000,
             inline_io: false,
             inline_sync: Duration::from_micros(200),

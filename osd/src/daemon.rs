@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, Feature};
 use pando_mon_client::{Daemon, MonClient, OsdReport};
 use pando_proto::mon::{ActivityReport, RegisterOsdRequest};
-use pando_proto::{Error, OsdId, Reason};
+use pando_proto::{Epoch, Error, OsdId, Reason};
 use pando_rpc::{Env, HttpPort, Lease};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -22,6 +22,7 @@ use crate::config::{Config, Storage};
 use crate::engine::commit::StatsReader;
 use crate::engine::{self, Directory, Engine, EngineError, EngineOptions};
 use crate::engine_io::EngineIo;
+use crate::identity;
 use crate::links::Links;
 use crate::pg::MapView;
 use crate::pgs::{Osd, REQUEST_MEMORY_KIB};
@@ -38,6 +39,8 @@ const HELD_BYTES_REST_FACTOR: u32 = 20;
 const USAGE_INTERVAL: Duration = Duration::from_millis(200);
 /// Placement groups that an OSD copies to the bucket at the same time.
 const MAX_UPLOADS: usize = 4;
+/// The time for which a new data directory waits for the map before it is created.
+const EARLY_MAP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time for giving the lease back.
 const LEASE_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -114,6 +117,7 @@ pub fn start(config: Config, env: Env) -> BoxFuture<'static, Result<Handle, Erro
 }
 
 async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
+    refuse_bare_directory(&config, &env).await?;
     let (engine, directory) = open(&config)?;
     let listener = pando_rpc::bind(&env.net, config.listen)
         .await
@@ -132,6 +136,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     let saved = saved_map::load(&*engine)?;
     let stored = disk.reads.run(|engine| engine.pgs()).await.map_err(storage_error)?;
     let map = saved_map::fetch_map(&config, &mon, directory.uuid(), saved.as_ref()).await?;
+    let own = identity::describe(&config, directory.uuid(), &advertised);
     // The mons refuse the registration of another cluster's OSD.
     if directory.cluster().or(config.cluster).is_none_or(|own| own == map.cluster_id) {
         if saved.is_none() {
@@ -142,10 +147,11 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         if saved.is_none() && map.osds.values().all(|osd| osd.uuid != directory.uuid()) {
             saved_map::check_bucket(&config, &mon, &map).await?;
         }
+        identity::check(&config, &env.net, &mon, map, &own).await?;
     }
-    let mut request = registration(&config, &directory, advertised, usage.total_bytes);
+    let mut request = registration(&config, &directory, own, usage.total_bytes);
     request.seen_map = saved.as_ref().map(|saved| saved.version().to_proto());
-    let registered = mon.register_osd(request).await?;
+    let registered = mon.register_osd(request.clone()).await?;
     bind_to_cluster(&config, &directory, &registered.cluster_id)?;
     let map = registered.map.as_ref().ok_or_else(|| Error::new(Reason::Internal, "the mon sent no map"))?;
     let map = Arc::new(ClusterMap::from_proto(map)?);
@@ -171,7 +177,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         bucket_problems: Default::default(),
         uploads: Arc::new(Semaphore::new(MAX_UPLOADS)),
         lease: Arc::clone(&lease),
-        move_pacer: Default::default(),
+        sync_pacer: Default::default(),
         space: Arc::clone(&space),
         map: mon.watch(Arc::clone(&map), env.shutdown.clone()),
         mon: mon.clone(),
@@ -224,6 +230,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
             () = bucket::watch(&osd) => {}
             () = saving => {}
             () = scrubber.run() => {}
+            () = name_directory(&osd, request) => {}
         }
         // The OSD refuses everything from here on, before the mon may give its work to others (R13).
         osd.lease.give_up();
@@ -245,17 +252,56 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     Ok(Handle { address, id: me, failure, commit_stats, stopped })
 }
 
-fn registration(config: &Config, directory: &Directory, address: String, total_bytes: u64) -> RegisterOsdRequest {
+fn registration(
+    config: &Config,
+    directory: &Directory,
+    own: pando_cluster_map::Osd,
+    total_bytes: u64,
+) -> RegisterOsdRequest {
     RegisterOsdRequest {
         cluster_id: directory.cluster().or(config.cluster).map(|id| Bytes::copy_from_slice(&id)).unwrap_or_default(),
         uuid: Bytes::copy_from_slice(&directory.uuid()),
         boot_id: Bytes::copy_from_slice(uuid::Uuid::new_v4().as_bytes()),
-        address,
-        host: config.host.clone(),
+        address: own.address,
+        data_dir: own.data_dir,
+        mount_point: own.mount_point,
+        host: own.host,
         weight: config.weight,
         total_bytes,
         weighs_nothing: config.weight == 0,
         ..RegisterOsdRequest::default()
+    }
+}
+
+/// Refuses an empty directory in the place of a known one before anything is written to it (R81). If the mons do not
+/// answer at once, the check before the registration does that.
+async fn refuse_bare_directory(config: &Config, env: &Env) -> Result<(), Error> {
+    let Storage::Directory { path, .. } = &config.storage else { return Ok(()) };
+    if engine::directory::has_superblock(path) {
+        return Ok(());
+    }
+    let mon = MonClient::new(Arc::clone(&env.net), config.mons.clone())?;
+    let Ok(Ok(map)) = tokio::time::timeout(EARLY_MAP_TIMEOUT, mon.get_map(Epoch(0))).await else { return Ok(()) };
+    let address = pando_grammar::address::advertised(config.advertise.as_deref(), config.listen);
+    identity::check_place(config, &map, &identity::describe(config, [0; 16], &address))
+}
+
+/// Repeats the registration when the mons begin to store the paths of directories, which is at the end of an update
+/// (R81). The future never ends.
+async fn name_directory(osd: &Osd, request: RegisterOsdRequest) {
+    let mut maps = osd.map.clone();
+    let is_due = |map: &ClusterMap| {
+        let own = map.osds.get(&osd.me).filter(|own| own.up && own.boot_id == request.boot_id);
+        map.supports(Feature::Locations) && own.is_some_and(|own| own.data_dir != request.data_dir)
+    };
+    loop {
+        if is_due(&maps.current())
+            && osd.lease.is_valid()
+            && let Err(error) = osd.mon.register_osd(request.clone()).await
+        {
+            tracing::debug!(%error, "the mons did not get the path of the data directory");
+        }
+        maps.changed().await;
     }
 }
 

@@ -23,9 +23,9 @@ mod config;
 mod daemon;
 mod disk_watchdog;
 mod engine_io;
+mod identity;
 mod links;
 mod metrics;
-mod move_pacer;
 mod pg;
 mod pgs;
 pub mod program;
@@ -33,6 +33,7 @@ mod saved_map;
 mod scrubber;
 mod services;
 mod space;
+mod sync_pacer;
 mod wire;
 
 pub use config::{Config, Storage};

@@ -18,9 +18,9 @@ use crate::activity::OsdActivity;
 use crate::bucket::BucketState;
 use crate::engine_io::EngineIo;
 use crate::links::Links;
-use crate::move_pacer::MovePacer;
 use crate::pg::{self, Client, Input, MapView, MemoryPermit};
 use crate::space::Space;
+use crate::sync_pacer::SyncPacer;
 use crate::wire;
 
 /// Memory for requests without an answer, in units of 1 KiB.
@@ -50,8 +50,8 @@ pub(crate) struct Osd {
     pub uploads: Arc<Semaphore>,
     /// The lease from the mon. Without it, the OSD answers no clients (R13).
     pub lease: Arc<Lease>,
-    /// The pauses of moves.
-    pub move_pacer: MovePacer,
+    /// The pauses of syncs that are not urgent.
+    pub sync_pacer: SyncPacer,
     /// The space of the disk.
     pub space: Arc<Space>,
     /// The newest map that has arrived.

@@ -75,6 +75,10 @@ struct Settings {
     /// Failure domain: replicas are spread over hosts [default: localhost].
     #[arg(long)]
     host: Option<String>,
+    /// Refuse an empty data directory where a known OSD was, until `pando osd rm` has removed that one. Without this
+    /// flag, such a directory is refused only if its disk is not mounted.
+    #[arg(long)]
+    strict: bool,
     /// Relative share of data; 1000 is usual [default: 1000].
     #[arg(long)]
     weight: Option<u32>,
@@ -97,6 +101,7 @@ impl Settings {
             credential: self.credential.or(file.credential),
             engine: self.engine.or(file.engine),
             host: self.host.or(file.host),
+            strict: self.strict || file.strict,
             weight: self.weight.or(file.weight),
             cache_bytes: self.cache_bytes.or(file.cache_bytes),
             full_ratio_percent: self.full_ratio_percent.or(file.full_ratio_percent),
@@ -126,6 +131,7 @@ impl Settings {
         config.cluster = cluster;
         config.http = http.or(self.http, self.http_name, self.http_cert).parse(0).map_err(Error::msg)?;
         config.advertise = advertise;
+        config.is_strict = self.strict;
         if let Some(host) = self.host {
             config.host = host;
         }

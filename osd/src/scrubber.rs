@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Feature, MAX_LISTED_DAMAGE, add_scrub_report, settings};
+use bytes::Bytes;
+use pando_cluster_map::{ClusterMap, Feature, MAX_LISTED_DAMAGE, add_scrub_report, scrub_rate, settings};
 use pando_osd_core::{Cursor, ObjectKey, PageQuery, PageRange, ScrubOutcome, keys};
 use pando_proto::mon::{Damage, DamageCause, ScrubRecord, ScrubReport};
+use pando_proto::osd::ScrubCheckpoint;
 use pando_proto::{Ino, PgId};
 use pando_rpc::Clock;
 use parking_lot::Mutex;
@@ -35,6 +37,9 @@ const MAX_RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 const RECHECK_BYTES: u64 = 4 << 20;
 /// A smaller page counts as so many bytes for the rate.
 const MIN_PAGE_BYTES: u64 = 64 << 10;
+
+/// A scrub stores its checkpoint each time that it has read so many bytes (R79).
+const CHECKPOINT_BYTES: u64 = 32 << 20;
 
 /// The stored result of a placement group, as far as this OSD knows.
 struct Known {
@@ -136,10 +141,42 @@ impl Scrubber {
         tokio::join!(biased; polling, rechecking, self.scrub_due_pgs());
     }
 
+    /// Reads a record of the own copy. An unreadable one counts as missing, and the next scrub replaces it.
+    async fn read(&self, pg: PgId, key: Bytes) -> Option<Bytes> {
+        self.osd.disk.reads.run(move |engine| engine.get(pg, &key)).await.ok()?
+    }
+
     async fn read_record(&self, pg: PgId) -> Option<ScrubRecord> {
-        // An unreadable record counts as missing. The next scrub replaces it.
-        let stored = self.osd.disk.reads.run(move |engine| engine.get(pg, &keys::SCRUB)).await.ok()??;
-        ScrubRecord::decode(stored).ok()
+        ScrubRecord::decode(self.read(pg, keys::SCRUB).await?).ok()
+    }
+
+    /// Returns the end of the last complete scrub, or 0.
+    async fn last_finished_at(&self, pg: PgId) -> i64 {
+        self.read_record(pg).await.map_or(0, |record| record.finished_at)
+    }
+
+    /// Returns the progress that an earlier process or primary has made in this round, or the beginning of a scrub.
+    async fn stored_progress(&self, pg: PgId, round: u64) -> Progress {
+        let finished_at = self.last_finished_at(pg).await;
+        let stored = self.read(pg, keys::SCRUB_CHECKPOINT).await.and_then(|value| ScrubCheckpoint::decode(value).ok());
+        match stored {
+            Some(ScrubCheckpoint { cursor: Some(cursor), record: Some(record), previous_finished_at })
+                if record.round == round && previous_finished_at == finished_at =>
+            {
+                Progress { cursor: cursor.into(), record }
+            }
+            _ => Progress { cursor: Cursor::default(), record: ScrubRecord { round, ..ScrubRecord::default() } },
+        }
+    }
+
+    /// Stores the progress in the placement group. If a checkpoint is lost, the one before it counts.
+    async fn store_checkpoint(&self, pg: PgId, progress: &Progress) -> Result<(), Interrupted> {
+        let checkpoint = ScrubCheckpoint {
+            cursor: Some(progress.cursor.clone().into()),
+            record: Some(progress.record.clone()),
+            previous_finished_at: self.last_finished_at(pg).await,
+        };
+        self.send(pg, Input::StoreScrubRecord(keys::SCRUB_CHECKPOINT, checkpoint.encode_to_vec().into())).await
     }
 
     async fn load_records(&self) {
@@ -164,10 +201,10 @@ impl Scrubber {
             for pg in due {
                 let round = self.osd.map.current().scrub_round;
                 let begun = interrupted.remove(&pg).filter(|progress| progress.record.round == round);
-                let mut progress = begun.unwrap_or_else(|| Progress {
-                    cursor: Cursor::Records(keys::REPLICATED),
-                    record: ScrubRecord { round, ..ScrubRecord::default() },
-                });
+                let mut progress = match begun {
+                    Some(progress) => progress,
+                    None => self.stored_progress(pg, round).await,
+                };
                 *self.running.lock() = Some(pg);
                 if let Err(cause) = self.scrub(pg, &mut progress).await {
                     tracing::debug!(%pg, ?cause, "a scrub is interrupted, and goes on later");
@@ -202,7 +239,12 @@ impl Scrubber {
 
     /// Continues the scrub of a placement group. An interrupted scrub can go on later from `progress`.
     async fn scrub(&self, pg: PgId, progress: &mut Progress) -> Result<(), Interrupted> {
+        let mut unsaved_bytes = 0;
         while progress.cursor != Cursor::End {
+            if unsaved_bytes >= CHECKPOINT_BYTES {
+                self.store_checkpoint(pg, progress).await?;
+                unsaved_bytes = 0;
+            }
             let began = Instant::now();
             let query = PageQuery::From { cursor: progress.cursor.clone(), content: false };
             let ScrubOutcome::Checked { next, bytes, suspects } = self.step(pg, query).await? else {
@@ -218,6 +260,7 @@ impl Scrubber {
                 self.repair(pg, range, &mut record).await?;
             }
             *progress = Progress { cursor: next, record };
+            unsaved_bytes += bytes.max(MIN_PAGE_BYTES);
             self.keep_rate(began, bytes.max(MIN_PAGE_BYTES)).await;
         }
         progress.record.finished_at = self.clock.wall_nanos();
@@ -226,7 +269,7 @@ impl Scrubber {
 
     /// Waits until a step that has read so many bytes has had its time.
     async fn keep_rate(&self, began: Instant, bytes: u64) {
-        let rate = self.osd.map.current().setting_u64(settings::SCRUB_BYTES_PER_SECOND).max(1);
+        let rate = scrub_rate(&self.osd.map.current(), self.osd.me);
         tokio::time::sleep_until(began + Duration::from_secs_f64(bytes as f64 / rate as f64)).await;
     }
 
@@ -291,7 +334,7 @@ impl Scrubber {
     /// Stores a result in its placement group, and waits until the own copy has it.
     async fn store_record(&self, pg: PgId, record: &ScrubRecord) -> Result<(), Interrupted> {
         for attempt in 0..MAX_ATTEMPTS {
-            self.send(pg, Input::StoreScrubRecord(record.encode_to_vec().into())).await?;
+            self.send(pg, Input::StoreScrubRecord(keys::SCRUB, record.encode_to_vec().into())).await?;
             sleep(RETRY_DELAY * (attempt + 1) / MAX_ATTEMPTS).await;
             if self.read_record(pg).await.as_ref() == Some(record) {
                 self.known.lock().get_mut(&pg).ok_or(Interrupted::NotPrimary)?.record = Some(record.clone());

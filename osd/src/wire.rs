@@ -18,7 +18,14 @@ pub(crate) fn to_proto(pg: PgId, from: OsdId, to: OsdId, message: Message) -> pr
         Body::Append(entry, decided) => {
             Out::Append(proto::ReplicaEntry { decided: position_to_proto(decided), ..entry_to_proto(&entry) })
         }
-        Body::Begin { position } => Out::Begin(proto::ReplicaBegin { position: position_to_proto(position) }),
+        Body::Begin { position, progress } => {
+            Out::Begin(proto::ReplicaBegin { position: position_to_proto(position), progress: Some(progress.into()) })
+        }
+        Body::Patch { ticket, changes, progress } => Out::Patch(proto::ReplicaPatch {
+            ticket,
+            changes: changes.iter().map(change_to_proto).collect(),
+            progress: progress.map(Into::into),
+        }),
         Body::Digest { ticket, range, digest } => {
             Out::Digest(proto::ReplicaDigest { ticket, range: Some(range_to_proto(range)), digest })
         }
@@ -36,6 +43,7 @@ pub(crate) fn to_proto(pg: PgId, from: OsdId, to: OsdId, message: Message) -> pr
             decided: position_to_proto(status.decided),
             full: status.fullness >= Fullness::Full,
             exhausted: status.fullness == Fullness::Exhausted,
+            progress: Some(status.progress.into()),
         }),
         Body::Ack { position, fullness } => Out::Ack(proto::ReplicaAck {
             position: position_to_proto(position),
@@ -74,7 +82,15 @@ pub(crate) fn from_proto(message: proto::ReplicaMessage) -> Result<Envelope, Err
             let decided = position_from_proto(entry.decided);
             Body::Append(entry_from_proto(entry)?, decided)
         }
-        In::Begin(begin) => Body::Begin { position: position_from_proto(begin.position) },
+        In::Begin(begin) => Body::Begin {
+            position: position_from_proto(begin.position),
+            progress: begin.progress.unwrap_or_default().into(),
+        },
+        In::Patch(patch) => Body::Patch {
+            ticket: patch.ticket,
+            changes: patch.changes.into_iter().map(change_from_proto).collect::<Result<_, _>>()?,
+            progress: patch.progress.map(Into::into),
+        },
         In::Digest(digest) => {
             Body::Digest { ticket: digest.ticket, range: range_from_proto(digest.range)?, digest: digest.digest }
         }
@@ -91,6 +107,7 @@ pub(crate) fn from_proto(message: proto::ReplicaMessage) -> Result<Envelope, Err
                 position: position_from_proto(position.position),
                 decided: position_from_proto(position.decided),
                 incomplete: position.incomplete,
+                progress: position.progress.unwrap_or_default().into(),
                 fullness: fullness_from_proto(position.full, position.exhausted),
             },
         },
@@ -118,7 +135,7 @@ fn missing(what: &str) -> Error {
 }
 
 fn position_to_proto(position: Position) -> Option<proto::LogPosition> {
-    Some(proto::LogPosition { config: position.config, sequence: position.seq })
+    Some(position.into())
 }
 
 fn fullness_from_proto(is_full: bool, is_exhausted: bool) -> Fullness {
@@ -130,7 +147,7 @@ fn fullness_from_proto(is_full: bool, is_exhausted: bool) -> Fullness {
 }
 
 fn position_from_proto(position: Option<proto::LogPosition>) -> Position {
-    position.map_or_else(Position::default, |position| Position { config: position.config, seq: position.sequence })
+    position.unwrap_or_default().into()
 }
 
 fn name_to_proto(object: ObjectKey) -> Option<proto::ObjectName> {

@@ -93,6 +93,20 @@ pub const MIGRATION_SUBTREE: SubtreeId = SubtreeId(i64::MAX as u64);
 pub const SAVED_MAP_SUBTREE: SubtreeId = SubtreeId(MIGRATION_SUBTREE.0 - 1);
 /// The shard of the saved cluster map in the database. No inode is in this shard.
 pub const SAVED_MAP_SHARD: ShardId = ShardId((SHARDS - 1) as u16);
+/// The direct shards: one for each placement group that the metadata pool can have (R1).
+const DIRECT_SHARDS: std::ops::Range<u16> = 16384..16384 + 4096;
+
+impl ShardId {
+    /// Returns the direct shard of the metadata pool's placement group with this index.
+    pub fn direct(index: u32) -> Self {
+        Self(DIRECT_SHARDS.start + (index % DIRECT_SHARDS.len() as u32) as u16)
+    }
+
+    /// Returns the index of the placement group, if this is a direct shard.
+    pub fn direct_index(self) -> Option<u32> {
+        DIRECT_SHARDS.contains(&self.0).then(|| u32::from(self.0 - DIRECT_SHARDS.start))
+    }
+}
 /// The subtree of the root directory.
 pub const ROOT_SUBTREE: SubtreeId = SubtreeId(1);
 

@@ -67,18 +67,10 @@ const RULES: &[Rule] = &[
         is_logged: false,
     },
     // A mon forwards these calls to the leader.
-    Rule { service: ADMIN, methods: &["GetStatus"], roles: &[Mon, Mds, Admin, Viewer], is_logged: false },
+    Rule { service: ADMIN, methods: &["GetStatus", "ListOsds"], roles: &[Mon, Mds, Admin, Viewer], is_logged: false },
     Rule {
         service: ADMIN,
-        methods: &[
-            "ListOsds",
-            "ListDecisions",
-            "ExplainSubtree",
-            "ListLoads",
-            "ListSessions",
-            "GetActivity",
-            "GetHistory",
-        ],
+        methods: &["ListDecisions", "ExplainSubtree", "ListLoads", "ListSessions", "GetActivity", "GetHistory"],
         roles: &[Mon, Admin, Viewer],
         is_logged: false,
     },
@@ -132,6 +124,7 @@ const RULES: &[Rule] = &[
         roles: &[Mds, Admin, Client],
         is_logged: false,
     },
+    Rule { service: "pando.osd.v1.ObjectService", methods: &["ListCopies"], roles: &[Admin], is_logged: false },
     Rule { service: "pando.osd.v1.ReplicationService", methods: &["Replicate"], roles: &[Osd], is_logged: false },
     Rule { service: "pando.mds.v1.SessionService", methods: &["Stream"], roles: USERS_OF_FILES, is_logged: false },
     Rule { service: "pando.mds.v1.LeaseService", methods: &["Stream"], roles: USERS_OF_FILES, is_logged: false },

@@ -19,6 +19,25 @@ pub enum OsdCommand {
     },
     /// Stop draining an OSD, so that it gets data again.
     Undrain(OsdArgs),
+    /// Say whether OSDs can be stopped now, so that all files stay writable. Exits with 0 if they can, and with 1 if not.
+    OkToStop {
+        /// Numbers of OSDs, as `3` or `osd.3`.
+        #[arg(value_parser = parse_osd, value_name = "OSD", required_unless_present = "host")]
+        osds: Vec<u32>,
+        /// All OSDs of this host, as `pando osd ls` names it. May be repeated.
+        #[arg(long, value_name = "NAME")]
+        host: Vec<String>,
+    },
+    /// Give up OSDs whose disks are gone for good, although they had the only latest copy of placement groups. Without
+    /// --accept-data-loss, nothing changes, and the command shows the newest remaining copy of each group.
+    Lost {
+        /// Numbers of the OSDs, as `3` or `osd.3`.
+        #[arg(value_parser = parse_osd, value_name = "OSD", required = true)]
+        osds: Vec<u32>,
+        /// Go on with the newest copies, lose the writes that they lack, and remove the OSDs.
+        #[arg(long)]
+        accept_data_loss: bool,
+    },
 }
 
 #[derive(clap::Args, Clone, Copy, Debug)]

@@ -88,7 +88,7 @@ fn print(report: &Report, is_json: bool) -> Result<(), Failure> {
 
 fn kind(suspicion: &Suspicion) -> &'static str {
     match suspicion {
-        Suspicion::Finding(Finding::Inode(..)) => "inode",
+        Suspicion::Finding(Finding::Inode(..) | Finding::LeakedBody(..)) => "inode",
         Suspicion::Finding(Finding::Name(..)) => "name",
         Suspicion::Finding(Finding::Loop(_)) => "loop",
         Suspicion::Finding(Finding::LeakedObject(..)) => "leaked-object",

@@ -1,11 +1,16 @@
-//! `pando osd ls`. JSON: `id`, `state` (`up`, `down`), `draining`, `address`, `host`, `weight`, `incarnation`,
+//! `pando osd ls`. JSON: `id`, `state` (`up`, `down`), `draining`, `address`, `host`, `data_dir`, `weight`, `incarnation`,
 //! `total_bytes` and `used_bytes` (of the disk, with other files), `held_bytes` (of the OSD's data), `writable_bytes`.
 //!
 //! `pando osd rm|drain|undrain`. JSON: `id`, `map_epoch`. `drain` also has `pgs_left`, and prints a line for each
 //! change of it.
 
+mod lost;
+mod ok_to_stop;
+
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pando_cluster_map::ClusterMap;
 use pando_mon_client::AdminClient;
 use pando_proto::mon::{self, OsdState};
 use pando_proto::{Epoch, Error, OsdId, Reason};
@@ -27,7 +32,22 @@ pub async fn run(session: &Session, command: OsdCommand) -> Result<(), Failure> 
             done(session, osd, session.admin()?.drain_osd(OsdId(osd), false).await?)
         }
         OsdCommand::Drain { osd: OsdArgs { osd }, no_wait } => drain(session, osd, !no_wait).await,
+        OsdCommand::OkToStop { osds, host } => ok_to_stop::run(session, &osds, &host).await,
+        OsdCommand::Lost { osds, accept_data_loss } => lost::run(session, &osds, accept_data_loss).await,
     }
+}
+
+/// Returns the OSDs with these numbers, or an error for one that the map does not have.
+fn known_osds(map: &ClusterMap, numbers: &[u32]) -> Result<BTreeSet<OsdId>, Error> {
+    let osds: BTreeSet<OsdId> = numbers.iter().copied().map(OsdId).collect();
+    match osds.iter().find(|osd| !map.osds.contains_key(osd)) {
+        Some(unknown) => Err(Error::new(Reason::UnknownId, format!("there is no {unknown}: see `pando osd ls`"))),
+        None => Ok(osds),
+    }
+}
+
+fn listed(osds: &BTreeSet<OsdId>) -> String {
+    osds.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn done(session: &Session, osd: u32, epoch: Epoch) -> Result<(), Failure> {
@@ -93,6 +113,7 @@ async fn ls(session: &Session) -> Result<(), Failure> {
                 "draining": osd.draining,
                 "address": osd.address,
                 "host": osd.host,
+                "data_dir": osd.data_dir,
                 "weight": osd.weight,
                 "incarnation": osd.incarnation,
                 "total_bytes": osd.total_bytes,

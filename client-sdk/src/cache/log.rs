@@ -68,6 +68,8 @@ pub(super) struct Log {
     unsent_bytes: usize,
     /// The unused inode numbers by shard.
     inos: BTreeMap<ShardId, Range<u64>>,
+    /// The shards in which the rank wants new inodes (R82).
+    placement: pando_mds_core::Placement,
     /// The shards for which an entry asks for inode numbers.
     awaited_inos: BTreeSet<ShardId>,
     /// The files whose objects must not be used until the rank has answered this entry with their placement.
@@ -133,6 +135,11 @@ impl Log {
     /// Returns true if so many entries can be sent that they need not wait for further ones.
     pub fn has_full_group(&self) -> bool {
         self.unsent_bytes >= GROUP_BYTES
+    }
+
+    /// Returns the shards in which the rank wants new inodes.
+    pub fn shard_placement(&self) -> &pando_mds_core::Placement {
+        &self.placement
     }
 
     /// Returns the number for the next new inode in a shard.
@@ -341,6 +348,11 @@ impl Log {
 
     /// Removes the entries that are durable.
     pub fn acknowledge(&mut self, ack: &LogDurable) -> Acknowledged {
+        if let Some(advice) = &ack.advice {
+            let shard = |number: &u32| ShardId(*number as u16);
+            self.placement.fill_shard = advice.fill_shard.as_ref().map(shard);
+            self.placement.crowded = std::sync::Arc::new(advice.crowded.iter().map(shard).collect());
+        }
         let mut acknowledged = Acknowledged::default();
         while self.position < ack.position
             && let Some(entry) = self.released.pop_front()

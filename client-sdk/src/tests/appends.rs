@@ -10,8 +10,8 @@ use pando_proto::mds::{
 };
 use pando_proto::osd::object_service_server::{ObjectService, ObjectServiceServer};
 use pando_proto::osd::{
-    ListRequest, ListResponse, ReadRequest, ReadResponse, StatRequest, StatResponse, TrimRequest, TrimResponse,
-    WriteRequest,
+    ListCopiesRequest, ListCopiesResponse, ListRequest, ListResponse, ReadRequest, ReadResponse, StatRequest,
+    StatResponse, TrimRequest, TrimResponse, WriteRequest,
 };
 use pando_proto::{Error as ProtoError, OsdId, PgId, Reason};
 use pando_rpc::{Net, Shutdown, TcpNet};
@@ -58,6 +58,10 @@ impl ObjectService for Objects {
     }
 
     async fn list(&self, _: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
+    async fn list_copies(&self, _: Request<ListCopiesRequest>) -> Result<Response<ListCopiesResponse>, Status> {
         Err(Status::unimplemented("not in these tests"))
     }
 }

@@ -22,6 +22,8 @@ pub struct CacheDelta {
     pub(crate) links: SmallVec<[(Ino, Bytes, Option<Dentry>); 1]>,
     /// Changed inline bodies.
     pub(crate) bodies: SmallVec<[(Ino, Option<Bytes>); 1]>,
+    /// Files whose body is deleted in another shard than that of the inode.
+    pub(crate) left_shards: SmallVec<[Ino; 1]>,
     /// Changes of open handles.
     pub(crate) handles: SmallVec<[HandleChange; 1]>,
     /// Inodes that become blocked, or free (`None`).

@@ -1,7 +1,7 @@
 //! Check that the records of the metadata pool, and the objects of the files, form one tree (I6, I7, R15).
 //!
 //! [`TreeCheck`] gets all records, and then all objects. All records about an inode are in its shard
-//! (R1), except its names. A name in a directory of another shard is kept until the other half is found. So the check
+//! (R1), except its names and a moved body. Such a name or body in another shard is kept until the other half is found. So the check
 //! needs memory for the current shards, and for all directories, all files that were linked or renamed into another
 //! directory, and all files whose data are in objects.
 //!
@@ -20,6 +20,7 @@ use pando_proto::{Error, Ino, ShardId};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::pipeline::redo::decode_record;
+use crate::placement::stored_body;
 use crate::records::Key;
 pub use finding::{Finding, InodeProblem, Name};
 pub use inode::InodeRecords;
@@ -41,6 +42,8 @@ pub struct TreeCheck {
     shards: BTreeMap<ShardId, FxHashMap<Ino, InodeRecords>>,
     /// Names of which only one half was found: 1 if the directory has the name, and -1 if the inode refers to it.
     names: FxHashMap<Name, i8>,
+    /// Moved bodies of which only one half was found: the length that the inode names, and that of the record.
+    moved_bodies: FxHashMap<(Ino, ShardId), [Option<u64>; 2]>,
     /// Directories, and the directories that contain them.
     parents: BTreeMap<Ino, Ino>,
     /// Files whose data are in objects.
@@ -68,6 +71,7 @@ impl TreeCheck {
                 self.count_name(Name::new(*dir, name, Ino(dentry.ino)), 1);
             }
             Key::BackLink(ino, dir, name) => self.count_name(Name::new(*dir, name, *ino), -1),
+            Key::MovedBody(shard, ino) => self.note_moved_body(*ino, *shard, 1, inode::body_length(value)?),
             Key::Purge(ino) => drop(self.purges.insert(*ino)),
             Key::Orphan(_) => self.orphan_count += 1,
             _ => {}
@@ -80,6 +84,10 @@ impl TreeCheck {
 
     fn add_inode(&mut self, ino: Ino, inode: &InodeRecord) {
         self.inode_count += 1;
+        if let Some(Key::MovedBody(shard, _)) = stored_body(ino, inode) {
+            self.note_moved_body(ino, shard, 0, inode.size);
+            self.shards.entry(ino.shard()).or_default().entry(ino).or_default().add_body(inode.size);
+        }
         if let Some(name) = Name::primary(ino, inode) {
             self.count_name(name, -1);
         }
@@ -96,6 +104,14 @@ impl TreeCheck {
                 found: 0,
             };
             self.objects.insert(ino, objects);
+        }
+    }
+
+    fn note_moved_body(&mut self, ino: Ino, shard: ShardId, half: usize, bytes: u64) {
+        let halves = self.moved_bodies.entry((ino, shard)).or_default();
+        halves[half] = Some(bytes);
+        if halves[0] == halves[1] {
+            self.moved_bodies.remove(&(ino, shard));
         }
     }
 
@@ -124,6 +140,12 @@ impl TreeCheck {
         let mut findings: Vec<_> = shards.into_iter().flat_map(|shard| self.end_shard(shard)).collect();
         let names = std::mem::take(&mut self.names).into_iter();
         findings.extend(names.map(|(name, halves)| Finding::Name(name, halves > 0)));
+        for ((ino, shard), [named, found]) in std::mem::take(&mut self.moved_bodies) {
+            findings.push(match named {
+                Some(named) => Finding::Inode(ino, InodeProblem::Size(named as i64 - found.unwrap_or(0) as i64)),
+                None => Finding::LeakedBody(ino, shard),
+            });
+        }
         let parents = std::mem::take(&mut self.parents);
         let mut reached = FxHashSet::from_iter([Ino::ROOT]);
         for start in parents.keys() {

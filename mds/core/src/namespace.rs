@@ -21,6 +21,7 @@ use crate::inode::encode;
 use crate::inos::{InoRange, Inos};
 use crate::known_limits::InlineLimits;
 use crate::leases::Journals;
+use crate::placement::Placement;
 use crate::records::Key;
 use crate::subtree_bounds::SubtreeBounds;
 
@@ -44,6 +45,9 @@ pub struct Namespace {
     pub(crate) blocked: FxHashMap<Ino, BlockReason>,
     /// Inodes that were unblocked by a batch which is not durable yet. A restart may still find their `p/` records.
     unblocked_by_batch: FxHashMap<Ino, BatchId>,
+    /// Unsettled batches that delete a moved body, with its file. Later changes of the file may avoid that shard, and
+    /// settle earlier. A new owner of the file must not write there before the delete (R82).
+    pub(crate) body_deletes: BTreeSet<(BatchId, Ino)>,
     /// Some sessions that existed at the takeover have not reclaimed their handles yet. Until then, no orphan is
     /// deleted (R19).
     pub(crate) grace: bool,
@@ -55,6 +59,8 @@ pub struct Namespace {
     deferred_orphans: BTreeSet<Ino>,
     /// Total and used bytes of the data pool, for statfs(2).
     pub(crate) space: (u64, u64),
+    /// The shards for new records (R82).
+    pub(crate) placement: Placement,
     /// Borders of the subtree.
     pub(crate) bounds: SubtreeBounds,
     /// Inline limits of directories.
@@ -80,11 +86,13 @@ impl Namespace {
             inos: Inos::default(),
             blocked: FxHashMap::default(),
             unblocked_by_batch: FxHashMap::default(),
+            body_deletes: BTreeSet::new(),
             grace: false,
             awaited_sessions: 0,
             has_silent_holders: false,
             deferred_orphans: BTreeSet::new(),
             space: (0, 0),
+            placement: Placement::default(),
             bounds: SubtreeBounds::default(),
             inline_limits: InlineLimits::default(),
             heat: Heat::default(),
@@ -165,6 +173,7 @@ impl Namespace {
         for (ino, data) in memory.bodies {
             self.cache.set_body(ino, data, batch);
         }
+        self.body_deletes.extend(memory.left_shards.iter().map(|ino| (batch, *ino)));
         if let Some(taken) = memory.allocated_ino {
             self.inos.take(&taken);
             if let Some((dir, run)) = taken.dir_range {
@@ -223,6 +232,12 @@ impl Namespace {
     pub fn durable(&mut self, batch: BatchId) {
         self.cache.durable(batch);
         self.unblocked_by_batch.retain(|_, by| *by != batch);
+        self.body_deletes.retain(|(by, _)| *by != batch);
+    }
+
+    /// Returns the unsettled batches that have changed the inodes of a change last.
+    pub fn batches_before(&self, change: &Change) -> crate::api::Reads {
+        change.inodes().filter_map(|(ino, _)| self.cache.peek(ino)?.stamp.batch).collect()
     }
 
     /// The batch that unblocks the inode, while it is not durable.
@@ -233,10 +248,12 @@ impl Namespace {
     /// Returns the approximate bytes that a fetch brings. Inodes are so small that they do not count.
     pub fn expected_bytes(&self, fetch: &Fetch) -> usize {
         match fetch {
-            Fetch::Record(Key::Body(ino)) => match self.cache.peek(*ino).map(|node| &node.inode) {
-                Some(Slot::Present(inode)) => inode.size.min(MAX_INLINE_BYTES) as usize,
-                _ => MAX_INLINE_BYTES as usize,
-            },
+            Fetch::Record(Key::Body(ino) | Key::MovedBody(_, ino)) => {
+                match self.cache.peek(*ino).map(|node| &node.inode) {
+                    Some(Slot::Present(inode)) => inode.size.min(MAX_INLINE_BYTES) as usize,
+                    _ => MAX_INLINE_BYTES as usize,
+                }
+            }
             Fetch::Record(_) => 0,
             Fetch::Dentries { limit, .. } | Fetch::BackLinks { limit, .. } => *limit as usize * NAME_BYTES,
         }

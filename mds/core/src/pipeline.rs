@@ -179,7 +179,7 @@ impl Pipeline {
         let batch = self.batches.get_mut(&id).expect("R2: the open batch exists");
         let grown = batch.add(id, writes, &needs, completed);
         if grown.remembers {
-            self.completed.add(CompletedRef { subtree: self.subtree, epoch: self.epoch, batch: id }, batch.first);
+            self.completed.add(CompletedRef { subtree: self.subtree, epoch: self.epoch, batch: id });
         }
         self.pending_bytes += grown.bytes;
         id
@@ -260,7 +260,7 @@ impl Pipeline {
             batch.stage = Stage::Durable;
             progress.durable = Some(id);
             let reference = CompletedRef { subtree: self.subtree, epoch: self.epoch, batch: id };
-            if let Some(first) = self.completed.durable(reference) {
+            if let Some(first) = self.completed.durable(reference, shard) {
                 self.trim(first, completed_key(first, reference));
             }
         }

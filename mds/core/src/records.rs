@@ -4,6 +4,7 @@
 //! dentries of a directory are neighbours.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use pando_proto::mds::InodeRecord;
 use pando_proto::{ClientId, Epoch, Ino, ShardId, SubtreeId};
 
 /// First byte of every record value: the version of its format.
@@ -18,6 +19,8 @@ pub enum Key {
     Dentry(Ino, Bytes),
     /// `b/<ino>`
     Body(Ino),
+    /// `b/<ino>` in another shard than the inode (R82). The cache knows it as [`Key::Body`].
+    MovedBody(ShardId, Ino),
     /// `l/<ino>/<dir>/<name>`
     BackLink(Ino, Ino, Bytes),
     /// `o/<ino>`
@@ -37,13 +40,31 @@ pub enum Key {
 }
 
 impl Key {
+    /// Returns the key of a body in a shard.
+    pub fn body_in(shard: ShardId, ino: Ino) -> Self {
+        if shard == ino.shard() { Self::Body(ino) } else { Self::MovedBody(shard, ino) }
+    }
+
+    /// Returns the key under which a file has its inline body.
+    pub fn body_of(ino: Ino, inode: &InodeRecord) -> Self {
+        Self::body_in(if inode.body_shard == 0 { ino.shard() } else { ShardId(inode.body_shard as u16) }, ino)
+    }
+
+    /// Returns the key under which the cache knows the record.
+    pub(crate) fn in_cache(&self) -> Self {
+        match self {
+            Self::MovedBody(_, ino) => Self::Body(*ino),
+            other => other.clone(),
+        }
+    }
+
     /// The shard that stores the record (R1).
     pub fn shard(&self) -> ShardId {
         match self {
             Self::Inode(ino) | Self::Dentry(ino, _) | Self::Body(ino) => ino.shard(),
             Self::BackLink(ino, ..) | Self::Orphan(ino) | Self::Purge(ino) => ino.shard(),
             Self::Completed(shard, ..) | Self::Redo(shard, ..) | Self::ShardList(shard, _) => *shard,
-            Self::Transaction(shard, ..) | Self::Log(shard, ..) => *shard,
+            Self::Transaction(shard, ..) | Self::Log(shard, ..) | Self::MovedBody(shard, _) => *shard,
         }
     }
 
@@ -52,7 +73,7 @@ impl Key {
         match self {
             Self::Inode(ino) => prefix(b'i', &[ino.0]).freeze(),
             Self::Dentry(dir, name) => with(prefix(b'd', &[dir.0]), name),
-            Self::Body(ino) => prefix(b'b', &[ino.0]).freeze(),
+            Self::Body(ino) | Self::MovedBody(_, ino) => prefix(b'b', &[ino.0]).freeze(),
             Self::BackLink(ino, dir, name) => with(prefix(b'l', &[ino.0, dir.0]), name),
             Self::Orphan(ino) => prefix(b'o', &[ino.0]).freeze(),
             Self::Purge(ino) => prefix(b'p', &[ino.0]).freeze(),
@@ -78,7 +99,7 @@ impl Key {
         Some(match kind {
             b'i' => exact(1).and(Some(Self::Inode(Ino(number(0)?))))?,
             b'd' => Self::Dentry(Ino(number(0)?), tail(1)),
-            b'b' => exact(1).and(Some(Self::Body(Ino(number(0)?))))?,
+            b'b' => exact(1).and(Some(Self::body_in(shard, Ino(number(0)?))))?,
             b'l' => Self::BackLink(Ino(number(0)?), Ino(number(1)?), tail(2)),
             b'o' => exact(1).and(Some(Self::Orphan(Ino(number(0)?))))?,
             b'p' => exact(1).and(Some(Self::Purge(Ino(number(0)?))))?,

@@ -18,6 +18,7 @@ use crate::handles::{Handle, HandleChange};
 use crate::inode::{self, Dentry, Inode, encode};
 use crate::inos::InoRange;
 use crate::interrupt::{Interrupt, OpResult, corrupt};
+use crate::placement::stored_body;
 use crate::records::Key;
 
 /// Largest number of fetches that one run of an operation requests.
@@ -262,9 +263,9 @@ impl<'a> View<'a> {
                     data
                 }
                 Slot::Absent => return Err(corrupt("missing body", ino).into()),
-                Slot::Unknown => return Err(self.need_unique(Key::Body(ino))),
+                Slot::Unknown => return Err(self.need_unique(Key::body_of(ino, inode))),
             },
-            None => return Err(self.need_unique(Key::Body(ino))),
+            None => return Err(self.need_unique(Key::body_of(ino, inode))),
         };
         // I10: the body must have the size that the inode says.
         if data.len() as u64 == inode.size { Ok(data) } else { Err(corrupt("body of the wrong length", ino).into()) }
@@ -425,9 +426,40 @@ impl<'a> View<'a> {
         self.follow_up.push(follow_up);
     }
 
+    /// Chooses the shard of each staged body, and notes it in the staged inode (R82). Returns the writes of the bodies.
+    fn place_bodies(&self, memory: &mut CacheDelta) -> SmallVec<[Write; 2]> {
+        let mut writes = SmallVec::new();
+        for (ino, data) in &mut memory.bodies {
+            // The operation has read the inode, so the cache has it unless the file is new.
+            let present = self.ns.cache.peek_inode(*ino).and_then(|inode| stored_body(*ino, inode));
+            let shard = self.ns.placement.of_body(*ino, present.as_ref().map(Key::shard));
+            let new_key = data.is_some().then(|| Key::body_in(shard, *ino));
+            if let Some(key) = present.filter(|key| Some(key) != new_key.as_ref()) {
+                if matches!(key, Key::MovedBody(..)) {
+                    memory.left_shards.push(*ino);
+                }
+                writes.push(Write { key, value: None });
+            }
+            let staged = memory.inodes.iter_mut().find(|staged| staged.ino == *ino);
+            let Some(inode) = staged.and_then(|staged| staged.inode.as_mut()) else { continue };
+            let body_shard = if matches!(new_key, Some(Key::MovedBody(..))) { shard.0.into() } else { 0 };
+            if inode.body_shard != body_shard {
+                Arc::make_mut(inode).body_shard = body_shard;
+            }
+            if let Some((key, content)) = new_key.zip(data.take()) {
+                let (record, content) = inode::encode_body(inode.inline_version, content);
+                *data = Some(content);
+                writes.push(Write { key, value: Some(record) });
+            }
+        }
+        writes
+    }
+
     /// Takes the staged change. `None` if nothing was staged.
     pub fn take_change(&mut self) -> Option<Change> {
         let mut memory = std::mem::take(&mut self.delta);
+        // The bodies come first, because their inodes say where they go.
+        let bodies = self.place_bodies(&mut memory);
         let mut writes = Vec::with_capacity(
             memory.inodes.len() + memory.names.len() + memory.bodies.len() + memory.links.len() + self.records.len(),
         );
@@ -442,16 +474,7 @@ impl<'a> View<'a> {
             let value = value.map(|_| encode(&pando_proto::mds::BackLinkRecord {}));
             writes.push(Write { key: Key::BackLink(*ino, dir, name), value });
         }
-        for (ino, data) in &mut memory.bodies {
-            let inode = memory.inodes.iter().find(|staged| staged.ino == *ino).and_then(|staged| staged.inode.as_ref());
-            let version = inode.map_or(0, |inode| inode.inline_version);
-            let value = data.take().map(|content| {
-                let (record, content) = inode::encode_body(version, content);
-                *data = Some(content);
-                record
-            });
-            writes.push(Write { key: Key::Body(*ino), value });
-        }
+        writes.extend(bodies);
         writes.extend(self.records.drain(..).map(|(key, value)| Write { key, value }));
         let follow_up = std::mem::take(&mut self.follow_up);
         let keeps_memory = memory.handles.is_empty() && memory.blocked.is_empty() && memory.deferred_orphans.is_empty();

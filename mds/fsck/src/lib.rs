@@ -195,6 +195,7 @@ impl Suspicion {
     pub fn ino(&self) -> Option<Ino> {
         match self {
             Self::Finding(Finding::Inode(ino, _) | Finding::Loop(ino) | Finding::LeakedObject(ino, _)) => Some(*ino),
+            Self::Finding(Finding::LeakedBody(ino, _)) => Some(*ino),
             Self::Finding(Finding::Name(name, _)) => Some(name.ino),
             Self::MissingObject(ino) => Some(*ino),
             Self::Record(..) => None,

@@ -24,7 +24,7 @@ use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_proto::mds::{DataHome, DentryRecord};
 use pando_proto::osd::{ObjectId, StatResponse};
-use pando_proto::{Epoch, Error, Ino, PoolId, SubtreeId};
+use pando_proto::{Epoch, Error, Ino, PoolId, ShardId, SubtreeId};
 
 use super::{PARALLEL_READS, Pools, Suspicion};
 use crate::records::{get, get_inode, path};
@@ -111,6 +111,7 @@ async fn look_at(pools: &Pools, suspicion: Suspicion) -> Result<Option<(Suspicio
         Suspicion::Finding(Finding::Name(name, _)) => return self::name(pools, name).await,
         Suspicion::Finding(Finding::Loop(ino)) => directory_loop(pools, *ino).await?,
         Suspicion::Finding(Finding::LeakedObject(ino, index)) => leaked_object(pools, *ino, *index).await?,
+        Suspicion::Finding(Finding::LeakedBody(ino, shard)) => leaked_body(pools, *ino, *shard).await?,
         Suspicion::MissingObject(ino) => missing_object(pools, *ino).await?,
         Suspicion::Record(shard, key, _) => {
             let found = pools.records.get(*shard, vec![key.clone()]).await?;
@@ -128,7 +129,9 @@ async fn inode(pools: &Pools, ino: Ino) -> Result<Option<(Suspicion, Versions)>,
     loop {
         let before = get(&pools.records, Key::Inode(ino)).await?;
         let mut records = InodeRecords::default();
-        for key in [Key::Inode(ino), Key::Body(ino), Key::Orphan(ino)] {
+        let inode = before.as_ref().and_then(|value| decode_record(value).ok());
+        let moved_body = inode.map(|inode| Key::body_of(ino, &inode)).filter(|key| *key != Key::Body(ino));
+        for key in [Key::Inode(ino), Key::Body(ino), Key::Orphan(ino)].into_iter().chain(moved_body) {
             if let Some(value) = get(&pools.records, key.clone()).await? {
                 records.add(&key, &value)?;
             }
@@ -180,6 +183,16 @@ async fn directory_loop(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Err
         at = Ino(inode.parent);
     }
     Ok((at != Ino::ROOT).then_some(versions))
+}
+
+async fn leaked_body(pools: &Pools, ino: Ino, shard: ShardId) -> Result<Option<Versions>, Error> {
+    let key = Key::body_in(shard, ino);
+    let body = get(&pools.records, key.clone()).await?;
+    let inode = get_inode(&pools.records, ino).await?;
+    let is_named = inode.as_ref().is_some_and(|inode| Key::body_of(ino, inode) == key);
+    Ok(body
+        .filter(|_| !is_named)
+        .map(|body| vec![crc32c::crc32c(&body).into(), inode.map_or(0, |inode| inode.version)]))
 }
 
 async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Versions>, Error> {

@@ -25,6 +25,7 @@ use tokio::task::JoinSet;
 use super::cache_copy::CacheCopy;
 use super::commits::Commits;
 use super::fetches::Fetches;
+use super::fill_shard::FillShard;
 use super::freezer::{FreezeEvent, Freezer};
 use super::inherited_limits::LimitCheck;
 use super::inos::InoRequests;
@@ -48,6 +49,7 @@ use crate::full_pgs::FullPgs;
 use crate::load::Loads;
 use crate::memory::{Memory, Share};
 use crate::ownership::Ownership;
+use crate::room::Room;
 use crate::session::{SessionSubscriptions, Sessions, awaited};
 use crate::takeover::Opened;
 use crate::topology::{Topology, TopologyCache};
@@ -81,6 +83,7 @@ pub(crate) struct ActorDeps {
     /// Number of the last transaction of this process.
     pub transaction_counter: Rc<Cell<u64>>,
     pub full_pgs: Rc<FullPgs>,
+    pub room: Rc<Room>,
 }
 
 /// The actor that owns a subtree.
@@ -116,6 +119,10 @@ pub(crate) struct Subtree {
     pub(super) control: mpsc::Sender<SubtreeCommand>,
     /// Placement groups that have no space.
     pub(super) full_pgs: Rc<FullPgs>,
+    /// The free space of the disks.
+    pub(super) room: Rc<Room>,
+    /// The choice of the shard for new records (R82).
+    pub(super) fill_shard: FillShard,
     /// The file system: operations and their cache.
     pub(super) namespace: Namespace,
     /// Requests that have run, or are running (R9).
@@ -203,6 +210,8 @@ impl Subtree {
             cache_copy: CacheCopy::default(),
             control: deps.control,
             full_pgs: deps.full_pgs,
+            room: deps.room,
+            fill_shard: FillShard::default(),
             namespace,
             dedup: opened.dedup,
             commits: Commits::new(own, opened.pipeline),

@@ -222,7 +222,7 @@ fn add_gets(effects: &mut FetchEffects, shard: ShardId, keys: Vec<(Key, usize)>)
     effects.push(FetchEffect::Get(shard, call));
 }
 
-fn shard_of(fetch: &Fetch) -> ShardId {
+pub(super) fn shard_of(fetch: &Fetch) -> ShardId {
     match fetch {
         Fetch::Record(key) => key.shard(),
         Fetch::Dentries { dir, .. } => dir.shard(),

@@ -38,7 +38,7 @@ impl Subtree {
         }
     }
 
-    fn ask_for_inos(&mut self, shard: ShardId) {
+    pub(super) fn ask_for_inos(&mut self, shard: ShardId) {
         if !self.ino_requests.in_flight.insert(shard) {
             return;
         }

@@ -23,6 +23,8 @@ pub(super) enum Work {
     Operation(Operation),
     /// Remove an orphan: an unlinked inode that nobody has open.
     RemoveOrphan(Ino),
+    /// Move the body of a file, if it lies on an overfull disk (R83).
+    MoveBody(Ino),
     /// Find the directory that a path names.
     ResolveDirectory(Target),
     /// Check and prepare the part that this subtree has in a transaction (R18).
@@ -96,6 +98,15 @@ impl Job {
     pub fn locked_inode(&self) -> Option<Ino> {
         let Work::Operation(Operation { op: Some(Op::Lock(request)) }) = &self.work else { return None };
         request.target.as_ref().map(|target| Ino(target.base))
+    }
+
+    /// True if the job may create an inode, or write a body.
+    pub fn may_write_files(&self) -> bool {
+        match &self.work {
+            Work::Operation(operation) => !operation.is_read(),
+            Work::RunLog | Work::MoveBody(_) => true,
+            _ => false,
+        }
     }
 
     /// True if the job may contain a size report (R23).

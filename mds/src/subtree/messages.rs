@@ -18,6 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 use super::commits::SentCommit;
 use super::fetches::FetchResult;
+use super::relief::{ReliefTurn, Walk};
 use super::transactions::{Ending, Prepare, TransactionEvent};
 use crate::ownership::Ownership;
 use crate::results::not_served;
@@ -210,6 +211,10 @@ pub(crate) enum Event {
     AppendTimer(Ino),
     /// The rank has a map in which this session is fenced (R54).
     SessionFenced(ClientId),
+    /// The subtree may move the bodies of these files (R83).
+    ReliefTurn(Box<ReliefTurn>),
+    /// The bodies of the last turn have moved.
+    ReliefTurnOver(Walk),
 }
 
 macro_rules! messages {

@@ -137,9 +137,7 @@ impl Spills {
                 None => SpillDecision::Refuse(Error::new(Reason::Internal, "R24: an intent without a purge record")),
             },
             // The inode or its body was evicted since the operation ran.
-            Err(error) if error.is_retryable() => {
-                SpillDecision::Fetch(smallvec![Fetch::Record(Key::Inode(ino)), Fetch::Record(Key::Body(ino))])
-            }
+            Err(error) if error.is_retryable() => SpillDecision::Fetch(smallvec![namespace.fetch_for_body(ino)]),
             Err(error) => SpillDecision::Refuse(error),
         }
     }

@@ -16,6 +16,7 @@ use super::leases::LeaseEvent;
 use super::messages::Event;
 use super::orphans::OrphanEvent;
 use super::purges::PurgeEvent;
+use super::relief::Walk;
 use super::spills::SpillEvent;
 use super::transactions::TransactionEvent;
 use crate::memory::Kind;
@@ -44,6 +45,7 @@ impl Subtree {
         self.drive_transactions(TransactionEvent::Resume);
         self.note_unfinished();
         self.rename_root_if_due();
+        self.await_relief_turn(Walk::default());
     }
 
     /// Runs a slice of work; true if more can be done at once.
@@ -179,6 +181,8 @@ impl Subtree {
             Event::TurnOver(dir) => self.drive_leases(LeaseEvent::TurnOver(dir)),
             Event::AppendTimer(ino) => self.wake_inode(ino),
             Event::SessionFenced(client) => self.drive_leases(LeaseEvent::Fenced(client)),
+            Event::ReliefTurn(turn) => self.relieve(turn),
+            Event::ReliefTurnOver(walk) => self.await_relief_turn(walk),
             Event::LimitsChecked(succeeded) => self.limits_checked(succeeded),
         }
     }
@@ -261,6 +265,9 @@ impl Subtree {
         let job = self.recheck_before_run(job)?;
         let mut job = self.wait_for_holders(job)?;
         job.permit = self.permit_of_job(&job);
+        if job.may_write_files() {
+            self.update_placement();
+        }
         let outcome = match &job.work {
             Work::Operation(operation) => {
                 if matches!(operation.op, Some(Op::Statfs(_))) && !self.is_usage_fresh() {
@@ -281,6 +288,7 @@ impl Subtree {
                 outcome
             }
             Work::RemoveOrphan(ino) => self.namespace.remove_orphan(*ino, &self.context(&job)),
+            Work::MoveBody(ino) => self.namespace.move_body(*ino, &self.room.survey().overfull, &self.context(&job)),
             &Work::ApplyDecision(id) => match self.run_decision(id) {
                 Outcome::Done(done) => {
                     self.decision_applied(job, id, done);

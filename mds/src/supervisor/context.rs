@@ -13,6 +13,7 @@ use crate::deps::RankDeps;
 use crate::full_pgs::FullPgs;
 use crate::memory::Memory;
 use crate::registry::SubtreeRegistry;
+use crate::room::Room;
 use crate::topology::TopologyCache;
 
 /// State that the supervisors of all subtrees of a rank share.
@@ -29,6 +30,8 @@ pub(crate) struct RankContext {
     /// Number of the last transaction of this process.
     pub transaction_counter: Rc<Cell<u64>>,
     pub full_pgs: Rc<FullPgs>,
+    /// The free space of the disks.
+    pub room: Rc<Room>,
     /// Merged subtrees of which a takeover has found no records. The next merge reports them to the map (R10).
     pub settled_merges: Rc<RefCell<BTreeSet<SubtreeId>>>,
 }

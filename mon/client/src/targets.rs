@@ -283,6 +283,7 @@ impl Targets {
         let mut hops = 0;
         let mut is_outcome_unknown = false;
         let mut foreign = BTreeSet::new();
+        let mut last_answer = None;
         loop {
             let (address, channel) = self.current();
             let until = deadline.min(Instant::now() + attempt_limit);
@@ -319,6 +320,10 @@ impl Targets {
                 return Err(if is_outcome_unknown && !refusals_are_final { as_unknown_outcome(error) } else { error });
             }
             is_outcome_unknown |= has_unknown_outcome(&error);
+            // The answer of a running mon says more than a failed connection to another one.
+            if !status.details().is_empty() {
+                last_answer = Some(error.clone()).filter(|error| error.reason == Reason::Unavailable);
+            }
             // The first leader hints are followed at once. If mons name each other, an election is under way, and a
             // pause helps.
             if self.redirect(&address, &status) && hops < 2 {
@@ -328,6 +333,7 @@ impl Targets {
             hops = 0;
             let pause = error.retry_after.unwrap_or(backoff.next_pause());
             if Instant::now() + pause >= deadline {
+                let error = last_answer.unwrap_or(error);
                 return Err(if is_outcome_unknown { as_unknown_outcome(error) } else { error });
             }
             tokio::time::sleep(pause).await;

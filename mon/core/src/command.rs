@@ -32,7 +32,7 @@ pub use features::RaiseFeatureLevel;
 pub use inos::AllocateInos;
 pub use mon::{BeginEra, MonDirectory, SetMon};
 pub use osd::{DaemonState, DrainOsd, RegisterOsd, RemoveDaemon};
-pub use pg::{AddDataPool, ConfirmMember, ReplaceMember, StartScrub};
+pub use pg::{AddDataPool, ConfirmMember, GrowMetadataPool, ReplaceMember, StartScrub};
 pub use rank::{Assignment, DrainRank, RankDown, RegisterRank};
 pub use result::{CommandResult, CommandValue};
 pub use setting::{ForgetLongerLease, SetSetting};
@@ -208,13 +208,22 @@ pub enum Command {
     /// Refuses a name or a certificate for good. The sessions of a revoked name end.
     #[prost(message, tag = "51")]
     Revoke(Revoke),
+    /// Gives the metadata pool further placement groups. No shard changes its group (R1).
+    #[prost(message, tag = "52")]
+    GrowMetadataPool(GrowMetadataPool),
+    /// Lets placement groups move to an OSD again that had to give one up (R80).
+    #[prost(message, tag = "53")]
+    StopAvoidingOsd(DaemonState),
+    /// Cancels the optional moves to an OSD whose disk is full, and avoids the OSD (R66).
+    #[prost(message, tag = "54")]
+    CancelMoves(DaemonState),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Envelope {
     #[prost(
         oneof = "Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54"
     )]
     command: Option<Command>,
 }
@@ -232,6 +241,8 @@ impl Command {
             }
             Self::StartScrub(_) => Some(Feature::Scrub),
             Self::HandOverPrimary(_) | Self::AddDataPool(_) => Some(Feature::EvenFilling),
+            Self::GrowMetadataPool(_) => Some(Feature::RecordSpread),
+            Self::StopAvoidingOsd(_) | Self::CancelMoves(_) => Some(Feature::HostSpread),
             Self::AddMon(_) | Self::RemoveMon(_) => Some(Feature::MonChanges),
             Self::RequireCredentials(_) | Self::AddUser(_) | Self::Revoke(_) => Some(Feature::Credentials),
             _ => None,

@@ -135,6 +135,7 @@ impl ClusterMap {
             history: self.history.to_proto(),
             token_expiry: self.token_expiry.to_proto(),
             scrub_round: self.scrub_round,
+            first_metadata_pgs: self.first_metadata_pgs,
             access: (*self.access != AccessList::default()).then(|| self.access.to_proto()),
             token_key: self.token_key.clone(),
             reduced_for: self.reduced_for.map_or(0, |client| client.0),
@@ -159,6 +160,7 @@ impl ClusterMap {
             feature_level: proto.feature_level,
             history: proto.history.as_ref().map(History::from_proto).unwrap_or_default(),
             scrub_round: proto.scrub_round,
+            first_metadata_pgs: proto.first_metadata_pgs,
             access: Arc::new(proto.access.as_ref().map(AccessList::from_proto).unwrap_or_default()),
             token_key: proto.token_key.clone(),
             reduced_for: (proto.reduced_for != 0).then_some(ClientId(proto.reduced_for)),
@@ -277,6 +279,8 @@ impl Osd {
             used_bytes: self.used_bytes,
             draining: self.draining,
             is_avoided: self.is_avoided,
+            data_dir: self.data_dir.clone(),
+            mount_point: self.mount_point.clone(),
             held_bytes: 0,
             writable_bytes: 0,
         }
@@ -299,6 +303,8 @@ impl Osd {
             used_bytes: proto.used_bytes,
             draining: proto.draining,
             is_avoided: proto.is_avoided,
+            data_dir: proto.data_dir.clone(),
+            mount_point: proto.mount_point.clone(),
         })
     }
 }

@@ -3,7 +3,7 @@
 use crate::map::{ClusterMap, Session};
 
 /// The highest feature level that this program supports.
-pub const FEATURE_LEVEL: u32 = 1;
+pub const FEATURE_LEVEL: u32 = 2;
 
 /// A change of the protocols that older daemons do not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +30,16 @@ pub enum Feature {
     Credentials,
     /// The map does not remember a transaction whose subtrees have all been merged (R18).
     MergedParticipants,
+    /// Placement groups have a journal, and syncs and scrubs store their progress (R78, R79).
+    Journal,
+    /// Copies that share a host move to other hosts (R80).
+    HostSpread,
+    /// The map has the paths of the data directories of the OSDs (R81).
+    Locations,
+    /// An administrator can choose any OSD for a placement group that has lost its members, whatever it holds (R26).
+    AnyOverride,
+    /// Ranks choose shards by the free space of disks, and the metadata pool can grow (R82).
+    RecordSpread,
 }
 
 impl Feature {
@@ -47,6 +57,7 @@ impl Feature {
             | Self::EvenFilling
             | Self::Credentials
             | Self::MergedParticipants => 1,
+            Self::Journal | Self::HostSpread | Self::Locations | Self::AnyOverride | Self::RecordSpread => 2,
         }
     }
 }

@@ -193,9 +193,10 @@ fn check_pg_step(id: PgId, before: &Pg, after: &ClusterMap) -> Check {
     require(kept, "other members are another configuration (R25)", detail)?;
     require(before.members.is_empty() || !pg.members.is_empty(), "a PG never loses its last member (R26)", detail)?;
     require(pg.is_shared || !before.is_shared, "a shared PG stays in the bucket (R52)", detail)?;
-    // R26: one of the new members was a member or a joining OSD before.
+    // R26: one of the new members was a member or a joining OSD before, unless an administrator has accepted the loss.
     let continued = before.members.is_empty()
         || pg.is_shared
+        || pg.forgiven > before.forgiven
         || pg.members.iter().any(|osd| before.members.contains(osd) || before.joining.contains(osd));
     require(continued, "a configuration continues the one before (R26)", detail)
 }

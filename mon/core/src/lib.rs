@@ -34,7 +34,9 @@ mod data_pools;
 mod features;
 mod history;
 pub mod invariants;
+mod location;
 mod map;
+mod metadata_pool;
 pub mod placement;
 pub mod reachability;
 mod recovery;
@@ -65,6 +67,6 @@ pub use map::{
     Subtree, Transaction, TransactionId,
 };
 pub use recovery::{MapRecords, SavedMap};
-pub use scrub::{MAX_LISTED_DAMAGE, add_scrub_report};
+pub use scrub::{MAX_LISTED_DAMAGE, add_scrub_report, scrub_rate, scrub_time};
 pub use store::Store;
 pub use token_expiry::{PeriodStart, TokenExpiry};

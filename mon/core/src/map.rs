@@ -46,6 +46,8 @@ pub struct ClusterMap {
     pub ino_cursors: BTreeMap<ShardId, u64>,
     /// Shards that are stored by another placement group than number `shard % pg_count` of the metadata pool (R1).
     pub shard_bindings: BTreeMap<ShardId, u32>,
+    /// The number of placement groups that the metadata pool had before it grew; 0 if it has not grown (R1).
+    pub first_metadata_pgs: u32,
     /// Splits and merges that are younger than the oldest session of a client (R10).
     pub lineage: Vec<Lineage>,
     /// The latest allocated ranges of inode numbers, oldest first. A repeated call gets the same range (R20).
@@ -191,6 +193,10 @@ pub struct Osd {
     pub draining: bool,
     /// A placement group had to leave the OSD since its start, so balancing moves none to it (R66).
     pub is_avoided: bool,
+    /// Absolute path of the data directory; empty if there is none, or if the OSD has not named it (R81).
+    pub data_dir: String,
+    /// Mount point of the file system that contains the data directory.
+    pub mount_point: String,
 }
 
 impl Osd {

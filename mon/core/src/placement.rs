@@ -7,6 +7,7 @@
 //! A PG has as many places as the pool has replicas. They belong to members that stay, to joining OSDs, and to absent
 //! members that are expected to return.
 
+mod hosts;
 mod moves;
 mod primaries;
 
@@ -16,8 +17,9 @@ use std::collections::BTreeMap;
 use pando_proto::random::mix;
 use pando_proto::{OsdId, PgId, PoolId};
 
-pub use self::moves::remaining_moves;
+pub use self::hosts::{Crowding, StopEffect, crowded_hosts, stop_effect, used_pgs};
 pub(crate) use self::moves::{empty_osds, rebalance};
+pub use self::moves::{optional_moves_to, remaining_moves};
 pub use self::primaries::plan_primaries;
 use crate::features::Feature;
 use crate::map::{ClusterMap, Osd, Pg};
@@ -94,8 +96,20 @@ fn tie_break(pg: PgId, osd: OsdId) -> u64 {
 
 /// Chooses the OSD for a free place of a PG, among those that are up and not in `taken`.
 fn choose_osd(map: &ClusterMap, loads: &BTreeMap<OsdId, Load>, id: PgId, taken: &[OsdId]) -> Option<OsdId> {
+    choose_among(map, loads, id, taken, |_| true)
+}
+
+/// Chooses as [`choose_osd`], among the OSDs that suit.
+fn choose_among(
+    map: &ClusterMap,
+    loads: &BTreeMap<OsdId, Load>,
+    id: PgId,
+    taken: &[OsdId],
+    suits: impl Fn(&Osd) -> bool,
+) -> Option<OsdId> {
     let hosts: Vec<&str> = taken.iter().filter_map(|osd| map.osds.get(osd)).map(|osd| osd.host.as_str()).collect();
-    let candidates = map.osds.iter().filter(|(osd, info)| info.up && info.takes_data() && !taken.contains(osd));
+    let candidates =
+        map.osds.iter().filter(|(osd, info)| info.up && info.takes_data() && !taken.contains(osd) && suits(info));
     let shares = Shares::of(map, id.pool);
     let order = |(left, a): &(&OsdId, &Osd), (right, b): &(&OsdId, &Osd)| {
         let (x, y) = (loads[*left], loads[*right]);

@@ -20,6 +20,7 @@ impl ClusterMap {
             settings: self.settings.clone(),
             mons: self.mons.clone(),
             shard_bindings: self.shard_bindings.clone(),
+            first_metadata_pgs: self.first_metadata_pgs,
             lineage: self.lineage.clone(),
             feature_level: self.feature_level,
             history: self.history.clone(),

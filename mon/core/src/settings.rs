@@ -208,7 +208,8 @@ pub const ALL: [Definition; 12] = [
         default: 16 << 20,
         min: 64 << 10,
         max: 16 << 30,
-        help: "rate at which each OSD checks the placement groups that it leads; their other members read as much",
+        help: "rate at which each OSD checks the placement groups that it leads; their other members read as much. \
+               Until it is set, the rate is higher on disks that need more for a pass in half of the interval",
         words: &[],
     },
 ];

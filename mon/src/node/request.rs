@@ -155,6 +155,35 @@ impl Node {
         }
     }
 
+    /// Describes the mons that do not answer, if they are so many that no leader can be elected.
+    pub(super) fn missing_majority(&self) -> Option<String> {
+        let states = (self.leader() == 0).then(|| self.mon_states())?;
+        let missing: Vec<u64> =
+            states.voters.iter().copied().filter(|mon| states.unreachable.contains_key(mon)).collect();
+        let voters = states.voters.len();
+        if missing.is_empty() || 2 * (voters - missing.len()) > voters {
+            return None;
+        }
+        let address = |mon: &u64| self.map.mons.get(mon).map_or("an unknown address", |mon| &mon.address);
+        let named: Vec<String> = missing.iter().map(|mon| format!("mon {mon} at {}", address(mon))).collect();
+        Some(format!(
+            "the mons have no majority: mon {} reaches only {} of {voters}, and not {}. Start these, or repair the \
+             network; if their disks are lost, see `pando daemon mon --recover`",
+            self.id,
+            voters - missing.len(),
+            named.join(", ")
+        ))
+    }
+
+    /// Refuses the reads that wait for a leader, if there cannot be one. So the caller learns the cause.
+    pub(super) fn refuse_reads_without_majority(&mut self) {
+        if self.missing_majority().is_some() {
+            for waiter in self.reads.take_waiting() {
+                waiter.refuse(self.not_leader());
+            }
+        }
+    }
+
     /// Asks Raft to confirm the leadership for all new reads.
     pub(super) fn request_confirmations(&mut self) {
         // Without a ready leader, Raft would drop the request.

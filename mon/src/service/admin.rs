@@ -5,6 +5,7 @@ mod activity;
 mod clients;
 mod explain;
 mod health;
+mod osd_warnings;
 mod pg;
 mod session;
 mod space;

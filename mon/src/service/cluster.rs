@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use pando_cluster_map::{
     AllocateInos, ClusterMap, Command, CommandResult, CommandValue, ConfirmMember, DaemonState, EndSession,
-    EndSessions, FenceSession, MapVersion, RankDown, RegisterClient, RegisterOsd, RegisterRank,
+    EndSessions, Feature, FenceSession, MapVersion, RankDown, RegisterClient, RegisterOsd, RegisterRank,
 };
 use pando_mon_client::Daemon;
 use pando_proto::access::Principal;
@@ -86,7 +86,11 @@ impl ClusterService for Cluster {
         if let Some(seen) = request.seen_map.filter(|_| map.exists()) {
             self.check_history(&map, MapVersion::from_proto(seen), &request.uuid)?;
         }
+        // Older mons would not store the paths (R56).
+        let if_supported = |path: String| if map.supports(Feature::Locations) { path } else { String::new() };
         let command = Command::RegisterOsd(RegisterOsd {
+            data_dir: if_supported(request.data_dir),
+            mount_point: if_supported(request.mount_point),
             uuid: request.uuid.to_vec(),
             boot_id: request.boot_id.to_vec(),
             address: request.address,

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use pando_proto::{Epoch, OsdId, Reason};
 use pando_rpc::Env;
-use pando_test_support::wait::within;
+use pando_test_support::wait::{wait_until_async, within};
 
 use crate::support::{self, *};
 
@@ -36,6 +36,18 @@ async fn no_acknowledged_command_is_lost_when_the_leader_stops() {
         let known: BTreeSet<_> = map.sessions.keys().copied().collect();
         assert_eq!(known, ids, "I1: every mon has them all");
     }
+    group.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
+async fn the_last_mon_says_that_the_majority_is_missing() {
+    let mut group = Group::start(1000).await;
+    let client = group.client().with_limit(Duration::from_secs(1));
+    group.stop_mon(2).await;
+    group.stop_mon(3).await;
+    let is_named = async || client.admin().status().await.is_err_and(|error| error.message.contains("no majority"));
+    wait_until_async("the error names the cause", is_named).await;
     group.stop().await;
 }
 

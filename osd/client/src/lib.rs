@@ -6,12 +6,14 @@
 #![forbid(unsafe_code)]
 
 mod connections;
+mod copies;
 mod objects;
 mod reachability;
 mod records;
 mod retry;
 mod sequences;
 
+pub use copies::list_copies;
 pub use objects::ObjectClient;
 pub use records::RecordClient;
 

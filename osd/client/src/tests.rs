@@ -10,8 +10,8 @@ use pando_mon_client::MapWatch;
 use pando_proto::ids::DATA_POOL;
 use pando_proto::osd::object_service_server::{ObjectService, ObjectServiceServer};
 use pando_proto::osd::{
-    ListRequest, ListResponse, Mutation, ObjectId, ReadRequest, ReadResponse, StatRequest, StatResponse, TrimKind,
-    TrimRequest, TrimResponse, WriteRequest, WriteResponse,
+    ListCopiesRequest, ListCopiesResponse, ListRequest, ListResponse, Mutation, ObjectId, ReadRequest, ReadResponse,
+    StatRequest, StatResponse, TrimKind, TrimRequest, TrimResponse, WriteRequest, WriteResponse,
 };
 use pando_proto::{ClientId, Error, OsdId, PgId, Reason};
 use pando_rpc::{Net, Shutdown, TcpNet};
@@ -86,6 +86,10 @@ impl ObjectService for Service {
     }
 
     async fn list(&self, _: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
+    async fn list_copies(&self, _: Request<ListCopiesRequest>) -> Result<Response<ListCopiesResponse>, Status> {
         Err(Status::unimplemented("not in these tests"))
     }
 }

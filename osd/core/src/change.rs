@@ -122,3 +122,22 @@ pub enum Change {
         object: ObjectKey,
     },
 }
+
+impl Change {
+    /// Returns the keys and data of the change.
+    pub(crate) fn buffers(&self) -> impl Iterator<Item = &Bytes> {
+        let (first, second) = match self {
+            Self::Put { key, value } => (Some(key), Some(value)),
+            Self::Delete { key } => (Some(key), None),
+            Self::DeleteRange { start, end } => (Some(start), Some(end)),
+            Self::Write { data, .. } => (Some(data), None),
+            Self::Zero { .. } | Self::Truncate { .. } | Self::SetHeader { .. } | Self::Forget { .. } => (None, None),
+        };
+        first.into_iter().chain(second)
+    }
+
+    /// Returns the approximate size in memory or in a message, in bytes.
+    pub fn weight(&self) -> usize {
+        32 + self.buffers().map(Bytes::len).sum::<usize>()
+    }
+}

@@ -5,6 +5,8 @@
 //! - `01 <session be64>`: the window of a session (R22)
 //! - `02 <shard be16> <key>`: the records of a shard
 //! - `03 "scrub"`: the result of the last scrub (R65)
+//! - `03 "scrubbing"`: the point that the running scrub has reached (R79)
+//! - `04 <number be64>`: the row of a write in the journal (R78)
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use pando_proto::{ClientId, ShardId, SubtreeId};
@@ -17,11 +19,18 @@ pub const REPLICATED: Bytes = Bytes::from_static(&[SESSION]);
 pub const SESSIONS_END: Bytes = Bytes::from_static(&[SHARD]);
 /// Key of the result of the last scrub.
 pub const SCRUB: Bytes = Bytes::from_static(b"\x03scrub");
+/// Key of the checkpoint of the running scrub.
+pub const SCRUB_CHECKPOINT: Bytes = Bytes::from_static(b"\x03scrubbing");
+/// First key of the journal.
+pub const JOURNAL: Bytes = Bytes::from_static(&[ROW]);
+/// First key after the journal.
+pub const JOURNAL_END: Bytes = Bytes::from_static(&[ROW + 1]);
 /// First byte of a fence record's key within its shard. Only a migration may write such records (R51).
 pub const FENCE: u8 = b'f';
 
 const SESSION: u8 = 1;
 const SHARD: u8 = 2;
+const ROW: u8 = 4;
 /// Bytes of the engine key before a shard's own key.
 pub const SHARD_PREFIX_BYTES: usize = 3;
 
@@ -38,6 +47,19 @@ pub fn parse_session(key: &[u8]) -> Option<ClientId> {
     let (first, rest) = key.split_first()?;
     let number = rest.try_into().ok().map(u64::from_be_bytes)?;
     (*first == SESSION).then_some(ClientId(number))
+}
+
+/// Returns the key of the journal's row for the write with this number.
+pub fn journal(seq: u64) -> Bytes {
+    let mut key = BytesMut::with_capacity(9);
+    key.put_u8(ROW);
+    key.put_u64(seq);
+    key.freeze()
+}
+
+/// Returns the number of the write in the key of a row.
+pub fn parse_journal(key: &[u8]) -> Option<u64> {
+    key.strip_prefix(&[ROW])?.try_into().ok().map(u64::from_be_bytes)
 }
 
 /// Returns the engine key of a shard's record.

@@ -9,6 +9,8 @@
 //! | `keys` | engine keys of the records of a PG |
 //! | `position` | position in the log, and the state record of a copy |
 //! | `log` | undecided and recent entries of the log |
+//! | `journal`, `span` | which parts each write has changed, and the patch that brings them to another copy (R78) |
+//! | `progress` | how far the sync of a copy has come (R79) |
 //! | `fence` | which batches enter a shard (R2) |
 //! | `session`, `object` | which mutations of objects are applied (R22) |
 //! | `access` | which sessions and tokens may use objects (R54, R55) |
@@ -23,15 +25,18 @@ mod access;
 mod cache;
 mod change;
 mod fence;
+mod journal;
 pub mod keys;
 mod log;
 mod message;
 mod object;
 mod pg;
 mod position;
+mod progress;
 mod request;
 mod scrub;
 mod session;
+mod span;
 mod tombstones;
 
 pub use access::{ObjectToken, Sessions};
@@ -43,7 +48,9 @@ pub use message::{
 pub use object::{check_read_generation, effective_header};
 pub use pg::{FailureScope, Pg, Status, install_changes};
 pub use position::{Position, Stored};
+pub use progress::Progress;
 pub use request::{
     Action, Batch, Configuration, Load, Loaded, Mutation, MutationKind, Purge, Reads, Reply, Request, Token, Verdict,
 };
 pub use scrub::ScrubOutcome;
+pub use span::{Content, Patch, RecordPage, Span};

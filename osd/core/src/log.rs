@@ -27,7 +27,7 @@ impl Log {
             self.clear();
         }
         let entry = detached(entry);
-        let weight = entry.changes.iter().map(weight).sum::<usize>() + 64;
+        let weight = entry.changes.iter().map(Change::weight).sum::<usize>() + 64;
         self.bytes += weight;
         self.entries.push_back((entry, weight));
     }
@@ -77,7 +77,7 @@ impl Log {
 /// few bytes kept here would keep the whole frame in memory.
 fn detached(entry: Entry) -> Entry {
     let is_copied = |bytes: &Bytes| bytes.len() <= MAX_DETACHED_BYTES;
-    let total = entry.changes.iter().flat_map(buffers).filter(|bytes| is_copied(bytes)).map(Bytes::len).sum();
+    let total = entry.changes.iter().flat_map(Change::buffers).filter(|bytes| is_copied(bytes)).map(Bytes::len).sum();
     let mut copies = BytesMut::with_capacity(total);
     let mut own = |bytes: &Bytes| {
         if !is_copied(bytes) {
@@ -94,24 +94,6 @@ fn detached(entry: Entry) -> Entry {
         other => other.clone(),
     });
     Entry { changes: Arc::new(changes.collect()), ..entry }
-}
-
-/// Returns the buffers of a change.
-fn buffers(change: &Change) -> impl Iterator<Item = &Bytes> {
-    let (first, second) = match change {
-        Change::Put { key, value } => (Some(key), Some(value)),
-        Change::Delete { key } => (Some(key), None),
-        Change::DeleteRange { start, end } => (Some(start), Some(end)),
-        Change::Write { data, .. } => (Some(data), None),
-        Change::Zero { .. } | Change::Truncate { .. } | Change::SetHeader { .. } | Change::Forget { .. } => {
-            (None, None)
-        }
-    };
-    first.into_iter().chain(second)
-}
-
-fn weight(change: &Change) -> usize {
-    32 + buffers(change).map(Bytes::len).sum::<usize>()
 }
 
 #[cfg(test)]

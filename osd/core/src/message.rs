@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::{Change, ObjectHeader, ObjectKey, Position};
+use crate::{Change, ObjectHeader, ObjectKey, Position, Progress};
 
 /// No object follows this one.
 pub const LAST_OBJECT: ObjectKey = ObjectKey { ino: Ino(u64::MAX), index: u64::MAX };
@@ -42,6 +42,12 @@ pub enum Body {
     Append(Entry, Position),
     Begin {
         position: Position,
+        progress: Progress,
+    },
+    Patch {
+        ticket: u64,
+        changes: Vec<Change>,
+        progress: Option<Progress>,
     },
     Digest {
         ticket: u64,
@@ -93,7 +99,7 @@ pub enum Body {
 }
 
 /// State of a copy, as it reports itself to the primary.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CopyStatus {
     /// The position of the last write.
     pub position: Position,
@@ -101,6 +107,8 @@ pub struct CopyStatus {
     pub decided: Position,
     /// The content is damaged, or partly overwritten by another copy.
     pub incomplete: bool,
+    /// For incomplete content: the parts that may be wrong.
+    pub progress: Progress,
     /// The fullness of the disk.
     pub fullness: Fullness,
 }
@@ -111,6 +119,7 @@ impl Body {
         match self {
             Self::Probe { .. } | Self::Append(..) | Self::Begin { .. } | Self::Digest { .. } => true,
             Self::Install { .. } | Self::Finish { .. } | Self::Pull { .. } | Self::Inspect { .. } => true,
+            Self::Patch { .. } => true,
             Self::Position { .. } | Self::Ack { .. } | Self::Synced { .. } => false,
             Self::Entries { .. } | Self::Refused { .. } | Self::Inspected { .. } => false,
         }
@@ -144,6 +153,14 @@ impl PageRange {
             None => object.ino.0.checked_sub(1).map(|ino| ObjectKey { ino: Ino(ino), index: u64::MAX }),
         };
         Self::Objects { after, through: Some(object) }
+    }
+
+    /// Returns where the range begins.
+    pub(crate) fn start(&self) -> Cursor {
+        match self {
+            Self::Records { start, .. } => Cursor::Records(start.clone()),
+            Self::Objects { after, .. } => Cursor::Objects(*after),
+        }
     }
 
     /// Returns where the next range begins.

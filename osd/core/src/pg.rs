@@ -12,7 +12,7 @@
 //! | `replicate` | the log at the primary: submitting writes, and deciding them |
 //! | `purge` | deletion of all objects of a file |
 //! | `gc` | deletion of windows of ended sessions, and of tombstones |
-//! | `sync` | copying of the primary's content to another copy, range by range |
+//! | `sync` | copying of the primary's content to another copy: what it has missed, or everything |
 //! | `inspect` | one step of a scrub: all members read a page, and a good copy replaces the others |
 //! | `unreadable` | own content that the primary cannot read: retries, then stepping down |
 //! | `member` | a copy that follows a primary |
@@ -40,6 +40,7 @@ use rustc_hash::FxHashMap;
 
 use crate::cache::Cache;
 use crate::fence::Fence;
+use crate::journal::Journal;
 use crate::log::Log;
 use crate::position::{Position, Stored};
 use crate::request::{Action, Configuration, Load, Purge, Reads, Reply, Request, Token};
@@ -136,6 +137,8 @@ struct Primary {
     headers: Cache<ObjectKey, Option<ObjectHeader>>,
     /// The window of each session, with the number of the last write that changed it. `None` until the windows are loaded.
     windows: Option<BTreeMap<ClientId, (Window, u64)>>,
+    /// The state of the journal. It is loaded with the windows.
+    journal: Journal,
     /// The tombstones that are deleted next.
     tombstones: Tombstones,
     /// Purges whose objects the shell lists at the moment, by ticket.
@@ -268,8 +271,8 @@ impl Pg {
             headers_capacity: headers,
             configuration: Configuration::default(),
             sessions: Arc::default(),
-            stored,
             durable: stored.position.seq,
+            stored,
             pending: VecDeque::new(),
             log: Log::default(),
             role: Role::NonMember,
@@ -380,6 +383,8 @@ impl Pg {
         }
         self.log.clear();
         self.stored.incomplete = true;
+        self.stored.progress = crate::Progress::default();
+        self.stored.last_whole = None;
         let all = crate::Change::DeleteRange { start: crate::keys::REPLICATED, end: Bytes::new() };
         self.commit(vec![all, self.stored.to_change()], OnDurable::Nothing);
         for chunk in objects.chunks(MAX_DISCARDED_PER_COMMIT) {
@@ -443,6 +448,7 @@ impl Primary {
             fences: Cache::new(MAX_CACHED_FENCES),
             headers: Cache::new(headers),
             windows: None,
+            journal: Journal::default(),
             tombstones: Tombstones::new(),
             purges: BTreeMap::new(),
             inspection: None,

@@ -21,8 +21,11 @@ pub struct Configuration {
     pub joining: Vec<OsdId>,
     /// The number of members that writes need.
     pub min_size: usize,
-    /// No copy is missing, so that the sync of a joiner is a move, and not urgent.
-    pub has_all_members: bool,
+    /// An OSD that has a place in the group is down, and is expected to return.
+    pub has_absent: bool,
+    /// The size up to which the journal grows while a copy is away or catches up (R78). 0 means that the group has no
+    /// journal, and that a sync does not store its progress.
+    pub max_journal_bytes: u64,
     /// An administrator has accepted the loss of writes that were acknowledged before this configuration and are not on
     /// its members (R26).
     pub loss_accepted_at: u64,
@@ -197,8 +200,20 @@ pub enum Action {
     Reply(Token, Result<Reply, Error>),
     /// The step of a scrub with this token has ended.
     Scrubbed(Token, crate::ScrubOutcome),
-    /// Wait as long as clients need the disks, then call [`Pg::continue_move`](crate::Pg::continue_move) with the ticket.
-    PauseMove(u64),
+    /// Wait as long as more urgent work needs the disks, then call [`Pg::continue_sync`](crate::Pg::continue_sync).
+    PauseSync {
+        /// Ticket for the answer.
+        ticket: u64,
+        /// The copy that is synced.
+        joiner: OsdId,
+    },
+    /// Call [`Patch::read`](crate::Patch::read), then [`Pg::patch_read`](crate::Pg::patch_read).
+    ReadPatch {
+        /// Ticket for the answer.
+        ticket: u64,
+        /// The spans, in order.
+        spans: Vec<crate::Span>,
+    },
     /// Evaluate a read, then call [`Pg::fetched`](crate::Pg::fetched).
     Fetch(Token),
     /// Read from the engine, then call [`Pg::loaded`](crate::Pg::loaded).
@@ -209,7 +224,8 @@ pub enum Action {
         load: Load,
     },
     /// Read all records from [`keys::REPLICATED`](crate::keys::REPLICATED) to
-    /// [`keys::SESSIONS_END`](crate::keys::SESSIONS_END), then call [`Pg::sessions_loaded`](crate::Pg::sessions_loaded) with the ticket.
+    /// [`keys::SESSIONS_END`](crate::keys::SESSIONS_END), and after them the journal's row of the last write, or else its
+    /// oldest row. Then call [`Pg::sessions_loaded`](crate::Pg::sessions_loaded) with the ticket.
     LoadSessions(u64),
     /// List objects after this one, then call [`Pg::tombstones_listed`](crate::Pg::tombstones_listed).
     ListTombstones {

@@ -276,6 +276,11 @@ fn create(dir: &Path, engine: EngineKind) -> io::Result<Superblock> {
     Ok(superblock)
 }
 
+/// Returns true if an OSD has used the directory.
+pub fn has_superblock(dir: &Path) -> bool {
+    dir.join(SUPERBLOCK).exists()
+}
+
 fn read_superblock(dir: &Path) -> Result<Option<Superblock>, DirectoryError> {
     let path = dir.join(SUPERBLOCK);
     let damaged = |why: String| DirectoryError::Damaged { dir: dir.to_owned(), why };

@@ -49,7 +49,7 @@ fn osd(other: &str) -> Arc<Osd> {
         bucket_problems: Default::default(),
         uploads: Arc::new(tokio::sync::Semaphore::new(0)),
         lease: Arc::new(Lease::new(Arc::new(SystemClock))),
-        move_pacer: Default::default(),
+        sync_pacer: Default::default(),
         space: Arc::new(space),
         map: MapWatch::fixed(Arc::clone(&map)).0,
         mon: MonClient::new(Arc::clone(&net), vec!["127.0.0.1:1".to_owned()]).unwrap(),

@@ -1,9 +1,12 @@
-//! Reads of the own content for other copies: pages and their digests.
+//! Reads of the own content for other copies: pages and their digests, and patches.
 
 use std::hash::Hasher as _;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use pando_osd_core::{Cursor, LAST_OBJECT, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part};
+use pando_osd_core::{
+    Content, Cursor, LAST_OBJECT, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part, Patch,
+    RecordPage, Span,
+};
 use pando_proto::{OsdId, PgId};
 use rustc_hash::FxHasher;
 
@@ -63,6 +66,37 @@ pub(crate) fn page(engine: &dyn Engine, pg: PgId, me: OsdId, query: &PageQuery) 
         }
         PageRange::Objects { after, through } => objects_page(engine, pg, me, (after, through), content),
     }
+}
+
+/// The content of one placement group in an engine.
+struct StoredContent<'e> {
+    engine: &'e dyn Engine,
+    pg: PgId,
+}
+
+impl Content for StoredContent<'_> {
+    type Error = EngineError;
+
+    fn record(&self, key: &Bytes) -> Result<Option<Bytes>, EngineError> {
+        self.engine.get(self.pg, key)
+    }
+
+    fn records(&self, start: &Bytes, end: &Bytes) -> Result<RecordPage, EngineError> {
+        self.engine.scan(self.pg, start, end, PAGE_RECORDS, PAGE_BYTES).map(|page| (page.records, page.next))
+    }
+
+    fn header(&self, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
+        self.engine.header(self.pg, object)
+    }
+
+    fn bytes(&self, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
+        self.engine.read(self.pg, object, offset, length)
+    }
+}
+
+/// Reads the patch of the first spans. Blocks.
+pub(crate) fn patch(engine: &dyn Engine, pg: PgId, spans: &[Span]) -> Result<Patch, EngineError> {
+    Patch::read(&StoredContent { engine, pg }, spans, PAGE_BYTES)
 }
 
 fn all_records(engine: &dyn Engine, pg: PgId, start: &Bytes, end: &Bytes) -> Result<Vec<(Bytes, Bytes)>, EngineError> {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_osd_core::{FailureScope, Pg, Position, Stored, keys};
+use pando_osd_core::{FailureScope, Pg, Stored, keys};
 use pando_proto::{Error, PgId, Reason};
 
 use super::MapView;
@@ -28,19 +28,16 @@ pub(super) async fn load_copy(osd: &Osd, id: PgId, view: &MapView) -> Result<Pg,
         Ok(stored) => Ok(Pg::new(id, osd.me, stored, osd.config.header_cache)),
         Err(error) if error.reason == Reason::Corrupt => {
             tracing::error!(pg = %id, %error, "the state record of this copy is damaged: another member replaces the copy");
-            Ok(Pg::damaged(id, osd.me, UNKNOWN_POSITION, osd.config.header_cache, view.configuration(id).number))
+            Ok(Pg::damaged(id, osd.me, unknown_position(), osd.config.header_cache, view.configuration(id).number))
         }
         Err(error) => Err(error),
     }
 }
 
-/// The state record of a copy that cannot read its own.
-const UNKNOWN_POSITION: Stored = Stored {
-    promised: 0,
-    position: Position { config: 0, seq: 0 },
-    incomplete: true,
-    decided: Position { config: 0, seq: 0 },
-};
+/// Returns the state record of a copy that cannot read its own.
+fn unknown_position() -> Stored {
+    Stored { incomplete: true, ..Stored::default() }
+}
 
 /// Reads the state record of a copy.
 pub(super) async fn stored(io: &EngineIo, id: PgId) -> Result<Stored, Error> {
@@ -90,7 +87,7 @@ impl Task {
         self.upload = None;
         self.discarding = false;
         let stored = match stored(&self.io, self.id).await {
-            Err(error) if error.reason == Reason::Corrupt => UNKNOWN_POSITION,
+            Err(error) if error.reason == Reason::Corrupt => unknown_position(),
             stored => stored?,
         };
         self.io.commits.heal(self.id);

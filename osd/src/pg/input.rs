@@ -1,9 +1,10 @@
 //! Inputs of a placement group's task, and the way of the answers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, Feature, Pg};
 use pando_osd_core::{Configuration, Message, PageQuery, Request, ScrubOutcome, Sessions};
 use pando_proto::osd::{
     CommitResponse, GetResponse, ListResponse, RaiseFenceResponse, ReadResponse, RecordReply, ScanResponse,
@@ -29,16 +30,22 @@ pub(crate) enum Input {
     HandOver(OsdId, u64),
     /// A step of a scrub, and the receiver of its result.
     Scrub(PageQuery, oneshot::Sender<ScrubOutcome>),
-    /// The encoded result of a scrub, which the members have to store.
-    StoreScrubRecord(Bytes),
+    /// The key and the encoded result or checkpoint of a scrub, which the members have to store.
+    StoreScrubRecord(Bytes, Bytes),
     /// A newer map.
     Map(Arc<MapView>),
 }
+
+/// The limit of a group's journal is this part of a disk, and at least so many bytes.
+const DISK_BYTES_PER_JOURNAL_BYTE: u64 = 2048;
+const MIN_JOURNAL_LIMIT: u64 = 1 << 20;
 
 /// A map, with the parts that the cores need.
 pub(crate) struct MapView {
     pub map: Arc<ClusterMap>,
     pub sessions: Arc<Sessions>,
+    /// For each OSD that sends or receives a sync: the members of the group that has the fewest.
+    fewest_members: BTreeMap<OsdId, usize>,
 }
 
 impl MapView {
@@ -52,7 +59,35 @@ impl MapView {
             oldest_token: map.oldest_token(),
             covered_tombstones: map.covered_tombstones(),
         };
-        Arc::new(Self { map, sessions: Arc::new(sessions) })
+        let mut fewest_members = BTreeMap::new();
+        for (id, pg) in map.pgs.iter().filter(|(_, pg)| !pg.joining.is_empty() && !pg.is_shared) {
+            let Some((primary, _)) = map.primary(*id) else { continue };
+            for osd in pg.joining.iter().copied().chain([primary]) {
+                let fewest = fewest_members.entry(osd).or_insert(usize::MAX);
+                *fewest = pg.members.len().min(*fewest);
+            }
+        }
+        Arc::new(Self { map, sessions: Arc::new(sessions), fewest_members })
+    }
+
+    /// Returns true if one of the OSDs takes part in the sync of a group with fewer copies than this one.
+    pub fn has_more_urgent(&self, pg: PgId, osds: [OsdId; 2]) -> bool {
+        let members = self.map.pgs.get(&pg).map_or(0, |pg| pg.members.len());
+        osds.iter().filter_map(|osd| self.fewest_members.get(osd)).any(|fewest| *fewest < members)
+    }
+
+    /// Returns true if a group has all its copies, so that its sync only moves one.
+    pub fn is_move(&self, pg: PgId) -> bool {
+        self.map.pgs.get(&pg).is_some_and(|found| found.members.len() >= self.map.pg_size(pg))
+    }
+
+    /// Returns the limit of a group's journal, which follows the size of its smallest disk (R78).
+    fn max_journal_bytes(&self, pg: &Pg) -> u64 {
+        if pg.is_shared || !self.map.supports(Feature::Journal) {
+            return 0;
+        }
+        let disks = pg.members.iter().filter_map(|osd| self.map.osds.get(osd)).map(|osd| osd.total_bytes);
+        (disks.min().unwrap_or(0) / DISK_BYTES_PER_JOURNAL_BYTE).max(MIN_JOURNAL_LIMIT)
     }
 
     pub fn configuration(&self, pg: PgId) -> Configuration {
@@ -63,7 +98,8 @@ impl MapView {
                 members: found.members.clone(),
                 joining: found.joining.clone(),
                 min_size: if found.is_shared { 1 } else { min_size },
-                has_all_members: found.members.len() >= self.map.pg_size(pg),
+                has_absent: !found.absent.is_empty(),
+                max_journal_bytes: self.max_journal_bytes(found),
                 loss_accepted_at: found.forgiven,
             },
             None => Configuration { min_size, ..Configuration::default() },

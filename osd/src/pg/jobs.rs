@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_osd_core::{Load, Loaded, ObjectHeader, ObjectKey, Page, PageQuery, Token, keys};
+use pando_osd_core::{Load, Loaded, ObjectHeader, ObjectKey, Page, PageQuery, Patch, Span, Token, keys};
 use pando_proto::{Error, OsdId, Reason};
 
 use super::fetch::{Fetch, engine_error};
@@ -33,7 +33,8 @@ pub(super) enum Done {
     Objects(u64, Result<Objects, Error>),
     Leftover(Result<Vec<ObjectKey>, Error>),
     Page(u64, Option<Page>),
-    MovePaused(u64),
+    Patch(u64, Option<Patch>),
+    SyncPaused(u64),
     MonAnswered,
 }
 
@@ -79,6 +80,7 @@ impl Task {
     pub(super) fn load_sessions(&mut self, ticket: u64) {
         let pool = self.io.reads.clone();
         let pg = self.id;
+        let last_row = keys::journal(self.pg.status().position.seq);
         self.jobs.push(Box::pin(async move {
             let read = move |engine: &dyn Engine| {
                 let mut records = Vec::new();
@@ -88,9 +90,16 @@ impl Task {
                     records.extend(page.records);
                     match page.next {
                         Some(next) => start = next,
-                        None => return Ok(records),
+                        None => break,
                     }
                 }
+                // Without these rows, the journal begins anew.
+                if let Ok(Some(row)) = engine.get(pg, &last_row) {
+                    records.push((last_row, row));
+                } else if let Ok(oldest) = engine.scan(pg, &keys::JOURNAL, &keys::JOURNAL_END, 1, 0) {
+                    records.extend(oldest.records);
+                }
+                Ok(records)
             };
             Done::Sessions(ticket, pool.run(read).await.map_err(engine_error))
         }));
@@ -137,6 +146,18 @@ impl Task {
         }));
     }
 
+    pub(super) fn read_patch(&mut self, ticket: u64, spans: Vec<Span>) {
+        let pool = self.io.reads.clone();
+        let pg = self.id;
+        self.jobs.push(Box::pin(async move {
+            let patch = pool.run(move |engine| content::patch(engine, pg, &spans)).await;
+            if let Err(error) = &patch {
+                tracing::error!(%pg, %error, "cannot read the content that another copy has missed");
+            }
+            Done::Patch(ticket, patch.ok())
+        }));
+    }
+
     /// Asks the mon to make a joiner a member, until the mon does so or the configuration changes.
     pub(super) fn confirm(&mut self, joiner: OsdId) {
         self.request_change(joiner, MemberChange::Confirm);
@@ -152,7 +173,7 @@ impl Task {
                  If this OSD did not just crash, its disk lost data: check the disk, or remove its data directory"
             );
         } else {
-            tracing::warn!(%pg, osd = %member, "this member lacks too many writes: it leaves the configuration, gets all content and joins again");
+            tracing::warn!(%pg, osd = %member, "this member lacks too many writes: it leaves the configuration, catches up and joins again");
         }
         self.request_change(member, MemberChange::Demote);
     }
@@ -180,15 +201,19 @@ impl Task {
         }
     }
 
-    /// Delays the next page of a move while clients use this OSD.
-    pub(super) fn pause_move(&mut self, ticket: u64) {
-        let worked = self.move_continued_at.take().map_or(Duration::ZERO, |since| since.elapsed());
-        let turn = self.osd.move_pacer.next_turn(worked);
+    /// Delays the next part of a sync while groups with fewer copies need one of its OSDs. A sync that only moves a copy
+    /// also leaves this OSD to its clients.
+    pub(super) fn pause_sync(&mut self, ticket: u64, joiner: OsdId) {
+        let worked = self.sync_continued_at.take().map_or(Duration::ZERO, |since| since.elapsed());
+        let osd = Arc::clone(&self.osd);
+        let pg = self.id;
         self.jobs.push(Box::pin(async move {
-            if let Some(turn) = turn {
-                tokio::time::sleep_until(turn).await;
-            }
-            Done::MovePaused(ticket)
+            let must_yield = || {
+                let view = osd.view();
+                view.has_more_urgent(pg, [osd.me, joiner]) || view.is_move(pg) && osd.sync_pacer.has_clients()
+            };
+            osd.sync_pacer.pause(worked, must_yield).await;
+            Done::SyncPaused(ticket)
         }));
     }
 
@@ -220,8 +245,10 @@ impl Task {
                         tracing::debug!(%pg, %other, ?change, %error, "the mon does not accept the change of the configuration yet");
                     }
                     // The placement group has a newer configuration, as it does after each start of a member.
-Err(error) if error.reason == Reason::StaleEpoch => {
-tracing::debug!(%pg, %other, ?change, %error, "the configuration has changed meanwhile"); break; }
+                    Err(error) if error.reason == Reason::StaleEpoch => {
+                        tracing::debug!(%pg, %other, ?change, %error, "the configuration has changed meanwhile");
+                        break;
+                    }
                     Err(error) => {
                         tracing::warn!(%pg, %other, ?change, %error, "the mon refused to change the configuration");
                         break;

@@ -126,8 +126,8 @@ pub(super) struct Task {
     pub(super) is_outdated: bool,
     /// The token of the scrub step that is under way, and the receiver of its result.
     scrubber: Option<(Token, oneshot::Sender<ScrubOutcome>)>,
-    /// The end of the last pause of a move.
-    pub(super) move_continued_at: Option<Instant>,
+    /// The end of the last pause of a sync.
+    pub(super) sync_continued_at: Option<Instant>,
 }
 
 impl Drop for Task {
@@ -163,7 +163,7 @@ impl Task {
             next_upload: Instant::now(),
             is_outdated: false,
             scrubber: None,
-            move_continued_at: None,
+            sync_continued_at: None,
         }
     }
 
@@ -223,7 +223,7 @@ impl Task {
         match input {
             Input::Requests(requests) => {
                 let lease = self.osd.lease.is_valid();
-                self.osd.move_pacer.note_client();
+                self.osd.sync_pacer.note_client();
                 for request in requests {
                     self.client(request, lease);
                 }
@@ -240,7 +240,7 @@ impl Task {
                 self.scrubber = Some((self.next_token, scrubber));
                 self.pg.scrub(self.next_token, query);
             }
-            Input::StoreScrubRecord(record) => self.pg.store_scrub_record(record),
+            Input::StoreScrubRecord(key, value) => self.pg.store_scrub_record(key, value),
             Input::Map(view) => self.map(view),
         }
     }
@@ -437,9 +437,10 @@ impl Task {
                 }
             }
             Done::Page(ticket, page) => self.pg.page_read(ticket, page),
-            Done::MovePaused(ticket) => {
-                self.move_continued_at = Some(Instant::now());
-                self.pg.continue_move(ticket);
+            Done::Patch(ticket, patch) => self.pg.patch_read(ticket, patch),
+            Done::SyncPaused(ticket) => {
+                self.sync_continued_at = Some(Instant::now());
+                self.pg.continue_sync(ticket);
             }
             Done::MonAnswered => {}
         }
@@ -517,7 +518,8 @@ impl Task {
                             let _ = scrubber.send(outcome);
                         }
                     }
-                    Action::PauseMove(ticket) => self.pause_move(ticket),
+                    Action::ReadPatch { ticket, spans } => self.read_patch(ticket, spans),
+                    Action::PauseSync { ticket, joiner } => self.pause_sync(ticket, joiner),
                     Action::Confirm(osd) => self.confirm(osd),
                     Action::Demote(osd) => self.demote(osd),
                     Action::ReportLoss(osd) => self.report_loss(osd),
@@ -530,7 +532,7 @@ impl Task {
     }
 
     async fn submit(&mut self, changes: Vec<Change>, number: usize) {
-        let bytes: usize = changes.iter().map(change_bytes).sum();
+        let bytes: usize = changes.iter().map(Change::weight).sum();
         if let Some(upload) = &mut self.upload {
             upload.note(&changes);
         }
@@ -543,14 +545,6 @@ impl Task {
             let _ = commits.ready().await;
         }
         self.commits.push_back(commits.submit(Transaction { pg: self.id, changes }));
-    }
-}
-
-fn change_bytes(change: &Change) -> usize {
-    match change {
-        Change::Put { key, value } => key.len() + value.len(),
-        Change::Write { data, .. } => data.len(),
-        _ => 64,
     }
 }
 

@@ -2,21 +2,25 @@
 
 use std::sync::Arc;
 
+use pando_osd_core::{Position, Stored, keys};
 use pando_proto::access::{Principal, Role};
 use pando_proto::mon::Work;
 use pando_proto::osd::object_service_server::ObjectService;
 use pando_proto::osd::{
-    ListRequest, ListResponse, Mutation, ObjectId, ObjectToken, ReadRequest, ReadResponse, StatRequest, StatResponse,
-    TrimKind, TrimRequest, TrimResponse, WriteRequest, WriteResponse,
+    CopyState, ListCopiesRequest, ListCopiesResponse, ListRequest, ListResponse, Mutation, ObjectId, ObjectToken,
+    ReadRequest, ReadResponse, StatRequest, StatResponse, TrimKind, TrimRequest, TrimResponse, WriteRequest,
+    WriteResponse,
 };
-use pando_proto::{ClientId, Epoch, Error, Reason};
+use pando_proto::{ClientId, Epoch, Error, PgId, Reason};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::check::{self, Checked};
 use super::tokens::{Admission, Claim, Use};
 use super::{mismatch, unary};
+use crate::engine::Engine;
 use crate::pg::Answer;
+use crate::pg::fetch::engine_error;
 use crate::pgs::Osd;
 
 pub(crate) struct Objects(pub Arc<Osd>);
@@ -134,4 +138,28 @@ impl ObjectService for Objects {
         }
         Ok(Response::new(page))
     }
+
+    async fn list_copies(&self, _: Request<ListCopiesRequest>) -> Result<Response<ListCopiesResponse>, Status> {
+        let copies = self
+            .0
+            .disk
+            .reads
+            .run(|engine| Ok(engine.pgs()?.into_iter().filter_map(|pg| copy_state(engine, pg)).collect()));
+        Ok(Response::new(ListCopiesResponse { copies: copies.await.map_err(engine_error)? }))
+    }
+}
+
+/// Returns the state of a copy, unless it has no content or its state record is unreadable.
+fn copy_state(engine: &dyn Engine, pg: PgId) -> Option<CopyState> {
+    let stored = Stored::decode(engine.get(pg, &keys::POSITION).ok()?)?;
+    let whole = stored.whole_through();
+    let has_content = stored.incomplete || stored.position != Position::default();
+    has_content.then_some(CopyState {
+        pool: pg.pool.0,
+        pg_index: pg.index,
+        whole_config: whole.config,
+        whole_sequence: whole.seq,
+        is_incomplete: stored.incomplete,
+        copied: Some(stored.progress.cursor.into()),
+    })
 }

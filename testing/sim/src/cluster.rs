@@ -1,4 +1,4 @@
-//! A simulated cluster: three mons, three OSDs, several ranks, and clients with a load.
+//! A simulated cluster: three mons, three or four OSDs, several ranks, and clients with a load.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -136,8 +136,10 @@ impl Plan {
         }
     }
 
+    /// Every third seed has more OSDs than replicas, so that the ranks choose between the disks (R82).
     fn hosts(&self) -> Hosts {
-        Hosts { mons: MONS, osds: OSDS, ranks: self.ranks, clients: self.clients + self.hot_clients + self.mounts }
+        let osds = OSDS + u64::from(self.seed % 3 == 1 && !self.uses_bucket);
+        Hosts { mons: MONS, osds, ranks: self.ranks, clients: self.clients + self.hot_clients + self.mounts }
     }
 }
 
@@ -217,7 +219,7 @@ impl Cluster {
         for mon in 1..=MONS {
             add_mon(&mut cluster, seed, mon);
         }
-        for osd in 1..=OSDS {
+        for osd in 1..=hosts.osds {
             add_osd(&mut cluster, osd);
         }
         for rank in 0..hosts.ranks {
@@ -287,10 +289,13 @@ fn run_here(plan: &Plan) -> Result<Outcome, String> {
     let latency = Duration::from_millis(dice.random_range(2..20));
     let names = host_names(&hosts, &["admin", "verifier", DYING_CLIENT]);
     let checkers = plan.clients + plan.hot_clients + plan.mounts.min(1);
-    let mut shared = SharedState::new(plan.seed, MONS, OSDS, &names, checkers + 1, checkers);
+    let mut shared = SharedState::new(plan.seed, MONS, hosts.osds, &names, checkers + 1, checkers);
     shared.repeats = Some(plan.seed);
     let mut cluster = Cluster::new(plan.seed, plan.limit, TICK, latency, hosts, shared);
     cluster.schedule = Schedule::new(plan.faults, &hosts, &mut dice);
+    if hosts.osds > OSDS {
+        cluster.schedule.crowd_disks_in_turn(&hosts, plan.limit, &mut dice);
+    }
     for client in 0..plan.clients {
         add_load(&mut cluster, plan, client);
     }
@@ -334,11 +339,12 @@ fn add_mon(cluster: &mut Cluster, seed: u64, id: u64) {
     cluster.host(format!("mon-{id}"), move |env| {
         let disk = shared.mon_disks[id as usize - 1].clone();
         let replicas = shared.replicas;
+        let expected_osds = shared.engines.len() as u32;
         let config = move || {
             let storage = pando_mon::Storage::Backend(Box::new(disk.backend()));
             let mut config = pando_mon::Config::new(id, loopback(MON_PORT), storage);
             config.peers = (1..=MONS).zip(mons()).collect();
-            config.expected_osds = OSDS as u32;
+            config.expected_osds = expected_osds;
             config.metadata_pool = pando_mon::PoolSpec::new(replicas, 4);
             config.data_pool = pando_mon::PoolSpec::new(replicas, 4);
             config.election_seed = Some(seed.wrapping_mul(31).wrapping_add(id));

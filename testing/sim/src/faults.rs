@@ -27,6 +27,10 @@ const JUMP_SECONDS: i64 = 100_000;
 
 /// Free bytes of a disk after `Fault::FillDisk`: enough for deletes and for writes that are under way.
 const LEFT_BYTES: u64 = 1 << 20;
+/// Free bytes of a disk after `Fault::CrowdDisk`.
+const CROWDED_BYTES: u64 = 1 << 28;
+/// The time for which a disk stays crowded. Relief begins after 10 s.
+const CROWDED_MILLIS: std::ops::Range<u64> = 3000..20_000;
 
 /// Host of the client that crashes and never starts again.
 pub(crate) const DYING_CLIENT: &str = "mortal";
@@ -68,6 +72,8 @@ pub enum Fault {
     /// Other programs fill the disk of an OSD. Only scripts inject this fault, because clients get ENOSPC, which the
     /// random loads do not expect.
     FillDisk(String),
+    /// Other programs take most of the disk of an OSD, so that records avoid it and leave it (R82, R83).
+    CrowdDisk(String),
     /// The other files are deleted.
     FreeDisk(String),
 }
@@ -240,6 +246,17 @@ impl Schedule {
         schedule
     }
 
+    /// Keeps one random disk after the other crowded, until `end`.
+    pub(crate) fn crowd_disks_in_turn(&mut self, hosts: &Hosts, end: Duration, dice: &mut ChaCha8Rng) {
+        let mut at = QUIET;
+        while at < end {
+            let host = hosts.any(&[Kind::Osd], dice);
+            let length = Duration::from_millis(dice.random_range(CROWDED_MILLIS));
+            self.add(at, (Fault::CrowdDisk(host.clone()), Some((length, Fault::FreeDisk(host)))));
+            at += length;
+        }
+    }
+
     pub(crate) fn add(&mut self, at: Duration, (begin, end): Window) {
         self.push(at, begin, end.as_ref().map_or(Duration::ZERO, |(length, _)| *length));
         if let Some((length, end)) = end {
@@ -332,10 +349,10 @@ impl Schedule {
                 self.kept.remove(host);
                 shared.control(host).resume_reads();
             }
-            Fault::FillDisk(host) => {
+            Fault::FillDisk(host) | Fault::CrowdDisk(host) => {
                 self.filled.insert(host.clone());
                 if let Some(disk) = shared.osd_disk(host) {
-                    disk.fill_up(LEFT_BYTES);
+                    disk.fill_up(if matches!(fault, Fault::FillDisk(_)) { LEFT_BYTES } else { CROWDED_BYTES });
                 }
             }
             Fault::FreeDisk(host) => {

@@ -182,12 +182,16 @@ impl CacheState {
         let lease = if operation.is_read() { None } else { self.lease_of(base) };
         let mut entry = LogEntry { action: Some(Action::Operation(operation)), ..LogEntry::default() };
         let Some(lease) = lease else { return (entry, None) };
+        let placement = self.log(lease.subtree).map(|log| log.shard_placement());
         let shard = match op {
-            Op::Mkdir(request) if lease.grant.spread_levels > 0 => {
-                let shards = self.map.current().spread_shards();
-                request.target.as_ref().map(|target| spread_shard(base, &target.path, shards))
+            Op::Mkdir(request) => {
+                let hashed = request.target.as_ref().filter(|_| lease.grant.spread_levels > 0);
+                let hashed = hashed.map(|target| spread_shard(base, &target.path, self.map.current().spread_shards()));
+                Some(placement.map_or(hashed.unwrap_or(base.shard()), |placement| placement.of_directory(base, hashed)))
             }
-            Op::Mkdir(_) | Op::WriteFile(_) | Op::Mknod(_) | Op::Symlink(_) => Some(base.shard()),
+            Op::WriteFile(_) | Op::Mknod(_) | Op::Symlink(_) => {
+                Some(placement.map_or(base.shard(), |placement| placement.avoid_crowded(base.shard())))
+            }
             _ => None,
         };
         // R38: the entry carries these values, so that the rank gets the same result as the copy.

@@ -49,7 +49,7 @@ impl Cache {
         }
         match fetched {
             Fetched::Record(Key::Inode(ino), value) => self.install_inode(ino, value),
-            Fetched::Record(Key::Body(ino), value) => self.install_body(ino, value),
+            Fetched::Record(Key::Body(ino) | Key::MovedBody(_, ino), value) => self.install_body(ino, value),
             Fetched::Record(Key::Dentry(dir, name), value) => {
                 let value = value.map(|value| inode::decode_dentry(dir, &value)).transpose()?;
                 self.update(dir, |node| names_of(node).install_one(&name, value));
@@ -101,7 +101,8 @@ impl Cache {
             return false;
         }
         let ino = match fetched {
-            Fetched::Record(Key::Inode(ino) | Key::Body(ino), _) | Fetched::BackLinks { ino, .. } => *ino,
+            Fetched::Record(Key::Inode(ino) | Key::Body(ino) | Key::MovedBody(_, ino), _)
+            | Fetched::BackLinks { ino, .. } => *ino,
             _ => Ino(0),
         };
         let stale = self.transferred.get(&ino).is_some_and(|given| token.0 < *given);

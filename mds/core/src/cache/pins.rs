@@ -23,7 +23,7 @@ pub(crate) struct Pins {
 impl Pins {
     pub fn pin(&mut self, waiter: u64, fetch: &Fetch) {
         match fetch {
-            Fetch::Record(key) => *self.records.entry(key.clone()).or_default() += 1,
+            Fetch::Record(key) => *self.records.entry(key.in_cache()).or_default() += 1,
             Fetch::Dentries { dir, after, limit } => {
                 self.pages.entry((*dir, false)).or_default().push((after.clone(), *limit));
             }
@@ -40,6 +40,7 @@ impl Pins {
             self.count -= 1;
             match fetch {
                 Fetch::Record(key) => {
+                    let key = key.in_cache();
                     if let Some(count) = self.records.get_mut(&key) {
                         *count -= 1;
                         if *count == 0 {

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use bytes::Bytes;
-use pando_proto::Ino;
 use pando_proto::mds::InodeRecord;
+use pando_proto::{Ino, ShardId};
 
 /// Name of an inode in a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -41,6 +41,8 @@ pub enum Finding {
     Loop(Ino),
     /// An object belongs to no file.
     LeakedObject(Ino, u64),
+    /// A body in this shard belongs to no file.
+    LeakedBody(Ino, ShardId),
 }
 
 /// Contradiction between the records of one inode. Numbers are differences, because they stay the same while others
@@ -70,6 +72,7 @@ impl fmt::Display for Finding {
                 write!(out, "inode without name: {ino} is not `{}` in directory {dir}", name.escape_ascii())
             }
             Self::Loop(ino) => write!(out, "directory {ino} is below itself"),
+            Self::LeakedBody(ino, shard) => write!(out, "leaked content: that of {ino} in {shard} belongs to no file"),
             Self::LeakedObject(ino, index) => write!(out, "leaked object: {index} of {ino} belongs to no file"),
         }
     }

@@ -1,4 +1,4 @@
-//! Check of the records about one inode, which are all in its shard (R1).
+//! Check of the records about one inode, which are all in its shard (R1), except a moved body (R82).
 
 use bytes::Bytes;
 use pando_proto::mds::{BodyRecord, DataHome, DentryRecord, FileKind, InodeRecord};
@@ -33,9 +33,14 @@ pub struct InodeRecords {
     child_dirs: u32,
 }
 
+/// Returns the bytes of the content in a body's record.
+pub(super) fn body_length(value: &Bytes) -> Result<u64, Error> {
+    Ok(decode_record::<BodyRecord>(value)?.data.len() as u64)
+}
+
 impl InodeRecords {
-    /// Returns the inode that the record is about. `None` for purges, which outlive the inode, and for records that do
-    /// not belong to an inode.
+    /// Returns the inode that the record is about. `None` for purges, which outlive the inode, for moved bodies, and for
+    /// records that do not belong to an inode.
     pub fn owner(key: &Key) -> Option<Ino> {
         match key {
             Key::Inode(ino) | Key::Dentry(ino, _) | Key::Body(ino) | Key::BackLink(ino, ..) | Key::Orphan(ino) => {
@@ -65,15 +70,18 @@ impl InodeRecords {
                 self.entries += 1;
                 self.child_dirs += u32::from(decode_record::<DentryRecord>(value)?.kind() == FileKind::Directory);
             }
-            Key::Body(_) => {
-                self.has_body = true;
-                self.body_bytes = decode_record::<BodyRecord>(value)?.data.len() as u64;
-            }
+            Key::Body(_) | Key::MovedBody(..) => self.add_body(body_length(value)?),
             Key::BackLink(..) => self.back_links += 1,
             Key::Orphan(_) => self.is_orphan = true,
             _ => {}
         }
         Ok(())
+    }
+
+    /// Adds a body of so many bytes.
+    pub(super) fn add_body(&mut self, bytes: u64) {
+        self.has_body = true;
+        self.body_bytes += bytes;
     }
 
     /// Returns the first contradiction between the records.

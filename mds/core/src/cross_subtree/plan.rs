@@ -113,7 +113,8 @@ pub(crate) fn unsettled_batches(view: &View<'_>, ino: Ino) -> SmallVec<[BatchId;
     let node = view.ns.cache.peek(ino);
     let links = node.and_then(|node| node.links.as_ref()).and_then(|links| links.last_batch);
     let body = view.ns.cache.peek_body(ino).and_then(|body| body.stamp.batch);
-    [node.and_then(|node| node.stamp.batch), body, links].into_iter().flatten().collect()
+    let deletes = view.ns.body_deletes.iter().filter(|(_, of)| *of == ino).map(|(batch, _)| *batch);
+    [node.and_then(|node| node.stamp.batch), body, links].into_iter().flatten().chain(deletes).collect()
 }
 
 /// Plans a rename to a directory of another subtree.

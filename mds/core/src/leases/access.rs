@@ -28,6 +28,11 @@ impl Change {
         self.memory.inodes.iter().map(|staged| (staged.ino, staged.inode.as_deref()))
     }
 
+    /// Returns the inode that the change creates, unless a client has chosen its number.
+    pub fn new_ino(&self) -> Option<Ino> {
+        self.memory.allocated_ino.map(|allocated| allocated.ino)
+    }
+
     /// Returns the directory that the change creates.
     pub fn new_dir(&self) -> Option<Ino> {
         self.memory.inodes.iter().find(|staged| staged.is_new_dir).map(|staged| staged.ino)

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use pando_proto::mds::{Acquire, DirectoryLease, FileKind, Grant, LeasedInode, LeasedName, WantedRecords};
-use pando_proto::{Errno, Ino, MAX_NAME_BYTES};
+use pando_proto::{Errno, Ino, MAX_NAME_BYTES, ShardId};
 use smallvec::SmallVec;
 
 use super::{MAX_MORE_BODY_BYTES, MAX_MORE_FILES, covering_dir};
@@ -12,6 +12,7 @@ use crate::data::check_writable;
 use crate::inode::{Dentry, Inode, encode, encode_body, encode_dentry, in_objects, is_dir, is_file};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::ops::create::spread_levels;
+use crate::records::Key;
 use crate::view::{SMALL_DIRECTORY, View};
 
 /// A grant takes the inodes of directory entries until their records have so many bytes.
@@ -72,7 +73,7 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
         let more = request.more_files.iter().take(MAX_MORE_FILES).map(|more| Ino(*more));
         let more = more.filter(|more| more.shard() == ino.shard());
         match request.wanted() {
-            WantedRecords::Body => add_more_bodies(view, dir, more, &mut grant),
+            WantedRecords::Body => add_more_bodies(view, dir, Key::body_of(ino, &inode).shard(), more, &mut grant),
             _ => drop(add_inodes(view, dir, more, &mut grant)),
         }
     }
@@ -80,14 +81,18 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
     if view.missing.is_empty() { Ok(grant) } else { Err(Interrupt::Missing) }
 }
 
-/// Adds the bodies of further files, as far as the lease on the directory covers them (R69).
-fn add_more_bodies(view: &mut View<'_>, dir: Ino, files: impl Iterator<Item = Ino>, grant: &mut Grant) {
+/// Adds the bodies of further files, as far as the lease on the directory covers them and they are in `shard` (R69).
+fn add_more_bodies(view: &mut View<'_>, dir: Ino, shard: ShardId, files: impl Iterator<Item = Ino>, grant: &mut Grant) {
     let mut room = (MAX_MORE_BODY_BYTES as u64).min(view.ns.config.budget_bytes / MORE_BODIES_SHARE);
     for ino in files {
         // Only an inode in memory is known to be one of this directory without a fetch.
         let is_covered = view.ns.cached_cover(ino) == Some(dir) && !view.ns.is_blocked(ino);
         let Some(Ok(Some(inode))) = is_covered.then(|| view.try_inode(ino)) else { continue };
-        if !is_file(&inode) || in_objects(&inode) || !(1..=room).contains(&inode.size) {
+        if !is_file(&inode)
+            || in_objects(&inode)
+            || !(1..=room).contains(&inode.size)
+            || Key::body_of(ino, &inode).shard() != shard
+        {
             continue;
         }
         room -= inode.size;

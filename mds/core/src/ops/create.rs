@@ -29,7 +29,7 @@ pub(crate) fn create_inode(
     }
     who.check(dir, WRITE | EXECUTE)?;
     let is_dir = kind == FileKind::Directory;
-    let shard = if is_dir { directory_shard(view, entry)? } else { entry.dir.shard() };
+    let shard = if is_dir { directory_shard(view, entry)? } else { view.ns.placement.avoid_crowded(entry.dir.shard()) };
     let ino = view.allocate_ino(entry.dir, shard)?;
     let now = view.now();
     let (gid, mode) = group_and_mode(who, dir, kind, mode & MODE_BITS);
@@ -74,13 +74,15 @@ fn group_and_mode(who: Credentials<'_>, dir: &Inode, kind: FileKind, mode: u32) 
     (dir.gid, mode)
 }
 
-/// The shard for a new directory: that of the parent directory, except near the root. There a hash of parent and name
-/// spreads directories over several shards, to spread the load (R1, docs/internals/design.md).
+/// The shard for a new directory (R82). Near the root, a hash of parent and name spreads directories over several
+/// shards, to spread the load.
 fn directory_shard(view: &mut View<'_>, entry: &Entry) -> OpResult<ShardId> {
-    if view.ctx.choices.is_some() || spread_levels(view, entry.dir)? == 0 {
+    if view.ctx.choices.is_some() {
         return Ok(entry.dir.shard());
     }
-    Ok(spread_shard(entry.dir, &entry.name, view.ns.config.spread_shards))
+    let is_hashed = spread_levels(view, entry.dir)? > 0;
+    let hashed = is_hashed.then(|| spread_shard(entry.dir, &entry.name, view.ns.config.spread_shards));
+    Ok(view.ns.placement.of_directory(entry.dir, hashed))
 }
 
 /// Returns the number of levels below a directory in which new directories are spread over shards.

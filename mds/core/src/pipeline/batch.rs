@@ -45,10 +45,13 @@ type Part = BTreeMap<Bytes, Option<Bytes>>;
 
 /// True if the writes of a change free space, or are necessary before space can be freed (I9). These are changes with a
 /// delete, with one of three kinds of small records (shard lists, transactions and purges), or with nothing but the
-/// position of a log.
+/// position of a log. A body that only changes its shard frees nothing.
 pub fn frees_space(writes: &[Write]) -> bool {
+    let is_body = |write: &Write| matches!(write.key, Key::Body(_) | Key::MovedBody(..));
+    let stores_body = writes.iter().any(|write| is_body(write) && write.value.is_some());
     let frees = |write: &Write| {
-        write.value.is_none() || matches!(write.key, Key::ShardList(..) | Key::Transaction(..) | Key::Purge(_))
+        let deletes = write.value.is_none() && !(stores_body && is_body(write));
+        deletes || matches!(write.key, Key::ShardList(..) | Key::Transaction(..) | Key::Purge(_))
     };
     writes.iter().any(frees) || writes.iter().all(|write| matches!(write.key, Key::Log(..)))
 }
@@ -58,7 +61,7 @@ pub fn frees_space(writes: &[Write]) -> bool {
 pub(super) struct Batch {
     /// The progress of the batch.
     pub stage: Stage,
-    /// The shard that takes the first part, `r/` and `q/`.
+    /// The shard that takes the first part, `r/` and `q/`. It is final when the batch is sent.
     pub first: ShardId,
     /// Undurable batches on which this one depends. Their numbers are lower.
     pub needs: Reads,
@@ -73,6 +76,8 @@ pub(super) struct Batch {
     /// The batch may use the reserved space, whatever its changes are.
     pub may_use_reserve: bool,
     operations: usize,
+    /// The bytes of the bodies for each shard that gets any.
+    body_bytes: SmallVec<[(ShardId, usize); 1]>,
     parts: SmallVec<[(ShardId, Part); 1]>,
     completed: Vec<Completed>,
 }
@@ -96,6 +101,7 @@ impl Batch {
             needs_space: false,
             may_use_reserve: false,
             operations: 0,
+            body_bytes: SmallVec::new(),
             parts: shards.iter().map(|shard| (*shard, Part::new())).collect(),
             completed: Vec::new(),
         }
@@ -143,6 +149,9 @@ impl Batch {
             if let Some((_, part)) = self.parts.iter_mut().find(|(known, _)| *known == shard) {
                 part.insert(key, write.value.clone());
             }
+            if let Write { key: Key::Body(_) | Key::MovedBody(..), value: Some(body) } = write {
+                self.count_body(shard, body.len());
+            }
         }
         let remembers = completed.is_some();
         if let Some(completed) = completed {
@@ -152,6 +161,16 @@ impl Batch {
         self.bytes += bytes;
         self.operations += 1;
         AppendResult { bytes, remembers }
+    }
+
+    /// Lets the shard with the most bytes of bodies take the first part. The redo record copies all other parts, and
+    /// would else carry the bodies through the shard that they avoid (R82).
+    fn count_body(&mut self, shard: ShardId, bytes: usize) {
+        match self.body_bytes.iter_mut().find(|(known, _)| *known == shard) {
+            Some((_, sum)) => *sum += bytes,
+            None => self.body_bytes.push((shard, bytes)),
+        }
+        self.first = self.body_bytes.iter().max_by_key(|(_, sum)| *sum).map_or(shard, |(largest, _)| *largest);
     }
 
     /// Takes the records of one part.

@@ -18,9 +18,9 @@ pub struct CompletedRef {
 
 #[derive(Debug)]
 struct State {
-    shard: ShardId,
+    /// The shard in which the record is durable; `None` until then.
+    shard: Option<ShardId>,
     live: u32,
-    durable: bool,
 }
 
 /// Looked up only, never iterated.
@@ -29,18 +29,18 @@ pub(super) struct CompletedIndex(FxHashMap<CompletedRef, State>);
 
 impl CompletedIndex {
     /// Adds a request to a record that is not durable yet.
-    pub fn add(&mut self, reference: CompletedRef, shard: ShardId) {
-        self.0.entry(reference).or_insert(State { shard, live: 0, durable: false }).live += 1;
+    pub fn add(&mut self, reference: CompletedRef) {
+        self.0.entry(reference).or_insert(State { shard: None, live: 0 }).live += 1;
     }
 
     /// Adds a durable record of an earlier owner.
     pub fn adopt(&mut self, reference: CompletedRef, shard: ShardId, live: u32) {
-        self.0.insert(reference, State { shard, live, durable: true });
+        self.0.insert(reference, State { shard: Some(shard), live });
     }
 
-    /// Marks a record as durable. Returns its shard if the record can be deleted at once.
-    pub fn durable(&mut self, reference: CompletedRef) -> Option<ShardId> {
-        self.0.get_mut(&reference)?.durable = true;
+    /// Marks a record as durable in a shard. Returns its shard if the record can be deleted at once.
+    pub fn durable(&mut self, reference: CompletedRef, shard: ShardId) -> Option<ShardId> {
+        self.0.get_mut(&reference)?.shard = Some(shard);
         self.take_if_unused(reference)
     }
 
@@ -54,7 +54,8 @@ impl CompletedIndex {
 
     fn take_if_unused(&mut self, reference: CompletedRef) -> Option<ShardId> {
         let state = self.0.get(&reference)?;
-        let (shard, dead) = (state.shard, state.live == 0 && state.durable);
-        dead.then(|| self.0.remove(&reference)).flatten().map(|_| shard)
+        let shard = state.shard.filter(|_| state.live == 0)?;
+        self.0.remove(&reference);
+        Some(shard)
     }
 }

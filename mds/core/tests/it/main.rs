@@ -16,6 +16,7 @@ mod model;
 mod names;
 mod open_files;
 mod permissions;
+mod placement;
 mod races;
 mod random;
 mod rig;

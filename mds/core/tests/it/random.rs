@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use pando_mds_core::Config;
 use pando_mds_core::api::Fetch;
+use pando_mds_core::check::{Finding, TreeCheck};
 use pando_mds_core::records::Key;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
@@ -34,7 +35,7 @@ struct Step {
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let uid = prop_oneof![6 => Just(0u32), 1 => Just(1), 1 => Just(2)];
-    let step = (0u8..36, 0..PATHS.len(), 0..PATHS.len(), any::<u16>(), uid);
+    let step = (0u8..38, 0..PATHS.len(), 0..PATHS.len(), any::<u16>(), uid);
     prop::collection::vec(step.prop_map(|(what, a, b, x, uid)| Step { what, a, b, x, uid }), 1..120)
 }
 
@@ -188,6 +189,7 @@ impl World {
             31 => {
                 self.rig.ns.evict(usize::from(x % 1000));
             }
+            36 | 37 => self.rig.ns.set_placement(placement_of(x)),
             32 => self.rig.page = [2, 3, 1000][usize::from(x) % 3],
             _ => {
                 if x % 4 == 0 {
@@ -350,7 +352,7 @@ impl World {
         let ino = ino_of(key);
         let fetch = match step.b % 4 {
             0 => Fetch::Record(Key::Inode(ino)),
-            1 => Fetch::Record(Key::Body(ino)),
+            1 => self.rig.ns.fetch_for_body(ino),
             2 => Fetch::Dentries { dir: ino, after: Bytes::new(), limit: 1 + step.a as u32 },
             _ => match Key::decode(ino.shard(), key) {
                 Some(key @ Key::Dentry(..)) => Fetch::Record(key),
@@ -427,7 +429,7 @@ pub fn check_store(store: &Store, model: &Model, objects: &Objects) {
         // record it has no effect.
         assert!(record.spill_generation == 0 || record.home() == DataHome::Inline);
         if record.kind() == FileKind::File {
-            let body = left.remove(&Key::Body(ino).encode());
+            let body = left.remove(&stored_key(&Key::body_of(ino, &record)));
             assert_eq!(
                 body.is_some(),
                 record.home() == DataHome::Inline && record.size > 0,
@@ -462,6 +464,14 @@ pub fn check_store(store: &Store, model: &Model, objects: &Objects) {
     assert_eq!(seen.len(), model.nodes.len(), "each node of the model has an inode");
     assert!(left.is_empty(), "I7: records too many: {:?}", left.keys().collect::<Vec<_>>());
     assert!(living.is_empty(), "I7: objects of nobody: {living:?}");
+    assert_eq!(findings(store), []);
+}
+
+/// Returns the contradictions that `fsck` would find between the records.
+pub fn findings(store: &Store) -> Vec<Finding> {
+    let mut check = TreeCheck::default();
+    store.iter().for_each(|(key, value)| check.add(&key_of(key), value).unwrap());
+    check.end_records()
 }
 
 fn check_record(record: &InodeRecord, model: &Model, id: Id) {

@@ -5,11 +5,12 @@ mod ops;
 mod speaking;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_mds_core::api::{BatchId, Change, Context, Fetch, FetchToken, Fetched, FollowUp, Outcome, Write};
 use pando_mds_core::records::Key;
-use pando_mds_core::{Config, Namespace};
+use pando_mds_core::{Config, Namespace, Placement};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::*;
@@ -62,9 +63,35 @@ pub struct Rig {
     pub changed: bool,
 }
 
+/// Returns the key in the store, which has all shards. The inode number names the shard, except that of a moved body.
+pub fn stored_key(key: &Key) -> Bytes {
+    match key {
+        Key::MovedBody(shard, _) => [&key.encode()[..], &shard.0.to_be_bytes()].concat().into(),
+        _ => key.encode(),
+    }
+}
+
+/// Reverses [`stored_key`].
+pub fn key_of(stored: &Bytes) -> Key {
+    match stored[..] {
+        [b'b', .., high, low] if stored.len() == 11 => {
+            Key::MovedBody(ShardId(u16::from_be_bytes([high, low])), ino_of(stored))
+        }
+        _ => Key::decode(ino_of(stored).shard(), stored).unwrap(),
+    }
+}
+
+/// Returns a fill shard and crowded shards for a random number (R82).
+pub fn placement_of(x: u16) -> Placement {
+    let fill_shard = ShardId::direct(u32::from(x % 3));
+    let shards = (0..16).map(ShardId).chain((0..3).map(ShardId::direct));
+    let crowded = shards.filter(|shard| *shard != fill_shard && (x / 3) >> (shard.0 % 7) & 3 != 0);
+    Placement { fill_shard: Some(fill_shard), crowded: Arc::new(crowded.collect()) }
+}
+
 pub fn read_store(store: &Store, page: usize, fetch: &Fetch) -> Fetched {
     match fetch {
-        Fetch::Record(key) => Fetched::Record(key.clone(), store.get(&key.encode()).cloned()),
+        Fetch::Record(key) => Fetched::Record(key.clone(), store.get(&stored_key(key)).cloned()),
         Fetch::Dentries { dir, after, limit } => {
             let (start, stop) = Key::dentries_after(*dir, after);
             let take = page.min(*limit as usize);
@@ -87,8 +114,8 @@ pub fn read_store(store: &Store, page: usize, fetch: &Fetch) -> Fetched {
 
 pub fn write(store: &mut Store, write: &Write) {
     match &write.value {
-        Some(value) => store.insert(write.key.encode(), value.clone()),
-        None => store.remove(&write.key.encode()),
+        Some(value) => store.insert(stored_key(&write.key), value.clone()),
+        None => store.remove(&stored_key(&write.key)),
     };
 }
 
@@ -297,11 +324,22 @@ impl Rig {
     }
 
     pub fn remove_orphan(&mut self, ino: Ino) {
+        self.run_own(|ns, context| ns.remove_orphan(ino, context));
+    }
+
+    /// Moves the body of a file, if it is in a crowded shard (R83).
+    pub fn move_body(&mut self, ino: Ino) {
+        let crowded = Arc::clone(&self.ns.placement().crowded);
+        self.run_own(|ns, context| ns.move_body(ino, &crowded, context));
+    }
+
+    /// Runs a change that no client has asked for.
+    fn run_own(&mut self, change: impl Fn(&mut Namespace, &Context) -> Outcome) {
         self.waiters += 1;
         let waiter = self.waiters;
         loop {
             let context = self.context(ClientId(0));
-            match self.ns.remove_orphan(ino, &context) {
+            match change(&mut self.ns, &context) {
                 Outcome::Done(done) => {
                     self.ns.unpin(waiter);
                     done.result.unwrap();

@@ -1,14 +1,13 @@
 //! Changes on their way into the commits, and the effects of the commits (R2 to R7).
 
 use pando_mds_core::api::{BatchId, Change, FollowUp, Reads};
-use pando_mds_core::records::Key;
 use pando_proto::Error;
 use pando_proto::mds::{Completed, OperationResult};
 
 use crate::results::{encode_remembered, error_result, is_error};
 use crate::subtree::actor::Subtree;
 use crate::subtree::commits::{CommitEffect, OnDurable};
-use crate::subtree::job::{Job, ReplyTo};
+use crate::subtree::job::{Job, ReplyTo, Work};
 use crate::subtree::leases::LeaseEvent;
 use crate::subtree::messages::Event;
 use crate::subtree::purges::PurgeEvent;
@@ -36,9 +35,9 @@ impl Subtree {
             let remember = encoded.map(|result| Remember { result, reference: None });
             return self.reply_when_durable(job, result, reads, remember);
         }
-        // I9: programs lock files that they only read or delete.
-        let is_lock = job.locked_inode().is_some();
-        if self.space().is_lacking_for(&change.writes) && !is_lock {
+        // I9: programs lock files that they only read or delete. A body leaves a full disk for one with space (R83).
+        let may_use_reserve = job.locked_inode().is_some() || matches!(job.work, Work::MoveBody(_));
+        if self.space().is_lacking_for(&change.writes) && !may_use_reserve {
             let result = error_result(&self.with_origin(Error::no_space()));
             return self.reply_when_durable(job, result, reads, None);
         }
@@ -46,16 +45,14 @@ impl Subtree {
             encoded.clone().map(|result| Completed { client_id: job.client.0, request: job.request, result });
         let after_truncate =
             change.follow_up.iter().rev().find_map(|FollowUp::Purge(ino, record)| (record.from > 0).then_some(*ino));
-        let inode_shard = change.writes.iter().find_map(|write| match write.key {
-            Key::Inode(ino) => Some(ino.shard()),
-            _ => None,
-        });
+        let new_ino = change.new_ino();
         let batch = self.admit(change, &reads, completed);
-        if is_lock {
+        if may_use_reserve {
             self.commits.allow_reserve(batch);
         }
-        if let Some(shard) = inode_shard {
-            self.refill_inos(shard);
+        if let Some(ino) = new_ino {
+            self.fill_shard.count_inode();
+            self.refill_inos(ino.shard());
         }
         let reference = Some(self.commits.completed_in(batch));
         let remember = encoded.map(|result| Remember { result, reference });
@@ -74,14 +71,15 @@ impl Subtree {
         batch
     }
 
-    /// Adds a change that no client asked for. Such a change builds only on earlier changes of the same file, so it
-    /// depends on no other batches. Returns `None` if the change concerns only the memory.
+    /// Adds a change that no client asked for. Such a change builds only on earlier changes of the same file.
+    /// Returns `None` if the change concerns only the memory.
     pub(in crate::subtree) fn admit_internal(&mut self, change: Change) -> Option<BatchId> {
         if change.writes.is_empty() {
             self.namespace.commit_memory(change);
             return None;
         }
-        Some(self.admit(change, &[], None))
+        let reads = self.namespace.batches_before(&change);
+        Some(self.admit(change, &reads, None))
     }
 
     /// Carries out the effects of an event of the commits.

@@ -2,12 +2,13 @@
 
 use pando_mds_core::api::Fetch;
 use pando_mds_core::records::Key;
+use pando_proto::{Error, Reason};
 use smallvec::SmallVec;
 
 use crate::memory::Kind;
 use crate::subtree::actor::Subtree;
 use crate::subtree::errors::overloaded;
-use crate::subtree::fetches::{FetchEffect, FetchEffects, FetchResult};
+use crate::subtree::fetches::{FetchEffect, FetchEffects, FetchResult, shard_of};
 use crate::subtree::job::Job;
 use crate::subtree::messages::Event;
 use crate::trace::Cause;
@@ -21,6 +22,11 @@ impl Subtree {
             job.fetch_rounds == 1 && self.memory.is_pinned(self.own.subtree, pinned) && !job.must_complete();
         if is_pinned || self.jobs.is_full(&job) {
             return self.fail(job, overloaded("too many operations wait for records"));
+        }
+        // The inode number is made up, or the map with its placement group has not arrived. A call would wait for ever.
+        let mut shards = fetches.iter().map(shard_of).filter(|shard| shard.direct_index().is_some());
+        if let Some(shard) = shards.find(|shard| !self.map.pgs.contains_key(&self.map.pg_of_shard(*shard))) {
+            return self.fail(job, Error::new(Reason::Unavailable, format!("no placement group stores {shard}")));
         }
         self.track(&mut job);
         self.fetches.request(job.id, fetches, &mut self.namespace);

@@ -179,7 +179,8 @@ impl Subtree {
             self.answer_acquire(job, grant, reads);
             return None;
         };
-        if job.permit.as_ref().is_some_and(|permit| !permit.allows_lease(lease.exclusive)) {
+        let is_forbidden = job.permit.as_ref().is_some_and(|permit| !permit.allows_lease(lease.exclusive));
+        if is_forbidden || lease.exclusive && self.would_overfill(client, Ino(lease.dir).shard()) {
             self.deny_lease(job);
             return None;
         }

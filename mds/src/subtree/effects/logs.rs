@@ -44,7 +44,12 @@ impl Subtree {
         let limits = job.permit.as_ref().map(|permit| permit.limits());
         let context = Context { routes: job.raised_routes.clone(), limits, ..Context::of_entry(client, entry) };
         let outcome = self.namespace.apply_entry(entry, &context);
-        let checked = self.leases.check_entry(client, &outcome, &self.namespace.access(&outcome));
+        let access = self.namespace.access(&outcome);
+        let overfills = entry.new_ino != 0 && self.would_overfill(client, Ino(entry.new_ino).shard());
+        let checked = self.leases.check_entry(client, &outcome, &access);
+        if overfills {
+            self.leases.recall_for(ClientId(0), &access, self.clock.boottime());
+        }
         match (checked, outcome) {
             (Err(reason), _) => self.leases.revoke(client, &reason),
             (_, Outcome::Done(Done { change: Some(change), .. })) if !self.space().claim_for_log(&change.writes) => {
@@ -58,7 +63,9 @@ impl Subtree {
             }
             // A new shard would stay in the map and in the shard list for good. So the log gets no numbers.
             (_, Outcome::NeedInos(shard))
-                if u32::from(shard.0) >= self.map.spread_shards() && !self.leases.has_lease_in(client, shard) =>
+                if u32::from(shard.0) >= self.map.spread_shards()
+                    && !self.map.ino_cursors.contains_key(&shard)
+                    && !self.leases.has_lease_in(client, shard) =>
             {
                 self.commit_entry(&job, None, Reads::new(), None);
             }
@@ -118,6 +125,9 @@ impl Subtree {
         }
         let batch = self.leases.last_batch(client).filter(|batch| !self.commits.are_durable(&[*batch]));
         self.replies.add_trace(trace, batch);
+        if self.map.has_choice_of_disks() {
+            answer.advice = self.leases.new_advice(client, self.namespace.placement());
+        }
         self.leases.acknowledge(client, answer, reads);
     }
 
@@ -127,6 +137,9 @@ impl Subtree {
         let Some(batch) = self.admit_with_position(client, shard, std::mem::take(&mut change.writes), reads) else {
             return;
         };
+        if new_ino.is_some() {
+            self.fill_shard.count_inode();
+        }
         self.commits.purge_when_durable(batch, std::mem::take(&mut change.follow_up));
         if let Some(dir) = change.new_dir() {
             self.leases.lease_new_dir(client, dir);

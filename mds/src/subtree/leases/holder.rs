@@ -86,6 +86,8 @@ pub(super) struct Log {
     pub is_paused: bool,
     /// The client may write objects, because the open log has reserved some, or stems from an earlier owner.
     pub may_write_objects: bool,
+    /// The last advice about shards that the client was sent (R82).
+    pub advice: Option<pando_proto::mds::ShardAdvice>,
 }
 
 /// An entry of a log that has not run.

@@ -3,11 +3,12 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use pando_mds_core::Placement;
 use pando_mds_core::api::{BatchId, Done, Outcome, Reads, Write};
 use pando_mds_core::leases::{Access, MAX_EXCLUSIVE_LEASES, log_record};
 use pando_mds_core::records::Key;
 use pando_proto::mds::log_entry::Action;
-use pando_proto::mds::{LogDurable, LogEntry};
+use pando_proto::mds::{LogDurable, LogEntry, ShardAdvice};
 use pando_proto::{ClientId, Ino, ShardId};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -205,6 +206,15 @@ impl Leases {
         if let Some(log) = self.log_mut(client) {
             log.last_batch = Some(batch);
         }
+    }
+
+    /// Returns the advice about shards for a log, if its client does not have it yet (R82).
+    pub fn new_advice(&mut self, client: ClientId, placement: &Placement) -> Option<ShardAdvice> {
+        let log = self.log_mut(client)?;
+        let crowded = log.shards.keys().filter(|shard| placement.crowded.contains(shard)).map(|shard| shard.0.into());
+        let advice =
+            ShardAdvice { fill_shard: placement.fill_shard.map(|shard| shard.0.into()), crowded: crowded.collect() };
+        (log.advice.as_ref() != Some(&advice)).then(|| log.advice.insert(advice).clone())
     }
 
     /// Queues the acknowledgement of the entry that has run last. `answer` has the results of the entry, and `reads` the

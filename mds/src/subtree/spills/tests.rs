@@ -103,10 +103,10 @@ fn r24_an_operation_joins_a_spill_but_waits_for_the_purge_after_an_abort() {
 }
 
 #[test]
-fn an_evicted_body_is_fetched_together_with_its_inode() {
+fn an_evicted_body_is_fetched() {
     let decision = decide(&Spills::default(), &mut namespace_without_body());
     let SpillDecision::Fetch(records) = decision else { panic!("{decision:?}") };
-    assert_eq!(records[..], [Fetch::Record(Key::Inode(FILE)), Fetch::Record(Key::Body(FILE))]);
+    assert_eq!(records[..], [Fetch::Record(Key::Body(FILE))]);
 }
 
 #[test]

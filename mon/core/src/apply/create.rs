@@ -5,7 +5,7 @@ use pando_proto::PoolId;
 use pando_proto::ids::{DATA_POOL, METADATA_POOL};
 
 use super::{Applied, CHANGED, MAX_MONS, UNCHANGED, check_address};
-use crate::command::{AddDataPool, CommandError, CreateCluster, PoolSpec};
+use crate::command::{AddDataPool, CommandError, CreateCluster, GrowMetadataPool, PoolSpec};
 use crate::data_pools::MAX_PGS;
 use crate::features::Feature;
 use crate::map::{ClusterMap, Mon, Pg, Pool};
@@ -74,6 +74,20 @@ pub(super) fn add_data_pool(map: &mut ClusterMap, AddDataPool { pg_count }: AddD
     let id = map.next_data_pool();
     let pool = Pool { name: format!("data-{}", id.0), pg_count, ..*present };
     add_pool(map, id, pool);
+    placement::place_new_pgs(map);
+    Ok(CHANGED)
+}
+
+pub(super) fn grow_metadata_pool(map: &mut ClusterMap, GrowMetadataPool { pg_count }: GrowMetadataPool) -> Applied {
+    let can_grow = pg_count <= MAX_PGS && map.can_grow_metadata_pool();
+    let Some(pool) = map.pools.get_mut(&METADATA_POOL).filter(|pool| can_grow && pool.pg_count < pg_count) else {
+        return Ok(UNCHANGED);
+    };
+    let before = std::mem::replace(&mut pool.pg_count, pg_count);
+    if map.first_metadata_pgs == 0 {
+        map.first_metadata_pgs = before;
+    }
+    map.pgs.extend((before..pg_count).map(|index| (PgId { pool: METADATA_POOL, index }, Pg::default())));
     placement::place_new_pgs(map);
     Ok(CHANGED)
 }

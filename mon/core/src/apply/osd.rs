@@ -1,6 +1,6 @@
 //! Commands for OSDs: register, up, down, out, drain and remove.
 
-use pando_proto::OsdId;
+use pando_proto::{MAX_PATH_BYTES, OsdId};
 
 use super::{Applied, CHANGED, MAX_TEXT, UNCHANGED, check_address, check_text, check_token, pg};
 use crate::command::{CommandError, CommandValue, DaemonState, DrainOsd, RegisterOsd, RemoveDaemon};
@@ -18,6 +18,8 @@ pub(super) fn register(map: &mut ClusterMap, command: &RegisterOsd) -> Applied {
     check_token("boot id", &command.boot_id)?;
     check_address(&command.address)?;
     check_text("host", &command.host, MAX_TEXT)?;
+    check_text("data directory", &command.data_dir, MAX_PATH_BYTES)?;
+    check_text("mount point", &command.mount_point, MAX_PATH_BYTES)?;
     if command.weight > MAX_WEIGHT {
         return Err(CommandError::Invalid(format!("the weight is above {MAX_WEIGHT}")));
     }
@@ -47,7 +49,13 @@ fn register_new(map: &mut ClusterMap, uuid: [u8; 16], command: &RegisterOsd) -> 
     }
     let id = OsdId(map.next_osd_id);
     map.next_osd_id += 1;
-    map.osds.insert(id, updated_osd(Osd { uuid, ..Osd::default() }, command, 1));
+    let osd = updated_osd(Osd { uuid, ..Osd::default() }, command, 1);
+    let replaced: Vec<OsdId> = map.osds_in_place_of(&osd).filter(|(_, old)| !old.up).map(|(old, _)| old).collect();
+    map.osds.insert(id, osd);
+    // R81: the earlier disk will not return while this one is in its place, so nothing waits for it.
+    for old in replaced {
+        placement::replace_absent(map, old);
+    }
     pg::on_osd_up(map, id);
     Ok((true, CommandValue::Osd(id, 1)))
 }
@@ -66,6 +74,8 @@ fn updated_osd(osd: Osd, command: &RegisterOsd, incarnation: u64) -> Osd {
         incarnation,
         boot_id: command.boot_id.clone(),
         total_bytes: command.total_bytes,
+        data_dir: command.data_dir.clone(),
+        mount_point: command.mount_point.clone(),
         ..osd
     }
 }
@@ -111,6 +121,35 @@ pub(super) fn out(map: &mut ClusterMap, command: DaemonState) -> Applied {
     Ok((placement::replace_absent(map, id), CommandValue::Done))
 }
 
+pub(super) fn stop_avoiding(map: &mut ClusterMap, command: DaemonState) -> Applied {
+    let (_, osd) = find(map, command)?;
+    if !std::mem::take(&mut osd.is_avoided) {
+        return Ok(UNCHANGED);
+    }
+    placement::rebalance(map);
+    Ok(CHANGED)
+}
+
+/// The OSD deletes the copies that it has begun, and so has space again.
+pub(super) fn cancel_moves(map: &mut ClusterMap, command: DaemonState) -> Applied {
+    let (id, _) = find(map, command)?;
+    let moves = placement::optional_moves_to(map, id);
+    if moves.is_empty() {
+        return Ok(UNCHANGED);
+    }
+    for (pg, at) in moves {
+        map.pgs.entry(pg).and_modify(|pg| {
+            pg.joining.remove(at);
+            pg.leaving.remove(at);
+            // The primary may just be confirming this OSD.
+            pg.config += 1;
+        });
+    }
+    map.osds.entry(id).and_modify(|osd| osd.is_avoided = true);
+    placement::rebalance(map);
+    Ok(CHANGED)
+}
+
 pub(super) fn drain(map: &mut ClusterMap, command: DrainOsd) -> Applied {
     let id = OsdId(command.id);
     let osd = map.osds.get_mut(&id).ok_or_else(|| CommandError::Unknown(id.to_string()))?;
@@ -144,8 +183,10 @@ pub(super) fn remove(map: &mut ClusterMap, command: RemoveDaemon) -> Applied {
     if let Some(first) = holding.first() {
         // R26: an OSD that is down stays a member only if it is the last one.
         let message = format!(
-            "{id} is the last member of {} placement groups (PG {first} is one): what they hold would be lost; start it",
-            holding.len()
+            "{id} is the last member of {} placement groups (PG {first} is one): what they hold would be lost; start it, \
+             or run `pando osd lost {}`",
+            holding.len(),
+            id.0
         );
         return Err(CommandError::InUse(message));
     }

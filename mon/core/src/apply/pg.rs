@@ -228,6 +228,7 @@ pub(super) fn override_pg(map: &mut ClusterMap, command: ConfirmMember) -> Appli
     let id = PgId { pool: PoolId(command.pool), index: command.index };
     let osd = OsdId(command.osd_id);
     let osds = &map.osds;
+    let may_be_empty = map.supports(Feature::AnyOverride) && map.primary(id).is_none();
     let others = map.pools.get(&id.pool).map_or(0, |pool| pool.size as usize).saturating_sub(1);
     let pg = map.pgs.get_mut(&id).ok_or_else(|| CommandError::Unknown(format!("PG {id}")))?;
     // This is a repeated command: the answer to the first one was lost.
@@ -241,7 +242,7 @@ pub(super) fn override_pg(map: &mut ClusterMap, command: ConfirmMember) -> Appli
     if !is_up(osds, osd) {
         return Err(CommandError::Invalid(format!("{osd} is down: start it first, or choose another copy of PG {id}")));
     }
-    if !pg.members.contains(&osd) && !pg.joining.contains(&osd) {
+    if !pg.members.contains(&osd) && !pg.joining.contains(&osd) && (!may_be_empty || pg.members.is_empty()) {
         return Err(CommandError::Invalid(format!("{osd} holds no copy of PG {id}")));
     }
     let copies = pg.members.iter().chain(&pg.joining).copied().filter(|other| *other != osd);

@@ -7,6 +7,7 @@ use crate::command::*;
 use crate::invariants;
 use crate::map::{Pg, PgState, PreviousLeaseLength, Subtree};
 
+mod hosts;
 mod mons;
 mod pgs;
 mod random;
@@ -31,7 +32,7 @@ fn register_osd(number: u8, boot: u8) -> Command {
         host: format!("host{number}"),
         weight: 0,
         total_bytes: 1 << 30,
-        weighs_nothing: false,
+        ..RegisterOsd::default()
     })
 }
 

@@ -53,3 +53,11 @@ pub struct StartScrub {
     #[prost(uint64, tag = "1")]
     pub after: u64,
 }
+
+/// See [`Command::GrowMetadataPool`](super::Command::GrowMetadataPool).
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct GrowMetadataPool {
+    /// Number of placement groups. The command does nothing if the pool has at least so many.
+    #[prost(uint32, tag = "1")]
+    pub pg_count: u32,
+}

@@ -12,7 +12,9 @@ impl ClusterMap {
     /// The placement group that stores the records of a shard (R1).
     pub fn pg_of_shard(&self, shard: ShardId) -> PgId {
         let count = self.pools.get(&METADATA_POOL).map_or(1, |pool| pool.pg_count.max(1));
-        let index = self.shard_bindings.get(&shard).copied().unwrap_or(u32::from(shard.0) % count);
+        let hashed_count = if self.first_metadata_pgs == 0 { count } else { self.first_metadata_pgs };
+        let bound = self.shard_bindings.get(&shard).copied();
+        let index = bound.or(shard.direct_index()).unwrap_or(u32::from(shard.0) % hashed_count);
         PgId { pool: METADATA_POOL, index }
     }
 

@@ -1,12 +1,14 @@
-//! Moves of placement groups that have all their copies: away from drained OSDs, and towards equal loads (R66).
+//! Moves of placement groups that have all their copies: away from drained OSDs, onto different hosts (R80), and
+//! towards equal loads (R66).
 //!
 //! Only stable PGs take part, so a PG replaces one member at a time. The end of each move starts further ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pando_proto::{OsdId, PgId, PoolId};
 
-use super::{Load, Shares, add, choose_osd, compare_ratio, is_stable, loads};
+use super::hosts::crowded_members;
+use super::{Load, Shares, add, choose_among, choose_osd, compare_ratio, is_stable, loads};
 use crate::features::Feature;
 use crate::map::{ClusterMap, Osd, Pg};
 
@@ -48,33 +50,46 @@ impl Planner {
     }
 
     fn empty_osds(&mut self, map: &mut ClusterMap) {
-        if map.osds.values().all(Osd::takes_data) {
+        let is_crowded = |pg| crowded_members(map, pg).next().is_some();
+        let may_spread = map.supports(Feature::HostSpread) && map.pgs.values().any(is_crowded);
+        if map.osds.values().all(Osd::takes_data) && !may_spread {
             return;
         }
         for pool in map.pools.keys().copied().collect::<Vec<_>>() {
-            self.drain_pool(map, pool);
+            self.plan_needed_moves(map, pool);
         }
     }
 
-    /// Returns the loads after the moves.
-    fn drain_pool(&mut self, map: &mut ClusterMap, pool: PoolId) -> BTreeMap<OsdId, Load> {
+    /// Plans the moves that are needed whatever the loads are. Returns the loads after them, and the PGs that need one.
+    fn plan_needed_moves(&mut self, map: &mut ClusterMap, pool: PoolId) -> (BTreeMap<OsdId, Load>, BTreeSet<PgId>) {
         let mut loads = loads(map, pool);
+        let mut needy = BTreeSet::new();
+        let usable = map.osds.values().filter(|osd| osd.up && osd.takes_data() && !osd.is_avoided);
+        let hosts: BTreeSet<String> = usable.map(|osd| osd.host.clone()).collect();
         for id in stable_pgs(map, pool) {
-            let Some(from) = drained_member(map, id) else { continue };
-            if let Some(to) = choose_replacement(map, &loads, id, from) {
-                self.plan(map, &mut loads, (id, from, to));
+            let drained = drained_member(map, id);
+            let next = match drained {
+                Some(from) => choose_replacement(map, &loads, id, from).map(|to| (id, from, to)),
+                None if map.supports(Feature::HostSpread) => move_to_other_host(map, &loads, &hosts, id),
+                None => None,
+            };
+            if drained.is_some() || next.is_some() {
+                needy.insert(id);
+            }
+            if let Some(next) = next {
+                self.plan(map, &mut loads, next);
             }
         }
-        loads
+        (loads, needy)
     }
 
     fn rebalance(&mut self, map: &mut ClusterMap) {
         let is_even = map.supports(Feature::EvenFilling);
         for pool in map.pools.keys().copied().collect::<Vec<_>>() {
-            // The PGs of drained OSDs get their places first.
-            let mut loads = if is_even { self.drain_pool(map, pool) } else { loads(map, pool) };
+            let (mut loads, needy) =
+                if is_even { self.plan_needed_moves(map, pool) } else { (loads(map, pool), BTreeSet::new()) };
             let mut movable: BTreeMap<OsdId, Vec<PgId>> = BTreeMap::new();
-            for id in stable_pgs(map, pool).into_iter().filter(|id| !is_even || drained_member(map, *id).is_none()) {
+            for id in stable_pgs(map, pool).into_iter().filter(|id| !needy.contains(id)) {
                 for osd in &map.pgs[&id].members {
                     movable.entry(*osd).or_default().push(id);
                 }
@@ -143,6 +158,26 @@ fn choose_replacement(map: &ClusterMap, loads: &BTreeMap<OsdId, Load>, id: PgId,
     choose_osd(map, loads, id, &taken)
 }
 
+/// Chooses a move from a host with several members to one of `hosts` that has none.
+fn move_to_other_host(
+    map: &ClusterMap,
+    loads: &BTreeMap<OsdId, Load>,
+    hosts: &BTreeSet<String>,
+    id: PgId,
+) -> Option<(PgId, OsdId, OsdId)> {
+    let pg = &map.pgs[&id];
+    let is_used = |host: &String| pg.members.iter().any(|member| map.osds[member].host == *host);
+    if crowded_members(map, pg).next().is_none() || hosts.iter().all(is_used) {
+        return None;
+    }
+    let shares = Shares::of(map, id.pool);
+    let share = |osd: &OsdId| shares.share(&map.osds[osd]);
+    let from =
+        crowded_members(map, pg).max_by(|a, b| compare_ratio(loads[a].pool, share(a), loads[b].pool, share(b)))?;
+    let to = choose_among(map, loads, id, &pg.members, |osd| !osd.is_avoided && !is_used(&osd.host))?;
+    Some((id, from, to))
+}
+
 /// True if the PG is on as many hosts as before when `to` replaces `from`.
 fn keeps_hosts(map: &ClusterMap, pg: &Pg, from: OsdId, to: OsdId) -> bool {
     let host = |osd: OsdId| map.osds[&osd].host.as_str();
@@ -150,7 +185,7 @@ fn keeps_hosts(map: &ClusterMap, pg: &Pg, from: OsdId, to: OsdId) -> bool {
     is_shared(from) || !is_shared(to)
 }
 
-/// Starts to replace members that are drained or have weight 0.
+/// Starts to replace members that are drained, have weight 0, or share their host with another member.
 pub(crate) fn empty_osds(map: &mut ClusterMap) {
     Planner::new(map).empty_osds(map);
 }
@@ -158,6 +193,16 @@ pub(crate) fn empty_osds(map: &mut ClusterMap) {
 /// Starts to move PGs from OSDs with a high load to others, as long as this makes the loads more equal.
 pub(crate) fn rebalance(map: &mut ClusterMap) {
     Planner::new(map).rebalance(map);
+}
+
+/// Returns the moves to an OSD whose sources can keep their copies: each PG, and the OSD's index among its joiners.
+pub fn optional_moves_to(map: &ClusterMap, to: OsdId) -> Vec<(PgId, usize)> {
+    let can_stay = |from: &OsdId| map.osds.get(from).is_some_and(|osd| osd.takes_data() && !osd.is_avoided);
+    let optional = |(id, pg): (&PgId, &Pg)| {
+        let at = pg.joining.iter().zip(&pg.leaving).position(|(joiner, from)| *joiner == to && can_stay(from))?;
+        (!pg.is_shared && pg.absent.is_empty()).then_some((*id, at))
+    };
+    map.pgs.iter().filter_map(optional).collect()
 }
 
 /// Estimates the number of copies that OSDs still have to get, including those under way.

@@ -137,9 +137,11 @@ fn copy_notes(map: &ClusterMap, progress: CopyProgress) -> Vec<String> {
             left => format!("{rank} is being drained: {left} subtrees are left"),
         });
     }
-    let copying = map.pgs.values().filter(|pg| !pg.joining.is_empty()).count();
+    // Nothing is copied from a primary that is down.
+    let served = || map.pgs.iter().filter(|(id, _)| map.primary(**id).is_some()).map(|(_, pg)| pg);
+    let copying = served().filter(|pg| !pg.joining.is_empty()).count();
     if copying > 0 {
-        let targets: BTreeSet<_> = map.pgs.values().flat_map(|pg| &pg.joining).collect();
+        let targets: BTreeSet<_> = served().flat_map(|pg| &pg.joining).collect();
         let targets = names(targets.iter().map(ToString::to_string));
         let CopyProgress { done, remaining, time_left } = progress;
         let time =

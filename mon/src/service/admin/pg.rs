@@ -26,6 +26,8 @@ pub(super) fn check_override(map: &ClusterMap, request: mon::OverridePlacementGr
     let others = list(&mut pg.joining.iter().chain(&pg.absent));
     let lost = if pg.members.contains(&chosen) {
         format!("{chosen} is a member: what is lost is what it lost itself, as its log says")
+    } else if !pg.joining.contains(&chosen) {
+        format!("{chosen} has no place in the group, so everything may be lost: `pando osd lost` finds the newest copy")
     } else {
         format!("{chosen} is no member: all that was acknowledged since it left the group is lost")
     };

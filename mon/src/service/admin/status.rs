@@ -5,18 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_cluster_map::reachability::Reporter;
-use pando_cluster_map::{ClusterMap, Mon, Pg, PgState, settings};
-use pando_mon_client::{Daemon, MIN_REPORTED_WAIT};
-use pando_proto::ids::METADATA_POOL;
+use pando_cluster_map::{ClusterMap, Mon, Pg, PgState, placement};
+use pando_mon_client::Daemon;
 use pando_proto::{Error, OsdId, PgId, mon};
 
 use super::space::Space;
-use super::{access, health};
+use super::{access, health, osd_warnings};
 use crate::input::{Input, MonStates, Status};
 use crate::node::Leadership;
-
-/// Disk usage in percent from which on an OSD causes a warning.
-const NEARLY_FULL_PERCENT: u64 = 85;
 
 /// The source of `pando status`, of the console and of the metrics about the cluster.
 pub(crate) struct ClusterState {
@@ -72,7 +68,7 @@ fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -> mon::GetS
         sessions: map.sessions.len() as u32,
         warnings: [
             health.problems.clone(),
-            disk_advice(map, known),
+            osd_warnings::advice(map, known),
             store_warnings(&advice),
             access::warnings(map, &known.versions),
         ]
@@ -91,9 +87,8 @@ fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -> mon::GetS
 }
 
 /// Returns the placement groups in a state. Those of the metadata pool do not count while the database has the records.
-fn pgs_in_state(map: &ClusterMap, state: PgState) -> impl Iterator<Item = PgId> {
-    let used = map.pgs.keys().copied().filter(|id| id.pool != METADATA_POOL || !map.stores.metadata_in_database);
-    used.filter(move |id| map.pg_state(*id) == state)
+pub(super) fn pgs_in_state(map: &ClusterMap, state: PgState) -> impl Iterator<Item = PgId> {
+    placement::used_pgs(map).map(|(id, _)| id).filter(move |id| map.pg_state(*id) == state)
 }
 
 /// Returns each reported problem once, with the daemons that have it.
@@ -112,7 +107,7 @@ fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
         return warnings;
     }
     // The first warning becomes the verdict, so those that stop requests come first.
-    pg_warnings(map, &mut warnings);
+    warnings.extend(osd_warnings::of_pgs(map));
     for (reporter, osd) in &known.broken_links {
         let (one, other) = (place(map, *reporter), place(map, Reporter::Osd(*osd)));
         let waiting = pgs_without_writes(map, *reporter, *osd);
@@ -125,7 +120,7 @@ fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
             "{one} cannot reach {other}, though the mons reach both: check the network between them{effect}"
         ));
     }
-    osd_warnings(map, known, &mut warnings);
+    warnings.extend(osd_warnings::of_osds(map, known));
     if known.storage.scrub.damage_count > 0 {
         warnings.push(
             "a scrub has found damaged data that it cannot repair: `pando scrub status` names the files".to_owned(),
@@ -155,6 +150,7 @@ fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
     if degraded > 0 {
         warnings.push(format!("{degraded} placement groups have fewer copies than wanted until their OSDs are back"));
     }
+    warnings.extend(osd_warnings::of_hosts(map));
     warnings
 }
 
@@ -204,62 +200,4 @@ pub(super) fn place(map: &ClusterMap, who: Reporter) -> String {
         }),
     };
     address.map_or_else(|| who.to_string(), |address| format!("{who} ({address})"))
-}
-
-fn osd_warnings(map: &ClusterMap, known: &Status, warnings: &mut Vec<String>) {
-    let minutes = map.setting_u64(settings::DOWN_OUT_MILLIS).div_ceil(60_000);
-    for (id, osd) in &map.osds {
-        if !osd.up {
-            let (address, host) = (&osd.address, &osd.host);
-            let places = map.pgs.values().any(|pg| pg.members.contains(id) || pg.absent.contains(id));
-            let rest = if let Some(failure) = known.failures.get(&Daemon::Osd(*id)) {
-                format!("it has ended: {failure}")
-            } else if known.suspended.contains(&Daemon::Osd(*id)) || known.disk_wait(*id) >= MIN_REPORTED_WAIT {
-                "its disk did not answer; the OSD returns by itself when the disk works".to_owned()
-            } else if places {
-                format!("start it; after {minutes} minutes other OSDs take its places")
-            } else {
-                format!("it holds nothing that is needed: start it, or `pando osd rm {}` if it is gone for good", id.0)
-            };
-            warnings.push(format!("{id} ({address} on {host}) is down: {rest}"));
-        }
-        if osd.up && known.disks.get(id).is_some_and(is_full) {
-            warnings.push(format!("{id} is full and takes deletes only: add OSDs, or delete something"));
-        }
-    }
-}
-
-/// Names the disks that are nearly full. They still work, so the cluster counts as healthy.
-fn disk_advice(map: &ClusterMap, known: &Status) -> Vec<String> {
-    let advice = map.osds.iter().filter(|(_, osd)| osd.up).filter_map(|(id, _)| {
-        let disk = known.disks.get(id).filter(|disk| disk.writable_bytes > 0)?;
-        let percent = disk.used_bytes.saturating_mul(100).checked_div(disk.total_bytes)?;
-        (percent >= NEARLY_FULL_PERCENT)
-            .then(|| format!("the disk of {id} is {percent} % full: add OSDs, or delete something"))
-    });
-    advice.collect()
-}
-
-fn pg_warnings(map: &ClusterMap, warnings: &mut Vec<String>) {
-    let waiting = map.pgs.values().filter(|pg| pg.members.is_empty()).count();
-    if waiting > 0 {
-        let (up, expected) = (map.osds.values().filter(|osd| osd.up).count(), map.expected_osds);
-        warnings.push(format!(
-            "no data can be stored yet: {up} of {expected} OSDs are up, placement groups get their members when all are"
-        ));
-        return;
-    }
-    let down: Vec<PgId> = pgs_in_state(map, PgState::Down).collect();
-    if !down.is_empty() {
-        let mut missing: Vec<String> = (down.iter())
-            .flat_map(|id| map.pgs[id].members.iter().chain(&map.pgs[id].absent))
-            .filter(|osd| !map.osds[osd].up)
-            .map(ToString::to_string)
-            .collect();
-        missing.sort_unstable();
-        missing.dedup();
-        let needed =
-            if missing.is_empty() { "wait for recovery".to_owned() } else { format!("start {}", missing.join(", ")) };
-        warnings.push(format!("{} placement groups take no writes: {needed}", down.len()));
-    }
 }

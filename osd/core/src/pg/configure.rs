@@ -8,7 +8,7 @@ use super::member::Member;
 use super::unreadable::RetryState;
 use super::{Damage, OnDurable, Pg, Primary, Role, Stage, Waiter};
 use crate::request::{Action, Configuration};
-use crate::{Body, Sessions};
+use crate::{Body, Position, Sessions, Stored};
 
 impl Pg {
     /// Sets the sessions of the map. The caller does this before it calls [`configure`](Self::configure) with the same
@@ -74,9 +74,23 @@ impl Pg {
         primary.loss_known_by = None;
         primary.stage = Stage::Promising;
         self.role = Role::Primary(primary);
+        self.accept_partial_content();
         self.stored.promised = self.configuration.number;
         self.commit(vec![self.stored.to_change()], OnDurable::PrimaryPromised);
         self.probe_peers();
+    }
+
+    /// Makes incomplete content the valid one, if an administrator has just chosen this copy (R26).
+    ///
+    /// No other copy has had this content at any time. So it gets a new position without a row in the journal, and the
+    /// other copies compare everything.
+    fn accept_partial_content(&mut self) {
+        let is_chosen = self.configuration.loss_accepted_at > self.stored.promised;
+        if self.stored.incomplete && is_chosen && self.configuration.members.len() == 1 {
+            let position = Position { config: self.configuration.number, seq: self.stored.position.seq + 1 };
+            self.stored = Stored { position, ..Stored::default() };
+            self.log.clear();
+        }
     }
 
     /// The number of the primary's configuration is durable, and so are all earlier commits.
@@ -216,6 +230,14 @@ impl Pg {
         self.stored.promised = config;
         if self.damage != Damage::None {
             self.damage = Damage::Reported;
+            // After a restart, a joiner would else get only what it has missed, and keep the damage.
+            let configuration = &self.configuration;
+            if configuration.number == config
+                && configuration.joining.contains(&self.me)
+                && configuration.max_journal_bytes > 0
+            {
+                self.mark_incomplete(crate::Progress::default());
+            }
         }
         let then = OnDurable::Send(from, self.position_reply(ticket));
         self.commit(vec![self.stored.to_change()], then);

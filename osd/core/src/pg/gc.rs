@@ -1,4 +1,5 @@
-//! Deletion of windows of ended sessions, and of tombstones that no request needs any more (R22, R55).
+//! Deletion of windows of ended sessions, of tombstones that no request needs any more (R22, R55), and of old rows of
+//! the journal (R78).
 
 use super::Pg;
 use crate::request::{Action, Load, Request};
@@ -21,6 +22,15 @@ impl Pg {
                 break;
             };
             self.request(0, Request::ForgetTombstone(object));
+        }
+    }
+
+    /// Deletes old rows of the journal, if the writes of clients do not. This happens at each tick.
+    pub(super) fn trim_journal(&mut self) {
+        let may_write = self.may_write() && self.status().active && !self.has_too_few_members();
+        let retention = self.retention();
+        if may_write && self.primary().is_some_and(|primary| primary.journal.has_backlog(primary.decided, retention)) {
+            self.submit(Vec::new(), None);
         }
     }
 

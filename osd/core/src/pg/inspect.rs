@@ -13,7 +13,7 @@ use super::{Pg, Primary, Role, Stage, install_changes};
 use crate::message::{Page, PageQuery, PageRange};
 use crate::request::{Action, Token};
 use crate::scrub::{Answer, ScrubOutcome, choose_good, is_outvoted, judge};
-use crate::{Body, Change, keys};
+use crate::{Body, Change};
 
 /// Ticks after which a step ends without all answers.
 const MAX_TICKS: u8 = 20;
@@ -65,10 +65,10 @@ impl Pg {
         self.run_queued();
     }
 
-    /// Stores the result of a scrub on all members, if writes are possible now.
-    pub fn store_scrub_record(&mut self, value: Bytes) {
+    /// Stores the result or the checkpoint of a scrub on all members, if writes are possible now.
+    pub fn store_scrub_record(&mut self, key: Bytes, value: Bytes) {
         if self.status().active && self.may_write() && !self.has_too_few_members() {
-            self.submit(vec![Change::Put { key: keys::SCRUB, value }], None);
+            self.submit(vec![Change::Put { key, value }], None);
         }
     }
 

@@ -8,6 +8,7 @@ use pando_proto::{ClientId, Error, Reason};
 use super::unreadable::{RetryState, Unreadable};
 use super::{Pg, Primary, Stage};
 use crate::fence::Fence;
+use crate::journal::Journal;
 use crate::request::{Action, Load, Loaded, Request, Token};
 use crate::session::Window;
 use crate::{ObjectHeader, keys};
@@ -75,18 +76,21 @@ impl Pg {
         }
     }
 
-    /// The shell has loaded the windows of the sessions.
-    pub fn sessions_loaded(&mut self, ticket: u64, result: Result<Vec<(Bytes, Bytes)>, Error>) {
+    /// The shell has loaded the windows of the sessions, and the last row of the journal.
+    pub fn sessions_loaded(&mut self, ticket: u64, mut result: Result<Vec<(Bytes, Bytes)>, Error>) {
+        let tail = self.stored.position;
         let Some(primary) = self.primary() else { return };
         if primary.stage != Stage::Loading || primary.session_load.ticket != ticket {
             return;
         }
         let mut reading = primary.session_load;
+        let last_row = result.as_mut().ok().and_then(|records| records.pop_if(|(key, _)| *key >= keys::JOURNAL));
         let read = result.map_err(|error| (error, Unreadable::Bytes));
         let windows = read.and_then(|records| decode_windows(records).map_err(|error| (error, Unreadable::Format)));
         let (error, damage_kind) = match windows {
             Ok(windows) => {
                 primary.windows = Some(windows);
+                primary.journal = Journal::resume(tail, last_row);
                 return self.serve();
             }
             Err(error) => error,

@@ -7,7 +7,7 @@ use pando_proto::OsdId;
 use super::{Damage, OnDurable, Pg, Role};
 use crate::message::{CopyStatus, Entry, ObjectCopy, Page, PageQuery, PageRange, Part};
 use crate::request::Action;
-use crate::{Body, Change, Message, ObjectKey, Position};
+use crate::{Body, Change, Message, ObjectKey, Position, Progress};
 
 /// Messages that may wait behind one that takes long. Further messages are dropped, and the primary probes again.
 const MAX_INBOX: usize = 16 << 10;
@@ -53,7 +53,7 @@ impl Pg {
             }
             return;
         }
-        let begins = matches!(message.body, Body::Begin { .. });
+        let begins = matches!(&message.body, Body::Begin { progress, .. } if !progress.has_begun());
         if self.damage == Damage::Unreported || self.damage == Damage::Reported && !begins {
             // The message continues content that was lost here.
             let promised = self.stored.promised;
@@ -82,7 +82,10 @@ impl Pg {
     pub(super) fn position_reply(&self, ticket: u64) -> Message {
         let incomplete = self.stored.incomplete || self.damage != Damage::None;
         let (position, decided) = (self.stored.position, self.stored.decided);
-        let status = CopyStatus { position, decided, incomplete, fullness: self.own_fullness };
+        // Nobody knows which part is damaged.
+        let is_known = self.stored.incomplete && self.damage == Damage::None;
+        let progress = if is_known { self.stored.progress.clone() } else { Progress::default() };
+        let status = CopyStatus { position, decided, incomplete, progress, fullness: self.own_fullness };
         let body = Body::Position { ticket, status };
         Message { config: self.stored.promised, body }
     }
@@ -116,10 +119,10 @@ impl Pg {
                 self.stored.decided = self.stored.decided.max(decided);
                 self.append(from, entry);
             }
-            Body::Begin { position } => {
+            Body::Begin { position, progress } => {
+                self.mark_incomplete(progress);
                 self.stored.position = position;
-                self.stored.incomplete = true;
-                // The sync replaces all content.
+                // A damaged copy accepts only a sync that replaces all content.
                 self.damage = Damage::None;
                 self.log.clear();
                 let mut changes = self.take_staged();
@@ -132,10 +135,18 @@ impl Pg {
                     self.log.clear();
                 }
                 self.stored.incomplete = false;
+                self.stored.progress = Progress::default();
+                self.stored.last_whole = None;
                 let mut changes = self.take_staged();
                 changes.push(self.stored.to_change());
                 let then = OnDurable::Send(from, self.position_reply(ticket));
                 self.commit(changes, then);
+            }
+            Body::Patch { ticket, changes, progress } => {
+                if let Some(progress) = progress.filter(|_| self.stored.incomplete) {
+                    self.stored.progress = progress;
+                }
+                self.store_part(from, ticket, changes);
             }
             Body::Pull { ticket, after } => {
                 let entries = self.log.after(after).unwrap_or_default();
@@ -149,6 +160,14 @@ impl Pg {
             }
             _ => {}
         }
+    }
+
+    /// Notes in the state record that the content may be wrong, apart from `progress`.
+    pub(super) fn mark_incomplete(&mut self, progress: Progress) {
+        let has_journal = self.configuration.max_journal_bytes > 0;
+        self.stored.last_whole = Some(self.stored.whole_through()).filter(|whole| has_journal && whole.seq > 0);
+        self.stored.progress = progress;
+        self.stored.incomplete = true;
     }
 
     fn append(&mut self, from: OsdId, entry: Entry) {
@@ -212,9 +231,12 @@ impl Pg {
         match member.blocked.take() {
             Some(Blocked::Reading { page: asked, from, message }) if asked == ticket => {
                 match &message.body {
-                    Body::Digest { ticket, digest, .. } => {
+                    Body::Digest { ticket, digest, range } => {
                         // A damaged range is replaced.
                         let equal = page.is_some_and(|page| page.digest == *digest);
+                        if equal && self.pass(range) {
+                            self.commit(vec![self.stored.to_change()], OnDurable::Nothing);
+                        }
                         let ticket = *ticket;
                         self.answer(from, Body::Synced { ticket, equal });
                     }
@@ -249,10 +271,24 @@ impl Pg {
         }
     }
 
-    /// Stores a range: now if the content is marked incomplete, else at the end of the sync.
+    /// Notes that a range is equal to that of the primary (R79). Returns true if the state record has changed.
+    fn pass(&mut self, range: &PageRange) -> bool {
+        let is_tracked = self.stored.incomplete && self.configuration.max_journal_bytes > 0;
+        let is_next = is_tracked && self.stored.progress.cursor == range.start();
+        if is_next {
+            self.stored.progress.cursor = range.next();
+        }
+        is_next
+    }
+
     fn install(&mut self, from: OsdId, message: Message, present: &[ObjectKey]) {
         let Body::Install { ticket, part } = message.body else { return };
-        let mut changes = install_changes(part, present);
+        self.pass(&part.range);
+        self.store_part(from, ticket, install_changes(part, present));
+    }
+
+    /// Stores a range or a patch: now if the content is marked incomplete, else at the end of the sync.
+    fn store_part(&mut self, from: OsdId, ticket: u64, mut changes: Vec<Change>) {
         if self.stored.incomplete {
             changes.push(self.stored.to_change());
             self.commit(changes, OnDurable::Installed(from, ticket));

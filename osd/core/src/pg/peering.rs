@@ -29,7 +29,7 @@ impl Pg {
             .peers
             .iter()
             .filter(|(_, peer)| peer.is_member || stage == Stage::Active)
-            .filter_map(|(osd, peer)| peer.known_status().map(|status| (*osd, status)))
+            .filter_map(|(osd, peer)| peer.known_status().map(|status| (*osd, status.clone())))
             .collect();
         let (own_position, loss_accepted_at) = (self.stored.position, self.configuration.loss_accepted_at);
         let is_lost_here = |status: &CopyStatus| {
@@ -189,7 +189,7 @@ impl Pg {
             if peer.is_member && (incomplete || stage == Stage::Active) {
                 return self.demote(osd);
             }
-            return self.start_sync(osd, position, incomplete);
+            return self.start_sync(osd, status);
         };
         peer.state = State::Following;
         peer.is_required = true;
@@ -227,8 +227,8 @@ impl Pg {
 
 impl Peer {
     /// Returns the status that the copy has reported, until the primary acts on it.
-    fn known_status(&self) -> Option<CopyStatus> {
-        match self.state {
+    fn known_status(&self) -> Option<&CopyStatus> {
+        match &self.state {
             State::Known(status) => Some(status),
             _ => None,
         }

@@ -33,7 +33,7 @@ pub(super) enum State {
     Probing(u64),
     /// The copy has reported its status, and the primary has not acted on it yet.
     Known(CopyStatus),
-    /// The primary copies all its content to the copy.
+    /// The primary copies its content to the copy, as far as it differs.
     Syncing(Box<Sync>),
     /// The copy holds a part of the log from its beginning, and receives the rest.
     Following,
@@ -58,7 +58,7 @@ impl Peer {
     pub(super) fn receives_writes(&self) -> bool {
         match &self.state {
             State::Following => true,
-            State::Syncing(sync) => sync.is_live,
+            State::Syncing(sync) => sync.receives_writes(),
             _ => false,
         }
     }
@@ -146,6 +146,7 @@ impl Pg {
         self.retry_pages();
         self.retry_failed_reads();
         self.collect_garbage();
+        self.trim_journal();
         self.scan_next();
     }
 
@@ -198,7 +199,7 @@ impl Pg {
                 }
             }
             Body::Entries { ticket, entries } => self.pulled(from, ticket, entries),
-            Body::Inspected { ticket, page } => self.inspected(from, ticket, page.map(|page| *page)),
+            Body::Inspected { ticket, page } => self.peer_page(from, ticket, page.map(|page| *page)),
             _ => {}
         }
     }

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
+use pando_proto::osd::Fullness;
+
 use super::{OnDurable, Pg, Role, Stage, Waiter};
+use crate::journal::Retention;
 use crate::message::{Entry, PageRange, change_object};
 use crate::position::Position;
 use crate::request::{Action, Reply, Request, Token};
@@ -11,10 +14,14 @@ use crate::{Body, Change, Message};
 impl Pg {
     /// Submits a write: to the own engine, and to all copies that receive writes. The reply is sent when the write is
     /// decided. Returns the number of the write.
-    pub(super) fn submit(&mut self, changes: Vec<Change>, reply: Option<(Token, Reply)>) -> u64 {
+    pub(super) fn submit(&mut self, mut changes: Vec<Change>, reply: Option<(Token, Reply)>) -> u64 {
         let previous = self.stored.position;
         let position = Position { config: self.configuration.number, seq: previous.seq + 1 };
         self.stored.position = position;
+        let retention = self.retention();
+        if let Role::Primary(primary) = &mut self.role {
+            primary.journal.record(&mut changes, (previous, position), self.stored.decided.seq, retention);
+        }
         let mut all = Vec::with_capacity(changes.len() + 1);
         all.extend(changes.iter().cloned());
         all.push(self.stored.to_change());
@@ -34,6 +41,19 @@ impl Pg {
         self.log.push(entry);
         self.commit(all, OnDurable::Written(position));
         position.seq
+    }
+
+    /// Returns which rows of the journal the other copies need (R78).
+    pub(super) fn retention(&self) -> Retention {
+        let configuration = &self.configuration;
+        let is_incomplete = configuration.has_absent || !configuration.joining.is_empty();
+        if configuration.max_journal_bytes == 0 || configuration.members.len() == 1 && !is_incomplete {
+            Retention::Nothing
+        } else if is_incomplete && self.fullness() == Fullness::NotFull {
+            Retention::UpTo(configuration.max_journal_bytes)
+        } else {
+            Retention::Recent
+        }
     }
 
     /// Returns whether a write after this one may have changed a range.

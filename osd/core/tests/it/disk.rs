@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use pando_osd_core::{
-    Change, Cursor, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part, Stored, keys,
+    Change, Content, Cursor, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part, RecordPage, Stored,
+    keys,
 };
 
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -38,9 +39,9 @@ impl Disk {
                 header.size = bytes.len() as u64;
             }
             Change::Zero { object, offset, length } => {
-                let (_, bytes) = self.objects.get_mut(object).unwrap();
+                let Some((_, bytes)) = self.objects.get_mut(object) else { return };
                 let end = (offset + length).min(bytes.len() as u64) as usize;
-                bytes[*offset as usize..end].fill(0);
+                bytes[end.min(*offset as usize)..end].fill(0);
             }
             Change::Truncate { object, size } => {
                 let (header, bytes) = self.objects.entry(*object).or_default();
@@ -76,7 +77,8 @@ impl Disk {
 
     pub fn sessions(&self) -> Vec<(Bytes, Bytes)> {
         let range = self.records.range(keys::REPLICATED..keys::SESSIONS_END);
-        range.map(|(key, value)| (key.clone(), value.clone())).collect()
+        let last_row = self.records.get_key_value(&keys::journal(self.stored().position.seq));
+        range.chain(last_row).map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
     pub fn page(&self, query: &PageQuery) -> Page {
@@ -116,5 +118,28 @@ impl Disk {
         let digest = Bytes::from(format!("{:?}{:?}", part.records, part.objects));
         let objects = part.objects.iter().map(|copy| copy.object).collect();
         Page { range, digest, objects, is_damaged: false, bytes: 0, part: content.then_some(part) }
+    }
+}
+
+impl Content for Disk {
+    type Error = std::convert::Infallible;
+
+    fn record(&self, key: &Bytes) -> Result<Option<Bytes>, Self::Error> {
+        Ok(self.records.get(key).cloned())
+    }
+
+    fn records(&self, start: &Bytes, end: &Bytes) -> Result<RecordPage, Self::Error> {
+        let mut found = self.records.range(start.clone()..).take_while(|(key, _)| end.is_empty() || *key < end);
+        let page = found.by_ref().take(PAGE).map(|(key, value)| (key.clone(), value.clone())).collect();
+        Ok((page, found.next().map(|(key, _)| key.clone())))
+    }
+
+    fn header(&self, object: ObjectKey) -> Result<Option<ObjectHeader>, Self::Error> {
+        Ok(self.objects.get(&object).map(|(header, _)| *header))
+    }
+
+    fn bytes(&self, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, Self::Error> {
+        let bytes = self.objects.get(&object).into_iter().flat_map(|(_, bytes)| bytes);
+        Ok(bytes.skip(offset as usize).take(length as usize).copied().collect())
     }
 }

@@ -1,19 +1,20 @@
 //! Random runs of whole placement groups under faults.
 
-use crate::world::World;
+use crate::world::{Syncs, World};
 
-fn run(seed: u64, steps: usize) -> (u64, u64, u64) {
+fn run(seed: u64, steps: usize) -> World {
     let mut world = World::new(seed);
     for _ in 0..steps {
         world.step();
     }
     world.settle();
     world.check();
-    (world.acknowledged, world.purged, world.losses)
+    world
 }
 
 /// The faults are crashes, isolation, broken streams, late copies, slow maps, and disks that lose their last writes.
-/// Writes that were acknowledged, or read, survive, and in the end all copies are equal (I1, I2, R2, R22, R25, R26).
+/// Writes that were acknowledged, or read, survive, and in the end all copies are equal (I1, I2, R2, R22, R25, R26,
+/// R78, R79).
 /// `PANDO_SEEDS=1000..5000` chooses other seeds.
 #[test]
 #[ignore = "slow: .ci/run runs it"]
@@ -21,13 +22,17 @@ fn i1_acknowledged_writes_survive_faults_and_all_copies_become_equal() {
     let range = std::env::var("PANDO_SEEDS").unwrap_or_else(|_| "0..400".to_owned());
     let (from, to) = range.split_once("..").expect("a range");
     let (mut acknowledged, mut purged, mut losses) = (0, 0, 0);
+    let mut syncs = Syncs::default();
     for seed in from.parse::<u64>().unwrap()..to.parse().unwrap() {
         let result = std::panic::catch_unwind(|| run(seed, 3000));
         match result {
-            Ok((count, purges, lost)) => {
-                acknowledged += count;
-                purged += purges;
-                losses += lost;
+            Ok(world) => {
+                acknowledged += world.acknowledged;
+                purged += world.purged;
+                losses += world.losses;
+                syncs.patches += world.syncs.patches;
+                syncs.undone += world.syncs.undone;
+                syncs.resumed += world.syncs.resumed;
             }
             Err(panic) => {
                 eprintln!("seed {seed} failed");
@@ -38,6 +43,8 @@ fn i1_acknowledged_writes_survive_faults_and_all_copies_become_equal() {
     assert!(acknowledged > 10_000, "the faults left no room for work: {acknowledged}");
     assert!(purged > 1000, "the faults left no room for purges: {purged}");
     assert!(losses > 100, "hardly a disk lost anything: {losses}");
+    println!("{syncs:?}");
+    assert!(syncs.patches > 1000 && syncs.undone > 20 && syncs.resumed > 20, "too few syncs of a kind: {syncs:?}");
 }
 
 #[test]

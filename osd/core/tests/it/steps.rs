@@ -35,10 +35,7 @@ fn stored(promised: u64, config: u64, seq: u64) -> Stored {
 }
 
 fn position_reply(ticket: u64, position: Position, incomplete: bool) -> Body {
-    Body::Position {
-        ticket,
-        status: CopyStatus { position, decided: Position::default(), incomplete, fullness: Fullness::NotFull },
-    }
+    Body::Position { ticket, status: CopyStatus { position, incomplete, ..CopyStatus::default() } }
 }
 
 fn acked(position: Position) -> Body {

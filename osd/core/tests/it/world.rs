@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_osd_core::{
-    Action, Batch, Change, Configuration, FailureScope, Load, Loaded, Message, Mutation, MutationKind, ObjectKey,
-    PageQuery, Pg, Purge, Reads, Reply, Request, Sessions, Token, Verdict, keys,
+    Action, Batch, Body, Change, Configuration, Cursor, FailureScope, Load, Loaded, Message, Mutation, MutationKind,
+    ObjectKey, PageQuery, Patch, Pg, Position, Purge, Reads, Reply, Request, Sessions, Span, Token, Verdict, keys,
 };
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::osd::Fullness;
@@ -77,6 +77,8 @@ enum Job {
     Tombstones(u64, Option<ObjectKey>),
     Objects(u64, Option<ObjectKey>),
     Page(u64, PageQuery),
+    Patch(u64, Vec<Span>),
+    Pause(u64),
 }
 
 #[derive(Clone, Copy)]
@@ -95,6 +97,7 @@ enum Operation {
     ReadObject,
     Fill { generation: u64, index: u64 },
     Purge { generation: u64 },
+    Scribble,
 }
 
 #[derive(Default, Clone)]
@@ -106,6 +109,16 @@ struct Client {
     waiting_commit: bool,
     waiting_write: bool,
     file: purges::File,
+}
+
+/// Counts of the messages that show how copies were synced.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Syncs {
+    pub patches: u64,
+    /// Questions for the rows of undecided writes.
+    pub undone: u64,
+    /// Syncs that went on in the middle of a comparison.
+    pub resumed: u64,
 }
 
 pub struct World {
@@ -129,6 +142,11 @@ pub struct World {
     pub acknowledged: u64,
     /// Number of finished purges.
     pub purged: u64,
+    /// The limit of the journal; 0 means that there is none.
+    max_journal_bytes: u64,
+    /// The content of each position that a complete copy has had.
+    contents: BTreeMap<Position, Disk>,
+    pub syncs: Syncs,
 }
 
 fn id(node: usize) -> OsdId {
@@ -175,6 +193,9 @@ impl World {
             ending: false,
             acknowledged: 0,
             purged: 0,
+            max_journal_bytes: [0, 1000, 1 << 20, 1 << 20][seed as usize % 4],
+            contents: BTreeMap::new(),
+            syncs: Syncs::default(),
         }
     }
 

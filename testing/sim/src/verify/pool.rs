@@ -53,7 +53,7 @@ impl Pool {
             let engine = engine_of(shared, map, *primary).ok_or_else(|| format!("{id}: there is no {primary}"))?;
             let engine: &dyn pando_osd::engine::Engine = if pg.is_shared { &shared.bucket.content } else { &**engine };
             if id.pool == METADATA_POOL {
-                for (key, value) in &records(engine, *id, &[RECORD])? {
+                for (key, value) in records(engine, *id, &[RECORD])?.iter().take_while(|(key, _)| key[0] == RECORD) {
                     pool.add(key, value)?;
                 }
             } else {
@@ -92,7 +92,7 @@ impl Pool {
                 self.lists.insert(subtree, list.shards.into_iter().collect());
             }
             Some(key @ Key::Transaction(..)) => self.transactions.push(key),
-            Some(Key::BackLink(..) | Key::Body(_) | Key::Completed(..)) => {}
+            Some(Key::BackLink(..) | Key::Body(_) | Key::MovedBody(..) | Key::Completed(..)) => {}
             Some(key @ Key::Log(..)) => return Err(format!("R36: {key:?} is left")),
             None => self.add_fence(shard, &key, value)?,
         }

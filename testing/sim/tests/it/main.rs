@@ -1,5 +1,6 @@
 //! Runs of the whole cluster, each decided by a seed.
 
+mod crowded;
 mod full;
 mod leases;
 mod lost_mons;

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::{Forest, Warmth};
 use crate::random::{MODES, PATHS, RENAMES, TARGETS, bytes_of, caller, check_attr};
-use crate::rig::{at, config, mkdir};
+use crate::rig::{at, config, mkdir, placement_of};
 
 const HANDLES: u64 = 3;
 const MAX_SUBTREES: usize = 6;
@@ -25,12 +25,12 @@ struct Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    steps_of(0u8..50)
+    steps_of(0u8..53)
 }
 
 /// Many splits and merges, and no renames.
 fn divisions() -> impl Strategy<Value = Vec<Step>> {
-    steps_of(prop_oneof![3 => 0u8..12, 3 => 15u8..34, 1 => 47u8..50, 2 => Just(34), 2 => Just(37), 1 => 38u8..44])
+    steps_of(prop_oneof![3 => 0u8..12, 3 => 15u8..34, 1 => 47u8..53, 2 => Just(34), 2 => Just(37), 1 => 38u8..44])
 }
 
 fn steps_of(what: impl Strategy<Value = u8>) -> impl Strategy<Value = Vec<Step>> {
@@ -140,6 +140,7 @@ impl Forest {
                 let subtree = self.some_subtree(x / 7).unwrap();
                 self.at(subtree).ns.evict(usize::from(x % 1000));
             }
+            50..=52 => self.served.values_mut().for_each(|served| served.ns.set_placement(placement_of(x))),
             32 => self.page = [2, 3, 1000][usize::from(x) % 3],
             33 => self.come_back(1 + u64::from(x % 2), x % 4 < 2),
             34..=36 => {

@@ -93,7 +93,7 @@ fn r26_a_copy_that_cannot_list_its_objects_confirms_no_installed_range() {
         let part = Part { range: range.clone(), records: Vec::new(), objects: Vec::new() };
         Message { config: 4, body: Body::Install { ticket: 5, part } }
     };
-    let begin = Body::Begin { position: Position { config: 4, seq: 9 } };
+    let begin = Body::Begin { position: Position { config: 4, seq: 9 }, progress: Default::default() };
     pg.message(OsdId(0), Message { config: 4, body: begin });
     pg.take_actions();
     pg.committed(1);

@@ -118,8 +118,13 @@ fn i9_the_primary_refuses_writes_while_the_disk_of_a_member_is_full() {
     let actions = pg.take_actions();
     let [Action::Send(_, Message { body: Body::Probe { ticket }, .. })] = actions[..] else { panic!("{actions:?}") };
     let position = Position { config: 1, seq: 3 };
-    let status =
-        CopyStatus { position, decided: Position::default(), incomplete: false, fullness: Fullness::Exhausted };
+    let status = CopyStatus {
+        position,
+        decided: Position::default(),
+        incomplete: false,
+        fullness: Fullness::Exhausted,
+        ..Default::default()
+    };
     pg.message(OsdId(1), Message { config: 1, body: Body::Position { ticket, status } });
     pg.take_actions();
     pg.request(7, write(4));
@@ -135,8 +140,13 @@ fn a_member_reports_a_full_disk_at_once_and_with_each_acknowledgement() {
     assert_eq!(pg.take_actions(), [nothing(true)]);
     pg.committed(1);
     let position = Position { config: 3, seq: 7 };
-    let status =
-        CopyStatus { position, decided: Position::default(), incomplete: false, fullness: Fullness::Exhausted };
+    let status = CopyStatus {
+        position,
+        decided: Position::default(),
+        incomplete: false,
+        fullness: Fullness::Exhausted,
+        ..Default::default()
+    };
     assert_eq!(pg.take_actions(), [send(0, 4, Body::Position { ticket: 9, status })]);
     pg.message(OsdId(0), Message { config: 4, body: append(entry(4, 8, (3, 7), changes(1, b"a"))) });
     pg.committed(1);
@@ -162,7 +172,13 @@ fn a_joiner_with_a_full_disk_is_not_synced_and_blocks_no_writes() {
     let tell = |pg: &mut Pg, ticket, incomplete, full| {
         // The log does not reach back so far.
         let position = Position { config: 1, seq: 9 };
-        let status = CopyStatus { position, decided: Position::default(), incomplete, fullness: fullness(full) };
+        let status = CopyStatus {
+            position,
+            decided: Position::default(),
+            incomplete,
+            fullness: fullness(full),
+            ..Default::default()
+        };
         pg.message(OsdId(1), Message { config: 1, body: Body::Position { ticket, status } });
     };
     let begins = |pg: &mut Pg| {
@@ -210,8 +226,13 @@ fn i9_a_joiner_with_a_full_disk_still_gets_log_entries() {
             panic!("{actions:?}")
         };
         let position = if seq == 0 { Position::default() } else { Position { config: 1, seq } };
-        let status =
-            CopyStatus { position, decided: Position::default(), incomplete: false, fullness: Fullness::Exhausted };
+        let status = CopyStatus {
+            position,
+            decided: Position::default(),
+            incomplete: false,
+            fullness: Fullness::Exhausted,
+            ..Default::default()
+        };
         pg.message(OsdId(1), Message { config: 1, body: Body::Position { ticket, status } });
         let mut actions = pg.take_actions();
         if seq == 0 {

@@ -10,9 +10,11 @@ fn i10_a_damaged_member_accepts_only_a_sync_of_all_content() {
     pg.tick();
     assert_eq!(pg.take_actions(), refused(), "its primary has to know");
     let position = Position { config: 4, seq: 8 };
-    for body in
-        [append(entry(4, 8, (4, 7), changes(1, b"a"))), Body::Finish { ticket: 3, position }, Body::Begin { position }]
-    {
+    for body in [
+        append(entry(4, 8, (4, 7), changes(1, b"a"))),
+        Body::Finish { ticket: 3, position },
+        Body::Begin { position, progress: Default::default() },
+    ] {
         pg.message(OsdId(0), Message { config: 4, body });
         assert_eq!(pg.take_actions(), refused(), "meant for the copy before the damage");
     }
@@ -23,7 +25,7 @@ fn i10_a_damaged_member_accepts_only_a_sync_of_all_content() {
     assert_eq!(pg.take_actions(), [send(0, 4, position_reply(9, mine, true))]);
     pg.tick();
     assert_eq!(pg.take_actions(), []);
-    pg.message(OsdId(0), Message { config: 4, body: Body::Begin { position } });
+    pg.message(OsdId(0), Message { config: 4, body: Body::Begin { position, progress: Default::default() } });
     let begun = Stored { promised: 4, position, incomplete: true, ..Stored::default() };
     assert_eq!(pg.take_actions(), [with(Vec::new(), begun)]);
     pg.message(OsdId(0), Message { config: 4, body: Body::Finish { ticket: 10, position } });
@@ -133,7 +135,7 @@ fn i1_a_primary_that_lost_its_last_writes_steps_down() {
 #[test]
 fn r26_an_incomplete_primary_steps_down_for_a_complete_member() {
     let incomplete = Stored { incomplete: true, ..stored(1, 1, 9) };
-    let (mut pg, tickets) = peering(incomplete);
+    let (mut pg, tickets) = peering(incomplete.clone());
     report_position(&mut pg, 1, tickets[&1], 9, true);
     assert_eq!(pg.take_actions(), []);
     report_position(&mut pg, 2, tickets[&2], 4, false);
@@ -175,7 +177,7 @@ fn i1_members_store_the_decided_position_of_the_last_append() {
     let decided = Position { config: 1, seq: 1 };
     let known = Stored { decided, ..stored(1, 1, 2) };
     let appended = Body::Append(entry(1, 2, (1, 1), changes(2, b"b")), decided);
-    assert_eq!(pg.take_actions(), [send(1, 1, appended.clone()), with(changes(2, b"b"), known)]);
+    assert_eq!(pg.take_actions(), [send(1, 1, appended.clone()), with(changes(2, b"b"), known.clone())]);
 
     let mut pg = Pg::new(PG, OsdId(1), stored(1, 1, 1), 16);
     pg.configure(configuration(1, &[0, 1], &[], 2));
@@ -186,12 +188,8 @@ fn i1_members_store_the_decided_position_of_the_last_append() {
     assert_eq!(pg.take_actions(), [with(changes(2, b"b"), known)]);
     pg.message(OsdId(0), Message { config: 1, body: Body::Probe { ticket: 5 } });
     pg.committed(2);
-    let status = CopyStatus {
-        position: Position { config: 1, seq: 2 },
-        decided,
-        incomplete: false,
-        fullness: Fullness::NotFull,
-    };
+    let status =
+        CopyStatus { position: Position { config: 1, seq: 2 }, decided, incomplete: false, ..CopyStatus::default() };
     assert!(pg.take_actions().contains(&send(0, 1, Body::Position { ticket: 5, status })));
 }
 
@@ -214,8 +212,9 @@ fn i1_a_primary_stops_when_another_copy_knows_a_write_that_it_lost() {
         };
         pg.request(2, Request::Read(Reads::Objects));
         assert_eq!(pg.take_actions(), [Action::Fetch(2)]);
-        let status = CopyStatus { position, decided, incomplete: false, fullness: Fullness::NotFull };
-        pg.message(OsdId(1), Message { config: 1, body: Body::Position { ticket, status } });
+        let status =
+            CopyStatus { position, decided, incomplete: false, fullness: Fullness::NotFull, ..Default::default() };
+        pg.message(OsdId(1), Message { config: 1, body: Body::Position { ticket, status: status.clone() } });
         let actions = pg.take_actions();
         if !found {
             assert!(
@@ -238,7 +237,7 @@ fn i1_a_primary_stops_when_another_copy_knows_a_write_that_it_lost() {
         pg.committed(1);
         sessions(&mut pg);
         assert!(pg.status().active);
-        pg.message(OsdId(1), Message { config: 2, body: Body::Position { ticket, status } });
+        pg.message(OsdId(1), Message { config: 2, body: Body::Position { ticket, status: status.clone() } });
         let begins = |action: &Action| matches!(action, Action::Send(_, Message { body: Body::Begin { .. }, .. }));
         assert!(pg.take_actions().iter().any(begins) && pg.status().active);
         // The accepted loss does not cover later writes.

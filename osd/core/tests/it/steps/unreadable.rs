@@ -14,7 +14,7 @@ fn failed() -> Error {
 
 /// Returns a primary of `members` in configuration `number`. All members have reported the same position.
 fn peered(stored: Stored, number: u64, members: &[u32]) -> Pg {
-    let mut pg = Pg::new(PG, OsdId(0), stored, 16);
+    let mut pg = Pg::new(PG, OsdId(0), stored.clone(), 16);
     configure_and_peer(&mut pg, number, members, stored.position);
     pg
 }
@@ -72,10 +72,10 @@ fn replace(pg: &mut Pg, number: u64, position: Position) {
         _ => None,
     });
     assert!(
-        status.is_some_and(|status| status.incomplete),
+        status.as_ref().is_some_and(|status| status.incomplete),
         "the next primary must not count on what is here: {status:?}"
     );
-    pg.message(OsdId(1), Message { config: number, body: Body::Begin { position } });
+    pg.message(OsdId(1), Message { config: number, body: Body::Begin { position, progress: Default::default() } });
     pg.message(OsdId(1), Message { config: number, body: Body::Finish { ticket: 2, position } });
     pg.committed(2);
     pg.take_actions();

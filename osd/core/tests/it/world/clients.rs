@@ -39,6 +39,7 @@ impl World {
                 let late = if self.dice.one_in(4) { self.dice.below(3) as u64 } else { 0 };
                 Operation::Write(self.clients[client].written.saturating_sub(late).max(1))
             }
+            _ if !self.ending && self.dice.one_in(2) => Operation::Scribble,
             _ if self.dice.one_in(2) => Operation::ReadRecord,
             _ => Operation::ReadObject,
         };
@@ -68,6 +69,7 @@ impl World {
                 let mutation = self.mutation(client, generation, 0, MutationKind::Delete);
                 Request::Purge(Box::new(Purge::new(mutation)))
             }
+            Operation::Scribble => Request::Mutate(self.scribble(client)),
             Operation::Commit(batch) => Request::Commit(commit(client, batch)),
             Operation::Write(sequence) => Request::Mutate(Mutation {
                 session: ClientId(client as u64 + 1),
@@ -83,6 +85,19 @@ impl World {
         };
         self.nodes[at].pg.request(token, request);
         self.act(at);
+    }
+
+    /// Returns any change of any bytes in one of two objects. Only the equality of the copies is checked.
+    fn scribble(&mut self, client: usize) -> Mutation {
+        let offset = self.dice.below(40) as u64;
+        let kind = match self.dice.below(10) {
+            0 => MutationKind::Delete,
+            1 => MutationKind::Truncate { size: offset },
+            2 | 3 => MutationKind::Zero { offset, length: 12 },
+            _ => MutationKind::Write { offset, data: number(self.dice.next()) },
+        };
+        let object = ObjectKey { ino: Ino(300), index: self.dice.below(2) as u64 };
+        Mutation { object, ..self.mutation(client, 0, 0, kind) }
     }
 
     pub(super) fn replied(&mut self, at: usize, token: Token, result: Result<Reply, Error>) {
@@ -108,6 +123,7 @@ impl World {
                     client.waiting_write = false;
                 }
             }
+            (Operation::Scribble, Ok(_)) => {}
             (_, Ok(reply)) => panic!("{reply:?} to a read"),
             (_, Err(error)) => {
                 let disk = matches!(error.reason, Reason::Corrupt | Reason::Storage) && self.faults;

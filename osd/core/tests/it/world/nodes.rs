@@ -34,6 +34,12 @@ impl World {
         for changes in node.unsynced.drain(..count) {
             node.history.push_back(node.disk.clone());
             node.disk.apply(&changes);
+            let stored = node.disk.stored();
+            if !stored.incomplete {
+                let content = node.disk.replicated();
+                let known = self.contents.entry(stored.position).or_insert_with(|| content.clone());
+                assert_eq!(*known, content, "R78: two complete copies differ at {:?}", stored.position);
+            }
         }
         while node.history.len() > HISTORY {
             node.history.pop_front();
@@ -77,6 +83,15 @@ impl World {
                 let page: Vec<_> = later.take(2).map(|(object, (header, _))| (*object, *header)).collect();
                 let more = page.len() == 2;
                 node.pg.objects_listed(ticket, Ok((page, more)));
+            }
+            Job::Pause(ticket) => node.pg.continue_sync(ticket),
+            Job::Patch(ticket, spans) => {
+                let Ok(patch) = Patch::read(&node.disk, &spans, 1 << self.dice.below(18));
+                for _ in 0..self.dice.below(3) {
+                    self.client();
+                    self.sync();
+                }
+                self.nodes[at].pg.patch_read(ticket, Some(patch));
             }
             Job::Page(ticket, query) => {
                 // The page may or may not show changes of writes under way. Here it does not show them.
@@ -146,7 +161,8 @@ impl World {
             members: self.map.members.clone(),
             joining: self.map.joining.clone(),
             min_size: 2,
-            has_all_members: false,
+            has_absent: self.map.members.len() + self.map.joining.len() < NODES,
+            max_journal_bytes: self.max_journal_bytes,
             loss_accepted_at: 0,
         };
         let pg = &mut self.nodes[node].pg;
@@ -211,7 +227,9 @@ impl World {
                         let config = node.pg.status().config;
                         self.confirm(joiner, config);
                     }
-                    Action::Scrubbed(..) | Action::PauseMove(_) => unreachable!("nobody asks for these"),
+                    Action::ReadPatch { ticket, spans } => node.jobs.push(Job::Patch(ticket, spans)),
+                    Action::PauseSync { ticket, .. } => node.jobs.push(Job::Pause(ticket)),
+                    Action::Scrubbed(..) => unreachable!("nobody asks for a scrub"),
                     Action::ReportLoss(osd) => {
                         panic!("osd.{at} is said to have lost what {osd} knows of: {}", self.describe())
                     }
@@ -225,6 +243,14 @@ impl World {
     }
 
     pub(super) fn send(&mut self, from: usize, to: usize, message: Message) {
+        match &message.body {
+            Body::Patch { .. } => self.syncs.patches += 1,
+            Body::Inspect { .. } => self.syncs.undone += 1,
+            Body::Begin { progress, .. } if ![Cursor::default(), Cursor::End].contains(&progress.cursor) => {
+                self.syncs.resumed += 1;
+            }
+            _ => {}
+        }
         let forward = message.body.is_from_primary();
         let stream = if forward { (from, to) } else { (to, from) };
         if self.open.get(&stream) == Some(&true) {

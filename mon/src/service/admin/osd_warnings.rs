@@ -1,0 +1,161 @@
+//! Warnings about OSDs, their hosts, and the placement groups that depend on them.
+
+use std::collections::BTreeSet;
+
+use pando_cluster_map::{ClusterMap, Osd, PgState, placement, scrub_time, settings};
+use pando_mon_client::{Daemon, MIN_REPORTED_WAIT};
+use pando_proto::{OsdId, PgId};
+use pando_rpc::rough_duration;
+
+use super::health::names;
+use super::status::{is_full, pgs_in_state};
+use crate::input::Status;
+use crate::restarts::LOOP_RESTARTS;
+
+/// Disk usage in percent from which on an OSD causes a warning.
+const NEARLY_FULL_PERCENT: u64 = 85;
+/// A disk causes a warning if the usual disk has this percentage of its size more left.
+const UNEVEN_PERCENT: u64 = 25;
+
+/// Names the placement groups that take no writes, and the OSDs for which they wait.
+pub(super) fn of_pgs(map: &ClusterMap) -> Vec<String> {
+    if map.pgs.values().any(|pg| pg.members.is_empty()) {
+        let (up, expected) = (map.osds.values().filter(|osd| osd.up).count(), map.expected_osds);
+        return vec![format!(
+            "no data can be stored yet: {up} of {expected} OSDs are up, placement groups get their members when all are"
+        )];
+    }
+    let down: Vec<PgId> = pgs_in_state(map, PgState::Down).collect();
+    if down.is_empty() {
+        return Vec::new();
+    }
+    let copies = down.iter().flat_map(|id| map.pgs[id].members.iter().chain(&map.pgs[id].absent));
+    let missing: BTreeSet<OsdId> = copies.copied().filter(|osd| !map.osds[osd].up).collect();
+    let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
+    let needed =
+        if missing.is_empty() { "wait for recovery".to_owned() } else { format!("start {}", missing.join(", ")) };
+    let mut warning = format!("{} placement groups take no writes: {needed}", down.len());
+    let unserved: Vec<_> = down.iter().filter(|id| map.primary(**id).is_none() && !map.pgs[id].is_shared).collect();
+    if !unserved.is_empty() {
+        let last: BTreeSet<OsdId> = unserved.iter().flat_map(|id| map.pgs[id].members.iter().copied()).collect();
+        let numbers: Vec<String> = last.iter().map(|osd| osd.0.to_string()).collect();
+        warning += &format!(
+            ". {} of them cannot be read, because no running OSD is known to have their latest writes; if a disk is \
+             gone for good, `pando osd lost {}` shows the other copies",
+            unserved.len(),
+            numbers.join(" ")
+        );
+    }
+    vec![warning]
+}
+
+/// Names the OSDs that are down or full, or that restart again and again.
+pub(super) fn of_osds(map: &ClusterMap, known: &Status) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (id, osd) in &map.osds {
+        let (address, host) = (&osd.address, &osd.host);
+        if let Some(time) = known.storage.restart_loops.get(id) {
+            let cause = known.failures.get(&Daemon::Osd(*id)).map_or("its log has the cause", String::as_str);
+            warnings.push(format!(
+                "{id} ({address} on {host}) restarts again and again, {LOOP_RESTARTS} times in {}: {cause}",
+                rough_duration(*time)
+            ));
+        }
+        if !osd.up {
+            warnings.push(format!("{id} ({address} on {host}) is down: {}", down_advice(map, known, *id, osd)));
+        } else if known.disks.get(id).is_some_and(is_full) {
+            warnings.push(format!("{id} is full and takes deletes only: add OSDs, or delete something"));
+        }
+    }
+    warnings
+}
+
+fn down_advice(map: &ClusterMap, known: &Status, id: OsdId, osd: &Osd) -> String {
+    let number = id.0;
+    let is_last_member = map.pgs.values().any(|pg| pg.members.contains(&id));
+    let successor = map.osds_in_place_of(osd).find(|(other, info)| *other > id && info.up);
+    if let Some((successor, _)) = successor.filter(|_| !is_last_member) {
+        format!(
+            "{successor} has started with a new directory in its place; if that is right, run `pando osd rm {number}`"
+        )
+    } else if let Some(failure) = known.failures.get(&Daemon::Osd(id)) {
+        format!("it has ended: {failure}")
+    } else if known.suspended.contains(&Daemon::Osd(id)) || known.disk_wait(id) >= MIN_REPORTED_WAIT {
+        "its disk did not answer; the OSD returns by itself when the disk works".to_owned()
+    } else if is_last_member {
+        format!("start it, because placement groups wait for it; if its disk is lost, run `pando osd lost {number}`")
+    } else if map.pgs.values().any(|pg| pg.absent.contains(&id)) {
+        let minutes = map.setting_u64(settings::DOWN_OUT_MILLIS).div_ceil(60_000);
+        format!(
+            "start it; after {minutes} minutes other OSDs take its places, or at once after `pando osd rm {number}` if \
+             its disk is lost"
+        )
+    } else {
+        format!("it holds nothing that is needed: start it, or `pando osd rm {number}` if it is gone for good")
+    }
+}
+
+/// Names the hosts that have several copies of a placement group (R80). A cluster on one host promises nothing about
+/// hosts.
+pub(super) fn of_hosts(map: &ClusterMap) -> Vec<String> {
+    let hosts: BTreeSet<&str> = map.osds.values().map(|osd| osd.host.as_str()).collect();
+    if hosts.len() < 2 {
+        return Vec::new();
+    }
+    let warning = |(host, placement::Crowding { pgs, movable })| {
+        let cure = if movable < pgs {
+            "start an OSD on a further host"
+        } else if map.supports(pando_cluster_map::Feature::HostSpread) {
+            "they are moving to other hosts"
+        } else {
+            "they move to other hosts when all daemons are updated"
+        };
+        format!("host {host} must not fail, because it has several copies of {pgs} placement groups: {cure}")
+    };
+    placement::crowded_hosts(map).into_iter().map(warning).collect()
+}
+
+/// Names the disks that have far less room left than the others, and so will be the first to refuse writes.
+fn filling_faster(map: &ClusterMap, known: &Status) -> Option<String> {
+    let used = known.disks.iter().filter(|(id, _)| map.osds.get(id).is_some_and(|osd| osd.up && osd.takes_data()));
+    let free_percent = used
+        .filter_map(|(id, disk)| Some((disk.writable_bytes.saturating_mul(100).checked_div(disk.total_bytes)?, *id)));
+    let mut disks: Vec<(u64, OsdId)> = free_percent.collect();
+    disks.sort_unstable();
+    let (usual, _) = *disks.get(disks.len() / 2).filter(|_| !map.stores.data_in_bucket)?;
+    let ahead = disks.iter().filter(|(free, _)| *free > 0 && free + UNEVEN_PERCENT <= usual);
+    let ahead = names(ahead.map(|(free, id)| format!("{id} ({free} % left)")));
+    (!ahead.is_empty()).then(|| {
+        format!(
+            "these disks fill faster than the others ({usual} % left), and limit the space that can be written: {ahead}. \
+             Look for other files on them, or lower their weight"
+        )
+    })
+}
+
+/// Names the disks that are nearly full, fuller than the others, or too large for the rate of the scrub. They still work, so the cluster counts
+/// as healthy.
+pub(super) fn advice(map: &ClusterMap, known: &Status) -> Vec<String> {
+    let disks = || known.disks.iter().filter(|(id, _)| map.osds.get(id).is_some_and(|osd| osd.up));
+    let nearly_full = disks().filter(|(_, disk)| disk.writable_bytes > 0).filter_map(|(id, disk)| {
+        let percent = disk.used_bytes.saturating_mul(100).checked_div(disk.total_bytes)?;
+        (percent >= NEARLY_FULL_PERCENT)
+            .then(|| format!("the disk of {id} is {percent} % full: add OSDs, or delete something"))
+    });
+    let mut advice: Vec<String> = nearly_full.collect();
+    advice.extend(filling_faster(map, known));
+    let interval = std::time::Duration::from_millis(map.setting_u64(settings::SCRUB_INTERVAL_MILLIS));
+    let passes = disks().map(|(id, disk)| (scrub_time(map, *id, disk.held_bytes), *id));
+    let slow: Vec<_> = passes.filter(|(time, _)| !interval.is_zero() && *time > interval).collect();
+    if let Some((longest, _)) = slow.iter().max() {
+        advice.push(format!(
+            "a scrub of {} takes up to {}, and cannot end within its interval of {}: raise `{}` or `{}`",
+            names(slow.iter().map(|(_, id)| id.to_string())),
+            rough_duration(*longest),
+            rough_duration(interval),
+            settings::SCRUB_BYTES_PER_SECOND,
+            settings::SCRUB_INTERVAL_MILLIS
+        ));
+    }
+    advice
+}
