@@ -203,6 +203,8 @@ fn operation_line(error: &pando_proto::Error, hint: Option<&str>) -> String {
     let path = error.path.as_deref().map(|path| format!("{}: ", output::shown(path))).unwrap_or_default();
     let hint = match hint {
         Some(hint) => Some(hint),
+        // A mon has answered, and named the cure.
+        None if error.message.contains("the mons have no majority") => None,
         None if is_unreachable(error) => Some(
             "is the cluster running? `pando up` starts one, `--mons HOST:PORT` names another, `pando status` looks",
         ),

@@ -86,7 +86,7 @@ pub(crate) struct StorageWatch {
     restarts: Restarts,
     /// The tries to use avoided OSDs again, since the last long time without need for one.
     retries: u32,
-    /// The OSDs that are avoided because a move has filled their disks.
+    /// The OSDs that may be avoided only because a move has filled their disks.
     filled_by_moves: BTreeSet<OsdId>,
     checked_at: Option<Duration>,
     /// The time since which nothing has disturbed the placement groups.
@@ -129,6 +129,8 @@ impl StorageWatch {
         let has_gap = age.is_none_or(|age| age > CALM_TIME);
         if has_gap {
             self.restarts.forget();
+            // The map does not say why an OSD is avoided.
+            self.filled_by_moves = map.osds.iter().filter(|(_, osd)| osd.is_avoided).map(|(id, _)| *id).collect();
         }
         self.restarts.observe(now, map);
         if has_gap || !self.joiners.is_empty() || has_broken_links() {
@@ -189,6 +191,8 @@ impl StorageWatch {
         if commands.is_empty() {
             self.retries = 0;
         } else {
+            let disks = &self.disks;
+            self.filled_by_moves.retain(|id| disks.get(id).is_some_and(|disk| disk.last.writable_bytes == 0));
             self.retries = MAX_AVOIDANCE_DOUBLINGS.min(self.retries + 1);
             self.calm_since = now;
         }
@@ -340,6 +344,7 @@ mod tests {
         assert_eq!(tries(&map, 0..300), [30, 90, 210]);
         map.osds.get_mut(&OsdId(2)).unwrap().host = "third".into();
         assert_eq!(tries(&map, 300..1000), [0; 0]);
+        assert_eq!(tries(&map, 2000..3000), [2030], "a new leader tries once");
     }
 
     #[test]

@@ -139,7 +139,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     let own = identity::describe(&config, directory.uuid(), &advertised);
     // The mons refuse the registration of another cluster's OSD.
     if directory.cluster().or(config.cluster).is_none_or(|own| own == map.cluster_id) {
-        if saved.is_none() {
+        if saved.is_none() || config.is_strict {
             saved_map::check_known(&map, directory.uuid(), &stored)?;
         }
         // An OSD that cannot use the bucket must not get placement groups.
@@ -157,7 +157,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     let map = Arc::new(ClusterMap::from_proto(map)?);
     // Older mons do not compare the maps.
     if let Some(saved) = &saved {
-        map.check_continues(saved.version(), "this OSD")?;
+        map.check_follows(saved, "this OSD")?;
     }
     let mut saver = MapSaver::default();
     let bucket = tokio::sync::watch::Sender::new(bucket::unchecked());

@@ -76,7 +76,8 @@ struct Settings {
     #[arg(long)]
     host: Option<String>,
     /// Refuse an empty data directory where a known OSD was, until `pando osd rm` has removed that one. Without this
-    /// flag, such a directory is refused only if its disk is not mounted.
+    /// flag, such a directory is refused only if its disk is not mounted. Also refuse the directory of a removed OSD,
+    /// whose data would be deleted.
     #[arg(long)]
     strict: bool,
     /// Relative share of data; 1000 is usual [default: 1000].

@@ -77,8 +77,8 @@ pub(crate) async fn fetch_map(
     }
 }
 
-/// Refuses a map that does not know a data directory with data, if the directory has no saved map to compare with. The
-/// OSD would get a new id, and delete all its copies.
+/// Refuses a map that does not know a data directory with data, if the directory has no saved map to compare with, or
+/// the OSD is strict. The OSD would get a new id, and delete all its copies.
 pub(crate) fn check_known(map: &ClusterMap, uuid: [u8; 16], stored: &[PgId]) -> Result<(), Error> {
     if stored.is_empty() || map.osds.values().any(|osd| osd.uuid == uuid) {
         return Ok(());
@@ -98,11 +98,7 @@ pub(crate) async fn check_bucket(config: &Config, mon: &MonClient, map: &Cluster
     let Some(saved) = newest_saved_map(config, &map.stores.bucket).await? else { return Ok(()) };
     // Other OSDs may have saved a newer map than `map`.
     let newest = mon.get_map(Epoch(0)).await?;
-    if saved.epoch < newest.history.recovered_at {
-        Ok(())
-    } else {
-        newest.check_continues(saved.version(), "the bucket")
-    }
+    if saved.epoch < newest.history.recovered_at { Ok(()) } else { newest.check_follows(&saved, "the bucket") }
 }
 
 /// Writer of the saved map.

@@ -28,7 +28,7 @@ pub(crate) struct Clearance {
 /// newer maps at any time.
 async fn check(database: &Database, mons: &MonClient) -> Result<(), Error> {
     let Some(saved) = SavedMap::decode(&database.get(SAVED_MAP_SHARD, &SavedMap::KEYS).await?)? else { return Ok(()) };
-    mons.get_map(Epoch(0)).await?.check_continues(saved.version(), "the database")
+    mons.get_map(Epoch(0)).await?.check_follows(&saved, "the database")
 }
 
 /// Compares the maps, and then saves each new map, before the rank writes records under it. Never returns.

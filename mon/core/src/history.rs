@@ -70,6 +70,23 @@ impl ClusterMap {
         Err(Error::new(Reason::WrongCluster, message))
     }
 
+    /// Checks as [`check_continues`](Self::check_continues), and that no fields of the map `seen` were lost.
+    ///
+    /// # Errors
+    /// `WRONG_CLUSTER`, with the cause and the cure.
+    pub fn check_follows(&self, seen: &Self, holder: &str) -> Result<(), Error> {
+        self.check_continues(seen.version(), holder)?;
+        if self.feature_level >= seen.feature_level {
+            return Ok(());
+        }
+        let message = format!(
+            "the mons have feature level {}, and {holder} has seen {}: they were recovered with an older program; run \
+             `pando-mon --recover` again with the newest one",
+            self.feature_level, seen.feature_level
+        );
+        Err(Error::new(Reason::WrongCluster, message))
+    }
+
     /// Ends the present era with this map. The caller raises the epoch.
     pub(crate) fn begin_era(&mut self, era: u64) {
         let last = self.version();

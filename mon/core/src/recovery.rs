@@ -8,7 +8,6 @@ use pando_proto::ids::INO_NUMBER_BITS;
 use pando_proto::{Epoch, Error, Reason, mon};
 use prost::Message as _;
 
-use crate::features::FEATURE_LEVEL;
 use crate::map::{ClusterMap, Mon};
 
 /// The amount by which a recovery raises each counter. The lost mons may have handed out higher numbers than any saved
@@ -105,7 +104,8 @@ impl ClusterMap {
     /// No number that the lost mons have handed out is used again. All subtrees and placement groups begin new epochs and
     /// configurations, which fence all processes of before. From there on, the recovery is a restart of all daemons.
     pub fn recovered(&self, era: u64, mon_id: u64, mon: Mon) -> Self {
-        let mut map = Self { sessions: BTreeMap::new(), feature_level: FEATURE_LEVEL, ..self.clone() };
+        // Eras need level 1. A higher level is the leader's decision, because OSDs may be older than this program (R56).
+        let mut map = Self { sessions: BTreeMap::new(), feature_level: self.feature_level.max(1), ..self.clone() };
         map.begin_era(era);
         map.epoch = Epoch(map.epoch.0 + JUMP);
         map.history.recovered_at = map.epoch;

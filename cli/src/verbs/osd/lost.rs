@@ -41,12 +41,17 @@ pub async fn run(session: &Session, osds: &[u32], accept_data_loss: bool) -> Res
     let map = session.mon()?.get_map(Epoch(0)).await?;
     let lost = known_osds(&map, osds)?;
     if let Some(running) = lost.iter().find(|osd| map.osds[osd].up) {
-        let message = format!("{running} runs, so its disk is not lost: stop it first, or use `pando osd drain`");
+        let message = format!(
+            "{running} runs, so its disk is not lost: stop it and wait until it is down, or use `pando osd drain`"
+        );
         return Err(Error::new(Reason::InUse, message).into());
     }
-    let is_lost = |pg: &Pg| !pg.is_shared && pg.members.iter().any(|osd| lost.contains(osd));
+    // While no member runs, an absent OSD may have the newest copy that is left.
+    let is_lost = |id: PgId, pg: &Pg| {
+        !pg.is_shared && map.primary(id).is_none() && pg.members.iter().chain(&pg.absent).any(|osd| lost.contains(osd))
+    };
     let copies = list_all_copies(session, &map).await?;
-    let groups = map.pgs.iter().filter(|(_, pg)| is_lost(pg));
+    let groups = map.pgs.iter().filter(|(id, pg)| is_lost(**id, pg));
     let choices = groups.map(|(id, _)| choose(&map, &copies, &lost, *id)).collect::<Result<Vec<_>, _>>()?;
     if accept_data_loss {
         let down = other_down_osds(&choices);
@@ -102,7 +107,7 @@ fn choose(map: &ClusterMap, copies: &Copies, lost: &BTreeSet<OsdId>, id: PgId) -
     let running: Vec<OsdId> =
         map.osds.iter().filter(|(_, osd)| osd.up && osd.takes_data()).map(|(id, _)| *id).collect();
     let osd = pg.joining.first().or_else(|| running.get(id.index as usize % running.len().max(1)));
-    let osd = *osd.ok_or_else(|| Error::new(Reason::Unavailable, "no OSD runs: start one first"))?;
+    let osd = *osd.ok_or_else(|| Error::new(Reason::InUse, "no OSD runs: start one first"))?;
     Ok(Choice { pg: id, osd, state: None, down })
 }
 
@@ -136,7 +141,7 @@ fn print_text(choices: &[Choice], lost: &BTreeSet<OsdId>, is_accepted: bool) -> 
             Some(CopyState { is_incomplete: false, .. }) => "the writes since that copy left the group",
             Some(CopyState { whole_sequence: 1.., .. }) => "some of the writes since that copy left the group",
             Some(_) => "all that was not copied yet",
-            None => "everything",
+            None => "all that it had, if anything",
         };
         vec![choice.pg.to_string(), newest, loss.to_owned()]
     };
@@ -144,12 +149,16 @@ fn print_text(choices: &[Choice], lost: &BTreeSet<OsdId>, is_accepted: bool) -> 
     let count = choices.len();
     if is_accepted {
         return output::line(format!(
-            "{count} placement groups go on with these copies. Removed {lost}. Run `pando fsck`."
+            "{count} placement groups go on with these copies. Removed {lost}. Start OSDs in their places, until `pando \
+             health` passes. Then run `pando fsck`."
         ));
     }
     let down = other_down_osds(choices);
     if !down.is_empty() {
-        output::line(format!("Newer copies may be on {}: start these OSDs, or name them as lost too.", listed(&down)))?;
+        let down = listed(&down);
+        return output::line(format!(
+            "Nothing was changed. Newer copies may be on {down}: start these OSDs, or name them as lost too."
+        ));
     }
     output::line(format!(
         "Nothing was changed. With --accept-data-loss, {count} placement groups go on with these copies, and the \

@@ -16,9 +16,11 @@ const NOT_OK: u8 = 1;
 
 pub async fn run(session: &Session, osds: &[u32], hosts: &[String]) -> Result<(), Failure> {
     let map = session.mon()?.get_map(Epoch(0)).await?;
-    let mut stopped = known_osds(&map, osds)?;
+    // A script that waits for the answer must be able to tell a wrong name from "not OK".
+    let usage = |error: Error| Failure::Usage(error.message.to_string());
+    let mut stopped = known_osds(&map, osds).map_err(usage)?;
     for host in hosts {
-        stopped.extend(osds_of_host(&map, host)?);
+        stopped.extend(osds_of_host(&map, host).map_err(usage)?);
     }
     let effect = placement::stop_effect(&map, &stopped);
     let is_ok = effect.without_writes.is_empty();
@@ -32,13 +34,16 @@ pub async fn run(session: &Session, osds: &[u32], hosts: &[String]) -> Result<()
         });
         fields.to_string()
     } else if is_ok {
-        format!("OK to stop {}: all their placement groups keep enough copies for writes.", listed(&stopped))
+        format!("OK to stop {}: all placement groups keep enough copies for writes.", listed(&stopped))
     } else {
+        let unreadable = match effect.without_reads.len() {
+            0 => String::new(),
+            count => format!(", and {count} of them could not be read"),
+        };
         format!(
-            "Not OK to stop {}: {} placement groups would take no writes, and {} of them could not be read. {}",
+            "Not OK to stop {}: {} placement groups would take no writes{unreadable}. {}",
             listed(&stopped),
             effect.without_writes.len(),
-            effect.without_reads.len(),
             advice(&map, &effect.without_writes)
         )
     })?;
@@ -56,7 +61,8 @@ fn osds_of_host(map: &ClusterMap, host: &str) -> Result<Vec<OsdId>, Error> {
 
 fn advice(map: &ClusterMap, failing: &[PgId]) -> String {
     let pgs = || failing.iter().map(|id| &map.pgs[id]);
-    let down: BTreeSet<OsdId> = pgs().flat_map(|pg| pg.absent.iter().copied()).collect();
+    let down: BTreeSet<OsdId> =
+        pgs().flat_map(|pg| pg.absent.iter().chain(&pg.members)).copied().filter(|osd| !map.osds[osd].up).collect();
     if !down.is_empty() {
         format!("Start {} first.", listed(&down))
     } else if pgs().any(|pg| !pg.joining.is_empty()) {

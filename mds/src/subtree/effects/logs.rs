@@ -125,9 +125,7 @@ impl Subtree {
         }
         let batch = self.leases.last_batch(client).filter(|batch| !self.commits.are_durable(&[*batch]));
         self.replies.add_trace(trace, batch);
-        if self.map.has_choice_of_disks() {
-            answer.advice = self.leases.new_advice(client, self.namespace.placement());
-        }
+        answer.advice = self.leases.new_advice(client, self.namespace.placement(), self.map.has_choice_of_disks());
         self.leases.acknowledge(client, answer, reads);
     }
 

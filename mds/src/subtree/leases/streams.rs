@@ -44,6 +44,7 @@ impl Leases {
         holder.outbox.clear();
         holder.log.queue.clear();
         holder.log.acks.clear();
+        holder.log.advice = None;
         // Directories of entries that have not arrived yet are not in the table.
         let may_continue = !holder.is_revoked
             && !holder.log.shards.is_empty()

@@ -32,6 +32,23 @@ fn r57_a_map_continues_all_its_earlier_versions() {
 }
 
 #[test]
+fn r57_a_map_that_an_older_program_has_recovered_is_refused() {
+    let saved = ClusterMap { feature_level: 2, ..cluster(7) };
+    let recovered = saved.recovered(8, 1, crate::Mon::default());
+    assert!(recovered.check_follows(&saved, "osd.1").is_ok());
+    let error = ClusterMap { feature_level: 1, ..recovered }.check_follows(&saved, "osd.1").unwrap_err();
+    assert!(error.message.contains("recovered with an older program"), "{error}");
+}
+
+#[test]
+fn r58_a_recovery_keeps_the_feature_level() {
+    for feature_level in [1, crate::FEATURE_LEVEL + 1] {
+        let saved = ClusterMap { feature_level, ..cluster(7) };
+        assert_eq!(saved.recovered(8, 1, crate::Mon::default()).feature_level, feature_level);
+    }
+}
+
+#[test]
 fn r57_a_restored_map_never_continues_what_came_after_the_backup() {
     let mut map = cluster(7);
     let mut restored = map.clone();

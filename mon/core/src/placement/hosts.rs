@@ -55,13 +55,13 @@ pub struct StopEffect {
     pub without_reads: Vec<PgId>,
 }
 
-/// Returns the effect of a stop of these OSDs on the placement groups of which they are members. A joiner counts as no
-/// copy, because it may lack anything.
+/// Returns the effect of a stop of these OSDs on all placement groups, also on those that fail already. A joiner counts
+/// as no copy, because it may lack anything.
 pub fn stop_effect(map: &ClusterMap, stopped: &BTreeSet<OsdId>) -> StopEffect {
     let runs = |osd: &&OsdId| !stopped.contains(osd) && map.osds[osd].up;
     let has_successor = map.osds.iter().any(|(id, osd)| runs(&id) && osd.takes_data());
     let mut effect = StopEffect::default();
-    for (id, pg) in used_pgs(map).filter(|(_, pg)| pg.members.iter().any(|osd| stopped.contains(osd))) {
+    for (id, pg) in used_pgs(map) {
         // Any OSD can serve a placement group in the bucket (R52).
         let left = if pg.is_shared { usize::from(has_successor) } else { pg.members.iter().filter(runs).count() };
         let needed = if pg.is_shared { 1 } else { map.pools[&id.pool].min_size.max(1) as usize };

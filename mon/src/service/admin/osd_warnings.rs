@@ -32,8 +32,13 @@ pub(super) fn of_pgs(map: &ClusterMap) -> Vec<String> {
     let copies = down.iter().flat_map(|id| map.pgs[id].members.iter().chain(&map.pgs[id].absent));
     let missing: BTreeSet<OsdId> = copies.copied().filter(|osd| !map.osds[osd].up).collect();
     let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
-    let needed =
-        if missing.is_empty() { "wait for recovery".to_owned() } else { format!("start {}", missing.join(", ")) };
+    let needed = if !missing.is_empty() {
+        format!("start {}", missing.join(", "))
+    } else if down.iter().any(|id| !map.pgs[id].joining.is_empty()) {
+        "wait for recovery".to_owned()
+    } else {
+        "start further OSDs".to_owned()
+    };
     let mut warning = format!("{} placement groups take no writes: {needed}", down.len());
     let unserved: Vec<_> = down.iter().filter(|id| map.primary(**id).is_none() && !map.pgs[id].is_shared).collect();
     if !unserved.is_empty() {
@@ -57,7 +62,7 @@ pub(super) fn of_osds(map: &ClusterMap, known: &Status) -> Vec<String> {
         if let Some(time) = known.storage.restart_loops.get(id) {
             let cause = known.failures.get(&Daemon::Osd(*id)).map_or("its log has the cause", String::as_str);
             warnings.push(format!(
-                "{id} ({address} on {host}) restarts again and again, {LOOP_RESTARTS} times in {}: {cause}",
+                "{id} ({address} on {host}) restarts again and again, the last {LOOP_RESTARTS} times in {}: {cause}",
                 rough_duration(*time)
             ));
         }
@@ -84,6 +89,8 @@ fn down_advice(map: &ClusterMap, known: &Status, id: OsdId, osd: &Osd) -> String
         "its disk did not answer; the OSD returns by itself when the disk works".to_owned()
     } else if is_last_member {
         format!("start it, because placement groups wait for it; if its disk is lost, run `pando osd lost {number}`")
+    } else if map.pgs.iter().any(|(pg_id, pg)| pg.absent.contains(&id) && map.primary(*pg_id).is_none()) {
+        "start it, because it may have the newest copies that are left".to_owned()
     } else if map.pgs.values().any(|pg| pg.absent.contains(&id)) {
         let minutes = map.setting_u64(settings::DOWN_OUT_MILLIS).div_ceil(60_000);
         format!(
@@ -105,10 +112,12 @@ pub(super) fn of_hosts(map: &ClusterMap) -> Vec<String> {
     let warning = |(host, placement::Crowding { pgs, movable })| {
         let cure = if movable < pgs {
             "start an OSD on a further host"
-        } else if map.supports(pando_cluster_map::Feature::HostSpread) {
-            "they are moving to other hosts"
-        } else {
+        } else if !map.supports(pando_cluster_map::Feature::HostSpread) {
             "they move to other hosts when all daemons are updated"
+        } else if map.pgs.values().any(|pg| !pg.absent.is_empty()) {
+            "they move to other hosts when the OSDs that are down are back or removed"
+        } else {
+            "they are moving to other hosts"
         };
         format!("host {host} must not fail, because it has several copies of {pgs} placement groups: {cure}")
     };
@@ -133,8 +142,8 @@ fn filling_faster(map: &ClusterMap, known: &Status) -> Option<String> {
     })
 }
 
-/// Names the disks that are nearly full, fuller than the others, or too large for the rate of the scrub. They still work, so the cluster counts
-/// as healthy.
+/// Names the disks that are nearly full, fuller than the others, or too large for the rate of the scrub. They still
+/// work, so the cluster counts as healthy.
 pub(super) fn advice(map: &ClusterMap, known: &Status) -> Vec<String> {
     let disks = || known.disks.iter().filter(|(id, _)| map.osds.get(id).is_some_and(|osd| osd.up));
     let nearly_full = disks().filter(|(_, disk)| disk.writable_bytes > 0).filter_map(|(id, disk)| {

@@ -148,7 +148,9 @@ fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
     warnings.extend(map.mons.iter().filter_map(|(id, mon)| mon_warning(*id, mon, &known.mons)));
     let degraded = pgs_in_state(map, PgState::Degraded).count();
     if degraded > 0 {
-        warnings.push(format!("{degraded} placement groups have fewer copies than wanted until their OSDs are back"));
+        let is_awaited = map.pgs.values().any(|pg| !pg.absent.is_empty() || !pg.joining.is_empty());
+        let end = if is_awaited { "their OSDs are back" } else { "further OSDs are started" };
+        warnings.push(format!("{degraded} placement groups have fewer copies than wanted until {end}"));
     }
     warnings.extend(osd_warnings::of_hosts(map));
     warnings

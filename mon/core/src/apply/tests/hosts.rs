@@ -129,6 +129,10 @@ fn a_stop_is_judged_by_the_members_that_are_left() {
     assert_eq!(failing(&map, &[2]), (12, 0), "a joiner is no copy yet");
     finish_all_copies(&mut map);
     assert_eq!(failing(&map, &[2]), (0, 0));
+    for osd in [1, 2] {
+        step(&mut map, &Command::OsdDown(daemon(osd, 1))).unwrap();
+    }
+    assert_eq!(failing(&map, &[1]), (12, 0), "groups that fail already count too");
 }
 
 #[test]

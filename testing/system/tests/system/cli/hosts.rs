@@ -86,7 +86,8 @@ fn r80_copies_spread_again_after_a_disk_has_moved_to_another_host() {
     site.put("/file", &noise(1, MIB));
     assert!(site.text("osd ok-to-stop --host a").starts_with("OK"));
     assert_eq!(failure(&site.pando("osd ok-to-stop 1 2")).0, 1);
-    assert!(failure(&site.pando("osd ok-to-stop --host x")).1.contains("pando osd ls"));
+    let (code, text) = failure(&site.pando("osd ok-to-stop --host x"));
+    assert!(code == 2 && text.contains("pando osd ls"), "{code}: {text}");
 
     site.kill_osds(&["2"]);
     let refusal = site.pando("osd ok-to-stop 1");
@@ -168,11 +169,17 @@ fn r26_one_command_goes_on_with_the_newest_copies_after_the_last_members_are_los
     assert!(!status.contains("being copied"), "{status}");
 
     assert!(failure(&site.pando("osd lost 3")).1.contains("osd.3 runs"));
+    for alone in ["osd lost 1", "osd lost 2"] {
+        assert!(failure(&site.pando(&format!("{alone} --accept-data-loss"))).1.contains("as lost too"));
+    }
+    assert_eq!(failure(&site.pando("osd ok-to-stop 3")).0, 1);
     let copies = site.list("osd lost 1 2");
     assert!(copies.len() == 12 && copies.iter().all(|copy| copy["osd"] == 3), "{copies:?}");
     assert_eq!(site.list("osd ls").len(), 3, "nothing has changed");
 
     site.text("osd lost 1 2 --accept-data-loss");
+    site.wait_for("status", "start further OSDs");
+    assert!(site.refusal(&site.osd("a", &site.path("1")).words("--strict")).contains("does not know this OSD"));
     site.start_osd("4", "a");
     site.start_osd("5", "b");
     site.settle();
