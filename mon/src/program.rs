@@ -82,7 +82,7 @@ struct Creation {
     /// With --bootstrap: copies of the data on the disks of the OSDs, 1 to 3.
     #[arg(long)]
     replicas: Option<u32>,
-    /// With --bootstrap: placement groups of the metadata pool.
+    /// With --bootstrap: placement groups with which the metadata pool begins.
     #[arg(long)]
     metadata_pgs: Option<u32>,
     /// With --bootstrap: placement groups of the data pool [default: from --expected-osds and --replicas].

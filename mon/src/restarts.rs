@@ -55,7 +55,8 @@ mod tests {
 
     /// Returns the seconds in which an OSD that restarts at these seconds counts as being in a loop.
     fn seconds_in_loop(starts: &[u64]) -> Vec<u64> {
-        let (mut map, mut restarts) = (ClusterMap::default(), Restarts::default());
+        let mut map = ClusterMap::default();
+        let mut restarts = Restarts::default();
         let is_in_loop = |now: &u64| {
             map.osds.entry(OsdId(1)).or_default().incarnation += u64::from(starts.contains(now));
             restarts.observe(Duration::from_secs(*now), &map);

@@ -45,10 +45,14 @@ struct DiskHistory {
 }
 
 impl DiskHistory {
+    fn is_full(&self) -> bool {
+        self.last.writable_bytes == 0
+    }
+
     fn time_until_full(&self) -> Option<Duration> {
         let time = self.last.at.saturating_sub(self.previous.at);
         let filled = self.previous.writable_bytes.saturating_sub(self.last.writable_bytes);
-        if self.last.writable_bytes == 0 {
+        if self.is_full() {
             return Some(Duration::ZERO);
         }
         if time < MIN_RATE_TIME || filled < MIN_FILLED_BYTES {
@@ -171,7 +175,7 @@ impl StorageWatch {
     }
 
     fn is_full(&self, osd: OsdId) -> bool {
-        self.disks.get(&osd).is_some_and(|disk| disk.last.writable_bytes == 0)
+        self.disks.get(&osd).is_some_and(DiskHistory::is_full)
     }
 
     /// Returns the commands that let copies move to avoided OSDs, if it is time for a try (R66, R80).
@@ -191,8 +195,8 @@ impl StorageWatch {
         if commands.is_empty() {
             self.retries = 0;
         } else {
-            let disks = &self.disks;
-            self.filled_by_moves.retain(|id| disks.get(id).is_some_and(|disk| disk.last.writable_bytes == 0));
+            // An OSD that is still full has not had its try.
+            self.filled_by_moves.retain(|id| self.disks.get(id).is_some_and(DiskHistory::is_full));
             self.retries = MAX_AVOIDANCE_DOUBLINGS.min(self.retries + 1);
             self.calm_since = now;
         }
@@ -308,7 +312,8 @@ mod tests {
 
     #[test]
     fn r66_a_move_that_fills_its_destination_is_cancelled_and_tried_again_later() {
-        let (mut map, mut watch) = (map(), StorageWatch::default());
+        let mut map = map();
+        let mut watch = StorageWatch::default();
         map.osds.entry(OsdId(2)).or_default().host = "second".into();
         map.osds.insert(OsdId(3), Osd { up: true, weight: 1000, host: "third".into(), ..Osd::default() });
         let pg = map.pgs.values_mut().next().unwrap();
@@ -331,7 +336,8 @@ mod tests {
 
     #[test]
     fn r80_an_avoided_osd_gets_further_tries_while_copies_share_a_host() {
-        let (mut map, mut watch) = (map(), StorageWatch::default());
+        let mut map = map();
+        let mut watch = StorageWatch::default();
         let avoided = Osd { up: true, weight: 1000, host: "other".into(), is_avoided: true, ..Osd::default() };
         map.osds.insert(OsdId(3), avoided);
         let mut tries = |map: &ClusterMap, times: std::ops::Range<u64>| {

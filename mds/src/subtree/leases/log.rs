@@ -211,12 +211,11 @@ impl Leases {
     /// Returns the advice about shards for a log, if its client does not have it yet (R82). Without a choice of disks,
     /// only an earlier advice is withdrawn.
     pub fn new_advice(&mut self, client: ClientId, placement: &Placement, has_choice: bool) -> Option<ShardAdvice> {
-        let log = self.log_mut(client)?;
+        let log = self.log_mut(client).filter(|log| has_choice || log.advice.is_some())?;
         let crowded = log.shards.keys().filter(|shard| placement.crowded.contains(shard)).map(|shard| shard.0.into());
         let advice =
             ShardAdvice { fill_shard: placement.fill_shard.map(|shard| shard.0.into()), crowded: crowded.collect() };
-        let is_known = log.advice.as_ref().map_or(!has_choice, |sent| *sent == advice);
-        (!is_known).then(|| log.advice.insert(advice).clone())
+        (log.advice.as_ref() != Some(&advice)).then(|| log.advice.insert(advice).clone())
     }
 
     /// Queues the acknowledgement of the entry that has run last. `answer` has the results of the entry, and `reads` the

@@ -26,7 +26,7 @@ pub fn used_pgs(map: &ClusterMap) -> impl Iterator<Item = (PgId, &Pg)> {
 pub struct Crowding {
     /// The number of these placement groups.
     pub pgs: usize,
-    /// Those of them for which an OSD runs on a host that they do not use.
+    /// The number of these placement groups for which an OSD runs on a host that they do not use.
     pub movable: usize,
 }
 
@@ -51,7 +51,7 @@ pub fn crowded_hosts(map: &ClusterMap) -> BTreeMap<&str, Crowding> {
 pub struct StopEffect {
     /// The placement groups that would take no writes.
     pub without_writes: Vec<PgId>,
-    /// Those of them that would have no running copy.
+    /// The placement groups that would also have no running copy.
     pub without_reads: Vec<PgId>,
 }
 

@@ -20,7 +20,8 @@ const UNEVEN_PERCENT: u64 = 25;
 /// Names the placement groups that take no writes, and the OSDs for which they wait.
 pub(super) fn of_pgs(map: &ClusterMap) -> Vec<String> {
     if map.pgs.values().any(|pg| pg.members.is_empty()) {
-        let (up, expected) = (map.osds.values().filter(|osd| osd.up).count(), map.expected_osds);
+        let up = map.osds.values().filter(|osd| osd.up).count();
+        let expected = map.expected_osds;
         return vec![format!(
             "no data can be stored yet: {up} of {expected} OSDs are up, placement groups get their members when all are"
         )];
@@ -58,7 +59,7 @@ pub(super) fn of_pgs(map: &ClusterMap) -> Vec<String> {
 pub(super) fn of_osds(map: &ClusterMap, known: &Status) -> Vec<String> {
     let mut warnings = Vec::new();
     for (id, osd) in &map.osds {
-        let (address, host) = (&osd.address, &osd.host);
+        let Osd { address, host, .. } = osd;
         if let Some(time) = known.storage.restart_loops.get(id) {
             let cause = known.failures.get(&Daemon::Osd(*id)).map_or("its log has the cause", String::as_str);
             warnings.push(format!(
