@@ -43,6 +43,8 @@ proptest! {
         let mut rig = Rig::new(config());
         rig.write("f", b"x");
         rig.ok(mkdir("d"));
+        // A random path may name `d` and remove it, but is too short for this name.
+        rig.ok(mkdir("out-of-reach-of-paths"));
         rig.open("f", 1, R | W);
         let target = Some(Target { base, path: path.into() });
         let (flags, data) = (a as u32, Bytes::from(data));
@@ -106,7 +108,7 @@ proptest! {
         let op = operations.swap_remove(kind.index(operations.len()));
         let _ = rig.run(op);
         rig.flush();
-        rig.stat("d");
+        rig.stat("out-of-reach-of-paths");
     }
 
     /// Runs entries of a log with random fields, on files of each kind.
