@@ -17,6 +17,9 @@ use std::time::{Duration, Instant};
 use pando_sim::cluster::{Outcome, Plan, run};
 use pando_sim::mount_load::{LOCAL_CALLS, LOSSES};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Number of seeds in the short suite. These variables change it:
 /// - PANDO_SIM_SEEDS=N runs N seeds, from PANDO_SIM_FIRST=S on. S also chooses the crash points of `sweep` and `lost_mons`.
 /// - PANDO_SIM_SECONDS=T starts no further seed after T seconds of real time.
