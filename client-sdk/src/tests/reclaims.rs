@@ -88,6 +88,9 @@ async fn r9_an_interrupted_reclaim_frees_its_request_number() {
 
     fake.wait_seen(|seen| seen.iter().any(|seen| seen.stream == 2)).await;
     client.read("/x").await.unwrap();
+    // The answer to the third attempt arrives before that to the next read.
+    fake.wait_seen(|seen| seen.iter().filter(|seen| seen.stream > 2 && reclaim(seen).is_some()).count() >= 3).await;
+    client.read("/x").await.unwrap();
     client.read("/y").await.unwrap();
     let last = fake.seen().pop().unwrap();
     assert!(last.request.id > 3);

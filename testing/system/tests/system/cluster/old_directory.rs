@@ -7,7 +7,7 @@ mod users;
 use pando_client::{Client, Rank};
 use pando_local_cluster::{LocalCluster, Options};
 use pando_test_support::ports::reserve_ports;
-use pando_test_support::wait::within;
+use pando_test_support::wait::{DEADLINE, within};
 
 const MONS: u16 = 3;
 /// Content that is too large for an inode.
@@ -18,7 +18,7 @@ async fn with_administrator(options: Options, body: impl AsyncFnOnce(&LocalClust
     pando_rpc::log_to_stderr("error");
     let test = async {
         let cluster = LocalCluster::start(options).await.expect("the cluster starts");
-        let mut builder = Client::builder(cluster.mon_addresses());
+        let mut builder = Client::builder(cluster.mon_addresses()).deadline(DEADLINE);
         if let Some(credential) = cluster.credential() {
             builder = builder.credential(credential);
         }
