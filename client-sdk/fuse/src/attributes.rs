@@ -30,6 +30,7 @@ impl Call {
     pub async fn getattr(self, handle: Option<FileHandle>) -> Result<(FileAttr, Duration)> {
         let cache = self.mount.connection.cache().await;
         let kernel = &self.mount.kernel;
+        kernel.pages(|pages| pages.note_question(self.ino));
         let (attributes, timeout) = match cache.inode(self.ino, Caller::default()).metadata().await.map_err(errno) {
             Err(Errno::ESTALE) => {
                 let last = self.mount.last_attributes.lock().get(&self.ino).copied();

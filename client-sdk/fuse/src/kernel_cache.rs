@@ -184,15 +184,22 @@ impl KernelCache {
     /// Makes the pages and the size of an open file agree with its attributes, before an answer has these (R44). `file` is
     /// an open of it, if the request names one.
     pub async fn update_pages(self: &Arc<Self>, cache: &Cache, found: &Metadata, file: Option<&CachedFile>) {
-        match self.pages(|pages| pages.plan_update(found.ino(), found.len())) {
+        let plan = |pages: &mut Pages| {
+            pages.note_version(found.ino(), found.version(), found.len());
+            pages.plan_update(found.ino(), found.len())
+        };
+        match self.pages(plan) {
             PageUpdate::Nothing => {}
             PageUpdate::Drop => self.drop_stale_pages(found.ino()).await,
-            PageUpdate::DropAndGrow => Box::pin(self.drop_and_grow(cache, found.ino(), found.len(), file)).await,
+            PageUpdate::DropAndGrow => Box::pin(self.drop_and_grow(cache, found, file)).await,
         }
     }
 
     /// Removes the pages of a file, and raises its size. The only way to do that is to store its last byte.
-    async fn drop_and_grow(self: &Arc<Self>, cache: &Cache, ino: u64, size: u64, file: Option<&CachedFile>) {
+    async fn drop_and_grow(self: &Arc<Self>, cache: &Cache, found: &Metadata, file: Option<&CachedFile>) {
+        let ino = found.ino();
+        let size = found.len();
+        let version = found.version();
         let last = size - 1;
         let reading = async {
             match file {
@@ -208,15 +215,22 @@ impl KernelCache {
         let this = Arc::clone(self);
         let growing = tokio::task::spawn_blocking(move || {
             this.drop_pages(ino);
+            // The kernel may have got a later and smaller size during that wait.
+            if this.pages(|pages| pages.has_shrunk_since(ino, version, size)) {
+                return false;
+            }
             let ino = this.to_kernel(ino);
             this.notify(|kernel| kernel.store(ino, last, &byte));
             // The byte may be outdated by now.
             this.notify(|kernel| kernel.inval_inode(ino, last.cast_signed(), 1));
+            true
         });
-        let _ = waiting_for("the kernel to drop pages", growing).await;
+        let has_grown = waiting_for("the kernel to drop pages", growing).await.unwrap_or(true);
         self.pages(|pages| {
             pages.dropped(ino, staleness.unwrap_or(0));
-            pages.raise_size(ino, size);
+            if has_grown {
+                pages.raise_size(ino, size);
+            }
         });
     }
 
@@ -240,13 +254,18 @@ impl KernelCache {
     }
 
     /// Keeps removing stale pages of open files. mmap(2) and splice(2) use pages without asking for attributes.
+    ///
+    /// Files about which the kernel asks are left to these requests. A notification would make the kernel ignore their
+    /// answers, and nothing else can tell it of a smaller size.
     pub async fn watch_pages(self: Arc<Self>, connection: Connection) {
         loop {
             tokio::time::sleep(PAGE_CHECK_INTERVAL).await;
             self.pages(Pages::count_check);
             let cache = connection.cache().await;
-            for ino in self.pages(|pages| pages.uncovered()) {
-                if let Ok(found) = cache.inode(ino, Caller::default()).metadata().await {
+            for ino in self.pages(Pages::take_neglected) {
+                if let Ok(found) = cache.inode(ino, Caller::default()).metadata().await
+                    && !self.pages(|pages| pages.was_asked(ino))
+                {
                     self.keep_attributes(&cache, &found);
                     if found.value.len() > self.pages(|pages| pages.kernel_size(ino)) {
                         self.update_pages(&cache, &found.value, None).await;

@@ -33,6 +33,10 @@ struct FilePages {
     growth_checks: u8,
     /// The kernel may have filled a page since this entry began.
     is_filled: bool,
+    /// A request has brought the pages up to date since the last check of the open files.
+    was_asked: bool,
+    /// The highest version in the plans for the open file, and its size.
+    newest: (u64, u64),
     opens: usize,
 }
 
@@ -100,13 +104,33 @@ impl Pages {
         self.get(ino).into_iter().for_each(|file| file.is_covered = false);
     }
 
-    /// Returns the open files whose pages are stale, or may become so without a recall.
-    pub fn uncovered(&self) -> Vec<u64> {
-        self.open
-            .iter()
-            .filter(|(_, file)| !file.is_covered || file.changes.0 > file.changes.1)
-            .map(|(ino, _)| *ino)
-            .collect()
+    /// Returns the open files whose pages are stale, or may become so without a recall. Files that the kernel has asked
+    /// about since the last call are left out.
+    pub fn take_neglected(&mut self) -> Vec<u64> {
+        let neglected = |(ino, file): (&u64, &mut FilePages)| {
+            let may_be_stale = !file.is_covered || file.changes.0 > file.changes.1;
+            (!std::mem::take(&mut file.was_asked) && may_be_stale).then_some(*ino)
+        };
+        self.open.iter_mut().filter_map(neglected).collect()
+    }
+
+    /// Notes a request whose answer will bring the pages and the size of an open file up to date.
+    pub fn note_question(&mut self, ino: u64) {
+        self.open.get_mut(&ino).into_iter().for_each(|file| file.was_asked = true);
+    }
+
+    pub fn was_asked(&self, ino: u64) -> bool {
+        self.open.get(&ino).is_some_and(|file| file.was_asked)
+    }
+
+    /// Notes the version and the size of a file before a plan.
+    pub fn note_version(&mut self, ino: u64, version: u64, size: u64) {
+        self.open.get_mut(&ino).into_iter().for_each(|file| file.newest = file.newest.max((version, size)));
+    }
+
+    /// Returns true if a later version than this one is known, and is smaller.
+    pub fn has_shrunk_since(&self, ino: u64, version: u64, size: u64) -> bool {
+        self.open.get(&ino).is_some_and(|file| file.newest.0 > version && file.newest.1 < size)
     }
 
     pub fn is_open(&self, ino: u64) -> bool {
@@ -271,6 +295,19 @@ mod tests {
         assert!(!pages.may_keep_attributes(7), "each read has to show itself");
         (0..GROWTH_CHECKS).for_each(|_| pages.count_check());
         assert!(pages.may_keep_attributes(7));
+    }
+
+    #[test]
+    fn r44_work_in_the_background_does_not_hide_a_smaller_size() {
+        let mut pages = Pages::new(0);
+        pages.open.insert(7, FilePages { opens: 1, ..FilePages::default() });
+        pages.note_question(7);
+        assert!(pages.take_neglected().is_empty());
+        assert_eq!(pages.take_neglected(), [7], "a mapping asks nothing");
+        pages.note_version(7, 6, 10);
+        pages.note_version(7, 5, 12_000);
+        assert!(pages.has_shrunk_since(7, 5, 12_000));
+        assert!(!pages.has_shrunk_since(7, 4, 8) && !pages.has_shrunk_since(7, 6, 10));
     }
 
     #[test]
