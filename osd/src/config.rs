@@ -66,7 +66,7 @@ pub struct Config {
     pub inline_io: bool,
     /// The duration of a simulated sync.
     pub inline_sync: Duration,
-    /// Threads that read from the engine.
+    /// Reads that the disk gets at once, each on a thread of its own.
     pub read_threads: usize,
     /// Object headers kept in memory for each placement group.
     pub header_cache: usize,
@@ -91,7 +91,7 @@ impl Config {
             weight: 1000,
             inline_io: false,
             inline_sync: Duration::from_micros(200),
-            read_threads: 2,
+            read_threads: 32,
             header_cache: 4096,
             full_ratio_percent: 95,
             bucket: None,

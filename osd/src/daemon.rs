@@ -347,17 +347,7 @@ async fn watch_space(osd: Arc<Osd>) {
     let stopped = osd.shutdown.clone();
     let watching = async {
         let mut was_full = false;
-        let mut next_held = Instant::now();
         loop {
-            if Instant::now() >= next_held {
-                let begin = Instant::now();
-                match osd.disk.reads.run(|engine| engine.held_bytes()).await {
-                    Ok(held) => osd.space.set_held(held + osd.bucket_bytes.iter().map(|bytes| *bytes).sum::<u64>()),
-                    Err(error) => tracing::debug!(%error, "cannot measure the space of the stored data"),
-                }
-                // The measurement takes long if the engine has many files.
-                next_held = Instant::now() + HELD_BYTES_INTERVAL + begin.elapsed() * HELD_BYTES_REST_FACTOR;
-            }
             let committed = osd.disk.commits.stats().bytes;
             match osd.disk.reads.run(|engine| engine.usage()).await {
                 Ok(usage) => {
@@ -378,5 +368,19 @@ async fn watch_space(osd: Arc<Osd>) {
     tokio::select! {
         () = stopped.stopped() => {}
         () = watching => {}
+        () = watch_held_bytes(&osd) => {}
+    }
+}
+
+/// Measures the space of the stored data regularly.
+async fn watch_held_bytes(osd: &Osd) {
+    loop {
+        let begin = Instant::now();
+        match osd.disk.reads.run(|engine| engine.held_bytes()).await {
+            Ok(held) => osd.space.set_held(held + osd.bucket_bytes.iter().map(|bytes| *bytes).sum::<u64>()),
+            Err(error) => tracing::debug!(%error, "cannot measure the space of the stored data"),
+        }
+        // The engine `file` examines each of its files.
+        tokio::time::sleep(HELD_BYTES_INTERVAL + begin.elapsed() * HELD_BYTES_REST_FACTOR).await;
     }
 }

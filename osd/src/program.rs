@@ -87,6 +87,9 @@ struct Settings {
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     #[serde(deserialize_with = "config_file::size")]
     cache_bytes: Option<u64>,
+    /// Reads that the disk gets at once, from 1 to 1024 [default: 32].
+    #[arg(long, value_name = "COUNT")]
+    read_threads: Option<usize>,
     /// Percent of the disk in use from which on only deletes are accepted [default: 95].
     #[arg(long, value_name = "PERCENT")]
     full_ratio_percent: Option<u8>,
@@ -105,6 +108,7 @@ impl Settings {
             strict: self.strict || file.strict,
             weight: self.weight.or(file.weight),
             cache_bytes: self.cache_bytes.or(file.cache_bytes),
+            read_threads: self.read_threads.or(file.read_threads),
             full_ratio_percent: self.full_ratio_percent.or(file.full_ratio_percent),
             ..file
         }
@@ -138,6 +142,10 @@ impl Settings {
         }
         if let Some(weight) = self.weight {
             config.weight = weight;
+        }
+        if let Some(count) = self.read_threads {
+            anyhow::ensure!((1..=1024).contains(&count), "--read-threads takes 1 to 1024, not {count}");
+            config.read_threads = count;
         }
         if let Some(percent) = self.full_ratio_percent {
             anyhow::ensure!((1..=100).contains(&percent), "--full-ratio-percent takes 1 to 100, not {percent}");

@@ -6,4 +6,7 @@ pub struct FsckArgs {
     /// often overwritten can look like such a file.
     #[arg(long)]
     pub allow_holes: bool,
+    /// Read only the lengths of the contents of small files, not the contents themselves.
+    #[arg(long)]
+    pub quick: bool,
 }

@@ -22,7 +22,8 @@ pub async fn run(session: &Session, args: &FsckArgs) -> Result<(), Failure> {
     let was_in_database = map.current().stores.metadata_in_database;
     let pools = Pools::connect(session.net()?, &map, &shutdown, session.call_limit()).await?;
     let bar = Bar(progress_bar(session.json));
-    let outcome = pando_fsck::check(&pools, args.allow_holes, &bar).await;
+    let options = pando_fsck::Options { allows_holes: args.allow_holes, is_quick: args.quick };
+    let outcome = pando_fsck::check(&pools, options, &bar).await;
     bar.0.finish_and_clear();
     shutdown.stop();
     if map.current().stores.metadata_in_database != was_in_database {

@@ -1,9 +1,7 @@
 //! Check that the records of the metadata pool, and the objects of the files, form one tree (I6, I7, R15).
 //!
-//! [`TreeCheck`] gets all records, and then all objects. All records about an inode are in its shard
-//! (R1), except its names and a moved body. Such a name or body in another shard is kept until the other half is found. So the check
-//! needs memory for the current shards, and for all directories, all files that were linked or renamed into another
-//! directory, and all files whose data are in objects.
+//! [`TreeCheck`] gets all records, and then all objects, either at once or for one [`Part`] of the inodes after the
+//! other. It needs memory for the inodes of one part, and for the parent of each directory.
 //!
 //! Records that are read while the cluster works can contradict each other. Then a [`Finding`] is only a suspicion. The
 //! functions of this module also check single inodes and names again.
@@ -23,7 +21,7 @@ use crate::pipeline::redo::decode_record;
 use crate::placement::stored_body;
 use crate::records::Key;
 pub use finding::{Finding, InodeProblem, Name};
-pub use inode::InodeRecords;
+pub use inode::{InodeRecords, body_length, body_length_in_head};
 
 /// Objects of a file: which ones may exist, and how many were found.
 #[derive(Clone, Copy, Debug)]
@@ -35,11 +33,39 @@ struct Objects {
     found: u64,
 }
 
+/// One of 256 sets of inodes that can be checked apart from each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Part(pub u8);
+
+impl Part {
+    /// Returns all parts.
+    pub fn all() -> impl Iterator<Item = Self> {
+        (0..=u8::MAX).map(Self)
+    }
+
+    /// Returns the part of an inode. The multiplication mixes all bits of the number into the highest byte.
+    pub fn of(ino: Ino) -> Self {
+        Self(ino.0.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()[0])
+    }
+
+    /// Returns the different parts that need a record. A dentry concerns its directory, and the inode that it names.
+    pub fn of_record(key: &Key, value: &Bytes) -> impl Iterator<Item = Self> + use<> {
+        let (owner, named) = match key {
+            Key::Dentry(dir, _) => (Some(*dir), decode_record::<DentryRecord>(value).ok().map(|it| Ino(it.ino))),
+            Key::Purge(ino) | Key::MovedBody(_, ino) => (Some(*ino), None),
+            _ => (InodeRecords::owner(key), None),
+        };
+        let owner = owner.map(Self::of);
+        owner.into_iter().chain(named.map(Self::of).filter(|part| Some(*part) != owner))
+    }
+}
+
 /// State of a check of all records and objects.
 #[derive(Debug, Default)]
 pub struct TreeCheck {
-    /// Inodes of the shards that have not ended yet.
-    shards: BTreeMap<ShardId, FxHashMap<Ino, InodeRecords>>,
+    /// The part that is being checked; `None` means all inodes.
+    part: Option<Part>,
+    inodes: FxHashMap<Ino, InodeRecords>,
     /// Names of which only one half was found: 1 if the directory has the name, and -1 if the inode refers to it.
     names: FxHashMap<Name, i8>,
     /// Moved bodies of which only one half was found: the length that the inode names, and that of the record.
@@ -57,6 +83,15 @@ pub struct TreeCheck {
 }
 
 impl TreeCheck {
+    /// Begins the next part. The caller adds the records for which [`Part::of_record`] names it, and then its objects.
+    pub fn begin_part(&mut self, part: Part) {
+        self.part = Some(part);
+    }
+
+    fn is_in_part(&self, ino: Ino) -> bool {
+        self.part.is_none_or(|part| part == Part::of(ino))
+    }
+
     /// Adds a record.
     ///
     /// Errors: the value cannot be read.
@@ -68,25 +103,36 @@ impl TreeCheck {
             }
             Key::Dentry(dir, name) => {
                 let dentry: DentryRecord = decode_record(value)?;
-                self.count_name(Name::new(*dir, name, Ino(dentry.ino)), 1);
+                if self.is_in_part(Ino(dentry.ino)) {
+                    self.count_name(Name::new(*dir, name, Ino(dentry.ino)), 1);
+                }
             }
             Key::BackLink(ino, dir, name) => self.count_name(Name::new(*dir, name, *ino), -1),
-            Key::MovedBody(shard, ino) => self.note_moved_body(*ino, *shard, 1, inode::body_length(value)?),
+            Key::MovedBody(shard, ino) => self.note_moved_body(*ino, *shard, 1, body_length(value)?),
             Key::Purge(ino) => drop(self.purges.insert(*ino)),
             Key::Orphan(_) => self.orphan_count += 1,
             _ => {}
         }
-        if let Some(ino) = InodeRecords::owner(key) {
-            self.shards.entry(ino.shard()).or_default().entry(ino).or_default().add(key, value)?;
+        if let Some(ino) = InodeRecords::owner(key).filter(|ino| self.is_in_part(*ino)) {
+            self.inodes.entry(ino).or_default().add(key, value)?;
         }
         Ok(())
+    }
+
+    /// Adds the body of a file by the bytes of its content, in place of its record in this shard.
+    pub fn add_body(&mut self, shard: ShardId, ino: Ino, bytes: u64) {
+        if shard == ino.shard() {
+            self.inodes.entry(ino).or_default().add_body(bytes);
+        } else {
+            self.note_moved_body(ino, shard, 1, bytes);
+        }
     }
 
     fn add_inode(&mut self, ino: Ino, inode: &InodeRecord) {
         self.inode_count += 1;
         if let Some(Key::MovedBody(shard, _)) = stored_body(ino, inode) {
             self.note_moved_body(ino, shard, 0, inode.size);
-            self.shards.entry(ino.shard()).or_default().entry(ino).or_default().add_body(inode.size);
+            self.inodes.entry(ino).or_default().add_body(inode.size);
         }
         if let Some(name) = Name::primary(ino, inode) {
             self.count_name(name, -1);
@@ -127,17 +173,10 @@ impl TreeCheck {
         }
     }
 
-    /// Returns the wrong inodes of a shard, and frees its memory. Call it after the last record of the shard.
-    pub fn end_shard(&mut self, shard: ShardId) -> Vec<Finding> {
+    /// Returns the wrong inodes of a part, its names without inodes, and its inodes without names. Frees their memory.
+    pub fn end_part(&mut self) -> Vec<Finding> {
         let wrong = |(ino, records): (Ino, InodeRecords)| records.problem().map(|problem| Finding::Inode(ino, problem));
-        self.shards.remove(&shard).into_iter().flatten().filter_map(wrong).collect()
-    }
-
-    /// Returns the wrong inodes of all shards that have not ended, names without inodes, inodes without names, and
-    /// directories that cannot be reached from the root. Call it after the last record.
-    pub fn end_records(&mut self) -> Vec<Finding> {
-        let shards: Vec<_> = self.shards.keys().copied().collect();
-        let mut findings: Vec<_> = shards.into_iter().flat_map(|shard| self.end_shard(shard)).collect();
+        let mut findings: Vec<_> = std::mem::take(&mut self.inodes).into_iter().filter_map(wrong).collect();
         let names = std::mem::take(&mut self.names).into_iter();
         findings.extend(names.map(|(name, halves)| Finding::Name(name, halves > 0)));
         for ((ino, shard), [named, found]) in std::mem::take(&mut self.moved_bodies) {
@@ -146,6 +185,13 @@ impl TreeCheck {
                 None => Finding::LeakedBody(ino, shard),
             });
         }
+        findings
+    }
+
+    /// Returns the findings of [`end_part`](Self::end_part), and the directories that cannot be reached from the root.
+    /// Call it after the last record of all.
+    pub fn end_records(&mut self) -> Vec<Finding> {
+        let mut findings = self.end_part();
         let parents = std::mem::take(&mut self.parents);
         let mut reached = FxHashSet::from_iter([Ino::ROOT]);
         for start in parents.keys() {
@@ -174,10 +220,16 @@ impl TreeCheck {
         }
     }
 
-    /// Returns the files that lack objects, and how many. Sparse files lack some as well. Call it after the last object.
-    pub fn end_objects(self) -> Vec<(Ino, u64)> {
+    /// Returns the files that lack objects, and how many. Sparse files lack some as well. Call it after the last object
+    /// of each part.
+    pub fn end_objects(&mut self) -> Vec<(Ino, u64)> {
+        self.purges.clear();
         let lacking = |objects: Objects| objects.expected.saturating_sub(objects.found);
-        self.objects.into_iter().map(|(ino, objects)| (ino, lacking(objects))).filter(|(_, count)| *count > 0).collect()
+        std::mem::take(&mut self.objects)
+            .into_iter()
+            .map(|(ino, objects)| (ino, lacking(objects)))
+            .filter(|(_, count)| *count > 0)
+            .collect()
     }
 }
 

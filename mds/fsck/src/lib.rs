@@ -6,26 +6,25 @@
 //! Files change meanwhile, so each contradiction is only a suspicion. `recheck` reads the records in question again,
 //! and only suspicions that last count as damage.
 //!
-//! Memory for each million files: about 10 MB for the names of the directories if every tenth inode is one, and 60 MB
-//! if the data of all files are in objects. In addition, the check needs about 300 bytes for each inode of the
-//! 32 shards that it reads at the same time, and 2 MB for a page of each. A directory and its files are
-//! in one shard.
+//! Everything that was read is sorted into 256 `parts`, which are compared one after the other. So the check needs memory
+//! for one part, and about 50 bytes for each directory.
 //!
 //! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 
+mod parts;
 mod recheck;
 pub mod records;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 pub use pando_mds_core::check::Finding;
-use pando_mds_core::check::TreeCheck;
+use pando_mds_core::check::{Part, TreeCheck, body_length, body_length_in_head};
 use pando_mds_core::records::Key;
 use pando_metadata_pool::RecordStore;
 use pando_mon_client::MapWatch;
@@ -35,6 +34,7 @@ use pando_proto::osd::ObjectId;
 use pando_proto::{ClientId, Error, Ino, PgId, Reason, ShardId};
 use pando_rpc::{Net, Shutdown};
 
+use parts::{Item, Parts};
 pub use recheck::Outcome;
 
 /// Number of shards that are read at the same time. Most shards are small, so one frame to an OSD asks for many.
@@ -43,6 +43,13 @@ const PARALLEL_SHARDS: usize = 32;
 const PARALLEL_READS: usize = 8;
 /// First byte after the kinds of records that the check needs: the later ones belong to requests and batches.
 const END_OF_TREE: &[u8] = b"q";
+/// The bodies are the first records of a shard, and end before this key.
+const END_OF_BODIES: &[u8] = b"c";
+/// Each body may need a seek of the disk (R84), and a page has to be complete before its request is repeated. So pages of
+/// bodies begin small, and grow while they take less than this time.
+const PAGE_TIME: Duration = Duration::from_millis(250);
+const MIN_PAGE_BODIES: u32 = 32;
+const MAX_PAGE_BODIES: u32 = 1024;
 
 /// Something that is probably wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -92,84 +99,134 @@ pub trait Progress {
     fn advance(&self, parts: u64, summary: String);
 }
 
-/// Checks everything. With `allows_holes`, a missing object counts as a hole.
-pub async fn check(pools: &Pools, allows_holes: bool, progress: &impl Progress) -> Result<Report, Error> {
-    let tree = RefCell::new(TreeCheck::default());
+/// Options of a check.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// A missing object counts as a hole.
+    pub allows_holes: bool,
+    /// Only the lengths of the bodies of small files are read.
+    pub is_quick: bool,
+}
+
+/// Everything that was read so far.
+struct Collected {
+    parts: Parts,
+    suspicions: Vec<Suspicion>,
+    inodes: u64,
+    objects: u64,
+}
+
+/// Checks everything.
+pub async fn check(pools: &Pools, options: Options, progress: &impl Progress) -> Result<Report, Error> {
+    let collected = RefCell::new(Collected { parts: Parts::new(), suspicions: Vec::new(), inodes: 0, objects: 0 });
     let groups: Vec<PgId> = pools.map.current().pgs.keys().copied().filter(|pg| pg.pool != METADATA_POOL).collect();
     // A shard may get its first inode during the check. Its name is then a suspicion, which the recheck drops.
     let shards = pools.map.current().used_shards();
     progress.begin((shards.len() + groups.len()) as u64);
-    let suspicions = RefCell::new(Vec::new());
-    let shards = stream::iter(shards).map(Ok::<_, Error>);
     let read_shard = async |shard: ShardId| {
-        check_shard(pools, shard, &tree, &suspicions).await?;
-        progress.advance(1, format!("{} files and directories", tree.borrow().inode_count));
+        collect_shard(pools, shard, options, &collected).await?;
+        progress.advance(1, format!("{} files and directories", collected.borrow().inodes));
         Ok(())
     };
-    shards.try_for_each_concurrent(PARALLEL_SHARDS, read_shard).await?;
-    suspicions.borrow_mut().extend(tree.borrow_mut().end_records().into_iter().map(Suspicion::Finding));
-
-    let object_count = Cell::new(0);
+    stream::iter(shards).map(Ok::<_, Error>).try_for_each_concurrent(PARALLEL_SHARDS, read_shard).await?;
     let list_group = async |pg: PgId| {
-        check_objects(pools, pg, &tree, &suspicions, &object_count).await?;
-        progress.advance(1, format!("{} objects", object_count.get()));
+        collect_objects(pools, pg, &collected).await?;
+        progress.advance(1, format!("{} objects", collected.borrow().objects));
         Ok(())
     };
     stream::iter(groups).map(Ok::<_, Error>).try_for_each_concurrent(PARALLEL_READS, list_group).await?;
-    let tree = tree.into_inner();
-    let inodes = tree.inode_count;
-    let orphans = tree.orphan_count;
-    let mut suspicions = suspicions.into_inner();
-    if !allows_holes {
-        suspicions.extend(tree.end_objects().into_iter().map(|(ino, _)| Suspicion::MissingObject(ino)));
+
+    let Collected { parts, mut suspicions, objects, .. } = collected.into_inner();
+    let mut tree = TreeCheck::default();
+    for (part, file) in parts.into_files() {
+        progress.advance(0, format!("{} files and directories are compared", tree.inode_count));
+        tree.begin_part(part);
+        file.read(|item| suspicions.extend(compare(&mut tree, item)))?;
+        suspicions.extend(tree.end_part().into_iter().map(Suspicion::Finding));
+        let lacking = tree.end_objects().into_iter().filter(|_| !options.allows_holes);
+        suspicions.extend(lacking.map(|(ino, _)| Suspicion::MissingObject(ino)));
+        // The connections and the watch of the map run on this thread too.
+        tokio::task::yield_now().await;
     }
+    suspicions.extend(tree.end_records().into_iter().map(Suspicion::Finding));
     suspicions.sort();
     progress.advance(0, format!("{} suspicions are checked again", suspicions.len()));
     let outcome = recheck::recheck(pools, suspicions).await?;
-    Ok(Report { outcome, inodes, orphans, objects: object_count.get() })
+    Ok(Report { outcome, inodes: tree.inode_count, orphans: tree.orphan_count, objects })
+}
+
+/// Adds an item of the current part to the check. The objects of a part come after its records.
+fn compare(tree: &mut TreeCheck, item: Item) -> Option<Suspicion> {
+    match item {
+        Item::Record { shard, key, value } => {
+            let error = tree.add(&Key::decode(shard, &key)?, &value).err()?;
+            Some(Suspicion::Record(shard, key, error.message))
+        }
+        Item::Body { shard, ino, bytes } => {
+            tree.add_body(shard, ino, bytes);
+            None
+        }
+        Item::Object { ino, index } => {
+            (!tree.add_object(ino, index)).then_some(Suspicion::Finding(Finding::LeakedObject(ino, index)))
+        }
+    }
 }
 
 /// Reads the records of a shard page by page.
-async fn check_shard(
+async fn collect_shard(
     pools: &Pools,
     shard: ShardId,
-    tree: &RefCell<TreeCheck>,
-    suspicions: &RefCell<Vec<Suspicion>>,
+    options: Options,
+    collected: &RefCell<Collected>,
 ) -> Result<(), Error> {
+    let end = Bytes::from_static(END_OF_TREE);
     let mut start = Some(Bytes::new());
+    let mut bodies = MIN_PAGE_BODIES;
     while let Some(from) = start {
-        let (records, next) = pools.records.scan(shard, from, Bytes::from_static(END_OF_TREE), 0).await?;
-        for (key, value) in records {
-            // Other records are fences of the OSDs.
-            let Some(decoded) = Key::decode(shard, &key) else { continue };
-            if let Err(error) = tree.borrow_mut().add(&decoded, &value) {
-                let key = Bytes::copy_from_slice(&key);
-                suspicions.borrow_mut().push(Suspicion::Record(shard, key, error.message));
-            }
-        }
+        let began = Instant::now();
+        let (records, next) = match options.is_quick {
+            true => pools.records.scan_heads(shard, from, end.clone()).await?,
+            false if from[..] < *END_OF_BODIES => pools.records.scan(shard, from, end.clone(), bodies).await?,
+            false => pools.records.scan(shard, from, end.clone(), 0).await?,
+        };
+        bodies = if began.elapsed() < PAGE_TIME { MAX_PAGE_BODIES.min(2 * bodies) } else { MIN_PAGE_BODIES };
+        let mut collected = collected.borrow_mut();
+        records.into_iter().try_for_each(|(key, value)| collected.add_record(shard, key, value, options))?;
         start = next;
     }
-    suspicions.borrow_mut().extend(tree.borrow_mut().end_shard(shard).into_iter().map(Suspicion::Finding));
     Ok(())
 }
 
+impl Collected {
+    fn add_record(&mut self, shard: ShardId, key: Bytes, value: Bytes, options: Options) -> Result<(), Error> {
+        // Other records are fences of the OSDs.
+        let Some(decoded) = Key::decode(shard, &key) else { return Ok(()) };
+        if let Key::Body(ino) | Key::MovedBody(_, ino) = decoded {
+            match if options.is_quick { body_length_in_head(&value) } else { body_length(&value) } {
+                Ok(bytes) => self.parts.add(Part::of(ino), &Item::Body { shard, ino, bytes })?,
+                // The copy does not keep the whole page in memory.
+                Err(error) => {
+                    self.suspicions.push(Suspicion::Record(shard, Bytes::copy_from_slice(&key), error.message))
+                }
+            }
+            return Ok(());
+        }
+        self.inodes += u64::from(matches!(decoded, Key::Inode(_)));
+        let mut parts = Part::of_record(&decoded, &value);
+        let item = Item::Record { shard, key, value };
+        parts.try_for_each(|part| self.parts.add(part, &item))
+    }
+}
+
 /// Lists the objects of a placement group page by page.
-async fn check_objects(
-    pools: &Pools,
-    pg: PgId,
-    tree: &RefCell<TreeCheck>,
-    suspicions: &RefCell<Vec<Suspicion>>,
-    count: &Cell<u64>,
-) -> Result<(), Error> {
+async fn collect_objects(pools: &Pools, pg: PgId, collected: &RefCell<Collected>) -> Result<(), Error> {
     let mut after: Option<ObjectId> = None;
     loop {
         let (objects, more) = pools.within(pools.objects.list(pg, after, 0)).await?;
-        count.set(count.get() + objects.len() as u64);
-        for object in &objects {
-            if !tree.borrow_mut().add_object(Ino(object.ino), object.index) {
-                let finding = Finding::LeakedObject(Ino(object.ino), object.index);
-                suspicions.borrow_mut().push(Suspicion::Finding(finding));
-            }
+        let mut collected = collected.borrow_mut();
+        collected.objects += objects.len() as u64;
+        for ObjectId { ino, index, .. } in objects.iter().copied() {
+            collected.parts.add(Part::of(Ino(ino)), &Item::Object { ino: Ino(ino), index })?;
         }
         after = objects.last().copied();
         if !more || after.is_none() {

@@ -67,4 +67,12 @@ impl RecordStore {
             Self::Database(database) => database.scan(shard, &start, &end, limit).await,
         }
     }
+
+    /// Returns one page of a range, in which the values of bodies may end after their length.
+    pub async fn scan_heads(&self, shard: ShardId, start: Bytes, end: Bytes) -> Result<Page, Error> {
+        match self {
+            Self::Osds(osds) => osds.scan_heads(shard, start, end).await,
+            Self::Database(database) => database.scan_heads(shard, &start, &end).await,
+        }
+    }
 }

@@ -152,8 +152,26 @@ impl Database {
     /// Returns records from `start` to before `end`, without fences. An empty `end` and the limit 0 mean no bound.
     pub async fn scan(&self, shard: ShardId, start: &[u8], end: &[u8], limit: u32) -> Result<Page, Error> {
         let limit = if limit == 0 { MAX_PAGE_RECORDS } else { limit.min(MAX_PAGE_RECORDS) };
-        let records = self.read(|all| async move { all.reader().scan(shard, start, end, limit).await }).await?;
-        statements::to_page(&records, limit)
+        self.scan_with(shard, start, end, limit, false).await
+    }
+
+    /// Does the same as [`scan`](Self::scan), but the values of bodies end after their length. Their checksums cannot be
+    /// verified.
+    pub async fn scan_heads(&self, shard: ShardId, start: &[u8], end: &[u8]) -> Result<Page, Error> {
+        self.scan_with(shard, start, end, MAX_PAGE_RECORDS, true).await
+    }
+
+    async fn scan_with(
+        &self,
+        shard: ShardId,
+        start: &[u8],
+        end: &[u8],
+        limit: u32,
+        cuts_bodies: bool,
+    ) -> Result<Page, Error> {
+        let scan =
+            |all: Arc<Connections>| async move { all.reader().scan(shard, start, end, limit, cuts_bodies).await };
+        statements::to_page(&self.read(scan).await?, limit, cuts_bodies)
     }
 
     /// Returns all fences of a shard, as the records that an OSD has for them.

@@ -20,6 +20,7 @@ const MAX_ANSWER_BYTES: i64 = 8 << 20;
 /// Approximate bytes of a page, as at an OSD.
 const PAGE_BYTES: i64 = 2 << 20;
 const SHARD_BYTES: usize = 2;
+const CHECKSUM_BYTES: usize = 4;
 
 /// The tables. Values are not compressed, because that takes longer than the rest of a commit.
 pub(crate) const SCHEMA: &str = "create table pando_cluster (id text primary key, format int not null);
@@ -53,8 +54,9 @@ const RAISE_FENCE: &str = "insert into pando_fence as f values ($1::int, $2::big
 const FENCES: &str = "select epoch, applied_epoch, applied_batch, subtree from pando_fence where shard = $1 and epoch > 0 order by subtree";
 /// First part of a read. A value is null if the values before it have $1 bytes or more.
 const SELECT: &str = "select key,
-    case when sum(length(value)) over (order by key rows unbounded preceding) - length(value) < $1 then value end
-    from pando_record";
+    case when sum(length(value)) over (order by key rows unbounded preceding) - length(value) < $1 then value end";
+/// Last part of a scan.
+const RANGE: &str = "where key >= $2 and key < $3 order by key limit $4";
 
 type SqlResult<T> = Result<T, tokio_postgres::Error>;
 /// Stored keys with their stored values. A value is missing if the answer was too large for it.
@@ -144,8 +146,8 @@ impl Connection {
         Ok(Self {
             commit: client.prepare(&format!("{COMMIT} select from fence")).await?,
             raise_fence: client.prepare(RAISE_FENCE).await?,
-            get: client.prepare(&format!("{SELECT} where key = any($2)")).await?,
-            scan: client.prepare(&format!("{SELECT} where key >= $2 and key < $3 order by key limit $4")).await?,
+            get: client.prepare(&format!("{SELECT} from pando_record where key = any($2)")).await?,
+            scan: client.prepare(&format!("{SELECT} from pando_record {RANGE}")).await?,
             client,
         })
     }
@@ -182,10 +184,27 @@ impl Connection {
     }
 
     /// Returns one record more than `limit`, which is the start of the next page.
-    pub async fn scan(&self, shard: ShardId, start: &[u8], end: &[u8], limit: u32) -> SqlResult<StoredRecords> {
+    pub async fn scan(
+        &self,
+        shard: ShardId,
+        start: &[u8],
+        end: &[u8],
+        limit: u32,
+        cuts_bodies: bool,
+    ) -> SqlResult<StoredRecords> {
         let end = stored_key(ShardId(shard.0.saturating_add(end.is_empty().into())), end);
         let (start, limit) = (stored_key(shard, start), i64::from(limit) + 1);
-        records_of(&self.client.query(&self.scan, &[&PAGE_BYTES, &start, &end, &limit]).await?)
+        let parameters: [&(dyn ToSql + Sync); 4] = [&PAGE_BYTES, &start, &end, &limit];
+        if !cuts_bodies {
+            return records_of(&self.client.query(&self.scan, &parameters).await?);
+        }
+        let heads = format!(
+            "select key, case when get_byte(key, {SHARD_BYTES}) = {} then substring(value for {}) else value end as value
+            from pando_record",
+            keys::BODY,
+            CHECKSUM_BYTES + keys::BODY_HEAD_BYTES
+        );
+        records_of(&self.client.query(&format!("{SELECT} from ({heads}) as heads {RANGE}"), &parameters).await?)
     }
 }
 
@@ -210,7 +229,7 @@ fn without_shard(stored_key: &Bytes) -> Bytes {
     stored_key.slice(SHARD_BYTES.min(stored_key.len())..)
 }
 
-fn checksum(stored_key: &[u8], value: &[u8]) -> [u8; 4] {
+fn checksum(stored_key: &[u8], value: &[u8]) -> [u8; CHECKSUM_BYTES] {
     crc32c::crc32c_append(crc32c::crc32c(stored_key), value).to_le_bytes()
 }
 
@@ -233,8 +252,14 @@ pub(crate) fn to_values(records: &StoredRecords, keys: &[Bytes]) -> Result<Vec<O
     Ok(keys.iter().map(|key| found.get(key).cloned()).collect())
 }
 
-/// Returns the verified records of a scan.
-pub(crate) fn to_page(records: &StoredRecords, limit: u32) -> Result<Page, Error> {
+/// Returns the verified records of a scan. With `cuts_bodies`, bodies are not verified.
+pub(crate) fn to_page(records: &StoredRecords, limit: u32, cuts_bodies: bool) -> Result<Page, Error> {
+    let verify = |key: &Bytes, stored: &Bytes| match stored.get(CHECKSUM_BYTES..) {
+        Some(head) if cuts_bodies && key.get(SHARD_BYTES) == Some(&keys::BODY) => {
+            Ok((without_shard(key), stored.slice_ref(head)))
+        }
+        _ => verify(key, stored),
+    };
     let verified = records.iter().take(limit as usize).map_while(|(key, value)| Some(verify(key, value.as_ref()?)));
     let page: Vec<_> = verified.collect::<Result<_, _>>()?;
     let next = records.get(page.len()).map(|(key, _)| without_shard(key));

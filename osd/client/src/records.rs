@@ -116,9 +116,26 @@ impl RecordClient {
         end: Bytes,
         limit: u32,
     ) -> Result<(Vec<(Bytes, Bytes)>, Option<Bytes>), Error> {
+        self.scan_with(shard, ScanRequest { start, end, limit, ..ScanRequest::default() }).await
+    }
+
+    /// Does the same as [`scan`](Self::scan), but the values of bodies may end after their length.
+    pub async fn scan_heads(
+        &self,
+        shard: ShardId,
+        start: Bytes,
+        end: Bytes,
+    ) -> Result<(Vec<(Bytes, Bytes)>, Option<Bytes>), Error> {
+        self.scan_with(shard, ScanRequest { start, end, cuts_bodies: true, ..ScanRequest::default() }).await
+    }
+
+    async fn scan_with(
+        &self,
+        shard: ShardId,
+        request: ScanRequest,
+    ) -> Result<(Vec<(Bytes, Bytes)>, Option<Bytes>), Error> {
         let reply = self.read(shard, |map_epoch| {
-            let (start, end) = (start.clone(), end.clone());
-            record_request::Call::Scan(ScanRequest { shard: shard.0.into(), start, end, limit, map_epoch })
+            record_request::Call::Scan(ScanRequest { shard: shard.0.into(), map_epoch, ..request.clone() })
         });
         match reply.await? {
             record_reply::Result::Scan(response) => {

@@ -27,6 +27,10 @@ pub const JOURNAL: Bytes = Bytes::from_static(&[ROW]);
 pub const JOURNAL_END: Bytes = Bytes::from_static(&[ROW + 1]);
 /// First byte of a fence record's key within its shard. Only a migration may write such records (R51).
 pub const FENCE: u8 = b'f';
+/// First byte of the key of a small file's body within its shard.
+pub const BODY: u8 = b'b';
+/// Bytes at the start of a body's value that have its version and its length.
+pub const BODY_HEAD_BYTES: usize = 28;
 
 const SESSION: u8 = 1;
 const SHARD: u8 = 2;
@@ -69,6 +73,11 @@ pub fn record(shard: ShardId, key: &[u8]) -> Bytes {
     full.put_u16(shard.0);
     full.put_slice(key);
     full.freeze()
+}
+
+/// Returns whether an engine key belongs to the body of a small file.
+pub fn is_body(key: &[u8]) -> bool {
+    matches!(key, [SHARD, _, _, BODY, ..])
 }
 
 /// Returns the first engine key after all records of a shard.

@@ -24,7 +24,8 @@ use super::{EngineError, EngineKind, Usage};
 /// - 1: the first one.
 /// - 2: the engine `fjall` has a write-ahead log.
 /// - 3: the engine `fjall` writes object data into segment files.
-pub const FORMAT: u32 = 3;
+/// - 4: the engine `fjall` writes the bodies of small files into segment files too.
+pub const FORMAT: u32 = 4;
 const SUPERBLOCK: &str = "pando-osd.toml";
 const SUPERBLOCK_NEW: &str = "pando-osd.toml.new";
 const LOCK: &str = "pando-osd.lock";

@@ -4,10 +4,10 @@
 //! | part | content |
 //! |---|---|
 //! | `log` | the write-ahead log |
-//! | `extents` | object data in segment files, and the format of their index |
+//! | `extents` | object data and bodies of small files in segment files, and the format of their index |
 //! | `tree` | records, headers and that index in the LSM tree of the crate `fjall`, and the collection of its garbage |
 //! | `pending` | the changes that are in the log, and not in the tree yet |
-//! | `writer` | the order of the writes of one commit |
+//! | `writer`, `page_supply` | the order of the writes of one commit, and the space for its new pages |
 //! | `flusher`, `reclaimer` | the threads that write pending changes into the tree, and that free deleted pages |
 //!
 //! A commit writes its changes into the log with one direct write, and keeps them in memory as *pending* changes. A
@@ -27,6 +27,7 @@
 mod extents;
 mod flusher;
 mod log;
+mod page_supply;
 mod pending;
 mod position;
 mod reclaimer;
@@ -43,7 +44,7 @@ use bytes::Bytes;
 use pando_proto::PgId;
 
 pub use self::extents::PAGE_BYTES;
-use self::extents::{Allocator, PageChanges, PagedView, Segments};
+use self::extents::{Allocator, PageChanges, PagedView, Segments, WithBodies};
 use self::flusher::{BufferedTree, Flusher};
 use self::log::{MAX_FILE_BYTES, WriteAheadLog};
 use self::pending::{KeyRange, MergedValues, Pending};
@@ -98,16 +99,16 @@ impl FjallEngine {
         pending.newest.log_number = log.last();
 
         // 3. The newest state of the allocator may be only in the log, so this read includes the pending changes.
-        let allocator = Allocator::load(&MergedValues::new(&tree, &pending)).map_err(name_damage)?;
+        let [objects, bodies] = Allocator::load(&MergedValues::new(&tree, &pending)).map_err(name_damage)?;
         // A tree that cannot answer may have a damaged block, so reads have to look for blocks.
         let has_blocks = extents::has_blocks(&MergedValues::new(&tree, &pending)).unwrap_or(true);
-        let segments = Segments::open(dir, allocator)?;
-        let buffered = Arc::new(BufferedTree::new(tree, segments, pending).map_err(name_damage)?);
+        let segments = Segments::open(dir, [objects, bodies])?;
+        let buffered = Arc::new(BufferedTree::new(tree, segments, bodies, pending).map_err(name_damage)?);
         Ok(Self {
             _flusher: Flusher::start(Arc::clone(&buffered), options.idle_flush_delay)?,
             _reclaimer: Reclaimer::start(Arc::clone(&buffered))?,
             log_bytes: AtomicU64::new(log.file_bytes()),
-            writer: Mutex::new(CommitWriter::new(Arc::clone(&buffered), log, allocator)),
+            writer: Mutex::new(CommitWriter::new(Arc::clone(&buffered), log, objects)),
             buffered,
             has_blocks,
         })
@@ -142,7 +143,7 @@ impl FjallEngine {
         let mut ranges = vec![(Space::Headers, &header[..], Some(&after_header[..]))];
         ranges.extend(data.iter().map(|keys| (Space::Blocks, &keys.start[..], Some(&keys.end[..]))));
         // The lock comes before the view, so that no page that the view names is overwritten or freed meanwhile.
-        let _reading = self.buffered.segments.begin_read();
+        let _reading = self.buffered.segments.object_readers.begin();
         self.with_ranges(&ranges, |values| read(&self.paged(values)))
     }
 }
@@ -172,18 +173,29 @@ impl Engine for FjallEngine {
     fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let full = format::record_key(pg, key);
         let pending = self.buffered.pending().get(Space::Records, &full).cloned();
-        match pending {
-            Some(change) => change.value.map(|sealed| format::unseal(Space::Records, &full, &sealed)).transpose(),
+        let sealed = match pending {
+            Some(change) => change.value,
             // The tree contains a change before it is removed from the pending ones.
-            None => self.buffered.tree.get(pg, key),
-        }
+            None if format::is_body(&full) => {
+                let segments = &self.buffered.segments;
+                let _reading = segments.body_readers.begin();
+                let stored = self.buffered.tree.stored_record(&full)?;
+                stored.map(|stored| extents::whole_body(&full, stored, segments)).transpose()?
+            }
+            None => self.buffered.tree.stored_record(&full)?,
+        };
+        sealed.map(|sealed| format::unseal(Space::Records, &full, &sealed)).transpose()
     }
 
     fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
         match scope {
-            ReadScope::Records { pg, start, end } => {
+            ReadScope::Records { pg, start, end, cuts_bodies } => {
                 let (start, end) = format::record_range(pg, start, end);
-                self.with_ranges(&[(Space::Records, &start, end.as_deref())], |values| read(values))
+                let segments = &self.buffered.segments;
+                let _reading = segments.body_readers.begin();
+                self.with_ranges(&[(Space::Records, &start, end.as_deref())], |KvView(values)| {
+                    read(&KvView(WithBodies { values, segments, cuts_bodies }))
+                })
             }
             ReadScope::Header { pg, object } => self.with_object(pg, object, 0..0, read),
             ReadScope::Data { pg, object, offset, length } => {

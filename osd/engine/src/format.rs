@@ -22,7 +22,7 @@ pub const MAX_OBJECT_BYTES: u64 = 1 << 40;
 pub const MAX_READ_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Bytes of the checksum before a value.
-const SEAL_BYTES: usize = 4;
+pub(crate) const SEAL_BYTES: usize = 4;
 const PG_BYTES: usize = 8;
 const OBJECT_BYTES: usize = PG_BYTES + 16;
 const HEADER_BYTES: usize = 25;
@@ -69,6 +69,11 @@ pub(crate) fn record_key(pg: PgId, key: &[u8]) -> Vec<u8> {
     full.extend_from_slice(&pg_key(pg));
     full.extend_from_slice(key);
     full
+}
+
+/// Returns whether the full key of a record belongs to the body of a small file.
+pub(crate) fn is_body(key: &[u8]) -> bool {
+    key.get(PG_BYTES..).is_some_and(pando_osd_core::keys::is_body)
 }
 
 /// Returns the bounds `[start, end)` of full keys. An empty `end` means the end of the PG.
@@ -184,8 +189,13 @@ pub(crate) fn unsealed_len(sealed: usize) -> u32 {
 
 /// Returns the error for a damaged value.
 pub(crate) fn corrupt(space: Space, key: &[u8]) -> EngineError {
+    EngineError::Corrupt { what: describe(space, key) }
+}
+
+/// Returns the name of a value for people.
+pub(crate) fn describe(space: Space, key: &[u8]) -> String {
     let pg = decode_pg(key).map_or_else(|_| "?".to_owned(), |pg| pg.to_string());
-    let what = match (space, decode_object_key(key)) {
+    match (space, decode_object_key(key)) {
         (Space::Records, _) | (_, Err(_)) => {
             let name = key.get(PG_BYTES..).unwrap_or(key);
             format!("record {} of pg {pg}", name.escape_ascii())
@@ -195,8 +205,7 @@ pub(crate) fn corrupt(space: Space, key: &[u8]) -> EngineError {
             let block = decode_block_number(key).unwrap_or_default();
             format!("block {block} of object {object} of pg {pg}")
         }
-    };
-    EngineError::Corrupt { what }
+    }
 }
 
 fn corrupt_key(key: &[u8]) -> EngineError {

@@ -159,8 +159,23 @@ pub trait Engine: Send + Sync + 'static {
         limit: usize,
         max_bytes: usize,
     ) -> Result<ScanPage, EngineError> {
-        read_view(self, ReadScope::Records { pg, start, end }, |view| {
-            view::scan(view, pg, start, end, limit, max_bytes)
+        read_view(self, ReadScope::Records { pg, start, end, cuts_bodies: false }, |view| {
+            view::scan(view, pg, start, end, limit, max_bytes, false)
+        })
+    }
+
+    /// Does the same as [`scan`](Self::scan), but cuts the bodies of small files after
+    /// [`BODY_HEAD_BYTES`](pando_osd_core::keys::BODY_HEAD_BYTES).
+    fn scan_heads(
+        &self,
+        pg: PgId,
+        start: &[u8],
+        end: &[u8],
+        limit: usize,
+        max_bytes: usize,
+    ) -> Result<ScanPage, EngineError> {
+        read_view(self, ReadScope::Records { pg, start, end, cuts_bodies: true }, |view| {
+            view::scan(view, pg, start, end, limit, max_bytes, true)
         })
     }
 

@@ -4,17 +4,20 @@
 //! [`View`], and a way to make a set of values durable together.
 
 use bytes::{Bytes, BytesMut};
+use pando_osd_core::keys;
 use pando_proto::PgId;
 
 use super::format::{self, BLOCK_BYTES, MAX_READ_BYTES, Space, block_of, block_start};
+use super::read_pool::note_progress;
 use super::{EngineError, ObjectHeader, ObjectKey, ScanPage};
 
 /// The part of a store that one read uses. An engine copies, locks or fetches only this part for its [`View`].
 #[derive(Clone, Copy, Debug)]
 #[allow(missing_docs, reason = "the fields are the arguments of the methods of `Engine`")]
 pub enum ReadScope<'k> {
-    /// The records with `start <= key < end`. An empty `end` means the end of the PG.
-    Records { pg: PgId, start: &'k [u8], end: &'k [u8] },
+    /// The records with `start <= key < end`. An empty `end` means the end of the PG. With `cuts_bodies`, the view
+    /// may cut bodies as [`Engine::scan_heads`](crate::Engine::scan_heads) does.
+    Records { pg: PgId, start: &'k [u8], end: &'k [u8], cuts_bodies: bool },
     /// The header of one object.
     Header { pg: PgId, object: ObjectKey },
     /// The header of one object, and its bytes `[offset, offset + length)`.
@@ -215,11 +218,17 @@ pub(crate) fn scan(
     end: &[u8],
     limit: usize,
     max_bytes: usize,
+    cuts_bodies: bool,
 ) -> Result<ScanPage, EngineError> {
     let mut page = ScanPage::default();
     let limit = limit.max(1);
     let mut bytes = 0;
-    view.records(pg, start, end, &mut |key, value| {
+    view.records(pg, start, end, &mut |key, mut value| {
+        note_progress();
+        if cuts_bodies && keys::is_body(&key) {
+            // The copy does not keep the whole body in memory.
+            value = Bytes::copy_from_slice(&value[..value.len().min(keys::BODY_HEAD_BYTES)]);
+        }
         bytes += key.len() + value.len();
         if page.records.len() == limit || (bytes > max_bytes && !page.records.is_empty()) {
             page.next = Some(key);

@@ -1,5 +1,8 @@
 //! Reads of clients, and their evaluation on the engine.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use bytes::Bytes;
 use pando_osd_core::{ObjectHeader, ObjectKey, Reads, Sessions, check_read_generation, effective_header, keys};
 use pando_proto::osd::{
@@ -8,7 +11,7 @@ use pando_proto::osd::{
 use pando_proto::{ClientId, Epoch, Error, PgId, Reason};
 
 use super::Answer;
-use crate::engine::{Engine, EngineError};
+use crate::engine::{Engine, EngineError, ReadPool};
 
 /// Bytes of the values in one answer.
 const MAX_ANSWER_BYTES: usize = 8 << 20;
@@ -19,7 +22,7 @@ const SCAN_BYTES: usize = 2 << 20;
 #[derive(Clone, Debug)]
 pub(crate) enum Fetch {
     Get { keys: Vec<Bytes> },
-    Scan { start: Bytes, end: Bytes, limit: usize },
+    Scan { start: Bytes, end: Bytes, limit: usize, cuts_bodies: bool },
     Read { object: ObjectKey, offset: u64, length: u64, generation: u64, token: Option<(ClientId, Epoch)> },
     Stat { object: ObjectKey },
     List { pool: u32, after: Option<ObjectKey>, limit: usize },
@@ -44,11 +47,16 @@ impl Fetch {
         }
     }
 
-    /// Evaluates the read on the engine. Blocks.
-    pub fn evaluate(&self, engine: &dyn Engine, pg: PgId) -> Result<Answer, Error> {
+    /// Returns the number of steps, which may wait for the disk side by side. Each key of a get is one step.
+    fn steps(&self) -> usize {
+        if let Self::Get { keys } = self { keys.len().max(1) } else { 1 }
+    }
+
+    /// Evaluates one step on the engine. Blocks. `bytes` counts the values that all steps have found.
+    fn evaluate(&self, engine: &dyn Engine, pg: PgId, step: usize, bytes: &AtomicUsize) -> Result<Answer, Error> {
         match self {
-            Self::Get { keys } => get(engine, pg, keys),
-            Self::Scan { start, end, limit } => scan(engine, pg, start, end, *limit),
+            Self::Get { keys } => get(engine, pg, keys.get(step), bytes),
+            Self::Scan { start, end, limit, cuts_bodies } => scan(engine, pg, start, end, *limit, *cuts_bodies),
             Self::Read { object, offset, length, generation, .. } => {
                 let header = header(engine, pg, *object).map_err(engine_error)?;
                 check_read_generation(header, *generation)?;
@@ -79,6 +87,32 @@ impl Fetch {
     }
 }
 
+/// Evaluates reads on the threads of a pool, and returns their answers in the same order.
+pub(crate) async fn evaluate_all(pool: &ReadPool, pg: PgId, fetches: &[Arc<Fetch>]) -> Vec<Result<Answer, Error>> {
+    let mut steps = Vec::with_capacity(fetches.len());
+    for fetch in fetches {
+        let bytes = Arc::new(AtomicUsize::default());
+        steps.extend((0..fetch.steps()).map(|step| (Arc::clone(fetch), step, Arc::clone(&bytes))));
+    }
+    let evaluated = pool.run_each(steps, move |engine, (fetch, step, bytes)| fetch.evaluate(engine, pg, step, &bytes));
+    match evaluated.await.map_err(engine_error) {
+        Ok(results) => {
+            let mut results = results.into_iter();
+            fetches.iter().filter_map(|fetch| results.by_ref().take(fetch.steps()).reduce(join)).collect()
+        }
+        Err(error) => fetches.iter().map(|_| Err(error.clone())).collect(),
+    }
+}
+
+/// Adds the result of a further step of a get.
+fn join(first: Result<Answer, Error>, next: Result<Answer, Error>) -> Result<Answer, Error> {
+    let mut first = first?;
+    if let (Answer::Get(all), Answer::Get(more)) = (&mut first, next?) {
+        all.records.extend(more.records);
+    }
+    Ok(first)
+}
+
 /// Returns the header that counts for a read. A reader that does not know of a purge must not see zeros in place of the
 /// purged objects (R22). The floor is read after the object, because it is written before any object is purged.
 fn header(engine: &dyn Engine, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
@@ -88,25 +122,32 @@ fn header(engine: &dyn Engine, pg: PgId, object: ObjectKey) -> Result<Option<Obj
     }
 }
 
-fn get(engine: &dyn Engine, pg: PgId, keys: &[Bytes]) -> Result<Answer, Error> {
-    let mut records = Vec::with_capacity(keys.len());
-    let mut bytes = 0;
-    for key in keys {
-        let value = engine.get(pg, key).map_err(engine_error)?;
-        bytes += value.as_ref().map_or(0, Bytes::len);
-        if bytes > MAX_ANSWER_BYTES {
-            return Err(Error::new(Reason::TooLarge, "the values do not fit into one answer: ask for fewer keys"));
-        }
-        records.push(MaybeRecord { value });
-    }
-    Ok(Answer::Get(GetResponse { records }))
+fn get(engine: &dyn Engine, pg: PgId, key: Option<&Bytes>, bytes: &AtomicUsize) -> Result<Answer, Error> {
+    let Some(key) = key else { return Ok(Answer::Get(GetResponse::default())) };
+    let check = |bytes: usize| match bytes {
+        ..=MAX_ANSWER_BYTES => Ok(()),
+        _ => Err(Error::new(Reason::TooLarge, "the values do not fit into one answer: ask for fewer keys")),
+    };
+    check(bytes.load(Ordering::Relaxed))?;
+    let value = engine.get(pg, key).map_err(engine_error)?;
+    let length = value.as_ref().map_or(0, Bytes::len);
+    check(bytes.fetch_add(length, Ordering::Relaxed) + length)?;
+    Ok(Answer::Get(GetResponse { records: vec![MaybeRecord { value }] }))
 }
 
-fn scan(engine: &dyn Engine, pg: PgId, start: &Bytes, end: &Bytes, limit: usize) -> Result<Answer, Error> {
+fn scan(
+    engine: &dyn Engine,
+    pg: PgId,
+    start: &Bytes,
+    end: &Bytes,
+    limit: usize,
+    cuts_bodies: bool,
+) -> Result<Answer, Error> {
     if start >= end {
         return Ok(Answer::Scan(ScanResponse::default()));
     }
-    let page = engine.scan(pg, start, end, limit, SCAN_BYTES).map_err(engine_error)?;
+    let scan = if cuts_bodies { Engine::scan_heads } else { Engine::scan };
+    let page = scan(engine, pg, start, end, limit, SCAN_BYTES).map_err(engine_error)?;
     let strip = |key: Bytes| key.slice(keys::SHARD_PREFIX_BYTES.min(key.len())..);
     let records = page.records.into_iter().map(|(key, value)| Record { key: strip(key), value }).collect();
     Ok(Answer::Scan(ScanResponse { records, next: page.next.map(strip).unwrap_or_default() }))

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use pando_osd_core::{Load, Loaded, ObjectHeader, ObjectKey, Page, PageQuery, Patch, Span, Token, keys};
 use pando_proto::{Error, OsdId, Reason};
 
-use super::fetch::{Fetch, engine_error};
+use super::fetch::{Fetch, engine_error, evaluate_all};
 use super::task::Task;
 use super::{Answer, content};
 use crate::engine::Engine;
@@ -50,18 +50,9 @@ impl Task {
     pub(super) fn fetch(&mut self, reads: Vec<(Token, Arc<Fetch>)>) {
         let pool = self.io.reads.clone();
         let pg = self.id;
-        let tokens: Vec<_> = reads.iter().map(|(token, _)| *token).collect();
+        let (tokens, fetches): (Vec<_>, Vec<_>) = reads.into_iter().unzip();
         self.jobs.push(Box::pin(async move {
-            let evaluate = move |engine: &dyn Engine| {
-                Ok(reads.into_iter().map(|(token, fetch)| (token, fetch.evaluate(engine, pg))).collect())
-            };
-            match pool.run(evaluate).await {
-                Ok(results) => Done::Fetched(results),
-                Err(error) => {
-                    let error = engine_error(error);
-                    Done::Fetched(tokens.into_iter().map(|token| (token, Err(error.clone()))).collect())
-                }
-            }
+            Done::Fetched(tokens.into_iter().zip(evaluate_all(&pool, pg, &fetches).await).collect())
         }));
     }
 

@@ -145,7 +145,7 @@ pub(crate) fn scan(map: &ClusterMap, request: &ScanRequest) -> Result<Checked, E
     Ok(Checked {
         pg: map.pg_of_shard(shard),
         map_epoch: Epoch(request.map_epoch),
-        call: Call::Read(Fetch::Scan { start, end, limit }),
+        call: Call::Read(Fetch::Scan { start, end, limit, cuts_bodies: request.cuts_bodies }),
         bytes: 0,
     })
 }

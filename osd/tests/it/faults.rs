@@ -21,6 +21,9 @@ struct Faulty {
     in_place: parking_lot::Mutex<()>,
     corrupt_reads: AtomicBool,
     used_percent: AtomicU64,
+    /// Reads of keys that end with `slow` take time. These are the running ones, and their highest number.
+    slow_reads: AtomicU64,
+    most_slow_reads: AtomicU64,
 }
 
 impl Faulty {
@@ -31,6 +34,8 @@ impl Faulty {
             in_place: Default::default(),
             corrupt_reads: AtomicBool::new(false),
             used_percent: AtomicU64::new(10),
+            slow_reads: AtomicU64::default(),
+            most_slow_reads: AtomicU64::default(),
         })
     }
 
@@ -54,6 +59,11 @@ impl Engine for Faulty {
     }
 
     fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        if key.ends_with(b"slow") {
+            self.most_slow_reads.fetch_max(self.slow_reads.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+            std::thread::sleep(std::time::Duration::from_millis(50));
+            self.slow_reads.fetch_sub(1, Ordering::SeqCst);
+        }
         self.inner.get(pg, key)
     }
 
@@ -76,6 +86,23 @@ impl Engine for Faulty {
 
 fn object(index: u64) -> ObjectId {
     ObjectId { pool: DATA_POOL.0, ino: 9, index }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_disk_gets_32_reads_at_once_also_from_one_request() {
+    let faulty = Faulty::new();
+    let cluster = Cluster::with_engines(vec![Arc::clone(&faulty) as Arc<dyn Engine>], 1).await;
+    let records = cluster.records();
+    records.commit(batch(0, 1, 1, &[("0 slow", "first"), ("77 slow", "other")])).await.unwrap();
+    let keys: Vec<_> = (0..128).map(|number| Bytes::from(format!("{number} slow"))).collect();
+    let mut expected = vec![None; keys.len()];
+    expected[0] = Some(bytes("first"));
+    expected[77] = Some(bytes("other"));
+    wait_until_async("32 reads overlap", async || {
+        assert_eq!(records.get(ShardId(0), keys.clone()).await.unwrap(), expected);
+        faulty.most_slow_reads.load(Ordering::SeqCst) == 32
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

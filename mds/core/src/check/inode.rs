@@ -3,10 +3,14 @@
 use bytes::Bytes;
 use pando_proto::mds::{BodyRecord, DataHome, DentryRecord, FileKind, InodeRecord};
 use pando_proto::{Error, Ino};
+use prost::encoding::{decode_key, decode_varint};
 
 use super::finding::InodeProblem;
 use crate::pipeline::redo::decode_record;
-use crate::records::Key;
+use crate::records::{FORMAT, Key};
+
+/// The number of `data` in [`BodyRecord`].
+const CONTENT_FIELD: u32 = 2;
 
 /// Fields of an inode that other records must agree with.
 #[derive(Clone, Copy, Debug)]
@@ -34,8 +38,28 @@ pub struct InodeRecords {
 }
 
 /// Returns the bytes of the content in a body's record.
-pub(super) fn body_length(value: &Bytes) -> Result<u64, Error> {
+///
+/// Errors: the value cannot be read.
+pub fn body_length(value: &Bytes) -> Result<u64, Error> {
     Ok(decode_record::<BodyRecord>(value)?.data.len() as u64)
+}
+
+/// Does the same as [`body_length`] for a value that may end within the content.
+///
+/// Errors: the value cannot be read.
+pub fn body_length_in_head(value: &Bytes) -> Result<u64, Error> {
+    let declared = || {
+        let mut fields = value.strip_prefix(&[FORMAT])?;
+        loop {
+            // The version is a number, and the content begins with its length.
+            let (field, _) = decode_key(&mut fields).ok()?;
+            let number = decode_varint(&mut fields).ok()?;
+            if field == CONTENT_FIELD {
+                return Some(number);
+            }
+        }
+    };
+    declared().map_or_else(|| body_length(value), Ok)
 }
 
 impl InodeRecords {

@@ -85,3 +85,12 @@ fn directories_that_contain_each_other_are_found() {
     let found = check.end_records();
     assert!(matches!(found[..], [Finding::Loop(Ino(5 | 6))]), "{found:?}");
 }
+
+#[test]
+fn the_head_of_a_body_has_its_length() {
+    for (inline_version, bytes) in [(0, 0), (0, 1), (7, 0), (7, 3901), (u64::MAX, 8 << 20)] {
+        let whole = value(&pando_proto::mds::BodyRecord { inline_version, data: vec![0x12; bytes].into() });
+        assert_eq!(body_length_in_head(&whole.slice(..whole.len().min(28))).unwrap(), bytes as u64);
+    }
+    assert!(body_length_in_head(&Bytes::from_static(b"\x02\x12\x01a")).is_err(), "a newer format");
+}

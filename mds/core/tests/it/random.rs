@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use pando_mds_core::Config;
 use pando_mds_core::api::Fetch;
-use pando_mds_core::check::{Finding, TreeCheck};
+use pando_mds_core::check::{Finding, Part, TreeCheck};
 use pando_mds_core::records::Key;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
@@ -471,7 +471,27 @@ pub fn check_store(store: &Store, model: &Model, objects: &Objects) {
 pub fn findings(store: &Store) -> Vec<Finding> {
     let mut check = TreeCheck::default();
     store.iter().for_each(|(key, value)| check.add(&key_of(key), value).unwrap());
-    check.end_records()
+    let mut found = check.end_records();
+    found.sort();
+    assert_eq!(findings_by_parts(store), found);
+    found
+}
+
+fn findings_by_parts(store: &Store) -> Vec<Finding> {
+    let mut parts = std::collections::BTreeMap::<u8, Vec<_>>::new();
+    for (key, value) in store.iter() {
+        Part::of_record(&key_of(key), value).for_each(|part| parts.entry(part.0).or_default().push((key, value)));
+    }
+    let mut check = TreeCheck::default();
+    let mut found = Vec::new();
+    for (part, records) in parts {
+        check.begin_part(Part(part));
+        records.into_iter().for_each(|(key, value)| check.add(&key_of(key), value).unwrap());
+        found.extend(check.end_part());
+    }
+    found.extend(check.end_records());
+    found.sort();
+    found
 }
 
 fn check_record(record: &InodeRecord, model: &Model, id: Id) {

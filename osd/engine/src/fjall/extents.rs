@@ -6,18 +6,25 @@
 //! - A large write gets new addresses. Its pages are written and synced before the commit of the index.
 //! - A small write is a part of the log entry. Later it is written into the segment, over the old page if there is one.
 //! - A commit lists the addresses that it frees. Later they become holes, and a segment without pages is deleted.
+//! - The bodies of small files have pages too, at addresses of their own. See `bodies`.
 //!
 //! Directories of formats 1 and 2 have blocks of 16 KiB in the tree. A block stays there until one of its pages changes.
 
+mod allocator;
+mod bodies;
 mod keys;
 mod plan;
+mod readers;
 mod reclaim;
 mod row;
 mod segments;
+mod sizes;
 mod view;
 
+pub(super) use allocator::Allocator;
+pub(super) use bodies::{BodyPlan, WithBodies, changes_body, whole_body};
 pub(super) use keys::{is_logged_page, ranges_of};
-pub(super) use plan::{Allocator, PageChanges, PagePlan};
+pub(super) use plan::{PageChanges, PagePlan};
 pub(super) use reclaim::{FreedPages, reclaim};
 pub(super) use segments::Segments;
 pub(super) use view::{PagedView, has_blocks, write_logged_pages};

@@ -11,7 +11,8 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::Tree;
-use super::extents::{FreedPages, Segments, is_logged_page, write_logged_pages};
+use super::extents::{Allocator, BodyPlan, FreedPages, Segments, changes_body, is_logged_page, write_logged_pages};
+use super::page_supply::PageSupply;
 use super::pending::{ChangeSet, Pending};
 use super::sealed::{SealedChange, SealedChanges};
 use crate::format::Space;
@@ -47,8 +48,11 @@ impl FlushProgress {
 pub(super) struct BufferedTree {
     /// The tree has the records, the headers and the index of the pages.
     pub tree: Tree,
-    /// The segments have the pages of the objects.
+    /// The segments have the pages of the objects and of the bodies.
     pub segments: Segments,
+    /// The pages of bodies. The holder of the lock writes one batch into the tree, and holds neither `pending` nor
+    /// `progress`.
+    bodies: Mutex<PageSupply>,
     /// The lists of freed pages that are in the tree, and no longer in the log.
     freed: Mutex<Vec<FreedPages>>,
     /// Commits add pending changes, and the thread removes them when the tree has them.
@@ -61,7 +65,7 @@ pub(super) struct BufferedTree {
 
 impl BufferedTree {
     /// Creates the state after a start, with the changes that only the log has.
-    pub fn new(tree: Tree, segments: Segments, pending: Pending) -> Result<Self, EngineError> {
+    pub fn new(tree: Tree, segments: Segments, bodies: Allocator, pending: Pending) -> Result<Self, EngineError> {
         let progress = FlushProgress {
             requested: pending.newest.log_number,
             written: tree.log_number()?,
@@ -73,6 +77,7 @@ impl BufferedTree {
         Ok(Self {
             tree,
             segments,
+            bodies: Mutex::new(PageSupply::new(bodies)),
             freed: Mutex::new(freed),
             pending: RwLock::new(pending),
             progress: Mutex::new(progress),
@@ -154,9 +159,35 @@ impl BufferedTree {
         }
     }
 
+    /// Writes one batch into the tree, as [`Tree::apply`] does. Large bodies go into pages first (R84).
+    ///
+    /// # Errors
+    /// The errors are those of [`Tree::apply`].
+    pub fn apply(
+        &self,
+        changes: &[&SealedChange],
+        replaced_bytes: u64,
+        log_number: Option<u64>,
+    ) -> Result<(), EngineError> {
+        if !changes.iter().copied().any(changes_body) {
+            return self.tree.apply(changes.iter().copied(), replaced_bytes, log_number);
+        }
+        let mut supply = self.bodies.lock();
+        supply.check()?;
+        let plan = BodyPlan::new(changes.iter().copied(), supply.allocator, |key| self.tree.stored_record(key));
+        supply.write(&self.tree, &self.segments, plan.allocator, &plan.pages)?;
+        let outcome = self.tree.apply(plan.changes.iter(), replaced_bytes, log_number);
+        supply.settle(&self.tree, plan.allocator, outcome)?;
+        // The log names no page of a body, so these pages are free at once.
+        self.add_freed(FreedPages::among(plan.changes[changes.len()..].iter()));
+        Ok(())
+    }
+
     /// Writes the pages into their segments, and the other changes into the tree, deletes first. An interrupted attempt
     /// does no harm: the log still contains all changes, and reads find them here.
-    fn write(&self, changes: &ChangeSet) -> Result<(), EngineError> {
+    ///
+    /// `written` counts the changes that the tree has, so that the next attempt does not write their bodies again.
+    fn write(&self, changes: &ChangeSet, written: &mut usize) -> Result<(), EngineError> {
         // 1. The logged pages are synced in their segments before the tree says that the log is not needed for them.
         let write_pages = || write_logged_pages(&self.segments, changes.iter());
         match write_pages() {
@@ -170,15 +201,21 @@ impl BufferedTree {
         let deletes = changes.iter().filter(|change| change.value.is_none());
         let values = changes.iter().filter(|change| change.value.is_some() && !is_logged_page(change));
         let ordered: Vec<&SealedChange> = deletes.chain(values).collect();
-        let mut rest = &ordered[..];
-        let mut replaced_bytes = changes.replaced_bytes;
+        let has_failed = self.progress().error.is_some();
         loop {
-            let (batch, later) = rest.split_at(batch_length(rest));
-            rest = later;
+            let rest = &ordered[*written..];
+            let mut length = batch_length(rest);
+            // After a failure the deletes go alone, because they may free the pages that the values need.
+            let deletes = rest.partition_point(|change| change.value.is_none());
+            if has_failed && deletes > 0 {
+                length = length.min(deletes);
+            }
             // Only the last batch stores the log number. After a crash before it, all these entries are pending again.
-            let log_number = rest.is_empty().then_some(changes.log_number);
-            self.tree.apply(batch.iter().copied(), std::mem::take(&mut replaced_bytes), log_number)?;
-            if rest.is_empty() {
+            let log_number = (length == rest.len()).then_some(changes.log_number);
+            let replaced_bytes = if *written == 0 { changes.replaced_bytes } else { 0 };
+            self.apply(&rest[..length], replaced_bytes, log_number)?;
+            *written += length;
+            if log_number.is_some() {
                 return Ok(());
             }
         }
@@ -192,12 +229,13 @@ impl BufferedTree {
     }
 
     /// Writes the oldest pending changes into the tree.
-    fn flush(&self) -> Result<(), EngineError> {
+    fn flush(&self, written: &mut usize) -> Result<(), EngineError> {
         let changes = self.take_changes();
-        if let Err(error) = self.write(&changes) {
+        if let Err(error) = self.write(&changes, written) {
             self.fail(error.clone());
             return Err(error);
         }
+        *written = 0;
         // The tree has the changes, so reads do not need them here any more.
         self.pending_mut().flushing = None;
         // No start replays these entries any more, so nothing can write into the pages that they have freed.
@@ -269,6 +307,8 @@ fn run(buffered: &BufferedTree, idle_delay: Duration) {
     let mut seen = 0;
     // Idle waits since the last write into the tree.
     let mut delays = 0;
+    // Changes that failed attempts of the present flush have written.
+    let mut written = 0;
     loop {
         let is_idle = |progress: &mut FlushProgress| !progress.has_work() && !progress.is_stopping;
         let mut progress = buffered.progress();
@@ -278,7 +318,7 @@ fn run(buffered: &BufferedTree, idle_delay: Duration) {
         drop(progress);
         if has_work {
             delays = 0;
-            match buffered.flush() {
+            match buffered.flush(&mut written) {
                 Ok(()) => {}
                 // The log has all changes for the next start.
                 Err(_) if is_stopping => return,

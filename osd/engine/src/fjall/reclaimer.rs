@@ -12,8 +12,6 @@ use crate::EngineError;
 /// The time between two rounds, and after an error.
 const INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Lists that are recorded as done in one batch of the tree.
-const MAX_LISTS_PER_BATCH: usize = 256;
 
 /// Handle of the thread. Dropping the handle ends the thread; the tree keeps the remaining lists for the next start.
 pub(super) struct Reclaimer(Option<(JoinHandle<()>, mpsc::Sender<()>)>);
@@ -45,7 +43,11 @@ fn run(buffered: &BufferedTree, stopped: &mpsc::Receiver<()>) {
     while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         pause = INTERVAL;
         // On a full disk, a later batch may free the space that an earlier one needs.
-        for lists in buffered.take_freed().chunks(MAX_LISTS_PER_BATCH) {
+        let freed = buffered.take_freed();
+        let mut rest = &freed[..];
+        while !rest.is_empty() {
+            let (lists, later) = rest.split_at(FreedPages::batch_length(rest));
+            rest = later;
             if stopped.try_recv() == Err(TryRecvError::Disconnected) {
                 return;
             }

@@ -249,6 +249,12 @@ impl Tree {
         Ok(())
     }
 
+    /// Returns the value under the full key of a record, as it is stored. A read of one value needs no snapshot, because
+    /// a batch becomes visible only after its sync.
+    pub(super) fn stored_record(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        Ok(self.store.records.get(key).map_err(|e| value_error(Space::Records, key, e))?.map(Bytes::from))
+    }
+
     /// Returns the number of the last log entry whose changes are in the tree; 0 if there was no log.
     pub(super) fn log_number(&self) -> Result<u64, EngineError> {
         let stored = self.store.headers.get(OWN_KEYS.log_number).map_err(engine_error)?;
@@ -353,10 +359,8 @@ impl Engine for Tree {
     }
 
     fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        // A read of one value needs no snapshot, because a batch becomes visible only after its sync.
         let key = format::record_key(pg, key);
-        let sealed = self.store.records.get(&key).map_err(|e| value_error(Space::Records, &key, e))?;
-        sealed.map(|sealed| format::unseal(Space::Records, &key, &sealed.into())).transpose()
+        self.stored_record(&key)?.map(|sealed| format::unseal(Space::Records, &key, &sealed)).transpose()
     }
 
     fn with_view(&self, _: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
@@ -364,8 +368,9 @@ impl Engine for Tree {
     }
 
     fn held_bytes(&self) -> Result<u64, EngineError> {
-        // fjall's own figure has the whole length of the journal, most of which is a hole.
-        Ok(crate::directory::bytes_below(&self.dir)?.saturating_sub(self.store.reserve.bytes()))
+        // fjall's figure for the database has the whole length of the journal, most of which is a hole.
+        let journal_bytes = journal::held_bytes(&self.dir).map_err(|error| EngineError::Io(error.to_string()))?;
+        Ok(journal_bytes + self.store.keyspaces().into_iter().map(Keyspace::disk_space).sum::<u64>())
     }
 
     fn usage(&self) -> Result<Usage, EngineError> {

@@ -2,36 +2,32 @@
 
 use std::sync::Arc;
 
-use super::extents::{Allocator, FreedPages, PAGE_BYTES, PageChanges, PagePlan};
+use super::extents::{Allocator, FreedPages, PageChanges, PagePlan};
 use super::flusher::BufferedTree;
 use super::log::{MAX_ENTRY_BYTES, WriteAheadLog};
+use super::page_supply::PageSupply;
 use super::sealed::SealedChanges;
+use crate::EngineError;
 use crate::stage::Staged;
-use crate::{Engine as _, EngineError};
 
 /// Pending changes from which on they are written into the tree.
 const MAX_PENDING: usize = 8192;
 /// Freed bytes from which on the pending changes are written into the tree. Their space returns only after that.
 const MAX_PENDING_FREED_BYTES: u64 = 8 << 20;
-/// Disk space is taken in multiples of so many pages.
-const GROWTH_PAGES: u64 = 64;
 
 /// State between commits.
 pub(super) struct CommitWriter {
     buffered: Arc<BufferedTree>,
     log: WriteAheadLog,
-    allocator: Allocator,
-    /// The addresses below this one have their disk space.
-    allocated_until: u64,
+    /// The pages of objects.
+    supply: PageSupply,
     /// The bytes that log entries have freed since this writer asked for a flush because of them.
     freed_bytes: u64,
-    /// A failed batch may be in fjall's journal, and name pages that the next commit would overwrite.
-    is_outdated: bool,
 }
 
 impl CommitWriter {
     pub fn new(buffered: Arc<BufferedTree>, log: WriteAheadLog, allocator: Allocator) -> Self {
-        Self { buffered, log, allocator, allocated_until: allocator.next_address, freed_bytes: 0, is_outdated: false }
+        Self { buffered, log, supply: PageSupply::new(allocator), freed_bytes: 0 }
     }
 
     /// Returns the length of the log's file.
@@ -44,13 +40,11 @@ impl CommitWriter {
     /// # Errors
     /// The errors are those of [`Engine::commit`](crate::Engine::commit).
     pub fn write(&mut self, staged: &Staged, pages: &PageChanges) -> Result<(), EngineError> {
-        if self.is_outdated {
-            return Err(EngineError::Full);
-        }
+        self.supply.check()?;
 
         // The first plan puts small writes of objects into the log entry.
         let encode = |plan: &PagePlan| SealedChanges::with_values(staged, &plan.values, plan.garbage_bytes);
-        let mut plan = pages.plan(self.allocator, true);
+        let mut plan = pages.plan(self.supply.allocator, true);
         let mut changes = encode(&plan);
         if changes.changes.is_empty() {
             return Ok(());
@@ -76,7 +70,7 @@ impl CommitWriter {
         // The other way leads directly into the tree. Without the log, an overwrite could be left half done, so the
         // second plan gives each page a new address.
         if plan.logged_bytes > 0 {
-            plan = pages.plan(self.allocator, false);
+            plan = pages.plan(self.supply.allocator, false);
             changes = encode(&plan);
         }
         self.write_into_tree(&plan, &changes)
@@ -84,13 +78,7 @@ impl CommitWriter {
 
     /// Takes the space for all new pages, so that a flush never lacks it, and writes those that are not logged.
     fn write_pages(&mut self, plan: &PagePlan) -> Result<(), EngineError> {
-        if plan.allocator.next_address > self.allocated_until {
-            let until = plan.allocator.next_address.next_multiple_of(GROWTH_PAGES);
-            self.buffered.tree.claim_space((until - self.allocated_until) * PAGE_BYTES as u64)?;
-            self.buffered.segments.allocate(self.allocated_until..until)?;
-            self.allocated_until = until;
-        }
-        self.buffered.segments.write(&plan.direct_pages)
+        self.supply.write(&self.buffered.tree, &self.buffered.segments, plan.allocator, &plan.direct_pages)
     }
 
     /// Writes a log entry, after a change to the other segment if necessary.
@@ -109,7 +97,7 @@ impl CommitWriter {
 
     /// Takes over the addresses of a logged commit, and asks for a flush if much freed space waits for one.
     fn note_logged(&mut self, plan: &PagePlan) {
-        self.allocator = plan.allocator;
+        self.supply.allocator = plan.allocator;
         self.freed_bytes += plan.freed_bytes;
         if self.freed_bytes >= MAX_PENDING_FREED_BYTES {
             self.freed_bytes = 0;
@@ -125,11 +113,8 @@ impl CommitWriter {
             self.buffered.flush_through(self.log.last())?;
         }
         self.write_pages(plan)?;
-        let outcome = self.buffered.tree.apply(changes.changes.iter(), changes.replaced_bytes, None);
-        self.is_outdated = outcome.is_err() && self.buffered.tree.needs_reopening();
-        // The addresses count as used, and the old pages as free, only after the batch is durable.
-        outcome?;
-        self.allocator = plan.allocator;
+        let outcome = self.buffered.apply(&changes.changes.iter().collect::<Vec<_>>(), changes.replaced_bytes, None);
+        self.supply.settle(&self.buffered.tree, plan.allocator, outcome)?;
         self.buffered.add_freed(FreedPages::among(changes.changes.iter()));
         Ok(())
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use pando_osd_engine::{self as engine, Change, Engine, EngineKind, Transaction};
 
+use crate::bodies::body_key;
 use crate::store::{PG, object, options, put, write};
 
 const CHILD: &str = "PANDO_ENGINE_CRASH_CHILD";
@@ -27,6 +28,11 @@ fn key(number: u64) -> Vec<u8> {
     format!("n/{number:08}").into_bytes()
 }
 
+/// Each fourth commit is too large for the log.
+fn body_bytes(number: u64) -> usize {
+    if number.div_ceil(3).is_multiple_of(4) { 200_000 } else { 20_000 }
+}
+
 /// Returns the commit after `last`: three transactions with the next three numbers.
 fn transactions(last: u64) -> Vec<Transaction> {
     (last + 1..=last + 3)
@@ -36,6 +42,7 @@ fn transactions(last: u64) -> Vec<Transaction> {
                 put(&key(number), &number.to_be_bytes()),
                 put(b"last", &number.to_be_bytes()),
                 write(object(number % OVERWRITTEN), 0, &pattern(number, OVERWRITTEN_BYTES)),
+                put(&body_key(number % OVERWRITTEN), &pattern(number, body_bytes(number))),
                 write(made_once, 0, &pattern(number, MADE_ONCE_BYTES)),
             ];
             if number > 20 {
@@ -102,6 +109,10 @@ fn check(engine: &dyn Engine, acknowledged: u64) {
     let expected: Vec<_> =
         (1..=last).map(|number| (Bytes::from(key(number)), Bytes::from(number.to_be_bytes().to_vec()))).collect();
     assert_eq!(page.records, expected);
+    for number in last.saturating_sub(2).max(1)..=last {
+        let body = engine.get(PG, &body_key(number % OVERWRITTEN)).unwrap().unwrap();
+        assert!(body == pattern(number, body_bytes(number)), "the body is not that of transaction {number}");
+    }
     let mut objects: Vec<_> = (last.saturating_sub(2)..=last)
         .filter(|number| *number > 0)
         .map(|number| (object(number % OVERWRITTEN), number, OVERWRITTEN_BYTES))

@@ -23,11 +23,11 @@ fn first_segment(dir: &Path) -> PathBuf {
     dir.join("extents/00000000")
 }
 
-fn bytes_on_disk(dir: &Path) -> u64 {
+pub fn bytes_on_disk(dir: &Path) -> u64 {
     files(dir).iter().filter_map(|file| fs::metadata(file).ok()).map(|file| file.blocks() * 512).sum()
 }
 
-fn wait_until_at_most(dir: &Path, bytes: u64) {
+pub fn wait_until_at_most(dir: &Path, bytes: u64) {
     let began = Instant::now();
     while bytes_on_disk(dir) > bytes {
         assert!(began.elapsed() < DEADLINE, "{} bytes instead of {bytes}", bytes_on_disk(dir));

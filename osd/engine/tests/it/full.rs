@@ -11,6 +11,7 @@ use pando_osd_engine::{self as engine, Change, Engine, EngineError, EngineKind, 
 use pando_test_support::disk::SmallDisk;
 use pando_test_support::wait::DEADLINE;
 
+use crate::bodies::body_key;
 use crate::store::{PG, object, put, transaction, write};
 
 const MIB: u64 = 1 << 20;
@@ -41,6 +42,7 @@ pub fn random_bytes(number: u64, length: u64) -> Vec<u8> {
 enum Kind {
     Objects,
     Records,
+    Bodies,
 }
 
 impl Kind {
@@ -48,20 +50,23 @@ impl Kind {
         let data = random_mib(number);
         match self {
             Self::Objects => vec![write(object(number), 0, &data)],
-            Self::Records => data.chunks(4096).zip(Self::keys(number)).map(|(value, key)| put(&key, value)).collect(),
+            _ => data.chunks(4096).zip(self.keys(number)).map(|(value, key)| put(&key, value)).collect(),
         }
     }
 
     fn delete(self, number: u64) -> Vec<Change> {
         match self {
             Self::Objects => vec![Change::Forget { object: object(number) }],
-            Self::Records => Self::keys(number).map(|key| Change::Delete { key: key.into() }).collect(),
+            _ => self.keys(number).map(|key| Change::Delete { key: key.into() }).collect(),
         }
     }
 
     /// Returns the keys of a MiB, which are spread over the whole placement group.
-    fn keys(number: u64) -> impl Iterator<Item = Vec<u8>> {
-        (0..256).map(move |part| format!("{part:03}/{number}").into_bytes())
+    fn keys(self, number: u64) -> impl Iterator<Item = Vec<u8>> {
+        (0..256).map(move |part| match self {
+            Self::Bodies => body_key(256 * number + part).into(),
+            _ => format!("{part:03}/{number}").into_bytes(),
+        })
     }
 }
 
@@ -94,7 +99,7 @@ fn delete_all(mib: u64, kind: Kind, restart: Restart) {
             // Only directory format 1 keeps objects in the tree.
             Kind::Objects => (Arc::new(Tree::open(&disk.path().join("fjall"), &options).unwrap()), None),
             // fjall's merges of records may fill the disk. An OSD then opens the tree again.
-            Kind::Records => {
+            Kind::Records | Kind::Bodies => {
                 let (engine, directory) = engine::open(EngineKind::Fjall, disk.path(), &options).unwrap();
                 (engine, Some(directory))
             }
@@ -175,6 +180,12 @@ fn run_full(kind: Kind) {
 #[ignore = "slow: .ci/run runs it"]
 fn i9_the_engine_survives_a_disk_full_of_objects() {
     run_full(Kind::Objects);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn i9_the_engine_survives_a_disk_full_of_bodies() {
+    run_full(Kind::Bodies);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! One test suite for all storage engines, and tests of the modules that use them.
 
+mod bodies;
 #[cfg(feature = "s3")]
 mod bucket;
 mod commit;

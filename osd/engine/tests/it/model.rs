@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pando_osd_core::keys;
 use pando_osd_engine::{Change, Engine, ObjectHeader, ObjectKey, Transaction};
 use pando_proto::PgId;
 
@@ -90,6 +91,12 @@ impl Model {
             assert_eq!((&key[..], &value[..]), (&expected_key[..], &expected_value[..]));
             assert_eq!(engine.get(pg, key).unwrap().unwrap(), expected_value[..]);
         }
+        let cut = |(key, value): (bytes::Bytes, bytes::Bytes)| {
+            let length = if keys::is_body(&key) { value.len().min(keys::BODY_HEAD_BYTES) } else { value.len() };
+            (key, value.slice(..length))
+        };
+        let heads = engine.scan_heads(pg, b"", b"", usize::MAX, usize::MAX).unwrap();
+        assert!(heads.records.into_iter().eq(seen.into_iter().map(cut)));
         assert_eq!(engine.get(pg, b"never written").unwrap(), None);
     }
 

@@ -22,6 +22,10 @@ fn key() -> impl Strategy<Value = Bytes> {
     vec(prop_oneof![Just(0u8), Just(b'a'), Just(b'b'), Just(0xff)], 0..4).prop_map(Bytes::from)
 }
 
+fn body_key() -> impl Strategy<Value = Bytes> {
+    (0u64..3).prop_map(crate::bodies::body_key)
+}
+
 fn object() -> impl Strategy<Value = ObjectKey> {
     (1u64..3, 0u64..2).prop_map(|(ino, index)| ObjectKey { ino: Ino(ino), index })
 }
@@ -39,10 +43,12 @@ fn position() -> impl Strategy<Value = u64> {
 
 fn change() -> impl Strategy<Value = Change> {
     let data = (position(), any::<u8>())
-        .prop_map(|(length, seed)| (0..length).map(|at| seed.wrapping_add((at / 7) as u8)).collect::<Vec<u8>>().into());
+        .prop_map(|(length, seed)| (0..length).map(|at| seed.wrapping_add((at / 7) as u8)).collect::<Bytes>())
+        .boxed();
     prop_oneof![
         3 => (key(), vec(any::<u8>(), 0..30)).prop_map(|(key, value)| Change::Put { key, value: value.into() }),
-        1 => key().prop_map(|key| Change::Delete { key }),
+        3 => (body_key(), data.clone()).prop_map(|(key, value)| Change::Put { key, value }),
+        2 => prop_oneof![key(), body_key()].prop_map(|key| Change::Delete { key }),
         1 => (key(), key()).prop_map(|(start, end)| Change::DeleteRange { start, end }),
         4 => (object(), position(), data).prop_map(|(object, offset, data)| Change::Write { object, offset, data }),
         2 => (object(), position(), position())

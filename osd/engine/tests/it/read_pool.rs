@@ -1,10 +1,11 @@
 //! Reads on threads of the pool, and on the thread of the caller.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use pando_osd_engine::memory::MemoryEngine;
 use pando_osd_engine::{Engine, EngineError, ReadPool};
-use pando_test_support::wait::DEADLINE;
+use pando_test_support::wait::{DEADLINE, wait_until_async};
 use tokio::time::timeout;
 
 use crate::store::{PG, put, transaction};
@@ -50,4 +51,25 @@ async fn an_inline_read_runs_on_the_thread_of_the_caller() {
     });
     assert_eq!(value.await.unwrap().unwrap(), "v");
     pool.close().await;
+}
+
+#[tokio::test]
+async fn r59_two_reads_that_hang_show_although_threads_are_free() {
+    let pool = ReadPool::threaded(&engine(), 32).unwrap();
+    let disk = Arc::new(tokio::sync::RwLock::new(7));
+    let hang = Arc::clone(&disk).write_owned().await;
+    let read = || {
+        let disk = Arc::clone(&disk);
+        pool.run(move |_| Ok(*disk.blocking_read()))
+    };
+    let watch = async {
+        wait_until_async("the pool is blocked", async || {
+            pool.run(|_| Ok(())).await.is_ok() && pool.blocked_for() > Duration::from_millis(200)
+        })
+        .await;
+        drop(hang);
+    };
+    let (first, second, ()) = tokio::join!(read(), read(), watch);
+    assert!(first.is_ok() && second.is_ok());
+    wait_until_async("the pool is free", async || pool.blocked_for().is_zero()).await;
 }

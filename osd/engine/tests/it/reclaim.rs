@@ -7,6 +7,7 @@ use pando_osd_engine::{self as engine, Change, Engine, EngineKind, EngineOptions
 use pando_test_support::disk::SmallDisk;
 use pando_test_support::wait::DEADLINE;
 
+use crate::bodies::body_key;
 use crate::full::{commit_when_possible, random_bytes};
 use crate::store::{PG, object, put, write};
 
@@ -18,12 +19,13 @@ const COMMIT_BYTES: u64 = 256 << 10;
 #[derive(Clone, Copy, Debug)]
 enum Values {
     Records(u64),
+    Bodies(u64),
     Objects(u64),
 }
 
 impl Values {
     fn bytes(self) -> u64 {
-        let (Self::Records(bytes) | Self::Objects(bytes)) = self;
+        let (Self::Records(bytes) | Self::Bodies(bytes) | Self::Objects(bytes)) = self;
         bytes
     }
 
@@ -36,6 +38,7 @@ impl Values {
         let value = random_bytes(number, self.bytes());
         match self {
             Self::Records(_) => put(&Self::key(number), &value),
+            Self::Bodies(_) => put(&body_key(number), &value),
             Self::Objects(_) => write(object(number), 0, &value),
         }
     }
@@ -43,6 +46,7 @@ impl Values {
     fn delete(self, number: u64) -> Change {
         match self {
             Self::Records(_) => Change::Delete { key: Self::key(number).into() },
+            Self::Bodies(_) => Change::Delete { key: body_key(number) },
             Self::Objects(_) => Change::Forget { object: object(number) },
         }
     }
@@ -50,6 +54,7 @@ impl Values {
     fn get(self, engine: &dyn Engine, number: u64) -> Vec<u8> {
         match self {
             Self::Records(_) => engine.get(PG, &Self::key(number)).unwrap().unwrap_or_default().into(),
+            Self::Bodies(_) => engine.get(PG, &body_key(number)).unwrap().unwrap_or_default().into(),
             Self::Objects(_) => engine.read(PG, object(number), 0, u64::MAX).unwrap().into(),
         }
     }
@@ -114,6 +119,12 @@ fn i9_fjall_frees_each_fifth_large_record() {
 #[ignore = "slow: .ci/run runs it"]
 fn i9_fjall_frees_each_second_small_record() {
     delete_some(EngineKind::Fjall, Values::Records(512), 2);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn i9_fjall_frees_each_fifth_body() {
+    delete_some(EngineKind::Fjall, Values::Bodies(30_000), 5);
 }
 
 #[test]

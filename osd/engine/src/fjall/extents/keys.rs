@@ -14,11 +14,13 @@ use crate::format::{self, BLOCK_BYTES, Space};
 /// All keys of this module begin with these bytes, and one more for their kind.
 pub(super) const PREFIX: [u8; 4] = [0xff; 4];
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum KeyKind {
-    /// The state of the allocator.
+    /// The state of the allocator of the objects.
     Allocator = b'a',
+    /// The state of the allocator of the bodies.
+    BodyAllocator = b'b',
     /// A bitmap of the pages of a segment that are holes again.
     Holes = b'h',
     /// The addresses that one commit has freed.

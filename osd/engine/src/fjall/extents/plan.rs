@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::{BufMut as _, Bytes};
 use pando_proto::PgId;
 
 use super::keys::KeyKind;
-use super::reclaim::encode_ranges;
 use super::row::{Row, Slot};
 use super::segments::push_range;
 use super::view::{BLOCK_PAGES, page_in_block};
-use super::{PAGE_BYTES, PagedView, SPAN_PAGES};
-use crate::format::{self, Space};
+use super::{Allocator, PAGE_BYTES, PagedView, SPAN_PAGES};
+use crate::format;
 use crate::view::{KeyValues, View as _};
 use crate::{EngineError, ObjectKey};
 
@@ -22,36 +21,6 @@ const MAX_SMALL_COMMIT_PAGES: usize = 64;
 const MAX_SMALL_SPAN_PAGES: usize = 15;
 /// Pages in one log entry.
 const MAX_LOGGED_PAGES: usize = 256;
-
-/// The next numbers of a store. Each commit that changes them stores them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Allocator {
-    /// A random number that tells the segments of this store from those of others.
-    pub store_id: u64,
-    pub next_address: u64,
-    /// The number for the key of the next list of freed addresses.
-    next_list: u64,
-}
-
-impl Allocator {
-    /// Reads the stored state, or returns that of a store without pages.
-    pub fn load(values: &impl KeyValues) -> Result<Self, EngineError> {
-        let key = KeyKind::Allocator.key();
-        let Some(sealed) = values.get(Space::Blocks, &key)? else {
-            return Ok(Self { store_id: uuid::Uuid::new_v4().as_u64_pair().0, next_address: 0, next_list: 0 });
-        };
-        let decode = || {
-            let mut bytes = format::unseal(Space::Blocks, &key, &sealed).ok()?;
-            let mut next = || bytes.try_get_u64_le().ok();
-            Some(Self { store_id: next()?, next_address: next()?, next_list: next()? })
-        };
-        decode().ok_or_else(|| EngineError::Corrupt { what: "the next address of the extents".to_owned() })
-    }
-
-    fn encode(self) -> Bytes {
-        [self.store_id, self.next_address, self.next_list].map(u64::to_le_bytes).concat().into()
-    }
-}
 
 /// The changed pages of one span; `None` means deleted.
 #[derive(Default)]
@@ -135,14 +104,8 @@ impl PageChanges {
             plan.values.push((key.clone(), None));
             plan.garbage_bytes += u64::from(*length);
         }
-        // The list of freed addresses and the allocator are in the same commit as the rows, so a crash loses no space.
-        if !plan.freed.is_empty() {
-            plan.values.push((KeyKind::Freed.numbered(allocator.next_list), Some(encode_ranges(&plan.freed))));
-            plan.allocator.next_list += 1;
-        }
-        if plan.allocator != allocator {
-            plan.values.push((KeyKind::Allocator.key(), Some(plan.allocator.encode())));
-        }
+        let accounts = plan.allocator.account(allocator, &plan.freed);
+        plan.values.extend(accounts.into_iter().map(|(key, value)| (key, Some(value))));
         plan
     }
 }
@@ -204,7 +167,7 @@ impl PagePlan {
                 row.remove(*page);
                 continue;
             };
-            let address = kept.unwrap_or_else(|| self.take_address());
+            let address = kept.unwrap_or_else(|| self.allocator.take_address());
             row.set(Slot::new(*page, address, content));
             if is_logged {
                 self.log_page(
@@ -221,11 +184,6 @@ impl PagePlan {
             self.garbage_bytes += change.row.encode().map_or(0, |old| old.len() as u64);
         }
         self.values.push((KeyKind::Row.of_object(pg, object, span), value));
-    }
-
-    fn take_address(&mut self) -> u64 {
-        self.allocator.next_address += 1;
-        self.allocator.next_address - 1
     }
 
     fn log_page(&mut self, key: Vec<u8>, address: u64, content: &[u8]) {

@@ -2,12 +2,13 @@
 //!
 //! A list of freed addresses stays in the tree until its holes are durable. Each step may be repeated after a crash.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
 
 use super::keys::KeyKind;
-use super::segments::group_by_segment;
+use super::segments::{by_segment, group_by_segment};
 use super::{SEGMENT_PAGES, Segments};
 use crate::EngineError;
 use crate::fjall::sealed::SealedChange;
@@ -16,16 +17,25 @@ use crate::view::KeyValues;
 
 /// Bytes of the bitmap of a segment.
 const BITMAP_BYTES: usize = SEGMENT_PAGES as usize / 8;
+/// Lists that are recorded as done in one batch of the tree.
+const MAX_LISTS_PER_BATCH: usize = 256;
+/// Segments of one list, and of one such batch. Each needs a sync, and the engine cannot close meanwhile.
+const MAX_SEGMENTS_PER_BATCH: usize = 32;
 
-/// The addresses that one commit has freed.
+/// Addresses that one commit has freed.
 #[derive(Clone, Debug)]
 pub struct FreedPages {
     pub key: Bytes,
     ranges: Vec<Range<u64>>,
 }
 
-pub(super) fn encode_ranges(ranges: &[Range<u64>]) -> Bytes {
-    ranges.iter().flat_map(|range| [range.start, range.end]).flat_map(u64::to_le_bytes).collect()
+/// Returns the stored form of the lists for these addresses.
+pub(super) fn encode_lists(ranges: &[Range<u64>]) -> Vec<Bytes> {
+    let segments: Vec<_> = group_by_segment(ranges.iter().cloned()).into_values().collect();
+    let encode = |segments: &[Vec<Range<u64>>]| {
+        segments.iter().flatten().flat_map(|range| [range.start, range.end]).flat_map(u64::to_le_bytes).collect()
+    };
+    segments.chunks(MAX_SEGMENTS_PER_BATCH).map(encode).collect()
 }
 
 /// Returns a sealed value, or no bytes if it is missing or damaged.
@@ -50,6 +60,16 @@ impl FreedPages {
         lists.filter_map(|change| Some(Self::decode(&change.key, change.value.as_ref()?)))
     }
 
+    /// Returns how many of the first lists go into one batch. A list of an older release may have more segments.
+    pub fn batch_length(lists: &[Self]) -> usize {
+        let mut segments = BTreeSet::new();
+        let fits = |list: &&Self| {
+            segments.extend(list.ranges.iter().cloned().flat_map(by_segment).map(|(segment, _)| segment));
+            segments.len() <= MAX_SEGMENTS_PER_BATCH
+        };
+        lists.iter().take(MAX_LISTS_PER_BATCH).take_while(fits).count().max(1)
+    }
+
     /// Returns the lists in a tree.
     pub fn load(tree: &impl KeyValues) -> Result<Vec<Self>, EngineError> {
         let mut lists = Vec::new();
@@ -72,7 +92,8 @@ pub fn reclaim(
     lists: &[FreedPages],
 ) -> Result<Vec<SealedChange>, EngineError> {
     // An earlier read may still need the pages.
-    segments.wait_for_reads();
+    segments.object_readers.wait();
+    segments.body_readers.wait();
     let groups = group_by_segment(lists.iter().flat_map(|list| list.ranges.iter().cloned()));
     // All segments are tried before an error is returned, because each of them may free space on a full disk.
     let outcomes: Vec<_> =
@@ -106,4 +127,19 @@ fn reclaim_in(
         Some(format::seal(Space::Blocks, &key, &holes))
     };
     Ok(SealedChange { space: Space::Blocks, key: key.into(), value })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_in_many_segments_are_freed_in_many_batches() {
+        let ranges: Vec<_> = (0..100).map(|segment| segment * SEGMENT_PAGES..segment * SEGMENT_PAGES + 2).collect();
+        let list = |stored: &Bytes| FreedPages::decode(b"key", &format::seal(Space::Blocks, b"key", stored));
+        let lists: Vec<_> = encode_lists(&ranges).iter().map(list).collect();
+        assert!(lists.iter().flat_map(|list| &list.ranges).eq(&ranges));
+        assert_eq!((lists.len(), FreedPages::batch_length(&lists)), (4, 1));
+        assert_eq!(FreedPages::batch_length(&vec![lists[0].clone(); 300]), MAX_LISTS_PER_BATCH);
+    }
 }

@@ -15,12 +15,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lru::LruCache;
 use pando_rpc::directory::{create_durably, sync as sync_directory};
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::{Errno, pwritev};
 
+use super::readers::Readers;
+use super::sizes::SegmentSizes;
 use super::{Allocator, PAGE_BYTES, SEGMENT_PAGES};
-use crate::directory::bytes_below;
+use crate::read_pool::note_progress;
 use crate::{DirectoryError, EngineError, io_error};
 
 const DIRECTORY: &str = "extents";
@@ -39,8 +41,11 @@ pub struct Segments {
     open: Mutex<LruCache<u64, Arc<File>>>,
     /// The lock is held until the name of a new file is durable.
     creating: Mutex<()>,
-    /// Each read holds this lock from before it looks at the index until it has its pages.
-    reads: RwLock<()>,
+    /// The reads of objects. Overwrites and holes wait for them.
+    pub object_readers: Readers,
+    /// The reads of bodies. Only holes wait for them, so a long scan delays no commit.
+    pub body_readers: Readers,
+    sizes: SegmentSizes,
 }
 
 fn segment_of(address: u64) -> u64 {
@@ -69,21 +74,30 @@ impl Segments {
     ///
     /// # Errors
     /// [`DirectoryError::DamagedStore`] if all of them are gone (R46).
-    pub fn open(dir: &Path, Allocator { store_id, next_address, .. }: Allocator) -> Result<Self, DirectoryError> {
+    pub fn open(dir: &Path, allocators: [Allocator; 2]) -> Result<Self, DirectoryError> {
         let path = dir.join(DIRECTORY);
         if path.exists() {
             // A killed process may have created a name without a sync.
             sync_directory(dir).and_then(|()| sync_directory(&path)).map_err(|e| DirectoryError::from_io(dir, &e))?;
-        } else if next_address > 0 {
+        } else if allocators.iter().any(Allocator::is_used) {
             return Err(DirectoryError::damaged_store(&path, &path, "is missing".to_owned()));
         }
-        let open = Mutex::new(LruCache::new(MAX_OPEN_FILES));
-        let segments = Self { dir: path, store_id, open, creating: Mutex::default(), reads: RwLock::default() };
+        let segments = Self {
+            dir: path,
+            store_id: allocators[0].store_id,
+            open: Mutex::new(LruCache::new(MAX_OPEN_FILES)),
+            creating: Mutex::default(),
+            object_readers: Readers::default(),
+            body_readers: Readers::default(),
+            sizes: SegmentSizes::default(),
+        };
         // The next write would create or extend the newest file, and so hide the cause.
-        if !next_address.is_multiple_of(SEGMENT_PAGES)
-            && let Some(fault) = segments.find_fault(segment_of(next_address), 0)
-        {
-            tracing::error!(fault, "object data are lost on this disk: run `pando scrub start`");
+        for Allocator { next_address, .. } in allocators {
+            if !next_address.is_multiple_of(SEGMENT_PAGES)
+                && let Some(fault) = segments.find_fault(segment_of(next_address), 0)
+            {
+                tracing::error!(fault, "object data are lost on this disk: run `pando scrub start`");
+            }
         }
         Ok(segments)
     }
@@ -102,17 +116,7 @@ impl Segments {
 
     /// Returns the bytes that the files take on the disk.
     pub fn held_bytes(&self) -> Result<u64, EngineError> {
-        bytes_below(&self.dir)
-    }
-
-    /// Keeps the pages unchanged that the index names from now on, while the result lives.
-    pub fn begin_read(&self) -> RwLockReadGuard<'_, ()> {
-        self.reads.read()
-    }
-
-    /// Waits for the reads that have begun. Later reads see the present state of the index. The caller holds no lock.
-    pub(super) fn wait_for_reads(&self) {
-        drop(self.reads.write());
+        self.sizes.total(&self.dir, |segment| self.path(segment)).map_err(|error| EngineError::Io(error.to_string()))
     }
 
     /// Fills `buffer` with whole pages from an address on.
@@ -123,6 +127,7 @@ impl Segments {
             // A later write may create the file again.
             read.inspect_err(|_| drop(self.open_files().pop(&segment)))?;
             buffer = rest;
+            note_progress();
         }
         Ok(())
     }
@@ -169,11 +174,13 @@ impl Segments {
         Some(format!("{} {cause}", self.path(segment).display()))
     }
 
-    fn write_error(&self, segment: u64, error: &io::Error) -> EngineError {
-        match io_error(error) {
+    /// Notes an attempt to change a file, and converts its error.
+    fn end_change(&self, segment: u64, outcome: io::Result<()>) -> Result<(), EngineError> {
+        self.sizes.note_change(segment);
+        outcome.map_err(|error| match io_error(&error) {
             EngineError::Full => EngineError::Full,
             _ => EngineError::Io(format!("cannot write {}: {error}", self.path(segment).display())),
-        }
+        })
     }
 
     /// Opens a file by its name, and creates it if necessary. Each writer has its own descriptor: Linux reports a failed
@@ -214,7 +221,7 @@ impl Segments {
                     }
                 }
             };
-            allocate().map_err(|error| self.write_error(segment, &error))?;
+            self.end_change(segment, allocate())?;
         }
         Ok(())
     }
@@ -232,7 +239,7 @@ impl Segments {
                 runs.flat_map(|run| run.chunks(MAX_PAGES_PER_WRITE)).try_for_each(|run| write_run(&file, run))?;
                 file.sync_data()
             };
-            write().map_err(|error| self.write_error(segment, &error))?;
+            self.end_change(segment, write())?;
         }
         Ok(())
     }
@@ -249,7 +256,7 @@ impl Segments {
         };
         match punch() {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Unsupported) => Ok(()),
-            outcome => outcome.map_err(|error| self.write_error(segment, &error)),
+            outcome => self.end_change(segment, outcome),
         }
     }
 
@@ -257,8 +264,8 @@ impl Segments {
     pub(super) fn remove(&self, segment: u64) -> Result<(), EngineError> {
         self.open_files().pop(&segment);
         match fs::remove_file(self.path(segment)).and_then(|()| sync_directory(&self.dir)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            outcome => outcome.map_err(|error| self.write_error(segment, &error)),
+            Err(error) if error.kind() == ErrorKind::NotFound => self.end_change(segment, Ok(())),
+            outcome => self.end_change(segment, outcome),
         }
     }
 }

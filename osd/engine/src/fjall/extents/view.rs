@@ -60,7 +60,7 @@ pub fn write_logged_pages<'c>(
     }
     pages.sort_unstable_by_key(|(address, _)| *address);
     // An earlier read may expect the old content of a page.
-    segments.wait_for_reads();
+    segments.object_readers.wait();
     segments.write(&pages)
 }
 

@@ -95,6 +95,11 @@ pub(super) fn newest_bytes(dir: &Path) -> io::Result<u64> {
     Ok(allocated_bytes(&std::fs::metadata(journal)?))
 }
 
+/// Returns the bytes that all journals take on the disk. Those that fjall deletes meanwhile do not count.
+pub(super) fn held_bytes(dir: &Path) -> io::Result<u64> {
+    Ok(journals(dir)?.iter().filter_map(|(_, journal)| journal.metadata().ok()).map(|it| allocated_bytes(&it)).sum())
+}
+
 fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number}.jnl"))
 }

@@ -157,7 +157,7 @@ fn a_working_cluster_is_clean_and_each_damage_is_found() {
     let is_found = |kind: &str, ino: u64| problems.iter().any(|line| line["kind"] == kind && line["ino"] == ino);
     assert!(is_found("inode", linked) && is_found("missing-object", large) && is_found("leaked-object", leaked));
     assert_eq!((problems.len(), &found[3]["verdict"]), (3, &"damaged".into()), "{found:?}");
-    let text = String::from_utf8(pando(&up.mons, &["fsck", "--allow-holes"]).stdout).unwrap();
+    let text = String::from_utf8(pando(&up.mons, &["fsck", "--allow-holes", "--quick"]).stdout).unwrap();
     assert!(
         text.contains("/linked: ") && text.contains("wrong link count, by +1") && text.contains("2 problems"),
         "{text}"

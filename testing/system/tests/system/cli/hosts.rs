@@ -30,11 +30,6 @@ fn has_copies_on_one_host(site: &Site) -> bool {
     })
 }
 
-fn read_bytes(site: &Site, name: &str) -> usize {
-    let counters = fs::read_to_string(format!("/proc/{}/io", site.daemons[name].id())).unwrap();
-    counters.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
-}
-
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r78_an_osd_that_returns_costs_what_it_has_missed_also_after_a_restart_of_the_others() {
@@ -49,12 +44,12 @@ fn r78_an_osd_that_returns_costs_what_it_has_missed_also_after_a_restart_of_the_
     site.start_osd("2", "b");
     site.text("mkdir /later");
 
-    let before = read_bytes(&site, "1") + read_bytes(&site, "2");
+    let before = site.io_counter("1", "rchar") + site.io_counter("2", "rchar");
     site.start_osd("3", "c");
     // The start of an OSD reads the logs of its engine, whatever it has missed.
-    let before = before + read_bytes(&site, "3");
+    let before = before + site.io_counter("3", "rchar");
     site.settle();
-    let read = ["1", "2", "3"].map(|name| read_bytes(&site, name)).iter().sum::<usize>() - before;
+    let read = ["1", "2", "3"].map(|name| site.io_counter(name, "rchar")).iter().sum::<usize>() - before;
     assert!(read < 10 * MIB, "{read}");
     assert_eq!(site.list("scrub start --wait")[0]["repaired_copies"], 0);
 }
@@ -67,15 +62,15 @@ fn r79_a_scrub_goes_on_after_a_restart() {
     site.settle();
     site.put("/file", &noise(1, 100 * MIB));
     site.text(&format!("setting set scrub_bytes_per_second {}", 32 * MIB));
-    let before = read_bytes(&site, "1");
+    let before = site.io_counter("1", "rchar");
     site.text("scrub start");
-    wait_until("most of the file is checked", || read_bytes(&site, "1") - before > 76 * MIB);
+    wait_until("most of the file is checked", || site.io_counter("1", "rchar") - before > 76 * MIB);
 
     site.kill_osds(&["1"]);
     site.start_osd("1", "a");
-    let before = read_bytes(&site, "1");
+    let before = site.io_counter("1", "rchar");
     site.wait_for("scrub status", "2 of 2");
-    let read = read_bytes(&site, "1") - before;
+    let read = site.io_counter("1", "rchar") - before;
     assert!(read < 75 * MIB, "{read}");
 }
 

@@ -75,6 +75,12 @@ impl Site {
         fs::read_to_string(self.path(&format!("{name}.log"))).unwrap()
     }
 
+    /// Returns a counter of a daemon from /proc/PID/io.
+    pub fn io_counter(&self, name: &str, counter: &str) -> usize {
+        let counters = fs::read_to_string(format!("/proc/{}/io", self.daemons[name].id())).unwrap();
+        counters.lines().find_map(|line| line.strip_prefix(counter)?.strip_prefix(": ")).unwrap().parse().unwrap()
+    }
+
     /// Kills OSDs, and waits until the mon knows that.
     pub fn kill_osds(&mut self, names: &[&str]) {
         let running = |site: &Self| site.list("osd ls").iter().filter(|osd| osd["state"] == "up").count();

@@ -142,3 +142,23 @@ fn r83_a_full_disk_gives_its_small_files_to_new_disks() {
     cluster.write(count..2 * FILES_PER_DISK);
     cluster.check(2 * FILES_PER_DISK, |number| format!("/{number}"));
 }
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r84_an_osd_writes_a_small_file_about_twice_and_a_quick_check_does_not_read_it() {
+    const FILES: usize = 2048;
+    let Some(mut cluster) = Disks::start(&[512], 1) else { return };
+    let before = cluster.site.io_counter("osd-0", "wchar");
+    cluster.write(0..FILES);
+    let written = cluster.site.io_counter("osd-0", "wchar") - before;
+    assert!(written < FILES * FILE_BYTES * 5 / 2, "{} bytes for each file", written / FILES);
+    let read_by = |command: &str| {
+        let before = cluster.site.io_counter("osd-0", "rchar");
+        assert_eq!(cluster.site.list(command)[0]["inodes"], FILES + 1);
+        (cluster.site.io_counter("osd-0", "rchar") - before) / FILES
+    };
+    // A scrub may read the disk at the same time.
+    wait_until("a quick check reads little", || read_by("fsck --quick") < 500);
+    assert!(read_by("fsck") > FILE_BYTES / 2);
+    cluster.check(FILES, |number| format!("/{number}"));
+}

@@ -65,6 +65,7 @@ impl Cluster {
         restart(self);
         check(&self.mons, &self.dir.path().join("trace"), &self.dir.path().join("acks"));
         self.pando("fsck").unwrap();
+        self.pando("fsck --quick").unwrap();
     }
 }
 

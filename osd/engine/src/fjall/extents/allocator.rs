@@ -1,0 +1,76 @@
+//! The next free addresses. Objects and bodies each have their own, because different threads give them out.
+
+use std::ops::Range;
+
+use bytes::{Buf as _, Bytes};
+
+use super::keys::KeyKind;
+use super::reclaim::encode_lists;
+use crate::EngineError;
+use crate::format::{self, Space};
+use crate::view::KeyValues;
+
+/// First address, and first number of a list, of the bodies. Objects reach it after 2 EiB of writes.
+const FIRST_OF_BODIES: u64 = 1 << 49;
+
+/// The next numbers of a store. Each commit that changes them stores them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Allocator {
+    /// The kind of the key under which the state is stored.
+    kind: KeyKind,
+    /// A random number that tells the segments of this store from those of others.
+    pub store_id: u64,
+    pub next_address: u64,
+    /// The number for the key of the next list of freed addresses.
+    next_list: u64,
+}
+
+impl Allocator {
+    /// Reads the allocators of the objects and of the bodies. One that was never stored has given out nothing.
+    pub fn load(values: &impl KeyValues) -> Result<[Self; 2], EngineError> {
+        let objects = Self::read(values, KeyKind::Allocator)?;
+        let bodies = Self::read(values, KeyKind::BodyAllocator)?;
+        let store_id = objects.or(bodies).map_or_else(|| uuid::Uuid::new_v4().as_u64_pair().0, |it| it.store_id);
+        let unused = |kind, first| Self { kind, store_id, next_address: first, next_list: first };
+        Ok([
+            objects.unwrap_or(unused(KeyKind::Allocator, 0)),
+            bodies.unwrap_or(unused(KeyKind::BodyAllocator, FIRST_OF_BODIES)),
+        ])
+    }
+
+    fn read(values: &impl KeyValues, kind: KeyKind) -> Result<Option<Self>, EngineError> {
+        let key = kind.key();
+        let Some(sealed) = values.get(Space::Blocks, &key)? else { return Ok(None) };
+        let decode = || {
+            let mut bytes = format::unseal(Space::Blocks, &key, &sealed).ok()?;
+            let mut next = || bytes.try_get_u64_le().ok();
+            Some(Self { kind, store_id: next()?, next_address: next()?, next_list: next()? })
+        };
+        decode().map(Some).ok_or_else(|| EngineError::Corrupt { what: "the next address of the extents".to_owned() })
+    }
+
+    /// Returns whether any address was given out.
+    pub fn is_used(&self) -> bool {
+        self.next_address > if self.kind == KeyKind::BodyAllocator { FIRST_OF_BODIES } else { 0 }
+    }
+
+    pub(super) fn take_address(&mut self) -> u64 {
+        self.next_address += 1;
+        self.next_address - 1
+    }
+
+    /// Ends a commit that began with the state `before`. Returns its values for the freed addresses and for the new
+    /// state. They are in the same commit as the values that name the pages, so a crash loses no space.
+    pub(super) fn account(&mut self, before: Self, freed: &[Range<u64>]) -> Vec<(Vec<u8>, Bytes)> {
+        let mut values = Vec::new();
+        for list in encode_lists(freed) {
+            values.push((KeyKind::Freed.numbered(self.next_list), list));
+            self.next_list += 1;
+        }
+        if *self != before {
+            let state = [self.store_id, self.next_address, self.next_list].map(u64::to_le_bytes).concat();
+            values.push((self.kind.key(), state.into()));
+        }
+        values
+    }
+}

@@ -1,0 +1,229 @@
+//! Bodies of small files in pages, so that merges of the tree do not write them again and again (R84).
+//!
+//! The log and the pending changes have each body as a whole. On its way into the tree, a large body is cut into a
+//! *head* and the rest. The rest goes into new pages, and the tree gets a *stub* in place of the record's value:
+//!
+//! ```text
+//! inverted checksum u32, first address u64, bytes in the pages u32, head
+//! ```
+//!
+//! The head and the pages together are the sealed value, so its own checksum covers the pages. No whole value has an
+//! inverted checksum, which tells the two forms apart.
+
+use std::io::ErrorKind;
+use std::ops::Range;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use pando_osd_core::keys::BODY_HEAD_BYTES;
+
+use super::segments::push_range;
+use super::{Allocator, PAGE_BYTES, Segments};
+use crate::EngineError;
+use crate::fjall::sealed::SealedChange;
+use crate::format::{self, SEAL_BYTES, Space};
+use crate::view::KeyValues;
+
+/// Bytes of a sealed value that stay in the tree in any case, so that a scan of the heads reads no page.
+const MIN_HEAD_BYTES: usize = SEAL_BYTES + BODY_HEAD_BYTES;
+/// The last page may be incomplete if that wastes at most this part of the body's size.
+const WASTE_DIVISOR: usize = 16;
+/// So many bytes stay in the head rather than take a page.
+const MAX_SMALL_REST_BYTES: usize = 512;
+
+/// The value of a record whose larger part is in pages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Stub {
+    address: u64,
+    paged_bytes: u32,
+    head: Bytes,
+}
+
+impl Stub {
+    fn encode(&self, key: &[u8]) -> Bytes {
+        let mut fields = Vec::with_capacity(size_of::<u64>() + size_of::<u32>() + self.head.len());
+        fields.put_u64_le(self.address);
+        fields.put_u32_le(self.paged_bytes);
+        fields.put_slice(&self.head);
+        let checksum = !format::checksum(Space::Records, key, &fields);
+        [&checksum.to_le_bytes()[..], &fields].concat().into()
+    }
+
+    /// Returns `None` for a whole value, and for a damaged one.
+    fn decode(key: &[u8], stored: &Bytes) -> Option<Self> {
+        let mut fields = format::is_body(key).then(|| stored.clone())?;
+        let checksum = fields.try_get_u32_le().ok()?;
+        if checksum != !format::checksum(Space::Records, key, &fields) {
+            return None;
+        }
+        let address = fields.try_get_u64_le().ok()?;
+        let paged_bytes = fields.try_get_u32_le().ok()?;
+        (fields.len() >= MIN_HEAD_BYTES).then_some(Self { address, paged_bytes, head: fields })
+    }
+
+    fn addresses(&self) -> Range<u64> {
+        self.address..self.address + u64::from(self.paged_bytes).div_ceil(PAGE_BYTES as u64)
+    }
+
+    /// Returns the whole sealed value.
+    fn read(&self, key: &[u8], segments: &Segments) -> Result<Bytes, EngineError> {
+        let addresses = self.addresses();
+        let mut value = self.head.to_vec();
+        value.resize(self.head.len() + addresses.clone().count() * PAGE_BYTES, 0);
+        let read = segments.read(self.address, &mut value[self.head.len()..]);
+        value.truncate(self.head.len() + self.paged_bytes as usize);
+        let value = Bytes::from(value);
+        match read {
+            Ok(()) if format::unseal(Space::Records, key, &value).is_ok() => Ok(value),
+            // Another attempt may succeed.
+            Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
+                Err(EngineError::Io(format!("cannot read {}: {error}", format::describe(Space::Records, key))))
+            }
+            _ => {
+                let cause = segments.diagnose(addresses.end - 1);
+                Err(EngineError::Corrupt { what: format!("{} ({cause})", format::describe(Space::Records, key)) })
+            }
+        }
+    }
+}
+
+/// Returns how many of the last bytes of a sealed value go into pages.
+fn paged_bytes(sealed_bytes: usize) -> usize {
+    let bytes = sealed_bytes.saturating_sub(MIN_HEAD_BYTES);
+    let rest = bytes % PAGE_BYTES;
+    let is_worth_a_page = rest > MAX_SMALL_REST_BYTES && PAGE_BYTES - rest <= sealed_bytes / WASTE_DIVISOR;
+    if is_worth_a_page { bytes } else { bytes - rest }
+}
+
+/// Returns whether a change writes or deletes a body.
+pub fn changes_body(change: &SealedChange) -> bool {
+    change.space == Space::Records && format::is_body(&change.key)
+}
+
+/// The writes that bring one batch of changes into the tree.
+pub struct BodyPlan {
+    /// The changes, with stubs in place of large bodies, and with the values that account for the pages.
+    pub changes: Vec<SealedChange>,
+    /// The pages that have to be durable before the changes, in the order of their addresses.
+    pub pages: Vec<(u64, Bytes)>,
+    /// The state after the batch.
+    pub allocator: Allocator,
+}
+
+impl BodyPlan {
+    /// Plans a batch that has each key at most once. `stored` returns the present value of a key in the tree.
+    pub fn new<'c>(
+        changes: impl Iterator<Item = &'c SealedChange>,
+        allocator: Allocator,
+        stored: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
+    ) -> Self {
+        let mut plan = Self { changes: Vec::new(), pages: Vec::new(), allocator };
+        let mut freed = Vec::new();
+        for change in changes {
+            if !changes_body(change) {
+                plan.changes.push(change.clone());
+                continue;
+            }
+            // A value that cannot be read at the second attempt must still be replaceable. Its pages stay in use then.
+            let old = stored(&change.key)
+                .or_else(|_| stored(&change.key))
+                .inspect_err(|error| tracing::warn!(%error, "cannot free the pages of a replaced record"))
+                .unwrap_or_default();
+            if let Some(stub) = old.and_then(|old| Stub::decode(&change.key, &old)) {
+                push_range(&mut freed, stub.addresses());
+            }
+            let value = change.value.as_ref().map(|sealed| plan.store(&change.key, sealed));
+            plan.changes.push(SealedChange { value, ..change.clone() });
+        }
+        for (key, value) in plan.allocator.account(allocator, &freed) {
+            let value = Some(format::seal(Space::Blocks, &key, &value));
+            plan.changes.push(SealedChange { space: Space::Blocks, key: key.into(), value });
+        }
+        plan
+    }
+
+    /// Gives pages to a sealed body, if it is large enough. Returns the value for the tree.
+    fn store(&mut self, key: &[u8], sealed: &Bytes) -> Bytes {
+        let paged_bytes = paged_bytes(sealed.len());
+        if paged_bytes == 0 {
+            return sealed.clone();
+        }
+        let mut rest = sealed.clone();
+        let head = rest.split_to(sealed.len() - paged_bytes);
+        let stub = Stub { address: self.allocator.next_address, paged_bytes: paged_bytes as u32, head };
+        while !rest.is_empty() {
+            self.pages.push((self.allocator.take_address(), rest.split_to(rest.len().min(PAGE_BYTES))));
+        }
+        stub.encode(key)
+    }
+}
+
+/// Returns the sealed body for a value of the tree. The caller is among [`Segments::body_readers`] from before it has read
+/// that value.
+pub fn whole_body(key: &[u8], stored: Bytes, segments: &Segments) -> Result<Bytes, EngineError> {
+    Stub::decode(key, &stored).map_or(Ok(stored), |stub| stub.read(key, segments))
+}
+
+/// Values in which sealed bodies take the place of the stubs. The user is among [`Segments::body_readers`] from before the
+/// state of the values was fixed.
+pub struct WithBodies<'v, T> {
+    /// The tree, with the pending changes.
+    pub values: &'v T,
+    pub segments: &'v Segments,
+    /// A body may end after [`BODY_HEAD_BYTES`].
+    pub cuts_bodies: bool,
+}
+
+impl<T> WithBodies<'_, T> {
+    fn resolve(&self, space: Space, key: &[u8], stored: Bytes) -> Result<Bytes, EngineError> {
+        match Stub::decode(key, &stored).filter(|_| space == Space::Records) {
+            None => Ok(stored),
+            Some(stub) if self.cuts_bodies => Ok(format::seal(space, key, &stub.head[SEAL_BYTES..MIN_HEAD_BYTES])),
+            Some(stub) => stub.read(key, self.segments),
+        }
+    }
+}
+
+impl<T: KeyValues> KeyValues for WithBodies<'_, T> {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.values.get(space, key)?.map(|stored| self.resolve(space, key, stored)).transpose()
+    }
+
+    fn range(
+        &self,
+        space: Space,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut dyn FnMut(Bytes, Bytes) -> Result<bool, EngineError>,
+    ) -> Result<(), EngineError> {
+        self.values.range(space, start, end, &mut |key, stored| {
+            let value = self.resolve(space, &key, stored)?;
+            visit(key, value)
+        })
+    }
+
+    /// Passes the lengths of stubs as they are. Only the lengths of blocks have a meaning.
+    fn lengths(
+        &self,
+        space: Space,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut dyn FnMut(Bytes, usize) -> Result<bool, EngineError>,
+    ) -> Result<(), EngineError> {
+        self.values.lengths(space, start, end, visit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_waste_little_and_leave_less_than_a_page_in_the_tree() {
+        for bytes in 0..70_000 {
+            let paged = paged_bytes(bytes);
+            assert!(paged.next_multiple_of(PAGE_BYTES) - paged <= bytes / WASTE_DIVISOR, "{bytes}");
+            assert!(paged == 0 || (MIN_HEAD_BYTES..MIN_HEAD_BYTES + PAGE_BYTES).contains(&(bytes - paged)), "{bytes}");
+        }
+        assert_eq!([3000, 3911, 4106, 6000].map(paged_bytes), [0, 3879, 4074, 4096]);
+    }
+}

@@ -1,0 +1,109 @@
+//! Bodies of small files in the segment files of the default engine (R84).
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use pando_osd_core::keys;
+use pando_osd_engine::{Change, EngineError, EngineKind};
+use pando_proto::ShardId;
+
+use crate::extents::{bytes_on_disk, wait_until_at_most};
+use crate::full::random_bytes;
+use crate::store::{PG, Store, put};
+
+const MIB: u64 = 1 << 20;
+/// A body of this size takes four pages.
+const BODY_BYTES: u64 = 16_000;
+/// So many bodies go directly into the tree, without the log.
+const LARGE_COMMIT: u64 = 64;
+
+/// Returns the key of a body. Consecutive numbers are spread over shards.
+pub fn body_key(number: u64) -> Bytes {
+    keys::record(ShardId((number % 61) as u16), &[&[keys::BODY][..], &number.to_be_bytes()].concat())
+}
+
+fn put_bodies(numbers: impl Iterator<Item = u64>, version: u64) -> Vec<Change> {
+    numbers.map(|number| put(&body_key(number), &random_bytes(number + version, BODY_BYTES))).collect()
+}
+
+fn first_segment(store: &Store) -> PathBuf {
+    store.path().join("extents/800000000")
+}
+
+#[test]
+fn r84_bodies_stay_out_of_the_tree_and_return_their_pages() {
+    let mut store = Store::new(EngineKind::Fjall);
+    let extents = |store: &Store| store.path().join("extents");
+    // The first half comes through the log.
+    (0..LARGE_COMMIT).for_each(|number| store.commit(put_bodies(number..number + 1, 0)));
+    store.commit(put_bodies(LARGE_COMMIT..2 * LARGE_COMMIT, 0));
+    store.reopen();
+    assert!((2 * MIB..2 * MIB + MIB / 2).contains(&bytes_on_disk(&extents(&store))));
+    assert!(bytes_on_disk(&store.path().join("fjall/keyspaces")) < MIB / 4);
+    let held = store.engine().held_bytes().unwrap();
+
+    store.commit(put_bodies(0..2 * LARGE_COMMIT, 1000));
+    store.commit((0..2 * LARGE_COMMIT).step_by(2).map(|number| Change::Delete { key: body_key(number) }).collect());
+    store.crash();
+    wait_until_at_most(&extents(&store), MIB + MIB / 2);
+    for number in 0..2 * LARGE_COMMIT {
+        let expected = (number % 2 == 1).then(|| random_bytes(number + 1000, BODY_BYTES).into());
+        assert!(store.engine().get(PG, &body_key(number)).unwrap() == expected, "body {number}");
+    }
+    assert!(store.engine().held_bytes().unwrap() < held);
+}
+
+#[test]
+fn i10_a_body_with_damaged_pages_is_an_error_and_can_be_replaced() {
+    type Damage = fn(PathBuf);
+    let damages: [(&str, Damage); 2] = [
+        ("is missing", |file| fs::remove_file(file).unwrap()),
+        ("has a wrong checksum", |file| {
+            File::options().write(true).open(file).unwrap().write_all_at(b"rot", 9000).unwrap()
+        }),
+    ];
+    for (cause, damage) in damages {
+        let mut store = Store::new(EngineKind::Fjall);
+        store.commit(put_bodies(0..1, 0));
+        store.reopen();
+        damage(first_segment(&store));
+        let engine = store.engine();
+        for error in [engine.get(PG, &body_key(0)).unwrap_err(), engine.scan(PG, b"", b"", 9, 9).unwrap_err()] {
+            let is_named = error.to_string().contains(&format!("extents/800000000 {cause}"));
+            assert!(is_named && matches!(error, EngineError::Corrupt { .. }), "{error}");
+        }
+        let head = random_bytes(0, BODY_BYTES)[..keys::BODY_HEAD_BYTES].to_vec();
+        assert_eq!(
+            engine.scan_heads(PG, b"", b"", 9, 9).unwrap().records,
+            [(body_key(0), head.into())],
+            "no page is read"
+        );
+        store.commit(put_bodies(0..1, 0));
+        store.reopen();
+        assert!(store.engine().get(PG, &body_key(0)).unwrap().unwrap() == random_bytes(0, BODY_BYTES));
+    }
+}
+
+#[test]
+fn r84_a_read_never_meets_the_holes_of_a_replaced_body() {
+    let store = Store::new(EngineKind::Fjall);
+    let version =
+        |number: u8| (0..LARGE_COMMIT).map(|body| put(&body_key(body), &[number; BODY_BYTES as usize])).collect();
+    store.commit(version(1));
+    let engine = store.engine();
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                let page = engine.scan(PG, b"", b"", usize::MAX, usize::MAX).unwrap();
+                assert!(page.records.iter().all(|(_, value)| *value == page.records[0].1));
+                assert_eq!(engine.get(PG, &body_key(7)).unwrap().unwrap().len() as u64, BODY_BYTES);
+            }
+        });
+        (2..120).for_each(|number| store.commit(version(number)));
+        is_done.store(true, Ordering::Relaxed);
+    });
+}
