@@ -25,8 +25,13 @@ use super::disk::Disk;
 use super::messages::{MOUNTS, client_group, client_name};
 use super::programs::Programs;
 use super::sandbox::{Sandbox, child_command};
+use super::status::remove_osd;
 
 const MONS: u32 = 3;
+/// The daemons of each kind are dealt out to so many hosts.
+pub const HOSTS: u32 = 3;
+/// OSDs that faults add in one run.
+pub const MAX_ADDED_OSDS: u32 = 4;
 /// The identities of the run itself and of the mounts, if the cluster is secured.
 const ADMIN: &str = "admin.torture";
 const USER: &str = "torture";
@@ -46,6 +51,14 @@ impl Daemon {
         mons.chain((1..=osds).map(Self::Osd)).chain((0..RANKS).map(Self::Rank)).collect()
     }
 
+    /// Returns the number of the daemon's host, from 1.
+    fn host(self) -> u32 {
+        match self {
+            Self::Mon(id) | Self::Osd(id) => 1 + (id - 1) % HOSTS,
+            Self::Rank(rank) => 1 + rank % HOSTS,
+        }
+    }
+
     /// Returns the name in the daemon's credential.
     fn identity(self) -> String {
         match self {
@@ -56,7 +69,7 @@ impl Daemon {
     }
 
     /// Returns the address in the network of the run, where all ports are free.
-    fn address(self) -> String {
+    pub fn address(self) -> String {
         let port = match self {
             Self::Mon(id) => 7100 + id,
             Self::Osd(id) => 7200 + id,
@@ -97,6 +110,7 @@ pub struct Cluster {
     programs: Programs,
     authority: Option<Authority>,
     osds: u32,
+    dir: PathBuf,
     logs: PathBuf,
 }
 
@@ -113,6 +127,7 @@ impl Cluster {
             programs: programs.clone(),
             authority,
             osds,
+            dir: dir.to_owned(),
             logs: logs.to_owned(),
         };
         for daemon in Daemon::all(osds) {
@@ -143,7 +158,7 @@ impl Cluster {
                 }
                 (&self.programs.mon, launch)
             }
-            Daemon::Osd(_) => (&self.programs.osd, Launch::osd(&mon_addresses(), &daemon.to_string())),
+            Daemon::Osd(_) => (&self.programs.osd, Launch::osd(&mon_addresses(), &format!("host-{}", daemon.host()))),
             Daemon::Rank(rank) => (&self.programs.mds, Launch::rank(&mon_addresses(), rank)),
         };
         let mut command = child_command(program, None);
@@ -178,6 +193,29 @@ impl Cluster {
             self.running.insert(daemon, program);
         }
         Ok(())
+    }
+
+    /// Returns all daemons, also those that do not run.
+    pub fn daemons(&self) -> Vec<Daemon> {
+        Daemon::all(self.osds)
+    }
+
+    pub fn daemons_of_host(&self, host: u32) -> Vec<Daemon> {
+        self.daemons().into_iter().filter(|daemon| daemon.host() == host).collect()
+    }
+
+    /// Starts the OSD with the next number on a new disk.
+    pub fn add_osd(&mut self) -> anyhow::Result<()> {
+        self.osds += 1;
+        let osd = Daemon::Osd(self.osds);
+        self.disks.insert(osd, Disk::create(&self.dir, &osd.to_string()).context("cannot make a disk")?);
+        self.start_missing_daemons()
+    }
+
+    /// Does what the manual says for the dead disk of a killed OSD. The next start of the OSD finds an empty directory.
+    pub fn replace_disk(&self, osd: Daemon) -> anyhow::Result<()> {
+        std::fs::remove_dir_all(self.disk(osd)?.data_dir())?;
+        remove_osd(&self.programs.admin, &osd.address()).with_context(|| format!("cannot remove {osd}"))
     }
 
     fn mount(&mut self, client: usize, dir: PathBuf) -> anyhow::Result<()> {
@@ -229,7 +267,9 @@ impl Cluster {
 
 fn issue_credentials(dir: &Path, osds: u32) -> anyhow::Result<Authority> {
     let authority = Authority::create(dir)?;
-    for name in Daemon::all(osds).into_iter().map(Daemon::identity).chain([ADMIN, USER].map(str::to_owned)) {
+    for name in
+        Daemon::all(osds + MAX_ADDED_OSDS).into_iter().map(Daemon::identity).chain([ADMIN, USER].map(str::to_owned))
+    {
         authority.issue(&name, DEFAULT_LIFETIME)?;
     }
     Ok(authority)

@@ -49,6 +49,10 @@ impl ActiveFault {
                 let root = cluster.mount_points()[*client].join(ROOT.trim_start_matches('/'));
                 active.threads = (0..RANKS).map(|rank| start_killer(root.join(files::journal(rank)))).collect();
             }
+            Fault::HostAway { host, is_killed: true } => cluster.kill_daemons(&cluster.daemons_of_host(*host)),
+            Fault::HostAway { host, .. } => cluster.signal_daemons(&cluster.daemons_of_host(*host), Signal::STOP),
+            Fault::DiskReplaced(osd) => cluster.kill_daemons(&[*osd]),
+            Fault::OsdAdded(_) => cluster.add_osd()?,
         }
         Ok(active)
     }
@@ -67,8 +71,10 @@ impl ActiveFault {
             Fault::Pause(daemons) => cluster.signal_daemons(daemons, Signal::CONT),
             Fault::PauseMount(client) => cluster.signal_mount(*client, Signal::CONT),
             Fault::CutOff(_) => cluster.sandbox.reconnect()?,
-            Fault::Kill(_) | Fault::DiskHang(_) | Fault::DiskFull { .. } | Fault::BusyCpu | Fault::KillAppenders(_) => {
-            }
+            Fault::HostAway { host, .. } => cluster.signal_daemons(&cluster.daemons_of_host(*host), Signal::CONT),
+            Fault::DiskReplaced(osd) => cluster.replace_disk(*osd)?,
+            Fault::Kill(_) | Fault::DiskHang(_) | Fault::DiskFull { .. } => {}
+            Fault::BusyCpu | Fault::KillAppenders(_) | Fault::OsdAdded(_) => {}
         }
         Ok(())
     }

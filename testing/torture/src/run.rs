@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 
 use super::Options;
-use super::cluster::{Cluster, Daemon, distribute_directories, mon_addresses};
+use super::cluster::{Cluster, distribute_directories, mon_addresses};
 use super::faults::ActiveFault;
 use super::messages::{self, CLIENTS, Order, Setup};
 use super::monitor::Monitor;
@@ -214,7 +214,7 @@ impl<'a> Run<'a> {
         self.give_order(Order::Stop)?;
         // After a restart of all daemons, the bytes come from the disks.
         if self.options.faults.contains(&FaultKind::Kill) {
-            self.cause_fault(Fault::Kill(Daemon::all(self.options.osds)), Duration::ZERO)?;
+            self.cause_fault(Fault::Kill(self.cluster.daemons()), Duration::ZERO)?;
         }
         self.shared.announce("each client reads all files");
         self.give_order(Order::Verify)?;

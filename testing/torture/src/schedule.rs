@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use loadgen_harness::content::mix;
 use loadgen_harness::random::{Random, Rounds};
 
-use super::cluster::Daemon;
+use super::cluster::{Daemon, HOSTS, MAX_ADDED_OSDS};
 use super::messages::{CLIENTS, MOUNTS, client_name};
 use super::monitor::Impact;
 
@@ -41,6 +41,12 @@ pub enum FaultKind {
     BusyCpu,
     /// Programs that append to a shared file on a mount are killed, one after the other.
     KillAppenders,
+    /// The mon, the OSDs and the rank of one host get SIGSTOP or SIGKILL together.
+    HostAway,
+    /// An OSD is killed and removed, and a new one starts on an empty disk.
+    DiskReplaced,
+    /// A further OSD starts, and stays.
+    OsdAdded,
 }
 
 /// Fault with its victims.
@@ -54,6 +60,9 @@ pub enum Fault {
     CutOff(usize),
     BusyCpu,
     KillAppenders(usize),
+    HostAway { host: u32, is_killed: bool },
+    DiskReplaced(Daemon),
+    OsdAdded(Daemon),
 }
 
 impl Fault {
@@ -65,6 +74,7 @@ impl Fault {
             Self::CutOff(client) => Some(Impact::CutOff(*client)),
             Self::DiskFull { .. } => Some(Impact::NoSpace),
             Self::Kill(_) | Self::Pause(_) | Self::DiskHang(_) | Self::BusyCpu | Self::KillAppenders(_) => None,
+            Self::HostAway { .. } | Self::DiskReplaced(_) | Self::OsdAdded(_) => None,
         }
     }
 }
@@ -81,6 +91,11 @@ impl fmt::Display for Fault {
             Self::CutOff(client) => write!(f, "cut-off {}", client_name(*client)),
             Self::BusyCpu => f.write_str("busy-cpu"),
             Self::KillAppenders(client) => write!(f, "kill-appenders {}", client_name(*client)),
+            Self::HostAway { host, is_killed } => {
+                write!(f, "host-away {host}, {}", if *is_killed { "killed" } else { "paused" })
+            }
+            Self::DiskReplaced(osd) => write!(f, "disk-replaced {osd}"),
+            Self::OsdAdded(osd) => write!(f, "osd-added {osd}"),
         }
     }
 }
@@ -98,7 +113,9 @@ pub struct PlannedFault {
 pub struct Schedule {
     random: Random,
     kinds: Rounds<FaultKind>,
+    /// The OSDs after the faults so far.
     osds: u32,
+    max_osds: u32,
     long_duration: Duration,
     may_end_sessions: bool,
 }
@@ -109,6 +126,7 @@ impl Schedule {
             random: Random::new(mix(seed, u64::MAX)),
             kinds: Rounds::new(kinds),
             osds,
+            max_osds: osds + MAX_ADDED_OSDS,
             long_duration: stall_limit + LONG_FAULT_EXCESS,
             may_end_sessions: run_duration >= LONG_RUN,
         }
@@ -145,6 +163,17 @@ impl Schedule {
             (FaultKind::CutOff, choice) => Fault::CutOff(choice as usize % CLIENTS),
             (FaultKind::BusyCpu, _) => Fault::BusyCpu,
             (FaultKind::KillAppenders, _) => Fault::KillAppenders(self.random.below(MOUNTS as u64) as usize),
+            (FaultKind::HostAway, choice) => {
+                Fault::HostAway { host: 1 + self.random.below(HOSTS.into()) as u32, is_killed: choice % 2 == 0 }
+            }
+            (FaultKind::OsdAdded, _) if self.osds < self.max_osds => {
+                self.osds += 1;
+                Fault::OsdAdded(Daemon::Osd(self.osds))
+            }
+            // A cluster that cannot grow further gets its new OSD in the place of an old one.
+            (FaultKind::DiskReplaced | FaultKind::OsdAdded, _) => {
+                Fault::DiskReplaced(self.choose_daemons(1, is_osd)[0])
+            }
         }
     }
 }
@@ -184,7 +213,7 @@ mod tests {
             let name = kind.to_possible_value().unwrap().get_name().to_owned();
             let is_of_kind = |planned: &PlannedFault| planned.fault.to_string().starts_with(&name);
             assert!(plan(kinds, 3).iter().any(is_of_kind), "{name}");
-            assert!(plan(&[*kind], 3).iter().all(is_of_kind), "{name}");
+            assert!(plan(&[*kind], 3).iter().take(MAX_ADDED_OSDS as usize).all(is_of_kind), "{name}");
         }
         assert_eq!(plan(&[], 1), []);
     }

@@ -2,8 +2,10 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use loadgen_harness::leftovers::run_tool;
 use serde::Deserialize;
 
 use super::cluster::mon_addresses;
@@ -11,6 +13,9 @@ use super::sandbox::child_command;
 
 /// Longest wait of `pando status` for the mons, in seconds.
 const STATUS_TIMEOUT_SECONDS: &str = "5";
+/// Longest time until a killed OSD counts as down.
+const DOWN_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Parts of the output of `pando --json status`.
 #[derive(Debug, Deserialize)]
@@ -33,11 +38,33 @@ struct Health {
     problems: Vec<String>,
 }
 
+/// Parts of a line of `pando --json osd ls`.
+#[derive(Deserialize)]
+struct Osd {
+    id: u32,
+    address: String,
+    state: String,
+}
+
 /// Returns the command `pando` for the cluster of the run.
 pub fn admin_command(pando: &Path) -> Command {
     let mut command = child_command(pando, None);
     command.args(["--mons", &mon_addresses()]);
     command
+}
+
+/// Runs `pando osd rm` for the killed OSD with this address, as soon as the mons know that it is down.
+pub fn remove_osd(pando: &Path, address: &str) -> anyhow::Result<()> {
+    let deadline = Instant::now() + DOWN_TIMEOUT;
+    loop {
+        let listing = admin_command(pando).args(["--json", "osd", "ls"]).output()?;
+        let mut osds = serde_json::Deserializer::from_slice(&listing.stdout).into_iter::<Osd>().map_while(Result::ok);
+        if let Some(osd) = osds.find(|osd| osd.address == address && osd.state == "down") {
+            return Ok(run_tool(admin_command(pando).args(["osd", "rm", &osd.id.to_string()]))?);
+        }
+        anyhow::ensure!(Instant::now() < deadline, "`pando osd ls` does not show it as down");
+        std::thread::sleep(POLL_INTERVAL);
+    }
 }
 
 impl Status {
