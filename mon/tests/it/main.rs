@@ -3,6 +3,7 @@
 mod activity;
 mod forged_messages;
 mod group;
+mod large_map;
 mod leases;
 mod members;
 mod refusals;
