@@ -2,6 +2,7 @@
 
 mod check;
 mod data;
+mod grow;
 mod inline_limit;
 mod ranks;
 mod sharing;
@@ -57,6 +58,8 @@ enum Command {
     RandomWrite(data::RandomWriteArgs),
     /// Writes until the target is full, deletes everything, and does it again. Shows the rate by fill level.
     Fill(data::FillArgs),
+    /// Grows one tree of small files tenfold again and again, on real daemons, and measures the cost at each size.
+    Grow(grow::GrowArgs),
     /// Measures the limits of this machine, and how close Pando comes to them.
     Floor(FloorArgs),
     /// Runs a fixed experiment, and prints its table.
@@ -314,6 +317,7 @@ impl Cli {
             Command::Stream(args) => args.run(),
             Command::RandomWrite(args) => args.run(),
             Command::Fill(args) => args.run(),
+            Command::Grow(args) => args.run(),
             Command::Floor(args) => args.run(),
             Command::Experiment(command) => command.run(),
             Command::Migrate(args) => args.run(),

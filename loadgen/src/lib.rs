@@ -10,6 +10,7 @@ pub mod compare;
 pub mod data;
 mod figures;
 pub mod floor;
+pub mod grow;
 pub mod inline_limit;
 pub mod many_clients;
 pub mod model;

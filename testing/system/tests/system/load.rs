@@ -3,6 +3,7 @@
 mod crash;
 mod data;
 mod faulty;
+mod grow;
 mod inline_limit;
 mod interrupted;
 mod lost_mons;
