@@ -28,7 +28,7 @@ pub(super) struct TortureArgs {
     /// Longest time for a call while enough copies work. Long faults last 5 s longer.
     #[arg(long, default_value = "20", value_parser = duration::within(SECOND, SECOND..=10 * MINUTE))]
     stall_seconds: Duration,
-    /// Number of OSDs. Each has a disk of its own, and three of them have a copy of each byte.
+    /// Number of OSDs at the start. Each has a disk of its own, and three of them have a copy of each byte.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(4..=16))]
     osds: u32,
     /// Directory with pando, pando-mon, pando-osd and pando-mds [default: that of loadgen]. With `mon=`, `osd=`,

@@ -56,7 +56,8 @@ pub struct Cluster<'o> {
 impl<'o> Cluster<'o> {
     pub fn start(options: &'o Options) -> anyhow::Result<Self> {
         let dir = Scratch::new(options.data.as_deref())?;
-        let mons = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+        // The port has to stay free while the mon is down.
+        let mons = format!("127.0.0.1:{}", pando_test_support::ports::reserve_port());
         let mut cluster = Self { running: BTreeMap::new(), peak_bytes: BTreeMap::new(), mons, options, dir };
         let pools = format!("--bootstrap --replicas {} --expected-osds {}", options.replicas, options.osds);
         run_tool(&mut cluster.launch(Daemon::Mon).words(&pools).command()?).context("cannot create the cluster")?;

@@ -14,6 +14,7 @@ use std::collections::hash_map::Entry;
 
 use bytes::Bytes;
 use pando_proto::mds::{DataHome, DentryRecord, FileKind, InodeRecord};
+use pando_proto::random::GOLDEN;
 use pando_proto::{Error, Ino, ShardId};
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -45,7 +46,7 @@ impl Part {
 
     /// Returns the part of an inode. The multiplication mixes all bits of the number into the highest byte.
     pub fn of(ino: Ino) -> Self {
-        Self(ino.0.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()[0])
+        Self(ino.0.wrapping_mul(GOLDEN).to_be_bytes()[0])
     }
 
     /// Returns the different parts that need a record. A dentry concerns its directory, and the inode that it names.

@@ -213,7 +213,11 @@ mod tests {
             let name = kind.to_possible_value().unwrap().get_name().to_owned();
             let is_of_kind = |planned: &PlannedFault| planned.fault.to_string().starts_with(&name);
             assert!(plan(kinds, 3).iter().any(is_of_kind), "{name}");
-            assert!(plan(&[*kind], 3).iter().take(MAX_ADDED_OSDS as usize).all(is_of_kind), "{name}");
+            let alone = plan(&[*kind], 3);
+            let (own, rest) =
+                alone.split_at(if *kind == FaultKind::OsdAdded { MAX_ADDED_OSDS as usize } else { alone.len() });
+            assert!(own.iter().all(is_of_kind), "{name}");
+            assert!(rest.iter().all(|planned| matches!(planned.fault, Fault::DiskReplaced(_))), "{name}");
         }
         assert_eq!(plan(&[], 1), []);
     }
