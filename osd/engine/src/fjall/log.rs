@@ -138,6 +138,17 @@ impl WriteAheadLog {
         self.offset + (HEAD_BYTES + bytes).next_multiple_of(BLOCK_BYTES) <= SEGMENT_BYTES
     }
 
+    /// Returns the bytes by which the file grows for an entry with so many bytes of items.
+    pub fn growth_for(&self, bytes: usize) -> u64 {
+        let end = self.next_offset() + (HEAD_BYTES + bytes).next_multiple_of(BLOCK_BYTES) as u64;
+        end.saturating_sub(self.length).next_multiple_of(GROWTH_BYTES as u64)
+    }
+
+    /// Returns the offset of the next entry in the file.
+    fn next_offset(&self) -> u64 {
+        (BLOCK_BYTES + self.segment * SEGMENT_BYTES + self.offset) as u64
+    }
+
     /// Begins the other segment. All changes in it must be in the tree.
     pub fn switch_segment(&mut self) {
         self.segment = 1 - self.segment;
@@ -151,7 +162,7 @@ impl WriteAheadLog {
     /// [`EngineError::Full`] if the file cannot grow; nothing was written. After other errors, it is unknown what is on
     /// the disk.
     pub fn append(&mut self, changes: &SealedChanges) -> Result<(), EngineError> {
-        let offset = (BLOCK_BYTES + self.segment * SEGMENT_BYTES + self.offset) as u64;
+        let offset = self.next_offset();
         let length = HEAD_BYTES + changes.buffer.len();
         let padded = length.next_multiple_of(BLOCK_BYTES);
         self.grow(offset + padded as u64)?;

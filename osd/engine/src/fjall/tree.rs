@@ -52,6 +52,8 @@ const MAX_JOURNAL_BYTES: u64 = 256 << 20;
 
 /// Free bytes that a commit leaves beside those that fjall's workers need.
 const MARGIN_BYTES: u64 = 2 << 20;
+/// A batch with deletes leaves only so many, so that it still fits when writes have taken all they can.
+const DELETE_MARGIN_BYTES: u64 = 1 << 20;
 /// The time for which commits leave the space alone that merges need.
 const MERGE_SPACE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -207,6 +209,7 @@ impl Tree {
         let mut batch = self.store.database.batch().durability(Some(PersistMode::SyncData));
         let mut written = 0;
         let mut records = 0;
+        let mut deleted_key_bytes = 0;
         for SealedChange { space, key, value } in changes {
             match value {
                 Some(value) => {
@@ -216,6 +219,7 @@ impl Tree {
                 }
                 None => {
                     records += u64::from(*space == Space::Records);
+                    deleted_key_bytes += key.len() as u64;
                     batch.remove(self.space(*space), &key[..]);
                 }
             }
@@ -228,7 +232,8 @@ impl Tree {
             return Ok(());
         }
         // The data is written into the journal, and later into a table.
-        self.claim_space(2 * written)?;
+        let margin = if deleted_key_bytes > 0 { DELETE_MARGIN_BYTES + 2 * deleted_key_bytes } else { MARGIN_BYTES };
+        self.claim_with_margin(2 * written + margin.min(MARGIN_BYTES))?;
         // The counter of deleted data is in the batch too, so that the collector knows the garbage after a crash.
         let activity = self.collector.activity();
         let newly_deleted = DeletedData { block_bytes: replaced_bytes, records };
@@ -264,9 +269,19 @@ impl Tree {
     /// Refuses to take so many bytes of the disk if fjall's workers would lack space then. A failed write of a worker
     /// makes the database unusable until it is opened again.
     pub(super) fn claim_space(&self, bytes: u64) -> Result<(), EngineError> {
+        self.claim_with_margin(bytes + MARGIN_BYTES)
+    }
+
+    /// Returns whether [`claim_space`](Self::claim_space) would grant so many bytes at once. Nothing waits or changes.
+    pub(super) fn can_spare(&self, bytes: u64) -> bool {
+        let wanted = bytes + MARGIN_BYTES + self.store.worker_bytes();
+        self.store.reserve.usage().is_ok_and(|usage| usage.free_bytes() >= wanted)
+    }
+
+    /// Claims the bytes of a commit, which include its margin.
+    fn claim_with_margin(&self, commit: u64) -> Result<(), EngineError> {
         self.store.wait_for_workers()?;
         let free_bytes = self.store.reserve.usage()?.free_bytes();
-        let commit = bytes + MARGIN_BYTES;
         let wanted = commit + self.store.worker_bytes();
         let mut full_since = self.full_since.lock();
         if free_bytes >= wanted {

@@ -92,6 +92,15 @@ impl CommitWriter {
         } else if self.buffered.pending().newest.len() >= MAX_PENDING {
             self.buffered.request_flush(self.log.last());
         }
+        // The log never shrinks, and its deletes free nothing before they are in the tree. So the log grows only if the
+        // pending changes, and those that fill the new part, can still be written there.
+        let growth = self.log.growth_for(changes.buffer.len());
+        if growth > 0 {
+            let pending = self.buffered.pending().bytes() as u64;
+            if !self.buffered.tree.can_spare(growth + 2 * (pending + growth)) {
+                return Err(EngineError::Full);
+            }
+        }
         self.log.append(changes)
     }
 

@@ -127,7 +127,7 @@ fn delete_all(mib: u64, kind: Kind, restart: Restart) {
 }
 
 /// Fills the rest of the disk with another file.
-fn fill_up(disk: &SmallDisk) -> PathBuf {
+pub fn fill_up(disk: &SmallDisk) -> PathBuf {
     let path = disk.path().join("other");
     let mut file = File::create(&path).unwrap();
     while file.write_all(&[1; 4096]).is_ok() {}

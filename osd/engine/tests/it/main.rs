@@ -11,6 +11,7 @@ mod directory;
 mod extents;
 mod file;
 mod full;
+mod last_space;
 mod log;
 mod model;
 mod random;

@@ -122,7 +122,9 @@ impl Store {
         }
         // The new batch makes the newest snapshot newer than all replaced files. It is left out if it would have to wait,
         // because the merges for which it waits may need the space.
-        if is_behind(&self.headers) || self.put_own(OWN_KEYS.marker, &[]).is_ok() {
+        // It is tried however little space is left: if it fails, the database is opened again, which deletes the files too.
+        let _ = self.reserve.provide(MARKER_BYTES + self.database.write_buffer_size());
+        if is_behind(&self.headers) || self.commit_own(OWN_KEYS.marker, &[]).is_ok() {
             self.delete_replaced_files();
         }
     }
@@ -154,6 +156,10 @@ impl Store {
         if !self.has_space() {
             return Err(EngineError::Full);
         }
+        self.commit_own(key, value)
+    }
+
+    fn commit_own(&self, key: &'static [u8], value: &[u8]) -> Result<(), EngineError> {
         self.check()?;
         let mut batch = self.database.batch().durability(Some(PersistMode::SyncData));
         batch.insert(&self.headers, key, value);

@@ -1,7 +1,9 @@
+use std::io::Write as _;
 use std::path::Path;
 use std::sync::mpsc;
 
 use lsm_tree::compaction::MoveDown;
+use pando_test_support::disk::SmallDisk;
 use pando_test_support::wait::DEADLINE;
 
 use super::super::Tree;
@@ -77,6 +79,21 @@ fn i9_replaced_files_are_released_without_a_wait_for_merges() {
     store.release_replaced();
     assert_eq!(store.headers.tree.l0_run_count(), STOPPING_RUNS, "nothing was merged");
     assert!(store.headers.tree.version_free_list_len() < STOPPING_RUNS);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn i9_replaced_files_are_released_although_their_merge_has_filled_the_disk() {
+    let Some(disk) = SmallDisk::mount(16) else { return };
+    let store = open(&disk.path().join("tree"));
+    store.put_own(OWN_KEYS.collected, b"value").unwrap();
+    add_table(&store, b"older");
+    add_table(&store, b"newer");
+    store.headers.tree.major_compact(store.table_bytes, 0).unwrap();
+    let mut other = std::fs::File::create(disk.path().join("other")).unwrap();
+    while other.write_all(&[1; 4096]).is_ok() {}
+    store.release_replaced();
+    assert_eq!(store.headers.tree.version_free_list_len(), 0);
 }
 
 #[test]
