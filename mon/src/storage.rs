@@ -314,9 +314,18 @@ impl RaftStorage {
     }
 
     /// Records the members of the group after an applied change of members.
-    pub(crate) fn set_members(&mut self, applied: Position, map: Arc<ClusterMap>, members: ConfState) {
+    ///
+    /// The commit index becomes durable, so that a start applies the change again. The earlier members may have no
+    /// majority by then, and could not tell this mon of the commit (R45).
+    pub(crate) fn persist_members(
+        &mut self,
+        applied: Position,
+        map: Arc<ClusterMap>,
+        members: ConfState,
+    ) -> Result<(), Error> {
         self.set_applied(applied, map);
         self.conf_state = members;
+        self.persist(Vec::new(), None, &Snapshot::default()).map(drop)
     }
 
     /// Records a higher commit index. The next write makes it durable.

@@ -125,7 +125,7 @@ impl Node {
             };
             // If the command fails, the members stay the same.
             if let Some(change) = members.filter(|_| result.is_ok()) {
-                self.apply_members(&change);
+                self.apply_members(&change)?;
             }
             self.complete(&entry, result);
         }

@@ -224,11 +224,12 @@ impl Node {
     }
 
     /// Applies the change of members in the last applied entry.
-    pub(super) fn apply_members(&mut self, change: &ConfChangeV2) {
+    pub(super) fn apply_members(&mut self, change: &ConfChangeV2) -> Result<(), crate::Error> {
         match self.raw.apply_conf_change(change) {
-            Ok(members) => self.raw.mut_store().set_members(self.applied, self.map.clone(), members),
+            Ok(members) => self.raw.mut_store().persist_members(self.applied, self.map.clone(), members)?,
             Err(error) => tracing::error!(%error, "a change of the mons makes no group and was left out"),
         }
+        Ok(())
     }
 
     /// Refuses the removal of a mon after which the group would have no running majority.

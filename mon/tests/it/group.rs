@@ -103,6 +103,22 @@ async fn a_mon_that_lost_its_disk_joins_again_after_it_was_replaced() {
     group.stop().await;
 }
 
+/// The last entry of the log gives a mon its vote, so no later write records that the entry is committed.
+#[tokio::test]
+async fn r45_a_new_voter_counts_after_a_power_cut_that_the_leader_does_not_survive() {
+    let mut group = Group::start(1000).await;
+    let leader = group.client().admin().status().await.unwrap().leader_id;
+    let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    for id in others.iter().chain([&leader]) {
+        group.stop_mon(*id).await;
+    }
+    for id in others {
+        group.start_mon(id).await;
+    }
+    group.status_when(|status| status.leader_id != leader).await;
+    group.stop().await;
+}
+
 /// An outdated mon and a mon with an empty disk are a majority in number, but lack entries that the group has
 /// committed.
 #[tokio::test]
