@@ -24,6 +24,8 @@ use super::status::{Status, admin_command};
 
 /// Longest time from the end of a fault until all copies are complete, and `pando status` names no problem.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Longest such time after a disk was added or replaced. Copies then move between hosts, slowly enough to leave the disks to clients.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
 const FSCK_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_WAIT_FOR_WRITE: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -176,6 +178,7 @@ impl<'a> Run<'a> {
         if let Some(impact) = fault.impact() {
             self.shared.lock().begin_impact(impact);
         }
+        let moves_copies = matches!(fault, Fault::DiskReplaced(_) | Fault::OsdAdded(_));
         self.active_fault = Some(ActiveFault::begin(fault, &mut self.cluster)?);
         self.shared.announce(&description);
         let end = self.shared.now() + duration;
@@ -188,12 +191,12 @@ impl<'a> Run<'a> {
         }
         self.shared.lock().end_impact(self.shared.now());
         self.shared.log("the fault has ended");
-        self.wait_for_recovery()?;
+        self.wait_for_recovery(if moves_copies { MOVE_TIMEOUT } else { RECOVERY_TIMEOUT })?;
         distribute_directories().map_err(|error| self.fail("move of the subtrees", "success", format!("{error:#}")))
     }
 
-    fn wait_for_recovery(&self) -> Result<(), Abort> {
-        let deadline = self.shared.now() + RECOVERY_TIMEOUT;
+    fn wait_for_recovery(&self, timeout: Duration) -> Result<(), Abort> {
+        let deadline = self.shared.now() + timeout;
         loop {
             let status = Status::ask(&self.options.programs.admin);
             if status.is_ok_and(|status| status.is_complete() && !status.names_problem()) {
@@ -201,7 +204,7 @@ impl<'a> Run<'a> {
                 return Ok(());
             }
             if self.shared.now() > deadline {
-                let expected = format!("a healthy cluster within {} s", RECOVERY_TIMEOUT.as_secs());
+                let expected = format!("a healthy cluster within {} s", timeout.as_secs());
                 return Err(self.fail("recovery", &expected, self.status_summary()));
             }
             let next = self.shared.now() + STATUS_INTERVAL;
@@ -218,7 +221,7 @@ impl<'a> Run<'a> {
         }
         self.shared.announce("each client reads all files");
         self.give_order(Order::Verify)?;
-        self.wait_for_recovery()?;
+        self.wait_for_recovery(RECOVERY_TIMEOUT)?;
         self.run_fsck()
     }
 

@@ -86,8 +86,10 @@ impl Status {
 
     /// Returns true if the answer says that something is wrong, and what.
     pub fn names_problem(&self) -> bool {
+        // The run itself restarts OSDs that often. The warning stays for minutes, and explains no wait.
+        let counts = |problem: &String| !problem.contains("restarts again and again");
         match &self.health {
-            Some(health) => !health.is_healthy && !health.problems.is_empty(),
+            Some(health) => !health.is_healthy && health.problems.iter().any(counts),
             None => !self.is_complete() || !self.warnings.is_empty(),
         }
     }
