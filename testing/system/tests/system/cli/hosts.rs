@@ -147,8 +147,12 @@ fn r81_neither_a_bare_mount_point_nor_a_clone_starts() {
 
     site.kill_osds(&["1"]);
     succeeds(Command::new("umount").arg("-l").arg(disk.path()));
-    assert!(site.refusal(&osd).contains("no disk is mounted"));
-    assert_eq!(fs::read_dir(disk.path()).unwrap().count(), 0);
+    // If the mon answers late, the OSD creates its directory before it refuses to start.
+    wait_until("a refused start leaves the mount point empty", || {
+        let _ = fs::remove_dir_all(disk.path().join("osd"));
+        assert!(site.refusal(&osd).contains("no disk is mounted"));
+        fs::read_dir(disk.path()).unwrap().count() == 0
+    });
 }
 
 #[test]

@@ -17,6 +17,8 @@ pub struct Site {
     pub mons: String,
     /// The running daemons by their names.
     pub daemons: BTreeMap<String, Process>,
+    /// The address at which each daemon has served last.
+    addresses: BTreeMap<String, String>,
     dir: tempfile::TempDir,
 }
 
@@ -24,7 +26,8 @@ impl Site {
     /// Starts the mon and the rank. The flags describe the pools.
     pub fn start(pool_flags: &str) -> Self {
         let mons = format!("127.0.0.1:{}", reserve_port());
-        let mut site = Self { mons, daemons: BTreeMap::new(), dir: tempfile::tempdir().unwrap() };
+        let dir = tempfile::tempdir().unwrap();
+        let mut site = Self { mons, daemons: BTreeMap::new(), addresses: BTreeMap::new(), dir };
         let mon = Launch::mon().option("--listen", &site.mons).option("--data-dir", site.path("mon"));
         let flags = mon.clone().words(pool_flags).args;
         create_cluster(&flags.into_iter().map(|flag| flag.into_string().unwrap()).collect::<Vec<_>>()).unwrap();
@@ -56,7 +59,9 @@ impl Site {
     /// Starts a daemon, and waits until it serves.
     pub fn run(&mut self, name: &str, launch: &Launch) {
         let process = self.spawn(name, launch);
-        wait_until_serving(&process).unwrap_or_else(|error| panic!("{name}: {error}: {}", self.log(name)));
+        let address =
+            wait_until_serving(&process).unwrap_or_else(|error| panic!("{name}: {error}: {}", self.log(name)));
+        self.addresses.insert(name.to_owned(), address.to_string());
         self.daemons.insert(name.to_owned(), process);
     }
 
@@ -83,10 +88,11 @@ impl Site {
 
     /// Kills OSDs, and waits until the mon knows that.
     pub fn kill_osds(&mut self, names: &[&str]) {
-        let running = |site: &Self| site.list("osd ls").iter().filter(|osd| osd["state"] == "up").count();
-        let left = running(self) - names.len();
         names.iter().for_each(|name| self.daemons.remove(*name).unwrap().kill());
-        wait_until("the OSDs are down", || running(self) == left);
+        let is_killed = |osd: &&Value| names.iter().any(|name| osd["address"] == self.addresses[*name]);
+        wait_until("the OSDs are down", || {
+            self.list("osd ls").iter().filter(is_killed).filter(|osd| osd["state"] != "up").count() >= names.len()
+        });
     }
 
     /// Runs `pando` with arguments that are separated by spaces.
