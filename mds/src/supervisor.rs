@@ -88,7 +88,9 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: Ra
     let mut owned = BTreeSet::new();
     loop {
         let current = map.current();
-        if !context.registry.shutdown.is_stopping() {
+        // Another thread may ask for the stop at any time. With a second look below, nothing would wait for that request.
+        let is_stopping = context.registry.shutdown.is_stopping();
+        if !is_stopping {
             for subtree in owned_subtrees(&current, &context.deps) {
                 let root = current.subtrees.get(&subtree).map_or(Ino(0), |subtree| subtree.root);
                 if context.warm_caches.is_expected(root) || !owned.insert(subtree) {
@@ -129,7 +131,7 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: Ra
                 }
                 tokio::time::sleep(BUDGET_CHECK_INTERVAL).await;
             }
-            () = context.registry.shutdown.stopped(), if !context.registry.shutdown.is_stopping() => {}
+            () = context.registry.shutdown.stopped(), if !is_stopping => {}
         }
     }
 }
