@@ -95,6 +95,9 @@ pub struct Tree {
     dir: PathBuf,
     /// The time since which commits are refused for lack of space.
     full_since: Mutex<Option<Instant>>,
+    /// The state before the batch that is being written. A new snapshot could have a part of that batch, because each
+    /// new table of fjall's workers makes all earlier sequence numbers visible.
+    before_batch: Mutex<Option<Snapshot>>,
 }
 
 impl Tree {
@@ -157,7 +160,7 @@ impl Tree {
             tracing::warn!(%error, "the old journal stays until its content can be written into tables");
         }
         let collector = Collector::start(store.clone())?;
-        Ok(Self { collector, store, dir: dir.to_owned(), full_since: Mutex::default() })
+        Ok(Self { collector, store, dir: dir.to_owned(), full_since: Mutex::default(), before_batch: Mutex::default() })
     }
 
     /// Writes the memtables into tables now, so that later reads come from there. For tests and measurements.
@@ -174,7 +177,9 @@ impl Tree {
 
     /// Returns the current state of the tree.
     pub(super) fn snapshot(&self) -> TreeSnapshot<'_> {
-        TreeSnapshot { tree: self, snapshot: self.store.database.snapshot() }
+        // The lock keeps a batch from beginning before the snapshot is taken.
+        let before_batch = self.before_batch.lock();
+        TreeSnapshot { tree: self, snapshot: before_batch.clone().unwrap_or_else(|| self.store.database.snapshot()) }
     }
 
     fn space(&self, space: Space) -> &Keyspace {
@@ -243,7 +248,10 @@ impl Tree {
         }
         // The batch gets this number or a later one.
         let next = Position { journal: position.journal(), batch: self.store.database.seqno() };
-        batch.commit().map_err(|error| match engine_error(error) {
+        *self.before_batch.lock() = Some(self.store.database.snapshot());
+        let outcome = batch.commit();
+        *self.before_batch.lock() = None;
+        outcome.map_err(|error| match engine_error(error) {
             // `Corrupt` would mean that nothing was done, and only staging can say that.
             EngineError::Corrupt { what } => EngineError::Io(format!("cannot write to {what}")),
             other => other,
@@ -438,3 +446,6 @@ fn engine_error(error: fjall::Error) -> EngineError {
         _ => EngineError::Io(error.to_string()),
     }
 }
+
+#[cfg(test)]
+mod tests;
