@@ -24,7 +24,7 @@ use super::status::{Status, admin_command};
 
 /// Longest time from the end of a fault until all copies are complete, and `pando status` names no problem.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
-/// Longest such time after a disk was added or replaced. Copies then move between hosts, slowly enough to leave the disks to clients.
+/// Longest recovery after a disk was added or replaced. Copies then move between hosts, with pauses for the clients.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
 const FSCK_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_WAIT_FOR_WRITE: Duration = Duration::from_secs(10);

@@ -52,7 +52,7 @@ const MAX_JOURNAL_BYTES: u64 = 256 << 20;
 
 /// Free bytes that a commit leaves beside those that fjall's workers need.
 const MARGIN_BYTES: u64 = 2 << 20;
-/// A batch with deletes leaves only so many, so that it still fits when writes have taken all they can.
+/// The smaller margin of a batch with deletes, which has to fit when writes have taken all they can.
 const DELETE_MARGIN_BYTES: u64 = 1 << 20;
 /// The time for which commits leave the space alone that merges need.
 const MERGE_SPACE_TIMEOUT: Duration = Duration::from_secs(2);

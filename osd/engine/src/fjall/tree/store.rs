@@ -122,7 +122,8 @@ impl Store {
         }
         // The new batch makes the newest snapshot newer than all replaced files. It is left out if it would have to wait,
         // because the merges for which it waits may need the space.
-        // It is tried however little space is left: if it fails, the database is opened again, which deletes the files too.
+        // A lack of space does not stop the batch. After a failed write, the database is opened again, which deletes the
+        // files too.
         let _ = self.reserve.provide(MARKER_BYTES + self.database.write_buffer_size());
         if is_behind(&self.headers) || self.commit_own(OWN_KEYS.marker, &[]).is_ok() {
             self.delete_replaced_files();
