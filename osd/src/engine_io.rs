@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pando_osd_core::PageRange;
 use pando_proto::{Error, PgId, Reason};
 
 use crate::Config;
 use crate::engine::commit::Limits;
 use crate::engine::{Change, Engine, EngineError, GroupCommit, ReadPool, Transaction};
+use crate::pg::content;
 use crate::pg::fetch::engine_error;
-
-/// Objects that one commit of [`EngineIo::forget_objects`] deletes.
-const MAX_FORGOTTEN_OBJECTS: usize = 64;
 
 /// Access to an engine from the network thread.
 #[derive(Clone)]
@@ -56,13 +55,17 @@ impl EngineIo {
 
     /// Deletes all objects of a placement group.
     pub async fn forget_objects(&self, pg: PgId) -> Result<(), Error> {
-        let mut after = None;
-        loop {
-            let listing = self.reads.run(move |engine| engine.list_objects(pg, after, MAX_FORGOTTEN_OBJECTS));
-            let objects = listing.await.map_err(engine_error)?;
-            let Some((last, _)) = objects.last() else { return Ok(()) };
-            after = Some(*last);
-            self.commit(pg, objects.into_iter().map(|(object, _)| Change::Forget { object }).collect()).await?;
+        self.delete(pg, PageRange::Objects { after: None, through: None }).await
+    }
+
+    /// Deletes a range of a placement group, in commits of bounded size (R85).
+    pub async fn delete(&self, pg: PgId, whole: PageRange) -> Result<(), Error> {
+        let mut rest = Some(whole.clone());
+        while let Some(range) = rest {
+            let names = self.reads.run(move |engine| content::names(engine, pg, range)).await.map_err(engine_error)?;
+            rest = names.rest_of(&whole);
+            self.commit(pg, names.deletion()).await?;
         }
+        Ok(())
     }
 }

@@ -11,6 +11,7 @@
 //! | `log` | undecided and recent entries of the log |
 //! | `journal`, `span` | which parts each write has changed, and the patch that brings them to another copy (R78) |
 //! | `progress` | how far the sync of a copy has come (R79) |
+//! | `names` | the first names in a range, for its deletion in steps (R85) |
 //! | `fence` | which batches enter a shard (R2) |
 //! | `session`, `object` | which mutations of objects are applied (R22) |
 //! | `access` | which sessions and tokens may use objects (R54, R55) |
@@ -29,6 +30,7 @@ mod journal;
 pub mod keys;
 mod log;
 mod message;
+mod names;
 mod object;
 mod pg;
 mod position;
@@ -45,6 +47,7 @@ pub use fence::{Admission, Fence};
 pub use message::{
     Body, CopyStatus, Cursor, Entry, LAST_OBJECT, Message, ObjectCopy, Page, PageQuery, PageRange, Part, change_object,
 };
+pub use names::Names;
 pub use object::{check_read_generation, effective_header};
 pub use pg::{FailureScope, Pg, Status, install_changes};
 pub use position::{Position, Stored};

@@ -173,22 +173,23 @@ impl PageRange {
         }
     }
 
+    pub(crate) fn contains_record(&self, key: &Bytes) -> bool {
+        matches!(self, Self::Records { start, end } if start <= key && (end.is_empty() || key < end))
+    }
+
+    pub(crate) fn contains_object(&self, object: ObjectKey) -> bool {
+        let Self::Objects { after, through } = self else { return false };
+        after.is_none_or(|after| after < object) && through.is_none_or(|through| object <= through)
+    }
+
     /// Returns whether a change concerns the range.
     pub(crate) fn is_touched_by(&self, change: &Change) -> bool {
         match (self, change) {
-            (Self::Records { start, end }, Change::Put { key, .. } | Change::Delete { key }) => {
-                start <= key && (end.is_empty() || key < end)
-            }
+            (_, Change::Put { key, .. } | Change::Delete { key }) => self.contains_record(key),
             (Self::Records { start, end }, Change::DeleteRange { start: from, end: to }) => {
                 (end.is_empty() || from < end) && (to.is_empty() || start < to)
             }
-            (Self::Objects { after, through }, change) => match change_object(change) {
-                Some(object) => {
-                    after.is_none_or(|after| after < object) && through.is_none_or(|through| object <= through)
-                }
-                None => false,
-            },
-            _ => false,
+            _ => change_object(change).is_some_and(|object| self.contains_object(object)),
         }
     }
 }

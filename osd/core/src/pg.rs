@@ -16,8 +16,10 @@
 //! | `inspect` | one step of a scrub: all members read a page, and a good copy replaces the others |
 //! | `unreadable` | own content that the primary cannot read: retries, then stepping down |
 //! | `member` | a copy that follows a primary |
+//! | `discard` | deletion of a copy that other OSDs have taken over |
 
 mod configure;
+mod discard;
 mod gc;
 mod inspect;
 mod load;
@@ -48,6 +50,7 @@ use crate::session::Window;
 use crate::tombstones::Tombstones;
 use crate::{ObjectHeader, ObjectKey, Sessions};
 
+use discard::Discard;
 use inspect::Inspection;
 use member::Member;
 pub use member::install_changes;
@@ -61,8 +64,6 @@ const MAX_IN_FLIGHT: u64 = 4096;
 const MAX_LOG_BYTES: usize = 64 << 20;
 /// Requests in the queue; further requests are refused.
 const MAX_QUEUED_REQUESTS: usize = 8192;
-/// Objects that one commit deletes when a leftover copy is discarded.
-const MAX_DISCARDED_PER_COMMIT: usize = 64;
 /// Fences kept in memory per PG.
 const MAX_CACHED_FENCES: usize = 16 << 10;
 
@@ -70,6 +71,8 @@ const MAX_CACHED_FENCES: usize = 16 << 10;
 enum Role {
     /// The copy is not in the configuration, or knows no configuration yet.
     NonMember,
+    /// The copy is not in the configuration, and its content is being deleted.
+    Discarding(Discard),
     /// The copy is a member or a joiner, and follows a primary.
     Member(Box<Member>),
     /// The copy orders writes and answers reads.
@@ -366,34 +369,8 @@ impl Pg {
             self.answer(from, crate::Body::Ack { position, fullness });
         }
         self.resume_blocked();
+        self.resume_discard();
         self.advance();
-    }
-
-    /// Returns whether this copy has content but is not in the configuration. The shell may then discard the content,
-    /// if the map shows that other OSDs hold the PG.
-    pub fn is_leftover(&self) -> bool {
-        let content = self.stored.position != Position::default() || self.stored.incomplete;
-        matches!(self.role, Role::NonMember) && self.configuration.number >= self.stored.promised && content
-    }
-
-    /// Deletes the content of a copy that [`is_leftover`](Self::is_leftover), including all its `objects`.
-    pub fn discard(&mut self, objects: Vec<ObjectKey>) {
-        if !self.is_leftover() {
-            return;
-        }
-        self.log.clear();
-        self.stored.incomplete = true;
-        self.stored.progress = crate::Progress::default();
-        self.stored.last_whole = None;
-        let all = crate::Change::DeleteRange { start: crate::keys::REPLICATED, end: Bytes::new() };
-        self.commit(vec![all, self.stored.to_change()], OnDurable::Nothing);
-        for chunk in objects.chunks(MAX_DISCARDED_PER_COMMIT) {
-            let forget = chunk.iter().map(|object| crate::Change::Forget { object: *object });
-            self.commit(forget.collect(), OnDurable::Nothing);
-        }
-        self.stored = Stored { promised: self.stored.promised, ..Stored::default() };
-        self.durable = 0;
-        self.commit(vec![self.stored.to_change()], OnDurable::Nothing);
     }
 
     /// Submits a commit; `then` follows when the commit is durable.

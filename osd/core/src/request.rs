@@ -241,6 +241,13 @@ pub enum Action {
         /// `None` means from the first object on.
         after: Option<ObjectKey>,
     },
+    /// List the first names in a range, then call [`Pg::names_listed`](crate::Pg::names_listed).
+    ListNames {
+        /// Ticket for the answer.
+        ticket: u64,
+        /// The range.
+        range: crate::PageRange,
+    },
     /// Read own content, then call [`Pg::page_read`](crate::Pg::page_read).
     Page {
         /// Ticket for the answer.

@@ -179,6 +179,12 @@ pub trait Engine: Send + Sync + 'static {
         })
     }
 
+    /// Returns the first `limit` keys of a range of records, but at least one if there is any. Damaged values do no harm.
+    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>, EngineError> {
+        let scope = ReadScope::Records { pg, start, end, cuts_bodies: true };
+        read_view(self, scope, |view| view.record_keys(pg, start, end, limit))
+    }
+
     /// Returns the header of an object, also if it is a tombstone.
     fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
         read_view(self, ReadScope::Header { pg, object }, |view| view.header(pg, object))

@@ -169,7 +169,7 @@ impl<V: View> Stager<'_, V> {
         for (_, value) in staged.take_while(|((of, _), _)| *of == pg) {
             *value = None;
         }
-        for key in self.view.record_keys(pg, start, end)? {
+        for key in self.view.record_keys(pg, start, end, usize::MAX)? {
             self.out.records.insert((pg, key), None);
         }
         Ok(())

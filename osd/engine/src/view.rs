@@ -52,8 +52,8 @@ pub trait View {
         visit: &mut dyn FnMut(Bytes, Bytes) -> bool,
     ) -> Result<(), EngineError>;
 
-    /// Returns the record keys of a range. Values are not read, so that damaged ones can be deleted.
-    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8]) -> Result<Vec<Bytes>, EngineError>;
+    /// Returns the first `limit` record keys of a range. Values are not read, so that damaged ones can be deleted.
+    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>, EngineError>;
 
     /// Returns the header of an object, also if it is a tombstone.
     fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError>;
@@ -134,12 +134,12 @@ impl<T: KeyValues> View for KvView<T> {
         })
     }
 
-    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8]) -> Result<Vec<Bytes>, EngineError> {
+    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>, EngineError> {
         let (start, end) = format::record_range(pg, start, end);
         let mut keys = Vec::new();
         self.0.lengths(Space::Records, &start, end.as_deref(), &mut |key, _| {
             keys.push(format::decode_record_key(&key)?);
-            Ok(true)
+            Ok(keys.len() < limit)
         })?;
         Ok(keys)
     }

@@ -1,10 +1,10 @@
-//! Reads of the own content for other copies: pages and their digests, and patches.
+//! Reads of the own content for syncs and deletions: pages and their digests, patches, and names.
 
 use std::hash::Hasher as _;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use pando_osd_core::{
-    Content, Cursor, LAST_OBJECT, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part, Patch,
+    Content, Cursor, LAST_OBJECT, Names, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part, Patch,
     RecordPage, Span,
 };
 use pando_proto::{OsdId, PgId};
@@ -20,6 +20,9 @@ const PAGE_OBJECTS: usize = 64;
 const PAGE_OBJECT_BYTES: u64 = 4 << 20;
 /// Objects are read in pieces of this size. Pieces that contain only zeros are left out.
 const PIECE_BYTES: u64 = 64 << 10;
+/// Records, or objects, that one commit deletes from a range (R85). A page has far fewer, also if writes have added some.
+const MAX_LISTED_RECORDS: usize = 4 * PAGE_RECORDS;
+const MAX_LISTED_OBJECTS: usize = 2 * PAGE_OBJECTS;
 
 /// Two independent checksums over length-prefixed fields. Together their 96 bits protect against accidents, not against
 /// attacks.
@@ -65,6 +68,27 @@ pub(crate) fn page(engine: &dyn Engine, pg: PgId, me: OsdId, query: &PageQuery) 
             Ok(records_page(PageRange::Records { start, end }, records, content))
         }
         PageRange::Objects { after, through } => objects_page(engine, pg, me, (after, through), content),
+    }
+}
+
+/// Lists the first names in a range. Blocks.
+pub(crate) fn names(engine: &dyn Engine, pg: PgId, range: PageRange) -> Result<Names, EngineError> {
+    // One name beyond the limit shows whether the range has a rest.
+    match range {
+        PageRange::Records { start, end } => {
+            let keys = engine.record_keys(pg, &start, &end, MAX_LISTED_RECORDS + 1)?;
+            let end = keys.into_iter().nth(MAX_LISTED_RECORDS).unwrap_or(end);
+            Ok(Names { range: PageRange::Records { start, end }, objects: Vec::new() })
+        }
+        PageRange::Objects { after, mut through } => {
+            let found = engine.list_objects(pg, after, MAX_LISTED_OBJECTS + 1)?.into_iter().map(|(object, _)| object);
+            let mut objects: Vec<_> = found.take_while(|object| through.is_none_or(|last| *object <= last)).collect();
+            if objects.len() > MAX_LISTED_OBJECTS {
+                objects.pop();
+                through = objects.last().copied();
+            }
+            Ok(Names { range: PageRange::Objects { after, through }, objects })
+        }
     }
 }
 

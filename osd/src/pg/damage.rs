@@ -85,7 +85,6 @@ impl Task {
         // The results of these jobs belong to the old state machine.
         self.jobs.clear();
         self.upload = None;
-        self.discarding = false;
         let stored = match stored(&self.io, self.id).await {
             Err(error) if error.reason == Reason::Corrupt => unknown_position(),
             stored => stored?,

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_osd_core::{Load, Loaded, ObjectHeader, ObjectKey, Page, PageQuery, Patch, Span, Token, keys};
+use pando_osd_core::{
+    Load, Loaded, Names, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Patch, Span, Token, keys,
+};
 use pando_proto::{Error, OsdId, Reason};
 
 use super::fetch::{Fetch, engine_error, evaluate_all};
@@ -31,7 +33,7 @@ pub(super) enum Done {
     Sessions(u64, Result<Vec<(Bytes, Bytes)>, Error>),
     Tombstones(u64, Result<Tombstones, Error>),
     Objects(u64, Result<Objects, Error>),
-    Leftover(Result<Vec<ObjectKey>, Error>),
+    Names(u64, Option<Names>),
     Page(u64, Option<Page>),
     Patch(u64, Option<Patch>),
     SyncPaused(u64),
@@ -134,6 +136,16 @@ impl Task {
                 tracing::error!(%pg, %error, "cannot read the content of this copy to compare it with another copy");
             }
             Done::Page(ticket, page.ok())
+        }));
+    }
+
+    pub(super) fn list_names(&mut self, ticket: u64, range: PageRange) {
+        let pool = self.io.reads.clone();
+        let pg = self.id;
+        self.jobs.push(Box::pin(async move {
+            let names = pool.run(move |engine| content::names(engine, pg, range)).await;
+            let names = names.inspect_err(|error| tracing::error!(%pg, %error, "cannot list the content of this copy"));
+            Done::Names(ticket, names.ok())
         }));
     }
 
@@ -248,25 +260,6 @@ impl Task {
                 tokio::time::sleep(MON_RETRY_DELAY).await;
             }
             Done::MonAnswered
-        }));
-    }
-
-    pub(super) fn list_leftover(&mut self) {
-        let pool = self.io.reads.clone();
-        let pg = self.id;
-        self.jobs.push(Box::pin(async move {
-            let list = move |engine: &dyn Engine| {
-                let mut objects = Vec::new();
-                loop {
-                    let page = engine.list_objects(pg, objects.last().copied(), MAX_LISTED_OBJECTS)?;
-                    let more = page.len() == MAX_LISTED_OBJECTS;
-                    objects.extend(page.into_iter().map(|(object, _)| object));
-                    if !more {
-                        return Ok(objects);
-                    }
-                }
-            };
-            Done::Leftover(pool.run(list).await.map_err(engine_error))
         }));
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pando_cluster_map::Pg as MapPg;
-use pando_osd_core::{Change, MutationKind, Pg, Request, Stored, Token, keys};
+use pando_osd_core::{MutationKind, PageRange, Pg, Request, Stored, Token, keys};
 use pando_proto::{Error, PgId, Reason};
 use pando_rpc::Shutdown;
 use tokio::sync::mpsc;
@@ -211,5 +211,6 @@ async fn delete_copy(disk: &EngineIo, id: PgId) -> Result<(), Error> {
     }
     disk.wait_for_commits(id).await?;
     disk.forget_objects(id).await?;
-    disk.commit(id, vec![Change::DeleteRange { start: Bytes::new(), end: Bytes::new() }]).await
+    disk.delete(id, PageRange::Records { start: keys::REPLICATED, end: Bytes::new() }).await?;
+    disk.delete(id, PageRange::Records { start: Bytes::new(), end: keys::REPLICATED }).await
 }

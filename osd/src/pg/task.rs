@@ -108,8 +108,6 @@ pub(super) struct Task {
     waiting_for_map: VecDeque<(Instant, Client)>,
     /// Probes of primaries that have a newer map than this OSD.
     probes: BTreeMap<OsdId, Message>,
-    /// The content of a leftover copy is being deleted.
-    pub(super) discarding: bool,
     /// How often the copy was found damaged since it was complete.
     pub(super) damage_count: u32,
     /// The last configuration in which the mon was asked to remove an unreachable member.
@@ -154,7 +152,6 @@ impl Task {
             next_token: 0,
             waiting_for_map: VecDeque::new(),
             probes: BTreeMap::new(),
-            discarding: false,
             damage_count: 0,
             removal_requested_in: 0,
             io: database.as_ref().map_or(&osd.disk, |database| &database.io).clone(),
@@ -372,11 +369,10 @@ impl Task {
 
     /// Starts to delete the content of a leftover copy, if other OSDs hold the placement group.
     fn discard_leftover(&mut self) {
-        if !self.pg.is_leftover() || self.discarding || !self.is_held_by_others() || !self.osd.lease.is_valid() {
-            return;
+        if self.pg.is_leftover() && self.is_held_by_others() && self.osd.lease.is_valid() {
+            tracing::info!(pg = %self.id, "deleting a copy that other OSDs have taken over");
+            self.pg.discard();
         }
-        self.discarding = true;
-        self.list_leftover();
     }
 
     /// Returns whether the map shows all members alive, and no place for this OSD.
@@ -427,15 +423,7 @@ impl Task {
                 self.pg.tombstones_unreadable(ticket);
             }
             Done::Objects(ticket, listed) => self.pg.objects_listed(ticket, listed),
-            Done::Leftover(listed) => {
-                self.discarding = false;
-                if let Ok(objects) = listed
-                    && self.is_held_by_others()
-                {
-                    tracing::info!(pg = %self.id, objects = objects.len(), "deleting a copy that other OSDs have taken over");
-                    self.pg.discard(objects);
-                }
-            }
+            Done::Names(ticket, names) => self.pg.names_listed(ticket, names),
             Done::Page(ticket, page) => self.pg.page_read(ticket, page),
             Done::Patch(ticket, patch) => self.pg.patch_read(ticket, patch),
             Done::SyncPaused(ticket) => {
@@ -512,6 +500,7 @@ impl Task {
                     Action::LoadSessions(ticket) => self.load_sessions(ticket),
                     Action::ListTombstones { ticket, after } => self.list_tombstones(ticket, after),
                     Action::ListObjects { ticket, after } => self.list_objects(ticket, after),
+                    Action::ListNames { ticket, range } => self.list_names(ticket, range),
                     Action::Page { ticket, query } => self.page(ticket, query),
                     Action::Scrubbed(token, outcome) => {
                         if let Some((_, scrubber)) = self.scrubber.take_if(|(asked, _)| *asked == token) {

@@ -11,3 +11,4 @@ mod losses;
 mod objects;
 mod records;
 mod replication;
+mod surplus;

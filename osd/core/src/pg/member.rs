@@ -7,10 +7,13 @@ use pando_proto::OsdId;
 use super::{Damage, OnDurable, Pg, Role};
 use crate::message::{CopyStatus, Entry, ObjectCopy, Page, PageQuery, PageRange, Part};
 use crate::request::Action;
-use crate::{Body, Change, Message, ObjectKey, Position, Progress};
+use crate::{Body, Change, Message, Names, ObjectKey, Position, Progress};
 
 /// Messages that may wait behind one that takes long. Further messages are dropped, and the primary probes again.
 const MAX_INBOX: usize = 16 << 10;
+/// Messages, and bytes of writes, that may wait while a range is replaced in steps.
+const MAX_BACKLOG_MESSAGES: usize = MAX_INBOX / 2;
+const MAX_BACKLOG_BYTES: usize = 64 << 20;
 
 /// State of a copy that follows a primary.
 #[derive(Default)]
@@ -30,14 +33,32 @@ impl Member {
     pub(super) fn of(primary: OsdId) -> Self {
         Self { primary: Some(primary), ..Self::default() }
     }
+
+    fn has_backlog(&self) -> bool {
+        let bytes = |(_, message): &(OsdId, Message)| match &message.body {
+            Body::Append(entry, _) => entry.changes.iter().map(Change::weight).sum(),
+            _ => 0,
+        };
+        self.inbox.len() > MAX_BACKLOG_MESSAGES || self.inbox.iter().map(bytes).sum::<usize>() > MAX_BACKLOG_BYTES
+    }
 }
 
-/// The reason why a message is not done yet.
-enum Blocked {
-    /// The message waits for earlier commits, before the own content is read.
-    Draining(OsdId, Message),
-    /// The message waits for a page of the own content.
-    Reading { page: u64, from: OsdId, message: Message },
+/// A message that is not done yet.
+struct Blocked {
+    from: OsdId,
+    message: Message,
+    wait: Wait,
+}
+
+/// The event that a blocked message waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wait {
+    /// Earlier commits become durable, before the own content is read.
+    Commits,
+    /// The shell lists the own names, with this ticket.
+    Names(u64),
+    /// The shell reads a page of the own content, with this ticket.
+    Page(u64),
 }
 
 impl Pg {
@@ -153,9 +174,7 @@ impl Pg {
                 self.answer(from, Body::Entries { ticket, entries });
             }
             Body::Digest { .. } | Body::Install { .. } | Body::Inspect { .. } => {
-                if let Role::Member(member) = &mut self.role {
-                    member.blocked = Some(Blocked::Draining(from, message));
-                }
+                self.block(Blocked { from, message, wait: Wait::Commits });
                 self.resume_blocked();
             }
             _ => {}
@@ -200,63 +219,95 @@ impl Pg {
         }
     }
 
+    fn block(&mut self, blocked: Blocked) {
+        if let Role::Member(member) = &mut self.role {
+            member.blocked = Some(blocked);
+        }
+    }
+
+    /// Takes the blocked message, if it waits for this event.
+    fn take_blocked(&mut self, event: Wait) -> Option<Blocked> {
+        let Role::Member(member) = &mut self.role else { return None };
+        member.blocked.take_if(|blocked| blocked.wait == event)
+    }
+
     /// Continues a blocked message, if all earlier commits are durable.
     pub(super) fn resume_blocked(&mut self) {
         if !self.pending.is_empty() {
             return;
         }
-        let page = self.ticket();
-        let Role::Member(member) = &mut self.role else { return };
-        let Some(Blocked::Draining(..)) = &member.blocked else { return };
-        let Some(Blocked::Draining(from, message)) = member.blocked.take() else { return };
-        let query = match &message.body {
-            Body::Install { part: Part { range: PageRange::Records { .. }, .. }, .. } => {
-                // Records are replaced without reading the old ones.
-                self.install(from, message, &[]);
-                return self.process_inbox();
-            }
+        let Some(blocked) = self.take_blocked(Wait::Commits) else { return };
+        match &blocked.message.body {
+            Body::Inspect { query, .. } => self.read_page(query.clone(), blocked),
             Body::Digest { range, .. } | Body::Install { part: Part { range, .. }, .. } => {
-                PageQuery::Range { range: range.clone(), content: false }
+                // The primary has chosen the range by its own content. This copy may have any amount in it (R85).
+                let ticket = self.ticket();
+                self.actions.push(Action::ListNames { ticket, range: range.clone() });
+                self.block(Blocked { wait: Wait::Names(ticket), ..blocked });
             }
-            Body::Inspect { query, .. } => query.clone(),
-            _ => return,
-        };
-        member.blocked = Some(Blocked::Reading { page, from, message });
-        self.actions.push(Action::Page { ticket: page, query });
+            _ => {}
+        }
     }
 
-    /// The shell has read the own content for the message that blocks the inbox.
-    pub(super) fn member_page(&mut self, ticket: u64, page: Option<Page>) {
-        let Role::Member(member) = &mut self.role else { return };
-        match member.blocked.take() {
-            Some(Blocked::Reading { page: asked, from, message }) if asked == ticket => {
-                match &message.body {
-                    Body::Digest { ticket, digest, range } => {
-                        // A damaged range is replaced.
-                        let equal = page.is_some_and(|page| page.digest == *digest);
-                        if equal && self.pass(range) {
-                            self.commit(vec![self.stored.to_change()], OnDurable::Nothing);
-                        }
-                        let ticket = *ticket;
-                        self.answer(from, Body::Synced { ticket, equal });
-                    }
-                    Body::Inspect { ticket, .. } => {
-                        self.answer(from, Body::Inspected { ticket: *ticket, page: page.map(Box::new) })
-                    }
-                    _ => match page {
-                        Some(page) => self.install(from, message, &page.objects),
-                        // Objects that the primary lacks have to be deleted here (R26), and this copy cannot tell which
-                        // ones. So the primary has to begin again.
-                        None => {
-                            let promised = self.stored.promised;
-                            self.answer(from, Body::Refused { promised });
-                        }
-                    },
-                }
-                self.process_inbox();
+    fn read_page(&mut self, query: PageQuery, blocked: Blocked) {
+        let ticket = self.ticket();
+        self.block(Blocked { wait: Wait::Page(ticket), ..blocked });
+        self.actions.push(Action::Page { ticket, query });
+    }
+
+    /// The shell has listed the first own names in the range of the blocked message.
+    pub(super) fn member_names(&mut self, ticket: u64, names: Option<Names>) {
+        let Some(mut blocked) = self.take_blocked(Wait::Names(ticket)) else { return };
+        let from = blocked.from;
+        match (&mut blocked.message.body, names) {
+            (Body::Digest { range, .. }, Some(names)) if names.range == *range => {
+                self.read_page(PageQuery::Range { range: names.range, content: false }, blocked);
             }
-            other => member.blocked = other,
+            // A range with far more names than a page is replaced without a comparison, and so is a damaged one.
+            (Body::Digest { ticket, .. }, _) => self.answer(from, Body::Synced { ticket: *ticket, equal: false }),
+            (Body::Install { part, .. }, Some(names)) if names.range != part.range => {
+                let changes = self.replace(part.take_first(&names), &names.objects);
+                self.store_changes(changes, OnDurable::Nothing);
+                self.continue_install(blocked);
+            }
+            // Objects that the primary lacks have to be deleted here (R26), and this copy cannot tell which ones. So the
+            // primary has to begin again. Records can be replaced without their names.
+            (Body::Install { part: Part { range: PageRange::Objects { .. }, .. }, .. }, None) => {
+                self.answer(from, Body::Refused { promised: self.stored.promised });
+            }
+            (_, names) => self.install(blocked, &names.map(|names| names.objects).unwrap_or_default()),
         }
+        self.process_inbox();
+    }
+
+    /// Goes on with the rest of a range. Writes wait in the inbox meanwhile. If they become too many, this copy drops
+    /// them. The primary then asks for the progress, and continues there (R79).
+    fn continue_install(&mut self, blocked: Blocked) {
+        let Role::Member(member) = &mut self.role else { return };
+        if self.stored.incomplete && member.has_backlog() {
+            **member = Member::default();
+            return self.answer(blocked.from, Body::Refused { promised: self.stored.promised });
+        }
+        self.block(Blocked { wait: Wait::Commits, ..blocked });
+        self.resume_blocked();
+    }
+
+    /// The shell has read the own content for the blocked message.
+    pub(super) fn member_page(&mut self, ticket: u64, page: Option<Page>) {
+        let Some(Blocked { from, message, .. }) = self.take_blocked(Wait::Page(ticket)) else { return };
+        match message.body {
+            Body::Digest { ticket, digest, range } => {
+                // A damaged range is replaced.
+                let equal = page.is_some_and(|page| page.digest == digest);
+                if equal && self.pass(&range) {
+                    self.commit(vec![self.stored.to_change()], OnDurable::Nothing);
+                }
+                self.answer(from, Body::Synced { ticket, equal });
+            }
+            Body::Inspect { ticket, .. } => self.answer(from, Body::Inspected { ticket, page: page.map(Box::new) }),
+            _ => {}
+        }
+        self.process_inbox();
     }
 
     /// Handles waiting messages, until one of them blocks the inbox.
@@ -281,20 +332,34 @@ impl Pg {
         is_next
     }
 
-    fn install(&mut self, from: OsdId, message: Message, present: &[ObjectKey]) {
-        let Body::Install { ticket, part } = message.body else { return };
+    /// Returns the changes that replace a range with the own objects `present`, and notes that the range is right.
+    fn replace(&mut self, part: Part, present: &[ObjectKey]) -> Vec<Change> {
         self.pass(&part.range);
-        self.store_part(from, ticket, install_changes(part, present));
+        install_changes(part, present)
     }
 
-    /// Stores a range or a patch: now if the content is marked incomplete, else at the end of the sync.
-    fn store_part(&mut self, from: OsdId, ticket: u64, mut changes: Vec<Change>) {
+    /// Stores the range of a blocked message, or the last part of that range.
+    fn install(&mut self, Blocked { from, message, .. }: Blocked, present: &[ObjectKey]) {
+        let Body::Install { ticket, part } = message.body else { return };
+        let changes = self.replace(part, present);
+        self.store_part(from, ticket, changes);
+    }
+
+    /// Stores a range or a patch, and answers when the primary may send the next one.
+    fn store_part(&mut self, from: OsdId, ticket: u64, changes: Vec<Change>) {
+        self.store_changes(changes, OnDurable::Installed(from, ticket));
+        if !self.stored.incomplete {
+            self.answer(from, Body::Synced { ticket, equal: true });
+        }
+    }
+
+    /// Commits changes of a sync: now if the content is marked incomplete, else at the end of the sync and without `then`.
+    fn store_changes(&mut self, mut changes: Vec<Change>, then: OnDurable) {
         if self.stored.incomplete {
             changes.push(self.stored.to_change());
-            self.commit(changes, OnDurable::Installed(from, ticket));
+            self.commit(changes, then);
         } else if let Role::Member(member) = &mut self.role {
             member.staged.append(&mut changes);
-            self.answer(from, Body::Synced { ticket, equal: true });
         }
     }
 }

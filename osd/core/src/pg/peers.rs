@@ -133,6 +133,7 @@ impl Pg {
     pub fn tick(&mut self) {
         self.report_damage();
         self.check_inspection();
+        self.retry_discard();
         let Some(primary) = self.primary() else { return };
         let probing = |peer: &Peer| match peer.state {
             State::Probing(ticket) => Some(ticket),

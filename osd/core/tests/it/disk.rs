@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use pando_osd_core::{
-    Change, Content, Cursor, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part, RecordPage, Stored,
-    keys,
+    Change, Content, Cursor, Names, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part, RecordPage,
+    Stored, keys,
 };
 
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -96,6 +96,22 @@ impl Disk {
             PageQuery::From { cursor: Cursor::End, .. } => panic!("nobody asks for what is after the end"),
         };
         self.range(range, content)
+    }
+
+    pub fn names(&self, range: PageRange, limit: usize) -> Names {
+        let Page { mut objects, part, .. } = self.range(range.clone(), true);
+        let range = match range {
+            PageRange::Records { start, end } => {
+                let end = part.unwrap().records.get(limit).map_or(end, |(key, _)| key.clone());
+                PageRange::Records { start, end }
+            }
+            PageRange::Objects { after, .. } if objects.len() > limit => {
+                objects.truncate(limit);
+                PageRange::Objects { after, through: objects.last().copied() }
+            }
+            whole => whole,
+        };
+        Names { range, objects }
     }
 
     fn range(&self, range: PageRange, content: bool) -> Page {

@@ -2,6 +2,7 @@
 
 mod catching_up;
 mod configurations;
+mod discards;
 mod full;
 mod lost;
 mod purges;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pando_osd_core::{
     Action, Batch, Body, Change, Configuration, CopyStatus, Entry, FailureScope, Fence, Load, Loaded, Message,
-    Mutation, MutationKind, ObjectHeader, ObjectKey, Page, PageRange, Part, Pg, Position, Reads, Reply, Request,
+    Mutation, MutationKind, Names, ObjectHeader, ObjectKey, Page, PageRange, Part, Pg, Position, Reads, Reply, Request,
     Sessions, Stored, Token, Verdict, keys,
 };
 use pando_proto::ids::METADATA_POOL;
@@ -80,6 +81,14 @@ fn no_fence(pg: &mut Pg) {
     let actions = pg.take_actions();
     let [Action::Load { ticket, load: load @ Load::Fence(SHARD, ONE) }] = actions[..] else { panic!("{actions:?}") };
     pg.loaded(ticket, load, Ok(Loaded::Fence(None)));
+}
+
+/// Expects that the only action lists the names in this range, and returns its ticket.
+fn names_asked(pg: &mut Pg, expected: &PageRange) -> u64 {
+    let actions = pg.take_actions();
+    let [Action::ListNames { ticket, range }] = &actions[..] else { panic!("{actions:?}") };
+    assert_eq!(range, expected);
+    *ticket
 }
 
 /// Returns a primary that serves and is the only member.

@@ -12,7 +12,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pando_osd_core::{
     Action, Batch, Body, Change, Configuration, Cursor, FailureScope, Load, Loaded, Message, Mutation, MutationKind,
-    ObjectKey, PageQuery, Patch, Pg, Position, Purge, Reads, Reply, Request, Sessions, Span, Token, Verdict, keys,
+    ObjectKey, PageQuery, PageRange, Patch, Pg, Position, Purge, Reads, Reply, Request, Sessions, Span, Token, Verdict,
+    keys,
 };
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::osd::Fullness;
@@ -76,6 +77,7 @@ enum Job {
     Sessions(u64),
     Tombstones(u64, Option<ObjectKey>),
     Objects(u64, Option<ObjectKey>),
+    Names(u64, PageRange),
     Page(u64, PageQuery),
     Patch(u64, Vec<Span>),
     Pause(u64),

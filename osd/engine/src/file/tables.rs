@@ -262,8 +262,8 @@ impl View for FileView<'_> {
         self.tables.records(pg, start, end, visit)
     }
 
-    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8]) -> Result<Vec<Bytes>, EngineError> {
-        self.tables.record_keys(pg, start, end)
+    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>, EngineError> {
+        self.tables.record_keys(pg, start, end, limit)
     }
 
     fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {

@@ -3,11 +3,10 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use pando_osd_core::keys;
-use pando_osd_engine::{Change, EngineError, EngineKind};
+use pando_osd_engine::{Change, EngineError, EngineKind, Transaction};
 use pando_proto::ShardId;
 
 use crate::extents::{bytes_on_disk, wait_until_at_most};
@@ -94,16 +93,13 @@ fn r84_a_read_never_meets_the_holes_of_a_replaced_body() {
         |number: u8| (0..LARGE_COMMIT).map(|body| put(&body_key(body), &[number; BODY_BYTES as usize])).collect();
     store.commit(version(1));
     let engine = store.engine();
-    let is_done = AtomicBool::new(false);
+    let transaction = |number| Transaction { pg: PG, changes: version(number) };
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_done.load(Ordering::Relaxed) {
-                let page = engine.scan(PG, b"", b"", usize::MAX, usize::MAX).unwrap();
-                assert!(page.records.iter().all(|(_, value)| *value == page.records[0].1));
-                assert_eq!(engine.get(PG, &body_key(7)).unwrap().unwrap().len() as u64, BODY_BYTES);
-            }
-        });
-        (2..120).for_each(|number| store.commit(version(number)));
-        is_done.store(true, Ordering::Relaxed);
+        let writer = scope.spawn(|| (2..120).for_each(|number| engine.commit(&[transaction(number)]).unwrap()));
+        while !writer.is_finished() {
+            let page = engine.scan(PG, b"", b"", usize::MAX, usize::MAX).unwrap();
+            assert!(page.records.iter().all(|(_, value)| *value == page.records[0].1));
+            assert_eq!(engine.get(PG, &body_key(7)).unwrap().unwrap().len() as u64, BODY_BYTES);
+        }
     });
 }

@@ -98,23 +98,13 @@ fn r26_a_copy_that_cannot_list_its_objects_confirms_no_installed_range() {
     pg.take_actions();
     pg.committed(1);
     pg.message(OsdId(0), install());
-    let ticket = page_asked(&mut pg).expect("its own objects");
-    pg.page_read(ticket, None);
+    let ticket = names_asked(&mut pg, &range);
+    pg.names_listed(ticket, None);
     assert_eq!(pg.take_actions(), [send(0, 4, Body::Refused { promised: 4 })]);
     pg.message(OsdId(0), install());
-    let ticket = page_asked(&mut pg).expect("its own objects");
+    let ticket = names_asked(&mut pg, &range);
     let object = ObjectKey { ino: Ino(9), index: 3 };
-    pg.page_read(
-        ticket,
-        Some(Page {
-            range: range.clone(),
-            digest: Bytes::new(),
-            objects: vec![object],
-            is_damaged: false,
-            bytes: 0,
-            part: None,
-        }),
-    );
+    pg.names_listed(ticket, Some(Names { range: range.clone(), objects: vec![object] }));
     let actions = pg.take_actions();
     let [Action::Commit(changes)] = &actions[..] else { panic!("{actions:?}") };
     assert!(changes.contains(&Change::Forget { object }));

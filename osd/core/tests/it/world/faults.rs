@@ -182,6 +182,7 @@ impl World {
             }
             Job::Tombstones(ticket, after) => node.pg.tombstones_listed(ticket, Vec::new(), after),
             Job::Objects(ticket, _) => node.pg.objects_listed(ticket, Err(error)),
+            Job::Names(ticket, _) => node.pg.names_listed(ticket, None),
             Job::Page(ticket, _) => node.pg.page_read(ticket, None),
             Job::Patch(ticket, _) => node.pg.patch_read(ticket, None),
             Job::Pause(ticket) => node.pg.continue_sync(ticket),

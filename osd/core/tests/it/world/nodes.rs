@@ -93,6 +93,9 @@ impl World {
                 }
                 self.nodes[at].pg.patch_read(ticket, Some(patch));
             }
+            Job::Names(ticket, range) => {
+                node.pg.names_listed(ticket, Some(node.disk.names(range, 1 + self.dice.below(6))))
+            }
             Job::Page(ticket, query) => {
                 // The page may or may not show changes of writes under way. Here it does not show them.
                 let page = node.disk.page(&query);
@@ -168,6 +171,9 @@ impl World {
         let pg = &mut self.nodes[node].pg;
         pg.set_sessions(Arc::new(sessions));
         pg.configure(configuration);
+        if pg.is_leftover() && self.map.members.len() > 1 && self.dice.one_in(4) {
+            pg.discard();
+        }
         self.act(node);
     }
 
@@ -222,6 +228,7 @@ impl World {
                     Action::LoadSessions(ticket) => node.jobs.push(Job::Sessions(ticket)),
                     Action::ListTombstones { ticket, after } => node.jobs.push(Job::Tombstones(ticket, after)),
                     Action::ListObjects { ticket, after } => node.jobs.push(Job::Objects(ticket, after)),
+                    Action::ListNames { ticket, range } => node.jobs.push(Job::Names(ticket, range)),
                     Action::Page { ticket, query } => node.jobs.push(Job::Page(ticket, query)),
                     Action::Confirm(joiner) => {
                         let config = node.pg.status().config;
