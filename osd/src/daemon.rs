@@ -374,13 +374,17 @@ async fn watch_space(osd: Arc<Osd>) {
 
 /// Measures the space of the stored data regularly.
 async fn watch_held_bytes(osd: &Osd) {
+    let mut previous = Duration::ZERO;
     loop {
         let begin = Instant::now();
         match osd.disk.reads.run(|engine| engine.held_bytes()).await {
             Ok(held) => osd.space.set_held(held + osd.bucket_bytes.iter().map(|bytes| *bytes).sum::<u64>()),
             Err(error) => tracing::debug!(%error, "cannot measure the space of the stored data"),
         }
-        // The engine `file` examines each of its files.
-        tokio::time::sleep(HELD_BYTES_INTERVAL + begin.elapsed() * HELD_BYTES_REST_FACTOR).await;
+        // The engine `file` examines each of its files, and needs a long rest. One slow call is no reason for that: it
+        // may have waited while the engine was opened again.
+        let took = begin.elapsed();
+        tokio::time::sleep(HELD_BYTES_INTERVAL + took.min(previous) * HELD_BYTES_REST_FACTOR).await;
+        previous = took;
     }
 }
