@@ -281,7 +281,7 @@ impl Pg {
     }
 
     /// Goes on with the rest of a range. Writes wait in the inbox meanwhile. If they become too many, this copy drops
-    /// them. The primary then asks for the progress, and continues there (R79).
+    /// them. The primary then starts another sync, for which the finished steps count (R79).
     fn continue_install(&mut self, blocked: Blocked) {
         let Role::Member(member) = &mut self.role else { return };
         if self.stored.incomplete && member.has_backlog() {
