@@ -188,6 +188,7 @@ impl Subtree {
         for record in &opened.transactions {
             namespace.lock(record);
         }
+        let purges = Purges::new(memory.budget());
         let mut subtree = Self {
             own,
             rank: deps.rank,
@@ -221,7 +222,7 @@ impl Subtree {
             limit_check: LimitCheck::default(),
             ino_requests: InoRequests::default(),
             spills: Spills::default(),
-            purges: Purges::default(),
+            purges,
             orphans: Orphans::restore(opened.orphans),
             reclaims: Reclaims::new(awaited(&map, own.subtree)),
             usage_known_at: None,

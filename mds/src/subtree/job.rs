@@ -83,6 +83,8 @@ pub(super) struct Job {
     pub raised_routes: SmallVec<[SubtreeId; 2]>,
     /// The time at which the job began to wait for earlier appends (R60).
     pub awaits_appends_since: Option<Duration>,
+    /// The job has waited for a place in the queue of purges, and does not wait again (R86).
+    pub has_place_for_purge: bool,
     /// The waits of the request since its arrival at this rank.
     pub stopwatch: Stopwatch,
 }

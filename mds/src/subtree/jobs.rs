@@ -19,6 +19,8 @@ const MAX_WAITING: usize = 8 * 1024;
 pub(super) enum WaitFor {
     /// The data of a file is no longer being truncated, purged or moved.
     Inode(Ino),
+    /// The queue of purges has a place (R86).
+    Purges,
     /// The mons have allocated inode numbers in a shard (R20).
     InodeNumbers(ShardId),
     /// The inline body of a file was moved to objects (R24).
@@ -43,6 +45,7 @@ impl WaitFor {
             Self::Recall(_) | Self::LeaseHolders => Cause::Recall,
             Self::Merge(_) => Cause::Move,
             Self::Inode(_)
+            | Self::Purges
             | Self::InodeNumbers(_)
             | Self::Spill(_)
             | Self::Usage
@@ -212,7 +215,15 @@ impl Jobs {
 
     /// Takes all jobs that wait for an event, in the order of their arrival.
     pub fn resume_all(&mut self, event: WaitFor) -> Vec<Job> {
-        let mut jobs = self.by_event.remove(&event).unwrap_or_default();
+        self.resume_first(event, usize::MAX)
+    }
+
+    /// Takes at most so many of the jobs that wait for an event, in the order of their arrival.
+    pub fn resume_first(&mut self, event: WaitFor, count: usize) -> Vec<Job> {
+        let mut jobs = match self.by_event.get_mut(&event) {
+            Some(waiting) if waiting.len() > count => waiting.drain(..count).collect(),
+            _ => self.by_event.remove(&event).unwrap_or_default(),
+        };
         for job in &mut jobs {
             job.stopwatch.switch(self.cause_in_queue(), self.clock.boottime());
         }

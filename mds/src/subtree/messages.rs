@@ -191,6 +191,8 @@ pub(crate) enum Event {
     Inos(ShardId, Result<(Ino, u64), Error>),
     Spilled(Ino, Result<(), Error>),
     Purged(Ino),
+    /// Operations have waited long enough for a place in the queue of purges (R86).
+    PurgeTimer,
     Usage(Result<(u64, u64), Error>),
     RoutesRaised(Result<SmallVec<[SubtreeId; 2]>, Error>),
     Merged(SubtreeId, Result<(), Error>),

@@ -4,10 +4,13 @@
 //! 2. A task truncates and deletes the objects, and repeats each request until it succeeds.
 //! 3. The record is deleted, and the operations that wait for the file run again.
 //!
+//! A takeover reads all these records. So operations cannot add purges faster than the OSDs complete them (R86).
+//!
 //! [`Purges`] takes events, and returns the effects that the actor has to carry out.
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::time::Duration;
 
 use pando_proto::Ino;
 use pando_proto::mds::PurgeRecord;
@@ -18,6 +21,11 @@ use rustc_hash::FxHashMap;
 const MAX_PURGES: usize = 16;
 /// Purges that run at once while operations wait for them. A placement group that is down then delays no other file.
 const MAX_URGENT_PURGES: usize = 256;
+/// The queue is long from one purge for so many bytes of the rank's cache on, and from this many purges in any case.
+const CACHE_BYTES_PER_PURGE: u64 = 64 << 10;
+const LONG_QUEUE: u64 = 8192;
+/// An operation waits at most this long for a place in the queue.
+pub(super) const MAX_HOLD_TIME: Duration = Duration::from_secs(1);
 
 /// An event that starts or ends purges.
 pub(super) enum PurgeEvent {
@@ -34,6 +42,10 @@ pub(super) enum PurgeEvent {
     Awaited(Ino),
     /// All objects of the purge are deleted, or already have a newer generation.
     Ended(Ino),
+    /// An operation waits for a place in the queue.
+    Held,
+    /// The time of [`PurgeEffect::StartTimer`] is over.
+    Timer,
 }
 
 /// Work of the actor that follows from an event of the purges.
@@ -47,10 +59,27 @@ pub(super) enum PurgeEffect {
     ReleaseReplies(Ino),
     /// Run the operations again that wait for the file.
     WakeInode(Ino),
+    /// Let at most so many of the operations go on that wait for a place in the queue.
+    Admit(usize),
+    /// Report [`PurgeEvent::Timer`] after [`MAX_HOLD_TIME`].
+    StartTimer,
+}
+
+/// The recent progress of the purges, while operations wait for a place in the queue.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Hold {
+    /// No operation waits, and no timer runs.
+    #[default]
+    Nobody,
+    /// The timer runs, and no purge has ended since its start.
+    Waiting,
+    /// The timer runs, and a purge has ended since its start.
+    Moving,
+    /// No purge has ended in a whole period of the timer. Nobody waits until one ends.
+    Stalled,
 }
 
 /// Purges that run or wait. The queue is as long as the list of `p/` records in the pool.
-#[derive(Default)]
 pub(super) struct Purges {
     /// Files for which operations wait, or will wait. They are purged first.
     urgent: VecDeque<(Ino, PurgeRecord)>,
@@ -60,9 +89,41 @@ pub(super) struct Purges {
     waiting: VecDeque<Ino>,
     /// Number of purges that have started and not ended.
     running: usize,
+    /// Number of purges whose records are not durable yet.
+    expected: usize,
+    /// Operations wait for a place from so many queued purges on.
+    long_queue: usize,
+    hold: Hold,
 }
 
 impl Purges {
+    /// Creates the empty queue of a subtree, on a rank with this budget for its cache.
+    pub fn new(cache_bytes: u64) -> Self {
+        Self {
+            urgent: VecDeque::new(),
+            records: FxHashMap::default(),
+            waiting: VecDeque::new(),
+            running: 0,
+            expected: 0,
+            long_queue: (cache_bytes / CACHE_BYTES_PER_PURGE).clamp(1, LONG_QUEUE) as usize,
+            hold: Hold::Nobody,
+        }
+    }
+
+    /// Returns whether an operation that adds a purge has to wait for a place in the queue.
+    pub fn is_crowded(&self) -> bool {
+        self.hold != Hold::Stalled && self.free_places() == 0
+    }
+
+    fn free_places(&self) -> usize {
+        self.long_queue.saturating_sub(self.expected + self.urgent.len() + self.records.len())
+    }
+
+    /// Takes places for purges that [`PurgeEvent::Durable`] brings later.
+    pub fn expect(&mut self, count: usize) {
+        self.expected += count;
+    }
+
     /// Queues a purge that is not urgent. The purge starts with a later event.
     pub fn queue(&mut self, ino: Ino, record: PurgeRecord) {
         self.records.insert(ino, record);
@@ -73,6 +134,7 @@ impl Purges {
     #[must_use]
     pub fn handle(&mut self, event: PurgeEvent) -> Vec<PurgeEffect> {
         let mut effects = Vec::new();
+        self.expected = self.expected.saturating_sub(usize::from(matches!(event, PurgeEvent::Durable { .. })));
         match event {
             PurgeEvent::Resume => {}
             PurgeEvent::Durable { ino, record, is_blocked: true } => self.urgent.push_back((ino, record)),
@@ -90,6 +152,24 @@ impl Purges {
                 effects.push(PurgeEffect::DeleteRecord(ino));
                 effects.push(PurgeEffect::ReleaseReplies(ino));
                 effects.push(PurgeEffect::WakeInode(ino));
+                match self.hold {
+                    Hold::Nobody | Hold::Stalled => self.hold = Hold::Nobody,
+                    Hold::Waiting | Hold::Moving => {
+                        self.hold = Hold::Moving;
+                        // One purge takes the place of another, so a queue that is too long already stops nobody.
+                        effects.push(PurgeEffect::Admit(self.free_places().max(1)));
+                    }
+                }
+            }
+            PurgeEvent::Held if self.hold == Hold::Nobody => {
+                self.hold = Hold::Waiting;
+                effects.push(PurgeEffect::StartTimer);
+            }
+            PurgeEvent::Held => {}
+            PurgeEvent::Timer => {
+                // People have to be able to remove files while a placement group is down.
+                self.hold = if self.hold == Hold::Waiting { Hold::Stalled } else { Hold::Nobody };
+                effects.push(PurgeEffect::Admit(usize::MAX));
             }
         }
         while let Some((ino, record)) = self.take_next() {

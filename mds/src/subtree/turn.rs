@@ -170,6 +170,7 @@ impl Subtree {
             Event::Inos(shard, range) => self.inos_arrived(shard, range),
             Event::Spilled(ino, outcome) => self.drive_spills(SpillEvent::Written(ino, outcome)),
             Event::Purged(ino) => self.drive_purges(PurgeEvent::Ended(ino)),
+            Event::PurgeTimer => self.drive_purges(PurgeEvent::Timer),
             Event::Usage(usage) => self.usage_arrived(usage),
             Event::RoutesRaised(raised) => self.routes_raised(raised),
             Event::Merged(child, outcome) => self.merged(child, outcome),
@@ -246,6 +247,7 @@ impl Subtree {
             addressed_subtree: self.own.subtree.0,
             raised_routes: SmallVec::new(),
             awaits_appends_since: None,
+            has_place_for_purge: false,
             stopwatch,
         }
     }
@@ -321,11 +323,11 @@ impl Subtree {
     fn run(&mut self, job: Job) {
         let Some((mut job, outcome)) = self.decide(job) else { return };
         if let Some(dir) = self.recall_for_job(&job, &outcome) {
-            // The log of the lease's holder may have to change routes, too.
-            self.end_route_change(job.id);
-            job.raised_routes.clear();
-            self.wait_for(WaitFor::Recall(dir), job);
+            self.wait_without_routes(WaitFor::Recall(dir), job);
             return;
+        }
+        if self.lacks_place_for_purge(&job, &outcome) {
+            return self.wait_for_purges(job);
         }
         match outcome {
             Outcome::Done(done) => self.done(job, done),
@@ -360,6 +362,14 @@ impl Subtree {
         }
         self.jobs.park_for(event, job);
         true
+    }
+
+    /// Parks a job whose outcome is dropped, as [`Self::wait_for`] does. Others may have to change routes meanwhile, such
+    /// as the log of a lease's holder.
+    pub(super) fn wait_without_routes(&mut self, event: WaitFor, mut job: Job) -> bool {
+        self.end_route_change(job.id);
+        job.raised_routes.clear();
+        self.wait_for(event, job)
     }
 
     /// Parks a job until operations on the data of a file are allowed again.

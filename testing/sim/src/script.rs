@@ -14,7 +14,7 @@ use crate::faults::{self, Fault, Hosts};
 use crate::isolation::on_a_fresh_thread;
 use crate::machine::Machine;
 use crate::shared_state::SharedState;
-use crate::verify::verify_records;
+use crate::verify::{count_purges, verify_records};
 
 /// Maximum virtual time of a scripted test.
 const TIME_LIMIT: Duration = Duration::from_secs(300);
@@ -211,6 +211,14 @@ impl ScriptHost {
     /// The first problem.
     pub async fn verify(&self, client: &Client) -> Result<(), String> {
         verify_records(client, &self.shared).await
+    }
+
+    /// Returns the number of purge records on the OSDs.
+    ///
+    /// # Errors
+    /// The records cannot be read.
+    pub fn count_purges(&self, client: &Client) -> Result<usize, String> {
+        count_purges(&self.shared, &client.map())
     }
 
     /// Sends a signal to the other scripts.

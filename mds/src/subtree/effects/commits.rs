@@ -66,7 +66,7 @@ impl Subtree {
     /// Adds a change to a batch, and applies it to the state in memory. Its purges follow when the batch is durable.
     pub(super) fn admit(&mut self, mut change: Change, reads: &[BatchId], completed: Option<Completed>) -> BatchId {
         let batch = self.commits.admit(&change.writes, reads, completed);
-        self.commits.purge_when_durable(batch, std::mem::take(&mut change.follow_up));
+        self.purge_when_durable(batch, &mut change);
         self.namespace.commit(change, batch);
         batch
     }

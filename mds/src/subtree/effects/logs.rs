@@ -52,6 +52,10 @@ impl Subtree {
         }
         match (checked, outcome) {
             (Err(reason), _) => self.leases.revoke(client, &reason),
+            (_, outcome) if self.lacks_place_for_purge(&job, &outcome) => {
+                self.wait_for_purges(job);
+                return None;
+            }
             (_, Outcome::Done(Done { change: Some(change), .. })) if !self.space().claim_for_log(&change.writes) => {
                 self.leases.revoke(client, "the cluster is full: delete something, or add an OSD");
             }
@@ -138,7 +142,7 @@ impl Subtree {
         if new_ino.is_some() {
             self.fill_shard.count_inode();
         }
-        self.commits.purge_when_durable(batch, std::mem::take(&mut change.follow_up));
+        self.purge_when_durable(batch, &mut change);
         if let Some(dir) = change.new_dir() {
             self.leases.lease_new_dir(client, dir);
         }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use pando_mds_core::api::{Change, FollowUp};
+use pando_mds_core::api::{BatchId, Change, Done, FollowUp, Outcome};
 use pando_proto::mds::PurgeRecord;
 use pando_proto::osd::{ObjectId, TrimKind};
 use pando_proto::{Error, Ino, Reason};
@@ -12,9 +12,10 @@ use pando_rpc::Backoff;
 
 use crate::backends::Objects;
 use crate::subtree::actor::Subtree;
-use crate::subtree::job::Job;
+use crate::subtree::job::{Job, Work};
+use crate::subtree::jobs::WaitFor;
 use crate::subtree::messages::Event;
-use crate::subtree::purges::{PurgeEffect, PurgeEvent, Trim, trims};
+use crate::subtree::purges::{MAX_HOLD_TIME, PurgeEffect, PurgeEvent, Trim, trims};
 
 /// Number of requests to OSDs at the same time for one file. A request concerns one object, or all objects of the file
 /// in a placement group.
@@ -32,6 +33,12 @@ impl Subtree {
             let FollowUp::Purge(ino, record) = self.namespace.recover_purge(ino, &record);
             self.purges.queue(ino, record);
         }
+    }
+
+    /// Takes the purges out of a change. They are queued when its batch is durable.
+    pub(super) fn purge_when_durable(&mut self, batch: BatchId, change: &mut Change) {
+        self.purges.expect(change.follow_up.len());
+        self.commits.purge_when_durable(batch, std::mem::take(&mut change.follow_up));
     }
 
     /// Passes an event to the purges, and carries out its effects.
@@ -53,7 +60,35 @@ impl Subtree {
                     self.replies.objects_are_truncated(ino, &mut self.dedup, &mut self.commits);
                 }
                 PurgeEffect::WakeInode(ino) => self.wake_inode(ino),
+                PurgeEffect::Admit(count) => {
+                    for mut job in self.jobs.resume_first(WaitFor::Purges, count) {
+                        job.has_place_for_purge = true;
+                        self.requeue(job);
+                    }
+                }
+                PurgeEffect::StartTimer => self.spawn_timer(MAX_HOLD_TIME, Event::PurgeTimer),
             }
+        }
+    }
+
+    /// Returns whether a job has to wait, because its outcome would add a purge to a long queue (R86).
+    pub(in crate::subtree) fn lacks_place_for_purge(&self, job: &Job, outcome: &Outcome) -> bool {
+        let Outcome::Done(Done { change: Some(change), .. }) = outcome else { return false };
+        if change.follow_up.is_empty() || job.has_place_for_purge || !self.purges.is_crowded() {
+            return false;
+        }
+        match job.work {
+            Work::Operation(_) | Work::RemoveOrphan(_) => true,
+            // A recall waits for all entries of a log.
+            Work::RunLog => !self.leases.is_needed_back(job.client),
+            _ => false,
+        }
+    }
+
+    /// Parks a job until the queue of purges has a place for it.
+    pub(in crate::subtree) fn wait_for_purges(&mut self, job: Job) {
+        if self.wait_without_routes(WaitFor::Purges, job) {
+            self.drive_purges(PurgeEvent::Held);
         }
     }
 

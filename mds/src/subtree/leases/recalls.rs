@@ -45,6 +45,11 @@ impl Leases {
         conflicts.first().map(|conflict| conflict.dir)
     }
 
+    /// Returns whether something waits for an exclusive lease of the client.
+    pub fn is_needed_back(&self, client: ClientId) -> bool {
+        self.holders.get(&client).is_some_and(|holder| holder.needed_since().is_some())
+    }
+
     /// Recalls all leases in the subtree.
     pub(super) fn recall_all(&mut self, conditions: &Conditions) {
         for client in self.holders.keys().copied().collect::<Vec<_>>() {

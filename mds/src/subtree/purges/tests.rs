@@ -1,10 +1,11 @@
 //! The purges without an actor: each test sends events, and compares the effects.
 
-use super::PurgeEffect::{DeleteRecord, ReleaseReplies, WakeInode};
-use super::PurgeEvent::{Awaited, Ended, Resume};
+use super::PurgeEffect::{Admit, DeleteRecord, ReleaseReplies, StartTimer, WakeInode};
+use super::PurgeEvent::{Awaited, Ended, Held, Resume, Timer};
 use super::*;
 
 const LIMIT: u64 = MAX_PURGES as u64;
+const QUEUE: u64 = 10;
 const URGENT_LIMIT: u64 = MAX_URGENT_PURGES as u64;
 
 /// Returns a record that differs from those of other files.
@@ -29,7 +30,7 @@ fn end_then_start(ino: u64, next: &[u64]) -> Vec<PurgeEffect> {
 
 /// Returns the purges of files 1 to `count` after a takeover. The first ones run.
 fn at_the_limit(count: u64) -> Purges {
-    let mut purges = Purges::default();
+    let mut purges = Purges::new(QUEUE * CACHE_BYTES_PER_PURGE);
     for ino in 1..=count {
         purges.queue(Ino(ino), record(ino));
     }
@@ -39,7 +40,7 @@ fn at_the_limit(count: u64) -> Purges {
 
 #[test]
 fn i7_the_record_is_deleted_after_the_objects_and_before_operations_run() {
-    let mut purges = Purges::default();
+    let mut purges = Purges::new(QUEUE * CACHE_BYTES_PER_PURGE);
     assert_eq!(purges.handle(durable(9, false)), [start(9)]);
     assert_eq!(purges.handle(Ended(Ino(9))), [DeleteRecord(Ino(9)), ReleaseReplies(Ino(9)), WakeInode(Ino(9))]);
 }
@@ -51,6 +52,36 @@ fn i8_purges_beyond_the_limit_start_in_the_order_of_their_arrival() {
     assert_eq!(purges.handle(durable(900, false)), []);
     assert_eq!(purges.handle(Ended(Ino(5))), end_then_start(5, &[901]));
     assert_eq!(purges.handle(Ended(Ino(1))), end_then_start(1, &[900]));
+}
+
+#[test]
+fn r86_each_ended_purge_admits_one_operation_to_a_long_queue() {
+    let mut purges = at_the_limit(LIMIT + QUEUE - 1);
+    assert!(!purges.is_crowded());
+    purges.expect(1);
+    assert!(purges.is_crowded());
+    assert_eq!(purges.handle(durable(900, false)), []);
+    assert!(purges.is_crowded());
+    assert_eq!(purges.handle(Held), [StartTimer]);
+    assert_eq!(purges.handle(Held), []);
+    for (ino, places) in [(1, 1), (2, 1), (3, 2)] {
+        assert!(purges.handle(Ended(Ino(ino))).contains(&Admit(places)));
+    }
+}
+
+#[test]
+fn r86_nobody_waits_beyond_the_timer_or_for_purges_that_do_not_end() {
+    let mut purges = at_the_limit(LIMIT + 2 * QUEUE);
+    assert_eq!(purges.handle(Held), [StartTimer]);
+    assert_eq!(purges.handle(Timer), [Admit(usize::MAX)]);
+    assert!(!purges.is_crowded());
+    assert_eq!(purges.handle(Ended(Ino(1))), end_then_start(1, &[LIMIT + 1]));
+    assert!(purges.is_crowded());
+
+    assert_eq!(purges.handle(Held), [StartTimer]);
+    assert!(purges.handle(Ended(Ino(2))).contains(&Admit(1)));
+    assert_eq!(purges.handle(Timer), [Admit(usize::MAX)]);
+    assert!(purges.is_crowded(), "a purge has ended in time");
 }
 
 #[test]

@@ -7,9 +7,10 @@ use pando_cluster_map::ClusterMap;
 use pando_mds_core::check::{Finding, TreeCheck};
 use pando_mds_core::pipeline::redo::{Position, decode_record};
 use pando_mds_core::records::Key;
+use pando_osd::engine::Engine;
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::mds::{DentryRecord, FenceRecord, InodeRecord, RedoRecord, ShardListRecord};
-use pando_proto::{Epoch, Ino, ShardId, SubtreeId};
+use pando_proto::{Epoch, Ino, PgId, ShardId, SubtreeId};
 
 use super::replicas::{engine_of, records};
 use crate::shared_state::SharedState;
@@ -45,31 +46,57 @@ pub(super) struct Pool {
     objects: BTreeSet<(Ino, u64)>,
 }
 
+/// Visits each placement group with the engine of its primary, or with the bucket.
+fn for_each_pg(
+    shared: &SharedState,
+    map: &ClusterMap,
+    mut visit: impl FnMut(PgId, &dyn Engine) -> Result<(), String>,
+) -> Result<(), String> {
+    map.pgs.iter().try_for_each(|(id, pg)| {
+        let primary = pg.members.first().ok_or_else(|| format!("{id} has no members"))?;
+        let engine = engine_of(shared, map, *primary).ok_or_else(|| format!("{id}: there is no {primary}"))?;
+        visit(*id, if pg.is_shared { &shared.bucket.content } else { &**engine })
+    })
+}
+
+fn records_of_shards(engine: &dyn Engine, pg: PgId) -> Result<Vec<(Bytes, Bytes)>, String> {
+    Ok(records(engine, pg, &[RECORD])?.into_iter().take_while(|(key, _)| key[0] == RECORD).collect())
+}
+
+/// Returns the shard of a stored key, and the key within that shard.
+fn split_key(key: &Bytes) -> Option<(ShardId, Bytes)> {
+    let &[_, high, low] = key.first_chunk()?;
+    Some((ShardId(u16::from_be_bytes([high, low])), key.slice(3..)))
+}
+
+/// Returns the number of purge records.
+pub(crate) fn count_purges(shared: &SharedState, map: &ClusterMap) -> Result<usize, String> {
+    let mut count = 0;
+    for_each_pg(shared, map, |id, engine| {
+        let keys = records_of_shards(engine, id)?.into_iter().filter_map(|(key, _)| split_key(&key));
+        count += keys.filter(|(shard, key)| matches!(Key::decode(*shard, key), Some(Key::Purge(_)))).count();
+        Ok(())
+    })?;
+    Ok(count)
+}
+
 impl Pool {
     pub fn load(shared: &SharedState, map: &ClusterMap) -> Result<Self, String> {
         let mut pool = Self::default();
-        for (id, pg) in &map.pgs {
-            let primary = pg.members.first().ok_or_else(|| format!("{id} has no members"))?;
-            let engine = engine_of(shared, map, *primary).ok_or_else(|| format!("{id}: there is no {primary}"))?;
-            let engine: &dyn pando_osd::engine::Engine = if pg.is_shared { &shared.bucket.content } else { &**engine };
+        for_each_pg(shared, map, |id, engine| {
             if id.pool == METADATA_POOL {
-                for (key, value) in records(engine, *id, &[RECORD])?.iter().take_while(|(key, _)| key[0] == RECORD) {
-                    pool.add(key, value)?;
-                }
-            } else {
-                let listed = engine.list_objects(*id, None, usize::MAX).map_err(|error| error.to_string())?;
-                let alive = listed.iter().filter(|(_, header)| !header.deleted && header.size > 0);
-                pool.objects.extend(alive.map(|(object, _)| (object.ino, object.index)));
+                return records_of_shards(engine, id)?.iter().try_for_each(|(key, value)| pool.add(key, value));
             }
-        }
+            let listed = engine.list_objects(id, None, usize::MAX).map_err(|error| error.to_string())?;
+            let alive = listed.iter().filter(|(_, header)| !header.deleted && header.size > 0);
+            pool.objects.extend(alive.map(|(object, _)| (object.ino, object.index)));
+            Ok(())
+        })?;
         Ok(pool)
     }
 
     fn add(&mut self, key: &Bytes, value: &Bytes) -> Result<(), String> {
-        let Some(&[_, high, low]) = key.get(..3).and_then(|prefix| <&[u8; 3]>::try_from(prefix).ok()) else {
-            return Err(format!("{key:?} is no key"));
-        };
-        let (shard, key) = (ShardId(u16::from_be_bytes([high, low])), key.slice(3..));
+        let (shard, key) = split_key(key).ok_or_else(|| format!("{key:?} is no key"))?;
         let failed = |error: pando_proto::Error| error.to_string();
         let decoded = Key::decode(shard, &key);
         if let Some(key) = &decoded {

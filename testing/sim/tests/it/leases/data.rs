@@ -177,3 +177,39 @@ fn s30_the_copy_and_the_rank_compute_the_same_attributes() {
         }
     });
 }
+
+/// Removes many large files in one of two ways. Returns the most purge records that existed at once.
+async fn most_purges(world: &World, remove: impl AsyncFnOnce(&[String])) -> usize {
+    let World { c, cluster, .. } = world;
+    let paths: Vec<_> = (0..300).map(|number| format!("{D}/{number}")).collect();
+    join_all(paths.iter().map(async |path| c.write(path, large("x")).await.unwrap())).await;
+    let mut removing = std::pin::pin!(remove(&paths));
+    let mut most = 0;
+    loop {
+        let has_ended = tokio::time::timeout(TICK, &mut removing).await.is_ok();
+        most = most.max(cluster.count_purges(c).unwrap());
+        if has_ended {
+            return most;
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r86_removals_leave_few_purges_for_a_takeover() {
+    scenario(async |world @ World { a, c, .. }| {
+        let by_requests = async |paths: &[String]| {
+            join_all(paths.iter().map(async |path| c.remove_file(path).await.unwrap())).await;
+        };
+        let by_log = async |paths: &[String]| {
+            lease_exclusively(a, D).await;
+            for path in paths {
+                ok(a, Unlink(path)).await;
+            }
+            ok(a, Sync).await;
+        };
+        // 16 purges run, 16 are queued, and the records of others are being deleted.
+        let most = [most_purges(world, by_requests).await, most_purges(world, by_log).await];
+        assert!(most.iter().all(|most| (16..100).contains(most)), "{most:?}");
+    });
+}
