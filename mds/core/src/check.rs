@@ -1,7 +1,7 @@
 //! Check that the records of the metadata pool, and the objects of the files, form one tree (I6, I7, R15).
 //!
 //! [`TreeCheck`] gets all records, and then all objects, either at once or for one [`Part`] of the inodes after the
-//! other. It needs memory for the inodes of one part, and for the parent of each directory.
+//! other. It needs memory for the inodes of one part, and for the parents that the caller leaves in it.
 //!
 //! Records that are read while the cluster works can contradict each other. Then a [`Finding`] is only a suspicion. The
 //! functions of this module also check single inodes and names again.
@@ -34,45 +34,60 @@ struct Objects {
     found: u64,
 }
 
-/// One of 256 sets of inodes that can be checked apart from each other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Part(pub u8);
+/// A set of inodes that can be checked apart from the others. The default has all inodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Part {
+    /// The hashes of the inodes begin with the same bits, and this is their number.
+    bits: u32,
+    /// The value of these bits.
+    prefix: u64,
+}
 
 impl Part {
-    /// Returns all parts.
-    pub fn all() -> impl Iterator<Item = Self> {
-        (0..=u8::MAX).map(Self)
+    /// Returns the number of halvings that lead from all inodes to this part.
+    pub fn bits(self) -> u32 {
+        self.bits
     }
 
-    /// Returns the part of an inode. The multiplication mixes all bits of the number into the highest byte.
-    pub fn of(ino: Ino) -> Self {
-        Self(ino.0.wrapping_mul(GOLDEN).to_be_bytes()[0])
+    /// Returns the parts that result from halving this one so many times.
+    pub fn split(self, bits: u32) -> impl Iterator<Item = Self> {
+        (0..1 << bits).map(move |index| Self { bits: self.bits + bits, prefix: self.prefix << bits | index })
     }
 
-    /// Returns the different parts that need a record. A dentry concerns its directory, and the inode that it names.
-    pub fn of_record(key: &Key, value: &Bytes) -> impl Iterator<Item = Self> + use<> {
-        let (owner, named) = match key {
-            Key::Dentry(dir, _) => (Some(*dir), decode_record::<DentryRecord>(value).ok().map(|it| Ino(it.ino))),
-            Key::Purge(ino) | Key::MovedBody(_, ino) => (Some(*ino), None),
-            _ => (InodeRecords::owner(key), None),
-        };
-        let owner = owner.map(Self::of);
-        owner.into_iter().chain(named.map(Self::of).filter(|part| Some(*part) != owner))
+    /// Returns the place of an inode's part among those of [`split`](Self::split), if the inode is in this part.
+    pub fn index_of(self, ino: Ino, bits: u32) -> Option<usize> {
+        // The multiplication mixes all bits of the number into the highest ones.
+        let prefix = ino.0.wrapping_mul(GOLDEN).checked_shr(u64::BITS - self.bits - bits).unwrap_or(0);
+        (prefix >> bits == self.prefix).then_some((prefix % (1 << bits)) as usize)
+    }
+
+    /// Returns whether the inode is in this part.
+    pub fn contains(self, ino: Ino) -> bool {
+        self.index_of(ino, 0).is_some()
+    }
+}
+
+/// Returns the inodes whose parts need a record. A dentry concerns its directory, and the inode that it names.
+pub fn inodes_of_record(key: &Key, value: &Bytes) -> [Option<Ino>; 2] {
+    match key {
+        Key::Dentry(dir, _) => [Some(*dir), decode_record::<DentryRecord>(value).ok().map(|it| Ino(it.ino))],
+        Key::Purge(ino) | Key::MovedBody(_, ino) => [Some(*ino), None],
+        _ => [InodeRecords::owner(key), None],
     }
 }
 
 /// State of a check of all records and objects.
 #[derive(Debug, Default)]
 pub struct TreeCheck {
-    /// The part that is being checked; `None` means all inodes.
-    part: Option<Part>,
+    /// The part that is being checked.
+    part: Part,
     inodes: FxHashMap<Ino, InodeRecords>,
     /// Names of which only one half was found: 1 if the directory has the name, and -1 if the inode refers to it.
     names: FxHashMap<Name, i8>,
     /// Moved bodies of which only one half was found: the length that the inode names, and that of the record.
     moved_bodies: FxHashMap<(Ino, ShardId), [Option<u64>; 2]>,
-    /// Directories, and the directories that contain them.
-    parents: BTreeMap<Ino, Ino>,
+    /// Directories, and the directories that contain them. The caller may remove those that are in no loop.
+    pub parents: BTreeMap<Ino, Ino>,
     /// Files whose data are in objects.
     objects: FxHashMap<Ino, Objects>,
     /// Inodes whose objects are being deleted.
@@ -84,13 +99,9 @@ pub struct TreeCheck {
 }
 
 impl TreeCheck {
-    /// Begins the next part. The caller adds the records for which [`Part::of_record`] names it, and then its objects.
+    /// Begins the next part. The caller adds the records of its inodes ([`inodes_of_record`]), and then their objects.
     pub fn begin_part(&mut self, part: Part) {
-        self.part = Some(part);
-    }
-
-    fn is_in_part(&self, ino: Ino) -> bool {
-        self.part.is_none_or(|part| part == Part::of(ino))
+        self.part = part;
     }
 
     /// Adds a record.
@@ -104,7 +115,7 @@ impl TreeCheck {
             }
             Key::Dentry(dir, name) => {
                 let dentry: DentryRecord = decode_record(value)?;
-                if self.is_in_part(Ino(dentry.ino)) {
+                if self.part.contains(Ino(dentry.ino)) {
                     self.count_name(Name::new(*dir, name, Ino(dentry.ino)), 1);
                 }
             }
@@ -114,7 +125,7 @@ impl TreeCheck {
             Key::Orphan(_) => self.orphan_count += 1,
             _ => {}
         }
-        if let Some(ino) = InodeRecords::owner(key).filter(|ino| self.is_in_part(*ino)) {
+        if let Some(ino) = InodeRecords::owner(key).filter(|ino| self.part.contains(*ino)) {
             self.inodes.entry(ino).or_default().add(key, value)?;
         }
         Ok(())

@@ -6,13 +6,14 @@
 //! Files change meanwhile, so each contradiction is only a suspicion. `recheck` reads the records in question again,
 //! and only suspicions that last count as damage.
 //!
-//! Everything that was read is sorted into 256 `parts`, which are compared one after the other. So the check needs memory
-//! for one part, and about 50 bytes for each directory.
+//! Everything that was read is sorted into `parts` of a limited size, which are compared one after the other. The search
+//! for `loops` works in the same way. So the check needs memory for one part, and for the damage that it finds.
 //!
 //! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 
+mod loops;
 mod parts;
 mod recheck;
 pub mod records;
@@ -24,7 +25,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 pub use pando_mds_core::check::Finding;
-use pando_mds_core::check::{Part, TreeCheck, body_length, body_length_in_head};
+use pando_mds_core::check::{TreeCheck, body_length, body_length_in_head};
 use pando_mds_core::records::Key;
 use pando_metadata_pool::RecordStore;
 use pando_mon_client::MapWatch;
@@ -34,6 +35,7 @@ use pando_proto::osd::ObjectId;
 use pando_proto::{ClientId, Error, Ino, PgId, Reason, ShardId};
 use pando_rpc::{Net, Shutdown};
 
+use loops::Suspects;
 use parts::{Item, Parts};
 pub use recheck::Outcome;
 
@@ -136,18 +138,24 @@ pub async fn check(pools: &Pools, options: Options, progress: &impl Progress) ->
     };
     stream::iter(groups).map(Ok::<_, Error>).try_for_each_concurrent(PARALLEL_READS, list_group).await?;
 
-    let Collected { parts, mut suspicions, objects, .. } = collected.into_inner();
+    let Collected { mut parts, mut suspicions, objects, .. } = collected.into_inner();
     let mut tree = TreeCheck::default();
-    for (part, file) in parts.into_files() {
+    let mut suspects = Suspects::new();
+    while let Some(file) = parts.take()? {
         progress.advance(0, format!("{} files and directories are compared", tree.inode_count));
-        tree.begin_part(part);
-        file.read(|item| suspicions.extend(compare(&mut tree, item)))?;
+        tree.begin_part(file.part);
+        file.read(|item| {
+            suspicions.extend(compare(&mut tree, item));
+            Ok(())
+        })?;
+        suspects.extend(std::mem::take(&mut tree.parents))?;
         suspicions.extend(tree.end_part().into_iter().map(Suspicion::Finding));
         let lacking = tree.end_objects().into_iter().filter(|_| !options.allows_holes);
         suspicions.extend(lacking.map(|(ino, _)| Suspicion::MissingObject(ino)));
         // The connections and the watch of the map run on this thread too.
         tokio::task::yield_now().await;
     }
+    tree.parents = suspects.narrow_down().await?;
     suspicions.extend(tree.end_records().into_iter().map(Suspicion::Finding));
     suspicions.sort();
     progress.advance(0, format!("{} suspicions are checked again", suspicions.len()));
@@ -169,6 +177,7 @@ fn compare(tree: &mut TreeCheck, item: Item) -> Option<Suspicion> {
         Item::Object { ino, index } => {
             (!tree.add_object(ino, index)).then_some(Suspicion::Finding(Finding::LeakedObject(ino, index)))
         }
+        Item::Directory { .. } => None,
     }
 }
 
@@ -203,7 +212,7 @@ impl Collected {
         let Some(decoded) = Key::decode(shard, &key) else { return Ok(()) };
         if let Key::Body(ino) | Key::MovedBody(_, ino) = decoded {
             match if options.is_quick { body_length_in_head(&value) } else { body_length(&value) } {
-                Ok(bytes) => self.parts.add(Part::of(ino), &Item::Body { shard, ino, bytes })?,
+                Ok(bytes) => self.parts.add(&Item::Body { shard, ino, bytes })?,
                 // The copy does not keep the whole page in memory.
                 Err(error) => {
                     self.suspicions.push(Suspicion::Record(shard, Bytes::copy_from_slice(&key), error.message))
@@ -212,9 +221,7 @@ impl Collected {
             return Ok(());
         }
         self.inodes += u64::from(matches!(decoded, Key::Inode(_)));
-        let mut parts = Part::of_record(&decoded, &value);
-        let item = Item::Record { shard, key, value };
-        parts.try_for_each(|part| self.parts.add(part, &item))
+        self.parts.add(&Item::Record { shard, key, value })
     }
 }
 
@@ -226,7 +233,7 @@ async fn collect_objects(pools: &Pools, pg: PgId, collected: &RefCell<Collected>
         let mut collected = collected.borrow_mut();
         collected.objects += objects.len() as u64;
         for ObjectId { ino, index, .. } in objects.iter().copied() {
-            collected.parts.add(Part::of(Ino(ino)), &Item::Object { ino: Ino(ino), index })?;
+            collected.parts.add(&Item::Object { ino: Ino(ino), index })?;
         }
         after = objects.last().copied();
         if !more || after.is_none() {

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use pando_mds_core::Config;
 use pando_mds_core::api::Fetch;
-use pando_mds_core::check::{Finding, Part, TreeCheck};
+use pando_mds_core::check::{Finding, Part, TreeCheck, inodes_of_record};
 use pando_mds_core::records::Key;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
@@ -478,15 +478,14 @@ pub fn findings(store: &Store) -> Vec<Finding> {
 }
 
 fn findings_by_parts(store: &Store) -> Vec<Finding> {
-    let mut parts = std::collections::BTreeMap::<u8, Vec<_>>::new();
-    for (key, value) in store.iter() {
-        Part::of_record(&key_of(key), value).for_each(|part| parts.entry(part.0).or_default().push((key, value)));
-    }
+    let records: Vec<_> =
+        store.iter().map(|(key, value)| (key_of(key), value, inodes_of_record(&key_of(key), value))).collect();
     let mut check = TreeCheck::default();
     let mut found = Vec::new();
-    for (part, records) in parts {
-        check.begin_part(Part(part));
-        records.into_iter().for_each(|(key, value)| check.add(&key_of(key), value).unwrap());
+    for part in Part::default().split(2).flat_map(|part| part.split(2)) {
+        check.begin_part(part);
+        let needed = records.iter().filter(|(.., inodes)| inodes.iter().flatten().any(|ino| part.contains(*ino)));
+        needed.for_each(|(key, value, _)| check.add(key, value).unwrap());
         found.extend(check.end_part());
     }
     found.extend(check.end_records());
