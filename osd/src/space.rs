@@ -7,10 +7,6 @@ use pando_proto::osd::Fullness;
 
 use crate::engine::{GroupCommit, Usage};
 
-/// Free bytes of a full disk. On a small disk, this part of the disk is reserved instead. One half is for batches that
-/// ranks had accepted before they knew that the disk is full, the other half for deletes.
-const RESERVE_BYTES: u64 = 64 << 20;
-const RESERVE_DIVISOR: u64 = 16;
 /// Bytes on the disk for each written byte, until the journal that contains it is deleted.
 const WRITE_AMPLIFICATION: u64 = 2;
 /// A full disk stays full until this part of the reserve has been free in addition, at so many measurements in a row.
@@ -82,7 +78,7 @@ impl Space {
 
     /// Returns the free bytes at which the disk is full, beside those that the engine needs.
     fn reserve_bytes(&self) -> u64 {
-        RESERVE_BYTES.min(self.total_bytes.load(Ordering::Relaxed) / RESERVE_DIVISOR)
+        Usage { total_bytes: self.total_bytes.load(Ordering::Relaxed), ..Usage::default() }.reserve_bytes()
     }
 
     /// Returns the free bytes that writes may not use.

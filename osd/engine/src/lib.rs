@@ -77,6 +77,11 @@ pub struct ScanPage {
     pub next: Option<Bytes>,
 }
 
+/// Free bytes of a full disk. On a small disk, this part of the disk is reserved instead. One half is for batches that
+/// ranks had accepted before they knew that the disk is full, the other half for deletes.
+const RESERVE_BYTES: u64 = 64 << 20;
+const RESERVE_DIVISOR: u64 = 16;
+
 /// Space of the engine's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
@@ -92,6 +97,15 @@ impl Usage {
     /// Bytes that can still be written.
     pub fn free_bytes(&self) -> u64 {
         self.total_bytes.saturating_sub(self.used_bytes)
+    }
+
+    /// Returns the free bytes at which an OSD is full, beside those that the engine needs.
+    pub fn reserve_bytes(&self) -> u64 {
+        RESERVE_BYTES.min(self.total_bytes / RESERVE_DIVISOR)
+    }
+
+    fn bytes_until_reserve(&self) -> u64 {
+        self.free_bytes().saturating_sub(self.needed_bytes + self.reserve_bytes())
     }
 
     /// Returns whether the OSD refuses writes, or soon will. Freeing space is then worth almost any cost.

@@ -8,9 +8,11 @@
 mod collection;
 mod collector;
 mod disk_share;
+mod file_sizes;
 mod files;
 mod garbage;
 mod journal;
+mod merges;
 mod reserve;
 mod rewrite;
 mod store;
@@ -34,6 +36,7 @@ use parking_lot::Mutex;
 
 use self::collector::Collector;
 use self::disk_share::DiskShare;
+use self::file_sizes::{FileSizes, stored_table_bytes};
 use self::files::open_error;
 use self::garbage::DeletedData;
 use self::reserve::Reserve;
@@ -65,25 +68,6 @@ const OPEN_BYTES: u64 = 8 << 20;
 /// A merge of tables rewrites at most this part of the value files that contain many deleted values. A full disk has no
 /// space for more.
 const MAX_MOVED_FRACTION: f32 = 0.05;
-
-/// Sizes of the files that fjall writes. A new database keeps them for ever, so they depend on the size of the disk: a
-/// small disk has no space for large tables beside those that they replace.
-struct FileSizes {
-    memtable: u64,
-    table: u64,
-    value_file: u64,
-}
-
-impl FileSizes {
-    fn of(disk_bytes: u64, options: &EngineOptions) -> Self {
-        const MIB: u64 = 1 << 20;
-        Self {
-            memtable: (disk_bytes / 256).min(options.memtable_bytes).max(MIB),
-            table: (disk_bytes / 256).clamp(MIB, 64 * MIB),
-            value_file: (disk_bytes / 256).clamp(MIB, 64 * MIB),
-        }
-    }
-}
 
 /// The part of the default engine that keeps its keys in an LSM tree of fjall.
 pub struct Tree {
@@ -143,16 +127,18 @@ impl Tree {
             .file_target_size(sizes.value_file)
             .age_cutoff(MAX_MOVED_FRACTION);
         let position = journal::newest(dir).and_then(|journal| JournalPosition::open(dir, journal)).map_err(io)?;
+        let records = keyspace("records", KeyspaceCreateOptions::default())?;
         let store = Store {
-            records: keyspace("records", KeyspaceCreateOptions::default())?,
+            table_bytes: stored_table_bytes(&records).unwrap_or(sizes.table),
+            records,
             headers: keyspace("headers", KeyspaceCreateOptions::default())?,
             blocks: keyspace("blocks", KeyspaceCreateOptions::default().with_kv_separation(Some(separate)))?,
             database,
             reserve,
             disk: Arc::new(DiskShare::register(dir)),
-            table_bytes: sizes.table,
             committing: Arc::new(position.into()),
             has_failed_merge: Arc::default(),
+            largest_merge: Arc::default(),
         };
         // fjall does not sync the directories of new keyspaces either.
         sync(&dir.join("keyspaces")).map_err(io)?;
@@ -410,10 +396,11 @@ impl Engine for Tree {
 
     /// fjall lets a journal grow to 64 MB, also by deletes. That may be more than a full disk has left.
     fn frees_space_by_reopening(&self) -> bool {
-        let (Ok(usage), Ok(journal_bytes)) = (self.store.reserve.usage(), journal::newest_bytes(&self.dir)) else {
+        let (Ok(usage), Ok(journal_bytes)) = (self.store.usage(), journal::newest_bytes(&self.dir)) else {
             return false;
         };
-        let spare_bytes = (usage.free_bytes() / self.store.disk.databases()).saturating_sub(self.store.worker_bytes());
+        // The journal must not take the space that the OSD could still give to files.
+        let spare_bytes = usage.bytes_until_reserve() / self.store.disk.databases();
         self.collector.needs_restart() || journal_bytes >= MIN_SEALED_JOURNAL_BYTES.max(spare_bytes / 3)
     }
 }

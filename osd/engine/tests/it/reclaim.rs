@@ -19,25 +19,28 @@ const COMMIT_BYTES: u64 = 256 << 10;
 #[derive(Clone, Copy, Debug)]
 enum Values {
     Records(u64),
+    /// Records with rising keys, like the bodies in one shard. Some keys after them follow, like its names.
+    Rising(u64),
     Bodies(u64),
     Objects(u64),
 }
 
 impl Values {
     fn bytes(self) -> u64 {
-        let (Self::Records(bytes) | Self::Bodies(bytes) | Self::Objects(bytes)) = self;
+        let (Self::Records(bytes) | Self::Rising(bytes) | Self::Bodies(bytes) | Self::Objects(bytes)) = self;
         bytes
     }
 
-    /// Returns a key. Consecutive numbers are spread over the keyspace, as files are over the shards.
-    fn key(number: u64) -> Vec<u8> {
-        format!("{:02}/{number:08}", number % 61).into_bytes()
+    /// Returns a key. Those of `Records` are spread over the keyspace, as files are over the shards.
+    fn key(self, number: u64) -> Vec<u8> {
+        let shard = if let Self::Rising(_) = self { u64::from(number.is_multiple_of(20)) } else { number % 61 };
+        format!("{shard:02}/{number:08}").into_bytes()
     }
 
     fn put(self, number: u64) -> Change {
         let value = random_bytes(number, self.bytes());
         match self {
-            Self::Records(_) => put(&Self::key(number), &value),
+            Self::Records(_) | Self::Rising(_) => put(&self.key(number), &value),
             Self::Bodies(_) => put(&body_key(number), &value),
             Self::Objects(_) => write(object(number), 0, &value),
         }
@@ -45,7 +48,7 @@ impl Values {
 
     fn delete(self, number: u64) -> Change {
         match self {
-            Self::Records(_) => Change::Delete { key: Self::key(number).into() },
+            Self::Records(_) | Self::Rising(_) => Change::Delete { key: self.key(number).into() },
             Self::Bodies(_) => Change::Delete { key: body_key(number) },
             Self::Objects(_) => Change::Forget { object: object(number) },
         }
@@ -53,7 +56,7 @@ impl Values {
 
     fn get(self, engine: &dyn Engine, number: u64) -> Vec<u8> {
         match self {
-            Self::Records(_) => engine.get(PG, &Self::key(number)).unwrap().unwrap_or_default().into(),
+            Self::Records(_) | Self::Rising(_) => engine.get(PG, &self.key(number)).unwrap().unwrap_or_default().into(),
             Self::Bodies(_) => engine.get(PG, &body_key(number)).unwrap().unwrap_or_default().into(),
             Self::Objects(_) => engine.read(PG, object(number), 0, u64::MAX).unwrap().into(),
         }
@@ -106,6 +109,18 @@ fn delete_some(kind: EngineKind, values: Values, step: u64) {
     for number in 0..count {
         let expected = if number % step == 0 { Vec::new() } else { random_bytes(number, values.bytes()) };
         assert!(values.get(&*engine, number) == expected, "value {number} of {count}");
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn i9_small_records_fill_85_percent_of_what_an_empty_disk_offers() {
+    for values in [Values::Records(2048), Values::Rising(2048)] {
+        let Some(disk) = SmallDisk::mount(320) else { return };
+        let (engine, _directory) = engine::open(EngineKind::Fjall, disk.path(), &EngineOptions::default()).unwrap();
+        let offered_bytes = writable_bytes(&*engine);
+        let stored_bytes = fill(&*engine, values) * values.bytes();
+        assert!(stored_bytes * 100 >= offered_bytes * 85, "{values:?}: {stored_bytes} of {offered_bytes} bytes");
     }
 }
 

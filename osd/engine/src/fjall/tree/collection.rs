@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, Keyspace, LsmError};
-use lsm_tree::{KeyRange, Table};
 
+use super::merges::{MAX_MERGE_TABLES, largest_merge_bytes, next_lower_merge_bytes};
 use super::store::{MERGE_TABLES, Store, bytes_of_tables};
 use super::{MARGIN_BYTES, MAX_MOVED_FRACTION, engine_error, rewrite, tree_error};
 use crate::EngineError;
@@ -162,28 +162,53 @@ impl<'s> Collection<'s> {
             .with_level_ratio_policy(vec![0.01]);
         let strategy = Arc::new(strategy);
         for _ in 0..MAX_SMALL_MERGES {
-            if (self.is_stopping)() || !self.claim(self.next_merge_bytes(keyspace))? {
+            let may_merge = !(self.is_stopping)() && self.claim(self.next_merge_bytes(keyspace))?;
+            if !may_merge || !self.merge_once(keyspace, &strategy)? {
                 break;
             }
-            let before = keyspace.tree.current_version().id();
-            keyspace.tree.compact(strategy.clone(), self.store.oldest_snapshot()).map_err(|e| self.merge_error(e))?;
-            if keyspace.tree.current_version().id() == before {
-                break;
-            }
-            self.store.release_replaced();
         }
         Ok(())
+    }
+
+    /// Moves tables down until no large merge is pending, because the space for such a merge is lost for files.
+    pub fn get_ahead_of_large_merges(&self) -> Result<(), EngineError> {
+        // With this ratio, fjall takes the largest level above the last one. It does the smaller merges there first.
+        let strategy = Leveled::default().with_table_target_size(self.store.table_bytes);
+        let strategy = Arc::new(strategy.with_level_ratio_policy(vec![1.0]));
+        for keyspace in self.store.keyspaces() {
+            loop {
+                let bytes = largest_merge_bytes(keyspace, self.store.table_bytes);
+                if bytes <= MAX_MERGE_TABLES * self.store.table_bytes || (self.is_stopping)() {
+                    break;
+                }
+                let wanted = bytes + moved_bytes(keyspace) + self.store.worker_bytes() + MARGIN_BYTES;
+                if self.store.reserve.usage()?.free_bytes() / self.store.disk.databases() < wanted {
+                    break;
+                }
+                self.store.reserve.provide(wanted)?;
+                if !self.merge_once(keyspace, &strategy)? {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the merge that a strategy chooses. Returns false if there is none.
+    fn merge_once(&self, keyspace: &Keyspace, strategy: &Arc<Leveled>) -> Result<bool, EngineError> {
+        let before = keyspace.tree.current_version().id();
+        keyspace.tree.compact(strategy.clone(), self.store.oldest_snapshot()).map_err(|e| self.merge_error(e))?;
+        let has_merged = keyspace.tree.current_version().id() != before;
+        if has_merged {
+            self.store.release_replaced();
+        }
+        Ok(has_merged)
     }
 
     /// Returns an upper bound for the bytes that the next merge of a few tables writes. fjall chooses a level, and there
     /// the smallest merge.
     fn next_merge_bytes(&self, keyspace: &Keyspace) -> u64 {
-        let version = keyspace.tree.current_version();
-        debug_assert!(version.iter_levels().skip(1).all(|level| level.run_count() <= 1), "only new tables overlap");
-        let levels: Vec<&[Table]> =
-            version.iter_levels().skip(1).map(|level| level.first_run().map_or(&[][..], |run| &run[..])).collect();
-        let lower_merges = levels.windows(2).filter_map(|pair| smallest_merge_bytes(pair[0], pair[1]));
-        lower_merges.max().unwrap_or_default().max(self.store.first_merge_bytes(keyspace)) + moved_bytes(keyspace)
+        next_lower_merge_bytes(keyspace).max(self.store.first_merge_bytes(keyspace)) + moved_bytes(keyspace)
     }
 
     /// Rewrites the tables with much garbage. Returns false if another pass may free more.
@@ -248,31 +273,4 @@ fn moved_bytes(keyspace: &Keyspace) -> u64 {
     let stale_bytes = keyspace.fragmented_blob_bytes();
     let live_bytes = keyspace.disk_space().saturating_sub(stale_bytes).min(3 * stale_bytes);
     (live_bytes as f64 * f64::from(MAX_MOVED_FRACTION)) as u64
-}
-
-/// Returns the bytes of the smallest merge of tables of one level into the next level, if a merge is possible. fjall
-/// takes neighbouring tables of the lower level, and all upper tables within their keys.
-fn smallest_merge_bytes(upper: &[Table], lower: &[Table]) -> Option<u64> {
-    let bytes = |tables: &[Table]| tables.iter().map(|table| table.metadata.file_size).sum::<u64>();
-    let merge_bytes = |table: &Table| {
-        let range = &table.metadata.key_range;
-        let window = overlapping(lower, range);
-        let (Some(first), Some(last)) = (window.first(), window.last()) else {
-            // The table is moved, not rewritten.
-            return Some(0);
-        };
-        // A key in a gap between two lower tables needs the table beyond the gap too.
-        let edges = [first, last].map(|edge| edge.metadata.file_size).iter().sum::<u64>();
-        let covered = KeyRange::aggregate([first, last].into_iter().map(|edge| &edge.metadata.key_range));
-        let all = KeyRange::aggregate([lower.first()?, lower.last()?].into_iter().map(|it| &it.metadata.key_range));
-        all.contains_range(range).then(|| bytes(window) + edges + bytes(overlapping(upper, &covered)))
-    };
-    upper.iter().filter_map(merge_bytes).min()
-}
-
-/// Returns the tables of a sorted level that have keys in this range.
-fn overlapping<'t>(tables: &'t [Table], range: &KeyRange) -> &'t [Table] {
-    let start = tables.partition_point(|table| table.metadata.key_range.max() < range.min());
-    let end = tables.partition_point(|table| table.metadata.key_range.min() <= range.max());
-    &tables[start..end]
 }

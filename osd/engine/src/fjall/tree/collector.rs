@@ -4,6 +4,8 @@
 //! stay on disk. A full disk refuses writes, so the values would stay there for ever. So this thread starts a
 //! [`Collection`] when data was deleted, and little is written or little space is left. A disk with many writes and much
 //! space needs no help.
+//!
+//! The thread also runs unusually large [merges](super::merges) early, while the disk still has space to spare.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -148,12 +150,30 @@ impl CollectorState {
         !*stopping
     }
 
+    fn get_ahead_of_large_merges(&self, store: &Store) {
+        // The output of a failed merge stays until the database is opened again.
+        if self.has_leftovers.load(Ordering::Relaxed) || store.check().is_err() {
+            return;
+        }
+        let is_stopping = || self.is_stopping();
+        let collection = Collection::new(store, false, &is_stopping);
+        if let Err(error) = collection.get_ahead_of_large_merges() {
+            tracing::warn!(%error, "cannot run a large merge early");
+            self.has_leftovers.fetch_or(collection.has_failed_merge(), Ordering::Relaxed);
+            self.wait(COLLECT_INTERVAL);
+        }
+    }
+
     /// Waits until the next check for garbage, but at least for `rest`. Returns false when the thread has to end.
     fn wait_for_turn(&self, store: &Store, rest: Duration) -> bool {
         let began = Instant::now();
         while self.wait(RELEASE_INTERVAL) {
             let mut interval = COLLECT_INTERVAL;
-            if store.usage().is_ok_and(|usage| is_low(&usage)) {
+            let usage = store.usage();
+            if usage.as_ref().is_ok_and(|usage| store.has_large_merge(usage)) {
+                self.get_ahead_of_large_merges(store);
+            }
+            if usage.is_ok_and(|usage| is_low(&usage)) {
                 if store.has_active_workers() && store.reserve.is_needed_for(store.worker_bytes() + MARKER_BYTES) {
                     // fjall's workers do not wait for space, and may take much of it before the next check.
                     let _ = store.reserve.provide(u64::MAX);

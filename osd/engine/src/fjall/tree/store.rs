@@ -10,6 +10,7 @@ use lsm_tree::AnyTree;
 
 use super::disk_share::DiskShare;
 use super::engine_error;
+use super::merges::{MAX_MERGE_TABLES, bytes_in_transit, largest_merge_bytes};
 use super::reserve::Reserve;
 use crate::fjall::position::JournalPosition;
 use crate::{EngineError, Usage};
@@ -43,10 +44,9 @@ pub(super) const MARKER_BYTES: u64 = 1 << 20;
 /// Tables that one merge between two levels writes: each level is ten times as large as the one above it. The collector
 /// needs that much space before it frees any.
 pub(super) const MERGE_TABLES: u64 = 12;
-/// Tables that such a merge writes at most: 50 of the lower level, and those above them. A table with scattered keys needs
-/// that many. fjall begins the merge whatever space is free, and repeats it after each failure. Only
-/// [`Store::merge_as_worker`] may begin a larger one, if commits could not go on otherwise.
-const MAX_MERGE_TABLES: u64 = 56;
+/// A large merge is due when files have less than this multiple of its bytes left. It takes that space while it runs,
+/// and commits go on meanwhile.
+const LARGE_MERGE_FACTOR: u64 = 3;
 /// Tables that fjall keeps in the first level below the new tables.
 const FIRST_LEVEL_TABLES: u64 = 4;
 
@@ -68,6 +68,8 @@ pub(super) struct Store {
     pub committing: Arc<Mutex<JournalPosition>>,
     /// A merge that ran in place of a worker has failed. fjall deletes its output only when the database is opened.
     pub has_failed_merge: Arc<AtomicBool>,
+    /// The last result of [`Store::largest_merge_bytes`], and the versions of the keyspaces for which it holds.
+    pub largest_merge: Arc<parking_lot::Mutex<(u64, [u64; 3])>>,
 }
 
 impl Store {
@@ -257,8 +259,34 @@ impl Store {
         let collector_bytes = stored_bytes.min(MERGE_TABLES * self.table_bytes);
         let largest_keyspace = self.keyspaces().into_iter().map(bytes_of_tables).max().unwrap_or_default();
         let merge_bytes = largest_keyspace.min(MAX_MERGE_TABLES * self.table_bytes);
-        let needed_bytes = self.worker_bytes() + collector_bytes.max(merge_bytes);
-        Ok(Usage { needed_bytes: needed_bytes * self.disk.databases(), ..self.reserve.usage()? })
+        let needed_bytes = self.worker_bytes() + collector_bytes.max(merge_bytes).max(self.largest_merge_bytes());
+        let mut usage = Usage { needed_bytes: needed_bytes * self.disk.databases(), ..self.reserve.usage()? };
+        // Running merges have taken a part of their space already. Counted twice, it would make the disk look full for a
+        // moment. The search for their files is worth its time only if that can happen.
+        if usage.bytes_until_reserve() < needed_bytes {
+            let taken_bytes: u64 = self.keyspaces().into_iter().map(bytes_in_transit).sum();
+            usage.needed_bytes -= taken_bytes.min(needed_bytes.saturating_sub(self.database.write_buffer_size()));
+        }
+        Ok(usage)
+    }
+
+    /// Returns the bytes of the largest merge that fjall's workers may begin. Only [`Store::merge_as_worker`] may begin a
+    /// larger one, if commits could not go on otherwise.
+    fn largest_merge_bytes(&self) -> u64 {
+        let versions = self.keyspaces().map(|keyspace| keyspace.tree.current_version().id());
+        let mut known = self.largest_merge.lock();
+        if known.1 != versions {
+            let merges = self.keyspaces().map(|keyspace| largest_merge_bytes(keyspace, self.table_bytes));
+            *known = (merges.into_iter().max().unwrap_or_default(), versions);
+        }
+        known.0
+    }
+
+    /// Returns whether a pending merge is unusually large, and will soon need space that files could use.
+    pub fn has_large_merge(&self, usage: &Usage) -> bool {
+        let bytes = self.largest_merge_bytes();
+        bytes > MAX_MERGE_TABLES * self.table_bytes
+            && usage.bytes_until_reserve() < LARGE_MERGE_FACTOR * bytes * self.disk.databases()
     }
 
     /// Returns whether the disk has space for a marker.

@@ -7,6 +7,7 @@ use pando_test_support::disk::SmallDisk;
 use pando_test_support::wait::DEADLINE;
 
 use super::super::Tree;
+use super::super::collection::Collection;
 use super::*;
 use crate::EngineOptions;
 
@@ -120,4 +121,59 @@ fn i9_a_failed_merge_of_a_commit_asks_for_reopening() {
     std::fs::rename(&tables, tables.with_extension("away")).unwrap();
     assert_eq!(within_deadline(&store, Store::wait_for_workers), Err(EngineError::Full));
     assert_eq!(store.check(), Err(EngineError::Full));
+}
+
+/// Opens a database whose next merge has 1 MB of rising keys, which all fall within one table of the last level.
+fn open_with_a_large_merge(dir: &Path) -> Store {
+    let store = Store { table_bytes: 4096, ..open(dir) };
+    let records = &store.records.tree;
+    let add = |numbers: &[u32], level| {
+        for number in numbers {
+            let noise = (0..1000).flat_map(|n| crc32c::crc32c(&(number << 10 | n).to_le_bytes()).to_le_bytes());
+            let _ =
+                records.insert(number.to_be_bytes(), noise.collect::<Vec<_>>(), store.database.supervisor.seqno.next());
+        }
+        records.rotate_memtable().unwrap();
+        records.flush(&records.get_flush_lock(), 0).unwrap();
+        records.compact(Arc::new(MoveDown(0, level)), 0).unwrap();
+    };
+    add(&[0, 1000], 6);
+    (1..=250).collect::<Vec<_>>().chunks(10).for_each(|numbers| add(numbers, 5));
+    store
+}
+
+#[test]
+fn i9_a_large_merge_keeps_its_space_until_it_has_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with_a_large_merge(dir.path());
+    assert!(store.largest_merge_bytes() > 1_000_000);
+    assert!(store.usage().unwrap().needed_bytes > 1_000_000);
+    let with_room =
+        |bytes: u64| Usage { total_bytes: 1 << 40, used_bytes: (1 << 40) - (64 << 20) - bytes, needed_bytes: 0 };
+    assert!(!store.has_large_merge(&with_room(1 << 30)));
+    assert!(store.has_large_merge(&with_room(2 << 20)));
+
+    Collection::new(&store, false, &|| false).get_ahead_of_large_merges().unwrap();
+    assert!(!store.has_large_merge(&with_room(0)));
+    assert_eq!(store.records.tree.len(u64::MAX, None).unwrap(), 252);
+}
+
+#[test]
+fn i9_tables_of_a_running_merge_are_in_transit() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    add_table(&store, b"in use");
+    assert_eq!(bytes_in_transit(&store.headers), 0);
+    std::fs::write(store.headers.path().join("tables/999"), [0; 5000]).unwrap();
+    assert_eq!(bytes_in_transit(&store.headers), 5000);
+}
+
+#[test]
+fn i9_a_database_plans_with_the_tables_of_its_first_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let database = Database::builder(dir.path()).open().unwrap();
+    let strategy = Arc::new(Leveled::default().with_table_target_size(123_456));
+    database.keyspace("records", || fjall::KeyspaceCreateOptions::default().compaction_strategy(strategy)).unwrap();
+    drop(database);
+    assert_eq!(open(dir.path()).table_bytes, 123_456);
 }

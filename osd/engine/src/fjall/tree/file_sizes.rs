@@ -1,0 +1,34 @@
+//! Sizes of the files that fjall writes. A database keeps those of its first start for ever.
+//!
+//! They depend on the size of the disk, because a merge needs space for up to 56 tables beside those that it replaces.
+
+use fjall::Keyspace;
+
+use crate::EngineOptions;
+
+const MIB: u64 = 1 << 20;
+
+/// See the [module](self).
+pub(super) struct FileSizes {
+    pub memtable: u64,
+    pub table: u64,
+    pub value_file: u64,
+}
+
+impl FileSizes {
+    /// Returns the sizes for a new database. The largest merge takes less than 3 % of a disk of 512 MiB or more.
+    pub fn of(disk_bytes: u64, options: &EngineOptions) -> Self {
+        Self {
+            memtable: (disk_bytes / 512).min(options.memtable_bytes).max(MIB),
+            table: (disk_bytes / 2048).clamp(MIB / 4, 64 * MIB),
+            value_file: (disk_bytes / 256).clamp(MIB, 64 * MIB),
+        }
+    }
+}
+
+/// Returns the size of the tables that fjall's workers write in a keyspace.
+pub(super) fn stored_table_bytes(keyspace: &Keyspace) -> Option<u64> {
+    let config = keyspace.config.compaction_strategy.get_config();
+    let (_, value) = config.iter().find(|(name, _)| &name[..] == b"leveled_target_size")?;
+    value[..].try_into().ok().map(u64::from_le_bytes)
+}
