@@ -4,7 +4,7 @@
 //! 2. A task truncates and deletes the objects, and repeats each request until it succeeds.
 //! 3. The record is deleted, and the operations that wait for the file run again.
 //!
-//! A takeover reads all these records. So operations cannot add purges faster than the OSDs complete them (R86).
+//! A takeover reads all these records. So operations wait before they add a purge to a long queue (R86).
 //!
 //! [`Purges`] takes events, and returns the effects that the actor has to carry out.
 
@@ -15,7 +15,7 @@ use std::time::Duration;
 use pando_proto::Ino;
 use pando_proto::mds::PurgeRecord;
 use pando_proto::osd::TrimKind;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 /// Purges that run at once.
 const MAX_PURGES: usize = 16;
@@ -24,8 +24,8 @@ const MAX_URGENT_PURGES: usize = 256;
 /// The queue is long from one purge for so many bytes of the rank's cache on, and from this many purges in any case.
 const CACHE_BYTES_PER_PURGE: u64 = 64 << 10;
 const LONG_QUEUE: u64 = 8192;
-/// An operation waits at most this long for a place in the queue.
-pub(super) const MAX_HOLD_TIME: Duration = Duration::from_secs(1);
+/// The period of the timer. An operation waits for a place in the queue for at most two periods.
+pub(super) const HOLD_PERIOD: Duration = Duration::from_secs(1);
 
 /// An event that starts or ends purges.
 pub(super) enum PurgeEvent {
@@ -59,24 +59,30 @@ pub(super) enum PurgeEffect {
     ReleaseReplies(Ino),
     /// Run the operations again that wait for the file.
     WakeInode(Ino),
-    /// Let at most so many of the operations go on that wait for a place in the queue.
+    /// Let so many of the operations go on that wait for a place in the queue.
     Admit(usize),
-    /// Report [`PurgeEvent::Timer`] after [`MAX_HOLD_TIME`].
+    /// Report [`PurgeEvent::Timer`] after [`HOLD_PERIOD`].
     StartTimer,
 }
 
-/// The recent progress of the purges, while operations wait for a place in the queue.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Hold {
-    /// No operation waits, and no timer runs.
-    #[default]
-    Nobody,
-    /// The timer runs, and no purge has ended since its start.
-    Waiting,
-    /// The timer runs, and a purge has ended since its start.
-    Moving,
-    /// No purge has ended in a whole period of the timer. Nobody waits until one ends.
-    Stalled,
+/// The operations that wait for a place in the queue, during one period of the timer.
+#[derive(Default)]
+struct Hold {
+    waiting: usize,
+    /// So many of them have waited since before this period. They go on at its end.
+    overdue: usize,
+    /// A purge has ended in this period.
+    has_moved: bool,
+}
+
+impl Hold {
+    /// Admits at most so many of the operations that have waited longest.
+    fn admit(&mut self, count: usize) -> Option<PurgeEffect> {
+        let count = count.min(self.waiting);
+        self.waiting -= count;
+        self.overdue = self.overdue.saturating_sub(count);
+        (count > 0).then_some(PurgeEffect::Admit(count))
+    }
 }
 
 /// Purges that run or wait. The queue is as long as the list of `p/` records in the pool.
@@ -89,11 +95,16 @@ pub(super) struct Purges {
     waiting: VecDeque<Ino>,
     /// Number of purges that have started and not ended.
     running: usize,
+    /// The urgent ones among them.
+    running_urgent: FxHashSet<Ino>,
     /// Number of purges whose records are not durable yet.
     expected: usize,
     /// Operations wait for a place from so many queued purges on.
     long_queue: usize,
-    hold: Hold,
+    /// `None` while no timer runs.
+    hold: Option<Hold>,
+    /// No purge has ended in a whole period of the timer. Nobody waits until the queue moves again.
+    is_stalled: bool,
 }
 
 impl Purges {
@@ -104,19 +115,21 @@ impl Purges {
             records: FxHashMap::default(),
             waiting: VecDeque::new(),
             running: 0,
+            running_urgent: FxHashSet::default(),
             expected: 0,
             long_queue: (cache_bytes / CACHE_BYTES_PER_PURGE).clamp(1, LONG_QUEUE) as usize,
-            hold: Hold::Nobody,
+            hold: None,
+            is_stalled: false,
         }
     }
 
     /// Returns whether an operation that adds a purge has to wait for a place in the queue.
     pub fn is_crowded(&self) -> bool {
-        self.hold != Hold::Stalled && self.free_places() == 0
+        !self.is_stalled && self.is_long()
     }
 
-    fn free_places(&self) -> usize {
-        self.long_queue.saturating_sub(self.expected + self.urgent.len() + self.records.len())
+    fn is_long(&self) -> bool {
+        self.expected + self.urgent.len() + self.records.len() >= self.long_queue
     }
 
     /// Takes places for purges that [`PurgeEvent::Durable`] brings later.
@@ -152,24 +165,28 @@ impl Purges {
                 effects.push(PurgeEffect::DeleteRecord(ino));
                 effects.push(PurgeEffect::ReleaseReplies(ino));
                 effects.push(PurgeEffect::WakeInode(ino));
-                match self.hold {
-                    Hold::Nobody | Hold::Stalled => self.hold = Hold::Nobody,
-                    Hold::Waiting | Hold::Moving => {
-                        self.hold = Hold::Moving;
-                        // One purge takes the place of another, so a queue that is too long already stops nobody.
-                        effects.push(PurgeEffect::Admit(self.free_places().max(1)));
-                    }
+                let was_urgent = self.running_urgent.remove(&ino);
+                // Urgent purges pass the others, which may still be stuck.
+                self.is_stalled &= was_urgent && self.is_long();
+                if let Some(hold) = &mut self.hold {
+                    hold.has_moved = true;
+                    // One purge takes the place of another, so a queue that is too long already stops nobody.
+                    effects.extend(hold.admit(1));
                 }
             }
-            PurgeEvent::Held if self.hold == Hold::Nobody => {
-                self.hold = Hold::Waiting;
-                effects.push(PurgeEffect::StartTimer);
+            PurgeEvent::Held => {
+                effects.extend(self.hold.is_none().then_some(PurgeEffect::StartTimer));
+                self.hold.get_or_insert_default().waiting += 1;
             }
-            PurgeEvent::Held => {}
             PurgeEvent::Timer => {
+                let mut hold = self.hold.take().unwrap_or_default();
                 // People have to be able to remove files while a placement group is down.
-                self.hold = if self.hold == Hold::Waiting { Hold::Stalled } else { Hold::Nobody };
-                effects.push(PurgeEffect::Admit(usize::MAX));
+                self.is_stalled = !hold.has_moved && hold.waiting > 0;
+                effects.extend(hold.admit(if self.is_stalled { hold.waiting } else { hold.overdue }));
+                if hold.waiting > 0 {
+                    self.hold = Some(Hold { overdue: hold.waiting, has_moved: false, ..hold });
+                    effects.push(PurgeEffect::StartTimer);
+                }
             }
         }
         while let Some((ino, record)) = self.take_next() {
@@ -184,6 +201,7 @@ impl Purges {
         if self.running < MAX_URGENT_PURGES
             && let Some(urgent) = self.urgent.pop_front()
         {
+            self.running_urgent.insert(urgent.0);
             return Some(urgent);
         }
         while self.running < MAX_PURGES {

@@ -15,7 +15,7 @@ use crate::subtree::actor::Subtree;
 use crate::subtree::job::{Job, Work};
 use crate::subtree::jobs::WaitFor;
 use crate::subtree::messages::Event;
-use crate::subtree::purges::{MAX_HOLD_TIME, PurgeEffect, PurgeEvent, Trim, trims};
+use crate::subtree::purges::{HOLD_PERIOD, PurgeEffect, PurgeEvent, Trim, trims};
 
 /// Number of requests to OSDs at the same time for one file. A request concerns one object, or all objects of the file
 /// in a placement group.
@@ -66,7 +66,7 @@ impl Subtree {
                         self.requeue(job);
                     }
                 }
-                PurgeEffect::StartTimer => self.spawn_timer(MAX_HOLD_TIME, Event::PurgeTimer),
+                PurgeEffect::StartTimer => self.spawn_timer(HOLD_PERIOD, Event::PurgeTimer),
             }
         }
     }

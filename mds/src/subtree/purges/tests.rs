@@ -64,24 +64,27 @@ fn r86_each_ended_purge_admits_one_operation_to_a_long_queue() {
     assert!(purges.is_crowded());
     assert_eq!(purges.handle(Held), [StartTimer]);
     assert_eq!(purges.handle(Held), []);
-    for (ino, places) in [(1, 1), (2, 1), (3, 2)] {
-        assert!(purges.handle(Ended(Ino(ino))).contains(&Admit(places)));
-    }
+    assert!(purges.handle(Ended(Ino(1))).contains(&Admit(1)));
 }
 
 #[test]
 fn r86_nobody_waits_beyond_the_timer_or_for_purges_that_do_not_end() {
     let mut purges = at_the_limit(LIMIT + 2 * QUEUE);
     assert_eq!(purges.handle(Held), [StartTimer]);
-    assert_eq!(purges.handle(Timer), [Admit(usize::MAX)]);
-    assert!(!purges.is_crowded());
+    assert_eq!(purges.handle(Timer), [Admit(1)]);
+    assert_eq!(purges.handle(durable(900, true)), [start(900)]);
+    assert_eq!(purges.handle(Ended(Ino(900))), end_then_start(900, &[]));
+    assert!(!purges.is_crowded(), "only an urgent purge has ended");
     assert_eq!(purges.handle(Ended(Ino(1))), end_then_start(1, &[LIMIT + 1]));
     assert!(purges.is_crowded());
 
-    assert_eq!(purges.handle(Held), [StartTimer]);
+    assert_eq!([Held, Held, Held, Held].map(|event| purges.handle(event).len()), [1, 0, 0, 0]);
     assert!(purges.handle(Ended(Ino(2))).contains(&Admit(1)));
-    assert_eq!(purges.handle(Timer), [Admit(usize::MAX)]);
-    assert!(purges.is_crowded(), "a purge has ended in time");
+    assert_eq!(purges.handle(Timer), [StartTimer], "nobody has waited for a whole period");
+    assert_eq!(purges.handle(Held), []);
+    assert!(purges.handle(Ended(Ino(3))).contains(&Admit(1)));
+    assert_eq!(purges.handle(Timer), [Admit(2), StartTimer]);
+    assert!(purges.is_crowded());
 }
 
 #[test]

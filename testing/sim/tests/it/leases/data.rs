@@ -199,7 +199,9 @@ async fn most_purges(world: &World, remove: impl AsyncFnOnce(&[String])) -> usiz
 fn r86_removals_leave_few_purges_for_a_takeover() {
     scenario(async |world @ World { a, c, .. }| {
         let by_requests = async |paths: &[String]| {
-            join_all(paths.iter().map(async |path| c.remove_file(path).await.unwrap())).await;
+            for paths in paths.chunks(100) {
+                join_all(paths.iter().map(async |path| c.remove_file(path).await.unwrap())).await;
+            }
         };
         let by_log = async |paths: &[String]| {
             lease_exclusively(a, D).await;
@@ -210,6 +212,6 @@ fn r86_removals_leave_few_purges_for_a_takeover() {
         };
         // 16 purges run, 16 are queued, and the records of others are being deleted.
         let most = [most_purges(world, by_requests).await, most_purges(world, by_log).await];
-        assert!(most.iter().all(|most| (16..100).contains(most)), "{most:?}");
+        assert!(most.iter().all(|most| (16..=64).contains(most)), "{most:?}");
     });
 }
