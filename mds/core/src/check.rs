@@ -37,7 +37,7 @@ struct Objects {
 /// A set of inodes that can be checked apart from the others. The default has all inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Part {
-    /// The hashes of the inodes begin with the same bits, and this is their number.
+    /// The number of leading bits that the hashes of the inodes share.
     bits: u32,
     /// The value of these bits.
     prefix: u64,

@@ -141,7 +141,7 @@ pub async fn check(pools: &Pools, options: Options, progress: &impl Progress) ->
     let Collected { mut parts, mut suspicions, objects, .. } = collected.into_inner();
     let mut tree = TreeCheck::default();
     let mut suspects = Suspects::new();
-    while let Some(file) = parts.take()? {
+    while let Some(mut file) = parts.take()? {
         progress.advance(0, format!("{} files and directories are compared", tree.inode_count));
         tree.begin_part(file.part);
         file.read(|item| {

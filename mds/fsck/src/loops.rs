@@ -30,6 +30,10 @@ impl Suspects {
     }
 
     fn add(&mut self, ino: Ino, parent: Ino, ancestor: Ino) -> Result<(), Error> {
+        // The root is its own parent.
+        if ino == Ino::ROOT || ancestor == Ino::ROOT {
+            return Ok(());
+        }
         self.count += 1;
         self.parts.add(&Item::Directory { ino, parent, ancestor })
     }
@@ -43,25 +47,28 @@ impl Suspects {
             self = self.next_round().await?;
         }
         let mut parents = BTreeMap::new();
-        while let Some(file) = self.parts.take()? {
-            parents.extend(directories_of(file)?.into_iter().map(|[ino, parent, _]| (ino, parent)));
+        while let Some(mut file) = self.parts.take()? {
+            read_directories(&mut file, |[ino, parent, _]| {
+                parents.insert(ino, parent);
+                Ok(())
+            })?;
         }
         Ok(parents)
     }
 
     async fn next_round(mut self) -> Result<Self, Error> {
         let mut next = Self::new();
-        while let Some(file) = self.parts.take()? {
+        while let Some(mut file) = self.parts.take()? {
+            // The part has the pointers of its own directories, and any number of pointers to them.
             let part = file.part;
-            // The part has the pointers of its own directories, and those that point to them.
-            let directories = directories_of(file)?;
-            let own = directories.iter().filter(|[ino, ..]| part.contains(*ino));
-            let ancestors: HashMap<Ino, Ino> = own.map(|[ino, _, ancestor]| (*ino, *ancestor)).collect();
-            for [ino, parent, ancestor] in directories {
-                if let Some(further) = ancestors.get(&ancestor) {
-                    next.add(ino, parent, *further)?;
-                }
-            }
+            let mut ancestors = HashMap::new();
+            read_directories(&mut file, |[ino, _, ancestor]| {
+                ancestors.extend(part.contains(ino).then_some((ino, ancestor)));
+                Ok(())
+            })?;
+            read_directories(&mut file, |[ino, parent, ancestor]| {
+                ancestors.get(&ancestor).map_or(Ok(()), |further| next.add(ino, parent, *further))
+            })?;
             // The connections and the watch of the map run on this thread too.
             tokio::task::yield_now().await;
         }
@@ -69,16 +76,12 @@ impl Suspects {
     }
 }
 
-/// Returns the directories of a part, each with its parent and its ancestor.
-fn directories_of(file: PartFile) -> Result<Vec<[Ino; 3]>, Error> {
-    let mut directories = Vec::new();
-    file.read(|item| {
-        if let Item::Directory { ino, parent, ancestor } = item {
-            directories.push([ino, parent, ancestor]);
-        }
-        Ok(())
-    })?;
-    Ok(directories)
+/// Passes the directories of a part to `visit`, each with its parent and its ancestor.
+fn read_directories(file: &mut PartFile, mut visit: impl FnMut([Ino; 3]) -> Result<(), Error>) -> Result<(), Error> {
+    file.read(|item| match item {
+        Item::Directory { ino, parent, ancestor } => visit([ino, parent, ancestor]),
+        _ => Ok(()),
+    })
 }
 
 #[cfg(test)]
@@ -99,7 +102,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_loop_is_found_beside_a_large_tree_that_is_never_in_memory() {
-        let tree = (1..2 * MAX_IN_MEMORY).map(|ino| (ino, ino / 3));
+        let tree = (Ino::ROOT.0..2 * MAX_IN_MEMORY).map(|ino| (ino, (ino / 3).max(Ino::ROOT.0)));
         let (found, in_memory) = loops(tree.chain((0..5).map(|at| (1 << 40 | at, 1 << 40 | ((at + 1) % 5))))).await;
         assert_eq!(found, [Finding::Loop(Ino(1 << 40))]);
         assert!(in_memory <= MAX_IN_MEMORY, "{in_memory}");

@@ -116,10 +116,9 @@ impl PartFile {
     }
 
     /// Passes the items to `visit`, in the order in which they were added.
-    pub fn read(self, mut visit: impl FnMut(Item) -> Result<(), Error>) -> Result<(), Error> {
-        let mut file = self.file.into_inner().map_err(|error| file_error(error.into_error()))?;
-        file.rewind().map_err(file_error)?;
-        let mut file = BufReader::new(file);
+    pub fn read(&mut self, mut visit: impl FnMut(Item) -> Result<(), Error>) -> Result<(), Error> {
+        self.file.rewind().map_err(file_error)?;
+        let mut file = BufReader::new(self.file.get_mut());
         let mut next = || {
             let mut length = [0; 4];
             file.read_exact(&mut length)?;
@@ -163,7 +162,7 @@ impl Parts {
     pub fn take(&mut self) -> Result<Option<PartFile>, Error> {
         loop {
             match self.files.pop() {
-                Some(file) if file.items > self.max_items && file.part.bits() < MAX_BITS => {
+                Some(mut file) if file.items > self.max_items && file.part.bits() < MAX_BITS => {
                     let mut smaller = Self::of(file.part, FURTHER_BITS, self.max_items);
                     file.read(|item| smaller.add(&item))?;
                     self.files.extend(smaller.files);
@@ -188,7 +187,7 @@ mod tests {
     use super::*;
 
     fn read_all(mut parts: Parts) -> Vec<(Part, Vec<Item>)> {
-        let read = |file: PartFile| {
+        let read = |mut file: PartFile| {
             let mut found = (file.part, Vec::new());
             let visit = |item| {
                 found.1.push(item);
