@@ -36,7 +36,7 @@ use parking_lot::Mutex;
 
 use self::collector::Collector;
 use self::disk_share::DiskShare;
-use self::file_sizes::{FileSizes, stored_table_bytes};
+use self::file_sizes::{FileSizes, planned_table_bytes};
 use self::files::open_error;
 use self::garbage::DeletedData;
 use self::reserve::Reserve;
@@ -62,6 +62,8 @@ const MERGE_SPACE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A journal of at least this size is replaced by a new one when the database is opened.
 const MIN_SEALED_JOURNAL_BYTES: u64 = 2 << 20;
+/// The journal may take this part of a disk on which files have no space left.
+const JOURNAL_DIVISOR: u64 = 128;
 /// Free bytes with which the database is opened, if the reserve has them. fjall writes what it recovers into tables.
 const OPEN_BYTES: u64 = 8 << 20;
 
@@ -129,7 +131,7 @@ impl Tree {
         let position = journal::newest(dir).and_then(|journal| JournalPosition::open(dir, journal)).map_err(io)?;
         let records = keyspace("records", KeyspaceCreateOptions::default())?;
         let store = Store {
-            table_bytes: stored_table_bytes(&records).unwrap_or(sizes.table),
+            table_bytes: planned_table_bytes(&records, &sizes),
             records,
             headers: keyspace("headers", KeyspaceCreateOptions::default())?,
             blocks: keyspace("blocks", KeyspaceCreateOptions::default().with_kv_separation(Some(separate)))?,
@@ -399,9 +401,14 @@ impl Engine for Tree {
         let (Ok(usage), Ok(journal_bytes)) = (self.store.usage(), journal::newest_bytes(&self.dir)) else {
             return false;
         };
-        // The journal must not take the space that the OSD could still give to files.
-        let spare_bytes = usage.bytes_until_reserve() / self.store.disk.databases();
-        self.collector.needs_restart() || journal_bytes >= MIN_SEALED_JOURNAL_BYTES.max(spare_bytes / 3)
+        let databases = self.store.disk.databases();
+        let spare_bytes = (usage.free_bytes() / databases).saturating_sub(self.store.worker_bytes());
+        // On a small disk, the journal also must not take much of the space that files could have. That is not worth
+        // stopping all reads until a large merge has ended.
+        let tolerated_bytes = (usage.total_bytes / JOURNAL_DIVISOR).max(usage.bytes_until_reserve() / 3) / databases;
+        let is_in_the_way = journal_bytes >= tolerated_bytes && !self.collector.is_merging_early();
+        let is_too_long = is_in_the_way || journal_bytes >= spare_bytes / 3;
+        self.collector.needs_restart() || (journal_bytes >= MIN_SEALED_JOURNAL_BYTES && is_too_long)
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use pando_osd_engine::{self as engine, Change, Engine, EngineKind, EngineOptions};
 use pando_test_support::disk::SmallDisk;
-use pando_test_support::wait::DEADLINE;
+use pando_test_support::wait::{DEADLINE, wait_until};
 
 use crate::bodies::body_key;
 use crate::full::{commit_when_possible, random_bytes};
@@ -118,9 +118,11 @@ fn i9_small_records_fill_85_percent_of_what_an_empty_disk_offers() {
     for values in [Values::Records(2048), Values::Rising(2048)] {
         let Some(disk) = SmallDisk::mount(320) else { return };
         let (engine, _directory) = engine::open(EngineKind::Fjall, disk.path(), &EngineOptions::default()).unwrap();
-        let offered_bytes = writable_bytes(&*engine);
-        let stored_bytes = fill(&*engine, values) * values.bytes();
-        assert!(stored_bytes * 100 >= offered_bytes * 85, "{values:?}: {stored_bytes} of {offered_bytes} bytes");
+        let count = writable_bytes(&*engine) * 85 / 100 / values.bytes();
+        for numbers in (0..count).collect::<Vec<_>>().chunks((COMMIT_BYTES / values.bytes()) as usize) {
+            wait_until(&format!("{values:?}: value {} of {count} fits", numbers[0]), || writable_bytes(&*engine) > 0);
+            commit_when_possible(&*engine, numbers.iter().map(|number| values.put(*number)).collect(), "a write");
+        }
     }
 }
 

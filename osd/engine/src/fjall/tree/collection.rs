@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, Keyspace, LsmError};
 
-use super::merges::{MAX_MERGE_TABLES, largest_merge_bytes, next_lower_merge_bytes};
+use super::merges::{largest_merge_bytes, next_lower_merge_bytes};
 use super::store::{MERGE_TABLES, Store, bytes_of_tables};
 use super::{MARGIN_BYTES, MAX_MOVED_FRACTION, engine_error, rewrite, tree_error};
 use crate::EngineError;
@@ -170,23 +170,29 @@ impl<'s> Collection<'s> {
         Ok(())
     }
 
-    /// Moves tables down until no large merge is pending, because the space for such a merge is lost for files.
+    /// Moves tables down until no large merge is pending, because the space for such a merge is lost for files. A call ends
+    /// after some seconds, so that garbage is collected in between.
     pub fn get_ahead_of_large_merges(&self) -> Result<(), EngineError> {
+        let usual = Leveled::default().with_table_target_size(self.store.table_bytes);
         // With this ratio, fjall takes the largest level above the last one. It does the smaller merges there first.
-        let strategy = Leveled::default().with_table_target_size(self.store.table_bytes);
-        let strategy = Arc::new(strategy.with_level_ratio_policy(vec![1.0]));
+        let draining = Arc::new(usual.clone().with_level_ratio_policy(vec![1.0]));
+        let usual = Arc::new(usual);
+        let began = Instant::now();
         for keyspace in self.store.keyspaces() {
-            loop {
+            while began.elapsed() < REWRITE_TIME && !(self.is_stopping)() {
                 let bytes = largest_merge_bytes(keyspace, self.store.table_bytes);
-                if bytes <= MAX_MERGE_TABLES * self.store.table_bytes || (self.is_stopping)() {
-                    break;
-                }
+                // fjall's workers do two merges for each new table, and none without one. So new tables can pile up.
+                let strategy = match [bytes, self.store.first_merge_bytes(keyspace)].map(|it| self.store.is_large(it)) {
+                    [true, _] => &draining,
+                    [false, true] => &usual,
+                    [false, false] => break,
+                };
                 let wanted = bytes + moved_bytes(keyspace) + self.store.worker_bytes() + MARGIN_BYTES;
                 if self.store.reserve.usage()?.free_bytes() / self.store.disk.databases() < wanted {
                     break;
                 }
                 self.store.reserve.provide(wanted)?;
-                if !self.merge_once(keyspace, &strategy)? {
+                if !self.merge_once(keyspace, strategy)? {
                     break;
                 }
             }

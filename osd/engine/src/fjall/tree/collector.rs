@@ -89,6 +89,7 @@ struct CollectorState {
     is_urgent: AtomicBool,
     /// A merge of the collector has run out of space. fjall deletes its output only when the database is opened.
     has_leftovers: AtomicBool,
+    is_merging_early: AtomicBool,
     is_stopping: Mutex<bool>,
     stop: Condvar,
 }
@@ -120,6 +121,11 @@ impl Collector {
     /// Returns whether the disk has files of a failed merge, or the thread has panicked.
     pub fn needs_restart(&self) -> bool {
         self.state.has_leftovers.load(Ordering::Relaxed) || self.thread.as_ref().is_some_and(JoinHandle::is_finished)
+    }
+
+    /// Returns whether the thread runs large merges now. The database cannot close in the middle of one.
+    pub fn is_merging_early(&self) -> bool {
+        self.state.is_merging_early.load(Ordering::Relaxed)
     }
 
     pub fn activity(&self) -> &CommitActivity {
@@ -157,7 +163,10 @@ impl CollectorState {
         }
         let is_stopping = || self.is_stopping();
         let collection = Collection::new(store, false, &is_stopping);
-        if let Err(error) = collection.get_ahead_of_large_merges() {
+        self.is_merging_early.store(true, Ordering::Relaxed);
+        let outcome = collection.get_ahead_of_large_merges();
+        self.is_merging_early.store(false, Ordering::Relaxed);
+        if let Err(error) = outcome {
             tracing::warn!(%error, "cannot run a large merge early");
             self.has_leftovers.fetch_or(collection.has_failed_merge(), Ordering::Relaxed);
             self.wait(COLLECT_INTERVAL);

@@ -26,8 +26,13 @@ impl FileSizes {
     }
 }
 
-/// Returns the size of the tables that fjall's workers write in a keyspace.
-pub(super) fn stored_table_bytes(keyspace: &Keyspace) -> Option<u64> {
+/// Returns the size of tables with which an open database plans its merges.
+pub(super) fn planned_table_bytes(keyspace: &Keyspace, new: &FileSizes) -> u64 {
+    // Release 0.1 has given tables of 64 MiB to each disk. A plan for them would make a small disk full at once.
+    stored_table_bytes(keyspace).map_or(new.table, |stored| stored.min(new.value_file))
+}
+
+fn stored_table_bytes(keyspace: &Keyspace) -> Option<u64> {
     let config = keyspace.config.compaction_strategy.get_config();
     let (_, value) = config.iter().find(|(name, _)| &name[..] == b"leveled_target_size")?;
     value[..].try_into().ok().map(u64::from_le_bytes)

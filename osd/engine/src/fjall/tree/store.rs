@@ -284,9 +284,14 @@ impl Store {
 
     /// Returns whether a pending merge is unusually large, and will soon need space that files could use.
     pub fn has_large_merge(&self, usage: &Usage) -> bool {
-        let bytes = self.largest_merge_bytes();
-        bytes > MAX_MERGE_TABLES * self.table_bytes
-            && usage.bytes_until_reserve() < LARGE_MERGE_FACTOR * bytes * self.disk.databases()
+        let first_merges = self.keyspaces().map(|keyspace| self.first_merge_bytes(keyspace));
+        let bytes = first_merges.into_iter().fold(self.largest_merge_bytes(), u64::max);
+        self.is_large(bytes) && usage.bytes_until_reserve() < LARGE_MERGE_FACTOR * bytes * self.disk.databases()
+    }
+
+    /// Returns whether a merge of so many bytes is larger than those for which the disk always keeps space.
+    pub fn is_large(&self, merge_bytes: u64) -> bool {
+        merge_bytes > MAX_MERGE_TABLES * self.table_bytes
     }
 
     /// Returns whether the disk has space for a marker.
