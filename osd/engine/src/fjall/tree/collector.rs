@@ -33,8 +33,10 @@ const MIN_GARBAGE_BYTES: std::ops::RangeInclusive<u64> = 1 << 20..=16 << 20;
 /// The pause after a collection, as a multiple of its duration, and the longest pause.
 const REST_FACTOR: u32 = 2;
 const MAX_REST_TIME: Duration = Duration::from_secs(10);
-/// A disk with more written bytes between two checks is not idle.
+/// A disk with more written bytes or deleted records between two checks is not idle. During the removal of a large tree,
+/// each collection would write values again that are deleted next.
 const IDLE_BYTES: u64 = 8 << 20;
+const IDLE_DELETES: u64 = 4096;
 
 /// Statistics of the commits.
 #[derive(Debug, Default)]
@@ -217,7 +219,8 @@ fn run(store: &Store, state: &CollectorState, collected: DeletedData) {
             tracing::warn!(%error, "cannot look after the reserve");
         }
         let now = Totals { deleted: activity.deleted(), written_bytes: activity.written_bytes.load(Ordering::Relaxed) };
-        let is_idle = now.written_bytes - checked.written_bytes < IDLE_BYTES;
+        let is_idle = now.written_bytes - checked.written_bytes < IDLE_BYTES
+            && now.deleted.minus(checked.deleted).records < IDLE_DELETES;
         checked = now;
         // A collection is due if a commit lacks space, or if enough garbage lies on a disk that is idle or low on
         // space.

@@ -114,7 +114,17 @@ pub(super) fn rewrite_range(store: &Store, keyspace: &Keyspace, range: &KeyRange
         }
         ControlFlow::Continue(())
     })?;
-    commit_again(store, keyspace, keys)?;
+    // One scan finds the values. A look-up for each key could read a table's whole index each time, if the cache is
+    // small, and all commits would wait for minutes.
+    let mut batch = store.database.batch().durability(Some(PersistMode::SyncData));
+    for entry in keyspace.range(range.min().clone()..=range.max().clone()) {
+        let (key, value) = entry.into_inner().map_err(engine_error)?;
+        if let Some(key) = keys.take(&key) {
+            batch.insert(keyspace, key, &value[..]);
+        }
+    }
+    keys.into_iter().for_each(|key| batch.remove(keyspace, key));
+    batch.commit().map_err(engine_error)?;
     drop(commits);
     keyspace.tree.drop_range(range.min().clone()..=range.max().clone()).map_err(tree_error)
 }

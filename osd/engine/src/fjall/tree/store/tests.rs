@@ -2,12 +2,14 @@ use std::io::Write as _;
 use std::path::Path;
 use std::sync::mpsc;
 
+use lsm_tree::KeyRange;
 use lsm_tree::compaction::MoveDown;
 use pando_test_support::disk::SmallDisk;
 use pando_test_support::wait::DEADLINE;
 
 use super::super::Tree;
 use super::super::collection::Collection;
+use super::super::rewrite::rewrite_range;
 use super::*;
 use crate::EngineOptions;
 
@@ -176,4 +178,25 @@ fn i9_a_database_plans_with_the_tables_of_its_first_start() {
     database.keyspace("records", || fjall::KeyspaceCreateOptions::default().compaction_strategy(strategy)).unwrap();
     drop(database);
     assert_eq!(open(dir.path()).table_bytes, 123_456);
+}
+
+#[test]
+fn i9_a_rewrite_reads_its_table_only_a_few_times_while_commits_wait() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = EngineOptions { cache_bytes: 0, ..EngineOptions::default() };
+    let store = Tree::open(dir.path(), &options).unwrap().store.clone();
+    let key = |number: u32| number.to_be_bytes();
+    (0..5000).for_each(|number| store.records.insert(key(number), [1; 40]).unwrap());
+    store.records.rotate_memtable_and_wait().unwrap();
+    (0..5000).step_by(2).for_each(|number| store.records.remove(key(number)).unwrap());
+    let read_bytes = || {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap()
+    };
+    let most = read_bytes() + 4 * bytes_of_tables(&store.records);
+    rewrite_range(&store, &store.records, &KeyRange::new((key(0).into(), key(4999).into()))).unwrap();
+    assert!(read_bytes() < most, "{} bytes too many", read_bytes() - most);
+    assert_eq!(bytes_of_tables(&store.records), 0);
+    let keys = store.records.iter().map(|entry| entry.key().unwrap().to_vec());
+    assert!(keys.eq((1..5000).step_by(2).map(|number| key(number).to_vec())));
 }
