@@ -127,7 +127,8 @@ fn i9_a_failed_merge_of_a_commit_asks_for_reopening() {
 
 /// Opens a database whose next merge has 1 MB of rising keys, which all fall within one table of the last level.
 fn open_with_a_large_merge(dir: &Path) -> Store {
-    let store = Store { table_bytes: 4096, ..open(dir) };
+    // The databases of other tests would multiply the needed space, so this one claims another disk.
+    let store = Store { table_bytes: 4096, disk: Arc::new(DiskShare::register(Path::new("/proc"))), ..open(dir) };
     let records = &store.records.tree;
     let add = |numbers: &[u32], level| {
         for number in numbers {
@@ -149,7 +150,7 @@ fn i9_a_large_merge_keeps_its_space_until_it_has_run() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_with_a_large_merge(dir.path());
     assert!(store.largest_merge_bytes() > 1_000_000);
-    assert!(store.usage().unwrap().needed_bytes > 1_000_000);
+    assert!(store.usage().unwrap().needed_bytes > store.worker_bytes() + 1_000_000);
     let with_room =
         |bytes: u64| Usage { total_bytes: 1 << 40, used_bytes: (1 << 40) - (64 << 20) - bytes, needed_bytes: 0 };
     assert!(!store.has_large_merge(&with_room(1 << 30)));
