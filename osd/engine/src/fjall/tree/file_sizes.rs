@@ -1,6 +1,6 @@
 //! Sizes of the files that fjall writes. A database keeps those of its first start for ever.
 //!
-//! They depend on the size of the disk, because a merge needs space for up to 56 tables beside those that it replaces.
+//! They depend on the size of the disk, because the disk always keeps the space for a merge of 56 tables.
 
 use fjall::Keyspace;
 
@@ -16,7 +16,7 @@ pub(super) struct FileSizes {
 }
 
 impl FileSizes {
-    /// Returns the sizes for a new database. The largest merge takes less than 3 % of a disk of 512 MiB or more.
+    /// Returns the sizes for a new database. These 56 tables take less than 3 % of a disk of 512 MiB or more.
     pub fn of(disk_bytes: u64, options: &EngineOptions) -> Self {
         Self {
             memtable: (disk_bytes / 512).min(options.memtable_bytes).max(MIB),
@@ -29,6 +29,7 @@ impl FileSizes {
 /// Returns the size of tables with which an open database plans its merges.
 pub(super) fn planned_table_bytes(keyspace: &Keyspace, new: &FileSizes) -> u64 {
     // Release 0.1 has given tables of 64 MiB to each disk. A plan for them would make a small disk full at once.
+    // The tables of releases 0.2 and 0.3 are as large as a value file, so that size is the limit.
     stored_table_bytes(keyspace).map_or(new.table, |stored| stored.min(new.value_file))
 }
 
