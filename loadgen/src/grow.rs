@@ -58,6 +58,8 @@ struct Experiment<'o> {
     runtime: Runtime,
     admin: AdminClient,
     report: Report,
+    /// The size of the tree that is being measured.
+    files: u64,
     figures: Figures,
 }
 
@@ -72,7 +74,7 @@ pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
     let [osds, replicas] = [counted(options.osds, "osd"), counted(options.replicas, "replica")];
     let target = format!("pando (processes: 1 mon, {osds}, {replicas}, {RANKS} ranks)");
     let report = Report::new("grow", target, options.clients as usize);
-    let mut experiment = Experiment { options, cluster, runtime, admin, report, figures: Figures::new() };
+    let mut experiment = Experiment { options, cluster, runtime, admin, report, files: 0, figures: Figures::new() };
     experiment.wait_for_all_copies()?;
     let last = options.files / PACKAGE_FILES;
     let mut sizes = Vec::new();
@@ -85,7 +87,7 @@ pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
         }
         let peaks = experiment.cluster.take_peak_bytes();
         peaks.into_iter().for_each(|(daemon, bytes)| experiment.note(daemon.name() + "_memory_mib", bytes / MIB));
-        sizes.push((new.end * PACKAGE_FILES, std::mem::take(&mut experiment.figures)));
+        sizes.push((experiment.files, std::mem::take(&mut experiment.figures)));
         new = new.end..last.min(10 * new.end);
     }
     let mut report = experiment.report;
@@ -95,13 +97,17 @@ pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
 }
 
 impl Experiment<'_> {
+    /// Keeps a figure for the table. It is also printed at once, because a run takes hours and a later step may fail.
     fn note(&mut self, name: impl Into<String>, value: f64) {
-        self.figures.push((name.into(), value));
+        let name = name.into();
+        eprintln!("{} files: {name} {value:.2}", self.files);
+        self.figures.push((name, value));
     }
 
     /// Adds these packages to the tree, and measures the whole tree.
     fn measure(&mut self, new: Range<u64>) -> anyhow::Result<()> {
         let all = 0..new.end;
+        self.files = all.end * PACKAGE_FILES;
         self.work(Work::Create, new)?;
         self.time("failover", Self::fail_over)?;
         self.cluster.start_missing()?;
@@ -121,7 +127,7 @@ impl Experiment<'_> {
         self.time("fsck", |this| Ok(this.cluster.pando(&["fsck"])?))?;
         let osds = self.runtime.block_on(self.admin.list_osds())?;
         let held = || osds.iter().map(|osd| osd.held_bytes as f64);
-        self.note("held_bytes_per_file", held().sum::<f64>() / (all.end * PACKAGE_FILES) as f64);
+        self.note("held_bytes_per_file", held().sum::<f64>() / self.files as f64);
         self.note("fullest_to_mean", held().fold(0.0, f64::max) * osds.len() as f64 / held().sum::<f64>().max(1.0));
         Ok(())
     }
@@ -130,13 +136,12 @@ impl Experiment<'_> {
     fn work(&mut self, work: Work, packages: Range<u64>) -> anyhow::Result<()> {
         let files = (packages.end - packages.start) * PACKAGE_FILES;
         let name = work.name();
-        let phase = format!("{name}, {} files", packages.end * PACKAGE_FILES);
+        let phase = format!("{name}, {} files", self.files);
         let before = self.cluster.counters();
         let began = Instant::now();
         let tally = self.runtime.block_on(work::run(&self.cluster.mons, self.options, work, packages))?;
         let phase = PhaseReport::new(phase, began.elapsed().as_secs_f64(), files);
         let after = self.cluster.counters();
-        eprintln!("{}: {:.1} s", phase.name, phase.seconds);
         self.note(format!("{name}_files_per_s"), phase.ops_per_s);
         let micros = 1e6 / files as f64;
         self.note(format!("{name}_osd_cpu_us"), (after.osd_cpu_seconds - before.osd_cpu_seconds) * micros);
