@@ -12,9 +12,11 @@ mod file_sizes;
 mod files;
 mod garbage;
 mod journal;
+mod merger;
 mod merges;
 mod reserve;
 mod rewrite;
+mod settings;
 mod store;
 
 use std::io::ErrorKind;
@@ -25,7 +27,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use fjall::compaction::Leveled;
 use fjall::{
     CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, LsmError, PersistMode, Readable,
     Snapshot,
@@ -39,6 +40,7 @@ use self::disk_share::DiskShare;
 use self::file_sizes::{FileSizes, planned_table_bytes};
 use self::files::open_error;
 use self::garbage::DeletedData;
+use self::merger::Merger;
 use self::reserve::Reserve;
 use self::store::{OWN_KEYS, Store};
 use super::position::{JournalPosition, Position};
@@ -48,12 +50,12 @@ use crate::stage::stage;
 use crate::view::{KeyValues, KvView};
 use crate::{DirectoryError, Engine, EngineError, EngineOptions, ReadScope, Transaction, Usage, ViewReader};
 
-/// Threads that write tables and compact.
+/// Threads that write memtables into tables. One of them may wait for a merge of all tables.
 const WORKER_THREADS: usize = 2;
 /// Bytes of the journals at which fjall writes memtables into tables. fjall's smallest value keeps reopening quick.
 const MAX_JOURNAL_BYTES: u64 = 256 << 20;
 
-/// Free bytes that a commit leaves beside those that fjall's workers need.
+/// Free bytes that a commit leaves beside those for new tables and merges.
 const MARGIN_BYTES: u64 = 2 << 20;
 /// The smaller margin of a batch with deletes, which has to fit when writes have taken all they can.
 const DELETE_MARGIN_BYTES: u64 = 1 << 20;
@@ -75,6 +77,8 @@ const MAX_MOVED_FRACTION: f32 = 0.05;
 pub struct Tree {
     /// The thread that frees space. It ends before the database is closed.
     collector: Collector,
+    /// The thread that merges tables. It ends before the database is closed.
+    _merger: Merger,
     /// The open database.
     store: Store,
     /// The directory of the database.
@@ -110,45 +114,28 @@ impl Tree {
         {
             return Err(io(error).into());
         }
-        let database = Database::builder(dir)
-            .cache_size(options.cache_bytes)
-            .worker_threads(WORKER_THREADS)
-            .max_journaling_size(MAX_JOURNAL_BYTES)
-            // File data is mostly compressed or small already, and each commit waits for the journal.
-            .journal_compression(CompressionType::None)
-            .open()
-            .map_err(|e| open_error(dir, e))?;
-        let sizes = FileSizes::of(crate::directory::disk_usage(dir)?.total_bytes, options);
-        let keyspace = |name: &str, config: KeyspaceCreateOptions| {
-            let merging = Leveled::default().with_table_target_size(sizes.table);
-            let config = config.max_memtable_size(sizes.memtable).compaction_strategy(Arc::new(merging));
-            database.keyspace(name, || config).map_err(|e| open_error(dir, e))
-        };
-        let separate = KvSeparationOptions::default()
-            .compression(CompressionType::None)
-            .file_target_size(sizes.value_file)
-            .age_cutoff(MAX_MOVED_FRACTION);
-        let position = journal::newest(dir).and_then(|journal| JournalPosition::open(dir, journal)).map_err(io)?;
-        let records = keyspace("records", KeyspaceCreateOptions::default())?;
-        let store = Store {
-            table_bytes: planned_table_bytes(&records, &sizes),
-            records,
-            headers: keyspace("headers", KeyspaceCreateOptions::default())?,
-            blocks: keyspace("blocks", KeyspaceCreateOptions::default().with_kv_separation(Some(separate)))?,
-            database,
-            reserve,
-            disk: Arc::new(DiskShare::register(dir)),
-            committing: Arc::new(position.into()),
-            has_failed_merge: Arc::default(),
-            largest_merge: Arc::default(),
-        };
+        let mut store = open_store(dir, options, &reserve)?;
+        if settings::are_old(&store.records) {
+            drop(store);
+            if let Err(error) = settings::update(dir) {
+                tracing::warn!(%error, "the database keeps the settings of an older release until it is opened again");
+            }
+            store = open_store(dir, options, &reserve)?;
+        }
         // fjall does not sync the directories of new keyspaces either.
         sync(&dir.join("keyspaces")).map_err(io)?;
         if seals_journal && let Err(error) = store.flush() {
             tracing::warn!(%error, "the old journal stays until its content can be written into tables");
         }
         let collector = Collector::start(store.clone())?;
-        Ok(Self { collector, store, dir: dir.to_owned(), full_since: Mutex::default(), before_batch: Mutex::default() })
+        Ok(Self {
+            collector,
+            _merger: Merger::start(store.clone())?,
+            store,
+            dir: dir.to_owned(),
+            full_since: Mutex::default(),
+            before_batch: Mutex::default(),
+        })
     }
 
     /// Writes the memtables into tables now, so that later reads come from there. For tests and measurements.
@@ -262,7 +249,7 @@ impl Tree {
         Ok(stored.and_then(|bytes| bytes[..].try_into().ok()).map_or(0, u64::from_be_bytes))
     }
 
-    /// Refuses to take so many bytes of the disk if fjall's workers would lack space then. A failed write of a worker
+    /// Refuses to take so many bytes of the disk if new tables and merges would lack space then. A failed write of a table
     /// makes the database unusable until it is opened again.
     pub(super) fn claim_space(&self, bytes: u64) -> Result<(), EngineError> {
         self.claim_with_margin(bytes + MARGIN_BYTES)
@@ -294,6 +281,43 @@ impl Tree {
         }
         Err(EngineError::Full)
     }
+}
+
+/// Opens the database in `dir`, and creates its keyspaces if necessary.
+fn open_store(dir: &Path, options: &EngineOptions, reserve: &Arc<Reserve>) -> Result<Store, EngineError> {
+    let database = Database::builder(dir)
+        .cache_size(options.cache_bytes)
+        .worker_threads(WORKER_THREADS)
+        .max_journaling_size(MAX_JOURNAL_BYTES)
+        // File data is mostly compressed or small already, and each commit waits for the journal.
+        .journal_compression(CompressionType::None)
+        .open()
+        .map_err(|e| open_error(dir, e))?;
+    let sizes = FileSizes::of(crate::directory::disk_usage(dir)?.total_bytes, options);
+    let config = || settings::for_new_keyspace(&sizes);
+    let keyspace =
+        |name, config: KeyspaceCreateOptions| database.keyspace(name, || config).map_err(|e| open_error(dir, e));
+    let separate = KvSeparationOptions::default()
+        .compression(CompressionType::None)
+        .file_target_size(sizes.value_file)
+        .age_cutoff(MAX_MOVED_FRACTION);
+    let position = journal::newest(dir)
+        .and_then(|journal| JournalPosition::open(dir, journal))
+        .map_err(|error| DirectoryError::from_io(dir, &error))?;
+    let records = keyspace("records", config())?;
+    Ok(Store {
+        table_bytes: planned_table_bytes(&records, &sizes),
+        records,
+        headers: keyspace("headers", config())?,
+        blocks: keyspace("blocks", config().with_kv_separation(Some(separate)))?,
+        database,
+        reserve: Arc::clone(reserve),
+        disk: Arc::new(DiskShare::register(dir)),
+        committing: Arc::new(position.into()),
+        merging: Arc::default(),
+        has_failed_merge: Arc::default(),
+        largest_merge: Arc::default(),
+    })
 }
 
 /// One state of the tree.

@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, Keyspace, LsmError};
 
-use super::merges::{largest_merge_bytes, next_lower_merge_bytes};
+use super::merges::{largest_merge_bytes, moved_bytes};
 use super::store::{MERGE_TABLES, Store, bytes_of_tables};
-use super::{MARGIN_BYTES, MAX_MOVED_FRACTION, engine_error, rewrite, tree_error};
+use super::{MARGIN_BYTES, engine_error, rewrite, tree_error};
 use crate::EngineError;
 
 /// All tables of a keyspace are merged if they have at most this multiple of the deleted bytes.
@@ -162,7 +162,7 @@ impl<'s> Collection<'s> {
             .with_level_ratio_policy(vec![0.01]);
         let strategy = Arc::new(strategy);
         for _ in 0..MAX_SMALL_MERGES {
-            let may_merge = !(self.is_stopping)() && self.claim(self.next_merge_bytes(keyspace))?;
+            let may_merge = !(self.is_stopping)() && self.claim(self.store.next_merge_bytes(keyspace))?;
             if !may_merge || !self.merge_once(keyspace, &strategy)? {
                 break;
             }
@@ -173,26 +173,20 @@ impl<'s> Collection<'s> {
     /// Moves tables down until no large merge is pending, because the space for such a merge is lost for files. A call ends
     /// after some seconds, so that garbage is collected in between.
     pub fn get_ahead_of_large_merges(&self) -> Result<(), EngineError> {
-        let usual = Leveled::default().with_table_target_size(self.store.table_bytes);
         // With this ratio, fjall takes the largest level above the last one. It does the smaller merges there first.
-        let draining = Arc::new(usual.clone().with_level_ratio_policy(vec![1.0]));
-        let usual = Arc::new(usual);
+        let draining =
+            Leveled::default().with_table_target_size(self.store.table_bytes).with_level_ratio_policy(vec![1.0]);
+        let draining = Arc::new(draining);
         let began = Instant::now();
         for keyspace in self.store.keyspaces() {
             while began.elapsed() < REWRITE_TIME && !(self.is_stopping)() {
                 let bytes = largest_merge_bytes(keyspace, self.store.table_bytes);
-                // fjall's workers do two merges for each new table, and none without one. So new tables can pile up.
-                let strategy = match [bytes, self.store.first_merge_bytes(keyspace)].map(|it| self.store.is_large(it)) {
-                    [true, _] => &draining,
-                    [false, true] => &usual,
-                    [false, false] => break,
-                };
                 let wanted = bytes + moved_bytes(keyspace) + self.store.worker_bytes() + MARGIN_BYTES;
-                if self.store.reserve.usage()?.free_bytes() / self.store.disk.databases() < wanted {
+                if !self.store.is_large(bytes) || self.store.share_of_free_bytes()? < wanted {
                     break;
                 }
                 self.store.reserve.provide(wanted)?;
-                if !self.merge_once(keyspace, strategy)? {
+                if !self.merge_once(keyspace, &draining)? {
                     break;
                 }
             }
@@ -209,12 +203,6 @@ impl<'s> Collection<'s> {
             self.store.release_replaced();
         }
         Ok(has_merged)
-    }
-
-    /// Returns an upper bound for the bytes that the next merge of a few tables writes. fjall chooses a level, and there
-    /// the smallest merge.
-    fn next_merge_bytes(&self, keyspace: &Keyspace) -> u64 {
-        next_lower_merge_bytes(keyspace).max(self.store.first_merge_bytes(keyspace)) + moved_bytes(keyspace)
     }
 
     /// Rewrites the tables with much garbage. Returns false if another pass may free more.
@@ -271,12 +259,4 @@ impl<'s> Collection<'s> {
         }
         Ok(false)
     }
-}
-
-/// Returns an upper bound for the bytes of separated values that fjall itself moves in one merge. fjall moves the values
-/// of a few files of which at least a quarter is deleted.
-fn moved_bytes(keyspace: &Keyspace) -> u64 {
-    let stale_bytes = keyspace.fragmented_blob_bytes();
-    let live_bytes = keyspace.disk_space().saturating_sub(stale_bytes).min(3 * stale_bytes);
-    (live_bytes as f64 * f64::from(MAX_MOVED_FRACTION)) as u64
 }

@@ -186,7 +186,7 @@ impl CollectorState {
             }
             if usage.is_ok_and(|usage| is_low(&usage)) {
                 if store.has_active_workers() && store.reserve.is_needed_for(store.worker_bytes() + MARKER_BYTES) {
-                    // fjall's workers do not wait for space, and may take much of it before the next check.
+                    // A table that is being written does not wait for space, and may take much of it before the next check.
                     let _ = store.reserve.provide(u64::MAX);
                 }
                 store.release_replaced();

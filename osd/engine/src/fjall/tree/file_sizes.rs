@@ -4,6 +4,7 @@
 
 use fjall::Keyspace;
 
+use super::settings;
 use crate::EngineOptions;
 
 const MIB: u64 = 1 << 20;
@@ -30,11 +31,6 @@ impl FileSizes {
 pub(super) fn planned_table_bytes(keyspace: &Keyspace, new: &FileSizes) -> u64 {
     // Release 0.1 has given tables of 64 MiB to each disk. A plan for them would make a small disk full at once.
     // The tables of releases 0.2 and 0.3 are as large as a value file, so that size is the limit.
-    stored_table_bytes(keyspace).map_or(new.table, |stored| stored.min(new.value_file))
-}
-
-fn stored_table_bytes(keyspace: &Keyspace) -> Option<u64> {
-    let config = keyspace.config.compaction_strategy.get_config();
-    let (_, value) = config.iter().find(|(name, _)| &name[..] == b"leveled_target_size")?;
-    value[..].try_into().ok().map(u64::from_le_bytes)
+    let stored = settings::of_merges(keyspace, "leveled_target_size");
+    stored.map_or(new.table, |stored| u64::from_le_bytes(stored).min(new.value_file))
 }

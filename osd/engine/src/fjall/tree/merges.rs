@@ -1,8 +1,8 @@
 //! Sizes of the merges between the levels below the new tables.
 //!
 //! fjall takes neighbouring tables of the lower level, and all upper tables within their keys. It chooses the smallest
-//! such merge, begins it whatever space is free, and repeats it after each failure. So the disk must have space for
-//! every merge that can become the smallest one.
+//! such merge, and no other one until that has run. So the disk must have space for every merge that can become the
+//! smallest one.
 //!
 //! - A table with scattered keys needs many lower tables. fjall takes at most 50 of them.
 //! - Rising keys, such as new inode numbers, all fall within one lower table. fjall has no limit for these upper tables.
@@ -13,6 +13,8 @@ use std::fs::{self, DirEntry};
 
 use fjall::{AbstractTree as _, Keyspace};
 use lsm_tree::{KeyRange, Table};
+
+use super::MAX_MOVED_FRACTION;
 
 /// Tables of the lower level that fjall takes at most.
 const MAX_LOWER_TABLES: u64 = 50;
@@ -32,7 +34,7 @@ pub(super) fn next_lower_merge_bytes(keyspace: &Keyspace) -> u64 {
     largest_among_levels(keyspace, |merges| merges.iter().map(|merge| merge.bytes).min())
 }
 
-/// Returns the bytes of the largest merge that fjall's workers may choose later, if they write tables of this size.
+/// Returns the bytes of the largest merge that fjall may choose later, if it writes tables of this size.
 pub(super) fn largest_merge_bytes(keyspace: &Keyspace, table_bytes: u64) -> u64 {
     let is_allowed = |merge: &&Merge| merge.lower_bytes <= MAX_LOWER_TABLES * table_bytes;
     largest_among_levels(keyspace, |merges| merges.iter().filter(is_allowed).map(|merge| merge.bytes).max())
@@ -88,4 +90,12 @@ fn overlapping<'t>(tables: &'t [Table], range: &KeyRange) -> &'t [Table] {
     let start = tables.partition_point(|table| table.metadata.key_range.max() < range.min());
     let end = tables.partition_point(|table| table.metadata.key_range.min() <= range.max());
     &tables[start..end]
+}
+
+/// Returns an upper bound for the bytes of separated values that fjall itself moves in one merge. fjall moves the values
+/// of a few files of which at least a quarter is deleted.
+pub(super) fn moved_bytes(keyspace: &Keyspace) -> u64 {
+    let stale_bytes = keyspace.fragmented_blob_bytes();
+    let live_bytes = keyspace.disk_space().saturating_sub(stale_bytes).min(3 * stale_bytes);
+    (live_bytes as f64 * f64::from(MAX_MOVED_FRACTION)) as u64
 }

@@ -1,5 +1,7 @@
 //! The open database with its three keyspaces.
 
+use std::fmt::Display;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -9,9 +11,9 @@ use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
 use lsm_tree::AnyTree;
 
 use super::disk_share::DiskShare;
-use super::engine_error;
-use super::merges::{MAX_MERGE_TABLES, bytes_in_transit, largest_merge_bytes};
+use super::merges::{MAX_MERGE_TABLES, bytes_in_transit, largest_merge_bytes, moved_bytes, next_lower_merge_bytes};
 use super::reserve::Reserve;
+use super::{engine_error, tree_error};
 use crate::fjall::position::JournalPosition;
 use crate::{EngineError, Usage};
 
@@ -50,6 +52,9 @@ const LARGE_MERGE_FACTOR: u64 = 3;
 /// Tables that fjall keeps in the first level below the new tables.
 const FIRST_LEVEL_TABLES: u64 = 4;
 
+/// The held lock [`Store::merging`].
+type MergeLock<'s> = parking_lot::MutexGuard<'s, ()>;
+
 /// Handles of one open database. Clones share it, and it closes when the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Store {
@@ -66,7 +71,9 @@ pub(super) struct Store {
     /// The file with the last synced position. The lock allows one commit at a time, because a commit reads the state
     /// that it changes. The holder may wait for fjall's workers, which never take the lock.
     pub committing: Arc<Mutex<JournalPosition>>,
-    /// A merge that ran in place of a worker has failed. fjall deletes its output only when the database is opened.
+    /// The holder of the lock runs a merge that is due. The disk keeps space for one of these at a time.
+    pub merging: Arc<parking_lot::Mutex<()>>,
+    /// Such a merge has failed. fjall deletes its output only when the database is opened.
     pub has_failed_merge: Arc<AtomicBool>,
     /// The last result of [`Store::largest_merge_bytes`], and the versions of the keyspaces for which it holds.
     pub largest_merge: Arc<parking_lot::Mutex<(u64, [u64; 3])>>,
@@ -179,19 +186,19 @@ impl Store {
         self.database.persist(PersistMode::Buffer).map_err(engine_error)
     }
 
-    /// Returns whether fjall's workers write or merge tables, so that a commit may have to wait for them soon.
+    /// Returns whether tables are written or pile up, so that a commit may have to wait for them soon.
     pub fn is_busy(&self) -> bool {
         let is_busy =
             |keyspace: &&Keyspace| keyspace.sealed_memtable_count() > 0 || keyspace.tree.l0_run_count() >= MAX_NEW_RUNS;
         self.keyspaces().iter().any(is_busy)
     }
 
-    /// Returns whether fjall's workers write a table now, or are about to.
+    /// Returns whether a worker of fjall or the merger writes a table now, or is about to.
     pub fn has_active_workers(&self) -> bool {
-        self.database.active_compactions() > 0 || self.is_busy()
+        self.merging.is_locked() || self.is_busy()
     }
 
-    /// Waits until fjall's workers keep up. fjall would wait within a commit, but also for workers that have failed.
+    /// Waits until fjall's workers and the merger keep up. fjall would wait within a commit, but also for workers that have failed.
     ///
     /// # Errors
     /// The workers have failed.
@@ -204,49 +211,71 @@ impl Store {
         while is_behind(keyspace) {
             self.check()?;
             std::thread::sleep(POLL_INTERVAL);
-            // fjall begins merges only when it opens and after it has written a memtable, and these may all go to lower
-            // levels. No further memtable is written while commits wait, so idle workers would stay idle for ever.
-            if keyspace.sealed_memtable_count() == 0 && self.database.active_compactions() == 0 {
-                self.merge_as_worker(keyspace)?;
+            // The merger may lack space, or find no merge that is small enough. Nothing would end this wait then.
+            if keyspace.sealed_memtable_count() == 0
+                && let Some(merging) = self.merging.try_lock()
+            {
+                self.force_merge(&merging, keyspace)?;
             }
         }
         Ok(())
     }
 
-    /// Runs one merge, if the keyspace has too many new tables and no merge runs. After a failure, commits are refused
-    /// until the database is opened again.
-    fn merge_as_worker(&self, keyspace: &Keyspace) -> Result<(), EngineError> {
-        self.check()?;
+    /// Runs one merge, if the keyspace has too many new tables and the collector merges none.
+    fn force_merge(&self, merging: &MergeLock<'_>, keyspace: &Keyspace) -> Result<(), EngineError> {
         self.reserve.provide(self.worker_bytes() + MARKER_BYTES)?;
-        let version = keyspace.tree.current_version().id();
         // fjall tries only the level that is fullest for its size of tables. It does nothing if each merge of that level
         // exceeds 50 tables. A larger size allows larger merges, and at last makes the new tables the fullest level.
         let mut table_bytes = self.table_bytes;
-        while has_too_many_runs(keyspace) && !is_merging(keyspace) && keyspace.tree.current_version().id() == version {
-            let strategy = Arc::new(Leveled::default().with_table_target_size(table_bytes));
-            if let Err(error) = keyspace.tree.compact(strategy, self.oldest_snapshot()) {
-                tracing::warn!(%error, "cannot merge new tables: the database has to be opened again");
-                self.has_failed_merge.store(true, Ordering::Relaxed);
-                return Err(EngineError::Full);
-            }
-            if table_bytes > bytes_of_tables(keyspace) {
+        while has_too_many_runs(keyspace) && !is_merging(keyspace) {
+            let strategy = Leveled::default().with_table_target_size(table_bytes);
+            let has_merged = match self.merge_once(merging, keyspace, strategy) {
+                Err(error @ EngineError::Corrupt { .. }) => return Err(self.fail_merge(&error)),
+                outcome => outcome?,
+            };
+            if has_merged || table_bytes > bytes_of_tables(keyspace) {
                 break;
             }
             table_bytes *= 2;
         }
-        // The collector may wait too, and then cannot delete these files.
-        if keyspace.tree.current_version().id() != version {
+        Ok(())
+    }
+
+    /// Runs the merge that a strategy chooses. Returns false if there is none.
+    ///
+    /// # Errors
+    /// [`EngineError::Corrupt`] if a table is damaged. After any other error, commits are refused until the database is
+    /// opened again.
+    pub fn merge_once(&self, _: &MergeLock<'_>, keyspace: &Keyspace, strategy: Leveled) -> Result<bool, EngineError> {
+        self.check()?;
+        let version = keyspace.tree.current_version().id();
+        // After a panic, fjall gives the tables of the merge to no other one. Commits would wait for ever.
+        let merge = AssertUnwindSafe(|| keyspace.tree.compact(Arc::new(strategy), self.oldest_snapshot()));
+        match catch_unwind(merge).map(|outcome| outcome.map_err(tree_error)) {
+            Ok(Ok(())) => {}
+            Ok(Err(error @ EngineError::Corrupt { .. })) => return Err(error),
+            Ok(Err(error)) => return Err(self.fail_merge(&error)),
+            Err(_) => return Err(self.fail_merge(&"the merge has panicked")),
+        }
+        let has_merged = keyspace.tree.current_version().id() != version;
+        // The collector may wait for this merge, and then cannot delete these files.
+        if has_merged {
             self.delete_replaced_files();
         }
-        Ok(())
+        Ok(has_merged)
+    }
+
+    fn fail_merge(&self, error: &dyn Display) -> EngineError {
+        tracing::warn!(%error, "cannot merge tables: the database has to be opened again");
+        self.has_failed_merge.store(true, Ordering::Relaxed);
+        EngineError::Full
     }
 
     fn check_merges(&self) -> Result<(), EngineError> {
         if self.has_failed_merge.load(Ordering::Relaxed) { Err(EngineError::Full) } else { Ok(()) }
     }
 
-    /// Returns the free bytes that fjall's workers need: to write memtables into tables, and for the next merge of each
-    /// keyspace.
+    /// Returns the free bytes that are needed to write memtables into tables, and for the next merge of each keyspace.
     pub fn worker_bytes(&self) -> u64 {
         let merges = self.keyspaces().map(|keyspace| self.first_merge_bytes(keyspace));
         self.database.write_buffer_size() + merges.iter().sum::<u64>()
@@ -255,12 +284,9 @@ impl Store {
     /// Returns the space of the disk. The needed bytes include those of the collector, and the same amount for
     /// each other database on the disk.
     pub fn usage(&self) -> Result<Usage, EngineError> {
-        let stored_bytes: u64 = self.keyspaces().into_iter().map(Keyspace::disk_space).sum();
-        let collector_bytes = stored_bytes.min(MERGE_TABLES * self.table_bytes);
-        let largest_keyspace = self.keyspaces().into_iter().map(bytes_of_tables).max().unwrap_or_default();
-        let merge_bytes = largest_keyspace.min(MAX_MERGE_TABLES * self.table_bytes);
-        let needed_bytes = self.worker_bytes() + collector_bytes.max(merge_bytes).max(self.largest_merge_bytes());
-        let mut usage = Usage { needed_bytes: needed_bytes * self.disk.databases(), ..self.reserve.usage()? };
+        let disk = self.reserve.usage()?;
+        let needed_bytes = self.needed_bytes(disk.reserve_bytes());
+        let mut usage = Usage { needed_bytes: needed_bytes * self.disk.databases(), ..disk };
         // Running merges have taken a part of their space already. Counted twice, it would make the disk look full for a
         // moment. The search for their files is worth its time only if that can happen.
         if usage.bytes_until_reserve() < needed_bytes {
@@ -270,7 +296,20 @@ impl Store {
         Ok(usage)
     }
 
-    /// Returns the bytes of the largest merge that fjall's workers may begin. Only [`Store::merge_as_worker`] may begin a
+    /// Returns the free bytes that this database needs, beside the `reserve_bytes` that a full OSD keeps free.
+    fn needed_bytes(&self, reserve_bytes: u64) -> u64 {
+        let stored_bytes: u64 = self.keyspaces().into_iter().map(Keyspace::disk_space).sum();
+        let collector_bytes = stored_bytes.min(MERGE_TABLES * self.table_bytes);
+        let largest_keyspace = self.keyspaces().into_iter().map(bytes_of_tables).max().unwrap_or_default();
+        let usual_merge_bytes = largest_keyspace.min(MAX_MERGE_TABLES * self.table_bytes);
+        // A large merge is over soon, because the collector runs it early. So it may borrow a half of the reserve.
+        let large_merge_bytes = self.largest_merge_bytes().saturating_sub(reserve_bytes / 2 / self.disk.databases());
+        // The merger runs one merge at a time. The collector may run another one beside it.
+        let merge_bytes = self.database.write_buffer_size() + usual_merge_bytes.max(large_merge_bytes);
+        merge_bytes.max(self.worker_bytes() + collector_bytes)
+    }
+
+    /// Returns the bytes of the largest merge that the merger may begin. Only [`Store::force_merge`] may begin a
     /// larger one, if commits could not go on otherwise.
     fn largest_merge_bytes(&self) -> u64 {
         let versions = self.keyspaces().map(|keyspace| keyspace.tree.current_version().id());
@@ -284,14 +323,24 @@ impl Store {
 
     /// Returns whether a pending merge is unusually large, and will soon need space that files could use.
     pub fn has_large_merge(&self, usage: &Usage) -> bool {
-        let first_merges = self.keyspaces().map(|keyspace| self.first_merge_bytes(keyspace));
-        let bytes = first_merges.into_iter().fold(self.largest_merge_bytes(), u64::max);
+        let bytes = self.largest_merge_bytes();
         self.is_large(bytes) && usage.bytes_until_reserve() < LARGE_MERGE_FACTOR * bytes * self.disk.databases()
     }
 
     /// Returns whether a merge of so many bytes is larger than those for which the disk always keeps space.
     pub fn is_large(&self, merge_bytes: u64) -> bool {
         merge_bytes > MAX_MERGE_TABLES * self.table_bytes
+    }
+
+    /// Returns the free bytes that a merge may use, although the other databases on the disk begin one too.
+    pub fn share_of_free_bytes(&self) -> Result<u64, EngineError> {
+        Ok(self.reserve.usage()?.free_bytes() / self.disk.databases())
+    }
+
+    /// Returns an upper bound for the bytes that the next merge of a few tables writes. fjall chooses a level, and there
+    /// the smallest merge.
+    pub fn next_merge_bytes(&self, keyspace: &Keyspace) -> u64 {
+        next_lower_merge_bytes(keyspace).max(self.first_merge_bytes(keyspace)) + moved_bytes(keyspace)
     }
 
     /// Returns whether the disk has space for a marker.
@@ -302,7 +351,7 @@ impl Store {
 
     /// Returns the bytes that the next merge of new tables reads, and at most writes: the new tables and the first level
     /// below them.
-    pub fn first_merge_bytes(&self, keyspace: &Keyspace) -> u64 {
+    fn first_merge_bytes(&self, keyspace: &Keyspace) -> u64 {
         let version = keyspace.tree.current_version();
         let mut levels = version.iter_levels().map(|level| level.size());
         let new = levels.next().unwrap_or_default();
@@ -322,7 +371,7 @@ fn has_too_many_runs(keyspace: &Keyspace) -> bool {
     keyspace.tree.l0_run_count() > MAX_NEW_RUNS
 }
 
-/// Returns whether a worker or the collector merges tables of the keyspace now.
+/// Returns whether a thread merges tables of the keyspace now.
 fn is_merging(keyspace: &Keyspace) -> bool {
     match &keyspace.tree {
         AnyTree::Standard(tree) => tree.is_compacting(),

@@ -9,14 +9,16 @@ use pando_test_support::wait::DEADLINE;
 
 use super::super::Tree;
 use super::super::collection::Collection;
+use super::super::merger::merge_due;
 use super::super::rewrite::rewrite_range;
+use super::super::tests::read_bytes;
 use super::*;
 use crate::EngineOptions;
 
 /// Runs of new tables at which fjall stops each commit until a merge has taken them.
 const STOPPING_RUNS: usize = 30;
 
-/// Opens a database without a collector, which ends with the tree.
+/// Opens a database without collector and merger, which end with the tree.
 fn open(dir: &Path) -> Store {
     Tree::open(dir, &EngineOptions::default()).unwrap().store.clone()
 }
@@ -150,7 +152,8 @@ fn i9_a_large_merge_keeps_its_space_until_it_has_run() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_with_a_large_merge(dir.path());
     assert!(store.largest_merge_bytes() > 1_000_000);
-    assert!(store.usage().unwrap().needed_bytes > store.worker_bytes() + 1_000_000);
+    assert!(store.needed_bytes(0) > 1_000_000);
+    assert!((500_000..600_000).contains(&store.needed_bytes(1_000_000)), "a half of the reserve is lent");
     let with_room =
         |bytes: u64| Usage { total_bytes: 1 << 40, used_bytes: (1 << 40) - (64 << 20) - bytes, needed_bytes: 0 };
     assert!(!store.has_large_merge(&with_room(1 << 30)));
@@ -190,14 +193,39 @@ fn i9_a_rewrite_reads_its_table_only_a_few_times_while_commits_wait() {
     (0..5000).for_each(|number| store.records.insert(key(number), [1; 40]).unwrap());
     store.records.rotate_memtable_and_wait().unwrap();
     (0..5000).step_by(2).for_each(|number| store.records.remove(key(number)).unwrap());
-    let read_bytes = || {
-        let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
-        counters.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap()
-    };
     let most = read_bytes() + 4 * bytes_of_tables(&store.records);
     rewrite_range(&store, &store.records, &KeyRange::new((key(0).into(), key(4999).into()))).unwrap();
     assert!(read_bytes() < most, "{} bytes too many", read_bytes() - most);
     assert_eq!(bytes_of_tables(&store.records), 0);
     let keys = store.records.iter().map(|entry| entry.key().unwrap().to_vec());
     assert!(keys.eq((1..5000).step_by(2).map(|number| key(number).to_vec())));
+}
+
+#[test]
+fn i9_the_merger_leaves_a_damaged_table_alone_and_commits_go_on() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    (0..5).for_each(|_| add_table(&store, b"a value that gets damaged"));
+    for table in store.headers.tree.current_version().iter_tables() {
+        let mut bytes = std::fs::read(&*table.path).unwrap();
+        let value = bytes.windows(7).position(|part| part == b"damaged").unwrap();
+        bytes[value] ^= 1;
+        std::fs::write(&*table.path, bytes).unwrap();
+    }
+    let outcome = merge_due(&store, &store.headers, &mut None);
+    assert!(matches!(outcome, Err(EngineError::Corrupt { .. })), "{outcome:?}");
+    assert_eq!(store.put_own(OWN_KEYS.collected, b"value"), Ok(()));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn i9_the_merger_begins_no_merge_that_would_fill_the_disk() {
+    let Some(disk) = SmallDisk::mount(16) else { return };
+    let store = open_with_unmerged_tables(&disk.path().join("tree"));
+    let mut other = std::fs::File::create(disk.path().join("other")).unwrap();
+    while other.write_all(&[1; 4096]).is_ok() {}
+    let mut tried = None;
+    assert_eq!(merge_due(&store, &store.headers, &mut tried), Ok(false));
+    other.set_len(0).unwrap();
+    assert_eq!(merge_due(&store, &store.headers, &mut tried), Ok(true));
 }
