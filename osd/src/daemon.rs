@@ -1,6 +1,7 @@
 //! Life cycle of an OSD: it opens its engine, registers, serves, and gives its lease back.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -37,6 +38,9 @@ const HELD_BYTES_INTERVAL: Duration = Duration::from_secs(2);
 const HELD_BYTES_REST_FACTOR: u32 = 20;
 /// The time between two looks at the free space of the disk.
 const USAGE_INTERVAL: Duration = Duration::from_millis(200);
+/// The time between two looks while writes take the last space.
+const LAST_SPACE_INTERVAL: Duration = Duration::from_millis(20);
+const LAST_SPACE_BYTES: RangeInclusive<u64> = 1..=128 << 20;
 /// Placement groups that an OSD copies to the bucket at the same time.
 const MAX_UPLOADS: usize = 4;
 /// The time for which a new data directory waits for the map before it is created.
@@ -362,13 +366,27 @@ async fn watch_space(osd: Arc<Osd>) {
                 }
                 Err(error) => tracing::warn!(%error, "cannot read the free space of the disk"),
             }
-            tokio::time::sleep(USAGE_INTERVAL).await;
+            wait_for_next_look(&osd, committed).await;
         }
     };
     tokio::select! {
         () = stopped.stopped() => {}
         () = watching => {}
         () = watch_held_bytes(&osd) => {}
+    }
+}
+
+/// Waits until the free space has to be measured again. Writes since the last measurement count twice. So on a nearly full
+/// disk, a long wait would cause an early ENOSPC.
+async fn wait_for_next_look(osd: &Osd, committed_bytes: u64) {
+    if !LAST_SPACE_BYTES.contains(&osd.space.report().writable_bytes) {
+        return tokio::time::sleep(USAGE_INTERVAL).await;
+    }
+    for _ in 0..USAGE_INTERVAL.as_millis() / LAST_SPACE_INTERVAL.as_millis() {
+        tokio::time::sleep(LAST_SPACE_INTERVAL).await;
+        if osd.disk.commits.stats().bytes != committed_bytes {
+            break;
+        }
     }
 }
 

@@ -23,7 +23,12 @@ const AMPLE_SPACE_DIVISOR: u64 = 8;
 const MAX_FAILURES: u32 = 5;
 /// The time between two checks whether the engine should be opened again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Reads and commits wait while the thread opens the engine. The thread then pauses for this multiple of that time.
+/// The first time between two checks after an opening. The journal of a small disk may soon be in the way again, and
+/// would cause ENOSPC.
+const FIRST_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// Reads and commits wait while the thread opens the engine. If that takes longer than this time, or does not help, the
+/// thread then pauses for a multiple of its duration.
+const SLOW_OPENING: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 3;
 
 type Open = Box<dyn Fn() -> Result<Box<dyn Engine>, EngineError> + Send + Sync>;
@@ -118,9 +123,10 @@ impl EngineSlot {
 }
 
 fn run(slot: &EngineSlot, stopped: &mpsc::Receiver<()>) {
-    let mut pause = CHECK_INTERVAL;
-    while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-        pause = CHECK_INTERVAL;
+    let mut interval = CHECK_INTERVAL;
+    let mut rest = Duration::ZERO;
+    while stopped.recv_timeout(interval + std::mem::take(&mut rest)) == Err(RecvTimeoutError::Timeout) {
+        interval = CHECK_INTERVAL.min(interval + interval / 8);
         if !slot.should_reopen() {
             continue;
         }
@@ -138,7 +144,12 @@ fn run(slot: &EngineSlot, stopped: &mpsc::Receiver<()>) {
         if let Err(error) = slot.reopen() {
             tracing::warn!(%error, "the storage engine is closed: the OSD tries again to open it");
         }
-        pause += began.elapsed() * REST_FACTOR;
+        if began.elapsed() < SLOW_OPENING && !slot.should_reopen() {
+            interval = FIRST_CHECK_INTERVAL;
+        } else {
+            interval = CHECK_INTERVAL;
+            rest = began.elapsed() * REST_FACTOR;
+        }
     }
 }
 
