@@ -78,11 +78,16 @@ pub struct Reachability {
     reports: BTreeMap<Reporter, Report>,
     /// Last time when a client named an OSD that no other client had named.
     named_by_client: Option<Duration>,
+    /// Arrival time of each OSD's last report, also of an empty one.
+    heard: BTreeMap<OsdId, Duration>,
 }
 
 impl Reachability {
     /// Stores a report. It replaces the last one of the same sender.
     pub fn report(&mut self, reporter: Reporter, unreachable: &[OsdId], now: Duration, map: &ClusterMap) {
+        if let Reporter::Osd(osd) = reporter {
+            self.heard.insert(osd, now);
+        }
         let known = unreachable.iter().copied().filter(|osd| is_up(map, *osd) && reporter != Reporter::Osd(*osd));
         let osds = if is_client(&reporter) { self.limit_client_report(known.collect(), now) } else { known.collect() };
         let before = self.reports.remove(&reporter).unwrap_or_default();
@@ -114,6 +119,7 @@ impl Reachability {
     pub fn expire(&mut self, now: Duration, map: &ClusterMap) {
         let lease = Duration::from_millis(map.setting_u64(settings::LEASE_MILLIS));
         self.reports.retain(|_, report| now.saturating_sub(report.at) <= lease.max(CLIENT_REPORT_TTL));
+        self.heard.retain(|osd, _| is_up(map, *osd));
     }
 
     /// All pairs without a connection, with the time of the first report. Two OSDs that report each other are listed
@@ -187,7 +193,7 @@ impl Reachability {
             let since = report.since.iter().filter(|(_, since)| is_lasting(since));
             (*reporter, Report { at: report.at, since: since.map(|(osd, since)| (*osd, *since)).collect() })
         });
-        Self { reports: reports.filter(|(_, report)| !report.since.is_empty()).collect(), named_by_client: None }
+        Self { reports: reports.filter(|(_, report)| !report.since.is_empty()).collect(), ..Self::default() }
     }
 
     /// The member whose replacement improves the configuration most.
@@ -208,7 +214,17 @@ impl Reachability {
         let without = |leaving: &OsdId| self.cost(pg.members.iter().copied().filter(|osd| osd != leaving));
         // Among equal members, the last one is removed, because a new primary would interrupt the clients.
         let best = pg.members.iter().rev().min_by_key(|osd| without(osd))?;
+        // Members that have just died look unreachable too. If the primary left for them, no running OSD would be a member.
+        if pg.primary() == Some(*best) && pg.members[1..].iter().all(|osd| self.may_be_dead(*osd, *best)) {
+            return None;
+        }
         (without(best) < self.cost(pg.members.iter().copied())).then_some(*best)
+    }
+
+    /// Returns whether an OSD has been silent since the primary reported that it cannot reach it.
+    fn may_be_dead(&self, osd: OsdId, primary: OsdId) -> bool {
+        let since = self.reports.get(&Reporter::Osd(primary)).and_then(|report| report.since.get(&osd));
+        since.is_some_and(|since| self.heard.get(&osd).is_none_or(|heard| heard < since))
     }
 
     fn cost(&self, mut members: impl Iterator<Item = OsdId>) -> Cost {

@@ -192,7 +192,7 @@ impl Task {
             return;
         }
         self.removal_requested_in = config;
-        tracing::warn!(%pg, osd = %member, "other processes cannot reach this member: it leaves the configuration, and joins again when they can");
+        tracing::warn!(%pg, osd = %member, "this member is dead, or others cannot reach it: it leaves the configuration, and joins again when it answers");
         self.request_change(member, MemberChange::Demote);
     }
 

@@ -26,6 +26,7 @@ fn map(members: &[OsdId]) -> ClusterMap {
 
 fn reports(map: &ClusterMap, reports: &[(Reporter, &[OsdId])]) -> Reachability {
     let mut reachability = Reachability::default();
+    map.osds.keys().for_each(|osd| reachability.report(Reporter::Osd(*osd), &[], NOW, map));
     for (reporter, osds) in reports {
         reachability.report(*reporter, osds, NOW, map);
     }
@@ -55,6 +56,17 @@ fn the_primary_leaves_if_it_is_the_one_that_is_cut_off() {
     assert_eq!(removed(&[P, A, B], &[(rank, &[P])]), Some(P));
     assert_eq!(removed(&[P, A, B], &[(rank, &[P]), (Reporter::Osd(P), &[A])]), Some(P), "one removal for both faults");
     assert_eq!(removed(&[P, A, B], &[(rank, &[A])]), None, "a rank needs the primary only");
+}
+
+#[test]
+fn r26_the_primary_stays_while_all_other_members_may_be_dead() {
+    let map = map(&[P, A, B]);
+    let mut reachability = reports(&map, &[]);
+    let later = NOW + Duration::from_millis(100);
+    reachability.report(Reporter::Osd(P), &[A, B], later, &map);
+    assert_eq!(reachability.removals(P, &map), []);
+    reachability.report(Reporter::Osd(B), &[], later, &map);
+    assert_eq!(reachability.removals(P, &map)[0].osd_id, P.0, "one of them runs, so the network is broken");
 }
 
 #[test]

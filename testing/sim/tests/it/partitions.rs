@@ -177,6 +177,33 @@ fn writes_go_on_with_two_replicas_when_another_osd_takes_a_place() {
     }
 }
 
+/// R26: until their leases end, two dead members look as if the third one were cut off.
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn the_last_running_osd_stays_a_member_when_two_others_die_at_once() {
+    let director = script(DIRECTOR, |cluster| async move {
+        let client = cluster.connect().await?;
+        client.write("/large", vec![7; LARGE]).await.map_err(text)?;
+        let dead = ["osd-1", "osd-2"].map(str::to_owned);
+        for host in &dead {
+            cluster.inject(Fault::Crash(host.clone())).await;
+        }
+        cluster.inject(Fault::Reset("osd-3".to_owned())).await;
+        let is_up = |osd: &OsdId| client.map().osds[osd].up;
+        cluster.until("both are down", || client.map().osds.keys().filter(|osd| is_up(osd)).count() == 1).await?;
+        if let Some(pg) = client.map().pgs.values().find(|pg| !pg.members.iter().any(is_up)) {
+            return Err(format!("the running member has left: {pg:?}"));
+        }
+        for host in dead {
+            cluster.inject(Fault::Start(host)).await;
+        }
+        cluster.verify(&client).await
+    });
+    if let Err(error) = run_scripts(9, vec![director]) {
+        panic!("{error}");
+    }
+}
+
 /// R19: the client gives up the connection, and the rank must not conclude that the client's process has ended.
 #[test]
 #[ignore = "slow: .ci/run runs it"]
