@@ -78,7 +78,8 @@ pub struct ScanPage {
 }
 
 /// Free bytes of a full disk. On a small disk, this part of the disk is reserved instead. One half is for batches that
-/// ranks had accepted before they knew that the disk is full, the other half for deletes.
+/// ranks had accepted before they knew that the disk is full, the other half for deletes. A large merge of tables may
+/// borrow a part of the first half while it runs.
 const RESERVE_BYTES: u64 = 64 << 20;
 const RESERVE_DIVISOR: u64 = 16;
 

@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The first time between two checks after an opening. The journal of a small disk may soon be in the way again, and
 /// would cause ENOSPC.
 const FIRST_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// Reads and commits wait while the thread opens the engine. If that takes longer than this time, or does not help, the
+/// Reads and commits wait while the thread opens the engine. If that takes longer than this time, or may not help, the
 /// thread then pauses for a multiple of its duration.
 const SLOW_OPENING: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 3;
@@ -140,11 +140,13 @@ fn run(slot: &EngineSlot, stopped: &mpsc::Receiver<()>) {
         if commits.has_io_error || slot.has_failed_with_space() {
             continue;
         }
+        // A failed write in the background may fail again a moment after the opening.
+        let has_failed = slot.read().as_deref().is_none_or(Engine::needs_reopening);
         let began = Instant::now();
         if let Err(error) = slot.reopen() {
             tracing::warn!(%error, "the storage engine is closed: the OSD tries again to open it");
         }
-        if began.elapsed() < SLOW_OPENING && !slot.should_reopen() {
+        if began.elapsed() < SLOW_OPENING && !has_failed && !slot.should_reopen() {
             interval = FIRST_CHECK_INTERVAL;
         } else {
             interval = CHECK_INTERVAL;

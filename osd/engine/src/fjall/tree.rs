@@ -78,7 +78,7 @@ pub struct Tree {
     /// The thread that frees space. It ends before the database is closed.
     collector: Collector,
     /// The thread that merges tables. It ends before the database is closed.
-    _merger: Merger,
+    merger: Merger,
     /// The open database.
     store: Store,
     /// The directory of the database.
@@ -130,7 +130,7 @@ impl Tree {
         let collector = Collector::start(store.clone())?;
         Ok(Self {
             collector,
-            _merger: Merger::start(store.clone())?,
+            merger: Merger::start(store.clone())?,
             store,
             dir: dir.to_owned(),
             full_since: Mutex::default(),
@@ -280,6 +280,13 @@ impl Tree {
             return self.store.reserve.provide(least);
         }
         Err(EngineError::Full)
+    }
+}
+
+impl Drop for Tree {
+    /// The collector may take long to end. A merge that began meanwhile would take as long again.
+    fn drop(&mut self) {
+        self.merger.stop();
     }
 }
 

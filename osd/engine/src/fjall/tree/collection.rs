@@ -181,8 +181,14 @@ impl<'s> Collection<'s> {
         for keyspace in self.store.keyspaces() {
             while began.elapsed() < REWRITE_TIME && !(self.is_stopping)() {
                 let bytes = largest_merge_bytes(keyspace, self.store.table_bytes);
-                let wanted = bytes + moved_bytes(keyspace) + self.store.worker_bytes() + MARGIN_BYTES;
-                if !self.store.is_large(bytes) || self.store.share_of_free_bytes()? < wanted {
+                if !self.store.is_large(bytes) {
+                    break;
+                }
+                let wanted = bytes + moved_bytes(keyspace) + self.store.database.write_buffer_size() + MARGIN_BYTES;
+                // The merger pauses, unless the disk has space for its merges too.
+                let has_space_for_both = self.store.share_of_free_bytes()? >= wanted + self.store.worker_bytes();
+                let _pause = (!has_space_for_both).then(|| self.store.merging.lock());
+                if self.store.share_of_free_bytes()? < wanted {
                     break;
                 }
                 self.store.reserve.provide(wanted)?;

@@ -3,7 +3,7 @@
 //! These would begin a merge whatever space is free, and do only two for each new table, so that new tables pile up.
 //! While one of them merges, the other one keeps a core busy with passing a message to itself.
 
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, TryRecvError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -18,25 +18,31 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Handle of the thread. Dropping the handle ends the thread after its present merge.
 pub(super) struct Merger {
-    stop: Sender<()>,
+    /// The end of this channel stops the thread.
+    running: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Merger {
     pub fn start(store: Store) -> Result<Self, EngineError> {
-        let (stop, stopped) = mpsc::channel();
+        let (running, stopped) = mpsc::channel();
         let thread = std::thread::Builder::new()
             .name("pando-merge".to_owned())
             .spawn(move || run(&store, &stopped))
             .map_err(|e| EngineError::Io(format!("cannot start the thread that merges tables: {e}")))?;
-        Ok(Self { stop, thread: Some(thread) })
+        Ok(Self { running: Some(running), thread: Some(thread) })
+    }
+
+    /// Lets no further merge begin.
+    pub fn stop(&mut self) {
+        self.running = None;
     }
 }
 
 impl Drop for Merger {
     fn drop(&mut self) {
+        self.stop();
         // The database is closed next, also if the thread panicked.
-        let _ = self.stop.send(());
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -47,6 +53,9 @@ fn run(store: &Store, stopped: &Receiver<()>) {
     while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         pause = POLL_INTERVAL;
         keyspaces.retain_mut(|(keyspace, tried)| {
+            if stopped.try_recv() == Err(TryRecvError::Disconnected) {
+                return false;
+            }
             match merge_due(store, keyspace, tried) {
                 Ok(true) => pause = Duration::ZERO,
                 // Each further attempt would fail too, and leave its output on the disk.

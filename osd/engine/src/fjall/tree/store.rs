@@ -49,6 +49,8 @@ pub(super) const MERGE_TABLES: u64 = 12;
 /// A large merge is due when files have less than this multiple of its bytes left. It takes that space while it runs,
 /// and commits go on meanwhile.
 const LARGE_MERGE_FACTOR: u64 = 3;
+/// A large merge may use this part of a full disk's reserve. Batches that ranks have accepted must still fit meanwhile.
+const LENT_RESERVE_DIVISOR: u64 = 4;
 /// Tables that fjall keeps in the first level below the new tables.
 const FIRST_LEVEL_TABLES: u64 = 4;
 
@@ -302,9 +304,10 @@ impl Store {
         let collector_bytes = stored_bytes.min(MERGE_TABLES * self.table_bytes);
         let largest_keyspace = self.keyspaces().into_iter().map(bytes_of_tables).max().unwrap_or_default();
         let usual_merge_bytes = largest_keyspace.min(MAX_MERGE_TABLES * self.table_bytes);
-        // A large merge is over soon, because the collector runs it early. So it may borrow a half of the reserve.
-        let large_merge_bytes = self.largest_merge_bytes().saturating_sub(reserve_bytes / 2 / self.disk.databases());
-        // The merger runs one merge at a time. The collector may run another one beside it.
+        // A large merge is over soon, because the collector runs it early. So it may borrow a part of the reserve.
+        let lent_bytes = reserve_bytes / LENT_RESERVE_DIVISOR / self.disk.databases();
+        let large_merge_bytes = self.largest_merge_bytes().saturating_sub(lent_bytes);
+        // Such merges run one at a time. A collection of garbage runs beside the merges of new tables.
         let merge_bytes = self.database.write_buffer_size() + usual_merge_bytes.max(large_merge_bytes);
         merge_bytes.max(self.worker_bytes() + collector_bytes)
     }

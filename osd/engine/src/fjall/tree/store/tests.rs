@@ -144,6 +144,8 @@ fn open_with_a_large_merge(dir: &Path) -> Store {
     };
     add(&[0, 1000], 6);
     (1..=250).collect::<Vec<_>>().chunks(10).for_each(|numbers| add(numbers, 5));
+    // The next merge of new tables is small.
+    add(&[500], 4);
     store
 }
 
@@ -153,7 +155,7 @@ fn i9_a_large_merge_keeps_its_space_until_it_has_run() {
     let store = open_with_a_large_merge(dir.path());
     assert!(store.largest_merge_bytes() > 1_000_000);
     assert!(store.needed_bytes(0) > 1_000_000);
-    assert!((500_000..600_000).contains(&store.needed_bytes(1_000_000)), "a half of the reserve is lent");
+    assert_eq!(store.needed_bytes(0) - store.needed_bytes(400_000), 100_000, "a quarter of the reserve is lent");
     let with_room =
         |bytes: u64| Usage { total_bytes: 1 << 40, used_bytes: (1 << 40) - (64 << 20) - bytes, needed_bytes: 0 };
     assert!(!store.has_large_merge(&with_room(1 << 30)));
@@ -161,7 +163,7 @@ fn i9_a_large_merge_keeps_its_space_until_it_has_run() {
 
     Collection::new(&store, false, &|| false).get_ahead_of_large_merges().unwrap();
     assert!(!store.has_large_merge(&with_room(0)));
-    assert_eq!(store.records.tree.len(u64::MAX, None).unwrap(), 252);
+    assert_eq!(store.records.tree.len(u64::MAX, None).unwrap(), 253);
 }
 
 #[test]
