@@ -51,7 +51,12 @@ impl From<Error> for Interrupt {
 
 /// Error for a record that contradicts another one, or does not decode (I10).
 pub(crate) fn corrupt(what: &str, ino: Ino) -> Error {
-    Error::new(Reason::Corrupt, format!("{what} of inode {ino}: run a scrub of the metadata pool"))
+    Error::new(
+        Reason::Corrupt,
+        format!(
+            "{what} of inode {ino}: run a scrub of the metadata pool, and restore from a backup if that does not help"
+        ),
+    )
 }
 
 pub(crate) fn invalid(message: &str) -> Interrupt {

@@ -150,7 +150,7 @@ fn print_text(choices: &[Choice], lost: &BTreeSet<OsdId>, is_accepted: bool) -> 
     if is_accepted {
         return output::line(format!(
             "{count} placement groups go on with these copies. Removed {lost}. Start OSDs in their places, until `pando \
-             health` passes. Then run `pando fsck`."
+             health` passes. Then run `pando fsck`, and restore what it names: lost parts of files read as zeros."
         ));
     }
     let down = other_down_osds(choices);
