@@ -200,7 +200,8 @@ impl Store {
         self.merging.is_locked() || self.is_busy()
     }
 
-    /// Waits until fjall's workers and the merger keep up. fjall would wait within a commit, but also for workers that have failed.
+    /// Waits until fjall's workers and the merger keep up. fjall would wait within a commit, but also for workers that
+    /// have failed.
     ///
     /// # Errors
     /// The workers have failed.
