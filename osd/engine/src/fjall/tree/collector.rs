@@ -1,6 +1,6 @@
 //! Thread that returns the space of deleted data to the file system.
 //!
-//! fjall writes memtables into tables, and merges tables, only when more data is written. Until then deleted values
+//! fjall writes memtables into tables, and merges become due, only when more data is written. Until then deleted values
 //! stay on disk. A full disk refuses writes, so the values would stay there for ever. So this thread starts a
 //! [`Collection`] when data was deleted, and little is written or little space is left. A disk with many writes and much
 //! space needs no help.

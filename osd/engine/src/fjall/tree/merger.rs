@@ -1,6 +1,6 @@
 //! Thread that merges tables, in place of fjall's workers.
 //!
-//! These would begin a merge whatever space is free, and do only two for each new table, so that new tables pile up.
+//! The workers would begin a merge whatever space is free. They do only two for each new table, so new tables pile up.
 //! While one of them merges, the other one keeps a core busy with passing a message to itself.
 
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, TryRecvError};
