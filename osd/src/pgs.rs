@@ -88,8 +88,7 @@ impl Osd {
     /// Returns whether requests that need space are refused (I9). Accepted writes that wait for the disk count as
     /// stored.
     pub fn is_full(&self) -> bool {
-        let accepted = self.disk.commits.stats().bytes + self.disk.commits.waiting().1 as u64;
-        self.disk.commits.is_full() || self.space.is_full(accepted)
+        self.disk.commits.is_full() || self.space.is_full(self.disk.commits.accepted_bytes())
     }
 
     /// Reserves memory for requests of this size.

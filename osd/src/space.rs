@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
+use pando_osd_core::Room;
 use pando_proto::mon::DiskUsage;
 use pando_proto::osd::Fullness;
 
@@ -21,6 +22,8 @@ pub(crate) struct Space {
     needed_bytes: AtomicU64,
     /// Bytes that the OSD had committed at the measurement.
     committed_bytes: AtomicU64,
+    /// Bytes of accepted writes that wait for a place in the queue of commits.
+    unqueued_bytes: AtomicU64,
     /// Bytes that the data directory takes on the disk.
     held_bytes: AtomicU64,
     /// Measurements with enough space that are missing until the disk is no longer full; 0 if it is not full.
@@ -38,6 +41,7 @@ impl Space {
             used_bytes: AtomicU64::default(),
             needed_bytes: AtomicU64::default(),
             committed_bytes: AtomicU64::default(),
+            unqueued_bytes: AtomicU64::default(),
             held_bytes: AtomicU64::default(),
             missing_measurements: AtomicU32::default(),
             full_ratio_percent: full_ratio_percent.into(),
@@ -91,12 +95,27 @@ impl Space {
         (self.total_bytes.load(Ordering::Relaxed), self.used_bytes.load(Ordering::Relaxed))
     }
 
-    /// Returns how full the disk is. Accepted writes that wait for the disk count as stored.
-    pub fn fullness_with(&self, commits: &GroupCommit) -> Fullness {
+    /// Returns how full the disk is, and which writes still fit. Accepted writes that wait for the disk count as stored.
+    pub fn state_with(&self, commits: &GroupCommit) -> (Fullness, Room) {
         if commits.is_full() {
-            return Fullness::Exhausted;
+            return (Fullness::Exhausted, Room { until_full: 0, until_exhausted: 0 });
         }
-        self.fullness(commits.stats().bytes + commits.waiting().1 as u64)
+        let accepted_bytes = commits.accepted_bytes();
+        let disk = self.room_after(self.coming_bytes(accepted_bytes));
+        let [until_full, until_exhausted] = [disk.until_full, disk.until_exhausted].map(|it| it / WRITE_AMPLIFICATION);
+        (self.fullness(accepted_bytes), Room { until_full, until_exhausted })
+    }
+
+    /// Counts writes as accepted until the result is dropped, although the queue of commits does not have them yet.
+    pub fn count_unqueued(&self, bytes: u64) -> Unqueued<'_> {
+        self.unqueued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Unqueued { space: self, bytes }
+    }
+
+    /// Returns the bytes of the disk that the writes since the last measurement will take.
+    fn coming_bytes(&self, accepted_bytes: u64) -> u64 {
+        let accepted_bytes = accepted_bytes + self.unqueued_bytes.load(Ordering::Relaxed);
+        accepted_bytes.saturating_sub(self.committed_bytes.load(Ordering::Relaxed)) * WRITE_AMPLIFICATION
     }
 
     /// Returns whether writes are refused, when so many bytes were accepted since the start of the OSD.
@@ -106,8 +125,7 @@ impl Space {
 
     /// Returns how full the disk is, when so many bytes were accepted since the start of the OSD.
     fn fullness(&self, accepted_bytes: u64) -> Fullness {
-        let coming = accepted_bytes.saturating_sub(self.committed_bytes.load(Ordering::Relaxed)) * WRITE_AMPLIFICATION;
-        let fullness = self.fullness_after(coming);
+        let fullness = self.fullness_after(self.coming_bytes(accepted_bytes));
         if fullness == Fullness::NotFull {
             return if self.is_recovering() { Fullness::Full } else { fullness };
         }
@@ -124,18 +142,32 @@ impl Space {
 
     /// Returns how full the disk of the last measurement is with so many further bytes.
     fn fullness_after(&self, bytes: u64) -> Fullness {
+        self.room_after(bytes).fullness()
+    }
+
+    /// Returns the bytes that the disk of the last measurement has left with so many further bytes.
+    fn room_after(&self, bytes: u64) -> Room {
         let (total, used) = self.totals();
         let free = total.saturating_sub(used).saturating_sub(bytes);
         // The full ratio and the reserve are two bounds for the free bytes.
         let by_ratio = (total / 100).saturating_mul(100u64.saturating_sub(self.full_ratio_percent));
         let needed = self.needed_bytes.load(Ordering::Relaxed);
-        if free <= (by_ratio / 2).max(needed + self.reserve_bytes() / 2) {
-            Fullness::Exhausted
-        } else if free <= by_ratio.max(self.reserved_bytes()) {
-            Fullness::Full
-        } else {
-            Fullness::NotFull
+        Room {
+            until_full: free.saturating_sub(by_ratio.max(self.reserved_bytes())),
+            until_exhausted: free.saturating_sub((by_ratio / 2).max(needed + self.reserve_bytes() / 2)),
         }
+    }
+}
+
+/// Writes on their way into the queue of commits.
+pub(crate) struct Unqueued<'s> {
+    space: &'s Space,
+    bytes: u64,
+}
+
+impl Drop for Unqueued<'_> {
+    fn drop(&mut self) {
+        self.space.unqueued_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -198,6 +230,10 @@ mod tests {
         assert!(!space.is_full(GIB / 8));
         assert!(space.is_full(GIB / 4));
         space.update(Usage { total_bytes: GIB, used_bytes: GIB / 2, needed_bytes: 0 }, GIB / 4);
+        assert!(!space.is_full(GIB / 4));
+        let unqueued = space.count_unqueued(GIB / 4);
+        assert!(space.is_full(GIB / 4));
+        drop(unqueued);
         assert!(!space.is_full(GIB / 4));
     }
 }

@@ -36,6 +36,7 @@ mod pg;
 mod position;
 mod progress;
 mod request;
+mod room;
 mod scrub;
 mod session;
 mod span;
@@ -55,5 +56,6 @@ pub use progress::Progress;
 pub use request::{
     Action, Batch, Configuration, Load, Loaded, Mutation, MutationKind, Purge, Reads, Reply, Request, Token, Verdict,
 };
+pub use room::Room;
 pub use scrub::ScrubOutcome;
 pub use span::{Content, Patch, RecordPage, Span};

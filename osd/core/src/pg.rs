@@ -217,6 +217,8 @@ pub struct Pg {
     role: Role,
     /// The fullness of the own disk.
     own_fullness: Fullness,
+    /// The bytes that this primary may accept until the shell looks at the disk again.
+    room: crate::Room,
     /// Known damage of the own content.
     damage: Damage,
     /// The configuration in which the damage was found. Up to that one, this copy serves nothing as primary.
@@ -280,6 +282,7 @@ impl Pg {
             log: Log::default(),
             role: Role::NonMember,
             own_fullness: Fullness::NotFull,
+            room: crate::Room::UNLIMITED,
             damage: Damage::None,
             damaged_in_config: 0,
             stepped_down_for_format: false,
@@ -319,6 +322,11 @@ impl Pg {
     /// Returns the actions since the last call. The shell executes them in this order.
     pub fn take_actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
+    }
+
+    /// Sets the bytes that the own disk has left. One input can start many writes, which together must not exceed them.
+    pub fn set_room(&mut self, room: crate::Room) {
+        self.room = room;
     }
 
     /// Sets the fullness of the own disk. The fullest copy that receives writes decides which requests are refused (I9).

@@ -131,6 +131,8 @@ struct Queue {
     repeats_batch: bool,
     /// The beginning of the commit that runs, on the commit thread or in place.
     committing_since: Option<Instant>,
+    /// The bytes of the batch that has left the queue, until they count as committed.
+    committing_bytes: usize,
     /// The last commits, if they had one transaction each.
     lone_commits: LoneCommits,
     /// The last commit is done, and the engine was released.
@@ -314,6 +316,13 @@ impl GroupCommit {
     /// Returns the age of the commit that runs. Zero if none runs.
     pub fn committing_for(&self) -> Duration {
         self.handle.group.lock().committing_since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Returns the bytes of all transactions that were committed, are being committed, or wait.
+    pub fn accepted_bytes(&self) -> u64 {
+        let group = &self.handle.group;
+        let queue = group.lock();
+        group.counters.bytes.load(Ordering::Relaxed) + (queue.committing_bytes + queue.bytes) as u64
     }
 
     /// Returns the numbers of transactions and bytes that wait for the next commit.

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use pando_cluster_map::Pg as MapPg;
-use pando_osd_core::{Action, Body, Change, Message, Pg, Reply, Request, ScrubOutcome, Token, Verdict};
+use pando_osd_core::{Action, Body, Change, Message, Pg, Reply, Request, Room, ScrubOutcome, Token, Verdict};
 use pando_proto::osd::{CommitOutcome, CommitResponse, Fullness, RaiseFenceResponse, TrimResponse, WriteResponse};
 use pando_proto::{Error, OsdId, PgId, Reason};
 use rustc_hash::FxHashMap;
@@ -192,13 +192,15 @@ impl Task {
         Ok(())
     }
 
+    /// Tells the core the space of the disk. That precedes each event after which waiting writes may begin.
     fn update_space(&mut self) {
-        let fullness = match &self.database {
-            Some(database) if database.bucket.is_full() => Fullness::Exhausted,
-            Some(_) => Fullness::NotFull,
-            None => self.osd.space.fullness_with(&self.io.commits),
+        let (fullness, room) = match &self.database {
+            Some(database) if database.bucket.is_full() => (Fullness::Exhausted, Room::UNLIMITED),
+            Some(_) => (Fullness::NotFull, Room::UNLIMITED),
+            None => self.osd.space.state_with(&self.io.commits),
         };
         self.pg.set_fullness(fullness);
+        self.pg.set_room(room);
     }
 
     /// Answers the requests that wait for a bucket which takes no writes (R52).
@@ -402,11 +404,13 @@ impl Task {
             self.commits.pop_front();
             count += 1;
         }
+        self.update_space();
         self.pg.committed(count);
         failed
     }
 
     fn done(&mut self, done: Done) {
+        self.update_space();
         match done {
             Done::Fetched(results) => {
                 // The lease is checked after the evaluation and before the reply (R13).
@@ -477,6 +481,9 @@ impl Task {
             if actions.is_empty() {
                 break;
             }
+            // Other placement groups accept writes while this one waits for a place in the queue.
+            let osd = Arc::clone(&self.osd);
+            let _unqueued = self.database.is_none().then(|| osd.space.count_unqueued(committed_bytes(&actions)));
             for action in actions {
                 match action {
                     Action::Commit(changes) => {
@@ -535,6 +542,12 @@ impl Task {
         }
         self.commits.push_back(commits.submit(Transaction { pg: self.id, changes }));
     }
+}
+
+/// Returns the bytes of the commits among these actions.
+fn committed_bytes(actions: &[Action]) -> u64 {
+    let commits = actions.iter().filter_map(|action| if let Action::Commit(it) = action { Some(it) } else { None });
+    commits.flatten().map(Change::weight).sum::<usize>() as u64
 }
 
 fn to_answer(reply: Reply, fullness: Fullness) -> Answer {

@@ -26,7 +26,18 @@ fn object(number: u64) -> ObjectId {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: .ci/run runs it"]
 async fn i9_osds_that_run_full_under_load_refuse_writes_and_continue() {
-    let Some(disks) = (0..OSDS).map(|_| SmallDisk::mount(272)).collect::<Option<Vec<_>>>() else { return };
+    run_full(272, 40).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
+async fn i9_osds_refuse_the_part_of_a_burst_that_does_not_fit() {
+    run_full(56, 2).await;
+}
+
+/// Fills disks of this size, on which more than so many objects have to fit, and empties them again.
+async fn run_full(disk_mib: u64, least_objects: usize) {
+    let Some(disks) = (0..OSDS).map(|_| SmallDisk::mount(disk_mib)).collect::<Option<Vec<_>>>() else { return };
     let open = |disk: &SmallDisk| engine::open(EngineKind::Fjall, disk.path(), &EngineOptions::default()).unwrap();
     let (engines, directories): (Vec<Arc<dyn Engine>>, Vec<_>) = disks.iter().map(open).unzip();
     let cluster = Cluster::with_engines(engines, OSDS as u32).await;
@@ -48,7 +59,7 @@ async fn i9_osds_that_run_full_under_load_refuse_writes_and_continue() {
         assert_eq!(error.reason, Reason::NoSpace, "{error}");
     }
     let written = || ended.iter().flat_map(|(end, _)| (end % WRITERS..*end).step_by(WRITERS as usize));
-    assert!(written().count() > 40, "{}", written().count());
+    assert!(written().count() > least_objects, "{}", written().count());
     for number in written() {
         let found = objects.read(object(number), 0, 0, 1).await.unwrap();
         assert_eq!(found[..], [number as u8]);

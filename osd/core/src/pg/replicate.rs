@@ -22,6 +22,8 @@ impl Pg {
         if let Role::Primary(primary) = &mut self.role {
             primary.journal.record(&mut changes, (previous, position), self.stored.decided.seq, retention);
         }
+        self.room.spend(changes.iter().map(Change::weight).sum::<usize>() as u64);
+        self.own_fullness = self.own_fullness.max(self.room.fullness());
         let mut all = Vec::with_capacity(changes.len() + 1);
         all.extend(changes.iter().cloned());
         all.push(self.stored.to_change());

@@ -121,7 +121,9 @@ pub(super) async fn task(group: Arc<GroupState>, engine: Arc<dyn Engine>, sync_l
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
         }
-        commit(&group, &*engine, batch).deliver();
+        let outcomes = commit(&group, &*engine, batch);
+        group.lock().committing_bytes = 0;
+        outcomes.deliver();
     }
     end(&group, engine);
 }
@@ -156,6 +158,7 @@ fn take(queue: &mut Queue, group: &GroupState) -> Option<Batch> {
     if batch.transactions.is_empty() {
         return None;
     }
+    queue.committing_bytes = batch.bytes;
     group.room.notify_waiters();
     Some(batch)
 }
@@ -169,7 +172,9 @@ fn commit_alone(group: &GroupState, engine: &dyn Engine, batch: Batch) -> Outcom
     if let Some(times) = group.counters.times.get() {
         times.observe(time.as_secs_f64());
     }
-    group.lock().lone_commits.count(transactions, time, group.reads.started());
+    let mut queue = group.lock();
+    queue.committing_bytes = 0;
+    queue.lone_commits.count(transactions, time, group.reads.started());
     outcomes
 }
 

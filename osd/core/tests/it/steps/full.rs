@@ -35,6 +35,19 @@ fn i9_a_disk_that_is_full_and_not_exhausted_accepts_batches_and_no_objects() {
     assert!(matches!(pg.take_actions()[..], [Action::Commit(_)]));
 }
 
+#[test]
+fn i9_a_burst_of_writes_ends_where_the_disk_will_be_full() {
+    let mut pg = alone();
+    with_session(&mut pg);
+    pg.take_actions();
+    pg.set_room(pando_osd_core::Room { until_full: 1, until_exhausted: 1 << 20 });
+    pg.request(1, write(1));
+    no_header(&mut pg);
+    assert!(matches!(pg.take_actions()[..], [Action::Commit(_)]));
+    pg.request(2, write(2));
+    assert_no_space(&mut pg, 2);
+}
+
 fn fullness(is_exhausted: bool) -> Fullness {
     if is_exhausted { Fullness::Exhausted } else { Fullness::NotFull }
 }
