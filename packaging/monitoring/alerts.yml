@@ -77,9 +77,9 @@ groups:
         annotations: { summary: "The mons keep electing leaders." }
 
       - alert: PandoCredentialEnds
-        expr: min by (job, daemon) (pando_cluster_credential_expiry_timestamp_seconds) - time() < 30 * 86400
+        expr: min by (job, daemon) (pando_cluster_credential_due_timestamp_seconds) < time()
         labels: { severity: warning }
-        annotations: { summary: "The credential of {{ $labels.daemon }} ends within 30 days." }
+        annotations: { summary: "The credential of {{ $labels.daemon }} ends soon, and was not renewed." }
 
       - alert: PandoMountErrors
         expr: sum by (job, instance) (increase(pando_mount_errors_total{errno="EIO"}[10m])) > 0
@@ -87,7 +87,8 @@ groups:
         annotations: { summary: "Calls on the mount {{ $labels.instance }} fail with EIO." }
 
       - alert: PandoMetricsMissing
-        expr: up{job=~"pando.*"} == 0
+        # A mon that is down leaves its last list of targets, which may name the old port of a daemon.
+        expr: max by (job, instance) (up{job=~"pando.*"}) == 0
         for: 10m
         labels: { severity: warning }
         annotations: { summary: "Prometheus cannot scrape {{ $labels.instance }}." }

@@ -7,12 +7,14 @@
 //! | `trusted.rs` | the end of connections whose peers are not trusted any more |
 //! | `credential_file.rs` | the file of a credential, which may be replaced at any time |
 //! | `credential.rs` | the content of such a file, and its checks |
+//! | `chain.rs` | the authorities in such a file that are trusted |
 //! | `https.rs` | the handshake of an HTTP port |
 //! | `authority.rs` | [`Authority`], which signs credentials |
 
 mod accepted;
 #[cfg(feature = "server")]
 mod authority;
+mod chain;
 mod credential;
 mod credential_file;
 #[cfg(feature = "server")]
@@ -39,6 +41,7 @@ use tokio_rustls::TlsConnector;
 use self::accepted::Acceptor;
 #[cfg(feature = "server")]
 pub use self::authority::{Authority, DEFAULT_LIFETIME, Issued};
+use self::credential::Credential;
 pub use self::credential::{DAEMON_DNS_NAME, date, expiry_warning};
 use self::credential_file::CredentialFile;
 pub use self::credential_file::identity_in;
@@ -112,34 +115,20 @@ impl Net for TlsNet {
 
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<BoxIo>> {
         let connecting = self.below.connect(address.clone());
+        let below = Arc::clone(&self.below);
         let file = Arc::clone(&self.file);
         let revocations = self.revocations.subscribe();
         Box::pin(async move {
-            let io = BufReader::with_capacity(READ_BUFFER_BYTES, connecting.await?);
-            let handshake = async {
-                let credential = file.current();
-                let connector = TlsConnector::from(Arc::clone(&credential.client));
-                let mut stream = connector.connect(credential::daemon_name(), io).await?;
-                stream.get_mut().1.set_buffer_limit(Some(SEND_BUFFER_BYTES));
-                let (server, chain) = peer_of(stream.get_ref().1)?;
-                if revocations.borrow().is_revoked(&server) {
-                    // The daemon may come back with a new credential, so this is no final refusal.
-                    let cause = format!("{address} has a revoked credential of {}: give it a new one", server.name);
-                    return Err(io::Error::new(io::ErrorKind::ConnectionRefused, cause));
-                }
-                // In TLS 1.3, a server refuses a certificate only after the client's handshake has ended. Otherwise it
-                // sends its HTTP/2 settings at once.
-                stream.fill_buf().await?;
-                let distrust = file.wait_for_distrust(credential, chain);
-                let revocation = wait_until(revocations, move |list| list.is_revoked(&server));
-                Ok(BoxIo::new(Trusted::until(stream, async {
-                    tokio::select! {
-                        () = distrust => {}
-                        () = revocation => {}
-                    }
-                })))
-            };
-            handshake.await.map_err(|error| explain(error, &address, file.path()))
+            let io = connecting.await?;
+            let caller = Caller { file: &file, current: file.current(), revocations, address: &address };
+            let mut outcome = caller.handshake(io, &caller.current).await;
+            // The server may have changed to the other authority.
+            if let Some(next) = file.held_back()
+                && outcome.as_ref().err().and_then(tls_cause).is_some()
+            {
+                outcome = caller.handshake(below.connect(address.clone()).await?, &next).await;
+            }
+            outcome.map_err(|error| explain(error, &address, file.path()))
         })
     }
 
@@ -169,6 +158,41 @@ impl Net for TlsNet {
             }
             is_newer
         });
+    }
+}
+
+/// The client's end of a new connection.
+struct Caller<'c> {
+    file: &'c CredentialFile,
+    /// The credential in use when the connection began.
+    current: Arc<Credential>,
+    revocations: watch::Receiver<Arc<AccessList>>,
+    address: &'c str,
+}
+
+impl Caller<'_> {
+    async fn handshake(&self, io: BoxIo, credential: &Credential) -> io::Result<BoxIo> {
+        let connector = TlsConnector::from(Arc::clone(&credential.client));
+        let io = BufReader::with_capacity(READ_BUFFER_BYTES, io);
+        let mut stream = connector.connect(credential::daemon_name(), io).await?;
+        stream.get_mut().1.set_buffer_limit(Some(SEND_BUFFER_BYTES));
+        let (server, chain) = peer_of(stream.get_ref().1)?;
+        if self.revocations.borrow().is_revoked(&server) {
+            // The daemon may come back with a new credential, so this is no final refusal.
+            let cause = format!("{} has a revoked credential of {}: give it a new one", self.address, server.name);
+            return Err(io::Error::new(io::ErrorKind::ConnectionRefused, cause));
+        }
+        // In TLS 1.3, a server refuses a certificate only after the client's handshake has ended. Otherwise it sends its
+        // HTTP/2 settings at once.
+        stream.fill_buf().await?;
+        let distrust = self.file.wait_for_distrust(Arc::clone(&self.current), chain);
+        let revocation = wait_until(self.revocations.clone(), move |list| list.is_revoked(&server));
+        Ok(BoxIo::new(Trusted::until(stream, async {
+            tokio::select! {
+                () = distrust => {}
+                () = revocation => {}
+            }
+        })))
     }
 }
 

@@ -164,6 +164,8 @@ impl Authority {
         let is_daemon = Self::check_name(name)?.is_some_and(Role::is_daemon);
         let mut params = params(name, if is_daemon { vec![DAEMON_DNS_NAME.to_owned()] } else { Vec::new() }, lifetime)?;
         params.is_ca = IsCa::ExplicitNoCa;
+        // RFC 5280, section 4.2.1.1.
+        params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if is_daemon {

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use pando_proto::access::{EXPIRY_NOTICE, Identity, Role, parse_serial};
+use pando_proto::access::{Identity, Role, parse_serial, renewal_due, reported_due};
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -18,6 +18,8 @@ use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use x509_cert::Certificate;
 use x509_cert::der::Decode as _;
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
+
+use super::chain::is_trusted;
 
 /// The DNS name in the certificates of daemons, and in no others. Callers verify it instead of an address.
 pub const DAEMON_DNS_NAME: &str = "pando.internal";
@@ -63,10 +65,9 @@ pub fn date(seconds: u64) -> String {
     time.to_string().chars().take_while(|c| *c != 'T').collect()
 }
 
-/// Returns a warning if the credential of a holder ends soon.
-pub fn expiry_warning(holder: &str, expires: u64) -> Option<String> {
-    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-    let is_due = Duration::from_secs(expires) < now + EXPIRY_NOTICE;
+/// Returns a warning if the renewal of a holder's credential is overdue. `due` may be 0, as in a report.
+pub fn expiry_warning(holder: &str, due: u64, expires: u64) -> Option<String> {
+    let is_due = reported_due(due, expires) <= UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     is_due.then(|| format!("the credential of {holder} ends on {}: renew it with `pando secure issue`", date(expires)))
 }
 
@@ -90,7 +91,9 @@ pub(super) fn identity_of(certificate: &CertificateDer<'_>) -> Result<Identity, 
     let content = decode(certificate)?.tbs_certificate;
     let digits: String = content.serial_number.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
     let serial = parse_serial(&digits).map_err(|_| "has no valid serial number: issue a new one".to_owned())?;
-    Ok(Identity { name, serial, expires: content.validity.not_after.to_unix_duration().as_secs() })
+    let [begins, expires] =
+        [content.validity.not_before, content.validity.not_after].map(|it| it.to_unix_duration().as_secs());
+    Ok(Identity { name, serial, expires, due: renewal_due(begins, expires) })
 }
 
 impl Parts {
@@ -121,14 +124,14 @@ impl Parts {
         Ok(Self { key: Arc::new(own), others })
     }
 
-    /// Returns the authorities. One that has signed another one in the file is left out: it is the root of a company,
-    /// which signs for more than this cluster.
+    /// Returns the authorities that sign for this cluster.
     fn authorities(&self) -> Result<RootCertStore, String> {
         let decoded = self.others.iter().map(|other| Ok(decode(other)?.tbs_certificate));
         let decoded = decoded.collect::<Result<Vec<_>, String>>()?;
+        let own = decode(&self.key.cert[0])?.tbs_certificate;
         let mut authorities = RootCertStore::empty();
         for (certificate, content) in self.others.iter().zip(&decoded) {
-            if !decoded.iter().any(|other| other.issuer == content.subject && other.subject != other.issuer) {
+            if is_trusted(content, &own, &decoded) {
                 authorities.add(certificate.clone()).map_err(|_| DAMAGED)?;
             }
         }
@@ -214,7 +217,8 @@ fn explain(error: &rustls::Error, identity: &Identity) -> String {
             format!("is valid only from {} on: correct the clock of this machine", date(not_before.as_secs()))
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is damaged, or was not signed by an authority in the file: issue a new one".to_owned()
+            "is damaged, or was not signed by an authority in the file: append its direct issuer, or issue a new one"
+                .to_owned()
         }
         other => format!("has a certificate that is not valid for a TLS client ({other}): issue a new one"),
     }

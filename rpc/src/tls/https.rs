@@ -58,7 +58,7 @@ impl CertificateFile {
     fn current(&self) -> Arc<CertifiedKey> {
         let version = version_of(&self.path);
         let (known, key) = &mut *self.last_read.lock();
-        if std::mem::replace(known, version) != version {
+        if std::mem::replace(known, version.clone()) != version {
             match Self::load(&self.path) {
                 Ok(renewed) => *key = renewed,
                 Err(error) => tracing::warn!("{}; the earlier certificate stays in use", error.message),

@@ -148,6 +148,17 @@ fn a_replaced_file_counts_only_if_it_is_valid_and_has_the_same_name() {
 }
 
 #[tokio::test]
+async fn r72_a_caller_whose_file_has_another_authority_reaches_the_servers_of_both() {
+    let [old, new] = [Site::new(), Site::new()];
+    let net = net_with(Some(&old.write(&old.parts("ci").concat()))).unwrap();
+    old.write(&new.parts("ci").concat());
+    for site in [&old, &new] {
+        net.connect(server(Some(&site.issue("mon.1"))).await).await.map(drop).unwrap();
+    }
+    assert!(net.credential_problem().unwrap().contains("has another authority"));
+}
+
+#[tokio::test]
 async fn r19_a_killed_client_has_closed_its_connection() {
     let site = Site::new();
     let mut listener = net_with(Some(&site.issue("mds.0"))).unwrap().bind(LOOPBACK).await.unwrap();
@@ -195,8 +206,17 @@ fn an_unusable_file_is_refused_with_its_cause_and_without_its_content() {
     assert!(cause(&site.dir.path().join("authority.key")).contains("no certificate of an authority"));
     let path = site.issue("mds.1");
     assert!(Env::of_daemon("mds.0", Some(&path), LOOPBACK).err().unwrap().message.contains("belongs to mds.1"));
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).unwrap();
-    assert!(cause(&path).contains("chmod 600"));
+    let set_mode = |mode| std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
+    for mode in [0o660, 0o604] {
+        set_mode(mode);
+        assert!(cause(&path).contains("chmod 600"));
+    }
+    set_mode(0o440);
+    if rustix::process::geteuid().is_root() {
+        assert!(net_with(Some(&path)).is_ok());
+        std::os::unix::fs::chown(&path, Some(1), None).unwrap();
+    }
+    assert!(cause(&path).contains("chmod 600"), "only root may let a group read");
 }
 
 #[test]
