@@ -46,10 +46,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             }
         }
     }
+    let mut messages = tonic_prost_build::Config::new();
+    messages.enable_type_names();
     builder
+        .codec_path("crate::codec::Codec")
         .bytes(".")
         .extern_path(".google.rpc", "::tonic_types::pb")
         .skip_debug([".pando.mon.v1.TokenKey"])
-        .compile_fds(descriptors)?;
+        .compile_fds_with_config(descriptors, messages)?;
     Ok(())
 }

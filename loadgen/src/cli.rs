@@ -179,7 +179,7 @@ impl OutputArgs {
 
     /// Publishes a report after the tables of its experiment. The web page is written if a file is named.
     fn finish_with(&self, report: &Report, page: &Page, html: Option<&Path>) -> anyhow::Result<ExitCode> {
-        print!("{}", page.plain());
+        pando_rpc::say!("{}", page.plain().trim_end());
         if let Some(file) = html {
             page.write(file)?;
         }
@@ -326,7 +326,7 @@ impl Cli {
             Command::Torture(args) => args.run(),
             Command::TortureClients => pando_torture::clients::serve().map(|()| ExitCode::SUCCESS),
             Command::Compare { a, b } => {
-                print!("{}", compare::compare(&Report::read(&a)?, &Report::read(&b)?));
+                pando_rpc::say!("{}", compare::compare(&Report::read(&a)?, &Report::read(&b)?).trim_end());
                 Ok(ExitCode::SUCCESS)
             }
         }

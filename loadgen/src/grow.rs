@@ -100,7 +100,7 @@ impl Experiment<'_> {
     /// Keeps a figure for the table. It is also printed at once, because a run takes hours and a later step may fail.
     fn note(&mut self, name: impl Into<String>, value: f64) {
         let name = name.into();
-        eprintln!("{} files: {name} {value:.2}", self.files);
+        pando_rpc::complain!("{} files: {name} {value:.2}", self.files);
         self.figures.push((name, value));
     }
 

@@ -62,7 +62,7 @@ pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
             for limit in &options.limits_kib {
                 let row = cell::run(options, (*workload, *budget, *limit), &mut report)?;
                 let seconds = row.write_seconds + row.use_seconds;
-                eprintln!("{workload}, cache of {budget} MiB, inline limit of {limit} KiB: {seconds:.1} s");
+                pando_rpc::complain!("{workload}, cache of {budget} MiB, inline limit of {limit} KiB: {seconds:.1} s");
                 rows.push(row);
             }
         }

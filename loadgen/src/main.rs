@@ -22,7 +22,7 @@ fn main() -> ExitCode {
     match run() {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("loadgen: {error:#}");
+            pando_rpc::complain!("loadgen: {error:#}");
             ExitCode::from(2)
         }
     }

@@ -37,6 +37,7 @@ mod deps;
 mod full_pgs;
 mod imported_caches;
 pub mod load;
+mod make_room;
 mod memory;
 mod ownership;
 mod pending_requests;

@@ -129,7 +129,7 @@ pub fn run(flags: Flags) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err((code, error)) => {
-            eprintln!("pando-mds: {error:#}");
+            pando_rpc::complain!("pando-mds: {error:#}");
             ExitCode::from(code)
         }
     }
@@ -161,7 +161,7 @@ async fn serve_rank(config: Config, env: Env, stdin: Option<Receiver<()>>) -> an
     };
     let signals = StopSignals::watch()?;
     pando_rpc::limit_stop_time(env.shutdown.clone())?;
-    println!("pando-mds: rank {rank} listens on {}", handle.address());
+    pando_rpc::say!("pando-mds: rank {rank} listens on {}", handle.address());
     tokio::task::spawn_local(stop_on_signal(env.shutdown, signals, stdin));
     Ok(handle.outcome().await?)
 }
@@ -186,7 +186,7 @@ fn watch_stdin() -> std::io::Result<Receiver<()>> {
         // The process that started this one has ended, and perhaps the mons too. Nobody would notice a rank that
         // hangs.
         std::thread::sleep(STOP_TIMEOUT);
-        eprintln!("pando-mds: the rank did not stop in time after standard input ended: the process exits");
+        pando_rpc::complain!("pando-mds: the rank did not stop in time after standard input ended: the process exits");
         std::process::exit(1);
     })?;
     Ok(receiver)

@@ -242,7 +242,7 @@ async fn serve_with_registry(
         clock: Arc::clone(&env.clock),
         sessions,
         lease_holders: watch::Sender::new(()),
-        queued_bytes: Arc::default(),
+        queued_bytes: Default::default(),
         shutdown: env.shutdown.clone(),
         cache_bytes: deps.cache_bytes,
         imports: Imports::default(),

@@ -1,7 +1,6 @@
 //! Registry of the subtrees that a rank serves, with the requests that wait for a subtree to be opened.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use crate::imported_caches::Imports;
 use crate::ownership::ownership;
 use crate::pending_requests::{PENDING_TIMEOUT, PendingRequests};
 use crate::results::{error_result, redirect};
-use crate::session::{Sessions, refuse};
+use crate::session::{RankQueues, Sessions, refuse};
 use crate::subtree::{MapChanged, Submit, Subtree};
 use crate::trace::Cause;
 
@@ -36,7 +35,7 @@ pub(crate) struct SubtreeRegistry {
     /// Each client that uses leases in a subtree of this rank has a receiver (R32).
     pub lease_holders: tokio::sync::watch::Sender<()>,
     /// Bytes of replies that wait to be sent, on all connections.
-    pub queued_bytes: Arc<AtomicUsize>,
+    pub queued_bytes: RankQueues,
     pub shutdown: Shutdown,
     /// Memory for all caches, in bytes. It limits the imports.
     pub cache_bytes: u64,

@@ -23,8 +23,9 @@ pub(crate) const WINDOW: usize = 1024;
 pub(crate) const OUTGOING: usize = 8 * WINDOW;
 /// Bytes of replies that may wait for one client before its requests are refused.
 const MAX_QUEUED_BYTES: usize = 8 << 20;
-/// Bytes of replies that may wait for all clients together (I8).
-const MAX_QUEUED_BYTES_TOTAL: usize = 32 << 20;
+/// Bytes of replies that may wait for one user, and for all clients together (I8).
+const MAX_QUEUED_BYTES_OF_USER: usize = 32 << 20;
+const MAX_QUEUED_BYTES_TOTAL: usize = 64 << 20;
 
 /// A session ends after so much silence if its client has closed the connection, or if there are too many sessions.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -76,17 +77,25 @@ impl Connection {
 
     /// Queues a reply. A reply that does not fit is lost, as on a broken stream, and the client repeats the request.
     pub fn reply(&self, id: u64, result: OperationResult, bytes: usize) {
-        if self.send(OutgoingMessage::Reply(Reply { id, result: Some(result) }, bytes)) {
-            self.queued_bytes.add(bytes);
-        } else {
+        if !self.send_counted(OutgoingMessage::Reply(Reply { id, result: Some(result) }, bytes), bytes) {
             self.reply_lost.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Returns true if so many replies wait for this client, or for all clients, that new requests must be refused
+    /// Queues a message that counts with so many bytes until it is sent. Returns false as [`send`](Self::send) does.
+    pub fn send_counted(&self, out: OutgoingMessage, bytes: usize) -> bool {
+        let is_queued = self.send(out);
+        if is_queued {
+            self.queued_bytes.add(bytes);
+        }
+        is_queued
+    }
+
+    /// Returns true if so many replies wait for this client, its user or all clients that new requests must be refused
     /// (I8).
     pub fn is_congested(&self) -> bool {
         self.queued_bytes.own.load(Ordering::Relaxed) > MAX_QUEUED_BYTES
+            || self.queued_bytes.of_user.load(Ordering::Relaxed) > MAX_QUEUED_BYTES_OF_USER
             || self.queued_bytes.all.load(Ordering::Relaxed) > MAX_QUEUED_BYTES_TOTAL
     }
 
@@ -104,31 +113,46 @@ impl Connection {
     }
 }
 
-/// Bytes of replies that wait to be sent, on one connection and on all connections.
+/// Bytes of replies that wait to be sent by a rank.
+#[derive(Default)]
+pub(crate) struct RankQueues {
+    all: Arc<AtomicUsize>,
+    by_user: Mutex<BTreeMap<String, Arc<AtomicUsize>>>,
+}
+
+impl RankQueues {
+    /// Returns the counters of a new stream. All callers of a cluster without credentials are one user.
+    pub fn of_stream(&self, user: &str) -> Arc<QueuedBytes> {
+        let of_user = Arc::clone(self.by_user.lock().entry(user.to_owned()).or_default());
+        Arc::new(QueuedBytes { own: AtomicUsize::new(0), of_user, all: Arc::clone(&self.all) })
+    }
+}
+
+/// Bytes of replies that wait to be sent: on one stream, on all streams of its user, and on all streams.
+#[derive(Default)]
 pub(crate) struct QueuedBytes {
     own: AtomicUsize,
+    of_user: Arc<AtomicUsize>,
     all: Arc<AtomicUsize>,
 }
 
 impl QueuedBytes {
-    pub fn new(all: Arc<AtomicUsize>) -> Self {
-        Self { own: AtomicUsize::new(0), all }
-    }
-
     fn add(&self, bytes: usize) {
-        self.own.fetch_add(bytes, Ordering::Relaxed);
-        self.all.fetch_add(bytes, Ordering::Relaxed);
+        for counter in [&self.own, &*self.of_user, &*self.all] {
+            counter.fetch_add(bytes, Ordering::Relaxed);
+        }
     }
 
     /// Records that bytes were sent.
     pub fn sent(&self, bytes: usize) {
-        self.own.fetch_sub(bytes, Ordering::Relaxed);
-        self.all.fetch_sub(bytes, Ordering::Relaxed);
+        for counter in [&self.own, &*self.of_user, &*self.all] {
+            counter.fetch_sub(bytes, Ordering::Relaxed);
+        }
     }
 
     /// Removes the bytes of a stream that has ended. Running operations may keep the connection for a long time (I8).
     pub fn ended(&self) {
-        self.all.fetch_sub(self.own.swap(0, Ordering::Relaxed), Ordering::Relaxed);
+        self.sent(self.own.load(Ordering::Relaxed));
     }
 }
 

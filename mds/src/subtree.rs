@@ -57,6 +57,7 @@ mod statfs;
 mod stop;
 mod transactions;
 mod turn;
+mod user_limits;
 
 pub(crate) use actor::{ActorDeps, Subtree};
 pub(crate) use messages::{

@@ -197,7 +197,7 @@ pub async fn run(flags: Flags) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err((code, error)) => {
-            eprintln!("pando-mon: {error:#}");
+            pando_rpc::complain!("pando-mon: {error:#}");
             ExitCode::from(code)
         }
     }
@@ -211,7 +211,7 @@ async fn bootstrap(config: Config, env: &Env) -> anyhow::Result<()> {
     refuse_second_cluster(&config, env).await?;
     let id = config.id;
     let cluster = crate::bootstrap(config, &*env.clock)?;
-    println!("created cluster {}: now start mon {id} without --bootstrap", hex_id(&cluster));
+    pando_rpc::say!("created cluster {}: now start mon {id} without --bootstrap", hex_id(&cluster));
     Ok(())
 }
 
@@ -220,9 +220,12 @@ async fn recover(config: Config, env: Env, options: RecoveryOptions) -> anyhow::
     let recovered = crate::recover(config, env, options).await?;
     let cluster = hex_id(&recovered.cluster_id);
     for osd in &recovered.missing_osds {
-        println!("{osd} was left out; if it has a newer map, it refuses to start");
+        pando_rpc::say!("{osd} was left out; if it has a newer map, it refuses to start");
     }
-    println!("recovered cluster {cluster} from map epoch {}: now start mon {id} without --recover", recovered.epoch);
+    pando_rpc::say!(
+        "recovered cluster {cluster} from map epoch {}: now start mon {id} without --recover",
+        recovered.epoch
+    );
     Ok(())
 }
 
@@ -255,9 +258,9 @@ async fn serve(config: Config, env: Env) -> anyhow::Result<()> {
     let handle = crate::start(config, env.clone()).await?;
     let mut signals = StopSignals::watch()?;
     pando_rpc::limit_stop_time(env.shutdown.clone())?;
-    println!("pando-mon {id} serves on {}", handle.address());
+    pando_rpc::say!("pando-mon {id} serves on {}", handle.address());
     if let Some(url) = handle.console_url() {
-        println!("its console is at {url}");
+        pando_rpc::say!("its console is at {url}");
     }
     let mut joined = std::pin::pin!(handle.join());
     tokio::select! {

@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::rights::User;
 use crate::{Error, mon};
 
 /// The user that stands for callers without a credential.
 pub const ANONYMOUS: &str = "anonymous";
-/// A credential that ends within this time causes a warning.
-pub const EXPIRY_NOTICE: Duration = Duration::from_secs(30 * 86_400);
+/// The renewal of a credential is overdue in the last such part of its lifetime, and for at most so many seconds.
+/// Programs that renew certificates do so before the last third, or within it.
+const NOTICE_DIVISOR: u64 = 6;
+const MAX_NOTICE_SECONDS: u64 = 30 * 86_400;
 /// Longest name, as for the common name in a certificate (RFC 5280, appendix A).
 const MAX_NAME_BYTES: usize = 64;
 /// Longest serial number, in hexadecimal digits (RFC 5280, section 4.1.2.2).
@@ -59,6 +60,11 @@ impl Role {
         }
     }
 
+    /// True if the identity of a session is neither an administrator nor a daemon. So is the empty one.
+    pub fn is_user(identity: &str) -> bool {
+        !matches!(Self::in_name(identity), Ok(Some(_)))
+    }
+
     /// True if the identities of this role are servers.
     pub fn is_daemon(self) -> bool {
         matches!(self, Self::Mon | Self::Osd | Self::Mds)
@@ -91,8 +97,18 @@ pub fn parse_serial(text: &str) -> Result<String, String> {
     Err(format!("a serial number has 1 to {MAX_SERIAL_DIGITS} hexadecimal digits: `pando secure show FILE` prints it"))
 }
 
+/// Returns the time from which the renewal of a certificate is overdue. All times are seconds since the Unix epoch.
+pub fn renewal_due(begins: u64, expires: u64) -> u64 {
+    expires - (expires.saturating_sub(begins) / NOTICE_DIVISOR).min(MAX_NOTICE_SECONDS)
+}
+
+/// Returns that time from the two fields of a report. Older programs report only the end.
+pub fn reported_due(due: u64, expires: u64) -> u64 {
+    if due == 0 { renewal_due(0, expires) } else { due }
+}
+
 /// The holder of a certificate.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     /// The common name in the certificate.
     pub name: String,
@@ -100,6 +116,8 @@ pub struct Identity {
     pub serial: String,
     /// The end of the certificate, in seconds since the Unix epoch.
     pub expires: u64,
+    /// The time from which its renewal is overdue; 0 if that is not known.
+    pub due: u64,
 }
 
 /// A caller that a secured daemon has admitted.
@@ -232,7 +250,7 @@ mod tests {
     use super::*;
 
     fn identity(name: &str, serial: &str) -> Identity {
-        Identity { name: name.to_owned(), serial: serial.to_owned(), expires: 0 }
+        Identity { name: name.to_owned(), serial: serial.to_owned(), ..Identity::default() }
     }
 
     #[test]
@@ -242,6 +260,13 @@ mod tests {
         for name in ["", "mon.01", "mds.+1", "osd.", "Admin.x", "a.b", "../x", "-x", "a\nb", "é", &"x".repeat(65)] {
             assert!(Role::in_name(name).is_err(), "{name:?}");
         }
+    }
+
+    #[test]
+    fn a_renewal_is_overdue_in_the_last_sixth_and_for_30_days_at_most() {
+        const DAY: u64 = 86_400;
+        assert_eq!(renewal_due(900 * DAY, 901 * DAY), 901 * DAY - 4 * 3600);
+        assert_eq!([renewal_due(100 * DAY, 901 * DAY), reported_due(0, 901 * DAY)], [871 * DAY; 2]);
     }
 
     #[test]

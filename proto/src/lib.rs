@@ -11,6 +11,7 @@
 
 pub mod access;
 pub mod activity;
+mod codec;
 pub mod error;
 pub mod ids;
 pub mod methods;
@@ -23,7 +24,7 @@ pub mod token;
 
 pub use error::{Errno, Error, Reason};
 pub use ids::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, RequestId, ShardId, SubtreeId};
-pub use name::{MAX_NAME_BYTES, is_file_name, shown, shown_end};
+pub use name::{MAX_NAME_BYTES, is_file_name, shown, shown_end, without_escapes};
 
 pub use packages::{mds::v1 as mds, mon::v1 as mon, osd::v1 as osd};
 

@@ -28,6 +28,16 @@ pub fn shown(name: &[u8]) -> String {
     text
 }
 
+/// Escapes the characters in a text that would control a terminal, in the notation of JSON. Line ends and tabs stay.
+pub fn without_escapes(text: &str) -> std::borrow::Cow<'_, str> {
+    let controls = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
+    if !text.contains(controls) {
+        return text.into();
+    }
+    let escape = |c: char| if controls(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+    text.chars().map(escape).collect::<String>().into()
+}
+
 /// Escapes a path as [`shown`] does. A path of more than `max_bytes` loses its beginning.
 pub fn shown_end(path: &[u8], max_bytes: usize) -> String {
     if path.len() <= max_bytes {
@@ -47,6 +57,7 @@ mod tests {
     fn a_shown_name_cannot_change_the_text_around_it() {
         assert_eq!(shown("a\x1b[2J\u{9b}\u{202e}ü".as_bytes()), r"a\u{1b}[2J\u{9b}\u{202e}ü");
         assert_eq!(shown_end("/aü/b\n".as_bytes(), 4), r"…/b\n");
+        assert_eq!(without_escapes("a\x1b[2J\u{9b}\r\tü\n"), "a\\u001b[2J\\u009b\\u000d\tü\n");
         assert_eq!(shown_end(b"/\xff", 2), r"/\xff");
     }
 

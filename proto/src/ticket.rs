@@ -26,7 +26,7 @@ impl TokenKey {
         self.ticket_mac(claim).verify_truncated_left(&signature.to_be_bytes()).ok()?;
         let [name, serial, expires] = claim.split('~').collect::<Vec<_>>()[..] else { return None };
         let expires = expires.parse().ok().filter(|expires| now <= *expires)?;
-        Some(Identity { name: name.to_owned(), serial: serial.to_owned(), expires })
+        Some(Identity { name: name.to_owned(), serial: serial.to_owned(), expires, due: 0 })
     }
 
     fn ticket_mac(&self, claim: &str) -> Hmac<Sha256> {
@@ -43,7 +43,7 @@ mod tests {
     #[test]
     fn r77_a_ticket_counts_only_unchanged_in_time_and_under_its_key() {
         let key = |byte| TokenKey { secret: vec![byte; 32].into(), since_epoch: 1 };
-        let holder = Identity { name: "watcher".into(), serial: "1f".into(), expires: 100 };
+        let holder = Identity { name: "watcher".into(), serial: "1f".into(), expires: 100, due: 0 };
         let ticket = key(1).issue_ticket(&holder);
         assert_eq!(key(1).verify_ticket(&ticket, 100), Some(holder));
         assert_eq!(key(1).verify_ticket(&ticket, 101), None);

@@ -5,6 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+/// The clock that goes on while the machine sleeps. On macOS, the monotonic one does that.
+#[cfg(target_vendor = "apple")]
+const BOOT_CLOCK: rustix::time::ClockId = rustix::time::ClockId::Monotonic;
+#[cfg(not(target_vendor = "apple"))]
+const BOOT_CLOCK: rustix::time::ClockId = rustix::time::ClockId::Boottime;
+
 /// The clocks that shells use. Cores get times as arguments.
 pub trait Clock: Send + Sync + 'static {
     /// Time since a fixed moment, including suspended time (CLOCK_BOOTTIME). Leases use it (R13).
@@ -19,7 +25,7 @@ pub struct SystemClock;
 
 impl Clock for SystemClock {
     fn boottime(&self) -> Duration {
-        timespec(rustix::time::clock_gettime(rustix::time::ClockId::Boottime))
+        timespec(rustix::time::clock_gettime(BOOT_CLOCK))
     }
 
     fn wall_nanos(&self) -> i64 {

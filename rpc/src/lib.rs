@@ -32,6 +32,7 @@ pub mod hold_open;
 pub mod log;
 pub mod net;
 pub mod pipe;
+pub mod print;
 pub mod queue;
 mod rate_limited_log;
 pub mod resolver;
@@ -58,7 +59,7 @@ pub use log::log_to_stderr;
 pub use net::{BoxIo, Listener, Net, TcpNet};
 pub use rough_duration::rough_duration;
 #[cfg(feature = "server")]
-pub use server::{HttpCaller, HttpPort, HttpRefusal, Peer, bind, serve, serve_guarded, standard_routes};
+pub use server::{AnswerMemory, HttpCaller, HttpPort, HttpRefusal, Peer, bind, serve, serve_guarded, standard_routes};
 pub use shutdown::Shutdown;
 pub use signals::{StopSignals, limit_stop_time};
 

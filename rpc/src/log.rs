@@ -1,6 +1,6 @@
 //! Log output of programs.
 
-use std::io::{self, IsTerminal as _};
+use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::sync::OnceLock;
 
@@ -37,7 +37,11 @@ impl MakeWriter<'_> for Output {
 
 impl io::Write for Output {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let Some(socket) = SYSLOG.get() else { return io::stderr().write_all(line).map(|()| line.len()) };
+        let Some(socket) = SYSLOG.get() else {
+            // Fields may contain names that users have chosen.
+            crate::print::write(io::stderr(), format_args!("{}", String::from_utf8_lossy(line)), "");
+            return Ok(line.len());
+        };
         let severity = match self.0 {
             Level::ERROR => 3,
             Level::WARN => 4,
@@ -71,9 +75,7 @@ pub fn switch_to_syslog() -> io::Result<()> {
 /// `target=level`.
 pub fn log_to_stderr(default: &'static str) {
     let (targets, refused) = targets(std::env::var(VARIABLE).ok().as_deref(), default);
-    // Colours are for terminals, not for log files.
-    let colours = std::io::stderr().is_terminal();
-    let output = tracing_subscriber::fmt::layer().with_ansi(colours).with_writer(Output(Level::INFO));
+    let output = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(Output(Level::INFO));
     // Tests of one process may call this several times. The first call counts.
     let _ = tracing_subscriber::registry().with(output).with(targets).try_init();
     if let Some(error) = refused {

@@ -1,8 +1,10 @@
 //! gRPC server of all daemons, with common limits, reflection and health checks.
 
 mod admission;
+mod budget;
 mod guard;
 mod http_port;
+mod metered;
 mod peer;
 mod same_origin;
 
@@ -22,6 +24,7 @@ use tonic::transport::Server;
 use admission::{Admission, Limits};
 use guard::{Guard, Guarded};
 pub use http_port::{HttpCaller, HttpPort, HttpRefusal};
+pub use metered::AnswerMemory;
 pub use peer::Peer;
 
 use crate::Shutdown;
@@ -109,6 +112,7 @@ async fn serve_within(
     let incoming =
         listener.incoming.filter_map(move |accepted| ready(admission.admit(accepted).map(Ok::<_, io::Error>)));
     let signal = shutdown.clone();
+    let budgets = Arc::default();
     let serving = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -116,7 +120,11 @@ async fn serve_within(
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .http2_max_pending_accept_reset_streams(Some(MAX_CANCELLED_CALLS))
-        .layer(tower::layer::layer_fn(move |routes| Guarded { guard: Arc::clone(&guard), routes }))
+        .layer(tower::layer::layer_fn(move |routes| Guarded {
+            guard: Arc::clone(&guard),
+            budgets: Arc::clone(&budgets),
+            routes,
+        }))
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, async move { signal.stopped().await });
     let deadline = async {

@@ -17,8 +17,8 @@ const LAST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(200);
 pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
-    /// `None` if SIGHUP was ignored at the start, as for programs under `nohup`. They must continue without their
-    /// terminal.
+    /// `None` for a service, and if SIGHUP was ignored at the start, as under `nohup`. Such programs must continue
+    /// without their terminal.
     hangup: Option<Signal>,
 }
 
@@ -30,7 +30,19 @@ impl StopSignals {
         let ignored =
             is_ignored(&std::fs::read_to_string("/proc/self/status").unwrap_or_default(), SignalKind::hangup());
         let hangup = if ignored { None } else { Some(signal(SignalKind::hangup())?) };
-        Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())?, hangup })
+        let mut signals =
+            Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())?, hangup };
+        // systemd.exec(5): the variable has the id of the process that the service manager has started.
+        if std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == std::process::id().to_string()) {
+            signals.ignore_hangup();
+        }
+        Ok(signals)
+    }
+
+    /// Lets SIGHUP have no effect. A process without a terminal gets it from hooks that have renewed a certificate.
+    pub fn ignore_hangup(&mut self) {
+        // The handler stays for the life of the process.
+        self.hangup = None;
     }
 
     /// Waits for the next signal, and returns its number.

@@ -64,7 +64,7 @@ impl GrowArgs {
             osd_cache_bytes: self.osd_cache_mib * MIB,
             data: self.data,
         })?;
-        print!("{}", page.plain());
+        pando_rpc::say!("{}", page.plain().trim_end());
         super::publish(&report, self.json.as_deref())
     }
 }

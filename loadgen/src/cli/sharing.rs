@@ -42,7 +42,7 @@ impl TwoMountsArgs {
         let options =
             two_mounts::Options { mounts: [first, second], rows, duration: seconds, loader_files, large_files };
         let (report, page) = two_mounts::run(&options)?;
-        print!("{}", page.plain());
+        pando_rpc::say!("{}", page.plain().trim_end());
         publish(&report, json.as_deref())
     }
 }
@@ -87,7 +87,7 @@ impl ManyClientsArgs {
             duration: self.seconds,
         };
         let (report, page) = many_clients::run(&options)?;
-        print!("{}", page.plain());
+        pando_rpc::say!("{}", page.plain().trim_end());
         publish(&report, self.json.as_deref())
     }
 }

@@ -34,7 +34,7 @@ async fn serve_until_stopped(dir: &Path) -> anyhow::Result<()> {
     let mut session = Session::new(Yardstick::default(), dir, &config)
         .with_context(|| format!("cannot mount {} (needs /dev/fuse, and root or the package fuse3)", dir.display()))?;
     let mut unmounter = session.unmount_callable();
-    println!("the yardstick is mounted on {}", dir.display());
+    pando_rpc::say!("the yardstick is mounted on {}", dir.display());
     tokio::select! {
         ended = tokio::task::spawn_blocking(move || session.run()) => Ok(ended??),
         _ = signals.next() => Ok(unmounter.unmount()?),

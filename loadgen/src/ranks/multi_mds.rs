@@ -109,7 +109,7 @@ pub fn run(options: &Options, trace: &Trace) -> anyhow::Result<(Report, Page)> {
         for ranks in &options.ranks {
             let (one, observed) = one(options, trace, *clients, *ranks)?;
             let row = row(&one, &observed, *ranks, options.rank_cpu, &runs);
-            eprintln!("{}: {:.1} s", row.heading(), row.seconds);
+            pando_rpc::complain!("{}: {:.1} s", row.heading(), row.seconds);
             let distribution = html::distribution(&one);
             report.phases.push(PhaseReport::new(row.heading(), one.seconds, one.operations));
             report.mismatches += one.mismatches;

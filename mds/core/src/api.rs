@@ -46,6 +46,17 @@ pub struct Context {
     pub choices: Option<ClientChoices>,
     /// The limits of the caller's identity. `None` if it may do everything with all files.
     pub limits: Option<Limits>,
+    /// The limit of the caller's user for locks on the operation's inode (R88).
+    pub lock_limit: Option<LockLimit>,
+}
+
+/// The locked ranges that one user may have in a file.
+#[derive(Clone, Debug)]
+pub struct LockLimit {
+    /// The sessions of the user that may have locks there.
+    pub sessions: Vec<ClientId>,
+    /// The largest number of their ranges.
+    pub ranges: usize,
 }
 
 /// The limits of an identity in this subtree (R74, R75). The shell compares the outcome of an operation with them. The

@@ -76,6 +76,12 @@ pub(crate) fn check_writable(view: &View<'_>, ino: Ino) -> OpResult<()> {
     }
 }
 
+/// Refuses to change a program that another session runs (R89). An entry of a log has succeeded already.
+pub(crate) fn check_not_running(view: &View<'_>, ino: Ino) -> OpResult<()> {
+    let is_busy = view.ctx.choices.is_none() && view.ns.handles.is_run_by_other(view.ctx.client, ino);
+    if is_busy { Err(Errno::ETXTBSY.into()) } else { Ok(()) }
+}
+
 /// Waits while a truncate blocks reads. During a spill the inline body is still valid.
 pub(crate) fn check_readable(view: &View<'_>, ino: Ino) -> OpResult<()> {
     match view.ns.blocked.get(&ino) {

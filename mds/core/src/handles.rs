@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use pando_proto::mds::OpenFlag;
 use pando_proto::{ClientId, Ino};
 use rustc_hash::FxHashMap;
 
@@ -60,6 +61,8 @@ pub(crate) struct Handles {
     inodes: FxHashMap<Ino, InodeHandles>,
     /// The handles that may write objects.
     writers: BTreeSet<(ClientId, u64)>,
+    /// The handles of programs that run (R89).
+    programs: BTreeSet<(Ino, ClientId, u64)>,
     total: usize,
 }
 
@@ -102,6 +105,17 @@ impl Handles {
     pub fn granted_to_others(&self, client: ClientId) -> Vec<Ino> {
         let others = self.writers.iter().filter(|(writer, _)| *writer != client);
         others.filter_map(|(writer, number)| Some(self.get(*writer, *number)?.ino)).collect()
+    }
+
+    /// Returns the programs that other sessions than `client` run.
+    pub fn run_by_others(&self, client: ClientId) -> BTreeSet<Ino> {
+        self.programs.iter().filter(|(_, runner, _)| *runner != client).map(|(ino, ..)| *ino).collect()
+    }
+
+    /// Returns true if another session than `client` runs this program.
+    pub fn is_run_by_other(&self, client: ClientId, ino: Ino) -> bool {
+        let of_inode = self.programs.range((ino, ClientId(0), 0)..).take_while(|(program, ..)| *program == ino);
+        of_inode.map(|(_, runner, _)| *runner).any(|runner| runner != client)
     }
 
     pub fn append_end(&self, ino: Ino) -> u64 {
@@ -206,6 +220,9 @@ impl Handles {
         if handle.granted {
             self.writers.insert((client, number));
         }
+        if handle.flags & OpenFlag::Execute as u32 != 0 {
+            self.programs.insert((handle.ino, client, number));
+        }
     }
 
     /// Closes a handle. Returns the inode if this was its last handle.
@@ -217,6 +234,7 @@ impl Handles {
         }
         self.total -= 1;
         self.writers.remove(&(client, number));
+        self.programs.remove(&(handle.ino, client, number));
         let count = self.inodes.get_mut(&handle.ino)?;
         count.open -= 1;
         count.granted -= u32::from(handle.granted);
@@ -231,5 +249,14 @@ impl Handles {
     pub fn close_session(&mut self, client: ClientId) -> Vec<Ino> {
         let numbers: Vec<u64> = self.sessions.get(&client).into_iter().flat_map(BTreeMap::keys).copied().collect();
         numbers.into_iter().filter_map(|number| self.close(client, number)).collect()
+    }
+}
+
+impl crate::Namespace {
+    /// Returns true if the chosen sessions together have more than so many handles.
+    pub fn has_more_handles(&self, is_chosen: impl Fn(&ClientId) -> bool, count: usize) -> bool {
+        let handles = &self.handles;
+        let of_chosen = || handles.sessions().into_iter().filter(is_chosen).map(|it| handles.session_count(it));
+        handles.total > count && of_chosen().sum::<usize>() > count
     }
 }

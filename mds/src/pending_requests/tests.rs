@@ -1,5 +1,4 @@
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 use pando_proto::ClientId;
 use pando_proto::mds::Request;
@@ -10,7 +9,7 @@ use crate::session::{Connection, QueuedBytes};
 
 fn submit(requests: usize) -> Submit {
     let (sender, _) = queue::coalescing(1, 1);
-    let queued_bytes = Arc::new(QueuedBytes::new(Arc::new(AtomicUsize::new(0))));
+    let queued_bytes = Arc::new(QueuedBytes::default());
     let connection = Arc::new(Connection::new(ClientId(1), sender, queued_bytes));
     let requests = (1..=requests as u64).map(|id| Request { id, ..Request::default() }).collect();
     Submit { connection, lowest_unanswered: 0, requests, stopwatch: crate::trace::Stopwatch::start(Duration::ZERO) }

@@ -53,12 +53,13 @@ impl SessionService for Sessions {
     async fn stream(&self, request: Request<Streaming<ClientFrame>>) -> Result<Response<Frames>, Status> {
         let (sender, receiver) = queue::coalescing(OUTGOING, FRAME_ITEMS);
         let registry = Arc::clone(&self.0);
-        let queued_bytes = Arc::new(QueuedBytes::new(Arc::clone(&registry.queued_bytes)));
+        let queued_bytes = registry.queued_bytes.of_stream(Principal::of(&request).map_or("", |caller| &caller.name));
         let (error_sender, read_error) = tokio::sync::oneshot::channel();
         let peer = Peer::of(&request);
         let frames = Frames {
             items: receiver,
             ready: VecDeque::new(),
+            leaving_bytes: 0,
             registry: Arc::clone(&registry),
             queued_bytes: Arc::clone(&queued_bytes),
             read_error: Some(read_error),
@@ -198,7 +199,8 @@ async fn handle_frame(
         Incoming::Echo(echo) => {
             // An echo measures the transport alone: it uses the same frames, queue and batching as requests.
             for item in echo.items {
-                if !connection.send(OutgoingMessage::Echo(item)) {
+                let bytes = item.payload.len();
+                if connection.is_congested() || !connection.send_counted(OutgoingMessage::Echo(item), bytes) {
                     return Err(not_reading());
                 }
             }
@@ -309,7 +311,10 @@ fn frame(frame: Outgoing) -> ServerFrame {
 /// Frames to a client. All messages that wait are sent together.
 pub(crate) struct Frames {
     items: queue::Receiver<OutgoingMessage>,
-    ready: VecDeque<ServerFrame>,
+    /// The frames to send, each with its share of `queued_bytes`.
+    ready: VecDeque<(ServerFrame, usize)>,
+    /// The share of the frame that the transport has taken last. It counts until the transport asks for the next one.
+    leaving_bytes: usize,
     registry: Arc<SubtreeRegistry>,
     queued_bytes: Arc<QueuedBytes>,
     /// Receives the error with which the reading half ended.
@@ -324,23 +329,23 @@ impl Frames {
             match item {
                 OutgoingMessage::Reply(reply, size) => {
                     bytes += size;
-                    self.queued_bytes.sent(size);
                     replies.push(reply);
                     if bytes >= FRAME_BYTES {
                         let replies = std::mem::take(&mut replies);
-                        self.ready.push_back(frame(Outgoing::Replies(Replies { map_epoch, replies })));
+                        self.ready.push_back((frame(Outgoing::Replies(Replies { map_epoch, replies })), bytes));
                         bytes = 0;
                     }
                 }
                 OutgoingMessage::Echo(item) => echoes.push(item),
-                OutgoingMessage::Frame(frame) => self.ready.push_back(frame),
+                OutgoingMessage::Frame(frame) => self.ready.push_back((frame, 0)),
             }
         }
         if !replies.is_empty() {
-            self.ready.push_back(frame(Outgoing::Replies(Replies { map_epoch, replies })));
+            self.ready.push_back((frame(Outgoing::Replies(Replies { map_epoch, replies })), bytes));
         }
         if !echoes.is_empty() {
-            self.ready.push_back(frame(Outgoing::Echo(Echo { items: echoes })));
+            let bytes = echoes.iter().map(|item| item.payload.len()).sum();
+            self.ready.push_back((frame(Outgoing::Echo(Echo { items: echoes })), bytes));
         }
     }
 
@@ -367,8 +372,11 @@ impl Stream for Frames {
     type Item = Result<ServerFrame, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let sent_bytes = std::mem::take(&mut self.leaving_bytes);
+        self.queued_bytes.sent(sent_bytes);
         loop {
-            if let Some(frame) = self.ready.pop_front() {
+            if let Some((frame, bytes)) = self.ready.pop_front() {
+                self.leaving_bytes = bytes;
                 return Poll::Ready(Some(Ok(frame)));
             }
             if let Some(error) = self.failure(cx) {

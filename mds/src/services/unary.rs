@@ -10,7 +10,8 @@ use pando_proto::mds::namespace_service_server::{NamespaceService, NamespaceServ
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Outcome;
 use pando_proto::mds::{self, Operation, OperationResult, Target};
-use pando_proto::{Error, MAX_MESSAGE_BYTES, Reason, SubtreeId};
+use pando_proto::{Error, MAX_INLINE_BYTES, MAX_MESSAGE_BYTES, Reason, SubtreeId};
+use pando_rpc::AnswerMemory;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
@@ -21,6 +22,10 @@ use crate::subtree::Call;
 
 /// Operations in one `Batch`, at most.
 const MAX_BATCH: usize = 4096;
+/// Largest result without bodies and attributes. An error may quote a path, with escapes.
+const MAX_PLAIN_ANSWER_BYTES: usize = 32 << 10;
+/// Largest page of a listing, with its bodies.
+const MAX_PAGE_BYTES: usize = 2 << 20;
 
 /// Service for unary calls.
 pub(crate) struct Namespace(Arc<SubtreeRegistry>);
@@ -30,6 +35,7 @@ pub(super) struct Calls<'a> {
     registry: &'a SubtreeRegistry,
     /// The identity of the caller, as in a session.
     identity: Option<Arc<str>>,
+    memory: AnswerMemory,
 }
 
 pub(crate) fn service(registry: &Arc<SubtreeRegistry>) -> NamespaceServiceServer<Namespace> {
@@ -40,14 +46,18 @@ pub(crate) fn service(registry: &Arc<SubtreeRegistry>) -> NamespaceServiceServer
 
 impl Namespace {
     fn calls_of<T>(&self, request: &Request<T>) -> Calls<'_> {
-        Calls { registry: &self.0, identity: Principal::of(request).map(|caller| caller.session_identity().into()) }
+        Calls {
+            registry: &self.0,
+            identity: Principal::of(request).map(|caller| caller.session_identity().into()),
+            memory: AnswerMemory::of(request),
+        }
     }
 }
 
 impl<'a> Calls<'a> {
     /// Returns the calls that the rank makes for itself.
     pub(super) fn of_rank(registry: &'a SubtreeRegistry) -> Self {
-        Self { registry, identity: None }
+        Self { registry, identity: None, memory: AnswerMemory::default() }
     }
 
     /// Sends an operation to the actor of its subtree. The receiver gets the result.
@@ -105,6 +115,7 @@ impl<'a> Calls<'a> {
     }
 
     async fn call(&self, op: Op) -> Result<Outcome, Status> {
+        self.memory.reserve(max_answer_bytes(Some(&op))).await;
         let result = self.run(Operation { op: Some(op) }).await?;
         match result.result {
             Some(Outcome::Error(status)) => Err(Error::from_rpc_status(status).to_tonic()),
@@ -113,25 +124,58 @@ impl<'a> Calls<'a> {
         }
     }
 
+    /// Runs operations until their results would exceed the size of a message. The rest fails without an effect (R87).
     async fn run_batch(&self, operations: Vec<Operation>) -> Vec<OperationResult> {
-        let mut results = Vec::with_capacity(operations.len());
+        let count = operations.len();
+        let max_bytes: usize = operations.iter().map(|operation| max_answer_bytes(operation.op.as_ref())).sum();
+        // The results exist twice while they are encoded.
+        self.memory.reserve(2 * max_bytes.min(MAX_MESSAGE_BYTES)).await;
+        let message = "the answer of the batch is full: send this operation and the later ones in another batch";
+        let refusal = error_result(&Error::new(Reason::TooLarge, message));
+        let refusal_bytes = bytes_in_batch(&refusal);
+        // Each result takes the place of a refusal.
+        let mut free_bytes = MAX_MESSAGE_BYTES - count * refusal_bytes;
+        let mut results = Vec::with_capacity(count);
         let mut operations = operations.into_iter().peekable();
-        while operations.peek().is_some() {
-            // Consecutive reads do not change each other's results, so they run together.
-            let mut parallel = Vec::new();
-            while let Some(operation) = operations.next_if(|next| parallel.is_empty() || next.is_read()) {
-                let is_change = !operation.is_read();
-                parallel.push(self.run(operation));
-                if is_change {
-                    break;
-                }
+        'groups: while let Some(first) = operations.next() {
+            // The result of a change must not be dropped, so the change runs only if each result fits.
+            let is_read = first.is_read();
+            let mut group_bytes = max_answer_bytes(first.op.as_ref());
+            if !is_read && group_bytes > free_bytes {
+                break;
             }
-            let parallel_results = futures_util::future::join_all(parallel).await;
-            results
-                .extend(parallel_results.into_iter().map(|result| result.unwrap_or_else(|error| error_result(&error))));
+            // Consecutive reads do not change each other's results, so they run together.
+            let mut group = vec![self.run(first)];
+            while let Some(next) = operations.next_if(|next| is_read && next.is_read() && group_bytes < free_bytes) {
+                group_bytes += max_answer_bytes(next.op.as_ref());
+                group.push(self.run(next));
+            }
+            for result in futures_util::future::join_all(group).await {
+                let result = result.unwrap_or_else(|error| error_result(&error));
+                let Some(rest) = (free_bytes + refusal_bytes).checked_sub(bytes_in_batch(&result)) else {
+                    break 'groups;
+                };
+                free_bytes = rest;
+                results.push(result);
+            }
         }
+        results.resize(count, refusal);
         results
     }
+}
+
+fn bytes_in_batch(result: &OperationResult) -> usize {
+    prost::encoding::message::encoded_len(1, result)
+}
+
+/// Returns an upper bound for the size of the result of an operation.
+fn max_answer_bytes(op: Option<&Op>) -> usize {
+    MAX_PLAIN_ANSWER_BYTES
+        + match op {
+            Some(Op::Readdir(_)) => MAX_PAGE_BYTES,
+            Some(Op::ReadFile(_) | Op::Read(_) | Op::GetXattr(_) | Op::ListXattr(_)) => MAX_INLINE_BYTES as usize,
+            _ => 0,
+        }
 }
 
 fn first_target(operation: &Operation) -> Option<&Target> {

@@ -44,7 +44,7 @@ fn closed_connections_and_too_many_sessions_shorten_the_timeout() {
     for client in 1..=3 {
         let peer = if client == 1 { peer.clone() } else { Peer::default() };
         let (out, _) = queue::coalescing(1, 1);
-        let connection = Connection::new(ClientId(client), out, Arc::new(QueuedBytes::new(Arc::default())));
+        let connection = Connection::new(ClientId(client), out, Arc::new(QueuedBytes::default()));
         sessions.attach(&Arc::new(connection), peer, Duration::ZERO);
     }
     let (now, timeout) = (IDLE_TIMEOUT, Duration::from_secs(60));
@@ -104,7 +104,7 @@ fn r9_a_later_stream_keeps_the_state_of_the_session() {
     let subscriptions = SessionSubscriptions::new(sessions.clone(), SubtreeId(5));
     subscriptions.remembers(client);
     sessions.confirm(client, 10);
-    let queued_bytes = || Arc::new(QueuedBytes::new(Arc::default()));
+    let queued_bytes = || Arc::new(QueuedBytes::default());
     let connection = || Arc::new(Connection::new(client, pando_rpc::queue::coalescing(8, 8).0, queued_bytes()));
     let (first, second) = (connection(), connection());
     sessions.attach(&first, Peer::default(), Duration::ZERO);
@@ -130,4 +130,19 @@ fn r9_an_awaited_session_counts_as_silent_from_the_first_scan_on() {
     assert_eq!(sessions.find_silent(&map, at(112), timeout), []);
     assert_eq!(sessions.tables_of(client), 0);
     assert!(sessions.lock().is_empty(), "I8");
+}
+
+#[test]
+fn r87_a_user_that_reads_no_replies_congests_only_its_own_streams() {
+    let queues = RankQueues::default();
+    let mut readers = Vec::new();
+    let mut connect = |user| {
+        let (out, reader) = pando_rpc::queue::coalescing(8, 8);
+        readers.push(reader);
+        Connection::new(ClientId(1), out, queues.of_stream(user))
+    };
+    for _ in 0..5 {
+        connect("idle").reply(1, OperationResult::default(), MAX_QUEUED_BYTES);
+    }
+    assert_eq!(["idle", "other"].map(|user| connect(user).is_congested()), [true, false]);
 }

@@ -203,6 +203,7 @@ impl Subtree {
             awaited_appends_for: awaited_appends_for.unwrap_or_default(),
             choices: None,
             limits: job.permit.as_ref().map(|permit| permit.limits()),
+            lock_limit: self.lock_limit(job),
         }
     }
 
@@ -276,7 +277,9 @@ impl Subtree {
                     self.wait_for_usage(job);
                     return None;
                 }
-                if let Err(error) = self.check_room(&job, operation.is_read()) {
+                if let Err(error) =
+                    self.check_room(&job, operation.is_read()).and_then(|()| self.check_open_files(&job, operation))
+                {
                     self.fail(job, error);
                     return None;
                 }

@@ -64,6 +64,8 @@ struct Inner {
     registration: Mutex<Option<RegisterClientRequest>>,
     /// The users as which the first session may act (R75).
     squash: OnceLock<Squash>,
+    /// The identity had no right to write when that session began.
+    is_read_only: OnceLock<bool>,
 }
 
 pub(crate) fn service(channel: MonChannel) -> ClusterServiceClient<MonChannel> {
@@ -87,6 +89,7 @@ impl MonClient {
             is_open_daemon: AtomicBool::new(false),
             registration: Mutex::default(),
             squash: OnceLock::new(),
+            is_read_only: OnceLock::new(),
         })))
     }
 
@@ -254,6 +257,11 @@ impl MonClient {
         self.0.squash.get().cloned().unwrap_or_default()
     }
 
+    /// Returns true if the identity had no right to write when its first session began.
+    pub fn is_read_only(&self) -> bool {
+        self.0.is_read_only.get() == Some(&true)
+    }
+
     /// Removes the mark `without_handles` from a session in the map (R19). Returns the epoch of the change.
     ///
     /// Errors: `STALE_SESSION` if the session has ended.
@@ -294,6 +302,7 @@ impl MonClient {
         let map = ClusterMap::from_proto_field(response.map.as_ref())?;
         // A caller of `Client::mon` may register further sessions. Only the first one opens files.
         self.0.registration.lock().get_or_insert(request);
+        self.0.is_read_only.get_or_init(|| response.is_read_only);
         self.0.squash.get_or_init(|| Squash::from_proto(&response.squash.unwrap_or_default()));
         Ok((ClientId(response.client_id), Arc::new(map)))
     }

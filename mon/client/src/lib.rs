@@ -33,9 +33,14 @@ pub fn version() -> pando_proto::mon::Version {
 
 /// The version of this program, with the state of the credential that it uses on a network.
 pub fn version_on(net: &dyn pando_rpc::Net) -> pando_proto::mon::Version {
-    let credential_expires = net.identity().map_or(0, |identity| identity.expires);
+    let own = net.identity().unwrap_or_default();
     let credential_problem = net.credential_problem().unwrap_or_default();
-    pando_proto::mon::Version { credential_expires, credential_problem, ..version() }
+    pando_proto::mon::Version {
+        credential_expires: own.expires,
+        credential_due: own.due,
+        credential_problem,
+        ..version()
+    }
 }
 
 /// A daemon that holds a lease.

@@ -40,6 +40,10 @@ pub enum Feature {
     AnyOverride,
     /// Ranks choose shards by the free space of disks, and the metadata pool can grow (R82).
     RecordSpread,
+    /// Each user has limits for sessions, locks and open files, and sessions know when their credentials are due (R88).
+    UserLimits,
+    /// Ranks know which files run as programs (R89).
+    RunningPrograms,
 }
 
 impl Feature {
@@ -57,7 +61,13 @@ impl Feature {
             | Self::EvenFilling
             | Self::Credentials
             | Self::MergedParticipants => 1,
-            Self::Journal | Self::HostSpread | Self::Locations | Self::AnyOverride | Self::RecordSpread => 2,
+            Self::Journal
+            | Self::HostSpread
+            | Self::Locations
+            | Self::AnyOverride
+            | Self::RecordSpread
+            | Self::UserLimits
+            | Self::RunningPrograms => 2,
         }
     }
 }

@@ -347,6 +347,8 @@ pub struct Session {
     pub identity: String,
     /// End of that credential, in seconds since the Unix epoch; 0 if there was none.
     pub credential_expires: u64,
+    /// Time from which its renewal is overdue; 0 if that is not known.
+    pub credential_due: u64,
 }
 
 /// A split or merge. Older sessions may still send requests to the subtrees of before (R10).

@@ -29,6 +29,14 @@ pub const MAX_SUBTREES: &str = "max_subtrees";
 pub const SCRUB_INTERVAL_MILLIS: &str = "scrub_interval_millis";
 /// Bytes per second that one OSD scrubs of the placement groups that it leads.
 pub const SCRUB_BYTES_PER_SECOND: &str = "scrub_bytes_per_second";
+/// Maximum number of sessions of one user (R88).
+pub const MAX_SESSIONS_PER_USER: &str = "max_sessions_per_user";
+/// Maximum number of locked ranges that one user has in one file.
+pub const MAX_LOCKS_PER_USER: &str = "max_locks_per_user";
+/// Maximum number of handles that one user has in one subtree; 0 means no limit.
+pub const MAX_OPEN_FILES_PER_USER: &str = "max_open_files_per_user";
+/// The settings that need [`Feature::UserLimits`](crate::Feature::UserLimits).
+pub const USER_LIMITS: [&str; 3] = [MAX_SESSIONS_PER_USER, MAX_LOCKS_PER_USER, MAX_OPEN_FILES_PER_USER];
 
 /// Subtrees only move away from drained ranks.
 pub const BALANCER_OFF: u64 = 0;
@@ -100,7 +108,7 @@ impl Definition {
 }
 
 /// All settings.
-pub const ALL: [Definition; 12] = [
+pub const ALL: [Definition; 15] = [
     Definition {
         name: INLINE_LIMIT,
         unit: Unit::Bytes,
@@ -179,8 +187,8 @@ pub const ALL: [Definition; 12] = [
         default: 4096,
         min: 1,
         max: 4096,
-        help: "subtrees that the cluster may have; with as many, a directory that would have to become one does not move \
-               to another subtree",
+        help: "subtrees that the cluster may have; with as many, each new one takes the place of one that a rename or the \
+               balancer has made",
         words: &[],
     },
     Definition {
@@ -210,6 +218,33 @@ pub const ALL: [Definition; 12] = [
         max: 16 << 30,
         help: "rate at which each OSD checks the placement groups that it leads; their other members read as much. \
                Until it is set, the rate is higher on disks that need more for a pass in half of the interval",
+        words: &[],
+    },
+    Definition {
+        name: MAX_SESSIONS_PER_USER,
+        unit: Unit::Count,
+        default: 20_000,
+        min: 1,
+        max: 20_000,
+        help: "sessions that one user may have: one for each mount, program and running command",
+        words: &[],
+    },
+    Definition {
+        name: MAX_LOCKS_PER_USER,
+        unit: Unit::Count,
+        default: 1024,
+        min: 1,
+        max: 1024,
+        help: "locked ranges that one user may have in one file",
+        words: &[],
+    },
+    Definition {
+        name: MAX_OPEN_FILES_PER_USER,
+        unit: Unit::Count,
+        default: 0,
+        min: 0,
+        max: 1 << 30,
+        help: "open files that one user may have in one subtree; 0 leaves only the limits of a session and of the rank",
         words: &[],
     },
 ];

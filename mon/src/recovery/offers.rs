@@ -178,7 +178,7 @@ mod tests {
     fn r72_a_map_from_a_revoked_credential_stops_the_recovery() {
         let map = |epoch| ClusterMap { cluster_id: [1; 16], epoch: pando_proto::Epoch(epoch), ..Default::default() };
         let mut offers = Offers::new(None, None, String::new());
-        offers.add_sender(Identity { name: "osd.1".into(), serial: "a".into(), expires: 0 });
+        offers.add_sender(Identity { name: "osd.1".into(), serial: "a".into(), ..Identity::default() });
         offers.add([1; 16], Some(map(9)), None).unwrap();
         assert!(offers.newest().is_ok());
         let mut older = map(5);

@@ -13,6 +13,7 @@ use pando_mon_client::Daemon;
 use pando_proto::access::Principal;
 use pando_proto::mon::cluster_service_server::ClusterService;
 use pando_proto::mon::{self, heartbeat_request, release_lease_request};
+use pando_proto::rights::Right;
 use pando_proto::{ClientId, Epoch, Error, OsdId, Rank, Reason};
 use pando_rpc::Peer;
 use tonic::{Request, Response, Status};
@@ -139,7 +140,7 @@ impl ClusterService for Cluster {
         if let Some(process) = request.get_ref().of_rank {
             Principal::check_sender(&request, Rank(process.rank))?;
         }
-        let credential_expires = Peer::of(&request).identity().map_or(0, |identity| identity.expires);
+        let credential = Peer::of(&request).identity().cloned().unwrap_or_default();
         let identity = Principal::of(&request).map_or("", Principal::session_identity).to_owned();
         let recipient = Recipient::of(&request);
         let request = request.into_inner();
@@ -151,15 +152,18 @@ impl ClusterService for Cluster {
             without_handles: request.without_handles,
             address,
             identity: identity.clone(),
-            credential_expires,
+            credential_expires: credential.expires,
+            credential_due: credential.due,
             feature_level: request.version.unwrap_or_default().feature_level,
         });
         let (CommandValue::Client(client), map) = self.propose_for_map(command).await? else {
             return Err(unexpected().into());
         };
-        let squash = map.limits_of(&identity).map(|user| user.squash.to_proto());
+        let limits = map.limits_of(&identity);
+        let squash = limits.as_ref().map(|user| user.squash.to_proto());
+        let is_read_only = limits.is_some_and(|user| user.rights.values().all(|right| *right < Right::Write));
         let map = callers::map_for(&map, &recipient, request.wants_reduced_map.then_some(client));
-        Ok(Response::new(mon::RegisterClientResponse { client_id: client.0, map: Some(map), squash }))
+        Ok(Response::new(mon::RegisterClientResponse { client_id: client.0, map: Some(map), squash, is_read_only }))
     }
 
     async fn end_session(&self, request: Request<mon::EndSessionRequest>) -> Answer<mon::EndSessionResponse> {

@@ -83,6 +83,12 @@ fn add_health(scrape: &mut Scrape, ClusterState { map, known, status }: &Cluster
         status.versions.iter().filter_map(|it| Some((&it.daemon, it.version.as_ref()?.credential_expires as f64)));
     let help = "End of the credential of the daemon.";
     scrape.values("credential_expiry_timestamp_seconds", help, "daemon", ends.filter(|(_, end)| *end > 0.0));
+    let due = status.versions.iter().filter_map(|it| {
+        let version = it.version.as_ref().filter(|version| version.credential_expires > 0)?;
+        Some((&it.daemon, pando_proto::access::reported_due(version.credential_due, version.credential_expires) as f64))
+    });
+    let help = "Time from which the renewal of the credential of the daemon is overdue.";
+    scrape.values("credential_due_timestamp_seconds", help, "daemon", due);
 }
 
 fn add_storage(scrape: &mut Scrape, ClusterState { known, status, .. }: &ClusterState) {

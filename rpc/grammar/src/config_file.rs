@@ -1,17 +1,27 @@
 //! TOML files of the daemons.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::Path;
 
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize as _, Deserializer};
 use toml::Value;
 
+/// Largest size of a file. It may be a pipe or a device, whose size is not known before.
+const MAX_BYTES: u64 = 1 << 20;
+
 /// Reads the configuration of a program. Without a path, the result is the default.
 pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>, program: &str) -> Result<T, String> {
     let Some(path) = path else { return Ok(T::default()) };
     let path = crate::path::expand_home(path)?;
-    let bytes = std::fs::read(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let mut bytes = Vec::new();
+    let read = File::open(&path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
+    let length = read.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     let wrong = |cause: &str| format!("{} is no configuration of {program}: {cause}", path.display());
+    if length as u64 > MAX_BYTES {
+        return Err(wrong("it has more than 1 MiB: check the path"));
+    }
     let text = std::str::from_utf8(&bytes).map_err(|_| wrong("save it as UTF-8"))?;
     toml::from_str(text).map_err(|error| wrong(error.to_string().trim_end()))
 }
@@ -50,6 +60,14 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, text).unwrap();
         super::read(Some(file.path()), "a test")
+    }
+
+    #[test]
+    fn an_endless_or_deeply_nested_file_is_refused() {
+        assert!(super::read::<File>(Some("/dev/zero".as_ref()), "a test").unwrap_err().contains("more than 1 MiB"));
+        for text in [format!("mons = {}", "[".repeat(100_000)), format!("{}a = 1", "a.".repeat(100_000))] {
+            assert!(read(&text).unwrap_err().contains("recurs"));
+        }
     }
 
     #[test]

@@ -170,7 +170,7 @@ impl Connected for Admitted {
 impl AsyncRead for Admitted {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        if this.is_expelled(cx) {
+        if this.is_expelled(cx) || this.peer.is_unwanted(cx) {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
         let before = buf.filled().len();

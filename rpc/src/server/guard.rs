@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, UNIX_EPOCH};
 
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::BoxFuture;
 use pando_proto::Error;
 use pando_proto::access::{AccessList, Identity, Principal, Refusal, Role};
 use pando_proto::methods::{HEALTH_CHECK, rule_of};
@@ -18,6 +18,7 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::Service;
 
+use super::metered::Budgets;
 use super::peer::Peer;
 use crate::audit::{LOGGED_REFUSALS_PER_MINUTE, TARGET as AUDIT};
 use crate::net::Proof;
@@ -133,6 +134,7 @@ fn wrong_role(principal: &Principal, allowed: &[Role], path: &str) -> Error {
 #[derive(Clone)]
 pub(super) struct Guarded {
     pub guard: Arc<Guard>,
+    pub budgets: Arc<Budgets>,
     pub routes: Routes,
 }
 
@@ -142,7 +144,7 @@ type Response = http::Response<Body>;
 impl Service<Request> for Guarded {
     type Response = Response;
     type Error = Infallible;
-    type Future = Either<<Routes as Service<Request>>::Future, BoxFuture<'static, Result<Response, Infallible>>>;
+    type Future = BoxFuture<'static, Result<Response, Infallible>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         // Routes are always ready.
@@ -151,20 +153,22 @@ impl Service<Request> for Guarded {
 
     fn call(&mut self, mut request: Request) -> Self::Future {
         let peer = request.extensions().get::<Peer>().expect("each connection of the server has a peer");
-        if peer.proof.is_none() || request.uri().path() == HEALTH_CHECK {
-            return Either::Left(self.routes.call(request));
-        }
         let peer = peer.clone();
-        let Self { guard, mut routes } = self.clone();
-        Either::Right(Box::pin(async move {
-            let uri = request.uri().clone();
-            match guard.check(&peer, uri.path()).await {
-                Ok(principal) => {
-                    request.extensions_mut().insert(principal);
-                    routes.call(request).await
+        let Self { guard, budgets, mut routes } = self.clone();
+        Box::pin(async move {
+            if peer.proof.is_some() && request.uri().path() != HEALTH_CHECK {
+                let uri = request.uri().clone();
+                match guard.check(&peer, uri.path()).await {
+                    Ok(principal) => drop(request.extensions_mut().insert(principal)),
+                    Err(status) => return Ok(status.into_http()),
                 }
-                Err(status) => Ok(status.into_http()),
             }
-        }))
+            let metered = budgets.meter(&mut request, &peer);
+            let response = routes.call(request).await?;
+            Ok(match metered {
+                Some(call) => call.answer(response),
+                None => response,
+            })
+        })
     }
 }

@@ -102,10 +102,13 @@ fn add_more_bodies(view: &mut View<'_>, dir: Ino, shard: ShardId, files: impl It
     }
 }
 
-/// Refuses an exclusive lease while another session may write objects of a file in the directory (R34).
+/// Refuses an exclusive lease while another session may write objects of a file in the directory (R34), or runs one
+/// (R89).
 fn check_no_other_writer(view: &mut View<'_>, dir: Ino) -> OpResult<()> {
     let reads = view.reads.clone();
-    for ino in view.ns.handles.granted_to_others(view.ctx.client) {
+    let handles = &view.ns.handles;
+    let programs = handles.run_by_others(view.ctx.client);
+    for ino in handles.granted_to_others(view.ctx.client).into_iter().chain(programs) {
         if view.try_inode(ino).is_ok_and(|inode| inode.is_some_and(|inode| covering_dir(ino, &inode) == Some(dir))) {
             return Err(Errno::EBUSY.into());
         }

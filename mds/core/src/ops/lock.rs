@@ -6,13 +6,14 @@ use pando_proto::mds::{FileLock, LockKind, LockRequest, LockResponse};
 use pando_proto::{ClientId, Errno, Ino};
 
 use crate::Namespace;
+use crate::api::LockLimit;
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::Credentials;
 use crate::resolve::find;
 use crate::view::View;
 
-/// Largest number of locked ranges of a file (ENOLCK beyond).
-const MAX_LOCKS: usize = 1024;
+/// Largest number of locked ranges of a file (ENOLCK beyond). One user may have half of them (R88).
+const MAX_LOCKS: usize = 2048;
 
 pub(crate) fn run(view: &mut View<'_>, request: &LockRequest) -> OpResult<LockResponse> {
     let is_by_number = request.target.as_ref().is_some_and(|target| target.path.is_empty());
@@ -25,6 +26,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &LockRequest) -> OpResult<LockRe
     let (ino, inode) = find(view, Credentials::new(None), request.target.as_ref(), false)?;
     let mut locks = inode.locks.clone();
     locks.retain(|lock| !view.ctx.ended_sessions.contains(&ClientId(lock.client_id)));
+    let before = locks.len();
     let conflict = locks.iter().find(|held| conflicts(held, &wanted)).copied();
     match conflict {
         _ if request.announces_close => {
@@ -38,7 +40,10 @@ pub(crate) fn run(view: &mut View<'_>, request: &LockRequest) -> OpResult<LockRe
         Some(_) if wanted.is_flock => locks.retain(|held| !has_same_owner(held, &wanted)),
         Some(_) => {}
     }
-    if locks.len() > MAX_LOCKS {
+    let exceeds = |limit: &LockLimit| {
+        locks.iter().filter(|lock| limit.sessions.contains(&ClientId(lock.client_id))).count() > limit.ranges
+    };
+    if locks.len() > before && (locks.len() > MAX_LOCKS || view.ctx.lock_limit.as_ref().is_some_and(exceeds)) {
         return Err(Errno::ENOLCK.into());
     }
     if locks != inode.locks {

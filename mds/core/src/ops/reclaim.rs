@@ -54,7 +54,7 @@ enum Found {
 
 fn reclaim(view: &mut View<'_>, client: ClientId, reclaimed: &ReclaimedHandle) -> OpResult<Found> {
     let ino = Ino(reclaimed.ino);
-    let sound = ino.is_valid() && reclaimed.handle != 0 && reclaimed.flags & !flag::ALL == 0;
+    let sound = ino.is_valid() && reclaimed.handle != 0 && reclaimed.flags & !(flag::ALL | flag::EXECUTE) == 0;
     if !sound || reclaimed.flags & (flag::READ | flag::WRITE) == 0 {
         return Ok(Found::Lost);
     }

@@ -22,6 +22,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &SetAttrRequest) -> OpResult<Set
     change_times(view, who, request, &inode, &mut changed)?;
     if let Some(size) = request.size.filter(|size| !request.extend_only || *size > inode.size) {
         change_size(view, who, request, ino, &inode, &mut changed, size)?;
+        crate::data::check_not_running(view, ino)?;
     }
     if request.extend_only && request.mode.is_none() && is_file(&inode) {
         clear_privileges_of_allocation(view, who, request, ino, &mut changed)?;

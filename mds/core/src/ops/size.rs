@@ -8,7 +8,8 @@ use pando_proto::{Errno, Ino};
 
 use super::flag;
 use crate::data::{
-    check_writable, clear_privileges, need_spill, prepare_for_write_token, set_size_and_holes, use_objects,
+    check_not_running, check_writable, clear_privileges, need_spill, prepare_for_write_token, set_size_and_holes,
+    use_objects,
 };
 use crate::handles::{Handle, HandleChange};
 use crate::inode::{Inode, attr, in_objects, placement, touch};
@@ -29,6 +30,7 @@ pub(crate) fn grant(view: &mut View<'_>, request: &GrantSizeRequest) -> OpResult
     let handle = writable_handle(view, request.handle, request.ino)?;
     let ino = handle.ino;
     let inode = view.inode(ino)?;
+    check_not_running(view, ino)?;
     check_writable(view, ino)?;
     let mut changed = (*inode).clone();
     let mut dirty = false;

@@ -7,8 +7,8 @@ use pando_proto::mds::{WriteRequest, WriteResponse};
 
 use super::flag;
 use crate::data::{
-    check_writable, clear_privileges, grant, need_spill, overwrite_range, prepare_for_write_token, stays_inline,
-    use_objects,
+    check_not_running, check_writable, clear_privileges, grant, need_spill, overwrite_range, prepare_for_write_token,
+    stays_inline, use_objects,
 };
 use crate::handles::{Handle, HandleChange};
 use crate::inode::{Inode, attr, in_objects, placement, touch, touch_content};
@@ -22,6 +22,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &WriteRequest) -> OpResult<Write
     }
     let ino = handle.ino;
     let inode = view.inode(ino)?;
+    check_not_running(view, ino)?;
     check_writable(view, ino)?;
     let length = request.data.len() as u64;
     let append = request.append || handle.flags & flag::APPEND != 0;

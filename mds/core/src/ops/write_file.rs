@@ -10,7 +10,7 @@ use pando_proto::{Errno, Error, Ino, MAX_INLINE_BYTES, Reason};
 
 use super::create::create_inode;
 use super::flag;
-use crate::data::{check_writable, clear_privileges, overwrite_range, stays_inline};
+use crate::data::{check_not_running, check_writable, clear_privileges, overwrite_range, stays_inline};
 use crate::inline_limits::directory_of;
 use crate::inode::{Inode, attr, in_objects, is_dir, is_file, touch_content};
 use crate::interrupt::{Interrupt, OpResult, invalid};
@@ -78,6 +78,7 @@ fn overwrite(
         return Err(Errno::ELOOP.into());
     }
     who.check(inode, WRITE)?;
+    check_not_running(view, ino)?;
     if in_objects(inode) {
         return Err(too_large());
     }

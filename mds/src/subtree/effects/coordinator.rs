@@ -8,11 +8,13 @@ use pando_mds_core::cross_subtree::CrossSubtreeOp;
 use pando_mon_client::MapWatch;
 use pando_proto::mds::operation_result::Result as OpReply;
 use pando_proto::mds::{Completed, Crossing, OperationResult, Target};
-use pando_proto::{Errno, Error, Ino, Reason, SubtreeId};
+use pando_proto::{Error, Ino, Reason, SubtreeId};
 use smallvec::smallvec;
 use tokio::sync::mpsc;
 
+use crate::backends::Backends;
 use crate::command::{SubtreeCommand, run_command};
+use crate::make_room::make_room;
 use crate::results::{encode, error_result};
 use crate::subtree::actor::Subtree;
 use crate::subtree::errors::overloaded;
@@ -60,12 +62,13 @@ impl Subtree {
         let probe = Probe::new(op);
         let control = self.control.clone();
         let maps = self.maps.clone();
+        let backends = self.backends.clone();
         let id = job.id;
         self.jobs.park(job, Cause::Other);
         self.spawn(async move {
             let ending = match probe.decide(round.run().await) {
                 ProbeDecision::End(ending) => ending,
-                ProbeDecision::Split(ino) => match split_directory(control, &maps, ino).await {
+                ProbeDecision::Split(ino) => match split_directory(control, &maps, &backends, ino).await {
                     Ok(()) => Ending::Retry,
                     Err(error) => Ending::Refused(error),
                 },
@@ -158,15 +161,12 @@ impl Subtree {
 pub(super) async fn split_directory(
     control: mpsc::Sender<SubtreeCommand>,
     maps: &MapWatch,
+    backends: &Backends,
     ino: Ino,
 ) -> Result<(), Error> {
     // Checked first, because a split freezes the subtree before the map can refuse it, and the client would repeat the
     // request again and again.
-    if maps.current().is_full() {
-        let message = "the directory cannot move to another subtree: it would have to become a subtree itself, and the \
-                       cluster has no room for more. Merge some subtrees first (pando subtree merge)";
-        return Err(Error { message: message.to_owned(), ..Error::posix(Errno::EXDEV) });
-    }
+    make_room(&maps.current(), backends).await?;
     let target = Target { base: ino.0, ..Target::default() };
     let split = run_command(&control, |reply| SubtreeCommand::Split { target, automatic: true, reply });
     split.await.map(|_| ()).map_err(split_refused)

@@ -127,8 +127,9 @@ impl Subtree {
             Directory::Plain(ino) => {
                 let control = self.control.clone();
                 let maps = self.maps.clone();
+                let backends = self.backends.clone();
                 self.tasks.spawn_local(async move {
-                    if let Err(error) = split_directory(control, &maps, ino).await {
+                    if let Err(error) = split_directory(control, &maps, &backends, ino).await {
                         let _ = reply.send(Err(error));
                     }
                 });

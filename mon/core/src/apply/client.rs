@@ -1,5 +1,6 @@
 //! Commands for sessions (R9).
 
+use pando_proto::access::Role;
 use pando_proto::{ClientId, Epoch, Rank};
 
 use super::{Applied, CHANGED, MAX_TEXT, UNCHANGED, check_text, check_token, rank, subtree};
@@ -8,12 +9,15 @@ use crate::command::{
 };
 use crate::features::Feature;
 use crate::map::{ClusterMap, Session, rank_in_description};
+use crate::settings;
 use crate::token_expiry::{PeriodStart, TokenExpiry};
 
 /// Maximum number of sessions. The map must stay small, because each daemon holds all of it.
 const MAX_SESSIONS: usize = 20_000;
 /// Maximum number of sessions from one address, so that one machine cannot lock out all others.
 const MAX_SESSIONS_PER_ADDRESS: usize = 4000;
+/// Sessions that ranks and administrators may have beyond both limits.
+const RESERVED_SESSIONS: usize = 2000;
 /// Maximum length of a stored description in bytes.
 const MAX_DESCRIPTION: usize = 255;
 
@@ -24,6 +28,7 @@ pub(super) fn register(map: &mut ClusterMap, command: &RegisterClient) -> Applie
         return Err(CommandError::Invalid(format!("{} was revoked", command.identity)));
     }
     let mut neighbours = 0;
+    let mut of_identity = 0;
     // A repeated call usually concerns one of the newest sessions.
     for (id, session) in map.sessions.iter_mut().rev() {
         if session.nonce == command.nonce && session.identity == command.identity {
@@ -32,12 +37,19 @@ pub(super) fn register(map: &mut ClusterMap, command: &RegisterClient) -> Applie
             return Ok((will_open, CommandValue::Client(*id)));
         }
         neighbours += usize::from(!session.address.is_empty() && session.address == command.address);
+        of_identity += u64::from(session.identity == command.identity && !session.is_of_rank());
     }
-    if map.sessions.len() >= MAX_SESSIONS {
+    // R88: users must not lock out the ranks, nor the administrator who wants to end their sessions.
+    let is_user = command.of_rank.is_none() && Role::is_user(&command.identity);
+    let reserved = if is_user || !map.supports(Feature::UserLimits) { 0 } else { RESERVED_SESSIONS };
+    if map.sessions.len() >= MAX_SESSIONS + reserved {
         return Err(refusal(command, "20000 sessions"));
     }
+    if is_user && of_identity >= map.setting_u64(settings::MAX_SESSIONS_PER_USER) {
+        return Err(refusal(command, "as many sessions of this user as max_sessions_per_user allows"));
+    }
     check_text("address", &command.address, MAX_TEXT)?;
-    if neighbours >= MAX_SESSIONS_PER_ADDRESS {
+    if neighbours >= MAX_SESSIONS_PER_ADDRESS + reserved {
         return Err(refusal(command, "4000 sessions of this address"));
     }
     let description = sanitize_description(&command.description);
@@ -55,6 +67,7 @@ pub(super) fn register(map: &mut ClusterMap, command: &RegisterClient) -> Applie
         fenced_at: Epoch(0),
         identity: command.identity.clone(),
         credential_expires: command.credential_expires,
+        credential_due: if map.supports(Feature::UserLimits) { command.credential_due } else { 0 },
     };
     map.sessions.insert(id, session);
     Ok((true, CommandValue::Client(id)))

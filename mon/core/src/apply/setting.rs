@@ -4,6 +4,7 @@ use pando_proto::Epoch;
 
 use super::{Applied, CHANGED, UNCHANGED};
 use crate::command::{CommandError, ForgetLongerLease, SetSetting};
+use crate::features::Feature;
 use crate::map::{ClusterMap, PreviousLeaseLength};
 use crate::settings;
 
@@ -13,6 +14,9 @@ pub(super) fn set(map: &mut ClusterMap, command: &SetSetting) -> Applied {
         let shown: String = command.name.chars().take(64).collect();
         CommandError::Unknown(format!("setting `{shown}`; there are {}", names.join(", ")))
     })?;
+    if settings::USER_LIMITS.contains(&definition.name) && !map.supports(Feature::UserLimits) {
+        return Err(CommandError::Invalid(format!("older daemons do not know {}: update all first", definition.name)));
+    }
     let Some(value) = definition.parse(command.value.trim()) else {
         let (name, min, max) = (definition.name, definition.min, definition.max);
         let values = match definition.words {

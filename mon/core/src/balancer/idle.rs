@@ -6,17 +6,38 @@ use pando_proto::SubtreeId;
 
 use super::constraints::{Constraint, constraint_of};
 use super::{Cause, Plan};
-use crate::map::Subtree;
+use crate::map::{ClusterMap, Subtree};
 
 /// If the parent has another owner, a subtree must be idle for this many times as long before it moves there.
 const REMOTE_IDLE_FACTOR: u64 = 4;
+/// The newest subtrees keep their places, because their renames may be under way. An exchange needs two.
+const SPARED_SPLITS: u64 = 2;
+
+/// Returns the subtrees that may be merged: they have no children, and no administrator needs them.
+fn unwanted(map: &ClusterMap) -> impl Iterator<Item = (&SubtreeId, &Subtree)> {
+    let parents: BTreeSet<SubtreeId> = map.subtrees.values().filter_map(|subtree| subtree.parent).collect();
+    let fixed: BTreeSet<&SubtreeId> = map.access.users.values().flat_map(|user| user.rights.keys()).collect();
+    let leaves = map.subtrees.iter().filter(move |(id, _)| !parents.contains(id) && !fixed.contains(id));
+    leaves.filter(|(id, subtree)| subtree.automatic && !subtree.spread && constraint_of(map, **id) == Constraint::Free)
+}
+
+/// Returns the subtree that gives its place to a new one in a full map, and its parent (R88). That is the oldest one
+/// that needs no move, or else the oldest one.
+pub fn spare_subtree(map: &ClusterMap) -> Option<(SubtreeId, SubtreeId)> {
+    let choices =
+        unwanted(map).filter(|(id, _)| id.0 + SPARED_SPLITS < map.next_subtree_id).filter_map(|(id, subtree)| {
+            let parent_id = subtree.parent?;
+            let parent = map.subtrees.get(&parent_id)?;
+            let is_hindered = map.owner(*id).is_none() || map.owner(parent_id).is_none() || parent.move_id != 0;
+            Some(((is_hindered, subtree.owner != parent.owner), (*id, parent_id)))
+        });
+    choices.min().map(|(_, ids)| ids)
+}
 
 impl<'a> Plan<'a> {
     pub(super) fn merge_idle(&mut self, reasons: &mut Vec<String>) {
-        let parents: BTreeSet<SubtreeId> = self.map.subtrees.values().filter_map(|subtree| subtree.parent).collect();
-        let fixed: BTreeSet<&SubtreeId> = self.map.access.users.values().flat_map(|user| user.rights.keys()).collect();
         let mut merging = BTreeSet::new();
-        for (id, subtree) in self.map.subtrees.iter().filter(|(id, _)| !parents.contains(id) && !fixed.contains(id)) {
+        for (id, subtree) in unwanted(self.map) {
             let Some((parent_id, parent)) = self.mergeable_parent(*id, subtree) else { continue };
             let near = subtree.owner == parent.owner;
             let rounds =
@@ -43,14 +64,12 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// The parent of a subtree, if the two may be merged: no administrator needs the subtree, and none of the two is
-    /// moving.
+    /// The parent of a subtree, if none of the two is moving.
     fn mergeable_parent(&self, id: SubtreeId, subtree: &Subtree) -> Option<(SubtreeId, &'a Subtree)> {
         let parent_id = subtree.parent?;
         let parent = self.map.subtrees.get(&parent_id)?;
-        let unwanted = subtree.automatic && !subtree.spread && constraint_of(self.map, id) == Constraint::Free;
         let still = self.is_movable(id, subtree) && self.is_movable(parent_id, parent);
-        (unwanted && still).then_some((parent_id, parent))
+        still.then_some((parent_id, parent))
     }
 
     /// True if all ranks are below half of the saturation threshold.

@@ -27,6 +27,7 @@ use crate::settings;
 pub use assign::assign;
 pub use constraints::pinned_to;
 pub use history::History;
+pub use idle::spare_subtree;
 pub use load::{HotDirectory, Load, SubtreeLoad};
 
 /// Upper limit of [`most_automatic_subtrees`].
@@ -90,6 +91,7 @@ impl Policy {
         // A rank reports four times within its lease.
         let lease = map.setting_u64(settings::LEASE_MILLIS);
         let settle = rounds(lease.max(2000));
+        let is_room_short = map.subtrees.len() > most_automatic_subtrees(map);
         Self {
             mode: match map.setting_u64(settings::BALANCER_MODE) {
                 settings::BALANCER_OFF => Mode::Off,
@@ -104,11 +106,11 @@ impl Policy {
             cool_down_rounds: 3.max(rounds(10_000)).max(settle + 1),
             settle_rounds: settle,
             retry_rounds: 3.max(rounds(lease.max(10_000))),
-            idle_rounds: 12.max(rounds(60_000)),
+            // If room is short, a subtree is merged as soon as the reports show that it is idle.
+            idle_rounds: if is_room_short { settle + 1 } else { 12.max(rounds(60_000)) },
             max_moves: 64,
             max_splits: 16,
-            // With many subtrees, more are merged at once: at `max_subtrees`, the cluster refuses some renames of
-            // directories.
+            // With many subtrees, more are merged at once: at `max_subtrees`, some renames have to wait for a merge.
             max_merges: 1 + map.subtrees.len() / 128,
         }
     }

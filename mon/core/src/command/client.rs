@@ -33,6 +33,9 @@ pub struct RegisterClient {
     /// End of that credential, in seconds since the Unix epoch; 0 if there is none.
     #[prost(uint64, tag = "9")]
     pub credential_expires: u64,
+    /// Time from which its renewal is overdue; 0 if that is not known.
+    #[prost(uint64, tag = "10")]
+    pub credential_due: u64,
 }
 
 /// See [`Command::FenceSession`](super::Command::FenceSession).

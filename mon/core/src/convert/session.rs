@@ -19,6 +19,7 @@ impl Session {
             fenced_at: self.fenced_at.0,
             identity: self.identity.clone(),
             credential_expires: self.credential_expires,
+            credential_due: self.credential_due,
             address: self.address.clone(),
         }
     }
@@ -39,6 +40,7 @@ impl Session {
             fenced_at: Epoch(proto.fenced_at),
             identity: proto.identity.clone(),
             credential_expires: proto.credential_expires,
+            credential_due: proto.credential_due,
             address: proto.address.clone(),
         })
     }

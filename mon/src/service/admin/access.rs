@@ -8,6 +8,7 @@ use pando_cluster_map::ClusterMap;
 use pando_proto::access::{ANONYMOUS, Identity, Role, parse_serial};
 use pando_proto::ticket::TICKET_LIFETIME;
 use pando_proto::{Error, Reason, mon};
+use pando_rpc::tls::expiry_warning;
 
 /// Largest number of warnings about the credentials of clients.
 const MAX_CLIENT_WARNINGS: usize = 10;
@@ -50,7 +51,7 @@ pub(super) fn warnings(map: &ClusterMap, versions: &[mon::DaemonVersion]) -> Vec
     for daemon in versions {
         if let Some(version) = daemon.version.as_ref().filter(|version| version.credential_expires != 0) {
             has_credentials = true;
-            warnings.extend(pando_rpc::tls::expiry_warning(&daemon.daemon, version.credential_expires));
+            warnings.extend(expiry_warning(&daemon.daemon, version.credential_due, version.credential_expires));
             if !version.credential_problem.is_empty() {
                 warnings.push(format!("{} cannot start again: {}", daemon.daemon, version.credential_problem));
             }
@@ -80,16 +81,13 @@ pub(super) fn warnings(map: &ClusterMap, versions: &[mon::DaemonVersion]) -> Vec
 fn warnings_about_clients(map: &ClusterMap) -> Vec<String> {
     let mut newest = BTreeMap::new();
     for session in map.sessions.values().filter(|session| !session.is_of_rank() && session.credential_expires != 0) {
-        let expires = newest.entry(&session.identity).or_insert(0);
-        *expires = session.credential_expires.max(*expires);
+        let times = newest.entry(&session.identity).or_insert((0, 0));
+        *times = (session.credential_expires, session.credential_due).max(*times);
     }
     // A session that has outlived its credential has got a new one.
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let valid = newest.into_iter().filter(|(_, expires)| *expires >= now);
-    valid
-        .filter_map(|(name, expires)| pando_rpc::tls::expiry_warning(name, expires))
-        .take(MAX_CLIENT_WARNINGS)
-        .collect()
+    let valid = newest.into_iter().filter(|(_, (expires, _))| *expires >= now);
+    valid.filter_map(|(name, (expires, due))| expiry_warning(name, due, expires)).take(MAX_CLIENT_WARNINGS).collect()
 }
 
 fn addresses(map: &ClusterMap) -> impl Iterator<Item = &str> {

@@ -1,5 +1,6 @@
 //! A secured cluster: the roles of all methods, the owners of sessions, renewal and revocation.
 
+mod limits;
 mod modified_client;
 mod rights;
 mod squash;

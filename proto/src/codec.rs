@@ -1,0 +1,161 @@
+//! Codec of all calls. It refuses a request of a user that would take too much memory when decoded (R87).
+//!
+//! An empty operation has two bytes on the wire, and some hundred in memory. So the size of a message alone bounds nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::marker::PhantomData;
+use std::sync::LazyLock;
+
+use bytes::Buf as _;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::{Message, Name};
+use prost_types::FileDescriptorSet;
+use prost_types::field_descriptor_proto::{Label, Type};
+use tonic::Status;
+use tonic::codec::{DecodeBuf, Decoder};
+use tonic_prost::ProstEncoder;
+
+use crate::access::Role;
+use crate::methods::rule_of;
+use crate::{Error, Reason};
+
+/// Memory that the parts of a request may take, beside its texts and bytes.
+const MAX_DECODED_BYTES: usize = 32 << 20;
+/// Estimated memory of an inner message, and of another element of a list.
+const MESSAGE_BYTES: usize = 256;
+const ELEMENT_BYTES: usize = 8;
+/// A shorter request cannot exceed the limit, because an inner message has at least two bytes.
+const MAX_UNCHECKED_BYTES: usize = MAX_DECODED_BYTES / MESSAGE_BYTES * 2;
+
+static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::new);
+
+/// The fields that grow when they are decoded. Names of messages begin with a dot.
+struct Schema {
+    /// The type of each inner message, and `None` for a list of numbers.
+    fields: BTreeMap<String, BTreeMap<u32, Option<String>>>,
+    /// The requests that clients and viewers may send.
+    requests_of_users: BTreeSet<String>,
+}
+
+impl Schema {
+    fn new() -> Self {
+        let files = FileDescriptorSet::decode(crate::FILE_DESCRIPTOR_SET).expect("our own descriptors are valid").file;
+        let mut schema = Self { fields: BTreeMap::new(), requests_of_users: BTreeSet::new() };
+        for file in &files {
+            for message in &file.message_type {
+                let growing = message.field.iter().filter_map(|field| match field.r#type() {
+                    Type::Message => Some((field.number() as u32, field.type_name.clone())),
+                    _ => (field.label() == Label::Repeated).then(|| (field.number() as u32, None)),
+                });
+                schema.fields.insert(format!(".{}.{}", file.package(), message.name()), growing.collect());
+            }
+            for (service, method) in file.service.iter().flat_map(|it| it.method.iter().map(move |method| (it, method)))
+            {
+                let rule = rule_of(&format!("/{}.{}/{}", file.package(), service.name(), method.name()));
+                if rule.is_some_and(|rule| rule.roles.contains(&Role::Client) || rule.roles.contains(&Role::Viewer)) {
+                    schema.requests_of_users.insert(method.input_type().to_owned());
+                }
+            }
+        }
+        schema
+    }
+
+    /// Adds the estimated memory of a message to `total`. Returns `None` at the limit, and for a malformed message. No
+    /// request contains itself, so the schema bounds the depth.
+    fn add_memory(&self, name: &str, mut encoded: &[u8], total: &mut usize) -> Option<()> {
+        let Some(fields) = self.fields.get(name) else { return Some(()) };
+        while !encoded.is_empty() && *total <= MAX_DECODED_BYTES {
+            let (number, wire_type) = decode_key(&mut encoded).ok()?;
+            let Some(inner) = fields.get(&number).filter(|_| wire_type == WireType::LengthDelimited) else {
+                // A list of numbers may also come with a key for each element.
+                *total += if fields.contains_key(&number) { ELEMENT_BYTES } else { 0 };
+                skip_field(wire_type, number, &mut encoded, DecodeContext::default()).ok()?;
+                continue;
+            };
+            let length = usize::try_from(decode_varint(&mut encoded).ok()?).ok()?;
+            let content = encoded.split_off(..length)?;
+            match inner {
+                Some(inner) => {
+                    *total += MESSAGE_BYTES;
+                    self.add_memory(inner, content, total)?;
+                }
+                None => *total += content.len() * ELEMENT_BYTES,
+            }
+        }
+        (*total <= MAX_DECODED_BYTES).then_some(())
+    }
+}
+
+fn check(package: &str, name: &str, encoded: &[u8]) -> Result<(), Error> {
+    if encoded.len() <= MAX_UNCHECKED_BYTES {
+        return Ok(());
+    }
+    let name = format!(".{package}.{name}");
+    let mut total = 0;
+    // The decoder has the better error for a malformed message, and stops at the same place.
+    if SCHEMA.requests_of_users.contains(&name)
+        && SCHEMA.add_memory(&name, encoded, &mut total).is_none()
+        && total > MAX_DECODED_BYTES
+    {
+        return Err(Error::new(Reason::TooLarge, "the request has too many parts: send them in several requests"));
+    }
+    Ok(())
+}
+
+/// The codec that sends `T` and receives `U`. It is its own decoder.
+pub(crate) struct Codec<T, U>(PhantomData<(T, U)>);
+
+impl<T, U> Default for Codec<T, U> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
+impl<T: Message + 'static, U: Message + Name + Default + 'static> tonic::codec::Codec for Codec<T, U> {
+    type Encode = T;
+    type Decode = U;
+    type Encoder = ProstEncoder<T>;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self::Encoder {
+        ProstEncoder::new(Default::default())
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self::default()
+    }
+}
+
+impl<T, U: Message + Name + Default> Decoder for Codec<T, U> {
+    type Item = U;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
+        // The buffer has the whole message in one piece.
+        check(U::PACKAGE, U::NAME, buffer.chunk())?;
+        U::decode(buffer).map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mds::operation::Op;
+    use crate::mds::{BatchRequest, BatchResponse, Caller, Operation, StatRequest, WriteFileRequest};
+
+    fn passes<M: Message + Name>(message: &M) -> bool {
+        check(M::PACKAGE, M::NAME, &message.encode_to_vec()).is_ok()
+    }
+
+    #[test]
+    fn r87_a_request_is_refused_by_the_memory_of_its_parts() {
+        let batch = |count, op| BatchRequest { operations: vec![Operation { op }; count] };
+        assert!(!passes(&batch(200_000, None)));
+        let caller = Some(Caller { groups: vec![1; 5_000_000], ..Caller::default() });
+        assert!(!passes(&batch(1, Some(Op::Stat(StatRequest { caller, ..StatRequest::default() })))));
+        // The content of a file may look like messages.
+        let write = WriteFileRequest { data: b"\x0a\x00".repeat(2000).into(), ..WriteFileRequest::default() };
+        assert!(passes(&batch(4096, Some(Op::WriteFile(write)))));
+        assert!(passes(&BatchResponse { results: vec![Default::default(); 200_000] }), "answers come from daemons");
+    }
+}
