@@ -341,7 +341,7 @@ async fn follow_map(osd: Arc<Osd>, mut saver: MapSaver) {
 /// Returns a number that all OSDs on the same disk have in common.
 fn disk_id(config: &Config) -> u64 {
     match &config.storage {
-        Storage::Directory { path, .. } => engine::directory::disk_id(path),
+        Storage::Directory { path, .. } => engine::disk::disk_id(path),
         Storage::Engine { uuid, .. } => u64::from_be_bytes(*uuid.first_chunk().unwrap_or(&[0; 8])),
     }
 }

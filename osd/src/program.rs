@@ -72,7 +72,7 @@ struct Settings {
     /// Back end: fjall, file or memory [default: fjall].
     #[arg(long)]
     engine: Option<String>,
-    /// Failure domain: replicas are spread over hosts [default: localhost].
+    /// Failure domain: replicas are spread over hosts [default: the name of this machine].
     #[arg(long)]
     host: Option<String>,
     /// Refuse an empty data directory where a known OSD was, until `pando osd rm` has removed that one. Without this
@@ -137,9 +137,7 @@ impl Settings {
         config.http = http.or(self.http, self.http_name, self.http_cert).parse(0).map_err(Error::msg)?;
         config.advertise = advertise;
         config.is_strict = self.strict;
-        if let Some(host) = self.host {
-            config.host = host;
-        }
+        config.host = self.host.unwrap_or_else(|| default_host(whoami::hostname().ok(), &config));
         if let Some(weight) = self.weight {
             config.weight = weight;
         }
@@ -153,6 +151,18 @@ impl Settings {
         }
         Ok(config)
     }
+}
+
+/// Returns the failure domain of an OSD without `--host`. All machines that have no name yet would share one, so the
+/// address takes its place.
+fn default_host(machine: Option<String>, config: &Config) -> String {
+    let is_name = |name: &String| !matches!(name.split('.').next(), None | Some("" | "localhost" | "(none)"));
+    machine.filter(is_name).unwrap_or_else(|| {
+        let advertised = config.advertise.as_deref().map(|it| it.rsplit_once(':').map_or(it, |(host, _)| host));
+        let host = advertised.map_or_else(|| config.listen.ip().to_string(), str::to_owned);
+        tracing::warn!(host, "this machine has no name, so its address is the failure domain: set a name, or --host");
+        host
+    })
 }
 
 fn config(flags: Flags) -> anyhow::Result<(Config, Env)> {
@@ -178,7 +188,7 @@ pub async fn run(flags: Flags) -> std::process::ExitCode {
         Ok(()) => std::process::ExitCode::SUCCESS,
         Err((code, error)) => {
             // The error is one line: a backtrace does not help a user who has mistyped a path.
-            eprintln!("pando-osd: {error:#}");
+            pando_rpc::complain!("pando-osd: {error:#}");
             std::process::ExitCode::from(code)
         }
     }
@@ -196,7 +206,7 @@ async fn serve(config: Config, env: Env) -> anyhow::Result<()> {
     let handle = crate::start(config, env).await?;
     let mut signals = StopSignals::watch()?;
     pando_rpc::limit_stop_time(shutdown.clone())?;
-    println!("{} listens on {}", handle.id(), handle.address());
+    pando_rpc::say!("{} listens on {}", handle.id(), handle.address());
     tokio::spawn(async move {
         signals.next().await;
         shutdown.stop();
@@ -206,5 +216,20 @@ async fn serve(config: Config, env: Env) -> anyhow::Result<()> {
     match failure.get() {
         Some(error) => Err(error.clone().into()),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_without_a_name_is_not_called_localhost() {
+        let settings =
+            Settings { listen: Some("10.0.0.7".into()), engine: Some("memory".into()), ..Settings::default() };
+        let config = settings.into_config(Vec::new(), HttpFlags::default()).unwrap();
+        let hosts =
+            ["node7", "localhost", "localhost.localdomain", "(none)"].map(|it| default_host(Some(it.into()), &config));
+        assert_eq!(hosts, ["node7", "10.0.0.7", "10.0.0.7", "10.0.0.7"]);
     }
 }

@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 
 use pando_rpc::directory::{create_data_directory, sync as sync_directory};
 use parking_lot::Mutex;
-use rustix::fs::{FlockOperation, flock, statvfs};
+use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{EngineError, EngineKind, Usage};
+use super::{EngineError, EngineKind};
 
 /// The newest format that this program reads, and the one that it writes.
 ///
@@ -353,22 +353,6 @@ pub(crate) fn bytes_below(dir: &Path) -> Result<u64, EngineError> {
         }
     }
     Ok(bytes)
-}
-
-/// Returns a number that all OSDs on the same disk of the same machine have in common.
-pub fn disk_id(path: &Path) -> u64 {
-    let boot =
-        std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_else(|_| std::process::id().to_be_bytes().into());
-    let device = std::fs::metadata(path).map_or(0, |metadata| metadata.dev());
-    xxhash_rust::xxh3::xxh3_64(&[&boot[..], &device.to_be_bytes()].concat())
-}
-
-/// Returns the space of the file system that contains `path`.
-pub(crate) fn disk_usage(path: &Path) -> Result<Usage, EngineError> {
-    let stat = statvfs(path).map_err(|e| EngineError::Io(e.to_string()))?;
-    let total_bytes = stat.f_blocks.saturating_mul(stat.f_frsize);
-    let free = stat.f_bavail.saturating_mul(stat.f_frsize);
-    Ok(Usage { total_bytes, used_bytes: total_bytes.saturating_sub(free), needed_bytes: 0 })
 }
 
 #[cfg(test)]

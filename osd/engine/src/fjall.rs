@@ -37,7 +37,7 @@ mod writer;
 
 use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -68,6 +68,8 @@ pub struct FjallEngine {
     writer: Mutex<CommitWriter>,
     /// Length of the log's file, for callers that must not wait for a commit.
     log_bytes: AtomicU64,
+    /// The log has lacked space for an entry, and has to be read again.
+    is_log_in_doubt: AtomicBool,
     /// The store has object data of an older format.
     has_blocks: bool,
 }
@@ -109,6 +111,7 @@ impl FjallEngine {
             _reclaimer: Reclaimer::start(Arc::clone(&buffered))?,
             log_bytes: AtomicU64::new(log.file_bytes()),
             writer: Mutex::new(CommitWriter::new(Arc::clone(&buffered), log, objects)),
+            is_log_in_doubt: AtomicBool::new(false),
             buffered,
             has_blocks,
         })
@@ -167,6 +170,7 @@ impl Engine for FjallEngine {
         // 2. The writer makes the result durable, and then visible.
         let outcome = writer.write(&staged, &pages);
         self.log_bytes.store(writer.log_bytes(), Ordering::Relaxed);
+        self.is_log_in_doubt.store(writer.is_in_doubt(), Ordering::Relaxed);
         outcome
     }
 
@@ -230,7 +234,8 @@ impl Engine for FjallEngine {
     }
 
     fn needs_reopening(&self) -> bool {
-        !self.buffered.has_final_error() && self.buffered.tree.needs_reopening()
+        let has_failed = self.is_log_in_doubt.load(Ordering::Relaxed) || self.buffered.tree.needs_reopening();
+        has_failed && !self.buffered.has_final_error()
     }
 
     fn frees_space_by_reopening(&self) -> bool {

@@ -22,6 +22,7 @@
 pub mod bench;
 pub mod commit;
 pub mod directory;
+pub mod disk;
 pub mod file;
 pub mod fjall;
 pub mod format;

@@ -10,7 +10,7 @@ const IGNORED_VARIABLES: [&str; 4] =
 /// The settings of a client.
 pub(super) struct Environment {
     pub builder: AmazonS3Builder,
-    /// One sentence for each variable that has no effect.
+    /// One sentence for each variable that has no effect, or not for long.
     pub warnings: Vec<String>,
 }
 
@@ -22,9 +22,19 @@ impl Environment {
         for (name, value) in variables.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty()) {
             if IGNORED_VARIABLES.contains(&name.as_str()) {
                 warnings.push(format!(
-                    "${name} has no effect, because Pando reads no profiles: run \
-                     `eval $(aws configure export-credentials --format env)` first"
+                    "${name} has no effect, because Pando reads no profiles: set lasting keys in $AWS_ACCESS_KEY_ID and \
+                     $AWS_SECRET_ACCESS_KEY, or give the machine a role"
                 ));
+            }
+            match name.as_str() {
+                "AWS_CA_BUNDLE" => {
+                    warnings.push("$AWS_CA_BUNDLE has no effect: name the file in $SSL_CERT_FILE".into())
+                }
+                "AWS_SESSION_TOKEN" => warnings.push(
+                    "$AWS_SESSION_TOKEN expires, and nothing renews it: use lasting keys, or give the machine a role"
+                        .into(),
+                ),
+                _ => {}
             }
             let Ok(key) = name.to_ascii_lowercase().parse() else { continue };
             let shown = value.escape_debug();
@@ -101,5 +111,6 @@ mod tests {
         let environment = read(&[("AWS_PROFILE", "work"), ("AWS_ACCESS_KEY_ID", "key")]).unwrap();
         assert!(environment.warnings[0].starts_with("$AWS_PROFILE has no effect"));
         assert!(environment.key_source().starts_with("$AWS_ACCESS_KEY_ID"));
+        assert_eq!(read(&[("AWS_CA_BUNDLE", "/ca.pem"), ("AWS_SESSION_TOKEN", "token")]).unwrap().warnings.len(), 2);
     }
 }

@@ -14,7 +14,7 @@ use super::Answer;
 use crate::engine::{Engine, EngineError, ReadPool};
 
 /// Bytes of the values in one answer.
-const MAX_ANSWER_BYTES: usize = 8 << 20;
+pub(crate) const MAX_ANSWER_BYTES: usize = 8 << 20;
 /// Approximate bytes of a page of records.
 const SCAN_BYTES: usize = 2 << 20;
 

@@ -20,7 +20,7 @@ const MAX_SCAN: usize = 4096;
 const DEFAULT_SCAN: usize = 1024;
 const MAX_LIST: usize = 4096;
 /// Largest object, and largest write or read.
-const MAX_OBJECT_BYTES: u64 = 8 << 20;
+pub(super) const MAX_OBJECT_BYTES: u64 = 8 << 20;
 
 /// A valid request, and its placement group.
 pub(crate) struct Checked {

@@ -12,6 +12,7 @@ use pando_proto::osd::{
     WriteResponse,
 };
 use pando_proto::{ClientId, Epoch, Error, PgId, Reason};
+use pando_rpc::AnswerMemory;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -106,10 +107,11 @@ impl ObjectService for Objects {
     }
 
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
+        let began = Instant::now();
+        AnswerMemory::of(&request).reserve(request.get_ref().length.min(check::MAX_OBJECT_BYTES) as usize).await;
         let (client, request) = parts(request);
         let claim = read_claim(request.object, request.session, request.token, request.map_epoch);
         let call = check::read(&self.0.view().map, &request);
-        let began = Instant::now();
         let Answer::Read(response) = self.run(client, claim, call).await?.0 else { return Err(mismatch()) };
         let bytes = Work { read_bytes: response.data.len() as u64, ..Work::default() };
         self.0.activity.count_transfer("read", ClientId(request.session), bytes, began.elapsed());

@@ -10,13 +10,14 @@ use pando_proto::osd::{
     RecordReply, RecordReplyFrame, ScanRequest, ScanResponse,
 };
 use pando_proto::{Error, PgId, Reason};
-use pando_rpc::queue;
+use pando_rpc::{AnswerMemory, queue};
 use prost::Message as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::check::Checked;
 use super::{Replies, check, mismatch, unary};
 use crate::links::FRAME_BYTES;
+use crate::pg::fetch::MAX_ANSWER_BYTES;
 use crate::pg::{Answer, Client, Responder};
 use crate::pgs::Osd;
 
@@ -126,6 +127,7 @@ impl RecordService for Records {
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
+        AnswerMemory::of(&request).reserve(MAX_ANSWER_BYTES).await;
         let call = check::get(&self.0.view().map, request.into_inner());
         match unary(&self.0, call).await? {
             Answer::Get(response) => Ok(Response::new(response)),
@@ -134,6 +136,7 @@ impl RecordService for Records {
     }
 
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<ScanResponse>, Status> {
+        AnswerMemory::of(&request).reserve(MAX_ANSWER_BYTES).await;
         let call = check::scan(&self.0.view().map, request.get_ref());
         match unary(&self.0, call).await? {
             Answer::Scan(response) => Ok(Response::new(response)),

@@ -5,20 +5,49 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-/// A tmpfs of a fixed size. Only root can mount one.
+/// The variable that chooses the file system: `tmpfs`, `ext4`, `xfs`, `btrfs`, or `quota` for ext4 with a user quota.
+const VARIABLE: &str = "PANDO_TEST_FS";
+
+/// Mounts a file system of the kind `$1` with `$2` MiB on `$3`. Its image is deleted at once, and ends with the mount.
+const MOUNT_SCRIPT: &str = r#"
+[ $1 != tmpfs ] || exec mount -t tmpfs -o size=$2m pando-test "$3"
+image=$3/image
+truncate -s $2M "$image"
+case $1 in
+ext4) mkfs.ext4 -q -m 0 -b 4096 -N 4096 "$image" ;;
+quota) truncate -s $(($2 * 2))M "$image" && mkfs.ext4 -q -m 0 -b 4096 -O quota "$image" ;;
+# These variables allow less than 300 MB.
+xfs) TEST_DIR=1 TEST_DEV=1 QA_CHECK_FS=1 mkfs.xfs -q -d agcount=2 -l size=6m "$image" ;;
+# A small disk has no room for separate chunks of metadata.
+btrfs) mkfs.btrfs -q --mixed -m single "$image" ;;
+*) echo "there is no file system $1" >&2 && exit 1 ;;
+esac
+device=$(losetup --find --show "$image")
+rm "$image"
+trap 'losetup --detach $device' EXIT
+if [ $1 = quota ]; then
+  mount -o usrquota $device "$3" && setquota -u 0 0 $2M 0 0 "$3"
+else
+  mount $device "$3"
+fi
+rm -rf "$3/lost+found"
+"#;
+
+/// A file system of a fixed size, by default a tmpfs. Only root can mount one.
 pub struct SmallDisk(TempDir);
 
 impl SmallDisk {
     /// Mounts the disk. Without the permission, prints a message that the test runner shows, and returns `None`.
     pub fn mount(mib: u64) -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "pando-test"]).arg(dir.path());
+        let kind = std::env::var(VARIABLE).unwrap_or_else(|_| "tmpfs".to_owned());
+        let mut mount = Command::new("sh");
+        mount.args(["-ec", MOUNT_SCRIPT, "sh", &kind, &mib.to_string()]).arg(dir.path());
         match mount.output() {
             Ok(done) if done.status.success() => Some(Self(dir)),
             failed => {
                 let why = failed.map_or_else(|e| e.to_string(), |done| String::from_utf8_lossy(&done.stderr).into());
-                crate::skip(format_args!("root, who can mount a tmpfs ({})", why.trim()));
+                crate::skip(format_args!("root, who can mount a small {kind} ({})", why.trim()));
                 None
             }
         }

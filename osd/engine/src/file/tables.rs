@@ -10,7 +10,8 @@ use pando_rpc::directory::sync as sync_directory;
 use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable as _, Table, TableDefinition, WriteTransaction};
 
 use super::files::Files;
-use crate::directory::{allocated_bytes, disk_usage};
+use crate::directory::allocated_bytes;
+use crate::disk::disk_usage;
 use crate::format::{self, Space};
 use crate::view::{KeyValues, KvView, View};
 use crate::{DirectoryError, EngineError, ObjectHeader, ObjectKey, Usage, io_error};

@@ -13,6 +13,7 @@
 //! - When a segment is full, the entries go to the other one, whose changes are in the tree by then. Old entries stay in
 //!   the file until they are overwritten. Their numbers show that they are old.
 //! - The file is filled with zeros while it grows, so that a later write changes no metadata of the file system.
+//! - A file system that copies on write needs space also for such a write. On btrfs, a new file is exempt from that.
 //! - Clients choose a part of the content. The secret keeps them from storing bytes that look like an entry.
 
 use std::fs::File;
@@ -22,7 +23,7 @@ use std::path::Path;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use pando_rpc::directory::sync as sync_directory;
-use rustix::fs::OFlags;
+use rustix::fs::{IFlags, OFlags, fcntl_getfl, fcntl_setfl, ioctl_getflags, ioctl_setflags};
 
 use super::position::{Position, PositionFile};
 use super::sealed::SealedChanges;
@@ -62,6 +63,8 @@ pub(super) struct WriteAheadLog {
     length: u64,
     /// Buffer for direct writes.
     buffer: Vec<u8>,
+    /// The write of the next entry has failed, and may be on the disk all the same.
+    is_in_doubt: bool,
 }
 
 /// Entries that are not in the tree yet, in order.
@@ -102,6 +105,8 @@ impl WriteAheadLog {
             None => create(dir, &path).map_err(|error| io_error(&error))?,
         };
         let file = open_direct(&path).map_err(io)?;
+        // The entry of a failed write may have been read from the page cache.
+        file.sync_data().map_err(io)?;
         let position = PositionFile::open(&dir.join(POSITION_FILE)).map_err(io)?;
         // The entries may be in both segments. The first one is used again when their changes are in the tree.
         let log = Self {
@@ -114,6 +119,7 @@ impl WriteAheadLog {
             offset: SEGMENT_BYTES,
             length,
             buffer: Vec::new(),
+            is_in_doubt: false,
         };
         Ok((log, entries.into_iter().map(|(_, changes)| changes).collect()))
     }
@@ -121,6 +127,11 @@ impl WriteAheadLog {
     /// Returns the number of the last entry.
     pub fn last(&self) -> u64 {
         self.last
+    }
+
+    /// Returns true if nothing may be committed until the log is opened again, which decides about its last entry.
+    pub fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt
     }
 
     /// Returns the length of the file.
@@ -156,12 +167,12 @@ impl WriteAheadLog {
         self.last_in_other_segment = self.last;
     }
 
-    /// Writes an entry. The entry is durable on return.
+    /// Writes an entry. The entry is durable on return. `make_room` frees so many bytes of the disk, if it can.
     ///
     /// # Errors
-    /// [`EngineError::Full`] if the file cannot grow; nothing was written. After other errors, it is unknown what is on
-    /// the disk.
-    pub fn append(&mut self, changes: &SealedChanges) -> Result<(), EngineError> {
+    /// [`EngineError::Full`] if the disk lacks space; nothing was written, unless the log [is in doubt](Self::is_in_doubt).
+    /// After other errors, it is unknown what is on the disk.
+    pub fn append(&mut self, changes: &SealedChanges, make_room: impl FnOnce(u64)) -> Result<(), EngineError> {
         let offset = self.next_offset();
         let length = HEAD_BYTES + changes.buffer.len();
         let padded = length.next_multiple_of(BLOCK_BYTES);
@@ -181,8 +192,19 @@ impl WriteAheadLog {
         out.fill(0);
         let checksum = crc32c::crc32c(&entry[12..length]);
         entry[8..12].copy_from_slice(&checksum.to_le_bytes());
-        // This write is the commit. Each error is final, because a part of the entry may be on the disk.
-        self.file.write_all_at(entry, offset).map_err(|error| EngineError::Io(error.to_string()))?;
+        // This write is the commit. After an error, a part of the entry may be on the disk, or all of it.
+        let write = || write_direct(&self.file, entry, offset).map_err(|error| (io_error(&error), error));
+        let outcome = match write() {
+            Err((EngineError::Full, _)) => {
+                make_room(padded as u64);
+                write()
+            }
+            outcome => outcome,
+        };
+        self.is_in_doubt = outcome.is_err();
+        outcome.map_err(
+            |(kind, error)| if kind == EngineError::Full { kind } else { EngineError::Io(error.to_string()) },
+        )?;
         self.position.write(Position { journal: 0, batch: number });
         self.last = number;
         self.offset += padded;
@@ -194,7 +216,7 @@ impl WriteAheadLog {
         while self.length < length {
             let zeros = aligned(&mut self.buffer, GROWTH_BYTES);
             zeros.fill(0);
-            self.file.write_all_at(zeros, self.length).map_err(|error| io_error(&error))?;
+            write_direct(&self.file, zeros, self.length).map_err(|error| io_error(&error))?;
             self.length += GROWTH_BYTES as u64;
         }
         Ok(())
@@ -230,6 +252,8 @@ fn create(dir: &Path, path: &Path) -> io::Result<(u64, u64)> {
     out.put_slice(&MAGIC);
     out.put_u64_le(secret);
     let file = File::create(path)?;
+    // Only btrfs knows this flag, and only for an empty file.
+    let _ = ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, flags | IFlags::NOCOW));
     file.write_all_at(&header, 0)?;
     file.sync_all()?;
     sync_directory(dir)?;
@@ -240,6 +264,17 @@ fn create(dir: &Path, path: &Path) -> io::Result<(u64, u64)> {
 fn open_direct(path: &Path) -> io::Result<File> {
     let open = |flags: OFlags| File::options().write(true).custom_flags(flags.bits() as i32).open(path);
     open(OFlags::DSYNC | OFlags::DIRECT).or_else(|_| open(OFlags::DSYNC))
+}
+
+/// Writes blocks. A file system with larger blocks may accept `O_DIRECT` at the open, and then refuse each write.
+fn write_direct(file: &File, blocks: &[u8], offset: u64) -> io::Result<()> {
+    match file.write_all_at(blocks, offset) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+            fcntl_setfl(file, fcntl_getfl(file)? - OFlags::DIRECT)?;
+            file.write_all_at(blocks, offset)
+        }
+        outcome => outcome,
+    }
 }
 
 /// Search for entries in the content of the file.

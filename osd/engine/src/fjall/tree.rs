@@ -19,7 +19,6 @@ mod rewrite;
 mod settings;
 mod store;
 
-use std::io::ErrorKind;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -110,7 +109,7 @@ impl Tree {
         // A full disk may lack the space for an empty file. The database then opens with the old journal.
         if seals_journal
             && let Err(error) = journal::seal(dir)
-            && error.kind() != ErrorKind::StorageFull
+            && crate::io_error(&error) != EngineError::Full
         {
             return Err(io(error).into());
         }
@@ -300,7 +299,7 @@ fn open_store(dir: &Path, options: &EngineOptions, reserve: &Arc<Reserve>) -> Re
         .journal_compression(CompressionType::None)
         .open()
         .map_err(|e| open_error(dir, e))?;
-    let sizes = FileSizes::of(crate::directory::disk_usage(dir)?.total_bytes, options);
+    let sizes = FileSizes::of(crate::disk::disk_usage(dir)?.total_bytes, options);
     let config = || settings::for_new_keyspace(&sizes);
     let keyspace =
         |name, config: KeyspaceCreateOptions| database.keyspace(name, || config).map_err(|e| open_error(dir, e));

@@ -35,12 +35,20 @@ impl CommitWriter {
         self.log.file_bytes()
     }
 
+    /// Returns true if the last commit has failed, and may be in the log all the same.
+    pub fn is_in_doubt(&self) -> bool {
+        self.log.is_in_doubt()
+    }
+
     /// Makes a commit durable. `staged` has its records and headers.
     ///
     /// # Errors
     /// The errors are those of [`Engine::commit`](crate::Engine::commit).
     pub fn write(&mut self, staged: &Staged, pages: &PageChanges) -> Result<(), EngineError> {
         self.supply.check()?;
+        if self.log.is_in_doubt() {
+            return Err(EngineError::Full);
+        }
 
         // The first plan puts small writes of objects into the log entry.
         let encode = |plan: &PagePlan| SealedChanges::with_values(staged, &plan.values, plan.garbage_bytes);
@@ -62,7 +70,7 @@ impl CommitWriter {
                     return Ok(());
                 }
                 // The log cannot grow. The tree has a reserve for deletes.
-                Err(EngineError::Full) => {}
+                Err(EngineError::Full) if !self.log.is_in_doubt() => {}
                 Err(error) => return Err(error),
             }
         }
@@ -101,7 +109,7 @@ impl CommitWriter {
                 return Err(EngineError::Full);
             }
         }
-        self.log.append(changes)
+        self.log.append(changes, |bytes| drop(self.buffered.tree.claim_space(bytes)))
     }
 
     /// Takes over the addresses of a logged commit, and asks for a flush if much freed space waits for one.

@@ -124,10 +124,8 @@ impl<'s> Collection<'s> {
             self.merge_some(keyspace)?;
             return Ok(false);
         }
-        keyspace
-            .tree
-            .major_compact(self.store.table_bytes, self.store.oldest_snapshot())
-            .map_err(|e| self.merge_error(e))?;
+        let merge = || keyspace.tree.major_compact(self.store.table_bytes, self.store.oldest_snapshot());
+        self.store.guard_merge(merge)?.map_err(|e| self.merge_error(e))?;
         self.store.release_replaced();
         Ok(true)
     }
@@ -203,7 +201,8 @@ impl<'s> Collection<'s> {
     /// Runs the merge that a strategy chooses. Returns false if there is none.
     fn merge_once(&self, keyspace: &Keyspace, strategy: &Arc<Leveled>) -> Result<bool, EngineError> {
         let before = keyspace.tree.current_version().id();
-        keyspace.tree.compact(strategy.clone(), self.store.oldest_snapshot()).map_err(|e| self.merge_error(e))?;
+        let merge = || keyspace.tree.compact(strategy.clone(), self.store.oldest_snapshot());
+        self.store.guard_merge(merge)?.map_err(|e| self.merge_error(e))?;
         let has_merged = keyspace.tree.current_version().id() != before;
         if has_merged {
             self.store.release_replaced();

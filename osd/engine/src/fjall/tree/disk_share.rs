@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use crate::directory::disk_id;
+use crate::disk::disk_id;
 
 /// One token for each disk. Each open database holds a reference to the token of its disk.
 static DISKS: Mutex<BTreeMap<u64, Weak<()>>> = Mutex::new(BTreeMap::new());

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::directory::disk_usage;
+use crate::disk::disk_usage;
 use crate::{EngineError, Usage};
 
 const FILE_NAME: &str = "reserve";

@@ -252,13 +252,13 @@ impl Store {
     pub fn merge_once(&self, _: &MergeLock<'_>, keyspace: &Keyspace, strategy: Leveled) -> Result<bool, EngineError> {
         self.check()?;
         let version = keyspace.tree.current_version().id();
-        // After a panic, fjall gives the tables of the merge to no other one. Commits would wait for ever.
-        let merge = AssertUnwindSafe(|| keyspace.tree.compact(Arc::new(strategy), self.oldest_snapshot()));
-        match catch_unwind(merge).map(|outcome| outcome.map_err(tree_error)) {
-            Ok(Ok(())) => {}
-            Ok(Err(error @ EngineError::Corrupt { .. })) => return Err(error),
-            Ok(Err(error)) => return Err(self.fail_merge(&error)),
-            Err(_) => return Err(self.fail_merge(&"the merge has panicked")),
+        match self
+            .guard_merge(|| keyspace.tree.compact(Arc::new(strategy), self.oldest_snapshot()))?
+            .map_err(tree_error)
+        {
+            Ok(()) => {}
+            Err(error @ EngineError::Corrupt { .. }) => return Err(error),
+            Err(error) => return Err(self.fail_merge(&error)),
         }
         let has_merged = keyspace.tree.current_version().id() != version;
         // The collector may wait for this merge, and then cannot delete these files.
@@ -266,6 +266,14 @@ impl Store {
             self.delete_replaced_files();
         }
         Ok(has_merged)
+    }
+
+    /// Runs a merge. After a panic, fjall gives its tables to no other one, and commits would wait for ever.
+    ///
+    /// # Errors
+    /// The merge has panicked. Commits are refused until the database is opened again.
+    pub fn guard_merge<T>(&self, merge: impl FnOnce() -> T) -> Result<T, EngineError> {
+        catch_unwind(AssertUnwindSafe(merge)).map_err(|_| self.fail_merge(&"the merge has panicked"))
     }
 
     fn fail_merge(&self, error: &dyn Display) -> EngineError {
