@@ -26,9 +26,9 @@ pub const UNREACHABLE: u8 = 3;
 /// text), `files`, `bytes`.
 pub fn print_note(text: &str, files: u64, bytes: u64) {
     if JSON.load(Ordering::Relaxed) {
-        eprintln!("{}", serde_json::json!({"note": text, "files": files, "bytes": bytes}));
+        pando_rpc::complain!("{}", serde_json::json!({"note": text, "files": files, "bytes": bytes}));
     } else {
-        eprintln!("pando: {text}");
+        pando_rpc::complain!("pando: {text}");
     }
 }
 
@@ -154,8 +154,8 @@ impl Failure {
     pub fn print(&self) {
         match self.line() {
             None => {}
-            Some(_) if JSON.load(Ordering::Relaxed) => eprintln!("{}", Value::Object(self.object())),
-            Some(line) => eprintln!("pando: {line}"),
+            Some(_) if JSON.load(Ordering::Relaxed) => pando_rpc::complain!("{}", Value::Object(self.object())),
+            Some(line) => pando_rpc::complain!("pando: {line}"),
         }
     }
 

@@ -30,10 +30,10 @@ pub fn put_name(object: &mut Map<String, Value>, key: &str, name: &[u8]) {
     }
 }
 
-/// Prints a line on standard output.
+/// Prints a line on standard output. It cannot control a terminal, whatever names it contains.
 pub fn line(text: impl AsRef<str>) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
-    writeln!(out, "{}", text.as_ref()).map_err(|error| Failure::output(&error))
+    writeln!(out, "{}", pando_proto::without_escapes(text.as_ref())).map_err(|error| Failure::output(&error))
 }
 
 /// Prints a JSON object on standard output.

@@ -6,6 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use pando_client::Client;
+use pando_cluster_map::balancer::spare_subtree;
 use pando_mds_admin::{IfSplit, RetryPolicy, SubtreeAdmin};
 use pando_proto::{Epoch, Errno, Error, Reason, SubtreeId};
 
@@ -68,7 +69,26 @@ pub async fn split(session: &Session, path: &Path) -> Result<(SubtreeId, Epoch),
 
 async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(SubtreeId, Epoch), Failure> {
     let path = without_links(client, path).await?;
+    make_room(session).await?;
     Ok(subtree_admin(session)?.split(client, &path, IfSplit::Fail).await?)
+}
+
+/// Merges subtrees of renames and of the balancer until the map has room for one more (R88).
+async fn make_room(session: &Session) -> Result<(), Failure> {
+    loop {
+        let map = session.mon()?.get_map(Epoch(0)).await?;
+        let Some((spare, parent)) = map.is_full().then(|| spare_subtree(&map)).flatten() else { return Ok(()) };
+        let merging = async {
+            session.admin()?.fetch_subtree(spare, map.subtrees[&parent].owner).await?;
+            merge(session, spare).await
+        };
+        // The balancer may have been faster.
+        if let Err(failure) = merging.await
+            && session.mon()?.get_map(Epoch(0)).await?.subtrees.contains_key(&spare)
+        {
+            return Err(failure);
+        }
+    }
 }
 
 /// Asks the owner of a subtree to merge it into its parent. Returns the epoch of a map without the subtree.

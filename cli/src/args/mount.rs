@@ -17,9 +17,9 @@ pub struct MountArgs {
     pub source: OsString,
     /// Local directory that shows the files from now on.
     pub dir: PathBuf,
-    /// Options separated by commas: `ro`, `allow_other`, `sync`, `nosuid`, `noexec`, `nodev`, `nospin`, `subdir=PATH`,
+    /// Options separated by commas: `ro`, `allow_other`, `sync`, `sync_close`, `nosuid`, `noexec`, `nodev`, `nospin`, `subdir=PATH`,
     /// `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`, `wait[=DURATION]`, `credential=FILE`,
-    /// `http=HOST:PORT`, `http_name=HOST`, `http_cert=FILE`, `log_file=PATH`, `remount`.
+    /// `http=HOST:PORT`, `http_name=HOST`, `http_cert=FILE`, `log_file=PATH`, `guard`, `stop_wait=DURATION`, `remount`.
     #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Return when the file system is mounted, and serve it in the background.
@@ -46,6 +46,9 @@ pub struct UmountArgs {
     /// Do not wait until changes are durable, and let all calls on the mount fail. Needs root.
     #[arg(short, long)]
     pub force: bool,
+    /// Unmount only a Pando mount whose process has ended, and succeed in all other cases.
+    #[arg(long)]
+    pub if_dead: bool,
 }
 
 /// Options of mount(8) and of fstab(5) that concern other programs, or ask for what every mount does.
@@ -135,6 +138,11 @@ impl MountArgs {
                 ("nodev" | "dev", "") => options.no_dev = option == "nodev",
                 ("nospin" | "spin", "") => options.no_spin = option == "nospin",
                 ("sync" | "dirsync" | "async", "") => options.cache.writes_back = option == "async",
+                ("sync_close" | "nosync_close", "") => options.syncs_at_close = option == "sync_close",
+                ("guard" | "noguard", "") => options.keeps_guard = option == "guard",
+                ("stop_wait", time) => {
+                    options.stop_wait = Some(duration::parse(time, duration::SECOND).map_err(in_option)?)
+                }
                 ("allow_other", "") => options.allow_other = true,
                 ("idmap", "") => options.allows_idmap = true,
                 ("cache_bytes", size) => options.cache.bytes = parse_cache_bytes(size).map_err(in_option)?,

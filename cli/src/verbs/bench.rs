@@ -60,7 +60,7 @@ pub async fn run(session: &Session, args: BenchArgs) -> Result<(), Failure> {
     // A mount may hang: a second signal ends the command at once.
     tokio::select! {
         _ = measurement => {}
-        _ = interrupts.next() => eprintln!("pando: directories `{}*` are left", side::PREFIX),
+        _ = interrupts.next() => pando_rpc::complain!("pando: directories `{}*` are left", side::PREFIX),
     }
     Err(interrupted)
 }

@@ -21,7 +21,7 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
     }
     if let Some(expires) = expires {
         let end = output::time_text((expires as i64).saturating_mul(1_000_000_000));
-        eprintln!("pando: whoever has this address can use the console in your name, until {end} UTC");
+        pando_rpc::complain!("pando: whoever has this address can use the console in your name, until {end} UTC");
     }
     output::line(url(&console))
 }

@@ -9,7 +9,6 @@ use std::process::{Command, Stdio};
 
 use pando_fuse::{Mount, MountEntry, MountError, MountOptions};
 use pando_rpc::log::{SYSLOG_PATH, switch_to_syslog};
-use rustix::fs::{StatVfs, StatVfsMountFlags};
 
 use crate::args::{MountArgs, as_mount_options};
 use crate::failure::Failure;
@@ -34,8 +33,13 @@ pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
         Some(mons) => pando_grammar::address::parse_mons(&[mons]).map_err(Failure::Usage)?.join(","),
         None => session.mons(),
     };
-    if args.if_not_mounted && is_mounted(&mons, &source, &args.dir, &options) {
-        return Ok(());
+    if args.if_not_mounted {
+        if MountEntry::shows(&args.dir, &mons, &source, options.read_only) {
+            return Ok(());
+        }
+        // The helper of mount(8) sets this flag. libmount finds the options `_netdev` and `x-*` of a mount only under the
+        // source that was typed, and systemd orders the unmount by them.
+        options.shown_source = args.source.to_str().map(str::to_owned);
     }
     if args.background && std::env::var_os(BACKGROUND).is_none() {
         return start_in_background(&args);
@@ -52,10 +56,15 @@ pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
         rustix::stdio::dup2_stderr(file).map_err(|error| Failure::local("the log file", &error.into()))?;
     }
     if args.background {
+        interrupts.ignore_hangup();
         detach_from_caller(log_file.is_some())?;
     } else {
         let dir = output::shown(args.dir.as_os_str().as_encoded_bytes());
-        output::line(format!("{} is mounted on {dir}. Ctrl-C ends the mount.", source.display()))?;
+        // The mount goes on if nobody reads its output.
+        pando_rpc::say!(
+            "{} is mounted on {dir}. Ctrl-C ends the mount.",
+            output::shown(source.as_os_str().as_encoded_bytes())
+        );
     }
     if let Err(error) = notify_service_manager() {
         tracing::warn!(%error, "cannot tell systemd that the file system is mounted");
@@ -68,15 +77,6 @@ pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
         tracing::error!(dir = %args.dir.display(), %error, "the mount has ended with an error");
     }
     ended.map_err(|error| Failure::local(&args.dir, &error))
-}
-
-/// Returns true if a working mount shows this source on `dir`, and is as writable as the options say.
-fn is_mounted(mons: &str, source: &Path, dir: &Path, options: &MountOptions) -> bool {
-    let Ok(Some(entry)) = MountEntry::at(dir) else { return false };
-    let has_source =
-        entry.source.strip_prefix(mons).and_then(|rest| rest.strip_prefix(':')).map(Path::new) == Some(source);
-    let is_read_only = |found: StatVfs| found.f_flag.contains(StatVfsMountFlags::RDONLY);
-    entry.is_pando() && has_source && rustix::fs::statvfs(dir).map(is_read_only) == Ok(options.read_only)
 }
 
 fn remount(dir: &Path, options: &MountOptions) -> Result<(), Failure> {
@@ -129,13 +129,19 @@ fn notify_service_manager() -> std::io::Result<()> {
 pub async fn unmount(mount: Mount, interrupts: &mut Interrupts) -> std::io::Result<()> {
     let giving_up = async {
         if tokio::time::timeout(UNMOUNT_NOTICE_DELAY, interrupts.next()).await.is_err() {
-            eprintln!("pando: the unmount waits for open files or for the cluster: another Ctrl-C ends the wait");
+            pando_rpc::complain!(
+                "pando: the unmount waits for open files or for the cluster: another Ctrl-C ends the wait"
+            );
             interrupts.next().await;
         }
     };
+    let mount_point = mount.mount_point();
     tokio::select! {
         ended = mount.unmount() => ended,
-        () = giving_up => Err(std::io::Error::other("the unmount was interrupted: unsynced changes may be lost")),
+        () = giving_up => {
+            mount_point.abort().await;
+            Err(std::io::Error::other("the unmount was interrupted: unsynced changes may be lost"))
+        }
     }
 }
 
@@ -167,7 +173,7 @@ fn start_in_background(args: &MountArgs) -> Result<(), Failure> {
     }
     if !line.is_empty() {
         if args.log_file().is_none() && !Path::new(SYSLOG_PATH).exists() {
-            eprintln!(
+            pando_rpc::complain!(
                 "pando: this machine has no {SYSLOG_PATH}, so the log of the mount is lost: add `-o log_file=PATH`"
             );
         }
@@ -179,6 +185,6 @@ fn start_in_background(args: &MountArgs) -> Result<(), Failure> {
         stderr.read_to_string(&mut text).map_err(local)?;
     }
     // The other process has formatted the message.
-    eprint!("{text}");
+    pando_rpc::complain!("{}", text.trim_end());
     Err(Failure::Printed(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
 }

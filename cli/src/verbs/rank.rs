@@ -47,7 +47,7 @@ async fn drain(session: &Session, rank: u32, draining: bool) -> Result<Epoch, Fa
             .then(|| format!("{} was not being drained: nothing has changed", Rank(rank))),
     };
     if let Some(warning) = warning {
-        eprintln!("pando: warning: {warning}");
+        pando_rpc::complain!("pando: warning: {warning}");
     }
     Ok(epoch)
 }

@@ -53,7 +53,9 @@ async fn wait_for_end(session: &Session) -> Result<ScrubReport, Failure> {
             return Ok(report);
         }
         if status.pgs_down > 0 && warned.replace(status.pgs_down) != Some(status.pgs_down) && !session.json {
-            bar.suspend(|| eprintln!("pando: the scrub waits for {} placement groups that are down", status.pgs_down));
+            bar.suspend(|| {
+                pando_rpc::complain!("pando: the scrub waits for {} placement groups that are down", status.pgs_down)
+            });
         }
         bar.set_length(report.pgs.into());
         bar.set_position(report.scrubbed_pgs.into());

@@ -57,7 +57,7 @@ fn issue_all(
 
 pub fn print(credentials: &[Issued], json: bool) -> Result<(), Failure> {
     let mut rows = Vec::new();
-    for Issued { path, identity: Identity { name, serial, expires } } in credentials {
+    for Issued { path, identity: Identity { name, serial, expires, .. } } in credentials {
         let file = output::shown(path.as_os_str().as_encoded_bytes());
         if json {
             output::line(json!({"name": name, "serial": serial, "expires": expires, "file": file}).to_string())?;

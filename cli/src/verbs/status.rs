@@ -21,7 +21,7 @@ use crate::verbs::{health, scrub};
 pub async fn run(session: &Session) -> Result<(), Failure> {
     let mut status = session.admin()?.status().await?;
     if let Some(own) = session.net()?.identity() {
-        status.warnings.extend(pando_rpc::tls::expiry_warning(&own.name, own.expires));
+        status.warnings.extend(pando_rpc::tls::expiry_warning(&own.name, own.due, own.expires));
     }
     if session.json { json_line(&status) } else { text(session, &status) }
 }

@@ -132,7 +132,7 @@ async fn is_off(admin: &AdminClient) -> Result<bool, Failure> {
 }
 
 fn warn(text: &str) {
-    eprintln!("pando: warning: {text}");
+    pando_rpc::complain!("pando: warning: {text}");
 }
 
 fn done(session: &Session, subtree: SubtreeId, epoch: Epoch) -> Result<(), Failure> {

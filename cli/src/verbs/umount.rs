@@ -13,6 +13,10 @@ use crate::args::UmountArgs;
 use crate::failure::Failure;
 
 pub fn run(args: &UmountArgs) -> Result<(), Failure> {
+    if args.if_dead {
+        let is_dead = check_is_pando(&args.dir).is_ok() && MountEntry::is_dead(&args.dir);
+        return if is_dead { detach(&UmountArgs { lazy: true, ..args.clone() }) } else { Ok(()) };
+    }
     check_is_pando(&args.dir)?;
     let dir = args.dir.display();
     let synced = if args.force { Ok(()) } else { sync(&args.dir) };

@@ -70,10 +70,10 @@ pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
     if let (Some(mount), Some(dir)) = (mounted, &args.mount)
         && let Err(error) = mount::unmount(mount, &mut interrupts).await
     {
-        eprintln!("pando: {}: {error}", dir.display());
+        pando_rpc::complain!("pando: {}: {error}", dir.display());
     }
     if !json {
-        eprintln!("pando: stopping; {}", what_stays(&args));
+        pando_rpc::complain!("pando: stopping; {}", what_stays(&args));
     }
     let stopping = pando_rpc::Shutdown::default();
     stopping.stop();
@@ -126,7 +126,7 @@ async fn watch(cluster: &LocalCluster) {
         for daemon in cluster.dead_daemons() {
             let daemon = cluster.name_in_status(&daemon);
             if told.insert(daemon.clone()) {
-                eprintln!(
+                pando_rpc::complain!(
                     "pando: {daemon} has ended by itself; its log and `pando status` say why, a new start of `pando up` starts it again"
                 );
             }

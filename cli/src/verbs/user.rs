@@ -8,14 +8,15 @@
 //! `pando user revoke`. JSON: `map_epoch`.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
+use pando_client::Client;
 use pando_cluster_map::ClusterMap;
 use pando_proto::access::{ANONYMOUS, Role};
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mon::{self, RevokeRequest};
 use pando_proto::rights::{Right, Squash, User};
-use pando_proto::{Epoch, Errno, Error, Reason, SubtreeId};
+use pando_proto::{Epoch, Errno, Error, Ino, Reason, SubtreeId};
 use pando_rpc::tls::Authority;
 use serde_json::{Map, Value, json};
 
@@ -97,31 +98,67 @@ async fn rights_of(
         }
         rights.push(right.to(ROOT_SUBTREE));
     }
+    let mut directories = Vec::new();
     for path in &args.paths {
-        check_directory(session, path).await?;
+        directories.push(check_directory(session, path).await?);
     }
-    for path in &args.paths {
+    for (path, directory) in args.paths.iter().zip(directories) {
         let subtree = match subtrees::resolve(session, &SubtreeName::Path(path.clone())).await {
             Ok(subtree) => subtree,
             Err(_) => subtrees::split(session, path).await?.0,
         };
+        // A user may have put a symlink into the path since the check.
+        let map = session.mon()?.get_map(Epoch(0)).await?;
+        if map.subtrees.get(&subtree).is_none_or(|found| found.root != directory) {
+            return Err(Failure::from(replaced()).at(path));
+        }
         let kept = right_before(subtree).filter(|_| !args.rw && !args.ro);
         rights.push(kept.unwrap_or(right).to(subtree));
     }
     Ok(rights)
 }
 
-async fn check_directory(session: &Session, path: &Path) -> Result<(), Failure> {
+/// Returns the inode of the directory for a right.
+async fn check_directory(session: &Session, path: &Path) -> Result<Ino, Failure> {
     let client = session.client().await?;
-    let checked = match client.metadata(path).await {
-        Ok(found) if found.is_dir() => Ok(()),
-        Ok(_) => Err(Error::explained(Errno::ENOTDIR, "is no directory: name the one around it".to_owned()).into()),
-        Err(error) if error.errno() == Errno::ENOENT => {
-            Err(Error::explained(Errno::ENOENT, "does not exist: create it with `pando mkdir`".to_owned()).into())
+    let checked = walk_without_links(&client, path).await;
+    finish(client, Ok(())).await?;
+    checked.map_err(|failure| failure.at(path))
+}
+
+/// Follows no symlink, because a user who may write there could point it to the directory of another user.
+async fn walk_without_links(client: &Client, path: &Path) -> Result<Ino, Failure> {
+    let refuse = |errno, text: &str| Failure::from(Error::explained(errno, text.to_owned()));
+    let mut walked = PathBuf::from("/");
+    let mut inodes = vec![Ino::ROOT];
+    for component in path.components() {
+        if component == Component::ParentDir && walked.pop() {
+            inodes.pop();
         }
-        Err(error) => Err(Failure::from(error)),
-    };
-    finish(client, checked.map_err(|failure| failure.at(path))).await
+        let Component::Normal(name) = component else { continue };
+        walked.push(name);
+        let found = client.symlink_metadata(&walked).await.map_err(|error| match error.errno() {
+            Errno::ENOENT => refuse(Errno::ENOENT, "does not exist: create it with `pando mkdir`"),
+            _ => error.into(),
+        })?;
+        if found.is_symlink() {
+            let link = output::shown(walked.as_os_str().as_encoded_bytes());
+            let text = format!("{link} is a symlink, which a user may have made: name the directory itself");
+            return Err(refuse(Errno::ELOOP, &text));
+        }
+        if !found.is_dir() {
+            return Err(refuse(Errno::ENOTDIR, "is no directory: name the one around it"));
+        }
+        if inodes.last() != Some(&Ino(found.as_proto().parent)) {
+            return Err(replaced().into());
+        }
+        inodes.push(Ino(found.ino()));
+    }
+    Ok(inodes.pop().unwrap_or(Ino::ROOT))
+}
+
+fn replaced() -> Error {
+    Error::explained(Errno::ESTALE, "was replaced just now: check it, and try again".to_owned())
 }
 
 async fn withdraw(session: &Session, name: String, places: &[SubtreeName]) -> Result<(), Failure> {

@@ -1,6 +1,6 @@
 //! `pando xattr`: extended attributes. JSON: `name`, and `value` for `get`.
 
-use std::io::{Read as _, Write as _};
+use std::io::{IsTerminal as _, Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
@@ -46,7 +46,8 @@ fn print_value(name: &[u8], value: &[u8], raw: bool, json: bool) -> Result<(), F
         output::put_name(&mut fields, "value", value);
         return output::object(fields);
     }
-    if raw {
+    // Whoever may write a file chooses its values.
+    if raw && !std::io::stdout().is_terminal() {
         return std::io::stdout().lock().write_all(value).map_err(|error| Failure::output(&error));
     }
     output::line(output::shown(value))

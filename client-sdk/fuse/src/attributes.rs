@@ -9,8 +9,9 @@ use rustix::fs::XattrFlags;
 use rustix::thread::CapabilitySet;
 
 use crate::Result;
-use crate::call::{Call, Rights, as_user, is_squashed};
+use crate::call::{Call, Rights, as_user, is_squashed, may_write, outlast_program};
 use crate::convert::{self, errno};
+use crate::mount_table::{RIGHT_ATTRIBUTE, SOURCE_ATTRIBUTE};
 
 impl Call {
     /// Converts attributes, and returns the time for which the kernel may keep them.
@@ -60,7 +61,8 @@ impl Call {
         changes.uid = changes.uid.map(|uid| options.uids.to_cluster(uid));
         changes.gid = changes.gid.map(|gid| options.gids.to_cluster(gid));
         let attempt = async |rights| {
-            cache.inode(self.ino, self.caller(&cache, rights)).set_attributes(changes, is_open).await.map_err(errno)
+            let inode = cache.inode(self.ino, self.caller(&cache, rights));
+            outlast_program(|| inode.set_attributes(changes, is_open)).await
         };
         let mut outcome = attempt(Rights::to_create(changes.mode.unwrap_or(0))).await;
         if matches!(outcome, Err(Errno::EACCES | Errno::EPERM)) {
@@ -135,6 +137,14 @@ impl Call {
     }
 
     pub async fn getxattr(self, name: Vec<u8>) -> Result<Bytes> {
+        if self.mount.kernel.to_kernel(self.ino) == INodeNo::ROOT {
+            if name == SOURCE_ATTRIBUTE.as_bytes() {
+                return Ok(self.mount.source.clone().into());
+            }
+            if name == RIGHT_ATTRIBUTE.as_bytes() {
+                return Ok(if may_write(self.mount.connection.last_cache().client()) { "rw" } else { "ro" }.into());
+            }
+        }
         let cache = self.mount.connection.cache().await;
         check_supported(&name)?;
         // The cluster hides these attributes instead of refusing the call.

@@ -1,15 +1,18 @@
 //! One request of the kernel, and the user on whose behalf it runs (R62).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use fuser::{Owner, Request, RequestId};
-use pando_client::{Cache, Caller, Metadata};
+use pando_client::{Cache, Caller, Client, Metadata};
 use pando_cluster_map::Feature;
 
+use crate::locks::RELEASE_TIME;
 use crate::mounted::Mounted;
 
 /// The user and the group of a request whose caller the kernel hides.
 const NOBODY: u32 = 65534;
+const PROGRAM_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// One request. The modules `names`, `directory`, `attributes`, `data` and `locks` have its methods.
 pub struct Call {
@@ -65,6 +68,26 @@ pub(crate) use as_user;
 /// Returns true if the session may not act as root (R75).
 pub fn is_squashed(cache: &Cache) -> bool {
     cache.client().mon().is_some_and(|mon| !mon.squash().allows_uid(0))
+}
+
+/// Returns false if the user of a session has no right to write anywhere.
+pub fn may_write(client: &Client) -> bool {
+    client.mon().is_none_or(|mon| !mon.is_read_only())
+}
+
+/// Runs a change of a file, and repeats it for a moment after ETXTBSY. A program on another mount may have ended already:
+/// its kernel reports that late (R89).
+pub async fn outlast_program<T, F: Future<Output = pando_client::Result<T>>>(
+    change: impl Fn() -> F,
+) -> crate::Result<T> {
+    let mut waited = Duration::ZERO;
+    loop {
+        match change().await.map_err(crate::convert::errno) {
+            Err(fuser::Errno::ETXTBSY) if waited < RELEASE_TIME => tokio::time::sleep(PROGRAM_RETRY_DELAY).await,
+            outcome => return outcome,
+        }
+        waited += PROGRAM_RETRY_DELAY;
+    }
 }
 
 impl Call {

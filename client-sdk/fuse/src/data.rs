@@ -8,7 +8,8 @@ use pando_client::{AttributeChanges, CachedFile, Covered, Metadata};
 use rustix::fs::{FallocateFlags, OFlags};
 
 use crate::Result;
-use crate::call::{Call, Rights, is_squashed};
+use crate::appends::Piece;
+use crate::call::{Call, Rights, is_squashed, outlast_program};
 use crate::convert::{self, errno};
 use crate::files::{MountedFile, OpenMode};
 
@@ -20,6 +21,8 @@ const MIN_HOLE_BYTES: u64 = 4096;
 /// Values of `whence` in lseek(2).
 const SEEK_DATA: i32 = 3;
 const SEEK_HOLE: i32 = 4;
+/// The flag `__FMODE_EXEC`, which the kernel adds to the open of execve(2).
+const OPEN_TO_EXECUTE: i32 = 0x20;
 
 /// Answer to an open.
 pub struct Opened {
@@ -41,13 +44,14 @@ impl Call {
         OpenMode {
             is_direct,
             only_reads: !convert::writes(flags) && !convert::flags(flags).intersects(OFlags::DIRECT | OFlags::TRUNC),
+            writes: convert::writes(flags),
             uses_pages: convert::reads(flags) || !is_direct,
             is_flushed: convert::writes(flags) || self.mount.locks.get(ino).is_some(),
         }
     }
 
-    /// Registers an open file. `found` has its attributes if it uses pages.
-    pub fn opened(&self, file: CachedFile, mode: OpenMode, found: Option<&Covered<Metadata>>) -> Opened {
+    /// Registers an open file. `found` has its attributes if it uses pages. `size` is its size, as far as it is known.
+    pub fn opened(&self, file: CachedFile, mode: OpenMode, found: Option<&Covered<Metadata>>, size: u64) -> Opened {
         let kernel = &self.mount.kernel;
         // Without waiting requests, this is the session thread, so no further one begins.
         let may_store = mode.only_reads && self.mount.waiting.lock().is_empty();
@@ -61,7 +65,7 @@ impl Call {
         answer.set(FopenFlags::FOPEN_KEEP_CACHE, found.is_none_or(open_pages));
         answer.set(FopenFlags::FOPEN_DIRECT_IO, mode.is_direct);
         answer.set(FopenFlags::FOPEN_NOFLUSH, !mode.is_flushed);
-        Opened { handle: self.mount.files.add(MountedFile::new(file, mode)), flags: answer }
+        Opened { handle: self.mount.files.add(MountedFile::new(file, mode, size)), flags: answer }
     }
 
     pub async fn open(self, flags: OpenFlags) -> Result<Opened> {
@@ -70,14 +74,22 @@ impl Call {
         let (rights, mask) =
             if is_squashed(&cache) { (Rights::Groups, convert::access_mask(flags)) } else { (Rights::Ids, 0) };
         let inode = cache.inode(self.ino, self.caller(&cache, rights));
-        let file = inode.open(convert::writes(flags), mask).await.map_err(errno)?;
+        let mut file = outlast_program(|| inode.open(convert::writes(flags), mask)).await?;
+        if flags.0 & OPEN_TO_EXECUTE != 0 {
+            file.mark_running().await;
+        }
         let mode = self.open_mode(self.ino, flags);
         let found = if mode.uses_pages { Some(inode.metadata().await.map_err(errno)?) } else { None };
         if mode.uses_pages {
             // The caller may find all pages, and make no further request.
             self.mount.kernel.readers.note(self.ino, self.pid);
         }
-        Ok(self.opened(file, mode, found.as_ref()))
+        let size = match (&found, file.last_uncached_metadata()) {
+            (Some(found), _) => found.value.len(),
+            (None, Some(found)) => found.len(),
+            (None, None) => inode.metadata().await.map_err(errno)?.value.len(),
+        };
+        Ok(self.opened(file, mode, found.as_ref(), size))
     }
 
     /// Returns an open file, and the file of the present session behind it.
@@ -90,7 +102,11 @@ impl Call {
     /// Handles a close(2).
     pub async fn flush(self, handle: FileHandle, owner: LockOwner) -> Result<()> {
         // The data come first, because the next holder of a lock relies on them.
-        let flushed = self.mount.files.get(handle).ok_or(Errno::EBADF)?.flush();
+        let open = self.mount.files.get(handle).ok_or(Errno::EBADF)?;
+        let mut flushed = open.appends.finish(&open.last_file()).await.and(open.flush());
+        if flushed.is_ok() && open.mode.writes && self.mount.options.syncs_at_close {
+            flushed = Box::pin(async { open.file(&self.mount.connection).await?.sync().await.map_err(errno) }).await;
+        }
         self.release_locks(move |held| held.owner == owner && !held.is_flock).await;
         self.announce_close(handle).await;
         flushed
@@ -137,23 +153,28 @@ impl Call {
         let open = self.mount.files.get(handle).ok_or(Errno::EBADF)?;
         // Pages of a mapped file have a place, whatever the flags of the open file are.
         let is_page = kind.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let appends = !is_page && convert::flags(flags).contains(OFlags::APPEND);
+        let has_append_flag = !is_page && convert::flags(flags).contains(OFlags::APPEND);
         // The kernel sends the parts of a large asynchronous append at the same time. Nothing may wait before this lock.
-        let _in_order = if appends { Some(open.appending.lock().await) } else { None };
+        let _in_order = if has_append_flag { Some(open.appends.order.lock().await) } else { None };
         let file = open.file(&self.mount.connection).await?;
         let is_direct = !is_page && open.mode.is_direct;
         let end = offset + data.len() as u64;
-        let writing = file.write((!appends).then_some(offset), data);
+        let writing = async {
+            if is_page {
+                return file.write(Some(offset), data).await.map_err(errno);
+            }
+            self.write_piece(&open, &file, Piece { offset, data, flags: convert::flags(flags) }).await
+        };
         // Only writes that bypass the pages name an owner. Others may hold the lock of a page, also with `O_DIRECT`.
         if kind.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
-            self.mount.kernel.write_past_pages(self.ino, writing).await.map_err(errno)?;
+            self.mount.kernel.write_past_pages(self.ino, writing).await?;
             self.mount.kernel.pages(|pages| pages.answer_direct_write(self.ino, end, self.pid));
         } else {
             self.mount.kernel.pages(|pages| {
                 pages.note_fill(self.ino);
                 pages.raise_size(self.ino, end);
             });
-            writing.await.map_err(errno)?;
+            writing.await?;
         }
         // The cluster knows only the user who has opened the file, and not the groups.
         if kind.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
@@ -162,7 +183,8 @@ impl Call {
             Box::pin(self.allocate(&file, &found, 0)).await?;
         }
         // The kernel sends an fsync only for writes through its pages.
-        if is_direct && convert::flags(flags).intersects(OFlags::SYNC | OFlags::DSYNC) {
+        if is_direct && convert::flags(flags).intersects(OFlags::SYNC | OFlags::DSYNC) && !open.appends.awaits_pieces()
+        {
             return Box::pin(self.fsync(handle)).await;
         }
         Ok(())
@@ -183,7 +205,9 @@ impl Call {
     }
 
     pub async fn fsync(self, handle: FileHandle) -> Result<()> {
-        self.file(handle).await?.1.sync().await.map_err(errno)
+        let (open, file) = self.file(handle).await?;
+        open.appends.finish(&file).await?;
+        file.sync().await.map_err(errno)
     }
 
     /// Waits until all changes of the mount are durable.

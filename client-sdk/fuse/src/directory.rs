@@ -12,7 +12,7 @@ use crate::Result;
 use crate::call::{Call, is_squashed};
 use crate::convert::{ABSENT, GENERATION, errno};
 use crate::data::Opened;
-use crate::listing::{ListedEntry, Listing};
+use crate::listing::{ListedEntry, Listing, Source};
 use crate::names::Entry;
 
 /// The bit for reads in the mask of access(2).
@@ -131,14 +131,15 @@ impl Call {
             let parent = found.as_ref().map_or(listing.parent, |found| found.value.as_proto().parent);
             *listing = Listing::new(is_cached, parent, version);
         }
-        while listing.lacks_entries(offset) {
-            let (entries, is_last) = match dir.read_dir(listing.last_name()).await.map_err(errno) {
+        let dir = &dir;
+        let read = |after: Vec<u8>| async move {
+            match dir.read_dir(&after).await.map_err(errno) {
                 // The directory was removed while it was open. It has no entries.
-                Err(Errno::ESTALE | Errno::ENOENT) => (Vec::new(), true),
-                page => page?,
-            };
-            listing.add_page(&entries, is_last, &self.mount.hasher);
-        }
+                Err(Errno::ESTALE | Errno::ENOENT) => Ok((Vec::new(), true)),
+                page => page,
+            }
+        };
+        listing.seek(offset, &Source { dir: self.ino, recent: &self.mount.recent_pages, read }).await?;
         if is_cached && !cache.still_covers(found.and_then(|found| found.coverage)) {
             self.mount.kernel.pages(|pages| pages.bypass(self.ino));
             self.mount.kernel.invalidate_attributes(self.ino);

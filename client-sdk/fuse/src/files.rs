@@ -9,6 +9,7 @@ use pando_client::CachedFile;
 use parking_lot::Mutex;
 
 use crate::Result;
+use crate::appends::Appends;
 use crate::connection::Connection;
 use crate::convert::errno;
 
@@ -48,6 +49,8 @@ pub struct OpenMode {
     pub is_direct: bool,
     /// The file is opened in order to read it through the pages.
     pub only_reads: bool,
+    /// The file is opened for writes.
+    pub writes: bool,
     /// The open can fill pages: by reads, writes or a mapping.
     pub uses_pages: bool,
     /// The kernel reports each close(2).
@@ -62,18 +65,12 @@ pub struct MountedFile {
     file: Mutex<Arc<CachedFile>>,
     /// A program may rely on locks that it has taken through this file.
     has_locks: AtomicBool,
-    /// An append holds this lock, which is given out in the order of the requests.
-    pub appending: tokio::sync::Mutex<()>,
+    pub appends: Appends,
 }
 
 impl MountedFile {
-    pub fn new(file: CachedFile, mode: OpenMode) -> Self {
-        Self {
-            mode,
-            file: Mutex::new(Arc::new(file)),
-            has_locks: false.into(),
-            appending: tokio::sync::Mutex::default(),
-        }
+    pub fn new(file: CachedFile, mode: OpenMode, size: u64) -> Self {
+        Self { mode, file: Mutex::new(Arc::new(file)), has_locks: false.into(), appends: Appends::new(size) }
     }
 
     pub fn set_has_locks(&self, has_locks: bool) {

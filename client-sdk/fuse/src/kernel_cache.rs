@@ -196,7 +196,7 @@ impl KernelCache {
     }
 
     /// Removes the pages of a file, and raises its size. The only way to do that is to store its last byte.
-    async fn drop_and_grow(self: &Arc<Self>, cache: &Cache, found: &Metadata, file: Option<&CachedFile>) {
+    pub async fn drop_and_grow(self: &Arc<Self>, cache: &Cache, found: &Metadata, file: Option<&CachedFile>) {
         let ino = found.ino();
         let size = found.len();
         let version = found.version();

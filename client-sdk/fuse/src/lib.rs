@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `mount.rs`, `options.rs` | [`Mount`]: start and end of a mount; its options |
 //! | `mount_table.rs` | [`MountEntry`]: the mounts of this machine |
+//! | `mount_point.rs` | [`MountPoint`]: the unmount; the guard of the directory below a mount |
 //! | `filesystem.rs` | the requests of the kernel, and their replies |
 //! | `serve.rs` | the run of one request: its thread, its log, its end by a deadline or a signal |
 //! | `spin.rs` | the wait for the next request of a busy program |
 //! | `names.rs`, `directory.rs`, `attributes.rs`, `data.rs`, `locks.rs` | the work of the requests |
+//! | `appends.rs`, `write_call.rs` | appends that the kernel splits or does not mark; the system call behind them (R90) |
 //! | `call.rs`, `caller.rs` | the user of a request; its process, as `/proc` describes it |
 //! | `mounted.rs` | the state that all requests share |
 //! | `kernel_cache.rs`, `name_table.rs`, `pages.rs` | names, attributes and pages that the kernel keeps (R43, R44) |
@@ -21,6 +23,7 @@
 //! This crate is internal to Pando: its interface may change in any release.
 #![forbid(unsafe_code)]
 
+mod appends;
 mod attributes;
 mod call;
 mod caller;
@@ -36,6 +39,7 @@ mod lock_table;
 mod locks;
 mod metrics;
 mod mount;
+mod mount_point;
 mod mount_table;
 mod mounted;
 mod name_table;
@@ -45,8 +49,10 @@ mod pages;
 mod readers;
 mod serve;
 mod spin;
+mod write_call;
 
 pub use mount::{Mount, MountError};
+pub use mount_point::MountPoint;
 pub use mount_table::MountEntry;
 pub use options::{IdMap, MountOptions};
 

@@ -1,24 +1,112 @@
-//! Open directories, with positions that stay valid while the directory changes.
+//! Open directories, with positions that are valid for each open on each mount, also while the directory changes (R91).
 //!
-//! The kernel may keep the listing of a small directory in its pages, for all who open the directory (R44). So the
-//! position of such an entry is a hash of its name. A large directory is listed in the order of its names, page by page,
-//! and its positions count the entries of one open.
+//! The kernel may keep the listing of a small directory in its pages, for all who open the directory (R44). Such a listing
+//! has the order of the hashes of its names, and the position of an entry is its hash.
+//!
+//! Other directories are listed in the order of their names, page by page. The position of such an entry is the hash of
+//! the next name, because a program that removes what it has listed leaves that name alone.
 
-use std::hash::{BuildHasher as _, RandomState};
+use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 
 use fuser::{FileType, INodeNo};
 use pando_client::{DirEntry, FileKind};
+use pando_proto::MAX_NAME_BYTES;
 use tokio::sync::Mutex;
 
+use crate::Result;
 use crate::convert::file_type;
 use crate::kernel_cache::KernelCache;
 
 /// Number of the positions for `.` and `..`, which come before the entries.
 const DOTS: u64 = 2;
+/// The bit of the positions in the order of the names.
+const BY_NAME: u64 = 1 << 62;
+/// The position of the last entry in that order. No hash is 0.
+const END: u64 = BY_NAME;
+/// Pages that the mount remembers after their opens.
+const MAX_RECENT_PAGES: usize = 64;
 
 /// An open directory.
 pub type MountedDirectory = Mutex<Listing>;
+
+/// Entries that one request has brought.
+struct Page {
+    dir: u64,
+    /// The names of the entries, one after the other.
+    names: Vec<u8>,
+    entries: Vec<KnownEntry>,
+}
+
+struct KnownEntry {
+    hash: u64,
+    name: Range<usize>,
+    ino: u64,
+    kind: FileKind,
+}
+
+impl Page {
+    fn new(dir: u64, found: &[DirEntry]) -> Self {
+        let mut names = Vec::new();
+        let entries = found.iter().map(|entry| {
+            let start = names.len();
+            names.extend_from_slice(entry.name());
+            let hash = (xxhash_rust::xxh3::xxh3_64_with_seed(entry.name(), dir) >> 2).max(DOTS + 1);
+            KnownEntry { hash, name: start..names.len(), ino: entry.ino(), kind: entry.kind() }
+        });
+        let entries = entries.collect();
+        Self { dir, names, entries }
+    }
+
+    fn name(&self, entry: &KnownEntry) -> &[u8] {
+        &self.names[entry.name.clone()]
+    }
+
+    fn last_name(&self) -> &[u8] {
+        self.entries.last().map_or(&[], |last| self.name(last))
+    }
+
+    fn find(&self, hash: u64) -> Option<usize> {
+        self.entries.iter().position(|entry| entry.hash == hash)
+    }
+}
+
+/// The pages that were read last. An NFS server opens a directory anew for each reply.
+#[derive(Default)]
+pub struct RecentPages(parking_lot::Mutex<VecDeque<Arc<Page>>>);
+
+impl RecentPages {
+    fn add(&self, page: &Arc<Page>) {
+        let mut pages = self.0.lock();
+        pages.truncate(MAX_RECENT_PAGES - 1);
+        pages.push_front(Arc::clone(page));
+    }
+
+    /// Returns the name with a hash, or else a name near which the directory was listed last.
+    fn find(&self, dir: u64, hash: u64) -> Result<Vec<u8>, Vec<u8>> {
+        let pages = self.0.lock();
+        let mut of_dir = pages.iter().filter(|page| page.dir == dir);
+        let found = of_dir.clone().find_map(|page| Some(page.name(&page.entries[page.find(hash)?]).to_vec()));
+        found.ok_or_else(|| of_dir.next().map(|page| page.last_name().to_vec()).unwrap_or_default())
+    }
+}
+
+/// Returns the text after which a listing begins with this name, or with the next one if it is gone.
+fn just_before(mut name: Vec<u8>) -> Vec<u8> {
+    // No name contains the byte 0.
+    name.last_mut().into_iter().for_each(|last| *last = last.saturating_sub(1));
+    name.resize(MAX_NAME_BYTES, u8::MAX);
+    name
+}
+
+/// The source of the pages of a directory.
+pub struct Source<'s, F> {
+    pub dir: u64,
+    pub recent: &'s RecentPages,
+    /// Returns the entries after a name, and whether they are the last ones.
+    pub read: F,
+}
 
 /// The entries that an open directory has read. The kernel continues a listing after a position, and sometimes asks for
 /// entries again. A read from the beginning lists the directory anew.
@@ -30,17 +118,14 @@ pub struct Listing {
     pub parent: u64,
     /// The version of the directory when such a listing began.
     pub version: u64,
-    /// The names of all known entries, one after the other.
-    names: Vec<u8>,
-    entries: Vec<KnownEntry>,
+    /// Consecutive pages, in the order of the names.
+    pages: Vec<Arc<Page>>,
+    /// No page follows.
     is_complete: bool,
-}
-
-struct KnownEntry {
-    position: u64,
-    name: Range<usize>,
-    ino: u64,
-    kind: FileKind,
+    /// The page and the place of all entries of the directory, if they are listed in the order of their hashes.
+    by_hash: Option<Vec<(usize, usize)>>,
+    /// The page and the place of the first entry of the next reply, in the order of the names.
+    next: (usize, usize),
 }
 
 /// An entry for a reply. The inode has the number of the cluster.
@@ -56,40 +141,123 @@ impl Listing {
         Self { is_cached, parent, version, ..Self::default() }
     }
 
-    /// Returns true if further entries have to be read for a reply after the position `offset`.
-    pub fn lacks_entries(&self, offset: u64) -> bool {
-        !self.is_complete && (self.is_cached || self.entries.len() as u64 <= offset.saturating_sub(DOTS))
+    fn forget_pages(&mut self) {
+        *self = Self::new(self.is_cached, self.parent, self.version);
     }
 
-    /// Returns the name after which the next page begins.
-    pub fn last_name(&self) -> &[u8] {
-        &self.names[self.entries.last().map_or(0..0, |last| last.name.clone())]
-    }
-
-    pub fn add_page(&mut self, entries: &[DirEntry], is_last: bool, hasher: &RandomState) {
-        for entry in entries {
-            let index = if self.is_cached { hasher.hash_one(entry.name()) >> 2 } else { self.entries.len() as u64 };
-            let name = self.names.len()..self.names.len() + entry.name().len();
-            self.names.extend_from_slice(entry.name());
-            self.entries.push(KnownEntry { position: DOTS + 1 + index, name, ino: entry.ino(), kind: entry.kind() });
+    /// Reads pages until the entries after the position `offset` begin to be known.
+    pub async fn seek<F, R>(&mut self, offset: u64, source: &Source<'_, F>) -> Result<()>
+    where
+        F: Fn(Vec<u8>) -> R,
+        R: Future<Output = Result<(Vec<DirEntry>, bool)>>,
+    {
+        // The position decides about the order, because the directory may have been smaller or larger at its time.
+        let is_by_hash = if offset <= DOTS { self.is_cached } else { offset & BY_NAME == 0 };
+        if is_by_hash {
+            if self.by_hash.is_none() {
+                self.forget_pages();
+                while !self.is_complete {
+                    self.read_page(source, Vec::new()).await?;
+                }
+                let mut places: Vec<_> = self.places_from((0, 0)).collect();
+                places.sort_unstable_by_key(|place| self.entry(*place).hash);
+                self.by_hash = Some(places);
+            }
+            return Ok(());
         }
+        self.by_hash = None;
+        if offset <= DOTS || offset == END {
+            self.forget_pages();
+            self.is_complete = offset == END;
+        } else if !self.move_to(offset & !BY_NAME) {
+            self.search(offset & !BY_NAME, source).await?;
+        }
+        // The position of an entry needs the next one.
+        while !self.is_complete && self.places_from(self.next).nth(1).is_none() {
+            self.read_page(source, Vec::new()).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the entry with this hash the next one, if a page has it.
+    fn move_to(&mut self, hash: u64) -> bool {
+        let found = self.pages.iter().enumerate().rev().find_map(|(index, page)| Some((index, page.find(hash)?)));
+        found.inspect(|place| self.next = *place).is_some()
+    }
+
+    /// Finds a position that another open has given out. If the name is gone and nothing remembers it, the listing begins
+    /// again: it may then repeat names, but misses none.
+    async fn search<F, R>(&mut self, hash: u64, source: &Source<'_, F>) -> Result<()>
+    where
+        F: Fn(Vec<u8>) -> R,
+        R: Future<Output = Result<(Vec<DirEntry>, bool)>>,
+    {
+        self.forget_pages();
+        let hint = match source.recent.find(source.dir, hash) {
+            Ok(name) => return self.read_page(source, just_before(name)).await,
+            Err(hint) => hint,
+        };
+        for start in [hint, Vec::new()] {
+            while !self.is_complete {
+                self.read_page(source, start.clone()).await?;
+                self.pages.drain(..self.pages.len().saturating_sub(1));
+                if self.move_to(hash) {
+                    return Ok(());
+                }
+            }
+            self.forget_pages();
+        }
+        Ok(())
+    }
+
+    /// Reads the next page. Without pages, that is the one after `start`.
+    async fn read_page<F, R>(&mut self, source: &Source<'_, F>, start: Vec<u8>) -> Result<()>
+    where
+        F: Fn(Vec<u8>) -> R,
+        R: Future<Output = Result<(Vec<DirEntry>, bool)>>,
+    {
+        let is_first = self.pages.is_empty() && start.is_empty();
+        let (entries, is_last) =
+            (source.read)(self.pages.last().map_or(start, |page| page.last_name().to_vec())).await?;
+        let page = Arc::new(Page::new(source.dir, &entries));
+        // A small directory is searched quickly, and a walk of a tree would push all other pages out.
+        if !(entries.is_empty() || is_first && is_last) {
+            source.recent.add(&page);
+        }
+        self.pages.push(page);
         self.is_complete = is_last;
-        if self.is_cached && is_last {
-            self.entries.sort_unstable_by_key(|entry| entry.position);
-        }
+        Ok(())
     }
 
-    /// Returns the known entries after the position `offset`. `dir` is the directory itself.
+    fn entry(&self, (page, index): (usize, usize)) -> &KnownEntry {
+        &self.pages[page].entries[index]
+    }
+
+    fn places_from(&self, (first_page, first): (usize, usize)) -> impl Iterator<Item = (usize, usize)> + Clone {
+        let pages = self.pages.iter().enumerate().skip(first_page);
+        pages.flat_map(move |(number, page)| {
+            let skipped = if number == first_page { first } else { 0 };
+            (skipped..page.entries.len()).map(move |index| (number, index))
+        })
+    }
+
+    /// Returns the known entries after the position of the last [`seek`](Self::seek). `dir` is the directory itself.
     pub fn entries_after(&self, kernel: &KernelCache, dir: u64, offset: u64) -> impl Iterator<Item = ListedEntry<'_>> {
         let parent = if kernel.to_kernel(dir) == INodeNo::ROOT || self.parent == 0 { dir } else { self.parent };
         let dot = |ino, position, name| ListedEntry { ino, position, kind: FileType::Directory, name };
         let dots = [dot(dir, 1, &b"."[..]), dot(parent, DOTS, &b".."[..])];
-        let later = self.entries[self.entries.partition_point(|entry| entry.position <= offset)..].iter();
-        let entries = later.map(|entry| ListedEntry {
-            ino: entry.ino,
-            position: entry.position,
-            kind: file_type(entry.kind),
-            name: &self.names[entry.name.clone()],
+
+        let sorted = self.by_hash.as_deref().unwrap_or_default();
+        let later = &sorted[sorted.partition_point(|place| self.entry(*place).hash <= offset)..];
+        let by_hash = later.iter().map(|place| (*place, self.entry(*place).hash));
+
+        let places = self.places_from(self.next).take_while(|_| self.by_hash.is_none());
+        let positions = places.clone().skip(1).map(|next| BY_NAME | self.entry(next).hash);
+        let by_name = places.zip(positions.chain(self.is_complete.then_some(END)));
+
+        let entries = by_hash.chain(by_name).map(|(place, position)| {
+            let entry = self.entry(place);
+            ListedEntry { ino: entry.ino, position, kind: file_type(entry.kind), name: self.pages[place.0].name(entry) }
         });
         dots.into_iter().filter(move |dot| dot.position > offset).chain(entries)
     }

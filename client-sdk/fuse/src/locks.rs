@@ -17,7 +17,7 @@ use crate::lock_table::{FileLocks, Holder};
 pub const LOCK_OF_ANOTHER_OWNER: &str = "a lock of another owner";
 /// Time for which a request waits for the release of a lock whose file may be closed on another mount. close(2) returns
 /// before the kernel reports the end of an open file.
-const RELEASE_TIME: Duration = Duration::from_millis(500);
+pub const RELEASE_TIME: Duration = Duration::from_millis(500);
 /// Bounds of the pause between two attempts of a waiting lock. An unlock on this mount ends the pause.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -66,7 +66,13 @@ impl Call {
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         loop {
             let changed = locks.changed.notified();
-            let Some(conflict) = self.try_lock(&locks, handle, wanted).await? else { return Ok(()) };
+            let Some(conflict) = self.try_lock(&locks, handle, wanted).await? else {
+                if wanted.kind() == LockKind::Write {
+                    // The lock is taken in any case.
+                    let _ = Box::pin(self.update_kernel_size(handle)).await;
+                }
+                return Ok(());
+            };
             if !waits && !conflict.may_end_soon(began) {
                 return Err(Errno::EAGAIN);
             }

@@ -7,14 +7,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
+use fuser::{Config, MountOption, Session, SessionACL};
 use pando_client::{CacheOptions, Client, Error, Metadata, Reason};
 use pando_rpc::HttpPort;
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
+use crate::call::may_write;
 use crate::connection::{Connection, SessionSettings, UNLIMITED};
 use crate::filesystem::MountedFilesystem;
 use crate::kernel_cache::KernelCache;
+use crate::mount_point::{Guard, MountPoint};
 use crate::mount_table::SUBTYPE;
 use crate::mounted::Mounted;
 use crate::options::MountOptions;
@@ -72,7 +75,10 @@ pub enum MountError {
 /// A mounted file system. Dropping it does not end the mount.
 #[derive(Debug)]
 pub struct Mount {
-    unmounter: SessionUnmounter,
+    point: MountPoint,
+    stop_wait: Option<Duration>,
+    /// This signal ends the session, although the kernel still has the file system.
+    abandon: Arc<Notify>,
     ended: JoinHandle<io::Result<()>>,
 }
 
@@ -89,10 +95,14 @@ impl Mount {
         mount_point: &Path,
         options: &MountOptions,
     ) -> Result<Self, MountError> {
-        let path = mount_point.to_owned();
+        let preparing = {
+            let path = mount_point.to_owned();
+            let options = options.clone();
+            move || Ok(check_mount_point(&path).map(|()| guard(&path, &options)))
+        };
         // The mount point may belong to another mount of this runtime.
-        let checked = tokio::task::spawn_blocking(move || Ok(check_mount_point(&path))).await;
-        joined(checked).map_err(|error| mount_error(mount_point, error))??;
+        let _guard =
+            joined(tokio::task::spawn_blocking(preparing).await).map_err(|error| mount_error(mount_point, error))??;
         let http = crate::metrics::bind(options).await.map_err(|error| MountError::Metrics(error.message))?;
         // The rest of the memory is for the tables of the kernel's cache, for buffers, and for the allocator.
         let cache = CacheOptions { bytes: options.cache.bytes / 8 * 5, ..options.cache };
@@ -104,17 +114,20 @@ impl Mount {
         if !root.is_dir() {
             return Err(MountError::NotADirectory(source.to_owned()));
         }
+        let options = &MountOptions { read_only: options.read_only || !may_write(&client), ..options.clone() };
         let kernel = Arc::new(KernelCache::new(root.ino(), (options.cache.bytes / 8) as usize));
         let connection = Connection::start(client, settings, Arc::clone(&kernel) as _).await?;
         let [max, default] =
             REQUEST_TIMEOUT_FILES.map(|file| request_deadline(std::fs::read_to_string(file).ok().as_deref()));
-        let mounted = Mounted::new(options.clone(), connection.clone(), Arc::clone(&kernel), max.min(default));
+        let source = format!("{mons}:{}", source.display());
+        let config = config(options, &source);
+        let mounted = Mounted::new(options.clone(), source, connection.clone(), Arc::clone(&kernel), max.min(default));
         let mounted = Arc::new(mounted);
         let filesystem = MountedFilesystem(Arc::clone(&mounted));
-        let (config, path) = (config(options, mons, source), mount_point.to_owned());
-        let started = tokio::task::spawn_blocking(move || Session::new(filesystem, path, &config));
-        let mut session = match joined(started.await) {
-            Ok(session) => session,
+        let mounting =
+            move || Session::new(filesystem, &place, &config).map(|session| (session, MountPoint::new(place)));
+        let (session, point) = match joined(tokio::task::spawn_blocking(mounting).await) {
+            Ok(started) => started,
             Err(error) => {
                 connection.close().await?;
                 return Err(mount_error(mount_point, error));
@@ -125,18 +138,28 @@ impl Mount {
         if let Some(Ok(device)) = (has_cores && !options.no_spin).then(|| session.as_fd().try_clone_to_owned()) {
             mounted.spinner.get_or_init(|| Spinner::new(device));
         }
-        let unmounter = session.unmount_callable();
+        let abandon = Arc::new(Notify::new());
+        let abandoned = Arc::clone(&abandon);
         let ended = tokio::spawn(async move {
             let names = tokio::spawn(Arc::clone(&kernel).watch_names());
             let pages = tokio::spawn(kernel.watch_pages(connection.clone()));
             let metrics = tokio::spawn(serve_metrics(http, mounted));
-            let served = joined(tokio::task::spawn_blocking(move || session.run()).await);
+            let served = tokio::select! {
+                biased;
+                () = abandoned.notified() => Ok(()),
+                served = tokio::task::spawn_blocking(move || session.run()) => joined(served),
+            };
             names.abort();
             pages.abort();
             metrics.abort();
             connection.close().await.map_err(Error::into_io_with_message).and(served)
         });
-        Ok(Self { unmounter, ended })
+        Ok(Self { point, stop_wait: options.stop_wait, abandon, ended })
+    }
+
+    /// Returns the place of the mount.
+    pub fn mount_point(&self) -> MountPoint {
+        self.point.clone()
     }
 
     /// Waits until the file system is not mounted any more, for example because somebody has called umount(8).
@@ -147,15 +170,43 @@ impl Mount {
         joined((&mut self.ended).await)
     }
 
-    /// Ends the mount, and waits until programs have closed their files, and all changes are durable.
+    /// Ends the mount when programs have left it, or after the option `stop_wait`. Waits until all changes are durable.
     ///
     /// # Errors
-    /// The operating system refuses it.
+    /// The operating system refuses it, or changes were lost.
     pub async fn unmount(mut self) -> io::Result<()> {
-        let mut unmounter = self.unmounter;
-        joined(tokio::task::spawn_blocking(move || unmounter.unmount()).await)?;
-        joined((&mut self.ended).await)
+        let orderly = async {
+            tokio::select! {
+                ended = &mut self.ended => return joined(ended),
+                unmounted = self.point.unmount_when_idle() => unmounted?,
+            }
+            joined((&mut self.ended).await)
+        };
+        if let Ok(ended) = tokio::time::timeout(self.stop_wait.unwrap_or(UNLIMITED), orderly).await {
+            return ended;
+        }
+        tracing::warn!("the mount ends although programs may use it: their calls fail from now on");
+        self.point.abort().await;
+        // A copy of the mount in another namespace would keep the file system alive.
+        self.abandon.notify_one();
+        joined(self.ended.await)
     }
+}
+
+/// Protects the bare directory while the start waits for the cluster, or for good.
+fn guard(dir: &Path, options: &MountOptions) -> Option<Guard> {
+    if !options.keeps_guard {
+        return (!options.wait.is_zero()).then(|| Guard::begin(dir, false).ok()).flatten();
+    }
+    if std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
+        tracing::warn!(?dir, "the mount hides local files, and cannot guard their directories: move them away");
+    }
+    let guard = Guard::begin(dir, true);
+    guard
+        .inspect_err(
+            |error| tracing::warn!(?dir, %error, "programs can write to the bare directory: `chattr +i` fails"),
+        )
+        .ok()
 }
 
 async fn serve_metrics(port: Option<HttpPort>, mounted: Arc<Mounted>) {
@@ -189,12 +240,13 @@ fn joined<T>(outcome: Result<io::Result<T>, tokio::task::JoinError>) -> io::Resu
     outcome.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
-fn config(options: &MountOptions, mons: &str, source: &Path) -> Config {
+fn config(options: &MountOptions, source: &str) -> Config {
     let mut config = Config::default();
     config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
     // fuser passes `MountOption::Subtype` only to fusermount3, and not to mount(2).
     let subtype = MountOption::CUSTOM(format!("subtype={SUBTYPE}"));
-    config.mount_options = vec![MountOption::FSName(format!("{mons}:{}", source.display())), subtype];
+    config.mount_options =
+        vec![MountOption::FSName(options.shown_source.as_deref().unwrap_or(source).to_owned()), subtype];
     // The kernel checks permissions itself, because it walks through cached names without a request (R43).
     config.mount_options.push(MountOption::DefaultPermissions);
     // Only root may mount file systems with setuid programs and devices.

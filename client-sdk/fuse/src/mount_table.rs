@@ -4,20 +4,26 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::path::Path;
 
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::mount::{MountFlags, mount_remount};
 
 use crate::options::MountOptions;
 
 /// The part of the type `fuse.pando` after the dot.
 pub(crate) const SUBTYPE: &str = "pando";
+/// Extended attributes of a mount point that the mount answers itself: `MONS:PATH`, and `ro` or `rw` for its user.
+pub(crate) const SOURCE_ATTRIBUTE: &str = "pando.mount.source";
+pub(crate) const RIGHT_ATTRIBUTE: &str = "pando.mount.right";
+const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 
 /// A mounted file system.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MountEntry {
+    /// The device number of the file system, such as `0:44`.
+    pub device: String,
     /// The type of the file system, such as `fuse.pando`.
     pub kind: String,
-    /// The source. That of a Pando mount is `MONS:PATH`.
+    /// The source. That of a Pando mount is `MONS:PATH`, or the text that mount(8) has got.
     pub source: String,
 }
 
@@ -39,12 +45,36 @@ impl MountEntry {
     /// Reads a line of the table, if it has this id and this mount point.
     fn parse(line: &str, id: &str, mount_point: &str) -> Option<Self> {
         let (mount, file_system) = line.split_once(" - ")?;
-        let mut fields = mount.split(' ');
-        if fields.next()? != id || unescape(fields.nth(3)?) != mount_point {
+        let fields: Vec<_> = mount.split(' ').collect();
+        let [number, _, device, _, point, ..] = fields[..] else { return None };
+        if number != id || unescape(point) != mount_point {
             return None;
         }
         let mut fields = file_system.split(' ');
-        Some(Self { kind: unescape(fields.next()?), source: unescape(fields.next()?) })
+        Some(Self { device: device.to_owned(), kind: unescape(fields.next()?), source: unescape(fields.next()?) })
+    }
+
+    /// Returns true if a working mount shows this directory of this cluster on `dir`, and is as writable as it can be
+    /// with the wish `is_read_only`.
+    pub fn shows(dir: &Path, mons: &str, source: &Path, is_read_only: bool) -> bool {
+        let Some(entry) = Self::at(dir).ok().flatten().filter(Self::is_pando) else { return false };
+        let attribute = |name: &str| {
+            let mut value = vec![0; MAX_ATTRIBUTE_BYTES];
+            let length = rustix::fs::getxattr(dir, name, &mut value[..]).ok()?;
+            Some(String::from_utf8_lossy(&value[..length]).into_owned())
+        };
+        // Mounts of older releases lack the attributes.
+        let shown = attribute(SOURCE_ATTRIBUTE).unwrap_or(entry.source);
+        let has_source =
+            shown.strip_prefix(mons).and_then(|rest| rest.strip_prefix(':')).map(Path::new) == Some(source);
+        let is_read_only = is_read_only || attribute(RIGHT_ATTRIBUTE).as_deref() == Some("ro");
+        has_source
+            && rustix::fs::statvfs(dir).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY) == is_read_only)
+    }
+
+    /// Returns true if the process of the FUSE mount on `dir` has ended. The call waits for no cluster.
+    pub fn is_dead(dir: &Path) -> bool {
+        rustix::fs::getxattr(dir, SOURCE_ATTRIBUTE, &mut [0_u8; 0][..]) == Err(rustix::io::Errno::NOTCONN)
     }
 
     /// Returns true if Pando serves the mount. Mounts of 2d855d9 have no subtype.
@@ -92,7 +122,9 @@ mod tests {
 
     #[test]
     fn other_file_systems_are_not_taken_for_pando() {
-        let is_pando = |kind: &str, source: &str| MountEntry { kind: kind.into(), source: source.into() }.is_pando();
+        let is_pando = |kind: &str, source: &str| {
+            MountEntry { kind: kind.into(), source: source.into(), device: String::new() }.is_pando()
+        };
         assert!(is_pando("fuse", "127.0.0.1:7100:/"));
         assert!(!is_pando("fuse.sshfs", "host:/") && !is_pando("fuse", "/dev/fuse") && !is_pando("tmpfs", "a:/"));
     }

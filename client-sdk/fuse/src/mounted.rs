@@ -1,7 +1,6 @@
 //! State of a mount, which all its requests share.
 
 use std::collections::HashMap;
-use std::hash::RandomState;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -17,7 +16,7 @@ use crate::caller::Processes;
 use crate::connection::Connection;
 use crate::files::{Handles, MountedFile};
 use crate::kernel_cache::KernelCache;
-use crate::listing::MountedDirectory;
+use crate::listing::{MountedDirectory, RecentPages};
 use crate::lock_table::LockTable;
 use crate::metrics::MountMetrics;
 use crate::options::MountOptions;
@@ -35,6 +34,8 @@ const MAX_RETRYING_THREADS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 /// See the [module](self).
 pub struct Mounted {
     pub options: MountOptions,
+    /// The mons and the mounted directory, as `MONS:PATH`.
+    pub source: String,
     pub connection: Connection,
     /// The counters are set if the mount has a port for them.
     pub metrics: Option<Arc<MountMetrics>>,
@@ -43,8 +44,7 @@ pub struct Mounted {
     pub directories: Handles<MountedDirectory>,
     pub locks: LockTable,
     pub processes: Processes,
-    /// The hash function for positions in directories.
-    pub hasher: RandomState,
+    pub recent_pages: RecentPages,
     /// The last attributes of inodes other than files. The kernel may use them after their removal, for example as a
     /// working directory.
     pub last_attributes: Mutex<LruCache<u64, FileAttr>>,
@@ -66,17 +66,24 @@ pub struct Mounted {
 
 impl Mounted {
     /// Creates the state of a mount whose requests wait on the present runtime.
-    pub fn new(options: MountOptions, connection: Connection, kernel: Arc<KernelCache>, deadline: Duration) -> Self {
+    pub fn new(
+        options: MountOptions,
+        source: String,
+        connection: Connection,
+        kernel: Arc<KernelCache>,
+        deadline: Duration,
+    ) -> Self {
         Self {
             metrics: options.http.as_ref().map(|_| Arc::new(MountMetrics::new())),
             options,
+            source,
             connection,
             kernel,
             files: Handles::default(),
             directories: Handles::default(),
             locks: LockTable::default(),
             processes: Processes::new(),
-            hasher: RandomState::new(),
+            recent_pages: RecentPages::default(),
             last_attributes: Mutex::new(LruCache::new(MAX_LAST_ATTRIBUTES)),
             link_targets: Mutex::new(LruCache::new(MAX_LINK_TARGETS)),
             shown_owners: Mutex::new(LruCache::new(MAX_SHOWN_OWNERS)),

@@ -145,7 +145,7 @@ impl Call {
                 // The wait comes first, so that a request that ends early leaves no open file.
                 let entry = self.created(&cache, &name, found.clone()).await;
                 let mode = self.open_mode(found.value.ino(), flags);
-                return Ok((entry, self.opened(file, mode, mode.uses_pages.then_some(&found))));
+                return Ok((entry, self.opened(file, mode, mode.uses_pages.then_some(&found), found.value.len())));
             }
         }
         Err(Errno::ESTALE)
@@ -209,6 +209,9 @@ impl Call {
         let renamed = as_user!(self, cache, Rights::Ids, |dir| dir.rename(&from, to_dir, &to, mode))?;
         let names = [(self.ino, &from[..]), (to_dir, &to[..])];
         self.mount.kernel.rename(&cache, names, mode == RenameMode::Exchange, renamed.coverage);
+        if self.mount.options.syncs_at_close {
+            Box::pin(cache.flush()).await;
+        }
         if let Some(owner) = whiteout {
             let call = self.owned_by(owner);
             as_user!(call, cache, Rights::Ids, |dir| dir.create_node(&from, FileKind::CharDevice, 0, 0))?;

@@ -29,6 +29,14 @@ pub struct MountOptions {
     pub allows_idmap: bool,
     /// The time for which the start is repeated while the cluster cannot be reached.
     pub wait: Duration,
+    /// The longest time for which an unmount waits until programs have left the mount. Their calls fail afterwards.
+    pub stop_wait: Option<Duration>,
+    /// Keep the directory below the mount immutable, also after the mount has ended.
+    pub keeps_guard: bool,
+    /// Let close(2) and rename(2) wait until their changes are durable.
+    pub syncs_at_close: bool,
+    /// The source in the table of mounts, instead of `MONS:PATH`.
+    pub shown_source: Option<String>,
     /// The file with the credential for a secured cluster. The path is absolute.
     pub credential: Option<PathBuf>,
     /// The port for metrics.

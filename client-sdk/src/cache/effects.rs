@@ -43,4 +43,6 @@ pub(super) enum Effect {
     RepeatUnlock(Ino, LockRequest),
     /// Closes the handle that was registered for an open file (R33).
     CloseHandle(Ino),
+    /// Closes the handle that was registered for a running program (R89).
+    EndProgram(Ino),
 }

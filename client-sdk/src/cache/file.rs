@@ -33,6 +33,8 @@ pub struct CachedFile {
     ino: Ino,
     caller: Caller,
     is_writable: bool,
+    /// The file runs as a program through this open.
+    is_running: bool,
     /// The handle for calls that go to the rank.
     remote: OnceCell<Box<File>>,
     /// The number of the file's losses that this open has reported, or that happened before it.
@@ -113,6 +115,7 @@ impl Inode<'_> {
             ino,
             caller: self.caller.clone(),
             is_writable,
+            is_running: false,
             remote: OnceCell::new_with(remote),
             reported_losses: reported_losses.into(),
             read_ahead: Mutex::default(),
@@ -141,7 +144,26 @@ impl CachedFile {
     ///
     /// Errors: ESTALE if the file was removed meanwhile.
     pub async fn reopen(&self, cache: &Cache) -> Result<Self> {
-        cache.inode(self.ino.0, self.caller.clone()).open(self.is_writable, 0).await
+        let mut file = cache.inode(self.ino.0, self.caller.clone()).open(self.is_writable, 0).await?;
+        if self.is_running {
+            file.mark_running().await;
+        }
+        Ok(file)
+    }
+
+    /// Notes that the file runs as a program until it is closed. Meanwhile, other sessions get ETXTBSY for changes of
+    /// its content (R89).
+    pub async fn mark_running(&mut self) {
+        if !std::mem::replace(&mut self.is_running, true) && self.cache.lock().begin_run(self.ino) {
+            let subtree = self.cache.lock().subtree_of(&[self.ino]);
+            Box::pin(self.cache.register_programs(subtree, vec![self.ino])).await;
+        }
+    }
+
+    /// Returns the length of the file if an exclusive lease covers it, so that no other session can change it now. Sends
+    /// no request.
+    pub fn exclusive_len(&self) -> Option<u64> {
+        self.cache.lock().exclusive_size(self.ino)
     }
 
     /// Returns the file with a handle. Its calls see all changes through the cache, but end leases for that.
@@ -304,6 +326,9 @@ impl Drop for CachedFile {
         // Sealing may spawn a task. Outside a runtime, the periodic work seals the buffer later.
         if self.is_writable && tokio::runtime::Handle::try_current().is_ok() {
             state.seal_at_close(self.ino);
+        }
+        if self.is_running {
+            state.end_run(self.ino);
         }
         state.close_file(self.ino);
     }

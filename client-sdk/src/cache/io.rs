@@ -37,6 +37,8 @@ pub(super) struct CacheIo {
     writers: BTreeMap<Ino, AbortHandle>,
     /// The handles that keep open files after their removal, once no lease does that (R33).
     handles: BTreeMap<Ino, Arc<ReadHandle>>,
+    /// The handles that protect running programs, once no lease does that (R89).
+    programs: BTreeMap<Ino, Arc<ReadHandle>>,
 }
 
 impl CacheIo {
@@ -68,6 +70,11 @@ impl CacheIo {
     /// Keeps the handle of a file until [`Effect::CloseHandle`].
     pub fn keep_handle(&mut self, ino: Ino, handle: Arc<ReadHandle>) {
         self.handles.insert(ino, handle);
+    }
+
+    /// Keeps the handle of a program until [`Effect::EndProgram`].
+    pub fn keep_program(&mut self, ino: Ino, handle: Arc<ReadHandle>) {
+        self.programs.insert(ino, handle);
     }
 
     /// Carries out an effect. The caller has the lock, so nothing here may wait or take the lock.
@@ -116,6 +123,7 @@ impl CacheIo {
                 cache.spawn(async move { drop(unlocking.run_at_rank(&[ino], Op::Lock(request)).await) });
             }
             Effect::CloseHandle(ino) => drop(self.handles.remove(&ino)),
+            Effect::EndProgram(ino) => drop(self.programs.remove(&ino)),
         }
     }
 

@@ -36,6 +36,7 @@ mod log;
 mod losses;
 mod operations;
 mod prefetch;
+mod programs;
 mod read_ahead;
 mod read_retry;
 mod recall;

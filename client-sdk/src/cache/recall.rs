@@ -37,6 +37,8 @@ impl Cache {
             let open = self.lock().stop_reads(&running);
             // R33: after the answer, another session may remove these files.
             self.register_open_files(running.subtree, open).await;
+            let programs = self.lock().unregistered_programs_in(&running.held);
+            self.register_programs(running.subtree, programs).await;
         }
         self.update(|state| state.finish_recall(&running));
     }
@@ -55,7 +57,7 @@ impl Cache {
 
     /// Registers handles for files that were opened under a lease (R33).
     pub(super) async fn register_open_files(&self, subtree: SubtreeId, inodes: Vec<Ino>) {
-        let handles = self.client().session().open_read_handles(subtree, &inodes).await;
+        let handles = self.client().session().open_read_handles(subtree, &inodes, 0).await;
         for (ino, handle) in inodes.into_iter().zip(handles) {
             let mut state = self.lock();
             if state.accept_handle(ino) {

@@ -24,12 +24,19 @@ pub(crate) struct ReadHandle {
 }
 
 impl Session {
-    /// Opens a handle for each inode, and registers the handles as after a takeover (R19).
+    /// Opens a handle for each inode, and registers the handles as after a takeover (R19). `flags` is a sum of
+    /// [`OpenFlag`].
     ///
     /// The requests do not count for the limit of open requests, because others may wait for the end of the lease.
-    pub async fn open_read_handles(self: &Arc<Self>, subtree: SubtreeId, inodes: &[Ino]) -> Vec<Arc<ReadHandle>> {
+    pub async fn open_read_handles(
+        self: &Arc<Self>,
+        subtree: SubtreeId,
+        inodes: &[Ino],
+        flags: u32,
+    ) -> Vec<Arc<ReadHandle>> {
         let open = |ino: &Ino| {
-            let record = ReclaimedHandle { handle: self.new_handle(), ino: ino.0, flags: OpenFlag::Read as u32 };
+            let record =
+                ReclaimedHandle { handle: self.new_handle(), ino: ino.0, flags: OpenFlag::Read as u32 | flags };
             self.handles.lock().insert(record, subtree);
             Arc::new(ReadHandle { session: Arc::clone(self), record })
         };

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use pando_cluster_map::Feature;
 use pando_proto::mds::{Acquire, FileKind, InodeRecord, Placement};
 use pando_proto::osd::ObjectToken;
 use pando_proto::{Errno, Ino};
@@ -24,6 +25,10 @@ pub(super) struct OpenInode {
     pub count: usize,
     /// A handle keeps the file after its removal, so that no lease has to (R33).
     pub has_handle: bool,
+    /// The number of opens through which the file runs as a program.
+    pub runs: usize,
+    /// A handle tells the rank that the file runs (R89).
+    pub is_registered_program: bool,
     /// A lock on the file was lost with a log.
     pub has_lost_locks: bool,
     /// The file was removed with data that waited for space. Its content is wrong, so reads and writes fail (R61).
@@ -84,6 +89,45 @@ impl CacheState {
         let Some(open) = self.open.get_mut(&ino).filter(|open| !open.has_handle) else { return false };
         open.has_handle = true;
         true
+    }
+
+    /// Counts a run of an open file. Returns true if the rank has to learn of it now, because no recall will tell it.
+    pub fn begin_run(&mut self, ino: Ino) -> bool {
+        let is_leased = self.leased_inode(ino).is_ok();
+        self.copy.show(ino);
+        let Some(open) = self.open.get_mut(&ino) else { return false };
+        open.runs += 1;
+        !is_leased && !open.is_registered_program && self.map.current().supports(Feature::RunningPrograms)
+    }
+
+    /// Counts the end of a run.
+    pub fn end_run(&mut self, ino: Ino) {
+        let Some(open) = self.open.get_mut(&ino) else { return };
+        open.runs -= 1;
+        if open.runs == 0 && std::mem::take(&mut open.is_registered_program) {
+            self.effects.push(Effect::EndProgram(ino));
+        }
+    }
+
+    /// Returns the programs in these directories of which the rank does not know that they run.
+    pub fn unregistered_programs_in(&self, dirs: &[Ino]) -> Vec<Ino> {
+        let is_unknown =
+            |ino: &Ino| self.open.get(ino).is_some_and(|open| open.runs > 0 && !open.is_registered_program);
+        let is_supported = self.map.current().supports(Feature::RunningPrograms);
+        self.inodes_in(dirs).filter(|ino| is_supported && is_unknown(ino)).collect()
+    }
+
+    /// Notes a new handle for a program. Returns false if the handle is not needed any more.
+    pub fn accept_program(&mut self, ino: Ino) -> bool {
+        let running = self.open.get_mut(&ino).filter(|open| open.runs > 0);
+        running.is_some_and(|open| !std::mem::replace(&mut open.is_registered_program, true))
+    }
+
+    /// Returns the size of a file, if no other session can change it now.
+    pub fn exclusive_size(&mut self, ino: Ino) -> Option<u64> {
+        let (inode, lease) = self.leased_inode(ino).ok()?;
+        let is_own = lease.grant.exclusive && !self.leases.is_recalled(Ino(lease.grant.dir));
+        is_own.then(|| self.buffers.size_of(ino).unwrap_or(inode.size))
     }
 
     /// Returns true if a lock on an open file may have been lost with a log (R49).

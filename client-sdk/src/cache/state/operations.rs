@@ -1,5 +1,6 @@
 //! Operations on the copy (R37), and the order of ordinary requests after the changes of the cache.
 
+use pando_cluster_map::settings::MAX_LOCKS_PER_USER;
 use pando_mds_core::api::{Change, Done, Outcome};
 use pando_mds_core::leases::{LeasedCopy, MAX_EXCLUSIVE_LEASES, acquire_for};
 use pando_mds_core::spread_shard;
@@ -256,6 +257,11 @@ impl CacheState {
                 }
                 continue;
             };
+            // R88: only the rank knows which locks belong to the user of this session.
+            if !after.locks.is_empty() && after.locks.len() as u64 > self.map.current().setting_u64(MAX_LOCKS_PER_USER)
+            {
+                return Err(Need::Rank);
+            }
             let Some(before) = self.copy.inode(ino).filter(|inode| inode.kind() == FileKind::Directory) else {
                 continue;
             };

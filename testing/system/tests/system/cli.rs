@@ -1,14 +1,17 @@
 //! Tests of the command as a user runs it, with real processes and data.
 
 mod activity;
+mod authorities;
 mod bench;
 mod buckets;
 mod fsck;
 mod full;
 mod health;
 mod hosts;
+mod limits;
 mod mount;
 mod mount_habits;
+mod mount_points;
 mod mount_rights;
 mod mount_scripts;
 mod old_command_lines;

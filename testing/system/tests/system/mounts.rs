@@ -1,9 +1,11 @@
 //! Mounts of a cluster in this process, used through system calls.
 
+mod appends;
 mod coherence;
 mod files;
 mod histories;
 mod leases;
+mod listings;
 mod locks;
 mod outages;
 mod pages;

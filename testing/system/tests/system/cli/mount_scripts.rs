@@ -171,3 +171,59 @@ fn a_direct_read_can_be_killed_while_the_cluster_is_away() {
         kill -CONT $cluster"#,
     );
 }
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r41_with_sync_close_a_marker_on_another_mount_follows_the_closed_files() {
+    run_script(
+        r#"start_cluster; start_mount b; mkdir a
+        pando mount -o sync_close / a & mount=$!
+        wait_for mountpoint -q a
+        head -c 3000000 /dev/urandom >sample; mkdir -p b/job/part; sync b
+        cp sample a/job/part/new; mv a/job/part/new a/job/part/data; cp sample a/job/part/last
+        kill -KILL $mount
+        cmp sample b/job/part/data; cmp sample b/job/part/last"#,
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r89_a_program_that_runs_on_another_mount_cannot_be_overwritten() {
+    run_script(
+        r#"start_cluster; start_mount a; start_mount b
+        wait_for sh -c 'pando status --json | grep -q "\"feature_level\":[2-9]"'
+        cp /bin/sleep a/sleep; cp /bin/sleep a/other
+        a/sleep 600 & program=$!
+        wait_for grep -q sleep /proc/$program/comm
+        fails cp /bin/true b/sleep 2>message; grep 'Text file busy' message
+        fails dd if=/bin/true of=b/sleep conv=notrunc
+        cp /bin/true b/other; cmp /bin/sleep b/sleep
+        kill $program; wait $program || [ $? = 143 ]
+        cp /bin/true b/sleep; a/sleep
+        cp /bin/sleep b/sleep"#,
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r61_a_recall_gives_up_the_waiting_changes_of_its_subtree_and_of_no_other() {
+    run_script(
+        r#"mkdir data; mount -t tmpfs -o size=600M tmpfs data
+        start_cluster; pando mkdir /one /one/wanted /one/beside /other; pando subtree split /other
+        start_mount a; head -c 200000 /dev/urandom >sample
+        dirs='one/wanted one/beside other'
+        # Leases return at most a second after the last ordinary change.
+        sleep 1; for dir in $dirs; do cp sample a/$dir/first; done; sync a
+        kill -STOP $cluster
+        for dir in $dirs; do cp sample a/$dir/waiting; done
+        fallocate -l $(($(df -B1 --output=avail data | tail -1) - (20 << 20))) data/other
+        sleep 1; kill -CONT $cluster
+        fails sync a
+        wait_for pando stat /one/wanted/first
+        rm data/other
+        wait_for sync a
+        grep 'are lost.*waiting' a.log
+        fails cmp sample a/one/beside/waiting
+        cmp sample a/other/waiting; cmp sample a/one/beside/first"#,
+    );
+}

@@ -1,0 +1,98 @@
+//! The directory on which a mount lies. Programs must not write to it while they mean the cluster.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
+use rustix::io::Errno;
+use rustix::mount::{UnmountFlags, unmount};
+
+use crate::mount_table::MountEntry;
+
+/// Pause between two attempts to unmount a file system that is in use.
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Keeps the bare directory immutable, so that not even root can create a file there.
+pub(crate) struct Guard {
+    /// The directory, if the end of the guard makes it writable again.
+    temporary: Option<File>,
+}
+
+impl Guard {
+    /// Begins the guard. Only root can, and only on a file system with the attribute `i` of chattr(1).
+    pub fn begin(dir: &Path, is_lasting: bool) -> io::Result<Self> {
+        let opened = File::open(dir)?;
+        let flags = ioctl_getflags(&opened)?;
+        if flags.contains(IFlags::IMMUTABLE) {
+            return Ok(Self { temporary: None });
+        }
+        ioctl_setflags(&opened, flags | IFlags::IMMUTABLE)?;
+        Ok(Self { temporary: (!is_lasting).then_some(opened) })
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        if let Some(dir) = &self.temporary
+            && let Err(error) = ioctl_getflags(dir).and_then(|flags| ioctl_setflags(dir, flags - IFlags::IMMUTABLE))
+        {
+            tracing::warn!(%error, "the directory below the mount stays immutable: run `chattr -i` after the unmount");
+        }
+    }
+}
+
+/// The place of one mount. It never unmounts another file system that has taken the place.
+#[derive(Clone, Debug)]
+pub struct MountPoint {
+    path: PathBuf,
+    /// The entry of the mount. It is unknown without `/proc`.
+    entry: Option<MountEntry>,
+}
+
+impl MountPoint {
+    /// Notes the file system that was just mounted on an absolute path.
+    pub(crate) fn new(path: PathBuf) -> Self {
+        Self { entry: MountEntry::at(&path).ok().flatten(), path }
+    }
+
+    /// Unmounts as soon as no program uses the mount. A lazy unmount would uncover the directory before that.
+    pub(crate) async fn unmount_when_idle(&self) -> io::Result<()> {
+        loop {
+            match self.unmount(UnmountFlags::empty()).await {
+                Err(error) if error.kind() == io::ErrorKind::ResourceBusy => tokio::time::sleep(BUSY_RETRY_DELAY).await,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Unmounts at once. The calls of programs that use the mount fail from now on, if the caller is root.
+    pub async fn abort(&self) {
+        if let Err(error) = self.unmount(UnmountFlags::FORCE | UnmountFlags::DETACH).await {
+            tracing::warn!(%error, dir = %self.path.display(), "cannot unmount: run `pando umount --lazy`");
+        }
+    }
+
+    async fn unmount(&self, flags: UnmountFlags) -> io::Result<()> {
+        let this = self.clone();
+        tokio::task::spawn_blocking(move || this.unmount_now(flags)).await?
+    }
+
+    fn unmount_now(&self, flags: UnmountFlags) -> io::Result<()> {
+        if MountEntry::at(&self.path).ok().flatten() != self.entry {
+            // Somebody has unmounted or covered the file system, whose session ends with its last use.
+            return Ok(());
+        }
+        match unmount(&self.path, flags) {
+            Err(Errno::PERM) => {}
+            Err(Errno::INVAL | Errno::NOENT) => return Ok(()),
+            outcome => return Ok(outcome?),
+        }
+        // Only root may call umount(2). This program of the package fuse3 does it for the user who has mounted.
+        let mut command = Command::new("fusermount3");
+        command.arg("-u").args(flags.contains(UnmountFlags::DETACH).then_some("-z")).arg("--").arg(&self.path);
+        if command.stderr(Stdio::null()).status()?.success() { Ok(()) } else { Err(Errno::BUSY.into()) }
+    }
+}

@@ -1,0 +1,90 @@
+//! The system call in which a thread waits for the mount, as `/proc/PID/syscall` shows it (R90).
+//!
+//! Only root, or a process that may trace the thread, can read that file.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::time::{Duration, Instant};
+
+/// Longest wait for a thread to fall asleep after it has sent its request.
+const SLEEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Looks at the thread before the first pause, and the pause between later ones.
+const EAGER_LOOKS: u32 = 16;
+const LOOK_INTERVAL: Duration = Duration::from_millis(1);
+/// Largest number of buffers in a vector, as `IOV_MAX`.
+const MAX_BUFFERS: u64 = 1024;
+/// Flags of pwritev2(2).
+const RWF_APPEND: u64 = 0x10;
+const RWF_NOAPPEND: u64 = 0x20;
+
+/// A system call that has not returned.
+#[derive(Debug, PartialEq, Eq)]
+pub struct SystemCall {
+    pid: u32,
+    number: libc::c_long,
+    arguments: [u64; 6],
+}
+
+/// A call that writes.
+#[derive(Debug, PartialEq, Eq)]
+pub struct WriteCall {
+    pub appends: bool,
+    /// The bytes of the whole call.
+    pub length: u64,
+}
+
+impl SystemCall {
+    /// Returns the call of a thread whose request is not answered yet.
+    pub async fn of(pid: u32) -> Option<Self> {
+        let began = Instant::now();
+        for looks in 0.. {
+            let line = std::fs::read_to_string(format!("/proc/{pid}/syscall")).ok()?;
+            if !line.starts_with("running") || began.elapsed() > SLEEP_TIMEOUT {
+                return Self::parse(pid, &line);
+            }
+            if looks < EAGER_LOOKS {
+                // The request may have woken this thread on the processor of the caller.
+                std::thread::yield_now();
+            } else {
+                tokio::time::sleep(LOOK_INTERVAL).await;
+            }
+        }
+        None
+    }
+
+    fn parse(pid: u32, line: &str) -> Option<Self> {
+        let mut fields = line.split_ascii_whitespace();
+        let number = fields.next()?.parse().ok()?;
+        let mut arguments = [0; 6];
+        for argument in &mut arguments {
+            *argument = u64::from_str_radix(fields.next()?.strip_prefix("0x")?, 16).ok()?;
+        }
+        Some(Self { pid, number, arguments })
+    }
+
+    /// Returns a path of the open file that a call for locks names.
+    pub fn locked_file(&self) -> Option<String> {
+        let is_lock = [libc::SYS_flock, libc::SYS_fcntl].contains(&self.number);
+        is_lock.then(|| format!("/proc/{}/fd/{}", self.pid, self.arguments[0] as i32))
+    }
+
+    /// Returns the call if it writes from memory. `has_append_flag` says whether its file has `O_APPEND`.
+    pub fn as_write(&self, has_append_flag: bool) -> Option<WriteCall> {
+        let [_, address, count, _, _, flags] = self.arguments;
+        let flags = if self.number == libc::SYS_pwritev2 { flags } else { 0 };
+        let length = match self.number {
+            libc::SYS_write | libc::SYS_pwrite64 => count,
+            libc::SYS_writev | libc::SYS_pwritev | libc::SYS_pwritev2 => self.length_of_vector(address, count)?,
+            _ => return None,
+        };
+        Some(WriteCall { appends: (has_append_flag || flags & RWF_APPEND != 0) && flags & RWF_NOAPPEND == 0, length })
+    }
+
+    /// Adds the lengths in an array of `struct iovec`, each of which has an address and a length.
+    fn length_of_vector(&self, address: u64, count: u64) -> Option<u64> {
+        let mut vector = vec![0; count.min(MAX_BUFFERS) as usize * 2 * size_of::<usize>()];
+        File::open(format!("/proc/{}/mem", self.pid)).ok()?.read_exact_at(&mut vector, address).ok()?;
+        let lengths = vector.as_chunks().0.iter().skip(1).step_by(2).map(|word| usize::from_ne_bytes(*word) as u64);
+        Some(lengths.fold(0, u64::saturating_add))
+    }
+}
