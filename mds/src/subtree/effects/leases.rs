@@ -155,7 +155,10 @@ impl Subtree {
 
     /// Recalls the leases that conflict with the outcome of a job. Returns a directory for which the job has to wait.
     pub(in crate::subtree) fn recall_for_job(&mut self, job: &Job, outcome: &Outcome) -> Option<Ino> {
-        let is_ordinary = matches!(job.work, Work::Operation(_) | Work::RenameRoot);
+        // No lease covers the name of the root. A recall for a mere look could cost changes that wait for space (R61).
+        let is_unchanged = matches!(outcome, Outcome::Done(done) if done.change.is_none());
+        let is_ordinary =
+            matches!(job.work, Work::Operation(_)) || matches!(job.work, Work::RenameRoot) && !is_unchanged;
         if self.leases.is_empty() || !is_ordinary || matches!(outcome, Outcome::Missing(_)) {
             return None;
         }

@@ -48,7 +48,8 @@ impl Subtree {
         let overfills = entry.new_ino != 0 && self.would_overfill(client, Ino(entry.new_ino).shard());
         let checked = self.leases.check_entry(client, &outcome, &access);
         if overfills {
-            self.leases.recall_for(ClientId(0), &access, self.clock.boottime());
+            // No other session waits, so the client may decline while its data wait for space (R61).
+            self.leases.recall_for(client, &access, self.clock.boottime());
         }
         match (checked, outcome) {
             (Err(reason), _) => self.leases.revoke(client, &reason),
