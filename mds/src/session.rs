@@ -136,18 +136,26 @@ pub(crate) struct QueuedBytes {
     all: Arc<AtomicUsize>,
 }
 
+/// Returns the part of `bytes` that counts for all streams, if the user has `others` beside them. Refusals are queued
+/// beyond the share of a user, and must not congest other users.
+fn within_share(others: usize, bytes: usize) -> usize {
+    // A reply may be sent before it is counted, so a counter may be below 0 for a moment.
+    let counted = |total: usize| total.cast_signed().min(MAX_QUEUED_BYTES_OF_USER.cast_signed());
+    counted(others.wrapping_add(bytes)).abs_diff(counted(others))
+}
+
 impl QueuedBytes {
     fn add(&self, bytes: usize) {
-        for counter in [&self.own, &*self.of_user, &*self.all] {
-            counter.fetch_add(bytes, Ordering::Relaxed);
-        }
+        self.own.fetch_add(bytes, Ordering::Relaxed);
+        let before = self.of_user.fetch_add(bytes, Ordering::Relaxed);
+        self.all.fetch_add(within_share(before, bytes), Ordering::Relaxed);
     }
 
     /// Records that bytes were sent.
     pub fn sent(&self, bytes: usize) {
-        for counter in [&self.own, &*self.of_user, &*self.all] {
-            counter.fetch_sub(bytes, Ordering::Relaxed);
-        }
+        self.own.fetch_sub(bytes, Ordering::Relaxed);
+        let after = self.of_user.fetch_sub(bytes, Ordering::Relaxed).wrapping_sub(bytes);
+        self.all.fetch_sub(within_share(after, bytes), Ordering::Relaxed);
     }
 
     /// Removes the bytes of a stream that has ended. Running operations may keep the connection for a long time (I8).

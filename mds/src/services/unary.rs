@@ -225,6 +225,7 @@ macro_rules! namespace_service {
                     let message = format!("a batch has at most {MAX_BATCH} operations");
                     return Err(Error::new(Reason::TooLarge, message).to_tonic());
                 }
+                calls.memory.count_decoded(operations.capacity() * size_of::<Operation>())?;
                 Ok(Response::new(mds::BatchResponse { results: calls.run_batch(operations).await }))
             }
         }

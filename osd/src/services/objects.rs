@@ -108,11 +108,14 @@ impl ObjectService for Objects {
 
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
         let began = Instant::now();
-        AnswerMemory::of(&request).reserve(request.get_ref().length.min(check::MAX_OBJECT_BYTES) as usize).await;
+        let memory = AnswerMemory::of(&request);
         let (client, request) = parts(request);
         let claim = read_claim(request.object, request.session, request.token, request.map_epoch);
         let call = check::read(&self.0.view().map, &request);
-        let Answer::Read(response) = self.run(client, claim, call).await?.0 else { return Err(mismatch()) };
+        // The placement group may wait for other OSDs, or for a bucket. `request_memory` limits such reads.
+        let bytes = request.length.min(check::MAX_OBJECT_BYTES) as usize;
+        let answer = memory.reserve_briefly(bytes, self.run(client, claim, call)).await?.0;
+        let Answer::Read(response) = answer else { return Err(mismatch()) };
         let bytes = Work { read_bytes: response.data.len() as u64, ..Work::default() };
         self.0.activity.count_transfer("read", ClientId(request.session), bytes, began.elapsed());
         Ok(Response::new(response))

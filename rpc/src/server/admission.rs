@@ -17,7 +17,7 @@ use tonic::transport::server::Connected;
 
 use super::guard::Guard;
 use super::peer::Peer;
-use crate::net::{BoxIo, forward_writes};
+use crate::net::BoxIo;
 use crate::rate_limited_log::RateLimitedLog;
 
 /// Length of the preface with which each HTTP/2 connection begins (RFC 9113, section 3.4). After the preface,
@@ -158,6 +158,19 @@ impl Admitted {
         }
         is_expelled
     }
+
+    fn check_wanted(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let has_to_go = self.is_expelled(cx) || self.peer.is_unwanted(cx);
+        if has_to_go { Err(io::ErrorKind::PermissionDenied.into()) } else { Ok(()) }
+    }
+
+    /// Lets a blocked write fail if the peer has to go. HTTP/2 may read nothing until such a write has ended.
+    fn end_if_blocked<T>(&mut self, cx: &mut Context<'_>, write: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if write.is_pending() {
+            self.check_wanted(cx)?;
+        }
+        write
+    }
 }
 
 impl Connected for Admitted {
@@ -170,9 +183,7 @@ impl Connected for Admitted {
 impl AsyncRead for Admitted {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        if this.is_expelled(cx) || this.peer.is_unwanted(cx) {
-            return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
-        }
+        this.check_wanted(cx)?;
         let before = buf.filled().len();
         let read = Pin::new(&mut this.io).poll_read(cx, buf);
         let is_end = buf.filled().len() == before && buf.remaining() > 0;
@@ -199,7 +210,35 @@ fn is_reset(error: &io::Error) -> bool {
 }
 
 impl AsyncWrite for Admitted {
-    forward_writes!();
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[io::IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
+        self.end_if_blocked(cx, written).map_ok(|bytes| {
+            self.peer.note_write(bytes);
+            bytes
+        })
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = Pin::new(&mut self.io).poll_flush(cx);
+        self.end_if_blocked(cx, flushed)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let ended = Pin::new(&mut self.io).poll_shutdown(cx);
+        self.end_if_blocked(cx, ended)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! [`Budget`]: bytes of memory that the callers of a daemon share, so that none of them can take all (R87).
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::peer::Peer;
 const USER_DIVISOR: usize = 2;
 /// Memory for the answers on one connection. A machine that has failed holds it until the connection ends.
 pub(super) const CONNECTION_BYTES: usize = 32 << 20;
-/// A connection is closed if others lack memory while it has not taken an answer for this time.
+/// A connection is closed if others lack memory while it has taken nothing of its answers for this time.
 const STALL_TIME: Duration = Duration::from_secs(5);
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -23,14 +24,15 @@ pub(super) struct Budget {
     user_bytes: usize,
     all: Arc<Semaphore>,
     by_user: Mutex<BTreeMap<String, Arc<Semaphore>>>,
-    unsent: Mutex<UnsentAnswers>,
+    /// The connections that have unsent answers, by their keys.
+    holders: Mutex<BTreeMap<usize, Holder>>,
 }
 
-/// The answers that wait for their connections, in the order of their age.
-#[derive(Default)]
-struct UnsentAnswers {
-    last_number: u64,
-    by_number: BTreeMap<u64, (Instant, Peer)>,
+struct Holder {
+    peer: Peer,
+    answers: usize,
+    /// The time from which on the connection has had unsent answers.
+    since: Instant,
 }
 
 /// The same number of bytes from each share that limits a caller. Dropping the value returns them.
@@ -53,13 +55,18 @@ impl Charge {
 /// An answer that counts as unsent until this value is dropped.
 pub(super) struct Unsent {
     budget: Arc<Budget>,
-    number: u64,
+    connection: usize,
     _charge: Charge,
 }
 
 impl Drop for Unsent {
     fn drop(&mut self) {
-        self.budget.unsent.lock().by_number.remove(&self.number);
+        if let Entry::Occupied(mut holder) = self.budget.holders.lock().entry(self.connection) {
+            holder.get_mut().answers -= 1;
+            if holder.get().answers == 0 {
+                holder.remove();
+            }
+        }
     }
 }
 
@@ -69,7 +76,7 @@ impl Budget {
             user_bytes: bytes / USER_DIVISOR,
             all: Arc::new(Semaphore::new(bytes)),
             by_user: Mutex::default(),
-            unsent: Mutex::default(),
+            holders: Mutex::default(),
         })
     }
 
@@ -84,12 +91,10 @@ impl Budget {
 
     /// Takes bytes if they are free now.
     pub fn try_take(&self, peer: &Peer, bytes: usize) -> Option<Charge> {
-        let permits = self.shares(peer).map(|share| share.try_acquire_many_owned(bytes as u32).ok());
-        let charge = permits.collect::<Option<_>>().map(Charge);
-        if charge.is_none() {
-            self.close_stalled();
-        }
-        charge
+        let take = |share: Arc<Semaphore>| {
+            Arc::clone(&share).try_acquire_many_owned(bytes as u32).inspect_err(|_| self.close_stalled(&share)).ok()
+        };
+        self.shares(peer).map(take).collect::<Option<_>>().map(Charge)
     }
 
     /// Waits for the memory of an answer, in the order of the calls. All calls take their shares in the same order.
@@ -98,11 +103,11 @@ impl Budget {
         // No share is ever closed, so there are no errors.
         let mut permits = Vec::from_iter(peer.answer_share().acquire_many_owned(bytes).await.ok());
         for share in self.shares(peer) {
-            let mut taking = std::pin::pin!(share.acquire_many_owned(bytes));
+            let mut taking = std::pin::pin!(Arc::clone(&share).acquire_many_owned(bytes));
             loop {
                 match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut taking).await {
                     Ok(permit) => break permits.extend(permit.ok()),
-                    Err(_) => self.close_stalled(),
+                    Err(_) => self.close_stalled(&share),
                 }
             }
         }
@@ -111,17 +116,19 @@ impl Budget {
 
     /// Keeps the charge of an answer until its connection has taken it.
     pub fn hold(self: &Arc<Self>, peer: &Peer, charge: Charge) -> Unsent {
-        let mut unsent = self.unsent.lock();
-        unsent.last_number += 1;
-        let number = unsent.last_number;
-        unsent.by_number.insert(number, (Instant::now(), peer.clone()));
-        Unsent { budget: Arc::clone(self), number, _charge: charge }
+        let new_holder = || Holder { peer: peer.clone(), answers: 0, since: Instant::now() };
+        self.holders.lock().entry(peer.key()).or_insert_with(new_holder).answers += 1;
+        Unsent { budget: Arc::clone(self), connection: peer.key(), _charge: charge }
     }
 
-    fn close_stalled(&self) {
-        let mut unsent = self.unsent.lock();
-        while let Some(oldest) = unsent.by_number.first_entry().filter(|it| it.get().0.elapsed() >= STALL_TIME) {
-            oldest.remove().1.disconnect();
+    /// Closes the connections that hold a part of an exhausted share, and read nothing.
+    fn close_stalled(&self, share: &Arc<Semaphore>) {
+        let now = Instant::now();
+        for Holder { peer, since, .. } in self.holders.lock().values() {
+            let is_stalled = peer.last_progress().map_or(*since, |last| last.max(*since)) + STALL_TIME <= now;
+            if is_stalled && self.shares(peer).any(|held| Arc::ptr_eq(&held, share)) {
+                peer.disconnect();
+            }
         }
     }
 }
@@ -154,14 +161,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn r87_a_connection_that_reads_nothing_is_closed_when_others_lack_its_memory() {
-        let budget = Budget::new(2 * CONNECTION_BYTES);
-        let stalled = peer("one");
-        let _unsent = budget.hold(&stalled, budget.take(&stalled, CONNECTION_BYTES).await);
-        let is_unwanted = || stalled.is_unwanted(&Context::from_waker(Waker::noop()));
+        let budget = Budget::new(4 * CONNECTION_BYTES);
+        let holders = [peer("one"), peer("one"), peer("other")];
+        let mut unsent = Vec::new();
+        for holder in &holders {
+            unsent.push(budget.hold(holder, budget.take(holder, CONNECTION_BYTES).await));
+        }
         let waiting = peer("one");
-        for (time, expected) in [(STALL_TIME / 2, false), (STALL_TIME, true)] {
-            assert!(tokio::time::timeout(time, budget.take(&waiting, 1)).await.is_err());
-            assert_eq!(is_unwanted(), expected);
+        // The second connection is slow, and the third one holds nothing that the caller lacks.
+        for expected in [false, true, true] {
+            holders[1].note_write(4096);
+            assert!(tokio::time::timeout(STALL_TIME * 3 / 4, budget.take(&waiting, 1)).await.is_err());
+            let closed = holders.each_ref().map(|holder| holder.is_unwanted(&Context::from_waker(Waker::noop())));
+            assert_eq!(closed, [expected, false, false]);
         }
     }
 }

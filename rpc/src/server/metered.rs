@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body::Frame;
 use pando_proto::access::{Principal, Role};
-use pando_proto::methods::rule_of;
+use pando_proto::methods::{HEALTH_CHECK, rule_of};
 use pando_proto::{Error, Reason};
 use parking_lot::Mutex;
 use tonic::Status;
@@ -22,45 +22,62 @@ use super::peer::Peer;
 
 /// Memory for the answers of a daemon.
 const ANSWER_BYTES: usize = 256 << 20;
-/// Memory for the requests of a rank or a mon, and for those about objects.
+/// Memory for the requests of a rank or a mon, and for those about objects or in streams.
 const REQUEST_BYTES: usize = 128 << 20;
-const OBJECT_REQUEST_BYTES: usize = 512 << 20;
-/// Smaller messages take about as much memory as their calls, and are not counted.
+const LARGE_REQUEST_BYTES: usize = 512 << 20;
+/// Memory of a call with small messages. Smaller messages are not counted beside it.
 const MIN_COUNTED_BYTES: usize = 16 << 10;
+/// Longest time for which a handler that waits keeps its memory from the other calls of its connection.
+const RESERVATION_TIME: Duration = Duration::from_millis(250);
+/// The flag and the length before each message of gRPC.
+const PREFIX_BYTES: usize = 5;
+/// The services whose calls may wait in large numbers. Those of the mons are left out, because they carry heartbeats.
+const SERVICES_OF_FILES: [&str; 2] = ["/pando.mds.v1.NamespaceService/", "/pando.osd.v1.ObjectService/"];
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The budgets of a server.
 pub(super) struct Budgets {
     answers: Arc<Budget>,
     requests: Arc<Budget>,
-    object_requests: Arc<Budget>,
+    large_requests: Arc<Budget>,
 }
 
 impl Default for Budgets {
     fn default() -> Self {
-        let [answers, requests, object_requests] = [ANSWER_BYTES, REQUEST_BYTES, OBJECT_REQUEST_BYTES].map(Budget::new);
-        Self { answers, requests, object_requests }
+        let [answers, requests, large_requests] = [ANSWER_BYTES, REQUEST_BYTES, LARGE_REQUEST_BYTES].map(Budget::new);
+        Self { answers, requests, large_requests }
     }
 }
 
 impl Budgets {
-    /// Begins to count the memory of a call. Returns `None` for a call between daemons, and for a stream of requests,
-    /// whose service has limits of its own.
+    /// Begins to count the memory of a call. Returns `None` if its answer is not counted: it is a call between daemons,
+    /// or a stream, whose service has limits of its own.
     pub fn meter(&self, request: &mut http::Request<Body>, peer: &Peer) -> Option<Arc<MeteredCall>> {
         let path = request.uri().path();
         let is_of_daemon = request.extensions().get::<Principal>().is_some_and(|caller| caller.role.is_daemon());
-        if is_of_daemon || path.ends_with("/Stream") || !rule_of(path)?.roles.contains(&Role::Admin) {
+        let is_stream = path.ends_with("/Stream");
+        if is_of_daemon || !rule_of(path)?.roles.contains(if is_stream { &Role::Client } else { &Role::Admin }) {
             return None;
         }
-        let requests = if path.starts_with("/pando.osd.") { &self.object_requests } else { &self.requests };
+        let requests = if is_stream || path.starts_with("/pando.osd.") { &self.large_requests } else { &self.requests };
+        let counting = match path {
+            HEALTH_CHECK => Counting::Refused,
+            _ if is_stream => Counting::Incomplete(Framing::default()),
+            _ => Counting::All,
+        };
         let call = Arc::new(MeteredCall {
             peer: peer.clone(),
             answers: Arc::clone(&self.answers),
             requests: Arc::clone(requests),
             charges: Mutex::default(),
         });
+        // The first frame of the request pays for the call.
+        let bytes = if SERVICES_OF_FILES.iter().any(|it| path.starts_with(it)) { MIN_COUNTED_BYTES } else { 0 };
         let body = std::mem::take(request.body_mut());
-        *request.body_mut() = Body::new(RequestBody { body, call: Arc::clone(&call), bytes: 0 });
+        *request.body_mut() = Body::new(RequestBody { body, call: Arc::clone(&call), bytes, counting });
+        if is_stream {
+            return None;
+        }
         request.extensions_mut().insert(AnswerMemory(Some(Arc::clone(&call))));
         Some(call)
     }
@@ -81,6 +98,12 @@ struct Charges {
 }
 
 impl MeteredCall {
+    fn count_request(&self, bytes: usize) -> Result<(), Status> {
+        let charge = self.requests.try_take(&self.peer, bytes).ok_or_else(|| overloaded("requests"))?;
+        self.charges.lock().request.push(charge);
+        Ok(())
+    }
+
     /// Frees the memory of the request, and counts the answer until the connection has taken it.
     pub fn answer(self: Arc<Self>, response: http::Response<Body>) -> http::Response<Body> {
         self.charges.lock().request.clear();
@@ -109,6 +132,24 @@ impl AnswerMemory {
             call.charges.lock().answer = charge;
         }
     }
+
+    /// Reserves memory, and runs a handler that may be repeated. If it is slow, its answer is counted only when it
+    /// exists, so that it delays no other call.
+    pub async fn reserve_briefly<T>(&self, bytes: usize, handler: impl Future<Output = T>) -> T {
+        let Some(call) = self.0.as_ref().filter(|_| bytes >= MIN_COUNTED_BYTES) else { return handler.await };
+        self.reserve(bytes).await;
+        let mut handler = std::pin::pin!(handler);
+        if let Ok(answer) = tokio::time::timeout(RESERVATION_TIME, &mut handler).await {
+            return answer;
+        }
+        call.charges.lock().answer = Charge::default();
+        handler.await
+    }
+
+    /// Counts the bytes by which the request has grown when it was decoded.
+    pub fn count_decoded(&self, bytes: usize) -> Result<(), Status> {
+        self.0.as_ref().filter(|_| bytes >= MIN_COUNTED_BYTES).map_or(Ok(()), |call| call.count_request(bytes))
+    }
 }
 
 fn overloaded(what: &str) -> Status {
@@ -122,7 +163,49 @@ type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 struct RequestBody {
     body: Body,
     call: Arc<MeteredCall>,
+    /// The bytes that are not charged yet.
     bytes: usize,
+    counting: Counting,
+}
+
+enum Counting {
+    All,
+    /// Only the message that has not arrived as a whole counts.
+    Incomplete(Framing),
+    /// Anybody may call the method, so it gets no memory.
+    Refused,
+}
+
+/// The place in a sequence of messages.
+#[derive(Default)]
+struct Framing {
+    prefix: Vec<u8>,
+    /// The missing bytes of the message whose prefix has arrived.
+    missing: usize,
+}
+
+impl Framing {
+    /// Returns the number of bytes behind the last message that ends in `data`, if one does.
+    fn advance(&mut self, mut data: &[u8]) -> Option<usize> {
+        let mut rest = None;
+        while !data.is_empty() {
+            if self.missing == 0 {
+                let (part, later) = data.split_at(data.len().min(PREFIX_BYTES - self.prefix.len()));
+                self.prefix.extend_from_slice(part);
+                data = later;
+                let [_, a, b, c, d] = self.prefix[..] else { break };
+                self.missing = u32::from_be_bytes([a, b, c, d]) as usize;
+                self.prefix.clear();
+            }
+            let taken = self.missing.min(data.len());
+            self.missing -= taken;
+            data = &data[taken..];
+            if self.missing == 0 {
+                rest = Some(data.len());
+            }
+        }
+        rest
+    }
 }
 
 impl http_body::Body for RequestBody {
@@ -131,12 +214,21 @@ impl http_body::Body for RequestBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        let data = frame.iter().flatten().find_map(Frame::data_ref).map_or(&[][..], Bytes::as_ref);
+        self.bytes += data.len();
+        if let Counting::Incomplete(framing) = &mut self.counting
+            && let Some(rest) = framing.advance(data)
+        {
+            self.bytes = rest;
+            self.call.charges.lock().request.clear();
+        }
         // The peer chooses the size of the frames, so their bytes are taken in larger steps.
-        self.bytes += frame.iter().flatten().find_map(Frame::data_ref).map_or(0, Bytes::len);
         if self.bytes >= MIN_COUNTED_BYTES {
+            if matches!(self.counting, Counting::Refused) {
+                return Poll::Ready(Some(Err(Error::new(Reason::TooLarge, "the request is too large").into())));
+            }
             let bytes = std::mem::take(&mut self.bytes);
-            let charge = self.call.requests.try_take(&self.call.peer, bytes).ok_or_else(|| overloaded("requests"))?;
-            self.call.charges.lock().request.push(charge);
+            self.call.count_request(bytes)?;
         }
         Poll::Ready(frame)
     }
@@ -188,5 +280,22 @@ impl http_body::Body for AnswerBody {
 
     fn is_end_stream(&self) -> bool {
         self.body.is_end_stream()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn r87_the_ends_of_messages_are_found_wherever_the_frames_end() {
+        let stream = [&[0, 0, 0, 0, 2, 7, 7][..], &[0; 5], &[0, 0, 0, 1, 0], &[7; 255]].concat();
+        for cut in 0..stream.len() {
+            let mut framing = Framing::default();
+            let last_end = [12, 7].into_iter().find(|end| *end <= cut);
+            assert_eq!(framing.advance(&stream[..cut]), last_end.map(|end| cut - end));
+            assert_eq!(framing.advance(&stream[cut..]), (cut < 12).then_some(260));
+            assert_eq!(framing.advance(&[7, 0]), Some(1));
+        }
     }
 }

@@ -7,10 +7,15 @@ use std::task::Context;
 
 use futures_util::task::AtomicWaker;
 use pando_proto::access::Identity;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use super::budget::CONNECTION_BYTES;
 use crate::net::Proof;
+
+/// A smaller write may be a mere reply to a ping, and shows no progress of an answer.
+const MIN_PROGRESS_BYTES: usize = 1024;
 
 /// The client end of the connection on which a request arrived.
 #[derive(Clone, Debug, Default)]
@@ -29,12 +34,19 @@ struct ConnectionState {
     reader: AtomicWaker,
     /// The bytes that answers on this connection may still take (R87).
     answer_share: Arc<Semaphore>,
+    /// The time at which the connection has last taken data.
+    progress: Mutex<Option<Instant>>,
 }
 
 impl Default for ConnectionState {
     fn default() -> Self {
-        let answer_share = Arc::new(Semaphore::new(CONNECTION_BYTES));
-        Self { has_closed: false.into(), is_unwanted: false.into(), reader: AtomicWaker::new(), answer_share }
+        Self {
+            has_closed: false.into(),
+            is_unwanted: false.into(),
+            reader: AtomicWaker::new(),
+            answer_share: Arc::new(Semaphore::new(CONNECTION_BYTES)),
+            progress: Mutex::default(),
+        }
     }
 }
 
@@ -63,6 +75,22 @@ impl Peer {
     pub(super) fn is_unwanted(&self, cx: &Context<'_>) -> bool {
         self.state.reader.register(cx.waker());
         self.state.is_unwanted.load(Ordering::Relaxed)
+    }
+
+    /// Records that the connection has taken so many bytes.
+    pub(super) fn note_write(&self, bytes: usize) {
+        if bytes >= MIN_PROGRESS_BYTES {
+            *self.state.progress.lock() = Some(Instant::now());
+        }
+    }
+
+    pub(super) fn last_progress(&self) -> Option<Instant> {
+        *self.state.progress.lock()
+    }
+
+    /// Returns a number that no other open connection has.
+    pub(super) fn key(&self) -> usize {
+        Arc::as_ptr(&self.state).addr()
     }
 
     pub(super) fn answer_share(&self) -> Arc<Semaphore> {

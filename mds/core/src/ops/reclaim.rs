@@ -13,6 +13,8 @@ use crate::inode::{is_file, is_symlink};
 use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::view::View;
 
+const EXECUTE_BITS: u32 = 0o111;
+
 pub(crate) fn run(view: &mut View<'_>, request: &ReclaimRequest) -> OpResult<ReclaimResponse> {
     let client = view.ctx.client;
     if client == ClientId(0) {
@@ -81,7 +83,10 @@ fn reclaim(view: &mut View<'_>, client: ClientId, reclaimed: &ReclaimedHandle) -
     }
     // Grants from before the restart are unknown, so the session may still report a size.
     let granted = reclaimed.flags & flag::WRITE != 0;
-    let handle = Handle { ino, flags: reclaimed.flags, granted, privileged: false };
+    // R89: a reader must not keep others from writing a file that cannot run.
+    let can_run = is_file(&inode) && inode.mode & EXECUTE_BITS != 0;
+    let flags = if can_run { reclaimed.flags } else { reclaimed.flags & !flag::EXECUTE };
+    let handle = Handle { ino, flags, granted, privileged: false };
     view.change_handle(HandleChange::Open(client, reclaimed.handle, handle));
     if inode.dead {
         view.change_handle(HandleChange::Orphan(ino));

@@ -10,27 +10,38 @@ use crate::map::{ClusterMap, Subtree};
 
 /// If the parent has another owner, a subtree must be idle for this many times as long before it moves there.
 const REMOTE_IDLE_FACTOR: u64 = 4;
-/// The newest subtrees keep their places, because their renames may be under way. An exchange needs two.
+/// The newest subtrees are the last choice, because their renames may be under way. An exchange needs two.
 const SPARED_SPLITS: u64 = 2;
 
-/// Returns the subtrees that may be merged: they have no children, and no administrator needs them.
+/// Returns a test for the subtrees that no administrator needs.
+fn is_optional(map: &ClusterMap) -> impl Fn(&SubtreeId, &Subtree) -> bool {
+    let fixed: BTreeSet<&SubtreeId> = map.access.users.values().flat_map(|user| user.rights.keys()).collect();
+    move |id, subtree| {
+        let is_own_choice = subtree.automatic && !subtree.spread && subtree.pin.is_none() && !fixed.contains(id);
+        is_own_choice && !matches!(constraint_of(map, *id), Constraint::Distributed(_))
+    }
+}
+
+/// Returns the subtrees that may be merged: they are optional, and have no children.
 fn unwanted(map: &ClusterMap) -> impl Iterator<Item = (&SubtreeId, &Subtree)> {
     let parents: BTreeSet<SubtreeId> = map.subtrees.values().filter_map(|subtree| subtree.parent).collect();
-    let fixed: BTreeSet<&SubtreeId> = map.access.users.values().flat_map(|user| user.rights.keys()).collect();
-    let leaves = map.subtrees.iter().filter(move |(id, _)| !parents.contains(id) && !fixed.contains(id));
-    leaves.filter(|(id, subtree)| subtree.automatic && !subtree.spread && constraint_of(map, **id) == Constraint::Free)
+    let is_optional = is_optional(map);
+    map.subtrees.iter().filter(move |(id, subtree)| !parents.contains(id) && is_optional(id, subtree))
 }
 
 /// Returns the subtree that gives its place to a new one in a full map, and its parent (R88). That is the oldest one
 /// that needs no move, or else the oldest one.
 pub fn spare_subtree(map: &ClusterMap) -> Option<(SubtreeId, SubtreeId)> {
-    let choices =
-        unwanted(map).filter(|(id, _)| id.0 + SPARED_SPLITS < map.next_subtree_id).filter_map(|(id, subtree)| {
-            let parent_id = subtree.parent?;
-            let parent = map.subtrees.get(&parent_id)?;
-            let is_hindered = map.owner(*id).is_none() || map.owner(parent_id).is_none() || parent.move_id != 0;
-            Some(((is_hindered, subtree.owner != parent.owner), (*id, parent_id)))
-        });
+    let is_optional = is_optional(map);
+    let choices = unwanted(map).filter_map(|(id, subtree)| {
+        let parent_id = subtree.parent?;
+        let parent = map.subtrees.get(&parent_id)?;
+        let is_new = id.0 + SPARED_SPLITS >= map.next_subtree_id;
+        let is_hindered = map.owner(*id).is_none() || map.owner(parent_id).is_none() || parent.move_id != 0;
+        let rating = (is_new, is_hindered, subtree.owner != parent.owner);
+        // A new subtree goes only if it keeps an older one from being merged.
+        (!is_new || is_optional(&parent_id, parent)).then_some((rating, (*id, parent_id)))
+    });
     choices.min().map(|(_, ids)| ids)
 }
 

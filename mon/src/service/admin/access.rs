@@ -87,7 +87,9 @@ fn warnings_about_clients(map: &ClusterMap) -> Vec<String> {
     // A session that has outlived its credential has got a new one.
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let valid = newest.into_iter().filter(|(_, (expires, _))| *expires >= now);
-    valid.filter_map(|(name, (expires, due))| expiry_warning(name, due, expires)).take(MAX_CLIENT_WARNINGS).collect()
+    let warnings = valid.filter_map(|(name, (expires, due))| expiry_warning(name, due, expires));
+    let doubt = "unless its file was renewed after its sessions began";
+    warnings.map(|warning| format!("{warning}, {doubt}")).take(MAX_CLIENT_WARNINGS).collect()
 }
 
 fn addresses(map: &ClusterMap) -> impl Iterator<Item = &str> {

@@ -4,6 +4,7 @@ mod activity;
 mod authorities;
 mod bench;
 mod buckets;
+mod floods;
 mod fsck;
 mod full;
 mod health;

@@ -27,6 +27,19 @@ fn r88_the_renames_of_one_team_leave_subtrees_for_all_others() {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
+fn r88_nested_and_pinned_subtrees_of_renames_leave_room_too() {
+    run_script(&format!(
+        r#"{TEAMS}
+        pando setting set balancer_mode off; pando setting set max_subtrees 8
+        pando mkdir /one/0; pando subtree split /one/0; pando subtree pin /one/0 0; path=/one/0
+        for dir in $(seq 8); do as one mkdir /one/$dir; path+=/$dir; as one mv /one/$dir $path; done
+        for team in a b; do pando mkdir /$team; pando user add $team --path /$team; done
+        pando stat $path; pando fsck"#
+    ));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_right_follows_no_symlink_and_a_mount_without_a_right_to_write_is_read_only() {
     run_script(&format!(
         r#"{TEAMS}

@@ -85,7 +85,11 @@ fn daemons_with_credentials_admit_only_their_users() {
     is_refused(&with(&key("ci"), &mons, &["ls", "/"]), "was revoked");
     stdout(&pando("", &["secure", "issue", "ci", "screen", "--valid-for", "7", "--dir", text(&keys)]));
     stdout(&with(&key("ci"), &mons, &["ls", "/"]));
-    assert!(stdout(&with(&key("screen"), &mons, &["status"])).contains("warning   the credential of screen ends on"));
+    let has_warning = || stdout(&with(&key("screen"), &mons, &["status"])).contains("the credential of screen ends on");
+    assert!(!has_warning());
+    // A certificate begins a day before it is made, so this one is in the last sixth of its life.
+    pando_rpc::tls::Authority::open(&keys).unwrap().issue("screen", std::time::Duration::from_secs(3600)).unwrap();
+    assert!(has_warning());
     let roles: Vec<_> = objects(&admin(&["--json", "user", "ls"])).iter().map(|entry| entry["role"].clone()).collect();
     assert_eq!(roles, ["client", "viewer", "revoked"]);
 

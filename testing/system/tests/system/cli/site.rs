@@ -86,6 +86,18 @@ impl Site {
         counters.lines().find_map(|line| line.strip_prefix(counter)?.strip_prefix(": ")).unwrap().parse().unwrap()
     }
 
+    /// Returns the address at which a daemon has served last.
+    pub fn address(&self, name: &str) -> &str {
+        &self.addresses[name]
+    }
+
+    /// Returns the most bytes of memory that a daemon has had.
+    pub fn peak_memory(&self, name: &str) -> usize {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.daemons[name].id())).unwrap();
+        let kibibytes = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+        kibibytes.expect("the daemon runs").trim().parse::<usize>().unwrap() << 10
+    }
+
     /// Kills OSDs, and waits until the mon knows that.
     pub fn kill_osds(&mut self, names: &[&str]) {
         names.iter().for_each(|name| self.daemons.remove(*name).unwrap().kill());

@@ -331,7 +331,8 @@ async fn r72_clients_and_daemons_go_on_when_their_old_credentials_are_revoked() 
         assert!(a.read("/a").await.unwrap() == LARGE[..]);
         assert!(site.cluster.dead_daemons().is_empty());
 
-        site.authority.issue("mds.0", Duration::from_secs(86_400)).unwrap();
+        // A certificate begins a day before it is made, so this one is in the last sixth of its life.
+        site.authority.issue("mds.0", Duration::from_secs(3600)).unwrap();
         let is_expiry = |warning: &String| warning.starts_with("the credential of mds.0 ends on");
         site.wait_for_warning(is_expiry).await;
         std::fs::write(site.authority.path_of("osd.host-0"), "damaged").unwrap();

@@ -46,7 +46,8 @@ async fn r88_a_user_has_a_limit_for_open_files_in_all_its_sessions() {
         let client = site.connect("one").await.unwrap();
         assert_eq!(client.create("/more").await.unwrap_err().errno(), Errno::EMFILE);
         files.remove(0).close().await.unwrap();
-        client.create("/more").await.unwrap();
+        // A close does not wait for the rank.
+        wait_until_async("the user has room", async || client.create("/more").await.is_ok()).await;
     })
     .await;
 }

@@ -1,0 +1,200 @@
+//! Real daemons stay below a cap on their memory while callers ask for far more, and read no answer (R87).
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::{BufMut as _, Bytes};
+use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use pando_client::{Client, XattrMode};
+use pando_mon_client::CLUSTER_HEADER;
+use pando_proto::mds::client_frame::Frame as SessionFrame;
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::*;
+use pando_proto::osd;
+use pando_test_support::wait::wait_until_async;
+use tonic::body::Body;
+use tonic::codegen::Service as _;
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::transport::Channel;
+
+use crate::cli::site::{Site, noise};
+
+const MEMORY_CAP: usize = 3 << 29;
+/// The requests or the answers of each flood have so many bytes together.
+const FLOOD_BYTES: usize = 3 << 30;
+const CONNECTIONS: usize = 8;
+const BODY_BYTES: usize = 60_000;
+const OBJECT_BYTES: usize = 4 << 20;
+/// A daemon that has begun no answer for this time has reached its limits.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+
+/// A cluster with large answers to give.
+struct Victim {
+    site: Site,
+    client: Client,
+}
+
+impl Victim {
+    async fn start() -> Self {
+        let mut site = Site::start("--replicas 1 --expected-osds 1");
+        site.start_osd("osd", "host");
+        let client = Client::connect([&site.mons]).await.unwrap();
+        client.create_dir("/dir").await.unwrap();
+        for number in 0..40 {
+            client.write(format!("/dir/{number}"), noise(number, BODY_BYTES)).await.unwrap();
+        }
+        client.write("/large", noise(0, OBJECT_BYTES)).await.unwrap();
+        let file = client.create("/attributes").await.unwrap();
+        file.set_xattr("user.large", noise(0, BODY_BYTES), XattrMode::Set).await.unwrap();
+        file.close().await.unwrap();
+        Self { site, client }
+    }
+
+    fn connect(&self, daemon: &str) -> Channel {
+        pando_rpc::channel(&pando_rpc::tls::net_with(None).unwrap(), self.site.address(daemon)).unwrap()
+    }
+
+    /// Checks that a request is served alone, and also while the daemon is flooded with it. `bytes` is the size of the
+    /// request or of its answer.
+    async fn flood(&self, daemon: &str, path: &str, request: impl prost::Message, bytes: usize) {
+        self.flood_with(daemon, path, request, bytes, FLOOD_BYTES / bytes).await;
+    }
+
+    async fn flood_with(&self, daemon: &str, path: &str, request: impl prost::Message, bytes: usize, count: usize) {
+        let frame = encode(&request);
+        let is_served = async || {
+            let response = self.call(self.connect(daemon), path, vec![frame.clone()]).await?;
+            let answer = response.into_body().collect().await.ok()?;
+            let is_ok = answer.trailers()?["grpc-status"] == "0";
+            Some(is_ok && answer.to_bytes().len().max(frame.len()) >= bytes)
+        };
+        wait_until_async(path, async || is_served().await == Some(true)).await;
+        let channels = Vec::from_iter((0..CONNECTIONS).map(|_| self.connect(daemon)));
+        let calls = channels.iter().cycle().take(count);
+        let _unread = await_quiet(calls.map(|channel| self.call(channel.clone(), path, vec![frame.clone()]))).await;
+        wait_until_async(path, async || is_served().await == Some(true)).await;
+        self.check_memory(daemon, path);
+    }
+
+    /// Begins a call, and returns when its answer begins.
+    async fn call(&self, mut channel: Channel, path: &str, frames: Vec<Bytes>) -> Option<http::Response<Body>> {
+        let body = StreamBody::new(stream::iter(frames).map(|frame| Ok::<_, Infallible>(Frame::data(frame))));
+        let mut metadata = MetadataMap::new();
+        metadata.insert_bin(CLUSTER_HEADER, MetadataValue::from_bytes(&self.client.map().cluster_id));
+        let mut request = http::Request::post(path).header("content-type", "application/grpc");
+        request.headers_mut()?.extend(metadata.into_headers());
+        std::future::poll_fn(|cx| channel.poll_ready(cx)).await.ok()?;
+        channel.call(request.body(Body::new(body)).unwrap()).await.ok()
+    }
+
+    fn check_memory(&self, daemon: &str, flood: &str) {
+        let peak = self.site.peak_memory(daemon);
+        println!("{flood}: {} MiB", peak >> 20);
+        assert!(peak < MEMORY_CAP, "{flood} has taken {} MiB", peak >> 20);
+    }
+}
+
+fn encode(message: &impl prost::Message) -> Bytes {
+    let mut frame = vec![0];
+    frame.put_u32(message.encoded_len() as u32);
+    message.encode(&mut frame).unwrap();
+    frame.into()
+}
+
+/// Runs calls until no further answer begins. The result keeps all of them open.
+async fn await_quiet<F: Future>(calls: impl Iterator<Item = F>) -> (FuturesUnordered<F>, Vec<F::Output>) {
+    let mut calls = FuturesUnordered::from_iter(calls);
+    let mut answers = Vec::new();
+    while let Ok(Some(answer)) = tokio::time::timeout(QUIET_TIME, calls.next()).await {
+        answers.push(answer);
+    }
+    (calls, answers)
+}
+
+fn target(path: &'static str) -> Option<Target> {
+    Some(Target { base: 0, path: path.into() })
+}
+
+fn read_file() -> ReadFileRequest {
+    ReadFileRequest { target: target("dir/0"), ..Default::default() }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn r87_a_rank_keeps_its_memory_in_floods_of_calls() {
+    let victim = Victim::start().await;
+    let path = |method| format!("/pando.mds.v1.NamespaceService/{method}");
+    victim.flood("rank", &path("ReadFile"), read_file(), BODY_BYTES).await;
+    let xattr = GetXattrRequest { target: target("attributes"), name: "user.large".into(), ..Default::default() };
+    victim.flood("rank", &path("GetXattr"), xattr, BODY_BYTES).await;
+    let listing = ReaddirRequest { target: target("dir"), want_attrs: true, want_bodies: true, ..Default::default() };
+    victim.flood("rank", &path("Readdir"), listing, 900_000).await;
+    let batch = |op, count| BatchRequest { operations: vec![Operation { op: Some(op) }; count] };
+    victim.flood("rank", &path("Batch"), batch(Op::ReadFile(read_file()), 4096), 15_000_000).await;
+    // These requests are small, and grow when they are decoded.
+    let empty = BatchRequest { operations: vec![Operation::default(); 4096] };
+    victim.flood_with("rank", &path("Batch"), empty, 8192, 3000).await;
+    let write =
+        WriteFileRequest { target: target("none/file"), data: vec![1; BODY_BYTES].into(), ..Default::default() };
+    victim.flood("rank", &path("Batch"), batch(Op::WriteFile(write), 250), 15_000_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn r87_a_rank_keeps_its_memory_in_floods_of_sessions() {
+    let victim = Victim::start().await;
+    let map = victim.client.map();
+    let frame = |frame| encode(&ClientFrame { frame: Some(frame) });
+    let echo =
+        frame(SessionFrame::Echo(Echo { items: vec![EchoItem { id: 1, payload: vec![1; OBJECT_BYTES].into() }] }));
+    let reads = |first: u64| {
+        let operation = Some(Operation { op: Some(Op::ReadFile(read_file())) });
+        let request = |id| Request { id, subtree: 1, operation: operation.clone(), ..Default::default() };
+        let requests = (first..first + 1000).map(request).collect();
+        frame(SessionFrame::Requests(Requests { lowest_unanswered: first, map_epoch: map.epoch.0, requests }))
+    };
+    let floods = [("reads", (1..8000).step_by(1000).map(reads).collect()), ("echoes", vec![echo; 100])];
+    for (name, frames) in floods {
+        let mut clients = Vec::new();
+        for _ in 0..CONNECTIONS {
+            clients.push(Client::connect([&victim.site.mons]).await.unwrap());
+        }
+        let calls = clients.iter().map(|client| {
+            let cluster_id = map.cluster_id.to_vec().into();
+            let hello = Hello { cluster_id, client_id: client.id().0, map_epoch: client.map().epoch.0 };
+            let frames = [vec![frame(SessionFrame::Hello(hello))], frames.clone()].concat();
+            victim.call(victim.connect("rank"), "/pando.mds.v1.SessionService/Stream", frames)
+        });
+        let (_, unread) = await_quiet(calls).await;
+        assert!(unread.iter().flatten().filter(|it| !it.headers().contains_key("grpc-status")).count() == CONNECTIONS);
+        // A session has no headers for each answer, so only the daemon's memory shows when it has reached its limits.
+        let mut peak = 0;
+        while peak < victim.site.peak_memory("rank").min(MEMORY_CAP) {
+            peak = victim.site.peak_memory("rank");
+            tokio::time::sleep(QUIET_TIME).await;
+        }
+        assert_eq!(victim.client.read("/dir/1").await.unwrap(), noise(1, BODY_BYTES));
+        victim.check_memory("rank", name);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn r87_an_osd_keeps_its_memory_in_floods_of_calls() {
+    let victim = Victim::start().await;
+    let map = victim.client.map();
+    let ino = victim.client.metadata("/large").await.unwrap().ino();
+    let object = Some(osd::ObjectId { pool: map.data_pool().0, ino, index: 0 });
+    let map_epoch = map.epoch.0;
+    let mut rank = namespace_service_client::NamespaceServiceClient::new(victim.connect("rank"));
+    let found = rank.read_file(ReadFileRequest { target: target("large"), ..Default::default() }).await;
+    let generation = found.unwrap().into_inner().placement.unwrap().generation;
+    let read = osd::ReadRequest { object, length: OBJECT_BYTES as u64, map_epoch, generation, ..Default::default() };
+    victim.flood("osd", "/pando.osd.v1.ObjectService/Read", read, OBJECT_BYTES).await;
+    let session = victim.client.id().0;
+    let mutation = Some(osd::Mutation { session, sequence: 100, generation, map_epoch, ..Default::default() });
+    let write = osd::WriteRequest { object, mutation, offset: 0, data: noise(1, OBJECT_BYTES).into() };
+    victim.flood("osd", "/pando.osd.v1.ObjectService/Write", write, OBJECT_BYTES).await;
+}
