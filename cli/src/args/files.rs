@@ -177,7 +177,7 @@ pub enum XattrCommand {
         path: PathBuf,
         /// Name of the attribute, such as `user.comment`.
         name: OsString,
-        /// Print the bytes as they are, without a line break at the end.
+        /// Print the bytes as they are, without a line break at the end. A terminal gets control characters escaped.
         #[arg(long, conflicts_with = "json")]
         raw: bool,
     },

@@ -20,8 +20,10 @@ use crate::convert::errno;
 use crate::files::MountedFile;
 use crate::write_call::{SystemCall, WriteCall};
 
-/// A piece of at least this size may have been cut at the limit of a request, which is 256 pages of the caller.
-const LARGE_PIECE_BYTES: usize = (1 << 20) - 4096;
+/// A request has at most 256 pages of the caller, and each buffer may begin and end with a partial page. So a call with
+/// few buffers is only cut behind a large piece.
+const LARGE_PIECE_BYTES: usize = 128 << 10;
+const FEW_BUFFERS: u64 = (256 - LARGE_PIECE_BYTES as u64 / PAGE_BYTES) / 2;
 /// The kernel also cuts a write through its pages after a first page that it has not read.
 const PAGE_BYTES: u64 = 4096;
 /// Largest part of an append that stays in one piece.
@@ -60,6 +62,15 @@ struct State {
     /// The looks at system calls that were no appends.
     plain_looks: u32,
     joining: Option<Joining>,
+    /// The last piece, if its call may go on.
+    unjoined: Option<Unjoined>,
+}
+
+#[derive(Debug)]
+struct Unjoined {
+    pid: u32,
+    end: u64,
+    may_be_cut: bool,
 }
 
 /// The acknowledged pieces of an append.
@@ -126,10 +137,15 @@ impl Call {
         appends.finish(file).await?;
 
         let is_at_end = file.exclusive_len() == Some(piece.offset);
-        let mut call = WriteCall { appends: has_append_flag, length: 0 };
+        let mut call = WriteCall { appends: has_append_flag, length: 0, buffers: 0 };
+        let earlier = appends.state.lock().unjoined.take().filter(|it| (it.pid, it.end) == (self.pid, piece.offset));
         if self.needs_look(open, &piece, is_at_end) {
-            let found = Box::pin(SystemCall::of(self.pid)).await;
-            call = found.and_then(|found| found.as_write(has_append_flag)).unwrap_or(call);
+            call = Box::pin(WriteCall::of(self.pid, has_append_flag)).await.unwrap_or(call);
+            // If the call has begun with the earlier piece, its length would make the mount wait for pieces that never come.
+            let may_have_begun = earlier.is_some_and(|earlier| earlier.may_be_cut || call.buffers > FEW_BUFFERS);
+            if may_have_begun && call.length > piece.data.len() as u64 {
+                call.length = 0;
+            }
             let mut state = appends.state.lock();
             state.is_contended |= call.appends && !is_at_end;
             state.plain_looks = state.plain_looks.saturating_add((!call.appends).into());
@@ -141,8 +157,10 @@ impl Call {
         }
         {
             // An append shows the size that the kernel has.
-            let size = &mut appends.state.lock().kernel_size;
-            *size = if call.appends { end.max(piece.end()) } else { piece.end().max(*size) };
+            let mut state = appends.state.lock();
+            state.kernel_size = piece.end().max(if call.appends { end } else { state.kernel_size });
+            let may_be_cut = piece.may_be_cut(open.mode.is_direct);
+            state.unjoined = (call.length == 0).then_some(Unjoined { pid: self.pid, end: piece.end(), may_be_cut });
         }
         if call.appends && end > piece.end() {
             return Box::pin(self.join(open, file, piece, end)).await;
@@ -203,9 +221,6 @@ impl Call {
     /// derives the position after the append from it.
     pub async fn update_kernel_size(&self, handle: FileHandle) -> Result<()> {
         let (open, file) = self.file(handle).await?;
-        if !open.mode.writes {
-            return Ok(());
-        }
         let kernel = &self.mount.kernel;
         let found = file.cache().inode(self.ino, Caller::default()).metadata().await.map_err(errno)?;
         let size = found.value.len();

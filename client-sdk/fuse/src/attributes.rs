@@ -145,8 +145,8 @@ impl Call {
                 return Ok(if may_write(self.mount.connection.last_cache().client()) { "rw" } else { "ro" }.into());
             }
         }
-        let cache = self.mount.connection.cache().await;
         check_supported(&name)?;
+        let cache = self.mount.connection.cache().await;
         // The cluster hides these attributes instead of refusing the call.
         let rights = if name.starts_with(b"trusted.") { Rights::All } else { Rights::Ids };
         as_user!(self, cache, rights, |inode| inode.get_xattr(&name))

@@ -97,16 +97,17 @@ impl Call {
         }
         let found = cache.inode(self.ino, Caller::default()).metadata().await.ok();
         let parent = found.as_ref().map_or(0, |found| found.value.as_proto().parent);
-        let small = found.filter(|found| found.coverage.is_some() && found.value.entries() <= MAX_CACHED_ENTRIES);
+        let small = found.filter(|found| found.value.entries() <= MAX_CACHED_ENTRIES);
+        let cached = small.as_ref().filter(|found| found.coverage.is_some());
         let mut flags = FopenFlags::empty();
-        if let Some(found) = &small {
+        if let Some(found) = cached {
             let kernel = &self.mount.kernel;
             flags |= FopenFlags::FOPEN_CACHE_DIR;
             // R43: a new listing renews the names, which saves a request for each file that the program uses next.
             flags
                 .set(FopenFlags::FOPEN_KEEP_CACHE, kernel.open_pages(&cache, found) && !kernel.needs_listing(self.ino));
         }
-        let listing = Listing::new(small.is_some(), parent, 0);
+        let listing = Listing::new(cached.is_some(), small.is_some(), parent);
         Ok(Opened { handle: self.mount.directories.add(Mutex::new(listing)), flags })
     }
 
@@ -128,8 +129,9 @@ impl Call {
         let found = if is_cached { dir.metadata().await.ok() } else { None };
         let version = found.as_ref().map_or(0, |found| found.value.version());
         if offset == 0 || version != listing.version {
-            let parent = found.as_ref().map_or(listing.parent, |found| found.value.as_proto().parent);
-            *listing = Listing::new(is_cached, parent, version);
+            listing.parent = found.as_ref().map_or(listing.parent, |found| found.value.as_proto().parent);
+            listing.version = version;
+            listing.forget_pages();
         }
         let dir = &dir;
         let read = |after: Vec<u8>| async move {

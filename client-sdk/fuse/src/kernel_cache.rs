@@ -172,6 +172,12 @@ impl KernelCache {
         self.readers.wait(ino, &self.processes);
     }
 
+    /// Makes the kernel write the pages that programs have changed through mappings.
+    pub async fn write_pages(self: Arc<Self>) {
+        let open = self.pages(|pages| pages.open_files());
+        let _ = tokio::task::spawn_blocking(move || open.into_iter().for_each(|ino| self.drop_pages(ino))).await;
+    }
+
     /// Removes the pages of a file, if they may be older than its attributes (R44).
     async fn drop_stale_pages(self: &Arc<Self>, ino: u64) {
         let Some(staleness) = self.pages(|pages| pages.staleness(ino)) else { return };

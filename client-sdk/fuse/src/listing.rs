@@ -1,7 +1,7 @@
 //! Open directories, with positions that are valid for each open on each mount, also while the directory changes (R91).
 //!
-//! The kernel may keep the listing of a small directory in its pages, for all who open the directory (R44). Such a listing
-//! has the order of the hashes of its names, and the position of an entry is its hash.
+//! The kernel may keep the listing of a small directory in its pages, for all who open the directory (R44). A small
+//! directory has the order of the hashes of its names, and the position of an entry is its hash.
 //!
 //! Other directories are listed in the order of their names, page by page. The position of such an entry is the hash of
 //! the next name, because a program that removes what it has listed leaves that name alone.
@@ -114,6 +114,8 @@ pub struct Source<'s, F> {
 pub struct Listing {
     /// The kernel may keep the listing.
     pub is_cached: bool,
+    /// A listing from the beginning has the order of the hashes.
+    is_small: bool,
     /// The inode of `..`. 0 if the rank has not named it.
     pub parent: u64,
     /// The version of the directory when such a listing began.
@@ -137,12 +139,12 @@ pub struct ListedEntry<'l> {
 }
 
 impl Listing {
-    pub fn new(is_cached: bool, parent: u64, version: u64) -> Self {
-        Self { is_cached, parent, version, ..Self::default() }
+    pub fn new(is_cached: bool, is_small: bool, parent: u64) -> Self {
+        Self { is_cached, is_small, parent, ..Self::default() }
     }
 
-    fn forget_pages(&mut self) {
-        *self = Self::new(self.is_cached, self.parent, self.version);
+    pub fn forget_pages(&mut self) {
+        *self = Self { version: self.version, ..Self::new(self.is_cached, self.is_small, self.parent) };
     }
 
     /// Reads pages until the entries after the position `offset` begin to be known.
@@ -152,7 +154,7 @@ impl Listing {
         R: Future<Output = Result<(Vec<DirEntry>, bool)>>,
     {
         // The position decides about the order, because the directory may have been smaller or larger at its time.
-        let is_by_hash = if offset <= DOTS { self.is_cached } else { offset & BY_NAME == 0 };
+        let is_by_hash = if offset <= DOTS { self.is_small } else { offset & BY_NAME == 0 };
         if is_by_hash {
             if self.by_hash.is_none() {
                 self.forget_pages();
@@ -166,9 +168,11 @@ impl Listing {
             return Ok(());
         }
         self.by_hash = None;
-        if offset <= DOTS || offset == END {
+        // A program may seek to the largest position to reach the end.
+        let is_end = offset == END || offset == i64::MAX as u64;
+        if offset <= DOTS || is_end {
             self.forget_pages();
-            self.is_complete = offset == END;
+            self.is_complete = is_end;
         } else if !self.move_to(offset & !BY_NAME) {
             self.search(offset & !BY_NAME, source).await?;
         }

@@ -72,6 +72,9 @@ pub enum MountError {
     Io(PathBuf, io::Error),
 }
 
+/// Longest wait for the changed pages of mappings, before a mount that is in use ends.
+const PAGES_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A mounted file system. Dropping it does not end the mount.
 #[derive(Debug)]
 pub struct Mount {
@@ -140,14 +143,20 @@ impl Mount {
         }
         let abandon = Arc::new(Notify::new());
         let abandoned = Arc::clone(&abandon);
+        let aborted = point.clone();
         let ended = tokio::spawn(async move {
             let names = tokio::spawn(Arc::clone(&kernel).watch_names());
-            let pages = tokio::spawn(kernel.watch_pages(connection.clone()));
+            let pages = tokio::spawn(Arc::clone(&kernel).watch_pages(connection.clone()));
             let metrics = tokio::spawn(serve_metrics(http, mounted));
             let served = tokio::select! {
                 biased;
-                () = abandoned.notified() => Ok(()),
                 served = tokio::task::spawn_blocking(move || session.run()) => joined(served),
+                // A copy of the mount in another namespace would keep the session alive.
+                () = abandoned.notified() => {
+                    let _ = tokio::time::timeout(PAGES_TIMEOUT, kernel.write_pages()).await;
+                    aborted.abort().await;
+                    Ok(())
+                }
             };
             names.abort();
             pages.abort();
@@ -186,8 +195,6 @@ impl Mount {
             return ended;
         }
         tracing::warn!("the mount ends although programs may use it: their calls fail from now on");
-        self.point.abort().await;
-        // A copy of the mount in another namespace would keep the file system alive.
         self.abandon.notify_one();
         joined(self.ended.await)
     }

@@ -74,7 +74,8 @@ impl MountEntry {
 
     /// Returns true if the process of the FUSE mount on `dir` has ended. The call waits for no cluster.
     pub fn is_dead(dir: &Path) -> bool {
-        rustix::fs::getxattr(dir, SOURCE_ATTRIBUTE, &mut [0_u8; 0][..]) == Err(rustix::io::Errno::NOTCONN)
+        // For this kind of name, the kernel checks no permission, and the mount asks no rank.
+        rustix::fs::getxattr(dir, "system.pando", &mut [0_u8; 0][..]) == Err(rustix::io::Errno::NOTCONN)
     }
 
     /// Returns true if Pando serves the mount. Mounts of 2d855d9 have no subtype.

@@ -209,12 +209,14 @@ impl Call {
         let renamed = as_user!(self, cache, Rights::Ids, |dir| dir.rename(&from, to_dir, &to, mode))?;
         let names = [(self.ino, &from[..]), (to_dir, &to[..])];
         self.mount.kernel.rename(&cache, names, mode == RenameMode::Exchange, renamed.coverage);
-        if self.mount.options.syncs_at_close {
-            Box::pin(cache.flush()).await;
-        }
+        let syncs = self.mount.options.syncs_at_close;
         if let Some(owner) = whiteout {
             let call = self.owned_by(owner);
             as_user!(call, cache, Rights::Ids, |dir| dir.create_node(&from, FileKind::CharDevice, 0, 0))?;
+        }
+        // After an error, the kernel would keep the old name. So the next fsync reports it instead.
+        if syncs {
+            Box::pin(cache.flush()).await;
         }
         Ok(())
     }

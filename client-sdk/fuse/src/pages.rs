@@ -133,6 +133,10 @@ impl Pages {
         self.open.get(&ino).is_some_and(|file| file.newest.0 > version && file.newest.1 < size)
     }
 
+    pub fn open_files(&self) -> Vec<u64> {
+        self.open.keys().copied().collect()
+    }
+
     pub fn is_open(&self, ino: u64) -> bool {
         self.open.contains_key(&ino)
     }

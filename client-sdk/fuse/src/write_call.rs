@@ -29,8 +29,31 @@ pub struct SystemCall {
 #[derive(Debug, PartialEq, Eq)]
 pub struct WriteCall {
     pub appends: bool,
-    /// The bytes of the whole call.
+    /// The bytes of the whole call, or 0 if they are unknown.
     pub length: u64,
+    pub buffers: u64,
+}
+
+impl WriteCall {
+    /// Returns the call of a thread if it writes from memory. `has_append_flag` says whether its file has `O_APPEND`.
+    pub async fn of(pid: u32, has_append_flag: bool) -> Option<Self> {
+        let SystemCall { number, arguments: [_, address, count, _, _, flags], .. } = SystemCall::of(pid).await?;
+        let flags = if number == libc::SYS_pwritev2 { flags } else { 0 };
+        let appends = (has_append_flag || flags & RWF_APPEND != 0) && flags & RWF_NOAPPEND == 0;
+        match number {
+            libc::SYS_write | libc::SYS_pwrite64 => Some(Self { appends, length: count, buffers: 1 }),
+            libc::SYS_writev | libc::SYS_pwritev | libc::SYS_pwritev2 if !appends => {
+                Some(Self { appends, length: 0, buffers: count })
+            }
+            libc::SYS_writev | libc::SYS_pwritev | libc::SYS_pwritev2 => {
+                // Another thread of the caller may hold the lock of its memory while it waits for this mount.
+                let reading = tokio::task::spawn_blocking(move || length_of_vector(pid, address, count));
+                let length = tokio::time::timeout(SLEEP_TIMEOUT, reading).await.ok().and_then(|read| read.ok()?);
+                Some(Self { appends, length: length.unwrap_or(0), buffers: count })
+            }
+            _ => None,
+        }
+    }
 }
 
 impl SystemCall {
@@ -67,24 +90,12 @@ impl SystemCall {
         let is_lock = [libc::SYS_flock, libc::SYS_fcntl].contains(&self.number);
         is_lock.then(|| format!("/proc/{}/fd/{}", self.pid, self.arguments[0] as i32))
     }
+}
 
-    /// Returns the call if it writes from memory. `has_append_flag` says whether its file has `O_APPEND`.
-    pub fn as_write(&self, has_append_flag: bool) -> Option<WriteCall> {
-        let [_, address, count, _, _, flags] = self.arguments;
-        let flags = if self.number == libc::SYS_pwritev2 { flags } else { 0 };
-        let length = match self.number {
-            libc::SYS_write | libc::SYS_pwrite64 => count,
-            libc::SYS_writev | libc::SYS_pwritev | libc::SYS_pwritev2 => self.length_of_vector(address, count)?,
-            _ => return None,
-        };
-        Some(WriteCall { appends: (has_append_flag || flags & RWF_APPEND != 0) && flags & RWF_NOAPPEND == 0, length })
-    }
-
-    /// Adds the lengths in an array of `struct iovec`, each of which has an address and a length.
-    fn length_of_vector(&self, address: u64, count: u64) -> Option<u64> {
-        let mut vector = vec![0; count.min(MAX_BUFFERS) as usize * 2 * size_of::<usize>()];
-        File::open(format!("/proc/{}/mem", self.pid)).ok()?.read_exact_at(&mut vector, address).ok()?;
-        let lengths = vector.as_chunks().0.iter().skip(1).step_by(2).map(|word| usize::from_ne_bytes(*word) as u64);
-        Some(lengths.fold(0, u64::saturating_add))
-    }
+/// Adds the lengths in an array of `struct iovec`, each of which has an address and a length.
+fn length_of_vector(pid: u32, address: u64, count: u64) -> Option<u64> {
+    let mut vector = vec![0; count.min(MAX_BUFFERS) as usize * 2 * size_of::<usize>()];
+    File::open(format!("/proc/{pid}/mem")).ok()?.read_exact_at(&mut vector, address).ok()?;
+    let lengths = vector.as_chunks().0.iter().skip(1).step_by(2).map(|word| usize::from_ne_bytes(*word) as u64);
+    Some(lengths.fold(0, u64::saturating_add))
 }

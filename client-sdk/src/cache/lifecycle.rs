@@ -70,9 +70,11 @@ impl Cache {
     async fn store_all(&self, patience: Duration) -> Result<(), NoSpace> {
         // The data go first, because they add entries to the logs.
         let dirty = self.lock().dirty_files();
-        self.write_back(&dirty, patience).await?;
+        let written = self.write_back(&dirty, patience).await;
+        // Data that wait for space do not hold back the changes of other subtrees.
+        let patience = if written.is_ok() { patience } else { Duration::ZERO };
         let subtrees = self.lock().subtrees();
-        self.sync_logs(&subtrees, patience).await
+        self.sync_logs(&subtrees, patience).await.and(written)
     }
 
     fn report_losses(&self) -> Result<()> {

@@ -18,10 +18,11 @@ fn a_stopping_mount_covers_its_directory_until_programs_have_left() {
         # After `stop_wait`, the calls of a program fail, and what it has written is stored.
         pando mount -o stop_wait=1 / a & mount=$!
         wait_for mountpoint -q a
+        echo mapped >a/mapped; ./syscalls dirty a/mapped >ready & wait_for test -s ready
         exec 7>a/held; echo kept >&7
         kill $mount; wait $mount
         fails echo lost >&7
-        [ "$(pando cat /held)" = kept ]"#,
+        [ "$(pando cat /held)" = kept ]; [ "$(pando cat /mapped)" = Mapped ]"#,
     );
 }
 

@@ -35,6 +35,15 @@ static void mapping(const char *path) {
   CHECK(page[0] == 20 && page[1] == 'M' && page[2] == 'N' && page[100] == 'W' && page[2000] == 'A');
 }
 
+// dirty FILE: changes the first byte of FILE through a mapping, says so, and waits for a signal.
+static void dirty(const char *path) {
+  volatile char *map = mmap(0, 1, PROT_WRITE, MAP_SHARED, open(path, O_RDWR), 0);
+  CHECK(map != MAP_FAILED);
+  map[0] = 'M';
+  CHECK(write(1, "\n", 1) == 1);
+  pause();
+}
+
 // handle PATH MOUNT: opens PATH by its handle through another mount, and prints the path that the kernel finds.
 static void handle(const char *path, const char *mount) {
   struct file_handle *found = malloc(sizeof *found + MAX_HANDLE_SZ);
@@ -84,6 +93,7 @@ static void unlocks(const char *path, const char *same) {
 
 int main(int count, char **words) {
   if (count == 3 && !strcmp(words[1], "mapping")) mapping(words[2]);
+  else if (count == 3 && !strcmp(words[1], "dirty")) dirty(words[2]);
   else if (count == 4 && !strcmp(words[1], "handle")) handle(words[2], words[3]);
   else if (count == 5 && !strcmp(words[1], "idmap")) idmap(words[2], words[3], words[4]);
   else if (count == 3 && !strcmp(words[1], "signals")) signals(words[2]);

@@ -108,3 +108,35 @@ fn r90_under_a_lock_the_position_after_an_append_is_the_end_of_the_file() {
         }
     });
 }
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r90_an_append_of_several_buffers_is_stored_when_it_returns() {
+    with_two_mounts(|one, other| {
+        let shapes = [vec![8, 3 << 20], [vec![8; 250], vec![3 << 20]].concat(), vec![100; 1000], vec![5000; 600]];
+        for (shape, lengths) in shapes.iter().enumerate() {
+            let buffers = Vec::from_iter(lengths.iter().map(|length| vec![7; *length]));
+            let buffers = Vec::from_iter(buffers.iter().map(|buffer| IoSlice::new(buffer)));
+            let mut file = File::options().append(true).create(true).open(one.join(shape.to_string())).unwrap();
+            let mut size = 0;
+            for _ in 0..3 {
+                size += file.write_vectored(&buffers).unwrap() as u64;
+                assert_eq!(fs::metadata(other.join(shape.to_string())).unwrap().len(), size, "shape {shape}");
+            }
+        }
+    });
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r90_a_lock_through_another_descriptor_updates_the_size_too() {
+    with_two_mounts(|one, other| {
+        File::create(one.join("log")).unwrap();
+        let mut file = Way::OpenFlag.open(&one.join("log"), false);
+        let locked = File::open(one.join("log")).unwrap();
+        fs::write(other.join("log"), [1; 100]).unwrap();
+        locked.lock().unwrap();
+        file.write_all(&[2; 10]).unwrap();
+        assert_eq!(file.stream_position().unwrap(), 110);
+    });
+}
