@@ -17,7 +17,7 @@ case $1 in
 ext4) mkfs.ext4 -q -m 0 -b 4096 -N 4096 "$image" ;;
 quota) truncate -s $(($2 * 2))M "$image" && mkfs.ext4 -q -m 0 -b 4096 -O quota "$image" ;;
 # These variables allow less than 300 MB.
-xfs) TEST_DIR=1 TEST_DEV=1 QA_CHECK_FS=1 mkfs.xfs -q -d agcount=2 -l size=6m "$image" ;;
+xfs) TEST_DIR=1 TEST_DEV=1 QA_CHECK_FS=1 mkfs.xfs -q -d agcount=2 -l size=10m "$image" ;;
 # A small disk has no room for separate chunks of metadata.
 btrfs) mkfs.btrfs -q --mixed -m single "$image" ;;
 *) echo "there is no file system $1" >&2 && exit 1 ;;

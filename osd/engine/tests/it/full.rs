@@ -130,7 +130,11 @@ fn delete_all(mib: u64, kind: Kind, restart: Restart) {
 pub fn fill_up(disk: &SmallDisk) -> PathBuf {
     let path = disk.path().join("other");
     let mut file = File::create(&path).unwrap();
-    while file.write_all(&[1; 4096]).is_ok() {}
+    // btrfs keeps space for unwritten data, and has more again after a sync.
+    while file.write_all(&[1; 4096]).is_ok() {
+        while file.write_all(&[1; 4096]).is_ok() {}
+        rustix::fs::syncfs(&file).unwrap();
+    }
     path
 }
 
@@ -221,7 +225,8 @@ fn i9_the_file_engine_writes_again_when_a_full_disk_has_space() {
 
 fn wait_for_reserve(disk: &SmallDisk) {
     let begin = Instant::now();
-    while !std::fs::metadata(disk.path().join("fjall/reserve")).is_ok_and(|file| file.len() == 16 * MIB) {
+    // The reserve is a part of what the file system leaves of a small disk.
+    while !std::fs::metadata(disk.path().join("fjall/reserve")).is_ok_and(|file| file.len() >= 14 * MIB) {
         assert!(begin.elapsed() < DEADLINE, "no space is reserved");
         std::thread::sleep(Duration::from_millis(50));
     }

@@ -32,8 +32,12 @@ fn crowded(disk: &SmallDisk, free_bytes: u64) -> (Arc<dyn Engine>, Directory) {
     drop((engine, directory));
     // The engine may not have made its reserve yet.
     let _ = fs::remove_file(disk.path().join("osd/fjall/reserve"));
-    let other = File::options().write(true).open(fill_up(disk)).unwrap();
-    other.set_len(other.metadata().unwrap().len() - free_bytes).unwrap();
+    // A full btrfs could not shorten a file.
+    let room = disk.path().join("room");
+    fs::write(&room, vec![1; free_bytes as usize]).unwrap();
+    let other = File::open(fill_up(disk)).unwrap();
+    fs::remove_file(room).unwrap();
+    rustix::fs::syncfs(other).unwrap();
     open()
 }
 
