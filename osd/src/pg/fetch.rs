@@ -58,14 +58,20 @@ impl Fetch {
             Self::Get { keys } => get(engine, pg, keys.get(step), bytes),
             Self::Scan { start, end, limit, cuts_bodies } => scan(engine, pg, start, end, *limit, *cuts_bodies),
             Self::Read { object, offset, length, generation, .. } => {
-                let header = header(engine, pg, *object).map_err(engine_error)?;
-                check_read_generation(header, *generation)?;
-                let object_size = header.filter(|header| !header.deleted).map_or(0, |header| header.size);
+                let checked_header = || {
+                    let header = header(engine, pg, *object).map_err(engine_error)?;
+                    check_read_generation(header, *generation).map(|()| header)
+                };
+                let object_size = checked_header()?.filter(|header| !header.deleted).map_or(0, |header| header.size);
                 let data = if *offset < object_size {
                     engine.read(pg, *object, *offset, *length).map_err(engine_error)?
                 } else {
                     Bytes::new()
                 };
+                if (data.len() as u64) < object_size.saturating_sub(*offset).min(*length) {
+                    // A truncate has come between the header and the data. The client would take the rest for a hole.
+                    checked_header()?;
+                }
                 Ok(Answer::Read(ReadResponse { data, object_size }))
             }
             Self::Stat { object } => {
@@ -188,4 +194,56 @@ pub(crate) fn engine_error(error: EngineError) -> Error {
         }
     };
     Error::new(reason, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_proto::{Ino, PoolId};
+
+    use super::*;
+    use crate::engine::memory::MemoryEngine;
+    use crate::engine::{Change, ReadScope, Transaction, Usage, ViewReader};
+
+    const PG: PgId = PgId { pool: PoolId(2), index: 0 };
+    const OBJECT: ObjectKey = ObjectKey { ino: Ino(77), index: 0 };
+
+    /// An engine whose object is truncated just before its data are read.
+    struct Overtaken(MemoryEngine);
+
+    impl Engine for Overtaken {
+        fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
+            self.0.commit(transactions)
+        }
+
+        fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+            self.0.get(pg, key)
+        }
+
+        fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+            if matches!(scope, ReadScope::Data { .. }) {
+                let raise = Change::SetHeader { object: OBJECT, generation: 1, deleted: false, sessions_before: 0 };
+                let changes = vec![Change::Truncate { object: OBJECT, size: 1 }, raise];
+                self.commit(&[Transaction { pg: PG, changes }])?;
+            }
+            self.0.with_view(scope, read)
+        }
+
+        fn held_bytes(&self) -> Result<u64, EngineError> {
+            self.0.held_bytes()
+        }
+
+        fn usage(&self) -> Result<Usage, EngineError> {
+            self.0.usage()
+        }
+    }
+
+    #[test]
+    fn r22_a_read_that_a_truncate_overtakes_is_refused() {
+        let engine = Overtaken(MemoryEngine::new(1 << 20));
+        let changes = vec![Change::Write { object: OBJECT, offset: 0, data: "bytes".into() }];
+        engine.commit(&[Transaction { pg: PG, changes }]).unwrap();
+        let read = Fetch::Read { object: OBJECT, offset: 0, length: 5, generation: 0, token: None };
+        let refusal = read.evaluate(&engine, PG, 0, &AtomicUsize::new(0)).err();
+        assert_eq!(refusal.map(|error| error.reason), Some(Reason::StaleGeneration));
+    }
 }
