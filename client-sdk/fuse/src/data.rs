@@ -78,8 +78,15 @@ impl Call {
         if flags.0 & OPEN_TO_EXECUTE != 0 {
             file.mark_running().await;
         }
-        let mode = self.open_mode(self.ino, flags);
+        let mut mode = self.open_mode(self.ino, flags);
         let found = if mode.uses_pages { Some(inode.metadata().await.map_err(errno)?) } else { None };
+        // Older kernels would refuse a shared mapping of such an open.
+        if let Some(Covered { value, .. }) = found.as_ref().filter(|_| mode.only_reads)
+            && self.mount.kernel.offers(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP)
+        {
+            mode.is_direct |=
+                self.mount.kernel.pages(|pages| pages.doubts_size(self.ino, value.version(), value.len()));
+        }
         if mode.uses_pages {
             // The caller may find all pages, and make no further request.
             self.mount.kernel.readers.note(self.ino, self.pid);

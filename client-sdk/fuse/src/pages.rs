@@ -37,7 +37,17 @@ struct FilePages {
     was_asked: bool,
     /// The highest version in the plans for the open file, and its size.
     newest: (u64, u64),
+    /// Another client has shortened the file, and the kernel may have ignored the answers that said so.
+    has_shrunk: bool,
+    /// The version at the last open for reads.
+    opened_version: u64,
     opens: usize,
+}
+
+impl FilePages {
+    fn note_size(&mut self, version: u64, size: u64) {
+        self.has_shrunk |= !self.is_covered && self.version.0 != version && size < self.kernel_size;
+    }
 }
 
 /// The work that has to precede an answer with the size of a file.
@@ -90,6 +100,7 @@ impl Pages {
     pub fn observe(&mut self, found: &Metadata, is_covered: bool) {
         let Some(file) = self.get(found.ino()) else { return };
         let version = (found.version(), found.as_proto().ctime);
+        file.note_size(found.version(), found.len());
         file.changes.0 += u64::from(!file.is_covered && file.version != version);
         file.version = version;
         file.is_covered = is_covered;
@@ -148,6 +159,15 @@ impl Pages {
     /// Returns true if the kernel has got a larger size than this one for a file that is not open.
     pub fn is_larger_in_kernel(&self, found: &Metadata) -> bool {
         self.closed.peek(&found.ino()).is_some_and(|file| file.kernel_size > found.len())
+    }
+
+    /// Returns true if a new reader has to bypass the pages, because the kernel may fill them with zeros up to an earlier
+    /// size. That holds until the file has not changed between two opens: each change may make the kernel ignore its size.
+    pub fn doubts_size(&mut self, ino: u64, version: u64, size: u64) -> bool {
+        let Some(file) = self.get(ino) else { return false };
+        file.note_size(version, size);
+        file.has_shrunk &= std::mem::replace(&mut file.opened_version, version) != version;
+        file.has_shrunk
     }
 
     /// Decides how the kernel gets the present size of a file.
@@ -312,6 +332,20 @@ mod tests {
         pages.note_version(7, 5, 12_000);
         assert!(pages.has_shrunk_since(7, 5, 12_000));
         assert!(!pages.has_shrunk_since(7, 4, 8) && !pages.has_shrunk_since(7, 6, 10));
+    }
+
+    #[test]
+    fn r44_readers_bypass_the_pages_of_a_file_that_has_shrunk_until_it_is_quiet() {
+        let mut pages = Pages::new(0);
+        for (ino, is_covered) in [(7, false), (8, true)] {
+            pages.open.insert(ino, FilePages { kernel_size: 9000, is_covered, ..FilePages::default() });
+        }
+        assert!(!pages.doubts_size(7, 1, 9500));
+        assert!(pages.doubts_size(7, 2, 10));
+        assert_eq!(pages.plan_update(7, 10), PageUpdate::Nothing);
+        assert!(pages.doubts_size(7, 3, 20), "the kernel may have ignored that answer");
+        assert!(!pages.doubts_size(7, 3, 20));
+        assert!(!pages.doubts_size(8, 2, 10), "the kernel knows its own truncates");
     }
 
     #[test]
