@@ -66,6 +66,10 @@ pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
             output::shown(source.as_os_str().as_encoded_bytes())
         );
     }
+    // A mount in the background has its log only from here on.
+    if let Some(problem) = mount.guard_problem() {
+        tracing::warn!(dir = ?args.dir, "{problem}");
+    }
     if let Err(error) = notify_service_manager() {
         tracing::warn!(%error, "cannot tell systemd that the file system is mounted");
     }
@@ -130,7 +134,7 @@ pub async fn unmount(mount: Mount, interrupts: &mut Interrupts) -> std::io::Resu
     let giving_up = async {
         if tokio::time::timeout(UNMOUNT_NOTICE_DELAY, interrupts.next()).await.is_err() {
             pando_rpc::complain!(
-                "pando: the unmount waits for open files or for the cluster: another Ctrl-C ends the wait"
+                "pando: the unmount waits for open files or for the cluster: another signal ends the wait"
             );
             interrupts.next().await;
         }

@@ -12,9 +12,16 @@ use rustix::mount::{UnmountFlags, unmount};
 use crate::args::UmountArgs;
 use crate::failure::Failure;
 
+/// A mount that gives no answer in this time counts as alive.
+const PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+
 pub fn run(args: &UmountArgs) -> Result<(), Failure> {
     if args.if_dead {
-        let is_dead = check_is_pando(&args.dir).is_ok() && MountEntry::is_dead(&args.dir);
+        // The kernel answers at once for a dead mount. One that is stopped does not answer at all.
+        let (sender, answer) = std::sync::mpsc::channel();
+        let dir = args.dir.clone();
+        std::thread::spawn(move || sender.send(check_is_pando(&dir).is_ok() && MountEntry::is_dead(&dir)));
+        let is_dead = answer.recv_timeout(PROBE_TIMEOUT).unwrap_or(false);
         return if is_dead { detach(&UmountArgs { lazy: true, ..args.clone() }) } else { Ok(()) };
     }
     check_is_pando(&args.dir)?;

@@ -80,6 +80,7 @@ const PAGES_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Mount {
     point: MountPoint,
     stop_wait: Option<Duration>,
+    guard_problem: Option<String>,
     /// This signal ends the session, although the kernel still has the file system.
     abandon: Arc<Notify>,
     ended: JoinHandle<io::Result<()>>,
@@ -104,7 +105,7 @@ impl Mount {
             move || Ok(check_mount_point(&path).map(|()| guard(&path, &options)))
         };
         // The mount point may belong to another mount of this runtime.
-        let _guard =
+        let (_guard, guard_problem) =
             joined(tokio::task::spawn_blocking(preparing).await).map_err(|error| mount_error(mount_point, error))??;
         let http = crate::metrics::bind(options).await.map_err(|error| MountError::Metrics(error.message))?;
         // The rest of the memory is for the tables of the kernel's cache, for buffers, and for the allocator.
@@ -163,7 +164,12 @@ impl Mount {
             metrics.abort();
             connection.close().await.map_err(Error::into_io_with_message).and(served)
         });
-        Ok(Self { point, stop_wait: options.stop_wait, abandon, ended })
+        Ok(Self { point, stop_wait: options.stop_wait, guard_problem, abandon, ended })
+    }
+
+    /// Returns the reason why the option `guard` does not keep all writes from the bare directory.
+    pub fn guard_problem(&self) -> Option<&str> {
+        self.guard_problem.as_deref()
     }
 
     /// Returns the place of the mount.
@@ -200,20 +206,17 @@ impl Mount {
     }
 }
 
-/// Protects the bare directory while the start waits for the cluster, or for good.
-fn guard(dir: &Path, options: &MountOptions) -> Option<Guard> {
+/// Protects the bare directory while the start waits for the cluster, or for good. Also returns a gap in that protection.
+fn guard(dir: &Path, options: &MountOptions) -> (Option<Guard>, Option<String>) {
     if !options.keeps_guard {
-        return (!options.wait.is_zero()).then(|| Guard::begin(dir, false).ok()).flatten();
+        return ((!options.wait.is_zero()).then(|| Guard::begin(dir, false).ok()).flatten(), None);
     }
-    if std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
-        tracing::warn!(?dir, "the mount hides local files, and cannot guard their directories: move them away");
+    let has_files = std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
+    let hidden = "the mount hides local files, and cannot guard them: unmount, run `chattr -i`, and move them away";
+    match Guard::begin(dir, true) {
+        Ok(guard) => (Some(guard), has_files.then(|| hidden.to_owned())),
+        Err(error) => (None, Some(format!("programs can write to the bare directory: `chattr +i` fails: {error}"))),
     }
-    let guard = Guard::begin(dir, true);
-    guard
-        .inspect_err(
-            |error| tracing::warn!(?dir, %error, "programs can write to the bare directory: `chattr +i` fails"),
-        )
-        .ok()
 }
 
 async fn serve_metrics(port: Option<HttpPort>, mounted: Arc<Mounted>) {

@@ -39,6 +39,7 @@ fn a_guard_keeps_the_bare_directory_immutable_and_only_a_dead_mount_is_removed()
 
         pando mount -o guard / disk/a & mount=$!
         wait_for mountpoint -q disk/a
+        kill -STOP $mount; pando umount --if-dead disk/a; kill -CONT $mount
         pando umount --if-dead disk/a; touch disk/a/file
         kill -KILL $mount; fails wait $mount
         fails touch disk/a/dead
@@ -64,5 +65,14 @@ fn each_spelling_of_a_source_keeps_the_option_netdev() {
         # Hooks for certificates send this signal to all programs with a name.
         pkill -HUP --newest --exact pando
         touch a/file; umount a; pando stat /one/file"#,
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_mount_in_the_background_logs_that_it_has_no_guard() {
+    run_script(
+        r#"start_cluster; mkdir ram; mount -t ramfs ramfs ram; start_mount ram/a guard
+        wait_for grep 'programs can write to the bare directory' ram/a.log"#,
     );
 }
