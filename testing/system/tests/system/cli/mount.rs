@@ -149,10 +149,16 @@ fn r42_a_mount_that_was_stopped_reports_its_lost_changes_and_continues() {
     let script = r#"exec 3>"$0/file"; printf synced >&3; sync "$0/file"; printf lost >&3; kill -STOP "$1"; echo stopped; read _"#;
     let mut shell = Command::new("bash");
     shell.args(["-c", script]).arg(&mount.dir).arg(mount.process.id().to_string());
-    let shell = Process::spawn(&mut shell).unwrap();
-    shell.wait_for_line(DEADLINE, |_| Some(())).unwrap();
-    assert_eq!(stdout(&pando(&mons, &["cat", "/file"])), "synced");
-    mount.process.signal(Signal::CONT);
+    let mut _writer = None;
+    // On a busy machine, the mount may send the change before it is stopped.
+    wait_until("a change is unsent when its mount stops", || {
+        _writer = None;
+        let writer = _writer.insert(Process::spawn(&mut shell).unwrap());
+        writer.wait_for_line(DEADLINE, |_| Some(())).unwrap();
+        let stored = pando(&mons, &["cat", "/file"]);
+        mount.process.signal(Signal::CONT);
+        stdout(&stored) == "synced"
+    });
     let file = File::open(mount.dir.join("file")).unwrap();
     let renamed = fs::rename(mount.dir.join("file"), mount.dir.join("final"));
     assert!(renamed.is_err(), "R41: an incomplete file gets no new name");
