@@ -19,8 +19,8 @@ tests:
       - { series: 'pando_mds_busy_ratio{job="bad"}', values: "0.95x30" }
       - { series: 'pando_mon_raft_leader_changes_total{job="good"}', values: "1x20 2x10" }
       - { series: 'pando_mon_raft_leader_changes_total{job="bad"}', values: "0+1x30" }
-      - { series: 'pando_cluster_credential_expiry_timestamp_seconds{job="good"}', values: "9000000x30" }
-      - { series: 'pando_cluster_credential_expiry_timestamp_seconds{job="bad"}', values: "900000x30" }
+      - { series: 'pando_cluster_credential_due_timestamp_seconds{job="good"}', values: "9000000x30" }
+      - { series: 'pando_cluster_credential_due_timestamp_seconds{job="bad"}', values: "60x30" }
       - { series: 'pando_mount_errors_total{job="good", errno="EIO"}', values: "5x30" }
       - { series: 'pando_mount_errors_total{job="bad", errno="EIO"}', values: "0x25 1x5" }
     promql_expr_test:
