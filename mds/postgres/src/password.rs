@@ -8,7 +8,7 @@ use crate::url::in_home;
 /// Returns the password for (host, port, database, user). `file` replaces `~/.pgpass`.
 pub(crate) fn find(file: Option<PathBuf>, wanted: [&str; 4]) -> Option<Vec<u8>> {
     let variable = std::env::var_os("PGPASSWORD").filter(|password| !password.is_empty());
-    // As libpq does, this ignores devices and pipes, which may never end.
+    // Devices and pipes may never end, so they count as no password file. libpq ignores them too.
     let in_file =
         || find_in(&std::fs::read(file.or_else(|| in_home(".pgpass")).filter(|it| it.is_file())?).ok()?, wanted);
     variable.map(OsString::into_encoded_bytes).or_else(in_file)

@@ -35,7 +35,7 @@ struct Holder {
     since: Instant,
 }
 
-/// The same number of bytes from each share that limits a caller. Dropping the value returns them.
+/// Bytes that a call has taken, equally from each share that limits its caller. Dropping the value returns them.
 #[derive(Default)]
 pub(super) struct Charge(Vec<OwnedSemaphorePermit>);
 
