@@ -58,6 +58,10 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 
 /// Largest gRPC message any Pando server accepts, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 16 << 20;
+/// Largest read or write in the stream of an OSD, in bytes.
+pub const MAX_STREAMED_BYTES: u64 = 16 << 10;
+/// Largest number of requests in one frame of that stream.
+pub const MAX_OBJECT_FRAME_REQUESTS: usize = 128;
 /// Longest path in a request, in bytes (PATH_MAX without the NUL).
 pub const MAX_PATH_BYTES: usize = 4095;
 /// Largest inline limit: no file above this size is stored with its inode.

@@ -120,7 +120,7 @@ const RULES: &[Rule] = &[
     },
     Rule {
         service: "pando.osd.v1.ObjectService",
-        methods: &["Write", "Trim", "Read", "Stat", "List"],
+        methods: &["Write", "Trim", "Read", "Stat", "List", "Stream"],
         roles: &[Mds, Admin, Client],
         is_logged: false,
     },

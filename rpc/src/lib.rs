@@ -59,7 +59,10 @@ pub use log::log_to_stderr;
 pub use net::{BoxIo, Listener, Net, TcpNet};
 pub use rough_duration::rough_duration;
 #[cfg(feature = "server")]
-pub use server::{AnswerMemory, HttpCaller, HttpPort, HttpRefusal, Peer, bind, serve, serve_guarded, standard_routes};
+pub use server::{
+    AnswerMemory, HeldMemory, HttpCaller, HttpPort, HttpRefusal, Peer, StreamMemory, bind, serve, serve_guarded,
+    standard_routes,
+};
 pub use shutdown::Shutdown;
 pub use signals::{StopSignals, limit_stop_time};
 

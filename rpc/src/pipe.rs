@@ -103,6 +103,11 @@ impl<Q, R> Pipe<Q, R> {
 }
 
 impl<Q, R> PipeReplies<Q, R> {
+    /// Returns true if all requests have got their replies.
+    pub fn is_idle(&self) -> bool {
+        self.0.waiting().is_empty()
+    }
+
     /// Delivers a reply. Returns false if no call waits for it.
     pub fn complete(&self, id: u64, reply: Result<R, Error>) -> bool {
         let waiter = self.0.waiting().remove(&id);

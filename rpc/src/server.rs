@@ -24,7 +24,7 @@ use tonic::transport::Server;
 use admission::{Admission, Limits};
 use guard::{Guard, Guarded};
 pub use http_port::{HttpCaller, HttpPort, HttpRefusal};
-pub use metered::AnswerMemory;
+pub use metered::{AnswerMemory, HeldMemory, StreamMemory};
 pub use peer::Peer;
 
 use crate::Shutdown;

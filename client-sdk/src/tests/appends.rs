@@ -34,6 +34,15 @@ struct Objects {
 
 #[tonic::async_trait]
 impl ObjectService for Objects {
+    type StreamStream = futures_util::stream::Empty<Result<pando_proto::osd::ObjectReplyFrame, Status>>;
+
+    async fn stream(
+        &self,
+        _: Request<tonic::Streaming<pando_proto::osd::ObjectFrame>>,
+    ) -> Result<Response<Self::StreamStream>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
     async fn write(&self, request: Request<WriteRequest>) -> Result<Response<pando_proto::osd::WriteResponse>, Status> {
         let WriteRequest { mutation, offset, data, .. } = request.into_inner();
         let generation = mutation.unwrap().generation;

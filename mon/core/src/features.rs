@@ -44,6 +44,12 @@ pub enum Feature {
     UserLimits,
     /// Ranks know which files run as programs (R89).
     RunningPrograms,
+    /// Ranks recall no lease for a guess (R92).
+    Guesses,
+    /// Ranks accept logs whose entries carry later changes (R93), or have overtaken each other (R41).
+    CompactLogs,
+    /// OSDs take small reads and writes in a stream.
+    ObjectStreams,
 }
 
 impl Feature {
@@ -67,7 +73,10 @@ impl Feature {
             | Self::AnyOverride
             | Self::RecordSpread
             | Self::UserLimits
-            | Self::RunningPrograms => 2,
+            | Self::RunningPrograms
+            | Self::Guesses
+            | Self::CompactLogs
+            | Self::ObjectStreams => 2,
         }
     }
 }

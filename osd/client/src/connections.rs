@@ -1,24 +1,30 @@
-//! Connections to OSDs: one channel, and at most one record stream, per address.
+//! Connections to OSDs: one channel for each address, and at most one stream for records and one for objects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::StreamExt as _;
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, Feature};
 use pando_mon_client::ClusterStamp;
+use pando_proto::osd::object_service_client::ObjectServiceClient;
 use pando_proto::osd::record_service_client::RecordServiceClient;
-use pando_proto::osd::{RecordFrame, RecordRequest, record_reply, record_request};
-use pando_proto::{Error, MAX_MESSAGE_BYTES, Reason};
+use pando_proto::osd::{
+    ReadRequest, ReadResponse, RecordFrame, RecordRequest, WriteRequest, WriteResponse, object_reply, object_request,
+    record_reply, record_request,
+};
+use pando_proto::{Error, MAX_MESSAGE_BYTES, MAX_STREAMED_BYTES, Reason};
 use pando_rpc::pipe::{Pipe, PipeReplies, pipe};
 use pando_rpc::{Keepalive, Net, queue};
 use parking_lot::{Mutex, MutexGuard};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
+use tonic::{Response, Status};
 
-use crate::retry::osd_error;
+use crate::object_stream::ObjectStream;
+use crate::retry::{mismatch, osd_error};
 
 /// Requests that may wait to be sent to one OSD.
-const PIPE_CAPACITY: usize = 4096;
+pub(crate) const PIPE_CAPACITY: usize = 4096;
 const MAX_FRAME_REQUESTS: usize = 128;
 /// A frame ends when it has this many bytes. A single request is smaller than the rest of the message limit.
 pub(crate) const FRAME_BYTES: usize = 4 << 20;
@@ -33,6 +39,57 @@ type PipeSlot = Arc<tokio::sync::Mutex<Option<RecordPipe>>>;
 struct Connection {
     channel: Channel,
     pipe: PipeSlot,
+    objects: Arc<ObjectStream>,
+}
+
+/// The way to one OSD, for one call about objects.
+pub(crate) struct ObjectLink {
+    connection: Arc<Connection>,
+    stamp: ClusterStamp,
+    /// All OSDs of the cluster know the stream for objects.
+    may_stream: bool,
+}
+
+impl ObjectLink {
+    fn channel(&self) -> OsdChannel {
+        InterceptedService::new(self.connection.channel.clone(), self.stamp.clone())
+    }
+
+    /// Returns the client for a unary call.
+    pub(crate) fn unary(&self) -> ObjectServiceClient<OsdChannel> {
+        ObjectServiceClient::new(self.channel())
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    /// Runs a call of this size in the stream. Returns `None` if it has to be a unary call.
+    async fn streamed(
+        &self,
+        bytes: u64,
+        call: impl FnOnce() -> object_request::Call,
+    ) -> Option<Result<object_reply::Result, Status>> {
+        if !self.may_stream || bytes > MAX_STREAMED_BYTES {
+            return None;
+        }
+        self.connection.objects.call(call, || self.channel()).await
+    }
+
+    pub(crate) async fn write(self, request: WriteRequest) -> Result<WriteResponse, Status> {
+        let call = || object_request::Call::Write(request.clone());
+        match self.streamed(request.data.len() as u64, call).await.transpose()? {
+            Some(object_reply::Result::Write(response)) => Ok(response),
+            Some(_) => Err(mismatch().to_tonic()),
+            None => Box::pin(self.unary().write(request)).await.map(Response::into_inner),
+        }
+    }
+
+    pub(crate) async fn read(self, request: ReadRequest) -> Result<ReadResponse, Status> {
+        match self.streamed(request.length, || object_request::Call::Read(request)).await.transpose()? {
+            Some(object_reply::Result::Read(response)) => Ok(response),
+            Some(_) => Err(mismatch().to_tonic()),
+            None => Box::pin(self.unary().read(request)).await.map(Response::into_inner),
+        }
+    }
 }
 
 /// Connections that all clones of a client share.
@@ -57,7 +114,7 @@ impl Connections {
             return Ok(Arc::clone(known));
         }
         let channel = pando_rpc::channel_with(&self.net, address, self.keepalive)?;
-        let connection = Arc::new(Connection { channel, pipe: PipeSlot::default() });
+        let connection = Arc::new(Connection { channel, pipe: PipeSlot::default(), objects: ObjectStream::new() });
         let mut by_address = self.lock();
         // An OSD may get another address with each start. Running calls keep their connection.
         by_address.retain(|known, _| map.osds.values().any(|osd| osd.address == *known));
@@ -69,9 +126,11 @@ impl Connections {
         InterceptedService::new(channel.clone(), self.stamp.clone())
     }
 
-    /// Returns the channel to an OSD of `map`, for unary calls.
-    pub(crate) fn channel(&self, address: &str, map: &ClusterMap) -> Result<OsdChannel, Error> {
-        Ok(self.stamped(&self.connection(address, map)?.channel, &map.cluster_id))
+    /// Returns the way to an OSD of `map`, for a call about objects.
+    pub(crate) fn objects(&self, address: &str, map: &ClusterMap) -> Result<ObjectLink, Error> {
+        self.stamp.bind(&map.cluster_id);
+        let may_stream = map.supports(Feature::ObjectStreams);
+        Ok(ObjectLink { connection: self.connection(address, map)?, stamp: self.stamp.clone(), may_stream })
     }
 
     /// Returns the record stream to an OSD of `map`. A new stream is opened if there is none, or if the last one
@@ -148,7 +207,7 @@ mod tests {
         // A channel connects only for its first call.
         for (osd, address) in [(1, "one.invalid:1"), (2, "two.invalid:1"), (2, "two.invalid:2")] {
             map.osds.insert(OsdId(osd), Osd { address: address.to_owned(), ..Osd::default() });
-            connections.channel(address, &map).unwrap();
+            connections.objects(address, &map).unwrap();
         }
         assert_eq!(Vec::from_iter(connections.lock().keys()), ["one.invalid:1", "two.invalid:2"]);
     }

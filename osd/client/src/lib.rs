@@ -7,6 +7,7 @@
 
 mod connections;
 mod copies;
+mod object_stream;
 mod objects;
 mod reachability;
 mod records;

@@ -11,17 +11,16 @@ use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_mon_client::{Awaited, MapWatch, OsdLinks, Waits};
 use pando_proto::ids::BUCKET_POOL;
-use pando_proto::osd::object_service_client::ObjectServiceClient;
 use pando_proto::osd::{
     ListRequest, Mutation, ObjectId, ObjectToken, ReadRequest, StatRequest, StatResponse, TrimKind, TrimRequest,
     WriteRequest,
 };
-use pando_proto::{ClientId, Epoch, Error, Ino, MAX_MESSAGE_BYTES, PgId, PoolId, Reason};
+use pando_proto::{ClientId, Epoch, Error, Ino, PgId, PoolId, Reason};
 use pando_rpc::{Keepalive, Net, Shutdown};
 use rustc_hash::FxHashSet;
 use tonic::{Response, Status};
 
-use crate::connections::{Connections, OsdChannel};
+use crate::connections::{Connections, ObjectLink};
 use crate::reachability::Reachability;
 use crate::retry::{Backoff, check_size, is_definite, osd_error};
 use crate::sequences::{Cancellation, NumberedMutation, PendingMutation, Sequences};
@@ -102,9 +101,9 @@ impl ObjectClient {
     /// [`Reason::TooLarge`].
     pub async fn write(&self, object: ObjectId, generation: u64, offset: u64, data: Bytes) -> Result<u64, Error> {
         check_size(data.len())?;
-        let reply = self.mutate(object, generation, |channel, mutation| {
+        let reply = self.mutate(object, generation, |link, mutation| {
             let request = WriteRequest { object: Some(object), mutation: Some(mutation), offset, data: data.clone() };
-            async move { client(channel).write(request).await.map(Response::into_inner) }
+            link.write(request)
         });
         Ok(reply.await?.size)
     }
@@ -121,10 +120,10 @@ impl ObjectClient {
         offset: u64,
         length: u64,
     ) -> Result<(), Error> {
-        let reply = self.mutate(object, generation, |channel, mutation| {
+        let reply = self.mutate(object, generation, |link, mutation| {
             let (object, mutation) = (Some(object), Some(mutation));
             let request = TrimRequest { object, mutation, kind: kind.into(), offset, length };
-            async move { client(channel).trim(request).await.map(Response::into_inner) }
+            async move { link.unary().trim(request).await.map(Response::into_inner) }
         });
         reply.await.map(|_| ())
     }
@@ -147,7 +146,7 @@ impl ObjectClient {
     ///
     /// Errors: [`Reason::StaleGeneration`], [`Reason::Corrupt`].
     pub async fn read(&self, object: ObjectId, generation: u64, offset: u64, length: u64) -> Result<Bytes, Error> {
-        let reply = self.until_definite(object, |channel, map_epoch| {
+        let reply = self.until_definite(object, |link, map_epoch| {
             let request = ReadRequest {
                 object: Some(object),
                 offset,
@@ -157,7 +156,7 @@ impl ObjectClient {
                 token: self.token,
                 session: self.shared.session.0,
             };
-            async move { client(channel).read(request).await.map(Response::into_inner) }
+            link.read(request)
         });
         let data = reply.await?.data;
         if data.len() as u64 > length {
@@ -170,10 +169,10 @@ impl ObjectClient {
     ///
     /// Errors: those of the OSD.
     pub async fn stat(&self, object: ObjectId) -> Result<StatResponse, Error> {
-        let reply = self.until_definite(object, |channel, map_epoch| {
+        let reply = self.until_definite(object, |link, map_epoch| {
             let request =
                 StatRequest { object: Some(object), map_epoch, token: self.token, session: self.shared.session.0 };
-            async move { client(channel).stat(request).await.map(Response::into_inner) }
+            async move { link.unary().stat(request).await.map(Response::into_inner) }
         });
         reply.await
     }
@@ -183,7 +182,7 @@ impl ObjectClient {
     ///
     /// Errors: those of the OSD.
     pub async fn list(&self, pg: PgId, after: Option<ObjectId>, limit: u32) -> Result<(Vec<ObjectId>, bool), Error> {
-        let reply = self.until_definite(pg, |channel, map_epoch| {
+        let reply = self.until_definite(pg, |link, map_epoch| {
             let request = ListRequest {
                 pool: pg.pool.0,
                 pg_index: pg.index,
@@ -193,7 +192,7 @@ impl ObjectClient {
                 token: self.token,
                 session: self.shared.session.0,
             };
-            async move { client(channel).list(request).await.map(Response::into_inner) }
+            async move { link.unary().list(request).await.map(Response::into_inner) }
         });
         reply.await.map(|page| (page.objects, page.more))
     }
@@ -204,15 +203,15 @@ impl ObjectClient {
         &self,
         object: ObjectId,
         generation: u64,
-        call: impl Fn(OsdChannel, Mutation) -> F,
+        call: impl Fn(ObjectLink, Mutation) -> F,
     ) -> Result<T, Error> {
         let shutdown = &self.shared.shutdown;
         let number = self.shared.sequences.begin(object, shutdown, || self.cancel_abandoned()).await?;
         let mut pending = PendingMutation::new(self, NumberedMutation { number, object, generation });
         let result = self
-            .until_definite(object, |channel, map_epoch| {
+            .until_definite(object, |link, map_epoch| {
                 pending.count_attempt();
-                call(channel, self.mutation(pending.numbered, map_epoch))
+                call(link, self.mutation(pending.numbered, map_epoch))
             })
             .await;
         // All copies of the mutation have the same token, so none of them is applied after a refusal.
@@ -259,10 +258,10 @@ impl ObjectClient {
 
     /// Sends a mutation that changes nothing, to use up its number.
     pub(crate) async fn attempt_empty_mutation(&self, numbered: NumberedMutation) -> Result<(), Error> {
-        let nothing = |channel: OsdChannel, map_epoch: u64| {
+        let nothing = |link: ObjectLink, map_epoch: u64| {
             let (object, mutation) = (Some(numbered.object), Some(self.mutation(numbered, map_epoch)));
             let request = TrimRequest { object, mutation, kind: TrimKind::Zero.into(), offset: 0, length: 0 };
-            async move { client(channel).trim(request).await.map(|_| ()) }
+            async move { link.unary().trim(request).await.map(|_| ()) }
         };
         self.attempt(numbered.object, &nothing).await
     }
@@ -270,7 +269,7 @@ impl ObjectClient {
     async fn until_definite<T, F: Future<Output = Result<T, Status>>>(
         &self,
         target: impl Target,
-        call: impl Fn(OsdChannel, u64) -> F,
+        call: impl Fn(ObjectLink, u64) -> F,
     ) -> Result<T, Error> {
         let _waiting = self.shared.waits.begin(Awaited::Pg(target.pg(&self.shared.map.current())));
         let mut backoff = None;
@@ -288,7 +287,7 @@ impl ObjectClient {
     async fn attempt<T, F: Future<Output = Result<T, Status>>>(
         &self,
         target: impl Target,
-        call: &impl Fn(OsdChannel, u64) -> F,
+        call: &impl Fn(ObjectLink, u64) -> F,
     ) -> Result<T, Error> {
         let map = self.shared.map.current();
         let pg = target.pg(&map);
@@ -299,11 +298,11 @@ impl ObjectClient {
         let Some((osd, address)) = map.primary(pg) else {
             return Err(Error::new(Reason::Unavailable, format!("placement group {pg} has no live primary")));
         };
-        let channel = self.shared.connections.channel(address, &map)?;
+        let link = self.shared.connections.objects(address, &map)?;
         let map_epoch = map.epoch.0.max(self.shared.barrier.load(Ordering::Relaxed));
         let answer = tokio::select! {
             biased;
-            answer = tokio::time::timeout(ATTEMPT_TIMEOUT, call(channel, map_epoch)) => answer,
+            answer = tokio::time::timeout(ATTEMPT_TIMEOUT, call(link, map_epoch)) => answer,
             error = self.shared.reachability.wait_until_replaced(pg, osd) => return Err(error),
         };
         match answer {
@@ -333,10 +332,4 @@ impl Target for PgId {
     fn pg(self, _: &ClusterMap) -> PgId {
         self
     }
-}
-
-fn client(channel: OsdChannel) -> ObjectServiceClient<OsdChannel> {
-    ObjectServiceClient::new(channel)
-        .max_decoding_message_size(MAX_MESSAGE_BYTES)
-        .max_encoding_message_size(MAX_MESSAGE_BYTES)
 }

@@ -16,7 +16,7 @@ use pando_rpc::{Keepalive, Net, Shutdown};
 
 use crate::connections::Connections;
 use crate::reachability::Reachability;
-use crate::retry::{Backoff, Stopped, check_size, is_definite};
+use crate::retry::{Backoff, Stopped, check_size, is_definite, mismatch};
 
 /// The time for one attempt. Then the client sends the same call again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -214,8 +214,4 @@ fn shard(number: u32) -> Result<ShardId, Error> {
         .filter(|shard| u32::from(*shard) < pando_proto::ids::SHARDS)
         .map(ShardId)
         .ok_or_else(|| Error::new(Reason::InvalidRequest, format!("{number} is no shard: there are 32768")))
-}
-
-fn mismatch() -> Error {
-    Error::new(Reason::Internal, "the OSD's reply does not belong to the call")
 }

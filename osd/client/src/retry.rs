@@ -52,6 +52,10 @@ pub(crate) fn check_size(bytes: usize) -> Result<(), Error> {
     Err(Error::new(Reason::TooLarge, message))
 }
 
+pub(crate) fn mismatch() -> Error {
+    Error::new(Reason::Internal, "the OSD's reply does not belong to the call")
+}
+
 /// The error of a call that is not repeated any more.
 pub(crate) struct Stopped;
 

@@ -63,6 +63,15 @@ struct Service(Arc<Fake>);
 
 #[tonic::async_trait]
 impl ObjectService for Service {
+    type StreamStream = futures_util::stream::Empty<Result<pando_proto::osd::ObjectReplyFrame, Status>>;
+
+    async fn stream(
+        &self,
+        _: Request<tonic::Streaming<pando_proto::osd::ObjectFrame>>,
+    ) -> Result<Response<Self::StreamStream>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
     async fn write(&self, request: Request<WriteRequest>) -> Result<Response<WriteResponse>, Status> {
         let WriteRequest { object, mutation, data, .. } = request.into_inner();
         self.0.handle(Seen { object: object.unwrap(), mutation: mutation.unwrap(), data: Some(data) }).await?;

@@ -1,5 +1,7 @@
 //! `pando.osd.v1.ObjectService`.
 
+mod stream;
+
 use std::sync::Arc;
 
 use pando_osd_core::{Position, Stored, keys};
@@ -7,18 +9,19 @@ use pando_proto::access::{Principal, Role};
 use pando_proto::mon::Work;
 use pando_proto::osd::object_service_server::ObjectService;
 use pando_proto::osd::{
-    CopyState, ListCopiesRequest, ListCopiesResponse, ListRequest, ListResponse, Mutation, ObjectId, ObjectToken,
-    ReadRequest, ReadResponse, StatRequest, StatResponse, TrimKind, TrimRequest, TrimResponse, WriteRequest,
-    WriteResponse,
+    CopyState, ListCopiesRequest, ListCopiesResponse, ListRequest, ListResponse, Mutation, ObjectFrame, ObjectId,
+    ObjectReplyFrame, ObjectToken, ReadRequest, ReadResponse, StatRequest, StatResponse, TrimKind, TrimRequest,
+    TrimResponse, WriteRequest, WriteResponse,
 };
 use pando_proto::{ClientId, Epoch, Error, PgId, Reason};
-use pando_rpc::AnswerMemory;
+use pando_rpc::{AnswerMemory, StreamMemory};
 use tokio::time::Instant;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
+use self::stream::ObjectStream;
 use super::check::{self, Checked};
 use super::tokens::{Admission, Claim, Use};
-use super::{mismatch, unary};
+use super::{Replies, mismatch, unary};
 use crate::engine::Engine;
 use crate::pg::Answer;
 use crate::pg::fetch::engine_error;
@@ -47,17 +50,46 @@ impl Objects {
     /// Runs a valid call, if the claim of a client holds.
     async fn run(
         &self,
-        client: Option<Principal>,
+        client: Option<&Principal>,
         claim: Claim,
         call: Result<Checked, Error>,
     ) -> Result<(Answer, Admission), Error> {
         let Some(client) = client else { return Ok((unary(&self.0, call).await?, Admission::Everything)) };
         let mut call = call?;
-        let admission = claim.check(&self.0.map, &client).await?;
+        let admission = claim.check(&self.0.map, client).await?;
         if let Admission::Expired(epoch) = admission {
             call.map_epoch = call.map_epoch.max(epoch);
         }
         Ok((unary(&self.0, Ok(call)).await.map_err(without_store)?, admission))
+    }
+
+    async fn write_object(&self, client: Option<&Principal>, request: WriteRequest) -> Result<WriteResponse, Error> {
+        let end = request.offset.saturating_add(request.data.len() as u64);
+        let claim = write_claim(request.object, request.mutation, end);
+        let session = claim.session;
+        let bytes = Work { written_bytes: request.data.len() as u64, ..Work::default() };
+        let began = Instant::now();
+        let call = check::write(&self.0.view().map, request);
+        let answer = self.run(client, claim, call).await?;
+        self.0.activity.count_transfer("write", session, bytes, began.elapsed());
+        match answer {
+            // The answer to a repeated write has the size of the object, and nothing vouches for this token.
+            (Answer::Write(_), Admission::Expired(_)) => Ok(WriteResponse::default()),
+            (Answer::Write(response), _) => Ok(response),
+            _ => Err(Error::from_tonic(&mismatch())),
+        }
+    }
+
+    async fn read_object(&self, client: Option<&Principal>, request: ReadRequest) -> Result<ReadResponse, Error> {
+        let began = Instant::now();
+        let claim = read_claim(request.object, request.session, request.token, request.map_epoch);
+        let call = check::read(&self.0.view().map, &request);
+        let (Answer::Read(response), _) = self.run(client, claim, call).await? else {
+            return Err(Error::from_tonic(&mismatch()));
+        };
+        let bytes = Work { read_bytes: response.data.len() as u64, ..Work::default() };
+        self.0.activity.count_transfer("read", ClientId(request.session), bytes, began.elapsed());
+        Ok(response)
     }
 }
 
@@ -71,22 +103,17 @@ fn without_store(error: Error) -> Error {
 
 #[tonic::async_trait]
 impl ObjectService for Objects {
+    type StreamStream = Replies<ObjectReplyFrame>;
+
+    async fn stream(&self, request: Request<Streaming<ObjectFrame>>) -> Result<Response<Self::StreamStream>, Status> {
+        let memory = StreamMemory::of(&request);
+        let (client, frames) = parts(request);
+        Ok(Response::new(ObjectStream { objects: Self(Arc::clone(&self.0)), client, memory }.start(frames)))
+    }
+
     async fn write(&self, request: Request<WriteRequest>) -> Result<Response<WriteResponse>, Status> {
         let (client, request) = parts(request);
-        let end = request.offset.saturating_add(request.data.len() as u64);
-        let claim = write_claim(request.object, request.mutation, end);
-        let session = claim.session;
-        let bytes = Work { written_bytes: request.data.len() as u64, ..Work::default() };
-        let began = Instant::now();
-        let call = check::write(&self.0.view().map, request);
-        let answer = self.run(client, claim, call).await?;
-        self.0.activity.count_transfer("write", session, bytes, began.elapsed());
-        match answer {
-            // The answer to a repeated write has the size of the object, and nothing vouches for this token.
-            (Answer::Write(_), Admission::Expired(_)) => Ok(Response::new(WriteResponse::default())),
-            (Answer::Write(response), _) => Ok(Response::new(response)),
-            _ => Err(mismatch()),
-        }
+        Ok(Response::new(self.write_object(client.as_ref(), request).await?))
     }
 
     async fn trim(&self, request: Request<TrimRequest>) -> Result<Response<TrimResponse>, Status> {
@@ -100,32 +127,25 @@ impl ObjectService for Objects {
             claim.usage = Use::Cancel;
         }
         let call = check::trim(&self.0.view().map, &request);
-        match self.run(client, claim, call).await?.0 {
+        match self.run(client.as_ref(), claim, call).await?.0 {
             Answer::Trim(response) => Ok(Response::new(response)),
             _ => Err(mismatch()),
         }
     }
 
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
-        let began = Instant::now();
         let memory = AnswerMemory::of(&request);
         let (client, request) = parts(request);
-        let claim = read_claim(request.object, request.session, request.token, request.map_epoch);
-        let call = check::read(&self.0.view().map, &request);
         // The placement group may wait for other OSDs, or for a bucket. `request_memory` limits such reads.
         let bytes = request.length.min(check::MAX_OBJECT_BYTES) as usize;
-        let answer = memory.reserve_briefly(bytes, self.run(client, claim, call)).await?.0;
-        let Answer::Read(response) = answer else { return Err(mismatch()) };
-        let bytes = Work { read_bytes: response.data.len() as u64, ..Work::default() };
-        self.0.activity.count_transfer("read", ClientId(request.session), bytes, began.elapsed());
-        Ok(Response::new(response))
+        Ok(Response::new(memory.reserve_briefly(bytes, self.read_object(client.as_ref(), request)).await?))
     }
 
     async fn stat(&self, request: Request<StatRequest>) -> Result<Response<StatResponse>, Status> {
         let (client, request) = parts(request);
         let claim = read_claim(request.object, request.session, request.token, request.map_epoch);
         let call = check::stat(&self.0.view().map, &request);
-        match self.run(client, claim, call).await?.0 {
+        match self.run(client.as_ref(), claim, call).await?.0 {
             Answer::Stat(response) => Ok(Response::new(response)),
             _ => Err(mismatch()),
         }
@@ -136,7 +156,9 @@ impl ObjectService for Objects {
         let claim = read_claim(request.after, request.session, request.token, request.map_epoch);
         let ino = claim.object.ino;
         let call = check::list(&self.0.view().map, &request);
-        let (Answer::List(mut page), admission) = self.run(client, claim, call).await? else { return Err(mismatch()) };
+        let (Answer::List(mut page), admission) = self.run(client.as_ref(), claim, call).await? else {
+            return Err(mismatch());
+        };
         if admission != Admission::Everything {
             page.more &= page.objects.last().is_some_and(|last| last.ino == ino);
             page.objects.retain(|object| object.ino == ino);

@@ -76,6 +76,7 @@ impl Budgets {
         let body = std::mem::take(request.body_mut());
         *request.body_mut() = Body::new(RequestBody { body, call: Arc::clone(&call), bytes, counting });
         if is_stream {
+            request.extensions_mut().insert(StreamMemory(Some(call)));
             return None;
         }
         request.extensions_mut().insert(AnswerMemory(Some(Arc::clone(&call))));
@@ -152,9 +153,41 @@ impl AnswerMemory {
     }
 }
 
-fn overloaded(what: &str) -> Status {
+/// The memory for the calls that one stream carries.
+#[derive(Clone, Default)]
+pub struct StreamMemory(Option<Arc<MeteredCall>>);
+
+/// Memory that counts for a caller until this value is dropped.
+#[derive(Default)]
+pub struct HeldMemory {
+    _request: Charge,
+    _answer: Option<Unsent>,
+}
+
+impl StreamMemory {
+    /// Returns the memory for the calls of a stream.
+    pub fn of<T>(request: &tonic::Request<T>) -> Self {
+        request.extensions().get().cloned().unwrap_or_default()
+    }
+
+    /// Counts requests that have arrived.
+    pub fn hold_requests(&self, bytes: usize) -> Result<HeldMemory, Error> {
+        let Some(call) = &self.0 else { return Ok(HeldMemory::default()) };
+        let charge = call.requests.try_take(&call.peer, bytes).ok_or_else(|| overloaded("requests"))?;
+        Ok(HeldMemory { _request: charge, _answer: None })
+    }
+
+    /// Counts an answer that waits until the caller reads it.
+    pub fn hold_answer(&self, bytes: usize) -> Result<HeldMemory, Error> {
+        let Some(call) = &self.0 else { return Ok(HeldMemory::default()) };
+        let charge = call.answers.try_take(&call.peer, bytes).ok_or_else(|| overloaded("answers"))?;
+        Ok(HeldMemory { _request: Charge::default(), _answer: Some(call.answers.hold(&call.peer, charge)) })
+    }
+}
+
+fn overloaded(what: &str) -> Error {
     let message = format!("this daemon has no memory for more {what} of this caller: try again");
-    Error::new(Reason::Overloaded, message).retry_after(RETRY_DELAY).into()
+    Error::new(Reason::Overloaded, message).retry_after(RETRY_DELAY)
 }
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
@@ -263,7 +296,7 @@ impl AnswerBody {
         let Some(charge) = charge else {
             // Only calls that may be repeated have large answers without a reservation.
             self.body = Body::empty();
-            return Frame::trailers(overloaded("answers").into_http::<()>().into_parts().0.headers);
+            return Frame::trailers(overloaded("answers").to_tonic().into_http::<()>().into_parts().0.headers);
         };
         Frame::data(Bytes::from_owner(CountedBytes { bytes, _unsent: answers.hold(peer, charge) }))
     }

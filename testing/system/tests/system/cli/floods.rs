@@ -193,6 +193,16 @@ async fn r87_an_osd_keeps_its_memory_in_floods_of_calls() {
     let generation = found.unwrap().into_inner().placement.unwrap().generation;
     let read = osd::ReadRequest { object, length: OBJECT_BYTES as u64, map_epoch, generation, ..Default::default() };
     victim.flood("osd", "/pando.osd.v1.ObjectService/Read", read, OBJECT_BYTES).await;
+    let small = osd::ReadRequest { length: pando_proto::MAX_STREAMED_BYTES, ..read };
+    let request = |id| osd::ObjectRequest { id, call: Some(osd::object_request::Call::Read(small)) };
+    let frames = vec![encode(&osd::ObjectFrame { requests: (0..128).map(request).collect() }); 16];
+    let channels = Vec::from_iter((0..CONNECTIONS).map(|_| victim.connect("osd")));
+    let stream = |channel: &Channel| victim.call(channel.clone(), "/pando.osd.v1.ObjectService/Stream", frames.clone());
+    let unread = await_quiet(channels.iter().cycle().take(FLOOD_BYTES >> 24).map(stream)).await;
+    // A read through the SDK shows that the OSD has worked off the flood, or still serves beside it.
+    wait_until_async("a read beside the streams", async || victim.client.read("/large").await.is_ok()).await;
+    victim.check_memory("osd", "streams");
+    drop(unread);
     let session = victim.client.id().0;
     let mutation = Some(osd::Mutation { session, sequence: 100, generation, map_epoch, ..Default::default() });
     let write = osd::WriteRequest { object, mutation, offset: 0, data: noise(1, OBJECT_BYTES).into() };

@@ -1,0 +1,128 @@
+//! The stream that carries many small reads and writes of one caller.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use pando_proto::access::Principal;
+use pando_proto::osd::object_reply::Result as Answer;
+use pando_proto::osd::object_request::Call;
+use pando_proto::osd::{ObjectFrame, ObjectReply, ObjectReplyFrame, ObjectRequest};
+use pando_proto::{Error, MAX_OBJECT_FRAME_REQUESTS, MAX_STREAMED_BYTES, Reason};
+use pando_rpc::{HeldMemory, StreamMemory, queue};
+use prost::Message as _;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::Streaming;
+
+use super::Objects;
+use crate::services::Replies;
+
+/// Requests of one stream that run, or whose replies have not left (I8). Further ones wait in the connection.
+const MAX_OPEN_REQUESTS: usize = 1024;
+const MAX_FRAME_REPLIES: usize = 64;
+/// Memory of a running request, beside its data.
+const REQUEST_BYTES: usize = 2048;
+
+/// A reply that waits until the caller reads it.
+struct QueuedReply {
+    reply: ObjectReply,
+    _memory: HeldMemory,
+    _place: OwnedSemaphorePermit,
+}
+
+/// See the [module](self).
+pub(super) struct ObjectStream {
+    pub objects: Objects,
+    /// The caller, if it has the role `client`.
+    pub client: Option<Principal>,
+    pub memory: StreamMemory,
+}
+
+impl ObjectStream {
+    /// Serves the requests in a task of its own. So they go on while the caller reads no reply, and never keep a place
+    /// in the queue of a placement group.
+    pub fn start(self, frames: Streaming<ObjectFrame>) -> Replies<ObjectReplyFrame> {
+        let (replies, queued) = queue::coalescing(MAX_OPEN_REQUESTS, MAX_FRAME_REPLIES);
+        // The task ends when the connection drops the stream of replies, and with it this sender.
+        let (alive, ended) = tokio::sync::oneshot::channel::<()>();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = ended => {}
+                () = self.objects.0.shutdown.stopped() => {}
+                () = self.serve(frames, replies) => {}
+            }
+        });
+        Box::pin(queued.map(move |queued| {
+            let _alive = &alive;
+            Ok(ObjectReplyFrame { replies: queued.into_iter().map(|queued| queued.reply).collect() })
+        }))
+    }
+
+    async fn serve(&self, mut frames: Streaming<ObjectFrame>, replies: queue::Sender<QueuedReply>) {
+        let places = Arc::new(Semaphore::new(MAX_OPEN_REQUESTS));
+        let mut running = FuturesUnordered::new();
+        loop {
+            // The places for the largest frame are taken first, so that no frame waits in memory.
+            let receiving = async {
+                let places = Arc::clone(&places).acquire_many_owned(MAX_OBJECT_FRAME_REQUESTS as u32).await.ok()?;
+                Some((places, frames.message().await.ok()??))
+            };
+            let received = tokio::select! {
+                biased;
+                Some(reply) = running.next() => {
+                    // The queue has room for all open requests.
+                    let _ = replies.push(reply);
+                    continue;
+                }
+                received = receiving => received,
+            };
+            let Some((mut places, frame)) = received else { break };
+            // The data of each write keep the whole frame in memory.
+            let bytes = frame.encoded_len() + frame.requests.len() * REQUEST_BYTES;
+            let memory = self.memory.hold_requests(bytes).map(Arc::new);
+            for request in frame.requests {
+                let Some(place) = places.split(1) else { return };
+                running.push(self.answer(request, memory.clone(), place));
+            }
+        }
+        while let Some(reply) = running.next().await {
+            let _ = replies.push(reply);
+        }
+    }
+
+    async fn answer(
+        &self,
+        request: ObjectRequest,
+        memory: Result<Arc<HeldMemory>, Error>,
+        place: OwnedSemaphorePermit,
+    ) -> QueuedReply {
+        let outcome = match &memory {
+            Ok(_) => self.run(request.call).await,
+            Err(error) => Err(error.clone()),
+        };
+        let (answer, memory) =
+            outcome.unwrap_or_else(|error| (Answer::Error(error.to_rpc_status()), HeldMemory::default()));
+        QueuedReply { reply: ObjectReply { id: request.id, result: Some(answer) }, _memory: memory, _place: place }
+    }
+
+    async fn run(&self, call: Option<Call>) -> Result<(Answer, HeldMemory), Error> {
+        let client = self.client.as_ref();
+        match call {
+            Some(Call::Write(request)) if request.data.len() as u64 <= MAX_STREAMED_BYTES => {
+                Ok((Answer::Write(self.objects.write_object(client, request).await?), HeldMemory::default()))
+            }
+            Some(Call::Read(request)) if request.length <= MAX_STREAMED_BYTES => {
+                let response = self.objects.read_object(client, request).await?;
+                let memory = self.memory.hold_answer(response.data.len())?;
+                Ok((Answer::Read(response), memory))
+            }
+            _ => {
+                let message = format!(
+                    "a stream carries reads and writes of up to {MAX_STREAMED_BYTES} bytes: use `Read` or `Write`"
+                );
+                Err(Error::new(Reason::InvalidRequest, message))
+            }
+        }
+    }
+}
