@@ -11,7 +11,7 @@ use pando_mds_core::cross_subtree::InsertMode;
 use pando_mds_core::leases::LeasedCopy;
 use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::{InodeRecord, LockKind, LogEntry, OpenFlag, Operation};
+use pando_proto::mds::{Caller, InodeRecord, LockKind, LogEntry, OpenFlag, Operation};
 use pando_proto::mon::TokenKey;
 use pando_proto::osd::{ObjectToken, WriteLimits};
 use pando_proto::rights::{Right, User};
@@ -71,6 +71,9 @@ impl Permit {
 
     /// Checks an entry of the session's log, before it runs.
     pub fn check_entry(&self, entry: &LogEntry) -> Result<(), Error> {
+        for request in entry.later_changes.iter().flat_map(|change| &change.request) {
+            self.check_squash(request.caller.as_ref())?;
+        }
         let needed = match &entry.action {
             Some(Action::GetPlacement(_)) => Right::Read,
             Some(Action::Operation(operation)) => self.check_caller(operation).map(|()| Right::Write)?,
@@ -85,8 +88,12 @@ impl Permit {
     }
 
     fn check_caller(&self, operation: &Operation) -> Result<(), Error> {
+        operation.caller().map_or(Ok(()), |caller| self.check_squash(caller.as_ref()))
+    }
+
+    fn check_squash(&self, caller: Option<&Caller>) -> Result<(), Error> {
         let squash = &self.user.squash;
-        if operation.caller().is_none_or(|caller| squash.allows(caller.as_ref())) {
+        if squash.allows(caller) {
             return Ok(());
         }
         Err(self.logged(Errno::EPERM, format!("{} may act only as {squash}: name such a caller", self.name)))

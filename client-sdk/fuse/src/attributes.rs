@@ -31,6 +31,11 @@ impl Call {
     pub async fn getattr(self, handle: Option<FileHandle>) -> Result<(FileAttr, Duration)> {
         let cache = self.mount.connection.cache().await;
         let kernel = &self.mount.kernel;
+        let open = handle.and_then(|handle| self.mount.files.get(handle));
+        // R94: the size in the cluster would make a read end early, without an error.
+        if open.as_ref().is_some_and(|open| open.last_file().has_lost_content()) {
+            return Err(Errno::ESTALE);
+        }
         kernel.pages(|pages| pages.note_question(self.ino));
         let (attributes, timeout) = match cache.inode(self.ino, Caller::default()).metadata().await.map_err(errno) {
             Err(Errno::ESTALE) => {
@@ -40,7 +45,7 @@ impl Call {
             found => {
                 let found = found?;
                 let answer = self.attributes(&cache, &found);
-                let open = handle.filter(|_| found.value.is_file()).and_then(|handle| self.mount.files.get(handle));
+                let open = open.filter(|_| found.value.is_file());
                 kernel.pages(|pages| pages.note_return(self.ino, self.pid));
                 let file = open.as_ref().map(|open| open.last_file());
                 kernel.update_pages(&cache, &found.value, file.as_deref()).await;

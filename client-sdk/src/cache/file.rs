@@ -84,7 +84,12 @@ impl Inode<'_> {
         let op = self.create_request(name, mode)?;
         let local = self.cache.locally(self.ino, |state| {
             let created = metadata_of(state.run_on_copy(self.ino, &op)?.answer);
-            Ok(created.map(|created| (self.opened(state, Ino(created.value.ino()), true, None), created)))
+            Ok(created.map(|created| {
+                let ino = Ino(created.value.ino());
+                let file = self.opened(state, ino, true, None);
+                state.note_created(ino);
+                (file, created)
+            }))
         });
         if let Some(created) = local.await? {
             return created;
@@ -93,6 +98,11 @@ impl Inode<'_> {
         let (remote, value) = Box::pin(self.open_at_rank(Some(name), options.create_new(true).mode(mode))).await?;
         let file = self.opened(&mut self.cache.lock(), Ino(value.ino()), true, Some(remote));
         Ok((file, Covered { value, coverage: None }))
+    }
+
+    /// Opens this file for reads and writes, with a handle.
+    pub(super) async fn open_with_handle(&self) -> Result<(Box<File>, Metadata)> {
+        self.open_at_rank(None, &reopen_options(true)).await
     }
 
     /// Opens this inode, or an entry of it, with a handle.
@@ -144,11 +154,19 @@ impl CachedFile {
     ///
     /// Errors: ESTALE if the file was removed meanwhile.
     pub async fn reopen(&self, cache: &Cache) -> Result<Self> {
+        if self.has_lost_content() {
+            return Err(Error::posix(Errno::ESTALE));
+        }
         let mut file = cache.inode(self.ino.0, self.caller.clone()).open(self.is_writable, 0).await?;
         if self.is_running {
             file.mark_running().await;
         }
         Ok(file)
+    }
+
+    /// Returns true if the file has no name, and its content has ended with the session (R94).
+    pub fn has_lost_content(&self) -> bool {
+        self.cache.client().is_ended() && self.cache.lock().is_scratch(self.ino)
     }
 
     /// Notes that the file runs as a program until it is closed. Meanwhile, other sessions get ETXTBSY for changes of
@@ -160,16 +178,21 @@ impl CachedFile {
         }
     }
 
-    /// Returns the length of the file if an exclusive lease covers it, so that no other session can change it now. Sends
-    /// no request.
+    /// Returns the length of the file if no other session can change it now, as under an exclusive lease. Sends no
+    /// request.
     pub fn exclusive_len(&self) -> Option<u64> {
-        self.cache.lock().exclusive_size(self.ino)
+        let size = self.cache.lock().exclusive_size(self.ino);
+        size.or_else(|| self.cache.scratch_file(self.ino)?.known_size())
     }
 
     /// Returns the file with a handle. Its calls see all changes through the cache, but end leases for that.
     ///
     /// Errors: ESTALE if the file was removed after its lease had ended by time (R33).
     pub async fn uncached(&self) -> Result<&File> {
+        self.cache.lock().note_uncached(self.ino);
+        if let Some(scratch) = self.cache.scratch_file(self.ino) {
+            Box::pin(scratch.bypass()).await?;
+        }
         let open = async || Ok(self.inode().open_at_rank(None, &reopen_options(self.is_writable)).await?.0);
         Box::pin(self.remote.get_or_try_init(open)).await.map(|file| &**file)
     }
@@ -186,6 +209,11 @@ impl CachedFile {
         let mut retry = ReadRetry::of(self.ino);
         loop {
             if let Some(data) = self.read_under_lease(offset, length).await? {
+                return Ok(data);
+            }
+            if let Some(scratch) = self.cache.scratch_file(self.ino)
+                && let Some(data) = Box::pin(scratch.read(&self.inode(), offset, length)).await?
+            {
                 return Ok(data);
             }
             match Box::pin(async { self.uncached().await?.read_at(offset, length).await }).await {
@@ -220,7 +248,7 @@ impl CachedFile {
         Ok(None)
     }
 
-    /// Reads from objects under a lease, and fetches the data that a sequential reader needs next.
+    /// Reads from objects under a lease, and fetches the data that the reader needs next.
     async fn read_objects(
         &self,
         placement: Placement,
@@ -272,6 +300,11 @@ impl CachedFile {
         if let Some(outcome) = buffering.await? {
             return outcome;
         }
+        if let Some(scratch) = self.cache.scratch_file(self.ino)
+            && Box::pin(scratch.write(&self.inode(), offset, &data)).await?
+        {
+            return Ok(());
+        }
         // R34: a write through the handle has to follow the buffered ones.
         Box::pin(self.cache.prepare_request(&[self.ino], RequestKind::Change)).await?;
         let file = self.uncached().await?;
@@ -287,6 +320,9 @@ impl CachedFile {
     /// (R61).
     pub async fn sync(&self) -> Result<()> {
         let subtree = self.cache.lock().subtree_of(&[self.ino]);
+        if let Some(scratch) = self.cache.scratch_file(self.ino) {
+            Box::pin(scratch.sync()).await?;
+        }
         self.cache.write_back(&[self.ino], SYNC_PATIENCE).await?;
         self.cache.sync_logs(&[subtree], SYNC_PATIENCE).await?;
         self.check_losses()

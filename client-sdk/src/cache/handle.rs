@@ -3,12 +3,14 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
+use pando_proto::Ino;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, Semaphore};
 
 use super::io::CacheIo;
 use super::read_ahead;
+use super::scratch::{self, ScratchFile};
 use super::state::CacheState;
 use super::types::{CacheContents, CacheOptions, Coverage, OuterCache};
 use crate::Client;
@@ -27,8 +29,10 @@ struct CacheParts {
     outer: Option<Arc<dyn OuterCache>>,
     /// Code under this lock never waits. The lock is taken before those of the session.
     guarded: Mutex<Guarded>,
-    /// The chunks that open files may still read ahead.
+    /// The bytes that open files may still read ahead.
     read_ahead_memory: Arc<Semaphore>,
+    /// The bytes of writes that scratch files may still keep (R94).
+    scratch_memory: Arc<Semaphore>,
     /// This signal wakes all calls that wait for a change of the state.
     changed: Notify,
 }
@@ -95,7 +99,8 @@ impl Cache {
         let state = CacheState::new(session.client, Arc::clone(&session.clock), session.map.clone(), options);
         let guarded = Mutex::new(Guarded { state, io: CacheIo::default() });
         let read_ahead_memory = read_ahead::memory_for(options.bytes);
-        Self(Arc::new(CacheParts { client, outer, guarded, read_ahead_memory, changed: Notify::new() }))
+        let scratch_memory = scratch::memory_for(options.bytes);
+        Self(Arc::new(CacheParts { client, outer, guarded, read_ahead_memory, scratch_memory, changed: Notify::new() }))
     }
 
     /// Returns the client of the session.
@@ -130,6 +135,15 @@ impl Cache {
 
     pub(super) fn read_ahead_memory(&self) -> &Arc<Semaphore> {
         &self.0.read_ahead_memory
+    }
+
+    pub(super) fn scratch_memory(&self) -> &Arc<Semaphore> {
+        &self.0.scratch_memory
+    }
+
+    /// Returns the writes of an open file that has lost its name before another session could see it (R94).
+    pub(super) fn scratch_file(&self, ino: Ino) -> Option<Arc<ScratchFile>> {
+        self.lock().io().scratch_files.get(&ino).cloned()
     }
 
     /// Locks the state for steps that no call waits for. Other steps use [`update`](Self::update).

@@ -13,6 +13,7 @@ use tonic::transport::Channel;
 
 use super::effects::Effect;
 use super::handle::Cache;
+use super::scratch::ScratchFile;
 use crate::session::ReadHandle;
 
 /// The shell's side of the streams to one subtree.
@@ -39,6 +40,8 @@ pub(super) struct CacheIo {
     handles: BTreeMap<Ino, Arc<ReadHandle>>,
     /// The handles that protect running programs, once no lease does that (R89).
     programs: BTreeMap<Ino, Arc<ReadHandle>>,
+    /// The open files that have lost their names before another session could see them (R94). Each has a handle.
+    pub scratch_files: BTreeMap<Ino, Arc<ScratchFile>>,
 }
 
 impl CacheIo {
@@ -122,7 +125,10 @@ impl CacheIo {
                 let unlocking = cache.clone();
                 cache.spawn(async move { drop(unlocking.run_at_rank(&[ino], Op::Lock(request)).await) });
             }
-            Effect::CloseHandle(ino) => drop(self.handles.remove(&ino)),
+            Effect::CloseHandle(ino) => {
+                self.handles.remove(&ino);
+                self.scratch_files.remove(&ino);
+            }
             Effect::EndProgram(ino) => drop(self.programs.remove(&ino)),
         }
     }

@@ -7,7 +7,7 @@ use pando_mds_core::api::BatchId;
 use pando_proto::mds::DirectoryLease;
 use pando_proto::{Ino, SubtreeId};
 
-use super::prefetch::PrefetchCredit;
+use super::prefetch::DirectoryUse;
 
 /// Time for which the cache does not repeat a request for a lease that was denied.
 const DENIAL_TIME: Duration = Duration::from_millis(100);
@@ -37,8 +37,11 @@ pub(super) struct Lease {
     pub granted_at: Duration,
     /// The outer cache may keep answers from this time on.
     pub covers_from: Duration,
-    /// The bodies that may be fetched before a call needs them.
-    pub prefetch: PrefetchCredit,
+    /// The last change of the cache before the grant. No other session has seen what later changes have created, if the
+    /// lease is still exclusive.
+    pub last_batch_before: BatchId,
+    /// The use of the directory, by which the cache guesses (R92).
+    pub usage: DirectoryUse,
 }
 
 /// A lease that has ended, while its records are still in the copy (R68).
@@ -63,7 +66,8 @@ impl Lease {
             needed_since: None,
             granted_at: now,
             covers_from: Duration::ZERO,
-            prefetch: PrefetchCredit::default(),
+            last_batch_before: BatchId(0),
+            usage: DirectoryUse::default(),
         }
     }
 }
@@ -100,8 +104,8 @@ impl Leases {
         self.by_dir.len() + self.suspended.len()
     }
 
-    pub fn prefetch_mut(&mut self, dir: Ino) -> Option<&mut PrefetchCredit> {
-        self.by_dir.get_mut(&dir).map(|lease| &mut lease.prefetch)
+    pub fn usage_mut(&mut self, dir: Ino) -> Option<&mut DirectoryUse> {
+        self.by_dir.get_mut(&dir).map(|lease| &mut lease.usage)
     }
 
     /// Ends a lease whose records stay in the copy. Returns false if there is no such lease.
@@ -175,6 +179,7 @@ impl Leases {
     pub fn touch(&mut self, dir: Ino, now: Duration) -> Option<&Lease> {
         let lease = self.by_dir.get_mut(&dir)?;
         lease.used_at = now;
+        lease.usage.is_unused_guess = false;
         Some(lease)
     }
 

@@ -3,7 +3,10 @@
 //! The close of a file whose data are on their way to objects puts a *barrier* into the log (R41). Later entries are
 //! *held*: they are not sent before the report of the file's size. So that report has to go *ahead* of them. The copy
 //! needs its changes acknowledged in their own order, and therefore a *stand-in* without effect takes the place of each
-//! entry that goes ahead.
+//! entry that goes ahead. `order.rs` has the entries that pass a barrier, and those that are merged.
+
+mod entry;
+mod order;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -11,20 +14,13 @@ use std::ops::Range;
 use pando_mds_core::api::BatchId;
 use pando_mds_core::leases::MAX_LOG_ENTRIES;
 use pando_proto::mds::log_entry::Action;
-use pando_proto::mds::operation::Op;
-use pando_proto::mds::{LogDurable, LogEntry, Operation, Placement};
+use pando_proto::mds::{LogDurable, LogEntry, Placement};
 use pando_proto::{Ino, ShardId};
+
+use self::entry::{Entry, subject_of};
 
 /// Entries leave without delay when they have so many bytes.
 const GROUP_BYTES: usize = 512 << 10;
-
-struct Entry {
-    /// The number of the change in the copy.
-    batch: BatchId,
-    message: LogEntry,
-    /// The entry has overtaken entries with lower numbers.
-    is_ahead: bool,
-}
 
 /// A closed file whose data are not reported yet.
 struct Barrier {
@@ -62,6 +58,14 @@ pub(super) struct Log {
     position: u64,
     /// The number of released entries that were sent on the present stream.
     sent: usize,
+    /// The number of released entries that were sent on any stream. The rank may have run them.
+    ever_sent: usize,
+    /// All ranks accept merged entries (R93), and entries that have overtaken others.
+    pub is_compact: bool,
+    /// A held entry may have become able to overtake others.
+    has_new_overtakers: bool,
+    /// The entries that reserve objects, and are not durable.
+    open_reservations: BTreeSet<BatchId>,
     /// The memory of all entries.
     bytes: usize,
     /// The memory of the released entries that were not sent.
@@ -85,25 +89,9 @@ struct AwaitedPlacement {
     kept_bytes: Option<u64>,
 }
 
-fn bytes_of(message: &LogEntry) -> usize {
-    size_of::<LogEntry>() + prost::Message::encoded_len(message)
-}
-
 /// Returns the entry that asks for the placement of a file. The entry changes nothing, also if the file is gone.
 fn get_placement(ino: Ino) -> LogEntry {
     LogEntry { action: Some(Action::GetPlacement(ino.0)), ..LogEntry::default() }
-}
-
-/// Returns the inode that an entry creates, or whose attributes it changes without a change of names or content.
-fn subject_of(message: &LogEntry) -> Option<Ino> {
-    let target = match message.action.as_ref()? {
-        Action::ReserveObjects(request) => return Some(Ino(request.ino)),
-        Action::Operation(Operation { op: Some(Op::WriteFile(_)) }) => return Some(Ino(message.new_ino)),
-        Action::Operation(Operation { op: Some(Op::SetAttr(request)) }) if request.size.is_none() => &request.target,
-        Action::Operation(Operation { op: Some(Op::SetXattr(request)) }) => &request.target,
-        _ => return None,
-    };
-    target.as_ref().map(|target| Ino(target.base))
 }
 
 impl Log {
@@ -176,6 +164,11 @@ impl Log {
         first.is_none_or(|entry| entry.batch > batch)
     }
 
+    /// Returns true if a reservation is durable, also if it has overtaken entries that are not.
+    pub fn is_reserved(&self, reservation: BatchId) -> bool {
+        !self.open_reservations.contains(&reservation)
+    }
+
     /// Returns true if the entry with this number has gone ahead, and is not durable yet.
     pub fn has_ahead(&self, batch: BatchId) -> bool {
         batch > BatchId(0) && self.released.iter().any(|entry| entry.is_ahead && entry.batch == batch)
@@ -218,11 +211,21 @@ impl Log {
         if let Some(inos) = self.inos.get_mut(&Ino(message.new_ino).shard()).filter(|_| message.new_ino != 0) {
             inos.start += 1;
         }
-        if let Some(Action::TakeInos(shard)) = message.action {
-            self.awaited_inos.insert(ShardId(shard as u16));
+        match message.action {
+            Some(Action::TakeInos(shard)) => {
+                self.awaited_inos.insert(ShardId(shard as u16));
+            }
+            Some(Action::ReserveObjects(_)) => {
+                self.open_reservations.insert(batch);
+                self.has_new_overtakers = true;
+            }
+            _ => {}
         }
-        self.bytes += bytes_of(&message);
-        self.held.push_back(Entry { batch, message, is_ahead: false });
+        if !self.merge(batch, &message) {
+            let entry = Entry::new(batch, message);
+            self.bytes += entry.bytes;
+            self.held.push_back(entry);
+        }
     }
 
     /// Appends a request for the placement of a file, after a change that keeps the first `kept_bytes` of its objects.
@@ -232,6 +235,7 @@ impl Log {
         let kept_bytes = Some(kept_bytes.min(kept_so_far.unwrap_or(u64::MAX)));
         self.awaited_placements.insert(ino, AwaitedPlacement { batch, kept_bytes });
         self.append(batch, get_placement(ino));
+        self.has_new_overtakers = true;
     }
 
     /// Repeats a request for a placement ahead of the held entries, because a barrier may wait for the answer.
@@ -277,12 +281,13 @@ impl Log {
     }
 
     fn entry_ahead(&mut self, batch: BatchId, message: LogEntry) -> Entry {
-        self.bytes += bytes_of(&message);
-        Entry { batch, message, is_ahead: true }
+        let entry = Entry { is_ahead: true, ..Entry::new(batch, message) };
+        self.bytes += entry.bytes;
+        entry
     }
 
     fn push_released(&mut self, entry: Entry) {
-        self.unsent_bytes += bytes_of(&entry.message);
+        self.unsent_bytes += entry.bytes;
         self.released.push_back(entry);
     }
 
@@ -296,6 +301,9 @@ impl Log {
             }
             // Barriers end in the order of their closes, also if a later file is written first.
             if !self.barriers.front().is_some_and(|barrier| barrier.is_complete) {
+                if std::mem::take(&mut self.has_new_overtakers) || has_ended_barrier {
+                    self.release_overtakers(&is_in_flight);
+                }
                 return has_ended_barrier;
             }
             // The reports go first. The next round releases the entries that this barrier has held.
@@ -332,10 +340,11 @@ impl Log {
             if bytes >= GROUP_BYTES {
                 break;
             }
-            bytes += bytes_of(&entry.message);
+            bytes += entry.bytes;
             group.push(entry.message.clone());
         }
         self.sent += group.len();
+        self.ever_sent = self.ever_sent.max(self.sent);
         self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
         (!group.is_empty()).then_some(group)
     }
@@ -343,7 +352,7 @@ impl Log {
     /// Counts all entries as not sent, for a new stream.
     pub fn rewind(&mut self) {
         self.sent = 0;
-        self.unsent_bytes = self.released.iter().map(|entry| bytes_of(&entry.message)).sum();
+        self.unsent_bytes = self.released.iter().map(|entry| entry.bytes).sum();
     }
 
     /// Removes the entries that are durable.
@@ -359,10 +368,11 @@ impl Log {
         {
             self.position += 1;
             self.sent = self.sent.saturating_sub(1);
-            self.bytes -= bytes_of(&entry.message);
+            self.ever_sent = self.ever_sent.saturating_sub(1);
+            self.bytes -= entry.bytes;
             // For the copy, an entry that went ahead becomes durable with its stand-in.
             if !entry.is_ahead {
-                acknowledged.batches.push(entry.batch);
+                acknowledged.batches.extend(entry.batches());
             }
             // An acknowledgement has the answer to its last entry only.
             let is_answered = self.position == ack.position;
@@ -373,6 +383,9 @@ impl Log {
                     if is_answered {
                         self.inos.insert(shard, ack.first_ino..ack.end_ino);
                     }
+                }
+                Some(Action::ReserveObjects(_)) => {
+                    self.open_reservations.remove(&entry.batch);
                 }
                 // Only the newest request for a file counts. Stand-ins and earlier requests end no wait.
                 Some(Action::GetPlacement(ino))
@@ -387,10 +400,10 @@ impl Log {
         acknowledged
     }
 
-    /// Returns the changes that are not durable, in their order.
-    pub fn into_changes(self) -> impl Iterator<Item = (BatchId, LogEntry)> {
+    /// Returns the entries that are not durable, in their order, each with the numbers of its changes in the copy.
+    pub fn into_changes(self) -> impl Iterator<Item = (Vec<BatchId>, LogEntry)> {
         let in_order = self.released.into_iter().chain(self.held).filter(|entry| !entry.is_ahead);
-        in_order.map(|entry| (entry.batch, entry.message))
+        in_order.map(|entry| (entry.batches().collect(), entry.message))
     }
 }
 

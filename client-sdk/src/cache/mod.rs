@@ -12,6 +12,7 @@
 //! | `recall.rs` | the tasks that answer recalls, and end turns |
 //! | `write_back.rs`, `sync.rs` | the task that writes data to objects; calls wait until changes are durable |
 //! | `read_ahead.rs` | the data that are fetched ahead for an open file |
+//! | `scratch.rs` | the writes to open files that have no name |
 //! | `handle.rs`, `io.rs` | [`Cache`] itself: the lock around the state, and the execution of effects |
 //!
 //! No file of the second table imports from the shell, or from a row above its own.
@@ -19,7 +20,7 @@
 //! | state | contents |
 //! |---|---|
 //! | `state.rs`, `state/` | `CacheState`: all parts together, and the steps that change them |
-//! | `leases.rs`, `losses.rs`, `stream.rs`, `tokens.rs`, `effects.rs`, `buffers.rs`, `log.rs` | the parts of the state |
+//! | `leases.rs`, `losses.rs`, `stream.rs`, `tokens.rs`, `walks.rs`, `effects.rs`, `buffers.rs`, `log.rs` | the parts of the state |
 //! | `types.rs`, `extents.rs`, `prefetch.rs`, `running_recall.rs`, `space.rs`, `window.rs` | plain data |
 
 mod attach;
@@ -41,12 +42,14 @@ mod read_ahead;
 mod read_retry;
 mod recall;
 mod running_recall;
+mod scratch;
 mod space;
 mod state;
 mod stream;
 mod sync;
 mod tokens;
 mod types;
+mod walks;
 mod window;
 mod write_back;
 

@@ -65,7 +65,7 @@ impl Cache {
         let LocalResult { answer, duties } = loop {
             let error = match self.locally(bases[0], |state| state.run_on_copy(bases[0], &op)).await {
                 Ok(Some(local)) => break local,
-                Ok(None) => match Box::pin(self.run_at_rank(bases, op.clone())).await {
+                Ok(None) => match Box::pin(self.run_without_lease(bases, &op)).await {
                     // Only a read is repeated. It may get a lease in the next round.
                     Err(error) if is_read(&op) => error,
                     answer => return uncovered(answer),
@@ -83,9 +83,23 @@ impl Cache {
         if duties.awaits_log {
             let subtree = self.lock().subtree_of(bases);
             // The change is made. If it waits for space, no other client can see it yet.
-            let _ = Box::pin(self.sync_logs(&[subtree], Duration::ZERO)).await;
+            let is_durable = Box::pin(self.sync_logs(&[subtree], Duration::ZERO)).await.is_ok();
+            if let Some(ino) = duties.orphan.filter(|_| is_durable && duties.is_unseen) {
+                let mut state = self.lock();
+                if state.begin_scratch(ino) {
+                    state.io().scratch_files.entry(ino).or_default();
+                }
+            }
         }
         answer
+    }
+
+    async fn run_without_lease(&self, bases: &[Ino], op: &Op) -> Result<Answer> {
+        let at_rank = self.run_at_rank(bases, op.clone());
+        match self.scratch_file(bases[0]) {
+            Some(scratch) => scratch.run(at_rank, op).await,
+            None => at_rank.await,
+        }
     }
 
     /// Waits until the rank knows the inodes of an ordinary request, and returns the subtree of the first one.

@@ -1,88 +1,156 @@
-//! Credit for inline bodies that are fetched before a call needs them (R69).
+//! The limits for records that are fetched before a call needs them (R69, R92).
+
+use std::time::Duration;
 
 use pando_mds_core::leases::MAX_MORE_BODY_BYTES;
 
-/// A directory gets so many bytes on trial, beginning with its second miss.
-const TRIAL_BYTES: usize = 2 << 20;
-/// Bytes of the trial for the second miss. Each later miss gets twice as many.
-const FIRST_TRIAL_BYTES: usize = 128 << 10;
-/// Each byte that a call finds in the copy earns credit for so many further ones.
+/// Each byte that a call uses earns credit for so many further ones.
 const HIT_FACTOR: usize = 2;
+/// While the boost lasts, it adds so many. So a short walk reaches its full speed before it ends.
+const BOOST_FACTOR: usize = 6;
+/// Time after which the trial and the boost begin anew.
+const REFILL_TIME: Duration = Duration::from_secs(30);
+/// Bounds of the bodies that one round of guesses asks for, in bytes.
+const MIN_ROUND_BYTES: usize = MAX_MORE_BODY_BYTES;
+const MAX_ROUND_BYTES: usize = 8 << 20;
+/// Renewals and grants wait behind the answers of a round, so it should not last longer.
+const ROUND_TIME: Duration = Duration::from_millis(400);
 
-/// The credit of one directory. A program that reads the directory through earns credit faster than it is spent. Reads at
-/// random in a directory that is much larger than the cache earn none, so they waste only the trial.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct PrefetchCredit {
-    misses: u32,
-    trial_spent: usize,
-    /// The credit from hits, in bytes. It is negative until the read that has missed a body finds it.
-    earned: isize,
+/// The bytes of one kind of records that a cache may guess. Work that uses its guesses earns credit faster than it is
+/// spent. Other work wastes the trial, and then a multiple of what it uses.
+#[derive(Debug)]
+pub(super) struct Credit {
+    /// The largest credit.
+    limit: usize,
+    /// The credit. It is negative if an answer was larger than expected.
+    balance: isize,
+    trial: usize,
+    boost: usize,
+    refills_at: Duration,
 }
 
-impl PrefetchCredit {
-    /// Counts the start of a read of a body that the copy has.
+impl Credit {
+    pub fn new(limit: usize) -> Self {
+        Self { limit, balance: 0, trial: 0, boost: 0, refills_at: Duration::ZERO }
+    }
+
+    pub fn available(&self) -> usize {
+        self.balance.max(0).cast_unsigned()
+    }
+
+    pub fn add(&mut self, bytes: usize) {
+        self.balance = self.balance.saturating_add_unsigned(bytes).min(self.limit.cast_signed());
+    }
+
+    /// Raises the credit to so many bytes, as far as the trial lasts.
+    pub fn try_out(&mut self, bytes: usize, now: Duration) {
+        if now >= self.refills_at {
+            self.trial = self.limit / 4;
+            self.boost = self.limit * 2;
+            self.refills_at = now + REFILL_TIME;
+        }
+        let taken = bytes.min(self.limit).saturating_sub(self.available()).min(self.trial);
+        self.trial -= taken;
+        self.add(taken);
+    }
+
+    /// Counts bytes that a call has used.
     pub fn count_hit(&mut self, bytes: usize) {
-        self.earned = (self.earned + (bytes * HIT_FACTOR).cast_signed()).min(2 * MAX_MORE_BODY_BYTES.cast_signed());
+        let boost = (bytes * BOOST_FACTOR).min(self.boost);
+        self.boost -= boost;
+        self.add(bytes * HIT_FACTOR + boost);
     }
 
-    /// Counts a body that has to be fetched. Returns the bytes that may be fetched with it.
-    pub fn count_miss(&mut self, bytes: usize) -> usize {
-        let trial = match self.misses {
-            0 => 0,
-            misses => (FIRST_TRIAL_BYTES << (misses - 1).min(4)).min(TRIAL_BYTES - self.trial_spent),
-        };
-        self.misses = self.misses.saturating_add(1);
-        let allowed = trial + self.earned.max(0).cast_unsigned();
-        self.earned = self.earned.max(0) - (bytes * HIT_FACTOR).cast_signed();
-        allowed.min(MAX_MORE_BODY_BYTES)
-    }
-
-    /// Counts bodies that are fetched ahead. The trial pays first.
     pub fn spend(&mut self, bytes: usize) {
-        let on_trial = bytes.min(TRIAL_BYTES - self.trial_spent);
-        self.trial_spent += on_trial;
-        self.earned -= (bytes - on_trial).cast_signed();
+        self.balance = self.balance.saturating_sub_unsigned(bytes).max(-self.limit.cast_signed());
     }
+}
+
+/// The size of the rounds of guesses. It follows the speed of the network.
+#[derive(Debug)]
+pub(super) struct Pace {
+    /// The bodies that one round may ask for, in bytes.
+    limit: usize,
+    /// The start of the present round, and the bytes of the bodies that it has asked for.
+    round: Option<(Duration, usize)>,
+}
+
+impl Default for Pace {
+    fn default() -> Self {
+        Self { limit: MAX_ROUND_BYTES / 4, round: None }
+    }
+}
+
+impl Pace {
+    /// Returns the bytes that the present round may still ask for.
+    pub fn room(&self) -> usize {
+        self.limit.saturating_sub(self.round.map_or(0, |(_, bytes)| bytes))
+    }
+
+    pub fn count_request(&mut self, bytes: usize, now: Duration) {
+        self.round.get_or_insert((now, 0)).1 += bytes;
+    }
+
+    /// Notes that all guesses have their answers. The next round may be as large as fits into its time at this rate.
+    pub fn end_round(&mut self, now: Duration) {
+        let Some((began, bytes)) = self.round.take() else { return };
+        let time = now.saturating_sub(began).max(Duration::from_micros(1));
+        let in_time = (bytes as f64 * ROUND_TIME.div_duration_f64(time)) as usize;
+        // A small round that has ended in time does not show a limit of the network.
+        let least = if time <= ROUND_TIME { self.limit } else { MIN_ROUND_BYTES };
+        self.limit = in_time.clamp(least, MAX_ROUND_BYTES);
+    }
+}
+
+/// The use of a leased directory so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct DirectoryUse {
+    /// A guess has brought the lease, and no call has used it.
+    pub is_unused_guess: bool,
+    /// A call has looked at the names.
+    pub is_entered: bool,
+    /// A call has read the body of a file.
+    pub is_read: bool,
+    /// The number of bodies that calls have missed.
+    pub body_misses: u32,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const FILE_BYTES: usize = 4096;
+    const LIMIT: usize = 16 << 20;
 
-    /// Reads files. Returns the number of misses, and the bytes that were fetched ahead.
-    fn read(files: usize, finds_prefetched: bool) -> (usize, usize) {
-        let mut credit = PrefetchCredit::default();
-        let mut waiting = 0;
-        let mut misses = 0;
-        let mut fetched = 0;
-        for _ in 0..files {
-            if waiting > 0 && finds_prefetched {
-                waiting -= 1;
-            } else {
-                waiting = credit.count_miss(FILE_BYTES) / FILE_BYTES;
-                credit.spend(waiting * FILE_BYTES);
-                misses += 1;
-                fetched += waiting * FILE_BYTES;
-            }
-            credit.count_hit(FILE_BYTES);
+    #[test]
+    fn r69_guesses_that_never_hit_waste_only_the_trial_of_each_period() {
+        let mut credit = Credit::new(LIMIT);
+        let mut wasted = 0;
+        for second in 0..60 {
+            credit.try_out(1 << 20, Duration::from_secs(second));
+            wasted += credit.available();
+            credit.spend(credit.available());
         }
-        (misses, fetched)
+        assert_eq!(wasted, 2 * LIMIT / 4);
     }
 
     #[test]
-    fn r69_one_read_fetches_nothing_ahead() {
-        assert_eq!(read(1, true), (1, 0));
+    fn r69_hits_earn_more_than_they_have_cost_up_to_the_limit() {
+        let mut credit = Credit::new(LIMIT);
+        credit.count_hit(1000);
+        assert_eq!(credit.available(), 2000);
+        credit.count_hit(LIMIT);
+        assert_eq!(credit.available(), LIMIT);
     }
 
     #[test]
-    fn r69_a_directory_that_is_read_through_needs_few_requests() {
-        assert!(read(10_000, true).0 < 100);
-    }
-
-    #[test]
-    fn r69_reads_that_never_hit_waste_only_the_trial() {
-        assert_eq!(read(10_000, false).1, TRIAL_BYTES);
+    fn r92_rounds_follow_the_speed_of_the_network() {
+        let mut pace = Pace::default();
+        for (bytes_per_second, expected) in [(1e9, MAX_ROUND_BYTES), (1e5, MIN_ROUND_BYTES), (5e6, 2_000_000)] {
+            let bytes = pace.room();
+            pace.count_request(bytes, Duration::ZERO);
+            assert_eq!(pace.room(), 0);
+            pace.end_round(Duration::from_secs_f64(bytes as f64 / bytes_per_second));
+            assert!(pace.room().abs_diff(expected) < 100, "{}", pace.room());
+        }
     }
 }

@@ -7,12 +7,14 @@
 //! | `commit.rs` | copy and log change together: new entries, acknowledgements and losses |
 //! | `progress.rs` | the conditions for which calls wait |
 //! | `streams.rs` | streams begin and end; requests for leases; the events of the rank |
+//! | `guesses.rs` | requests for the leases and records that a program will probably need |
 //! | `recall.rs` | a recall, from its arrival to its answer |
 //! | `give_back.rs`, `turns.rs` | the cache gives back leases that are idle, too many, or wanted by another session |
 
 mod commit;
 mod files;
 mod give_back;
+mod guesses;
 mod operations;
 mod progress;
 mod recall;
@@ -49,6 +51,7 @@ use super::space::SpaceLimits;
 use super::stream::Stream;
 use super::tokens::Tokens;
 use super::types::{CacheContents, CacheOptions, Coverage, Need};
+use super::walks::Walks;
 
 /// Time between two checks for leases that have ended by time.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -71,6 +74,8 @@ pub(super) struct CacheState {
     copy: LeasedCopy,
     /// The leases on directories.
     leases: Leases,
+    /// The recent steps of programs, and the steps that the cache takes ahead of them.
+    walks: Walks,
     /// The data that are neither in the log nor in objects.
     buffers: WriteBuffers,
     /// The changes that could not be stored.
@@ -108,6 +113,7 @@ impl CacheState {
             options,
             copy: LeasedCopy::new(client, options.bytes / 2),
             leases: Leases::default(),
+            walks: Walks::new(usize::try_from(options.bytes / 8).unwrap_or(usize::MAX)),
             buffers: WriteBuffers::default(),
             losses: Losses::new(),
             tokens: Tokens::new(),
@@ -161,6 +167,7 @@ impl CacheState {
     pub fn clear(&mut self) {
         self.copy = LeasedCopy::new(self.client, 0);
         self.leases.clear();
+        self.walks = Walks::new(0);
         self.streams.clear();
         self.effects.push(Effect::ForgetConnections);
     }
@@ -199,6 +206,11 @@ impl CacheState {
 
     pub fn now(&self) -> Duration {
         self.clock.boottime()
+    }
+
+    /// Returns the largest size of a file, in bytes.
+    pub fn max_file_size(&self) -> u64 {
+        self.copy.max_file_size()
     }
 
     /// Returns the subtrees that have a log.
@@ -341,7 +353,10 @@ impl CacheState {
 
     /// Returns an inode that a lease covers, and the lease.
     fn leased_inode(&mut self, ino: Ino) -> Result<(Arc<InodeRecord>, Lease), Need> {
-        let inode = self.copy.inode(ino).ok_or(Need::Lease(Acquire { ino: ino.0, ..Acquire::default() }))?;
+        let Some(inode) = self.copy.inode(ino) else {
+            let request = Acquire { ino: ino.0, ..Acquire::default() };
+            return Err(if self.is_scratch(ino) { Need::Rank } else { Need::Lease(request) });
+        };
         let dir = covering_dir(ino, &inode).ok_or(Need::Rank)?;
         self.check_read(&[dir])?;
         Ok((inode, *self.leases.get(dir).ok_or(Need::Rank)?))

@@ -1,20 +1,35 @@
 //! The cache's side of the lease streams to the owner of one subtree (R30, R31).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_mds_core::api::FetchToken;
 use pando_mds_core::leases::EXCLUSIVE_LEASE_TIME;
 use pando_proto::mds::lease_request::Request;
-use pando_proto::mds::{Acquire, LogEntries, Recall, Renew, Renewed};
+use pando_proto::mds::{Acquire, LogEntries, Recall, Renew, Renewed, WantedRecords};
 use pando_proto::{Error, Ino, Reason, SubtreeId};
 
 use super::effects::Effect;
 use super::log::Log;
+use super::prefetch::Pace;
+use super::walks::Step;
 use super::window::Window;
 
 /// Returns the error with which a stream ends.
 pub(super) fn unavailable(message: &str) -> Error {
     Error::new(Reason::Unavailable, message)
+}
+
+/// A request for a lease without an answer.
+pub(super) struct OpenAcquire {
+    /// The request, as the answer names it.
+    pub request: Acquire,
+    /// The files whose bodies the request asks for.
+    bodies: Vec<Ino>,
+    /// This token protects the copy from the records in the answer (R8).
+    pub token: FetchToken,
+    /// The step that goes on after the answer (R92).
+    pub later: Option<Step>,
 }
 
 /// See the [module](self). The state outlives each single stream.
@@ -45,7 +60,13 @@ pub(super) struct Stream {
     /// The id of the last recall on the present stream.
     pub last_recall: u64,
     /// The requests for leases without an answer.
-    acquires: Vec<(Acquire, FetchToken)>,
+    acquires: Vec<OpenAcquire>,
+    /// The files whose bodies these requests ask for.
+    awaited_bodies: BTreeSet<Ino>,
+    /// The rank recalls no lease for a guess (R92).
+    pub knows_guesses: bool,
+    /// The size of the rounds of guesses.
+    pub pace: Pace,
     /// The time of the last request for a lease.
     pub used_at: Duration,
     /// The changes that the rank has not acknowledged.
@@ -124,33 +145,63 @@ impl Stream {
         !self.is_attached() || self.log.len() < self.window.entries()
     }
 
+    /// Returns true if the answer to an open request may bring what this request asks for.
     pub fn is_acquiring(&self, request: &Acquire) -> bool {
-        self.acquires.iter().any(|(open, _)| open == request)
+        let wants_body = request.wanted() == WantedRecords::Body;
+        let covers = |open: &Acquire| open.is_guess && (open.ino, open.exclusive) == (request.ino, request.exclusive);
+        wants_body && self.awaits_body(Ino(request.ino))
+            || self.acquires.iter().any(|open| open.request == *request || covers(&open.request))
+    }
+
+    pub fn awaits_body(&self, ino: Ino) -> bool {
+        self.awaited_bodies.contains(&ino)
     }
 
     /// Returns true if a call waits for records, and not only for an exclusive lease.
     pub fn awaits_records(&self) -> bool {
-        self.acquires.iter().any(|(request, _)| !request.exclusive)
+        self.acquires.iter().any(|open| !open.request.exclusive && !open.request.is_guess)
     }
 
-    /// Asks for a lease. `token` protects the copy from the records in the answer (R8).
-    pub fn acquire(
-        &mut self,
-        request: Acquire,
-        more_files: Vec<u64>,
-        waits_for_space: bool,
-        token: FetchToken,
-        effects: &mut Vec<Effect>,
-    ) {
+    /// Returns true if a guess can leave now, and the rank is not about to recall all leases.
+    pub fn takes_guesses(&self, now: Duration) -> bool {
+        self.knows_guesses && self.is_attached && !self.is_detached && now >= self.ending_until
+    }
+
+    pub fn open_guesses(&self) -> usize {
+        self.acquires.iter().filter(|open| open.request.is_guess).count()
+    }
+
+    /// Lets a step go on after the answer to an open request for its directory. Returns false if there is none.
+    pub fn continue_after_answer(&mut self, step: Step) -> bool {
+        let Some(open) = self.acquires.iter_mut().find(|open| open.request.ino == step.dir.0) else { return false };
+        if open.later.is_none_or(|later| later.goal < step.goal) {
+            // Only a request for a page brings the names of each directory.
+            open.later = Some(Step { has_asked: open.request.wanted() == WantedRecords::Names, ..step });
+        }
+        true
+    }
+
+    /// Asks for a lease. The cache takes the step `later` after the answer.
+    pub fn acquire(&mut self, request: Acquire, later: Option<Step>, token: FetchToken, effects: &mut Vec<Effect>) {
+        let mut bodies = Vec::new();
+        if request.wanted() == WantedRecords::Body {
+            bodies.extend(request.more_files.iter().chain([&request.ino]).map(|ino| Ino(*ino)));
+            self.awaited_bodies.extend(&bodies);
+        }
         // The answer names the request without these two fields.
-        self.send(Request::Acquire(Acquire { more_files, waits_for_space, ..request.clone() }), effects);
-        self.acquires.push((request, token));
+        let named = Acquire { more_files: Vec::new(), waits_for_space: false, name: request.name.clone(), ..request };
+        self.acquires.push(OpenAcquire { request: named, bodies, token, later });
+        self.send(Request::Acquire(request), effects);
     }
 
     /// Ends a request for a lease that has got its answer.
-    pub fn end_acquire(&mut self, request: &Acquire) -> Option<FetchToken> {
-        let index = self.acquires.iter().position(|(open, _)| open == request)?;
-        Some(self.acquires.swap_remove(index).1)
+    pub fn end_acquire(&mut self, request: &Acquire) -> Option<OpenAcquire> {
+        let index = self.acquires.iter().position(|open| open.request == *request)?;
+        let open = self.acquires.swap_remove(index);
+        for ino in &open.bodies {
+            self.awaited_bodies.remove(ino);
+        }
+        Some(open)
     }
 
     /// Asks the rank to recall leases.
@@ -166,8 +217,8 @@ impl Stream {
         // R31: the leases get their time from the answer to this renewal.
         self.renew(now, effects);
         // Calls have asked for these leases before the rank accepted the stream.
-        for (request, _) in &self.acquires {
-            self.send(Request::Acquire(request.clone()), effects);
+        for open in &self.acquires {
+            self.send(Request::Acquire(open.request.clone()), effects);
         }
         self.log.rewind();
         self.send_log(effects);
@@ -181,7 +232,9 @@ impl Stream {
         self.ending_until = Duration::ZERO;
         self.window.interrupt();
         effects.push(Effect::Disconnect(self.subtree));
-        self.acquires.drain(..).map(|(_, token)| token).collect()
+        self.pace = Pace::default();
+        self.awaited_bodies.clear();
+        self.acquires.drain(..).map(|open| open.token).collect()
     }
 
     /// Ends the stream with all its leases.

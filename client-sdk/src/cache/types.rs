@@ -6,9 +6,6 @@ use futures_util::future::BoxFuture;
 use pando_proto::mds::Acquire;
 use pando_proto::{Ino, SubtreeId};
 
-/// Bytes of one request that reads ahead (R64). Chunks begin at multiples of this size.
-pub(super) const CHUNK_BYTES: u64 = 1 << 20;
-
 /// Settings of a [`Cache`](crate::Cache).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CacheOptions {
@@ -66,6 +63,8 @@ pub(super) struct ContentVersion {
     pub invalidations: u64,
     pub inode_version: u64,
     pub size: u64,
+    /// The file may be a program or a library, whose pages are read in no order.
+    pub is_program: bool,
 }
 
 /// Reason why a call cannot be answered from the copy now.

@@ -76,6 +76,8 @@ pub struct ClientChoices {
     pub new_ino: Ino,
     /// The largest inline body, in bytes.
     pub inline_limit: u64,
+    /// The directory of a new inode has the times of a later creation already (R41).
+    pub keeps_parent_times: bool,
 }
 
 /// Result of [`Namespace::locate`](crate::Namespace::locate).

@@ -39,6 +39,8 @@ pub(crate) struct View<'a> {
     pub ns: &'a mut Namespace,
     /// The session and time of the operation.
     pub ctx: &'a Context,
+    /// The time of the present change. An entry of a log may have several (R93).
+    now: i64,
     /// Records that the operation needs and that are not in memory.
     pub missing: SmallVec<[Fetch; 2]>,
     /// Number of the request's target that is being resolved.
@@ -71,6 +73,7 @@ impl<'a> View<'a> {
         Self {
             ns,
             ctx,
+            now: ctx.now,
             missing: SmallVec::new(),
             target: 0,
             crossings: SmallVec::new(),
@@ -87,7 +90,11 @@ impl<'a> View<'a> {
     }
 
     pub fn now(&self) -> i64 {
-        self.ctx.now
+        self.now
+    }
+
+    pub fn set_now(&mut self, now: i64) {
+        self.now = now;
     }
 
     pub fn root(&self) -> Ino {

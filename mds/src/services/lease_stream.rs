@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
-use pando_mds_core::leases::MAX_LOG_ENTRIES;
+use pando_mds_core::leases::{MAX_LATER_CHANGES, MAX_LOG_ENTRIES};
 use pando_proto::access::Principal;
 use pando_proto::mds::lease_request::Request as Incoming;
 use pando_proto::mds::lease_service_server::{LeaseService, LeaseServiceServer};
-use pando_proto::mds::{LeaseEvent, LeaseRequest, LogEntry};
+use pando_proto::mds::{LaterChange, LeaseEvent, LeaseRequest, LogEntry};
 use pando_proto::{ClientId, Error, MAX_MESSAGE_BYTES, Reason, SubtreeId};
 
 use prost::Message as _;
@@ -92,7 +92,12 @@ async fn forward(
             if log.entries.len() > MAX_LOG_ENTRIES {
                 return;
             }
-            let bytes = log.encoded_len() + log.entries.len() * size_of::<LogEntry>();
+            let later_changes: usize = log.entries.iter().map(|entry| entry.later_changes.len()).sum();
+            if later_changes > log.entries.len() * MAX_LATER_CHANGES {
+                return;
+            }
+            let decoded = log.entries.len() * size_of::<LogEntry>() + later_changes * size_of::<LaterChange>();
+            let bytes = log.encoded_len() + decoded;
             memory = tokio::select! {
                 biased;
                 permit = Arc::clone(&log_bytes).acquire_many_owned(bytes as u32) => permit.ok(),

@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use pando_mds_core::api::Reads;
 use pando_mds_core::leases::LeaseTable;
+use pando_mds_core::leases::LogInos;
 use pando_proto::mds::LogRecord;
 use pando_proto::mds::lease_event::Event as Outgoing;
 use pando_proto::rights::Right;
@@ -80,7 +81,7 @@ impl Leases {
             holder.heard = now;
             holder.log.may_write_objects = true;
             holder.log.position = holder.log.position.max(record.position);
-            holder.log.shards.insert(shard, record.next_ino..record.end_ino);
+            holder.log.shards.insert(shard, LogInos::of_record(&record));
             leases.awaited.insert(client);
         }
         leases

@@ -1,4 +1,7 @@
-use pando_proto::mds::{ObjectsWritten, ReserveObjects, SetAttrRequest, Target, WriteFileRequest};
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::{
+    MkdirRequest, ObjectsWritten, Operation, ReserveObjects, SetAttrRequest, StoreBody, Target, WriteFileRequest,
+};
 
 use super::*;
 
@@ -119,6 +122,97 @@ fn r61_a_delete_overtakes_held_entries_and_a_discard_ends_the_barrier() {
 
     log.cancel_barriers(LARGE);
     assert_eq!(send(&mut log), [create(MARKER), get_placement(OTHER_LARGE)]);
-    let changes: Vec<_> = log.into_changes().map(|(batch, _)| batch.0).collect();
+    let changes: Vec<_> = log.into_changes().map(|(batches, _)| batches[0].0).collect();
     assert_eq!(changes, [1, 2, 3, 4]);
+}
+
+const DIR: Ino = Ino(5);
+
+fn operation(op: Op) -> LogEntry {
+    entry(Action::Operation(Operation { op: Some(op) }))
+}
+
+fn target(ino: Ino) -> Option<Target> {
+    Some(Target { base: ino.0, ..Target::default() })
+}
+
+fn create_in_dir(ino: Ino) -> LogEntry {
+    let request = WriteFileRequest { target: target(DIR), ..WriteFileRequest::default() };
+    LogEntry { new_ino: ino.0, ..operation(Op::WriteFile(request)) }
+}
+
+fn chmod(ino: Ino) -> LogEntry {
+    operation(Op::SetAttr(SetAttrRequest { target: target(ino), mode: Some(0o600), ..SetAttrRequest::default() }))
+}
+
+fn store(ino: Ino) -> LogEntry {
+    entry(Action::StoreBody(StoreBody { ino: ino.0, ..StoreBody::default() }))
+}
+
+/// Returns a log with a closed large file, a held entry, and the entries 4 to 6 of another large file.
+fn with_entry_between(between: LogEntry) -> Log {
+    let mut log = Log { is_compact: true, ..Log::default() };
+    close_large(&mut log, LARGE, 1);
+    send(&mut log);
+    log.append(BatchId(3), between);
+    log.append(BatchId(4), create_in_dir(OTHER_LARGE));
+    log.append(BatchId(5), reserve(OTHER_LARGE));
+    log.request_placement(BatchId(6), OTHER_LARGE, 0);
+    log.add_barrier(OTHER_LARGE, BatchId(5), BatchId(6));
+    log
+}
+
+#[test]
+fn r41_a_large_file_overtakes_a_marker_and_is_reported_after_it() {
+    let mut log = with_entry_between(create_in_dir(MARKER));
+    assert_eq!(send(&mut log), [create_in_dir(OTHER_LARGE), reserve(OTHER_LARGE), get_placement(OTHER_LARGE)]);
+    assert!(!log.is_reserved(BatchId(5)));
+    assert_eq!(acknowledge(&mut log, 5).batches, [BatchId(1), BatchId(2)]);
+    assert!(log.is_reserved(BatchId(5)) && !log.awaits_placement(OTHER_LARGE) && !log.is_durable(BatchId(3)));
+
+    log.append_report(BatchId(7), OTHER_LARGE, BatchId(5), report(OTHER_LARGE));
+    assert_eq!(send(&mut log), []);
+    log.append_report(BatchId(8), LARGE, BatchId(2), report(LARGE));
+    let marker = LogEntry { keeps_parent_times: true, ..create_in_dir(MARKER) };
+    assert_eq!(send(&mut log)[..3], [report(LARGE), marker, report(OTHER_LARGE)]);
+    assert_eq!(acknowledge(&mut log, 10).batches, [3, 4, 5, 6, 7, 8].map(BatchId));
+    assert_eq!((log.len(), log.bytes()), (0, 0));
+}
+
+#[test]
+fn r41_a_large_file_overtakes_no_entry_that_makes_its_directory_or_frees_its_name() {
+    let mkdir = operation(Op::Mkdir(MkdirRequest { target: target(Ino::ROOT), ..MkdirRequest::default() }));
+    let unlink = operation(Op::Unlink(Default::default()));
+    let rename = operation(Op::Rename(Default::default()));
+    for between in [LogEntry { new_ino: DIR.0, ..mkdir }, chmod(DIR), unlink, rename] {
+        let mut log = with_entry_between(between);
+        log.release(|ino| ino == LARGE || ino == OTHER_LARGE);
+        assert_eq!(log.next_group(), None);
+    }
+}
+
+#[test]
+fn r93_changes_of_attributes_join_the_last_entry_until_it_has_left() {
+    let mut log = Log { is_compact: true, ..Log::default() };
+    for (batch, message) in (1..).zip([store(MARKER), chmod(MARKER), chmod(MARKER), chmod(DIR)]) {
+        log.append(BatchId(batch), message);
+        log.release(|_| false);
+    }
+    assert_eq!(Vec::from_iter(send(&mut log).iter().map(|entry| entry.later_changes.len())), [2, 0]);
+    // The rank may have run the entries of the earlier stream.
+    log.rewind();
+    log.append(BatchId(5), chmod(DIR));
+    assert_eq!(send(&mut log).len(), 3);
+    assert_eq!(acknowledge(&mut log, 3).batches, [1, 2, 3, 4, 5].map(BatchId));
+    assert_eq!(log.bytes(), 0);
+}
+
+#[test]
+fn r93_no_change_is_merged_across_the_close_of_a_large_file() {
+    let mut log = Log { is_compact: true, ..Log::default() };
+    log.append(BatchId(1), reserve(LARGE));
+    log.append(BatchId(2), store(MARKER));
+    log.add_barrier(LARGE, BatchId(1), BatchId(2));
+    log.append(BatchId(3), chmod(MARKER));
+    assert_eq!(send(&mut log), [reserve(LARGE), store(MARKER)]);
 }

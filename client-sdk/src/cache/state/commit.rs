@@ -204,8 +204,10 @@ impl CacheState {
         }
         let Some(stream) = self.streams.get_mut(&subtree) else { return };
         stream.end_wait(&mut self.effects);
-        for (batch, entry) in std::mem::take(&mut stream.log).into_changes() {
-            self.lose_change(batch, reason);
+        for (batches, entry) in std::mem::take(&mut stream.log).into_changes() {
+            for batch in batches {
+                self.lose_change(batch, reason);
+            }
             if let Some(Action::Operation(Operation { op: Some(Op::Lock(request)) })) = entry.action {
                 self.lose_lock_request(request);
             }

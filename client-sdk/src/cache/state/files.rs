@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use pando_cluster_map::Feature;
+use pando_mds_core::api::BatchId;
 use pando_proto::mds::{Acquire, FileKind, InodeRecord, Placement};
 use pando_proto::osd::ObjectToken;
 use pando_proto::{Errno, Ino};
@@ -12,7 +13,7 @@ use super::CacheState;
 use crate::cache::effects::Effect;
 use crate::cache::extents::overlap;
 use crate::cache::leases::Lease;
-use crate::cache::types::{CHUNK_BYTES, ContentVersion, Coverage, Need};
+use crate::cache::types::{ContentVersion, Coverage, Need};
 use crate::{Error, Result};
 
 /// Largest number of different files that are open. Each may need two handles, and a rank allows 65,536.
@@ -33,6 +34,10 @@ pub(super) struct OpenInode {
     pub has_lost_locks: bool,
     /// The file was removed with data that waited for space. Its content is wrong, so reads and writes fail (R61).
     pub is_discarded: bool,
+    /// The change by which this cache has created the file, while the file has only its first name.
+    pub created_by: Option<BatchId>,
+    /// The file has lost its name before another session could see it (R94).
+    pub is_scratch: bool,
 }
 
 /// The sources of one read.
@@ -69,6 +74,37 @@ impl CacheState {
         // A recall looks for open files only among the inodes that were shown under the lease.
         self.copy.show(ino);
         self.losses.open(ino)
+    }
+
+    /// Notes that the last change has created an open file.
+    pub fn note_created(&mut self, ino: Ino) {
+        self.open.entry(ino).or_default().created_by = Some(self.last_batch);
+    }
+
+    /// Notes that calls may use a file through a handle, past the cache. It cannot become a scratch file then.
+    pub fn note_uncached(&mut self, ino: Ino) {
+        if let Some(open) = self.open.get_mut(&ino) {
+            open.created_by = None;
+        }
+    }
+
+    /// Returns true if the cache has created an open file under the exclusive lease that still covers it.
+    pub(super) fn is_unseen(&self, ino: Ino) -> bool {
+        let created_by = self.open.get(&ino).and_then(|open| open.created_by);
+        self.lease_of(ino).is_some_and(|lease| lease.grant.exclusive && created_by > Some(lease.last_batch_before))
+    }
+
+    /// Notes that a file has lost its name before another session could see it. Returns false if the file was
+    /// closed meanwhile, or is used through a handle.
+    pub fn begin_scratch(&mut self, ino: Ino) -> bool {
+        let Some(open) = self.open.get_mut(&ino).filter(|open| open.created_by.is_some()) else { return false };
+        open.is_scratch = true;
+        true
+    }
+
+    /// Returns true if no other session can have an open file, because it has lost its name before (R94).
+    pub fn is_scratch(&self, ino: Ino) -> bool {
+        self.open.get(&ino).is_some_and(|open| open.is_scratch)
     }
 
     /// Counts the end of an open.
@@ -150,9 +186,11 @@ impl CacheState {
         self.check_not_discarded(ino)?;
         let (inode, lease) = self.leased_inode(ino)?;
         let body = self.inline_body(ino, &inode)?;
-        // R69: only a read from the start earns credit, so that a body does not count once for each of its parts.
-        if let Some(credit) = self.leases.prefetch_mut(Ino(lease.grant.dir)).filter(|_| offset == 0) {
-            credit.count_hit(body.len());
+        if !body.is_empty() {
+            self.walks.note_read_body(ino, body.len());
+            if let Some(usage) = self.leases.usage_mut(Ino(lease.grant.dir)) {
+                usage.is_read = true;
+            }
         }
         let size = self.buffers.size_of(ino).unwrap_or(inode.size);
         let range = offset.min(size)..offset.saturating_add(length as u64).min(size);
@@ -177,16 +215,21 @@ impl CacheState {
             placement.token = Some(self.tokens.for_read(ino).ok_or(Need::Lease(request))?);
         }
         let inline = body.slice(overlap(0, body.len(), &range).unwrap_or_default());
-        let ahead = self.content_version(ino, &inode, &lease);
+        let ahead = objects.and_then(|_| self.content_version(ino, &inode, &lease));
         Ok(ReadPlan { range, inline, objects: objects.map(|placement| (placement, stored)), parts, ahead })
     }
 
-    /// Returns the version of a large file, if its objects cannot change without a change of the version (R64).
+    /// Returns the version of a file, if its objects cannot change without a change of the version (R64).
     fn content_version(&mut self, ino: Ino, inode: &InodeRecord, lease: &Lease) -> Option<ContentVersion> {
-        if inode.size <= CHUNK_BYTES || self.buffers.contains(ino) {
+        if self.buffers.contains(ino) {
             return None;
         }
         let Coverage(invalidations) = self.check_read(&[Ino(lease.grant.dir)]).ok()??;
-        Some(ContentVersion { invalidations, inode_version: inode.version, size: inode.size })
+        Some(ContentVersion {
+            invalidations,
+            inode_version: inode.version,
+            size: inode.size,
+            is_program: inode.mode & 0o111 != 0,
+        })
     }
 }

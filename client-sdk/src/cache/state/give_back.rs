@@ -16,6 +16,8 @@ const EXCLUSIVE_IDLE_TIME: Duration = Duration::from_secs(5);
 const READ_IDLE_TIME: Duration = Duration::from_secs(1);
 /// A lease ends after this time without a use.
 const SHARED_IDLE_TIME: Duration = Duration::from_secs(3600);
+/// A guessed lease ends after this time if no call has used it, because each change by another session needs a recall.
+const UNUSED_GUESS_TIME: Duration = Duration::from_secs(30);
 /// A stream without leases ends after this time without a use.
 const STREAM_IDLE_TIME: Duration = Duration::from_secs(30);
 /// Leases that one request gives back (R27).
@@ -80,7 +82,8 @@ impl CacheState {
         let mut leased = BTreeSet::new();
         for (dir, lease) in self.leases.iter() {
             leased.insert(lease.subtree);
-            let keeps_shared = lease.used_at > used;
+            let is_wrong_guess = lease.usage.is_unused_guess && now >= lease.used_at + UNUSED_GUESS_TIME;
+            let keeps_shared = lease.used_at > used && !is_wrong_guess;
             let is_idle = !keeps_shared || lease.grant.exclusive && lease.changed_at <= changed;
             // R61: the recall could not end, and the changes would be lost.
             let is_needed = lease.grant.exclusive && self.buffers.waits_for_space_in(lease.subtree);

@@ -41,6 +41,8 @@ pub(in crate::cache) struct Duties {
     pub awaits_log: bool,
     /// An open file has lost its last name, so that no lease covers it any more.
     pub orphan: Option<Ino>,
+    /// No other session has seen that file (R94).
+    pub is_unseen: bool,
 }
 
 /// The changes of the cache that an ordinary request may have to wait for.
@@ -101,7 +103,9 @@ impl CacheState {
         let (entry, new_shard) = self.entry_for(base, op);
         let (outcome, mut access) = self.copy.decide(&entry);
         if let Outcome::Missing(fetches) = &outcome {
-            return Err(fetches.first().and_then(acquire_for).map_or(Need::Rank, Need::Lease));
+            let request = fetches.first().and_then(acquire_for).filter(|_| !self.is_scratch(base)).ok_or(Need::Rank)?;
+            self.plan_after_missed_directory(base, op, &request);
+            return Err(Need::Lease(request));
         }
         if let Some(dir) = access.changed.iter().find(|dir| self.leases.get(**dir).is_none()) {
             return Err(Need::Lease(Acquire { ino: dir.0, ..Acquire::default() }));
@@ -118,6 +122,7 @@ impl CacheState {
             }
             // Reads, and operations that fail or change nothing, need no exclusive lease.
             Outcome::Done(Done { change: None, .. }) => {
+                self.note_entered(base, op);
                 return Ok(self.result_of(outcome, coverage, Duties::default()));
             }
             _ if is_full && !is_allowed_while_full(op) => return Err(Need::Space),
@@ -142,7 +147,11 @@ impl CacheState {
             // All other outcomes need the rank, for example a spill or a change of several subtrees.
             _ => return Err(Need::Rank),
         };
-        let subtree = self.check_change(&access.read)?;
+        let checked = self.check_change(&access.read);
+        if let Err(Need::Lease(request)) = &checked {
+            self.plan_after_missed_removal(op, request);
+        }
+        let subtree = checked?;
         if let (Outcome::NeedInos(_), Some(shard)) = (&outcome, new_shard) {
             return Err(self.request_inos(subtree, shard));
         }
@@ -164,6 +173,10 @@ impl CacheState {
         let before = self.last_batch;
         let is_file = |inode: &InodeRecord| inode.kind() == FileKind::File;
         for (ino, after) in change.inodes() {
+            // R94: another session may find the file in its new directory.
+            if let (Op::Rename(_) | Op::Link(_), Some(open)) = (op, self.open.get_mut(&ino)) {
+                open.created_by = None;
+            }
             match op {
                 Op::Lock(_) => {}
                 // A file with lost data must not get a new name unnoticed. The ordinary request reports the loss.
@@ -252,7 +265,9 @@ impl CacheState {
                 // R33: an open file needs a handle before it loses its last name.
                 match self.open.get(&ino).map(|open| open.has_handle) {
                     Some(false) => return Err(Need::Handle(self.subtree_of(&[ino]), ino)),
-                    Some(true) => duties = Duties { awaits_log: true, orphan: Some(ino) },
+                    Some(true) => {
+                        duties = Duties { awaits_log: true, orphan: Some(ino), is_unseen: self.is_unseen(ino) }
+                    }
                     None => {}
                 }
                 continue;

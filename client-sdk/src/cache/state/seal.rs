@@ -209,7 +209,7 @@ impl CacheState {
         }
         let next = Arc::clone(self.buffers.next_sealed(ino, running).ok_or(WriteBlocker::NoBuffer)?);
         let subtree = next.content.subtree;
-        if !self.log(subtree).is_some_and(|log| log.is_durable(next.reservation)) {
+        if !self.log(subtree).is_some_and(|log| log.is_reserved(next.reservation)) {
             return Err(WriteBlocker::Reservation);
         }
         if self.awaits_placement(subtree, ino) {

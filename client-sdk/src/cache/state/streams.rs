@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, Feature};
 use pando_proto::mds::lease_event::Event;
 use pando_proto::mds::lease_request::Request;
-use pando_proto::mds::{Acquire, Attach, Grant, Hello, LogDurable, WantedRecords};
+use pando_proto::mds::{Acquire, Attach, Grant, Hello, LogDurable};
 use pando_proto::{Epoch, Error, Ino, SubtreeId};
 
 use super::CacheState;
@@ -13,9 +13,6 @@ use crate::cache::effects::Effect;
 use crate::cache::leases::Lease;
 use crate::cache::losses::LossReason;
 use crate::cache::stream::{Stream, unavailable};
-
-/// The bodies that one request fetches ahead take one part in so many of an eighth of the budget at most.
-const PREFETCH_SHARE: usize = 4;
 
 /// Reason why a request for a lease is useless at the moment.
 #[derive(Debug, PartialEq, Eq)]
@@ -134,10 +131,11 @@ impl CacheState {
         }
         // Calls that miss the same records share one request.
         if !stream.is_acquiring(request) {
-            let more_files = self.files_to_prefetch(base, request);
-            let waits_for_space = self.buffers.waits_for_space();
+            let more_files = self.files_to_prefetch(subtree, base, request);
+            let request = Acquire { more_files, waits_for_space: self.buffers.waits_for_space(), ..request.clone() };
             let stream = self.streams.get_mut(&subtree).ok_or(AcquireError::NoStream)?;
-            stream.acquire(request.clone(), more_files, waits_for_space, self.copy.begin_fetch(), &mut self.effects);
+            stream.acquire(request, None, self.copy.begin_fetch(), &mut self.effects);
+            self.send_guesses();
         }
         Ok(subtree)
     }
@@ -159,7 +157,13 @@ impl CacheState {
             }
             _ if stream.is_detached() => {}
             Event::Attached(position) => self.attached(subtree, position),
-            Event::Renewed(renewed) => stream.renewed(renewed),
+            Event::Renewed(renewed) => {
+                stream.renewed(renewed);
+                // The feature level of a cluster only rises.
+                let map = self.map.current();
+                stream.knows_guesses = map.supports(Feature::Guesses);
+                stream.log.is_compact = map.supports(Feature::CompactLogs);
+            }
             Event::Grant(grant) => self.receive_grant(subtree, grant),
             Event::Durable(ack) => self.acknowledge(subtree, &ack),
             Event::Recall(recall) => {
@@ -189,30 +193,13 @@ impl CacheState {
         }
     }
 
-    /// Returns the files whose records are fetched together with those that a call about `base` asks for (R69).
-    fn files_to_prefetch(&mut self, base: Ino, request: &Acquire) -> Vec<u64> {
-        match request.wanted() {
-            WantedRecords::Body => self.bodies_to_prefetch(Ino(request.ino)),
-            WantedRecords::Unspecified => self.copy.missing_inodes_after(base, Ino(request.ino)),
-            _ => Vec::new(),
-        }
-    }
-
-    fn bodies_to_prefetch(&mut self, ino: Ino) -> Vec<u64> {
-        let room = self.eighth_of_budget() / PREFETCH_SHARE;
-        let Some(inode) = self.copy.inode(ino) else { return Vec::new() };
-        let Some(credit) = self.leases.prefetch_mut(Ino(inode.parent)) else { return Vec::new() };
-        let (files, bytes) = self.copy.missing_bodies_beside(ino, credit.count_miss(inode.size as usize).min(room));
-        credit.spend(bytes);
-        files
-    }
-
     fn receive_grant(&mut self, subtree: SubtreeId, mut grant: Grant) {
         let (Some(stream), Some(request)) = (self.streams.get_mut(&subtree), grant.request.take()) else { return };
         if grant.opens_log {
             stream.log.forget_inos();
         }
-        let Some(token) = stream.end_acquire(&request) else { return };
+        let Some(mut answered) = stream.end_acquire(&request) else { return };
+        let names = grant.names.len();
         for token in grant.tokens.drain(..) {
             self.tokens.insert(token);
         }
@@ -220,11 +207,16 @@ impl CacheState {
         // goes to the rank.
         if grant.elsewhere != 0 {
             self.hints.put(Ino(request.ino), SubtreeId(grant.elsewhere));
+            answered.later = None;
         } else if !self.install_grant(subtree, &request, grant) {
-            let now = self.now();
-            self.leases.deny(Ino(request.ino), request.exclusive, now);
+            answered.later = None;
+            // R92: a call gets a lease that a guess has not got, because its request may recall others.
+            if !request.is_guess {
+                self.leases.deny(Ino(request.ino), request.exclusive, self.clock.boottime());
+            }
         }
-        self.copy.end_fetch(token);
+        self.copy.end_fetch(answered.token);
+        self.continue_guesses(subtree, &answered, names);
     }
 
     /// Takes the lease and the records of a grant. Returns false if the cache cannot use them.
@@ -239,10 +231,12 @@ impl CacheState {
         // An exclusive lease stays as it is, because it knows the entries of the log that need it.
         if before.is_none_or(|lease| !lease.grant.exclusive) {
             let mut lease = Lease::new(subtree, grant, self.now());
+            lease.usage.is_unused_guess = request.is_guess;
+            lease.last_batch_before = self.last_batch;
             if let Some(before) = before {
                 lease.granted_at = before.granted_at;
                 lease.covers_from = before.covers_from;
-                lease.prefetch = before.prefetch;
+                lease.usage = before.usage;
             }
             self.resume(&mut lease, records.missed.take());
             self.leases.insert(lease);

@@ -35,7 +35,7 @@ impl CacheState {
         if suspended.since < suspended.lease.granted_at + BRIEF_LEASE_TIME {
             lease.covers_from = lease.granted_at + UNCOVERED_TIME;
         }
-        lease.prefetch = suspended.lease.prefetch;
+        lease.usage = suspended.lease.usage;
         // Changes since any other recall do not continue this copy.
         let stream = self.streams.get(&lease.subtree).map_or(0, |stream| stream.number);
         let missed = missed.filter(|missed| suspended.recall == (stream, missed.recall));

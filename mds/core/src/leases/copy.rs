@@ -18,6 +18,7 @@ use super::{Access, MAX_MORE_FILES, covering_dir};
 use crate::api::{BatchId, Change, Context, Fetch, FetchToken, Fetched, Outcome};
 use crate::cache::Slot;
 use crate::cache::names::State as NameState;
+use crate::inode::Dentry;
 use crate::records::Key;
 use crate::{Config, Namespace, data, inode};
 
@@ -94,26 +95,52 @@ impl LeasedCopy {
         }
     }
 
-    /// Returns other inline files in the directory of a file whose bodies are not in the copy, and the size of these
-    /// bodies together. The size is `max_bytes` at most (R69).
-    pub fn missing_bodies_beside(&self, ino: Ino, max_bytes: usize) -> (Vec<u64>, usize) {
+    /// Returns the inline files of a directory whose bodies are not in the copy, each with its size. The search begins
+    /// after the number `after`, and examines only some of the files of a large directory (R69).
+    pub fn missing_bodies(&self, dir: Ino, after: Ino) -> impl Iterator<Item = (Ino, usize)> {
         let cache = &self.namespace.cache;
-        let mut files = Vec::new();
-        let mut bytes = 0;
-        let neighbours = self.covering_dir(ino).into_iter().flat_map(|dir| self.covered.neighbours(dir, ino));
-        for other in neighbours.take(MAX_SEARCHED) {
-            let Some(inode) = cache.peek_inode(other) else { continue };
-            if !inode::is_file(inode) || inode::in_objects(inode) || inode.size == 0 || cache.peek_body(other).is_some()
-            {
-                continue;
-            }
-            if files.len() == MAX_MORE_FILES || bytes + inode.size as usize > max_bytes {
-                break;
-            }
-            files.push(other.0);
-            bytes += inode.size as usize;
-        }
-        (files, bytes)
+        self.covered.neighbours(dir, after).take(MAX_SEARCHED).filter_map(|ino| {
+            let inode = cache.peek_inode(ino)?;
+            let is_inline = inode::is_file(inode) && !inode::in_objects(inode) && inode.size > 0;
+            (is_inline && cache.peek_body(ino).is_none()).then_some((ino, inode.size as usize))
+        })
+    }
+
+    /// Returns the known entries among up to `limit` names of a directory after the name `after`.
+    fn entries(&self, dir: Ino, after: &[u8], limit: usize) -> impl Iterator<Item = Dentry> {
+        let names = self.namespace.cache.peek(dir).and_then(|node| node.names.as_ref());
+        let entries = names.into_iter().flat_map(move |names| names.entries_after(after, limit));
+        entries.filter_map(|(_, entry)| if let NameState::Present(dentry) = entry.state { Some(dentry) } else { None })
+    }
+
+    /// Returns the directories among up to `limit` known names of a directory after the name `after`.
+    pub fn child_dirs(&self, dir: Ino, after: &[u8], limit: usize) -> impl Iterator<Item = Ino> {
+        self.entries(dir, after, limit).filter(|dentry| dentry.kind == FileKind::Directory).map(|dentry| dentry.ino)
+    }
+
+    /// Returns the directory that a known name leads to.
+    pub fn child_dir(&self, dir: Ino, name: &[u8]) -> Option<Ino> {
+        let NameState::Present(dentry) = self.namespace.cache.peek(dir)?.names.as_ref()?.state_of(name)? else {
+            return None;
+        };
+        (dentry.kind == FileKind::Directory).then_some(dentry.ino)
+    }
+
+    /// Returns the files among up to `limit` known names of a directory after the name `after` whose inodes are missing.
+    pub fn missing_inodes(&self, dir: Ino, after: &[u8], limit: usize) -> impl Iterator<Item = Ino> {
+        let files = self.entries(dir, after, limit).filter(|dentry| dentry.kind != FileKind::Directory);
+        files.map(|dentry| dentry.ino).filter(|ino| self.peek_inode(*ino).is_none())
+    }
+
+    /// Returns true if the copy has all names of a directory.
+    pub fn has_all_names(&self, dir: Ino) -> bool {
+        let names = self.namespace.cache.peek(dir).and_then(|node| node.names.as_ref());
+        names.is_some_and(|names| names.is_complete()) || self.peek_inode(dir).is_some_and(|inode| inode.entries == 0)
+    }
+
+    /// Returns an inode, if the copy has it, without marking it as used.
+    pub fn peek_inode(&self, ino: Ino) -> Option<&InodeRecord> {
+        self.namespace.cache.peek_inode(ino)
     }
 
     /// Returns the next missing inodes of a directory, if a program seems to go through it: `ino` is the first missing
@@ -125,14 +152,7 @@ impl LeasedCopy {
             let mut missing = files.take(MAX_SEARCHED).filter(|file| cache.peek_inode(*file).is_none());
             (missing.next() == Some(ino)).then(|| missing.take(MAX_MORE_FILES).map(|file| file.0).collect())
         };
-        let names = cache.peek(dir).and_then(|node| node.names.as_ref());
-        let mut by_name =
-            names.into_iter().flat_map(|names| names.entries_after(name, MAX_SEARCHED)).filter_map(|(_, entry)| {
-                match entry.state {
-                    NameState::Present(dentry) if dentry.kind != FileKind::Directory => Some(dentry.ino),
-                    _ => None,
-                }
-            });
+        let mut by_name = self.missing_inodes(dir, name, MAX_SEARCHED);
         continued(&mut by_name).or_else(|| continued(&mut self.covered.neighbours(dir, *last))).unwrap_or_default()
     }
 

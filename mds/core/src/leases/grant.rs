@@ -122,7 +122,7 @@ fn add_wanted(view: &mut View<'_>, request: &Acquire, inode: &Inode, grant: &mut
     let (ino, name) = (Ino(request.ino), &request.name);
     let names_entry = is_dir(inode) && name.len() <= MAX_NAME_BYTES;
     let entries = match request.wanted() {
-        WantedRecords::Unspecified if is_dir(inode) && !request.exclusive => {
+        WantedRecords::Unspecified if is_dir(inode) && !request.exclusive && !request.is_guess => {
             add_tiny_listing(view, ino, inode, grant);
             return Ok(());
         }

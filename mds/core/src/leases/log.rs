@@ -5,27 +5,30 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_proto::mds::log_entry::Action;
+use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::mds::{LogEntry, LogRecord, ObjectsWritten, OperationResult, ReserveObjects, StatResponse, StoreBody};
+use pando_proto::mds::{
+    LaterChange, LogEntry, ObjectsWritten, Operation, OperationResult, ReserveObjects, StatResponse, StoreBody,
+};
 use pando_proto::{ClientId, Errno, Ino, MAX_INLINE_BYTES, ShardId};
 
+use super::MAX_LATER_CHANGES;
 use crate::Namespace;
 use crate::api::{ClientChoices, Context, Outcome};
 use crate::data::{self, check_readable, check_writable};
-use crate::inode::{Inode, encode, in_objects, is_file, placement, touch_content};
+use crate::inode::{Inode, in_objects, is_file, placement, touch_content};
 use crate::interrupt::{Interrupt, OpResult, invalid};
+use crate::ops::set_attr;
 use crate::view::View;
-
-/// Encodes the `w/` record of a log: its position, and its unused inode numbers in the record's shard (R36).
-pub fn log_record(position: u64, inos: &Range<u64>) -> Bytes {
-    encode(&LogRecord { position, next_ino: inos.start, end_ino: inos.end })
-}
 
 impl Context {
     /// Returns the context in which an entry of a session's log runs.
     pub fn of_entry(client: ClientId, entry: &LogEntry) -> Self {
-        let choices =
-            ClientChoices { new_ino: Ino(entry.new_ino), inline_limit: entry.inline_limit.min(MAX_INLINE_BYTES) };
+        let choices = ClientChoices {
+            new_ino: Ino(entry.new_ino),
+            inline_limit: entry.inline_limit.min(MAX_INLINE_BYTES),
+            keeps_parent_times: entry.keeps_parent_times,
+        };
         Self { now: entry.now, client, choices: Some(choices), ..Self::default() }
     }
 }
@@ -37,6 +40,7 @@ impl Namespace {
         let mut view = View::new(self, ctx);
         let mut reply = StatResponse::default();
         let step = match &entry.action {
+            Some(action) if !entry.later_changes.is_empty() => run_merged(&mut view, action, &entry.later_changes),
             Some(Action::Operation(operation)) if !operation.opens_handles() => {
                 drop(view);
                 return self.apply(operation, ctx);
@@ -55,6 +59,25 @@ impl Namespace {
     pub fn take_inos(&mut self, shard: ShardId, count: u64) -> Range<u64> {
         self.inos.take_range(shard, count)
     }
+}
+
+/// Runs an action and the changes of attributes that have followed it, as one change (R93).
+fn run_merged(view: &mut View<'_>, action: &Action, later_changes: &[LaterChange]) -> OpResult<()> {
+    let refusal = || invalid("the log has merged changes that cannot be merged");
+    match action {
+        _ if later_changes.len() > MAX_LATER_CHANGES => return Err(refusal()),
+        Action::StoreBody(request) => store_body(view, request)?,
+        Action::Operation(Operation { op: Some(Op::SetAttr(request)) }) if request.size.is_none() => {
+            set_attr::run(view, request)?;
+        }
+        _ => return Err(refusal()),
+    }
+    for change in later_changes {
+        let request = change.request.as_ref().filter(|request| request.size.is_none()).ok_or_else(refusal)?;
+        view.set_now(change.now);
+        set_attr::run(view, request)?;
+    }
+    Ok(())
 }
 
 fn check_inos(view: &View<'_>, shard: u32) -> OpResult<()> {

@@ -7,6 +7,7 @@
 //! | `contention` | turns and delays for directories that several sessions need |
 //! | `grant` | the records that a client gets with a lease |
 //! | `log` | entries of a client's log, which the client and the rank both run |
+//! | `log_inos` | the inode numbers that a log may still use |
 //! | `copy` | the client's copy of its leased directories |
 //! | `index` | the inodes of that copy, by directory |
 //! | `journal` | the changes that a client misses between two leases |
@@ -18,6 +19,7 @@ mod grant;
 mod index;
 mod journal;
 mod log;
+mod log_inos;
 mod table;
 
 use std::time::Duration;
@@ -26,7 +28,7 @@ pub use access::{Access, covering_dir};
 pub use copy::{LeasedCopy, acquire_for};
 pub use grant::Offer;
 pub use journal::Journals;
-pub use log::log_record;
+pub use log_inos::LogInos;
 pub use table::{Conflict, LeaseRequest, LeaseTable};
 
 /// Time for which a silent client keeps its exclusive leases (R40).
@@ -43,3 +45,7 @@ pub const TURN_TIME: Duration = Duration::from_millis(80);
 pub const MAX_MORE_FILES: usize = 256;
 /// Largest size of their bodies together, in bytes.
 pub const MAX_MORE_BODY_BYTES: usize = 512 << 10;
+/// Largest number of later changes in one entry of a log (R93).
+pub const MAX_LATER_CHANGES: usize = 8;
+/// Largest number of ranges of inode numbers that a log may leave out in one shard, for overtaken entries (R41).
+pub const MAX_SKIPPED_RANGES: usize = 256;

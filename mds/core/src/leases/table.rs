@@ -90,6 +90,14 @@ impl LeaseTable {
         self.on(dir).any(|(_, lease)| lease.is_recalled)
     }
 
+    /// Returns true if a lease can be granted at once, and no other session has shown that it needs the directory (R92).
+    pub fn is_free_for(&self, client: ClientId, dir: Ino, exclusive: bool) -> bool {
+        let is_in_the_way = |(holder, lease): (ClientId, Lease)| {
+            lease.is_recalled || lease.is_wanted || holder != client && (exclusive || lease.is_exclusive)
+        };
+        (self.has(client, dir, exclusive) || !self.contended.contains_key(&dir)) && !self.on(dir).any(is_in_the_way)
+    }
+
     /// Returns the directories on which a session has leases.
     pub fn dirs_of(&self, holder: ClientId) -> impl Iterator<Item = Ino> {
         self.by_holder.range((holder, false)..=(holder, true)).flat_map(|(_, dirs)| dirs).copied()

@@ -53,7 +53,11 @@ pub(crate) fn create_inode(
     let mut parent = (**dir).clone();
     parent.entries += 1;
     parent.nlink += u32::from(is_dir);
-    touch_content(&mut parent, now);
+    if view.ctx.choices.is_some_and(|choices| choices.keeps_parent_times) {
+        parent.version += 1;
+    } else {
+        touch_content(&mut parent, now);
+    }
     view.put_inode(entry.dir, Arc::new(parent));
     Ok((ino, inode))
 }

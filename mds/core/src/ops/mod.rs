@@ -18,7 +18,7 @@ mod reclaim;
 pub(crate) mod remove;
 mod rename;
 mod rmdir;
-mod set_attr;
+pub(crate) mod set_attr;
 mod size;
 mod stat;
 mod statfs;

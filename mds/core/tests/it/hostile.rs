@@ -130,7 +130,7 @@ proptest! {
                 5 => Some(Action::Operation(Operation { op: Some(write_file(&format!("{a}"), b"x")) })),
                 _ => None,
             };
-            let entry = LogEntry { now: now as i64, new_ino: b, inline_limit: a, action };
+            let entry = LogEntry { now: now as i64, new_ino: b, inline_limit: a, action, ..LogEntry::default() };
             let outcome = rig.ns.apply_entry(&entry, &Context::of_entry(ClientId(1), &entry));
             // The rank refuses new inode numbers that it has not given to the log (R36).
             if let (Outcome::Done(Done { change: Some(change), .. }), 0..=2) = (outcome, kind) {

@@ -13,7 +13,7 @@ use crate::subtree::actor::Subtree;
 use crate::subtree::commits::OnDurable;
 use crate::subtree::job::{Job, ReplyTo, Work};
 use crate::subtree::jobs::WaitFor;
-use crate::subtree::leases::{Conditions, GrantDecision, LeaseEffect, LeaseEvent, fence_session};
+use crate::subtree::leases::{Conditions, GrantDecision, LeaseEffect, LeaseEvent, Leases, fence_session};
 use crate::subtree::messages::{AttachHolder, Event, HolderRequest};
 use crate::trace::Trace;
 
@@ -191,7 +191,8 @@ impl Subtree {
         let mut conditions = self.lease_conditions();
         // R61: an ordinary lookup may lead to another subtree, and need the directory of the waiting data there.
         conditions.is_pool_full &= lease.exclusive || !request.waits_for_space;
-        match self.leases.decide_grant(client, *stream, lease, &conditions) {
+        let decide = if request.is_guess { Leases::decide_guess } else { Leases::decide_grant };
+        match decide(&mut self.leases, client, *stream, lease, &conditions) {
             GrantDecision::Denied => self.deny_lease(job),
             GrantDecision::Wait => drop(self.wait_for(WaitFor::Recall(dir), job)),
             GrantDecision::WaitForTurn(time) => {

@@ -76,6 +76,26 @@ impl Leases {
         GrantDecision::Granted
     }
 
+    /// Decides a request for which no call waits. It recalls no lease, and the new lease has no turn (R92).
+    pub fn decide_guess(
+        &mut self,
+        client: ClientId,
+        stream: u64,
+        lease: &mut DirectoryLease,
+        conditions: &Conditions,
+    ) -> GrantDecision {
+        let dir = Ino(lease.dir);
+        if !self.table.is_free_for(client, dir, lease.exclusive) {
+            return GrantDecision::Denied;
+        }
+        let is_new = !self.table.has(client, dir, lease.exclusive);
+        let decision = self.decide_grant(client, stream, lease, conditions);
+        if is_new && decision == GrantDecision::Granted {
+            self.table.insert(client, dir, lease.exclusive);
+        }
+        decision
+    }
+
     /// Tells holders that another session waits for the end of their turn.
     fn wait_for_turn(&mut self, dir: Ino, until: Duration, wanted: &[Conflict], now: Duration) -> GrantDecision {
         for &Conflict { holder, keeps_shared, .. } in wanted {

@@ -1,10 +1,10 @@
 //! State of the sessions that use leases.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 use std::time::Duration;
 
 use pando_mds_core::api::{BatchId, Reads};
+use pando_mds_core::leases::LogInos;
 use pando_proto::mds::lease_event::Event;
 use pando_proto::mds::{LeaseEvent, LogDurable, LogEntry};
 use pando_proto::{Epoch, Ino, ShardId};
@@ -69,7 +69,7 @@ pub(super) struct OpenRecall {
 #[derive(Default)]
 pub(super) struct Log {
     /// The shards with a `w/` record, each with its unused inode numbers. A log without records is closed.
-    pub shards: BTreeMap<ShardId, Range<u64>>,
+    pub shards: BTreeMap<ShardId, LogInos>,
     /// The position of the last entry that has run.
     pub position: u64,
     /// The batch of the last change. The next change must not become durable earlier (R38).

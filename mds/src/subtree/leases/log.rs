@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pando_mds_core::Placement;
 use pando_mds_core::api::{BatchId, Done, Outcome, Reads, Write};
-use pando_mds_core::leases::{Access, MAX_EXCLUSIVE_LEASES, log_record};
+use pando_mds_core::leases::{Access, LogInos, MAX_EXCLUSIVE_LEASES};
 use pando_mds_core::records::Key;
 use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::{LogDurable, LogEntry, ShardAdvice};
@@ -138,7 +138,7 @@ impl Leases {
     pub fn check_entry(&self, client: ClientId, outcome: &Outcome, access: &Access) -> Result<(), String> {
         let (Some(log), Some(entry)) = (self.log(client), self.next_entry(client)) else { return Ok(()) };
         let new_ino = entry.new_ino;
-        let has_ino = new_ino == 0 || log.shards.get(&Ino(new_ino).shard()).is_some_and(|inos| inos.contains(&new_ino));
+        let has_ino = new_ino == 0 || log.shards.get(&Ino(new_ino).shard()).is_some_and(|inos| inos.contains(new_ino));
         let is_open = !log.shards.is_empty() && !self.between_turns.contains_key(&client);
         let has_leases = access.changed.iter().all(|dir| self.table.has(client, *dir, true))
             && (is_open || matches!(entry.action, Some(Action::GetPlacement(_))));
@@ -172,7 +172,7 @@ impl Leases {
         log.position += 1;
         log.may_write_objects |= matches!(entry.action, Some(Action::ReserveObjects(_)));
         if entry.new_ino != 0 {
-            log.shards.entry(Ino(entry.new_ino).shard()).and_modify(|inos| inos.start = entry.new_ino + 1);
+            log.shards.entry(Ino(entry.new_ino).shard()).and_modify(|inos| inos.take(entry.new_ino));
         }
         Some(entry)
     }
@@ -180,7 +180,7 @@ impl Leases {
     /// Replaces the inode numbers of a log in a shard.
     pub fn set_inos(&mut self, client: ClientId, shard: ShardId, inos: Range<u64>) {
         if let Some(log) = self.log_mut(client) {
-            log.shards.insert(shard, inos);
+            log.shards.insert(shard, LogInos::new(inos));
         }
     }
 
@@ -193,7 +193,7 @@ impl Leases {
     pub fn position_record(&mut self, client: ClientId, shard: ShardId) -> Option<Write> {
         let key = Key::Log(shard, self.subtree, client);
         let log = self.log_mut(client)?;
-        Some(Write { key, value: Some(log_record(log.position, log.shards.entry(shard).or_default())) })
+        Some(Write { key, value: Some(log.shards.entry(shard).or_default().to_record(log.position)) })
     }
 
     /// Returns the batch of the last change of a log. The next change must not become durable earlier (R38).

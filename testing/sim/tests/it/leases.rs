@@ -8,6 +8,7 @@
 mod appends;
 mod data;
 mod exclusive;
+mod far;
 mod fence;
 mod hostile;
 mod locks;
