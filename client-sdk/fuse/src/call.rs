@@ -21,7 +21,7 @@ pub struct Call {
     pub ino: u64,
     /// The thread that makes the request. 0 if it is outside the PID namespace of the mount.
     pub pid: u32,
-    id: RequestId,
+    pub id: RequestId,
     uid: u32,
     gid: u32,
     /// The kernel hides the caller, because the mount allows idmapped copies.

@@ -1,18 +1,19 @@
 //! Requests about open directories.
 
 use std::ffi::OsStr;
+use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
-use std::time::Duration;
 
-use fuser::{Errno, FileAttr, FileHandle, FileType, FopenFlags, ReplyDirectory, ReplyDirectoryPlus};
+use fuser::{Errno, FileHandle, FileType, FopenFlags, ReplyDirectory, ReplyDirectoryPlus};
 use pando_client::{Cache, Caller, Covered};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::Result;
 use crate::call::{Call, is_squashed};
-use crate::convert::{ABSENT, GENERATION, errno};
+use crate::convert::errno;
 use crate::data::Opened;
 use crate::listing::{ListedEntry, Listing, Source};
+use crate::listing_reply::ListingReply;
 use crate::names::Entry;
 
 /// The bit for reads in the mask of access(2).
@@ -43,30 +44,17 @@ impl Listed {
     }
 
     /// Replies with the entries, and with the answers to lookups of those that the cache has.
-    pub fn reply_with_attributes(&self, mut reply: ReplyDirectoryPlus) {
+    pub fn reply_with_attributes(&self, reply: ReplyDirectoryPlus) {
+        let mount = &self.call.mount;
+        let Some(device) = mount.device.get() else { return reply.error(Errno::EIO) };
+        let mut reply = ListingReply::new(reply);
         for listed in self.entries() {
-            let ino = self.call.mount.kernel.to_kernel(listed.ino);
-            // fuser cannot leave the attributes out. The kernel lists an entry with an impossible size, and ignores the rest.
-            let unknown = || Entry {
-                attributes: FileAttr { ino, kind: listed.kind, size: u64::MAX, ..ABSENT },
-                attribute_timeout: Duration::ZERO,
-                name_timeout: Duration::ZERO,
-            };
-            let Entry { attributes, attribute_timeout, name_timeout } = self.look_up(&listed).unwrap_or_else(unknown);
-            let name = OsStr::from_bytes(listed.name);
-            if reply.add_with_ttls(
-                ino,
-                listed.position,
-                name,
-                &attribute_timeout,
-                &name_timeout,
-                &attributes,
-                GENERATION,
-            ) {
+            if !reply.has_room_for(listed.name) {
                 break;
             }
+            reply.add(mount.kernel.to_kernel(listed.ino).0, &listed, self.look_up(&listed));
         }
-        reply.ok();
+        reply.send(device.as_fd(), self.call.id);
     }
 
     /// Returns the answer to a lookup of a file, if the kernel may keep it.

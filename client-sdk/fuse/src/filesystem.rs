@@ -113,6 +113,11 @@ impl Filesystem for MountedFilesystem {
         Ok(())
     }
 
+    fn forget(&self, _: &Request, ino: INodeNo, _lookups: u64) {
+        let kernel = &self.0.kernel;
+        kernel.pages(|pages| pages.forget(kernel.to_cluster(ino)));
+    }
+
     fn lookup(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
         serve(&self.0, request, target("lookup", dir, &[dir]), |call| call.lookup(owned(name)), entry(reply));
     }

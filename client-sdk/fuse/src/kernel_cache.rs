@@ -75,7 +75,7 @@ impl Drop for DirectWrite<'_> {
 
 impl KernelCache {
     pub fn new(root: u64, budget_bytes: usize) -> Self {
-        let tables = Tables { names: NameTable::new(budget_bytes / 4 * 3), pages: Pages::new(budget_bytes / 4) };
+        let tables = Tables { names: NameTable::new(budget_bytes), pages: Pages::default() };
         Self {
             root,
             capabilities: OnceLock::new(),

@@ -16,7 +16,7 @@
 //! | `readers.rs` | the threads that may still hold a removed page (R44) |
 //! | `connection.rs` | the session with the cluster, which is replaced when the cluster has ended it |
 //! | `files.rs`, `listing.rs`, `lock_table.rs` | open files, open directories, holders of locks |
-//! | `convert.rs` | attributes, flags and errors in the form of the kernel |
+//! | `convert.rs`, `listing_reply.rs` | attributes, flags, errors and listings in the form of the kernel |
 //!
 //! Leases and write-back are in [`pando_client::Cache`].
 //!
@@ -35,6 +35,7 @@ mod files;
 mod filesystem;
 mod kernel_cache;
 mod listing;
+mod listing_reply;
 mod lock_table;
 mod locks;
 mod metrics;

@@ -119,7 +119,7 @@ impl Mount {
             return Err(MountError::NotADirectory(source.to_owned()));
         }
         let options = &MountOptions { read_only: options.read_only || !may_write(&client), ..options.clone() };
-        let kernel = Arc::new(KernelCache::new(root.ino(), (options.cache.bytes / 8) as usize));
+        let kernel = Arc::new(KernelCache::new(root.ino(), (options.cache.bytes / 32 * 3) as usize));
         let connection = Connection::start(client, settings, Arc::clone(&kernel) as _).await?;
         let [max, default] =
             REQUEST_TIMEOUT_FILES.map(|file| request_deadline(std::fs::read_to_string(file).ok().as_deref()));
@@ -128,9 +128,11 @@ impl Mount {
         let mounted = Mounted::new(options.clone(), source, connection.clone(), Arc::clone(&kernel), max.min(default));
         let mounted = Arc::new(mounted);
         let filesystem = MountedFilesystem(Arc::clone(&mounted));
-        let mounting =
-            move || Session::new(filesystem, &place, &config).map(|session| (session, MountPoint::new(place)));
-        let (session, point) = match joined(tokio::task::spawn_blocking(mounting).await) {
+        let mounting = move || {
+            let session = Session::new(filesystem, &place, &config)?;
+            Ok((session.as_fd().try_clone_to_owned()?, session, MountPoint::new(place)))
+        };
+        let (device, session, point) = match joined(tokio::task::spawn_blocking(mounting).await) {
             Ok(started) => started,
             Err(error) => {
                 connection.close().await?;
@@ -138,6 +140,7 @@ impl Mount {
             }
         };
         kernel.connect(session.notifier());
+        mounted.device.get_or_init(|| device);
         let has_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
         if let Some(Ok(device)) = (has_cores && !options.no_spin).then(|| session.as_fd().try_clone_to_owned()) {
             mounted.spinner.get_or_init(|| Spinner::new(device));

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -60,6 +61,8 @@ pub struct Mounted {
     pub deadline: Duration,
     /// The runtime on which requests wait.
     pub runtime: Handle,
+    /// The connection to the kernel. It is set before the first request.
+    pub device: OnceLock<OwnedFd>,
     /// Set before the first request, unless the session thread always sleeps between requests.
     pub spinner: OnceLock<Spinner>,
 }
@@ -91,6 +94,7 @@ impl Mounted {
             waiting: Mutex::default(),
             deadline,
             runtime: Handle::current(),
+            device: OnceLock::new(),
             spinner: OnceLock::new(),
         }
     }

@@ -4,14 +4,10 @@
 //! If they show a change, the mount removes the pages before it answers.
 
 use std::cmp::Ordering;
-use std::collections::HashMap;
-use std::num::NonZeroUsize;
+use std::collections::{BTreeMap, HashMap};
 
-use lru::LruCache;
 use pando_client::Metadata;
 
-/// Memory of one file in the table.
-const FILE_BYTES: usize = 120;
 /// A file counts as growing for so many checks of the open files after its last growth.
 const GROWTH_CHECKS: u8 = 10;
 
@@ -76,24 +72,23 @@ pub struct PageState {
 }
 
 /// See the [module](self).
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Pages {
     open: HashMap<u64, FilePages>,
-    /// A file that has left this table loses its pages at the next open.
-    closed: LruCache<u64, FilePages>,
-    max_closed: NonZeroUsize,
+    /// The other files whose inodes the kernel has. A file that is missing here loses its pages at the next open.
+    closed: BTreeMap<u64, FilePages>,
     /// The number of running writes that bypass the pages, by file.
     direct_writes: HashMap<u64, usize>,
 }
 
 impl Pages {
-    pub fn new(budget_bytes: usize) -> Self {
-        let max_closed = NonZeroUsize::MIN.saturating_add(budget_bytes / FILE_BYTES);
-        Self { open: HashMap::new(), closed: LruCache::unbounded(), max_closed, direct_writes: HashMap::new() }
+    /// Notes that the kernel has dropped an inode with its pages. It may have got the inode again meanwhile.
+    pub fn forget(&mut self, ino: u64) {
+        self.closed.remove(&ino);
     }
 
     fn get(&mut self, ino: u64) -> Option<&mut FilePages> {
-        self.open.get_mut(&ino).or_else(|| self.closed.peek_mut(&ino))
+        self.open.get_mut(&ino).or_else(|| self.closed.get_mut(&ino))
     }
 
     /// Notes the present attributes of an inode.
@@ -158,7 +153,7 @@ impl Pages {
 
     /// Returns true if the kernel has got a larger size than this one for a file that is not open.
     pub fn is_larger_in_kernel(&self, found: &Metadata) -> bool {
-        self.closed.peek(&found.ino()).is_some_and(|file| file.kernel_size > found.len())
+        self.closed.get(&found.ino()).is_some_and(|file| file.kernel_size > found.len())
     }
 
     /// Returns true if a new reader has to bypass the pages, because the kernel may fill them with zeros up to an earlier
@@ -270,7 +265,7 @@ impl Pages {
     /// Counts an open that can read pages. Returns false if the kernel has to remove the pages at this open.
     pub fn open(&mut self, found: &Metadata, is_covered: bool) -> bool {
         let ino = found.ino();
-        self.open.entry(ino).or_insert_with(|| self.closed.pop(&ino).unwrap_or_default());
+        self.open.entry(ino).or_insert_with(|| self.closed.remove(&ino).unwrap_or_default());
         self.observe(found, is_covered);
         let file = self.open.entry(ino).or_default();
         file.opens += 1;
@@ -293,8 +288,8 @@ impl Pages {
         (file.opens, file.is_known) = (file.opens - 1, true);
         if file.opens > 0 {
             self.open.insert(ino, file);
-        } else if self.closed.put(ino, file).is_none() && self.closed.len() > self.max_closed.get() {
-            self.closed.pop_lru();
+        } else {
+            self.closed.insert(ino, file);
         }
     }
 }
@@ -305,7 +300,7 @@ mod tests {
 
     #[test]
     fn r44_no_answer_raises_the_size_before_the_reply_to_a_direct_write_does() {
-        let mut pages = Pages::new(0);
+        let mut pages = Pages::default();
         pages.open.insert(7, FilePages { opens: 1, ..FilePages::default() });
         assert!(pages.may_keep_attributes(7));
         pages.begin_direct_write(7);
@@ -323,7 +318,7 @@ mod tests {
 
     #[test]
     fn r44_work_in_the_background_does_not_hide_a_smaller_size() {
-        let mut pages = Pages::new(0);
+        let mut pages = Pages::default();
         pages.open.insert(7, FilePages { opens: 1, ..FilePages::default() });
         pages.note_question(7);
         assert!(pages.take_neglected().is_empty());
@@ -336,7 +331,7 @@ mod tests {
 
     #[test]
     fn r44_readers_bypass_the_pages_of_a_file_that_has_shrunk_until_it_is_quiet() {
-        let mut pages = Pages::new(0);
+        let mut pages = Pages::default();
         for (ino, is_covered) in [(7, false), (8, true)] {
             pages.open.insert(ino, FilePages { kernel_size: 9000, is_covered, ..FilePages::default() });
         }
@@ -350,7 +345,7 @@ mod tests {
 
     #[test]
     fn r44_filled_pages_are_stale_from_the_start_of_a_direct_write() {
-        let mut pages = Pages::new(0);
+        let mut pages = Pages::default();
         pages.open.insert(7, FilePages::default());
         pages.begin_direct_write(7);
         assert_eq!(pages.staleness(7), None, "the kernel has no pages");
