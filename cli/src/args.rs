@@ -32,7 +32,7 @@ pub use files::{
 };
 pub use find::{Comparison, FileType, FindArgs, with_long_flags};
 pub use fsck::FsckArgs;
-pub use mount::{MountArgs, UmountArgs, as_mount_options};
+pub use mount::{MountArgs, UmountArgs, WarmArgs, as_mount_options};
 pub use pool::{PoolCommand, PoolName};
 pub use scrub::ScrubCommand;
 pub use security::{AuthorityArgs, RightArgs, SecureCommand, UserCommand};
@@ -100,6 +100,11 @@ pub enum Command {
     Mount(MountArgs),
     /// End a mount.
     Umount(UmountArgs),
+    /// Read trees on a mount in parallel, so that later programs find them in its caches.
+    ///
+    /// The contents stay in the page cache of this machine, as far as its memory lasts. The command follows no symlink
+    /// inside a tree, and stays on the mount.
+    Warm(WarmArgs),
     /// Measure how fast a mount is, beside a local directory.
     Bench(BenchArgs),
     /// List directories.

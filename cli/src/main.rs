@@ -109,6 +109,7 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
         }
         Command::Mount(args) => verbs::mount::run(session, args).await,
         Command::Umount(args) => verbs::umount::run(&args),
+        Command::Warm(args) => verbs::warm::run(args, session.json).await,
         Command::Bench(args) => verbs::bench::run(session, args).await,
         Command::Ls(args) => verbs::ls::run(session, args).await,
         Command::Cat(args) => verbs::cat::run(session, args).await,

@@ -37,6 +37,13 @@ pub struct MountArgs {
 }
 
 #[derive(clap::Args, Clone, Debug)]
+pub struct WarmArgs {
+    /// Local directories or files on a mount.
+    #[arg(required = true, value_name = "DIR")]
+    pub paths: Vec<PathBuf>,
+}
+
+#[derive(clap::Args, Clone, Debug)]
 pub struct UmountArgs {
     /// The local directory of the mount.
     pub dir: PathBuf,

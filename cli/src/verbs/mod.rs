@@ -40,6 +40,7 @@ pub mod top;
 pub mod umount;
 pub mod up;
 pub mod user;
+pub mod warm;
 pub mod xattr;
 
 use std::path::{Path, PathBuf};

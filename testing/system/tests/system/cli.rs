@@ -11,6 +11,7 @@ mod health;
 mod hosts;
 mod limits;
 mod mount;
+mod mount_caches;
 mod mount_habits;
 mod mount_points;
 mod mount_rights;
@@ -27,6 +28,8 @@ mod typed_input;
 mod up;
 mod usage;
 mod verbs;
+
+pub use mount::can_mount;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
