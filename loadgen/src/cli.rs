@@ -1,6 +1,7 @@
 //! Command line of `loadgen`.
 
 mod check;
+mod cold;
 mod data;
 mod grow;
 mod inline_limit;
@@ -50,6 +51,14 @@ enum Command {
     SmallFiles(SmallFilesArgs),
     /// Measures work on two mounts that share directories.
     TwoMounts(sharing::TwoMountsArgs),
+    /// Counts the round trips of everyday programs on new mounts that are far from their cluster.
+    ///
+    /// Needs root, /dev/fuse, and the packages util-linux and iproute2.
+    Cold(cold::ColdArgs),
+    /// Delays the connections of clients to any servers on this machine, until a signal ends the command.
+    ///
+    /// Prints a file. Start the clients with `nsenter --net=FILE`. Needs root.
+    Delay(cold::DelayArgs),
     /// Measures a client beside one that floods its rank, and the start of a client beside thousands of sessions.
     ManyClients(sharing::ManyClientsArgs),
     /// Writes one large file for each client, and shows the rate over time and the bytes on each OSD.
@@ -318,6 +327,8 @@ impl Cli {
             Command::RandomWrite(args) => args.run(),
             Command::Fill(args) => args.run(),
             Command::Grow(args) => args.run(),
+            Command::Cold(args) => args.run(),
+            Command::Delay(args) => args.run(),
             Command::Floor(args) => args.run(),
             Command::Experiment(command) => command.run(),
             Command::Migrate(args) => args.run(),

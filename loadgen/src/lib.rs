@@ -6,8 +6,10 @@
 #![forbid(unsafe_code)]
 
 pub mod cli;
+pub mod cold;
 pub mod compare;
 pub mod data;
+pub mod delay;
 mod figures;
 pub mod floor;
 pub mod grow;

@@ -64,6 +64,8 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> anyhow::Result<(
         Command::Rename(args) => rename(args, &given)?,
         Command::Torture(_)
         | Command::Grow(_)
+        | Command::Cold(_)
+        | Command::Delay(_)
         | Command::TortureClients
         | Command::TwoMounts(_)
         | Command::ManyClients(_)

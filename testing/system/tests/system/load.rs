@@ -1,5 +1,6 @@
 //! Tests of `loadgen`, and of clusters under its workloads.
 
+mod cold;
 mod crash;
 mod data;
 mod faulty;
