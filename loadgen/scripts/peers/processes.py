@@ -7,13 +7,16 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 COMMAND_TIMEOUT_SECONDS = 120
 START_TIMEOUT_SECONDS = 120
 STOP_TIMEOUT_SECONDS = 15
 QUOTED_CHARACTERS = 2000
+# From the range that RFC 2544 reserves for benchmarks.
+SECOND_LOOPBACK_ADDRESS = "198.18.0.1"
 
 Word = str | Path
 Child = subprocess.Popen[bytes]
@@ -62,11 +65,32 @@ def is_mounted(directory: Path) -> bool:
     return any(line.split(b" ")[1] == escaped for line in Path("/proc/self/mounts").read_bytes().splitlines())
 
 
+def listening_addresses() -> list[str]:
+    """Returns the IPv4 addresses at which the processes in this network take connections."""
+    addresses = set()
+    for line in run("ss", "--no-header", "--listening", "--tcp", "--numeric").splitlines():
+        host, port = line.split()[3].rsplit(":", 1)
+        hosts = ["127.0.0.1", SECOND_LOOPBACK_ADDRESS] if host in ("*", "0.0.0.0", "[::]") else [host]
+        addresses |= {f"{host}:{port}" for host in hosts if not host.startswith("[")}
+    return sorted(addresses)
+
+
+@dataclass(frozen=True)
+class Delay:
+    """The delay between the mounts and the servers, in each direction, and the program that makes it."""
+
+    milliseconds: float
+    loadgen: Path
+
+
 class Processes:
     """The processes and mounts of one system, and the directory with their data and logs."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, delay: Delay | None) -> None:
         self.directory = directory
+        self.delay = delay
+        # The words that start a program in the network of the mounts.
+        self.beside_mounts: list[Word] = []
         self.daemons: dict[str, Child] = {}
         self.workers: list[Child] = []
         self.mounts: list[Path] = []
@@ -87,11 +111,19 @@ class Processes:
     def start(self, name: str, *command: Word) -> None:
         self.daemons[name] = self._spawn(name, *command)
 
-    def mount_twice(self, *command: Word) -> tuple[Path, Path]:
-        """Runs a mount program, which stays in the foreground and takes its directory as the last word."""
+    def mount_twice(self, *command: Word, own: Callable[[str], Sequence[Word]] = lambda _: []) -> tuple[Path, Path]:
+        """Runs a mount program, which stays in the foreground and takes its directory as the last word.
+
+        `own` returns further words for the mount with a name. All servers have to listen by now.
+        """
+        if self.delay:
+            microseconds = f"--delay={round(self.delay.milliseconds * 1000)}us"
+            self.start("delay", self.delay.loadgen, "delay", microseconds, *listening_addresses())
+            self.wait_for("the delay", lambda: "\n" in self.output("delay"))
+            self.beside_mounts = ["nsenter", f"--net={self.output('delay').strip()}"]
         for name in ("mount-a", "mount-b"):
             self.mounts.append(self.make_directory(name))
-            self.start(name, *command, self.mounts[-1])
+            self.start(name, *self.beside_mounts, *command, *own(name), self.mounts[-1])
         self.wait_for("the mounts", lambda: all(map(is_mounted, self.mounts)))
         return self.mounts[0], self.mounts[1]
 

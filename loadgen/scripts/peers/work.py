@@ -20,6 +20,7 @@ from pathlib import Path
 SEED = 1
 # Amounts at scale 1.
 TREE_FILES = 4000
+COLD_TREE_FILES = 2000
 SAMPLE_FILES = 1000
 STREAM_MIB = 256
 SMALL_CALLS_MIB = 64
@@ -31,6 +32,8 @@ SAMPLE_BYTES = 115_000
 POLL_SECONDS = 0.05
 # A MooseFS mount trusts cached attributes for a second.
 SETTLE_SECONDS = 1.2
+# A mount of Pando keeps its exclusive leases for 5 s, and each would cost the other mount a recall.
+COLD_SECONDS = 7
 
 
 def run(*command: str | Path) -> bytes:
@@ -141,6 +144,23 @@ class Work:
             run("rm", "-rf", self.a / "copy")
             sync_directory(self.a)
 
+    def cold(self) -> None:
+        """Lets the other mount read one tree and remove another one, without an earlier look at them."""
+        tree = generate_tree(self.scaled(COLD_TREE_FILES))
+        archive = Path("cold.tar")
+        pack(tree, archive)
+        for name in ("read", "removed"):
+            (self.a / name).mkdir()
+            run("tar", "xf", archive, "-C", self.a / name)
+        sync_directory(self.a)
+        time.sleep(COLD_SECONDS)
+        with self.timed(f"other mount, cold: read {len(tree):,} files"):
+            data = run("tar", "cf", "-", "-C", self.b / "read", "tree")
+        check(unpack(data) == tree, "the cold tree")
+        with self.timed("other mount, cold: rm -rf of such a tree"):
+            run("rm", "-rf", self.b / "removed")
+            sync_directory(self.b)
+
     def creates(self, row: str, callers: Sequence[tuple[Path, str]], size: int, fsync: bool = False) -> None:
         """Lets a process for each mount and directory in `callers` create files for a fixed time."""
         data = random.Random(SEED).randbytes(size)
@@ -221,7 +241,8 @@ class Work:
 
 
 GROUPS: dict[str, Callable[[Work], None]] = {
-    group.__name__: group for group in (Work.tree, Work.synced, Work.shared, Work.polled, Work.samples, Work.stream)
+    group.__name__: group
+    for group in (Work.tree, Work.cold, Work.synced, Work.shared, Work.polled, Work.samples, Work.stream)
 }
 
 
