@@ -20,6 +20,8 @@ use crate::connections::{OsdChannel, PIPE_CAPACITY};
 
 /// Small unary calls after which the client opens a stream.
 const CALLS_BEFORE_STREAM: u32 = 16;
+/// Further calls are unary ones. An OSD stops reading a stream with more open calls, which may all wait for one group.
+const MAX_OPEN_CALLS: usize = 768;
 const IDLE_TIME: Duration = Duration::from_secs(2);
 
 type ObjectPipe = Pipe<object_request::Call, object_reply::Result>;
@@ -73,7 +75,7 @@ impl ObjectStream {
     fn pipe(self: &Arc<Self>, connect: impl FnOnce() -> OsdChannel) -> Option<ObjectPipe> {
         let mut phase = self.phase.lock();
         match &mut *phase {
-            Phase::Open(pipe) => return Some(pipe.clone()),
+            Phase::Open(pipe) => return (pipe.in_flight() < MAX_OPEN_CALLS).then(|| pipe.clone()),
             Phase::Opening => {}
             Phase::Closed(calls) if *calls < CALLS_BEFORE_STREAM => *calls += 1,
             Phase::Closed(_) => {

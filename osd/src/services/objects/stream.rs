@@ -1,6 +1,7 @@
 //! The stream that carries many small reads and writes of one caller.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -22,6 +23,8 @@ const MAX_OPEN_REQUESTS: usize = 1024;
 const MAX_FRAME_REPLIES: usize = 64;
 /// Memory of a running request, beside its data.
 const REQUEST_BYTES: usize = 2048;
+/// A client repeats its request after this time. The earlier copy must not keep its place, or the stream would fill up.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A reply that waits until the caller reads it.
 struct QueuedReply {
@@ -80,10 +83,21 @@ impl ObjectStream {
             let Some((mut places, frame)) = received else { break };
             // The data of each write keep the whole frame in memory.
             let bytes = frame.encoded_len() + frame.requests.len() * REQUEST_BYTES;
-            let memory = self.memory.hold_requests(bytes).map(Arc::new);
-            for request in frame.requests {
-                let Some(place) = places.split(1) else { return };
+            let is_too_long = frame.requests.len() > MAX_OBJECT_FRAME_REQUESTS;
+            let memory = if is_too_long {
+                Err(Error::new(
+                    Reason::InvalidRequest,
+                    format!("a frame has up to {MAX_OBJECT_FRAME_REQUESTS} requests: divide it"),
+                ))
+            } else {
+                self.memory.hold_requests(bytes).map(Arc::new)
+            };
+            for (request, place) in frame.requests.into_iter().zip(std::iter::from_fn(|| places.split(1))) {
                 running.push(self.answer(request, memory.clone(), place));
+            }
+            // Some requests of such a frame get no reply, so the stream ends.
+            if is_too_long {
+                break;
             }
         }
         while let Some(reply) = running.next().await {
@@ -98,7 +112,9 @@ impl ObjectStream {
         place: OwnedSemaphorePermit,
     ) -> QueuedReply {
         let outcome = match &memory {
-            Ok(_) => self.run(request.call).await,
+            Ok(_) => tokio::time::timeout(REQUEST_TIMEOUT, self.run(request.call)).await.unwrap_or_else(|_| {
+                Err(Error::new(Reason::Unavailable, "the placement group does not answer: try again"))
+            }),
             Err(error) => Err(error.clone()),
         };
         let (answer, memory) =

@@ -56,6 +56,11 @@ async fn r76_an_osd_serves_only_what_a_rank_has_signed() {
         objects.with_token(token).write(object(own, 0), generation, 0, x()).await.unwrap();
         assert_eq!(objects.with_token(read_only).read(object(data, 0), generation, 0, 1).await.unwrap(), LARGE[..1]);
 
+        // After so many small calls, the reads and writes below travel in a stream.
+        for _ in 0..100 {
+            objects.with_token(token).write(object(own, 0), generation, 0, x()).await.unwrap();
+        }
+
         let forged = [ObjectToken::unsigned(Epoch(token.epoch)), token, ObjectToken { ino: secret, ..token }];
         for osds in forged.map(|token| objects.with_token(token)).into_iter().chain([objects.clone()]) {
             is_refused(osds.read(object(secret, 0), generation, 0, 9).await);
@@ -68,6 +73,9 @@ async fn r76_an_osd_serves_only_what_a_rank_has_signed() {
         // I7: no purge would delete these.
         is_refused(objects.with_token(token).write(object(own, 0), u64::MAX, 0, x()).await);
         is_refused(objects.with_token(token).write(object(own, 1 << 20), generation, 0, x()).await);
+        let unary = objects_of(site, client.session).await.with_token(token);
+        is_refused(unary.read(object(secret, 0), generation, 0, 9).await);
+        is_refused(unary.write(object(secret, 0), generation, 1, x()).await);
         let other_session = objects_of(site, ModifiedClient::connect(site).await.session).await;
         is_refused(other_session.with_token(token).read(object(own, 0), generation, 0, 9).await);
         let old = objects.with_token(ObjectToken { epoch: 1, ino: secret, ..token });
