@@ -87,7 +87,7 @@ impl Call {
         let (open, file) = self.file(handle).await?;
         // Without a flush, the mount cannot announce the close later.
         let wanted = FileLock { may_be_closed: !open.mode.is_flushed, ..wanted };
-        let conflict = file.inode().lock(wanted, is_test).await.map_err(errno)?;
+        let conflict = file.lock(wanted, is_test).await.map_err(errno)?;
         Ok(conflict.map(|held| Conflict { held, is_of_this_mount: held.client_id == file.cache().client().id().0 }))
     }
 

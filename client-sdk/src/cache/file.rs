@@ -1,10 +1,11 @@
 //! [`CachedFile`]: an open file that needs no handle while a lease covers it (R33).
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use pando_proto::mds::{Caller, Placement};
+use pando_proto::mds::{Caller, FileLock, LockKind, Placement};
 use pando_proto::{Errno, Ino, Reason};
 use pando_rpc::waiting_for;
 use parking_lot::Mutex;
@@ -37,6 +38,11 @@ pub struct CachedFile {
     is_running: bool,
     /// The handle for calls that go to the rank.
     remote: OnceCell<Box<File>>,
+    /// Locks were used through this open, so its writes to the rank use `writer`.
+    uses_locks: AtomicBool,
+    /// The handle for the writes under one lock. It ends with the lock, because its grant keeps all other sessions from
+    /// exclusive leases on the directory (R34).
+    writer: Mutex<Option<Arc<File>>>,
     /// The number of the file's losses that this open has reported, or that happened before it.
     reported_losses: AtomicU64,
     read_ahead: Mutex<ReadAhead>,
@@ -127,6 +133,8 @@ impl Inode<'_> {
             is_writable,
             is_running: false,
             remote: OnceCell::new_with(remote),
+            uses_locks: false.into(),
+            writer: Mutex::default(),
             reported_losses: reported_losses.into(),
             read_ahead: Mutex::default(),
         }
@@ -307,11 +315,35 @@ impl CachedFile {
         }
         // R34: a write through the handle has to follow the buffered ones.
         Box::pin(self.cache.prepare_request(&[self.ino], RequestKind::Change)).await?;
-        let file = self.uncached().await?;
+        let writer = if self.uses_locks.load(Ordering::Relaxed) { Some(Box::pin(self.writer()).await?) } else { None };
+        let file = match &writer {
+            Some(writer) => writer,
+            None => self.uncached().await?,
+        };
         match offset {
             Some(offset) => Box::pin(file.write_bytes_at(offset, data)).await,
             None => Box::pin(file.append_at_end(data)).await.map(drop),
         }
+    }
+
+    /// Returns the handle for the writes under the present lock.
+    async fn writer(&self) -> Result<Arc<File>> {
+        if let Some(writer) = self.writer.lock().clone() {
+            return Ok(writer);
+        }
+        self.cache.lock().note_uncached(self.ino);
+        let (opened, _) = self.inode().open_with_handle().await?;
+        Ok(Arc::clone(self.writer.lock().get_or_insert(opened.into())))
+    }
+
+    /// Does the same as [`Inode::lock`]. Sessions that write a file under locks take turns better with this call (R67).
+    pub async fn lock(&self, lock: FileLock, is_test: bool) -> Result<Option<FileLock>> {
+        self.uses_locks.store(true, Ordering::Relaxed);
+        let ends_all = lock.kind() == LockKind::Unspecified && lock.start == 0 && lock.end >= i64::MAX as u64;
+        if ends_all {
+            self.writer.lock().take();
+        }
+        self.inode().lock(lock, is_test).await
     }
 
     /// Waits until the file's data, and all earlier changes in its subtree, are durable (R41).
@@ -339,7 +371,8 @@ impl CachedFile {
     /// Returns the attributes from the last request through the handle of [`uncached`](Self::uncached). Each write to a
     /// file with setuid or setgid bits is such a request.
     pub fn last_uncached_metadata(&self) -> Option<Metadata> {
-        self.remote.get()?.last_metadata().ok()
+        let of_writer = self.writer.lock().as_ref().and_then(|writer| writer.last_metadata().ok());
+        of_writer.or_else(|| self.remote.get()?.last_metadata().ok())
     }
 
     /// Reports lost changes of the file, once for each open (R42).

@@ -40,8 +40,21 @@ pub(super) struct Lease {
     /// The last change of the cache before the grant. No other session has seen what later changes have created, if the
     /// lease is still exclusive.
     pub last_batch_before: BatchId,
+    /// The state of the turn, if other sessions need the directory too.
+    pub turn: Turn,
     /// The use of the directory, by which the cache guesses (R92).
     pub usage: DirectoryUse,
+}
+
+/// The relation of a lease's turn to the locks on its files (R67).
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Turn {
+    /// The time of the last change of a lock, if the session has held a lock on that file since.
+    pub locked_at: Option<Duration>,
+    /// Another session waits for the end of the turn. The value is true if that session only reads.
+    pub wanted_for_reads: Option<bool>,
+    /// The cache has given the lease back, and makes no change until the recall arrives, or until this time.
+    pub yields_until: Duration,
 }
 
 /// A lease that has ended, while its records are still in the copy (R68).
@@ -67,6 +80,7 @@ impl Lease {
             granted_at: now,
             covers_from: Duration::ZERO,
             last_batch_before: BatchId(0),
+            turn: Turn::default(),
             usage: DirectoryUse::default(),
         }
     }
@@ -106,6 +120,10 @@ impl Leases {
 
     pub fn usage_mut(&mut self, dir: Ino) -> Option<&mut DirectoryUse> {
         self.by_dir.get_mut(&dir).map(|lease| &mut lease.usage)
+    }
+
+    pub fn turn_mut(&mut self, dir: Ino) -> Option<&mut Turn> {
+        self.by_dir.get_mut(&dir).map(|lease| &mut lease.turn)
     }
 
     /// Ends a lease whose records stay in the copy. Returns false if there is no such lease.
@@ -179,7 +197,7 @@ impl Leases {
     pub fn touch(&mut self, dir: Ino, now: Duration) -> Option<&Lease> {
         let lease = self.by_dir.get_mut(&dir)?;
         lease.used_at = now;
-        lease.usage.is_unused_guess = false;
+        lease.usage.is_used = true;
         Some(lease)
     }
 

@@ -3,7 +3,8 @@
 //! The close of a file whose data are on their way to objects puts a *barrier* into the log (R41). Later entries are
 //! *held*: they are not sent before the report of the file's size. So that report has to go *ahead* of them. The copy
 //! needs its changes acknowledged in their own order, and therefore a *stand-in* without effect takes the place of each
-//! entry that goes ahead. `order.rs` has the entries that pass a barrier, and those that are merged.
+//! report. `order.rs` has the entries that overtake held ones, and those that are merged. Their changes become durable
+//! for the copy as *companions* of an earlier entry.
 
 mod entry;
 mod order;
@@ -370,7 +371,7 @@ impl Log {
             self.sent = self.sent.saturating_sub(1);
             self.ever_sent = self.ever_sent.saturating_sub(1);
             self.bytes -= entry.bytes;
-            // For the copy, an entry that went ahead becomes durable with its stand-in.
+            // For the copy, an entry that went ahead becomes durable with its stand-in, or as a companion.
             if !entry.is_ahead {
                 acknowledged.batches.extend(entry.batches());
             }

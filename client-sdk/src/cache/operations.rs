@@ -96,8 +96,12 @@ impl Cache {
 
     async fn run_without_lease(&self, bases: &[Ino], op: &Op) -> Result<Answer> {
         let at_rank = self.run_at_rank(bases, op.clone());
+        // R94: a file must not become a scratch file while a change of it is on its way.
+        if !is_read(op) {
+            self.lock().note_uncached(bases[0]);
+        }
         match self.scratch_file(bases[0]) {
-            Some(scratch) => scratch.run(at_rank, op).await,
+            Some(scratch) => scratch.run(self, at_rank, op).await,
             None => at_rank.await,
         }
     }

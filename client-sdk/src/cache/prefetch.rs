@@ -10,7 +10,7 @@ const HIT_FACTOR: usize = 2;
 const BOOST_FACTOR: usize = 6;
 /// Time after which the trial and the boost begin anew.
 const REFILL_TIME: Duration = Duration::from_secs(30);
-/// Bounds of the bodies that one round of guesses asks for, in bytes.
+/// Bounds of the answers that one round of guesses expects, in bytes.
 const MIN_ROUND_BYTES: usize = MAX_MORE_BODY_BYTES;
 const MAX_ROUND_BYTES: usize = 8 << 20;
 /// Renewals and grants wait behind the answers of a round, so it should not last longer.
@@ -54,6 +54,13 @@ impl Credit {
         self.add(taken);
     }
 
+    /// Raises the credit to so many bytes, as far as the boost lasts.
+    pub fn advance(&mut self, bytes: usize) {
+        let taken = bytes.min(self.limit).saturating_sub(self.available()).min(self.boost);
+        self.boost -= taken;
+        self.add(taken);
+    }
+
     /// Counts bytes that a call has used.
     pub fn count_hit(&mut self, bytes: usize) {
         let boost = (bytes * BOOST_FACTOR).min(self.boost);
@@ -69,10 +76,16 @@ impl Credit {
 /// The size of the rounds of guesses. It follows the speed of the network.
 #[derive(Debug)]
 pub(super) struct Pace {
-    /// The bodies that one round may ask for, in bytes.
+    /// The answers that one round may expect, in bytes.
     limit: usize,
-    /// The start of the present round, and the bytes of the bodies that it has asked for.
-    round: Option<(Duration, usize)>,
+    round: Option<Round>,
+}
+
+#[derive(Debug)]
+struct Round {
+    began: Duration,
+    expected_bytes: usize,
+    received_bytes: usize,
 }
 
 impl Default for Pace {
@@ -84,16 +97,23 @@ impl Default for Pace {
 impl Pace {
     /// Returns the bytes that the present round may still ask for.
     pub fn room(&self) -> usize {
-        self.limit.saturating_sub(self.round.map_or(0, |(_, bytes)| bytes))
+        self.limit.saturating_sub(self.round.as_ref().map_or(0, |round| round.expected_bytes))
     }
 
-    pub fn count_request(&mut self, bytes: usize, now: Duration) {
-        self.round.get_or_insert((now, 0)).1 += bytes;
+    pub fn count_request(&mut self, expected_bytes: usize, now: Duration) {
+        self.round.get_or_insert(Round { began: now, expected_bytes: 0, received_bytes: 0 }).expected_bytes +=
+            expected_bytes;
+    }
+
+    pub fn count_answer(&mut self, bytes: usize) {
+        if let Some(round) = &mut self.round {
+            round.received_bytes += bytes;
+        }
     }
 
     /// Notes that all guesses have their answers. The next round may be as large as fits into its time at this rate.
     pub fn end_round(&mut self, now: Duration) {
-        let Some((began, bytes)) = self.round.take() else { return };
+        let Some(Round { began, received_bytes: bytes, .. }) = self.round.take() else { return };
         let time = now.saturating_sub(began).max(Duration::from_micros(1));
         let in_time = (bytes as f64 * ROUND_TIME.div_duration_f64(time)) as usize;
         // A small round that has ended in time does not show a limit of the network.
@@ -105,8 +125,10 @@ impl Pace {
 /// The use of a leased directory so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DirectoryUse {
-    /// A guess has brought the lease, and no call has used it.
-    pub is_unused_guess: bool,
+    /// A guess has brought the lease.
+    pub is_guessed: bool,
+    /// A call has used the lease.
+    pub is_used: bool,
     /// A call has looked at the names.
     pub is_entered: bool,
     /// A call has read the body of a file.
@@ -149,6 +171,7 @@ mod tests {
             let bytes = pace.room();
             pace.count_request(bytes, Duration::ZERO);
             assert_eq!(pace.room(), 0);
+            pace.count_answer(bytes);
             pace.end_round(Duration::from_secs_f64(bytes as f64 / bytes_per_second));
             assert!(pace.room().abs_diff(expected) < 100, "{}", pace.room());
         }

@@ -138,6 +138,11 @@ impl ReadAhead {
         let is_partial = range.end - range.start < version.size.min(chunk_bytes);
         if reads_whole_chunks && is_partial && self.chunks.len() < MAX_PROGRAM_CHUNKS {
             self.fetch_missing(version, own.clone(), memory, &mut fetches);
+            // The loader reads the header of a library, and then the tables at its end.
+            if range.start == 0 {
+                let tables = version.size.saturating_sub(CHUNK_BYTES).next_multiple_of(chunk_bytes);
+                self.fetch_missing(version, tables..version.size, memory, &mut fetches);
+            }
         }
         let ahead = self.sequence.end.next_multiple_of(chunk_bytes)..self.sequence.end + window;
         self.fetch_missing(version, ahead, memory, &mut fetches);
@@ -239,7 +244,8 @@ mod tests {
         assert_eq!(fetched_for(small, &[16_384, 0, 800_000]), Vec::from_iter(Some(0..900_000)));
         let program = ContentVersion { is_program: true, ..VERSION };
         let far = 9 * CHUNK_BYTES;
-        let expected = [0..PROGRAM_CHUNK_BYTES, far..far + PROGRAM_CHUNK_BYTES];
+        let starts = [0, program.size - CHUNK_BYTES, program.size - PROGRAM_CHUNK_BYTES, far];
+        let expected = starts.map(|start| start..start + PROGRAM_CHUNK_BYTES);
         assert_eq!(fetched_for(program, &[0, far + 8192, 300_000, far]), expected);
     }
 }

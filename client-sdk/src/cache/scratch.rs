@@ -7,14 +7,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use pando_proto::Errno;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{Attr, StatResponse};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 use super::extents::{Extents, overlay};
+use super::handle::Cache;
 use super::inode::Inode;
-use crate::{File, Result};
+use crate::{Error, File, Result};
 
 /// The writes of one file are stored when they have so many bytes.
 const MAX_BUFFER_BYTES: usize = 8 << 20;
@@ -50,9 +52,15 @@ struct Content {
     is_bypassed: bool,
 }
 
+/// Fails if the session has ended, and with it the file.
+fn check_session(cache: &Cache) -> Result<()> {
+    if cache.client().is_ended() { Err(Error::posix(Errno::ESTALE)) } else { Ok(()) }
+}
+
 impl Content {
     /// Returns the attributes, or `None` if the file cannot use a buffer.
     async fn attr(&mut self, inode: &Inode<'_>) -> Result<Option<Attr>> {
+        check_session(inode.cache)?;
         if self.attr.is_none() && !self.is_bypassed {
             let found = match &self.handle {
                 Some(handle) => handle.metadata().await?,
@@ -120,7 +128,11 @@ impl ScratchFile {
             if !is_allowed || !content.reserve(bytes, memory) {
                 content.attr = None;
                 let Some(handle) = &content.handle else { return Ok(false) };
-                return handle.write_bytes_at(offset, data.clone()).await.map(|()| true);
+                handle.write_bytes_at(offset, data.clone()).await?;
+                let written = handle.last_metadata()?;
+                content.stored_size = written.len();
+                content.attr = Some(*written.as_proto());
+                return Ok(true);
             }
         }
         content.buffer.write(offset, data);
@@ -152,13 +164,25 @@ impl ScratchFile {
     }
 
     /// Runs an operation on the file.
-    pub async fn run(&self, at_rank: impl Future<Output = Result<Answer>>, op: &Op) -> Result<Answer> {
+    pub async fn run(&self, cache: &Cache, at_rank: impl Future<Output = Result<Answer>>, op: &Op) -> Result<Answer> {
         let mut content = self.0.lock().await;
+        check_session(cache)?;
         match (op, content.attr) {
             (Op::Stat(request), Some(attr)) if request.target.as_ref().is_some_and(|it| it.path.is_empty()) => {
                 return Ok(Answer::Stat(StatResponse { attr: Some(attr), ..StatResponse::default() }));
             }
             (Op::Access(_) | Op::GetXattr(_) | Op::ListXattr(_) | Op::Lock(_), _) => {}
+            // I9: a full cluster takes no buffer, but allows this truncate.
+            (Op::SetAttr(request), _) if request.size == Some(0) && !request.extend_only => {
+                match content.store_and_forget().await {
+                    Err(error) if error.errno() == Errno::ENOSPC => {
+                        let answer = at_rank.await?;
+                        *content = Content { handle: content.handle.take(), ..Content::default() };
+                        return Ok(answer);
+                    }
+                    stored => stored?,
+                }
+            }
             _ => content.store_and_forget().await?,
         }
         at_rank.await

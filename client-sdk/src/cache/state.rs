@@ -311,7 +311,8 @@ impl CacheState {
         for &dir in dirs {
             // R61: a recall that waits for space must not block the deletes that make space.
             let waits_for_space = self.buffers.waits_for_space_in(subtree) && self.has_unstored_changes(&[dir]);
-            if self.leases.is_recalled(dir) && !waits_for_space {
+            let is_yielded = |lease: &Lease| lease.grant.exclusive && lease.used_at < lease.turn.yields_until;
+            if (self.leases.is_recalled(dir) || self.leases.get(dir).is_some_and(is_yielded)) && !waits_for_space {
                 return Err(Need::Progress("the recall of a lease"));
             }
             if !self.leases.get(dir).is_some_and(|lease| lease.grant.exclusive) {

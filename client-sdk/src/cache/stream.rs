@@ -20,12 +20,16 @@ pub(super) fn unavailable(message: &str) -> Error {
     Error::new(Reason::Unavailable, message)
 }
 
+/// Longest time for which a call waits for a guess instead of asking itself. A guess may also need a shard that is away.
+const GUESS_PATIENCE: Duration = Duration::from_millis(500);
+
 /// A request for a lease without an answer.
 pub(super) struct OpenAcquire {
     /// The request, as the answer names it.
     pub request: Acquire,
     /// The files whose bodies the request asks for.
     bodies: Vec<Ino>,
+    sent_at: Duration,
     /// This token protects the copy from the records in the answer (R8).
     pub token: FetchToken,
     /// The step that goes on after the answer (R92).
@@ -146,11 +150,13 @@ impl Stream {
     }
 
     /// Returns true if the answer to an open request may bring what this request asks for.
-    pub fn is_acquiring(&self, request: &Acquire) -> bool {
-        let wants_body = request.wanted() == WantedRecords::Body;
-        let covers = |open: &Acquire| open.is_guess && (open.ino, open.exclusive) == (request.ino, request.exclusive);
-        wants_body && self.awaits_body(Ino(request.ino))
-            || self.acquires.iter().any(|open| open.request == *request || covers(&open.request))
+    pub fn is_acquiring(&self, request: &Acquire, now: Duration) -> bool {
+        let may_bring_body = request.wanted() == WantedRecords::Body && self.awaits_body(Ino(request.ino));
+        let covers = |open: &OpenAcquire| {
+            let is_same_lease = (open.request.ino, open.request.exclusive) == (request.ino, request.exclusive);
+            open.request.is_guess && is_same_lease || may_bring_body && open.bodies.contains(&Ino(request.ino))
+        };
+        self.acquires.iter().any(|open| open.request == *request || now < open.sent_at + GUESS_PATIENCE && covers(open))
     }
 
     pub fn awaits_body(&self, ino: Ino) -> bool {
@@ -182,7 +188,14 @@ impl Stream {
     }
 
     /// Asks for a lease. The cache takes the step `later` after the answer.
-    pub fn acquire(&mut self, request: Acquire, later: Option<Step>, token: FetchToken, effects: &mut Vec<Effect>) {
+    pub fn acquire(
+        &mut self,
+        request: Acquire,
+        later: Option<Step>,
+        token: FetchToken,
+        now: Duration,
+        effects: &mut Vec<Effect>,
+    ) {
         let mut bodies = Vec::new();
         if request.wanted() == WantedRecords::Body {
             bodies.extend(request.more_files.iter().chain([&request.ino]).map(|ino| Ino(*ino)));
@@ -190,7 +203,7 @@ impl Stream {
         }
         // The answer names the request without these two fields.
         let named = Acquire { more_files: Vec::new(), waits_for_space: false, name: request.name.clone(), ..request };
-        self.acquires.push(OpenAcquire { request: named, bodies, token, later });
+        self.acquires.push(OpenAcquire { request: named, bodies, sent_at: now, token, later });
         self.send(Request::Acquire(request), effects);
     }
 

@@ -19,7 +19,7 @@ use crate::file::FileObjects;
 
 /// Buffers of one file, and ranges of one buffer, that are written at the same time.
 const MAX_PARALLEL_BUFFERS: usize = 8;
-const MAX_PARALLEL_RANGES: usize = 64;
+const MAX_PARALLEL_RANGES: usize = 512;
 /// Pause before object writes are repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Pause before object writes are repeated that have found no space.

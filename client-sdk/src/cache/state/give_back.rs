@@ -82,7 +82,8 @@ impl CacheState {
         let mut leased = BTreeSet::new();
         for (dir, lease) in self.leases.iter() {
             leased.insert(lease.subtree);
-            let is_wrong_guess = lease.usage.is_unused_guess && now >= lease.used_at + UNUSED_GUESS_TIME;
+            let is_wrong_guess =
+                lease.usage.is_guessed && !lease.usage.is_used && now >= lease.used_at + UNUSED_GUESS_TIME;
             let keeps_shared = lease.used_at > used && !is_wrong_guess;
             let is_idle = !keeps_shared || lease.grant.exclusive && lease.changed_at <= changed;
             // R61: the recall could not end, and the changes would be lost.

@@ -20,6 +20,8 @@ use crate::cache::walks::{Goal, Step, cost_of_body};
 const MAX_OPEN_GUESSES: usize = 64;
 /// Each open guess of names may bring so many bytes of records into the copy.
 const NAMES_GUESS_BYTES: usize = 256 << 10;
+/// The size that a round expects for the answer to such a guess.
+const USUAL_NAMES_BYTES: usize = 64 << 10;
 /// Credit for a directory without entries, and for each entry, in bytes.
 const DIRECTORY_COST: usize = 1024;
 const ENTRY_COST: usize = 128;
@@ -36,6 +38,10 @@ const MAX_WALK_DEPTH: usize = 32;
 const LISTED_MISS_BYTES: usize = MAX_OPEN_GUESSES * DIRECTORY_COST;
 /// The trial for the second missed body in a row in one directory. Each further miss gets four times as much.
 const FIRST_TRIAL_BYTES: usize = 256 << 10;
+/// So many misses in a row show that a program goes through a listing.
+const MISSES_OF_A_SCAN: u32 = 3;
+/// A directory with so few entries gets that trial at its first miss.
+const TINY_ENTRIES: u64 = 16;
 /// A missed body earns this part of its cost. So a program that begins to read in order is noticed without a trial.
 const MISS_DIVISOR: usize = 4;
 /// A directory counts as popular when calls have missed so many bodies, and one in so many of its entries.
@@ -43,6 +49,8 @@ const POPULAR_MISSES: u64 = 6;
 const POPULAR_DIVISOR: u64 = 25;
 /// Credit for the further bodies of a popular directory, once for each lease.
 const POPULAR_BYTES: usize = 2 << 20;
+/// A program that opens such a directory probably examines the whole tree beside it.
+const REPOSITORY_NAMES: [&[u8]; 4] = [b".git", b".hg", b".jj", b".svn"];
 
 /// The result of one step.
 enum Taken {
@@ -118,13 +126,16 @@ impl CacheState {
         }
         let before = self.walks.note_missed_child(parent, missed, now);
         let visit = self.walks.visit_of(parent, now);
-        let is_descent = self.is_descended_into(parent, now);
+        // A program that only looks names up, such as `git status`, lists nothing that would show its walk.
+        let is_descent = self.is_descended_into(parent, now)
+            || self.leases.get(parent).is_some_and(|lease| lease.usage.is_guessed)
+            || REPOSITORY_NAMES.contains(&&name[..]);
         if !is_descent && !visit.has_missed_several {
             return;
         }
-        // A program that has entered no child so far, such as `ls -l`, needs nothing below them.
+        // A program that has listed the parent and entered no child, such as `ls -l`, needs nothing below them.
         let is_entered = |child: Ino| self.leases.get(child).is_some_and(|lease| lease.usage.is_entered);
-        let descends = is_descent || missed == base || before.last_missed.is_some_and(is_entered);
+        let descends = is_descent || missed == base || !visit.is_listed || before.last_missed.is_some_and(is_entered);
         let goal = if descends { Goal::Names } else { Goal::Inode };
         // A large directory is listed in the order of its names.
         let after = if self.entries_of(parent) > MAX_SEARCHED_NAMES as u64 { &name[..] } else { &[] };
@@ -186,17 +197,22 @@ impl CacheState {
         usage.is_read = true;
         usage.body_misses = usage.body_misses.saturating_add(1);
         if u64::from(usage.body_misses) == POPULAR_MISSES.max(self.entries_of(dir) / POPULAR_DIVISOR) {
-            let cost: usize = self.copy.missing_bodies(dir, ino).map(|(_, size)| cost_of_body(size)).sum();
-            self.walks.bodies.add(cost.min(POPULAR_BYTES));
+            self.walks.bodies.add(self.cost_of_missing_bodies(dir, ino).min(POPULAR_BYTES));
         }
-        let trial = match self.walks.note_missed_body(dir) {
+        let in_a_row = self.walks.note_missed_body(dir);
+        let trial = match in_a_row {
+            ..2 if self.entries_of(dir) <= TINY_ENTRIES => self.cost_of_missing_bodies(dir, ino).min(FIRST_TRIAL_BYTES),
             ..2 => 0,
-            in_a_row => FIRST_TRIAL_BYTES << (2 * (in_a_row - 2).min(3)),
+            _ => FIRST_TRIAL_BYTES << (2 * (in_a_row - 2).min(3)),
         };
         self.walks.bodies.try_out(trial, now);
         self.walks.bodies.add(cost_of_body(inode.size as usize) / MISS_DIVISOR);
 
         let is_listed = self.walks.visit_of(dir, now).is_listed;
+        // A program that misses one file of a listing after the other will read them all.
+        if is_listed && in_a_row >= MISSES_OF_A_SCAN && self.entries_of(dir) <= MAX_SEARCHED_NAMES as u64 {
+            self.walks.bodies.advance(self.cost_of_missing_bodies(dir, ino));
+        }
         let goal = if is_listed { Goal::Bodies } else { Goal::OwnBodies };
         let mut steps = Vec::from_iter(self.step_in(dir, goal));
         if is_listed {
@@ -204,6 +220,11 @@ impl CacheState {
         }
         self.walks.push_urgent(steps);
         self.take_bodies(subtree, dir, ino, MAX_MORE_BODY_BYTES).0
+    }
+
+    /// Returns the credit that the missing bodies beside a file would cost.
+    fn cost_of_missing_bodies(&self, dir: Ino, ino: Ino) -> usize {
+        self.copy.missing_bodies(dir, ino).map(|(_, size)| cost_of_body(size)).sum()
     }
 
     /// Chooses missing bodies of a directory for one request, from the file after `after` on, and pays for them. Returns
@@ -262,7 +283,7 @@ impl CacheState {
         let max_open = (self.eighth_of_budget() / NAMES_GUESS_BYTES).clamp(1, MAX_OPEN_GUESSES);
         let stream = self.streams.get_mut(&subtree).filter(|stream| stream.takes_guesses(now));
         let Some(stream) = stream.filter(|_| has_credit && !is_contended) else { return Taken::Done(0) };
-        if stream.open_guesses() >= max_open {
+        if stream.open_guesses() >= max_open || stream.pace.room() == 0 {
             return Taken::RoundIsFull;
         }
 
@@ -279,7 +300,7 @@ impl CacheState {
                     subtree,
                     Acquire { ino: dir.0, wanted: wanted.into(), ..Acquire::default() },
                     Some(later),
-                    0,
+                    if needs_names { USUAL_NAMES_BYTES } else { 0 },
                 );
             }
             return Taken::Done(0);
@@ -289,7 +310,9 @@ impl CacheState {
         };
         let upgrade = Acquire { ino: dir.0, exclusive: true, ..Acquire::default() };
         match step.goal {
-            Goal::Changes if lease.is_some_and(|lease| !lease.grant.exclusive) && !stream.is_acquiring(&upgrade) => {
+            Goal::Changes
+                if lease.is_some_and(|lease| !lease.grant.exclusive) && !stream.is_acquiring(&upgrade, now) =>
+            {
                 self.guess(subtree, upgrade, None, 0);
             }
             Goal::OwnBodies | Goal::Bodies if !self.guess_bodies(subtree, dir, max_open) => return Taken::RoundIsFull,
@@ -331,12 +354,12 @@ impl CacheState {
         }
     }
 
-    /// Sends a guess that asks for bodies of so many bytes. The cache takes the step `later` after the answer.
-    fn guess(&mut self, subtree: SubtreeId, request: Acquire, later: Option<Step>, body_bytes: usize) {
+    /// Sends a guess whose answer has about so many bytes. The cache takes the step `later` after the answer.
+    fn guess(&mut self, subtree: SubtreeId, request: Acquire, later: Option<Step>, answer_bytes: usize) {
         let now = self.now();
         let Some(stream) = self.streams.get_mut(&subtree) else { return };
-        stream.pace.count_request(body_bytes, now);
-        stream.acquire(Acquire { is_guess: true, ..request }, later, self.copy.begin_fetch(), &mut self.effects);
+        stream.pace.count_request(answer_bytes, now);
+        stream.acquire(Acquire { is_guess: true, ..request }, later, self.copy.begin_fetch(), now, &mut self.effects);
     }
 
     /// Goes on after the answer to a request. `names` counts the names that it has brought.

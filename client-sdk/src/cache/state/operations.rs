@@ -12,7 +12,7 @@ use pando_proto::{ClientId, Ino, ShardId, SubtreeId};
 
 use super::CacheState;
 use super::commit::Place;
-use crate::cache::leases::Lease;
+use crate::cache::leases::{Lease, Turn};
 use crate::cache::losses::LossReason;
 use crate::cache::types::{Coverage, Covered, Need, NoSpace};
 use crate::{Error, Result};
@@ -165,6 +165,9 @@ impl CacheState {
         if let Some(size_before) = size_before {
             self.request_placement(subtree, base, size_before);
         }
+        if matches!(op, Op::Lock(_)) {
+            self.note_lock_change(base);
+        }
         Ok(self.result_of(outcome, coverage, duties))
     }
 
@@ -299,7 +302,8 @@ impl CacheState {
             return Err(Need::Progress("the end of older leases"));
         }
         let spread_levels = parent.grant.spread_levels.saturating_sub(1);
-        self.leases.insert(Lease { grant: DirectoryLease { dir: dir.0, spread_levels, ..parent.grant }, ..parent });
+        let grant = DirectoryLease { dir: dir.0, spread_levels, ..parent.grant };
+        self.leases.insert(Lease { grant, turn: Turn::default(), ..parent });
         Ok(())
     }
 

@@ -67,7 +67,11 @@ impl CacheState {
         // Sealing needs the former body and cannot wait for it, so the body is fetched now, and pinned below.
         self.inline_body(ino, &inode)?;
         // The memory for written data is spent. All buffers start on their way, and the write waits for room.
-        if self.buffers.bytes() > self.eighth_of_budget() {
+        // A file that is small so far goes on for a moment: once its body is inline, further writes need a spill.
+        let limit = self.eighth_of_budget();
+        let slack =
+            if self.buffers.size_of(ino).is_some_and(|size| size <= lease.grant.inline_limit) { limit / 8 } else { 0 };
+        if self.buffers.bytes() > limit + slack {
             self.seal_older(Duration::ZERO);
             return Err(Need::Progress("OSDs to store earlier writes"));
         }

@@ -130,11 +130,11 @@ impl CacheState {
             return Err(AcquireError::NoStream);
         }
         // Calls that miss the same records share one request.
-        if !stream.is_acquiring(request) {
+        if !stream.is_acquiring(request, now) {
             let more_files = self.files_to_prefetch(subtree, base, request);
             let request = Acquire { more_files, waits_for_space: self.buffers.waits_for_space(), ..request.clone() };
             let stream = self.streams.get_mut(&subtree).ok_or(AcquireError::NoStream)?;
-            stream.acquire(request, None, self.copy.begin_fetch(), &mut self.effects);
+            stream.acquire(request, None, self.copy.begin_fetch(), now, &mut self.effects);
             self.send_guesses();
         }
         Ok(subtree)
@@ -142,7 +142,7 @@ impl CacheState {
 
     /// Returns true if a request for a lease has no answer yet, and may still get one.
     pub fn is_acquiring(&self, subtree: SubtreeId, request: &Acquire) -> bool {
-        self.streams.get(&subtree).is_some_and(|stream| stream.is_acquiring(request))
+        self.streams.get(&subtree).is_some_and(|stream| stream.is_acquiring(request, self.now()))
     }
 
     /// Handles an event from the stream with this number. An error means that the stream has to end.
@@ -173,7 +173,10 @@ impl CacheState {
                 let running = self.begin_recall(subtree, recall);
                 self.effects.push(Effect::RunRecall(running));
             }
-            Event::Wanted(wish) => self.effects.push(Effect::YieldTurn { subtree, stream: number, wish }),
+            Event::Wanted(wish) => {
+                self.note_wish(&wish);
+                self.effects.push(Effect::YieldTurn { subtree, stream: number, wish });
+            }
             Event::Revoked(reason) => {
                 let error = unavailable(&reason);
                 self.lose_log(subtree, &LossReason::Revoked(reason));
@@ -199,6 +202,7 @@ impl CacheState {
             stream.log.forget_inos();
         }
         let Some(mut answered) = stream.end_acquire(&request) else { return };
+        stream.pace.count_answer(prost::Message::encoded_len(&grant));
         let names = grant.names.len();
         for token in grant.tokens.drain(..) {
             self.tokens.insert(token);
@@ -231,12 +235,13 @@ impl CacheState {
         // An exclusive lease stays as it is, because it knows the entries of the log that need it.
         if before.is_none_or(|lease| !lease.grant.exclusive) {
             let mut lease = Lease::new(subtree, grant, self.now());
-            lease.usage.is_unused_guess = request.is_guess;
+            lease.usage.is_guessed = request.is_guess;
             lease.last_batch_before = self.last_batch;
             if let Some(before) = before {
                 lease.granted_at = before.granted_at;
                 lease.covers_from = before.covers_from;
                 lease.usage = before.usage;
+                lease.turn.locked_at = before.turn.locked_at;
             }
             self.resume(&mut lease, records.missed.take());
             self.leases.insert(lease);

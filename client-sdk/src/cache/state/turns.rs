@@ -18,6 +18,10 @@ const BRIEF_LEASE_TIME: Duration = Duration::from_millis(500);
 /// The outer cache keeps nothing for this time after such a lease has returned. It would have to drop everything again
 /// after one turn, which takes longer than the answers that it saves.
 const UNCOVERED_TIME: Duration = TURN_TIME.saturating_add(Duration::from_millis(20));
+/// A lock that has changed within this time belongs to a transaction, which should end within the turn.
+const TRANSACTION_TIME: Duration = Duration::from_millis(500);
+/// A wanted turn that has lasted so long ends with the last lock of a file. Shorter ones would be mostly recalls.
+const MIN_LOCKED_TURN: Duration = Duration::from_millis(20);
 
 impl CacheState {
     /// Returns true if the cache has lost the lease on a directory while it changed the directory. The next request then
@@ -36,6 +40,7 @@ impl CacheState {
             lease.covers_from = lease.granted_at + UNCOVERED_TIME;
         }
         lease.usage = suspended.lease.usage;
+        lease.turn.locked_at = suspended.lease.turn.locked_at;
         // Changes since any other recall do not continue this copy.
         let stream = self.streams.get(&lease.subtree).map_or(0, |stream| stream.number);
         let missed = missed.filter(|missed| suspended.recall == (stream, missed.recall));
@@ -57,6 +62,33 @@ impl CacheState {
         }
     }
 
+    /// Notes that another session waits for the end of the turn of some leases.
+    pub(super) fn note_wish(&mut self, wish: &Recall) {
+        for dir in &wish.dirs {
+            if let Some(turn) = self.leases.turn_mut(Ino(*dir)) {
+                turn.wanted_for_reads = Some(wish.keeps_shared && turn.wanted_for_reads != Some(false));
+            }
+        }
+    }
+
+    /// Notes a change of the locks on a file. A wanted turn ends with the last lock, so that the next session finds the
+    /// file free. A program that polls for the lock, such as SQLite, would hardly ever meet that moment by itself.
+    pub(super) fn note_lock_change(&mut self, ino: Ino) {
+        let now = self.now();
+        let Some(lease) = self.lease_of(ino) else { return };
+        let dir = Ino(lease.grant.dir);
+        let locks = self.copy.peek_inode(ino).map_or(&[][..], |inode| &inode.locks);
+        let holds_lock = locks.iter().any(|lock| lock.client_id == self.client.0);
+        let Some(turn) = self.leases.turn_mut(dir) else { return };
+        turn.locked_at = holds_lock.then_some(now);
+        let is_over = !holds_lock && now >= lease.granted_at + MIN_LOCKED_TURN;
+        let Some(keeps_shared) = turn.wanted_for_reads.take_if(|_| is_over) else { return };
+        turn.yields_until = now + TURN_TIME;
+        let wish = Recall { dirs: vec![dir.0], keeps_shared, keeps_copy: true, ..Recall::default() };
+        self.send_log(lease.subtree);
+        self.send(lease.subtree, Request::GiveBack(wish));
+    }
+
     /// Gives wanted leases back if no call uses them. Returns false while the turn goes on.
     pub fn end_idle_turn(&mut self, subtree: SubtreeId, number: u64, wish: &Recall) -> bool {
         let now = self.now();
@@ -69,6 +101,8 @@ impl CacheState {
             // A lease that is only to be downgraded still allows reads afterwards.
             let last_use = if wish.keeps_shared { lease.changed_at } else { lease.used_at };
             is_used |= now < last_use + TURN_IDLE_TIME;
+            // A transaction waits for its syncs, and uses no lease meanwhile.
+            is_used |= lease.turn.locked_at.is_some_and(|time| now < time + TRANSACTION_TIME);
         }
         // The recall will then find little to wait for.
         stream.send_log(&mut self.effects);

@@ -18,6 +18,11 @@ pub(super) const READ_BACKOFF: Duration = Duration::from_millis(4);
 const RECALL_SHARE: u32 = 10;
 /// Sessions that take turns at changing one directory. Ordinary requests serve more of them better.
 const MAX_WRITERS: usize = 4;
+/// Sessions that take turns in a directory whose files they lock. Each turn then has whole transactions, and the queue
+/// for the lease is a fair queue for the lock.
+const MAX_LOCKING_WRITERS: usize = 12;
+/// A directory counts as one with locks for this time after the last change of a lock.
+const LOCKING_TIME: Duration = Duration::from_secs(2);
 /// Time after which a session that has not asked for its turn does not count any more.
 const WRITER_TIME: Duration = Duration::from_millis(500);
 
@@ -30,13 +35,15 @@ pub(super) struct Contention {
     pub reserved: (ClientId, Duration),
     /// The sessions that have waited for an exclusive lease, each with the time of its last request.
     writers: SmallVec<[(ClientId, Duration); MAX_WRITERS]>,
+    /// The sessions lock files in the directory, until this time.
+    locking_until: Duration,
 }
 
 impl Contention {
     /// Counts a session that has to wait for an exclusive lease. Returns false if there are too many for turns.
     pub fn admit_writer(&mut self, client: ClientId, now: Duration) -> bool {
         self.writers.retain(|(other, asked)| *other != client && now < *asked + WRITER_TIME);
-        if self.writers.len() == MAX_WRITERS {
+        if self.writers.len() >= if now < self.locking_until { MAX_LOCKING_WRITERS } else { MAX_WRITERS } {
             self.no_lease_until = now + LONG_BACKOFF;
             return false;
         }
@@ -44,9 +51,13 @@ impl Contention {
         true
     }
 
-    /// Returns the length of the next turn. A round of all writers takes two full turns at most.
-    pub fn turn_time(&self) -> Duration {
-        TURN_TIME * 2 / self.writers.len().max(2) as u32
+    pub fn note_lock(&mut self, now: Duration) {
+        self.locking_until = now + LOCKING_TIME;
+    }
+
+    /// Returns the length of the next turn. Without locks, a round of all writers takes two full turns at most.
+    pub fn turn_time(&self, now: Duration) -> Duration {
+        if now < self.locking_until { TURN_TIME } else { TURN_TIME * 2 / self.writers.len().max(2) as u32 }
     }
 
     /// Lets the limits count from the end of a recall, which was needed since `since`.
@@ -65,7 +76,7 @@ impl Contention {
 
     /// Returns true if the conflicts limit no lease any more.
     pub fn is_over(&self, now: Duration) -> bool {
-        now >= self.no_lease_until.max(self.no_exclusive_until).max(self.reserved.1)
+        now >= self.no_lease_until.max(self.no_exclusive_until).max(self.reserved.1).max(self.locking_until)
             && self.writers.iter().all(|(_, asked)| now >= *asked + WRITER_TIME)
     }
 }

@@ -132,7 +132,7 @@ impl LeaseTable {
     /// Adds a lease that a session has asked for. Its turn begins.
     pub fn grant(&mut self, holder: ClientId, dir: Ino, is_exclusive: bool, now: Duration) {
         self.insert(holder, dir, is_exclusive);
-        let turn = self.contended.get(&dir).map_or(TURN_TIME, Contention::turn_time);
+        let turn = self.contended.get(&dir).map_or(TURN_TIME, |contention| contention.turn_time(now));
         // A reader that comes at the end of a wanted turn must not let the writer wait for another one.
         if self.takes_turns(holder)
             && !self.on(dir).any(|(_, other)| other.is_wanted && now < other.turn_until + TURN_TIME)
@@ -140,6 +140,13 @@ impl LeaseTable {
         {
             lease.granted_at = now;
             lease.turn_until = now + turn;
+        }
+    }
+
+    /// Notes a change of the locks on a file in a directory (R67).
+    pub fn note_lock(&mut self, dir: Ino, now: Duration) {
+        if let Some(contention) = self.contended.get_mut(&dir) {
+            contention.note_lock(now);
         }
     }
 

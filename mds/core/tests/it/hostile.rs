@@ -130,7 +130,10 @@ proptest! {
                 5 => Some(Action::Operation(Operation { op: Some(write_file(&format!("{a}"), b"x")) })),
                 _ => None,
             };
-            let entry = LogEntry { now: now as i64, new_ino: b, inline_limit: a, action, ..LogEntry::default() };
+            let target = Some(Target { base: ino, ..Target::default() });
+            let request = SetAttrRequest { target, mode: Some(a as u32), size: (a % 5 == 1).then_some(b), ..Default::default() };
+            let later_changes = vec![LaterChange { now: b as i64, request: Some(request) }; (now % 4).pow(2) as usize];
+            let entry = LogEntry { now: now as i64, new_ino: b, inline_limit: a, action, later_changes, keeps_parent_times: a % 2 == 0 };
             let outcome = rig.ns.apply_entry(&entry, &Context::of_entry(ClientId(1), &entry));
             // The rank refuses new inode numbers that it has not given to the log (R36).
             if let (Outcome::Done(Done { change: Some(change), .. }), 0..=2) = (outcome, kind) {

@@ -159,6 +159,9 @@ impl Subtree {
         let is_unchanged = matches!(outcome, Outcome::Done(done) if done.change.is_none());
         let is_ordinary =
             matches!(job.work, Work::Operation(_)) || matches!(job.work, Work::RenameRoot) && !is_unchanged;
+        if matches!(job.work, Work::Operation(Operation { op: Some(Op::Lock(_)) })) {
+            self.leases.note_locks(&self.namespace.access(outcome), self.clock.boottime());
+        }
         if self.leases.is_empty() || !is_ordinary || matches!(outcome, Outcome::Missing(_)) {
             return None;
         }

@@ -1,9 +1,10 @@
 //! Jobs that run the logs of sessions, and the commits of their entries (R38, R42).
 
 use pando_mds_core::api::{BatchId, Change, Context, Done, Outcome, Reads, Write};
-use pando_proto::mds::LogDurable;
 use pando_proto::mds::log_entry::Action;
+use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
+use pando_proto::mds::{LogDurable, Operation};
 use pando_proto::{ClientId, Error, Ino, ShardId};
 
 use crate::memory::Kind;
@@ -46,7 +47,11 @@ impl Subtree {
         let outcome = self.namespace.apply_entry(entry, &context);
         let access = self.namespace.access(&outcome);
         let overfills = entry.new_ino != 0 && self.would_overfill(client, Ino(entry.new_ino).shard());
+        let changes_locks = matches!(&entry.action, Some(Action::Operation(Operation { op: Some(Op::Lock(_)) })));
         let checked = self.leases.check_entry(client, &outcome, &access);
+        if changes_locks {
+            self.leases.note_locks(&access, self.clock.boottime());
+        }
         if overfills {
             // No other session waits, so the client may decline while its data wait for space (R61).
             self.leases.recall_for(client, &access, self.clock.boottime());

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_mds_core::api::Reads;
-use pando_mds_core::leases::{Conflict, LeaseRequest, MAX_EXCLUSIVE_LEASES, MAX_LOG_ENTRIES, MAX_MORE_FILES};
+use pando_mds_core::leases::{Access, Conflict, LeaseRequest, MAX_EXCLUSIVE_LEASES, MAX_LOG_ENTRIES, MAX_MORE_FILES};
 use pando_proto::mds::lease_event::Event;
 use pando_proto::mds::{Acquire, DirectoryLease, Grant, Recall};
 use pando_proto::{ClientId, Ino};
@@ -94,6 +94,13 @@ impl Leases {
             self.table.insert(client, dir, lease.exclusive);
         }
         decision
+    }
+
+    /// Notes a change of locks with this access. More sessions take turns in such a directory (R67).
+    pub fn note_locks(&mut self, access: &Access, now: Duration) {
+        for dir in &access.changed {
+            self.table.note_lock(*dir, now);
+        }
     }
 
     /// Tells holders that another session waits for the end of their turn.

@@ -83,7 +83,7 @@ fn r67_turns_get_shorter_with_more_writers_and_end_with_too_many() {
     for client in 2..=5 {
         assert!(matches!(table.request(ClientId(client), DIR, true, NOW), Wait(..)));
     }
-    assert_eq!(table.contended[&DIR].turn_time(), TURN_TIME / 2);
+    assert_eq!(table.contended[&DIR].turn_time(NOW), TURN_TIME / 2);
     assert_eq!(table.request(ClientId(6), DIR, true, NOW), Denied);
     assert_eq!(table.request(B, DIR, true, NOW + TURN_TIME), Denied);
 }

@@ -58,3 +58,40 @@ fn s26_locks_of_a_killed_client_end_with_its_session() {
         assert!(world.c.map().session_has_ended(holder.cache.client().id()));
     });
 }
+
+/// Runs transactions as SQLite does: it polls for the lock, and syncs under it. Returns the longest wait for the lock.
+async fn transact_until(mount: &Mount, end: Instant) -> Duration {
+    let unlock = FileLock { owner: 1, end: u64::MAX, ..FileLock::default() };
+    let mut longest = Duration::ZERO;
+    while Instant::now() < end {
+        let began = Instant::now();
+        while try_lock(mount, X, false).await.is_some() {
+            sleep(Duration::from_millis(100)).await;
+        }
+        longest = longest.max(began.elapsed());
+        for call in [Put("/s/d/journal", "old"), Sync, Unlink("/s/d/journal")] {
+            ok(mount, call).await;
+        }
+        mount.with_inode(X, async |file| file.lock(unlock, false).await).await.unwrap();
+    }
+    longest
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r67_each_of_five_mounts_that_poll_for_a_lock_gets_it_soon() {
+    scenario_with(Duration::from_millis(1), async |World { cluster, .. }| {
+        let mounts = futures_util::future::join_all((0..5).map(|_| mount(cluster, "others"))).await;
+        let run = async |seconds: u32| {
+            let end = Instant::now() + seconds * SECOND;
+            futures_util::future::join_all(mounts.iter().map(|mount| transact_until(mount, end))).await
+        };
+        // The rank learns that the directory has locks.
+        run(2).await;
+        let waits = run(4).await;
+        assert!(waits.iter().all(|wait| *wait < 2 * SECOND), "{waits:?}");
+        for mount in mounts {
+            mount.unmount().await.unwrap();
+        }
+    });
+}

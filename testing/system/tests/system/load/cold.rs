@@ -66,7 +66,7 @@ fn r93_an_unpacked_file_costs_few_entries_and_no_round_trip_of_its_own() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r69_random_reads_fetch_little_ahead_and_a_walk_after_them_needs_few_requests() {
-    let Some(figures) = Figures::of("--rows random --random-files 30000 --delay 0") else { return };
+    let Some(figures) = Figures::of("--rows random --random-files 100000 --delay 0") else { return };
     figures.check("random reads", "bodies a read", 2.0);
     figures.check("find after them", "lease requests a directory", 2.0);
 }
