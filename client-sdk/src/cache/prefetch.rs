@@ -129,10 +129,12 @@ pub(super) struct DirectoryUse {
     pub is_guessed: bool,
     /// A call has used the lease.
     pub is_used: bool,
-    /// A call has looked at the names.
-    pub is_entered: bool,
-    /// A call has read the body of a file.
-    pub is_read: bool,
+    /// The directory counts as entered until this time, because a call has looked at its names.
+    pub entered_until: Duration,
+    /// The directory counts as read until this time, because a call has read the body of a file.
+    pub read_until: Duration,
+    /// The cache guesses the names again only from this time on. A copy that has evicted them has no room for more.
+    pub guessed_until: Duration,
     /// The number of bodies that calls have missed.
     pub body_misses: u32,
 }

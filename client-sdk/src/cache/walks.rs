@@ -14,7 +14,7 @@ const MAX_CREDIT_BYTES: usize = 16 << 20;
 /// Number of directories whose visits the cache remembers.
 const MAX_VISITS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 /// A visit shows a walk for this time.
-const VISIT_TIME: Duration = Duration::from_secs(10);
+pub(super) const VISIT_TIME: Duration = Duration::from_secs(10);
 /// Number of guessed bodies whose first read still earns credit.
 const MAX_UNREAD_BODIES: NonZeroUsize = NonZeroUsize::new(8192).unwrap();
 const MAX_STEPS: usize = 4096;

@@ -14,6 +14,7 @@ use crate::cache::effects::Effect;
 use crate::cache::extents::overlap;
 use crate::cache::leases::Lease;
 use crate::cache::types::{ContentVersion, Coverage, Need};
+use crate::cache::walks::VISIT_TIME;
 use crate::{Error, Result};
 
 /// Largest number of different files that are open. Each may need two handles, and a rank allows 65,536.
@@ -189,7 +190,7 @@ impl CacheState {
         if !body.is_empty() {
             self.walks.note_read_body(ino, body.len());
             if let Some(usage) = self.leases.usage_mut(Ino(lease.grant.dir)) {
-                usage.is_read = true;
+                usage.read_until = lease.used_at + VISIT_TIME;
             }
         }
         let size = self.buffers.size_of(ino).unwrap_or(inode.size);

@@ -14,7 +14,7 @@ use pando_proto::{Ino, SubtreeId};
 
 use super::CacheState;
 use crate::cache::stream::OpenAcquire;
-use crate::cache::walks::{Goal, Step, cost_of_body};
+use crate::cache::walks::{Goal, Step, VISIT_TIME, cost_of_body};
 
 /// Guesses of one stream without an answer. A rank refuses more than 128 open requests.
 const MAX_OPEN_GUESSES: usize = 64;
@@ -63,13 +63,15 @@ enum Taken {
 impl CacheState {
     /// Notes that a call has looked at the names of a directory.
     pub(super) fn note_entered(&mut self, dir: Ino, op: &Op) {
+        // The call has just used the lease.
+        let Some(now) = self.leases.get(dir).map(|lease| lease.used_at) else { return };
         match op {
-            Op::Readdir(_) => self.walks.note_listing(dir, self.clock.boottime()),
+            Op::Readdir(_) => self.walks.note_listing(dir, now),
             Op::Stat(request) if request.target.as_ref().is_some_and(|target| !target.path.is_empty()) => {}
             _ => return,
         }
-        let Some(usage) = self.leases.usage_mut(dir).filter(|usage| !usage.is_entered) else { return };
-        usage.is_entered = true;
+        let Some(usage) = self.leases.usage_mut(dir).filter(|usage| usage.entered_until <= now) else { return };
+        usage.entered_until = now + VISIT_TIME;
         let entries = self.entries_of(dir).min(PAGE_ENTRIES) as usize;
         self.walks.names.count_hit(DIRECTORY_COST + entries * ENTRY_COST);
     }
@@ -134,7 +136,7 @@ impl CacheState {
             return;
         }
         // A program that has listed the parent and entered no child, such as `ls -l`, needs nothing below them.
-        let is_entered = |child: Ino| self.leases.get(child).is_some_and(|lease| lease.usage.is_entered);
+        let is_entered = |child: Ino| self.leases.get(child).is_some_and(|lease| now < lease.usage.entered_until);
         let descends = is_descent || missed == base || !visit.is_listed || before.last_missed.is_some_and(is_entered);
         let goal = if descends { Goal::Names } else { Goal::Inode };
         // A large directory is listed in the order of its names.
@@ -194,7 +196,7 @@ impl CacheState {
         let dir = Ino(inode.parent);
         let now = self.now();
         let Some(usage) = self.leases.usage_mut(dir) else { return Vec::new() };
-        usage.is_read = true;
+        usage.read_until = now + VISIT_TIME;
         usage.body_misses = usage.body_misses.saturating_add(1);
         if u64::from(usage.body_misses) == POPULAR_MISSES.max(self.entries_of(dir) / POPULAR_DIVISOR) {
             self.walks.bodies.add(self.cost_of_missing_bodies(dir, ino).min(POPULAR_BYTES));
@@ -288,9 +290,12 @@ impl CacheState {
         }
 
         let inode = self.copy.peek_inode(dir).filter(|_| lease.is_some());
-        let lacks_names = |entries: u64| entries <= PAGE_ENTRIES && !self.copy.has_all_names(dir);
+        // The copy may have evicted inodes, and kept their names.
+        let lacks_inodes = || self.copy.missing_inodes(dir, &[], MAX_SEARCHED_NAMES).next().is_some();
+        let lacks_names = |entries: u64| entries <= PAGE_ENTRIES && (!self.copy.has_all_names(dir) || lacks_inodes());
         let needs_names = step.goal >= Goal::Names && inode.is_none_or(|inode| lacks_names(inode.entries));
-        if !step.has_asked && (inode.is_none() || needs_names) {
+        let has_asked = step.has_asked || lease.is_some_and(|lease| now < lease.usage.guessed_until);
+        if !has_asked && (inode.is_none() || needs_names) {
             // The step goes on when a request has its answer: an open one, or this guess.
             let later = Step { has_asked: true, ..step };
             if !stream.continue_after_answer(later) && self.walks.names.available() > 0 {
@@ -327,11 +332,12 @@ impl CacheState {
 
     /// Returns the steps for the children of a directory that the program has not reached yet.
     fn steps_below(&self, step: Step, after: &[u8]) -> Vec<Step> {
+        let now = self.now();
         let is_ahead = |dir: &Ino| match (self.leases.get(*dir), step.goal) {
             (None, _) | (_, Goal::Changes) => true,
             (Some(_), Goal::Inode) => false,
-            (Some(lease), Goal::Names) => !lease.usage.is_entered,
-            (Some(lease), Goal::OwnBodies | Goal::Bodies) => !lease.usage.is_read,
+            (Some(lease), Goal::Names) => lease.usage.entered_until <= now,
+            (Some(lease), Goal::OwnBodies | Goal::Bodies) => lease.usage.read_until <= now,
         };
         let children = self.copy.child_dirs(step.dir, after, MAX_SEARCHED_NAMES).filter(is_ahead);
         children.map(|dir| Step { dir, has_asked: false, ..step }).collect()
@@ -364,11 +370,14 @@ impl CacheState {
 
     /// Goes on after the answer to a request. `names` counts the names that it has brought.
     pub(super) fn continue_guesses(&mut self, subtree: SubtreeId, answered: &OpenAcquire, names: usize) {
-        if answered.request.is_guess {
+        let now = self.now();
+        if answered.request.is_guess && answered.request.wanted() == WantedRecords::Names {
             self.walks.names.spend(names * ENTRY_COST);
+            if let Some(usage) = self.leases.usage_mut(Ino(answered.request.ino)) {
+                usage.guessed_until = now + VISIT_TIME;
+            }
         }
         self.walks.push_urgent(Vec::from_iter(answered.later));
-        let now = self.now();
         // Each answer could start further guesses. Whole rounds need fewer frames, and show the speed of the network.
         if let Some(stream) = self.streams.get_mut(&subtree).filter(|stream| stream.open_guesses() == 0) {
             stream.pace.end_round(now);
