@@ -74,6 +74,10 @@ pub trait Mons {
     fn list_osds(&self) -> Io<Vec<Osd>> {
         Box::pin(async { Ok(Vec::new()) })
     }
+    /// Waits until this rank has each map that the mons have committed before the call.
+    fn await_newest_map(&self) -> Io<()> {
+        Box::pin(async { Ok(()) })
+    }
     /// Evicts sessions.
     fn evict(&self, clients: Vec<ClientId>) -> Io<()>;
     /// Makes the OSDs refuse the present tokens of a session, if the subtree still has this epoch (R54). Returns the
@@ -213,6 +217,15 @@ impl Mons for RankMons {
     fn list_osds(&self) -> Io<Vec<Osd>> {
         let client = self.client.clone();
         Box::pin(async move { client.admin().list_osds().await })
+    }
+
+    fn await_newest_map(&self) -> Io<()> {
+        let client = self.client.clone();
+        let map = self.map.clone();
+        Box::pin(async move {
+            let newest = client.get_map(Epoch(0)).await?;
+            map.wait_for(newest.epoch, MAP_TIMEOUT).await.map(drop)
+        })
     }
 
     fn evict(&self, clients: Vec<ClientId>) -> Io<()> {

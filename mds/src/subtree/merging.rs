@@ -49,6 +49,10 @@ async fn merge(
     child: SubtreeId,
 ) -> Result<(), Error> {
     let retry_now = |message: &str| Error::new(Reason::Unavailable, message).retry_after(RETRY_IMMEDIATELY);
+    // R14: the right may have been withdrawn a moment ago.
+    if maps.current().check_not_fixed(child).is_err() {
+        mons.await_newest_map().await?;
+    }
     let map = maps.current();
     let Some(subtree) = map.subtrees.get(&child) else {
         return Err(retry_now("the subtree in this directory was merged"));

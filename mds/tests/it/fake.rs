@@ -423,10 +423,13 @@ pub struct FakeMons {
     pub on_merge: Rc<RefCell<Option<Merging>>>,
     /// Answers requests for a new epoch of a subtree.
     pub on_renew: Rc<RefCell<Option<Renewing>>>,
+    /// A change of the map that the rank gets only when it asks for the newest map.
+    pub late_change: Rc<RefCell<Option<MapChange>>>,
     /// The map of the running rank.
     pub map: Rc<RefCell<Option<watch::Sender<Arc<ClusterMap>>>>>,
 }
 
+type MapChange = fn(&mut ClusterMap);
 type FinishReport = (SubtreeId, Epoch, Vec<TransactionId>);
 type Splitting = Box<dyn FnMut(SplitSubtreeRequest) -> Result<(SubtreeId, Epoch), Error>>;
 type Renewing = Box<dyn FnMut(SubtreeId, Epoch) -> Result<Epoch, Error>>;
@@ -455,6 +458,13 @@ impl Mons for FakeMons {
 
     fn usage(&self) -> Io<(u64, u64)> {
         Box::pin(async { Ok((1 << 30, 1 << 40)) })
+    }
+
+    fn await_newest_map(&self) -> Io<()> {
+        if let Some(late_change) = self.late_change.take() {
+            crate::harness::change(self.map.borrow().as_ref().unwrap(), late_change);
+        }
+        Box::pin(async { Ok(()) })
     }
 
     fn evict(&self, clients: Vec<ClientId>) -> Io<()> {
@@ -583,6 +593,10 @@ impl Peers for FakePeers {
 
     fn await_map(&self, _: String, _: Epoch) -> Io<()> {
         unexpected_call()
+    }
+
+    fn entries(&self, _: String, _: Ino) -> Io<u64> {
+        Box::pin(async { Ok(1) })
     }
 
     fn prepare(&self, _: String, request: PrepareRequest) -> Io<PrepareResponse> {

@@ -389,6 +389,10 @@ pub fn unlink(path: &str) -> Op {
     Op::Unlink(mds::UnlinkRequest { caller: root(), target: at(path) })
 }
 
+pub fn rmdir(path: &str) -> Op {
+    Op::Rmdir(mds::RmdirRequest { caller: root(), target: at(path) })
+}
+
 pub fn open(path: &str, handle: u64, flags: &[mds::OpenFlag]) -> Op {
     let flags = flags.iter().map(|flag| *flag as u32).sum();
     let (caller, target) = (root(), at(path));

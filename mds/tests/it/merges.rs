@@ -2,14 +2,17 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_cluster_map::{ClusterMap, Lineage, Subtree};
 use pando_mds_core::records::{FORMAT, Key};
+use pando_proto::access::Role;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
 use pando_proto::mds::{self, MergeRequest, PurgeRecord};
+use pando_proto::rights::{Right, User};
 use pando_proto::{Epoch, Errno, Error, Ino, Rank, Reason, SubtreeId};
 use pando_test_support::wait::{wait_until_async, within};
 
@@ -98,6 +101,36 @@ async fn request_merge(rank: &TestRank) -> Result<u64, Error> {
     let mut service = SubtreeServiceClient::new(rank.channel().await);
     let merged = service.merge(MergeRequest { subtree: CHILD.0 }).await;
     merged.map(|merged| merged.into_inner().map_epoch).map_err(|status| Error::from_tonic(&status))
+}
+
+#[test]
+fn r14_a_right_that_was_just_withdrawn_stops_no_merge_and_no_removal() {
+    run(async {
+        let world = World::default();
+        let rank = TestRank::start(&world, 1, CACHE).await;
+        let mut client = rank.connect(1).await;
+        two_subtrees(&rank, &mut client).await;
+        let grant = |map: &mut ClusterMap| {
+            let user = User { rights: [(CHILD, Right::Read)].into(), ..User::without_rights(Role::Client) };
+            Arc::make_mut(&mut map.access).users.insert("ci".into(), user.into());
+        };
+        let withdraw_late = || world.mons.late_change.replace(Some(|map| Arc::make_mut(&mut map.access).users.clear()));
+        rank.change_map(grant);
+        assert_eq!(client.call(rmdir("dir")).await.unwrap_err().errno, Errno::EBUSY);
+        withdraw_late();
+        assert_eq!(client.call(rmdir("dir")).await.unwrap_err().errno, Errno::ENOTEMPTY);
+
+        rank.change_map(grant);
+        assert_eq!(request_merge(&rank).await.unwrap_err().errno, Errno::EBUSY);
+        let map = rank.map.clone();
+        let on_merge = move |_| {
+            change(&map, merge);
+            Ok(map.borrow().epoch)
+        };
+        *world.mons.on_merge.borrow_mut() = Some(Box::new(on_merge));
+        withdraw_late();
+        request_merge(&rank).await.unwrap();
+    });
 }
 
 #[test]

@@ -93,6 +93,9 @@ impl Mons for DuplicatedMons {
     fn usage(&self) -> Io<(u64, u64)> {
         self.inner.usage()
     }
+    fn await_newest_map(&self) -> Io<()> {
+        self.inner.await_newest_map()
+    }
     fn evict(&self, clients: Vec<ClientId>) -> Io<()> {
         self.again.send(OTHERS_ONE_IN, || self.inner.evict(clients.clone()))
     }

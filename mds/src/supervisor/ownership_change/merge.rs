@@ -28,19 +28,27 @@ pub(crate) async fn merge(change: OwnershipChange, reply: CommandReply) -> Chang
     ChangeResult::default()
 }
 
+/// Returns the parent of a subtree, or the reason why the map does not allow their merge.
+fn parent_to_merge_into(map: &ClusterMap, id: SubtreeId) -> Result<SubtreeId, Error> {
+    let subtree = map.subtrees.get(&id).ok_or_else(not_served)?;
+    let is_root = || Error::new(Reason::InvalidRequest, "the root subtree has no parent to merge into");
+    let parent = subtree.parent.ok_or_else(is_root)?;
+    map.check_not_fixed(id)?;
+    if let Some((child, _)) = map.subtrees.iter().find(|(_, other)| other.parent == Some(id)) {
+        return Err(Error::new(Reason::InUse, format!("{id} has subtrees below it ({child}): merge them first")));
+    }
+    Ok(parent)
+}
+
 impl OwnershipChange {
     /// Merges the subtree into its parent subtree. The parent is then opened with the caches of both.
     async fn merge(&self) -> Result<(SubtreeId, Epoch), Error> {
-        let map = self.context.deps.map.current();
-        let refused = |message: String| Error::new(Reason::InvalidRequest, message);
-        let subtree = map.subtrees.get(&self.own.subtree).ok_or_else(not_served)?;
-        let parent =
-            subtree.parent.ok_or_else(|| refused("the root subtree has no parent to merge into".to_owned()))?;
-        map.check_not_fixed(self.own.subtree)?;
-        if let Some((child, _)) = map.subtrees.iter().find(|(_, other)| other.parent == Some(self.own.subtree)) {
-            let message = format!("{} has subtrees below it ({child}): merge them first", self.own.subtree);
-            return Err(Error::new(Reason::InUse, message));
+        // R14: the obstacle may have been removed a moment ago.
+        if parent_to_merge_into(&self.context.deps.map.current(), self.own.subtree).is_err() {
+            self.context.deps.backends.mons.await_newest_map().await?;
         }
+        let map = self.context.deps.map.current();
+        let parent = parent_to_merge_into(&map, self.own.subtree)?;
         let Some(parent_handle) = self.context.registry.served(parent) else {
             let message =
                 format!("the parent {parent} is not served by {}: move one of both", self.context.registry.rank);
