@@ -52,6 +52,10 @@ impl Contention {
     }
 
     pub fn note_lock(&mut self, now: Duration) {
+        // Sessions that start together can be too many for turns before their first lock has reached the rank.
+        if now >= self.locking_until {
+            self.no_lease_until = self.no_lease_until.min(now + SHORT_BACKOFF);
+        }
         self.locking_until = now + LOCKING_TIME;
     }
 
@@ -68,7 +72,8 @@ impl Contention {
                 *until = now + (*until - since).min(LONG_BACKOFF);
             }
         }
-        if is_for_change {
+        // Without turns, the sessions would poll for the locks, and one of them may be unlucky for the whole time.
+        if is_for_change && now >= self.locking_until {
             let backoff = (now.saturating_sub(since) * RECALL_SHARE).min(LONG_BACKOFF);
             self.no_lease_until = self.no_lease_until.max(now + backoff);
         }

@@ -124,3 +124,29 @@ fn r67_a_reader_that_comes_at_the_end_of_a_wanted_turn_gets_none() {
     table.grant(C, DIR, false, end);
     assert_eq!(table.request(B, DIR, true, end), Recall(vec![conflict(A, false), conflict(C, false)]));
 }
+
+#[test]
+fn r67_the_first_lock_shortens_the_pause_after_too_many_writers() {
+    let mut table = with_turn_of_a(true);
+    let answers = Vec::from_iter((2..8).map(|client| table.request(ClientId(client), DIR, true, NOW)));
+    assert_eq!(answers.last(), Some(&Denied));
+    table.remove(A, DIR);
+    assert_eq!(table.request(B, DIR, true, NOW + SHORT_BACKOFF), Denied);
+    table.note_lock(DIR, NOW);
+    assert_eq!(table.request(B, DIR, true, NOW + SHORT_BACKOFF), Recall(vec![]));
+}
+
+#[test]
+fn r67_a_slow_recall_interrupts_the_turns_of_locking_writers_only_briefly() {
+    for (has_locks, expected) in [(true, Recall(vec![])), (false, Denied)] {
+        let mut table = with_turn_of_a(true);
+        table.conflicts(A, &change(), NOW);
+        if has_locks {
+            table.note_lock(DIR, NOW);
+        }
+        table.remove(A, DIR);
+        let end = NOW + TURN_TIME;
+        table.delay_backoff(DIR, NOW, end);
+        assert_eq!(table.request(B, DIR, true, end + SHORT_BACKOFF), expected);
+    }
+}
