@@ -27,6 +27,9 @@ const IMAGES: u64 = 200;
 const LABELLED_IMAGES: u64 = 50;
 /// One file in so many of a dataset is read at random.
 const RANDOM_READ_DIVISOR: u64 = 100;
+/// The bodies of so many files need about four times the memory that a mount with these options has for them.
+const SCAN_FILES: u64 = 30_000;
+const SCAN_OPTIONS: &str = "cache_bytes=32M";
 const SUBDIRECTORIES: u64 = 2000;
 const TEMPORARY_WRITES: u64 = 1000;
 const WRITE_BYTES: usize = 4096;
@@ -51,6 +54,8 @@ pub enum Row {
     Random,
     /// Two passes over a dataset that fits the page cache.
     SecondPass,
+    /// `tar c` of a dataset that exceeds the cache of the mount.
+    Scan,
     /// The listing of 2,000 directories.
     Subdirectories,
     /// 1,000 writes to a file with a name, and to one without, without delay.
@@ -105,6 +110,7 @@ pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
             Row::Import => experiment.import(),
             Row::Random => experiment.random(),
             Row::SecondPass => experiment.second_pass(),
+            Row::Scan => experiment.scan(),
             Row::Subdirectories => experiment.subdirectories(),
             Row::Temporary => experiment.temporary(),
             Row::Sqlite => experiment.sqlite(),
@@ -231,6 +237,18 @@ impl Experiment<'_> {
             self.figures.add(name, cost.traffic.marks as f64 / dataset.files as f64, "bodies a read");
             self.figures.add(name, cost.traffic.reply_bytes as f64 / MIB, "MiB");
         }
+        self.lab.unmount(mount)
+    }
+
+    fn scan(&mut self) -> anyhow::Result<()> {
+        const NAME: &str = "tar c beyond the cache";
+        let dataset = Dataset { name: "scan", files: SCAN_FILES };
+        dataset.create(&self.lab.mons)?;
+        let mount = self.lab.mount_with("m", SCAN_OPTIONS)?;
+        let script = format!("tar c m/{} | wc -c >/dev/null", dataset.top().display());
+        let cost = self.lab.measure(self.options.delay, || self.lab.run(&script))?;
+        self.add(NAME, &cost);
+        self.figures.add(NAME, cost.traffic.marks as f64 / dataset.files as f64, "bodies a read");
         self.lab.unmount(mount)
     }
 

@@ -99,6 +99,8 @@ pub(super) struct Leases {
     denials: BTreeMap<(Ino, bool), Duration>,
     /// The number of times that leases have stopped covering answers.
     invalidations: u64,
+    /// The last time at which a change was the first one under a guessed exclusive lease.
+    guess_confirmed_at: Duration,
 }
 
 /// Lowers a count, and removes it at 0.
@@ -205,7 +207,17 @@ impl Leases {
     pub fn touch_for_change(&mut self, dir: Ino) {
         if let Some(lease) = self.by_dir.get_mut(&dir) {
             lease.changed_at = lease.used_at;
+            if lease.used_at < std::mem::take(&mut lease.usage.awaits_removal_until) {
+                self.guess_confirmed_at = lease.used_at;
+            }
         }
+    }
+
+    /// Returns the time since which an exclusive lease is idle. A guessed one is not idle while a program still reaches
+    /// other such leases, because it will probably reach this one too (R92).
+    pub fn idle_since(&self, lease: &Lease) -> Duration {
+        let is_ahead = self.guess_confirmed_at < lease.usage.awaits_removal_until;
+        if is_ahead { lease.changed_at.max(self.guess_confirmed_at) } else { lease.changed_at }
     }
 
     /// Notes an entry of the log that needs a lease.

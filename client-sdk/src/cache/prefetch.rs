@@ -34,6 +34,10 @@ impl Credit {
         Self { limit, balance: 0, trial: 0, boost: 0, refills_at: Duration::ZERO }
     }
 
+    pub fn limit(&self) -> usize {
+        self.limit
+    }
+
     pub fn available(&self) -> usize {
         self.balance.max(0).cast_unsigned()
     }
@@ -49,16 +53,19 @@ impl Credit {
             self.boost = self.limit * 2;
             self.refills_at = now + REFILL_TIME;
         }
-        let taken = bytes.min(self.limit).saturating_sub(self.available()).min(self.trial);
-        self.trial -= taken;
-        self.add(taken);
+        self.trial -= self.raise_to(bytes, self.trial);
     }
 
     /// Raises the credit to so many bytes, as far as the boost lasts.
     pub fn advance(&mut self, bytes: usize) {
-        let taken = bytes.min(self.limit).saturating_sub(self.available()).min(self.boost);
-        self.boost -= taken;
+        self.boost -= self.raise_to(bytes, self.boost);
+    }
+
+    /// Raises the credit to so many bytes, but by no more than `reserve`. Returns the increase.
+    fn raise_to(&mut self, bytes: usize, reserve: usize) -> usize {
+        let taken = bytes.min(self.limit).saturating_sub(self.available()).min(reserve);
         self.add(taken);
+        taken
     }
 
     /// Counts bytes that a call has used.
@@ -135,6 +142,8 @@ pub(super) struct DirectoryUse {
     pub read_until: Duration,
     /// The cache guesses the names again only from this time on. A copy that has evicted them has no room for more.
     pub guessed_until: Duration,
+    /// A guess has asked for the exclusive lease, and no change has followed. No second one is made before this time.
+    pub awaits_removal_until: Duration,
     /// The number of bodies that calls have missed.
     pub body_misses: u32,
 }

@@ -113,7 +113,7 @@ impl CacheState {
             options,
             copy: LeasedCopy::new(client, options.bytes / 2),
             leases: Leases::default(),
-            walks: Walks::new(usize::try_from(options.bytes / 8).unwrap_or(usize::MAX)),
+            walks: Walks::new(usize::try_from(options.bytes / 16).unwrap_or(usize::MAX)),
             buffers: WriteBuffers::default(),
             losses: Losses::new(),
             tokens: Tokens::new(),

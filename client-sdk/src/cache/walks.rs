@@ -17,6 +17,8 @@ const MAX_VISITS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 pub(super) const VISIT_TIME: Duration = Duration::from_secs(10);
 /// Number of guessed bodies whose first read still earns credit.
 const MAX_UNREAD_BODIES: NonZeroUsize = NonZeroUsize::new(8192).unwrap();
+/// A guess counts as wrong if its body is still unread after this time.
+const UNREAD_TIME: Duration = Duration::from_secs(30);
 const MAX_STEPS: usize = 4096;
 /// A smaller body counts with this size, because the rank has more work with the file than with its bytes.
 const MIN_BODY_COST: usize = 4096;
@@ -71,7 +73,10 @@ pub(super) struct Walks {
     pub steps: VecDeque<Step>,
     /// The directories that were used last, each with the time.
     visits: LruCache<Ino, (Visit, Duration)>,
-    unread_bodies: LruCache<Ino, ()>,
+    /// The guessed bodies that no call has read, each with its cost and the time of the guess.
+    unread_bodies: LruCache<Ino, (usize, Duration)>,
+    /// The cost of `unread_bodies`.
+    unread_cost: usize,
     /// The directory of the last body that a call has missed, and the number of such misses in a row.
     body_misses: (Ino, u32),
     /// The directory that needed an exclusive lease for a removal last, and the listed directories above it.
@@ -88,6 +93,7 @@ impl Walks {
             steps: VecDeque::new(),
             visits: LruCache::new(MAX_VISITS),
             unread_bodies: LruCache::new(MAX_UNREAD_BODIES),
+            unread_cost: 0,
             body_misses: (Ino(0), 0),
             last_removal: Vec::new(),
         }
@@ -118,16 +124,36 @@ impl Walks {
         self.body_misses.1
     }
 
-    pub fn note_guessed_body(&mut self, ino: Ino, size: usize) {
-        self.bodies.spend(cost_of_body(size));
-        self.unread_bodies.put(ino, ());
+    pub fn note_guessed_body(&mut self, ino: Ino, size: usize, now: Duration) {
+        let cost = cost_of_body(size);
+        self.bodies.spend(cost);
+        self.unread_cost += cost;
+        if let Some((_, (replaced, _))) = self.unread_bodies.push(ino, (cost, now)) {
+            self.unread_cost -= replaced;
+        }
     }
 
     /// Counts a read of a body. Only the first read of a guessed body earns credit.
-    pub fn note_read_body(&mut self, ino: Ino, size: usize) {
-        if self.unread_bodies.pop(&ino).is_some() {
-            self.bodies.count_hit(cost_of_body(size));
+    pub fn note_read_body(&mut self, ino: Ino) {
+        if let Some((cost, _)) = self.unread_bodies.pop(&ino) {
+            self.unread_cost -= cost;
+            self.bodies.count_hit(cost);
         }
+    }
+
+    /// Returns true if a body was guessed a short time ago, and no call has read it.
+    pub fn is_unread(&self, ino: Ino) -> bool {
+        self.unread_bodies.contains(&ino)
+    }
+
+    /// Returns true if the cache may guess bodies in directories that the program has not reached. The program chooses
+    /// the order of these directories. So in a large tree, the copy would evict most such bodies before their use.
+    pub fn has_room_ahead(&mut self, now: Duration) -> bool {
+        while let Some((_, &(cost, _))) = self.unread_bodies.peek_lru().filter(|(_, it)| now >= it.1 + UNREAD_TIME) {
+            self.unread_bodies.pop_lru();
+            self.unread_cost -= cost;
+        }
+        self.unread_cost < self.bodies.limit()
     }
 
     /// Puts steps before all others. The least urgent ones are dropped if there are too many.

@@ -106,11 +106,16 @@ impl Lab {
 
     /// Mounts the cluster on a new directory. The mount has the directory `/d` in its caches, and nothing else.
     pub fn mount(&self, name: &str) -> anyhow::Result<FarMount> {
+        self.mount_with(name, "defaults")
+    }
+
+    /// Starts such a mount with further options.
+    pub fn mount_with(&self, name: &str, options: &str) -> anyhow::Result<FarMount> {
         let dir = self.path().join(name);
         let point = MountPoint::new(&dir, || Ok(()))?;
         let mut command = self.network.command(&self.pando);
         // A mount that spins would count its polls as requests.
-        self.prepare(&mut command).args(["mount", "--options", "nospin", "/"]).arg(&dir);
+        self.prepare(&mut command).args(["mount", "--options", &format!("nospin,{options}"), "/"]).arg(&dir);
         let program = Program::start(command.stderr(open_log(self.path(), "mounts")?))?;
         let is_mounted = || dir.join("d").is_dir();
         wait_for("a mount", || is_mounted() || program.has_ended())?;

@@ -74,6 +74,7 @@ impl CacheState {
         }
         // An exclusive lease becomes a shared one if its last change was at this time or earlier.
         let mut changed = now.saturating_sub(exclusive_idle_time);
+        let keeps_guesses = exclusive_idle_time == EXCLUSIVE_IDLE_TIME && !self.has_too_many_exclusive();
         if self.has_too_many_exclusive() {
             let exclusive = self.leases.iter().filter(|(_, lease)| lease.grant.exclusive);
             changed = oldest_quarter(exclusive.map(|(_, lease)| lease.changed_at).collect());
@@ -85,7 +86,8 @@ impl CacheState {
             let is_wrong_guess =
                 lease.usage.is_guessed && !lease.usage.is_used && now >= lease.used_at + UNUSED_GUESS_TIME;
             let keeps_shared = lease.used_at > used && !is_wrong_guess;
-            let is_idle = !keeps_shared || lease.grant.exclusive && lease.changed_at <= changed;
+            let idle_since = if keeps_guesses { self.leases.idle_since(lease) } else { lease.changed_at };
+            let is_idle = !keeps_shared || lease.grant.exclusive && idle_since <= changed;
             // R61: the recall could not end, and the changes would be lost.
             let is_needed = lease.grant.exclusive && self.buffers.waits_for_space_in(lease.subtree);
             if is_idle && !is_needed && !self.leases.is_recalled(dir) {

@@ -49,6 +49,8 @@ const POPULAR_MISSES: u64 = 6;
 const POPULAR_DIVISOR: u64 = 25;
 /// Credit for the further bodies of a popular directory, once for each lease.
 const POPULAR_BYTES: usize = 2 << 20;
+/// An exclusive lease that was guessed in vain is not guessed again for this time.
+const REMOVAL_GUESS_PAUSE: Duration = Duration::from_secs(300);
 /// A program that opens such a directory probably examines the whole tree beside it.
 const REPOSITORY_NAMES: [&[u8]; 4] = [b".git", b".hg", b".jj", b".svn"];
 
@@ -234,18 +236,22 @@ impl CacheState {
     fn take_bodies(&mut self, subtree: SubtreeId, dir: Ino, after: Ino, max_bytes: usize) -> (Vec<u64>, usize) {
         let mut files = Vec::new();
         let mut bytes = 0;
+        let now = self.now();
         let Some(stream) = self.streams.get(&subtree) else { return (files, bytes) };
         // A rank sends only the bodies of one shard together.
         let mut shard = Some(after.shard()).filter(|_| after != dir);
+        let is_ahead = !self.is_being_read(dir);
         for (ino, size) in self.copy.missing_bodies(dir, after) {
-            if stream.awaits_body(ino) || *shard.get_or_insert(ino.shard()) != ino.shard() {
+            // The copy has evicted this body before its use, and would do so again.
+            let is_too_early = is_ahead && self.walks.is_unread(ino);
+            if is_too_early || stream.awaits_body(ino) || *shard.get_or_insert(ino.shard()) != ino.shard() {
                 continue;
             }
             let is_affordable = cost_of_body(size) <= self.walks.bodies.available();
             if files.len() == MAX_MORE_FILES || bytes + size > max_bytes || !is_affordable {
                 break;
             }
-            self.walks.note_guessed_body(ino, size);
+            self.walks.note_guessed_body(ino, size, now);
             files.push(ino.0);
             bytes += size;
         }
@@ -278,7 +284,7 @@ impl CacheState {
             || self.leases.suspended(dir).is_some()
             || self.leases.is_denied(dir, step.goal == Goal::Changes, now);
         let has_credit = match step.goal {
-            Goal::OwnBodies | Goal::Bodies => self.walks.bodies.available() >= cost_of_body(0),
+            Goal::OwnBodies | Goal::Bodies => self.may_guess_bodies(dir),
             Goal::Inode | Goal::Names => self.walks.names.available() > 0,
             Goal::Changes => self.leases.exclusive_count(subtree) < MAX_EXCLUSIVE_LEASES / 8,
         };
@@ -314,10 +320,12 @@ impl CacheState {
             return Taken::Done(0);
         };
         let upgrade = Acquire { ino: dir.0, exclusive: true, ..Acquire::default() };
+        let may_upgrade = lease.is_some_and(|lease| !lease.grant.exclusive && lease.usage.awaits_removal_until <= now);
         match step.goal {
-            Goal::Changes
-                if lease.is_some_and(|lease| !lease.grant.exclusive) && !stream.is_acquiring(&upgrade, now) =>
-            {
+            Goal::Changes if may_upgrade && !stream.is_acquiring(&upgrade, now) => {
+                if let Some(usage) = self.leases.usage_mut(dir) {
+                    usage.awaits_removal_until = now + REMOVAL_GUESS_PAUSE;
+                }
                 self.guess(subtree, upgrade, None, 0);
             }
             Goal::OwnBodies | Goal::Bodies if !self.guess_bodies(subtree, dir, max_open) => return Taken::RoundIsFull,
@@ -343,10 +351,20 @@ impl CacheState {
         children.map(|dir| Step { dir, has_asked: false, ..step }).collect()
     }
 
+    /// Returns true if the credit allows a further guess of bodies in a directory.
+    fn may_guess_bodies(&mut self, dir: Ino) -> bool {
+        let now = self.now();
+        self.walks.bodies.available() >= cost_of_body(0) && (self.is_being_read(dir) || self.walks.has_room_ahead(now))
+    }
+
+    fn is_being_read(&self, dir: Ino) -> bool {
+        self.leases.get(dir).is_some_and(|lease| self.now() < lease.usage.read_until)
+    }
+
     /// Asks for the missing bodies of a directory, as far as the credit lasts. Returns false if the round is full.
     fn guess_bodies(&mut self, subtree: SubtreeId, dir: Ino, max_open: usize) -> bool {
         let mut after = dir;
-        loop {
+        while self.may_guess_bodies(dir) {
             let has_room =
                 self.streams.get(&subtree).is_some_and(|it| it.open_guesses() < max_open && it.pace.room() > 0);
             if !has_room {
@@ -358,6 +376,7 @@ impl CacheState {
             self.guess(subtree, request, None, bytes);
             after = Ino(last);
         }
+        true
     }
 
     /// Sends a guess whose answer has about so many bytes. The cache takes the step `later` after the answer.

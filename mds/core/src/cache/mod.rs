@@ -200,6 +200,11 @@ impl Cache {
         self.wasted_steps = 0;
     }
 
+    /// Sets the memory that a full cache leaves to bodies that were used once, until the next change of the budget.
+    pub fn limit_new_bodies(&mut self, bytes: usize) {
+        self.bodies.limit_new(bytes);
+    }
+
     fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence

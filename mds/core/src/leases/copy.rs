@@ -26,6 +26,9 @@ use crate::{Config, Namespace, data, inode};
 const MAX_SEARCHED: usize = 4 * MAX_MORE_FILES;
 /// Directories in which scans are noticed at the same time.
 const MAX_SCANS: NonZeroUsize = NonZeroUsize::new(16).unwrap();
+/// Bodies that were used once at most may take one part in so many of a full copy. Guessed bodies wait there for their
+/// use, behind as many that were just read (R69).
+const NEW_BODIES_SHARE: u64 = 4;
 /// Steps of eviction after each change of the copy. A grant brings fewer records.
 const EVICTION_STEPS: usize = 4096;
 
@@ -57,7 +60,8 @@ pub struct LeasedCopy {
 impl LeasedCopy {
     /// Creates an empty copy whose records may take so many bytes.
     pub fn new(client: ClientId, budget_bytes: u64) -> Self {
-        let namespace = Namespace::new(Config { budget_bytes, ..Config::default() });
+        let mut namespace = Namespace::new(Config { budget_bytes, ..Config::default() });
+        namespace.cache.limit_new_bodies(usize::try_from(budget_bytes / NEW_BODIES_SHARE).unwrap_or(usize::MAX));
         Self {
             client,
             namespace,

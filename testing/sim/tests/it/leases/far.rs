@@ -45,17 +45,49 @@ fn r92_a_guess_leaves_the_exclusive_lease_of_another_mount_alone() {
     });
 }
 
+/// Removes the files of some leaves, as `rm -r` does, and lets the guesses get their answers.
+async fn empty_leaves(mount: &Mount, numbers: std::ops::Range<usize>) {
+    for number in numbers {
+        for dir in [T, "/s/t/tree", &format!("{T}/tree/{number}"), &leaf(number)] {
+            ok(mount, List(dir)).await;
+        }
+        ok(mount, Unlink(&format!("{}/file", leaf(number)))).await;
+    }
+    sleep(TICK * 20).await;
+}
+
+#[test]
+fn r92_a_slow_removal_keeps_its_guessed_leases() {
+    scenario(async |world @ World { a, .. }| {
+        begin_walk(world, a, async {}).await;
+        empty_leaves(a, 0..2).await;
+        for number in 2..LEAVES {
+            sleep(Duration::from_secs(3)).await;
+            local(a, Unlink(&format!("{}/file", leaf(number))));
+        }
+    });
+}
+
+#[test]
+fn r92_an_exclusive_lease_is_guessed_in_vain_only_once() {
+    scenario(async |world @ World { a, .. }| {
+        begin_walk(world, a, async {}).await;
+        empty_leaves(a, 0..2).await;
+        sleep(Duration::from_secs(8)).await;
+        empty_leaves(a, 2..4).await;
+        let last = format!("{}/file", leaf(5));
+        let mut removal = std::pin::pin!(ok(a, Unlink(&last)));
+        assert!(removal.as_mut().now_or_never().is_none(), "the lease was guessed again");
+        removal.await;
+    });
+}
+
 #[test]
 fn r92_removals_guess_exclusive_leases_only_where_nobody_reads() {
     scenario(async |world @ World { a, b, .. }| {
         let read = format!("{}/file", leaf(4));
         begin_walk(world, a, cache_path(b, &read)).await;
-        for number in 0..2 {
-            ok(a, List(&format!("{T}/tree/{number}"))).await;
-            ok(a, List(&leaf(number))).await;
-            ok(a, Unlink(&format!("{}/file", leaf(number)))).await;
-        }
-        sleep(TICK * 20).await;
+        empty_leaves(a, 0..2).await;
         local(a, Unlink(&format!("{}/file", leaf(3))));
         assert_eq!(local(b, Stat(&read)), "1 3");
         ok(a, Unlink(&read)).await;
