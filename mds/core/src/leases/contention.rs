@@ -53,7 +53,7 @@ impl Contention {
 
     pub fn note_lock(&mut self, now: Duration) {
         // Sessions that start together can be too many for turns before their first lock has reached the rank.
-        if now >= self.locking_until {
+        if now >= self.locking_until && self.has_writers(now) {
             self.no_lease_until = self.no_lease_until.min(now + SHORT_BACKOFF);
         }
         self.locking_until = now + LOCKING_TIME;
@@ -73,7 +73,8 @@ impl Contention {
             }
         }
         // Without turns, the sessions would poll for the locks, and one of them may be unlucky for the whole time.
-        if is_for_change && now >= self.locking_until {
+        let has_locking_turns = now < self.locking_until && self.has_writers(now);
+        if is_for_change && !has_locking_turns {
             let backoff = (now.saturating_sub(since) * RECALL_SHARE).min(LONG_BACKOFF);
             self.no_lease_until = self.no_lease_until.max(now + backoff);
         }
@@ -82,6 +83,11 @@ impl Contention {
     /// Returns true if the conflicts limit no lease any more.
     pub fn is_over(&self, now: Duration) -> bool {
         now >= self.no_lease_until.max(self.no_exclusive_until).max(self.reserved.1).max(self.locking_until)
-            && self.writers.iter().all(|(_, asked)| now >= *asked + WRITER_TIME)
+            && !self.has_writers(now)
+    }
+
+    /// Returns true if a session has lately waited for its turn.
+    fn has_writers(&self, now: Duration) -> bool {
+        self.writers.iter().any(|(_, asked)| now < *asked + WRITER_TIME)
     }
 }

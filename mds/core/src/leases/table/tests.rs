@@ -138,8 +138,12 @@ fn r67_the_first_lock_shortens_the_pause_after_too_many_writers() {
 
 #[test]
 fn r67_a_slow_recall_interrupts_the_turns_of_locking_writers_only_briefly() {
-    for (has_locks, expected) in [(true, Recall(vec![])), (false, Denied)] {
+    for (has_locks, has_turns, expected) in [(true, true, Recall(vec![])), (false, true, Denied), (true, false, Denied)]
+    {
         let mut table = with_turn_of_a(true);
+        if has_turns {
+            table.request(B, DIR, true, NOW);
+        }
         table.conflicts(A, &change(), NOW);
         if has_locks {
             table.note_lock(DIR, NOW);
