@@ -197,12 +197,18 @@ impl CachedFile {
     ///
     /// Errors: ESTALE if the file was removed after its lease had ended by time (R33).
     pub async fn uncached(&self) -> Result<&File> {
-        self.cache.lock().note_uncached(self.ino);
-        if let Some(scratch) = self.cache.scratch_file(self.ino) {
-            Box::pin(scratch.bypass()).await?;
-        }
+        self.begin_bypass().await?;
         let open = async || Ok(self.inode().open_at_rank(None, &reopen_options(self.is_writable)).await?.0);
         Box::pin(self.remote.get_or_try_init(open)).await.map(|file| &**file)
+    }
+
+    /// Prepares for calls through a handle, which the cache does not see.
+    async fn begin_bypass(&self) -> Result<()> {
+        self.cache.lock().note_uncached(self.ino);
+        match self.cache.scratch_file(self.ino) {
+            Some(scratch) => Box::pin(scratch.bypass()).await,
+            None => Ok(()),
+        }
     }
 
     /// Returns the whole content of an inline file, if the cache has it. Sends no request.
@@ -328,17 +334,18 @@ impl CachedFile {
 
     /// Returns the handle for the writes under the present lock.
     async fn writer(&self) -> Result<Arc<File>> {
+        self.begin_bypass().await?;
         if let Some(writer) = self.writer.lock().clone() {
             return Ok(writer);
         }
-        self.cache.lock().note_uncached(self.ino);
         let (opened, _) = self.inode().open_with_handle().await?;
         Ok(Arc::clone(self.writer.lock().get_or_insert(opened.into())))
     }
 
     /// Does the same as [`Inode::lock`]. Sessions that write a file under locks take turns better with this call (R67).
     pub async fn lock(&self, lock: FileLock, is_test: bool) -> Result<Option<FileLock>> {
-        self.uses_locks.store(true, Ordering::Relaxed);
+        // A cache without write-back takes no turns, so it keeps one handle for all writes.
+        self.uses_locks.store(self.cache.lock().writes_back(), Ordering::Relaxed);
         let ends_all = lock.kind() == LockKind::Unspecified && lock.start == 0 && lock.end >= i64::MAX as u64;
         if ends_all {
             self.writer.lock().take();

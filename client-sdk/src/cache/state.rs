@@ -163,6 +163,10 @@ impl CacheState {
         self.leases.dirs_where(|_| true)
     }
 
+    pub fn writes_back(&self) -> bool {
+        self.options.writes_back
+    }
+
     /// Frees the records and leases of a session that has ended. Open files may keep the state for a long time.
     pub fn clear(&mut self) {
         self.copy = LeasedCopy::new(self.client, 0);
