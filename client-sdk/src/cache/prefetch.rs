@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pando_mds_core::leases::MAX_MORE_BODY_BYTES;
+use pando_proto::Ino;
 
 /// Each byte that a call uses earns credit for so many further ones.
 const HIT_FACTOR: usize = 2;
@@ -120,11 +121,15 @@ impl Pace {
 
     /// Notes that all guesses have their answers. The next round may be as large as fits into its time at this rate.
     pub fn end_round(&mut self, now: Duration) {
-        let Some(Round { began, received_bytes: bytes, .. }) = self.round.take() else { return };
+        let Some(Round { began, expected_bytes, received_bytes: bytes }) = self.round.take() else { return };
         let time = now.saturating_sub(began).max(Duration::from_micros(1));
         let in_time = (bytes as f64 * ROUND_TIME.div_duration_f64(time)) as usize;
         // A small round that has ended in time does not show a limit of the network.
-        let least = if time <= ROUND_TIME { self.limit } else { MIN_ROUND_BYTES };
+        let mut least = if time <= ROUND_TIME { self.limit } else { MIN_ROUND_BYTES };
+        // The answers of a full round may be far smaller than expected. Their rate then shows only the latency.
+        if expected_bytes >= self.limit && time <= ROUND_TIME / 2 {
+            least = MAX_ROUND_BYTES.min(2 * least);
+        }
         self.limit = in_time.clamp(least, MAX_ROUND_BYTES);
     }
 }
@@ -144,6 +149,8 @@ pub(super) struct DirectoryUse {
     pub guessed_until: Duration,
     /// A guess has asked for the exclusive lease, and no change has followed. No second one is made before this time.
     pub awaits_removal_until: Duration,
+    /// The file whose body a call has missed last.
+    pub last_missed_body: Option<Ino>,
     /// The number of bodies that calls have missed.
     pub body_misses: u32,
 }
@@ -173,6 +180,17 @@ mod tests {
         assert_eq!(credit.available(), 2000);
         credit.count_hit(LIMIT);
         assert_eq!(credit.available(), LIMIT);
+    }
+
+    #[test]
+    fn r92_rounds_with_small_answers_grow_again_after_a_slow_one() {
+        let mut pace = Pace::default();
+        for millis in [500, 50, 50, 50, 50] {
+            pace.count_request(pace.room(), Duration::ZERO);
+            pace.count_answer(1000);
+            pace.end_round(Duration::from_millis(millis));
+        }
+        assert_eq!(pace.room(), MAX_ROUND_BYTES);
     }
 
     #[test]

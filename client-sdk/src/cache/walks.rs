@@ -58,6 +58,8 @@ pub(super) struct Step {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Visit {
     pub is_listed: bool,
+    /// The time of the last listing, or else of the first miss.
+    pub began: Duration,
     /// The child directory that a call has missed last.
     pub last_missed: Option<Ino>,
     /// Calls have missed at least two child directories.
@@ -102,11 +104,11 @@ impl Walks {
     /// Returns the recent use of a directory.
     pub fn visit_of(&self, dir: Ino, now: Duration) -> Visit {
         let recent = self.visits.peek(&dir).filter(|(_, time)| now < *time + VISIT_TIME);
-        recent.map(|(visit, _)| *visit).unwrap_or_default()
+        recent.map_or(Visit { began: now, ..Visit::default() }, |(visit, _)| *visit)
     }
 
     pub fn note_listing(&mut self, dir: Ino, now: Duration) {
-        self.visits.put(dir, (Visit { is_listed: true, ..self.visit_of(dir, now) }, now));
+        self.visits.put(dir, (Visit { is_listed: true, began: now, ..self.visit_of(dir, now) }, now));
     }
 
     /// Notes that a call has missed records of a child directory. Returns the use of `dir` before that.
@@ -118,7 +120,9 @@ impl Walks {
     }
 
     /// Notes that a call has missed a body. Returns the number of such misses in a row in its directory.
-    pub fn note_missed_body(&mut self, dir: Ino) -> u32 {
+    pub fn note_missed_body(&mut self, dir: Ino, ino: Ino) -> u32 {
+        // A guess that the copy has evicted before its use earns nothing.
+        self.take_unread(ino);
         let earlier = if self.body_misses.0 == dir { self.body_misses.1 } else { 0 };
         self.body_misses = (dir, earlier.saturating_add(1));
         self.body_misses.1
@@ -135,10 +139,16 @@ impl Walks {
 
     /// Counts a read of a body. Only the first read of a guessed body earns credit.
     pub fn note_read_body(&mut self, ino: Ino) {
-        if let Some((cost, _)) = self.unread_bodies.pop(&ino) {
-            self.unread_cost -= cost;
+        if let Some(cost) = self.take_unread(ino) {
             self.bodies.count_hit(cost);
         }
+    }
+
+    /// Forgets that a body was guessed. Returns its cost, if it was unread.
+    fn take_unread(&mut self, ino: Ino) -> Option<usize> {
+        let (cost, _) = self.unread_bodies.pop(&ino)?;
+        self.unread_cost -= cost;
+        Some(cost)
     }
 
     /// Returns true if a body was guessed a short time ago, and no call has read it.
@@ -149,9 +159,10 @@ impl Walks {
     /// Returns true if the cache may guess bodies in directories that the program has not reached. The program chooses
     /// the order of these directories. So in a large tree, the copy would evict most such bodies before their use.
     pub fn has_room_ahead(&mut self, now: Duration) -> bool {
-        while let Some((_, &(cost, _))) = self.unread_bodies.peek_lru().filter(|(_, it)| now >= it.1 + UNREAD_TIME) {
-            self.unread_bodies.pop_lru();
-            self.unread_cost -= cost;
+        while let Some((&ino, &(_, guessed_at))) = self.unread_bodies.peek_lru()
+            && now >= guessed_at + UNREAD_TIME
+        {
+            self.take_unread(ino);
         }
         self.unread_cost < self.bodies.limit()
     }
@@ -162,5 +173,35 @@ impl Walks {
             self.steps.push_front(step);
         }
         self.steps.truncate(MAX_STEPS);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: usize = 1 << 20;
+
+    #[test]
+    fn r69_unread_bodies_leave_no_room_until_they_are_read_missed_or_old() {
+        let mut walks = Walks::new(LIMIT);
+        let guess = |walks: &mut Walks, ino| walks.note_guessed_body(Ino(ino), LIMIT / 2, Duration::ZERO);
+        for ino in [1, 1, 2] {
+            assert!(walks.has_room_ahead(Duration::ZERO));
+            guess(&mut walks, ino);
+        }
+        assert!(!walks.has_room_ahead(Duration::ZERO));
+
+        walks.bodies.add(LIMIT);
+        walks.note_missed_body(Ino(9), Ino(1));
+        walks.note_read_body(Ino(1));
+        assert_eq!(walks.bodies.available(), 0, "an evicted guess is no hit");
+        walks.note_read_body(Ino(2));
+        assert_eq!(walks.bodies.available(), LIMIT);
+        assert!(walks.has_room_ahead(Duration::ZERO));
+
+        [3, 4].into_iter().for_each(|ino| guess(&mut walks, ino));
+        assert!(!walks.has_room_ahead(UNREAD_TIME / 2));
+        assert!(walks.has_room_ahead(UNREAD_TIME));
     }
 }

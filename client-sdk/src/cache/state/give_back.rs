@@ -83,10 +83,12 @@ impl CacheState {
         let mut leased = BTreeSet::new();
         for (dir, lease) in self.leases.iter() {
             leased.insert(lease.subtree);
-            let is_wrong_guess =
-                lease.usage.is_guessed && !lease.usage.is_used && now >= lease.used_at + UNUSED_GUESS_TIME;
+            let is_ahead = keeps_guesses && lease.grant.exclusive;
+            let idle_since = if is_ahead { self.leases.idle_since(lease) } else { lease.changed_at };
+            let is_wrong_guess = lease.usage.is_guessed
+                && !lease.usage.is_used
+                && now >= lease.used_at.max(idle_since) + UNUSED_GUESS_TIME;
             let keeps_shared = lease.used_at > used && !is_wrong_guess;
-            let idle_since = if keeps_guesses { self.leases.idle_since(lease) } else { lease.changed_at };
             let is_idle = !keeps_shared || lease.grant.exclusive && idle_since <= changed;
             // R61: the recall could not end, and the changes would be lost.
             let is_needed = lease.grant.exclusive && self.buffers.waits_for_space_in(lease.subtree);

@@ -180,6 +180,8 @@ impl CacheState {
         let ino = Ino(request.ino);
         let is_listed = self.walks.visit_of(base, self.now()).is_listed;
         match request.wanted() {
+            // The call has waited too long for a guess. Further ones would make a slow network slower.
+            WantedRecords::Body if self.streams.get(&subtree).is_some_and(|it| it.awaits_body(ino)) => Vec::new(),
             WantedRecords::Body => self.plan_after_missed_body(subtree, ino),
             WantedRecords::Unspecified if ino == base => Vec::new(),
             // The program goes through the listing, in an order that the cache does not know.
@@ -199,11 +201,12 @@ impl CacheState {
         let now = self.now();
         let Some(usage) = self.leases.usage_mut(dir) else { return Vec::new() };
         usage.read_until = now + VISIT_TIME;
+        usage.last_missed_body = Some(ino);
         usage.body_misses = usage.body_misses.saturating_add(1);
         if u64::from(usage.body_misses) == POPULAR_MISSES.max(self.entries_of(dir) / POPULAR_DIVISOR) {
             self.walks.bodies.add(self.cost_of_missing_bodies(dir, ino).min(POPULAR_BYTES));
         }
-        let in_a_row = self.walks.note_missed_body(dir);
+        let in_a_row = self.walks.note_missed_body(dir, ino);
         let trial = match in_a_row {
             ..2 if self.entries_of(dir) <= TINY_ENTRIES => self.cost_of_missing_bodies(dir, ino).min(FIRST_TRIAL_BYTES),
             ..2 => 0,
@@ -341,11 +344,13 @@ impl CacheState {
     /// Returns the steps for the children of a directory that the program has not reached yet.
     fn steps_below(&self, step: Step, after: &[u8]) -> Vec<Step> {
         let now = self.now();
+        // A long walk has left the children that it has used since it came to this directory.
+        let unused_until = now.min(self.walks.visit_of(step.dir, now).began + VISIT_TIME);
         let is_ahead = |dir: &Ino| match (self.leases.get(*dir), step.goal) {
             (None, _) | (_, Goal::Changes) => true,
             (Some(_), Goal::Inode) => false,
-            (Some(lease), Goal::Names) => lease.usage.entered_until <= now,
-            (Some(lease), Goal::OwnBodies | Goal::Bodies) => lease.usage.read_until <= now,
+            (Some(lease), Goal::Names) => lease.usage.entered_until <= unused_until,
+            (Some(lease), Goal::OwnBodies | Goal::Bodies) => lease.usage.read_until <= unused_until,
         };
         let children = self.copy.child_dirs(step.dir, after, MAX_SEARCHED_NAMES).filter(is_ahead);
         children.map(|dir| Step { dir, has_asked: false, ..step }).collect()
@@ -363,7 +368,8 @@ impl CacheState {
 
     /// Asks for the missing bodies of a directory, as far as the credit lasts. Returns false if the round is full.
     fn guess_bodies(&mut self, subtree: SubtreeId, dir: Ino, max_open: usize) -> bool {
-        let mut after = dir;
+        // The program has probably read the files before its last miss.
+        let mut after = self.leases.get(dir).and_then(|lease| lease.usage.last_missed_body).unwrap_or(dir);
         while self.may_guess_bodies(dir) {
             let has_room =
                 self.streams.get(&subtree).is_some_and(|it| it.open_guesses() < max_open && it.pace.room() > 0);

@@ -3,7 +3,7 @@
 //! All records share the budget. If the cache exceeds it, it evicts in this order:
 //! 1. names of a directory that alone uses more than an eighth of the budget, or more than half if all its names are
 //!    known; names in use stay (clock algorithm);
-//! 2. bodies that were read once, down to a sixteenth of the budget;
+//! 2. bodies that were read once, down to a sixteenth of the budget, or a quarter in a client's copy;
 //! 3. a body or an inode, as [`Balance`](super::balance::Balance) says, but no inodes while all of them use less than an
 //!    eighth of the budget; of each kind, records that were used once come first ([`Records`](super::records::Records)).
 

@@ -201,8 +201,8 @@ impl Cache {
     }
 
     /// Sets the memory that a full cache leaves to bodies that were used once, until the next change of the budget.
-    pub fn limit_new_bodies(&mut self, bytes: usize) {
-        self.bodies.limit_new(bytes);
+    pub fn reserve_new_bodies(&mut self, bytes: usize) {
+        self.bodies.reserve_new(bytes);
     }
 
     fn next_sequence(&mut self) -> u64 {

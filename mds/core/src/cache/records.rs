@@ -47,6 +47,8 @@ pub(super) struct Records<T> {
     added: u64,
     /// Larger records stay in the list `new`, which never keeps more than this. In bytes.
     max_new: usize,
+    /// The list `new` may keep so many bytes also if that is more than its share.
+    reserved_new: usize,
     /// Records that were evicted.
     pub ghosts: Ghosts,
 }
@@ -90,12 +92,25 @@ impl<T: Measured> List<T> {
 
 impl<T: Measured> Records<T> {
     pub fn new() -> Self {
-        Self { new: List::new(), reused: List::new(), added: 0, max_new: usize::MAX, ghosts: Ghosts::default() }
+        Self {
+            new: List::new(),
+            reused: List::new(),
+            added: 0,
+            max_new: usize::MAX,
+            reserved_new: 0,
+            ghosts: Ghosts::default(),
+        }
     }
 
     /// Sets the largest size of the list `new` during eviction, in bytes.
     pub fn limit_new(&mut self, bytes: usize) {
         self.max_new = bytes;
+    }
+
+    /// Lets the list `new` keep exactly so many bytes while the list `reused` is evicted.
+    pub fn reserve_new(&mut self, bytes: usize) {
+        self.max_new = bytes;
+        self.reserved_new = bytes;
     }
 
     pub fn len(&self) -> usize {
@@ -189,7 +204,7 @@ impl<T: Measured> Records<T> {
 
     /// Returns the oldest record of each list, and the length of the list. The list to evict first comes first.
     pub fn victims(&self) -> [(Option<Ino>, usize); 2] {
-        let kept = self.max_new.min(self.size().total() / NEW_SHARE);
+        let kept = self.max_new.min(self.reserved_new.max(self.size().total() / NEW_SHARE));
         let lists = if self.new.size.total() > kept { [&self.new, &self.reused] } else { [&self.reused, &self.new] };
         lists.map(|list| (list.oldest(), list.entries.len()))
     }

@@ -61,7 +61,7 @@ impl LeasedCopy {
     /// Creates an empty copy whose records may take so many bytes.
     pub fn new(client: ClientId, budget_bytes: u64) -> Self {
         let mut namespace = Namespace::new(Config { budget_bytes, ..Config::default() });
-        namespace.cache.limit_new_bodies(usize::try_from(budget_bytes / NEW_BODIES_SHARE).unwrap_or(usize::MAX));
+        namespace.cache.reserve_new_bodies(usize::try_from(budget_bytes / NEW_BODIES_SHARE).unwrap_or(usize::MAX));
         Self {
             client,
             namespace,

@@ -6,7 +6,7 @@ use pando_client::{AttributeChanges, Inode, SetTime};
 
 use super::*;
 
-const LEAVES: usize = 6;
+const LEAVES: usize = 12;
 
 fn leaf(number: usize) -> String {
     format!("{T}/tree/{number}/leaf")
@@ -62,7 +62,7 @@ fn r92_a_slow_removal_keeps_its_guessed_leases() {
         begin_walk(world, a, async {}).await;
         empty_leaves(a, 0..2).await;
         for number in 2..LEAVES {
-            sleep(Duration::from_secs(3)).await;
+            sleep(Duration::from_secs(4)).await;
             local(a, Unlink(&format!("{}/file", leaf(number))));
         }
     });

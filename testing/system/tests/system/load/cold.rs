@@ -75,5 +75,5 @@ fn r69_random_reads_fetch_little_ahead_and_a_walk_after_them_needs_few_requests(
 #[ignore = "slow: .ci/run runs it"]
 fn r69_a_walk_beyond_the_cache_fetches_few_bodies_twice() {
     let Some(figures) = Figures::of("--rows scan --delay 0") else { return };
-    figures.check("tar c beyond the cache", "bodies a read", 1.4);
+    figures.check("tar c beyond the cache", "bodies a read", 1.3);
 }
