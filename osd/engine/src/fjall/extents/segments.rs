@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, IoSlice};
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use lru::LruCache;
 use pando_rpc::directory::{create_durably, sync as sync_directory};
 use parking_lot::{Mutex, MutexGuard};
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::{Errno, pwritev};
 
 use super::readers::Readers;
@@ -284,6 +284,12 @@ fn write_run(file: &File, run: &[(u64, Bytes)]) -> io::Result<()> {
         };
         IoSlice::advance_slices(&mut rest, written);
         offset += written as u64;
+    }
+    if run.len() == MAX_PAGES_PER_WRITE {
+        // This advice starts the write-back, so the disk works while the next run is copied. Linux drops only clean
+        // pages, and hardly any is clean so soon. The sync that follows reports each failure.
+        let start = offset_of(run[0].0);
+        let _ = fadvise(file, start, NonZeroU64::new(offset - start), Advice::DontNeed);
     }
     Ok(())
 }
