@@ -23,7 +23,7 @@ const MAX_MEMORY_KIB: usize = 64 << 10;
 /// Files up to this size are copied at once. Larger files are copied in chunks of this size.
 pub const CHUNK_BYTES: u64 = 4 << 20;
 /// Largest number of chunks of a file that are under way.
-pub const MAX_PARALLEL_CHUNKS: usize = 4;
+pub const MAX_PARALLEL_CHUNKS: usize = 8;
 
 /// The content of a directory that is still to copy.
 pub struct Listing<E> {
