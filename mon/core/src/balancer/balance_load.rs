@@ -221,9 +221,11 @@ impl Plan<'_> {
         }
     }
 
-    /// Deals the busiest directories of a subtree to the ranks, and requests splits for those that leave.
+    /// Deals the busiest directories of a subtree to the ranks, and requests their splits.
     ///
     /// The owner takes part in the deal. If it only kept the rest, it would keep those that it has served too little.
+    /// Its directories are split off too: each split costs all clients of the subtree their caches. Later corrections
+    /// then need only a move, which concerns the clients of one directory.
     fn split_subtree(&mut self, rank: Rank, id: SubtreeId) {
         let Some(load) = self.loads.get(&rank).and_then(|load| load.subtrees.get(&id)) else { return };
         let all: f64 = load.hot.iter().map(|hot| hot.ops).sum();
@@ -234,22 +236,36 @@ impl Plan<'_> {
         let mean = hot.iter().map(|hot| hot.ops).sum::<f64>() / hot.len() as f64;
         let heavy = self.busy(rank) * MAX_UNSPLIT_SHARE.min(1.0 / self.targets().count() as f64);
         let mut undealt = self.weight(id) * mean * hot.len() as f64 / all;
+        let first_split = self.splits.len();
+        let mut staying = Vec::new();
         for hot in hot {
             let weight = self.weight(id) * (hot.ops + (mean - hot.ops) * UNEVEN_SERVICE) / all;
             let kept = self.busy(rank) - undealt;
             undealt -= weight;
             let to = self.least_busy().filter(|to| *to != rank && self.helps(rank, *to, weight));
             if to.is_some_and(|to| kept <= self.busy(to)) {
+                staying.push(hot.dir);
                 continue;
             }
             // A directory that is too busy to move becomes a subtree, so that the reports show its own directories.
             if !self.has_room_for_splits() || to.is_none() && self.weight(id) * hot.ops / all <= heavy {
+                staying.push(hot.dir);
                 continue;
             }
             if let Some(to) = to {
                 self.shift_load(rank, to, weight);
             }
             self.splits.push(Split { subtree: id, dir: hot.dir, to, cause: Cause::Load });
+        }
+        if self.splits.len() == first_split {
+            return;
+        }
+        // The last directory has the subtree to itself.
+        staying.pop();
+        for dir in staying {
+            if self.has_room_for_splits() {
+                self.splits.push(Split { subtree: id, dir, to: None, cause: Cause::Load });
+            }
         }
     }
 }

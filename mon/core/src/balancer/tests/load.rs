@@ -23,7 +23,8 @@ fn directories_are_split_off_once_and_move_in_the_next_round() {
     world.lags = true;
     world.plan();
     let splits = world.plan().splits;
-    assert_eq!(splits.len(), 10, "six stay");
+    assert_eq!(splits.len(), 15, "the last directory has the subtree to itself");
+    assert!(splits.iter().map(|split| split.to.is_some()).eq((0..15).map(|number| number < 10)), "ten leave first");
     world.demands.insert(Ino(1015), 900.0);
     assert_eq!(world.plan().splits, [], "the owner is still at the first ones");
     let first = world.split(ROOT_SUBTREE, splits[0].dir, true);
@@ -41,7 +42,7 @@ fn a_rank_keeps_no_more_than_its_part_of_directories_that_it_has_served_unevenly
     world.plan();
     let splits = world.plan().splits;
     let count = |rank| splits.iter().filter(|split| split.to == Some(Rank(rank))).count();
-    let mut counts = [16 - splits.len(), count(1), count(2)];
+    let mut counts = [16 - count(1) - count(2), count(1), count(2)];
     counts.sort_unstable();
     assert_eq!(counts, [5, 5, 6]);
 }
@@ -158,7 +159,7 @@ fn nothing_is_split_when_there_are_very_many_subtrees() {
     for number in 0..most_automatic_subtrees(&world.map) as u64 {
         world.map.subtrees.insert(SubtreeId(100 + number), Subtree { root: Ino(100_000 + number), ..one.clone() });
     }
-    for (subtrees, most) in [(world.map.subtrees.clone(), 0), (BTreeMap::from([(ROOT_SUBTREE, root)]), 10)] {
+    for (subtrees, most) in [(world.map.subtrees.clone(), 0), (BTreeMap::from([(ROOT_SUBTREE, root)]), 15)] {
         world.map.subtrees = subtrees;
         world.history = History::default();
         let mut splits = 0;
