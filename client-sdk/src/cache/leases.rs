@@ -61,9 +61,12 @@ pub(super) struct Turn {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Suspended {
     pub lease: Lease,
-    /// The number of the stream on which the recall has arrived, and the id of the recall.
-    pub recall: (u64, u64),
+    /// The number of the stream on which the recall has arrived, and the id of the recall. `None` if the rank notes no
+    /// changes, so that the cache has to compare the inodes (R95).
+    pub recall: Option<(u64, u64)>,
     pub since: Duration,
+    /// A rank has named the subtree of the directory since.
+    pub is_located: bool,
 }
 
 impl Lease {
@@ -129,15 +132,20 @@ impl Leases {
     }
 
     /// Ends a lease whose records stay in the copy. Returns false if there is no such lease.
-    pub fn suspend(&mut self, dir: Ino, recall: (u64, u64), now: Duration) -> bool {
+    pub fn suspend(&mut self, dir: Ino, recall: Option<(u64, u64)>, now: Duration) -> bool {
         let Some(lease) = self.by_dir.get(&dir).copied() else { return false };
         self.remove(dir);
-        self.suspended.insert(dir, Suspended { lease, recall, since: now });
+        self.suspended.insert(dir, Suspended { lease, recall, since: now, is_located: false });
         true
     }
 
     pub fn suspended(&self, dir: Ino) -> Option<&Suspended> {
         self.suspended.get(&dir)
+    }
+
+    /// Notes that a rank has named the subtree of a directory.
+    pub fn note_located(&mut self, dir: Ino) {
+        self.suspended.entry(dir).and_modify(|suspended| suspended.is_located = true);
     }
 
     pub fn take_suspended(&mut self, dir: Ino) -> Option<Suspended> {

@@ -9,12 +9,14 @@
 //! | `streams.rs` | streams begin and end; requests for leases; the events of the rank |
 //! | `guesses.rs` | requests for the leases and records that a program will probably need |
 //! | `recall.rs` | a recall, from its arrival to its answer |
+//! | `kept.rs` | the copy of a directory stays between two leases |
 //! | `give_back.rs`, `turns.rs` | the cache gives back leases that are idle, too many, or wanted by another session |
 
 mod commit;
 mod files;
 mod give_back;
 mod guesses;
+mod kept;
 mod operations;
 mod progress;
 mod recall;

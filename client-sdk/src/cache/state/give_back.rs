@@ -48,7 +48,7 @@ impl CacheState {
     pub(super) fn give_back_if_due(&mut self) {
         if self.must_give_back_leases() || self.now() >= self.next_give_back {
             self.next_give_back = self.now() + GIVE_BACK_INTERVAL;
-            self.give_back_with(EXCLUSIVE_IDLE_TIME);
+            self.give_back_with(EXCLUSIVE_IDLE_TIME, !self.has_too_many_exclusive());
         }
     }
 
@@ -59,11 +59,12 @@ impl CacheState {
         let is_idle = |dir: &Ino| self.leases.get(*dir).is_some_and(|lease| now >= lease.changed_at + READ_IDLE_TIME);
         if now >= self.downgraded_for_reader_at + READ_IDLE_TIME && dirs.iter().any(is_idle) {
             self.downgraded_for_reader_at = now;
-            self.give_back_with(READ_IDLE_TIME);
+            self.give_back_with(READ_IDLE_TIME, false);
         }
     }
 
-    fn give_back_with(&mut self, exclusive_idle_time: Duration) {
+    /// With `keeps_guesses`, the exclusive leases stay that a running removal will probably reach (R92).
+    fn give_back_with(&mut self, exclusive_idle_time: Duration, keeps_guesses: bool) {
         let now = self.now();
         // Kept copies answer no call, so they go first if memory is short.
         self.drop_kept_copies(self.has_too_many_leases());
@@ -74,7 +75,6 @@ impl CacheState {
         }
         // An exclusive lease becomes a shared one if its last change was at this time or earlier.
         let mut changed = now.saturating_sub(exclusive_idle_time);
-        let keeps_guesses = exclusive_idle_time == EXCLUSIVE_IDLE_TIME && !self.has_too_many_exclusive();
         if self.has_too_many_exclusive() {
             let exclusive = self.leases.iter().filter(|(_, lease)| lease.grant.exclusive);
             changed = oldest_quarter(exclusive.map(|(_, lease)| lease.changed_at).collect());

@@ -82,7 +82,7 @@ impl CacheState {
         self.copy.peek_inode(dir).map_or(0, |inode| inode.entries)
     }
 
-    fn parent_of(&self, dir: Ino) -> Option<Ino> {
+    pub(super) fn parent_of(&self, dir: Ino) -> Option<Ino> {
         self.copy.peek_inode(dir).map(|inode| Ino(inode.parent)).filter(|parent| *parent != dir)
     }
 
@@ -180,6 +180,7 @@ impl CacheState {
         let ino = Ino(request.ino);
         let is_listed = self.walks.visit_of(base, self.now()).is_listed;
         match request.wanted() {
+            _ if self.awaits_comparison(ino) => self.copy.kept_files(ino),
             // The call has waited too long for a guess. Further ones would make a slow network slower.
             WantedRecords::Body if self.streams.get(&subtree).is_some_and(|it| it.awaits_body(ino)) => Vec::new(),
             WantedRecords::Body => self.plan_after_missed_body(subtree, ino),
@@ -279,12 +280,13 @@ impl CacheState {
     fn take_step(&mut self, mut step: Step) -> Taken {
         let dir = step.dir;
         let lease = self.leases.get(dir).copied();
-        let subtree = lease.map(|lease| lease.subtree).or(self.hints.peek(&dir).copied()).unwrap_or(step.subtree);
+        let known = lease.map(|lease| lease.subtree).or_else(|| self.subtree_of_kept(dir));
+        let subtree = known.or(self.hints.peek(&dir).copied()).unwrap_or(step.subtree);
         step.subtree = subtree;
         let now = self.now();
         // Another session needs the directory, or has needed it a moment ago.
         let is_contended = self.leases.is_recalled(dir)
-            || self.leases.suspended(dir).is_some()
+            || self.leases.suspended(dir).is_some_and(|suspended| suspended.recall.is_some())
             || self.leases.is_denied(dir, step.goal == Goal::Changes, now);
         let has_credit = match step.goal {
             Goal::OwnBodies | Goal::Bodies => self.may_guess_bodies(dir),
@@ -386,8 +388,11 @@ impl CacheState {
     }
 
     /// Sends a guess whose answer has about so many bytes. The cache takes the step `later` after the answer.
-    fn guess(&mut self, subtree: SubtreeId, request: Acquire, later: Option<Step>, answer_bytes: usize) {
+    fn guess(&mut self, subtree: SubtreeId, mut request: Acquire, later: Option<Step>, answer_bytes: usize) {
         let now = self.now();
+        if self.awaits_comparison(Ino(request.ino)) {
+            request.more_files = self.copy.kept_files(Ino(request.ino));
+        }
         let Some(stream) = self.streams.get_mut(&subtree) else { return };
         stream.pace.count_request(answer_bytes, now);
         stream.acquire(Acquire { is_guess: true, ..request }, later, self.copy.begin_fetch(), now, &mut self.effects);

@@ -131,8 +131,10 @@ impl CacheState {
             if !recall.keeps_shared {
                 // Two recalls of one lease mean that it has ended by time in between, and the copy has missed changes.
                 // The second one to finish finds no lease, and drops the copy.
-                let may_keep = recall.keeps_copy && is_answered && !self.copy.has_pending_change(*dir);
-                if may_keep && self.leases.suspend(*dir, (running.stream, recall.id), now) {
+                let is_needed_again = recall.keeps_copy || recall.ends_all;
+                let may_keep = is_needed_again && is_answered && !self.copy.has_pending_change(*dir);
+                let journal = recall.keeps_copy.then_some((running.stream, recall.id));
+                if may_keep && self.leases.suspend(*dir, journal, now) {
                     self.copy.suspend(*dir);
                 } else {
                     self.leases.remove(*dir);

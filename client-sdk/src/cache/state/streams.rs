@@ -107,8 +107,9 @@ impl CacheState {
     }
 
     /// Asks for a lease and records, for a call about the inode `base`. Returns the subtree that will answer. The request
-    /// may become one for an exclusive lease.
+    /// may become one for an exclusive lease, or for a directory whose copy the cache has kept.
     pub fn request_lease(&mut self, base: Ino, request: &mut Acquire) -> Result<SubtreeId, AcquireError> {
+        self.compare_first(base, request);
         let ino = Ino(request.ino);
         let now = self.now();
         let dir = self.copy.covering_dir(ino).unwrap_or(ino);
@@ -120,7 +121,7 @@ impl CacheState {
             return Err(AcquireError::Denied);
         }
         // The subtree is a guess. If it is wrong, the answer names a better one.
-        let subtree = self.subtree_of(&[ino, dir, base]);
+        let subtree = self.subtree_of_kept(dir).unwrap_or_else(|| self.subtree_of(&[ino, dir, base]));
         let stream = self.streams.entry(subtree).or_insert_with(|| {
             self.effects.push(Effect::StartStream(subtree));
             Stream::new(subtree)
@@ -211,6 +212,7 @@ impl CacheState {
         // goes to the rank.
         if grant.elsewhere != 0 {
             self.hints.put(Ino(request.ino), SubtreeId(grant.elsewhere));
+            self.leases.note_located(Ino(request.ino));
             answered.later = None;
         } else if !self.install_grant(subtree, &request, grant) {
             answered.later = None;
@@ -243,7 +245,7 @@ impl CacheState {
                 lease.usage = before.usage;
                 lease.turn.locked_at = before.turn.locked_at;
             }
-            self.resume(&mut lease, records.missed.take());
+            self.resume(&mut lease, &mut records);
             self.leases.insert(lease);
             // R32: a rank that is about to freeze the subtree grants no exclusive lease, so it has given that up.
             if let Some(stream) = self.streams.get_mut(&subtree).filter(|_| grant.exclusive) {

@@ -1,23 +1,18 @@
-//! Directories that several sessions need: turns (R67), and copies that are kept between two leases (R68).
+//! Turns in directories that several sessions need (R67).
 
 use std::time::Duration;
 
 use pando_mds_core::api::BatchId;
-use pando_mds_core::leases::{KEPT_COPY_TIME, TURN_TIME};
+use pando_mds_core::leases::TURN_TIME;
+use pando_proto::mds::Recall;
 use pando_proto::mds::lease_request::Request;
-use pando_proto::mds::{MissedChanges, Recall};
 use pando_proto::{Ino, SubtreeId};
 
 use super::CacheState;
-use crate::cache::leases::{Lease, Suspended, TURN_IDLE_TIME};
+use crate::cache::leases::{Suspended, TURN_IDLE_TIME};
 
 /// A directory that was changed within this time is probably changed again.
 const WRITING_TIME: Duration = Duration::from_millis(500);
-/// A lease that has ended within this time is probably followed by another brief one.
-const BRIEF_LEASE_TIME: Duration = Duration::from_millis(500);
-/// The outer cache keeps nothing for this time after such a lease has returned. It would have to drop everything again
-/// after one turn, which takes longer than the answers that it saves.
-const UNCOVERED_TIME: Duration = TURN_TIME.saturating_add(Duration::from_millis(20));
 /// A lock that has changed within this time belongs to a transaction, which should end within the turn.
 const TRANSACTION_TIME: Duration = Duration::from_millis(500);
 /// A wanted turn that has lasted so long ends with the last lock of a file. Shorter ones would be mostly recalls.
@@ -30,36 +25,6 @@ impl CacheState {
         self.leases.suspended(dir).is_some_and(|Suspended { lease, .. }| {
             lease.grant.exclusive && lease.last_entry > BatchId(0) && self.now() < lease.changed_at + WRITING_TIME
         })
-    }
-
-    /// Brings the kept copy of a directory up to date for a new lease, or drops the copy.
-    pub(super) fn resume(&mut self, lease: &mut Lease, missed: Option<MissedChanges>) {
-        let dir = Ino(lease.grant.dir);
-        let Some(suspended) = self.leases.take_suspended(dir) else { return };
-        if suspended.since < suspended.lease.granted_at + BRIEF_LEASE_TIME {
-            lease.covers_from = lease.granted_at + UNCOVERED_TIME;
-        }
-        lease.usage = suspended.lease.usage;
-        lease.turn.locked_at = suspended.lease.turn.locked_at;
-        // Changes since any other recall do not continue this copy.
-        let stream = self.streams.get(&lease.subtree).map_or(0, |stream| stream.number);
-        let missed = missed.filter(|missed| suspended.recall == (stream, missed.recall));
-        if missed.is_none_or(|missed| self.copy.resume(dir, missed).is_err()) {
-            self.copy.forget(dir);
-        }
-    }
-
-    /// Drops the kept copies that no grant will continue, or all of them.
-    pub(super) fn drop_kept_copies(&mut self, drops_all: bool) {
-        let now = self.now();
-        let streams = &self.streams;
-        let dirs = self.leases.take_suspended_where(|suspended| {
-            let stream = streams.get(&suspended.lease.subtree).map(|stream| stream.number);
-            drops_all || stream != Some(suspended.recall.0) || now >= suspended.since + KEPT_COPY_TIME
-        });
-        for dir in dirs {
-            self.copy.forget(dir);
-        }
     }
 
     /// Notes that another session waits for the end of the turn of some leases.

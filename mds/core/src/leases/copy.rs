@@ -9,12 +9,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lru::LruCache;
 use pando_proto::mds::{
-    Acquire, Attr, FileKind, Grant, InodeRecord, LogEntry, MissedChanges, Placement, WantedRecords,
+    Acquire, Attr, FileKind, Grant, InodeRecord, LeasedInode, LogEntry, MissedChanges, Placement, WantedRecords,
 };
 use pando_proto::{ClientId, Error, Ino};
 
 use super::index::CoverIndex;
-use super::{Access, MAX_MORE_FILES, covering_dir};
+use super::{Access, MAX_MORE_FILES, MAX_MORE_INODES, covering_dir};
 use crate::api::{BatchId, Change, Context, Fetch, FetchToken, Fetched, Outcome};
 use crate::cache::Slot;
 use crate::cache::names::State as NameState;
@@ -363,11 +363,42 @@ impl LeasedCopy {
         }
     }
 
-    /// Keeps the records of a directory whose lease has ended, until [`resume`](Self::resume) or
-    /// [`forget`](Self::forget) (R68). All its changes must be durable.
+    /// Keeps the records of a directory whose lease has ended, until [`resume`](Self::resume),
+    /// [`resume_if_equal`](Self::resume_if_equal) or [`forget`](Self::forget) (R68). All its changes must be durable.
     pub fn suspend(&mut self, dir: Ino) {
         self.suspended.insert(dir);
         self.covered.keep(dir);
+    }
+
+    /// Returns the kept files of a directory that are worth a comparison. Those with a body come first (R95).
+    pub fn kept_files(&self, dir: Ino) -> Vec<u64> {
+        let files = || self.covered.all(dir).filter(move |ino| *ino != dir && self.covering_dir(*ino) == Some(dir));
+        let has_body = |ino: &Ino| self.namespace.cache.peek_body(*ino).is_some();
+        let by_worth = files().filter(has_body).chain(files().filter(|ino| !has_body(ino)));
+        by_worth.take(MAX_MORE_INODES).map(|ino| ino.0).collect()
+    }
+
+    /// Forgets the kept inodes of a directory, except those that are equal to one of the rank's `present` ones. Each
+    /// change of a name, a back link or a body changes the inode, so these stay with it (R95).
+    pub fn resume_if_equal(&mut self, dir: Ino, present: &[LeasedInode]) {
+        let is_equal = |leased: &&LeasedInode| {
+            let ino = Ino(leased.ino);
+            self.peek_inode(ino)
+                .is_some_and(|kept| inode::decode_inode(ino, &leased.record).is_ok_and(|it| it == *kept))
+        };
+        let equal: BTreeSet<Ino> = present.iter().filter(is_equal).map(|leased| Ino(leased.ino)).collect();
+        let outdated: Vec<Ino> = self.covered.all(dir).filter(|ino| !equal.contains(ino)).collect();
+        self.forget_outdated(dir, outdated);
+    }
+
+    /// Ends the suspension of a directory, without these inodes.
+    fn forget_outdated(&mut self, dir: Ino, outdated: impl IntoIterator<Item = Ino>) {
+        self.suspended.remove(&dir);
+        for ino in outdated {
+            self.covered.remove(dir, ino);
+            self.forget_inode(dir, ino);
+        }
+        self.covered.mark_used(dir, dir);
     }
 
     /// Brings the kept records of a directory up to date.
@@ -375,12 +406,7 @@ impl LeasedCopy {
     /// # Errors
     /// `Corrupt` or `NewerFormat` for a record that does not decode. The caller has to forget the directory then.
     pub fn resume(&mut self, dir: Ino, missed: MissedChanges) -> Result<(), Error> {
-        self.suspended.remove(&dir);
-        self.covered.mark_used(dir, dir);
-        for ino in missed.files.into_iter().map(Ino) {
-            self.covered.remove(dir, ino);
-            self.forget_inode(dir, ino);
-        }
+        self.forget_outdated(dir, missed.files.into_iter().map(Ino));
         if missed.inode.is_empty() {
             return Ok(());
         }

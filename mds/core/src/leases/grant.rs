@@ -5,7 +5,7 @@ use pando_proto::mds::{Acquire, DirectoryLease, FileKind, Grant, LeasedInode, Le
 use pando_proto::{Errno, Ino, MAX_NAME_BYTES, ShardId};
 use smallvec::SmallVec;
 
-use super::{MAX_MORE_BODY_BYTES, MAX_MORE_FILES, covering_dir};
+use super::{MAX_MORE_BODY_BYTES, MAX_MORE_FILES, MAX_MORE_INODES, covering_dir};
 use crate::Namespace;
 use crate::api::{Context, Fetch, Reads};
 use crate::data::check_writable;
@@ -70,10 +70,12 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
     // All missing records are fetched in one round.
     if matches!(wanted, Ok(()) | Err(Interrupt::Missing)) {
         // A shard that is away must not delay the files of another one.
-        let more = request.more_files.iter().take(MAX_MORE_FILES).map(|more| Ino(*more));
+        let more = request.more_files.iter().take(MAX_MORE_INODES).map(|more| Ino(*more));
         let more = more.filter(|more| more.shard() == ino.shard());
         match request.wanted() {
-            WantedRecords::Body => add_more_bodies(view, dir, Key::body_of(ino, &inode).shard(), more, &mut grant),
+            WantedRecords::Body => {
+                add_more_bodies(view, dir, Key::body_of(ino, &inode).shard(), more.take(MAX_MORE_FILES), &mut grant)
+            }
             _ => drop(add_inodes(view, dir, more, &mut grant)),
         }
     }

@@ -60,6 +60,11 @@ impl CoverIndex {
         used.into_iter().chain(kept)
     }
 
+    /// Returns all inodes of a directory.
+    pub fn all(&self, dir: Ino) -> impl Iterator<Item = Ino> {
+        self.by_dir.get(&dir).into_iter().flat_map(|inodes| inodes.kept.iter().chain(&inodes.used)).copied()
+    }
+
     /// Counts all inodes of a directory as those of an earlier lease.
     pub fn keep(&mut self, dir: Ino) {
         if let Some(Inodes { used, kept }) = self.by_dir.get_mut(&dir) {

@@ -37,7 +37,7 @@ pub const EXCLUSIVE_LEASE_TIME: Duration = Duration::from_secs(10);
 pub const MAX_EXCLUSIVE_LEASES: usize = 16 * 1024;
 /// Largest number of entries in a log that are not durable (R42).
 pub const MAX_LOG_ENTRIES: usize = 4096;
-/// Longest time for which a client keeps the copy of a directory without a lease (R68).
+/// Longest time for which a rank notes the changes that a client misses (R68).
 pub const KEPT_COPY_TIME: Duration = Duration::from_secs(10);
 /// Longest time for which other sessions wait before a new lease is recalled (R67).
 pub const TURN_TIME: Duration = Duration::from_millis(80);
@@ -45,6 +45,8 @@ pub const TURN_TIME: Duration = Duration::from_millis(80);
 pub const MAX_MORE_FILES: usize = 256;
 /// Largest size of their bodies together, in bytes.
 pub const MAX_MORE_BODY_BYTES: usize = 512 << 10;
+/// Largest number of further files in a request that wants no body. A client compares its kept copy with them (R95).
+pub const MAX_MORE_INODES: usize = 1024;
 /// Largest number of later changes in one entry of a log (R93).
 pub const MAX_LATER_CHANGES: usize = 8;
 /// Largest number of ranges of inode numbers that a log may leave out in one shard, for overtaken entries (R41).

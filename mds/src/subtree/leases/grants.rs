@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_mds_core::api::Reads;
-use pando_mds_core::leases::{Access, Conflict, LeaseRequest, MAX_EXCLUSIVE_LEASES, MAX_LOG_ENTRIES, MAX_MORE_FILES};
+use pando_mds_core::leases::{Access, Conflict, LeaseRequest, MAX_EXCLUSIVE_LEASES, MAX_LOG_ENTRIES, MAX_MORE_INODES};
 use pando_proto::mds::lease_event::Event;
 use pando_proto::mds::{Acquire, DirectoryLease, Grant, Recall};
 use pando_proto::{ClientId, Ino};
@@ -37,7 +37,7 @@ impl Leases {
         }
         // The copy does not keep the buffer of the stream alive (I8).
         request.name = bytes::Bytes::copy_from_slice(&request.name);
-        request.more_files.truncate(MAX_MORE_FILES);
+        request.more_files.truncate(MAX_MORE_INODES);
         request.more_files.shrink_to_fit();
         holder.open_acquires += 1;
         let is_congested = holder.open_acquires + holder.backlog() > MAX_OPEN_GRANTS;

@@ -11,6 +11,7 @@ mod exclusive;
 mod far;
 mod fence;
 mod hostile;
+mod kept;
 mod locks;
 mod shared;
 mod turns;
@@ -35,6 +36,8 @@ const T: &str = "/s/t";
 /// The first owner of the subtree.
 const RANK: &str = "mds-1";
 const INLINE_BYTES: usize = 4096;
+/// More entries than one page of a listing has.
+const MANY: usize = 600;
 const TICK: Duration = Duration::from_millis(5);
 const SECOND: Duration = Duration::from_secs(1);
 /// Time for a call that waits for some messages and commits, but for no timeout.

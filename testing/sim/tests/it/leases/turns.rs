@@ -1,11 +1,8 @@
-//! Directories that several mounts need: turns (R67), kept copies (R68), and bodies that are fetched ahead (R69).
+//! Directories that several mounts need: turns (R67), and bodies that are fetched ahead (R69).
 
 use futures_util::future::join_all;
 
 use super::*;
-
-/// More entries than one page of a listing has.
-const MANY: usize = 600;
 
 /// Writes a file each millisecond or so. Returns the number of files, and of those that have needed no message.
 async fn write_until(mount: &Mount, prefix: &str, end: Instant) -> (usize, usize) {
@@ -20,40 +17,6 @@ async fn write_until(mount: &Mount, prefix: &str, end: Instant) -> (usize, usize
         sleep(Duration::from_millis(1)).await;
     }
     (count, at_once)
-}
-
-/// Fills D with numbered files, and lets A read all of them.
-async fn read_many_through_a(World { a, b, .. }: &World) {
-    lease_exclusively(b, D).await;
-    for path in (0..MANY).map(|number| numbered(D, number)) {
-        ok(b, Put(&path, &path)).await;
-    }
-    ok(b, Sync).await;
-    sleep(2 * SECOND).await;
-    ok(a, List(D)).await;
-    for path in (0..MANY).map(|number| numbered(D, number)) {
-        assert_eq!(ok(a, Get(&path)).await, path);
-    }
-}
-
-/// Changes the files 0 to 3 in four ways, and adds the file `new`.
-async fn change_files(c: &Client) {
-    c.write(numbered(D, 0), "changed").await.unwrap();
-    c.remove_file(numbered(D, 1)).await.unwrap();
-    c.rename(numbered(D, 2), "/s/t/moved").await.unwrap();
-    c.write("/s/t/moved", "changed elsewhere").await.unwrap();
-    c.rename(X, numbered(D, 3)).await.unwrap();
-    c.write("/s/d/new", "new").await.unwrap();
-}
-
-async fn check_changed_files(a: &Mount) {
-    assert_eq!(ok(a, Get("/s/t/moved")).await, "changed elsewhere");
-    assert_eq!(ok(a, Get(&numbered(D, 0))).await, "changed");
-    for path in [&numbered(D, 1), &numbered(D, 2), X] {
-        fails(a, Stat(path), Errno::ENOENT).await;
-    }
-    assert_eq!([ok(a, Get(&numbered(D, 3))).await, ok(a, Get("/s/d/new")).await], ["old", "new"]);
-    assert_eq!(ok(a, List(D)).await.split(' ').count(), MANY - 1);
 }
 
 #[test]
@@ -100,57 +63,6 @@ fn s42_a_writer_that_stops_in_its_turn_delays_the_other_only_until_its_lease_end
         takes(SECOND..40 * SECOND, ok(b, Put(X, "new"))).await;
         world.inject(Fault::Thaw, "a").await;
         assert_eq!(ok(a, Get(X)).await, "new");
-    });
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn s43_a_reader_keeps_its_copy_and_sees_each_change() {
-    scenario(async |world @ World { a, c, .. }| {
-        read_many_through_a(world).await;
-        change_files(c).await;
-        sleep(SECOND).await;
-        cache_path(a, &numbered(D, 4)).await;
-        for path in (5..MANY).map(|number| numbered(D, number)) {
-            assert_eq!(local(a, Get(&path)), path);
-        }
-        check_changed_files(a).await;
-    });
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn s43_a_kept_copy_is_dropped_after_a_failover() {
-    scenario(async |world @ World { a, c, .. }| {
-        read_many_through_a(world).await;
-        change_files(c).await;
-        world.fail_over().await;
-        check_changed_files(a).await;
-    });
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn s43_a_kept_copy_is_dropped_if_the_subtree_was_away_meanwhile() {
-    scenario(async |world @ World { a, c, .. }| {
-        read_many_through_a(world).await;
-        c.write(numbered(D, 0), "first").await.unwrap();
-        world.move_to(2).await;
-        change_files(c).await;
-        world.move_to(1).await;
-        check_changed_files(a).await;
-    });
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn s43_a_kept_copy_is_dropped_if_its_directory_becomes_a_subtree() {
-    scenario(async |world @ World { a, c, .. }| {
-        read_many_through_a(world).await;
-        c.write(numbered(D, 0), "first").await.unwrap();
-        world.cluster.split_to(c, D, 2).await.unwrap();
-        change_files(c).await;
-        check_changed_files(a).await;
     });
 }
 
