@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use pando_proto::Ino;
+use pando_proto::random::mix;
 
 use crate::cache::{Cache, Slot};
 use crate::inode::is_dir;
 
-/// Sampling rate: one operation in this number is counted.
-const SAMPLE: u32 = 8;
+/// So many operations are all counted after each report. A slow rank has few, and samples of them would be mostly noise.
+const ALL_COUNTED: u64 = 512;
+/// Of the further operations, one in this number is counted.
+const SAMPLE: u64 = 8;
 /// Largest number of directories with a count of their own.
 const MAX_DIRECTORIES: usize = 4096;
 /// Largest distance between an inode and the root.
@@ -20,8 +23,9 @@ const MAX_CLIMB: u32 = 256;
 pub(crate) struct Heat {
     /// Place of the current operation: the last directory of its path, or the inode of its handle.
     pub current: Ino,
-    skipped: u32,
-    /// Number of all samples, also of those in the root itself.
+    /// Number of operations since the last report.
+    seen: u64,
+    /// Weight of all samples, also of those in the root itself.
     samples: f64,
     counts: BTreeMap<Ino, f64>,
 }
@@ -34,22 +38,25 @@ impl Heat {
             Some(Slot::Present(inode)) => inode.name.clone(),
             _ => Bytes::new(),
         };
+        self.seen = 0;
         let per_sample = operations as f64 / std::mem::take(&mut self.samples);
         std::mem::take(&mut self.counts).into_iter().map(|(ino, count)| (ino, name(ino), count * per_sample)).collect()
     }
 
     /// Counts an operation that was decided.
     pub fn count(&mut self, cache: &Cache, root: Ino) {
-        self.skipped += 1;
-        if self.skipped < SAMPLE {
-            return;
-        }
-        self.skipped = 0;
-        self.samples += 1.0;
+        self.seen += 1;
+        // Busy sessions take turns. So a fixed stride would meet the same ones again and again.
+        let weight = match self.seen {
+            ..=ALL_COUNTED => 1.0,
+            seen if mix(seen).is_multiple_of(SAMPLE) => SAMPLE as f64,
+            _ => return,
+        };
+        self.samples += weight;
         if let Some(dir) = below_root(cache, root, self.current)
             && (self.counts.len() < MAX_DIRECTORIES || self.counts.contains_key(&dir))
         {
-            *self.counts.entry(dir).or_default() += 1.0;
+            *self.counts.entry(dir).or_default() += weight;
         }
     }
 }
