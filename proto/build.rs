@@ -15,7 +15,7 @@ const OTHER_JSON_MESSAGES: [&str; 7] = [
     ".pando.mon.v1.RankFigure",
 ];
 
-const PROTOS: [&str; 15] = [
+const PROTOS: [&str; 16] = [
     "google/rpc/error_details.proto",
     "pando/mon/v1/access.proto",
     ACTIVITY,
@@ -29,6 +29,7 @@ const PROTOS: [&str; 15] = [
     "pando/mds/v1/subtree.proto",
     "pando/mds/v1/records.proto",
     "pando/mds/v1/cache.proto",
+    "pando/mds/v1/usage.proto",
     "pando/osd/v1/osd.proto",
     "pando/osd/v1/replication.proto",
 ];

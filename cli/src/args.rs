@@ -8,6 +8,7 @@ mod find;
 mod fsck;
 mod mount;
 mod pool;
+mod quota;
 #[cfg(test)]
 mod reference;
 mod scrub;
@@ -34,6 +35,7 @@ pub use find::{Comparison, FileType, FindArgs, with_long_flags};
 pub use fsck::FsckArgs;
 pub use mount::{MountArgs, UmountArgs, WarmArgs, as_mount_options};
 pub use pool::{PoolCommand, PoolName};
+pub use quota::QuotaCommand;
 pub use scrub::ScrubCommand;
 pub use security::{AuthorityArgs, RightArgs, SecureCommand, UserCommand};
 pub use setting::{InlineCommand, SettingCommand};
@@ -135,6 +137,9 @@ pub enum Command {
     Df,
     /// Add up the sizes of files, for each directory.
     Du(DuArgs),
+    /// Quotas: limits for the bytes and the files below a directory.
+    #[command(subcommand)]
+    Quota(QuotaCommand),
     /// Find files by name, kind, size or time.
     Find(FindArgs),
     /// Extended attributes.

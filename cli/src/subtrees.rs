@@ -73,6 +73,13 @@ async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(Su
     Ok(subtree_admin(session)?.split(client, &path, IfSplit::Fail).await?)
 }
 
+/// Makes room in a full map, if a directory is about to become a subtree.
+pub async fn make_room_for(session: &Session, client: &Client, dir: &Path) -> Result<(), Failure> {
+    let is_needed =
+        client.map().is_full() && client.metadata(dir).await?.is_dir() && root_at(client, dir).await.is_err();
+    if is_needed { make_room(session).await } else { Ok(()) }
+}
+
 /// Merges subtrees of renames and of the balancer until the map has room for one more (R88).
 async fn make_room(session: &Session) -> Result<(), Failure> {
     loop {

@@ -54,7 +54,7 @@ pub use cache::{Cache, CacheContents, CacheOptions, CachedFile, Coverage, Covere
 pub use client::Client;
 pub use error::{Error, Result};
 pub use file::{File, OpenOptions};
-pub use ops::{AttributeChanges, Dir, ReadDir, ReadDirOptions};
+pub use ops::{AttributeChanges, Dir, QuotaChange, QuotaUsage, ReadDir, ReadDirOptions, Usage};
 pub use pando_proto::mds::{Caller, FileLock, LockKind};
 pub use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
 pub use types::{

@@ -20,8 +20,8 @@ use pando_proto::mds::{
     AwaitMapRequest, ImportFrame, ImportResponse, MergeRequest, PrepareRequest, PrepareResponse, StatRequest, Target,
 };
 use pando_proto::mon::{
-    CommitMoveRequest, DecideTransactionRequest, MergeSubtreeRequest, Osd, SetInheritedLimitsRequest,
-    SplitSubtreeRequest,
+    CommitMoveRequest, DecideTransactionRequest, MergeSubtreeRequest, Osd, ReportQuotaRequest,
+    SetInheritedLimitsRequest, SplitSubtreeRequest,
 };
 use pando_proto::osd::{CommitRequest, CommitResponse, ObjectId, RaiseFenceResponse, TrimKind};
 use pando_proto::{ClientId, Epoch, Error, Ino, MAX_MESSAGE_BYTES, Rank, Reason, ShardId, SubtreeId};
@@ -108,6 +108,10 @@ pub trait Mons {
     fn set_inherited_limits(&self, request: SetInheritedLimitsRequest) -> Io<Epoch> {
         drop(request);
         Box::pin(async { Err(Error::new(Reason::InvalidRequest, "no subtree has child subtrees here")) })
+    }
+    /// Stores which limits of a quota are reached (R97). Returns the epoch of a map that contains them.
+    fn report_quota(&self, _request: ReportQuotaRequest) -> Io<Epoch> {
+        Box::pin(async { Err(Error::new(Reason::InvalidRequest, "no subtree has a quota here")) })
     }
     /// Decides a transaction between subtrees. Returns the decision that stands, and the epoch of a map that contains
     /// it (R18).
@@ -283,6 +287,11 @@ impl Mons for RankMons {
     fn set_inherited_limits(&self, request: SetInheritedLimitsRequest) -> Io<Epoch> {
         let client = self.client.clone();
         Box::pin(async move { client.set_inherited_limits(request).await })
+    }
+
+    fn report_quota(&self, request: ReportQuotaRequest) -> Io<Epoch> {
+        let client = self.client.clone();
+        Box::pin(async move { client.report_quota(request).await })
     }
 
     fn decide(&self, request: DecideTransactionRequest) -> Io<(Decision, Epoch)> {

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use pando_proto::mds::Usage;
 use pando_proto::mon::{CacheReport, HotDirectory, RankLoad, SubtreeLoad};
 use pando_proto::{ClientId, Ino, SubtreeId};
 use pando_rpc::Clock;
@@ -37,6 +38,8 @@ pub(crate) struct Gauge {
     awaited: Mutex<BTreeSet<ClientId>>,
     /// The holder of a lease for which operations have waited longest, and the beginning of that wait.
     awaited_holder: Mutex<Option<(ClientId, Duration)>>,
+    /// The usage of the root directory, if it is counted.
+    usage: Mutex<Option<Usage>>,
     /// Busy time that an operation counts as at least.
     min_operation_time: Duration,
 }
@@ -62,6 +65,10 @@ impl Gauge {
     /// Sets the holder of a lease for which operations have waited longest, and the beginning of that wait (R59).
     pub fn awaits_holder(&self, holder: Option<(ClientId, Duration)>) {
         *self.awaited_holder.lock() = holder;
+    }
+
+    pub fn set_usage(&self, usage: Option<Usage>) {
+        *self.usage.lock() = usage;
     }
 
     /// Adds the number of operations in each directory since the last call.
@@ -236,6 +243,7 @@ impl ReportedLoad {
             busy_permille: permille(self.busy),
             cached_inodes: gauge.map_or(0, |gauge| gauge.inodes.load(Ordering::Relaxed)),
             hot,
+            usage: gauge.and_then(|gauge| *gauge.usage.lock()),
         }
     }
 }

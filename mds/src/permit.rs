@@ -204,6 +204,7 @@ fn needed_for_success(op: &Op, has_writes: bool) -> Right {
         | Op::GetXattr(_)
         | Op::ListXattr(_)
         | Op::GetInlineLimit(_)
+        | Op::GetUsage(_)
         | Op::Lock(_) => Right::Read,
         // These changes have found nothing to do.
         Op::SetAttr(_)

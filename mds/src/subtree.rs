@@ -19,6 +19,8 @@
 //! | `freezer` | a part: the freeze for a split, merge or move (R11, R12) |
 //! | `effects` | events for these parts, and their effects |
 //! | `fill_shard`, `relief` | the shard for new records (R82); bodies that leave overfull disks (R83) |
+//! | `counting`, `quotas` | the usage of directories (R96), and its limits (R97) |
+//! | `pool_reads`, `usage_reads` | answers that come from the pool instead of the cache |
 //! | `stop` | the end of the actor |
 //! | `resolve_directory`, `cache_copy` | the directory for a split; the copy of the cache for a move |
 //! | `inos`, `merging`, `routes`, `statfs` | one task each that operations may wait for |
@@ -27,6 +29,7 @@ mod actor;
 mod cache_copy;
 mod clients;
 mod commits;
+mod counting;
 mod effects;
 mod errors;
 mod fetches;
@@ -43,7 +46,9 @@ mod messages;
 mod orphans;
 mod outcomes;
 mod permits;
+mod pool_reads;
 mod purges;
+mod quotas;
 mod raise_routes;
 mod reclaims;
 mod relief;
@@ -57,11 +62,13 @@ mod statfs;
 mod stop;
 mod transactions;
 mod turn;
+mod usage_reads;
 mod user_limits;
 
 pub(crate) use actor::{ActorDeps, Subtree};
 pub(crate) use messages::{
-    AttachHolder, Call, CheckBudget, DirectoryLocation, Export, ExportStep, Freeze, FreezeToken, HolderRequest,
-    KeptAlive, MapChanged, Part, Release, Released, ResolveDirectory, SplitPoint, Stop, Submit, Thaw, ask,
+    AttachHolder, Call, CheckBudget, CheckCounted, DirectoryLocation, Export, ExportStep, Freeze, FreezeToken,
+    HolderRequest, KeptAlive, MapChanged, Part, Release, Released, ResolveDirectory, SplitPoint, Stop, Submit, Thaw,
+    ask,
 };
 pub(crate) use transactions::Prepare;

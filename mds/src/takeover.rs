@@ -17,7 +17,9 @@ use pando_mds_core::pipeline::redo::{self, Position, Redo, Repair};
 use pando_mds_core::pipeline::{CompletedRef, Limits, Pipeline};
 use pando_mds_core::records::Key;
 use pando_proto::ids::ROOT_SUBTREE;
-use pando_proto::mds::{CompletedRecord, LogRecord, OrphanRecord, PurgeRecord, ShardListRecord, TransactionRecord};
+use pando_proto::mds::{
+    CompletedRecord, LogRecord, OrphanRecord, PurgeRecord, ShardListRecord, TransactionRecord, UsageChangesRecord,
+};
 use pando_proto::osd::{CommitOutcome, CommitRequest, RaiseFenceResponse, Record};
 use pando_proto::{ClientId, Epoch, Error, Ino, ShardId, SubtreeId};
 use tokio::time::Instant;
@@ -44,6 +46,8 @@ pub(crate) struct Opened {
     pub transactions: Vec<TransactionRecord>,
     /// Records of the sessions that have exclusive leases (R36).
     pub logs: Vec<(ShardId, ClientId, LogRecord)>,
+    /// Changes of usage that are not counted yet (R96).
+    pub usage_changes: Vec<(Key, UsageChangesRecord)>,
     /// Merged subtrees that have no records left, so that the map may forget them (R10).
     pub settled: BTreeSet<SubtreeId>,
     pub timings: TakeoverTimings,
@@ -72,6 +76,7 @@ struct ScannedRecords {
     purges: Vec<Scanned>,
     transactions: Vec<Scanned>,
     logs: Vec<Scanned>,
+    usage_changes: Vec<Scanned>,
     has_root: bool,
 }
 
@@ -81,6 +86,8 @@ struct Takeover {
     records: Rc<dyn Records>,
     own: Ownership,
     home: ShardId,
+    /// The usage of the subtree is counted. Otherwise its records `c/` are void.
+    is_counted: bool,
     /// Fences of other subtrees that are raised in each shard together with the subtree's own fence (R11).
     fences: Vec<(SubtreeId, Epoch)>,
     positions: BTreeMap<ShardId, Position>,
@@ -109,6 +116,7 @@ pub(crate) async fn take_over(
         records,
         own,
         home: own.root.shard(),
+        is_counted: map.subtrees.get(&own.subtree).is_some_and(|subtree| subtree.counted_since != Epoch(0)),
         fences: also_fenced(map, own),
         positions: BTreeMap::new(),
         listed: BTreeSet::new(),
@@ -227,21 +235,34 @@ impl Takeover {
         let of_merged = merged().map(|(child, shards)| self.scan_all(shards, completed(child)));
         let redos_of_merged = merged().map(|(child, shards)| self.scan_all(shards, redos(child)));
         let of_letter = |from: &'static [u8], to: &'static [u8]| (Bytes::from_static(from), Bytes::from_static(to));
-        let (redos, redos_of_merged, completed, of_merged, orphans, purges, transactions, logs, root) = tokio::try_join!(
-            self.scan_all(&self.listed, redos(own)),
-            try_join_all(redos_of_merged),
-            self.scan_all(&self.listed, completed(own)),
-            try_join_all(of_merged),
-            self.scan_all(&all, of_letter(b"o", b"p")),
-            self.scan_all(&all, of_letter(b"p", b"q")),
-            self.scan_all(&at_home, range_of(own, |own| Key::Transaction(home, own, none, Epoch(0), 0))),
-            self.scan_all(&self.listed, range_of(own, |own| Key::Log(home, own, ClientId(0)))),
-            self.records.get(home, vec![Key::Inode(self.own.root).encode()]),
-        )?;
+        let counted = if self.is_counted { self.listed.clone() } else { BTreeSet::new() };
+        let (redos, redos_of_merged, completed, of_merged, orphans, purges, transactions, logs, usage_changes, root) =
+            tokio::try_join!(
+                self.scan_all(&self.listed, redos(own)),
+                try_join_all(redos_of_merged),
+                self.scan_all(&self.listed, completed(own)),
+                try_join_all(of_merged),
+                self.scan_all(&all, of_letter(b"o", b"p")),
+                self.scan_all(&all, of_letter(b"p", b"q")),
+                self.scan_all(&at_home, range_of(own, |own| Key::Transaction(home, own, none, Epoch(0), 0))),
+                self.scan_all(&self.listed, range_of(own, |own| Key::Log(home, own, ClientId(0)))),
+                self.scan_all(&counted, range_of(own, |own| Key::UsageChanges(home, own, Epoch(0), 0))),
+                self.records.get(home, vec![Key::Inode(self.own.root).encode()]),
+            )?;
         let completed = std::iter::once(completed).chain(of_merged).collect();
         let redos_of_merged = redos_of_merged.into_iter().flatten().collect();
         let has_root = root.first().is_some_and(Option::is_some);
-        Ok(ScannedRecords { redos, redos_of_merged, completed, orphans, purges, transactions, logs, has_root })
+        Ok(ScannedRecords {
+            redos,
+            redos_of_merged,
+            completed,
+            orphans,
+            purges,
+            transactions,
+            logs,
+            usage_changes,
+            has_root,
+        })
     }
 
     /// Applies the parts of redo records that are missing in their shards (R5); see [`redo::plan`]. Returns true if
@@ -354,8 +375,13 @@ impl Takeover {
                 logs.push((shard, client, redo::decode_record(&value)?));
             }
         }
+        let mut usage_changes = Vec::new();
+        for (shard, key, value) in scanned.usage_changes {
+            self.yield_periodically().await;
+            usage_changes.extend(Key::decode(shard, &key).zip(Some(redo::decode_record(&value)?)));
+        }
         let (shards, timings) = (self.listed.len(), TakeoverTimings::default());
-        Ok(Opened { pipeline, shards, dedup, orphans, purges, transactions, logs, settled, timings })
+        Ok(Opened { pipeline, shards, dedup, orphans, purges, transactions, logs, usage_changes, settled, timings })
     }
 
     /// Lets other tasks of this thread run after every few records (R27).

@@ -21,6 +21,7 @@ pub mod random;
 pub mod rights;
 pub mod ticket;
 pub mod token;
+mod usage;
 
 pub use error::{Errno, Error, Reason};
 pub use ids::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, RequestId, ShardId, SubtreeId};

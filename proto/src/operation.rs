@@ -41,6 +41,7 @@ macro_rules! targets {
             Op::ListXattr(r) => (r.target.$as(), None),
             Op::RemoveXattr(r) => (r.target.$as(), None),
             Op::GetInlineLimit(r) => (r.target.$as(), None),
+            Op::GetUsage(r) => (r.target.$as(), None),
             // These have no target, or need the handles of a session.
             Op::Close(_)
             | Op::Read(_)
@@ -84,6 +85,7 @@ impl Operation {
             Op::ListXattr(_) => "list_xattr",
             Op::RemoveXattr(_) => "remove_xattr",
             Op::GetInlineLimit(_) => "get_inline_limit",
+            Op::GetUsage(_) => "get_usage",
             Op::Statfs(_) => "statfs",
             Op::Reclaim(_) => "reclaim",
         }
@@ -111,6 +113,7 @@ impl Operation {
             | Op::GetXattr(_)
             | Op::ListXattr(_)
             | Op::GetInlineLimit(_)
+            | Op::GetUsage(_)
             | Op::Statfs(_) => (Effect::Read, 0),
             Op::SetAttr(_)
             | Op::Close(_)
@@ -157,6 +160,7 @@ impl Operation {
             Op::ListXattr(request) => &request.caller,
             Op::RemoveXattr(request) => &request.caller,
             Op::GetInlineLimit(request) => &request.caller,
+            Op::GetUsage(request) => &request.caller,
             Op::Close(_)
             | Op::Read(_)
             | Op::Write(_)

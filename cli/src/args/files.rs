@@ -164,6 +164,17 @@ pub struct DuArgs {
     /// Show exact sizes in bytes.
     #[arg(short, long)]
     pub bytes: bool,
+    /// Show the counted usage at once, instead of reading all files. Without -d, show only the sum of each path.
+    ///
+    /// A directory is counted if it, or one above it, has a quota or is tracked. The numbers lag by a few seconds.
+    #[arg(long)]
+    pub fast: bool,
+    /// Count the usage of these directories from now on, for --fast.
+    #[arg(long, requires = "paths", conflicts_with_all = ["fast", "summarize", "max_depth", "bytes", "untrack"])]
+    pub track: bool,
+    /// End what --track has begun.
+    #[arg(long, requires = "paths", conflicts_with_all = ["fast", "summarize", "max_depth", "bytes"])]
+    pub untrack: bool,
     /// Directories or files.
     #[arg(default_value = "/")]
     pub paths: Vec<PathBuf>,

@@ -1,7 +1,11 @@
-//! `pando du`. JSON: `path`, `bytes`, `files`, `directories`.
+//! `pando du`. JSON: `path`, `bytes`, `files`, `directories`; with `--fast` also `is_complete`.
+//!
+//! `pando du --track|--untrack`. JSON: `path`, `is_tracked`.
 //!
 //! The size is the sum of the lengths of the files, as `ls -l` shows them, without copies on several OSDs. A file with
 //! several names counts once.
+
+mod fast;
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -20,13 +24,17 @@ use crate::tree::{Found, Visitor, walk};
 
 pub async fn run(session: &Session, args: DuArgs) -> Result<(), Failure> {
     let client = session.client().await?;
-    let outcome = all(&client, &args, session.json).await;
+    let outcome = match args {
+        DuArgs { fast: true, .. } => fast::show(&client, &args, session.json).await,
+        DuArgs { track: true, .. } | DuArgs { untrack: true, .. } => fast::track(session, &client, &args).await,
+        _ => all(&client, &args, session.json).await,
+    };
     finish(client, outcome).await
 }
 
 async fn all(client: &Client, args: &DuArgs, json: bool) -> Result<(), Failure> {
     let max_depth = if args.summarize { 0 } else { args.max_depth.unwrap_or(usize::MAX) };
-    let mut summer = Summer { json, exact: args.bytes, max_depth, linked: HashSet::new() };
+    let mut summer = Summer { printer: Printer { json, exact: args.bytes }, max_depth, linked: HashSet::new() };
     let mut failures = Failures::default();
     for path in &args.paths {
         let outcome = walk(client, path, &mut summer, &mut failures).await;
@@ -62,8 +70,7 @@ struct Line {
 }
 
 struct Summer {
-    json: bool,
-    exact: bool,
+    printer: Printer,
     max_depth: usize,
     /// Inode numbers of files with several names.
     linked: HashSet<u64>,
@@ -89,7 +96,7 @@ impl Visitor for Summer {
         if is_directory {
             return Ok(Some(Rc::new(line)));
         }
-        self.print(&line.path, own)?;
+        self.printer.print(&line.path, own, None)?;
         Ok(None)
     }
 
@@ -97,7 +104,7 @@ impl Visitor for Summer {
         let mut next = Some(dir);
         while let Some(line) = next.and_then(Rc::into_inner) {
             let totals = line.totals.get();
-            self.print(&line.path, totals)?;
+            self.printer.print(&line.path, totals, None)?;
             if let Some(parent) = &line.parent {
                 parent.totals.set(parent.totals.get().plus(totals));
             }
@@ -107,8 +114,14 @@ impl Visitor for Summer {
     }
 }
 
-impl Summer {
-    fn print(&self, path: &Path, totals: Totals) -> Result<(), Failure> {
+struct Printer {
+    json: bool,
+    exact: bool,
+}
+
+impl Printer {
+    /// `is_complete` is set for counted totals.
+    fn print(&self, path: &Path, totals: Totals, is_complete: Option<bool>) -> Result<(), Failure> {
         let path = path.as_os_str().as_bytes();
         if self.json {
             let mut fields = Map::new();
@@ -117,9 +130,11 @@ impl Summer {
             if let Value::Object(numbers) = numbers {
                 fields.extend(numbers);
             }
+            fields.extend(is_complete.map(|is_complete| ("is_complete".to_owned(), is_complete.into())));
             return output::object(fields);
         }
         let size = if self.exact { totals.bytes.to_string() } else { bytes_text(totals.bytes) };
-        output::line(format!("{size:>10}  {}", output::shown(path)))
+        let note = if is_complete == Some(false) { "  (incomplete: still being counted)" } else { "" };
+        output::line(format!("{size:>10}  {}{note}", output::shown(path)))
     }
 }

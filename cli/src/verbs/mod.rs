@@ -26,6 +26,7 @@ pub mod osd;
 pub mod pg;
 pub mod pool;
 pub mod put;
+pub mod quota;
 pub mod rank;
 pub mod rm;
 pub mod scrub;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileHandle, INodeNo};
-use pando_client::{AttributeChanges, Cache, Caller, Covered, FsStats, Metadata, XattrMode};
+use pando_client::{AttributeChanges, Cache, Caller, Covered, Metadata, XattrMode};
 use rustix::fs::XattrFlags;
 use rustix::thread::CapabilitySet;
 
@@ -114,15 +114,6 @@ impl Call {
             return Ok(target.clone());
         }
         self.mount.connection.cache().await.inode(self.ino, Caller::default()).read_link().await.map_err(errno)
-    }
-
-    pub async fn statfs(self) -> Result<FsStats> {
-        let cache = self.mount.connection.cache().await;
-        // With an absolute path, umount(8) calls no helper, and this request is the only one that it waits for (R41).
-        if self.mount.kernel.to_kernel(self.ino) == INodeNo::ROOT {
-            cache.flush().await;
-        }
-        cache.client().statfs().await.map_err(errno)
     }
 
     pub async fn setxattr(self, name: Vec<u8>, value: Vec<u8>, flags: i32) -> Result<()> {

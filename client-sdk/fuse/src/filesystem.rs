@@ -27,8 +27,6 @@ use crate::{Result, convert};
 
 /// Unit of the sizes in a `statfs` answer.
 const STATFS_BLOCK_BYTES: u32 = 4096;
-/// Space that counts as one inode in a `statfs` answer. Only space limits their number.
-const STATFS_INODE_BYTES: u64 = 1024;
 /// Reads ahead and releases that the kernel may have open.
 const MAX_BACKGROUND_REQUESTS: u16 = 256;
 
@@ -407,9 +405,8 @@ impl Filesystem for MountedFilesystem {
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        let answer = answer!(reply, |pando_client::FsStats { total_bytes, free_bytes, max_name_bytes, .. }| {
-            let [total, free] = [total_bytes, free_bytes].map(|bytes| bytes / u64::from(STATFS_BLOCK_BYTES));
-            let [inodes, free_inodes] = [total_bytes, free_bytes].map(|bytes| bytes / STATFS_INODE_BYTES);
+        let answer = answer!(reply, |crate::space::Space { bytes, inodes: [inodes, free_inodes], max_name_bytes }| {
+            let [total, free] = bytes.map(|bytes| bytes / u64::from(STATFS_BLOCK_BYTES));
             reply.statfs(
                 total,
                 free,

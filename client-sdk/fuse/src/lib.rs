@@ -8,7 +8,7 @@
 //! | `filesystem.rs` | the requests of the kernel, and their replies |
 //! | `serve.rs` | the run of one request: its thread, its log, its end by a deadline or a signal |
 //! | `spin.rs` | the wait for the next request of a busy program |
-//! | `names.rs`, `directory.rs`, `attributes.rs`, `data.rs`, `locks.rs` | the work of the requests |
+//! | `names.rs`, `directory.rs`, `attributes.rs`, `data.rs`, `locks.rs`, `space.rs` | the work of the requests |
 //! | `appends.rs`, `write_call.rs` | appends that the kernel splits or does not mark; the system call behind them (R90) |
 //! | `call.rs`, `caller.rs` | the user of a request; its process, as `/proc` describes it |
 //! | `mounted.rs` | the state that all requests share |
@@ -49,6 +49,7 @@ mod options;
 mod pages;
 mod readers;
 mod serve;
+mod space;
 mod spin;
 mod write_call;
 

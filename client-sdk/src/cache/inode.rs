@@ -10,7 +10,7 @@ use super::handle::Cache;
 use super::state::attr_of;
 use super::types::Covered;
 use crate::client::wrong_answer;
-use crate::{AttributeChanges, DirEntry, Error, FileKind, Metadata, RenameMode, Result, XattrMode, path};
+use crate::{AttributeChanges, DirEntry, Error, FileKind, Metadata, QuotaUsage, RenameMode, Result, XattrMode, path};
 
 /// An inode that is identified by its number, which is never used for another inode (R20). Symlinks are never followed.
 ///
@@ -90,6 +90,18 @@ impl Inode<'_> {
             follow: false,
         }))
         .await
+    }
+
+    /// Returns the quotas in force at the inode, the nearest one first. Without any, this needs no request.
+    pub async fn quotas(&self) -> Result<Vec<QuotaUsage>> {
+        let client = self.cache.client();
+        if !client.map().subtrees.values().any(|subtree| subtree.quota.is_set()) {
+            return Ok(Vec::new());
+        }
+        // The answer shows the cache to which subtree the inode belongs.
+        self.metadata().await?;
+        let subtree = self.cache.lock().subtree_of(&[self.ino]);
+        client.with_caller(self.caller.clone()).quotas_in(subtree).await
     }
 
     /// Changes several attributes, all of them or none. `is_open`: the user has the file open for writing, and so may

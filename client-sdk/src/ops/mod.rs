@@ -8,9 +8,12 @@ mod names;
 mod read_dir;
 mod read_write;
 mod recursive;
+mod subtree_root;
+mod usage;
 mod xattr;
 
 pub use dir_handle::Dir;
 pub use metadata::AttributeChanges;
 pub use read_dir::{ReadDir, ReadDirOptions};
+pub use usage::{QuotaChange, QuotaUsage, Usage};
 pub(crate) use xattr::set_request as set_xattr_request;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_proto::Ino;
+use pando_proto::mds::NameRemoval;
 use smallvec::SmallVec;
 
 use crate::block_reason::BlockReason;
@@ -34,6 +35,10 @@ pub struct CacheDelta {
     pub(crate) deferred_orphans: SmallVec<[Ino; 1]>,
     /// Inodes that belong to another subtree from now on.
     pub(crate) transferred: SmallVec<[Ino; 1]>,
+    /// Files that a transaction takes away, as they were when it began. Their records may be newer by now (R96).
+    pub(crate) departed: Vec<NameRemoval>,
+    /// Files that a transaction brings. An earlier record of them in the cache was that of another subtree.
+    pub(crate) arrived: Vec<Ino>,
 }
 
 /// New content of an inode; `None` deletes it.

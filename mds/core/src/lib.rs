@@ -15,6 +15,7 @@
 //! | `split`, `merge`, `export`, `heat` | the cache during a split, merge or move; load for the balancer |
 //! | `cross_subtree/` | operations that change several subtrees |
 //! | `leases/` | leases of clients: the table of a rank, the copy of a client, the log between them |
+//! | `usage/` | the counted usage of directories |
 //! | `pipeline` | the commit order |
 //! | `records`, `pool_io` | keys on disk; reads and writes of the metadata pool |
 //! | `check` | contradictions between records, for `pando fsck` and the simulator |
@@ -58,6 +59,7 @@ mod spill;
 mod split;
 mod subtree_bounds;
 mod tree;
+pub mod usage;
 mod view;
 
 pub use cache_delta::CacheDelta;

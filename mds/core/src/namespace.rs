@@ -24,6 +24,7 @@ use crate::leases::Journals;
 use crate::placement::Placement;
 use crate::records::Key;
 use crate::subtree_bounds::SubtreeBounds;
+use crate::usage::Ledger;
 
 /// Bit that marks the pins of spills. No inode number has this bit.
 const SPILL_PIN: u64 = 1 << 63;
@@ -75,6 +76,8 @@ pub struct Namespace {
     lease_bytes: usize,
     /// Changes of the directories of which clients keep copies without a lease (R68).
     journals: Journals,
+    /// The counting of usage (R96).
+    pub(crate) ledger: Ledger,
 }
 
 impl Namespace {
@@ -100,6 +103,7 @@ impl Namespace {
             dirs_read: SmallVec::new(),
             lease_bytes: 0,
             journals: Journals::default(),
+            ledger: Ledger::default(),
             config,
         }
     }
@@ -157,6 +161,7 @@ impl Namespace {
     pub fn commit(&mut self, change: Change, batch: BatchId) {
         let memory = change.memory;
         self.journals.record(&memory, &self.cache, batch);
+        self.ledger.record(&memory, &self.cache, batch);
         for (ino, ..) in &memory.links {
             self.cache.complete_links_if_none(*ino);
         }
@@ -231,6 +236,7 @@ impl Namespace {
     /// Marks a batch as durable. Records that no later batch changed may be evicted from now on (R8).
     pub fn durable(&mut self, batch: BatchId) {
         self.cache.durable(batch);
+        self.ledger.settled(batch);
         self.unblocked_by_batch.retain(|_, by| *by != batch);
         self.body_deletes.retain(|(by, _)| *by != batch);
     }
@@ -269,6 +275,9 @@ impl Namespace {
     /// # Errors
     /// `Corrupt` or `NewerFormat` for a record that does not decode. Nothing is installed then.
     pub fn install(&mut self, token: FetchToken, fetched: Fetched) -> Result<(), Error> {
+        if let Fetched::Record(key @ (Key::Usage(_) | Key::ChildUsage(..)), value) = &fetched {
+            self.ledger.install(key, value.as_ref());
+        }
         self.cache.install(token, fetched)
     }
 
@@ -305,7 +314,7 @@ impl Namespace {
     }
 
     fn bytes_beside_cache(&self) -> usize {
-        self.handles.bytes() + self.lease_bytes + self.journals.bytes()
+        self.handles.bytes() + self.lease_bytes + self.journals.bytes() + self.ledger.bytes()
     }
 
     /// Takes the events of the cache since the last call.
@@ -352,6 +361,7 @@ impl Namespace {
         debug_assert!(self.locks.is_empty(), "R18: transactions ended before the epoch changes");
         self.handles = Handles::default();
         self.journals.clear();
+        self.ledger = Ledger::default();
         self.grace = false;
         self.has_silent_holders = false;
         self.deferred_orphans.clear();
@@ -441,6 +451,11 @@ impl Namespace {
     pub fn set_bounds(&mut self, tree: SubtreeBounds) {
         self.bounds = tree;
         self.inline_limits.changed();
+    }
+
+    /// Returns true if the subtree has child subtrees.
+    pub fn has_child_subtrees(&self) -> bool {
+        !self.bounds.children.is_empty()
     }
 
     /// Locks the names and inodes of a transaction. May be called again after the record has grown.

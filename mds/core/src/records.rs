@@ -37,6 +37,12 @@ pub enum Key {
     Transaction(ShardId, SubtreeId, SubtreeId, Epoch, u64),
     /// `w/<subtree>/<client>` in `shard`
     Log(ShardId, SubtreeId, ClientId),
+    /// `u/<dir>`
+    Usage(Ino),
+    /// `u/<dir>/<name>`
+    ChildUsage(Ino, Bytes),
+    /// `c/<subtree>/<epoch>/<batch>` in `shard`
+    UsageChanges(ShardId, SubtreeId, Epoch, u64),
 }
 
 impl Key {
@@ -63,6 +69,8 @@ impl Key {
         match self {
             Self::Inode(ino) | Self::Dentry(ino, _) | Self::Body(ino) => ino.shard(),
             Self::BackLink(ino, ..) | Self::Orphan(ino) | Self::Purge(ino) => ino.shard(),
+            Self::Usage(ino) | Self::ChildUsage(ino, _) => ino.shard(),
+            Self::UsageChanges(shard, ..) => *shard,
             Self::Completed(shard, ..) | Self::Redo(shard, ..) | Self::ShardList(shard, _) => *shard,
             Self::Transaction(shard, ..) | Self::Log(shard, ..) | Self::MovedBody(shard, _) => *shard,
         }
@@ -80,6 +88,9 @@ impl Key {
             Self::Completed(_, subtree, epoch, batch) => prefix(b'q', &[subtree.0, epoch.0, *batch]).freeze(),
             Self::Redo(_, subtree, epoch, batch) => prefix(b'r', &[subtree.0, epoch.0, *batch]).freeze(),
             Self::Log(_, subtree, client) => prefix(b'w', &[subtree.0, client.0]).freeze(),
+            Self::Usage(dir) => prefix(b'u', &[dir.0]).freeze(),
+            Self::ChildUsage(dir, name) => with(prefix(b'u', &[dir.0]), name),
+            Self::UsageChanges(_, subtree, epoch, batch) => prefix(b'c', &[subtree.0, epoch.0, *batch]).freeze(),
             Self::ShardList(_, subtree) => prefix(b's', &[subtree.0]).freeze(),
             Self::Transaction(_, subtree, coordinator, epoch, number) => {
                 prefix(b'x', &[subtree.0, coordinator.0, epoch.0, *number]).freeze()
@@ -107,6 +118,11 @@ impl Key {
             b'r' => exact(3).and(Some(Self::Redo(shard, SubtreeId(number(0)?), Epoch(number(1)?), number(2)?)))?,
             b's' => exact(1).and(Some(Self::ShardList(shard, SubtreeId(number(0)?))))?,
             b'w' => exact(2).and(Some(Self::Log(shard, SubtreeId(number(0)?), ClientId(number(1)?))))?,
+            b'u' if rest.len() == 8 => Self::Usage(Ino(number(0)?)),
+            b'u' => Self::ChildUsage(Ino(number(0)?), tail(1)),
+            b'c' => {
+                exact(3).and(Some(Self::UsageChanges(shard, SubtreeId(number(0)?), Epoch(number(1)?), number(2)?)))?
+            }
             b'x' => {
                 let (subtree, coordinator) = (SubtreeId(number(0)?), SubtreeId(number(1)?));
                 exact(4).and(Some(Self::Transaction(shard, subtree, coordinator, Epoch(number(2)?), number(3)?)))?
@@ -117,28 +133,31 @@ impl Key {
 
     /// Start (inclusive) and end (exclusive) of all dentries of a directory whose names come after `after`.
     pub fn dentries_after(dir: Ino, after: &[u8]) -> (Bytes, Bytes) {
-        let start = if after.is_empty() {
-            prefix(b'd', &[dir.0]).freeze()
-        } else {
-            // The smallest key above `after` is `after` with a zero byte.
-            let mut start = prefix(b'd', &[dir.0]);
-            start.put_slice(after);
-            start.put_u8(0);
-            start.freeze()
-        };
-        (start, prefix(b'd', &[dir.0 + 1]).freeze())
+        range_after(b'd', dir, after)
+    }
+
+    /// Start (inclusive) and end (exclusive) of the records `u/<dir>/<name>` whose names come after `after`.
+    pub fn child_usages_after(dir: Ino, after: &[u8]) -> (Bytes, Bytes) {
+        // An empty name would be the key of the directory's own record.
+        range_after(b'u', dir, if after.is_empty() { b"\0" } else { after })
     }
 
     /// Start (inclusive) and end (exclusive) of all back links of an inode after `after`
     /// (eight bytes of directory ino, then the name; empty: from the start).
     pub fn back_links_after(ino: Ino, after: &[u8]) -> (Bytes, Bytes) {
-        let mut start = prefix(b'l', &[ino.0]);
-        if !after.is_empty() {
-            start.put_slice(after);
-            start.put_u8(0);
-        }
-        (start.freeze(), prefix(b'l', &[ino.0 + 1]).freeze())
+        range_after(b'l', ino, after)
     }
+}
+
+/// Returns the range of the keys of one kind and inode whose rest comes after `after`, or of all if that is empty.
+fn range_after(kind: u8, ino: Ino, after: &[u8]) -> (Bytes, Bytes) {
+    let mut start = prefix(kind, &[ino.0]);
+    if !after.is_empty() {
+        // The smallest key above `after` is `after` with a zero byte.
+        start.put_slice(after);
+        start.put_u8(0);
+    }
+    (start.freeze(), prefix(kind, &[ino.0 + 1]).freeze())
 }
 
 fn prefix(kind: u8, numbers: &[u64]) -> BytesMut {
@@ -167,7 +186,10 @@ mod tests {
             Key::Inode(ino),
             Key::Dentry(ino, name.clone()),
             Key::Body(ino),
-            Key::BackLink(ino, Ino::ROOT, name),
+            Key::BackLink(ino, Ino::ROOT, name.clone()),
+            Key::Usage(ino),
+            Key::ChildUsage(ino, name),
+            Key::UsageChanges(shard, SubtreeId(1), Epoch(2), 3),
             Key::Orphan(ino),
             Key::Purge(ino),
             Key::Completed(shard, SubtreeId(1), Epoch(2), 3),

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use pando_proto::mds::{FileKind, OrphanRecord};
+use pando_proto::mds::{FileKind, NameRemoval, OrphanRecord};
 use pando_proto::{Errno, Error, Ino, Reason, ShardId, SubtreeId};
 use smallvec::SmallVec;
 
@@ -117,8 +117,8 @@ impl<'a> View<'a> {
         Interrupt::Missing
     }
 
-    /// Adds an inode or a body to the missing records, without a search for duplicates.
-    fn need_unique(&mut self, key: Key) -> Interrupt {
+    /// Adds a record to the missing records, without a search for duplicates.
+    pub fn need_unique(&mut self, key: Key) -> Interrupt {
         if self.missing.len() < MAX_FETCHES {
             self.missing.push(Fetch::Record(key));
         }
@@ -195,6 +195,17 @@ impl<'a> View<'a> {
     pub fn transfer_inode(&mut self, ino: Ino) {
         self.delta.transferred.push(ino);
         self.change_handle(HandleChange::Transferred(ino));
+    }
+
+    /// Notes that a transaction takes a file to another subtree (R96).
+    pub fn note_departure(&mut self, removal: &NameRemoval) {
+        self.delta.departed.push(removal.clone());
+    }
+
+    /// Stages a file that a transaction brings from another subtree.
+    pub fn put_arrived_inode(&mut self, ino: Ino, inode: Inode) {
+        self.delta.arrived.push(ino);
+        self.put_inode(ino, Arc::new(inode));
     }
 
     /// Looks up a name in a directory.

@@ -259,4 +259,5 @@ namespace_service! {
     remove_xattr, RemoveXattr, RemoveXattrRequest, RemoveXattrResponse;
     statfs, Statfs, StatfsRequest, StatfsResponse;
     get_inline_limit, GetInlineLimit, GetInlineLimitRequest, GetInlineLimitResponse;
+    get_usage, GetUsage, GetUsageRequest, GetUsageResponse;
 }

@@ -19,11 +19,12 @@ use pando_mds_core::Namespace;
 use pando_mon_client::MapWatch;
 use pando_proto::{Error, Rank};
 use pando_rpc::{Clock, Lease};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::cache_copy::CacheCopy;
 use super::commits::Commits;
+use super::counting::Counting;
 use super::fetches::Fetches;
 use super::fill_shard::FillShard;
 use super::freezer::{FreezeEvent, Freezer};
@@ -33,10 +34,11 @@ use super::jobs::Jobs;
 use super::leases::Leases;
 use super::load_report::LoadReport;
 use super::messages::{
-    AttachHolder, Call, CheckBudget, Event, Export, Freeze, HolderRequest, KeptAlive, MapChanged, Release,
-    ResolveDirectory, Stop, Submit, Thaw,
+    AttachHolder, Call, CheckBudget, CheckCounted, Event, Export, Freeze, HolderRequest, KeptAlive, MapChanged,
+    Release, ResolveDirectory, Stop, Submit, Thaw,
 };
 use super::orphans::Orphans;
+use super::pool_reads::MAX_POOL_READS;
 use super::purges::Purges;
 use super::reclaims::Reclaims;
 use super::replies::Replies;
@@ -140,6 +142,12 @@ pub(crate) struct Subtree {
     pub(super) route_change: Option<u64>,
     /// Checks of the inline limits that child subtrees inherit.
     pub(super) limit_check: LimitCheck,
+    /// The times of the counting of usage (R96).
+    pub(super) counting: Counting,
+    /// A report about the quota of the root, or the pause after it, is under way (R97).
+    pub(super) is_reporting_quota: bool,
+    /// The permits for answers that are read from the pool.
+    pub(super) pool_reads: Arc<Semaphore>,
     pub(super) ino_requests: InoRequests,
     /// Files whose inline bodies are being moved to objects (R24).
     pub(super) spills: Spills,
@@ -220,6 +228,9 @@ impl Subtree {
             transactions: Transactions::restore(own, deps.transaction_counter, opened.transactions),
             route_change: None,
             limit_check: LimitCheck::default(),
+            counting: Counting::default(),
+            is_reporting_quota: false,
+            pool_reads: Arc::new(Semaphore::new(MAX_POOL_READS)),
             ino_requests: InoRequests::default(),
             spills: Spills::default(),
             purges,
@@ -241,6 +252,10 @@ impl Subtree {
             subtree.namespace.begin_grace();
         }
         subtree.update_topology();
+        subtree.update_counting();
+        for (key, record) in opened.usage_changes {
+            subtree.namespace.ledger_mut().recover(key, record);
+        }
         subtree
     }
 
@@ -331,6 +346,7 @@ handlers!(
     ResolveDirectory => resolve_directory,
     Export => receive_export,
     CheckBudget => check_budget,
+    CheckCounted => check_counted,
     Prepare => receive_prepare,
     Event => receive_event,
 );

@@ -323,6 +323,8 @@ impl Subtree {
         let before = std::mem::replace(&mut self.map, map);
         self.update_topology();
         self.note_unfinished();
+        self.update_counting();
+        self.check_quota();
         if before.subtrees.len() != self.map.subtrees.len() {
             self.transactions.forget_coordinators(&self.map);
         }

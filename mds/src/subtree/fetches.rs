@@ -107,6 +107,13 @@ impl Fetches {
         }
     }
 
+    /// True if a fetch of a record `u/` has no result yet.
+    pub fn has_usage_records(&self) -> bool {
+        // All keys are checked, so their order does not matter.
+        #[allow(clippy::disallowed_methods)]
+        self.in_flight.keys().any(|fetch| matches!(fetch, Fetch::Record(Key::Usage(_) | Key::ChildUsage(..))))
+    }
+
     /// True if [`Self::flush`] may have something to send.
     pub fn has_unsent(&self) -> bool {
         !self.unsent.is_empty() || !self.large.is_empty()

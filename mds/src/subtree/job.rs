@@ -35,6 +35,8 @@ pub(super) enum Work {
     RenameRoot,
     /// Compare the inline limits that child subtrees inherit with those in the map.
     CheckInheritedLimits,
+    /// Make a step of the counting of usage (R96).
+    CountUsage,
     /// Answer a request for a lease, on the lease stream with this number (R28).
     Acquire(u64, Acquire),
     /// Run the next entry of the session's log (R38).

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
+use pando_proto::mds::Usage;
 use pando_proto::{ClientId, SubtreeId};
 
 use super::reclaims::Reclaims;
@@ -46,6 +47,11 @@ impl LoadReport {
     /// Reports the holder of a lease for which operations have waited longest, and the beginning of that wait (R59).
     pub fn awaits_holder(&self, holder: Option<(ClientId, Duration)>) {
         self.gauge.awaits_holder(holder);
+    }
+
+    /// Reports the usage of the root directory, or that it is not counted.
+    pub fn set_usage(&self, usage: Option<Usage>) {
+        self.gauge.set_usage(usage);
     }
 
     /// Reports the present leases, and the number of recalls since the actor has started.

@@ -1,15 +1,19 @@
 //! Messages to the actor of a subtree.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use actix::dev::ToEnvelope;
 use actix::{Actor, Addr, Handler, Message};
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
 use pando_mds_core::api::Reads;
+use pando_mds_core::usage::Border;
 use pando_proto::mds::{
     Attach, CacheItem, Crossing, LeaseEvent, Operation, OperationResult, Request, Target, lease_request,
+    operation_result,
 };
 use pando_proto::osd::CommitResponse;
 use pando_proto::{ClientId, Error, Ino, ShardId, SubtreeId};
@@ -181,6 +185,9 @@ pub(crate) enum ExportStep {
 /// The memory of the rank is over budget: the actor checks what its cache may have.
 pub(crate) struct CheckBudget;
 
+/// Asks a frozen subtree whether its counting allows a merge (R96).
+pub(crate) struct CheckCounted(pub oneshot::Sender<Result<(), Error>>);
+
 /// Work outside the actor that has ended.
 pub(crate) enum Event {
     Fetched(Vec<FetchResult>),
@@ -217,6 +224,14 @@ pub(crate) enum Event {
     ReliefTurn(Box<ReliefTurn>),
     /// The bodies of the last turn have moved.
     ReliefTurnOver(Walk),
+    /// The counting of usage may have work from this time on (R96).
+    CountingTimer(Duration),
+    /// The totals of the child subtrees, if they could be read.
+    BordersRead(Option<BTreeMap<Ino, Border>>),
+    /// The next report about the quota may follow (R97).
+    QuotaReported,
+    /// The answer of a job was read from the pool.
+    PoolRead(u64, Box<Result<operation_result::Result, Error>>, Reads),
 }
 
 macro_rules! messages {
@@ -237,5 +252,6 @@ messages!(
     ResolveDirectory,
     Export,
     CheckBudget,
+    CheckCounted,
     Prepare
 );

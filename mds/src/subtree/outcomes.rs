@@ -53,11 +53,21 @@ impl Subtree {
         if let Work::RemoveOrphan(ino) = job.work {
             self.drive_orphans(OrphanEvent::Failed(ino));
         }
+        if let Work::CountUsage = job.work {
+            self.usage_step_failed(&error);
+        }
         if let Work::CheckInheritedLimits = job.work {
             self.limit_check_failed();
         }
         let result = error_result(&self.with_origin(error));
         self.reply_when_durable(job, result, Reads::default(), None);
+    }
+
+    /// Ends a job with an error, when the batches that the error reveals are durable.
+    pub(super) fn fail_when_durable(&mut self, job: Job, error: Error, reads: Reads) {
+        self.release_job(&job);
+        let result = error_result(&self.with_origin(error));
+        self.reply_when_durable(job, result, reads, None);
     }
 
     /// Frees what a job held while it waited.

@@ -101,6 +101,7 @@ impl Subtree {
         if self.stop_reason.is_none() {
             self.finish_reclaims();
             self.check_inherited_limits();
+            self.count_if_due();
             self.start_fetches();
             let effects = self.commits.flush(&self.map, || self.clock.boottime());
             self.apply_commit_effects(effects);
@@ -119,6 +120,7 @@ impl Subtree {
         if self.freezer.has_freeze() {
             // One turn can end both steps. The queued prepare requests are refused between them.
             self.drive_freezer(FreezeEvent::CheckRecalled);
+            self.count_if_due();
             self.drive_freezer(FreezeEvent::CheckDrained);
         }
         self.jobs.set_paused(!self.may_run());
@@ -185,6 +187,10 @@ impl Subtree {
             Event::ReliefTurn(turn) => self.relieve(turn),
             Event::ReliefTurnOver(walk) => self.await_relief_turn(walk),
             Event::LimitsChecked(succeeded) => self.limits_checked(succeeded),
+            Event::CountingTimer(time) => self.counting_timer_ended(time),
+            Event::BordersRead(borders) => self.borders_read(borders),
+            Event::QuotaReported => self.quota_reported(),
+            Event::PoolRead(job, reply, reads) => self.pool_read_ended(job, *reply, reads),
         }
     }
 
@@ -305,6 +311,7 @@ impl Subtree {
             Work::ResolveDirectory(_) => return self.run_resolve_directory(job),
             Work::Prepare(_) => return self.run_prepare(job),
             Work::CheckInheritedLimits => return self.run_limit_check(job),
+            Work::CountUsage => return self.run_usage_step(job),
             Work::Acquire(..) => return self.run_acquire(job),
             Work::RunLog => return self.run_log(job),
         };
@@ -329,11 +336,18 @@ impl Subtree {
             self.wait_without_routes(WaitFor::Recall(dir), job);
             return;
         }
+        if let (Work::Operation(_), Err(error)) = (&job.work, self.check_quotas(&outcome)) {
+            return self.fail(job, error);
+        }
         if self.lacks_place_for_purge(&job, &outcome) {
             return self.wait_for_purges(job);
         }
         match outcome {
-            Outcome::Done(done) => self.done(job, done),
+            Outcome::Done(done) => {
+                if let Some(job) = self.read_pool_for(job, &done) {
+                    self.done(job, done);
+                }
+            }
             Outcome::Missing(fetches) => {
                 job.fetch_rounds += 1;
                 if job.fetch_rounds > MAX_ROUNDS {
@@ -402,7 +416,9 @@ impl Subtree {
     /// Queues a job again that has waited. Some jobs run also while the subtree is frozen.
     pub(super) fn requeue(&mut self, job: Job) {
         match job.work {
-            Work::ResolveDirectory(_) | Work::ApplyDecision(_) | Work::RenameRoot => self.jobs.push_priority(job),
+            Work::ResolveDirectory(_) | Work::ApplyDecision(_) | Work::RenameRoot | Work::CountUsage => {
+                self.jobs.push_priority(job)
+            }
             Work::Prepare(ref prepare) if prepare.is_own() => self.jobs.push_priority(job),
             // Two frozen subtrees must not wait for each other.
             Work::Prepare(_) if !self.freezer.is_running() => self.reply_busy(job),

@@ -186,6 +186,12 @@ impl AdminClient {
         self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
     }
 
+    /// Changes the quota of a subtree, or whether its usage is counted without one.
+    pub async fn set_quota(&self, request: mon::SetQuotaRequest) -> Result<Epoch, Error> {
+        let call = |channel| async move { service(channel).set_quota(request).await };
+        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+    }
+
     /// Starts or ends the draining of a rank. A draining rank gives its subtrees to others and gets no new ones.
     pub async fn drain_rank(&self, rank: Rank, draining: bool) -> Result<Epoch, Error> {
         let request = mon::DrainRankRequest { rank: rank.0, draining };

@@ -482,6 +482,12 @@ impl MonClient {
         self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
     }
 
+    /// Stores which limits of a quota are reached. Returns the epoch of a map that contains them.
+    pub async fn report_quota(&self, request: mon::ReportQuotaRequest) -> Result<Epoch, Error> {
+        let call = |channel| async move { service(channel).report_quota(request).await };
+        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+    }
+
     /// Decides a transaction between subtrees (R18). If the transaction was decided before, that decision stands.
     /// Returns the decision, and the epoch of a map that has it. After an error, the outcome is unknown, and the caller
     /// has to repeat the call.

@@ -419,6 +419,10 @@ impl Subtree {
             taken_from: self.taken_from.map(|rank| rank.0),
             inherited_limit: self.inherited_limit.map(|(bytes, _)| bytes),
             limit_directory: self.inherited_limit.map_or(0, |(_, directory)| directory.0),
+            quota: self.quota.is_set().then_some(self.quota),
+            reached: self.reached.is_any().then_some(self.reached),
+            is_tracked: self.is_tracked,
+            counted_since: self.counted_since.0,
         }
     }
 
@@ -442,6 +446,10 @@ impl Subtree {
             since: Epoch(proto.since),
             taken_from: proto.taken_from.map(Rank),
             inherited_limit: proto.inherited_limit.map(|bytes| Ok((bytes, ino(proto.limit_directory)?))).transpose()?,
+            quota: proto.quota.unwrap_or_default(),
+            reached: proto.reached.unwrap_or_default(),
+            is_tracked: proto.is_tracked,
+            counted_since: Epoch(proto.counted_since),
         })
     }
 }

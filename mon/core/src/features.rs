@@ -50,6 +50,8 @@ pub enum Feature {
     CompactLogs,
     /// OSDs take small reads and writes in a stream.
     ObjectStreams,
+    /// Ranks count the usage of directories, and keep quotas (R96, R97).
+    Quotas,
 }
 
 impl Feature {
@@ -76,7 +78,8 @@ impl Feature {
             | Self::RunningPrograms
             | Self::Guesses
             | Self::CompactLogs
-            | Self::ObjectStreams => 2,
+            | Self::ObjectStreams
+            | Self::Quotas => 2,
         }
     }
 }

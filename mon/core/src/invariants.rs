@@ -59,6 +59,10 @@ fn check_subtrees(map: &ClusterMap) -> Check {
         let past = subtree.move_id.max(subtree.last_move) <= map.epoch.0;
         require(past, "a move's id is an epoch of the map", detail)?;
         require(subtree.since <= map.epoch, "what was reached is of the past (R19)", detail)?;
+        let of_parent = subtree.parent.map_or(0, |parent| map.subtrees[&parent].counted_since.0);
+        let is_counted = subtree.needs_counting() || of_parent > 0;
+        let is_right = is_counted == (subtree.counted_since.0 > 0) && subtree.counted_since.0 >= of_parent;
+        require(is_right, "counting covers whole trees (R96)", detail)?;
     }
     Ok(())
 }

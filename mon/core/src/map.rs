@@ -318,6 +318,15 @@ pub struct Subtree {
     /// Inline limit in bytes, or [`AUTOMATIC_INLINE_LIMIT`](pando_proto::AUTOMATIC_INLINE_LIMIT), that the root directory
     /// inherits from a directory above it, and that directory. `None` if no directory above has a limit. The owner of the parent subtree keeps this copy up to date.
     pub inherited_limit: Option<(u64, Ino)>,
+    /// Quota of the root directory (R97).
+    pub quota: pando_proto::mds::Quota,
+    /// The limits of that quota which the owner has found reached.
+    pub reached: pando_proto::mds::ReachedLimits,
+    /// An administrator wants the usage of the root directory counted, also without a quota.
+    pub is_tracked: bool,
+    /// Epoch of the map since which the usage in the subtree is counted; 0 if it is not counted. The value is never
+    /// lower than that of the parent (R96).
+    pub counted_since: Epoch,
 }
 
 /// A client, or the process of a rank, from connect to close.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use pando_proto::SubtreeId;
 use pando_proto::access::{ANONYMOUS, Role};
 use pando_proto::rights::{Right, User};
-use pando_proto::{Errno, Error, SubtreeId};
 
 use crate::map::ClusterMap;
 
@@ -36,21 +36,8 @@ impl ClusterMap {
             || user.rights.keys().any(|permitted| self.with_ancestors(*permitted).any(|above| above == subtree))
     }
 
-    /// Refuses the merge of a subtree that a right names. The right would be lost, or cover the parent.
-    ///
-    /// # Errors
-    /// EBUSY, with the name of one such user.
-    pub fn check_not_fixed(&self, subtree: SubtreeId) -> Result<(), Error> {
-        match self.access.users.iter().find(|(_, user)| user.rights.contains_key(&subtree)) {
-            Some((name, _)) => Err(Error::explained(
-                Errno::EBUSY,
-                format!("{name} has a right to this directory: run `pando user withdraw {name} --path DIR` first"),
-            )),
-            None => Ok(()),
-        }
-    }
-
-    fn with_ancestors(&self, subtree: SubtreeId) -> impl Iterator<Item = SubtreeId> {
+    /// Returns a subtree, and then those above it.
+    pub fn with_ancestors(&self, subtree: SubtreeId) -> impl Iterator<Item = SubtreeId> {
         // The parents form no cycle (R17), but a map from another process could contain one.
         std::iter::successors(Some(subtree), |id| self.subtrees.get(id)?.parent).take(self.subtrees.len())
     }

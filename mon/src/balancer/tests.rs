@@ -51,6 +51,7 @@ fn report_all(balancer: &mut Balancer, map: &ClusterMap, busy: [u32; 3], now: Du
             busy_permille: share as u32,
             cached_inodes: 1,
             hot: vec![mon::HotDirectory { ino: 7000 + id, name: "hot".into(), ops_per_s: share }],
+            usage: None,
         };
         let load = mon::RankLoad {
             busy_permille: busy,

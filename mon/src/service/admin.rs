@@ -242,6 +242,11 @@ impl AdminService for Admin {
         Ok(Response::new(mon::SpreadSubtreeResponse { map_epoch: result.epoch.0 }))
     }
 
+    async fn set_quota(&self, request: Request<mon::SetQuotaRequest>) -> Answer<mon::SetQuotaResponse> {
+        let result = self.propose(Command::SetQuota(request.into_inner())).await?;
+        Ok(Response::new(mon::SetQuotaResponse { map_epoch: result.epoch.0 }))
+    }
+
     async fn drain_rank(&self, request: Request<mon::DrainRankRequest>) -> Answer<mon::DrainRankResponse> {
         let result = self.propose(subtree::drain(request.into_inner())).await?;
         Ok(Response::new(mon::DrainRankResponse { map_epoch: result.epoch.0 }))

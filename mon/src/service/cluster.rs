@@ -386,6 +386,11 @@ impl ClusterService for Cluster {
         Ok(Response::new(mon::SetInheritedLimitsResponse { map_epoch: result.epoch.0 }))
     }
 
+    async fn report_quota(&self, request: Request<mon::ReportQuotaRequest>) -> Answer<mon::ReportQuotaResponse> {
+        let result = self.propose(Command::ReportQuota(request.into_inner())).await?;
+        Ok(Response::new(mon::ReportQuotaResponse { map_epoch: result.epoch.0 }))
+    }
+
     async fn decide_transaction(
         &self,
         request: Request<mon::DecideTransactionRequest>,

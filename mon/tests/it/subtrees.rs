@@ -212,6 +212,7 @@ fn load_of(map: &ClusterMap, rank: Rank, wanted: &BTreeMap<u64, u32>) -> RankLoa
             busy_permille: total.min(1000),
             cached_inodes: 1,
             hot: hot.collect(),
+            usage: None,
         }
     };
     let subtrees: Vec<SubtreeLoad> = own.map(|(id, _)| subtree(*id)).collect();

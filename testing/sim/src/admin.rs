@@ -76,8 +76,12 @@ impl Administrator {
         ChaCha8Rng::seed_from_u64(seed.rotate_left(33) ^ 0xad317)
     }
 
-    /// Makes the directories of [`APART`] two subtrees of two ranks, as far as that succeeds at once.
+    /// Makes the directories of [`SPLIT_DIRS`] two subtrees of two ranks, and lets half of all runs count the usage. A step
+    /// that fails is not repeated.
     pub async fn begin(&mut self) {
+        if self.dice.random_bool(0.5) {
+            let _ = self.client.track_usage("/", true).await;
+        }
         for (path, rank) in SPLIT_DIRS.into_iter().zip(0..) {
             let path_made = self.client.create_dir_all(path).await;
             let apart = match path_made {
@@ -109,6 +113,9 @@ impl Administrator {
     }
 
     async fn step(&mut self) -> (&'static str, Result<(), Error>) {
+        if self.dice.random_bool(0.15) {
+            return ("track", self.track_any().await);
+        }
         match self.dice.random_range(0..if self.balancer_follows_pins { 15 } else { 12 }) {
             0..=3 => ("split", self.split().await),
             4..=8 => ("move", self.move_any().await),
@@ -128,6 +135,21 @@ impl Administrator {
         let owner = self.client.locate(&path).await?.rank;
         self.maybe_inject_fault(owner, owner);
         split(&self.client, &self.net, &path).await.map(|_| ())
+    }
+
+    /// Returns the root, or a directory in it that no client removes.
+    fn any_top_dir(&mut self) -> String {
+        let tops = self.dirs.iter().filter(|dir| dir.starts_with("/load-") && dir.matches('/').count() == 1);
+        let tops: Vec<&str> = tops.map(String::as_str).chain(["/"]).collect();
+        tops.choose(&mut self.dice).unwrap_or(&"/").to_string()
+    }
+
+    /// Begins or ends the counting of usage in a tree (R96).
+    async fn track_any(&mut self) -> Result<(), Error> {
+        let dir = self.any_top_dir();
+        let owner = self.client.locate(&dir).await?.rank;
+        self.maybe_inject_fault(owner, owner);
+        Ok(self.client.track_usage(dir, self.dice.random_bool(0.7)).await?)
     }
 
     fn any_rank(&mut self) -> Rank {

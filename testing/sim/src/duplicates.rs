@@ -10,7 +10,8 @@ use pando_cluster_map::{Decision, TransactionId};
 use pando_mds::backends::{Backends, Io, Mons, Page, Peers, Records};
 use pando_proto::mds::{ImportFrame, ImportResponse, PrepareRequest, PrepareResponse};
 use pando_proto::mon::{
-    CommitMoveRequest, DecideTransactionRequest, MergeSubtreeRequest, SetInheritedLimitsRequest, SplitSubtreeRequest,
+    CommitMoveRequest, DecideTransactionRequest, MergeSubtreeRequest, ReportQuotaRequest, SetInheritedLimitsRequest,
+    SplitSubtreeRequest,
 };
 use pando_proto::osd::{CommitRequest, CommitResponse, RaiseFenceResponse};
 use pando_proto::{ClientId, Epoch, Ino, Rank, ShardId, SubtreeId};
@@ -125,6 +126,9 @@ impl Mons for DuplicatedMons {
     }
     fn set_inherited_limits(&self, request: SetInheritedLimitsRequest) -> Io<Epoch> {
         self.again.send(OTHERS_ONE_IN, || self.inner.set_inherited_limits(request.clone()))
+    }
+    fn report_quota(&self, request: ReportQuotaRequest) -> Io<Epoch> {
+        self.again.send(OTHERS_ONE_IN, || self.inner.report_quota(request))
     }
     fn decide(&self, request: DecideTransactionRequest) -> Io<(Decision, Epoch)> {
         self.again.send(OTHERS_ONE_IN, || self.inner.decide(request.clone()))

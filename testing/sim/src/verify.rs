@@ -3,6 +3,7 @@
 
 mod pool;
 mod replicas;
+mod usage;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

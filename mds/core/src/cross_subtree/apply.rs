@@ -113,6 +113,9 @@ fn remove_name(view: &mut View<'_>, removal: &NameRemoval) -> OpResult<()> {
         touch_content(&mut inode, now);
         view.put_inode(dir, Arc::new(inode));
     }
+    if removal.moves_inode {
+        view.note_departure(removal);
+    }
     if transfers_inode(removal) {
         // The record says who the new owner is. The inode leaves the cache when the record is in the pool.
         let mut inode = (*view.child(ino)?).clone();
@@ -174,7 +177,7 @@ fn insert_name(view: &mut View<'_>, insertion: &NameInsertion, holders: &Holders
         touch(&mut inode, now);
         inode.parent = dir.0;
         inode.name = Bytes::copy_from_slice(&insertion.name);
-        view.put_inode(ino, Arc::new(inode));
+        view.put_arrived_inode(ino, inode);
         adopt_handles(view, ino, holders);
     }
     // The staged inode: the same transaction may have removed another name from this directory.
@@ -195,7 +198,7 @@ fn adopt_inode(view: &mut View<'_>, insertion: &NameInsertion, holders: &Holders
     view.put_link(ino, dir, &insertion.name, false);
     inode.parent = dir.0;
     inode.name = Bytes::copy_from_slice(&insertion.name);
-    view.put_inode(ino, Arc::new(inode));
+    view.put_arrived_inode(ino, inode);
     adopt_handles(view, ino, holders);
     Ok(())
 }

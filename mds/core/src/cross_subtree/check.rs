@@ -193,6 +193,7 @@ fn check_exchange(
         DentryTarget::Primary => {
             (prepared.inode, prepared.unsettled) = prepare_inode_transfer(view, other.ino, &swapped)?;
             (removal.moves_inode, removal.to_dir, removal.to_name) = (true, to_dir.0, to_name.clone());
+            removal.size = swapped.size;
         }
         DentryTarget::Link => {
             prepared.unsettled = unsettled_batches(view, other.ino);

@@ -175,7 +175,10 @@ fn plan_source(
         DentryTarget::Plain => op.directory = Directory::Plain(source.ino),
         DentryTarget::Primary => {
             (remote.insertion.inode, op.unsettled) = prepare_inode_transfer(view, source.ino, moved)?;
-            op.removals.iter_mut().for_each(|removal| removal.moves_inode = true);
+            for removal in &mut op.removals {
+                removal.moves_inode = true;
+                removal.size = moved.size;
+            }
         }
         DentryTarget::Link => {
             op.unsettled = unsettled_batches(view, source.ino);
@@ -287,6 +290,7 @@ pub(crate) fn move_to_other_link(
         kind: inode.kind,
         moves_inode: true,
         keeps_name: true,
+        size: inode.size,
         ..NameRemoval::default()
     };
     let insertion = NameInsertion { inode: record, name_exists: true, ..insertion(dentry, dir, &name) };

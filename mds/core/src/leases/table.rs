@@ -103,6 +103,11 @@ impl LeaseTable {
         self.by_holder.range((holder, false)..=(holder, true)).flat_map(|(_, dirs)| dirs).copied()
     }
 
+    /// Returns the directories on which a session has exclusive leases.
+    pub fn exclusive_dirs_of(&self, holder: ClientId) -> impl Iterator<Item = Ino> {
+        self.by_holder.get(&(holder, true)).into_iter().flatten().copied()
+    }
+
     /// Returns the sessions that have a lease on the directory.
     pub fn holders_of(&self, dir: Ino) -> impl Iterator<Item = ClientId> {
         self.on(dir).map(|(holder, _)| holder)

@@ -24,6 +24,7 @@ mod stat;
 mod statfs;
 mod symlink;
 mod unlink;
+mod usage;
 mod write;
 mod write_file;
 mod xattr;
@@ -82,6 +83,7 @@ fn run(mut view: View<'_>, operation: &Operation) -> Outcome {
             Op::RemoveXattr(r) => (xattr::remove(v, r).map(Reply::RemoveXattr), path(&r.target)),
             Op::Statfs(r) => (statfs::run(v, r).map(Reply::Statfs), None),
             Op::GetInlineLimit(r) => (inline_limit::get(v, r).map(Reply::GetInlineLimit), path(&r.target)),
+            Op::GetUsage(r) => (usage::run(v, r).map(Reply::GetUsage), path(&r.target)),
             Op::Lock(r) => (lock::run(v, r).map(Reply::Lock), None),
             Op::Reclaim(r) => (reclaim::run(v, r).map(Reply::Reclaim), None),
         },

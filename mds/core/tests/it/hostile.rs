@@ -89,6 +89,7 @@ proptest! {
                 ..Default::default()
             },
             RemoveXattr: RemoveXattrRequest { target: target.clone(), name: data.clone(), ..Default::default() },
+            GetUsage: GetUsageRequest { target: target.clone(), only_quotas: a % 2 == 0, ..Default::default() },
             GetInlineLimit: GetInlineLimitRequest { target: target.clone(), ..Default::default() },
             Statfs: StatfsRequest {},
             Reclaim: ReclaimRequest { handles: vec![ReclaimedHandle { handle: a, ino: b, flags }] },

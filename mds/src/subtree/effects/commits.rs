@@ -86,7 +86,8 @@ impl Subtree {
     pub(in crate::subtree) fn apply_commit_effects(&mut self, effects: impl IntoIterator<Item = CommitEffect>) {
         for effect in effects {
             match effect {
-                CommitEffect::Send(sent, request) => {
+                CommitEffect::Send(sent, mut request) => {
+                    self.add_usage_changes(&mut request);
                     let committing = self.backends.records.commit(request);
                     self.spawn(async move { Event::Committed(sent, committing.await) });
                 }
@@ -98,6 +99,7 @@ impl Subtree {
                 }
                 CommitEffect::Settled(batch) => {
                     self.namespace.durable(batch);
+                    self.usage_batch_settled(batch);
                     self.drive_transactions(TransactionEvent::Settled(batch));
                 }
                 CommitEffect::Durable(batch, steps) => {

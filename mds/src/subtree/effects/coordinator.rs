@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use crate::backends::Backends;
 use crate::command::{SubtreeCommand, run_command};
 use crate::make_room::make_room;
-use crate::results::{encode, error_result};
+use crate::results::encode;
 use crate::subtree::actor::Subtree;
 use crate::subtree::errors::overloaded;
 use crate::subtree::job::{Job, ReplyTo};
@@ -130,13 +130,6 @@ impl Subtree {
             consumed: 0,
         };
         self.redirect_client(job, smallvec![crossing], reads);
-    }
-
-    /// Ends a job with an error, when the batches that the error reveals are durable.
-    pub(super) fn fail_when_durable(&mut self, job: Job, error: Error, reads: Reads) {
-        self.release_job(&job);
-        let result = error_result(&self.with_origin(error));
-        self.reply_when_durable(job, result, reads, None);
     }
 
     /// Tries an operation again after a short pause. The operation has changed nothing and holds no locks.

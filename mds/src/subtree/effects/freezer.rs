@@ -16,7 +16,10 @@ impl Subtree {
             namespace: &self.namespace,
             is_stopped: self.stop_reason.is_some(),
             has_leases: !self.leases.is_empty(),
-            has_work: !self.commits.are_drained() || !self.events.is_empty() || self.transactions.is_busy(),
+            has_work: !self.commits.are_drained()
+                || !self.events.is_empty()
+                || self.transactions.is_busy()
+                || self.must_count_before_freeze(),
         };
         match self.freezer.handle(event, conditions) {
             Some(FreezeEffect::RecallLeases) => self.drive_leases(LeaseEvent::RecallAll),

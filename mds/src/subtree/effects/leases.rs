@@ -25,6 +25,7 @@ impl Subtree {
             map: Arc::clone(&self.map),
             is_freezing: self.freezer.has_freeze(),
             is_pool_full: self.full_pgs.was_any_full(now),
+            is_over_quota: self.is_over_quota(),
             rank_lease_left: self.lease.remaining(),
             is_owner: self.is_still_ours(),
             token: self.token(),
@@ -144,7 +145,10 @@ impl Subtree {
         match &job.work {
             _ if !self.leases.awaits_holders() => return Some(job),
             // A client registers its open files before it names its leases.
-            Work::Operation(Operation { op: Some(Op::Reclaim(_)) }) | Work::ApplyDecision(_) | Work::RunLog => {
+            Work::Operation(Operation { op: Some(Op::Reclaim(_)) })
+            | Work::ApplyDecision(_)
+            | Work::RunLog
+            | Work::CountUsage => {
                 return Some(job);
             }
             Work::Prepare(_) => self.reply_busy(job),

@@ -11,7 +11,7 @@ use pando_proto::{Epoch, Error, Reason, SubtreeId};
 use super::{ChangeRefused, FreezeGuard, NODES_PER_SLICE, OwnershipChange, StateAfterRefusal};
 use crate::command::CommandReply;
 use crate::results::not_served;
-use crate::subtree::{MapChanged, Release, Released, Subtree, ask};
+use crate::subtree::{CheckCounted, MapChanged, Release, Released, Subtree, ask};
 use crate::supervisor::context::ChangeResult;
 use crate::supervisor::warm_caches::WarmCache;
 
@@ -58,6 +58,8 @@ impl OwnershipChange {
         // R15: the inode of the root gets its name in this map before the subtree is frozen.
         let _ = self.address.send(MapChanged(Arc::clone(&map))).await;
         let child_guard = FreezeGuard::new(&self.address, true).await?;
+        ask(&self.address, CheckCounted).await??;
+        // R96: the parent reads the totals of the child while it drains, so the child comes first.
         let parent_guard = FreezeGuard::new(&parent_handle.address, true).await?;
         let name = |map: &ClusterMap| {
             let found = map.subtrees.get(&self.own.subtree);

@@ -11,6 +11,7 @@ mod inos;
 mod mon;
 mod osd;
 mod pg;
+mod quota;
 mod rank;
 mod setting;
 mod stores;
@@ -82,6 +83,8 @@ impl ClusterMap {
             Command::PinSubtree(command) => subtree::pin(self, *command),
             Command::SpreadSubtree(command) => subtree::spread(self, *command),
             Command::SetInheritedLimits(command) => subtree::set_inherited_limits(self, command),
+            Command::SetQuota(command) => quota::set(self, command),
+            Command::ReportQuota(command) => quota::report(self, command),
             Command::SetStores(stores) => stores::set(self, stores),
             Command::ConfirmUpload(command) => stores::confirm_upload(self, *command),
             Command::DrainRank(command) => rank::drain(self, *command),

@@ -27,7 +27,7 @@ pub(super) fn find(map: &ClusterMap, id: u64) -> Result<(SubtreeId, &Subtree), C
     Ok((id, subtree))
 }
 
-fn find_mut(map: &mut ClusterMap, id: u64) -> Result<&mut Subtree, CommandError> {
+pub(super) fn find_mut(map: &mut ClusterMap, id: u64) -> Result<&mut Subtree, CommandError> {
     let id = SubtreeId(id);
     map.subtrees.get_mut(&id).ok_or_else(|| CommandError::Unknown(id.to_string()))
 }
@@ -126,9 +126,11 @@ fn add_child(map: &mut ClusterMap, command: &SplitSubtree, parent_id: SubtreeId,
     let now = map.next_epoch();
     let mut owner = Rank(0);
     let mut split_from = None;
+    let mut counted_since = Epoch(0);
     if let Some(parent) = map.subtrees.get_mut(&parent_id) {
         parent.raise_epoch(now);
         owner = parent.owner;
+        counted_since = parent.counted_since;
         split_from = Some((parent_id, parent.epoch));
     }
     for adopted in &command.adopted {
@@ -149,6 +151,7 @@ fn add_child(map: &mut ClusterMap, command: &SplitSubtree, parent_id: SubtreeId,
         split_from,
         automatic: command.automatic,
         since: now,
+        counted_since,
         ..Subtree::default()
     };
     map.subtrees.insert(id, child);

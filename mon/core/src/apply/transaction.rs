@@ -178,6 +178,9 @@ fn apply_reparenting(map: &mut ClusterMap, command: &DecideTransaction, committe
             subtree.name.clone_from(&reparent.name);
         }
     }
+    if committed && command.reparents().next().is_some() {
+        super::quota::update_counting(map);
+    }
 }
 
 /// Forgets transactions that all participants have applied. A merged subtree has none left to apply, because it was

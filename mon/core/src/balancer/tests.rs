@@ -124,6 +124,7 @@ impl World {
                     busy_permille: (share * 0.8) as u32,
                     cached_inodes: 0,
                     hot: self.hot(*id, scale),
+                    usage: None,
                 }
             });
             let load = mon::RankLoad {
@@ -236,6 +237,7 @@ fn invalid_load_reports_are_ignored() {
                 busy_permille: u32::MAX,
                 cached_inodes: u64::MAX,
                 hot: vec![hot(0, 1.0), hot(1 << 63, 1.0), hot(77, f64::NAN), hot(78, -1.0), hot(79, 5.0), hot(80, 9.0)],
+                usage: None,
             },
             mon::SubtreeLoad { subtree: 999, busy_permille: 1000, ops_per_s: -5.0, ..Default::default() },
         ],

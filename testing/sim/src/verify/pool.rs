@@ -9,7 +9,7 @@ use pando_mds_core::pipeline::redo::{Position, decode_record};
 use pando_mds_core::records::Key;
 use pando_osd::engine::Engine;
 use pando_proto::ids::METADATA_POOL;
-use pando_proto::mds::{DentryRecord, FenceRecord, InodeRecord, RedoRecord, ShardListRecord};
+use pando_proto::mds::{DentryRecord, FenceRecord, InodeRecord, RedoRecord, ShardListRecord, UsageRecord};
 use pando_proto::{Epoch, Ino, PgId, ShardId, SubtreeId};
 
 use super::replicas::{engine_of, records};
@@ -34,6 +34,7 @@ pub(super) struct Pool {
     inodes: BTreeMap<Ino, InodeRecord>,
     dentries: BTreeMap<(Ino, Bytes), DentryRecord>,
     tree: TreeCheck,
+    usages: BTreeMap<Ino, UsageRecord>,
     orphans: BTreeSet<Ino>,
     purges: BTreeSet<Ino>,
     transactions: Vec<Key>,
@@ -120,6 +121,9 @@ impl Pool {
             }
             Some(key @ Key::Transaction(..)) => self.transactions.push(key),
             Some(Key::BackLink(..) | Key::Body(_) | Key::MovedBody(..) | Key::Completed(..)) => {}
+            Some(Key::Usage(dir)) => drop(self.usages.insert(dir, decode_record(value).map_err(failed)?)),
+            Some(Key::ChildUsage(..)) => {}
+            Some(key @ Key::UsageChanges(..)) => return Err(format!("R96: {key:?} is left")),
             Some(key @ Key::Log(..)) => return Err(format!("R36: {key:?} is left")),
             None => self.add_fence(shard, &key, value)?,
         }
@@ -138,6 +142,7 @@ impl Pool {
         self.check_tree()?;
         self.check_kinds()?;
         self.check_forest(map)?;
+        super::usage::check(map, &self.inodes, &self.usages)?;
         self.check_batches(map)
     }
 

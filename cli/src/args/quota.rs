@@ -1,0 +1,78 @@
+//! Arguments of `pando quota`.
+
+use std::path::PathBuf;
+
+use clap::{ArgGroup, Subcommand};
+use pando_grammar::size;
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum QuotaCommand {
+    /// Set or change the quota of a directory. It covers all directories below, which may have quotas too.
+    ///
+    /// Writers get EDQUOT a few seconds after a limit is reached. Deletes always work. A limit that you do not name stays.
+    #[command(group(ArgGroup::new("limit").required(true).multiple(true)))]
+    Set {
+        /// The directory.
+        dir: PathBuf,
+        /// Limit for the sum of the sizes of the files, such as `500G`, or `none`.
+        #[arg(long, group = "limit", value_name = "SIZE", value_parser = parse_bytes)]
+        bytes: Option<u64>,
+        /// Limit for the number of files and directories, such as `5000000` or `5M`, or `none`.
+        #[arg(long, group = "limit", value_name = "N", value_parser = parse_files)]
+        files: Option<u64>,
+    },
+    /// List the quotas with their usage: all that your credential may see, or those in force at a path.
+    Ls {
+        /// A file or directory.
+        path: Option<PathBuf>,
+    },
+    /// Remove the quota of a directory.
+    Rm {
+        /// The directory.
+        dir: PathBuf,
+    },
+}
+
+/// Reads a limit. The result 0 removes the limit.
+fn parse_limit(text: &str, parse: impl Fn(&str) -> Result<u64, String>) -> Result<u64, String> {
+    if ["none", "unlimited"].iter().any(|word| text.trim().eq_ignore_ascii_case(word)) {
+        return Ok(0);
+    }
+    match parse(text)? {
+        0 => Err("0 is no limit: write `none` to remove the limit, or 1 to stop all growth".to_owned()),
+        limit => Ok(limit),
+    }
+}
+
+fn parse_bytes(text: &str) -> Result<u64, String> {
+    parse_limit(text, size::parse)
+}
+
+/// Reads a number, in which `k`, `M` and `G` are powers of 1,000.
+fn parse_files(text: &str) -> Result<u64, String> {
+    parse_limit(text, |text| {
+        let number = text.trim().replace('_', "");
+        let (digits, factor) = match number.char_indices().last() {
+            Some((at, 'k' | 'K')) => (&number[..at], 1_000),
+            Some((at, 'm' | 'M')) => (&number[..at], 1_000_000),
+            Some((at, 'g' | 'G')) => (&number[..at], 1_000_000_000),
+            _ => (&number[..], 1),
+        };
+        let count = digits.parse::<u64>().ok().and_then(|count| count.checked_mul(factor));
+        count.ok_or_else(|| "this is no number of files: write a whole number, like 5000000 or 5M".to_owned())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_are_read_as_people_write_them() {
+        assert_eq!(["5M", " 20k", "1_000", "None"].map(parse_files), [Ok(5_000_000), Ok(20_000), Ok(1000), Ok(0)]);
+        assert_eq!(["1T", "unlimited"].map(parse_bytes), [Ok(1 << 40), Ok(0)]);
+        for wrong in ["", "0", "-1", "1.5", "M", "5 files", "99999999999999G"] {
+            assert!(parse_files(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! `pando quota set|ls`. JSON: `path`, `max_bytes` and `max_files` (null without a limit), `bytes`, `files` (with the
+//! directories below, as the limit counts them), `is_complete`.
+//!
+//! `pando quota rm`. JSON: `path`.
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use pando_client::{Client, QuotaChange, QuotaUsage};
+use pando_proto::{Error, Reason};
+use serde_json::Map;
+
+use crate::args::QuotaCommand;
+use crate::failure::Failure;
+use crate::output::{self, bytes_text, put_name, shown};
+use crate::session::{Session, finish};
+use crate::subtrees;
+
+/// `set` looks so often whether the directory is counted, with this pause, before it shows the usage.
+const COUNT_CHECKS: u32 = 30;
+const COUNT_PAUSE: Duration = Duration::from_millis(100);
+
+pub async fn run(session: &Session, command: QuotaCommand) -> Result<(), Failure> {
+    let client = session.client().await?;
+    let outcome = match command {
+        QuotaCommand::Set { dir, bytes, files } => set(session, &client, &dir, bytes, files).await,
+        QuotaCommand::Ls { path } => ls(session, &client, path.as_deref()).await,
+        QuotaCommand::Rm { dir } => rm(session, &client, &dir).await,
+    };
+    finish(client, outcome).await
+}
+
+/// Returns the quota of the directory itself.
+async fn own_quota(client: &Client, dir: &Path) -> Result<Option<QuotaUsage>, Failure> {
+    let ino = client.metadata(dir).await?.ino();
+    let nearest = client.quotas_of(dir).await?.into_iter().next();
+    Ok(nearest.filter(|quota| client.map().subtrees.get(&quota.subtree).is_some_and(|subtree| subtree.root.0 == ino)))
+}
+
+async fn set(
+    session: &Session,
+    client: &Client,
+    dir: &Path,
+    bytes: Option<u64>,
+    files: Option<u64>,
+) -> Result<(), Failure> {
+    let change = bytes.into_iter().fold(QuotaChange::default(), QuotaChange::bytes);
+    subtrees::make_room_for(session, client, dir).await?;
+    client.set_quota(dir, files.into_iter().fold(change, QuotaChange::files)).await?;
+    let has_limit = [bytes, files].iter().flatten().any(|limit| *limit > 0);
+    let mut quota = own_quota(client, dir).await?;
+    for _ in 0..COUNT_CHECKS {
+        if quota.as_ref().map_or(!has_limit, |quota| quota.usage.is_complete) {
+            break;
+        }
+        tokio::time::sleep(COUNT_PAUSE).await;
+        quota = own_quota(client, dir).await?;
+    }
+    let Some(quota) = quota else { return print_removed(session, dir) };
+    if state_of(&quota) == REACHED {
+        let path = shown(dir.as_os_str().as_bytes());
+        eprintln!(
+            "pando: warning: {path} has reached this quota already: writers get EDQUOT until something is deleted"
+        );
+    }
+    print(session, &[quota])
+}
+
+async fn ls(session: &Session, client: &Client, path: Option<&Path>) -> Result<(), Failure> {
+    let quotas = match path {
+        Some(path) => client.quotas_of(path).await?,
+        None => client.quotas().await?,
+    };
+    if quotas.is_empty() && !session.json {
+        return output::line("No quota is in force. `pando quota set DIR --bytes SIZE` sets one.");
+    }
+    print(session, &quotas)
+}
+
+async fn rm(session: &Session, client: &Client, dir: &Path) -> Result<(), Failure> {
+    if own_quota(client, dir).await?.is_none() {
+        let error = Error::new(Reason::UnknownId, "has no quota of its own: `pando quota ls` lists the directories");
+        return Err(Failure::from(error).at(dir));
+    }
+    client.set_quota(dir, QuotaChange::default().bytes(0).files(0)).await?;
+    print_removed(session, dir)
+}
+
+fn print_removed(session: &Session, dir: &Path) -> Result<(), Failure> {
+    let mut fields = Map::new();
+    put_name(&mut fields, "path", dir.as_os_str().as_bytes());
+    if session.json { output::object(fields) } else { Ok(()) }
+}
+
+const REACHED: &str = "reached";
+
+/// Returns the used parts of the two limits, in percent.
+fn percents(quota: &QuotaUsage) -> [Option<u128>; 2] {
+    let percent = |used: u64, limit: Option<u64>| limit.map(|limit| u128::from(used) * 100 / u128::from(limit));
+    [percent(quota.usage.bytes, quota.max_bytes), percent(quota.usage.inodes(), quota.max_files)]
+}
+
+fn state_of(quota: &QuotaUsage) -> &'static str {
+    match percents(quota).into_iter().flatten().max() {
+        Some(100..) => REACHED,
+        _ if !quota.usage.is_complete => "counting",
+        Some(90..) => "nearly reached",
+        _ => "",
+    }
+}
+
+fn print(session: &Session, quotas: &[QuotaUsage]) -> Result<(), Failure> {
+    if session.json {
+        return quotas.iter().try_for_each(|quota| {
+            let mut fields = Map::new();
+            put_name(&mut fields, "path", quota.path.as_os_str().as_bytes());
+            fields.insert("max_bytes".to_owned(), quota.max_bytes.into());
+            fields.insert("max_files".to_owned(), quota.max_files.into());
+            fields.insert("bytes".to_owned(), quota.usage.bytes.into());
+            fields.insert("files".to_owned(), quota.usage.inodes().into());
+            fields.insert("is_complete".to_owned(), quota.usage.is_complete.into());
+            output::object(fields)
+        });
+    }
+    let row = |quota: &QuotaUsage| {
+        let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+        let [of_bytes, of_files] = percents(quota).map(|percent| or_dash(percent.map(|percent| format!("{percent}%"))));
+        vec![
+            shown(quota.path.as_os_str().as_bytes()),
+            bytes_text(quota.usage.bytes),
+            or_dash(quota.max_bytes.map(bytes_text)),
+            of_bytes,
+            quota.usage.inodes().to_string(),
+            or_dash(quota.max_files.map(|limit| limit.to_string())),
+            of_files,
+            state_of(quota).to_owned(),
+        ]
+    };
+    let head = ["DIRECTORY", "BYTES", "LIMIT", "USED", "FILES", "LIMIT", "USED", "STATE"];
+    output::table(&head, &quotas.iter().map(row).collect::<Vec<_>>())
+}

@@ -1,0 +1,28 @@
+//! The directory whose usage a client asks for. The shell adds the numbers, which it reads from the pool (R96).
+
+use pando_proto::Errno;
+use pando_proto::mds::{GetUsageRequest, GetUsageResponse};
+
+use crate::inode::is_dir;
+use crate::interrupt::OpResult;
+use crate::permission::{Credentials, EXECUTE, READ};
+use crate::resolve::find;
+use crate::view::View;
+
+pub(crate) fn run(view: &mut View<'_>, request: &GetUsageRequest) -> OpResult<GetUsageResponse> {
+    let root = view.root();
+    let names_root = request.target.as_ref().is_some_and(|target| target.base == root.0 && target.path.is_empty());
+    // A mount asks in this way for each statfs(2), which must not recall a lease.
+    if request.only_quotas && names_root {
+        return Ok(GetUsageResponse { ino: root.0, ..GetUsageResponse::default() });
+    }
+    let who = Credentials::new(request.caller.as_ref());
+    let (ino, inode) = find(view, who, request.target.as_ref(), true)?;
+    if !request.only_quotas {
+        if !is_dir(&inode) {
+            return Err(Errno::ENOTDIR.into());
+        }
+        who.check(&inode, READ | EXECUTE)?;
+    }
+    Ok(GetUsageResponse { ino: ino.0, ..GetUsageResponse::default() })
+}

@@ -1,0 +1,172 @@
+//! The counted usage of directories (R96).
+//!
+//! 1. Each batch notes what it changes, and stores that in a record `c/`. No operation waits for anything else.
+//! 2. A *step* adds such changes to the records `u/` of their directories and of those above, and deletes the `c/`.
+//! 3. Directories from before the counting began are counted once, by a *walk*. Each step also does a slice of that.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `mod` | the state between two steps, and the calls of the shell |
+//! | `changes` | the changes of a batch |
+//! | `step` | a step |
+//! | `walk` | its slice of the walk |
+
+mod changes;
+mod step;
+mod walk;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use pando_proto::mds::{Totals, UsageChangesRecord};
+use pando_proto::osd::Record;
+use pando_proto::{Epoch, Ino};
+use rustc_hash::FxHashMap;
+
+use self::changes::Changes;
+pub use self::changes::Growth;
+pub use self::step::StepOutcome;
+use self::walk::Walk;
+use crate::Namespace;
+use crate::api::BatchId;
+use crate::inode::encode;
+use crate::records::Key;
+
+/// Records `u/` that stay in memory between two steps.
+const MAX_LOADED: usize = 1024;
+/// Memory of such a record, and of one change.
+const ITEM_BYTES: usize = 128;
+
+/// The root of a child subtree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Border {
+    /// The directory that has the name of the root.
+    pub dir: Ino,
+    /// That name.
+    pub name: Bytes,
+    /// The totals of the root, as its owner has stored them.
+    pub totals: Totals,
+}
+
+/// The counting of one subtree in one epoch.
+#[derive(Debug, Default)]
+pub struct Ledger {
+    /// `counted_since` of the subtree. 0 if nothing is counted.
+    since: u64,
+    /// The changes of the batches that are not settled. Each has the key of its record from the first commit on.
+    unsettled: BTreeMap<BatchId, (Option<Key>, Changes)>,
+    /// The records `c/` that a step may apply, the oldest one first.
+    ready: VecDeque<(Key, Changes)>,
+    /// The number of changes in `unsettled` and `ready`.
+    change_count: usize,
+    /// The sum of these changes.
+    unapplied: Totals,
+    /// Records `u/`, as the pool has them after the last step. Only steps write these records.
+    loaded: FxHashMap<Key, Option<Bytes>>,
+    /// The roots of the child subtrees.
+    borders: BTreeMap<Ino, Border>,
+    /// The names of those roots whose totals have changed since the last step.
+    changed_borders: BTreeSet<(Ino, Bytes)>,
+    walk: Walk,
+    /// The totals of the subtree's root after the last step.
+    root: Option<Totals>,
+}
+
+impl Ledger {
+    /// Returns the memory in bytes (I8).
+    pub(crate) fn bytes(&self) -> usize {
+        (self.change_count + self.ready.len() + self.loaded.len() + self.borders.len() + self.walk.len()) * ITEM_BYTES
+    }
+
+    /// Returns true if the subtree is counted.
+    pub fn is_counting(&self) -> bool {
+        self.since != 0
+    }
+
+    /// Takes `counted_since` from the map. Another value voids all that was counted. Returns true in that case.
+    pub fn set_since(&mut self, since: Epoch) -> bool {
+        if self.since == since.0 {
+            return false;
+        }
+        // The records `c/` still have to be deleted, and a running step relies on the loaded records.
+        let Self { unsettled, ready, loaded, .. } = std::mem::take(self);
+        let unsettled =
+            unsettled.into_iter().filter_map(|(batch, (key, _))| Some((batch, (Some(key?), Changes::default()))));
+        let ready = ready.into_iter().map(|(key, _)| (key, Changes::default()));
+        *self =
+            Self { since: since.0, unsettled: unsettled.collect(), ready: ready.collect(), loaded, ..Self::default() };
+        true
+    }
+
+    /// Takes a record `c/` that a takeover has found.
+    pub fn recover(&mut self, key: Key, record: UsageChangesRecord) {
+        let changes = if record.since == self.since { Changes::from(record) } else { Changes::default() };
+        self.change_count += changes.len();
+        self.unapplied = self.unapplied + changes.sum();
+        self.ready.push_back((key, changes));
+    }
+
+    /// Returns the record `c/` of a batch whose first commit leaves now. `key` names that record.
+    pub fn seal(&mut self, batch: BatchId, key: impl FnOnce() -> Key) -> Option<Record> {
+        let (stored_as, changes) = self.unsettled.get_mut(&batch).filter(|(stored_as, _)| stored_as.is_none())?;
+        let key = stored_as.insert(key()).encode();
+        Some(Record { key, value: encode(&changes.to_record(self.since)) })
+    }
+
+    pub(crate) fn settled(&mut self, batch: BatchId) {
+        if let Some((Some(key), changes)) = self.unsettled.remove(&batch) {
+            self.ready.push_back((key, changes));
+        }
+    }
+
+    pub(crate) fn install(&mut self, key: &Key, value: Option<&Bytes>) {
+        // A fetch of a step that has failed may arrive after a later step. The copy frees the buffer of the answer.
+        self.loaded.entry(key.clone()).or_insert_with(|| value.map(|value| Bytes::copy_from_slice(value)));
+    }
+
+    /// Frees the memory of records that are in the pool. No fetch of them may be under way.
+    pub fn trim(&mut self) {
+        if self.loaded.len() > MAX_LOADED {
+            self.loaded = FxHashMap::default();
+        }
+    }
+
+    /// Takes the roots of all child subtrees, by their inode numbers.
+    pub fn set_borders(&mut self, borders: BTreeMap<Ino, Border>) {
+        let changed = borders.iter().filter(|(ino, border)| self.borders.get(ino) != Some(border));
+        self.changed_borders.extend(changed.map(|(_, border)| (border.dir, border.name.clone())));
+        self.borders = borders;
+    }
+
+    /// Returns true if a step has something to apply, apart from the walk.
+    pub fn has_work(&self) -> bool {
+        !self.ready.is_empty() || !self.changed_borders.is_empty() || self.is_counting() && self.root.is_none()
+    }
+
+    /// Returns true while a walk is under way.
+    pub fn is_walking(&self) -> bool {
+        self.walk.len() > 0
+    }
+
+    /// Begins a walk over the directories that are not counted.
+    pub fn begin_walk(&mut self, root: Ino) {
+        self.walk = Walk::from(root);
+    }
+
+    /// Returns the totals of the subtree's root, with the changes that wait for a step. `None` before the first step.
+    pub fn totals(&self) -> Option<Totals> {
+        self.root.map(|root| root + self.unapplied)
+    }
+}
+
+impl Namespace {
+    /// Returns the state of the counting.
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    /// Returns the state of the counting, for a change.
+    pub fn ledger_mut(&mut self) -> &mut Ledger {
+        &mut self.ledger
+    }
+}

@@ -1,0 +1,83 @@
+//! Reads of the records `u/`, whichever subtree has written them (R96).
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use futures_util::future::try_join_all;
+use pando_mds_core::pipeline::redo::decode_record;
+use pando_mds_core::records::Key;
+use pando_proto::mds::operation_result::Result as Reply;
+use pando_proto::mds::{ChildUsage, ChildUsageRecord, GetUsageRequest, GetUsageResponse, QuotaUsage, UsageRecord};
+use pando_proto::{Epoch, Error, Ino, MAX_NAME_BYTES, ShardId};
+
+use super::actor::Subtree;
+use crate::backends::{Io, Records};
+
+/// Keys in one call.
+const MAX_KEYS: usize = 256;
+/// Directories in one page of an answer.
+const PAGE_CHILDREN: u32 = 1024;
+
+/// Returns the records of directories, each of which comes with `counted_since` of its subtree.
+pub(super) async fn read_records(
+    records: &dyn Records,
+    dirs: impl Iterator<Item = (Ino, Epoch)>,
+) -> Result<Vec<UsageRecord>, Error> {
+    let dirs: Vec<(Ino, Epoch)> = dirs.collect();
+    let mut by_shard = BTreeMap::<ShardId, Vec<Ino>>::new();
+    for (dir, _) in &dirs {
+        by_shard.entry(dir.shard()).or_default().push(*dir);
+    }
+    let calls: Vec<&[Ino]> = by_shard.values().flat_map(|dirs| dirs.chunks(MAX_KEYS)).collect();
+    let get = |dirs: &&[Ino]| records.get(dirs[0].shard(), dirs.iter().map(|dir| Key::Usage(*dir).encode()).collect());
+    let values = try_join_all(calls.iter().map(get)).await?;
+    let stored: BTreeMap<Ino, _> = calls.concat().into_iter().zip(values.concat()).collect();
+    let record_of = |(dir, since): (Ino, Epoch)| {
+        let record = stored.get(&dir).and_then(Option::as_ref).map(decode_record).transpose()?;
+        Ok(UsageRecord::valid_since(record, since.0))
+    };
+    dirs.into_iter().map(record_of).collect()
+}
+
+impl Subtree {
+    /// Adds the numbers to the answer of the namespace.
+    pub(super) fn read_usage(&self, request: GetUsageRequest, mut answer: GetUsageResponse) -> Io<Reply> {
+        let records = Rc::clone(&self.backends.records);
+        // R14: the client may have set the quota a moment ago.
+        let map = self.maps.current();
+        let own = self.own.subtree;
+        Box::pin(async move {
+            let dir = Ino(answer.ino);
+            let since = map.subtrees.get(&own).map(|own| own.counted_since).filter(|since| *since != Epoch(0));
+            let wanted = since.filter(|_| !request.only_quotas).map(|since| (dir, since));
+            let roots = map.quotas_over(own).map(|(_, subtree)| (subtree.root, subtree.counted_since));
+            let mut found = read_records(&*records, roots.chain(wanted)).await?.into_iter();
+            for ((id, subtree), record) in map.quotas_over(own).zip(&mut found) {
+                answer.quotas.push(QuotaUsage {
+                    subtree: id.0,
+                    path: map.path_of(id).into(),
+                    quota: Some(subtree.quota),
+                    usage: Some(record.totals().to_usage()),
+                });
+            }
+            let Some(record) = found.next() else { return Ok(Reply::GetUsage(answer)) };
+            answer.usage = Some(record.totals().to_usage());
+            if request.want_children {
+                let (start, end) =
+                    Key::child_usages_after(dir, &request.after[..request.after.len().min(MAX_NAME_BYTES)]);
+                let (page, next) = records.scan(dir.shard(), start, end, PAGE_CHILDREN).await?;
+                for (key, value) in page {
+                    let Some(Key::ChildUsage(_, name)) = Key::decode(dir.shard(), &key) else { continue };
+                    let child: ChildUsageRecord = decode_record(&value)?;
+                    if next.is_some() {
+                        answer.next_after = name.clone();
+                    }
+                    if child.since == record.since {
+                        answer.children.push(ChildUsage { name, usage: child.totals.map(|totals| totals.to_usage()) });
+                    }
+                }
+            }
+            Ok(Reply::GetUsage(answer))
+        })
+    }
+}

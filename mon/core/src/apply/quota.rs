@@ -1,0 +1,63 @@
+//! Commands for quotas (R97), and the subtrees whose usage is counted (R96).
+
+use std::collections::BTreeMap;
+
+use pando_proto::ids::ROOT_SUBTREE;
+use pando_proto::mds::Quota;
+use pando_proto::mon::{ReportQuotaRequest, SetQuotaRequest};
+use pando_proto::{Epoch, SubtreeId};
+
+use super::Applied;
+use super::subtree::{check_epoch, find, find_mut};
+use crate::command::CommandValue;
+use crate::map::ClusterMap;
+
+pub(super) fn set(map: &mut ClusterMap, command: &SetQuotaRequest) -> Applied {
+    let subtree = find_mut(map, command.subtree)?;
+    let before = subtree.quota;
+    let quota = Quota { bytes: command.bytes.unwrap_or(before.bytes), files: command.files.unwrap_or(before.files) };
+    let is_tracked = command.is_tracked.unwrap_or(subtree.is_tracked);
+    let has_changed = (quota, is_tracked) != (before, subtree.is_tracked);
+    // Writers go on at once under a higher limit. The owner reports again if that limit is reached too.
+    subtree.reached.bytes &= (1..=before.bytes).contains(&quota.bytes);
+    subtree.reached.files &= (1..=before.files).contains(&quota.files);
+    subtree.quota = quota;
+    subtree.is_tracked = is_tracked;
+    update_counting(map);
+    Ok((has_changed, CommandValue::Done))
+}
+
+pub(super) fn report(map: &mut ClusterMap, command: &ReportQuotaRequest) -> Applied {
+    let (id, subtree) = find(map, command.subtree)?;
+    check_epoch(id, subtree, command.epoch)?;
+    let subtree = find_mut(map, command.subtree)?;
+    let mut reached = command.reached.unwrap_or_default();
+    // The limit may have been removed since the report was sent.
+    reached.bytes &= subtree.quota.bytes > 0;
+    reached.files &= subtree.quota.files > 0;
+    Ok((std::mem::replace(&mut subtree.reached, reached) != reached, CommandValue::Done))
+}
+
+/// Lets exactly those subtrees be counted that are tracked or have a quota, and all below them.
+///
+/// A subtree is counted anew if its parent has begun later. Otherwise its records would be void after a merge.
+pub(super) fn update_counting(map: &mut ClusterMap) {
+    if !map.subtrees.values().any(|subtree| subtree.needs_counting() || subtree.counted_since != Epoch(0)) {
+        return;
+    }
+    let now = map.next_epoch();
+    let mut children = BTreeMap::<SubtreeId, Vec<SubtreeId>>::new();
+    for (id, parent) in map.subtrees.iter().filter_map(|(id, subtree)| Some((*id, subtree.parent?))) {
+        children.entry(parent).or_default().push(id);
+    }
+    let mut open = vec![(ROOT_SUBTREE, Epoch(0))];
+    while let Some((id, of_parent)) = open.pop() {
+        let Some(subtree) = map.subtrees.get_mut(&id) else { continue };
+        if of_parent == Epoch(0) && !subtree.needs_counting() {
+            subtree.counted_since = Epoch(0);
+        } else if subtree.counted_since == Epoch(0) || subtree.counted_since < of_parent {
+            subtree.counted_since = now;
+        }
+        open.extend(children.remove(&id).into_iter().flatten().map(|child| (child, subtree.counted_since)));
+    }
+}

@@ -1,0 +1,93 @@
+//! Sums of usage, and their comparison with quotas (R96, R97).
+
+use std::ops::{Add, Sub};
+
+use crate::mds::{Quota, ReachedLimits, Totals, Usage, UsageRecord};
+
+impl Totals {
+    /// The totals of a directory of which nothing is counted yet.
+    pub const UNCOUNTED: Self = Self { bytes: 0, files: 0, directories: 1, uncounted: 1 };
+
+    /// Returns the totals of one file.
+    pub fn of_file(bytes: u64) -> Self {
+        Self { bytes: bytes.cast_signed(), files: 1, ..Self::default() }
+    }
+
+    /// Returns the numbers for users. A sum may be negative for a moment, because changes are added in any order.
+    pub fn to_usage(self) -> Usage {
+        let [bytes, files, directories] = [self.bytes, self.files, self.directories].map(|sum| sum.max(0) as u64);
+        Usage { bytes, files, directories, is_complete: self.uncounted == 0 }
+    }
+
+    /// The sums wrap around, so that they are right again when huge sparse files are gone.
+    fn combine(self, other: Self, combine: fn(i64, i64) -> i64) -> Self {
+        Self {
+            bytes: combine(self.bytes, other.bytes),
+            files: combine(self.files, other.files),
+            directories: combine(self.directories, other.directories),
+            uncounted: combine(self.uncounted, other.uncounted),
+        }
+    }
+}
+
+impl Add for Totals {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        self.combine(other, i64::wrapping_add)
+    }
+}
+
+impl Sub for Totals {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        self.combine(other, i64::wrapping_sub)
+    }
+}
+
+impl UsageRecord {
+    /// Returns the record that counts in a subtree with this `counted_since`: the stored one, or else an empty one.
+    pub fn valid_since(stored: Option<Self>, since: u64) -> Self {
+        stored.filter(|record| record.since >= since).unwrap_or(Self { since, ..Self::default() })
+    }
+
+    /// Returns the totals of the directory and of all directories below it.
+    pub fn totals(&self) -> Totals {
+        let itself = Totals { directories: 1, uncounted: i64::from(!self.is_counted), ..Totals::default() };
+        itself + self.own.unwrap_or_default() + self.below.unwrap_or_default()
+    }
+}
+
+impl Usage {
+    /// Returns the number of files and directories below the directory, which a quota limits.
+    pub fn inodes(&self) -> u64 {
+        self.files.saturating_add(self.directories.saturating_sub(1))
+    }
+}
+
+impl Quota {
+    /// Returns true if the quota has a limit.
+    pub fn is_set(&self) -> bool {
+        *self != Self::default()
+    }
+
+    /// Returns the bytes and the inodes that may still be added. Each is `u64::MAX` without a limit.
+    pub fn room(&self, usage: &Usage) -> [u64; 2] {
+        let room = |limit: u64, used: u64| if limit == 0 { u64::MAX } else { limit.saturating_sub(used) };
+        [room(self.bytes, usage.bytes), room(self.files, usage.inodes())]
+    }
+
+    /// Returns the used parts of the limits for bytes and for inodes, as far as the quota has these limits.
+    pub fn shares(&self, usage: &Usage) -> [Option<f64>; 2] {
+        let share = |limit: u64, used: u64| (limit > 0).then(|| used as f64 / limit as f64);
+        [share(self.bytes, usage.bytes), share(self.files, usage.inodes())]
+    }
+}
+
+impl ReachedLimits {
+    /// Returns true if one of the limits is reached.
+    pub fn is_any(&self) -> bool {
+        self.bytes || self.files
+    }
+}
