@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, Feature};
 use pando_mon_client::MonClient;
-use pando_proto::ClientId;
 use pando_proto::mds::{Caller, Operation, operation::Op, operation_result::Result as Answer};
+use pando_proto::{ClientId, Errno};
 
 use tokio::runtime::RuntimeFlavor;
 
@@ -145,6 +145,13 @@ impl Client {
     /// transport.
     pub async fn echo(&self, payload: Bytes) -> Result<Bytes> {
         self.guard.session.echo(payload, self.deadline).await
+    }
+
+    /// Fails with EOPNOTSUPP unless all daemons have a feature (R56).
+    pub(crate) fn require(&self, feature: Feature) -> Result<()> {
+        let refusal =
+            || Error::with_message(Errno::EOPNOTSUPP, "a daemon is too old for this: upgrade all daemons first");
+        self.map().supports(feature).then_some(()).ok_or_else(refusal)
     }
 
     pub(crate) fn session(&self) -> &Arc<Session> {

@@ -59,6 +59,13 @@ fn entry(reply: ReplyEntry) -> impl FnOnce(Result<Entry>) {
     answer!(reply, |it| reply.entry_with_ttls(&it.attribute_timeout, &it.name_timeout, &it.attributes, GENERATION))
 }
 
+fn created(reply: ReplyCreate) -> impl FnOnce(Result<(Entry, Opened)>) {
+    answer!(reply, |(entry, Opened { handle, flags })| {
+        let Entry { attributes, attribute_timeout, name_timeout } = entry;
+        reply.created_with_ttls(&attribute_timeout, &name_timeout, &attributes, GENERATION, handle, flags);
+    })
+}
+
 fn opened(reply: ReplyOpen) -> impl FnOnce(Result<Opened>) {
     answer!(reply, |it| reply.opened(it.handle, it.flags))
 }
@@ -220,16 +227,32 @@ impl Filesystem for MountedFilesystem {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let answer = answer!(reply, |(entry, Opened { handle, flags })| {
-            let Entry { attributes, attribute_timeout, name_timeout } = entry;
-            reply.created_with_ttls(&attribute_timeout, &name_timeout, &attributes, GENERATION, handle, flags);
-        });
         serve(
             &self.0,
             request,
             target("create", dir, &[dir]),
             |call| call.owned_by(owner).create(owned(name), mode, OpenFlags(flags)),
-            answer,
+            created(reply),
+        );
+    }
+
+    fn tmpfile(
+        &self,
+        request: &Request,
+        dir: INodeNo,
+        mode: u32,
+        _umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        serve(
+            &self.0,
+            request,
+            target("tmpfile", dir, &[]),
+            |call| call.owned_by(owner).create_unnamed(mode, OpenFlags(flags)),
+            created(reply),
         );
     }
 

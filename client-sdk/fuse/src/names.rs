@@ -151,6 +151,21 @@ impl Call {
         Err(Errno::ESTALE)
     }
 
+    /// Creates and opens a file without a name, for `O_TMPFILE`.
+    pub async fn create_unnamed(self, mode: u32, flags: OpenFlags) -> Result<(Entry, Opened)> {
+        let cache = self.mount.connection.cache().await;
+        let is_linkable = !convert::flags(flags).contains(OFlags::EXCL);
+        let created =
+            as_user!(self, cache, Rights::to_create(mode), |dir| dir.create_unnamed(mode & 0o7777, is_linkable));
+        let (file, value) = created.map_err(in_directory)?;
+        let found = Covered { value, coverage: None };
+        let (attributes, _) = self.attributes(&cache, &found);
+        self.mount.kernel.update_pages(&cache, &found.value, None).await;
+        let entry = Entry { attributes, attribute_timeout: Duration::ZERO, name_timeout: Duration::ZERO };
+        let mode = self.open_mode(found.value.ino(), flags);
+        Ok((entry, self.opened(file, mode, mode.uses_pages.then_some(&found), 0)))
+    }
+
     /// Opens a file that another client has created since the kernel's lookup. The kernel neither checks the permissions
     /// nor truncates the file then. Returns `None` if the file was removed again.
     async fn open_existing(

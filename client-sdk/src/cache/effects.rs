@@ -43,6 +43,10 @@ pub(super) enum Effect {
     RepeatUnlock(Ino, LockRequest),
     /// Closes the handle that was registered for an open file (R33).
     CloseHandle(Ino),
+    /// Keep the writes to an open file in memory (R94).
+    BeginScratch(Ino),
+    /// Drop that memory, and the handle for the stored data.
+    EndScratch(Ino),
     /// Closes the handle that was registered for a running program (R89).
     EndProgram(Ino),
 }

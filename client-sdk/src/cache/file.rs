@@ -106,6 +106,25 @@ impl Inode<'_> {
         Ok((file, Covered { value, coverage: None }))
     }
 
+    /// Creates a file without a name in this directory, as `O_TMPFILE` does, and opens it for reads and writes. With
+    /// `is_linkable`, [`create_link`](Self::create_link) may give it a name.
+    ///
+    /// Errors: EACCES, ENFILE, ENOSPC; EOPNOTSUPP if a daemon is too old.
+    pub async fn create_unnamed(&self, mode: u32, is_linkable: bool) -> Result<(CachedFile, Metadata)> {
+        self.cache.lock().check_open_limit(Ino(0))?;
+        let mut options = reopen_options(true);
+        options.unnamed(true).create_new(!is_linkable).mode(mode);
+        let (remote, created) = Box::pin(self.open_at_rank(None, &options)).await?;
+        let ino = Ino(created.ino());
+        let mut state = self.cache.lock();
+        let file = self.opened(&mut state, ino, true, Some(remote));
+        state.note_created(ino);
+        if state.writes_back() {
+            state.begin_scratch(ino);
+        }
+        Ok((file, created))
+    }
+
     /// Opens this file for reads and writes, with a handle.
     pub(super) async fn open_with_handle(&self) -> Result<(Box<File>, Metadata)> {
         self.open_at_rank(None, &reopen_options(true)).await

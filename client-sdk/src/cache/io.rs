@@ -125,10 +125,9 @@ impl CacheIo {
                 let unlocking = cache.clone();
                 cache.spawn(async move { drop(unlocking.run_at_rank(&[ino], Op::Lock(request)).await) });
             }
-            Effect::CloseHandle(ino) => {
-                self.handles.remove(&ino);
-                self.scratch_files.remove(&ino);
-            }
+            Effect::CloseHandle(ino) => drop(self.handles.remove(&ino)),
+            Effect::BeginScratch(ino) => drop(self.scratch_files.insert(ino, Arc::default())),
+            Effect::EndScratch(ino) => drop(self.scratch_files.remove(&ino)),
             Effect::EndProgram(ino) => drop(self.programs.remove(&ino)),
         }
     }

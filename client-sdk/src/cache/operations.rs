@@ -85,10 +85,7 @@ impl Cache {
             // The change is made. If it waits for space, no other client can see it yet.
             let is_durable = Box::pin(self.sync_logs(&[subtree], Duration::ZERO)).await.is_ok();
             if let Some(ino) = duties.orphan.filter(|_| is_durable && duties.is_unseen) {
-                let mut state = self.lock();
-                if state.begin_scratch(ino) {
-                    state.io().scratch_files.entry(ino).or_default();
-                }
+                self.lock().begin_scratch(ino);
             }
         }
         answer
@@ -101,6 +98,11 @@ impl Cache {
             self.lock().note_uncached(bases[0]);
         }
         match self.scratch_file(bases[0]) {
+            // R98: other sessions can read the file from its first name on.
+            Some(scratch) if matches!(op, Op::Link(_)) => {
+                scratch.bypass().await?;
+                at_rank.await.inspect(|_| self.lock().end_scratch(bases[0]))
+            }
             Some(scratch) => scratch.run(self, at_rank, op).await,
             None => at_rank.await,
         }

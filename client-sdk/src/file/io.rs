@@ -223,6 +223,14 @@ impl File {
         self.set_attributes(changes).await.map(|_| ())
     }
 
+    /// Gives the file a further name, or its first one if it was opened as [`unnamed`](crate::OpenOptions::unnamed).
+    /// Data that were written through the traits have to be flushed first.
+    ///
+    /// Errors: EEXIST, EACCES, EDQUOT; ENOENT also if the file has lost its last name.
+    pub async fn link(&self, path: impl AsRef<std::path::Path>) -> Result<()> {
+        self.open.client.link_by_ino(self.ino(), &crate::path::check(path.as_ref())?).await
+    }
+
     /// Flushes and closes the file.
     ///
     /// The call does not wait until the owner has closed its side. The space of an unlinked file therefore becomes free

@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::path::Path;
 
+use pando_cluster_map::Feature;
 use pando_proto::mds::{OpenFlag, OpenRequest, ReclaimedHandle, operation::Op, operation_result::Result as Answer};
 use pando_proto::{Errno, SubtreeId};
 
@@ -47,6 +48,7 @@ pub struct OpenOptions {
     create_new: bool,
     no_follow: bool,
     directory: bool,
+    unnamed: bool,
     mode: u32,
     size_hint: u64,
     /// The permissions were checked when the file was opened without a handle (R33).
@@ -80,6 +82,7 @@ impl OpenOptions {
             create_new: false,
             no_follow: false,
             directory: false,
+            unnamed: false,
             mode: FILE_MODE,
             size_hint: 0,
             is_open: false,
@@ -103,6 +106,9 @@ impl OpenOptions {
         no_follow;
         /// Fails with ENOTDIR if the path does not lead to a directory.
         directory;
+        /// Creates a file without a name in the directory at the path, as `O_TMPFILE` does. The file ends when it is
+        /// closed, unless [`File::link`] has given it a name. Needs `write` or `append`. `create_new` forbids the link.
+        unnamed;
     }
 
     /// Sets the permission bits for a file that is created.
@@ -143,7 +149,7 @@ impl OpenOptions {
         let writes = self.write || self.append;
         let conflict = if !self.read && !writes {
             Some("open needs read, write or append")
-        } else if (self.truncate || self.create || self.create_new) && !writes {
+        } else if (self.truncate || self.create || self.create_new || self.unnamed) && !writes {
             Some("truncate and create need write or append")
         } else if self.append && self.truncate && !self.create_new {
             Some("append and truncate exclude each other")
@@ -162,7 +168,8 @@ impl OpenOptions {
             (self.write || self.append, OpenFlag::Write),
             (self.append, OpenFlag::Append),
             (self.truncate, OpenFlag::Truncate),
-            (self.create || self.create_new, OpenFlag::Create),
+            ((self.create || self.create_new) && !self.unnamed, OpenFlag::Create),
+            (self.unnamed, OpenFlag::Unnamed),
             (self.create_new, OpenFlag::Exclusive),
             (self.no_follow, OpenFlag::NoFollow),
             (self.directory, OpenFlag::Directory),
@@ -198,6 +205,9 @@ impl OpenFile {
         path: &Checked,
         options: &OpenOptions,
     ) -> Result<(Self, SubtreeId)> {
+        if options.unnamed {
+            client.require(Feature::UnnamedFiles).map_err(|error| error.at(path.original()))?;
+        }
         let flags = options.flags();
         let session = client.session();
         session.announce_handles(client.deadline()).await.map_err(|error| Error::from(error).at(path.original()))?;

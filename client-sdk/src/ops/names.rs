@@ -119,6 +119,13 @@ impl Client {
         call!(self, &link, Link, request).map(|_| ())
     }
 
+    /// Creates a hard link to an inode.
+    pub(crate) async fn link_by_ino(&self, ino: u64, link: &Checked) -> Result<()> {
+        let existing = Some(path::by_ino(ino));
+        let request = LinkRequest { caller: self.caller(), existing, link: Some(link.target()), follow: false };
+        call!(self, link, Link, request).map(|_| ())
+    }
+
     /// Creates the symlink `link` with the text `target`. The target need not exist.
     ///
     /// Errors: EEXIST, ENOENT, EINVAL for an impossible target, ENAMETOOLONG, EACCES.

@@ -26,9 +26,8 @@ impl Client {
         if self.caller().is_some_and(|caller| caller.uid != 0) {
             return Err(Error::with_message(Errno::EPERM, "only root may change this: ask an administrator"));
         }
-        let too_old =
-            || Error::with_message(Errno::EOPNOTSUPP, "a daemon is too old for this: upgrade all daemons first");
-        self.mon().filter(|_| self.map().supports(feature)).ok_or_else(too_old)
+        self.require(feature)?;
+        self.mon().ok_or_else(|| Error::posix(Errno::EOPNOTSUPP))
     }
 
     /// Waits until this client has a map.

@@ -48,6 +48,8 @@ pub(crate) enum HandleChange {
     Close(ClientId, u64),
     Granted(ClientId, u64),
     Orphan(Ino),
+    /// An orphan has got a name (R98).
+    Named(Ino),
     ReserveAppend(Ino, u64),
     /// Sets the time that the clients with reserved ranges have asked for, in milliseconds.
     AppendTime(Ino, u32),
@@ -147,9 +149,9 @@ impl Handles {
                 self.writers.insert((client, number));
                 self.inodes.entry(handle.ino).or_default().granted += 1;
             }
-            HandleChange::Orphan(ino) => {
+            HandleChange::Orphan(ino) | HandleChange::Named(ino) => {
                 if let Some(count) = self.inodes.get_mut(&ino) {
-                    count.is_orphan = true;
+                    count.is_orphan = matches!(change, HandleChange::Orphan(_));
                 }
             }
             HandleChange::ReserveAppend(ino, end) => {

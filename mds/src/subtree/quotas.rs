@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::cross_subtree::{CrossSubtreeOp, InsertMode};
+use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::ReachedLimits;
 use pando_proto::mon::ReportQuotaRequest;
 use pando_proto::{Error, SubtreeId};
@@ -57,6 +58,10 @@ impl Subtree {
     fn check_quotas_for_transaction(&self, op: &CrossSubtreeOp) -> Result<(), Error> {
         let Some(there) = &op.remote_name else { return Ok(()) };
         match there.mode {
+            // R98: the file has not counted anywhere.
+            InsertMode::Link if !there.insertion.inode.is_empty() => {
+                return self.map.check_quotas_for_rename(ROOT_SUBTREE, there.subtree);
+            }
             // A further name adds nothing. An inode that follows its remaining name is part of a delete.
             InsertMode::Link | InsertMode::Adopt => return Ok(()),
             InsertMode::Exchange => self.map.check_quotas_for_rename(there.subtree, self.own.subtree)?,

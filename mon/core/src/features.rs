@@ -52,6 +52,8 @@ pub enum Feature {
     ObjectStreams,
     /// Ranks count the usage of directories, and keep quotas (R96, R97).
     Quotas,
+    /// Ranks create files without a name, and link them later (R98).
+    UnnamedFiles,
 }
 
 impl Feature {
@@ -79,7 +81,8 @@ impl Feature {
             | Self::Guesses
             | Self::CompactLogs
             | Self::ObjectStreams
-            | Self::Quotas => 2,
+            | Self::Quotas
+            | Self::UnnamedFiles => 2,
         }
     }
 }

@@ -95,12 +95,21 @@ impl CacheState {
         self.lease_of(ino).is_some_and(|lease| lease.grant.exclusive && created_by > Some(lease.last_batch_before))
     }
 
-    /// Notes that a file has lost its name before another session could see it. Returns false if the file was
-    /// closed meanwhile, or is used through a handle.
-    pub fn begin_scratch(&mut self, ino: Ino) -> bool {
-        let Some(open) = self.open.get_mut(&ino).filter(|open| open.created_by.is_some()) else { return false };
-        open.is_scratch = true;
-        true
+    /// Makes a scratch file of a file without a name that no other session has seen, unless the file was closed
+    /// meanwhile, or is used through a handle.
+    pub fn begin_scratch(&mut self, ino: Ino) {
+        if let Some(open) = self.open.get_mut(&ino).filter(|open| open.created_by.is_some()) {
+            open.is_scratch = true;
+            self.effects.push(Effect::BeginScratch(ino));
+        }
+    }
+
+    /// Notes that a scratch file has got a name.
+    pub fn end_scratch(&mut self, ino: Ino) {
+        if let Some(open) = self.open.get_mut(&ino) {
+            open.is_scratch = false;
+            self.effects.push(Effect::EndScratch(ino));
+        }
     }
 
     /// Returns true if no other session can have an open file, because it has lost its name before (R94).
@@ -115,6 +124,9 @@ impl CacheState {
         if open.count == 0 {
             if open.has_handle {
                 self.effects.push(Effect::CloseHandle(ino));
+            }
+            if open.is_scratch {
+                self.effects.push(Effect::EndScratch(ino));
             }
             self.losses.close(ino);
             self.open.remove(&ino);

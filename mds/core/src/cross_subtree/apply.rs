@@ -113,7 +113,9 @@ fn remove_name(view: &mut View<'_>, removal: &NameRemoval) -> OpResult<()> {
         touch_content(&mut inode, now);
         view.put_inode(dir, Arc::new(inode));
     }
-    if removal.moves_inode {
+    if removal.is_unnamed {
+        view.put_record(Key::Orphan(ino), None);
+    } else if removal.moves_inode {
         view.note_departure(removal);
     }
     if transfers_inode(removal) {

@@ -18,6 +18,7 @@ use super::types::{
 use crate::data::check_unblocked;
 use crate::inode::{Dentry, Inode, attr, encode, is_dir, is_file, is_primary, kind_of, touch};
 use crate::interrupt::{Interrupt, OpResult};
+use crate::ops::link::with_first_name;
 use crate::permission::{Credentials, WRITE};
 use crate::pool_io::BatchId;
 use crate::resolve::{Entry, remote_owner};
@@ -271,6 +272,38 @@ pub(crate) fn link(view: &View<'_>, request: &LinkRequest, ino: Ino, inode: &Ino
         refusal,
         ..CrossSubtreeOp::default()
     }))
+}
+
+/// Plans the first name of a file in another subtree. The inode moves there with its handles (R98).
+pub(crate) fn link_unnamed(
+    view: &View<'_>,
+    request: &LinkRequest,
+    ino: Ino,
+    inode: &Inode,
+    crossing: &Crossing,
+) -> OpResult<Interrupt> {
+    let mut remote = remote_name(crossing, InsertMode::Link, Dentry { ino, kind: kind_of(inode) });
+    let mut linked = with_first_name(inode, Ino(remote.insertion.dir), &remote.insertion.name);
+    touch(&mut linked, view.now());
+    let (record, unsettled) = prepare_inode_transfer(view, ino, &linked)?;
+    remote.insertion.inode = record;
+    let removal = NameRemoval {
+        dir: inode.parent,
+        ino: ino.0,
+        kind: inode.kind,
+        moves_inode: true,
+        keeps_name: true,
+        is_unnamed: true,
+        ..NameRemoval::default()
+    };
+    Ok(Interrupt::CrossSubtree(Box::new(CrossSubtreeOp {
+        reply: Some(Reply::Link(LinkResponse { attr: Some(attr(ino, &linked)) })),
+        caller: request.caller.clone(),
+        removals: smallvec![removal],
+        remote_name: Some(remote),
+        unsettled,
+        ..CrossSubtreeOp::default()
+    })))
 }
 
 /// Plans the transfer of an inode that loses its primary name while all its other names are in other subtrees. The

@@ -1,4 +1,4 @@
-//! Creation of an inode with its first name, for open, write_file, mkdir, mknod and symlink.
+//! Creation of an inode, for open, write_file, mkdir, mknod and symlink.
 
 use std::sync::Arc;
 
@@ -23,32 +23,13 @@ pub(crate) fn create_inode(
     mode: u32,
 ) -> OpResult<(Ino, Inode)> {
     let dir = &entry.dir_inode;
-    // R21: a removed directory takes no new names.
-    if dir.dead {
-        return Err(Errno::ENOENT.into());
-    }
-    who.check(dir, WRITE | EXECUTE)?;
+    check_directory(who, dir)?;
     let is_dir = kind == FileKind::Directory;
     let shard = if is_dir { directory_shard(view, entry)? } else { view.ns.placement.avoid_crowded(entry.dir.shard()) };
     let ino = view.allocate_ino(entry.dir, shard)?;
     let now = view.now();
-    let (gid, mode) = group_and_mode(who, dir, kind, mode & MODE_BITS);
-    let inode = Inode {
-        kind: kind as i32,
-        mode,
-        uid: who.uid,
-        gid,
-        nlink: if is_dir { 2 } else { 1 },
-        atime: now,
-        mtime: now,
-        ctime: now,
-        birth_time: now,
-        version: 1,
-        parent: entry.dir.0,
-        name: bytes::Bytes::copy_from_slice(&entry.name),
-        home: if kind == FileKind::File { DataHome::Inline } else { DataHome::Unspecified } as i32,
-        ..Inode::default()
-    };
+    let name = bytes::Bytes::copy_from_slice(&entry.name);
+    let inode = Inode { name, ..new_inode(who, (entry.dir, dir), kind, mode, now) };
     view.put_name(entry.dir, &entry.name, Some(Dentry { ino, kind }));
     let mut parent = (**dir).clone();
     parent.entries += 1;
@@ -60,6 +41,44 @@ pub(crate) fn create_inode(
     }
     view.put_inode(entry.dir, Arc::new(parent));
     Ok((ino, inode))
+}
+
+/// Stages the orphan record of a new file without a name (R98). Returns the inode, which the caller stages.
+pub(crate) fn create_unnamed(
+    view: &mut View<'_>,
+    who: Credentials<'_>,
+    (dir, dir_inode): (Ino, &Inode),
+    mode: u32,
+) -> OpResult<(Ino, Inode)> {
+    check_directory(who, dir_inode)?;
+    let ino = view.allocate_ino(dir, view.ns.placement.avoid_crowded(dir.shard()))?;
+    view.put_orphan(ino);
+    let inode = new_inode(who, (dir, dir_inode), FileKind::File, mode, view.now());
+    Ok((ino, Inode { nlink: 0, dead: true, orphan_of: view.ns.config.subtree.0, ..inode }))
+}
+
+fn check_directory(who: Credentials<'_>, dir: &Inode) -> OpResult<()> {
+    // R21: a removed directory takes no new names.
+    if dir.dead { Err(Errno::ENOENT.into()) } else { who.check(dir, WRITE | EXECUTE) }
+}
+
+fn new_inode(who: Credentials<'_>, (parent, dir): (Ino, &Inode), kind: FileKind, mode: u32, now: i64) -> Inode {
+    let (gid, mode) = group_and_mode(who, dir, kind, mode & MODE_BITS);
+    Inode {
+        kind: kind as i32,
+        mode,
+        uid: who.uid,
+        gid,
+        nlink: if kind == FileKind::Directory { 2 } else { 1 },
+        atime: now,
+        mtime: now,
+        ctime: now,
+        birth_time: now,
+        version: 1,
+        parent: parent.0,
+        home: if kind == FileKind::File { DataHome::Inline } else { DataHome::Unspecified } as i32,
+        ..Inode::default()
+    }
 }
 
 /// New inodes in a setgid directory get its group (inode(7)). The setgid bit of a program is cleared if its creator is

@@ -11,5 +11,7 @@ pub(crate) const APPEND: u32 = OpenFlag::Append as u32;
 pub(crate) const DIRECTORY: u32 = OpenFlag::Directory as u32;
 pub(crate) const NO_FOLLOW: u32 = OpenFlag::NoFollow as u32;
 pub(crate) const ALL: u32 = 255;
+/// Only an open may have this flag.
+pub(crate) const UNNAMED: u32 = OpenFlag::Unnamed as u32;
 /// Only reclaimed handles may have this flag.
 pub(crate) const EXECUTE: u32 = OpenFlag::Execute as u32;

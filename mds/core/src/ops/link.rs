@@ -2,13 +2,17 @@
 
 use std::sync::Arc;
 
-use pando_proto::Errno;
+use bytes::Bytes;
 use pando_proto::mds::{LinkRequest, LinkResponse};
+use pando_proto::{Errno, Ino};
 
 use crate::cross_subtree::plan;
-use crate::inode::{Dentry, attr, is_dir, kind_of, touch, touch_content};
+use crate::data::check_writable;
+use crate::handles::HandleChange;
+use crate::inode::{Dentry, Inode, attr, is_dir, kind_of, touch, touch_content};
 use crate::interrupt::OpResult;
 use crate::permission::{Credentials, EXECUTE, WRITE};
+use crate::records::Key;
 use crate::resolve::{Pair, entry, find, resolve_pair};
 use crate::view::View;
 
@@ -20,13 +24,16 @@ pub(crate) fn run(view: &mut View<'_>, request: &LinkRequest) -> OpResult<LinkRe
     let ((ino, inode), entry) = match resolve_pair(view, targets, find_it, find_entry, None)? {
         Pair::Here(found, entry) => (found, entry),
         Pair::SecondRemote((ino, inode), crossing) => {
-            return Err(plan::link(view, request, ino, &inode, &crossing));
+            return Err(match may_get_first_name(view, who, ino, &inode) {
+                true => plan::link_unnamed(view, request, ino, &inode, &crossing)?,
+                false => plan::link(view, request, ino, &inode, &crossing),
+            });
         }
     };
     if entry.found.is_some() {
         return Err(Errno::EEXIST.into());
     }
-    if entry.slash || entry.dir_inode.dead || inode.nlink == 0 {
+    if entry.slash || entry.dir_inode.dead || inode.nlink == 0 && !may_get_first_name(view, who, ino, &inode) {
         return Err(Errno::ENOENT.into());
     }
     who.check(&entry.dir_inode, WRITE | EXECUTE)?;
@@ -37,11 +44,18 @@ pub(crate) fn run(view: &mut View<'_>, request: &LinkRequest) -> OpResult<LinkRe
         return Err(Errno::EMLINK.into());
     }
     let now = view.now();
-    let mut linked = (*inode).clone();
-    linked.nlink += 1;
+    let mut linked = if inode.dead {
+        // The end of a spill would write the inode without its name.
+        check_writable(view, ino)?;
+        view.put_record(Key::Orphan(ino), None);
+        view.change_handle(HandleChange::Named(ino));
+        with_first_name(&inode, entry.dir, &entry.name)
+    } else {
+        // Each name except the primary one has a back link.
+        view.put_link(ino, entry.dir, &entry.name, true);
+        Inode { nlink: inode.nlink + 1, ..(*inode).clone() }
+    };
     touch(&mut linked, now);
-    // Each name except the primary one has a back link.
-    view.put_link(ino, entry.dir, &entry.name, true);
     view.put_name(entry.dir, &entry.name, Some(Dentry { ino, kind: kind_of(&inode) }));
     let mut dir = (*entry.dir_inode).clone();
     dir.entries += 1;
@@ -50,4 +64,15 @@ pub(crate) fn run(view: &mut View<'_>, request: &LinkRequest) -> OpResult<LinkRe
     let attr = attr(ino, &linked);
     view.put_inode(ino, Arc::new(linked));
     Ok(LinkResponse { attr: Some(attr) })
+}
+
+/// Returns true if the caller may name a file that was created without a name (R98).
+fn may_get_first_name(view: &View<'_>, who: Credentials<'_>, ino: Ino, inode: &Inode) -> bool {
+    inode.is_linkable && (who.owns(inode) || view.ns.handles.is_open_in(view.ctx.client, ino))
+}
+
+/// Returns the inode of such a file after the link.
+pub(crate) fn with_first_name(inode: &Inode, dir: Ino, name: &Bytes) -> Inode {
+    let name = Bytes::copy_from_slice(name);
+    Inode { nlink: 1, dead: false, orphan_of: 0, is_linkable: false, parent: dir.0, name, ..inode.clone() }
 }

@@ -5,7 +5,7 @@ mod close;
 pub(crate) mod create;
 mod flag;
 mod inline_limit;
-mod link;
+pub(crate) mod link;
 mod lock;
 mod mkdir;
 mod mknod;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use pando_proto::mds::{FileKind, OpenRequest, OpenResponse};
 use pando_proto::{ClientId, Errno, Ino};
 
-use super::create::create_inode;
+use super::create::{create_inode, create_unnamed};
 use super::flag;
 use crate::data::{check_not_running, check_readable, check_writable, clear_privileges, grant, set_size, use_objects};
 use crate::handles::{HANDLE_BYTES, Handle, HandleChange};
@@ -14,7 +14,7 @@ use crate::inline_limits::directory_of;
 use crate::inode::{Inode, attr, in_objects, is_dir, is_file, is_symlink, placement, touch, touch_content};
 use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::permission::{Credentials, READ, WRITE};
-use crate::resolve::{Entry, Resolved, local_inode, walk, walk_to_create};
+use crate::resolve::{Entry, Resolved, find, local_inode, walk, walk_to_create};
 use crate::view::View;
 
 /// All handles together may take this part of the budget (I8).
@@ -24,12 +24,16 @@ pub(crate) fn run(view: &mut View<'_>, request: &OpenRequest) -> OpResult<OpenRe
     check_request(view, request)?;
     let who = Credentials::new(request.caller.as_ref());
     let flags = request.flags;
+    if flags & flag::UNNAMED != 0 {
+        return open_unnamed(view, who, request);
+    }
     let exclusive = flags & (flag::CREATE | flag::EXCLUSIVE) == flag::CREATE | flag::EXCLUSIVE;
     let follow = flags & flag::NO_FOLLOW == 0 && !exclusive;
     let resolve = if flags & flag::CREATE != 0 { walk_to_create } else { walk };
     let (ino, inode, slash) = match resolve(view, who, request.target.as_ref(), follow)? {
         Resolved::Entry(entry @ Entry { found: None, .. }) if flags & flag::CREATE != 0 => {
-            return create(view, who, &entry, request);
+            let (ino, inode) = create_inode(view, who, &entry, FileKind::File, request.mode)?;
+            return open_created(view, who, request, ino, inode);
         }
         Resolved::Entry(Entry { found: None, .. }) => return Err(Errno::ENOENT.into()),
         _ if exclusive => return Err(Errno::EEXIST.into()),
@@ -43,11 +47,14 @@ pub(crate) fn run(view: &mut View<'_>, request: &OpenRequest) -> OpResult<OpenRe
 
 fn check_request(view: &View<'_>, request: &OpenRequest) -> OpResult<()> {
     let flags = request.flags;
-    if flags & (flag::READ | flag::WRITE) == 0 || flags & !flag::ALL != 0 {
+    if flags & (flag::READ | flag::WRITE) == 0 || flags & !(flag::ALL | flag::UNNAMED) != 0 {
         return Err(invalid("flags are a sum of OpenFlag with READ, WRITE or both"));
     }
     if flags & flag::TRUNCATE != 0 && flags & flag::WRITE == 0 {
         return Err(invalid("TRUNCATE goes with WRITE"));
+    }
+    if flags & flag::UNNAMED != 0 && flags & (flag::WRITE | flag::CREATE) != flag::WRITE {
+        return Err(invalid("UNNAMED goes with WRITE, and without CREATE"));
     }
     if flags & flag::CREATE != 0 && flags & flag::DIRECTORY != 0 {
         return Err(Errno::EINVAL.into());
@@ -73,9 +80,24 @@ pub(super) fn check_handle_limits(view: &View<'_>, more: usize) -> OpResult<()> 
     Ok(())
 }
 
-fn create(view: &mut View<'_>, who: Credentials<'_>, entry: &Entry, request: &OpenRequest) -> OpResult<OpenResponse> {
-    let (ino, mut inode) = create_inode(view, who, entry, FileKind::File, request.mode)?;
-    let limit = limit_for_hint(view, request, entry.dir)?;
+/// Creates a file without a name in a directory (R98).
+fn open_unnamed(view: &mut View<'_>, who: Credentials<'_>, request: &OpenRequest) -> OpResult<OpenResponse> {
+    let (dir, dir_inode) = find(view, who, request.target.as_ref(), request.flags & flag::NO_FOLLOW == 0)?;
+    if !is_dir(&dir_inode) {
+        return Err(Errno::ENOTDIR.into());
+    }
+    let (ino, inode) = create_unnamed(view, who, (dir, &dir_inode), request.mode)?;
+    open_created(view, who, request, ino, Inode { is_linkable: request.flags & flag::EXCLUSIVE == 0, ..inode })
+}
+
+fn open_created(
+    view: &mut View<'_>,
+    who: Credentials<'_>,
+    request: &OpenRequest,
+    ino: Ino,
+    mut inode: Inode,
+) -> OpResult<OpenResponse> {
+    let limit = limit_for_hint(view, request, Ino(inode.parent))?;
     let mut granted = false;
     if limit.is_some_and(|limit| request.size_hint > limit) {
         use_objects(view, &mut inode);
@@ -212,7 +234,7 @@ fn opened(
     inode: &Inode,
     reply: OpenResponse,
 ) -> OpenResponse {
-    let handle = Handle { ino, flags: request.flags, granted: false, privileged: who.keeps_setuid() };
+    let handle = Handle { ino, flags: request.flags & flag::ALL, granted: false, privileged: who.keeps_setuid() };
     view.change_handle(HandleChange::Open(view.ctx.client, request.handle, handle));
     if reply.granted {
         view.change_handle(HandleChange::Granted(view.ctx.client, request.handle));

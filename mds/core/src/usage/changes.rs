@@ -172,11 +172,12 @@ impl Namespace {
         let mut growth = Growth::default();
         for (ino, after) in change.inodes() {
             let Some(after) = after else { continue };
-            let before = self.cache.peek_inode(ino);
+            // The first name of a file brings all its bytes into the totals (R98).
+            let before = self.cache.peek_inode(ino).filter(|before| !before.dead || after.dead);
             let (size, max_size) = before.map_or((0, 0), |inode| (inode.size, inode.max_size));
             let is_granted = after.max_size > max_size.max(after.size);
             growth.bytes = growth.bytes.saturating_add(after.size.saturating_sub(size).max(is_granted.into()));
-            growth.inodes += u64::from(before.is_none_or(|before| before.dead && !after.dead));
+            growth.inodes += u64::from(before.is_none());
         }
         growth
     }
