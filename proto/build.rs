@@ -52,6 +52,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     builder
         .codec_path("crate::codec::Codec")
         .bytes(".")
+        .boxed(".pando.mds.v1.InodeRecord.retention")
         .extern_path(".google.rpc", "::tonic_types::pb")
         .skip_debug([".pando.mon.v1.TokenKey"])
         .compile_fds_with_config(descriptors, messages)?;

@@ -16,6 +16,7 @@ mod security;
 mod setting;
 mod size;
 mod subtree;
+mod trash;
 mod up;
 
 use std::path::PathBuf;
@@ -40,6 +41,7 @@ pub use scrub::ScrubCommand;
 pub use security::{AuthorityArgs, RightArgs, SecureCommand, UserCommand};
 pub use setting::{InlineCommand, SettingCommand};
 pub use subtree::{BalancerCommand, SubtreeArgs, SubtreeCommand, SubtreeName};
+pub use trash::{RestoreArgs, TrashCommand};
 pub use up::{Engine, UpArgs};
 
 /// Pando, a distributed file system.
@@ -140,6 +142,9 @@ pub enum Command {
     /// Quotas: limits for the bytes and the files below a directory.
     #[command(subcommand)]
     Quota(QuotaCommand),
+    /// Trashes: they keep the deletions below a directory, and bring them back.
+    #[command(subcommand)]
+    Trash(TrashCommand),
     /// Find files by name, kind, size or time.
     Find(FindArgs),
     /// Extended attributes.

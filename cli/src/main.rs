@@ -126,6 +126,7 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Df => verbs::df::run(session).await,
         Command::Du(args) => verbs::du::run(session, args).await,
         Command::Quota(command) => verbs::quota::run(session, command).await,
+        Command::Trash(command) => verbs::trash::run(session, command).await,
         Command::Find(args) => verbs::find::run(session, args).await,
         Command::Xattr(command) => verbs::xattr::run(session, command).await,
         Command::Fsck(args) => verbs::fsck::run(session, &args).await,

@@ -47,6 +47,7 @@ mod path;
 mod session;
 mod stripe;
 mod sync_future;
+mod trash;
 mod types;
 
 pub use builder::ClientBuilder;
@@ -57,6 +58,7 @@ pub use file::{File, OpenOptions};
 pub use ops::{AttributeChanges, Dir, QuotaChange, QuotaUsage, ReadDir, ReadDirOptions, Usage};
 pub use pando_proto::mds::{Caller, FileLock, LockKind};
 pub use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
+pub use trash::{RestoreOptions, Restored, Trash, TrashEntry};
 pub use types::{
     DirEntry, DirectoryLimit, FileKind, FsStats, InlineLimit, InlineLimitSource, Location, Metadata, RenameMode,
     SetTime, XattrMode,

@@ -20,7 +20,7 @@ use pando_proto::mds::{
     AwaitMapRequest, ImportFrame, ImportResponse, MergeRequest, PrepareRequest, PrepareResponse, StatRequest, Target,
 };
 use pando_proto::mon::{
-    CommitMoveRequest, DecideTransactionRequest, MergeSubtreeRequest, Osd, ReportQuotaRequest,
+    CommitMoveRequest, DecideTransactionRequest, DropTrashRequest, MergeSubtreeRequest, Osd, ReportQuotaRequest,
     SetInheritedLimitsRequest, SplitSubtreeRequest,
 };
 use pando_proto::osd::{CommitRequest, CommitResponse, ObjectId, RaiseFenceResponse, TrimKind};
@@ -112,6 +112,10 @@ pub trait Mons {
     /// Stores which limits of a quota are reached (R97). Returns the epoch of a map that contains them.
     fn report_quota(&self, _request: ReportQuotaRequest) -> Io<Epoch> {
         Box::pin(async { Err(Error::new(Reason::InvalidRequest, "no subtree has a quota here")) })
+    }
+    /// Ends the oldest entries of all trashes (R100). Returns the epoch of a map that says so.
+    fn drop_trash(&self, _request: DropTrashRequest) -> Io<Epoch> {
+        Box::pin(async { Err(Error::new(Reason::InvalidRequest, "there is no trash here")) })
     }
     /// Decides a transaction between subtrees. Returns the decision that stands, and the epoch of a map that contains
     /// it (R18).
@@ -292,6 +296,11 @@ impl Mons for RankMons {
     fn report_quota(&self, request: ReportQuotaRequest) -> Io<Epoch> {
         let client = self.client.clone();
         Box::pin(async move { client.report_quota(request).await })
+    }
+
+    fn drop_trash(&self, request: DropTrashRequest) -> Io<Epoch> {
+        let client = self.client.clone();
+        Box::pin(async move { client.drop_trash(request).await })
     }
 
     fn decide(&self, request: DecideTransactionRequest) -> Io<(Decision, Epoch)> {

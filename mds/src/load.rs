@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pando_proto::mds::Usage;
-use pando_proto::mon::{CacheReport, HotDirectory, RankLoad, SubtreeLoad};
+use pando_proto::mon::{CacheReport, HotDirectory, RankLoad, SubtreeLoad, TrashUsage};
 use pando_proto::{ClientId, Ino, SubtreeId};
 use pando_rpc::Clock;
 use parking_lot::Mutex;
@@ -113,6 +113,8 @@ pub struct Loads {
     pub(crate) activity: Mutex<RankActivity>,
     /// The state of the caches. It is set when the rank begins to serve.
     pub(crate) cache: OnceLock<watch::Receiver<CacheState>>,
+    /// The content of the trashes, while this rank runs the sweep.
+    pub(crate) trashes: Mutex<Vec<TrashUsage>>,
 }
 
 fn blend(old: f64, new: f64) -> f64 {
@@ -127,7 +129,7 @@ impl Loads {
     /// Starts without counters. `runtime` is the rank's own; `None` in a simulation.
     pub fn new(clock: Arc<dyn Clock>, runtime: Option<tokio::runtime::Handle>) -> Self {
         let activity = Mutex::new(RankActivity::new(clock.boottime()));
-        Self { clock, runtime, state: Mutex::default(), activity, cache: OnceLock::new() }
+        Self { clock, runtime, state: Mutex::default(), activity, cache: OnceLock::new(), trashes: Mutex::default() }
     }
 
     pub(crate) fn cache_report(&self) -> Option<CacheReport> {
@@ -171,6 +173,7 @@ impl Loads {
             operations: former_operations + operations,
             cpu_millis: u64::try_from(times.running.as_millis()).unwrap_or(u64::MAX),
             awaited: awaited.into_iter().take(MAX_AWAITED).collect(),
+            trashes: self.trashes.lock().clone(),
         }
     }
 

@@ -82,6 +82,12 @@ impl Permit {
         if self.right >= needed { Ok(()) } else { Err(self.refusal(self.subtree)) }
     }
 
+    /// Returns true if the identity may read in a subtree. A subtree that the map has forgotten counts as the root.
+    pub fn may_read_in(&self, subtree: SubtreeId) -> bool {
+        let subtree = self.map.successor(subtree).unwrap_or(pando_proto::ids::ROOT_SUBTREE);
+        self.map.right_of(&self.user, subtree) >= Right::Read
+    }
+
     /// Returns true if the session may have such a lease in the subtree.
     pub fn allows_lease(&self, is_exclusive: bool) -> bool {
         self.right >= if is_exclusive { Right::Write } else { Right::Read }
@@ -204,6 +210,7 @@ fn needed_for_success(op: &Op, has_writes: bool) -> Right {
         | Op::GetXattr(_)
         | Op::ListXattr(_)
         | Op::GetInlineLimit(_)
+        | Op::ReadTrash(_)
         | Op::GetUsage(_)
         | Op::Lock(_) => Right::Read,
         // These changes have found nothing to do.

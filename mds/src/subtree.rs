@@ -61,6 +61,8 @@ mod spills;
 mod statfs;
 mod stop;
 mod transactions;
+mod trash;
+mod trash_reads;
 mod turn;
 mod usage_reads;
 mod user_limits;
@@ -71,4 +73,5 @@ pub(crate) use messages::{
     HolderRequest, KeptAlive, MapChanged, Part, Release, Released, ResolveDirectory, SplitPoint, Stop, Submit, Thaw,
     ask,
 };
+pub(crate) use purges::{Trim, trims};
 pub(crate) use transactions::Prepare;

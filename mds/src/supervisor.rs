@@ -30,6 +30,7 @@ use crate::ownership::{Ownership, ownership};
 use crate::registry::{SubtreeHandle, SubtreeRegistry};
 use crate::room::Room;
 use crate::subtree::{ActorDeps, CheckBudget, MapChanged, Stop, Subtree};
+use crate::sweep::Sweep;
 use crate::takeover::take_over;
 use crate::topology::TopologyCache;
 use context::{ChangeResult, RankContext};
@@ -66,15 +67,17 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: Ra
     );
     deps.backends.records = Rc::new(records.clone());
     let watching_room = Rc::clone(&room).watch(Rc::clone(&deps.backends.mons), deps.map.clone());
+    let deps = Rc::new(deps);
+    let sweep = Sweep::new(Rc::clone(&deps), Arc::clone(&registry.clock), Rc::clone(&full_pgs));
     let watching_space = async {
-        tokio::join!(biased; full_pgs::watch(records), watching_room);
+        tokio::join!(biased; full_pgs::watch(records), watching_room, sweep.run());
     };
     tokio::pin!(watching_space);
     let pending = Arc::clone(&registry);
     let context = RankContext {
         settled_merges: Rc::default(),
         registry,
-        deps: Rc::new(deps),
+        deps,
         memory,
         topology: TopologyCache::default(),
         takeovers: TakeoverLimiter::new(move |subtree| pending.pending_count(subtree)),

@@ -91,6 +91,8 @@ pub const BUCKET_POOL: PoolId = PoolId(3);
 pub const MIGRATION_SUBTREE: SubtreeId = SubtreeId(i64::MAX as u64);
 /// The id under which ranks save the cluster map in the database (R58). No subtree has this id.
 pub const SAVED_MAP_SUBTREE: SubtreeId = SubtreeId(MIGRATION_SUBTREE.0 - 1);
+/// The id under which the sweep commits its batches (R100). No subtree has this id.
+pub const SWEEP_SUBTREE: SubtreeId = SubtreeId(MIGRATION_SUBTREE.0 - 2);
 /// The shard of the saved cluster map in the database. No inode is in this shard.
 pub const SAVED_MAP_SHARD: ShardId = ShardId((SHARDS - 1) as u16);
 /// The direct shards: one for each placement group that the metadata pool can have (R1).

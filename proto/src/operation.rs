@@ -41,6 +41,7 @@ macro_rules! targets {
             Op::ListXattr(r) => (r.target.$as(), None),
             Op::RemoveXattr(r) => (r.target.$as(), None),
             Op::GetInlineLimit(r) => (r.target.$as(), None),
+            Op::ReadTrash(r) => (r.target.$as(), None),
             Op::GetUsage(r) => (r.target.$as(), None),
             // These have no target, or need the handles of a session.
             Op::Close(_)
@@ -85,6 +86,7 @@ impl Operation {
             Op::ListXattr(_) => "list_xattr",
             Op::RemoveXattr(_) => "remove_xattr",
             Op::GetInlineLimit(_) => "get_inline_limit",
+            Op::ReadTrash(_) => "read_trash",
             Op::GetUsage(_) => "get_usage",
             Op::Statfs(_) => "statfs",
             Op::Reclaim(_) => "reclaim",
@@ -113,6 +115,7 @@ impl Operation {
             | Op::GetXattr(_)
             | Op::ListXattr(_)
             | Op::GetInlineLimit(_)
+            | Op::ReadTrash(_)
             | Op::GetUsage(_)
             | Op::Statfs(_) => (Effect::Read, 0),
             Op::SetAttr(_)
@@ -160,6 +163,7 @@ impl Operation {
             Op::ListXattr(request) => &request.caller,
             Op::RemoveXattr(request) => &request.caller,
             Op::GetInlineLimit(request) => &request.caller,
+            Op::ReadTrash(request) => &request.caller,
             Op::GetUsage(request) => &request.caller,
             Op::Close(_)
             | Op::Read(_)

@@ -67,16 +67,17 @@ fn print(report: &Report, is_json: bool) -> Result<(), Failure> {
         (0, _) => "undecided",
         _ => "damaged",
     };
-    let Report { inodes, orphans, objects, .. } = report;
+    let Report { inodes, orphans, in_trash, objects, .. } = report;
     if is_json {
         let fields = json!({
             "verdict": verdict, "problems": damage.len(), "undecided": undecided, "inodes": inodes,
-            "open_without_name": orphans, "objects": objects,
+            "open_without_name": orphans, "in_trash": in_trash, "objects": objects,
         });
         output::line(fields.to_string())?;
     } else {
         let orphans = if *orphans > 0 { format!(" ({orphans} open without a name)") } else { String::new() };
-        output::line(format!("{inodes} files and directories{orphans}, {objects} objects"))?;
+        let in_trash = if *in_trash > 0 { format!(", {in_trash} more in the trash") } else { String::new() };
+        output::line(format!("{inodes} files and directories{orphans}{in_trash}, {objects} objects"))?;
         output::line(match (damage.len(), undecided) {
             (0, 0) => "clean".to_owned(),
             (0, _) => format!("undecided: {undecided} suspicions changed all the time; run the command again"),

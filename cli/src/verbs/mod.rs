@@ -38,6 +38,7 @@ pub mod stat;
 pub mod status;
 pub mod subtree;
 pub mod top;
+pub mod trash;
 pub mod umount;
 pub mod up;
 pub mod user;

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use pando_proto::mds::{DataHome, Placement};
+use pando_proto::mds::DataHome;
 use pando_proto::{Errno, PgId, PoolId, Reason};
 
 use super::data::{MAX_ATTEMPTS, MAX_INLINE_BYTES, OpenFile, concurrent_change};
@@ -37,7 +37,7 @@ impl OpenFile {
                 if offset >= size {
                     return Err(Error::posix(Errno::ENXIO));
                 }
-                let scan = || ObjectScan::new(self, placement, offset..size);
+                let scan = || ObjectScan::new(self.objects(&placement), offset..size);
                 let index = match (placement.home(), target) {
                     (DataHome::Objects, SeekTarget::Data) => scan().first_existing().await,
                     (DataHome::Objects, SeekTarget::Hole) => scan().first_missing().await.map(Some),
@@ -94,7 +94,7 @@ impl OpenFile {
         }
         let objects = self.objects(&placement);
         // R23: objects above `max_size` stem from writes after this call has begun, and the token does not cover them.
-        let mut scan = ObjectScan::new(self, placement, offset..end.min(placement.max_size));
+        let mut scan = ObjectScan::new(self.objects(&placement), offset..end.min(placement.max_size));
         while let Some(page) = scan.next_page().await? {
             let trims = stream::iter(page).map(|index| {
                 let start = index * placement.object_size;
@@ -114,19 +114,17 @@ impl OpenFile {
 }
 
 /// Scan over the existing objects in a range of a file, in the order of their indexes.
-struct ObjectScan<'a> {
-    file: &'a OpenFile,
+pub(crate) struct ObjectScan<'a> {
     objects: FileObjects<'a>,
-    pool: u32,
     /// The indexes that no page has covered yet.
     rest: Range<u64>,
     is_first_page: bool,
 }
 
 impl<'a> ObjectScan<'a> {
-    fn new(file: &'a OpenFile, placement: Placement, bytes: Range<u64>) -> Self {
-        let rest = bytes.start / placement.object_size..bytes.end.div_ceil(placement.object_size);
-        Self { file, objects: file.objects(&placement), pool: placement.pool, rest, is_first_page: true }
+    pub fn new(objects: FileObjects<'a>, bytes: Range<u64>) -> Self {
+        let object_size = objects.placement.object_size;
+        Self { objects, rest: bytes.start / object_size..bytes.end.div_ceil(object_size), is_first_page: true }
     }
 
     /// Returns the index of the first object that exists. Two pages suffice: only the first and the last can be empty.
@@ -152,7 +150,7 @@ impl<'a> ObjectScan<'a> {
     }
 
     /// Removes indexes from the start of `rest`, and returns those whose objects exist.
-    async fn next_page(&mut self) -> Result<Option<Vec<u64>>> {
+    pub async fn next_page(&mut self) -> Result<Option<Vec<u64>>> {
         if self.rest.is_empty() {
             return Ok(None);
         }
@@ -171,10 +169,10 @@ impl<'a> ObjectScan<'a> {
 
     /// Asks all placement groups. Returns a page, and the first index that the page does not cover.
     async fn list_objects(&self) -> Result<(Vec<u64>, u64)> {
-        let pool = PoolId(self.pool);
-        let ino = self.file.ino();
-        let pg_count =
-            self.file.client.map().pools.get(&pool).ok_or_else(|| Error::protocol("an unknown pool"))?.pg_count;
+        let pool = PoolId(self.objects.placement.pool);
+        let ino = self.objects.ino;
+        let map = self.objects.session.map.current();
+        let pg_count = map.pools.get(&pool).ok_or_else(|| Error::protocol("an unknown pool"))?.pg_count;
         let list = |index| self.objects.list_after(PgId { pool, index }, self.rest.start - 1, LISTED_OBJECTS_PER_PG);
         let mut lists = stream::iter(0..pg_count).map(list).buffer_unordered(MAX_PARALLEL_REQUESTS);
         let (mut page, mut end) = (Vec::new(), self.rest.end);

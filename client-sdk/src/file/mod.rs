@@ -8,6 +8,7 @@ mod open;
 mod xattr;
 
 pub(crate) use data::OpenFile;
+pub(crate) use holes::ObjectScan;
 pub use io::File;
 pub(crate) use objects::{FileObjects, PlacementSource, check_placement, stale_generation};
 pub(crate) use open::FILE_MODE;

@@ -41,9 +41,9 @@ pub(crate) trait PlacementSource: Sync {
 ///
 /// All calls fail with StaleGeneration if the file was truncated, moved or purged after the placement was given.
 pub(crate) struct FileObjects<'a> {
-    session: &'a Session,
-    ino: u64,
-    placement: Placement,
+    pub(super) session: &'a Session,
+    pub(super) ino: u64,
+    pub(super) placement: Placement,
     /// The newest token for the generation of `placement`.
     token: Mutex<ObjectToken>,
     /// The source of newer tokens. Without one, calls with an old token fail with StaleEpoch.

@@ -47,6 +47,17 @@ impl Dir {
         &self.client
     }
 
+    /// Returns a directory in this one whose number is known, without a request.
+    pub(crate) fn child(&self, name: &[u8], ino: u64) -> Self {
+        let path = self.path.join(name).relative_to(Base { ino, subtree: self.path.start() });
+        Self { client: self.client.clone(), path, ino }
+    }
+
+    /// The path of this directory, by its inode number.
+    pub(crate) fn checked(&self) -> &Checked {
+        &self.path
+    }
+
     /// The path of an entry of this directory.
     pub(crate) fn entry(&self, name: &OsStr) -> Result<Checked> {
         let name = name.as_bytes();

@@ -209,7 +209,13 @@ impl Client {
         self.session().inline_limits.get(path).unwrap_or_else(|| self.map().inline_limit())
     }
 
-    async fn write_inline(&self, path: &Checked, data: &Bytes, mode: u32, create_new: bool) -> Result<Metadata> {
+    pub(crate) async fn write_inline(
+        &self,
+        path: &Checked,
+        data: &Bytes,
+        mode: u32,
+        create_new: bool,
+    ) -> Result<Metadata> {
         let exclusive = if create_new { OpenFlag::Exclusive as u32 } else { 0 };
         let request = WriteFileRequest {
             caller: self.caller(),

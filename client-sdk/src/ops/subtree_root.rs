@@ -4,17 +4,21 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Feature};
+use futures_util::future::join_all;
+use pando_cluster_map::{ClusterMap, Feature, RankInfo};
 use pando_mon_client::MonClient;
-use pando_proto::mds::SplitRequest;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
-use pando_proto::{Epoch, Errno, Ino, Reason, SubtreeId};
+use pando_proto::mds::{AwaitMapRequest, SplitRequest};
+use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
+use tokio::time::timeout;
 
 use crate::path::by_ino;
 use crate::{Client, Error, Result};
 
 /// The pause before the owner of a directory is asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The longest wait for one answer of a rank that is told of a map.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn subtree_with_root(map: &ClusterMap, root: Ino) -> Option<SubtreeId> {
     map.subtrees.iter().find(|(_, subtree)| subtree.root == root).map(|(id, _)| *id)
@@ -22,7 +26,7 @@ fn subtree_with_root(map: &ClusterMap, root: Ino) -> Option<SubtreeId> {
 
 impl Client {
     /// Returns the mons, for a change that needs an administrator and a feature of the cluster.
-    pub(super) fn mons_for(&self, feature: Feature) -> Result<&MonClient> {
+    pub(crate) fn mons_for(&self, feature: Feature) -> Result<&MonClient> {
         if self.caller().is_some_and(|caller| caller.uid != 0) {
             return Err(Error::with_message(Errno::EPERM, "only root may change this: ask an administrator"));
         }
@@ -30,14 +34,30 @@ impl Client {
         self.mon().ok_or_else(|| Error::posix(Errno::EOPNOTSUPP))
     }
 
-    /// Waits until this client has a map.
-    pub(super) async fn await_map(&self, epoch: Epoch) -> Result<()> {
-        self.session().map.wait_for(epoch, self.deadline()).await?;
-        Ok(())
+    /// Waits until this client and all ranks have a map, so that it applies to each later call of any client.
+    pub(crate) async fn await_map(&self, epoch: Epoch) -> Result<()> {
+        let map = self.session().map.wait_for(epoch, self.deadline()).await?;
+        let tell = async |address: &str| {
+            let mut service = SubtreeServiceClient::new(pando_rpc::channel(&self.session().net, address)?);
+            service.await_map(AwaitMapRequest { map_epoch: epoch.0 }).await.map_err(pando_proto::Error::from)
+        };
+        let tell_until_down = async |(rank, info): (&Rank, &RankInfo)| {
+            // The next owner of the rank's subtrees begins with a newer map.
+            let is_running =
+                || self.map().ranks.get(rank).is_some_and(|now| now.up && now.incarnation == info.incarnation);
+            while is_running() && !timeout(ANSWER_TIMEOUT, tell(&info.address)).await.is_ok_and(|told| told.is_ok()) {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        };
+        let telling = join_all(map.ranks.iter().map(tell_until_down));
+        let late = |_| {
+            Error::new(Reason::Timeout, "the change is stored, but a rank has not confirmed it: see `pando status`")
+        };
+        timeout(self.deadline(), telling).await.map(drop).map_err(late)
     }
 
     /// Returns the subtree whose root a directory is. With `splits`, a plain directory becomes such a root.
-    pub(super) async fn subtree_of_root(
+    pub(crate) async fn subtree_of_root(
         &self,
         mons: &MonClient,
         dir: &Path,
@@ -67,7 +87,7 @@ impl Client {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         };
-        let outcome = tokio::time::timeout(self.deadline(), finding).await;
+        let outcome = timeout(self.deadline(), finding).await;
         outcome.unwrap_or_else(|_| Err(Error::timeout(self.deadline(), false, None))).map_err(at)
     }
 

@@ -66,6 +66,7 @@ pub(super) fn target_fields(op: &mut Op) -> TargetFields<'_> {
         Op::ListXattr(request) => one_target!(request, false),
         Op::RemoveXattr(request) => one_target!(request, false),
         Op::GetInlineLimit(request) => one_target!(request, false),
+        Op::ReadTrash(request) => one_target!(request, false),
         Op::GetUsage(request) => one_target!(request, false),
         Op::Lock(request) => {
             let field = TargetField { target: &mut request.target, concerns_name: false };
@@ -116,6 +117,7 @@ pub(super) fn handle_effect(op: &Op) -> HandleEffect {
         | Op::ListXattr(_)
         | Op::RemoveXattr(_)
         | Op::GetInlineLimit(_)
+        | Op::ReadTrash(_)
         | Op::GetUsage(_)
         | Op::Rename(_)
         | Op::Link(_)

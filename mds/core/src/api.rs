@@ -25,6 +25,7 @@ use crate::cache_delta::CacheDelta;
 use crate::cross_subtree::types::CrossSubtreeOp;
 pub use crate::cross_subtree::types::{Crossing, Crossings};
 pub use crate::pool_io::{BatchId, Fetch, FetchToken, Fetched, Reads, Write};
+use crate::trash::Keeping;
 
 /// The circumstances in which an operation runs.
 #[derive(Clone, Debug, Default)]
@@ -48,6 +49,8 @@ pub struct Context {
     pub limits: Option<Limits>,
     /// The limit of the caller's user for locks on the operation's inode (R88).
     pub lock_limit: Option<LockLimit>,
+    /// The way in which deletions are kept (R99). `None` in a client's copy, on a full pool, and without any trash.
+    pub keeping: Option<Keeping>,
 }
 
 /// The locked ranges that one user may have in a file.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 
 use bytes::Bytes;
-use pando_proto::mds::{DataHome, DentryRecord, FileKind, InodeRecord};
+use pando_proto::mds::{DataHome, DentryRecord, FileKind, InodeRecord, RemovedNameRecord, SavedInodeRecord};
 use pando_proto::random::GOLDEN;
 use pando_proto::{Error, Ino, ShardId};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -71,7 +71,7 @@ impl Part {
 pub fn inodes_of_record(key: &Key, value: &Bytes) -> [Option<Ino>; 2] {
     match key {
         Key::Dentry(dir, _) => [Some(*dir), decode_record::<DentryRecord>(value).ok().map(|it| Ino(it.ino))],
-        Key::Purge(ino) | Key::MovedBody(_, ino) => [Some(*ino), None],
+        Key::Purge(ino) | Key::MovedBody(_, ino) | Key::RemovedName(ino, ..) => [Some(*ino), None],
         _ => [InodeRecords::owner(key), None],
     }
 }
@@ -96,6 +96,8 @@ pub struct TreeCheck {
     pub inode_count: u64,
     /// Number of inodes without a name, which are deleted after the last close.
     pub orphan_count: u64,
+    /// Number of inodes in the trash.
+    pub saved_count: u64,
 }
 
 impl TreeCheck {
@@ -123,6 +125,9 @@ impl TreeCheck {
             Key::MovedBody(shard, ino) => self.note_moved_body(*ino, *shard, 1, body_length(value)?),
             Key::Purge(ino) => drop(self.purges.insert(*ino)),
             Key::Orphan(_) => self.orphan_count += 1,
+            Key::SavedInode(ino) => self.add_saved_inode(*ino, decode_record(value)?),
+            // R100: a removed name and its inode end independently.
+            Key::RemovedName(..) => drop(decode_record::<RemovedNameRecord>(value)?),
             _ => {}
         }
         if let Some(ino) = InodeRecords::owner(key).filter(|ino| self.part.contains(*ino)) {
@@ -142,19 +147,34 @@ impl TreeCheck {
 
     fn add_inode(&mut self, ino: Ino, inode: &InodeRecord) {
         self.inode_count += 1;
-        if let Some(Key::MovedBody(shard, _)) = stored_body(ino, inode) {
-            self.note_moved_body(ino, shard, 0, inode.size);
-            self.inodes.entry(ino).or_default().add_body(inode.size);
-        }
         if let Some(name) = Name::primary(ino, inode) {
             self.count_name(name, -1);
         }
         if inode.kind() == FileKind::Directory && !inode.dead {
             self.parents.insert(ino, Ino(inode.parent));
         }
+        self.add_content(ino, inode, !inode.dead);
+    }
+
+    fn add_saved_inode(&mut self, ino: Ino, saved: SavedInodeRecord) {
+        self.saved_count += 1;
+        if saved.is_doomed {
+            // The content may exist or not.
+            self.purges.insert(ino);
+        } else {
+            self.add_content(ino, &saved.inode.unwrap_or_default(), true);
+        }
+    }
+
+    /// Notes the moved body and the objects of an inode. With `is_needed`, a missing object is reported.
+    fn add_content(&mut self, ino: Ino, inode: &InodeRecord, is_needed: bool) {
+        if let Some(Key::MovedBody(shard, _)) = stored_body(ino, inode) {
+            self.note_moved_body(ino, shard, 0, inode.size);
+            self.inodes.entry(ino).or_default().add_body(inode.size);
+        }
         if inode.max_size > 0 && inode.object_size > 0 {
             // During a spill, objects exist beside the inline body (R24).
-            let is_complete = inode.home() == DataHome::Objects && !inode.dead;
+            let is_complete = inode.home() == DataHome::Objects && is_needed;
             let expected = if is_complete { inode.size.min(inode.max_size) } else { 0 };
             let objects = Objects {
                 allowed: inode.max_size.div_ceil(inode.object_size),
@@ -187,11 +207,14 @@ impl TreeCheck {
 
     /// Returns the wrong inodes of a part, its names without inodes, and its inodes without names. Frees their memory.
     pub fn end_part(&mut self) -> Vec<Finding> {
+        let is_doomed = |ino: &Ino| self.inodes.get(ino).is_some_and(InodeRecords::is_doomed);
+        let mut moved_bodies = std::mem::take(&mut self.moved_bodies);
+        moved_bodies.retain(|(ino, _), _| !is_doomed(ino));
         let wrong = |(ino, records): (Ino, InodeRecords)| records.problem().map(|problem| Finding::Inode(ino, problem));
         let mut findings: Vec<_> = std::mem::take(&mut self.inodes).into_iter().filter_map(wrong).collect();
         let names = std::mem::take(&mut self.names).into_iter();
         findings.extend(names.map(|(name, halves)| Finding::Name(name, halves > 0)));
-        for ((ino, shard), [named, found]) in std::mem::take(&mut self.moved_bodies) {
+        for ((ino, shard), [named, found]) in moved_bodies {
             findings.push(match named {
                 Some(named) => Finding::Inode(ino, InodeProblem::Size(named as i64 - found.unwrap_or(0) as i64)),
                 None => Finding::LeakedBody(ino, shard),

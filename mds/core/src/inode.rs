@@ -181,5 +181,12 @@ pub(crate) fn cost(inode: &Inode) -> usize {
     const ALLOCATION: usize = 48; // malloc header, and the shared counter of `Bytes`
     let heap = |bytes: &Bytes| if bytes.is_empty() { 0 } else { bytes.len() + ALLOCATION };
     let xattrs: usize = inode.xattrs.iter().map(|x| size_of_val(x) + heap(&x.name) + heap(&x.value)).sum();
-    size_of::<Inode>() + 32 + heap(&inode.name) + heap(&inode.link_target) + xattrs + size_of_val(&inode.locks[..])
+    let retention = inode.retention.as_deref().map_or(0, |retention| size_of_val(retention) + ALLOCATION);
+    size_of::<Inode>()
+        + 32
+        + retention
+        + heap(&inode.name)
+        + heap(&inode.link_target)
+        + xattrs
+        + size_of_val(&inode.locks[..])
 }

@@ -16,6 +16,7 @@
 //! | `cross_subtree/` | operations that change several subtrees |
 //! | `leases/` | leases of clients: the table of a rank, the copy of a client, the log between them |
 //! | `usage/` | the counted usage of directories |
+//! | `trash/` | deletions that a trash keeps, and their entries for a reader |
 //! | `pipeline` | the commit order |
 //! | `records`, `pool_io` | keys on disk; reads and writes of the metadata pool |
 //! | `check` | contradictions between records, for `pando fsck` and the simulator |
@@ -58,6 +59,7 @@ mod resolve;
 mod spill;
 mod split;
 mod subtree_bounds;
+pub mod trash;
 mod tree;
 pub mod usage;
 mod view;

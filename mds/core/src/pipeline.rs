@@ -289,6 +289,11 @@ impl Pipeline {
         self.batches.is_empty()
     }
 
+    /// The oldest and the newest batch that is not in all its shards yet.
+    pub fn unsettled(&self) -> Option<(BatchId, BatchId)> {
+        Some((*self.batches.first_key_value()?.0, *self.batches.last_key_value()?.0))
+    }
+
     /// Bytes of the batches that are not settled.
     pub fn pending_bytes(&self) -> usize {
         self.pending_bytes

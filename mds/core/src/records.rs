@@ -43,9 +43,29 @@ pub enum Key {
     ChildUsage(Ino, Bytes),
     /// `c/<subtree>/<epoch>/<batch>` in `shard`
     UsageChanges(ShardId, SubtreeId, Epoch, u64),
+    /// `g/<ino>`
+    SavedInode(Ino),
+    /// `h/<dir>/<name>/<removed_at>/<ino>`. A zero byte ends the name.
+    RemovedName(Ino, Box<Removal>),
+}
+
+/// One removal of a name from a directory (R99).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Removal {
+    /// The name.
+    pub name: Bytes,
+    /// The time, in nanoseconds since the Unix epoch.
+    pub removed_at: i64,
+    /// The inode that had the name.
+    pub ino: Ino,
 }
 
 impl Key {
+    /// Returns the key of a removed name.
+    pub fn removed_name(dir: Ino, name: Bytes, removed_at: i64, ino: Ino) -> Self {
+        Self::RemovedName(dir, Box::new(Removal { name, removed_at, ino }))
+    }
+
     /// Returns the key of a body in a shard.
     pub fn body_in(shard: ShardId, ino: Ino) -> Self {
         if shard == ino.shard() { Self::Body(ino) } else { Self::MovedBody(shard, ino) }
@@ -70,6 +90,7 @@ impl Key {
             Self::Inode(ino) | Self::Dentry(ino, _) | Self::Body(ino) => ino.shard(),
             Self::BackLink(ino, ..) | Self::Orphan(ino) | Self::Purge(ino) => ino.shard(),
             Self::Usage(ino) | Self::ChildUsage(ino, _) => ino.shard(),
+            Self::SavedInode(ino) | Self::RemovedName(ino, ..) => ino.shard(),
             Self::UsageChanges(shard, ..) => *shard,
             Self::Completed(shard, ..) | Self::Redo(shard, ..) | Self::ShardList(shard, _) => *shard,
             Self::Transaction(shard, ..) | Self::Log(shard, ..) | Self::MovedBody(shard, _) => *shard,
@@ -91,6 +112,13 @@ impl Key {
             Self::Usage(dir) => prefix(b'u', &[dir.0]).freeze(),
             Self::ChildUsage(dir, name) => with(prefix(b'u', &[dir.0]), name),
             Self::UsageChanges(_, subtree, epoch, batch) => prefix(b'c', &[subtree.0, epoch.0, *batch]).freeze(),
+            Self::SavedInode(ino) => prefix(b'g', &[ino.0]).freeze(),
+            Self::RemovedName(dir, removal) => {
+                let Removal { name, removed_at, ino } = &**removal;
+                [&with(prefix(b'h', &[dir.0]), name), &prefix(0, &[removed_at.cast_unsigned(), ino.0])[..]]
+                    .concat()
+                    .into()
+            }
             Self::ShardList(_, subtree) => prefix(b's', &[subtree.0]).freeze(),
             Self::Transaction(_, subtree, coordinator, epoch, number) => {
                 prefix(b'x', &[subtree.0, coordinator.0, epoch.0, *number]).freeze()
@@ -118,6 +146,18 @@ impl Key {
             b'r' => exact(3).and(Some(Self::Redo(shard, SubtreeId(number(0)?), Epoch(number(1)?), number(2)?)))?,
             b's' => exact(1).and(Some(Self::ShardList(shard, SubtreeId(number(0)?))))?,
             b'w' => exact(2).and(Some(Self::Log(shard, SubtreeId(number(0)?), ClientId(number(1)?))))?,
+            b'g' => exact(1).and(Some(Self::SavedInode(Ino(number(0)?))))?,
+            b'h' => {
+                let (start, ino) = rest.split_last_chunk()?;
+                let (start, removed_at) = start.split_last_chunk()?;
+                let name = bytes.slice_ref(start.get(8..)?.strip_suffix(&[0])?);
+                Self::removed_name(
+                    Ino(number(0)?),
+                    name,
+                    i64::from_be_bytes(*removed_at),
+                    Ino(u64::from_be_bytes(*ino)),
+                )
+            }
             b'u' if rest.len() == 8 => Self::Usage(Ino(number(0)?)),
             b'u' => Self::ChildUsage(Ino(number(0)?), tail(1)),
             b'c' => {
@@ -140,6 +180,20 @@ impl Key {
     pub fn child_usages_after(dir: Ino, after: &[u8]) -> (Bytes, Bytes) {
         // An empty name would be the key of the directory's own record.
         range_after(b'u', dir, if after.is_empty() { b"\0" } else { after })
+    }
+
+    /// Start (inclusive) and end (exclusive) of the removed names of a directory, or of those that equal `name`.
+    pub fn removed_names(dir: Ino, name: &[u8]) -> (Bytes, Bytes) {
+        if name.is_empty() {
+            return range_after(b'h', dir, b"");
+        }
+        let bound = |end: u8| [&prefix(b'h', &[dir.0]), name, &[end]].concat().into();
+        (bound(0), bound(1))
+    }
+
+    /// Start (inclusive) and end (exclusive) of all saved inodes and removed names of a shard.
+    pub fn trash() -> (Bytes, Bytes) {
+        (Bytes::from_static(b"g"), Bytes::from_static(b"i"))
     }
 
     /// Start (inclusive) and end (exclusive) of all back links of an inode after `after`
@@ -188,6 +242,8 @@ mod tests {
             Key::Body(ino),
             Key::BackLink(ino, Ino::ROOT, name.clone()),
             Key::Usage(ino),
+            Key::SavedInode(ino),
+            Key::removed_name(ino, name.clone(), 1 << 60, Ino::ROOT),
             Key::ChildUsage(ino, name),
             Key::UsageChanges(shard, SubtreeId(1), Epoch(2), 3),
             Key::Orphan(ino),

@@ -160,7 +160,7 @@ pub async fn check(pools: &Pools, options: Options, progress: &impl Progress) ->
     suspicions.sort();
     progress.advance(0, format!("{} suspicions are checked again", suspicions.len()));
     let outcome = recheck::recheck(pools, suspicions).await?;
-    Ok(Report { outcome, inodes: tree.inode_count, orphans: tree.orphan_count, objects })
+    Ok(Report { outcome, inodes: tree.inode_count, orphans: tree.orphan_count, in_trash: tree.saved_count, objects })
 }
 
 /// Adds an item of the current part to the check. The objects of a part come after its records.
@@ -250,6 +250,8 @@ pub struct Report {
     pub inodes: u64,
     /// The number of inodes that are open without a name.
     pub orphans: u64,
+    /// The number of inodes in the trash.
+    pub in_trash: u64,
     /// The number of objects.
     pub objects: u64,
 }

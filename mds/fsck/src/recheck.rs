@@ -27,7 +27,7 @@ use pando_proto::osd::{ObjectId, StatResponse};
 use pando_proto::{Epoch, Error, Ino, PoolId, ShardId, SubtreeId};
 
 use super::{PARALLEL_READS, Pools, Suspicion};
-use crate::records::{get, get_inode, path};
+use crate::records::{get, get_inode, get_owner, get_saved, path};
 
 /// Time between two looks. A client of the OSDs repeats a commit without an answer after 5 s.
 const PAUSE: Duration = Duration::from_secs(6);
@@ -129,9 +129,13 @@ async fn inode(pools: &Pools, ino: Ino) -> Result<Option<(Suspicion, Versions)>,
     loop {
         let before = get(&pools.records, Key::Inode(ino)).await?;
         let mut records = InodeRecords::default();
-        let inode = before.as_ref().and_then(|value| decode_record(value).ok());
+        let inode = get_owner(&pools.records, ino).await.ok().flatten();
         let moved_body = inode.map(|inode| Key::body_of(ino, &inode)).filter(|key| *key != Key::Body(ino));
-        for key in [Key::Inode(ino), Key::Body(ino), Key::Orphan(ino)].into_iter().chain(moved_body) {
+        for key in [Key::Inode(ino), Key::Body(ino), Key::Orphan(ino)]
+            .into_iter()
+            .chain(moved_body)
+            .chain([Key::SavedInode(ino)])
+        {
             if let Some(value) = get(&pools.records, key.clone()).await? {
                 records.add(&key, &value)?;
             }
@@ -188,7 +192,7 @@ async fn directory_loop(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Err
 async fn leaked_body(pools: &Pools, ino: Ino, shard: ShardId) -> Result<Option<Versions>, Error> {
     let key = Key::body_in(shard, ino);
     let body = get(&pools.records, key.clone()).await?;
-    let inode = get_inode(&pools.records, ino).await?;
+    let inode = get_owner(&pools.records, ino).await?;
     let is_named = inode.as_ref().is_some_and(|inode| Key::body_of(ino, inode) == key);
     Ok(body
         .filter(|_| !is_named)
@@ -205,7 +209,7 @@ async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Ver
     }
     let is_purged = get(&pools.records, Key::Purge(ino)).await?.is_some();
     // Objects are written only after the inode allows them, so the inode is read last (R23).
-    let inode = get_inode(&pools.records, ino).await?;
+    let inode = get_owner(&pools.records, ino).await?;
     let is_allowed = inode.as_ref().is_some_and(|inode| index.saturating_mul(inode.object_size) < inode.max_size);
     let is_leaked = stat.exists && stat.size > 0 && !is_purged && !is_allowed;
     Ok(is_leaked.then(|| vec![stat.generation, stat.size, inode.map_or(0, |inode| inode.version)]))
@@ -216,10 +220,12 @@ async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Ver
 /// `hole_bytes` is only a lower bound, because each overwrite lowers it. So a sparse file may lack more bytes than
 /// `hole_bytes`, and no number of missing objects proves a loss. A file without holes always has the value 0.
 async fn missing_object(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Error> {
-    let Some(inode) = get_inode(&pools.records, ino).await?.filter(|inode| inode.hole_bytes == 0) else {
-        return Ok(None);
+    let needed = match get_inode(&pools.records, ino).await? {
+        Some(inode) => Some(inode).filter(|inode| !inode.dead),
+        None => get_saved(&pools.records, ino).await?.filter(|saved| !saved.is_doomed).and_then(|saved| saved.inode),
     };
-    if inode.dead || inode.home() != DataHome::Objects || get(&pools.records, Key::Purge(ino)).await?.is_some() {
+    let Some(inode) = needed.filter(|inode| inode.hole_bytes == 0) else { return Ok(None) };
+    if inode.home() != DataHome::Objects || get(&pools.records, Key::Purge(ino)).await?.is_some() {
         return Ok(None);
     }
     let count = inode.size.min(inode.max_size).div_ceil(inode.object_size.max(1));

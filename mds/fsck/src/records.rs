@@ -8,7 +8,7 @@ use pando_mds_core::records::Key;
 use pando_metadata_pool::{RecordStore, connect_database};
 use pando_mon_client::MapWatch;
 use pando_osd_client::RecordClient;
-use pando_proto::mds::InodeRecord;
+use pando_proto::mds::{InodeRecord, SavedInodeRecord};
 use pando_proto::{Error, Ino};
 use pando_rpc::{Net, Shutdown};
 
@@ -30,6 +30,18 @@ pub(crate) async fn get(records: &RecordStore, key: Key) -> Result<Option<Bytes>
 
 pub(crate) async fn get_inode(records: &RecordStore, ino: Ino) -> Result<Option<InodeRecord>, Error> {
     get(records, Key::Inode(ino)).await?.map(|value| decode_record(&value)).transpose()
+}
+
+/// Returns the inode to which a body or objects belong: the living one, or else the one in the trash.
+pub(crate) async fn get_owner(records: &RecordStore, ino: Ino) -> Result<Option<InodeRecord>, Error> {
+    match get_inode(records, ino).await? {
+        None => Ok(get_saved(records, ino).await?.and_then(|saved| saved.inode)),
+        living => Ok(living),
+    }
+}
+
+pub(crate) async fn get_saved(records: &RecordStore, ino: Ino) -> Result<Option<SavedInodeRecord>, Error> {
+    get(records, Key::SavedInode(ino)).await?.map(|value| decode_record(&value)).transpose()
 }
 
 /// Returns the path of an inode, if its names lead to the root.

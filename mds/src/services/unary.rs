@@ -259,5 +259,6 @@ namespace_service! {
     remove_xattr, RemoveXattr, RemoveXattrRequest, RemoveXattrResponse;
     statfs, Statfs, StatfsRequest, StatfsResponse;
     get_inline_limit, GetInlineLimit, GetInlineLimitRequest, GetInlineLimitResponse;
+    read_trash, ReadTrash, ReadTrashRequest, ReadTrashResponse;
     get_usage, GetUsage, GetUsageRequest, GetUsageResponse;
 }

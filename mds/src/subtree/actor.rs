@@ -19,7 +19,7 @@ use pando_mds_core::Namespace;
 use pando_mon_client::MapWatch;
 use pando_proto::{Error, Rank};
 use pando_rpc::{Clock, Lease};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::cache_copy::CacheCopy;
@@ -38,12 +38,13 @@ use super::messages::{
     Release, ResolveDirectory, Stop, Submit, Thaw,
 };
 use super::orphans::Orphans;
-use super::pool_reads::MAX_POOL_READS;
+use super::pool_reads::PoolReads;
 use super::purges::Purges;
 use super::reclaims::Reclaims;
 use super::replies::Replies;
 use super::spills::Spills;
 use super::transactions::{Prepare, Transactions};
+use super::trash::Trash;
 use crate::backends::Backends;
 use crate::command::SubtreeCommand;
 use crate::dedup::Dedup;
@@ -146,8 +147,10 @@ pub(crate) struct Subtree {
     pub(super) counting: Counting,
     /// A report about the quota of the root, or the pause after it, is under way (R97).
     pub(super) is_reporting_quota: bool,
-    /// The permits for answers that are read from the pool.
-    pub(super) pool_reads: Arc<Semaphore>,
+    /// Answers that are read from the pool.
+    pub(super) pool_reads: PoolReads,
+    /// The trash in force. `None` while no directory has ever had one (R99).
+    pub(super) trash: Option<Trash>,
     pub(super) ino_requests: InoRequests,
     /// Files whose inline bodies are being moved to objects (R24).
     pub(super) spills: Spills,
@@ -230,7 +233,8 @@ impl Subtree {
             limit_check: LimitCheck::default(),
             counting: Counting::default(),
             is_reporting_quota: false,
-            pool_reads: Arc::new(Semaphore::new(MAX_POOL_READS)),
+            pool_reads: PoolReads::default(),
+            trash: Trash::of(&map, own.subtree),
             ino_requests: InoRequests::default(),
             spills: Spills::default(),
             purges,

@@ -325,6 +325,7 @@ impl Subtree {
         self.note_unfinished();
         self.update_counting();
         self.check_quota();
+        self.trash = super::trash::Trash::of(&self.map, self.own.subtree);
         if before.subtrees.len() != self.map.subtrees.len() {
             self.transactions.forget_coordinators(&self.map);
         }

@@ -107,6 +107,11 @@ impl Commits {
         self.pipeline.admit_after(previous, writes, reads)
     }
 
+    /// Returns the oldest and the newest batch that is not in all its shards yet.
+    pub fn unsettled(&self) -> Option<(BatchId, BatchId)> {
+        self.pipeline.unsettled()
+    }
+
     /// Lets a batch use the reserve of a full disk (I9).
     pub fn allow_reserve(&mut self, batch: BatchId) {
         self.pipeline.allow_reserve(batch);

@@ -1,23 +1,64 @@
 //! Operations whose answers come from records that no cache holds. The namespace finds the directory, and checks the
 //! permissions. A task then reads the pool, and completes the answer.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use pando_mds_core::api::{Done, Reads};
-use pando_proto::Error;
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use pando_mds_core::api::{BatchId, Done, Reads};
+use pando_mds_core::records::Key;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{Operation, OperationResult};
+use pando_proto::{Error, ShardId};
+use tokio::sync::{Semaphore, oneshot};
 
 use super::actor::Subtree;
 use super::errors::overloaded;
 use super::job::{Job, Work};
 use super::messages::Event;
-use crate::backends::Io;
+use crate::backends::{Io, Records};
 use crate::trace::Cause;
 
 /// Answers that one subtree reads at the same time (I8).
-pub(super) const MAX_POOL_READS: usize = 4;
+const MAX_POOL_READS: usize = 8;
+
+/// Keys in one call to the pool.
+const MAX_KEYS: usize = 256;
+
+/// Returns the values of keys in any shards, in the same order.
+pub(super) async fn get_all(
+    records: &dyn Records,
+    keys: impl Iterator<Item = Key>,
+) -> Result<Vec<Option<Bytes>>, Error> {
+    let mut by_shard = BTreeMap::<ShardId, Vec<(usize, Bytes)>>::new();
+    let mut values = Vec::new();
+    for key in keys {
+        by_shard.entry(key.shard()).or_default().push((values.len(), key.encode()));
+        values.push(None);
+    }
+    let calls = by_shard.iter().flat_map(|(shard, keys)| keys.chunks(MAX_KEYS).map(|keys| (*shard, keys)));
+    let calls = calls.map(|(shard, keys)| records.get(shard, keys.iter().map(|(_, key)| key.clone()).collect()));
+    let found = try_join_all(calls).await?.into_iter().flatten();
+    for ((at, _), value) in by_shard.values().flatten().zip(found) {
+        values[*at] = value;
+    }
+    Ok(values)
+}
+
+/// The limits of these reads.
+pub(super) struct PoolReads {
+    permits: Arc<Semaphore>,
+    /// Reads that begin when all batches up to this one are settled, in the order of the batches.
+    waiting: VecDeque<(BatchId, oneshot::Sender<()>)>,
+}
+
+impl Default for PoolReads {
+    fn default() -> Self {
+        Self { permits: Arc::new(Semaphore::new(MAX_POOL_READS)), waiting: VecDeque::new() }
+    }
+}
 
 impl Subtree {
     /// Begins the reads that an answer still needs. Returns the job if its answer is complete.
@@ -27,6 +68,9 @@ impl Subtree {
         };
         let reading: Io<Reply> = match (op, &result.result) {
             (Op::GetUsage(request), Some(Reply::GetUsage(found))) => self.read_usage(request.clone(), found.clone()),
+            (Op::ReadTrash(request), Some(Reply::ReadTrash(found))) => {
+                self.read_trash(&job, request.clone(), found.clone())
+            }
             _ => return Some(job),
         };
         if self.jobs.is_full(&job) {
@@ -36,13 +80,32 @@ impl Subtree {
         self.track(&mut job);
         let id = job.id;
         self.jobs.park(job, Cause::Fetch);
-        let permits = Arc::clone(&self.pool_reads);
+        // The pool has to show each change that was answered before, also in the further shards of its batch (R5).
+        let settled = self.commits.unsettled().map(|(_, newest)| {
+            let (sender, settled) = oneshot::channel();
+            self.pool_reads.waiting.push_back((newest, sender));
+            settled
+        });
+        let permits = Arc::clone(&self.pool_reads.permits);
         let reads = done.reads.clone();
         self.spawn(async move {
+            if let Some(settled) = settled {
+                // The sender ends only with the actor, and so with this task.
+                let _ = settled.await;
+            }
             let _permit = permits.acquire().await;
             Event::PoolRead(id, Box::new(reading.await), reads)
         });
         None
+    }
+
+    /// Lets the reads begin whose batches are settled.
+    pub(super) fn resume_pool_reads(&mut self) {
+        let oldest = self.commits.unsettled().map(|(oldest, _)| oldest);
+        let due = self.pool_reads.waiting.partition_point(|(batch, _)| oldest.is_none_or(|oldest| *batch < oldest));
+        for (_, sender) in self.pool_reads.waiting.drain(..due) {
+            let _ = sender.send(());
+        }
     }
 
     /// Answers a job whose reads have ended, when the batches that it has seen are durable.

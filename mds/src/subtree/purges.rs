@@ -216,7 +216,7 @@ impl Purges {
 
 /// A request to an OSD that truncates or deletes objects of a file.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Trim {
+pub(crate) struct Trim {
     pub kind: TrimKind,
     /// Index of the object in the file.
     pub index: u64,
@@ -229,7 +229,7 @@ pub(super) struct Trim {
 /// The cost depends on the placement groups and on the existing objects, not on `max_size`, so that a sparse file does
 /// not delay other purges and is not blocked for long (R23). For that, `first_index_per_pg` returns the first object in
 /// each placement group, if a range has more objects than there are groups.
-pub(super) fn trims(
+pub(crate) fn trims(
     record: PurgeRecord,
     first_index_per_pg: impl FnOnce(Range<u64>) -> Option<Vec<u64>>,
 ) -> impl Iterator<Item = Trim> {

@@ -210,12 +210,13 @@ impl Subtree {
             choices: None,
             limits: job.permit.as_ref().map(|permit| permit.limits()),
             lock_limit: self.lock_limit(job),
+            keeping: self.keeping(),
         }
     }
 
     /// The context of changes that no client asked for.
     pub(super) fn internal_context(&self) -> Context {
-        Context { now: self.now, ..Context::default() }
+        Context { now: self.now, keeping: self.keeping(), ..Context::default() }
     }
 
     /// Creates a job. Every job must reach [`Subtree::close_job`], or be answered when the actor ends.

@@ -1,20 +1,18 @@
 //! Reads of the records `u/`, whichever subtree has written them (R96).
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use futures_util::future::try_join_all;
+use bytes::Bytes;
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{ChildUsage, ChildUsageRecord, GetUsageRequest, GetUsageResponse, QuotaUsage, UsageRecord};
-use pando_proto::{Epoch, Error, Ino, MAX_NAME_BYTES, ShardId};
+use pando_proto::{Epoch, Error, Ino, MAX_NAME_BYTES};
 
 use super::actor::Subtree;
+use super::pool_reads::get_all;
 use crate::backends::{Io, Records};
 
-/// Keys in one call.
-const MAX_KEYS: usize = 256;
 /// Directories in one page of an answer.
 const PAGE_CHILDREN: u32 = 1024;
 
@@ -24,19 +22,11 @@ pub(super) async fn read_records(
     dirs: impl Iterator<Item = (Ino, Epoch)>,
 ) -> Result<Vec<UsageRecord>, Error> {
     let dirs: Vec<(Ino, Epoch)> = dirs.collect();
-    let mut by_shard = BTreeMap::<ShardId, Vec<Ino>>::new();
-    for (dir, _) in &dirs {
-        by_shard.entry(dir.shard()).or_default().push(*dir);
-    }
-    let calls: Vec<&[Ino]> = by_shard.values().flat_map(|dirs| dirs.chunks(MAX_KEYS)).collect();
-    let get = |dirs: &&[Ino]| records.get(dirs[0].shard(), dirs.iter().map(|dir| Key::Usage(*dir).encode()).collect());
-    let values = try_join_all(calls.iter().map(get)).await?;
-    let stored: BTreeMap<Ino, _> = calls.concat().into_iter().zip(values.concat()).collect();
-    let record_of = |(dir, since): (Ino, Epoch)| {
-        let record = stored.get(&dir).and_then(Option::as_ref).map(decode_record).transpose()?;
-        Ok(UsageRecord::valid_since(record, since.0))
+    let values = get_all(records, dirs.iter().map(|(dir, _)| Key::Usage(*dir))).await?;
+    let record_of = |((_, since), value): ((Ino, Epoch), Option<Bytes>)| {
+        Ok(UsageRecord::valid_since(value.as_ref().map(decode_record).transpose()?, since.0))
     };
-    dirs.into_iter().map(record_of).collect()
+    dirs.into_iter().zip(values).map(record_of).collect()
 }
 
 impl Subtree {

@@ -192,6 +192,12 @@ impl AdminClient {
         self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
     }
 
+    /// Changes or empties the trash of a subtree.
+    pub async fn set_trash(&self, request: mon::SetTrashRequest) -> Result<Epoch, Error> {
+        let call = |channel| async move { service(channel).set_trash(request).await };
+        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+    }
+
     /// Starts or ends the draining of a rank. A draining rank gives its subtrees to others and gets no new ones.
     pub async fn drain_rank(&self, rank: Rank, draining: bool) -> Result<Epoch, Error> {
         let request = mon::DrainRankRequest { rank: rank.0, draining };

@@ -488,6 +488,12 @@ impl MonClient {
         self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
     }
 
+    /// Ends the oldest entries of all trashes. Returns the epoch of a map that says so.
+    pub async fn drop_trash(&self, request: mon::DropTrashRequest) -> Result<Epoch, Error> {
+        let call = |channel| async move { service(channel).drop_trash(request).await };
+        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+    }
+
     /// Decides a transaction between subtrees (R18). If the transaction was decided before, that decision stands.
     /// Returns the decision, and the epoch of a map that has it. After an error, the outcome is unknown, and the caller
     /// has to repeat the call.

@@ -135,6 +135,7 @@ impl ClusterMap {
             history: self.history.to_proto(),
             token_expiry: self.token_expiry.to_proto(),
             scrub_round: self.scrub_round,
+            trash: self.trash,
             first_metadata_pgs: self.first_metadata_pgs,
             access: (*self.access != AccessList::default()).then(|| self.access.to_proto()),
             token_key: self.token_key.clone(),
@@ -160,6 +161,7 @@ impl ClusterMap {
             feature_level: proto.feature_level,
             history: proto.history.as_ref().map(History::from_proto).unwrap_or_default(),
             scrub_round: proto.scrub_round,
+            trash: proto.trash,
             first_metadata_pgs: proto.first_metadata_pgs,
             access: Arc::new(proto.access.as_ref().map(AccessList::from_proto).unwrap_or_default()),
             token_key: proto.token_key.clone(),
@@ -423,6 +425,8 @@ impl Subtree {
             reached: self.reached.is_any().then_some(self.reached),
             is_tracked: self.is_tracked,
             counted_since: self.counted_since.0,
+            trash_seconds: self.trash_seconds,
+            emptied_at: self.emptied_at.0,
         }
     }
 
@@ -450,6 +454,8 @@ impl Subtree {
             reached: proto.reached.unwrap_or_default(),
             is_tracked: proto.is_tracked,
             counted_since: Epoch(proto.counted_since),
+            trash_seconds: proto.trash_seconds,
+            emptied_at: Epoch(proto.emptied_at),
         })
     }
 }

@@ -54,6 +54,8 @@ pub enum Feature {
     Quotas,
     /// Ranks create files without a name, and link them later (R98).
     UnnamedFiles,
+    /// Ranks keep deletions in a trash, and sweep it (R99, R100).
+    Trash,
 }
 
 impl Feature {
@@ -82,7 +84,8 @@ impl Feature {
             | Self::CompactLogs
             | Self::ObjectStreams
             | Self::Quotas
-            | Self::UnnamedFiles => 2,
+            | Self::UnnamedFiles
+            | Self::Trash => 2,
         }
     }
 }

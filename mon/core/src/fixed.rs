@@ -11,6 +11,8 @@ impl Subtree {
             Some("this directory has a quota: run `pando quota rm DIR` first")
         } else if self.is_tracked {
             Some("the usage of this directory is tracked: run `pando du --untrack DIR` first")
+        } else if self.trash_seconds > 0 {
+            Some("this directory has a trash: run `pando trash off DIR` first")
         } else {
             None
         }
@@ -18,7 +20,7 @@ impl Subtree {
 }
 
 impl ClusterMap {
-    /// Refuses the merge of a subtree with a right (R74) or a quota (R97). These would be lost, or cover the parent.
+    /// Refuses the merge of a subtree with a right (R74), a quota (R97) or a trash (R99). These would be lost, or cover the parent.
     ///
     /// # Errors
     /// EBUSY, with the cure.

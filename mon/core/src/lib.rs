@@ -49,6 +49,7 @@ mod session_changes;
 pub mod settings;
 mod store;
 mod token_expiry;
+mod trash;
 
 pub use access::hide_details;
 pub use command::{
@@ -72,3 +73,4 @@ pub use recovery::{MapRecords, SavedMap};
 pub use scrub::{MAX_LISTED_DAMAGE, add_scrub_report, scrub_rate, scrub_time};
 pub use store::Store;
 pub use token_expiry::{PeriodStart, TokenExpiry};
+pub use trash::MAX_TRASH_TIME;

@@ -71,6 +71,8 @@ pub struct ClusterMap {
     pub token_expiry: TokenExpiry,
     /// The number of scrubs that administrators have started (R65).
     pub scrub_round: u64,
+    /// The state that all trashes share. `None` while no directory has ever had a trash (R99).
+    pub trash: Option<pando_proto::mon::TrashHistory>,
     /// The users, and the revoked credentials (R72). Copies of the map share the list.
     pub access: Arc<AccessList>,
     /// The key for object tokens (R76). Only the daemons of a secured cluster have it.
@@ -327,6 +329,10 @@ pub struct Subtree {
     /// Epoch of the map since which the usage in the subtree is counted; 0 if it is not counted. The value is never
     /// lower than that of the parent (R96).
     pub counted_since: Epoch,
+    /// Time for which the trash of the root directory keeps deletions; 0 if there is no trash (R99).
+    pub trash_seconds: u64,
+    /// Entries at and below the root directory have ended if they were removed under a map before this epoch.
+    pub emptied_at: Epoch,
 }
 
 /// A client, or the process of a rank, from connect to close.

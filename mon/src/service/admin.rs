@@ -247,6 +247,11 @@ impl AdminService for Admin {
         Ok(Response::new(mon::SetQuotaResponse { map_epoch: result.epoch.0 }))
     }
 
+    async fn set_trash(&self, request: Request<mon::SetTrashRequest>) -> Answer<mon::SetTrashResponse> {
+        let result = self.propose(Command::SetTrash(request.into_inner())).await?;
+        Ok(Response::new(mon::SetTrashResponse { map_epoch: result.epoch.0 }))
+    }
+
     async fn drain_rank(&self, request: Request<mon::DrainRankRequest>) -> Answer<mon::DrainRankResponse> {
         let result = self.propose(subtree::drain(request.into_inner())).await?;
         Ok(Response::new(mon::DrainRankResponse { map_epoch: result.epoch.0 }))

@@ -391,6 +391,11 @@ impl ClusterService for Cluster {
         Ok(Response::new(mon::ReportQuotaResponse { map_epoch: result.epoch.0 }))
     }
 
+    async fn drop_trash(&self, request: Request<mon::DropTrashRequest>) -> Answer<mon::DropTrashResponse> {
+        let result = self.propose(Command::DropTrash(request.into_inner())).await?;
+        Ok(Response::new(mon::DropTrashResponse { map_epoch: result.epoch.0 }))
+    }
+
     async fn decide_transaction(
         &self,
         request: Request<mon::DecideTransactionRequest>,

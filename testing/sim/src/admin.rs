@@ -76,11 +76,15 @@ impl Administrator {
         ChaCha8Rng::seed_from_u64(seed.rotate_left(33) ^ 0xad317)
     }
 
-    /// Makes the directories of [`SPLIT_DIRS`] two subtrees of two ranks, and lets half of all runs count the usage. A step
-    /// that fails is not repeated.
+    /// Makes the directories of [`SPLIT_DIRS`] two subtrees of two ranks. Half of all runs count the usage, and half have
+    /// a trash. A step that fails is not repeated.
     pub async fn begin(&mut self) {
         if self.dice.random_bool(0.5) {
             let _ = self.client.track_usage("/", true).await;
+        }
+        if self.dice.random_bool(0.5) {
+            let keep = self.any_trash_time();
+            let _ = self.client.set_trash("/", Some(keep)).await;
         }
         for (path, rank) in SPLIT_DIRS.into_iter().zip(0..) {
             let path_made = self.client.create_dir_all(path).await;
@@ -113,8 +117,10 @@ impl Administrator {
     }
 
     async fn step(&mut self) -> (&'static str, Result<(), Error>) {
-        if self.dice.random_bool(0.15) {
-            return ("track", self.track_any().await);
+        match self.dice.random_range(0..16) {
+            0 | 1 => return ("track", self.track_any().await),
+            2 => return ("trash", self.change_any_trash().await),
+            _ => {}
         }
         match self.dice.random_range(0..if self.balancer_follows_pins { 15 } else { 12 }) {
             0..=3 => ("split", self.split().await),
@@ -150,6 +156,22 @@ impl Administrator {
         let owner = self.client.locate(&dir).await?.rank;
         self.maybe_inject_fault(owner, owner);
         Ok(self.client.track_usage(dir, self.dice.random_bool(0.7)).await?)
+    }
+
+    /// Switches a trash on or off, or empties all (R99, R100).
+    async fn change_any_trash(&mut self) -> Result<(), Error> {
+        let owner = self.client.locate("/").await?.rank;
+        self.maybe_inject_fault(owner, owner);
+        if self.dice.random_bool(0.3) {
+            return Ok(self.client.empty_trash("/").await?);
+        }
+        let dir = self.any_top_dir();
+        let keep = self.dice.random_bool(0.8).then(|| self.any_trash_time());
+        Ok(self.client.set_trash(dir, keep).await?)
+    }
+
+    fn any_trash_time(&mut self) -> Duration {
+        Duration::from_secs(*[1, 5, 3600].choose(&mut self.dice).unwrap_or(&1))
     }
 
     fn any_rank(&mut self) -> Rank {

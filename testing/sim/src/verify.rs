@@ -47,7 +47,12 @@ pub(crate) async fn verify(client: &Client, shared: &SharedState) -> Result<(), 
         }
     }
     until_evicted(client).await?;
-    verify_records(client, shared).await
+    verify_records(client, shared).await?;
+    if client.map().trash.is_some() {
+        client.empty_trash("/").await.map_err(|error| format!("R100: {error}"))?;
+        verify_records(client, shared).await?;
+    }
+    Ok(())
 }
 
 /// Waits until the session of the dying client has ended (R9).

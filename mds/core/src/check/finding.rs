@@ -53,6 +53,8 @@ pub enum InodeProblem {
     Missing,
     /// The inode has no name, and no record says that it is to be deleted.
     Forgotten,
+    /// The inode is in use, and also in the trash. The sweep would delete its content.
+    InTrash,
     /// The link count is too high by this number.
     Links(i64),
     /// The number of entries of the directory is too high by this number.
@@ -83,6 +85,7 @@ impl fmt::Display for InodeProblem {
         match self {
             Self::Missing => write!(out, "is missing, but other records of it exist"),
             Self::Forgotten => write!(out, "has no name and is never deleted"),
+            Self::InTrash => write!(out, "is in use, and also in the trash"),
             Self::Links(excess) => write!(out, "wrong link count, by {excess:+}"),
             Self::Entries(excess) => write!(out, "wrong number of entries, by {excess:+}"),
             Self::Size(excess) => write!(out, "wrong size, by {excess:+} bytes"),

@@ -1,7 +1,9 @@
 //! Check of the records about one inode, which are all in its shard (R1), except a moved body (R82).
 
 use bytes::Bytes;
-use pando_proto::mds::{BodyRecord, DataHome, DentryRecord, FileKind, InodeRecord};
+use pando_proto::mds::{
+    BodyRecord, DataHome, DentryRecord, FileKind, InodeRecord, RemovedNameRecord, SavedInodeRecord,
+};
 use pando_proto::{Error, Ino};
 use prost::encoding::{decode_key, decode_varint};
 
@@ -27,6 +29,8 @@ struct Inode {
 #[derive(Clone, Debug, Default)]
 pub struct InodeRecords {
     inode: Option<Inode>,
+    /// The size of the inline body of a saved inode, and whether the inode is doomed (R100).
+    saved: Option<(u64, bool)>,
     body_bytes: u64,
     has_body: bool,
     is_orphan: bool,
@@ -62,6 +66,10 @@ pub fn body_length_in_head(value: &Bytes) -> Result<u64, Error> {
     declared().map_or_else(|| body_length(value), Ok)
 }
 
+fn inline_bytes(inode: &InodeRecord) -> u64 {
+    if inode.kind() == FileKind::File && inode.home() != DataHome::Objects { inode.size } else { 0 }
+}
+
 impl InodeRecords {
     /// Returns the inode that the record is about. `None` for purges, which outlive the inode, for moved bodies, and for
     /// records that do not belong to an inode.
@@ -70,6 +78,7 @@ impl InodeRecords {
             Key::Inode(ino) | Key::Dentry(ino, _) | Key::Body(ino) | Key::BackLink(ino, ..) | Key::Orphan(ino) => {
                 Some(*ino)
             }
+            Key::SavedInode(ino) => Some(*ino),
             _ => None,
         }
     }
@@ -81,15 +90,19 @@ impl InodeRecords {
         match key {
             Key::Inode(_) => {
                 let inode: InodeRecord = decode_record(value)?;
-                let is_inline = inode.kind() == FileKind::File && inode.home() != DataHome::Objects;
                 self.inode = Some(Inode {
                     kind: inode.kind(),
                     dead: inode.dead,
                     nlink: inode.nlink,
                     entries: inode.entries,
-                    body_bytes: if is_inline { inode.size } else { 0 },
+                    body_bytes: inline_bytes(&inode),
                 });
             }
+            Key::SavedInode(_) => {
+                let saved: SavedInodeRecord = decode_record(value)?;
+                self.saved = Some((saved.inode.as_ref().map_or(0, inline_bytes), saved.is_doomed));
+            }
+            Key::RemovedName(..) => drop(decode_record::<RemovedNameRecord>(value)?),
             Key::Dentry(..) => {
                 self.entries += 1;
                 self.child_dirs += u32::from(decode_record::<DentryRecord>(value)?.kind() == FileKind::Directory);
@@ -108,8 +121,20 @@ impl InodeRecords {
         self.body_bytes += bytes;
     }
 
+    /// Returns true if the sweep deletes the content of the inode.
+    pub(super) fn is_doomed(&self) -> bool {
+        self.saved.is_some_and(|(_, is_doomed)| is_doomed)
+    }
+
     /// Returns the first contradiction between the records.
     pub fn problem(&self) -> Option<InodeProblem> {
+        if let Some((body_bytes, is_doomed)) = self.saved {
+            if self.inode.is_some() || self.is_orphan || self.back_links > 0 || self.entries > 0 {
+                return Some(InodeProblem::InTrash);
+            }
+            let excess = body_bytes as i64 - self.body_bytes as i64;
+            return (excess != 0 && !is_doomed).then_some(InodeProblem::Size(excess));
+        }
         let Some(inode) = self.inode else {
             let is_referred_to = self.has_body || self.is_orphan || self.back_links > 0 || self.entries > 0;
             return is_referred_to.then_some(InodeProblem::Missing);

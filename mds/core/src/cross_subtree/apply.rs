@@ -19,6 +19,7 @@ use crate::inode::{Dentry, decode_inode, encode, is_dir, is_primary, touch, touc
 use crate::interrupt::{OpResult, corrupt};
 use crate::ops::remove::{drop_directory, drop_link};
 use crate::records::Key;
+use crate::trash::{extend_retention, keep_foreign_name};
 use crate::view::View;
 
 impl Namespace {
@@ -105,6 +106,9 @@ fn rename_root(view: &mut View<'_>, dir: Ino, name: &Bytes) -> OpResult<()> {
 /// Removes a name, gives away its inode, or both.
 fn remove_name(view: &mut View<'_>, removal: &NameRemoval) -> OpResult<()> {
     let (dir, ino, now) = (Ino(removal.dir), Ino(removal.ino), view.now());
+    if removal.is_deleted {
+        keep_foreign_name(view, dir, &removal.name, ino, removal.kind)?;
+    }
     if !removal.keeps_name {
         let mut inode = (*view.child(dir)?).clone();
         view.put_name(dir, &removal.name, None);
@@ -136,6 +140,7 @@ fn change_links(view: &mut View<'_>, change: &LinkChange) -> OpResult<()> {
     let ino = Ino(change.ino);
     let mut inode = (*view.child(ino)?).clone();
     touch(&mut inode, if change.ctime != 0 { change.ctime } else { view.now() });
+    extend_retention(&mut inode, change.retention);
     let (old_dir, new_dir) = (Ino(change.old_dir), Ino(change.new_dir));
     let (removal, insertion) = (change.old_dir != 0, change.new_dir != 0);
     if removal && insertion && (is_dir(&inode) || is_primary(&inode, old_dir, &change.old_name)) {
@@ -166,7 +171,9 @@ fn insert_name(view: &mut View<'_>, insertion: &NameInsertion, holders: &Holders
     }
     let dir_inode = view.child(dir)?;
     let found = view.lookup(dir, &dir_inode, &insertion.name)?;
-    if let Some(other) = found.filter(|_| !insertion.replaced_is_remote) {
+    if let Some(other) = found.filter(|_| insertion.replaced_is_remote) {
+        keep_foreign_name(view, dir, &insertion.name, other.ino, other.kind as i32)?;
+    } else if let Some(other) = found {
         let victim = view.child(other.ino)?;
         match is_dir(&victim) {
             true => drop_directory(view, other.ino, &victim)?,

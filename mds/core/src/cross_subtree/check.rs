@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pando_proto::mds::{FileKind, LinkChange, NameInsertion, NameRemoval, Target};
 use pando_proto::{Errno, Error, Ino};
 
-use super::plan::{DentryTarget, dentry_target, load_target, prepare_inode_transfer, unsettled_batches};
+use super::plan::{DentryTarget, deleted_link, dentry_target, load_target, prepare_inode_transfer, unsettled_batches};
 use super::types::{
     CheckStage, Directory, InsertMode, PrepareOp, PrepareOutcome, PreparedChange, RemoteLinkChange, link_change,
 };
@@ -157,8 +157,7 @@ pub(crate) fn remove_replaced(
         };
     }
     if let DentryTarget::Remote(subtree) = dentry_target(view, entry.dir, &entry.name, other, victim)? {
-        let gone = (entry.dir, &entry.name);
-        return Ok(Some(RemoteLinkChange { subtree, change: link_change(other.ino, Some(gone), None) }));
+        return Ok(Some(deleted_link(view, entry, other, subtree)));
     }
     drop_link(view, entry.dir, &entry.name, other.ino, victim).map(|()| None)
 }

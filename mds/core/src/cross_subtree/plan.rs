@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{
-    FileKind, LinkRequest, LinkResponse, NameInsertion, NameRemoval, RenameMode, RenameRequest, RenameResponse,
-    Reparenting, UnlinkRequest, UnlinkResponse,
+    FileKind, LinkChange, LinkRequest, LinkResponse, NameInsertion, NameRemoval, RenameMode, RenameRequest,
+    RenameResponse, Reparenting, UnlinkRequest, UnlinkResponse,
 };
 use pando_proto::{Errno, Error, Ino, Reason, SubtreeId};
 use smallvec::{SmallVec, smallvec};
@@ -232,15 +232,26 @@ pub(crate) fn rename_within_subtree(
 }
 
 /// Plans the removal of a name whose inode belongs to another subtree.
-pub(crate) fn unlink(request: &UnlinkRequest, entry: &Entry, dentry: Dentry, home: SubtreeId) -> Interrupt {
-    let removed = link_change(dentry.ino, Some((entry.dir, &entry.name)), None);
+pub(crate) fn unlink(
+    view: &View<'_>,
+    request: &UnlinkRequest,
+    entry: &Entry,
+    dentry: Dentry,
+    home: SubtreeId,
+) -> Interrupt {
     Interrupt::CrossSubtree(Box::new(CrossSubtreeOp {
         reply: Some(Reply::Unlink(UnlinkResponse {})),
         caller: request.caller.clone(),
-        removals: smallvec![removal(entry, dentry)],
-        remote_links: smallvec![RemoteLinkChange { subtree: home, change: removed }],
+        removals: smallvec![NameRemoval { is_deleted: true, ..removal(entry, dentry) }],
+        remote_links: smallvec![deleted_link(view, entry, dentry, home)],
         ..CrossSubtreeOp::default()
     }))
+}
+
+/// Returns the change for the owner of an inode, when a name of it in this subtree is deleted.
+pub(crate) fn deleted_link(view: &View<'_>, entry: &Entry, dentry: Dentry, subtree: SubtreeId) -> RemoteLinkChange {
+    let change = link_change(dentry.ino, Some((entry.dir, &entry.name)), None);
+    RemoteLinkChange { subtree, change: LinkChange { retention: crate::trash::retention(view), ..change } }
 }
 
 /// Plans a new name in another subtree for an inode of this subtree.

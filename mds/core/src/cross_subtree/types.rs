@@ -263,5 +263,5 @@ pub(crate) fn link_change(ino: Ino, removed: Option<(Ino, &Bytes)>, added: Optio
         name.map_or((0, Bytes::new()), |(dir, name)| (dir.0, Bytes::copy_from_slice(name)))
     };
     let ((old_dir, old_name), (new_dir, new_name)) = (split(removed), split(added));
-    LinkChange { ino: ino.0, old_dir, old_name, new_dir, new_name, ctime: 0 }
+    LinkChange { ino: ino.0, old_dir, old_name, new_dir, new_name, ..LinkChange::default() }
 }

@@ -15,7 +15,7 @@ use crate::resolve::find;
 use crate::view::View;
 
 /// Name of the extended attribute. Its value is a number of bytes, in decimal digits, or [`AUTO`].
-pub(super) const XATTR: &[u8] = b"pando.inline_limit";
+pub(crate) const XATTR: &[u8] = b"pando.inline_limit";
 
 /// Value of the attribute that lets the rank choose the limit.
 const AUTO: &str = "auto";
@@ -33,7 +33,7 @@ pub(crate) fn get(view: &mut View<'_>, request: &GetInlineLimitRequest) -> OpRes
 }
 
 /// Value of the extended attribute. `None` if the inode has no limit of its own.
-pub(super) fn xattr(inode: &Inode) -> Option<Bytes> {
+pub(crate) fn xattr(inode: &Inode) -> Option<Bytes> {
     own_limit(inode).map(|bytes| match bytes {
         AUTOMATIC_INLINE_LIMIT => Bytes::from_static(AUTO.as_bytes()),
         bytes => bytes.to_string().into(),

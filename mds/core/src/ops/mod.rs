@@ -4,7 +4,7 @@ mod access;
 mod close;
 pub(crate) mod create;
 mod flag;
-mod inline_limit;
+pub(crate) mod inline_limit;
 pub(crate) mod link;
 mod lock;
 mod mkdir;
@@ -23,11 +23,12 @@ mod size;
 mod stat;
 mod statfs;
 mod symlink;
+mod trash;
 mod unlink;
 mod usage;
 mod write;
 mod write_file;
-mod xattr;
+pub(crate) mod xattr;
 
 use bytes::Bytes;
 use pando_proto::mds::operation::Op;
@@ -84,6 +85,7 @@ fn run(mut view: View<'_>, operation: &Operation) -> Outcome {
             Op::Statfs(r) => (statfs::run(v, r).map(Reply::Statfs), None),
             Op::GetInlineLimit(r) => (inline_limit::get(v, r).map(Reply::GetInlineLimit), path(&r.target)),
             Op::GetUsage(r) => (usage::run(v, r).map(Reply::GetUsage), path(&r.target)),
+            Op::ReadTrash(r) => (trash::run(v, r).map(Reply::ReadTrash), path(&r.target)),
             Op::Lock(r) => (lock::run(v, r).map(Reply::Lock), None),
             Op::Reclaim(r) => (reclaim::run(v, r).map(Reply::Reclaim), None),
         },

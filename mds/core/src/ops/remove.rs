@@ -1,5 +1,6 @@
 //! Removal of a name from an inode, for unlink, rmdir, rename and close.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,14 +12,17 @@ use crate::handles::HandleChange;
 use crate::inode::{Inode, in_objects, is_dir, is_file, is_primary, touch};
 use crate::interrupt::OpResult;
 use crate::records::Key;
+use crate::trash::{extend_retention, keep_name, retention, save_inode};
 use crate::view::View;
 
 /// Removes the name (dir, name) of a file or symlink. The caller removes the dentry.
 pub(crate) fn drop_link(view: &mut View<'_>, dir: Ino, name: &Bytes, ino: Ino, inode: &Inode) -> OpResult<()> {
+    keep_name(view, dir, name, ino, inode)?;
     if inode.nlink <= 1 {
         return remove_last_link(view, ino, inode);
     }
     let mut left = inode.clone();
+    extend_retention(&mut left, retention(view));
     left.nlink -= 1;
     touch(&mut left, view.now());
     if is_primary(inode, dir, name) {
@@ -47,16 +51,21 @@ pub(crate) fn drop_directory(view: &mut View<'_>, ino: Ino, inode: &Inode) -> Op
     if inode.entries > 0 {
         return Err(Errno::ENOTEMPTY.into());
     }
+    keep_name(view, Ino(inode.parent), &inode.name, ino, inode)?;
     remove_last_link(view, ino, inode)
 }
 
 /// Deletes an inode without names. If it is open, or may be open (R19, R33), it becomes an orphan instead.
 fn remove_last_link(view: &mut View<'_>, ino: Ino, inode: &Inode) -> OpResult<()> {
+    let mut inode = Cow::Borrowed(inode);
+    if let Some(retention) = retention(view) {
+        extend_retention(inode.to_mut(), Some(retention));
+    }
     let open = view.ns.handles.is_open(ino);
     if !open && !view.ns.may_lack_handles() {
-        return delete_inode_and_data(view, ino, inode, false);
+        return delete_inode_and_data(view, ino, &inode, false);
     }
-    let mut orphan = inode.clone();
+    let mut orphan = inode.into_owned();
     orphan.nlink = 0;
     orphan.dead = true;
     orphan.orphan_of = view.ns.config.subtree.0;
@@ -71,9 +80,9 @@ fn remove_last_link(view: &mut View<'_>, ino: Ino, inode: &Inode) -> OpResult<()
     Ok(())
 }
 
-/// Deletes all records of an inode, and purges its objects (R23).
+/// Deletes all records of an inode, and purges its objects (R23). A trash keeps the content instead (R99).
 pub(crate) fn delete_inode_and_data(view: &mut View<'_>, ino: Ino, inode: &Inode, orphan: bool) -> OpResult<()> {
-    if is_file(inode) {
+    if !save_inode(view, ino, inode)? && is_file(inode) {
         // The end of a spill would write the inode again, and there is only one `p/` record for a purge.
         crate::data::check_writable(view, ino)?;
         if in_objects(inode) {

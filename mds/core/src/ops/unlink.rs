@@ -27,7 +27,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &UnlinkRequest) -> OpResult<Unli
         return Err(Errno::EISDIR.into());
     }
     if let Some(home) = remote_owner(view, entry.dir, &entry.name, dentry.ino, &inode)? {
-        return Err(plan::unlink(request, &entry, dentry, home));
+        return Err(plan::unlink(view, request, &entry, dentry, home));
     }
     drop_link(view, entry.dir, &entry.name, dentry.ino, &inode)?;
     view.put_name(entry.dir, &entry.name, None);

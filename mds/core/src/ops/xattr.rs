@@ -25,6 +25,11 @@ fn is_trusted(name: &[u8]) -> bool {
     name.starts_with(b"trusted.")
 }
 
+/// Returns false for an attribute that does not exist for the caller.
+pub(crate) fn is_visible(who: Credentials<'_>, name: &[u8]) -> bool {
+    who.is_root() || !is_trusted(name)
+}
+
 fn check(who: Credentials<'_>, inode: &Inode, name: &[u8], mask: u32) -> OpResult<()> {
     if name.is_empty() || name.len() > MAX_NAME {
         return Err(Errno::ERANGE.into());
@@ -107,7 +112,7 @@ pub(crate) fn set(view: &mut View<'_>, request: &SetXattrRequest) -> OpResult<Se
 pub(crate) fn list(view: &mut View<'_>, request: &ListXattrRequest) -> OpResult<ListXattrResponse> {
     let who = Credentials::new(request.caller.as_ref());
     let (_, inode) = find(view, who, request.target.as_ref(), request.follow)?;
-    let visible = inode.xattrs.iter().filter(|xattr| who.is_root() || !is_trusted(&xattr.name));
+    let visible = inode.xattrs.iter().filter(|xattr| is_visible(who, &xattr.name));
     Ok(ListXattrResponse { names: visible.map(|xattr| xattr.name.clone()).collect() })
 }
 

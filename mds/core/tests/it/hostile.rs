@@ -90,6 +90,7 @@ proptest! {
             },
             RemoveXattr: RemoveXattrRequest { target: target.clone(), name: data.clone(), ..Default::default() },
             GetUsage: GetUsageRequest { target: target.clone(), only_quotas: a % 2 == 0, ..Default::default() },
+            ReadTrash: ReadTrashRequest { target: target.clone(), name: data.clone(), ..Default::default() },
             GetInlineLimit: GetInlineLimitRequest { target: target.clone(), ..Default::default() },
             Statfs: StatfsRequest {},
             Reclaim: ReclaimRequest { handles: vec![ReclaimedHandle { handle: a, ino: b, flags }] },

@@ -100,6 +100,7 @@ impl Subtree {
                 CommitEffect::Settled(batch) => {
                     self.namespace.durable(batch);
                     self.usage_batch_settled(batch);
+                    self.resume_pool_reads();
                     self.drive_transactions(TransactionEvent::Settled(batch));
                 }
                 CommitEffect::Durable(batch, steps) => {

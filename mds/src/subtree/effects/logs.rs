@@ -43,7 +43,12 @@ impl Subtree {
             return None;
         }
         let limits = job.permit.as_ref().map(|permit| permit.limits());
-        let context = Context { routes: job.raised_routes.clone(), limits, ..Context::of_entry(client, entry) };
+        let context = Context {
+            routes: job.raised_routes.clone(),
+            limits,
+            keeping: self.keeping(),
+            ..Context::of_entry(client, entry)
+        };
         let outcome = self.namespace.apply_entry(entry, &context);
         let access = self.namespace.access(&outcome);
         let overfills = entry.new_ino != 0 && self.would_overfill(client, Ino(entry.new_ino).shard());

@@ -17,6 +17,7 @@ mod setting;
 mod stores;
 mod subtree;
 mod transaction;
+mod trash;
 
 use pando_proto::Epoch;
 
@@ -85,6 +86,8 @@ impl ClusterMap {
             Command::SetInheritedLimits(command) => subtree::set_inherited_limits(self, command),
             Command::SetQuota(command) => quota::set(self, command),
             Command::ReportQuota(command) => quota::report(self, command),
+            Command::SetTrash(command) => trash::set(self, command),
+            Command::DropTrash(command) => trash::drop_oldest(self, command),
             Command::SetStores(stores) => stores::set(self, stores),
             Command::ConfirmUpload(command) => stores::confirm_upload(self, *command),
             Command::DrainRank(command) => rank::drain(self, *command),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pando_proto::ids::{METADATA_POOL, MIGRATION_SUBTREE, ROOT_SUBTREE};
+use pando_proto::ids::{METADATA_POOL, MIGRATION_SUBTREE, ROOT_SUBTREE, SWEEP_SUBTREE};
 use pando_proto::random::{GOLDEN, mix};
 use pando_proto::{ClientId, Ino, OsdId, PgId, PoolId, Rank, ShardId, SubtreeId};
 
@@ -60,6 +60,9 @@ impl ClusterMap {
         match self.subtrees.get(&subtree) {
             Some(found) => epoch <= found.epoch.0,
             None if subtree == MIGRATION_SUBTREE => self.stores.migration != 0 && epoch <= self.stores.version,
+            None if subtree == SWEEP_SUBTREE => {
+                self.subtrees.get(&ROOT_SUBTREE).is_some_and(|root| epoch <= root.epoch.0)
+            }
             None => subtree.0 < self.next_subtree_id,
         }
     }

@@ -9,7 +9,10 @@ use pando_mds_core::pipeline::redo::{Position, decode_record};
 use pando_mds_core::records::Key;
 use pando_osd::engine::Engine;
 use pando_proto::ids::METADATA_POOL;
-use pando_proto::mds::{DentryRecord, FenceRecord, InodeRecord, RedoRecord, ShardListRecord, UsageRecord};
+use pando_proto::mds::{
+    DentryRecord, FenceRecord, InodeRecord, RedoRecord, RemovedNameRecord, Retention, SavedInodeRecord,
+    ShardListRecord, UsageRecord,
+};
 use pando_proto::{Epoch, Ino, PgId, ShardId, SubtreeId};
 
 use super::replicas::{engine_of, records};
@@ -34,6 +37,8 @@ pub(super) struct Pool {
     inodes: BTreeMap<Ino, InodeRecord>,
     dentries: BTreeMap<(Ino, Bytes), DentryRecord>,
     tree: TreeCheck,
+    /// The records of the trashes. A doomed inode has no retention.
+    kept: Vec<(Key, Option<Retention>)>,
     usages: BTreeMap<Ino, UsageRecord>,
     orphans: BTreeSet<Ino>,
     purges: BTreeSet<Ino>,
@@ -122,6 +127,13 @@ impl Pool {
             Some(key @ Key::Transaction(..)) => self.transactions.push(key),
             Some(Key::BackLink(..) | Key::Body(_) | Key::MovedBody(..) | Key::Completed(..)) => {}
             Some(Key::Usage(dir)) => drop(self.usages.insert(dir, decode_record(value).map_err(failed)?)),
+            Some(key @ Key::RemovedName(..)) => {
+                self.kept.push((key, decode_record::<RemovedNameRecord>(value).map_err(failed)?.retention));
+            }
+            Some(key @ Key::SavedInode(_)) => {
+                let SavedInodeRecord { inode, is_doomed, .. } = decode_record(value).map_err(failed)?;
+                self.kept.push((key, inode.and_then(|inode| Some(*inode.retention?)).filter(|_| !is_doomed)));
+            }
             Some(Key::ChildUsage(..)) => {}
             Some(key @ Key::UsageChanges(..)) => return Err(format!("R96: {key:?} is left")),
             Some(key @ Key::Log(..)) => return Err(format!("R36: {key:?} is left")),
@@ -141,6 +153,7 @@ impl Pool {
     pub fn check(mut self, map: &ClusterMap) -> Result<(), String> {
         self.check_tree()?;
         self.check_kinds()?;
+        self.check_trash(map)?;
         self.check_forest(map)?;
         super::usage::check(map, &self.inodes, &self.usages)?;
         self.check_batches(map)
@@ -160,6 +173,14 @@ impl Pool {
         }
         match self.objects.iter().find(|(ino, index)| !tree.add_object(*ino, *index)) {
             Some((ino, index)) => Err(format!("I7: {}", Finding::LeakedObject(*ino, *index))),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the sweep has deleted all entries that the map has ended (R100).
+    fn check_trash(&self, map: &ClusterMap) -> Result<(), String> {
+        match self.kept.iter().find(|(_, retention)| !retention.is_some_and(|it| map.trash_keeps(&it, it.removed_at))) {
+            Some((key, _)) => Err(format!("R100: {key:?} was not swept")),
             None => Ok(()),
         }
     }

@@ -98,6 +98,7 @@ fn operations(target: &Target, own: &Target, builds: u64) -> Vec<(Op, bool)> {
         op!(GetXattr, GetXattrRequest, name: "user.a".into()),
         op!(ListXattr, ListXattrRequest),
         op!(GetInlineLimit, GetInlineLimitRequest),
+        op!(ReadTrash, ReadTrashRequest),
         op!(GetUsage, GetUsageRequest),
     ];
     let changes = [

@@ -1,0 +1,180 @@
+//! `pando trash on`, and `pando trash ls` without a path. JSON: `path`, `keep_seconds`.
+//!
+//! `pando trash off|empty`. JSON: `path`.
+//!
+//! `pando trash ls PATH`. JSON: the keys of `pando ls`, `path`, `removed_at_ns`, `expires_ns`.
+//!
+//! `pando trash restore`. JSON: `path`, `files`, `directories`, `bytes`, `existing`, `older`, `forbidden`,
+//! `changed_owners`, `may_be_incomplete`.
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use pando_client::{Client, RestoreOptions, Restored, TrashEntry};
+use pando_grammar::duration;
+use pando_proto::{Error, Reason};
+use serde_json::{Map, Value};
+
+use crate::args::{RestoreArgs, TrashCommand};
+use crate::failure::Failure;
+use crate::output::{self, bytes_text, put_name, shown, time_text};
+use crate::progress::Progress;
+use crate::session::{Session, finish};
+use crate::subtrees;
+
+pub async fn run(session: &Session, command: TrashCommand) -> Result<(), Failure> {
+    let client = session.client().await?;
+    let outcome = match command {
+        TrashCommand::On { dir, keep } => on(session, &client, &dir, keep).await,
+        TrashCommand::Off { dir } => off(session, &client, &dir).await,
+        TrashCommand::Ls { path: None, .. } => list_trashes(session, &client),
+        TrashCommand::Ls { path: Some(path), recursive } => list_entries(session, &client, &path, recursive).await,
+        TrashCommand::Restore(args) => restore(session, &client, args).await,
+        TrashCommand::Empty { dir } => empty(session, &client, &dir).await,
+    };
+    finish(client, outcome).await
+}
+
+fn text_of(path: &Path) -> String {
+    shown(path.as_os_str().as_bytes())
+}
+
+fn object_with<const N: usize>(path: &Path, rest: [(&str, Value); N]) -> Map<String, Value> {
+    let mut fields = Map::new();
+    put_name(&mut fields, "path", path.as_os_str().as_bytes());
+    fields.extend(rest.map(|(key, value)| (key.to_owned(), value)));
+    fields
+}
+
+async fn on(session: &Session, client: &Client, dir: &Path, keep: Duration) -> Result<(), Failure> {
+    subtrees::make_room_for(session, client, dir).await?;
+    client.set_trash(dir, Some(keep)).await?;
+    match session.json {
+        true => output::object(object_with(dir, [("keep_seconds", keep.as_secs().into())])),
+        false => output::line(format!("Deletions in {} are kept for {}.", text_of(dir), duration::show(keep))),
+    }
+}
+
+async fn off(session: &Session, client: &Client, dir: &Path) -> Result<(), Failure> {
+    let ino = client.metadata(dir).await?.ino();
+    if !client.map().subtrees.values().any(|subtree| subtree.root.0 == ino && subtree.trash_seconds > 0) {
+        let error = Error::new(Reason::UnknownId, "has no trash of its own: `pando trash ls` lists the directories");
+        return Err(Failure::from(error).at(dir));
+    }
+    client.set_trash(dir, None).await?;
+    match session.json {
+        true => output::object(object_with(dir, [])),
+        false => output::line(format!(
+            "Present entries stay for their time. `pando trash empty {}` ends them.",
+            text_of(dir)
+        )),
+    }
+}
+
+async fn empty(session: &Session, client: &Client, dir: &Path) -> Result<(), Failure> {
+    client.empty_trash(dir).await?;
+    match session.json {
+        true => output::object(object_with(dir, [])),
+        false => output::line("The trash is empty. Its space becomes free in the background."),
+    }
+}
+
+fn list_trashes(session: &Session, client: &Client) -> Result<(), Failure> {
+    let trashes = client.trashes();
+    if session.json {
+        return trashes
+            .iter()
+            .try_for_each(|it| output::object(object_with(&it.path, [("keep_seconds", it.keep.as_secs().into())])));
+    }
+    if trashes.is_empty() {
+        return output::line("No directory has a trash. `pando trash on DIR` gives it one.");
+    }
+    let rows: Vec<_> = trashes.iter().map(|trash| vec![text_of(&trash.path), duration::show(trash.keep)]).collect();
+    output::table(&["DIRECTORY", "KEEPS"], &rows)
+}
+
+fn nanos(time: SystemTime) -> i64 {
+    time.duration_since(UNIX_EPOCH).map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
+}
+
+async fn list_entries(session: &Session, client: &Client, path: &Path, descends: bool) -> Result<(), Failure> {
+    let entries = client.list_trash(path, descends).await?;
+    if session.json {
+        return entries.iter().try_for_each(|entry| {
+            let mut fields =
+                output::file_object(entry.path.file_name().unwrap_or_default().as_bytes(), &entry.metadata, None);
+            let times =
+                [("removed_at_ns", nanos(entry.removed_at).into()), ("expires_ns", nanos(entry.expires).into())];
+            fields.extend(object_with(&entry.path, times));
+            output::object(fields)
+        });
+    }
+    if entries.is_empty() {
+        return output::line(format!("No trash keeps anything from {}.", text_of(path)));
+    }
+    let row = |TrashEntry { path, removed_at, expires, metadata, .. }: &TrashEntry| {
+        vec![
+            time_text(nanos(*removed_at)),
+            time_text(nanos(*expires)),
+            metadata.uid().to_string(),
+            if metadata.is_file() { bytes_text(metadata.len()) } else { "-".to_owned() },
+            metadata.ino().to_string(),
+            text_of(path) + if metadata.is_dir() { "/" } else { "" },
+        ]
+    };
+    output::table(
+        &["DELETED (UTC)", "KEPT UNTIL", "USER", "SIZE", "INO", "PATH"],
+        &entries.iter().map(row).collect::<Vec<_>>(),
+    )
+}
+
+async fn restore(session: &Session, client: &Client, args: RestoreArgs) -> Result<(), Failure> {
+    let mut options = RestoreOptions::default();
+    options.since = args.since;
+    options.to = args.to.clone();
+    options.merges = args.merge;
+    options.ino = args.ino;
+    let progress = Progress::new(args.quiet || session.json);
+    let outcome = client.restore_with(&args.path, &options, |bytes| progress.add_done(bytes)).await;
+    progress.clear();
+    if let (Err(_), (files @ 1.., _)) = (&outcome, progress.done()) {
+        eprintln!("pando: {files} files are back; the same command with `--merge` brings the others");
+    }
+    let Restored { files, directories, bytes, existing, older, forbidden, changed_owners, may_be_incomplete, .. } =
+        outcome?;
+    let path = args.to.as_ref().unwrap_or(&args.path);
+    if session.json {
+        let counts = [
+            ("files", files.into()),
+            ("directories", directories.into()),
+            ("bytes", bytes.into()),
+            ("existing", existing.into()),
+            ("older", older.into()),
+            ("forbidden", forbidden.into()),
+            ("changed_owners", changed_owners.into()),
+            ("may_be_incomplete", may_be_incomplete.into()),
+        ];
+        return output::object(object_with(path, counts));
+    }
+    output::line(format!(
+        "Restored {}: files {files} ({}), directories {directories}.",
+        text_of(path),
+        bytes_text(bytes)
+    ))?;
+    let notes = [
+        (existing, "Left out because the name exists"),
+        (older, "Left out because deleted earlier; a longer `--since` with `--merge` brings them"),
+        (forbidden, "Left out because you may not read them; root can restore them"),
+        (changed_owners, "Restored with another owner or group"),
+    ];
+    for (count, note) in notes.into_iter().filter(|(count, _)| *count > 0) {
+        output::line(format!("{note}: {count}."))?;
+    }
+    if may_be_incomplete {
+        eprintln!(
+            "pando: warning: parts of this deletion may have left the trash already, by their time or for lack of space"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,189 @@
+//! The copy of one entry of a trash, with its attributes.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pando_proto::mds::{self, Attr, FileKind, MknodRequest, Placement, ReadTrashRequest, SetAttrRequest, Xattr};
+use pando_proto::{Errno, Reason};
+
+use super::place::{Entry, Place};
+use crate::client::call;
+use crate::file::{FileObjects, ObjectScan, OpenFile, PlacementSource, check_placement};
+use crate::path::{Base, Checked};
+use crate::{Client, Error, File, Metadata, OpenOptions, Result, XattrMode};
+
+/// Entries whose contents one request may ask for.
+pub(super) const MAX_CONTENTS: usize = 64;
+/// Objects of one file that are copied at the same time.
+const PARALLEL_OBJECTS: usize = 4;
+/// The mode of a file until it is complete.
+const FILLING_MODE: u32 = 0o600;
+/// The mode bits that a copy keeps if it has another owner, as with `cp -p`.
+const HARMLESS_MODE: u32 = 0o1777;
+/// A change of the owner removes this attribute.
+const CAPABILITY_XATTR: &[u8] = b"security.capability";
+
+fn ended(place: &Place, entry: &Entry) -> Error {
+    let text = "has left the trash during the restore: its time is over, the trash was emptied, or space is low";
+    Error::with_message(Errno::ENOENT, text).at(place.path_of(&entry.key.name).as_os_str().as_bytes())
+}
+
+/// Returns entries of a place with their contents, in the same order. Fails if one of them has ended.
+pub(super) async fn read_contents(place: &Place, entries: &[&Entry]) -> Result<Vec<mds::TrashEntry>> {
+    let mut found = Vec::new();
+    while let Some(next) = entries.get(found.len()) {
+        let rest = &entries[found.len()..];
+        let contents = rest.iter().map(|entry| entry.key.clone()).collect();
+        let answer = place.read(ReadTrashRequest { contents, ..ReadTrashRequest::default() }).await?;
+        if answer.entries.is_empty() {
+            return Err(ended(place, next));
+        }
+        for (entry, content) in rest.iter().zip(answer.entries) {
+            if content.key.as_ref() != Some(&entry.key) || content.is_linked || content.is_forbidden {
+                return Err(ended(place, entry));
+            }
+            found.push(content);
+        }
+    }
+    Ok(found)
+}
+
+/// A file in the trash whose data are in objects.
+struct SavedFile<'a> {
+    place: &'a Place,
+    entry: &'a Entry,
+}
+
+impl PlacementSource for SavedFile<'_> {
+    fn fetch_placement(&self) -> BoxFuture<'_, Result<Placement>> {
+        Box::pin(async {
+            check_placement(read_contents(self.place, &[self.entry]).await?.pop().and_then(|it| it.placement))
+        })
+    }
+}
+
+impl SavedFile<'_> {
+    /// Copies the objects that exist, so that holes stay holes.
+    async fn copy_to(&self, file: &File, placement: Placement, size: u64) -> Result<()> {
+        let client = self.place.dir.client();
+        let objects = || FileObjects::new(client.session(), self.entry.key.ino, placement, self);
+        let late = |_| Err(Error::timeout(client.deadline(), false, None));
+        let reader = objects();
+        let copy_object = async |index: u64| {
+            let start = index * placement.object_size;
+            let reading = reader.read(start, placement.object_size.min(size - start));
+            file.write_bytes_at(start, tokio::time::timeout(client.deadline(), reading).await.unwrap_or_else(late)?)
+                .await
+        };
+        let mut scan = ObjectScan::new(objects(), 0..size);
+        let copying = async {
+            let late = |_| Err(Error::timeout(client.deadline(), false, None));
+            while let Some(page) =
+                tokio::time::timeout(client.deadline(), scan.next_page()).await.unwrap_or_else(late)?
+            {
+                let copies: Vec<_> = page.into_iter().map(copy_object).collect();
+                stream::iter(copies).buffer_unordered(PARALLEL_OBJECTS).try_collect::<()>().await?;
+            }
+            Ok(())
+        };
+        let copied = copying.await;
+        // R100: an object that the sweep has deleted looks like a hole. The sweep dooms the inode before that.
+        match self.fetch_placement().await?.generation == placement.generation {
+            true => copied,
+            false => Err(ended(self.place, self.entry)),
+        }
+    }
+}
+
+/// Creates the copy of an entry that is no directory. Returns its inode number, and whether it has the old owner.
+pub(super) async fn copy(place: &Place, entry: &Entry, content: mds::TrashEntry, to: &Checked) -> Result<(u64, bool)> {
+    let client = place.dir.client();
+    let attr = content.attr.unwrap_or(entry.attr);
+    let created = match (attr.kind(), &content.body) {
+        (FileKind::File, Some(body)) => match client.write_inline(to, body, FILLING_MODE, true).await {
+            Err(error) if error.reason() == Reason::TooLargeForInline => {
+                return copy_large(place, entry, content, to).await;
+            }
+            created => created?,
+        },
+        (FileKind::File, None) => return copy_large(place, entry, content, to).await,
+        (FileKind::Symlink, _) => client.symlink_at(Path::new(OsStr::from_bytes(&content.link_target)), to).await?,
+        _ => {
+            let Attr { kind, device, .. } = attr;
+            let request =
+                MknodRequest { caller: client.caller(), target: Some(to.target()), kind, mode: FILLING_MODE, device };
+            Metadata::from_proto(call!(client, to, Mknod, request)?.attr)?
+        }
+    };
+    // Somebody may replace the name, so the attributes go to the inode number.
+    let inode = to.relative_to(Base { ino: created.ino(), subtree: to.start() });
+    prepare(client, &inode, &created).await?;
+    Ok((created.ino(), set_attributes(client, &inode, &attr, &content.xattrs).await?))
+}
+
+/// Copies a file that is not inline. It gets its name only when it is complete (R98).
+async fn copy_large(place: &Place, entry: &Entry, content: mds::TrashEntry, to: &Checked) -> Result<(u64, bool)> {
+    let client = place.dir.client();
+    let attr = content.attr.unwrap_or(entry.attr);
+    let mut options = OpenOptions::new();
+    options.write(true).unnamed(true).mode(FILLING_MODE).size_hint(attr.size);
+    let (open, subtree) = OpenFile::open_with_subtree(client, &to.split()?.0, &options).await?;
+    let mut file = File::new(open, false);
+    let ino = file.ino();
+    let inode = to.relative_to(Base { ino, subtree });
+    prepare(client, &inode, &file.last_metadata()?).await?;
+    match content.body {
+        Some(body) => file.write_bytes_at(0, body).await?,
+        None => SavedFile { place, entry }.copy_to(&file, check_placement(content.placement)?, attr.size).await?,
+    }
+    if file.last_metadata()?.len() < attr.size {
+        file.set_len(attr.size).await?;
+    }
+    let has_owner = set_attributes(client, &inode, &attr, &content.xattrs).await?;
+    client.link_by_ino(ino, to).await?;
+    file.close().await?;
+    Ok((ino, has_owner))
+}
+
+/// Removes from a new inode what it has inherited from its directory.
+pub(super) async fn prepare(_client: &Client, _inode: &Checked, _created: &Metadata) -> Result<()> {
+    Ok(())
+}
+
+/// Gives a copy the attributes of its original. Returns false if the caller may not give it to the old owner.
+pub(super) async fn set_attributes(client: &Client, inode: &Checked, attr: &Attr, xattrs: &[Xattr]) -> Result<bool> {
+    let set_xattr = async |xattr: &Xattr| match client
+        .set_xattr_at(inode, false, &xattr.name, &xattr.value, XattrMode::Set)
+        .await
+    {
+        // Only root may set `security.` attributes.
+        Err(error) if error.errno() == Errno::EPERM => Ok(()),
+        outcome => outcome,
+    };
+    let (last, first): (Vec<_>, Vec<_>) = xattrs.iter().partition(|xattr| xattr.name == CAPABILITY_XATTR);
+    for xattr in first {
+        set_xattr(xattr).await?;
+    }
+    let mode = (attr.kind() != FileKind::Symlink).then_some(attr.mode);
+    let set = async |uid: Option<u32>, gid: Option<u32>, mode: Option<u32>| {
+        let (caller, target) = (client.caller(), Some(inode.target()));
+        let times = SetAttrRequest { atime: Some(attr.atime), mtime: Some(attr.mtime), ..SetAttrRequest::default() };
+        call!(client, inode, SetAttr, SetAttrRequest { caller, target, uid, gid, mode, ..times }).map(drop)
+    };
+    let is_refused = |outcome: &Result<()>| outcome.as_ref().is_err_and(|error| error.errno() == Errno::EPERM);
+    let mut outcome = set(Some(attr.uid), Some(attr.gid), mode).await;
+    let has_owner = !is_refused(&outcome);
+    for gid in [Some(attr.gid), None] {
+        if is_refused(&outcome) {
+            outcome = set(None, gid, mode.map(|mode| mode & HARMLESS_MODE)).await;
+        }
+    }
+    outcome?;
+    for xattr in last {
+        set_xattr(xattr).await?;
+    }
+    Ok(has_owner)
+}

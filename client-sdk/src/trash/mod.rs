@@ -1,0 +1,92 @@
+//! Calls on trashes, which keep the deletions below a directory for a time (R99).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `mod` | the settings of trashes |
+//! | `place` | the entries of one directory, and the search for those of a path |
+//! | `list` | listings |
+//! | `plan` | the entries that a restore brings back, and its checks |
+//! | `restore` | the copy of these entries |
+//! | `content` | the copy of one file |
+
+mod content;
+mod list;
+mod place;
+mod plan;
+mod restore;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pando_cluster_map::Feature;
+use pando_proto::mon::SetTrashRequest;
+use pando_proto::{Errno, SubtreeId};
+
+pub use self::list::TrashEntry;
+pub use self::restore::{RestoreOptions, Restored};
+use crate::{Client, Error, Result};
+
+/// A directory with a trash.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Trash {
+    /// The subtree whose root the directory is.
+    pub subtree: SubtreeId,
+    /// The path of the directory, for people. After a rename above it, the path may contain `...`.
+    pub path: PathBuf,
+    /// The time for which deletions are kept.
+    pub keep: Duration,
+}
+
+impl Client {
+    /// Returns all directories with a trash, sorted by path. This needs no request.
+    pub fn trashes(&self) -> Vec<Trash> {
+        let map = self.map();
+        let describe = |(subtree, seconds): (SubtreeId, u64)| Trash {
+            subtree,
+            path: OsString::from_vec(map.path_of(subtree)).into(),
+            keep: Duration::from_secs(seconds),
+        };
+        let seconds = map.subtrees.iter().map(|(id, subtree)| (*id, subtree.trash_seconds));
+        let mut trashes: Vec<Trash> = seconds.filter(|(_, seconds)| *seconds > 0).map(describe).collect();
+        trashes.sort_by(|one, other| one.path.cmp(&other.path));
+        trashes
+    }
+
+    /// Keeps all later deletions in and below a directory for a time, or with `None` ends that. Present entries keep their
+    /// times. The directory becomes a subtree, and cannot be removed while it has a trash. The call needs the credential of
+    /// an administrator.
+    ///
+    /// Errors: ENOENT, ENOTDIR, EPERM, EACCES; EBUSY if the cluster has `max_subtrees` subtrees.
+    pub async fn set_trash(&self, dir: impl AsRef<Path>, keep: Option<Duration>) -> Result<()> {
+        if keep.is_some_and(|keep| !(Duration::from_secs(1)..=pando_cluster_map::MAX_TRASH_TIME).contains(&keep)) {
+            return Err(Error::with_message(Errno::EINVAL, "a trash keeps deletions for 1 s to 10 years"));
+        }
+        let mons = self.mons_for(Feature::Trash)?;
+        let Some(subtree) = self.subtree_of_root(mons, dir.as_ref(), keep.is_some()).await? else { return Ok(()) };
+        let keep_seconds = Some(keep.map_or(0, |keep| keep.as_secs()));
+        self.await_map(
+            mons.admin().set_trash(SetTrashRequest { subtree: subtree.0, keep_seconds, empties: false }).await?,
+        )
+        .await
+    }
+
+    /// Ends all entries of the trash of a directory, and of the trashes below it, for good. Their space becomes free in
+    /// the background. The call needs the credential of an administrator.
+    ///
+    /// Errors: ENOENT, ENOTDIR, EPERM, EACCES; EINVAL if the directory only lies in the trash of another one.
+    pub async fn empty_trash(&self, dir: impl AsRef<Path>) -> Result<()> {
+        let dir = dir.as_ref();
+        let mons = self.mons_for(Feature::Trash)?;
+        let subtree = self.subtree_of_root(mons, dir, false).await?;
+        let map = mons.get_map(pando_proto::Epoch(0)).await?;
+        let Some(subtree) = subtree.filter(|id| map.trash_over(*id).is_none_or(|(nearest, _)| nearest == *id)) else {
+            let text = "has no trash of its own: name a directory that `pando trash ls` lists";
+            return Err(Error::with_message(Errno::EINVAL, text).at(dir.as_os_str().as_bytes()));
+        };
+        let request = SetTrashRequest { subtree: subtree.0, keep_seconds: None, empties: true };
+        self.await_map(mons.admin().set_trash(request).await?).await
+    }
+}

@@ -1,0 +1,205 @@
+//! [`Place`]: a living or removed directory from which names were removed.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Component, Path, PathBuf};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pando_proto::Errno;
+use pando_proto::mds::{self, Attr, FileKind, ReadTrashRequest, ReadTrashResponse, TrashKey};
+
+use crate::client::call;
+use crate::path::Checked;
+use crate::{Client, Dir, Error, ReadDirOptions, Result, path};
+
+/// Directories that are read at the same time.
+pub(super) const PARALLEL_PLACES: usize = 16;
+
+/// An entry of a trash.
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub key: TrashKey,
+    pub attr: Attr,
+    pub expires: i64,
+    pub dir_mtime: i64,
+    /// The inode lives on under another name.
+    pub is_linked: bool,
+    /// The caller may not read the content.
+    pub is_forbidden: bool,
+}
+
+impl Entry {
+    fn from_proto(entry: mds::TrashEntry) -> Result<Self> {
+        let mds::TrashEntry {
+            key: Some(mut key), attr: Some(attr), expires, dir_mtime, is_linked, is_forbidden, ..
+        } = entry
+        else {
+            return Err(Error::protocol("an entry of the trash without a name or attributes"));
+        };
+        path::check_name(&key.name)?;
+        // The copy does not keep the buffer of the answer alive.
+        key.name = Bytes::copy_from_slice(&key.name);
+        Ok(Self { key, attr, expires, dir_mtime, is_linked, is_forbidden })
+    }
+
+    pub fn is_dir(&self) -> bool {
+        self.attr.kind() == FileKind::Directory
+    }
+}
+
+/// See the [module](self).
+#[derive(Clone, Debug)]
+pub(super) struct Place {
+    /// The living directory at which reads begin.
+    pub dir: Dir,
+    /// The removed directories between that one and this one, the last of which is this one.
+    pub below: Vec<Entry>,
+    pub path: PathBuf,
+}
+
+/// The entries of a directory, ordered by name and then by time.
+#[derive(Default)]
+pub(super) struct Entries {
+    pub list: Vec<Entry>,
+    /// The trash has lost no entry that was removed after this time.
+    pub complete_since: i64,
+}
+
+/// Returns true if an error only says that a directory is not there for the caller.
+pub(super) fn is_out_of_reach(error: &Error) -> bool {
+    matches!(error.errno(), Errno::ENOENT | Errno::ENOTDIR | Errno::EACCES)
+        || error.errno() == Errno::ESTALE && error.reason() != pando_proto::Reason::StaleSession
+}
+
+/// Returns the names of a path, which begins at the root.
+pub(super) fn names_of(path: &Path) -> Result<Vec<&OsStr>> {
+    path::check(path)?;
+    if path.components().any(|part| part == Component::ParentDir) {
+        let text = "a path in the trash cannot contain `..`: write it out";
+        return Err(Error::with_message(Errno::EINVAL, text).at(path.as_os_str().as_bytes()));
+    }
+    Ok(path
+        .components()
+        .filter_map(|part| if let Component::Normal(name) = part { Some(name) } else { None })
+        .collect())
+}
+
+fn path_from(names: &[&OsStr]) -> PathBuf {
+    std::iter::once(OsStr::new("/")).chain(names.iter().copied()).collect()
+}
+
+impl Place {
+    /// Returns the living directory at a path, if the caller can reach one.
+    pub async fn living(client: &Client, names: &[&OsStr]) -> Result<Option<Self>> {
+        let path = path_from(names);
+        match client.open_dir(&path).await {
+            Ok(dir) => Ok(Some(Self { dir, below: Vec::new(), path })),
+            Err(error) if is_out_of_reach(&error) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub fn path_of(&self, name: &[u8]) -> PathBuf {
+        self.path.join(OsStr::from_bytes(name))
+    }
+
+    /// Returns the place of a removed directory in this one.
+    pub fn enter(&self, entry: &Entry) -> Self {
+        let below = self.below.iter().chain([entry]).cloned().collect();
+        Self { dir: self.dir.clone(), below, path: self.path_of(&entry.key.name) }
+    }
+
+    pub async fn read(&self, request: ReadTrashRequest) -> Result<ReadTrashResponse> {
+        let client = self.dir.client();
+        let below = self.below.iter().map(|entry| entry.key.clone()).collect();
+        let dir: &Checked = self.dir.checked();
+        let request = ReadTrashRequest { caller: client.caller(), target: Some(dir.target()), below, ..request };
+        call!(client, dir, ReadTrash, request).map_err(|error| error.only_at(self.path.as_os_str().as_bytes()))
+    }
+
+    /// Returns all entries, or only those with a name.
+    pub async fn entries(&self, name: Option<&OsStr>) -> Result<Entries> {
+        let name = Bytes::copy_from_slice(name.map_or(&[], OsStr::as_bytes));
+        let mut entries = Entries::default();
+        let mut after = None;
+        loop {
+            let page = self.read(ReadTrashRequest { name: name.clone(), after, ..ReadTrashRequest::default() }).await?;
+            entries.complete_since = page.complete_since;
+            for entry in page.entries {
+                entries.list.push(Entry::from_proto(entry)?);
+            }
+            after = page.next_after;
+            if after.is_none() {
+                return Ok(entries);
+            }
+        }
+    }
+
+    /// Does the same as [`entries`](Self::entries), but a directory that is out of reach has none.
+    pub async fn reachable_entries(&self, name: Option<&OsStr>) -> Result<Entries> {
+        self.entries(name)
+            .await
+            .or_else(|error| if is_out_of_reach(&error) { Ok(Entries::default()) } else { Err(error) })
+    }
+
+    /// Returns the living directories in this living one.
+    async fn living_children(&self) -> Result<Vec<Self>> {
+        let mut children = Vec::new();
+        let listing = async {
+            let mut names = self.dir.read_dir_with(ReadDirOptions::default()).await?;
+            while let Some(entry) = names.next_entry().await? {
+                if entry.kind() == crate::FileKind::Directory {
+                    let dir = self.dir.child(entry.name(), entry.ino());
+                    children.push(Self { dir, below: Vec::new(), path: self.path_of(entry.name()) });
+                }
+            }
+            Ok(())
+        };
+        listing.await.or_else(|error| if is_out_of_reach(&error) { Ok(()) } else { Err(error) })?;
+        Ok(children)
+    }
+
+    /// Returns this living directory and all below it that have entries, each after those above it.
+    pub async fn walk(self) -> Result<Vec<(Self, Entries)>> {
+        let visit = async |place: Self| {
+            let (entries, children) = futures_util::try_join!(place.reachable_entries(None), place.living_children())?;
+            Ok::<_, Error>((place, entries, children))
+        };
+        let mut found = Vec::new();
+        let mut level = vec![self];
+        while !level.is_empty() {
+            let mut visits = stream::iter(std::mem::take(&mut level)).map(visit).buffered(PARALLEL_PLACES);
+            while let Some((place, entries, children)) = visits.try_next().await? {
+                level.extend(children);
+                found.extend((!entries.list.is_empty()).then_some((place, entries)));
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Returns each removal of the last name of a path. The directories above it may be living or removed, or both.
+pub(super) async fn find_removals(client: &Client, names: &[&OsStr]) -> Result<Vec<(Place, Entry)>> {
+    let mut removals: Vec<(Place, Entry)> = Vec::new();
+    for (depth, name) in names.iter().enumerate() {
+        let removed = removals.iter().filter(|(_, entry)| entry.is_dir()).map(|(place, entry)| place.enter(entry));
+        let places: Vec<Place> = removed.chain(Place::living(client, &names[..depth]).await?).collect();
+        let look = async |place: Place| {
+            let entries = place.reachable_entries(Some(name)).await?.list;
+            Ok::<_, Error>(entries.into_iter().map(|entry| (place.clone(), entry)).collect::<Vec<_>>())
+        };
+        removals = stream::iter(places).map(look).buffered(PARALLEL_PLACES).try_concat().await?;
+    }
+    removals.sort_by_key(|(_, entry)| (entry.key.removed_at, entry.key.ino));
+    Ok(removals)
+}
+
+/// Returns the error for a path at and below which no trash keeps anything.
+pub(super) fn nothing_kept(client: &Client, path: &Path) -> Error {
+    let text = match client.trashes().is_empty() {
+        true => "is in no trash: no directory has one; `pando trash on DIR` keeps later deletions",
+        false => "is in no trash: its time may be over; `pando trash ls DIR` shows what is kept",
+    };
+    Error::with_message(Errno::ENOENT, text).at(path.as_os_str().as_bytes())
+}

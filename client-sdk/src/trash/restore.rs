@@ -1,0 +1,236 @@
+//! A restore: it copies the entries of its plan to new inodes (R20).
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pando_proto::Errno;
+use parking_lot::Mutex;
+
+use super::content::{self, MAX_CONTENTS, read_contents};
+use super::place::{Entry, PARALLEL_PLACES};
+use super::plan::{Folder, Plan};
+use crate::path::Checked;
+use crate::{Client, Dir, Result};
+
+/// Groups of files that are copied at the same time.
+const PARALLEL_GROUPS: usize = 8;
+/// The mode of a directory while it is filled.
+const FILLING_MODE: u32 = 0o700;
+
+/// Options for [`Client::restore`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// Entries come back if they were removed at most so long before the last one. The default is ten minutes.
+    pub since: Duration,
+    /// The path that the copy gets instead of the old one. Its directory has to exist.
+    pub to: Option<PathBuf>,
+    /// Names that exist are left as they are, instead of refusing the restore. Directories that exist are filled.
+    pub merges: bool,
+    /// The inode number of the entry, if the path was removed several times. The default is the last removal.
+    pub ino: Option<u64>,
+}
+
+impl Default for RestoreOptions {
+    fn default() -> Self {
+        Self { since: Duration::from_secs(600), to: None, merges: false, ino: None }
+    }
+}
+
+/// The result of [`Client::restore`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The number of new names that are no directories.
+    pub files: u64,
+    /// The number of new directories.
+    pub directories: u64,
+    /// The sum of the sizes of the copied files.
+    pub bytes: u64,
+    /// The number of entries that were left out because their names exist.
+    pub existing: u64,
+    /// The number of entries that were left out because they are older than [`RestoreOptions::since`].
+    pub older: u64,
+    /// The number of entries that were left out because the caller may not read them.
+    pub forbidden: u64,
+    /// The number of copies that the caller could not give to the old user or group.
+    pub changed_owners: u64,
+    /// Entries of the same deletion may have ended already, by their time or for lack of space.
+    pub may_be_incomplete: bool,
+}
+
+/// A restore that runs.
+struct Restore<'a> {
+    client: &'a Client,
+    outcome: Mutex<Restored>,
+    /// The numbers of the copies of files, by the numbers of their originals.
+    copies: Mutex<BTreeMap<u64, u64>>,
+    on_file: &'a (dyn Fn(u64) + Send + Sync),
+}
+
+impl Client {
+    /// Brings back a removed file or directory with everything below it, or what was removed below a living directory.
+    /// Owners, modes, times, extended attributes, holes and hard links are kept. The entries stay in the trash.
+    ///
+    /// Nothing is replaced. The call checks names, permissions and quotas before its first change.
+    ///
+    /// Errors: ENOENT if no trash keeps the path, or an entry ends during the call; EEXIST, EACCES, EDQUOT, ENOSPC. After
+    /// an error in the middle, a second call with [`merges`](RestoreOptions::merges) brings the rest.
+    pub async fn restore(&self, path: impl AsRef<Path>, options: &RestoreOptions) -> Result<Restored> {
+        self.restore_with(path, options, |_| {}).await
+    }
+
+    /// Restores like [`restore`](Self::restore), and calls `on_file` with the size of each file that is back.
+    ///
+    /// Errors: as [`restore`](Self::restore).
+    pub async fn restore_with(
+        &self,
+        path: impl AsRef<Path>,
+        options: &RestoreOptions,
+        on_file: impl Fn(u64) + Send + Sync,
+    ) -> Result<Restored> {
+        let Plan { mut folders, outcome, .. } = Plan::make(self, path.as_ref(), options).await?;
+        let restore = Restore { client: self, outcome: outcome.into(), copies: Mutex::default(), on_file: &on_file };
+        let mut created = Vec::new();
+        let filled = match restore.create_directories(&mut folders, &mut created).await {
+            Ok(()) => restore.copy_files(&folders).await,
+            failed => failed,
+        };
+        // A directory gets its mode and times last, also after an error. The mode may forbid the way to those below.
+        for level in created.iter().rev() {
+            let finishes: Vec<_> = level.iter().map(|at| restore.finish_directory(&folders, *at)).collect();
+            let finished = stream::iter(finishes).buffer_unordered(PARALLEL_PLACES).try_collect::<()>().await;
+            finished.or_else(|error| filled.clone().and(Err(error)))?;
+        }
+        filled.map(|()| restore.outcome.into_inner())
+    }
+}
+
+impl Restore<'_> {
+    /// Creates the missing directories level by level, and adds their numbers to `created`.
+    async fn create_directories(&self, folders: &mut [Folder], created: &mut Vec<Vec<usize>>) -> Result<()> {
+        let mut missing: Vec<usize> = (0..folders.len()).filter(|at| folders[*at].destination.is_none()).collect();
+        missing.retain(|at| !folders[*at].is_skipped);
+        loop {
+            let place_of = |at: &usize| {
+                let (parent, name) = folders[*at].parent.clone()?;
+                Some((*at, folders[parent].destination.clone()?, name))
+            };
+            let level: Vec<_> = missing.iter().filter_map(place_of).collect();
+            if level.is_empty() {
+                return Ok(());
+            }
+            let creations =
+                level.into_iter().map(async |(at, dir, name)| (at, self.create_directory(&dir, &name).await));
+            let results: Vec<_> = stream::iter(creations.collect::<Vec<_>>()).buffered(PARALLEL_PLACES).collect().await;
+            let mut outcome = Ok(());
+            let mut new = Vec::new();
+            for (at, result) in results {
+                match result {
+                    Ok((dir, is_new)) => {
+                        folders[at].destination = Some(dir);
+                        new.extend(is_new.then_some(at));
+                    }
+                    Err(error) => outcome = Err(error),
+                }
+            }
+            created.push(new);
+            outcome?;
+            missing.retain(|at| folders[*at].destination.is_none());
+        }
+    }
+
+    /// Returns a directory, and whether it is new. A living directory and a removed one may have the same name.
+    async fn create_directory(&self, dir: &Dir, name: &Bytes) -> Result<(Dir, bool)> {
+        match self.client.mkdir(&dir.checked().join(name), FILLING_MODE).await {
+            Ok(created) => {
+                self.outcome.lock().directories += 1;
+                let dir = dir.child(name, created.ino());
+                content::prepare(self.client, dir.checked(), &created).await?;
+                Ok((dir, true))
+            }
+            Err(error) if error.errno() == Errno::EEXIST => Ok((dir.open_dir(OsStr::from_bytes(name)).await?, false)),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn finish_directory(&self, folders: &[Folder], at: usize) -> Result<()> {
+        let Folder { source, attr, destination: Some(dir), .. } = &folders[at] else { return Ok(()) };
+        let mut xattrs = Vec::new();
+        if let Some((entry, above)) = source.below.split_last() {
+            let place = super::place::Place { below: above.to_vec(), ..source.clone() };
+            xattrs = read_contents(&place, &[entry]).await?.into_iter().flat_map(|content| content.xattrs).collect();
+        }
+        let has_owner = content::set_attributes(self.client, dir.checked(), attr, &xattrs).await?;
+        self.outcome.lock().changed_owners += u64::from(!has_owner);
+        Ok(())
+    }
+
+    /// Copies each inode once, and then adds the further names.
+    async fn copy_files(&self, folders: &[Folder]) -> Result<()> {
+        let mut seen = std::collections::BTreeSet::new();
+        let mut groups = Vec::new();
+        let mut links = Vec::new();
+        for folder in folders {
+            let Some(dir) = &folder.destination else { continue };
+            let files = folder.files.iter().map(|(name, entry)| (dir.checked().join(name), entry));
+            let (firsts, others): (Vec<_>, Vec<_>) =
+                files.partition(|(_, entry)| !entry.is_linked && seen.insert(entry.key.ino));
+            groups.extend(firsts.chunks(MAX_CONTENTS).map(|group| self.copy_group(folder, group.to_vec())));
+            links.extend(others.into_iter().map(|(path, entry)| self.link(path, entry)));
+        }
+        stream::iter(groups).buffer_unordered(PARALLEL_GROUPS).try_collect::<()>().await?;
+        stream::iter(links).buffer_unordered(PARALLEL_PLACES).try_collect().await
+    }
+
+    async fn copy_group(&self, folder: &Folder, group: Vec<(Checked, &Entry)>) -> Result<()> {
+        let entries: Vec<&Entry> = group.iter().map(|(_, entry)| *entry).collect();
+        let contents = read_contents(&folder.source, &entries).await?;
+        // Each large file has its own buffers, so these are copied one after the other.
+        let width = if contents.iter().any(|content| content.placement.is_some()) { 1 } else { MAX_CONTENTS };
+        let copies = group.iter().zip(contents).map(async |((path, entry), content)| {
+            let Some((ino, has_owner)) =
+                self.unless_taken(content::copy(&folder.source, entry, content, path).await)?
+            else {
+                return Ok(());
+            };
+            self.copies.lock().insert(entry.key.ino, ino);
+            self.count_file(entry.attr.size, has_owner);
+            Ok(())
+        });
+        stream::iter(copies.collect::<Vec<_>>()).buffer_unordered(width).try_collect().await
+    }
+
+    async fn link(&self, path: Checked, entry: &Entry) -> Result<()> {
+        let copy = self.copies.lock().get(&entry.key.ino).copied();
+        if self.unless_taken(self.client.link_by_ino(copy.unwrap_or(entry.key.ino), &path).await)?.is_some() {
+            self.count_file(0, true);
+        }
+        Ok(())
+    }
+
+    /// Counts a name that somebody has taken since the plan was made.
+    fn unless_taken<T>(&self, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(error) if error.errno() == Errno::EEXIST => {
+                self.outcome.lock().existing += 1;
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    fn count_file(&self, bytes: u64, has_owner: bool) {
+        let mut outcome = self.outcome.lock();
+        outcome.files += 1;
+        outcome.bytes = outcome.bytes.saturating_add(bytes);
+        outcome.changed_owners += u64::from(!has_owner);
+        drop(outcome);
+        (self.on_file)(bytes);
+    }
+}

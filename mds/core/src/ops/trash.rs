@@ -1,0 +1,36 @@
+//! The directory at which a read of the trash begins. The shell adds the entries, which it reads from the pool (R99).
+
+use pando_proto::mds::{ReadTrashRequest, ReadTrashResponse};
+use pando_proto::{Errno, Ino, MAX_NAME_BYTES, MAX_PATH_BYTES};
+
+use crate::inode::is_dir;
+use crate::interrupt::{OpResult, invalid};
+use crate::permission::{Credentials, EXECUTE, READ};
+use crate::resolve::find;
+use crate::view::View;
+
+/// Entries whose contents one request may ask for.
+const MAX_CONTENTS: usize = 64;
+/// Removed directories through which one request may descend: as many as a path can have.
+const MAX_BELOW: usize = MAX_PATH_BYTES / 2;
+
+pub(crate) fn run(view: &mut View<'_>, request: &ReadTrashRequest) -> OpResult<ReadTrashResponse> {
+    if request.contents.len() > MAX_CONTENTS || request.below.len() > MAX_BELOW {
+        return Err(invalid("a read of the trash has at most 64 `contents`, and 2047 directories in `below`"));
+    }
+    let is_name = |name: &[u8]| name.len() <= MAX_NAME_BYTES && !name.contains(&0);
+    let mut keys = request.below.iter().chain(&request.contents).chain(&request.after);
+    if !is_name(&request.name) || !keys.all(|key| is_name(&key.name) && Ino(key.ino).is_valid()) {
+        return Err(invalid("a name or an inode number in the read of the trash is impossible"));
+    }
+    let who = Credentials::new(request.caller.as_ref());
+    let (ino, inode) = find(view, who, request.target.as_ref(), true)?;
+    if !is_dir(&inode) {
+        return Err(Errno::ENOTDIR.into());
+    }
+    let lists = request.below.is_empty() && request.name.is_empty() && request.contents.is_empty();
+    who.check(&inode, if lists { READ | EXECUTE } else { EXECUTE })?;
+    // R18: the removal in a transaction may be answered already.
+    view.check_unlocked(ino)?;
+    Ok(ReadTrashResponse { ino: ino.0, ..ReadTrashResponse::default() })
+}

@@ -1,0 +1,97 @@
+//! Deletions that a trash keeps (R99).
+//!
+//! Each removed name leaves a record `h/` at its directory. When the inode ends, it is saved as `g/`, and its body and
+//! objects stay where they are. Only the sweep deletes these records. `entries` shows them to a reader.
+
+mod entries;
+
+use bytes::Bytes;
+use pando_proto::mds::{PurgeRecord, RemovedNameRecord, Retention, SavedInodeRecord};
+use pando_proto::{Ino, SubtreeId};
+
+pub use self::entries::{FoundInode, Reader};
+use crate::data::check_writable;
+use crate::inode::{Inode, encode, in_objects};
+use crate::interrupt::OpResult;
+use crate::placement::stored_body;
+use crate::records::Key;
+use crate::view::View;
+
+/// The way in which a subtree keeps the deletions of one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Keeping {
+    /// The time by the clock of the rank. An entry of a log has the time of its client instead.
+    pub now: i64,
+    /// The retention of a name that is removed now. `None` if no trash covers the subtree.
+    pub retention: Option<Retention>,
+    /// The nearest subtree at or above this one that cannot be merged.
+    pub fixed_subtree: SubtreeId,
+}
+
+/// Returns the retention of a name that the running operation removes.
+pub(crate) fn retention(view: &View<'_>) -> Option<Retention> {
+    view.ctx.keeping?.retention
+}
+
+/// Stages the record of a removed name, if a trash covers the subtree. The directory must still have its old time.
+pub(crate) fn keep_name(view: &mut View<'_>, dir: Ino, name: &Bytes, ino: Ino, inode: &Inode) -> OpResult<()> {
+    let Some(retention) = retention(view) else { return Ok(()) };
+    let dir_mtime = view.child(dir)?.mtime;
+    let Inode { kind, uid, size, .. } = *inode;
+    let record = RemovedNameRecord { retention: Some(retention), dir_mtime, kind, uid, size };
+    view.put_record(Key::removed_name(dir, name.clone(), retention.removed_at, ino), Some(encode(&record)));
+    Ok(())
+}
+
+/// Stages the record of a removed name whose inode belongs to another subtree.
+pub(crate) fn keep_foreign_name(view: &mut View<'_>, dir: Ino, name: &Bytes, ino: Ino, kind: i32) -> OpResult<()> {
+    // The other subtree may change the inode at any time, so only its kind is known.
+    let uid = if retention(view).is_some() { view.child(dir)?.uid } else { 0 };
+    keep_name(view, dir, name, ino, &Inode { kind, uid, ..Inode::default() })
+}
+
+/// Lets an inode be kept for as long as one of its removed names.
+pub(crate) fn extend_retention(inode: &mut Inode, retention: Option<Retention>) {
+    if let Some(retention) = retention
+        && inode.retention.as_ref().is_none_or(|earlier| earlier.expires <= retention.expires)
+    {
+        inode.retention = Some(Box::new(retention));
+    }
+}
+
+/// Stages an inode that ends as a saved one. Returns false if no trash keeps a name of it.
+pub(crate) fn save_inode(view: &mut View<'_>, ino: Ino, inode: &Inode) -> OpResult<bool> {
+    let is_kept = |keeping: &Keeping| inode.retention.as_ref().is_some_and(|retention| keeping.now < retention.expires);
+    let Some(keeping) = view.ctx.keeping.filter(is_kept) else { return Ok(false) };
+    check_writable(view, ino)?;
+    let inode = Inode { nlink: 0, dead: true, locks: Vec::new(), ..inode.clone() };
+    let record = SavedInodeRecord { inode: Some(inode), subtree: keeping.fixed_subtree.0, is_doomed: false };
+    view.put_record(Key::SavedInode(ino), Some(encode(&record)));
+    Ok(true)
+}
+
+/// The content of a saved inode, which the sweep has to delete before the record.
+#[derive(Debug)]
+pub enum Content {
+    /// An inline body under this key.
+    Body(Key),
+    /// The objects that this purge deletes.
+    Objects(PurgeRecord),
+}
+
+impl Content {
+    /// Returns the content of an inode, if it has any.
+    pub fn of(ino: Ino, inode: &Inode) -> Option<Self> {
+        if !in_objects(inode) {
+            return stored_body(ino, inode).map(Self::Body);
+        }
+        let Inode { pool, object_size, max_size, generation, .. } = *inode;
+        let purge = PurgeRecord { pool, object_size, max_size, generation: generation + 1, ..PurgeRecord::default() };
+        (max_size > 0).then_some(Self::Objects(purge))
+    }
+}
+
+/// Returns the value of a saved inode whose content is about to be deleted (R100).
+pub fn doomed(record: SavedInodeRecord) -> Bytes {
+    encode(&SavedInodeRecord { is_doomed: true, ..record })
+}

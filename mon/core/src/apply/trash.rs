@@ -1,0 +1,38 @@
+//! Commands for trashes (R99, R100).
+
+use pando_proto::mon::{DropTrashRequest, SetTrashRequest};
+
+use super::Applied;
+use super::subtree::find_mut;
+use crate::command::{CommandError, CommandValue};
+use crate::map::ClusterMap;
+use crate::trash::MAX_TRASH_TIME;
+
+pub(super) fn set(map: &mut ClusterMap, command: &SetTrashRequest) -> Applied {
+    if command.keep_seconds > Some(MAX_TRASH_TIME.as_secs()) {
+        return Err(CommandError::Invalid("a trash keeps deletions for 10 years at most".to_owned()));
+    }
+    let now = map.next_epoch();
+    let empties = command.empties && map.trash.is_some();
+    let subtree = find_mut(map, command.subtree)?;
+    let seconds = command.keep_seconds.unwrap_or(subtree.trash_seconds);
+    if seconds == subtree.trash_seconds && !empties {
+        return Ok((false, CommandValue::Done));
+    }
+    subtree.trash_seconds = seconds;
+    if empties {
+        subtree.emptied_at = now;
+    }
+    map.trash.get_or_insert_default().changes += 1;
+    Ok((true, CommandValue::Done))
+}
+
+pub(super) fn drop_oldest(map: &mut ClusterMap, command: &DropTrashRequest) -> Applied {
+    let Some(trash) = map.trash.as_mut().filter(|trash| trash.dropped_until < command.until) else {
+        return Ok((false, CommandValue::Done));
+    };
+    trash.changes += 1;
+    trash.dropped_until = command.until;
+    trash.dropped_at = command.now;
+    Ok((true, CommandValue::Done))
+}
