@@ -1,23 +1,27 @@
-//! Attributes that `put -p` and `get -p` keep: permission bits, times, owner and group.
+//! Attributes that `put -p` and `get -p` keep: permission bits, times, owner, group and ACLs.
 
 use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown, lchown};
 use std::path::Path;
+use std::sync::Once;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use pando_client::{AttributeChanges, Client, SetTime};
-use pando_proto::Errno;
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
+use bytes::Bytes;
+use pando_client::{AttributeChanges, Client, SetTime, XattrMode};
+use pando_proto::{Errno, acl};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags, fgetxattr, fremovexattr, fsetxattr, utimensat};
 
 use crate::failure::Failure;
 
 /// Permission bits that a copy has if its owner could not be kept: without setuid, setgid and sticky bit, as with
 /// `cp -p`.
 const HARMLESS_MODE: u32 = 0o777;
+/// The largest value of an extended attribute in Linux.
+const MAX_XATTR_BYTES: usize = 64 << 10;
 
 /// Attributes of a file, directory or symlink that is copied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attributes {
     /// Permission bits. `None` for a symlink, which has none.
     mode: Option<u32>,
@@ -25,6 +29,8 @@ pub struct Attributes {
     gid: u32,
     accessed: SystemTime,
     modified: SystemTime,
+    /// The values of the extended attributes in [`acl::XATTRS`].
+    acls: [Option<Bytes>; 2],
 }
 
 impl Attributes {
@@ -38,7 +44,46 @@ impl Attributes {
             gid: found.gid(),
             accessed: found.accessed()?,
             modified: found.modified()?,
+            acls: Default::default(),
         })
+    }
+
+    /// Takes the attributes of an open file or directory on this machine, with its ACLs.
+    ///
+    /// Errors: fstat(2), fgetxattr(2).
+    pub fn of_file(file: &File) -> io::Result<Self> {
+        let mut attributes = Self::of_local(&file.metadata()?)?;
+        for (name, value) in acl::XATTRS.into_iter().zip(&mut attributes.acls) {
+            let mut buffer = Vec::with_capacity(MAX_XATTR_BYTES);
+            match fgetxattr(file, name, rustix::buffer::spare_capacity(&mut buffer)) {
+                Ok(_) => *value = Some(Bytes::copy_from_slice(&buffer)),
+                Err(rustix::io::Errno::NODATA | rustix::io::Errno::OPNOTSUPP) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(attributes)
+    }
+
+    /// Takes the attributes of a file or directory in the cluster, with its ACLs.
+    pub async fn with_acls(client: &Client, path: &Path, found: &pando_client::Metadata) -> Result<Self, Failure> {
+        let mut attributes = Self::in_cluster(found);
+        for (name, value) in acl::XATTRS.into_iter().zip(&mut attributes.acls).filter(|_| found.has_acl()) {
+            match client.get_xattr(path, name).await {
+                Err(error) if error.errno() == Errno::ENODATA => {}
+                found => *value = Some(found?),
+            }
+        }
+        Ok(attributes)
+    }
+
+    /// Returns the attributes for a copy that can have no ACLs. Its group gets no more than the ACL has given it.
+    fn without_acls(&self, cure: &str) -> Self {
+        static WARNING: Once = Once::new();
+        WARNING.call_once(|| eprintln!("pando: warning: ACLs are not copied: {cure}"));
+        let of_group =
+            self.acls[0].iter().flat_map(|value| acl::entries(value)).find(|it| it.tag == acl::Tag::OwningGroup);
+        let denied = of_group.map_or(0, |entry| (!entry.permissions & 7) << 3);
+        Self { mode: self.mode.map(|mode| mode & !denied), acls: Default::default(), ..*self }
     }
 
     /// Takes the attributes of something in the cluster.
@@ -49,12 +94,17 @@ impl Attributes {
             gid: found.gid(),
             accessed: found.accessed(),
             modified: found.modified(),
+            acls: Default::default(),
         }
     }
 
     /// Sets the attributes of a copy in the cluster. If the user may not give it to its owner, the user stays the owner.
     /// `follow` selects the target of a symlink.
     pub async fn set_in_cluster(&self, client: &Client, path: &Path, follow: bool) -> Result<(), Failure> {
+        if self.acls.iter().any(Option::is_some) && !client.map().allows_acls() {
+            let plain = self.without_acls("ask an administrator for `pando setting set acl on`");
+            return Box::pin(plain.set_in_cluster(client, path, follow)).await;
+        }
         let (accessed, modified) = (SetTime::At(self.accessed), SetTime::At(self.modified));
         let without_owner = AttributeChanges {
             mode: self.mode.map(|mode| mode & HARMLESS_MODE),
@@ -63,10 +113,18 @@ impl Attributes {
             ..AttributeChanges::default()
         };
         let all = AttributeChanges { mode: self.mode, uid: Some(self.uid), gid: Some(self.gid), ..without_owner };
-        match client.set_attributes(path, follow, all).await {
+        let copy = match client.set_attributes(path, follow, all).await {
             Err(error) if error.errno() == Errno::EPERM => client.set_attributes(path, follow, without_owner).await?,
             other => other?,
         };
+        for (name, value) in acl::XATTRS.into_iter().zip(&self.acls).filter(|_| !copy.is_symlink()) {
+            match value {
+                Some(value) => client.set_xattr(path, name, value, XattrMode::Set).await?,
+                // The copy has inherited an ACL from its directory.
+                None if copy.has_acl() => client.remove_xattr(path, name).await?,
+                None => {}
+            }
+        }
         Ok(())
     }
 
@@ -75,6 +133,16 @@ impl Attributes {
     ///
     /// Errors: fchown(2), fchmod(2), futimens(2).
     pub fn set_on_file(&self, file: &File) -> io::Result<()> {
+        for (name, value) in acl::XATTRS.into_iter().zip(&self.acls) {
+            match value.as_ref().map(|value| fsetxattr(file, name, value, XattrFlags::empty())) {
+                Some(Err(rustix::io::Errno::OPNOTSUPP)) => {
+                    return self.without_acls("the file system has none").set_on_file(file);
+                }
+                Some(outcome) => outcome?,
+                // The copy may have inherited an ACL from its directory. Most file systems report no error otherwise.
+                None => drop(fremovexattr(file, name)),
+            }
+        }
         let has_owner = self.give_to_owner(|uid, gid| fchown(file, uid, gid))?;
         if let Some(mode) = self.mode {
             let mode = if has_owner { mode } else { mode & HARMLESS_MODE };

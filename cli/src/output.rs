@@ -62,7 +62,7 @@ pub fn file_object(name: &[u8], metadata: &Metadata, target: Option<&[u8]>) -> M
     let rest = json!({
         "kind": kind_word(metadata.kind()),
         "ino": attr.ino,
-        "mode": attr.mode,
+        "mode": metadata.mode(),
         "uid": attr.uid,
         "gid": attr.gid,
         "nlink": attr.nlink,

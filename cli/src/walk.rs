@@ -39,6 +39,11 @@ impl LocalDir {
         self.0.metadata()
     }
 
+    /// Returns the attributes that a copy of the directory keeps.
+    pub fn attributes(&self) -> io::Result<Attributes> {
+        Attributes::of_file(&self.0)
+    }
+
     /// Sets the attributes of the directory.
     pub fn set_attributes(&self, attributes: &Attributes) -> io::Result<()> {
         attributes.set_on_file(&self.0)

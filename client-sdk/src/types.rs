@@ -89,9 +89,14 @@ impl Metadata {
     pub fn ino(&self) -> u64 {
         self.attr.ino
     }
-    /// Permission bits with setuid, setgid and sticky: 07777.
+    /// Permission bits with setuid, setgid and sticky: 07777. With an ACL, the bits of the group are its mask.
     pub fn mode(&self) -> u32 {
-        self.attr.mode
+        self.attr.mode_with_acl.unwrap_or(self.attr.mode)
+    }
+    /// True if the inode has an ACL or a default ACL. They are the extended attributes `system.posix_acl_access` and
+    /// `system.posix_acl_default`.
+    pub fn has_acl(&self) -> bool {
+        self.attr.mode_with_acl.is_some()
     }
     /// User id of the owner.
     pub fn uid(&self) -> u32 {

@@ -45,8 +45,12 @@ pub async fn run(session: &Session, args: GetArgs) -> Result<(), Failure> {
         client = session.client() => client?,
         interrupted = interrupts.next() => return Err(interrupted),
     };
-    let get =
-        Get { report: Report::new(session.json, args.keep_going), memory: MemoryLimit::new(), preserve: args.preserve };
+    let get = Get {
+        client: client.clone(),
+        report: Report::new(session.json, args.keep_going),
+        memory: MemoryLimit::new(),
+        preserve: args.preserve,
+    };
     // A signal drops the copy, and with it the temporary files.
     let outcome = tokio::select! {
         outcome = get.all(&client, &args) => outcome,
@@ -62,6 +66,7 @@ pub async fn run(session: &Session, args: GetArgs) -> Result<(), Failure> {
 
 /// A `get` that runs.
 struct Get {
+    client: Client,
     report: Report,
     memory: MemoryLimit,
     /// The copies get the attributes of their originals.
@@ -122,7 +127,7 @@ impl Content {
 impl Get {
     async fn all(&self, client: &Client, args: &GetArgs) -> Result<(), Failure> {
         let found = client.metadata(&args.remote).await?;
-        let attributes = self.attributes(Some(&found));
+        let attributes = self.attributes(&args.remote, Some(&found)).await?;
         let local = match (args.local.is_dir(), args.remote.file_name()) {
             (true, Some(name)) => args.local.join(name),
             _ => args.local.clone(),
@@ -152,8 +157,11 @@ impl Get {
     }
 
     /// Returns the attributes that a copy gets.
-    fn attributes(&self, found: Option<&Metadata>) -> Option<Attributes> {
-        found.filter(|_| self.preserve).map(Attributes::in_cluster)
+    async fn attributes(&self, path: &Path, found: Option<&Metadata>) -> Result<Option<Attributes>, Failure> {
+        match found.filter(|_| self.preserve) {
+            Some(found) => Attributes::with_acls(&self.client, path, found).await.map(Some),
+            None => Ok(None),
+        }
     }
 
     /// Lists a directory. Small files are copied at once, because their content comes with the listing.
@@ -169,7 +177,7 @@ impl Get {
                 kind: found.kind(),
                 mode: found.metadata().map_or(0o644, Metadata::mode),
                 size: found.metadata().map_or(0, Metadata::len),
-                attributes: self.attributes(found.metadata()),
+                attributes: self.attributes(&parent.from.join(found.file_name()), found.metadata()).await?,
                 body: found.body().cloned(),
             };
             if entry.kind == FileKind::Directory {
@@ -265,7 +273,7 @@ async fn copy_file(source: Source<'_>, to: &Path, follow: bool) -> Result<(), Fa
             })?;
             // Without setuid and setgid, because the copy has another owner.
             let mode = fs::Permissions::from_mode(source.mode & 0o777);
-            let attributes = source.attributes;
+            let attributes = source.attributes.clone();
             let made = Arc::new(made);
             source.write_to_file(&made, to).await?;
             match attributes {

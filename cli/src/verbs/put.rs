@@ -129,7 +129,7 @@ enum Links {
 }
 
 impl Put {
-    /// Returns the attributes that a copy gets: none without `-p`.
+    /// Returns the attributes that the copy of a symlink gets: none without `-p`.
     fn attributes(&self, found: &std::fs::Metadata) -> std::io::Result<Option<Attributes>> {
         self.preserve.then(|| Attributes::of_local(found)).transpose()
     }
@@ -147,7 +147,8 @@ impl Put {
     async fn file(&self, source: std::fs::File, from: &Path, to: &Path, links: Links) -> Result<u64, Failure> {
         let found = source.metadata().map_err(|error| Failure::local(from, &error))?;
         let (mode, size) = (found.permissions().mode() & 0o7777, found.len());
-        let attributes = self.attributes(&found).map_err(|error| Failure::local(from, &error))?;
+        let attributes = self.preserve.then(|| Attributes::of_file(&source)).transpose();
+        let attributes = attributes.map_err(|error| Failure::local(from, &error))?;
         let _memory = self.memory.reserve(size.min(CHUNK_BYTES * MAX_PARALLEL_CHUNKS as u64)).await;
         let source = LocalFile { path: from.to_owned(), file: Arc::new(source), size };
         let inline_limit = self.client.expected_inline_limit(to)?;

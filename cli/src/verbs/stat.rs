@@ -38,7 +38,7 @@ async fn one(client: &Client, path: &Path, follow: bool, json: bool) -> Result<(
     let mut rows = vec![
         ("kind", output::kind_word(found.kind()).to_owned()),
         ("size", format!("{} ({})", attr.size, output::bytes_text(attr.size))),
-        ("mode", format!("{:04o} {}", attr.mode, output::mode_text(found.kind(), attr.mode))),
+        ("mode", format!("{:04o} {}", found.mode(), output::mode_text(found.kind(), found.mode()))),
         ("owner", format!("{}:{}", attr.uid, attr.gid)),
         ("links", attr.nlink.to_string()),
         ("ino", attr.ino.to_string()),

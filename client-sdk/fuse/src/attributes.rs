@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileHandle, INodeNo};
 use pando_client::{AttributeChanges, Cache, Caller, Covered, Metadata, XattrMode};
+use pando_proto::acl::{self, Acl};
 use rustix::fs::XattrFlags;
 use rustix::thread::CapabilitySet;
 
@@ -12,12 +13,13 @@ use crate::Result;
 use crate::call::{Call, Rights, as_user, is_squashed, may_write, outlast_program};
 use crate::convert::{self, errno};
 use crate::mount_table::{RIGHT_ATTRIBUTE, SOURCE_ATTRIBUTE};
+use crate::options::IdMap;
 
 impl Call {
     /// Converts attributes, and returns the time for which the kernel may keep them.
     pub fn attributes(&self, cache: &Cache, found: &Covered<Metadata>) -> (FileAttr, Duration) {
         let (mount, ino) = (&self.mount, found.value.ino());
-        let attributes = convert::attributes(mount.kernel.to_kernel(ino), &found.value, &mount.options);
+        let attributes = convert::attributes(mount.kernel.to_kernel(ino), &found.value, mount);
         if !found.value.is_file() {
             mount.last_attributes.lock().put(ino, attributes);
         }
@@ -124,6 +126,11 @@ impl Call {
             _ => return Err(Errno::EINVAL),
         };
         let cache = self.mount.connection.cache().await;
+        if self.is_acl(&name) {
+            let value = self.map_acl(&value, IdMap::to_cluster)?;
+            // The cluster would silently drop a setgid bit without the groups.
+            return as_user!(self, cache, Rights::Groups, |inode| inode.set_xattr(&name, &value, mode));
+        }
         check_supported(&name)?;
         if is_virtual(&name) {
             let inode = cache.inode(self.ino, self.caller(&cache, Rights::Groups));
@@ -141,6 +148,13 @@ impl Call {
                 return Ok(if may_write(self.mount.connection.last_cache().client()) { "rw" } else { "ro" }.into());
             }
         }
+        if self.is_acl(&name) {
+            let cache = self.mount.connection.cache().await;
+            let value = cache.inode(self.ino, Caller::default()).get_xattr(&name).await.map_err(errno);
+            // The kernel asks also for a directory that was removed, before it checks permissions there.
+            let value = value.map_err(|error| if error == Errno::ESTALE { Errno::ENODATA } else { error })?;
+            return self.map_acl(&value, IdMap::to_local);
+        }
         check_supported(&name)?;
         let cache = self.mount.connection.cache().await;
         // The cluster hides these attributes instead of refusing the call.
@@ -151,12 +165,15 @@ impl Call {
     pub async fn listxattr(self) -> Result<Bytes> {
         let cache = self.mount.connection.cache().await;
         let names = as_user!(self, cache, Rights::Ids, |inode| inode.list_xattr())?;
-        Ok(names.iter().flat_map(|name| name.iter().copied().chain([0])).collect())
+        let names = names.iter().filter(|name| self.is_acl(name) || check_supported(name).is_ok());
+        Ok(names.flat_map(|name| name.iter().copied().chain([0])).collect())
     }
 
     pub async fn removexattr(self, name: Vec<u8>) -> Result<()> {
         let cache = self.mount.connection.cache().await;
-        check_supported(&name)?;
+        if !self.is_acl(&name) {
+            check_supported(&name)?;
+        }
         // The kernel has checked the right to remove capabilities, and also removes them for each user who writes.
         if name == b"security.capability" {
             // A squashed session may not do that, but the rank removes them at the write itself (R75).
@@ -170,6 +187,21 @@ impl Call {
         }
         as_user!(self, cache, Rights::Ids, |inode| inode.remove_xattr(&name))
     }
+
+    /// Returns true for the attributes of ACLs, if the mount has ACLs.
+    fn is_acl(&self, name: &[u8]) -> bool {
+        self.mount.has_acls && acl::XATTRS.contains(&name)
+    }
+
+    /// Converts the users and groups in an ACL between the numbers of this machine and those of the cluster.
+    fn map_acl(&self, value: &[u8], convert: fn(&IdMap, u32) -> u32) -> Result<Bytes> {
+        let mut list = Acl::parse(value).map_err(|_| Errno::EINVAL)?;
+        for entry in list.0.iter_mut().filter(|entry| entry.is_named()) {
+            let ids = if entry.tag == acl::Tag::User { &self.mount.options.uids } else { &self.mount.options.gids };
+            entry.id = convert(ids, entry.id);
+        }
+        Ok(list.encode())
+    }
 }
 
 /// Returns true for the settings of a directory. The kernel does not know who may change them.
@@ -177,7 +209,7 @@ fn is_virtual(name: &[u8]) -> bool {
     name.starts_with(b"pando.")
 }
 
-/// Refuses access control lists. Programs like `cp -a` expect this error also for files that they may not write.
+/// Refuses the ACLs that the mount does not have. Programs like `cp -a` expect this error also for files that they may not write.
 fn check_supported(name: &[u8]) -> Result<()> {
     if name.starts_with(b"system.") { Err(Errno::EOPNOTSUPP) } else { Ok(()) }
 }

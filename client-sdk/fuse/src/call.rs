@@ -24,6 +24,8 @@ pub struct Call {
     pub id: RequestId,
     uid: u32,
     gid: u32,
+    /// The umask of the caller, if the kernel has not applied it.
+    pub umask: u32,
     /// The kernel hides the caller, because the mount allows idmapped copies.
     is_hidden: bool,
 }
@@ -53,7 +55,7 @@ macro_rules! as_user {
     ($call:expr, $cache:expr, $rights:expr, |$inode:ident| $work:expr) => {{
         let mut rights = $rights;
         loop {
-            let $inode = $cache.inode($call.ino, $call.caller(&$cache, rights));
+            let $inode = $cache.inode($call.ino, $call.caller(&$cache, rights)).with_umask($call.umask);
             match $work.await.map_err($crate::convert::errno) {
                 Err(fuser::Errno::EACCES | fuser::Errno::EPERM) if rights != $crate::call::Rights::All => {
                     rights = $crate::call::Rights::All;
@@ -99,6 +101,7 @@ impl Call {
             id: request.request_id(),
             uid: request.uid().unwrap_or(NOBODY),
             gid: request.gid().unwrap_or(NOBODY),
+            umask: 0,
             is_hidden: request.uid().is_none(),
         }
     }
@@ -106,6 +109,11 @@ impl Call {
     /// Sets the owner of the inode that the request creates.
     pub fn owned_by(self, owner: Owner) -> Self {
         Self { uid: owner.uid, gid: owner.gid, ..self }
+    }
+
+    /// Sets the umask for the inode that the request creates.
+    pub fn masked_by(self, umask: u32) -> Self {
+        Self { umask: if self.mount.has_acls { umask } else { 0 }, ..self }
     }
 
     /// Returns the user of the request, by the numbers of the cluster.

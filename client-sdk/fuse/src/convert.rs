@@ -6,7 +6,8 @@ use fuser::{Errno, FileAttr, FileType, Generation, INodeNo, LockOwner, OpenFlags
 use pando_client::{Error, FileKind, FileLock, LockKind, Metadata, Reason, SetTime};
 use rustix::fs::OFlags;
 
-use crate::{MountOptions, Result};
+use crate::Result;
+use crate::mounted::Mounted;
 
 /// Size that programs should choose for their reads and writes.
 const PREFERRED_IO_BYTES: u32 = 64 << 10;
@@ -71,7 +72,8 @@ pub fn file_kind(mode: u32) -> Option<FileKind> {
 }
 
 /// Converts attributes. `ino` is the number that the kernel uses.
-pub fn attributes(ino: INodeNo, found: &Metadata, options: &MountOptions) -> FileAttr {
+pub fn attributes(ino: INodeNo, found: &Metadata, mount: &Mounted) -> FileAttr {
+    let options = &mount.options;
     FileAttr {
         ino,
         size: found.len(),
@@ -81,7 +83,8 @@ pub fn attributes(ino: INodeNo, found: &Metadata, options: &MountOptions) -> Fil
         ctime: found.changed(),
         crtime: found.created(),
         kind: file_type(found.kind()),
-        perm: found.mode() as u16,
+        // R101: without ACLs, the kernel checks only the mode.
+        perm: if mount.has_acls { found.mode() } else { found.as_proto().mode } as u16,
         nlink: found.nlink(),
         uid: options.uids.to_local(found.uid()),
         gid: options.gids.to_local(found.gid()),

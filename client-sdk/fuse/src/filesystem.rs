@@ -100,6 +100,8 @@ impl Filesystem for MountedFilesystem {
             | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
         // Attributes in listings are of use only if the kernel may keep names (R43).
         wanted.set(InitFlags::FUSE_DO_READDIRPLUS, config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY));
+        // Each inode then costs a further request, if others than its owner use it.
+        wanted.set(InitFlags::FUSE_POSIX_ACL | InitFlags::FUSE_DONT_MASK, self.0.has_acls);
         if self.0.options.allows_idmap {
             if !config.capabilities().contains(InitFlags::FUSE_ALLOW_IDMAP) {
                 return Err(io::Error::other("the option `idmap` needs Linux 6.12 or newer: leave it out"));
@@ -175,7 +177,7 @@ impl Filesystem for MountedFilesystem {
         dir: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         device: u32,
         owner: Owner,
         reply: ReplyEntry,
@@ -185,18 +187,27 @@ impl Filesystem for MountedFilesystem {
             &self.0,
             request,
             target("mknod", dir, &[dir]),
-            |call| call.owned_by(owner).create_node(owned(name), kind, mode, device),
+            |call| call.owned_by(owner).masked_by(umask).create_node(owned(name), kind, mode, device),
             entry(reply),
         );
     }
 
-    fn mkdir(&self, request: &Request, dir: INodeNo, name: &OsStr, mode: u32, _: u32, owner: Owner, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        request: &Request,
+        dir: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
         let kind = Some(FileKind::Directory);
         serve(
             &self.0,
             request,
             target("mkdir", dir, &[dir]),
-            |call| call.owned_by(owner).create_node(owned(name), kind, mode, 0),
+            |call| call.owned_by(owner).masked_by(umask).create_node(owned(name), kind, mode, 0),
             entry(reply),
         );
     }
@@ -221,7 +232,7 @@ impl Filesystem for MountedFilesystem {
         dir: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         flags: i32,
         _kill_suid_gid: bool,
         owner: Owner,
@@ -231,7 +242,7 @@ impl Filesystem for MountedFilesystem {
             &self.0,
             request,
             target("create", dir, &[dir]),
-            |call| call.owned_by(owner).create(owned(name), mode, OpenFlags(flags)),
+            |call| call.owned_by(owner).masked_by(umask).create(owned(name), mode, OpenFlags(flags)),
             created(reply),
         );
     }
@@ -241,7 +252,7 @@ impl Filesystem for MountedFilesystem {
         request: &Request,
         dir: INodeNo,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         flags: i32,
         _kill_suid_gid: bool,
         owner: Owner,
@@ -251,7 +262,7 @@ impl Filesystem for MountedFilesystem {
             &self.0,
             request,
             target("tmpfile", dir, &[]),
-            |call| call.owned_by(owner).create_unnamed(mode, OpenFlags(flags)),
+            |call| call.owned_by(owner).masked_by(umask).create_unnamed(mode, OpenFlags(flags)),
             created(reply),
         );
     }

@@ -35,6 +35,8 @@ const MAX_RETRYING_THREADS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 /// See the [module](self).
 pub struct Mounted {
     pub options: MountOptions,
+    /// The kernel checks ACLs, and leaves the umask to the cluster (R101).
+    pub has_acls: bool,
     /// The mons and the mounted directory, as `MONS:PATH`.
     pub source: String,
     pub connection: Connection,
@@ -77,6 +79,7 @@ impl Mounted {
         deadline: Duration,
     ) -> Self {
         Self {
+            has_acls: connection.last_cache().client().map().allows_acls(),
             metrics: options.http.as_ref().map(|_| Arc::new(MountMetrics::new())),
             options,
             source,

@@ -101,7 +101,8 @@ impl Inode<'_> {
             return created;
         }
         let mut options = reopen_options(true);
-        let (remote, value) = Box::pin(self.open_at_rank(Some(name), options.create_new(true).mode(mode))).await?;
+        options.create_new(true).mode(mode).umask = self.umask;
+        let (remote, value) = Box::pin(self.open_at_rank(Some(name), &options)).await?;
         let file = self.opened(&mut self.cache.lock(), Ino(value.ino()), true, Some(remote));
         Ok((file, Covered { value, coverage: None }))
     }
@@ -113,7 +114,7 @@ impl Inode<'_> {
     pub async fn create_unnamed(&self, mode: u32, is_linkable: bool) -> Result<(CachedFile, Metadata)> {
         self.cache.lock().check_open_limit(Ino(0))?;
         let mut options = reopen_options(true);
-        options.unnamed(true).create_new(!is_linkable).mode(mode);
+        options.unnamed(true).create_new(!is_linkable).mode(mode).umask = self.umask;
         let (remote, created) = Box::pin(self.open_at_rank(None, &options)).await?;
         let ino = Ino(created.ino());
         let mut state = self.cache.lock();

@@ -22,6 +22,7 @@ pub struct Inode<'c> {
     pub(super) cache: &'c Cache,
     pub(super) ino: Ino,
     pub(super) caller: Caller,
+    pub(super) umask: u32,
 }
 
 /// Runs an operation on the inode, and returns the response of the same name.
@@ -43,11 +44,17 @@ pub(super) fn metadata_of(answer: Covered<Result<Answer>>) -> Result<Covered<Met
 impl Cache {
     /// Returns the inode with this number, for calls on behalf of a user.
     pub fn inode(&self, ino: u64, caller: Caller) -> Inode<'_> {
-        Inode { cache: self, ino: Ino(ino), caller: self.client().session().squash.apply(caller) }
+        Inode { cache: self, ino: Ino(ino), caller: self.client().session().squash.apply(caller), umask: 0 }
     }
 }
 
 impl Inode<'_> {
+    /// Sets the bits that new inodes in this directory do not get, unless it has a default ACL. The default is none.
+    #[must_use]
+    pub fn with_umask(self, umask: u32) -> Self {
+        Self { umask, ..self }
+    }
+
     fn caller(&self) -> Option<Caller> {
         Some(self.caller.clone())
     }
@@ -125,7 +132,7 @@ impl Inode<'_> {
         let caller = self.caller();
         let target = self.entry(name)?;
         let flags = OpenFlag::Create as u32 | OpenFlag::Exclusive as u32;
-        Ok(Op::WriteFile(mds::WriteFileRequest { caller, target, flags, mode, data: Bytes::new() }))
+        Ok(Op::WriteFile(mds::WriteFileRequest { caller, target, flags, mode, umask: self.umask, data: Bytes::new() }))
     }
 
     /// Creates an empty file, a directory, a FIFO, a socket or a device in this directory. `device` is the number of a
@@ -133,10 +140,11 @@ impl Inode<'_> {
     pub async fn create_node(&self, name: &[u8], kind: FileKind, mode: u32, device: u32) -> Result<Covered<Metadata>> {
         let caller = self.caller();
         let target = self.entry(name)?;
+        let umask = self.umask;
         let kind = match kind {
             FileKind::File => return self.run_for_metadata(self.create_request(name, mode)?).await,
             FileKind::Directory => {
-                return self.run_for_metadata(Op::Mkdir(mds::MkdirRequest { caller, target, mode })).await;
+                return self.run_for_metadata(Op::Mkdir(mds::MkdirRequest { caller, target, mode, umask })).await;
             }
             FileKind::Symlink => return Err(Error::posix(Errno::EINVAL)),
             FileKind::Fifo => mds::FileKind::Fifo,
@@ -144,7 +152,8 @@ impl Inode<'_> {
             FileKind::CharDevice => mds::FileKind::CharDevice,
             FileKind::BlockDevice => mds::FileKind::BlockDevice,
         };
-        self.run_for_metadata(Op::Mknod(mds::MknodRequest { caller, target, kind: kind.into(), mode, device })).await
+        self.run_for_metadata(Op::Mknod(mds::MknodRequest { caller, target, kind: kind.into(), mode, device, umask }))
+            .await
     }
 
     /// Creates a symlink to `link_target` in this directory.

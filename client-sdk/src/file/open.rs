@@ -53,6 +53,8 @@ pub struct OpenOptions {
     size_hint: u64,
     /// The permissions were checked when the file was opened without a handle (R33).
     pub(crate) is_open: bool,
+    /// The bits that a new file does not get, unless its directory has a default ACL.
+    pub(crate) umask: u32,
 }
 
 impl Default for OpenOptions {
@@ -86,6 +88,7 @@ impl OpenOptions {
             mode: FILE_MODE,
             size_hint: 0,
             is_open: false,
+            umask: 0,
         }
     }
 
@@ -221,6 +224,7 @@ impl OpenFile {
             want_body: false,
             size_hint: options.size_hint,
             is_open: options.is_open,
+            umask: options.umask,
         };
         let result = client.run_at(Op::Open(request), path).await?;
         let Answer::Open(answer) = &result.answer else { return Err(wrong_answer(path.original())) };

@@ -43,7 +43,7 @@ impl Client {
     }
 
     pub(crate) async fn mkdir(&self, path: &Checked, mode: u32) -> Result<Metadata> {
-        let request = MkdirRequest { caller: self.caller(), target: Some(path.target()), mode };
+        let request = MkdirRequest { caller: self.caller(), target: Some(path.target()), mode, umask: 0 };
         let answer = call!(self, path, Mkdir, request)?;
         Metadata::from_proto(answer.attr)
     }

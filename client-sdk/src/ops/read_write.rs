@@ -223,6 +223,7 @@ impl Client {
             flags: OpenFlag::Write as u32 | OpenFlag::Create as u32 | OpenFlag::Truncate as u32 | exclusive,
             mode,
             data: data.clone(),
+            umask: 0,
         };
         let answer = call!(self, &path, WriteFile, request)?;
         Metadata::from_proto(answer.attr)

@@ -7,7 +7,7 @@ use std::path::Path;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_proto::mds::{self, Attr, FileKind, MknodRequest, Placement, ReadTrashRequest, SetAttrRequest, Xattr};
-use pando_proto::{Errno, Reason};
+use pando_proto::{Errno, Reason, acl};
 
 use super::place::{Entry, Place};
 use crate::client::call;
@@ -113,8 +113,14 @@ pub(super) async fn copy(place: &Place, entry: &Entry, content: mds::TrashEntry,
         (FileKind::Symlink, _) => client.symlink_at(Path::new(OsStr::from_bytes(&content.link_target)), to).await?,
         _ => {
             let Attr { kind, device, .. } = attr;
-            let request =
-                MknodRequest { caller: client.caller(), target: Some(to.target()), kind, mode: FILLING_MODE, device };
+            let request = MknodRequest {
+                caller: client.caller(),
+                target: Some(to.target()),
+                kind,
+                mode: FILLING_MODE,
+                device,
+                umask: 0,
+            };
             Metadata::from_proto(call!(client, to, Mknod, request)?.attr)?
         }
     };
@@ -148,8 +154,11 @@ async fn copy_large(place: &Place, entry: &Entry, content: mds::TrashEntry, to: 
     Ok((ino, has_owner))
 }
 
-/// Removes from a new inode what it has inherited from its directory.
-pub(super) async fn prepare(_client: &Client, _inode: &Checked, _created: &Metadata) -> Result<()> {
+/// Removes the ACLs that a new inode has inherited from its directory.
+pub(super) async fn prepare(client: &Client, inode: &Checked, created: &Metadata) -> Result<()> {
+    for name in acl::XATTRS.into_iter().filter(|_| created.has_acl()) {
+        client.remove_xattr_at(inode, false, name).await?;
+    }
     Ok(())
 }
 
@@ -163,11 +172,16 @@ pub(super) async fn set_attributes(client: &Client, inode: &Checked, attr: &Attr
         Err(error) if error.errno() == Errno::EPERM => Ok(()),
         outcome => outcome,
     };
-    let (last, first): (Vec<_>, Vec<_>) = xattrs.iter().partition(|xattr| xattr.name == CAPABILITY_XATTR);
+    // An ACL may take the permission for the other attributes away. A copy without it keeps the narrowed mode (R101).
+    let (last, mut first): (Vec<_>, Vec<_>) = xattrs.iter().partition(|xattr| xattr.name == CAPABILITY_XATTR);
+    let keeps_acls = client.map().allows_acls() && xattrs.iter().any(|xattr| acl::XATTRS.contains(&&xattr.name[..]));
+    first.retain(|xattr| keeps_acls || !acl::XATTRS.contains(&&xattr.name[..]));
+    first.sort_by_key(|xattr| xattr.name == acl::ACCESS_XATTR);
     for xattr in first {
         set_xattr(xattr).await?;
     }
-    let mode = (attr.kind() != FileKind::Symlink).then_some(attr.mode);
+    let mode = attr.mode_with_acl.filter(|_| keeps_acls).unwrap_or(attr.mode);
+    let mode = (attr.kind() != FileKind::Symlink).then_some(mode);
     let set = async |uid: Option<u32>, gid: Option<u32>, mode: Option<u32>| {
         let (caller, target) = (client.caller(), Some(inode.target()));
         let times = SetAttrRequest { atime: Some(attr.atime), mtime: Some(attr.mtime), ..SetAttrRequest::default() };

@@ -51,6 +51,10 @@ pub struct Context {
     pub lock_limit: Option<LockLimit>,
     /// The way in which deletions are kept (R99). `None` in a client's copy, on a full pool, and without any trash.
     pub keeping: Option<Keeping>,
+    /// The cluster allows no new ACLs (R101). An entry of a log has succeeded already.
+    pub refuses_acls: bool,
+    /// The program of the session is so old that it does not know ACLs.
+    pub ignores_acls: bool,
 }
 
 /// The locked ranges that one user may have in a file.

@@ -5,6 +5,7 @@ use pando_proto::mds::{Attr, BodyRecord, DataHome, DentryRecord, FileKind, Inode
 use pando_proto::{Error, Ino, MAX_NAME_BYTES, MAX_PATH_BYTES, Reason};
 use prost::Message;
 
+use crate::acl;
 use crate::interrupt::corrupt;
 use crate::records::FORMAT;
 
@@ -64,7 +65,8 @@ pub(crate) fn attr(ino: Ino, inode: &Inode) -> Attr {
     Attr {
         ino: ino.0,
         kind: inode.kind,
-        mode: inode.mode,
+        mode: acl::narrowed_mode(inode),
+        mode_with_acl: acl::has_acl(inode).then_some(inode.mode),
         uid: inode.uid,
         gid: inode.gid,
         nlink: inode.nlink,

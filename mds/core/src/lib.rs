@@ -8,7 +8,7 @@
 //! | `ops/` | the operations, one file for each |
 //! | `namespace` | the state of a subtree, and the calls of the shell |
 //! | `view`, `outcome` | what an operation reads and stages, and what follows from its result |
-//! | `resolve`, `permission`, `data` | rules that operations share |
+//! | `resolve`, `permission`, `acl`, `data` | rules that operations share |
 //! | `cache/` | inodes, names and bodies in memory, with one budget |
 //! | `handles`, `inos`, `block_reason` | open files, free inode numbers, blocked inodes |
 //! | `subtree_bounds`, `tree`, `locate` | borders of the subtree, and the owner of an inode |
@@ -27,6 +27,7 @@
 
 #![forbid(unsafe_code)]
 
+mod acl;
 pub mod api;
 mod automatic_limit;
 mod block_reason;

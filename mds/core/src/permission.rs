@@ -56,6 +56,8 @@ impl<'a> Credentials<'a> {
         }
         let shift = if self.uid == inode.uid {
             6
+        } else if let Some(is_allowed) = crate::acl::allows(inode, self, mask) {
+            return is_allowed;
         } else if self.in_group(inode.gid) {
             3
         } else {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use pando_cluster_map::Feature;
 use pando_mds_core::api::{CacheUsage, Context, Outcome};
+use pando_proto::mds::Operation;
 use pando_proto::mds::operation::Op;
 use pando_proto::{ClientId, Ino};
 use smallvec::SmallVec;
@@ -210,6 +212,10 @@ impl Subtree {
             choices: None,
             limits: job.permit.as_ref().map(|permit| permit.limits()),
             lock_limit: self.lock_limit(job),
+            refuses_acls: matches!(job.work, Work::Operation(Operation { op: Some(Op::SetXattr(_)) }))
+                && !self.maps.current().allows_acls(),
+            ignores_acls: self.map.supports(Feature::Acls)
+                && self.map.sessions.get(&job.client).is_some_and(|it| it.feature_level < Feature::Acls.level()),
             keeping: self.keeping(),
         }
     }

@@ -365,12 +365,19 @@ pub fn root() -> Option<mds::Caller> {
 pub fn write_file(path: &str, data: &[u8]) -> Op {
     let flags = mds::OpenFlag::Create as u32 | mds::OpenFlag::Truncate as u32;
     let data = Bytes::copy_from_slice(data);
-    Op::WriteFile(mds::WriteFileRequest { caller: root(), target: at(path), flags, mode: 0o644, data })
+    Op::WriteFile(mds::WriteFileRequest { caller: root(), target: at(path), flags, mode: 0o644, data, umask: 0 })
 }
 
 pub fn create_new(path: &str) -> Op {
     let flags = mds::OpenFlag::Create as u32 | mds::OpenFlag::Exclusive as u32;
-    Op::WriteFile(mds::WriteFileRequest { caller: root(), target: at(path), flags, mode: 0o644, data: Bytes::new() })
+    Op::WriteFile(mds::WriteFileRequest {
+        caller: root(),
+        target: at(path),
+        flags,
+        mode: 0o644,
+        data: Bytes::new(),
+        umask: 0,
+    })
 }
 
 pub fn read_file(path: &str) -> Op {
@@ -382,7 +389,7 @@ pub fn stat(path: &str) -> Op {
 }
 
 pub fn mkdir(path: &str) -> Op {
-    Op::Mkdir(mds::MkdirRequest { caller: root(), target: at(path), mode: 0o755 })
+    Op::Mkdir(mds::MkdirRequest { caller: root(), target: at(path), mode: 0o755, umask: 0 })
 }
 
 pub fn unlink(path: &str) -> Op {
@@ -405,6 +412,7 @@ pub fn open(path: &str, handle: u64, flags: &[mds::OpenFlag]) -> Op {
         mode: 0o644,
         want_body: false,
         size_hint: 0,
+        umask: 0,
     })
 }
 

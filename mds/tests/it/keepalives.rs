@@ -60,7 +60,14 @@ fn stat_inside(target: Target) -> Op {
 
 fn write_inside(target: Target) -> Op {
     let flags = OpenFlag::Create as u32;
-    Op::WriteFile(WriteFileRequest { caller: root(), target: Some(target), flags, mode: 0o644, data: "x".into() })
+    Op::WriteFile(WriteFileRequest {
+        caller: root(),
+        target: Some(target),
+        flags,
+        mode: 0o644,
+        data: "x".into(),
+        umask: 0,
+    })
 }
 
 fn open_inside(base: Ino, handle: u64) -> Op {
@@ -74,6 +81,7 @@ fn open_inside(base: Ino, handle: u64) -> Op {
         mode,
         want_body: false,
         size_hint: 0,
+        umask: 0,
     })
 }
 

@@ -56,11 +56,13 @@ pub enum Feature {
     UnnamedFiles,
     /// Ranks keep deletions in a trash, and sweep it (R99, R100).
     Trash,
+    /// Ranks and the caches of clients check POSIX ACLs (R101).
+    Acls,
 }
 
 impl Feature {
     /// The first feature level that has the feature. The features of a released level never change.
-    fn level(self) -> u32 {
+    pub fn level(self) -> u32 {
         match self {
             Self::SessionFence
             | Self::History
@@ -85,7 +87,8 @@ impl Feature {
             | Self::ObjectStreams
             | Self::Quotas
             | Self::UnnamedFiles
-            | Self::Trash => 2,
+            | Self::Trash
+            | Self::Acls => 2,
         }
     }
 }

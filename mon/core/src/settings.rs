@@ -35,6 +35,8 @@ pub const MAX_SESSIONS_PER_USER: &str = "max_sessions_per_user";
 pub const MAX_LOCKS_PER_USER: &str = "max_locks_per_user";
 /// Maximum number of handles that one user has in one subtree; 0 means no limit.
 pub const MAX_OPEN_FILES_PER_USER: &str = "max_open_files_per_user";
+/// 1 if users may set POSIX ACLs (R101).
+pub const ACL: &str = "acl";
 /// The settings that need [`Feature::UserLimits`](crate::Feature::UserLimits).
 pub const USER_LIMITS: [&str; 3] = [MAX_SESSIONS_PER_USER, MAX_LOCKS_PER_USER, MAX_OPEN_FILES_PER_USER];
 
@@ -108,7 +110,7 @@ impl Definition {
 }
 
 /// All settings.
-pub const ALL: [Definition; 15] = [
+pub const ALL: [Definition; 16] = [
     Definition {
         name: INLINE_LIMIT,
         unit: Unit::Bytes,
@@ -246,6 +248,15 @@ pub const ALL: [Definition; 15] = [
         max: 1 << 30,
         help: "open files that one user may have in one subtree; 0 leaves only the limits of a session and of the rank",
         words: &[],
+    },
+    Definition {
+        name: ACL,
+        unit: Unit::Count,
+        default: 0,
+        min: 0,
+        max: 1,
+        help: "users may set POSIX ACLs; a mount follows this when it starts. ACLs that exist are always checked",
+        words: &["off", "on"],
     },
 ];
 

@@ -94,7 +94,7 @@ impl Put {
     ) -> Result<Listing<Entry>, Failure> {
         let local = |error| Failure::local(&from, &error);
         let found = dir.metadata().map_err(local)?;
-        let attributes = self.attributes(&found).map_err(local)?;
+        let attributes = self.preserve.then(|| dir.attributes()).transpose().map_err(local)?;
         // The user must be able to write into the copy until its attributes are set.
         let mode = found.mode() & 0o7777 | if self.preserve { 0o700 } else { 0 };
         let is_new = make_directory(&self.client, &to, mode, follow).await?;

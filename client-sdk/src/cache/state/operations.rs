@@ -7,8 +7,10 @@ use pando_mds_core::spread_shard;
 use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
-use pando_proto::mds::{Acquire, Attr, DirectoryLease, FileKind, InodeRecord, LockResponse, LogEntry, Operation};
-use pando_proto::{ClientId, Ino, ShardId, SubtreeId};
+use pando_proto::mds::{
+    Acquire, Attr, DirectoryLease, FileKind, InodeRecord, LockResponse, LogEntry, Operation, Xattr,
+};
+use pando_proto::{ClientId, Ino, ShardId, SubtreeId, acl};
 
 use super::CacheState;
 use super::commit::Place;
@@ -70,6 +72,10 @@ pub(in crate::cache) fn attr_of(answer: &mut Answer) -> Option<&mut Attr> {
     }
 }
 
+fn access_acl(inode: &InodeRecord) -> Option<&Xattr> {
+    inode.xattrs.iter().find(|xattr| xattr.name == acl::ACCESS_XATTR)
+}
+
 fn changes_size(op: &Op) -> bool {
     matches!(op, Op::SetAttr(request) if request.size.is_some())
 }
@@ -91,6 +97,12 @@ pub(in crate::cache) fn is_allowed_while_full(op: &Op) -> bool {
 impl CacheState {
     /// Runs an operation on the copy, and appends a change to the log.
     pub fn run_on_copy(&mut self, base: Ino, op: &Op) -> Result<LocalResult, Need> {
+        // R101: the rank knows best whether ACLs are allowed, and has the error for the caller.
+        if matches!(op, Op::SetXattr(request) if acl::XATTRS.contains(&&request.name[..]))
+            && !self.map.current().allows_acls()
+        {
+            return Err(Need::Rank);
+        }
         let is_full = self.buffers.waits_for_space();
         // R41: a truncate waits for the written data of its file. Other attributes only follow them in the log, so
         // that sealing does not overwrite a modification time that the caller sets.
@@ -288,8 +300,9 @@ impl CacheState {
                 return Err(Need::Rank);
             }
             // R16: a client with a route to a subtree below this directory causes no recall.
-            let changes_routes =
-                (&before.name, before.mode, before.uid, before.gid) != (&after.name, after.mode, after.uid, after.gid);
+            let changes_routes = (&before.name, before.mode, before.uid, before.gid)
+                != (&after.name, after.mode, after.uid, after.gid)
+                || access_acl(&before) != access_acl(after);
             duties.awaits_log |= changes_routes && after.nlink > 2 && self.map.current().subtrees.len() > 1;
         }
         Ok(duties)

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 
 use super::{MAX_MORE_BODY_BYTES, MAX_MORE_FILES, MAX_MORE_INODES, covering_dir};
 use crate::Namespace;
+use crate::acl::has_acl;
 use crate::api::{Context, Fetch, Reads};
 use crate::data::check_writable;
 use crate::inode::{Dentry, Inode, encode, encode_body, encode_dentry, in_objects, is_dir, is_file};
@@ -55,6 +56,10 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
     }
     let inode = view.inode(ino)?;
     let dir = covering_dir(ino, &inode).ok_or(Errno::ESTALE)?;
+    // R101: the session would check only the mode, and create inodes without the default ACL.
+    if view.ctx.ignores_acls && (has_acl(&inode) || has_acl(&*view.inode(dir)?)) {
+        return Err(Errno::EOPNOTSUPP.into());
+    }
     // The end of a spill changes the inode without a recall.
     check_writable(view, ino)?;
     if request.exclusive {
@@ -186,6 +191,9 @@ fn add_inodes(view: &mut View<'_>, dir: Ino, files: impl Iterator<Item = Ino>, g
         }
         let Ok(Some(inode)) = view.try_inode(ino) else { continue };
         if covering_dir(ino, &inode) == Some(dir) {
+            if view.ctx.ignores_acls && has_acl(&inode) {
+                continue;
+            }
             let record = encode(&*inode);
             bytes += record.len();
             grant.inodes.push(LeasedInode { ino: ino.0, record });

@@ -14,13 +14,21 @@ use crate::view::View;
 /// Directories at most this deep are spread; the root has depth 0.
 const SPREAD_DEPTH: u32 = 2;
 
+/// The mode that a request wants for a new inode.
+#[derive(Clone, Copy)]
+pub(crate) struct NewMode {
+    pub mode: u32,
+    /// The bits that the inode does not get, unless its directory has a default ACL.
+    pub umask: u32,
+}
+
 /// Stages the name and the change of its directory. Returns the new inode, which the caller stages.
 pub(crate) fn create_inode(
     view: &mut View<'_>,
     who: Credentials<'_>,
     entry: &Entry,
     kind: FileKind,
-    mode: u32,
+    mode: NewMode,
 ) -> OpResult<(Ino, Inode)> {
     let dir = &entry.dir_inode;
     check_directory(who, dir)?;
@@ -48,7 +56,7 @@ pub(crate) fn create_unnamed(
     view: &mut View<'_>,
     who: Credentials<'_>,
     (dir, dir_inode): (Ino, &Inode),
-    mode: u32,
+    mode: NewMode,
 ) -> OpResult<(Ino, Inode)> {
     check_directory(who, dir_inode)?;
     let ino = view.allocate_ino(dir, view.ns.placement.avoid_crowded(dir.shard()))?;
@@ -62,9 +70,9 @@ fn check_directory(who: Credentials<'_>, dir: &Inode) -> OpResult<()> {
     if dir.dead { Err(Errno::ENOENT.into()) } else { who.check(dir, WRITE | EXECUTE) }
 }
 
-fn new_inode(who: Credentials<'_>, (parent, dir): (Ino, &Inode), kind: FileKind, mode: u32, now: i64) -> Inode {
-    let (gid, mode) = group_and_mode(who, dir, kind, mode & MODE_BITS);
-    Inode {
+fn new_inode(who: Credentials<'_>, (parent, dir): (Ino, &Inode), kind: FileKind, wanted: NewMode, now: i64) -> Inode {
+    let (gid, mode) = group_and_mode(who, dir, kind, wanted.mode & MODE_BITS);
+    let mut inode = Inode {
         kind: kind as i32,
         mode,
         uid: who.uid,
@@ -78,7 +86,9 @@ fn new_inode(who: Credentials<'_>, (parent, dir): (Ino, &Inode), kind: FileKind,
         parent: parent.0,
         home: if kind == FileKind::File { DataHome::Inline } else { DataHome::Unspecified } as i32,
         ..Inode::default()
-    }
+    };
+    crate::acl::inherit(&mut inode, dir, wanted.umask);
+    inode
 }
 
 /// New inodes in a setgid directory get its group (inode(7)). The setgid bit of a program is cleared if its creator is

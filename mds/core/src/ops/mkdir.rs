@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pando_proto::Errno;
 use pando_proto::mds::{DataHome, FileKind, MkdirRequest, MkdirResponse};
 
-use super::create::create_inode;
+use super::create::{NewMode, create_inode};
 use crate::Namespace;
 use crate::api::{Change, Context};
 use crate::inode::{Inode, S_ISGID, S_ISUID, attr};
@@ -21,7 +21,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &MkdirRequest) -> OpResult<Mkdir
         return Err(Errno::EEXIST.into());
     }
     // As in Linux, the setuid bit is dropped, and setgid is inherited from the parent only.
-    let mode = request.mode & !(S_ISUID | S_ISGID);
+    let mode = NewMode { mode: request.mode & !(S_ISUID | S_ISGID), umask: request.umask };
     let (ino, inode) = create_inode(view, who, &entry, FileKind::Directory, mode)?;
     let attr = attr(ino, &inode);
     view.put_new_dir(ino, Arc::new(inode));

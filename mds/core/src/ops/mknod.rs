@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pando_proto::Errno;
 use pando_proto::mds::{FileKind, MknodRequest, MknodResponse};
 
-use super::create::create_inode;
+use super::create::{NewMode, create_inode};
 use crate::inode::attr;
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::Credentials;
@@ -32,7 +32,8 @@ pub(crate) fn run(view: &mut View<'_>, request: &MknodRequest) -> OpResult<Mknod
     if is_device && !is_whiteout && !who.is_root() {
         return Err(Errno::EPERM.into());
     }
-    let (ino, mut inode) = create_inode(view, who, &entry, request.kind(), request.mode)?;
+    let (ino, mut inode) =
+        create_inode(view, who, &entry, request.kind(), NewMode { mode: request.mode, umask: request.umask })?;
     inode.device = if is_device { request.device } else { 0 };
     let attr = attr(ino, &inode);
     view.put_inode(ino, Arc::new(inode));

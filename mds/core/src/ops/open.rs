@@ -6,7 +6,7 @@ use bytes::Bytes;
 use pando_proto::mds::{FileKind, OpenRequest, OpenResponse};
 use pando_proto::{ClientId, Errno, Ino};
 
-use super::create::{create_inode, create_unnamed};
+use super::create::{NewMode, create_inode, create_unnamed};
 use super::flag;
 use crate::data::{check_not_running, check_readable, check_writable, clear_privileges, grant, set_size, use_objects};
 use crate::handles::{HANDLE_BYTES, Handle, HandleChange};
@@ -32,7 +32,8 @@ pub(crate) fn run(view: &mut View<'_>, request: &OpenRequest) -> OpResult<OpenRe
     let resolve = if flags & flag::CREATE != 0 { walk_to_create } else { walk };
     let (ino, inode, slash) = match resolve(view, who, request.target.as_ref(), follow)? {
         Resolved::Entry(entry @ Entry { found: None, .. }) if flags & flag::CREATE != 0 => {
-            let (ino, inode) = create_inode(view, who, &entry, FileKind::File, request.mode)?;
+            let (ino, inode) =
+                create_inode(view, who, &entry, FileKind::File, NewMode { mode: request.mode, umask: request.umask })?;
             return open_created(view, who, request, ino, inode);
         }
         Resolved::Entry(Entry { found: None, .. }) => return Err(Errno::ENOENT.into()),
@@ -86,7 +87,8 @@ fn open_unnamed(view: &mut View<'_>, who: Credentials<'_>, request: &OpenRequest
     if !is_dir(&dir_inode) {
         return Err(Errno::ENOTDIR.into());
     }
-    let (ino, inode) = create_unnamed(view, who, (dir, &dir_inode), request.mode)?;
+    let (ino, inode) =
+        create_unnamed(view, who, (dir, &dir_inode), NewMode { mode: request.mode, umask: request.umask })?;
     open_created(view, who, request, ino, Inode { is_linkable: request.flags & flag::EXCLUSIVE == 0, ..inode })
 }
 

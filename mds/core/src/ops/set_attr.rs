@@ -74,6 +74,7 @@ fn change_mode(who: Credentials<'_>, request: &SetAttrRequest, inode: &mut Inode
         return Err(Errno::EPERM.into());
     }
     inode.mode = mode & MODE_BITS;
+    crate::acl::follow_mode(inode);
     if !who.is_root() && !who.in_group(inode.gid) {
         inode.mode &= !S_ISGID;
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use pando_proto::mds::{FileKind, SymlinkRequest, SymlinkResponse};
 use pando_proto::{Errno, Error, MAX_PATH_BYTES};
 
-use super::create::create_inode;
+use super::create::{NewMode, create_inode};
 use crate::inode::attr;
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::Credentials;
@@ -35,7 +35,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &SymlinkRequest) -> OpResult<Sym
         return Err(Errno::ENOENT.into());
     }
     // The mode of a symlink has no effect (symlink(7)).
-    let (ino, mut inode) = create_inode(view, who, &entry, FileKind::Symlink, 0o777)?;
+    let (ino, mut inode) = create_inode(view, who, &entry, FileKind::Symlink, NewMode { mode: 0o777, umask: 0 })?;
     inode.size = text.len() as u64;
     inode.link_target = Bytes::copy_from_slice(text);
     let attr = attr(ino, &inode);

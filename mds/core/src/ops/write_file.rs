@@ -8,7 +8,7 @@ use std::sync::Arc;
 use pando_proto::mds::{FileKind, WriteFileRequest, WriteFileResponse};
 use pando_proto::{Errno, Error, Ino, MAX_INLINE_BYTES, Reason};
 
-use super::create::create_inode;
+use super::create::{NewMode, create_inode};
 use super::flag;
 use crate::data::{check_not_running, check_writable, clear_privileges, overwrite_range, stays_inline};
 use crate::inline_limits::directory_of;
@@ -54,7 +54,8 @@ fn create(
     request: &WriteFileRequest,
 ) -> OpResult<WriteFileResponse> {
     check_limit(view, request, entry.dir)?;
-    let (ino, mut inode) = create_inode(view, who, entry, FileKind::File, request.mode)?;
+    let (ino, mut inode) =
+        create_inode(view, who, entry, FileKind::File, NewMode { mode: request.mode, umask: request.umask })?;
     inode.size = request.data.len() as u64;
     if inode.size > 0 {
         view.put_body(ino, Some(request.data.clone()));

@@ -1,18 +1,19 @@
 //! Extended attributes (xattr(7)): `user.` for all who may read or write the file, `trusted.` for root. All users may read
-//! `security.` attributes, and only root may change them.
+//! `security.` attributes, and only root may change them. The two `system.posix_acl_` attributes are the ACLs.
 //! `pando.inline_limit` is the inline limit of a directory. Like the virtual attributes of CephFS, it is not listed, so
 //! that tools which copy all attributes do not copy it.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_proto::Errno;
 use pando_proto::mds::{
     GetXattrRequest, GetXattrResponse, ListXattrRequest, ListXattrResponse, RemoveXattrRequest, RemoveXattrResponse,
     SetXattrRequest, SetXattrResponse, Xattr, XattrMode,
 };
+use pando_proto::{Errno, Error, Ino};
 
 use super::inline_limit;
+use crate::acl::{self, is_acl};
 use crate::inode::{Inode, S_ISVTX, is_dir, is_file, touch};
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::{Credentials, READ, WRITE};
@@ -70,7 +71,9 @@ pub(crate) fn get(view: &mut View<'_>, request: &GetXattrRequest) -> OpResult<Ge
     if request.name == inline_limit::XATTR {
         return Ok(GetXattrResponse { value: inline_limit::xattr(&inode).ok_or(Errno::ENODATA)? });
     }
-    check(who, &inode, &request.name, READ)?;
+    if !is_acl(&request.name) {
+        check(who, &inode, &request.name, READ)?;
+    }
     let found = inode.xattrs.iter().find(|xattr| xattr.name == request.name);
     Ok(GetXattrResponse { value: found.ok_or(Errno::ENODATA)?.value.clone() })
 }
@@ -91,6 +94,13 @@ pub(crate) fn set(view: &mut View<'_>, request: &SetXattrRequest) -> OpResult<Se
         inline_limit::set(view, who, ino, &inode, Some(&request.value))?;
         return Ok(SetXattrResponse {});
     }
+    if is_acl(&request.name) {
+        if view.ctx.refuses_acls {
+            let text = "ACLs are off in this cluster: ask an administrator for `pando setting set acl on`";
+            return Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned()).into());
+        }
+        return set_acl(view, who, (ino, &inode), &request.name, &request.value).map(|()| SetXattrResponse {});
+    }
     check(who, &inode, &request.name, WRITE)?;
     let at = inode.xattrs.iter().position(|xattr| xattr.name == request.name);
     check_mode(request.mode, at.is_some())?;
@@ -100,19 +110,46 @@ pub(crate) fn set(view: &mut View<'_>, request: &SetXattrRequest) -> OpResult<Se
         Some(at) => changed.xattrs[at].value = value,
         None => changed.xattrs.push(Xattr { name: Bytes::copy_from_slice(&request.name), value }),
     }
-    let bytes: usize = changed.xattrs.iter().map(|xattr| xattr.name.len() + xattr.value.len()).sum();
-    if bytes > view.ns.config.max_xattr_bytes {
-        return Err(Errno::ENOSPC.into());
-    }
+    check_size(view, &changed)?;
     touch(&mut changed, view.now());
     view.put_inode(ino, Arc::new(changed));
     Ok(SetXattrResponse {})
+}
+
+fn check_size(view: &View<'_>, inode: &Inode) -> OpResult<()> {
+    let bytes: usize = inode.xattrs.iter().map(|xattr| xattr.name.len() + xattr.value.len()).sum();
+    if bytes > view.ns.config.max_xattr_bytes { Err(Errno::ENOSPC.into()) } else { Ok(()) }
+}
+
+/// Sets an ACL, or removes it with an empty value. As in Linux, it does not matter whether there was one.
+fn set_acl(
+    view: &mut View<'_>,
+    who: Credentials<'_>,
+    (ino, inode): (Ino, &Inode),
+    name: &[u8],
+    value: &[u8],
+) -> OpResult<()> {
+    let mut changed = inode.clone();
+    acl::set(&mut changed, who, name, value)?;
+    if changed == *inode {
+        return Ok(());
+    }
+    check_size(view, &changed)?;
+    // R16: a client with a route to a subtree below would not meet the new permissions.
+    if name == pando_proto::acl::ACCESS_XATTR {
+        view.raise_routes(&[(ino, inode)])?;
+    }
+    touch(&mut changed, view.now());
+    view.put_inode(ino, Arc::new(changed));
+    Ok(())
 }
 
 pub(crate) fn list(view: &mut View<'_>, request: &ListXattrRequest) -> OpResult<ListXattrResponse> {
     let who = Credentials::new(request.caller.as_ref());
     let (_, inode) = find(view, who, request.target.as_ref(), request.follow)?;
     let visible = inode.xattrs.iter().filter(|xattr| is_visible(who, &xattr.name));
+    // An old mount could not return the values of these names.
+    let visible = visible.filter(|xattr| !(view.ctx.ignores_acls && is_acl(&xattr.name)));
     Ok(ListXattrResponse { names: visible.map(|xattr| xattr.name.clone()).collect() })
 }
 
@@ -123,6 +160,9 @@ pub(crate) fn remove(view: &mut View<'_>, request: &RemoveXattrRequest) -> OpRes
         inline_limit::xattr(&inode).ok_or(Errno::ENODATA)?;
         inline_limit::set(view, who, ino, &inode, None)?;
         return Ok(RemoveXattrResponse {});
+    }
+    if is_acl(&request.name) {
+        return set_acl(view, who, (ino, &inode), &request.name, b"").map(|()| RemoveXattrResponse {});
     }
     check(who, &inode, &request.name, WRITE)?;
     let at = inode.xattrs.iter().position(|xattr| xattr.name == request.name).ok_or(Errno::ENODATA)?;

@@ -365,7 +365,7 @@ fn an_answer_from_undurable_state_names_the_batch() {
 fn special_files_have_names_and_attributes_but_no_content() {
     let mut rig = Rig::new(config());
     let mknod = |path: &str, kind: FileKind, caller: Option<Caller>| {
-        Op::Mknod(MknodRequest { caller, target: at(path), kind: kind as i32, mode: 0o640, device: 0x0103 })
+        Op::Mknod(MknodRequest { caller, target: at(path), kind: kind as i32, mode: 0o640, device: 0x0103, umask: 0 })
     };
     rig.ok(mknod("fifo", FileKind::Fifo, None));
     rig.ok(mknod("device", FileKind::CharDevice, None));

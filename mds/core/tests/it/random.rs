@@ -83,7 +83,7 @@ impl World {
             0..=2 => self.write_file(step, path),
             3 | 4 => {
                 let mode = MODES[usize::from(x) % 3];
-                let op = Op::Mkdir(MkdirRequest { caller, target: at(path), mode });
+                let op = Op::Mkdir(MkdirRequest { caller, target: at(path), mode, umask: 0 });
                 let result = self.run(&op);
                 let expected = self.rig.model.mkdir(now, uid, path, mode).map(|_| ());
                 self.compare(step, op, result, expected);
@@ -213,6 +213,7 @@ impl World {
             flags,
             mode: 0o644,
             data: data.clone().into(),
+            umask: 0,
         };
         let objects = self.in_objects(path);
         let op = Op::WriteFile(request);
@@ -307,6 +308,7 @@ impl World {
             mode: 0o640,
             want_body: x & 4096 == 0,
             size_hint: if x & 8192 == 0 { 100 } else { 0 },
+            umask: 0,
         });
         let result = self.rig.run_as(ClientId(client), op.clone());
         let arguments = (read, write, create, exclusive, truncate);

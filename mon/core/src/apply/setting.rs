@@ -14,7 +14,11 @@ pub(super) fn set(map: &mut ClusterMap, command: &SetSetting) -> Applied {
         let shown: String = command.name.chars().take(64).collect();
         CommandError::Unknown(format!("setting `{shown}`; there are {}", names.join(", ")))
     })?;
-    if settings::USER_LIMITS.contains(&definition.name) && !map.supports(Feature::UserLimits) {
+    let needed = match definition.name {
+        settings::ACL => Some(Feature::Acls),
+        name => settings::USER_LIMITS.contains(&name).then_some(Feature::UserLimits),
+    };
+    if needed.is_some_and(|feature| !map.supports(feature)) {
         return Err(CommandError::Invalid(format!("older daemons do not know {}: update all first", definition.name)));
     }
     let Some(value) = definition.parse(command.value.trim()) else {

@@ -54,6 +54,11 @@ impl ClusterMap {
         self.stores.metadata_in_database && !self.ino_cursors.is_empty()
     }
 
+    /// True if users may set POSIX ACLs (R101).
+    pub fn allows_acls(&self) -> bool {
+        self.setting_u64(crate::settings::ACL) == 1
+    }
+
     /// True if this subtree epoch was given to somebody (R2). A fence with another epoch would lock the owner out for
     /// good. All epochs of subtrees that have left the map are accepted.
     pub fn has_granted(&self, subtree: SubtreeId, epoch: u64) -> bool {

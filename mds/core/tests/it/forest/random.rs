@@ -66,6 +66,7 @@ impl Forest {
                     flags,
                     mode: 0o644,
                     data: data.clone().into(),
+                    umask: 0,
                 });
                 self.check(step, op, |forest| {
                     let how = (true, false, true);
@@ -74,7 +75,7 @@ impl Forest {
             }
             5..=8 => {
                 let mode = MODES[usize::from(x) % 3];
-                let op = Op::Mkdir(MkdirRequest { caller, target: at(path), mode });
+                let op = Op::Mkdir(MkdirRequest { caller, target: at(path), mode, umask: 0 });
                 self.check(step, op, |forest| forest.model.mkdir(now, uid, path, mode).map(|_| ()));
             }
             9 | 10 | 44 => {

@@ -1,0 +1,123 @@
+//! POSIX ACLs of inodes, with the rules of Linux (acl(5), R101).
+//!
+//! Both ACLs are extended attributes of the inode. The mode always agrees with the access ACL: its bits for the group are
+//! the mask.
+
+use bytes::Bytes;
+use pando_proto::acl::{ACCESS_XATTR, Acl, DEFAULT_XATTR, Entry, Tag, XATTRS, entries};
+use pando_proto::mds::Xattr;
+use pando_proto::{Errno, Error};
+
+use crate::inode::{Inode, S_ISGID, is_dir, is_symlink};
+use crate::interrupt::OpResult;
+use crate::permission::Credentials;
+
+/// The bits for reading, writing and executing.
+const PERMISSION_BITS: u32 = 0o777;
+
+pub(crate) fn is_acl(name: &[u8]) -> bool {
+    XATTRS.contains(&name)
+}
+
+/// Returns true if the inode has an ACL of either kind.
+pub(crate) fn has_acl(inode: &Inode) -> bool {
+    inode.xattrs.iter().any(|xattr| is_acl(&xattr.name))
+}
+
+fn value_of<'a>(inode: &'a Inode, name: &[u8]) -> Option<&'a Bytes> {
+    inode.xattrs.iter().find(|xattr| xattr.name == name).map(|xattr| &xattr.value)
+}
+
+/// Replaces an attribute, or removes it.
+fn store(inode: &mut Inode, name: &'static [u8], value: Option<Bytes>) {
+    inode.xattrs.retain(|xattr| xattr.name != name);
+    inode.xattrs.extend(value.map(|value| Xattr { name: Bytes::from_static(name), value }));
+}
+
+/// Returns the entries that decide about users other than the owner. Linux ignores an ACL whose mask is empty.
+fn in_force(inode: &Inode) -> Option<impl Iterator<Item = Entry> + Clone> {
+    value_of(inode, ACCESS_XATTR).filter(|_| inode.mode & 0o070 != 0).map(|value| entries(value))
+}
+
+/// Decides about a user who does not own the inode. Returns `None` if the mode decides.
+pub(crate) fn allows(inode: &Inode, who: &Credentials<'_>, wanted: u32) -> Option<bool> {
+    let entries = in_force(inode)?;
+    let grants = |entry: Entry| entry.permissions & (inode.mode >> 3) & wanted == wanted;
+    if let Some(entry) = entries.clone().find(|entry| entry.tag == Tag::User && entry.id == who.uid) {
+        return Some(grants(entry));
+    }
+    let is_member = |entry: &Entry| match entry.tag {
+        Tag::OwningGroup => who.in_group(inode.gid),
+        Tag::Group => who.in_group(entry.id),
+        _ => false,
+    };
+    // One group has to grant everything. A member of any group never counts among the others.
+    let mut groups = entries.filter(is_member).peekable();
+    Some(if groups.peek().is_some() { groups.any(grants) } else { inode.mode & wanted == wanted })
+}
+
+/// Returns a mode that allows nobody more than the ACL does, for clients that check only the mode.
+pub(crate) fn narrowed_mode(inode: &Inode) -> u32 {
+    let mask = inode.mode >> 3 & 7;
+    in_force(inode).into_iter().flatten().fold(inode.mode, |mode, entry| {
+        let denied = !(entry.permissions & mask) & 7;
+        // A named user may be in the owning group or not. A member of a named group has no less than that group gives.
+        mode & !match entry.tag {
+            Tag::User => denied << 3 | denied,
+            Tag::OwningGroup => denied << 3,
+            Tag::Group => denied,
+            Tag::Owner | Tag::Mask | Tag::Other => 0,
+        }
+    })
+}
+
+/// Lets the access ACL follow a new mode.
+pub(crate) fn follow_mode(inode: &mut Inode) {
+    let mode = inode.mode;
+    if let Some(xattr) = inode.xattrs.iter_mut().find(|xattr| xattr.name == ACCESS_XATTR) {
+        let mut acl = Acl(entries(&xattr.value).collect());
+        acl.set_mode(mode);
+        xattr.value = acl.encode();
+    }
+}
+
+/// Limits the mode of a new inode: by the default ACL of its directory, which the inode inherits, or else by the umask.
+pub(crate) fn inherit(inode: &mut Inode, dir: &Inode, umask: u32) {
+    let Some(value) = value_of(dir, DEFAULT_XATTR).filter(|_| !is_symlink(inode)) else {
+        inode.mode &= !(umask & PERMISSION_BITS);
+        return;
+    };
+    let mut acl = Acl(entries(value).collect());
+    inode.mode &= acl.mode() | !PERMISSION_BITS;
+    acl.set_mode(inode.mode);
+    store(inode, ACCESS_XATTR, acl.is_extended().then(|| acl.encode()));
+    store(inode, DEFAULT_XATTR, is_dir(inode).then(|| value.clone()));
+}
+
+/// Sets one of the two ACLs. An empty value removes it.
+pub(crate) fn set(inode: &mut Inode, who: Credentials<'_>, name: &[u8], value: &[u8]) -> OpResult<()> {
+    let malformed =
+        |rule| Error::explained(Errno::EINVAL, format!("this is no ACL: {rule}; `setfacl` writes valid ones"));
+    let acl = Acl::parse(value).map_err(malformed)?;
+    if is_symlink(inode) {
+        return Err(Errno::EOPNOTSUPP.into());
+    }
+    if name == DEFAULT_XATTR && !is_dir(inode) {
+        return if acl.0.is_empty() { Ok(()) } else { Err(Errno::EACCES.into()) };
+    }
+    if !who.owns(inode) {
+        return Err(Errno::EPERM.into());
+    }
+    if name == DEFAULT_XATTR {
+        store(inode, DEFAULT_XATTR, (!acl.0.is_empty()).then(|| acl.encode()));
+        return Ok(());
+    }
+    if !acl.0.is_empty() {
+        inode.mode = inode.mode & !PERMISSION_BITS | acl.mode();
+        if !who.is_root() && !who.in_group(inode.gid) {
+            inode.mode &= !S_ISGID;
+        }
+    }
+    store(inode, ACCESS_XATTR, acl.is_extended().then(|| acl.encode()));
+    Ok(())
+}
