@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 /// The messages of this file are also JSON, and so are some of other files.
 const ACTIVITY: &str = "pando/mon/v1/activity.proto";
-const OTHER_JSON_MESSAGES: [&str; 7] = [
+const OTHER_JSON_MESSAGES: [&str; 9] = [
+    ".pando.mds.v1.Usage",
+    ".pando.mds.v1.Quota",
     ".pando.mon.v1.Health",
     ".pando.mon.v1.PoolOutlook",
     ".pando.mds.v1.CachedRecords",

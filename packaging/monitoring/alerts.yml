@@ -59,6 +59,17 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "The pool {{ $labels.pool }} will be full within 4 hours." }
 
+      - alert: PandoQuotaNearlyReached
+        expr: max by (job, subtree) (pando_cluster_quota_bytes_ratio >= 0.9 or pando_cluster_quota_files_ratio >= 0.9)
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The quota of {{ $labels.subtree }} is used to 90 % or more: `pando quota ls` has its path." }
+
+      - alert: PandoTrashDropped
+        expr: max by (job) (pando_cluster_trash_dropped_timestamp_seconds) > time() - 3600
+        labels: { severity: warning }
+        annotations: { summary: "Space is low, so entries of the trash have ended before their time." }
+
       - alert: PandoSlowCommits
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(pando_osd_commit_duration_seconds_bucket[5m]))) > 1
         for: 10m

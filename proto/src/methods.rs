@@ -90,6 +90,8 @@ const RULES: &[Rule] = &[
         roles: &[Admin, Viewer],
         is_logged: false,
     },
+    // A viewer sees no names of directories within subtrees.
+    Rule { service: ADMIN, methods: &["ListUsage"], roles: &[Admin], is_logged: false },
     Rule { service: ADMIN, methods: &["MoveSubtree", "SetStores"], roles: &[Mds, Admin], is_logged: true },
     Rule {
         service: ADMIN,
@@ -162,10 +164,16 @@ const RULES: &[Rule] = &[
             "Statfs",
             "GetInlineLimit",
             "ReadTrash",
-            "GetUsage",
             "Batch",
         ],
         roles: USERS_OF_FILES,
+        is_logged: false,
+    },
+    // A mon asks on behalf of an administrator.
+    Rule {
+        service: "pando.mds.v1.NamespaceService",
+        methods: &["GetUsage"],
+        roles: &[Mon, Admin, Client],
         is_logged: false,
     },
     Rule {

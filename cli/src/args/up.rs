@@ -68,7 +68,7 @@ pub struct UpArgs {
     pub mon_port: u16,
     #[command(flatten)]
     pub http: HttpFlags,
-    /// Run some clients, and move their subtrees, to be watched in the console. All data are temporary.
+    /// Run some clients, whose subtrees the balancer moves, to be watched in the console. All data are temporary.
     #[arg(long, conflicts_with_all = ["data", "metadata_store", "data_store"])]
     pub demo: bool,
 }

@@ -1,8 +1,9 @@
 // The page Clients: who waits for whom, the load and the leases of each client, and the slowest requests.
 
 import { get } from "./api.js";
+import { ClientList } from "./client_list.js";
 import { element, render } from "./dom.js";
-import { byteRate, clock, count, latency, percent, plural } from "./format.js";
+import { clock, latency, percent } from "./format.js";
 import { badge, bar, card, empty, legend, sentence, table } from "./widgets.js";
 
 const CAUSES = { queue: "gold", fetch: "blue", recall: "red", commit: "green", move: "violet", other: "grey" };
@@ -36,60 +37,31 @@ const SLOW_COLUMNS = [
 ];
 
 export class ClientsPage {
-  selection = { clients: 100 };
-  root = element("div.stack");
+  selection = { clients: 1000 };
+  waits = element("div.stack");
+  list = new ClientList();
+  slow = element("div.stack");
+  root = element("div.stack", this.waits, this.list.root, this.slow);
 
   load() {
     return get("history", { max_age_millis: 300_000, slow_requests: 10 });
   }
 
   update({ activity }, { slow_requests }) {
-    const { clients, client_count, waits, traffic } = activity;
-    const others = client_count - clients.filter(({ id }) => id).length;
+    const { waits } = activity;
     render(
-      this.root,
+      this.waits,
       card("Who waits for whom", waits.length > 0 ? table(WAIT_COLUMNS, waits) : empty("No request waits for long.")),
-      card(
-        "Clients",
-        clients.length > 0 ? table(clientColumns(traffic), clients) : empty("No client is connected."),
-        others > 0 && empty(`And ${plural(others, "client")} with less load: \`pando session ls\` lists all.`),
-      ),
+    );
+    this.list.update(activity);
+    render(
+      this.slow,
       card(
         "Slowest requests of the last 5 minutes",
         slow_requests.length > 0 ? table(SLOW_COLUMNS, slow_requests) : empty("There were no requests."),
       ),
     );
   }
-}
-
-function clientColumns(all) {
-  const share = ({ traffic }) => traffic.requests_per_s / all?.requests_per_s || 0;
-  return [
-    ["Client", "wide", name],
-    ["Host", "", (client) => client.host || "–"],
-    ["Identity", "", (client) => client.identity || "–"],
-    ["Share", "", (client) => element("span.share", bar(["green", share(client)]), percent(share(client)))],
-    ["Requests/s", "number", (client) => count(client.traffic.requests_per_s)],
-    ["Read", "number", (client) => byteRate(client.traffic.read_bytes_per_s)],
-    ["Written", "number", (client) => byteRate(client.traffic.written_bytes_per_s)],
-    ["Leases", "number", leases],
-  ];
-}
-
-function leases({ shared_leases, exclusive_leases }) {
-  return [
-    count(shared_leases + exclusive_leases),
-    exclusive_leases > 0 && element("small", `${count(exclusive_leases)} exclusive`),
-  ];
-}
-
-function name({ id, description, blocks, waits_for }) {
-  return [
-    element("b", id ? `client.${id}` : "Ended clients"),
-    blocks.length > 0 && badge("bad", `blocks ${plural(blocks.length, "client")}`),
-    waits_for.map((holder) => badge("warning", `waits for client.${holder}`)),
-    element("small", description),
-  ];
 }
 
 function causes({ waits, total_micros, lease_holder }) {

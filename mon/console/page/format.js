@@ -44,3 +44,9 @@ export function clock(millis) {
 export function plural(number, noun) {
   return `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
 }
+
+/** Returns the time until a disk or pool is full. */
+export function timeUntilFull({ seconds_until_full }) {
+  if (seconds_until_full === null) return "not filling";
+  return seconds_until_full === 0 ? "full now" : roughTime(seconds_until_full);
+}

@@ -6,6 +6,7 @@ import { CallError, forgetTicket, get, takeTicket } from "./api.js";
 import { ClientsPage } from "./clients.js";
 import { element, render } from "./dom.js";
 import { clock } from "./format.js";
+import { MembersPage } from "./members.js";
 import { OverviewPage } from "./overview.js";
 import { StoragePage } from "./storage.js";
 import { SubtreesPage } from "./subtrees.js";
@@ -19,6 +20,7 @@ const PAGES = new Map([
   ["#subtrees", SubtreesPage],
   ["#storage", StoragePage],
   ["#clients", ClientsPage],
+  ["#members", MembersPage],
 ]);
 const FAILURES = { 0: "No connection", 401: "Not signed in", 403: "Not allowed", 503: "No quorum" };
 

@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { Chart } from "./chart.js";
 import { element, render } from "./dom.js";
-import { byteRate, bytes, clock, count, latency, roughTime } from "./format.js";
+import { byteRate, bytes, clock, count, latency, roughTime, timeUntilFull } from "./format.js";
 import { bar, card, empty, figure, sentence } from "./widgets.js";
 
 const HOUR_MILLIS = 3_600_000;
@@ -78,7 +78,8 @@ export class OverviewPage {
   }
 }
 
-function verdict({ health, ranks, osds, client_count, writable_bytes }) {
+function verdict({ health, ranks, osds, client_count, writable_bytes, pools }) {
+  const times = pools.map((pool) => pool.seconds_until_full).filter((seconds) => seconds !== null);
   const runningOsds = osds.filter((osd) => !["down", "hanging"].includes(osd.state));
   return element(
     `section.card.verdict.${health.is_healthy ? "good" : "bad"}`,
@@ -94,6 +95,7 @@ function verdict({ health, ranks, osds, client_count, writable_bytes }) {
       figure("OSDs up", `${runningOsds.length} of ${osds.length}`),
       figure("Clients", count(client_count)),
       figure("Room for files", bytes(writable_bytes)),
+      figure("Full in", timeUntilFull({ seconds_until_full: times.length > 0 ? Math.min(...times) : null })),
     ),
     !health.is_healthy && element("ul.problems", health.problems.map(problem)),
   );

@@ -1,7 +1,8 @@
-// The page Storage: pools, the disks of the OSDs, and the caches of the ranks.
+// The page Storage: pools, the usage of directories, the disks of the OSDs, and the caches of the ranks.
 
 import { element, render } from "./dom.js";
-import { byteRate, bytes, count, latency, percent, roughTime } from "./format.js";
+import { byteRate, bytes, count, latency, percent, roughTime, timeUntilFull } from "./format.js";
+import { quotasAndTrashes, UsageMap } from "./usage.js";
 import { badge, bar, card, empty, figure, legend, table } from "./widgets.js";
 
 const TONES = { up: "good", draining: "warning", full: "bad", hanging: "bad", down: "bad" };
@@ -26,18 +27,30 @@ const OSD_COLUMNS = [
 
 export class StoragePage {
   selection = {};
-  root = element("div.stack");
+  space = element("section.card.figures", { "aria-label": "Space" });
+  rest = element("div.stack");
 
-  update({ activity }) {
+  constructor(refresh) {
+    this.usage = new UsageMap(refresh);
+    this.root = element("div.stack", this.space, this.usage.root, this.rest);
+  }
+
+  load(activity) {
+    return this.usage.load(activity);
+  }
+
+  update({ activity }, listing) {
     const osds = activity.osds.toSorted((one, other) => (one.state === "up") - (other.state === "up"));
     const space = [
       figure("Stored", bytes(activity.used_bytes), "with all copies"),
       figure("Room for files", bytes(activity.writable_bytes), "until the first disk is full"),
       activity.pools.map((pool) => figure(`Pool ${pool.name}`, outlook(pool), "at the present rate")),
     ];
+    render(this.space, space);
+    this.usage.update(activity, listing);
     render(
-      this.root,
-      element("section.card.figures", { "aria-label": "Space" }, space),
+      this.rest,
+      quotasAndTrashes(activity.directories),
       card("OSDs", osds.length > 0 ? table(OSD_COLUMNS, osds) : empty("No OSD has registered: start a `pando-osd`.")),
       element(
         "div.columns",
@@ -45,11 +58,6 @@ export class StoragePage {
       ),
     );
   }
-}
-
-function timeUntilFull({ seconds_until_full }) {
-  if (seconds_until_full === null) return "not filling";
-  return seconds_until_full === 0 ? "full now" : roughTime(seconds_until_full);
 }
 
 function outlook(pool) {

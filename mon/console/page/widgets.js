@@ -42,19 +42,22 @@ export function figure(label, value, detail) {
   );
 }
 
-/** Returns a table. Each column is a heading, a class, and the function that makes a cell from a row. */
-export function table(columns, rows) {
+/**
+ * Returns a table. Each column is a heading, a class, and the function that makes a cell from a row. With an `order`,
+ * which names a heading and a direction, the headings are buttons.
+ */
+export function table(columns, rows, order) {
+  const head = ([heading, kind]) =>
+    element(
+      `th.${kind}`,
+      { "aria-sort": order?.heading === heading && order.direction },
+      order ? element("button", { "data-sort": heading }, heading) : heading,
+    );
   const cells = (row) =>
     columns.map(([heading, kind, cell]) => element(`td.${kind}`, { "data-heading": heading }, cell(row)));
   return element(
     "table",
-    element(
-      "thead",
-      element(
-        "tr",
-        columns.map(([heading, kind]) => element(`th.${kind}`, heading)),
-      ),
-    ),
+    element("thead", element("tr", columns.map(head))),
     element(
       "tbody",
       rows.map((row) => element("tr", cells(row))),

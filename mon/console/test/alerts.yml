@@ -23,6 +23,11 @@ tests:
       - { series: 'pando_cluster_credential_due_timestamp_seconds{job="bad"}', values: "60x30" }
       - { series: 'pando_mount_errors_total{job="good", errno="EIO"}', values: "5x30" }
       - { series: 'pando_mount_errors_total{job="bad", errno="EIO"}', values: "0x25 1x5" }
+      - { series: 'pando_cluster_quota_bytes_ratio{job="good"}', values: "0.89x30" }
+      - { series: 'pando_cluster_quota_bytes_ratio{job="bad"}', values: "0.1x30" }
+      - { series: 'pando_cluster_quota_files_ratio{job="bad"}', values: "0.9x30" }
+      - { series: 'pando_cluster_trash_dropped_timestamp_seconds{job="good"}', values: "-9000x30" }
+      - { series: 'pando_cluster_trash_dropped_timestamp_seconds{job="bad"}', values: "60x30" }
     promql_expr_test:
       - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
         eval_time: 30m
@@ -35,3 +40,5 @@ tests:
           - { labels: '{job="bad", alertname="PandoLeaderChanges"}', value: 1 }
           - { labels: '{job="bad", alertname="PandoCredentialEnds"}', value: 1 }
           - { labels: '{job="bad", alertname="PandoMountErrors"}', value: 1 }
+          - { labels: '{job="bad", alertname="PandoQuotaNearlyReached"}', value: 1 }
+          - { labels: '{job="bad", alertname="PandoTrashDropped"}', value: 1 }

@@ -41,7 +41,7 @@ test("the console takes a free port if the usual one is in use, unless that was 
 });
 
 test("each page shows the load", async () => {
-  await tab.shows("Verdict", /^Healthy .* Ranks up 3 of 3 OSDs up 3 of 3 Clients 15/);
+  await tab.shows("Verdict", /^Healthy .* Ranks up 3 of 3 OSDs up 3 of 3 Clients 15 .* Full in /);
   await tab.shows("Requests per second", /second [1-9][\d,]{2}/);
   await tab.shows("Latency", /ms ?p99 .* ms ?median/);
   await tab.shows("Throughput", /iB\/s ?read .*iB\/s ?written/);
@@ -57,6 +57,45 @@ test("each page shows the load", async () => {
   await tab.shows("Cache of mds.1", /inodes [\d.]+ KiB .* bodies [\d.]+ [KM]iB .* more memory would bring nothing/);
   await tab.go("Clients");
   await tab.shows("Clients", /demo client in \/builds\/linux 127.0.0.1 – [1-9]\d* % [1-9]/);
+});
+
+test("the balancer has decided the moves", async () => {
+  await eventually(async () => {
+    const decisions = await (await fetch(`${url}api/decisions`)).json();
+    assert.ok(decisions.some(({ moves }) => moves.length > 0));
+  });
+});
+
+test("the map of the usage leads to the largest directory, and back", async () => {
+  await tab.go("Storage");
+  await tab.shows(
+    "Quotas and trashes",
+    /\/datasets\/speech 1\d.\d MiB of 16.0 MiB, [78]\d %.*\/home .* 1 name, kept for 60 min/,
+  );
+  await tab.shows("Usage", /MiB [\d,]+ files in 20 directories datasets 1\d.\d MiB/);
+  await tab.page.locator(".area", { hasText: "datasets" }).click();
+  await tab.shows("Usage", /\/ ?datasets .* speech ?quota [78]\d % 1\d.\d MiB images/);
+  await tab.screenshot("Storage-descended");
+  await tab.page.locator("button.entry", { hasText: "speech" }).click();
+  await tab.page.getByRole("button", { name: "Files", exact: true }).click();
+  await tab.shows("Usage", /datasets ?speech .* Files \d+ files$/);
+  await tab.page.locator(".crumbs button").first().click();
+  await tab.shows("Usage", /in 20 directories/);
+});
+
+test("the clients can be sorted, filtered and grouped", async () => {
+  await tab.go("Clients");
+  await tab.page.getByLabel("Filter").fill("demo /CI/");
+  await tab.page.getByRole("button", { name: "Client", exact: true }).click();
+  await tab.shows("Clients", /Leases client.\d+ demo client in \/ci\/cache .*runner-2 .*runner-1 (?!.*client)/);
+  await tab.page.getByRole("button", { name: /^Client/ }).click();
+  await tab.shows("Clients", /runner-1 .*runner-2 .*cache/);
+  await tab.page.getByLabel("Groups").selectOption("host");
+  await tab.shows("Clients", /Leases 3 clients 127.0.0.1 – \d+ %/);
+  await tab.screenshot("Clients-grouped");
+  await tab.go("Members");
+  await tab.shows("Mons", /mon.1 ?leader 127.0.0.1:\d+ \d/);
+  await tab.shows("Hosts", /127.0.0.1 mon.1 mds.0 mds.1 mds.2 .* host-2 osd.3/);
 });
 
 test("the page shows the slowest request of `pando slow`, with its longest wait", async () => {
@@ -94,7 +133,8 @@ test("hostile names stay text, and each page fits a phone", async () => {
   for (const name of PAGES) {
     await tab.go(name);
     // The description of a mount loses its control characters.
-    const expected = { Storage: "osd.1", Clients: HOSTILE_AS_TEXT.split("\\")[0] }[name] ?? HOSTILE_AS_TEXT;
+    const expected =
+      { Storage: "osd.1", Members: "mon.1", Clients: HOSTILE_AS_TEXT.split("\\")[0] }[name] ?? HOSTILE_AS_TEXT;
     await eventually(async () => assert.ok((await tab.text()).includes(expected), await tab.text()));
     await tab.screenshot(`${name}-phone`);
     assert.equal(await tab.page.locator("main img").count(), 0);

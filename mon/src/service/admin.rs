@@ -3,6 +3,7 @@
 mod access;
 mod activity;
 mod clients;
+mod directories;
 mod explain;
 mod health;
 mod osd_warnings;
@@ -250,6 +251,11 @@ impl AdminService for Admin {
     async fn set_trash(&self, request: Request<mon::SetTrashRequest>) -> Answer<mon::SetTrashResponse> {
         let result = self.propose(Command::SetTrash(request.into_inner())).await?;
         Ok(Response::new(mon::SetTrashResponse { map_epoch: result.epoch.0 }))
+    }
+
+    async fn list_usage(&self, request: Request<mon::ListUsageRequest>) -> Answer<mon::ListUsageResponse> {
+        let map = self.read().await?;
+        Ok(Response::new(directories::list_children(&self.0, &map, request.into_inner()).await?))
     }
 
     async fn drain_rank(&self, request: Request<mon::DrainRankRequest>) -> Answer<mon::DrainRankResponse> {

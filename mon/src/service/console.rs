@@ -1,5 +1,7 @@
 //! The console: its files, and its calls. Each call is a method of `AdminService`, with the same roles (R77).
 
+mod members;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,14 +45,17 @@ pub(super) fn routes() -> Router<Arc<Mon>> {
         .route("/api/activity", get(get_activity))
         .route("/api/history", get(get_history))
         .route("/api/decisions", get(list_decisions))
+        .route("/api/usage", get(list_usage))
+        .route("/api/members", get(list_members))
         .route("/api/subtrees/{id}", get(explain_subtree))
         .route("/api/subtrees/{id}/move", post(move_subtree))
         .route("/api/subtrees/{id}/pin", post(pin_subtree));
     add_files!(router, "text/html; charset=utf-8", ["index.html"]);
-    add_files!(router, "text/css; charset=utf-8", ["style.css", "subtrees.css"]);
+    add_files!(router, "text/css; charset=utf-8", ["style.css", "subtrees.css", "usage.css"]);
     add_files!(router, "image/svg+xml", ["icon.svg"]);
     add_files!(router, "text/javascript", ["main.js", "api.js", "dom.js", "format.js", "widgets.js", "chart.js"]);
-    add_files!(router, "text/javascript", ["overview.js", "storage.js", "clients.js"]);
+    add_files!(router, "text/javascript", ["overview.js", "storage.js", "clients.js", "members.js"]);
+    add_files!(router, "text/javascript", ["usage.js", "treemap.js", "client_list.js"]);
     add_files!(router, "text/javascript", ["subtrees.js", "lanes.js", "details.js"]);
     router
 }
@@ -179,6 +184,33 @@ async fn list_decisions(visitor: Visitor) -> Answer<Vec<mon::Decision>> {
     let latest = decisions.next();
     let earlier = decisions.filter(|it| !(it.moves.is_empty() && it.splits.is_empty() && it.merges.is_empty()));
     Ok(Json(latest.into_iter().chain(earlier).take(MAX_DECISIONS).collect()))
+}
+
+/// A directory in the URL of a call.
+#[derive(Deserialize)]
+struct Directory {
+    subtree: u64,
+    /// The bytes of the path from the root of the subtree, in hexadecimal digits.
+    path: String,
+}
+
+async fn list_usage(
+    visitor: Visitor,
+    Query(Directory { subtree, path }): Query<Directory>,
+) -> Answer<mon::ListUsageResponse> {
+    let byte = |at: usize| u8::from_str_radix(path.get(at..at + 2)?, 16).ok();
+    let path: Option<Vec<u8>> = (0..path.len()).step_by(2).map(byte).collect();
+    let path =
+        path.ok_or_else(|| HttpRefusal(StatusCode::BAD_REQUEST, "write the path in hexadecimal digits".to_owned()))?;
+    let request = visitor.request("ListUsage", mon::ListUsageRequest { subtree, path: path.into() })?;
+    Ok(Json(visitor.admin.list_usage(request).await?.into_inner()))
+}
+
+async fn list_members(visitor: Visitor) -> Answer<members::Members> {
+    visitor.request("GetAccessList", ())?;
+    let status = visitor.admin.get_status(visitor.request("GetStatus", mon::GetStatusRequest {})?).await?.into_inner();
+    let map = Arc::clone(&visitor.admin.0.map.borrow());
+    Ok(Json(members::list(&map, &status)))
 }
 
 async fn explain_subtree(visitor: Visitor, Path(subtree): Path<u64>) -> Answer<Value> {

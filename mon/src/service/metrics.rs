@@ -7,9 +7,9 @@ use axum::routing::get;
 use axum::{Extension, Json, Router};
 use pando_metrics::{Scrape, check_viewer};
 use pando_mon_client::Awaited;
-use pando_proto::mon::GetActivityRequest;
 use pando_proto::mon::admin_service_server::AdminService as _;
-use pando_proto::{OsdId, Rank};
+use pando_proto::mon::{DirectoryUsage, GetActivityRequest};
+use pando_proto::{OsdId, Rank, SubtreeId};
 use pando_rpc::{HttpCaller, HttpRefusal};
 use serde_json::{Value, json};
 
@@ -49,11 +49,12 @@ async fn scrape(State(mon): State<Arc<Mon>>, Extension(caller): Extension<HttpCa
         scrape.part = "cluster";
         add_health(&mut scrape, &state);
         add_storage(&mut scrape, &state);
+        add_directories(&mut scrape, &state);
     }
     Ok(scrape)
 }
 
-fn add_health(scrape: &mut Scrape, ClusterState { map, known, status }: &ClusterState) {
+fn add_health(scrape: &mut Scrape, ClusterState { map, known, status, .. }: &ClusterState) {
     let is_healthy = status.health.as_ref().is_some_and(|health| health.is_healthy);
     scrape.value("healthy", "1 if `pando health` finds no problem.", is_healthy.into());
     scrape.value("sessions", "Sessions of clients and ranks.", status.sessions.into());
@@ -111,5 +112,29 @@ fn add_storage(scrape: &mut Scrape, ClusterState { known, status, .. }: &Cluster
     if scrub.oldest_finished_at != 0 {
         let help = "End of the oldest last scrub of a placement group.";
         scrape.value("scrub_oldest_timestamp_seconds", help, scrub.oldest_finished_at as f64 / 1e9);
+    }
+}
+
+/// Adds the figures of quotas and trashes. Metrics contain no names of directories.
+fn add_directories(scrape: &mut Scrape, ClusterState { map, directories, .. }: &ClusterState) {
+    let mut add = |name: &str, help: &str, figure: fn(&DirectoryUsage) -> Option<f64>| {
+        scrape.values(
+            name,
+            help,
+            "subtree",
+            directories.iter().filter_map(|it| Some((SubtreeId(it.subtree), figure(it)?))),
+        );
+    };
+    add("directory_bytes", "Sum of the sizes of the files below a counted directory.", |it| {
+        Some(it.usage?.bytes as f64)
+    });
+    add("directory_files", "Files and directories below a counted directory.", |it| Some(it.usage?.inodes() as f64));
+    add("quota_bytes_ratio", "Used part of the quota for bytes.", |it| it.quota?.shares(&it.usage?)[0]);
+    add("quota_files_ratio", "Used part of the quota for files.", |it| it.quota?.shares(&it.usage?)[1]);
+    add("trash_bytes", "Bytes of the files in a trash.", |it| (it.trash_seconds > 0).then_some(it.trash_bytes as f64));
+    add("trash_entries", "Removed names in a trash.", |it| (it.trash_seconds > 0).then_some(it.trash_entries as f64));
+    if let Some(trash) = map.trash.filter(|trash| trash.dropped_at != 0) {
+        let help = "Last time at which entries of the trash ended early, because space was low.";
+        scrape.value("trash_dropped_timestamp_seconds", help, trash.dropped_at as f64 / 1e9);
     }
 }

@@ -74,7 +74,7 @@ impl Recorder {
 
     async fn record(&mut self, is_sample_due: bool, is_starting: bool) {
         let map = Arc::clone(&self.mon.map.borrow());
-        let Ok(ClusterState { map, known, status }) = ClusterState::of(&self.mon, map).await else { return };
+        let Ok(ClusterState { map, known, status, .. }) = ClusterState::of(&self.mon, map).await else { return };
         let now = self.mon.clock.boottime();
         let at_millis = self.mon.wall_millis();
         let mut observer = self.mon.observer.lock();

@@ -1,16 +1,15 @@
-//! The work of `pando up --demo`: clients whose load rises and falls, and moves of their subtrees.
+//! The work of `pando up --demo`: clients whose load rises and falls, a large file, quotas and a trash.
 //!
-//! The load is light, and the balancer acts only near saturation. So the demo requests the moves, as an administrator would.
+//! The load is light, and the balancer acts only near saturation. So the demo lets every rank count as saturated.
 
 use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pando_client::Client;
+use pando_client::{Client, QuotaChange};
+use pando_cluster_map::settings::BALANCER_SATURATION_PERMILLE;
 use pando_local_cluster::LocalCluster;
-use pando_mon_client::AdminClient;
-use pando_proto::mon::GetActivityRequest;
-use pando_proto::{Error, Rank, SubtreeId};
+use pando_proto::Rank;
 use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
@@ -37,7 +36,14 @@ const DIRECTORIES: [(&str, f64); 15] = [
 ];
 const FILES_PER_DIRECTORY: usize = 200;
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
-const MOVE_INTERVAL: Duration = Duration::from_secs(4);
+/// A file in objects, which one client reads again and again.
+const LARGE_FILE: &str = "/datasets/speech/recordings.tar";
+const LARGE_FILE_BYTES: usize = 12 << 20;
+const LARGE_FILE_PAUSE: Duration = Duration::from_secs(2);
+/// The directories with a quota, each with its limits for bytes and for files.
+const QUOTAS: [(&str, u64, u64); 2] = [("/datasets/speech", 16 << 20, 0), ("/ci/cache", 1 << 20, 1000)];
+const TRASH_DIRECTORY: &str = "/home";
+const TRASH_TIME: Duration = Duration::from_secs(3600);
 /// The load of a client rises and falls once in this time.
 const WAVE_TIME: Duration = Duration::from_secs(90);
 
@@ -55,39 +61,36 @@ pub async fn run(cluster: &LocalCluster) -> Result<(), Failure> {
         admin.move_subtree(subtree, Rank((number % ranks) as u32), true).await?;
         clients.push(use_files(client, dir, reads, number as f64));
     }
-    let moving = async {
-        for round in 0.. {
-            sleep(MOVE_INTERVAL).await;
-            // The user may move, pin and drain meanwhile.
-            let _ = move_one(&admin, round).await;
-        }
-    };
-    tokio::join!(join_all(clients), moving);
+    let client = session.client().await?;
+    client.track_usage("/", true).await?;
+    for (dir, bytes, files) in QUOTAS {
+        client.set_quota(dir, QuotaChange::default().bytes(bytes).files(files)).await?;
+    }
+    client.set_trash(TRASH_DIRECTORY, Some(TRASH_TIME)).await?;
+    let deleted = format!("{TRASH_DIRECTORY}/notes.txt");
+    client.write(&deleted, "`pando trash restore` has brought this file back.\n").await?;
+    client.remove_file(&deleted).await?;
+    client.write(LARGE_FILE, vec![b'x'; LARGE_FILE_BYTES]).await?;
+    client.close().await?;
+    admin.set_setting(BALANCER_SATURATION_PERMILLE, "1").await?;
+    join_all(clients).await;
     Ok(())
 }
 
 /// Writes one file in each round, and reads some. Errors are ignored, because the user may delete the files.
 async fn use_files(client: Client, dir: &str, reads: f64, phase: f64) {
     let began = Instant::now();
+    let mut next_large_read = Path::new(LARGE_FILE).starts_with(dir).then_some(began);
     let path = |file: usize| format!("{dir}/file-{}", file % FILES_PER_DIRECTORY);
     for round in 0.. {
         let _ = client.write(path(round), vec![b'x'; 500 << (round % 5)]).await;
         let angle = began.elapsed().div_duration_f64(WAVE_TIME) * std::f64::consts::TAU + 2.0 * phase;
         let count = (reads * (1.0 + 0.7 * angle.sin())) as usize;
         join_all((0..count).map(|file| client.read(path(round.saturating_sub(file))))).await;
+        if let Some(due) = next_large_read.as_mut().filter(|due| **due <= Instant::now()) {
+            *due = Instant::now() + LARGE_FILE_PAUSE;
+            let _ = client.read(LARGE_FILE).await;
+        }
         sleep(ROUND_PAUSE).await;
     }
-}
-
-/// Moves a subtree from the rank with the most requests to that with the fewest.
-async fn move_one(admin: &AdminClient, round: usize) -> Result<(), Error> {
-    let mut activity = admin.activity(GetActivityRequest { subtrees: DIRECTORIES.len() as u32, clients: 0 }).await?;
-    activity.ranks.retain(|rank| rank.is_up && !rank.is_draining);
-    activity.ranks.sort_by_key(|rank| rank.traffic.unwrap_or_default().requests_per_s as u64);
-    let [to, .., from] = &activity.ranks[..] else { return Ok(()) };
-    let movable = activity.subtrees.iter().filter(|subtree| subtree.rank == from.rank && subtree.pin.is_none());
-    if let Some(subtree) = movable.cycle().nth(round % DIRECTORIES.len()) {
-        admin.move_subtree(SubtreeId(subtree.id), Rank(to.rank), true).await?;
-    }
-    Ok(())
 }

@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { chromium } from "playwright-core";
 import { eventually, LIMIT_MILLIS, OUTPUT } from "./processes.js";
 
-export const PAGES = ["Overview", "Subtrees", "Storage", "Clients"];
+export const PAGES = ["Overview", "Subtrees", "Storage", "Clients", "Members"];
 export const DESKTOP = { width: 1360, height: 860 };
 
 export function launch() {

@@ -16,11 +16,11 @@ use crate::mon::Mon;
 use crate::observer::{Observer, short_text, subtree_text};
 use crate::progress::SLOW_DISK_WAIT;
 
-type RankLoads = BTreeMap<Rank, mon::RankLoad>;
+pub(super) type RankLoads = BTreeMap<Rank, mon::RankLoad>;
 
 pub(super) fn summarize(
     leader: &Mon,
-    ClusterState { map, known, status }: ClusterState,
+    ClusterState { map, known, status, directories }: ClusterState,
     loads: Vec<mon::RankLoadOf>,
     request: mon::GetActivityRequest,
 ) -> mon::GetActivityResponse {
@@ -52,6 +52,7 @@ pub(super) fn summarize(
         pools: status.pools,
         used_bytes: status.used_bytes,
         writable_bytes: status.writable_bytes,
+        directories: super::directories::largest(directories),
     }
 }
 
@@ -63,7 +64,7 @@ fn describe_older_ranks(ranks: &[mon::RankActivity]) -> Option<String> {
 }
 
 /// Leaves out the last reports of ranks that are down or silent.
-fn current_loads(map: &ClusterMap, loads: Vec<mon::RankLoadOf>) -> RankLoads {
+pub(super) fn current_loads(map: &ClusterMap, loads: Vec<mon::RankLoadOf>) -> RankLoads {
     let lease_millis = map.setting_u64(settings::LEASE_MILLIS);
     let is_up = |rank| map.ranks.get(&Rank(rank)).is_some_and(|rank| rank.up);
     let current = loads.into_iter().filter(|report| report.age_millis < lease_millis && is_up(report.rank));

@@ -10,7 +10,7 @@ use pando_mon_client::Daemon;
 use pando_proto::{Error, OsdId, PgId, mon};
 
 use super::space::Space;
-use super::{access, health, osd_warnings};
+use super::{access, activity, directories, health, osd_warnings};
 use crate::input::{Input, MonStates, Status};
 use crate::node::Leadership;
 
@@ -19,14 +19,22 @@ pub(crate) struct ClusterState {
     pub map: Arc<ClusterMap>,
     pub known: Status,
     pub status: mon::GetStatusResponse,
+    /// The directories that have a quota or a trash, or are tracked.
+    pub directories: Vec<mon::DirectoryUsage>,
 }
 
 impl ClusterState {
     /// Adds the knowledge of the leader to a map.
     pub async fn of(leader: &crate::mon::Mon, map: Arc<ClusterMap>) -> Result<Self, Error> {
         let known = leader.ask_node(|reply| Input::Status { reply }).await?;
-        let status = status(&map, &known, *leader.leadership.borrow());
-        Ok(Self { map, known, status })
+        let mut directories = Vec::new();
+        if directories::exist(&map) {
+            let loads = leader.ask_node(|reply| Input::Loads { reply }).await?;
+            directories = directories::list(&map, &activity::current_loads(&map, loads));
+        }
+        let mut status = status(&map, &known, *leader.leadership.borrow());
+        status.warnings.extend(directories::advice(&map, &directories, leader.clock.wall_nanos()));
+        Ok(Self { map, known, status, directories })
     }
 }
 

@@ -1,0 +1,142 @@
+//! The directories that have a quota or a trash, or are tracked: their figures, and the warnings about them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use pando_cluster_map::{ClusterMap, Subtree};
+use pando_proto::mds::namespace_service_client::NamespaceServiceClient;
+use pando_proto::mds::{ChildUsage, GetUsageRequest, Target};
+use pando_proto::mon::{self, DirectoryUsage};
+use pando_proto::{Epoch, Error, Ino, Reason, SubtreeId};
+use pando_rpc::rough_duration;
+
+use super::activity::RankLoads;
+use super::health::names;
+use crate::mon::Mon;
+use crate::observer::{short_text, subtree_text};
+
+/// A quota causes a warning from this share on.
+const NEARLY_REACHED: f64 = 0.9;
+/// Time for which the status says that entries of the trash were dropped.
+const DROP_NOTICE_TIME: Duration = Duration::from_secs(86_400);
+/// Directories in a summary of the activity, and children in a listing.
+const MAX_DIRECTORIES: usize = 256;
+const MAX_CHILDREN: usize = 100;
+/// The longest time for a listing.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(3);
+
+fn is_listed(subtree: &Subtree) -> bool {
+    subtree.needs_counting() || subtree.trash_seconds > 0
+}
+
+/// Returns true if the figures of the ranks are needed.
+pub(super) fn exist(map: &ClusterMap) -> bool {
+    map.subtrees.values().any(is_listed)
+}
+
+/// Returns the part of the figures that the map has.
+fn describe(map: &ClusterMap, id: SubtreeId, subtree: &Subtree) -> DirectoryUsage {
+    let is_counted = |subtree: &Subtree| subtree.counted_since != Epoch(0);
+    DirectoryUsage {
+        name: subtree_text(map, id),
+        subtree: id.0,
+        quota: subtree.quota.is_set().then_some(subtree.quota),
+        trash_seconds: subtree.trash_seconds,
+        is_top: is_counted(subtree)
+            && !subtree.parent.and_then(|parent| map.subtrees.get(&parent)).is_some_and(is_counted),
+        ..DirectoryUsage::default()
+    }
+}
+
+/// Lists all such directories.
+pub(super) fn list(map: &ClusterMap, loads: &RankLoads) -> Vec<DirectoryUsage> {
+    let reported = loads.iter().flat_map(|(rank, load)| load.subtrees.iter().map(|it| ((*rank, it.subtree), it.usage)));
+    let usages: BTreeMap<_, _> = reported.collect();
+    let trashes: BTreeMap<_, _> = loads.values().flat_map(|load| &load.trashes).map(|it| (it.subtree, *it)).collect();
+    let with_figures = |(id, subtree): (&SubtreeId, &Subtree)| {
+        let trash = trashes.get(&id.0).copied().unwrap_or_default();
+        let usage = usages.get(&(subtree.owner, id.0)).copied().flatten();
+        DirectoryUsage { usage, trash_bytes: trash.bytes, trash_entries: trash.entries, ..describe(map, *id, subtree) }
+    };
+    map.subtrees.iter().filter(|(_, subtree)| is_listed(subtree)).map(with_figures).collect()
+}
+
+/// Returns the largest directories, sorted by path.
+pub(super) fn largest(mut directories: Vec<DirectoryUsage>) -> Vec<DirectoryUsage> {
+    directories.sort_by_key(|it| Reverse(it.usage.unwrap_or_default().bytes.max(it.trash_bytes)));
+    directories.truncate(MAX_DIRECTORIES);
+    directories.sort_by(|one, other| one.name.cmp(&other.name));
+    directories
+}
+
+/// Returns the warnings about quotas and trashes. The cluster counts as healthy all the same.
+pub(super) fn advice(map: &ClusterMap, directories: &[DirectoryUsage], now: i64) -> Vec<String> {
+    let share = |it: &DirectoryUsage| it.quota?.shares(&it.usage?).into_iter().flatten().reduce(f64::max);
+    let named = |shares: std::ops::Range<f64>| {
+        names(
+            directories
+                .iter()
+                .filter(|it| share(it).is_some_and(|share| shares.contains(&share)))
+                .map(|it| it.name.clone()),
+        )
+    };
+    let cure = "see `pando quota ls`, and delete something or raise it";
+    let mut advice = Vec::new();
+    for (paths, state) in [
+        (named(1.0..f64::INFINITY), "is reached, so writers get EDQUOT"),
+        (named(NEARLY_REACHED..1.0), "is nearly reached"),
+    ] {
+        advice.extend((!paths.is_empty()).then(|| format!("the quota of {paths} {state}: {cure}")));
+    }
+    let between = |from: i64, to: i64| Duration::from_nanos(to.saturating_sub(from).max(0).cast_unsigned());
+    if let Some(trash) = map.trash.filter(|it| it.dropped_at != 0 && between(it.dropped_at, now) < DROP_NOTICE_TIME) {
+        advice.push(format!(
+            "space was low {} ago, so the trash has dropped all that was then older than {}: add OSDs, or delete something",
+            rough_duration(between(trash.dropped_at, now)),
+            rough_duration(between(trash.dropped_until, trash.dropped_at)),
+        ));
+    }
+    advice
+}
+
+/// Asks the owner of a directory for the largest directories in it.
+pub(super) async fn list_children(
+    own: &Mon,
+    map: &ClusterMap,
+    request: mon::ListUsageRequest,
+) -> Result<mon::ListUsageResponse, Error> {
+    let id = SubtreeId(request.subtree);
+    let subtree = map.subtrees.get(&id).ok_or_else(|| Error::new(Reason::UnknownId, format!("there is no {id}")))?;
+    let silent = || Error::new(Reason::Unavailable, format!("the owner of {id} does not answer: see `pando status`"));
+    let mut rank = NamespaceServiceClient::new(pando_rpc::channel(&own.net, map.owner(id).ok_or_else(silent)?.1)?);
+    let target = Some(Target { base: subtree.root.0, path: request.path });
+    let listing = async {
+        let mut largest: Vec<ChildUsage> = Vec::new();
+        let mut after = Bytes::new();
+        loop {
+            let request = GetUsageRequest { target: target.clone(), want_children: true, after, ..Default::default() };
+            let page = rank.get_usage(request).await?.into_inner();
+            largest.extend(page.children);
+            largest.sort_by_key(|child| Reverse(child.usage.map(|usage| (usage.bytes, usage.files))));
+            largest.truncate(MAX_CHILDREN);
+            if page.next_after.is_empty() {
+                let children = largest.into_iter().map(|child| describe_child(map, id, Ino(page.ino), child)).collect();
+                return Ok(mon::ListUsageResponse { usage: page.usage, children });
+            }
+            after = page.next_after;
+        }
+    };
+    tokio::time::timeout(LISTING_TIMEOUT, listing).await.unwrap_or_else(|_| Err(silent()))
+}
+
+fn describe_child(map: &ClusterMap, parent: SubtreeId, dir: Ino, child: ChildUsage) -> DirectoryUsage {
+    let root = map.children(parent).find(|(_, subtree)| subtree.parent_dir == Some(dir) && subtree.name == child.name);
+    DirectoryUsage {
+        name: short_text(&child.name),
+        name_hex: child.name.iter().map(|byte| format!("{byte:02x}")).collect(),
+        usage: child.usage,
+        ..root.map(|(id, subtree)| describe(map, id, subtree)).unwrap_or_default()
+    }
+}
