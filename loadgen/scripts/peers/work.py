@@ -40,6 +40,15 @@ def run(*command: str | Path) -> bytes:
     return subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout
 
 
+def read_tree(parent: Path) -> bytes:
+    """Returns an archive of the directory `tree`."""
+    result = subprocess.run(("tar", "cf", "-", "-C", parent, "tree"), check=False, stdout=subprocess.PIPE)
+    # On CephFS, tar may find that a directory has changed, and end with 1. The caller compares the contents.
+    if result.returncode != 1:
+        result.check_returncode()
+    return result.stdout
+
+
 def check(is_right: bool, subject: object) -> None:
     if not is_right:
         sys.exit(f"{subject}: what was read differs from what was written")
@@ -135,7 +144,7 @@ class Work:
         check(listing.count(b".h\n") == len(tree), "the list of the tree")
         for turn in ("first", "second"):
             with self.timed(f"other mount: {turn} read of the tree"):
-                data = run("tar", "cf", "-", "-C", self.b, "tree")
+                data = read_tree(self.b)
             check(unpack(data) == tree, "the tree")
         with self.timed("cp -a"):
             run("cp", "-a", self.a / "tree", self.a / "copy")
@@ -155,7 +164,7 @@ class Work:
         sync_directory(self.a)
         time.sleep(COLD_SECONDS)
         with self.timed(f"other mount, cold: read {len(tree):,} files"):
-            data = run("tar", "cf", "-", "-C", self.b / "read", "tree")
+            data = read_tree(self.b / "read")
         check(unpack(data) == tree, "the cold tree")
         with self.timed("other mount, cold: rm -rf of such a tree"):
             run("rm", "-rf", self.b / "removed")
