@@ -24,5 +24,5 @@ pub mod state;
 pub mod trace;
 pub mod two_mounts;
 
-use loadgen_harness::{clients, network, output, random};
-pub use loadgen_harness::{content, leftovers, measure, report, target};
+use loadgen_harness::{clients, network, output};
+pub use loadgen_harness::{content, leftovers, measure, random, report, target};

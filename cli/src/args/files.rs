@@ -33,7 +33,7 @@ pub struct PutArgs {
     /// With `-r`: continue after an error at one file. Otherwise the first error stops the copy.
     #[arg(short, long, requires = "recursive")]
     pub keep_going: bool,
-    /// Keep permission bits, times of access and modification, owner and group. Owner and group are kept only if the
+    /// Keep permission bits, ACLs, times of access and modification, owner and group. Owner and group are kept only if the
     /// user may set them. Extended attributes and hard links are not kept.
     #[arg(short, long)]
     pub preserve: bool,
@@ -51,7 +51,7 @@ pub struct GetArgs {
     /// With `-r`: continue after an error at one file. Otherwise the first error stops the copy.
     #[arg(short, long, requires = "recursive")]
     pub keep_going: bool,
-    /// Keep permission bits, times of access and modification, owner and group. Owner and group are kept only if the
+    /// Keep permission bits, ACLs, times of access and modification, owner and group. Owner and group are kept only if the
     /// user may set them. Extended attributes and hard links are not kept.
     #[arg(short, long)]
     pub preserve: bool,

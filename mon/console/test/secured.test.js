@@ -37,6 +37,7 @@ before(async () => {
   for (const user of ["ci", "screen --viewer", "prometheus --viewer"])
     await box.run(`pando user add ${user} --dir data/credentials`);
   await box.run("mkdir mount; echo x | pando put - /private-name");
+  await box.run("pando mkdir /private-dir; pando quota set / --bytes 1G --files 1M; pando trash on /");
   box.start("secured-mount", `pando mount -o credential=${credential("ci")},http=${MOUNT},http_cert=web.pem / mount`);
   await eventually(() => box.run("mountpoint mount"));
   await box.run("head -c 1M /dev/zero >mount/large; sync mount/large; pando cat /large >/dev/null; pando scrub start");
@@ -157,6 +158,19 @@ test("each query of the dashboard has a result, and each rule names existing met
   for (const expression of expressions)
     await finds(expression.replaceAll("$job", "pando").replaceAll("$__rate_interval", "1m"));
   for (const [name] of (shipped("alerts.yml") + shipped("grafana.json")).matchAll(/pando_\w+/g)) await finds(name);
+});
+
+test("only an administrator descends into the usage, and each visitor sees the users", async () => {
+  const usage = `'${URL}api/usage?subtree=1&path='`;
+  assert.equal(await status(`${bearer(await consoleOf("screen"))} ${usage}`), 403);
+  assert.match(await curl(`${bearer(await consoleOf("admin.root"))} ${usage}`), /private-dir/);
+  const tab = await Tab.open(browser, await consoleOf("screen"));
+  await tab.go("Storage");
+  await tab.shows("Usage", /Only an administrator/);
+  await tab.go("Members");
+  await tab.shows("Users", /ci ?client \/ ?read and write 1 \d+ \w+ 20\d\d in \d+ days .*screen ?viewer no files 0/);
+  await tab.screenshot("Members-secured");
+  await tab.close();
 });
 
 test("the metrics, the commands and the console agree", async () => {

@@ -133,8 +133,8 @@ fn add_directories(scrape: &mut Scrape, ClusterState { map, directories, .. }: &
     add("quota_files_ratio", "Used part of the quota for files.", |it| it.quota?.shares(&it.usage?)[1]);
     add("trash_bytes", "Bytes of the files in a trash.", |it| (it.trash_seconds > 0).then_some(it.trash_bytes as f64));
     add("trash_entries", "Removed names in a trash.", |it| (it.trash_seconds > 0).then_some(it.trash_entries as f64));
-    if let Some(trash) = map.trash.filter(|trash| trash.dropped_at != 0) {
-        let help = "Last time at which entries of the trash ended early, because space was low.";
+    if let Some(trash) = map.trash {
+        let help = "Last time at which entries of the trash ended early, because space was low; 0 if never.";
         scrape.value("trash_dropped_timestamp_seconds", help, trash.dropped_at as f64 / 1e9);
     }
 }

@@ -14,7 +14,7 @@ use crate::faults::{self, Fault, Hosts};
 use crate::isolation::on_a_fresh_thread;
 use crate::machine::Machine;
 use crate::shared_state::SharedState;
-use crate::verify::{count_purges, verify_records};
+use crate::verify::{count_objects, count_purges, verify_records};
 
 /// Maximum virtual time of a scripted test.
 const TIME_LIMIT: Duration = Duration::from_secs(300);
@@ -219,6 +219,14 @@ impl ScriptHost {
     /// The records cannot be read.
     pub fn count_purges(&self, client: &Client) -> Result<usize, String> {
         count_purges(&self.shared, &client.map())
+    }
+
+    /// Returns the number of objects with data on the OSDs.
+    ///
+    /// # Errors
+    /// The objects cannot be listed.
+    pub fn count_objects(&self, client: &Client) -> Result<usize, String> {
+        count_objects(&self.shared, &client.map())
     }
 
     /// Sends a signal to the other scripts.

@@ -12,7 +12,7 @@ use pando_client::Client;
 use pando_cluster_map::ClusterMap;
 
 use self::pool::Pool;
-pub(crate) use self::pool::count_purges;
+pub(crate) use self::pool::{count_objects, count_purges};
 use crate::contention::HAS_LOST_CHANGES;
 use crate::dying_client;
 use crate::history::{self, Verdict};

@@ -39,10 +39,14 @@ pub struct SmallDisk(TempDir);
 impl SmallDisk {
     /// Mounts the disk. Without the permission, prints a message that the test runner shows, and returns `None`.
     pub fn mount(mib: u64) -> Option<Self> {
+        Self::mount_kind(&std::env::var(VARIABLE).unwrap_or_else(|_| "tmpfs".to_owned()), mib)
+    }
+
+    /// Mounts a disk with this file system, as [`mount`](Self::mount) does.
+    pub fn mount_kind(kind: &str, mib: u64) -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
-        let kind = std::env::var(VARIABLE).unwrap_or_else(|_| "tmpfs".to_owned());
         let mut mount = Command::new("sh");
-        mount.args(["-ec", MOUNT_SCRIPT, "sh", &kind, &mib.to_string()]).arg(dir.path());
+        mount.args(["-ec", MOUNT_SCRIPT, "sh", kind, &mib.to_string()]).arg(dir.path());
         match mount.output() {
             Ok(done) if done.status.success() => Some(Self(dir)),
             failed => {

@@ -7,6 +7,7 @@
 //! | `clients`, `pace`, `messages` | make the calls in a process of their own, and report each one |
 //! | `history`, `journal` | decide whether the bytes of a read are right |
 //! | `monitor`, `status` | decide whether a wait, an error and an answer of `pando status` are right |
+//! | `teams` | gives the load quotas and a trash, and checks them |
 //!
 //! `loadgen torture` runs the test. This crate is internal to Pando: its interface may change in any release.
 
@@ -26,6 +27,7 @@ mod run;
 mod sandbox;
 mod schedule;
 mod status;
+mod teams;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

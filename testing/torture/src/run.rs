@@ -21,6 +21,7 @@ use super::monitor::Monitor;
 use super::sandbox::child_command;
 use super::schedule::{Fault, FaultKind, Schedule};
 use super::status::{Status, admin_command};
+use super::teams::Teams;
 
 /// Longest time from the end of a fault until all copies are complete, and `pando status` names no problem.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -96,12 +97,15 @@ pub struct Run<'a> {
     shared: Arc<SharedMonitor>,
     options: &'a Options,
     faults: Vec<FaultRecord>,
+    /// `None` if a program is too old for quotas and trashes.
+    teams: Option<Teams>,
 }
 
 impl<'a> Run<'a> {
     /// Starts the cluster and the load.
     pub fn start(options: &'a Options, dir: &Path, logs: &Path) -> anyhow::Result<Self> {
         let cluster = Cluster::start(&options.programs, options.osds, options.is_secured, dir, logs)?;
+        let teams = Teams::set_up(&options.programs.admin, dir)?;
         let mut command = child_command(std::env::current_exe()?, None);
         command.arg("torture-clients").stderr(cluster.open_log("clients")?);
         let (clients, mut orders, events) = Program::start_with_pipes(&mut command)?;
@@ -123,7 +127,7 @@ impl<'a> Run<'a> {
         std::thread::spawn(move || probe_status(&pando, &for_status));
         messages::send(&mut orders, &setup)?;
         shared.announce(&format!("the load begins, with seed {}", options.seed));
-        Ok(Self { active_fault: None, cluster, clients, orders, shared, options, faults: Vec::new() })
+        Ok(Self { active_fault: None, cluster, clients, orders, shared, options, faults: Vec::new(), teams })
     }
 
     /// Causes the faults, makes the last checks, and ends all processes.
@@ -153,13 +157,21 @@ impl<'a> Run<'a> {
             if start >= end {
                 break;
             }
+            self.use_teams("deletion of a tree", Teams::delete_tree)?;
             self.wait_until(|run| run.shared.now() >= start)?;
             if let Fault::CutOff(client) | Fault::PauseMount(client) = planned.fault {
                 self.wait_for_write(client)?;
             }
+            let fills_disk = matches!(planned.fault, Fault::DiskFull { .. });
             self.cause_fault(planned.fault, planned.duration.min(end - start))?;
+            self.use_teams("trash and quota", |teams| teams.check(fills_disk))?;
         }
         self.wait_until(|run| run.shared.now() >= end)
+    }
+
+    fn use_teams(&mut self, subject: &str, step: impl FnOnce(&mut Teams) -> anyhow::Result<()>) -> Result<(), Abort> {
+        let outcome = self.teams.as_mut().map_or(Ok(()), step);
+        outcome.map_err(|error| self.fail(subject, "success", format!("{error:#}")))
     }
 
     /// Waits until a client writes, so that a fault meets unsent changes. The wait ends earlier if the client is idle.
@@ -222,6 +234,7 @@ impl<'a> Run<'a> {
         self.shared.announce("each client reads all files");
         self.give_order(Order::Verify)?;
         self.wait_for_recovery(RECOVERY_TIMEOUT)?;
+        self.use_teams("pando du --fast", |teams| teams.check_totals())?;
         self.run_fsck()
     }
 
@@ -288,6 +301,7 @@ impl<'a> Run<'a> {
         report.seconds = self.shared.now().as_secs_f64();
         report.ops_per_s = rate(report.operations, report.seconds);
         report.extra.insert("seed".into(), self.options.seed.into());
+        report.extra.insert("uses_quotas_and_trash".into(), self.teams.is_some().into());
         report.extra.insert("faults".into(), serde_json::to_value(&self.faults)?);
         for mismatch in &report.first_mismatches {
             self.shared.log(&format!("{}: expected {}, got {}", mismatch.operation, mismatch.expected, mismatch.got));

@@ -1,5 +1,6 @@
 //! Tests of the namespace with a simple shell and a store in memory.
 
+mod acls;
 mod between;
 mod budget;
 mod cache_policy;

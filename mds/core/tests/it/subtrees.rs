@@ -319,6 +319,18 @@ fn heat_is_told_by_the_directories_below_the_root() {
 }
 
 #[test]
+fn sessions_that_take_turns_have_the_same_heat() {
+    let dirs = ["a", "b", "c", "d"];
+    let mut f = forest(&dirs, &[]);
+    f.at(ROOT_SUBTREE).ns.heat(0);
+    for turn in 0..4000 {
+        f.run(1, 0, write_file(&format!("{}/file", dirs[turn % 4]), b"")).unwrap();
+    }
+    let heat = f.at(ROOT_SUBTREE).ns.heat(4000);
+    assert!(heat.len() == 4 && heat.iter().all(|(.., share)| (750.0..1250.0).contains(share)), "{heat:?}");
+}
+
+#[test]
 fn strange_items_are_refused() {
     let record = |ino, record: &'static [u8]| CachedRecord { ino, record: Some(Bytes::from_static(record)) };
     let name = |dir, name: &'static [u8], record: &'static [u8]| CachedName {

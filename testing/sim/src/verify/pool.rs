@@ -86,6 +86,22 @@ pub(crate) fn count_purges(shared: &SharedState, map: &ClusterMap) -> Result<usi
     Ok(count)
 }
 
+/// Returns the number of objects that contain data.
+pub(crate) fn count_objects(shared: &SharedState, map: &ClusterMap) -> Result<usize, String> {
+    let mut count = 0;
+    for_each_pg(shared, map, |id, engine| {
+        count += objects_with_data(engine, id)?.len();
+        Ok(())
+    })?;
+    Ok(count)
+}
+
+fn objects_with_data(engine: &dyn Engine, pg: PgId) -> Result<Vec<(Ino, u64)>, String> {
+    let listed = engine.list_objects(pg, None, usize::MAX).map_err(|error| error.to_string())?;
+    let alive = listed.iter().filter(|(_, header)| !header.deleted && header.size > 0);
+    Ok(alive.map(|(object, _)| (object.ino, object.index)).collect())
+}
+
 impl Pool {
     pub fn load(shared: &SharedState, map: &ClusterMap) -> Result<Self, String> {
         let mut pool = Self::default();
@@ -93,9 +109,7 @@ impl Pool {
             if id.pool == METADATA_POOL {
                 return records_of_shards(engine, id)?.iter().try_for_each(|(key, value)| pool.add(key, value));
             }
-            let listed = engine.list_objects(id, None, usize::MAX).map_err(|error| error.to_string())?;
-            let alive = listed.iter().filter(|(_, header)| !header.deleted && header.size > 0);
-            pool.objects.extend(alive.map(|(object, _)| (object.ino, object.index)));
+            pool.objects.extend(objects_with_data(engine, id)?);
             Ok(())
         })?;
         Ok(pool)

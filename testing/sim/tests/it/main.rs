@@ -7,6 +7,7 @@ mod lost_mons;
 mod partitions;
 mod scenarios;
 mod sweep;
+mod teams;
 mod transactions;
 
 use std::process::Command;

@@ -1,5 +1,6 @@
 //! Tests of the command as a user runs it, with real processes and data.
 
+mod acls;
 mod activity;
 mod authorities;
 mod bench;
@@ -17,12 +18,14 @@ mod mount_points;
 mod mount_rights;
 mod mount_scripts;
 mod old_command_lines;
+mod quotas;
 mod security;
 mod site;
 mod small_files;
 mod storage;
 mod subtrees;
 mod transfers;
+mod trash;
 mod trees;
 mod typed_input;
 mod up;

@@ -1,5 +1,6 @@
 //! Tests of a whole cluster in one process, with the client library.
 
+mod acls;
 mod basics;
 mod failures;
 mod handles;

@@ -91,6 +91,22 @@ static void unlocks(const char *path, const char *same) {
   }
 }
 
+// unnamed DIR PATH SIZE: writes a file with O_TMPFILE, links it, and goes on writing. With O_EXCL, no link is possible.
+static void unnamed(const char *dir, const char *path, size_t size) {
+  char *data = memset(malloc(size), 'x', size), link[64];
+  struct stat found;
+  for (int flags = O_EXCL, file;; flags = 0) {
+    CHECK((file = open(dir, O_TMPFILE | O_RDWR | flags, 0640)) >= 0);
+    CHECK(write(file, data, size) == (ssize_t)size && pread(file, data, size, 0) == (ssize_t)size);
+    CHECK(fstat(file, &found) == 0 && found.st_nlink == 0 && found.st_size == (off_t)size);
+    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+    CHECK((linkat(AT_FDCWD, link, AT_FDCWD, path, AT_SYMLINK_FOLLOW) == 0) == !flags);
+    CHECK(write(file, "end", 3) == 3 && close(file) == 0);
+    if (!flags) break;
+  }
+  CHECK(stat(path, &found) == 0 && found.st_nlink == 1 && (found.st_mode & 0777) == 0640);
+}
+
 int main(int count, char **words) {
   if (count == 3 && !strcmp(words[1], "mapping")) mapping(words[2]);
   else if (count == 3 && !strcmp(words[1], "dirty")) dirty(words[2]);
@@ -98,6 +114,7 @@ int main(int count, char **words) {
   else if (count == 5 && !strcmp(words[1], "idmap")) idmap(words[2], words[3], words[4]);
   else if (count == 3 && !strcmp(words[1], "signals")) signals(words[2]);
   else if (count == 4 && !strcmp(words[1], "unlocks")) unlocks(words[2], words[3]);
+  else if (count == 5 && !strcmp(words[1], "unnamed")) unnamed(words[2], words[3], atoi(words[4]));
   else if (count == 3 && !strcmp(words[1], "setuid")) return fchmod(atoi(words[2]), 04755) != 0;
   else return 2;
   return 0;

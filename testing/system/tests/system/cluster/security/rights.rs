@@ -1,6 +1,6 @@
 //! Rights by directory (R74), with the SDK and with a modified client.
 
-use pando_client::{Caller, Errno, OpenOptions, SubtreeId};
+use pando_client::{Caller, Errno, OpenOptions, QuotaChange, RestoreOptions, SubtreeId};
 use pando_proto::Error;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::lease_event::Event;
@@ -70,6 +70,35 @@ async fn r74_the_primary_name_decides_about_a_hard_link() {
         ci.remove_file("/builds/foreign").await.unwrap();
         ci.remove_file("/builds/small").await.unwrap();
         assert_eq!(tree.admin.read("/secret/own").await.unwrap(), "/builds");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn r97_r99_a_user_sees_its_quota_and_restores_its_files_but_changes_neither() {
+    with_site(async |site| {
+        let Tree { admin, .. } = site.tree().await;
+        let day = Some(std::time::Duration::from_secs(86_400));
+        admin.set_trash("/", day).await.unwrap();
+        for dir in ["/builds", "/secret"] {
+            admin.set_quota(dir, QuotaChange::default().files(100)).await.unwrap();
+        }
+        admin.hard_link("/secret/large", "/builds/foreign").await.unwrap();
+        for path in ["/builds/foreign", "/secret/large", "/builds/large", "/data/small"] {
+            admin.remove_file(path).await.unwrap();
+        }
+        let ci = site.connect("ci").await.unwrap();
+        let quotas = ci.quotas().await.unwrap();
+        assert_eq!(quotas.iter().map(|quota| quota.path.to_str().unwrap()).collect::<Vec<_>>(), ["/builds"]);
+        assert_eq!(errno(ci.set_quota("/builds", QuotaChange::default().files(1000)).await), Errno::EACCES);
+        assert_eq!(errno(ci.set_trash("/builds", day).await), Errno::EACCES);
+
+        let options = RestoreOptions::default();
+        assert_eq!(errno(ci.restore("/builds/foreign", &options).await), Errno::EACCES);
+        assert_eq!(errno(ci.restore("/secret/large", &options).await), Errno::ENOENT);
+        assert_eq!(errno(ci.restore("/data/small", &options).await), Errno::EROFS);
+        ci.restore("/builds/large", &options).await.unwrap();
+        assert!(ci.read("/builds/large").await.unwrap() == LARGE[..]);
     })
     .await;
 }

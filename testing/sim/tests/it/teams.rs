@@ -1,0 +1,197 @@
+//! The traps of quotas, of the trash, of ACLs and of files without a name (R96 to R101).
+
+use std::time::Duration;
+
+use pando_client::{Client, Errno, OpenOptions, QuotaChange, RestoreOptions, XattrMode};
+use pando_proto::acl::{ACCESS_XATTR, Acl, Entry, Tag};
+use pando_proto::ids::ROOT_SUBTREE;
+use pando_sim::script::{ScriptHost, script};
+use tokio::time::sleep;
+
+use crate::scenarios::{file, run, with_a_cold_cache};
+
+const DAY: Option<Duration> = Some(Duration::from_secs(86_400));
+/// The size of a file in objects.
+const LARGE: usize = 100_000;
+
+/// Runs a test, and then checks all records, with the totals and the trash.
+fn play(test: impl AsyncFnOnce(&ScriptHost, &Client) + Send + 'static) {
+    let whole = async |cluster: ScriptHost| {
+        let client = cluster.connect().await?;
+        test(&cluster, &client).await;
+        cluster.verify(&client).await
+    };
+    run(37, vec![script("a", whole)]);
+}
+
+#[track_caller]
+fn errno<T>(outcome: pando_client::Result<T>) -> Errno {
+    outcome.map(drop).expect_err("the call is refused").errno()
+}
+
+#[test]
+fn r96_changes_that_wait_for_a_step_survive_a_split_a_rename_and_a_crash() {
+    play(async |cluster, client| {
+        client.track_usage("/", true).await.unwrap();
+        file(client, "/a/b/one", "1").await.unwrap();
+        file(client, "/c/two", "22").await.unwrap();
+        let a = cluster.split_to(client, "/a", 1).await.unwrap();
+        client.rename("/c/two", "/a/b/two").await.unwrap();
+        client.append("/a/b/two", "2").await.unwrap();
+        with_a_cold_cache(cluster, client, a).await.unwrap();
+        client.rename("/a/b/one", "/c/one").await.unwrap();
+        cluster.merge(client, a).await.unwrap();
+        cluster.verify(client).await.unwrap();
+        let usage = client.usage("/").await.unwrap().unwrap();
+        assert_eq!((usage.bytes, usage.files, usage.directories, usage.is_complete), (4, 2, 4, true));
+    });
+}
+
+#[test]
+fn r97_a_writer_with_a_large_grant_is_stopped_and_a_quota_covers_the_subtrees_below() {
+    play(async |cluster, client| {
+        file(client, "/team/sub/first", "1").await.unwrap();
+        cluster.split_to(client, "/team/sub", 1).await.unwrap();
+        let writer = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .size_hint(1 << 40)
+            .open(client, "/team/sub/large")
+            .await
+            .unwrap();
+        client.set_quota("/team", QuotaChange::default().bytes(2 * LARGE as u64)).await.unwrap();
+        let mut written = 0;
+        let refusal = loop {
+            match writer.write_at(written, [7; LARGE]).await {
+                Ok(()) => written += LARGE as u64,
+                Err(error) => break error,
+            }
+            assert!(written <= 10 * LARGE as u64, "the quota is not kept within 10 s");
+            sleep(Duration::from_secs(1)).await;
+        };
+        assert_eq!((refusal.errno(), writer.metadata().await.unwrap().len()), (Errno::EDQUOT, written));
+        writer.close().await.unwrap();
+        client.remove_file("/team/sub/large").await.unwrap();
+    });
+}
+
+#[test]
+fn r98_a_linked_file_outlives_its_close_a_move_and_a_crash() {
+    play(async |cluster, client| {
+        client.create_dir_all("/a/b").await.unwrap();
+        client.track_usage("/", true).await.unwrap();
+        let mut files = Vec::new();
+        for _ in 0..3 {
+            let file = OpenOptions::new().write(true).unnamed(true).open(client, "/a/b").await.unwrap();
+            file.write_at(0, [1; LARGE]).await.unwrap();
+            files.push(file);
+        }
+        files[0].link("/a/here").await.unwrap();
+        cluster.split_to(client, "/a/b", 1).await.unwrap();
+        with_a_cold_cache(cluster, client, ROOT_SUBTREE).await.unwrap();
+        files[1].link("/a/b/there").await.unwrap();
+        assert_eq!(errno(files[2].link("/a/b/there").await), Errno::EEXIST);
+        for file in files {
+            file.write_at(LARGE as u64, "end").await.unwrap();
+            file.close().await.unwrap();
+        }
+        cluster.verify(client).await.unwrap();
+        for path in ["/a/here", "/a/b/there"] {
+            assert!(client.read(path).await.unwrap() == [&[1; LARGE][..], b"end"].concat());
+        }
+    });
+}
+
+#[test]
+fn r99_each_name_of_a_file_brings_it_back_whichever_was_its_last() {
+    play(async |cluster, client| {
+        file(client, "/kept/a/first", "content").await.unwrap();
+        file(client, "/kept/a/new", "new").await.unwrap();
+        client.create_dir("/plain").await.unwrap();
+        client.set_trash("/kept", DAY).await.unwrap();
+        client.rename("/kept/a/first", "/plain/last").await.unwrap();
+        for name in ["/kept/a/removed", "/kept/a/replaced"] {
+            client.hard_link("/plain/last", name).await.unwrap();
+        }
+        client.remove_file("/kept/a/removed").await.unwrap();
+        client.rename("/kept/a/new", "/kept/a/replaced").await.unwrap();
+        let open = client.open("/plain/last").await.unwrap();
+        client.remove_file("/plain/last").await.unwrap();
+        with_a_cold_cache(cluster, client, ROOT_SUBTREE).await.unwrap();
+        open.close().await.unwrap();
+        cluster.verify(client).await.unwrap();
+        for name in ["removed", "replaced"] {
+            let mut options = RestoreOptions::default();
+            options.to = Some(format!("/plain/{name}").into());
+            client.restore(format!("/kept/a/{name}"), &options).await.unwrap();
+            assert_eq!(client.read(format!("/plain/{name}")).await.unwrap(), "content");
+        }
+        assert_eq!(errno(client.restore("/plain/last", &RestoreOptions::default()).await), Errno::ENOENT);
+        client.empty_trash("/kept").await.unwrap();
+    });
+}
+
+#[test]
+fn r99_a_user_reads_in_the_trash_only_what_he_could_read_before() {
+    play(async |_, client| {
+        client.create_dir_with_mode("/shared", 0o1777).await.unwrap();
+        client.set_trash("/", DAY).await.unwrap();
+        let [ann, bob] = [1, 2].map(|id| client.as_user(id, id, []));
+        ann.create_dir_with_mode("/shared/private", 0o700).await.unwrap();
+        ann.write("/shared/private/open", "a").await.unwrap();
+        ann.write_with("/shared/closed", "a".into(), 0o600, true).await.unwrap();
+        bob.write("/shared/own", "b").await.unwrap();
+        client.remove_dir_all("/shared/private").await.unwrap();
+        for path in ["/shared/closed", "/shared/own"] {
+            client.remove_file(path).await.unwrap();
+        }
+        let options = RestoreOptions::default();
+        assert_eq!(bob.list_trash("/shared", true).await.unwrap().len(), 3);
+        assert_eq!(errno(bob.restore("/shared/private/open", &options).await), Errno::ENOENT);
+        assert_eq!(errno(bob.restore("/shared/closed", &options).await), Errno::EACCES);
+        assert_eq!(bob.restore("/shared", &options).await.unwrap().files, 1);
+        // Programs run a restore in a task.
+        let restored = tokio::spawn(async move { ann.restore("/shared", &options).await }).await.unwrap().unwrap();
+        assert_eq!((restored.files, restored.directories, restored.changed_owners), (2, 1, 0));
+        assert_eq!(errno(bob.empty_trash("/").await), Errno::EPERM);
+    });
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r100_a_file_that_is_swept_during_its_restore_does_not_come_back_as_zeros() {
+    play(async |cluster, client| {
+        client.mon().unwrap().admin().set_setting("object_size", "65536").await.unwrap();
+        client.set_trash("/", DAY).await.unwrap();
+        client.write("/large", vec![1; 40 << 16]).await.unwrap();
+        client.remove_file("/large").await.unwrap();
+        let options = RestoreOptions::default();
+        let mut restore = std::pin::pin!(client.restore("/large", &options));
+        // The restore stands still from its first object on, because nothing polls it.
+        let before = cluster.count_objects(client).unwrap();
+        while cluster.count_objects(client).unwrap() == before {
+            assert!(tokio::time::timeout(Duration::from_millis(1), &mut restore).await.is_err());
+        }
+        client.empty_trash("/").await.unwrap();
+        cluster.until("the sweep has run", || cluster.count_objects(client).unwrap() < 10).await.unwrap();
+        assert_eq!(errno(restore.await), Errno::ENOENT);
+        assert!(!client.try_exists("/large").await.unwrap());
+    });
+}
+
+#[test]
+fn r101_a_new_acl_ends_the_routes_through_its_directory() {
+    play(async |cluster, client| {
+        client.mon().unwrap().admin().set_setting("acl", "on").await.unwrap();
+        file(client, "/a/b/file", "1").await.unwrap();
+        cluster.split_to(client, "/a/b", 1).await.unwrap();
+        let ann = cluster.connect().await.unwrap().as_user(1, 1, []);
+        for _ in 0..2 {
+            ann.read("/a/b/file").await.unwrap();
+        }
+        let entries = [(Tag::Owner, 7), (Tag::User, 0), (Tag::OwningGroup, 5), (Tag::Mask, 5), (Tag::Other, 5)];
+        let acl = Acl(entries.map(|(tag, permissions)| Entry { tag, permissions, id: 1 }).into());
+        client.set_xattr("/a", ACCESS_XATTR, acl.encode(), XattrMode::Set).await.unwrap();
+        assert_eq!(errno(ann.read("/a/b/file").await), Errno::EACCES);
+    });
+}
