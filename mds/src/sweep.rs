@@ -5,6 +5,7 @@
 
 mod ages;
 mod pass;
+mod shortage;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,12 +15,13 @@ use std::time::Duration;
 
 use pando_cluster_map::ClusterMap;
 use pando_proto::ids::ROOT_SUBTREE;
-use pando_proto::mon::{self, DropTrashRequest};
-use pando_proto::{Epoch, Error, OsdId, ShardId};
+use pando_proto::mon::DropTrashRequest;
+use pando_proto::{Epoch, Error, ShardId};
 use pando_rpc::Clock;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::pass::Remains;
+use self::shortage::{Shortage, Space};
 use crate::deps::RankDeps;
 use crate::full_pgs::FullPgs;
 use crate::ownership::ownership;
@@ -29,12 +31,10 @@ const REST_FACTOR: u32 = 20;
 const MIN_REST_TIME: Duration = Duration::from_secs(10);
 /// The rest ends after this time if an entry has expired.
 const MAX_OVERDUE_TIME: Duration = Duration::from_secs(120);
-/// Time between two looks at the space. The OSDs report freed space within that time.
+/// Without a trash and without entries, the rests grow up to this time.
+const MAX_IDLE_REST_TIME: Duration = Duration::from_secs(3600);
+/// Time between two looks at the space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(3);
-/// Space is low on a disk that can take less than this part of what its OSD holds.
-const LOW_SPACE_DIVISOR: u64 = 10;
-/// A shortage first drops this part of the trash. Each further round doubles the part.
-const FIRST_DROP_DIVISOR: u64 = 16;
 
 /// See the [module](self).
 pub(crate) struct Sweep {
@@ -47,13 +47,11 @@ pub(crate) struct Sweep {
     fences: RefCell<BTreeMap<ShardId, Epoch>>,
 }
 
-/// Returns true if an OSD that keeps data on its disk has little space left.
-fn is_low(map: &ClusterMap, osd: &mon::Osd) -> bool {
-    let id = OsdId(osd.id);
-    // An OSD without a report has no bytes of either kind, so it is not low.
-    osd.writable_bytes < osd.held_bytes / LOW_SPACE_DIVISOR
-        && map.osds.get(&id).is_some_and(|osd| osd.up && !osd.draining)
-        && map.pgs.values().any(|pg| !pg.is_shared && pg.members.contains(&id))
+/// Returns true if a trash has entries, or may get some.
+fn is_in_use(map: &ClusterMap, remains: &Remains) -> bool {
+    remains.first_expiry.is_some()
+        || remains.error.is_some()
+        || map.subtrees.values().any(|subtree| subtree.trash_seconds > 0)
 }
 
 impl Sweep {
@@ -69,60 +67,77 @@ impl Sweep {
     /// Sweeps whenever this process owns the root subtree. Never returns.
     pub async fn run(self) {
         let mut maps = self.deps.map.clone();
-        let mut divisor = FIRST_DROP_DIVISOR;
+        let mut shortage = Shortage::default();
+        let mut last_use = Instant::now();
         loop {
             let map = maps.current();
             if self.epoch(&map).is_none() {
                 self.deps.loads.trashes.lock().clear();
                 maps.changed().await;
+                last_use = Instant::now();
                 continue;
             }
             let began = Instant::now();
-            let is_urgent = divisor < FIRST_DROP_DIVISOR;
-            let remains = match self.pass(is_urgent).await {
-                Ok(remains) => remains,
-                Err(error) => {
-                    tracing::warn!(%error, "a pass over the trash has failed; it is repeated");
-                    sleep(MIN_REST_TIME).await;
-                    continue;
-                }
-            };
-            *self.deps.loads.trashes.lock() = remains.trashes.values().copied().collect();
-            let time = (began.elapsed() * REST_FACTOR).max(MIN_REST_TIME);
-            if self.rest(&map, &remains, time, &mut divisor).await {
-                if let Err(error) = self.drop_oldest(&remains, divisor).await {
-                    tracing::warn!(%error, "space is low, and the mons did not end the oldest entries of the trash");
-                }
-                divisor = divisor.div_ceil(2);
+            let remains = self.pass(shortage.has_dropped()).await;
+            let mut time = MIN_REST_TIME;
+            if let Some(error) = &remains.error {
+                tracing::warn!(%error, "a pass over the trash has left out some shards; it is repeated");
+            } else {
+                *self.deps.loads.trashes.lock() = remains.trashes.values().copied().collect();
+                time = time.max(began.elapsed() * REST_FACTOR);
+            }
+            if is_in_use(&map, &remains) {
+                last_use = began;
+            } else {
+                time = time.max(last_use.elapsed().min(MAX_IDLE_REST_TIME));
+            }
+            if let Some(divisor) = self.rest(&map, &remains, time, &mut shortage).await
+                && let Err(error) = self.drop_oldest(&remains, divisor).await
+            {
+                tracing::warn!(%error, "space is low, and the mons did not end the oldest entries of the trash");
             }
         }
     }
 
-    /// Waits until the next pass is due. Returns true if the reason is that space is low. `before` is the map from before
-    /// the last pass.
-    async fn rest(&self, before: &ClusterMap, remains: &Remains, time: Duration, divisor: &mut u64) -> bool {
+    /// Waits until the next pass is due. If the reason is that space is low, returns the divisor for the part to drop.
+    /// `before` is the map from before the last pass.
+    async fn rest(
+        &self,
+        before: &ClusterMap,
+        remains: &Remains,
+        time: Duration,
+        shortage: &mut Shortage,
+    ) -> Option<u64> {
         let began = Instant::now();
+        let watches_space = is_in_use(before, remains);
         loop {
             sleep(SPACE_INTERVAL).await;
             let map = self.deps.map.current();
             let is_overdue = remains.first_expiry.is_some_and(|expiry| expiry <= self.clock.wall_nanos());
             let time = if is_overdue { time.min(MAX_OVERDUE_TIME) } else { time };
             if map.trash != before.trash || self.epoch(&map).is_none() {
-                return false;
+                return None;
             }
-            if self.is_space_low(&map).await {
-                return true;
+            if watches_space && let Some(space) = self.space(&map).await {
+                // The last pass may be older than all entries. The next one finds them.
+                if space != Space::Enough && remains.first_expiry.is_none() {
+                    return None;
+                }
+                if let Some(divisor) = shortage.note(space, self.clock.boottime()) {
+                    return Some(divisor);
+                }
             }
-            *divisor = FIRST_DROP_DIVISOR;
             if began.elapsed() >= time {
-                return false;
+                return None;
             }
         }
     }
 
-    async fn is_space_low(&self, map: &ClusterMap) -> bool {
-        let osds = async || timeout(SPACE_INTERVAL, self.deps.backends.mons.list_osds()).await.ok()?.ok();
-        !self.full_pgs.is_empty() || osds().await.is_some_and(|osds| osds.iter().any(|osd| is_low(map, osd)))
+    async fn space(&self, map: &ClusterMap) -> Option<Space> {
+        if !self.full_pgs.is_empty() {
+            return Some(Space::Full);
+        }
+        Some(Space::of(map, &timeout(SPACE_INTERVAL, self.deps.backends.mons.list_osds()).await.ok()?.ok()?))
     }
 
     /// Ends the oldest entries, which have one part in so many of the space. The next pass deletes them.

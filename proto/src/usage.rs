@@ -4,6 +4,9 @@ use std::ops::{Add, Sub};
 
 use crate::mds::{Quota, ReachedLimits, Totals, Usage, UsageRecord};
 
+/// A sum below this has wrapped around, by huge sparse files.
+const WRAPPED_BELOW: i64 = -(1 << 56);
+
 impl Totals {
     /// The totals of a directory of which nothing is counted yet.
     pub const UNCOUNTED: Self = Self { bytes: 0, files: 0, directories: 1, uncounted: 1 };
@@ -15,7 +18,8 @@ impl Totals {
 
     /// Returns the numbers for users. A sum may be negative for a moment, because changes are added in any order.
     pub fn to_usage(self) -> Usage {
-        let [bytes, files, directories] = [self.bytes, self.files, self.directories].map(|sum| sum.max(0) as u64);
+        let shown = |sum: i64| if sum < WRAPPED_BELOW { sum.cast_unsigned() } else { sum.max(0).cast_unsigned() };
+        let [bytes, files, directories] = [self.bytes, self.files, self.directories].map(shown);
         Usage { bytes, files, directories, is_complete: self.uncounted == 0 }
     }
 

@@ -141,8 +141,18 @@ async fn restore(session: &Session, client: &Client, args: RestoreArgs) -> Resul
     if let (Err(_), (files @ 1.., _)) = (&outcome, progress.done()) {
         eprintln!("pando: {files} files are back; the same command with `--merge` brings the others");
     }
-    let Restored { files, directories, bytes, existing, older, forbidden, changed_owners, may_be_incomplete, .. } =
-        outcome?;
+    let Restored {
+        files,
+        directories,
+        bytes,
+        existing,
+        older,
+        forbidden,
+        of_others,
+        changed_owners,
+        may_be_incomplete,
+        ..
+    } = outcome?;
     let path = args.to.as_ref().unwrap_or(&args.path);
     if session.json {
         let counts = [
@@ -152,6 +162,7 @@ async fn restore(session: &Session, client: &Client, args: RestoreArgs) -> Resul
             ("existing", existing.into()),
             ("older", older.into()),
             ("forbidden", forbidden.into()),
+            ("of_others", of_others.into()),
             ("changed_owners", changed_owners.into()),
             ("may_be_incomplete", may_be_incomplete.into()),
         ];
@@ -166,6 +177,7 @@ async fn restore(session: &Session, client: &Client, args: RestoreArgs) -> Resul
         (existing, "Left out because the name exists"),
         (older, "Left out because deleted earlier; a longer `--since` with `--merge` brings them"),
         (forbidden, "Left out because you may not read them; root can restore them"),
+        (of_others, "Left out because they belong to other users; restore each by its path"),
         (changed_owners, "Restored with another owner or group"),
     ];
     for (count, note) in notes.into_iter().filter(|(count, _)| *count > 0) {

@@ -172,10 +172,10 @@ impl ScratchFile {
                 return Ok(Answer::Stat(StatResponse { attr: Some(attr), ..StatResponse::default() }));
             }
             (Op::Access(_) | Op::GetXattr(_) | Op::ListXattr(_) | Op::Lock(_), _) => {}
-            // I9: a full cluster takes no buffer, but allows this truncate.
+            // I9, R97: a full cluster or quota takes no buffer, but allows this truncate.
             (Op::SetAttr(request), _) if request.size == Some(0) && !request.extend_only => {
                 match content.store_and_forget().await {
-                    Err(error) if error.errno() == Errno::ENOSPC => {
+                    Err(error) if matches!(error.errno(), Errno::ENOSPC | Errno::EDQUOT) => {
                         let answer = at_rank.await?;
                         *content = Content { handle: content.handle.take(), ..Content::default() };
                         return Ok(answer);

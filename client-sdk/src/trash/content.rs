@@ -19,12 +19,23 @@ use crate::{Client, Error, File, Metadata, OpenOptions, Result, XattrMode};
 pub(super) const MAX_CONTENTS: usize = 64;
 /// Objects of one file that are copied at the same time.
 const PARALLEL_OBJECTS: usize = 4;
-/// The mode of a file until it is complete.
-const FILLING_MODE: u32 = 0o600;
+/// The mode of a copy until it has its attributes. The sticky bit, which is of no use on a private inode, marks it for the
+/// next restore.
+pub(super) const FILLING_MODE: u32 = 0o1600;
 /// The mode bits that a copy keeps if it has another owner, as with `cp -p`.
 const HARMLESS_MODE: u32 = 0o1777;
 /// A change of the owner removes this attribute.
 const CAPABILITY_XATTR: &[u8] = b"security.capability";
+
+/// Returns true if an interrupted restore has left this inode.
+pub(super) fn is_unfinished(found: &Metadata) -> bool {
+    found.mode() & 0o1077 == FILLING_MODE & 0o1077
+}
+
+/// Returns true if an interrupted restore has left this inode as the copy of an entry.
+pub(super) fn is_unfinished_copy(found: &Metadata, entry: &Entry) -> bool {
+    is_unfinished(found) && (found.as_proto().kind, found.len()) == (entry.attr.kind, entry.attr.size)
+}
 
 fn ended(place: &Place, entry: &Entry) -> Error {
     let text = "has left the trash during the restore: its time is over, the trash was emptied, or space is low";
@@ -107,10 +118,10 @@ pub(super) async fn copy(place: &Place, entry: &Entry, content: mds::TrashEntry,
             Err(error) if error.reason() == Reason::TooLargeForInline => {
                 return copy_large(place, entry, content, to).await;
             }
-            created => created?,
+            created => created,
         },
         (FileKind::File, None) => return copy_large(place, entry, content, to).await,
-        (FileKind::Symlink, _) => client.symlink_at(Path::new(OsStr::from_bytes(&content.link_target)), to).await?,
+        (FileKind::Symlink, _) => client.symlink_at(Path::new(OsStr::from_bytes(&content.link_target)), to).await,
         _ => {
             let Attr { kind, device, .. } = attr;
             let request = MknodRequest {
@@ -121,8 +132,14 @@ pub(super) async fn copy(place: &Place, entry: &Entry, content: mds::TrashEntry,
                 device,
                 umask: 0,
             };
-            Metadata::from_proto(call!(client, to, Mknod, request)?.attr)?
+            call!(client, to, Mknod, request).and_then(|answer| Metadata::from_proto(answer.attr))
         }
+    };
+    let created = match created {
+        Err(error) if error.errno() == Errno::EEXIST => {
+            Some(client.stat(to, false).await?).filter(|found| is_unfinished_copy(found, entry)).ok_or(error)?
+        }
+        created => created?,
     };
     // Somebody may replace the name, so the attributes go to the inode number.
     let inode = to.relative_to(Base { ino: created.ino(), subtree: to.start() });

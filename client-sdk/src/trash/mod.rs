@@ -82,7 +82,10 @@ impl Client {
         let mons = self.mons_for(Feature::Trash)?;
         let subtree = self.subtree_of_root(mons, dir, false).await?;
         let map = mons.get_map(pando_proto::Epoch(0)).await?;
-        let Some(subtree) = subtree.filter(|id| map.trash_over(*id).is_none_or(|(nearest, _)| nearest == *id)) else {
+        let is_own = |id: &SubtreeId| {
+            map.subtrees.get(id).is_some_and(|subtree| subtree.has_had_trash()) || map.trash_over(*id).is_none()
+        };
+        let Some(subtree) = subtree.filter(is_own) else {
             let text = "has no trash of its own: name a directory that `pando trash ls` lists";
             return Err(Error::with_message(Errno::EINVAL, text).at(dir.as_os_str().as_bytes()));
         };

@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pando_cluster_map::LOW_SPACE_DIVISOR;
 use pando_proto::mds::Attr;
 use pando_proto::{Errno, SubtreeId};
 use tokio::time::{Instant, sleep};
 
+use super::content::{is_unfinished, is_unfinished_copy};
 use super::place::{Entries, Entry, PARALLEL_PLACES, Place, find_removals, names_of, nothing_kept};
 use super::restore::{RestoreOptions, Restored};
-use crate::{Client, Dir, Error, QuotaUsage, Result};
+use crate::{Client, Dir, Error, FsStats, QuotaUsage, Result};
 
 /// Names that are looked up at the same time.
 const PARALLEL_LOOKUPS: usize = 64;
@@ -38,13 +40,24 @@ pub(super) struct Folder {
     pub destination: Option<Dir>,
     /// The directory is left out with everything below it, because its name is taken.
     pub is_skipped: bool,
+    /// An interrupted restore has created the directory, and has not given it its attributes.
+    pub is_unfinished: bool,
     /// The entries that are no directories, each with its new name.
     pub files: Vec<(Bytes, Entry)>,
 }
 
 impl Folder {
     fn new(parent: Option<(usize, Bytes)>, source: Place, attr: Attr, may_exist: bool) -> Self {
-        Self { parent, source, attr, may_exist, destination: None, is_skipped: false, files: Vec::new() }
+        Self {
+            parent,
+            source,
+            attr,
+            may_exist,
+            destination: None,
+            is_skipped: false,
+            is_unfinished: false,
+            files: Vec::new(),
+        }
     }
 }
 
@@ -80,24 +93,36 @@ impl<'a> Plan<'a> {
             Some(living) => living.walk().await?,
             None => Vec::new(),
         };
-        // In a shared directory, a user means only his own deletions.
+        // In a shared directory, a user means only his own files.
         let own_uid = client.caller().map_or(0, |caller| caller.uid);
-        below
-            .iter_mut()
-            .for_each(|(_, entries)| entries.list.retain(|entry| own_uid == 0 || entry.attr.uid == own_uid));
+        let mut of_others = Vec::new();
+        for (_, entries) in below.iter_mut().filter(|_| own_uid != 0) {
+            let others = entries.list.extract_if(.., |entry| entry.attr.uid != own_uid);
+            of_others.extend(others.map(|entry| entry.key.removed_at));
+        }
         let last_below = below.iter().flat_map(|(_, entries)| &entries.list).map(|entry| entry.key.removed_at).max();
         let last = last_below.max(removal.as_ref().map(|(_, entry)| entry.key.removed_at));
         let since = i64::try_from(options.since.as_nanos()).unwrap_or(i64::MAX);
-        let start = last.ok_or_else(|| nothing_kept(client, path))?.saturating_sub(since);
+        let nothing = || match of_others.is_empty() {
+            true => nothing_kept(client, path),
+            false => {
+                refusal(Errno::ENOENT, "only files of other users were deleted here: restore each by its path", path)
+            }
+        };
+        let start = last.ok_or_else(nothing)?.saturating_sub(since);
         let mut plan = Self { client, options, start, folders: Vec::new(), outcome: Restored::default() };
         match (living.filter(|_| last == last_below), removal) {
-            (Some(living), _) => plan.add_living_tree(living, below).await?,
+            (Some(living), _) => {
+                plan.outcome.of_others = of_others.iter().filter(|removed_at| **removed_at >= start).count() as u64;
+                plan.add_living_tree(living, below).await?;
+            }
             (None, Some((place, entry))) => plan.add_removal(place, entry).await?,
             (None, None) => return Err(nothing_kept(client, path)),
         }
         plan.add_removed_trees().await?;
         plan.check_names().await?;
         plan.check_quotas().await?;
+        plan.check_space(path).await?;
         Ok(plan)
     }
 
@@ -230,7 +255,8 @@ impl<'a> Plan<'a> {
                 let Some(dir) = self.folders[parent].destination.clone() else { continue };
                 match dir.open_dir(OsStr::from_bytes(&name)).await {
                     Ok(found) if self.folders[at].may_exist || self.options.merges => {
-                        self.folders[at].destination = Some(found)
+                        self.folders[at].is_unfinished = is_unfinished(&client.stat(found.checked(), false).await?);
+                        self.folders[at].destination = Some(found);
                     }
                     Err(error) if error.errno() == Errno::ENOENT => {
                         client.access_at(dir.checked(), WRITE_AND_SEARCH).await?
@@ -251,6 +277,9 @@ impl<'a> Plan<'a> {
             let found: Vec<_> = stream::iter(lookups).buffered(PARALLEL_LOOKUPS).collect().await;
             for (file, found) in files.into_iter().zip(found) {
                 match found {
+                    Ok(found) if self.options.merges && is_unfinished_copy(&found, &file.1) => {
+                        self.folders[at].files.push(file)
+                    }
                     Ok(_) => self.note_taken(&dir, &file.0)?,
                     Err(error) if error.errno() == Errno::ENOENT => self.folders[at].files.push(file),
                     Err(error) => return Err(error),
@@ -278,6 +307,21 @@ impl<'a> Plan<'a> {
             }
         }
         growth
+    }
+
+    /// Refuses a restore that would make space low, because the trash would then drop the rest of its entries (R100).
+    async fn check_space(&self, path: &Path) -> Result<()> {
+        let files = self.folders.iter().filter(|folder| !folder.is_skipped).flat_map(|folder| &folder.files);
+        let sizes: BTreeMap<u64, u64> = (files.map(|(_, entry)| entry).filter(|entry| !entry.is_linked))
+            .map(|entry| (entry.key.ino, entry.attr.size.saturating_sub(entry.attr.hole_bytes)))
+            .collect();
+        let bytes = sizes.into_values().fold(0, u64::saturating_add);
+        let FsStats { used_bytes, free_bytes, .. } = self.client.statfs().await?;
+        // A small part may come back in any case.
+        let room = free_bytes.saturating_sub(used_bytes.saturating_add(bytes) / LOW_SPACE_DIVISOR).max(free_bytes / 2);
+        let text =
+            format!("the copy needs {bytes} bytes, and the cluster has room for {room}: add OSDs, or restore a part");
+        (bytes <= room).then_some(()).ok_or_else(|| refusal(Errno::ENOSPC, &text, path))
     }
 
     /// Refuses a restore for which a quota has no room (R97).

@@ -20,7 +20,7 @@ use crate::{Client, Dir, Result};
 /// Groups of files that are copied at the same time.
 const PARALLEL_GROUPS: usize = 8;
 /// The mode of a directory while it is filled.
-const FILLING_MODE: u32 = 0o700;
+const FILLING_MODE: u32 = content::FILLING_MODE | 0o100;
 
 /// Options for [`Client::restore`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +58,8 @@ pub struct Restored {
     pub older: u64,
     /// The number of entries that were left out because the caller may not read them.
     pub forbidden: u64,
+    /// The number of entries directly in living directories that were left out because they belong to other users.
+    pub of_others: u64,
     /// The number of copies that the caller could not give to the old user or group.
     pub changed_owners: u64,
     /// Entries of the same deletion may have ended already, by their time or for lack of space.
@@ -77,7 +79,7 @@ impl Client {
     /// Brings back a removed file or directory with everything below it, or what was removed below a living directory.
     /// Owners, modes, times, extended attributes, holes and hard links are kept. The entries stay in the trash.
     ///
-    /// Nothing is replaced. The call checks names, permissions and quotas before its first change.
+    /// Nothing is replaced. The call checks names, permissions, quotas and space before its first change.
     ///
     /// Errors: ENOENT if no trash keeps the path, or an entry ends during the call; EEXIST, EACCES, EDQUOT, ENOSPC. After
     /// an error in the middle, a second call with [`merges`](RestoreOptions::merges) brings the rest.
@@ -96,7 +98,7 @@ impl Client {
     ) -> Result<Restored> {
         let Plan { mut folders, outcome, .. } = Plan::make(self, path.as_ref(), options).await?;
         let restore = Restore { client: self, outcome: outcome.into(), copies: Mutex::default(), on_file: &on_file };
-        let mut created = Vec::new();
+        let mut created = (0..folders.len()).filter(|at| folders[*at].is_unfinished).map(|at| vec![at]).collect();
         let filled = match restore.create_directories(&mut folders, &mut created).await {
             Ok(()) => restore.copy_files(&folders).await,
             failed => failed,

@@ -13,7 +13,7 @@ use crate::view::View;
 impl View<'_> {
     /// Replaces the staged change by a truncation, in a batch of its own. If both were in one batch, the `q/` record
     /// would answer a repeated request after a restart before the truncation was repeated.
-    fn truncate_first(self, ino: Ino) -> Outcome {
+    pub(crate) fn truncate_first(self, ino: Ino) -> Outcome {
         let mut view = View::new(self.ns, self.ctx);
         let step = truncate_unreported_grant(&mut view, ino);
         match (step, view.take_change()) {

@@ -5,11 +5,13 @@ use std::time::Duration;
 use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::cross_subtree::{CrossSubtreeOp, InsertMode};
 use pando_proto::ids::ROOT_SUBTREE;
-use pando_proto::mds::ReachedLimits;
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::{Operation, ReachedLimits};
 use pando_proto::mon::ReportQuotaRequest;
 use pando_proto::{Error, SubtreeId};
 
 use super::actor::Subtree;
+use super::job::{Job, Work};
 use super::messages::Event;
 
 /// Least time between two reports, because each one changes the map.
@@ -55,6 +57,19 @@ impl Subtree {
         }
     }
 
+    /// Fails a job. The data of a refused report are in objects already, where no quota would count them.
+    pub(super) fn refuse_by_quota(&mut self, job: Job, outcome: &Outcome, error: Error) {
+        if let Work::Operation(Operation { op: Some(Op::ReportSize(_) | Op::Close(_)) }) = &job.work
+            && let Outcome::Done(Done { change: Some(change), .. }) = outcome
+            && let Some((ino, _)) = change.inodes().next()
+            && let Some(truncation) = self.namespace.drop_unreported(ino, &self.context(&job))
+            && !self.space().is_lacking_for(&truncation.writes)
+        {
+            self.admit_internal(truncation);
+        }
+        self.fail(job, error);
+    }
+
     fn check_quotas_for_transaction(&self, op: &CrossSubtreeOp) -> Result<(), Error> {
         let Some(there) = &op.remote_name else { return Ok(()) };
         match there.mode {
@@ -62,10 +77,10 @@ impl Subtree {
             InsertMode::Link if !there.insertion.inode.is_empty() => {
                 return self.map.check_quotas_for_rename(ROOT_SUBTREE, there.subtree);
             }
-            // A further name adds nothing. An inode that follows its remaining name is part of a delete.
-            InsertMode::Link | InsertMode::Adopt => return Ok(()),
+            // An inode that follows its remaining name is part of a delete. So the link before it is checked instead.
+            InsertMode::Adopt => return Ok(()),
             InsertMode::Exchange => self.map.check_quotas_for_rename(there.subtree, self.own.subtree)?,
-            InsertMode::Replace | InsertMode::NoReplace => {}
+            InsertMode::Link | InsertMode::Replace | InsertMode::NoReplace => {}
         }
         self.map.check_quotas_for_rename(self.own.subtree, there.subtree)
     }

@@ -344,7 +344,7 @@ impl Subtree {
             return;
         }
         if let (Work::Operation(_), Err(error)) = (&job.work, self.check_quotas(&outcome)) {
-            return self.fail(job, error);
+            return self.refuse_by_quota(job, &outcome, error);
         }
         if self.lacks_place_for_purge(&job, &outcome) {
             return self.wait_for_purges(job);

@@ -3,9 +3,10 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_mds_core::trash::{Content, doomed};
@@ -15,7 +16,7 @@ use pando_proto::mon::TrashUsage;
 use pando_proto::osd::{CommitOutcome, CommitRequest, Record};
 use pando_proto::{Error, Ino, Reason, ShardId};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Sweep;
 use super::ages::Ages;
@@ -24,6 +25,8 @@ use crate::purge::purge;
 /// Shards that are read at the same time, and records in one page.
 const PARALLEL_SHARDS: usize = 4;
 const PAGE_RECORDS: u32 = 512;
+/// A shard whose page takes longer is left to the next pass, so that the others free their space.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Files of one page whose objects are deleted at the same time.
 const PARALLEL_PURGES: usize = 4;
 /// The space that counts for each record, beside the content.
@@ -37,6 +40,8 @@ pub(super) struct Remains {
     pub ages: Ages,
     /// The time at which the first entry expires.
     pub first_expiry: Option<i64>,
+    /// The reason why a shard was left out.
+    pub error: Option<Error>,
 }
 
 impl Remains {
@@ -80,28 +85,31 @@ impl Ended {
 
 impl Sweep {
     /// Deletes all entries that have ended. Unless it `is_urgent`, the pass takes at most half of the time of a shard.
-    pub(super) async fn pass(&self, is_urgent: bool) -> Result<Remains, Error> {
-        let remains = RefCell::default();
+    pub(super) async fn pass(&self, is_urgent: bool) -> Remains {
+        let remains = RefCell::<Remains>::default();
         // R2: the batches of a shard have to arrive in the order of their numbers.
         let turn = Mutex::new(());
+        let sweep_page = async |shard: ShardId, from: Bytes| {
+            let (page, next) = self.deps.backends.records.scan(shard, from, Key::trash().1, PAGE_RECORDS).await?;
+            let ended = self.sort(shard, page, &mut remains.borrow_mut());
+            self.delete(shard, ended, &turn).await.map(|()| next)
+        };
         let sweep_shard = async |shard: ShardId| {
-            let (start, end) = Key::trash();
-            let mut start = Some(start);
-            while let Some(from) = start {
+            let mut start = Some(Key::trash().0);
+            while let Some(from) = start.take() {
                 let began = Instant::now();
-                let (page, next) = self.deps.backends.records.scan(shard, from, end.clone(), PAGE_RECORDS).await?;
-                let ended = self.sort(shard, page, &mut remains.borrow_mut());
-                self.delete(shard, ended, &turn).await?;
-                start = next;
+                let late = |_| Err(Error::new(Reason::Unavailable, "a placement group does not answer"));
+                match timeout(PAGE_TIMEOUT, sweep_page(shard, from)).await.unwrap_or_else(late) {
+                    Ok(next) => start = next,
+                    Err(error) => remains.borrow_mut().error = Some(error),
+                }
                 if start.is_some() && !is_urgent {
                     sleep(began.elapsed()).await;
                 }
             }
-            Ok(())
         };
-        let shards = stream::iter(self.deps.map.current().used_shards()).map(Ok::<_, Error>);
-        shards.try_for_each_concurrent(PARALLEL_SHARDS, sweep_shard).await?;
-        Ok(remains.into_inner())
+        stream::iter(self.deps.map.current().used_shards()).for_each_concurrent(PARALLEL_SHARDS, sweep_shard).await;
+        remains.into_inner()
     }
 
     /// Counts the records that stay, and returns the work for the others. A record that cannot be read stays for `fsck`.

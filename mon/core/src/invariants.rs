@@ -61,7 +61,8 @@ fn check_subtrees(map: &ClusterMap) -> Check {
         require(subtree.since <= map.epoch, "what was reached is of the past (R19)", detail)?;
         let of_parent = subtree.parent.map_or(0, |parent| map.subtrees[&parent].counted_since.0);
         let is_counted = subtree.needs_counting() || of_parent > 0;
-        let is_right = is_counted == (subtree.counted_since.0 > 0) && subtree.counted_since.0 >= of_parent;
+        let is_right = is_counted == (subtree.counted_since.0 > 0)
+            && (subtree.needs_counting() || subtree.counted_since.0 >= of_parent);
         require(is_right, "counting covers whole trees (R96)", detail)?;
     }
     Ok(())

@@ -73,4 +73,4 @@ pub use recovery::{MapRecords, SavedMap};
 pub use scrub::{MAX_LISTED_DAMAGE, add_scrub_report, scrub_rate, scrub_time};
 pub use store::Store;
 pub use token_expiry::{PeriodStart, TokenExpiry};
-pub use trash::MAX_TRASH_TIME;
+pub use trash::{LOW_SPACE_DIVISOR, MAX_TRASH_TIME};

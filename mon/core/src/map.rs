@@ -326,12 +326,13 @@ pub struct Subtree {
     pub reached: pando_proto::mds::ReachedLimits,
     /// An administrator wants the usage of the root directory counted, also without a quota.
     pub is_tracked: bool,
-    /// Epoch of the map since which the usage in the subtree is counted; 0 if it is not counted. The value is never
-    /// lower than that of the parent (R96).
+    /// Epoch of the map since which the usage in the subtree is counted; 0 if it is not counted. The value is lower
+    /// than that of the parent only if the subtree has a quota or is tracked (R96).
     pub counted_since: Epoch,
     /// Time for which the trash of the root directory keeps deletions; 0 if there is no trash (R99).
     pub trash_seconds: u64,
-    /// Entries at and below the root directory have ended if they were removed under a map before this epoch.
+    /// Entries of this trash have ended if they were removed under a map before this epoch. The value is 0 until the root
+    /// directory gets its first trash.
     pub emptied_at: Epoch,
 }
 

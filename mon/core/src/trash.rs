@@ -6,10 +6,19 @@ use pando_proto::SubtreeId;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::Retention;
 
-use crate::map::ClusterMap;
+use crate::map::{ClusterMap, Subtree};
 
 /// The longest time for which a trash keeps deletions.
 pub const MAX_TRASH_TIME: Duration = Duration::from_secs(3653 * 86_400);
+/// Space is low on a disk that can take less than this part of what its OSD holds (R100).
+pub const LOW_SPACE_DIVISOR: u64 = 10;
+
+impl Subtree {
+    /// Returns true if the root directory has a trash, or may have entries of an earlier one.
+    pub fn has_had_trash(&self) -> bool {
+        self.emptied_at.0 > 0
+    }
+}
 
 impl ClusterMap {
     /// Returns the nearest trash at or above a subtree, and the time for which it keeps deletions.
@@ -22,10 +31,11 @@ impl ClusterMap {
 
     /// Returns true if an entry of a trash has not ended at this time.
     pub fn trash_keeps(&self, retention: &Retention, now: i64) -> bool {
-        // The subtree of a trash that was switched off may have been merged. The root has always been above it.
-        let mut above = self.with_ancestors(SubtreeId(retention.trash)).chain([ROOT_SUBTREE]);
-        let has_emptied = |id| self.subtrees.get(&id).is_some_and(|subtree| retention.map_epoch < subtree.emptied_at.0);
+        // The subtree of a trash that was switched off may have been merged. Its entries then belong to the next trash above.
+        let subtree = self.successor(SubtreeId(retention.trash)).unwrap_or(ROOT_SUBTREE);
+        let trash = self.with_ancestors(subtree).filter_map(|id| self.subtrees.get(&id)).find(|it| it.has_had_trash());
+        let is_emptied = trash.is_some_and(|trash| retention.map_epoch < trash.emptied_at.0);
         let dropped_until = self.trash.map_or(0, |trash| trash.dropped_until);
-        now < retention.expires && dropped_until < retention.removed_at && !above.any(has_emptied)
+        now < retention.expires && dropped_until < retention.removed_at && !is_emptied
     }
 }

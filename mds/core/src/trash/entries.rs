@@ -75,10 +75,15 @@ impl Reader<'_> {
             dir_mtime: name.dir_mtime,
             ..TrashEntry::default()
         };
+        // The file may have been written later, in a directory that the caller cannot reach.
+        let who = Credentials::new(self.caller);
         match found {
-            FoundInode::Linked => TrashEntry { is_linked: true, ..entry },
-            // R74: the file has had its last name elsewhere, and may have been written there later.
-            FoundInode::Removed(inode, subtree) if inode.parent != dir.0 && !(self.has_right)(*subtree) => {
+            FoundInode::Linked => {
+                TrashEntry { is_linked: true, is_forbidden: !who.is_root() && who.uid != name.uid, ..entry }
+            }
+            FoundInode::Removed(inode, subtree)
+                if inode.parent != dir.0 && !(who.owns(inode) && (self.has_right)(*subtree)) =>
+            {
                 TrashEntry { is_forbidden: true, ..entry }
             }
             FoundInode::Removed(inode, _) => {

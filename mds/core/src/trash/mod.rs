@@ -50,12 +50,12 @@ pub(crate) fn keep_foreign_name(view: &mut View<'_>, dir: Ino, name: &Bytes, ino
     keep_name(view, dir, name, ino, &Inode { kind, uid, ..Inode::default() })
 }
 
-/// Lets an inode be kept for as long as one of its removed names.
+/// Lets an inode be kept for as long as one of its removed names. The earlier names may have been emptied or dropped, so
+/// only their time counts.
 pub(crate) fn extend_retention(inode: &mut Inode, retention: Option<Retention>) {
-    if let Some(retention) = retention
-        && inode.retention.as_ref().is_none_or(|earlier| earlier.expires <= retention.expires)
-    {
-        inode.retention = Some(Box::new(retention));
+    if let Some(retention) = retention {
+        let expires = inode.retention.as_ref().map_or(0, |earlier| earlier.expires).max(retention.expires);
+        inode.retention = Some(Box::new(Retention { expires, ..retention }));
     }
 }
 

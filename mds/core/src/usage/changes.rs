@@ -8,11 +8,12 @@ use pando_proto::mds::{ChangedName, DirectoryChange, FileKind, Totals, UsageChan
 
 use super::Ledger;
 use crate::Namespace;
-use crate::api::{BatchId, Change};
+use crate::api::{BatchId, Change, Context, Outcome};
 use crate::cache::Cache;
 use crate::cache::names::State;
 use crate::cache_delta::CacheDelta;
 use crate::inode::{Dentry, Inode, is_dir};
+use crate::view::View;
 
 /// The change of one directory.
 #[derive(Clone, Copy, Debug, Default)]
@@ -167,7 +168,15 @@ pub struct Growth {
 }
 
 impl Namespace {
-    /// Returns the usage that a change adds. An open file without a name counts too, so that it cannot fill the cluster.
+    /// Returns the truncation of the objects beyond the size of a file, for a report that a quota has refused.
+    pub fn drop_unreported(&mut self, ino: Ino, ctx: &Context) -> Option<Change> {
+        match View::new(self, ctx).truncate_first(ino) {
+            Outcome::TruncateFirst(_, change) => Some(change),
+            _ => None,
+        }
+    }
+
+    /// Returns the usage that a change adds.
     pub fn growth(&self, change: &Change) -> Growth {
         let mut growth = Growth::default();
         for (ino, after) in change.inodes() {
@@ -176,7 +185,9 @@ impl Namespace {
             let before = self.cache.peek_inode(ino).filter(|before| !before.dead || after.dead);
             let (size, max_size) = before.map_or((0, 0), |inode| (inode.size, inode.max_size));
             let is_granted = after.max_size > max_size.max(after.size);
-            growth.bytes = growth.bytes.saturating_add(after.size.saturating_sub(size).max(is_granted.into()));
+            // A file without a name is not in the totals, so all of it has to fit whenever it grows.
+            let counted = if after.dead && after.size > size { 0 } else { size };
+            growth.bytes = growth.bytes.saturating_add(after.size.saturating_sub(counted).max(is_granted.into()));
             growth.inodes += u64::from(before.is_none());
         }
         growth

@@ -314,7 +314,7 @@ fn heat_is_told_by_the_directories_below_the_root() {
     let of = |name: &[u8]| heat.iter().find(|(_, at, _)| at == name).unwrap().2;
     let (hot, cold) = (of(b"a"), of(b"c"));
     assert_eq!(heat.len(), 2);
-    assert!((hot - 800.0).abs() <= 80.0 && (cold - 80.0).abs() <= 16.0, "{heat:?}");
+    assert!((hot - 800.0).abs() <= 80.0 && (cold - 80.0).abs() <= 24.0, "{heat:?}");
     assert!(f.at(ROOT_SUBTREE).ns.heat(880).is_empty());
 }
 

@@ -41,6 +41,7 @@ pub(super) fn report(map: &mut ClusterMap, command: &ReportQuotaRequest) -> Appl
 /// Lets exactly those subtrees be counted that are tracked or have a quota, and all below them.
 ///
 /// A subtree is counted anew if its parent has begun later. Otherwise its records would be void after a merge.
+/// A subtree that needs its own totals cannot be merged, so it keeps them.
 pub(super) fn update_counting(map: &mut ClusterMap) {
     if !map.subtrees.values().any(|subtree| subtree.needs_counting() || subtree.counted_since != Epoch(0)) {
         return;
@@ -55,7 +56,7 @@ pub(super) fn update_counting(map: &mut ClusterMap) {
         let Some(subtree) = map.subtrees.get_mut(&id) else { continue };
         if of_parent == Epoch(0) && !subtree.needs_counting() {
             subtree.counted_since = Epoch(0);
-        } else if subtree.counted_since == Epoch(0) || subtree.counted_since < of_parent {
+        } else if subtree.counted_since == Epoch(0) || subtree.counted_since < of_parent && !subtree.needs_counting() {
             subtree.counted_since = now;
         }
         open.extend(children.remove(&id).into_iter().flatten().map(|child| (child, subtree.counted_since)));

@@ -1,6 +1,7 @@
 //! Commands for trashes (R99, R100).
 
 use pando_proto::mon::{DropTrashRequest, SetTrashRequest};
+use pando_proto::{Epoch, SubtreeId};
 
 use super::Applied;
 use super::subtree::find_mut;
@@ -20,8 +21,14 @@ pub(super) fn set(map: &mut ClusterMap, command: &SetTrashRequest) -> Applied {
         return Ok((false, CommandValue::Done));
     }
     subtree.trash_seconds = seconds;
-    if empties {
-        subtree.emptied_at = now;
+    subtree.emptied_at = if empties { now } else { subtree.emptied_at.max(Epoch(1)) };
+    // Each trash below notes it too, because a rename may give it other ancestors.
+    let is_below = |id: &SubtreeId| empties && map.with_ancestors(*id).any(|above| above.0 == command.subtree);
+    for id in map.subtrees.keys().copied().filter(is_below).collect::<Vec<_>>() {
+        let below = find_mut(map, id.0)?;
+        if below.has_had_trash() {
+            below.emptied_at = now;
+        }
     }
     map.trash.get_or_insert_default().changes += 1;
     Ok((true, CommandValue::Done))

@@ -76,6 +76,85 @@ fn r97_a_writer_with_a_large_grant_is_stopped_and_a_quota_covers_the_subtrees_be
 }
 
 #[test]
+fn r97_no_data_get_past_a_quota_uncounted() {
+    play(async |cluster, client| {
+        file(client, "/outside", "1").await.unwrap();
+        client.create_dir("/team").await.unwrap();
+        client.set_quota("/team", QuotaChange::default().bytes(5 * LARGE as u64 / 2)).await.unwrap();
+        cluster.verify(client).await.unwrap();
+        assert_eq!(errno(client.write("/team/refused", vec![1; 3 * LARGE]).await), Errno::EDQUOT);
+        cluster.verify(client).await.unwrap();
+        assert_eq!(cluster.count_objects(client).unwrap(), 0);
+        let unnamed = OpenOptions::new().write(true).unnamed(true).open(client, "/team").await.unwrap();
+        for at in [0, LARGE as u64] {
+            unnamed.write_at(at, [1; LARGE]).await.unwrap();
+        }
+        assert_eq!(errno(unnamed.write_at(2 * LARGE as u64, [1; LARGE]).await), Errno::EDQUOT);
+        unnamed.close().await.unwrap();
+        client.set_quota("/team", QuotaChange::default().files(1)).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(errno(client.hard_link("/outside", "/team/link").await), Errno::EDQUOT);
+        // A count of the tree above does not suspend the quota.
+        client.track_usage("/", true).await.unwrap();
+        let usage = client.usage("/team").await.unwrap().unwrap();
+        assert_eq!((usage.files, usage.is_complete), (1, true));
+    });
+}
+
+#[test]
+fn r99_an_emptied_trash_ends_only_its_own_entries() {
+    play(async |cluster, client| {
+        for path in ["/a/file", "/b/linked", "/b/inner/file"] {
+            file(client, path, "content").await.unwrap();
+        }
+        client.hard_link("/b/linked", "/b/other").await.unwrap();
+        for dir in ["/a", "/b", "/b/inner"] {
+            client.set_trash(dir, DAY.map(|day| 30 * day)).await.unwrap();
+        }
+        for path in ["/a/file", "/b/other", "/b/inner/file"] {
+            client.remove_file(path).await.unwrap();
+        }
+        client.set_trash("/b/inner", None).await.unwrap();
+        client.empty_trash("/b").await.unwrap();
+        client.set_trash("/b", DAY).await.unwrap();
+        client.remove_file("/b/linked").await.unwrap();
+        client.rename("/a", "/b/a").await.unwrap();
+        cluster.verify(client).await.unwrap();
+        let options = RestoreOptions::default();
+        assert_eq!(errno(client.restore("/b/inner/file", &options).await), Errno::ENOENT);
+        client.empty_trash("/b/inner").await.unwrap();
+        for path in ["/b/a/file", "/b/linked"] {
+            client.restore(path, &options).await.unwrap();
+            assert_eq!(client.read(path).await.unwrap(), "content");
+        }
+    });
+}
+
+#[test]
+fn r99_a_merge_finishes_an_interrupted_restore() {
+    play(async |_, client| {
+        file(client, "/tree/dir/file", "content").await.unwrap();
+        let paths = ["/tree", "/tree/dir", "/tree/dir/file"];
+        for path in paths {
+            client.chown(path, Some(7), Some(7)).await.unwrap();
+        }
+        client.set_trash("/", DAY).await.unwrap();
+        client.remove_dir_all("/tree").await.unwrap();
+        let mut options = RestoreOptions::default();
+        // This is the state that a killed restore leaves.
+        client.create_dir_with_mode("/tree", 0o1700).await.unwrap();
+        client.create_dir_with_mode("/tree/dir", 0o1700).await.unwrap();
+        client.write_with("/tree/dir/file", "content".into(), 0o1600, true).await.unwrap();
+        options.merges = true;
+        assert_eq!(client.restore("/tree", &options).await.unwrap().files, 1);
+        for (path, mode) in paths.into_iter().zip([0o755, 0o755, 0o644]) {
+            let found = client.metadata(path).await.unwrap();
+            assert_eq!((found.uid(), found.mode() & 0o7777), (7, mode), "{path}");
+        }
+    });
+}
+
+#[test]
 fn r98_a_linked_file_outlives_its_close_a_move_and_a_crash() {
     play(async |cluster, client| {
         client.create_dir_all("/a/b").await.unwrap();
@@ -149,10 +228,18 @@ fn r99_a_user_reads_in_the_trash_only_what_he_could_read_before() {
         assert_eq!(bob.list_trash("/shared", true).await.unwrap().len(), 3);
         assert_eq!(errno(bob.restore("/shared/private/open", &options).await), Errno::ENOENT);
         assert_eq!(errno(bob.restore("/shared/closed", &options).await), Errno::EACCES);
-        assert_eq!(bob.restore("/shared", &options).await.unwrap().files, 1);
+        assert_eq!(bob.restore("/shared", &options).await.map(|it| (it.files, it.of_others)).unwrap(), (1, 2));
+        // A name that was public does not lead to what its file has become later.
+        ann.create_dir_with_mode("/shared/secret", 0o700).await.unwrap();
+        ann.write("/shared/secret/file", "a").await.unwrap();
+        ann.hard_link("/shared/secret/file", "/shared/public").await.unwrap();
+        for path in ["/shared/public", "/shared/secret/file"] {
+            ann.remove_file(path).await.unwrap();
+            assert_eq!(errno(bob.restore("/shared/public", &options).await), Errno::EACCES);
+        }
         // Programs run a restore in a task.
         let restored = tokio::spawn(async move { ann.restore("/shared", &options).await }).await.unwrap().unwrap();
-        assert_eq!((restored.files, restored.directories, restored.changed_owners), (2, 1, 0));
+        assert_eq!((restored.files, restored.directories, restored.changed_owners), (4, 1, 0));
         assert_eq!(errno(bob.empty_trash("/").await), Errno::EPERM);
     });
 }

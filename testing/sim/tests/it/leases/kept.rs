@@ -41,9 +41,14 @@ async fn check_kept_files(a: &Mount) {
     cache_path(a, &numbered(D, 4)).await;
     // The names of a changed directory come again.
     ok(a, List(D)).await;
+    let mut fetched = Vec::new();
     for path in (4..MANY).map(|number| numbered(D, number)) {
-        assert_eq!(local(a, Get(&path)), path);
+        let began = Instant::now();
+        assert_eq!(ok(a, Get(&path)).await, path);
+        fetched.extend((began.elapsed() > Duration::ZERO).then_some(path));
     }
+    eprintln!("CHECKED");
+    assert!(fetched.is_empty(), "{fetched:?}");
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn r99_a_tree_comes_back_with_all_its_attributes() {
         exec 7<a/home/ann/src/large
         rm -rf a/home/ann/src a/home/ann/huge
         pando trash ls /home | grep '/home/ann/src/$'
-        [ "$(pando --json trash ls -r /home/ann/src | wc -l)" = 315 ]
+        [ "$(pando --json trash ls -r /home/ann/src | wc -l)" = 314 ]
         pando trash restore /home/ann/src; exec 7<&-
         describe a/home/ann/src | diff before -
         [ $(stat -c %i a/home/ann/src/large) != $ino ]; [ $(du -k a/home/ann/src/sparse | cut -f 1) -lt 9000 ]
