@@ -27,6 +27,8 @@ const GUESS_PATIENCE: Duration = Duration::from_millis(500);
 pub(super) struct OpenAcquire {
     /// The request, as the answer names it.
     pub request: Acquire,
+    /// The whole request, while it waits for the rank to accept the stream.
+    unsent: Option<Acquire>,
     /// The files whose bodies the request asks for.
     bodies: Vec<Ino>,
     sent_at: Duration,
@@ -203,7 +205,8 @@ impl Stream {
         }
         // The answer names the request without these two fields.
         let named = Acquire { more_files: Vec::new(), waits_for_space: false, name: request.name.clone(), ..request };
-        self.acquires.push(OpenAcquire { request: named, bodies, sent_at: now, token, later });
+        let unsent = (!self.is_attached).then(|| request.clone());
+        self.acquires.push(OpenAcquire { request: named, unsent, bodies, sent_at: now, token, later });
         self.send(Request::Acquire(request), effects);
     }
 
@@ -230,9 +233,8 @@ impl Stream {
         // R31: the leases get their time from the answer to this renewal.
         self.renew(now, effects);
         // Calls have asked for these leases before the rank accepted the stream.
-        for open in &self.acquires {
-            self.send(Request::Acquire(open.request.clone()), effects);
-        }
+        let unsent = self.acquires.iter_mut().filter_map(|open| open.unsent.take());
+        effects.extend(unsent.map(|request| Effect::Send(self.subtree, Request::Acquire(request))));
         self.log.rewind();
         self.send_log(effects);
     }

@@ -163,7 +163,7 @@ impl Place {
     /// Returns this living directory and all below it that have entries, each after those above it.
     pub async fn walk(self) -> Result<Vec<(Self, Entries)>> {
         let visit = async |place: Self| {
-            let (entries, children) = futures_util::try_join!(place.reachable_entries(None), place.living_children())?;
+            let (entries, children) = tokio::try_join!(place.reachable_entries(None), place.living_children())?;
             Ok::<_, Error>((place, entries, children))
         };
         let mut found = Vec::new();

@@ -11,7 +11,7 @@ use pando_osd::engine::Engine;
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::mds::{
     DentryRecord, FenceRecord, InodeRecord, RedoRecord, RemovedNameRecord, Retention, SavedInodeRecord,
-    ShardListRecord, UsageRecord,
+    ShardListRecord, UsageChangesRecord, UsageRecord,
 };
 use pando_proto::{Epoch, Ino, PgId, ShardId, SubtreeId};
 
@@ -40,6 +40,8 @@ pub(super) struct Pool {
     /// The records of the trashes. A doomed inode has no retention.
     kept: Vec<(Key, Option<Retention>)>,
     usages: BTreeMap<Ino, UsageRecord>,
+    /// The subtree and the `counted_since` of each record `c/`.
+    usage_changes: Vec<(SubtreeId, u64)>,
     orphans: BTreeSet<Ino>,
     purges: BTreeSet<Ino>,
     transactions: Vec<Key>,
@@ -149,7 +151,9 @@ impl Pool {
                 self.kept.push((key, inode.and_then(|inode| Some(*inode.retention?)).filter(|_| !is_doomed)));
             }
             Some(Key::ChildUsage(..)) => {}
-            Some(key @ Key::UsageChanges(..)) => return Err(format!("R96: {key:?} is left")),
+            Some(Key::UsageChanges(_, subtree, ..)) => {
+                self.usage_changes.push((subtree, decode_record::<UsageChangesRecord>(value).map_err(failed)?.since));
+            }
             Some(key @ Key::Log(..)) => return Err(format!("R36: {key:?} is left")),
             None => self.add_fence(shard, &key, value)?,
         }
@@ -169,6 +173,12 @@ impl Pool {
         self.check_kinds()?;
         self.check_trash(map)?;
         self.check_forest(map)?;
+        // A crash just before the end of the counting leaves void records.
+        for (subtree, since) in &self.usage_changes {
+            if map.successor(*subtree).is_some_and(|id| map.subtrees[&id].counted_since.0 == *since) {
+                return Err(format!("R96: changes of {subtree} are not applied"));
+            }
+        }
         super::usage::check(map, &self.inodes, &self.usages)?;
         self.check_batches(map)
     }

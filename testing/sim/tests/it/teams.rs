@@ -83,6 +83,8 @@ fn r97_no_data_get_past_a_quota_uncounted() {
         client.set_quota("/team", QuotaChange::default().bytes(5 * LARGE as u64 / 2)).await.unwrap();
         cluster.verify(client).await.unwrap();
         assert_eq!(errno(client.write("/team/refused", vec![1; 3 * LARGE]).await), Errno::EDQUOT);
+        // The refusal does not wait for the truncation.
+        sleep(Duration::from_secs(1)).await;
         cluster.verify(client).await.unwrap();
         assert_eq!(cluster.count_objects(client).unwrap(), 0);
         let unnamed = OpenOptions::new().write(true).unnamed(true).open(client, "/team").await.unwrap();

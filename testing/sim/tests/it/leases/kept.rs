@@ -47,7 +47,6 @@ async fn check_kept_files(a: &Mount) {
         assert_eq!(ok(a, Get(&path)).await, path);
         fetched.extend((began.elapsed() > Duration::ZERO).then_some(path));
     }
-    eprintln!("CHECKED");
     assert!(fetched.is_empty(), "{fetched:?}");
 }
 

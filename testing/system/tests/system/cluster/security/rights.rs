@@ -90,10 +90,12 @@ async fn r97_r99_a_user_sees_its_quota_and_restores_its_files_but_changes_neithe
         let ci = site.connect("ci").await.unwrap();
         let quotas = ci.quotas().await.unwrap();
         assert_eq!(quotas.iter().map(|quota| quota.path.to_str().unwrap()).collect::<Vec<_>>(), ["/builds"]);
-        for (user, refusal) in [(ci.clone(), Errno::EPERM), (ci.as_user(0, 0, []), Errno::EACCES)] {
-            assert_eq!(errno(user.set_quota("/builds", QuotaChange::default().files(1000)).await), refusal);
-            assert_eq!(errno(user.set_trash("/builds", day).await), refusal);
-        }
+        assert_eq!(errno(ci.set_quota("/builds", QuotaChange::default().files(1000)).await), Errno::EPERM);
+        assert_eq!(errno(ci.set_trash("/builds", day).await), Errno::EPERM);
+        // The mons refuse a client that skips this check.
+        let subtree = quotas[0].subtree.0;
+        let request = pando_proto::mon::SetQuotaRequest { subtree, files: Some(1000), ..Default::default() };
+        ci.mon().unwrap().admin().set_quota(request).await.unwrap_err();
 
         let options = RestoreOptions::default();
         assert_eq!(errno(ci.restore("/builds/foreign", &options).await), Errno::EACCES);
