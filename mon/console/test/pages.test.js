@@ -183,6 +183,7 @@ test("without a connection, the page and `pando top` show no figures until it is
   await tmux(`new-session -d -x 80 -y 30 'pando top; echo "ended with $?"; stty -a; read'`);
   t.after(() => tmux("kill-server"));
   await screenShows(/^Healthy.*mds\.2.*osd\.3.*subtree\..*client\./s);
+  await tab.go("Clients");
   box.signal("demo", "SIGSTOP");
   await tab.shows(null, /No connection The mon at .* does not answer/);
   assert.doesNotMatch(await tab.text(), /Healthy|client\./);

@@ -61,6 +61,19 @@ after(async () => {
   await box.close();
 });
 
+test("only an administrator descends into the usage, and each visitor sees the users", async () => {
+  const usage = `'${URL}api/usage?subtree=1&path='`;
+  assert.equal(await status(`${bearer(await consoleOf("screen"))} ${usage}`), 403);
+  assert.match(await curl(`${bearer(await consoleOf("admin.root"))} ${usage}`), /private-dir/);
+  const tab = await Tab.open(browser, await consoleOf("screen"));
+  await tab.go("Storage");
+  await tab.shows("Usage", /Only an administrator/);
+  await tab.go("Members");
+  await tab.shows("Users", /ci ?client \/ ?read and write 1 \d+ \w+ 20\d\d in \d+ days .*screen ?viewer no files 0/);
+  await tab.screenshot("Members-secured");
+  await tab.close();
+});
+
 test("without a ticket, no page and no call has data", async () => {
   const tab = await Tab.open(browser, URL);
   for (const name of PAGES) {
@@ -158,19 +171,6 @@ test("each query of the dashboard has a result, and each rule names existing met
   for (const expression of expressions)
     await finds(expression.replaceAll("$job", "pando").replaceAll("$__rate_interval", "1m"));
   for (const [name] of (shipped("alerts.yml") + shipped("grafana.json")).matchAll(/pando_\w+/g)) await finds(name);
-});
-
-test("only an administrator descends into the usage, and each visitor sees the users", async () => {
-  const usage = `'${URL}api/usage?subtree=1&path='`;
-  assert.equal(await status(`${bearer(await consoleOf("screen"))} ${usage}`), 403);
-  assert.match(await curl(`${bearer(await consoleOf("admin.root"))} ${usage}`), /private-dir/);
-  const tab = await Tab.open(browser, await consoleOf("screen"));
-  await tab.go("Storage");
-  await tab.shows("Usage", /Only an administrator/);
-  await tab.go("Members");
-  await tab.shows("Users", /ci ?client \/ ?read and write 1 \d+ \w+ 20\d\d in \d+ days .*screen ?viewer no files 0/);
-  await tab.screenshot("Members-secured");
-  await tab.close();
 });
 
 test("the metrics, the commands and the console agree", async () => {

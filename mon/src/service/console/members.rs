@@ -64,10 +64,11 @@ pub(super) fn list(map: &ClusterMap, status: &GetStatusResponse) -> Members {
 }
 
 fn list_daemons(map: &ClusterMap, status: &GetStatusResponse) -> Vec<Daemon> {
-    let versions: BTreeMap<&str, _> =
-        status.versions.iter().filter_map(|it| Some((&*it.daemon, it.version.as_ref()?))).collect();
+    // The status calls a mon `mon 1`.
+    let versions: BTreeMap<String, _> =
+        status.versions.iter().filter_map(|it| Some((it.daemon.replace(' ', "."), it.version.as_ref()?))).collect();
     let describe = |name: String, address: &str, state| {
-        let version = versions.get(&*name);
+        let version = versions.get(&name);
         Daemon {
             address: short_text(address),
             host: short_text(address.rsplit_once(':').map_or(address, |(host, _)| host)),
