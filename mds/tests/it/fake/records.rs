@@ -14,8 +14,6 @@ use pando_proto::{Epoch, Error, Ino, Reason, ShardId, SubtreeId};
 use prost::Message as _;
 use tokio::sync::watch;
 
-use crate::harness::change;
-
 /// Commits that wait until the test opens the gate.
 #[derive(Clone, Debug, Default)]
 pub enum Gate {

@@ -114,6 +114,37 @@ fn the_small_trace_has_no_mismatch_on_any_store() {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
+fn r96_to_r100_quotas_and_the_trash_work_on_any_store() {
+    let (Some(database), Some(s3)) = (Postgres::start(), start_s3()) else { return };
+    for stores in
+        [format!("{} --data-store s3://pando/a", database.url(&[])), format!("{BUCKET} --data-store {BUCKET}")]
+    {
+        let mut cluster = Cluster::start(&format!("--metadata-store {stores}"), Some(&s3));
+        let tree = cluster.dir.path().join("tree");
+        std::fs::create_dir_all(tree.join("dir")).unwrap();
+        let files = [("small", "s".repeat(100)), ("dir/large", "l".repeat(9000))];
+        files.iter().for_each(|(name, content)| std::fs::write(tree.join(name), content).unwrap());
+        let put = format!("put -r {} /team/tree", tree.display());
+        for words in ["mkdir /team", &put, "quota set /team --files 5", "trash on /team", "rm -r /team/tree"] {
+            cluster.pando(words).unwrap();
+        }
+        cluster.daemons.start_mds(0).unwrap();
+        let counts = |text: &str| cluster.pando("--json du --fast /team").is_ok_and(|usage| usage.contains(text));
+        wait_until("the deletion is counted", || counts(r#""bytes":0"#) && counts(r#""directories":1"#));
+        cluster.pando("trash restore /team/tree").unwrap();
+        for (name, content) in &files {
+            assert_eq!(&cluster.pando(&format!("cat /team/tree/{name}")).unwrap(), content);
+        }
+        cluster.pando("mkdir /team/last").unwrap();
+        wait_until("the copy is counted", || counts(r#""bytes":9100"#) && counts(r#""directories":4"#));
+        assert_refused(cluster.pando("mkdir /team/more"), "quota");
+        cluster.pando("trash empty /team").unwrap();
+        wait_until("the sweep", || cluster.pando("--json fsck").unwrap().contains(r#""in_trash":0"#));
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_failover_of_the_database_and_killed_ranks_lose_nothing() {
     let Some(mut primary) = Postgres::start() else { return };
     let mut standby = primary.start_standby();
