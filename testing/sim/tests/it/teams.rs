@@ -48,6 +48,22 @@ fn r96_changes_that_wait_for_a_step_survive_a_split_a_rename_and_a_crash() {
 }
 
 #[test]
+fn r96_a_directory_that_has_changed_outside_is_counted_again() {
+    play(async |cluster, client| {
+        file(client, "/counted/dir/below/one", "1").await.unwrap();
+        client.track_usage("/counted", true).await.unwrap();
+        cluster.verify(client).await.unwrap();
+        client.rename("/counted/dir", "/dir").await.unwrap();
+        sleep(Duration::from_secs(2)).await;
+        file(client, "/dir/below/two", "22").await.unwrap();
+        client.rename("/dir", "/counted/dir").await.unwrap();
+        cluster.verify(client).await.unwrap();
+        let usage = client.usage("/counted").await.unwrap().unwrap();
+        assert_eq!((usage.bytes, usage.files, usage.is_complete), (3, 2, true));
+    });
+}
+
+#[test]
 fn r97_a_writer_with_a_large_grant_is_stopped_and_a_quota_covers_the_subtrees_below() {
     play(async |cluster, client| {
         file(client, "/team/sub/first", "1").await.unwrap();
