@@ -178,11 +178,15 @@ fn r98_a_linked_file_outlives_its_close_a_move_and_a_crash() {
         client.create_dir_all("/a/b").await.unwrap();
         client.track_usage("/", true).await.unwrap();
         let mut files = Vec::new();
-        for _ in 0..3 {
+        for _ in 0..4 {
             let file = OpenOptions::new().write(true).unnamed(true).open(client, "/a/b").await.unwrap();
             file.write_at(0, [1; LARGE]).await.unwrap();
             files.push(file);
         }
+        let closed = files.pop().unwrap();
+        closed.link("/a/closed").await.unwrap();
+        closed.close().await.unwrap();
+        assert!(client.read("/a/closed").await.unwrap() == [1; LARGE][..]);
         files[0].link("/a/here").await.unwrap();
         cluster.split_to(client, "/a/b", 1).await.unwrap();
         with_a_cold_cache(cluster, client, ROOT_SUBTREE).await.unwrap();
