@@ -200,7 +200,8 @@ pub(super) async fn set_attributes(client: &Client, inode: &Checked, attr: &Attr
     let mode = attr.mode_with_acl.filter(|_| keeps_acls).unwrap_or(attr.mode);
     let mode = (attr.kind() != FileKind::Symlink).then_some(mode);
     let set = async |uid: Option<u32>, gid: Option<u32>, mode: Option<u32>| {
-        let (caller, target) = (client.caller(), Some(inode.target()));
+        let caller = client.caller();
+        let target = Some(inode.target());
         let times = SetAttrRequest { atime: Some(attr.atime), mtime: Some(attr.mtime), ..SetAttrRequest::default() };
         call!(client, inode, SetAttr, SetAttrRequest { caller, target, uid, gid, mode, ..times }).map(drop)
     };

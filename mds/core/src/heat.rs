@@ -11,7 +11,7 @@ use crate::inode::is_dir;
 
 /// So many operations are all counted after each report. A slow rank has few, and samples of them would be mostly noise.
 const ALL_COUNTED: u64 = 512;
-/// Of the further operations, one in this number is counted.
+/// Sampling rate for the further operations: one in this number is counted.
 const SAMPLE: u64 = 8;
 /// Largest number of directories with a count of their own.
 const MAX_DIRECTORIES: usize = 4096;

@@ -72,7 +72,7 @@ impl Plan<'_> {
     }
 
     /// Lets each busy rank count with its recent peak. A pause of its clients is no reason to move, because each move costs
-    /// the moved clients their caches.
+    /// the moved clients their leases.
     fn count_recent_peaks(&mut self) {
         let least_busy = self.policy.least_busy();
         for (rank, busy) in &mut self.busy {
@@ -224,7 +224,7 @@ impl Plan<'_> {
     /// Deals the busiest directories of a subtree to the ranks, and requests their splits.
     ///
     /// The owner takes part in the deal. If it only kept the rest, it would keep those that it has served too little.
-    /// Its directories are split off too: each split costs all clients of the subtree their caches. Later corrections
+    /// Its directories are split off too: each split costs all clients of the subtree their leases. Later corrections
     /// then need only a move, which concerns the clients of one directory.
     fn split_subtree(&mut self, rank: Rank, id: SubtreeId) {
         let Some(load) = self.loads.get(&rank).and_then(|load| load.subtrees.get(&id)) else { return };

@@ -19,7 +19,8 @@ const USERS: [(u32, &[u32]); 4] = [(1, &[11]), (2, &[11, 12]), (3, &[12, 13]), (
 /// Runs a call on the local disk as a user, and returns the number of its error.
 fn as_user(user: usize, call: impl FnOnce() -> std::io::Result<()> + Send) -> Option<i32> {
     let (uid, groups) = USERS[user];
-    let (uid, groups) = (Uid::from_raw(uid), groups.iter().map(|group| Gid::from_raw(*group)).collect::<Vec<_>>());
+    let uid = Uid::from_raw(uid);
+    let groups: Vec<_> = groups.iter().map(|group| Gid::from_raw(*group)).collect();
     let run = || {
         rustix::thread::set_thread_groups(&groups).unwrap();
         rustix::thread::set_thread_res_gid(groups[0], groups[0], groups[0]).unwrap();
@@ -56,7 +57,9 @@ async fn change(client: &Client, top: &Path, paths: &mut Vec<String>, random: &m
     let mut path = paths[random.below(paths.len() as u64) as usize].clone();
     let owner = std::fs::metadata(top.join(&path)).unwrap().uid() as usize - 1;
     let user = if random.below(4) == 0 { random.below(4) as usize } else { owner };
-    let (remote, mode, kind) = (client_of(client, user), (random.below(0o4000) | 0o300) as u32, random.below(10));
+    let remote = client_of(client, user);
+    let mode = (random.below(0o4000) | 0o300) as u32;
+    let kind = random.below(10);
     if kind < 3 {
         path = format!("{path}/{}", paths.len());
     }
@@ -104,7 +107,8 @@ async fn change(client: &Client, top: &Path, paths: &mut Vec<String>, random: &m
 }
 
 async fn compare(client: &Client, local: &Path, path: &str) {
-    let (expected, found) = (std::fs::metadata(local).unwrap(), client.metadata(path).await.unwrap());
+    let expected = std::fs::metadata(local).unwrap();
+    let found = client.metadata(path).await.unwrap();
     assert_eq!((found.mode(), found.gid()), (expected.mode() & 0o7777, expected.gid()), "{path}");
     for name in XATTRS {
         let mut buffer = [0_u8; 256];
@@ -138,7 +142,8 @@ async fn r101_random_acls_give_the_answers_of_ext4() {
         client.chown("/top", Some(1), Some(11)).await.unwrap();
         // The call returns when the ranks have the map.
         client.track_usage("/", true).await.unwrap();
-        let (mut paths, mut random) = (vec!["top".to_owned()], Random::new(101));
+        let mut paths = vec!["top".to_owned()];
+        let mut random = Random::new(101);
         for _ in 0..600 {
             let path = change(&client, &top, &mut paths, &mut random).await;
             compare(&client, &top.join(&path), &path).await;
