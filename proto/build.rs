@@ -17,13 +17,14 @@ const OTHER_JSON_MESSAGES: [&str; 9] = [
     ".pando.mon.v1.RankFigure",
 ];
 
-const PROTOS: [&str; 16] = [
+const PROTOS: [&str; 17] = [
     "google/rpc/error_details.proto",
     "pando/mon/v1/access.proto",
     ACTIVITY,
     "pando/mon/v1/map.proto",
     "pando/mon/v1/health.proto",
     "pando/mon/v1/storage.proto",
+    "pando/mon/v1/snapshots.proto",
     "pando/mon/v1/cluster.proto",
     "pando/mds/v1/namespace.proto",
     "pando/mds/v1/session.proto",
@@ -55,6 +56,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .codec_path("crate::codec::Codec")
         .bytes(".")
         .boxed(".pando.mds.v1.InodeRecord.retention")
+        .boxed(".pando.mds.v1.InodeRecord.origin")
+        .boxed(".pando.mds.v1.InodeRecord.owed_to")
+        .btree_map(".pando.mon.v1.Snapshots.schedules")
+        .btree_map(".pando.mds.v1.HoldingsRecord.by_snapshot")
         .extern_path(".google.rpc", "::tonic_types::pb")
         .skip_debug([".pando.mon.v1.TokenKey"])
         .compile_fds_with_config(descriptors, messages)?;

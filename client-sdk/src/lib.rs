@@ -45,19 +45,21 @@ mod file;
 mod ops;
 mod path;
 mod session;
+mod snapshots;
 mod stripe;
 mod sync_future;
 mod trash;
 mod types;
 
 pub use builder::ClientBuilder;
-pub use cache::{Cache, CacheContents, CacheOptions, CachedFile, Coverage, Covered, Inode, OuterCache};
+pub use cache::{Cache, CacheContents, CacheOptions, CachedFile, Coverage, Covered, Inode, Loan, OuterCache};
 pub use client::Client;
 pub use error::{Error, Result};
 pub use file::{File, OpenOptions};
 pub use ops::{AttributeChanges, Dir, QuotaChange, QuotaUsage, ReadDir, ReadDirOptions, Usage};
 pub use pando_proto::mds::{Caller, FileLock, LockKind};
 pub use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
+pub use snapshots::{Difference, DifferenceKind, Snapshot, SnapshotList, SnapshotPath, SnapshotSchedule};
 pub use trash::{RestoreOptions, Restored, Trash, TrashEntry};
 pub use types::{
     DirEntry, DirectoryLimit, FileKind, FsStats, InlineLimit, InlineLimitSource, Location, Metadata, RenameMode,

@@ -91,6 +91,12 @@ impl Checked {
         Self { names: Bytes::new(), original: self.original.clone(), base: Some(base) }
     }
 
+    /// The same file by another target, which begins in this subtree.
+    pub fn replaced_by(&self, Target { base, path }: Target, subtree: SubtreeId) -> Self {
+        // The copy does not keep the buffer of a larger message alive.
+        Self { names: Bytes::copy_from_slice(&path), ..self.relative_to(Base { ino: base, subtree }) }
+    }
+
     /// Splits the path into the directory that holds the last name, and this name.
     ///
     /// Errors: those of rmdir(2) for a path without a last name: EBUSY for the root, EINVAL for `.`, ENOTEMPTY for

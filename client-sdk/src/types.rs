@@ -138,6 +138,11 @@ impl Metadata {
     pub fn created(&self) -> SystemTime {
         from_nanos(self.attr.birth_time)
     }
+    /// Returns true for `.snapshots` and for all below it. These inodes never change.
+    pub fn is_in_snapshot(&self) -> bool {
+        Ino(self.attr.ino).is_in_snapshot()
+    }
+
     /// The attributes as the server sent them, with times in nanoseconds.
     pub fn as_proto(&self) -> &mds::Attr {
         &self.attr

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_cluster_map::{Decision, TransactionId};
 use pando_metadata_pool::MetadataPool;
 use pando_mon_client::{ClusterStamp, MapWatch, MonClient, MoveOutcome};
@@ -17,14 +18,16 @@ use pando_osd_client::ObjectClient;
 use pando_proto::mds::namespace_service_client::NamespaceServiceClient;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
 use pando_proto::mds::{
-    AwaitMapRequest, ImportFrame, ImportResponse, MergeRequest, PrepareRequest, PrepareResponse, StatRequest, Target,
+    AwaitMapRequest, ImportFrame, ImportResponse, MergeRequest, PrepareRequest, PrepareResponse, StatRequest,
+    SynchronizeRequest, SynchronizeResponse, Target,
 };
+use pando_proto::mon::change_snapshots_request::Change as SnapshotChange;
 use pando_proto::mon::{
-    CommitMoveRequest, DecideTransactionRequest, DropTrashRequest, MergeSubtreeRequest, Osd, ReportQuotaRequest,
-    SetInheritedLimitsRequest, SplitSubtreeRequest,
+    ChangeSnapshotsRequest, CommitMoveRequest, DecideTransactionRequest, DropTrashRequest, MergeSubtreeRequest, Osd,
+    ReportQuotaRequest, SetInheritedLimitsRequest, SplitSubtreeRequest,
 };
-use pando_proto::osd::{CommitRequest, CommitResponse, ObjectId, RaiseFenceResponse, TrimKind};
-use pando_proto::{ClientId, Epoch, Error, Ino, MAX_MESSAGE_BYTES, Rank, Reason, ShardId, SubtreeId};
+use pando_proto::osd::{CommitRequest, CommitResponse, ObjectId, RaiseFenceResponse, ThinRequest, TrimKind};
+use pando_proto::{ClientId, Epoch, Error, Ino, MAX_MESSAGE_BYTES, PgId, Rank, Reason, ShardId, SubtreeId};
 use pando_rpc::Net;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -32,6 +35,8 @@ use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
+/// Placement groups that are asked for their map at the same time.
+const PARALLEL_STATS: usize = 256;
 /// Connections to other ranks, at most.
 const MAX_CHANNELS: usize = 256;
 
@@ -62,6 +67,26 @@ pub trait Objects {
     /// Returns the index of the first object of a file in each placement group, if the range has more objects than
     /// there are groups.
     fn first_index_per_pg(&self, pool: u32, ino: Ino, indexes: Range<u64>) -> Option<Vec<u64>>;
+    /// Reads up to so many bytes of an earlier vintage of an object (R102).
+    fn read(&self, _object: ObjectId, _length: u64) -> Io<Bytes> {
+        no_vintages()
+    }
+    /// Lists objects of the same file and vintage in a placement group, and says whether more follow.
+    fn list(&self, _pg: PgId, _after: ObjectId) -> Io<(Vec<ObjectId>, bool)> {
+        no_vintages()
+    }
+    /// Frees the earlier contents of a file in one placement group (R103).
+    fn thin(&self, _request: ThinRequest) -> Io<()> {
+        no_vintages()
+    }
+    /// Waits until the primaries of all placement groups have the present map of this rank (R105).
+    fn await_map(&self) -> Io<()> {
+        no_vintages()
+    }
+}
+
+fn no_vintages<T>() -> Io<T> {
+    Box::pin(async { Err(Error::new(Reason::InvalidRequest, "there are no snapshots here")) })
 }
 
 /// The mons.
@@ -117,6 +142,10 @@ pub trait Mons {
     fn drop_trash(&self, _request: DropTrashRequest) -> Io<Epoch> {
         Box::pin(async { Err(Error::new(Reason::InvalidRequest, "there is no trash here")) })
     }
+    /// Changes the snapshots, and waits until this rank has a map with the change (R105).
+    fn change_snapshots(&self, _change: SnapshotChange) -> Io<()> {
+        no_vintages()
+    }
     /// Decides a transaction between subtrees. Returns the decision that stands, and the epoch of a map that contains
     /// it (R18).
     fn decide(&self, request: DecideTransactionRequest) -> Io<(Decision, Epoch)>;
@@ -139,6 +168,10 @@ pub trait Peers {
     fn merge(&self, address: String, subtree: SubtreeId) -> Io<()> {
         drop((address, subtree));
         Box::pin(async { Err(Error::new(Reason::InvalidRequest, "there is no other rank")) })
+    }
+    /// Lets subtrees of the rank make a step of a cut, or settle (R105, R108).
+    fn synchronize(&self, _address: String, _request: SynchronizeRequest) -> Io<SynchronizeResponse> {
+        no_vintages()
     }
     /// Asks a participant of a transaction to prepare (R18).
     fn prepare(&self, address: String, request: PrepareRequest) -> Io<PrepareResponse>;
@@ -188,6 +221,29 @@ impl Objects for ObjectClient {
 
     fn first_index_per_pg(&self, pool: u32, ino: Ino, indexes: Range<u64>) -> Option<Vec<u64>> {
         ObjectClient::first_index_per_pg(self, pool, ino.0, indexes)
+    }
+
+    fn read(&self, object: ObjectId, length: u64) -> Io<Bytes> {
+        let client = self.clone();
+        Box::pin(async move { ObjectClient::read(&client, object, 0, 0, length).await })
+    }
+
+    fn list(&self, pg: PgId, after: ObjectId) -> Io<(Vec<ObjectId>, bool)> {
+        let client = self.clone();
+        Box::pin(async move { ObjectClient::list(&client, pg, Some(after), 0).await })
+    }
+
+    fn thin(&self, request: ThinRequest) -> Io<()> {
+        let client = self.clone();
+        Box::pin(async move { ObjectClient::thin(&client, request).await })
+    }
+
+    fn await_map(&self) -> Io<()> {
+        let client = self.clone();
+        Box::pin(async move {
+            let stats = stream::iter(client.one_object_per_pg()).map(|object| client.stat(object));
+            stats.buffer_unordered(PARALLEL_STATS).map_ok(drop).try_collect().await
+        })
     }
 }
 
@@ -303,6 +359,15 @@ impl Mons for RankMons {
         Box::pin(async move { client.drop_trash(request).await })
     }
 
+    fn change_snapshots(&self, change: SnapshotChange) -> Io<()> {
+        let client = self.client.clone();
+        let map = self.map.clone();
+        Box::pin(async move {
+            let epoch = client.change_snapshots(ChangeSnapshotsRequest { change: Some(change) }).await?;
+            map.wait_for(epoch, MAP_TIMEOUT).await.map(drop)
+        })
+    }
+
     fn decide(&self, request: DecideTransactionRequest) -> Io<(Decision, Epoch)> {
         let client = self.client.clone();
         Box::pin(async move { client.decide_transaction(request).await })
@@ -393,6 +458,13 @@ impl Peers for RankPeers {
             let mut service = SubtreeServiceClient::new(channel?);
             service.merge(MergeRequest { subtree: subtree.0 }).await.map_err(peer_error)?;
             Ok(())
+        })
+    }
+
+    fn synchronize(&self, address: String, request: SynchronizeRequest) -> Io<SynchronizeResponse> {
+        let channel = self.channel(&address);
+        Box::pin(async move {
+            Ok(SubtreeServiceClient::new(channel?).synchronize(request).await.map_err(peer_error)?.into_inner())
         })
     }
 

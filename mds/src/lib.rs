@@ -50,6 +50,7 @@ mod results;
 mod room;
 mod services;
 mod session;
+mod snapshots;
 mod subtree;
 mod supervisor;
 mod sweep;

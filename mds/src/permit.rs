@@ -93,7 +93,8 @@ impl Permit {
         self.right >= if is_exclusive { Right::Write } else { Right::Read }
     }
 
-    fn check_caller(&self, operation: &Operation) -> Result<(), Error> {
+    /// Checks the caller of an operation that has not run yet.
+    pub fn check_caller(&self, operation: &Operation) -> Result<(), Error> {
         operation.caller().map_or(Ok(()), |caller| self.check_squash(caller.as_ref()))
     }
 
@@ -155,7 +156,13 @@ impl Permit {
         let placement = LeasedCopy::object_placement(inode).filter(|_| self.right >= Right::Read)?;
         let may_write = may_write && self.right == Right::Write && !pando_mds_core::outranks(inode, &self.user.squash);
         let writes = may_write.then(|| WriteLimits::of(&placement));
-        Some(key.sign(self.session, ObjectToken { ino: ino.0, writes, ..ObjectToken::unsigned(epoch) }))
+        let token = match placement.shared {
+            Some(shared) => {
+                ObjectToken { ino: shared.ino, vintage: Some(shared.vintage), ..ObjectToken::unsigned(epoch) }
+            }
+            None => ObjectToken { ino: ino.0, writes, ..ObjectToken::unsigned(epoch) },
+        };
+        Some(key.sign(self.session, token))
     }
 }
 
@@ -175,6 +182,8 @@ fn needed_right(operation: &Operation, outcome: &Outcome, has_read: bool) -> Rig
             let has_writes = change.as_ref().is_some_and(|change| !change.writes.is_empty());
             operation.op.as_ref().map_or(Right::Write, |op| needed_for_success(op, has_writes))
         }
+        // R106: an old client reads shared objects only after a copy.
+        Outcome::NeedSpill(_) if is_read_of_file(operation) => Right::Read,
         Outcome::AwaitAppends(..)
         | Outcome::NeedInos(_)
         | Outcome::NeedSpill(_)
@@ -182,6 +191,13 @@ fn needed_right(operation: &Operation, outcome: &Outcome, has_read: bool) -> Rig
         | Outcome::NeedRoutes(_)
         | Outcome::NeedMerge(_)
         | Outcome::CrossSubtree(..) => Right::Write,
+    }
+}
+
+fn is_read_of_file(operation: &Operation) -> bool {
+    match &operation.op {
+        Some(Op::Open(open)) => open.flags & OpenFlag::Write as u32 == 0,
+        op => matches!(op, Some(Op::ReadFile(_))),
     }
 }
 
@@ -199,6 +215,7 @@ fn needed_for_success(op: &Op, has_writes: bool) -> Right {
         _ if has_writes => Right::Write,
         Op::Open(open) if open.flags & OpenFlag::Write as u32 != 0 => Right::Write,
         Op::Access(access) if access.mask & W_OK != 0 => Right::Write,
+        Op::ChangeSnapshot(_) | Op::CloneTree(_) | Op::Lend(_) | Op::Borrow(_) | Op::Unshare(_) => Right::Write,
         Op::Close(_) | Op::Write(_) | Op::WriteFile(_) | Op::GrantSize(_) | Op::ReportSize(_) => Right::Write,
         Op::Stat(_)
         | Op::Access(_)
@@ -212,6 +229,7 @@ fn needed_for_success(op: &Op, has_writes: bool) -> Right {
         | Op::GetInlineLimit(_)
         | Op::ReadTrash(_)
         | Op::GetUsage(_)
+        | Op::ListSnapshots(_)
         | Op::Lock(_) => Right::Read,
         // These changes have found nothing to do.
         Op::SetAttr(_)

@@ -28,7 +28,7 @@ pub(crate) async fn purge(objects: Rc<dyn Objects>, ino: Ino, record: PurgeRecor
     let objects = &objects;
     let trims = trims(record, |indexes| objects.first_index_per_pg(record.pool, ino, indexes));
     let requests = trims.map(|Trim { kind, index, offset }| {
-        let object = ObjectId { pool: record.pool, ino: ino.0, index };
+        let object = ObjectId { pool: record.pool, ino: ino.0, index, vintage: None };
         trim(objects, object, record.generation, kind, offset)
     });
     stream::iter(requests).buffer_unordered(MAX_PARALLEL_TRIMS).collect::<()>().await;

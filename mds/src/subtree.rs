@@ -21,6 +21,8 @@
 //! | `fill_shard`, `relief` | the shard for new records (R82); bodies that leave overfull disks (R83) |
 //! | `counting`, `quotas` | the usage of directories (R96), and its limits (R97) |
 //! | `pool_reads`, `usage_reads` | answers that come from the pool instead of the cache |
+//! | `cut`, `writers` | the part of the subtree in the cut of a snapshot (R105) |
+//! | `snapshot_jobs`, `fills` | operations on snapshots; the entries of cloned directories (R106) |
 //! | `stop` | the end of the actor |
 //! | `resolve_directory`, `cache_copy` | the directory for a split; the copy of the cache for a move |
 //! | `inos`, `merging`, `routes`, `statfs` | one task each that operations may wait for |
@@ -30,10 +32,12 @@ mod cache_copy;
 mod clients;
 mod commits;
 mod counting;
+mod cut;
 mod effects;
 mod errors;
 mod fetches;
 mod fill_shard;
+mod fills;
 mod freezer;
 mod inherited_limits;
 mod inos;
@@ -56,6 +60,7 @@ mod replies;
 mod resolve_directory;
 mod routes;
 mod run_queue;
+mod snapshot_jobs;
 mod space;
 mod spills;
 mod statfs;
@@ -66,12 +71,14 @@ mod trash_reads;
 mod turn;
 mod usage_reads;
 mod user_limits;
+mod writers;
 
 pub(crate) use actor::{ActorDeps, Subtree};
 pub(crate) use messages::{
-    AttachHolder, Call, CheckBudget, CheckCounted, DirectoryLocation, Export, ExportStep, Freeze, FreezeToken,
-    HolderRequest, KeptAlive, MapChanged, Part, Release, Released, ResolveDirectory, SplitPoint, Stop, Submit, Thaw,
-    ask,
+    AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, DirectoryLocation, Export, ExportStep, Freeze,
+    FreezeToken, HolderRequest, KeptAlive, MapChanged, Part, Release, Released, ResolveDirectory, SplitPoint, Stop,
+    Submit, Synchronize, Thaw, ask,
 };
+pub(crate) use pool_reads::get_all;
 pub(crate) use purges::{Trim, trims};
 pub(crate) use transactions::Prepare;

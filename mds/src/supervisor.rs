@@ -83,6 +83,7 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: Ra
         takeovers: TakeoverLimiter::new(move |subtree| pending.pending_count(subtree)),
         warm_caches: WarmCaches::default(),
         transaction_counter: Rc::default(),
+        shown: Rc::default(),
         full_pgs,
         room,
     };
@@ -289,6 +290,7 @@ impl SubtreeSupervisor {
             transaction_counter: Rc::clone(&self.context.transaction_counter),
             full_pgs: Rc::clone(&self.context.full_pgs),
             room: Rc::clone(&self.context.room),
+            shown: Rc::clone(&self.context.shown),
         };
         let (address, ended) = Subtree::launch(actor_deps, opened);
         registry.serve(own.subtree, Some(SubtreeHandle { address: address.clone(), control }));

@@ -2,10 +2,16 @@
 //!
 //! The owner of the root subtree runs it. A [`pass`] reads all records of the trashes. Between two passes, the sweep
 //! rests, and watches the space.
+//!
+//! Beside that, the sweep runs the [`schedules`] of snapshots, and frees what [`snapshots`] have kept (R108).
 
 mod ages;
 mod pass;
+mod pins;
+mod schedules;
 mod shortage;
+mod snapshots;
+mod versions;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -18,6 +24,7 @@ use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mon::DropTrashRequest;
 use pando_proto::{Epoch, Error, ShardId};
 use pando_rpc::Clock;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::pass::Remains;
@@ -45,6 +52,8 @@ pub(crate) struct Sweep {
     last_batch: Cell<u64>,
     /// The epoch of the sweep's fence in each shard, as this process has raised it.
     fences: RefCell<BTreeMap<ShardId, Epoch>>,
+    /// R2: the batches of a shard have to arrive in the order of their numbers.
+    turn: Mutex<()>,
 }
 
 /// Returns true if a trash has entries, or may get some.
@@ -56,22 +65,26 @@ fn is_in_use(map: &ClusterMap, remains: &Remains) -> bool {
 
 impl Sweep {
     pub fn new(deps: Rc<RankDeps>, clock: Arc<dyn Clock>, full_pgs: Rc<FullPgs>) -> Self {
-        Self { deps, clock, full_pgs, last_batch: Cell::new(0), fences: RefCell::default() }
+        Self { deps, clock, full_pgs, last_batch: Cell::new(0), fences: RefCell::default(), turn: Mutex::default() }
     }
 
     /// Returns the epoch under which this process may sweep.
     fn epoch(&self, map: &ClusterMap) -> Option<Epoch> {
-        map.trash.and(ownership(map, ROOT_SUBTREE, self.deps.rank, self.deps.incarnation)).map(|root| root.epoch)
+        ownership(map, ROOT_SUBTREE, self.deps.rank, self.deps.incarnation).map(|root| root.epoch)
     }
 
     /// Sweeps whenever this process owns the root subtree. Never returns.
     pub async fn run(self) {
+        tokio::join!(biased; self.sweep_trashes(), self.sweep_snapshots(), self.run_schedules());
+    }
+
+    async fn sweep_trashes(&self) {
         let mut maps = self.deps.map.clone();
         let mut shortage = Shortage::default();
         let mut last_use = Instant::now();
         loop {
             let map = maps.current();
-            if self.epoch(&map).is_none() {
+            if map.trash.and(self.epoch(&map)).is_none() {
                 self.deps.loads.trashes.lock().clear();
                 maps.changed().await;
                 last_use = Instant::now();

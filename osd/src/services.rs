@@ -5,6 +5,7 @@ mod objects;
 mod records;
 mod replication;
 mod tokens;
+mod vintages;
 
 use std::pin::Pin;
 use std::sync::Arc;

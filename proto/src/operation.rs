@@ -43,6 +43,12 @@ macro_rules! targets {
             Op::GetInlineLimit(r) => (r.target.$as(), None),
             Op::ReadTrash(r) => (r.target.$as(), None),
             Op::GetUsage(r) => (r.target.$as(), None),
+            Op::Borrow(r) => (r.target.$as(), None),
+            Op::Unshare(r) => (r.target.$as(), None),
+            Op::Lend(r) => (r.target.$as(), None),
+            Op::CloneTree(r) => (r.target.$as(), None),
+            Op::ChangeSnapshot(r) => (r.target.$as(), None),
+            Op::ListSnapshots(r) => (r.target.$as(), None),
             // These have no target, or need the handles of a session.
             Op::Close(_)
             | Op::Read(_)
@@ -88,6 +94,12 @@ impl Operation {
             Op::GetInlineLimit(_) => "get_inline_limit",
             Op::ReadTrash(_) => "read_trash",
             Op::GetUsage(_) => "get_usage",
+            Op::Borrow(_) => "borrow",
+            Op::Unshare(_) => "unshare",
+            Op::Lend(_) => "lend",
+            Op::CloneTree(_) => "clone_tree",
+            Op::ChangeSnapshot(_) => "change_snapshot",
+            Op::ListSnapshots(_) => "list_snapshots",
             Op::Statfs(_) => "statfs",
             Op::Reclaim(_) => "reclaim",
         }
@@ -117,6 +129,7 @@ impl Operation {
             | Op::GetInlineLimit(_)
             | Op::ReadTrash(_)
             | Op::GetUsage(_)
+            | Op::ListSnapshots(_)
             | Op::Statfs(_) => (Effect::Read, 0),
             Op::SetAttr(_)
             | Op::Close(_)
@@ -130,6 +143,11 @@ impl Operation {
             | Op::Symlink(_)
             | Op::Mknod(_)
             | Op::Lock(_)
+            | Op::ChangeSnapshot(_)
+            | Op::CloneTree(_)
+            | Op::Lend(_)
+            | Op::Borrow(_)
+            | Op::Unshare(_)
             | Op::RemoveXattr(_) => (Effect::Change, 0),
             Op::WriteFile(request) => (Effect::Change, request.data.len()),
             Op::Write(request) => (Effect::Change, request.data.len()),
@@ -165,6 +183,12 @@ impl Operation {
             Op::GetInlineLimit(request) => &request.caller,
             Op::ReadTrash(request) => &request.caller,
             Op::GetUsage(request) => &request.caller,
+            Op::Borrow(request) => &request.caller,
+            Op::Unshare(request) => &request.caller,
+            Op::Lend(request) => &request.caller,
+            Op::CloneTree(request) => &request.caller,
+            Op::ChangeSnapshot(request) => &request.caller,
+            Op::ListSnapshots(request) => &request.caller,
             Op::Close(_)
             | Op::Read(_)
             | Op::Write(_)

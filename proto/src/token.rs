@@ -41,6 +41,10 @@ impl TokenKey {
         {
             mac.update(&field.to_be_bytes());
         }
+        // Other tokens keep the signature that released OSDs expect.
+        if let Some(vintage) = token.vintage {
+            mac.update(&vintage.to_be_bytes());
+        }
         mac
     }
 }
@@ -119,7 +123,9 @@ mod tests {
 
     #[test]
     fn i7_limits_cover_only_objects_that_a_purge_deletes() {
-        let cover = |pool, index, generation, end| LIMITS.cover(ObjectId { pool, ino: 5, index }, generation, end);
+        let cover = |pool, index, generation, end| {
+            LIMITS.cover(ObjectId { pool, ino: 5, index, vintage: None }, generation, end)
+        };
         assert!(cover(2, 0, 4, 100) && cover(2, 2, 4, 50));
         for (pool, index, generation, end) in
             [(2, 0, 4, 101), (2, 2, 4, 51), (2, 3, 4, 0), (2, 1 << 62, 4, 1), (3, 0, 4, 1), (2, 0, u64::MAX, 1)]

@@ -2,7 +2,8 @@
 //!
 //! JSON: each problem has `problem` (a text), `kind` (`inode`, `name`, `loop`, `leaked-object`, `missing-object`,
 //! `record`), `ino` and `path` (null if there is none). The last object has `verdict` (`clean`, `damaged`, or `undecided`
-//! if some files changed all the time), `problems`, `undecided`, `inodes`, `open_without_name` and `objects`.
+//! if some files changed all the time), `problems`, `undecided`, `inodes`, `open_without_name`, `in_trash`, `versions` and
+//! `objects`.
 
 use std::io::IsTerminal as _;
 
@@ -67,17 +68,18 @@ fn print(report: &Report, is_json: bool) -> Result<(), Failure> {
         (0, _) => "undecided",
         _ => "damaged",
     };
-    let Report { inodes, orphans, in_trash, objects, .. } = report;
+    let Report { inodes, orphans, in_trash, versions, objects, .. } = report;
     if is_json {
         let fields = json!({
             "verdict": verdict, "problems": damage.len(), "undecided": undecided, "inodes": inodes,
-            "open_without_name": orphans, "in_trash": in_trash, "objects": objects,
+            "open_without_name": orphans, "in_trash": in_trash, "versions": versions, "objects": objects,
         });
         output::line(fields.to_string())?;
     } else {
         let orphans = if *orphans > 0 { format!(" ({orphans} open without a name)") } else { String::new() };
         let in_trash = if *in_trash > 0 { format!(", {in_trash} more in the trash") } else { String::new() };
-        output::line(format!("{inodes} files and directories{orphans}{in_trash}, {objects} objects"))?;
+        let versions = if *versions > 0 { format!(", {versions} earlier versions") } else { String::new() };
+        output::line(format!("{inodes} files and directories{orphans}{in_trash}{versions}, {objects} objects"))?;
         output::line(match (damage.len(), undecided) {
             (0, 0) => "clean".to_owned(),
             (0, _) => format!("undecided: {undecided} suspicions changed all the time; run the command again"),
@@ -90,7 +92,7 @@ fn print(report: &Report, is_json: bool) -> Result<(), Failure> {
 
 fn kind(suspicion: &Suspicion) -> &'static str {
     match suspicion {
-        Suspicion::Finding(Finding::Inode(..) | Finding::LeakedBody(..)) => "inode",
+        Suspicion::Finding(Finding::Inode(..) | Finding::LeakedBody(..) | Finding::LostContent(_)) => "inode",
         Suspicion::Finding(Finding::Name(..)) => "name",
         Suspicion::Finding(Finding::Loop(_)) => "loop",
         Suspicion::Finding(Finding::LeakedObject(..)) => "leaked-object",

@@ -179,7 +179,12 @@ impl Inode<'_> {
 
     /// Removes an empty directory from this directory.
     pub async fn remove_dir(&self, name: &[u8]) -> Result<()> {
-        call!(self, Rmdir, mds::RmdirRequest { caller: self.caller(), target: self.entry(name)? }).map(drop)
+        call!(
+            self,
+            Rmdir,
+            mds::RmdirRequest { caller: self.caller(), target: self.entry(name)?, discards_unfilled: false }
+        )
+        .map(drop)
     }
 
     /// Renames the entry `from` of this directory to `to` in the directory `to_dir`.

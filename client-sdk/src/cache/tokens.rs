@@ -12,30 +12,34 @@ const MAX_FILES: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
 
 /// See the [module](self).
 pub(super) struct Tokens {
-    for_reads: LruCache<Ino, ObjectToken>,
+    /// By the file that has the objects, and by their vintage if they are shared (R106).
+    for_reads: LruCache<(u64, Option<u32>), ObjectToken>,
     /// The tokens from the log. A large listing must not push them out.
     for_writes: LruCache<Ino, ObjectToken>,
 }
 
+fn lazily_allocated<K: std::hash::Hash + Eq>() -> LruCache<K, ObjectToken> {
+    let mut tokens = LruCache::unbounded();
+    tokens.resize(MAX_FILES);
+    tokens
+}
+
 impl Tokens {
     pub fn new() -> Self {
-        let lazily_allocated = || {
-            let mut tokens = LruCache::unbounded();
-            tokens.resize(MAX_FILES);
-            tokens
-        };
         Self { for_reads: lazily_allocated(), for_writes: lazily_allocated() }
     }
 
     pub fn insert(&mut self, token: ObjectToken) {
-        self.for_reads.put(Ino(token.ino), token);
+        self.for_reads.put((token.ino, token.vintage), token);
         if token.writes.is_some() {
             self.for_writes.put(Ino(token.ino), token);
         }
     }
 
-    pub fn for_read(&mut self, ino: Ino) -> Option<ObjectToken> {
-        self.for_reads.get(&ino).copied()
+    pub fn for_read(&mut self, ino: Ino, placement: &Placement) -> Option<ObjectToken> {
+        self.for_reads
+            .get(&placement.shared.map_or((ino.0, None), |shared| (shared.ino, Some(shared.vintage))))
+            .copied()
     }
 
     /// Returns a token that allows writes below `end` under a placement.
@@ -49,8 +53,8 @@ impl Tokens {
 
     /// Forgets a token that an OSD has refused for a read, unless a newer one has come meanwhile.
     pub fn forget_for_reads(&mut self, refused: &ObjectToken) {
-        if self.for_reads.peek(&Ino(refused.ino)) == Some(refused) {
-            self.for_reads.pop(&Ino(refused.ino));
+        if self.for_reads.peek(&(refused.ino, refused.vintage)) == Some(refused) {
+            self.for_reads.pop(&(refused.ino, refused.vintage));
         }
     }
 }
@@ -72,8 +76,8 @@ mod tests {
         assert_eq!(tokens.for_write(Ino(7), &placement, 31), None);
         assert_eq!(tokens.for_write(Ino(7), &Placement { generation: 4, ..placement }, 30), None);
         tokens.forget_for_reads(&token);
-        assert_eq!(tokens.for_read(Ino(7)), Some(read_only));
+        assert_eq!(tokens.for_read(Ino(7), &placement), Some(read_only));
         tokens.forget_for_reads(&read_only);
-        assert_eq!(tokens.for_read(Ino(7)), None);
+        assert_eq!(tokens.for_read(Ino(7), &placement), None);
     }
 }

@@ -18,9 +18,9 @@ use pando_proto::mds::{
 use pando_proto::{Errno, Reason};
 use parking_lot::{Mutex, MutexGuard};
 
+use super::in_snapshot::InSnapshot;
 use super::objects::{FileObjects, PlacementSource, check_placement};
 use crate::client::{call, wrong_answer};
-use crate::path::by_ino;
 use crate::{Client, Error, Metadata, Result};
 
 /// Largest number of attempts of a call, if the file is truncated or moved to objects again and again.
@@ -45,7 +45,9 @@ struct FileState {
 }
 
 /// Properties of a handle that the client knows before the server answers.
+#[derive(Default)]
 pub(crate) struct Opening {
+    /// 0 for a file in a snapshot.
     pub handle: u64,
     /// The handle may write.
     pub writable: bool,
@@ -71,6 +73,8 @@ pub(crate) struct OpenFile {
     size_hint: u64,
     /// The attributes and the placement from the newest answer.
     state: Mutex<FileState>,
+    /// Set for a file in a snapshot, which has no handle.
+    pub(super) in_snapshot: Option<Box<InSnapshot>>,
 }
 
 impl OpenFile {
@@ -79,9 +83,9 @@ impl OpenFile {
         // A directory has no data, and its placement has no meaning.
         let is_file = Metadata::from_proto(opened.attr)?.is_file();
         let placement = if is_file { check_placement(opened.placement)? } else { Placement::default() };
-        let state = FileState { attr, placement, granted: opened.granted, closed: false };
+        let state = FileState { attr, placement, granted: opened.granted, closed: request.handle == 0 };
         let Opening { handle, writable, appends, size_hint } = *request;
-        Ok(Self { client, handle, path, writable, appends, size_hint, state: Mutex::new(state) })
+        Ok(Self { client, handle, path, writable, appends, size_hint, state: Mutex::new(state), in_snapshot: None })
     }
 
     /// Returns EBADF if the handle may only read. The server does not see a write without data, so the client checks.
@@ -146,6 +150,12 @@ impl OpenFile {
     /// Reads once. Returns `None` if the data are not where the client expected them; the next attempt knows the place.
     async fn try_read(&self, offset: u64, length: u64) -> Result<Option<Bytes>> {
         let (placement, size) = self.snapshot();
+        if let Some(kept) = &self.in_snapshot {
+            return kept
+                .read(self.objects(&placement), offset.min(size)..offset.saturating_add(length).min(size))
+                .await
+                .map(Some);
+        }
         let expects_objects = placement.home() == DataHome::Objects;
         let asked = length.min(MDS_REQUEST_BYTES as u64);
         let request = ReadRequest { handle: self.handle, offset, length: asked, ino: self.ino() };
@@ -288,7 +298,7 @@ impl OpenFile {
             let state = self.lock();
             let is_granted = end <= state.placement.max_size && (state.granted || end <= state.attr.size);
             // R75: the token for a setuid program allows no writes before a grant has removed the bit.
-            if is_granted && !state.placement.is_read_only() {
+            if is_granted && !state.placement.is_read_only() && state.placement.shared.is_none() {
                 return Ok(Some(state.placement));
             }
         }
@@ -391,15 +401,15 @@ impl OpenFile {
 
     /// Gets the present placement from the owner.
     async fn refresh(&self) -> Result<()> {
-        let request = StatRequest { caller: self.client.caller(), target: Some(by_ino(self.ino())), follow: false };
-        let answer = call!(by self.handle, self.client, &self.path, Stat, request)?;
+        let request = StatRequest { caller: self.client.caller(), target: self.target(), follow: false };
+        let answer = call!(by self.handle, self, &self.path, Stat, request)?;
         self.update_state(answer.attr, answer.placement)
     }
 
     /// Gets the attributes from the owner.
     pub async fn metadata(&self) -> Result<Metadata> {
-        let request = StatRequest { caller: self.client.caller(), target: Some(by_ino(self.ino())), follow: false };
-        let answer = call!(by self.handle, self.client, &self.path, Stat, request)?;
+        let request = StatRequest { caller: self.client.caller(), target: self.target(), follow: false };
+        let answer = call!(by self.handle, self, &self.path, Stat, request)?;
         let metadata = Metadata::from_proto(answer.attr)?;
         if metadata.is_file() {
             self.update_state(answer.attr, answer.placement)?;
@@ -416,12 +426,12 @@ impl OpenFile {
     pub async fn set_attr(&self, changes: SetAttrRequest) -> Result<Metadata> {
         let request = SetAttrRequest {
             caller: self.client.caller(),
-            target: Some(by_ino(self.ino())),
+            target: self.target(),
             handle: self.handle,
             handle_ino: self.ino(),
             ..changes
         };
-        let answer = call!(by self.handle, self.client, &self.path, SetAttr, request)?;
+        let answer = call!(by self.handle, self, &self.path, SetAttr, request)?;
         let metadata = Metadata::from_proto(answer.attr)?;
         if metadata.is_file() {
             self.update_state(answer.attr, answer.placement)?;

@@ -87,8 +87,8 @@ impl OpenFile {
             self.ensure_grant(MAX_INLINE_BYTES + 1).await?;
             return Ok(false);
         }
-        if placement.is_read_only() {
-            // R75: the grant removes the privileges of the file.
+        if placement.is_read_only() || placement.shared.is_some() {
+            // The grant removes the privileges of the file (R75), and gives it objects of its own (R106).
             self.ensure_grant(0).await?;
             return Ok(false);
         }
@@ -170,7 +170,7 @@ impl<'a> ObjectScan<'a> {
     /// Asks all placement groups. Returns a page, and the first index that the page does not cover.
     async fn list_objects(&self) -> Result<(Vec<u64>, u64)> {
         let pool = PoolId(self.objects.placement.pool);
-        let ino = self.objects.ino;
+        let ino = self.objects.object(0).ino;
         let map = self.objects.session.map.current();
         let pg_count = map.pools.get(&pool).ok_or_else(|| Error::protocol("an unknown pool"))?.pg_count;
         let list = |index| self.objects.list_after(PgId { pool, index }, self.rest.start - 1, LISTED_OBJECTS_PER_PG);

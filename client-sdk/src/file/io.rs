@@ -228,6 +228,9 @@ impl File {
     ///
     /// Errors: EEXIST, EACCES, EDQUOT; ENOENT also if the file has lost its last name.
     pub async fn link(&self, path: impl AsRef<std::path::Path>) -> Result<()> {
+        if self.open.in_snapshot.is_some() {
+            return Err(Error::posix(Errno::EROFS));
+        }
         self.open.client.link_by_ino(self.ino(), &crate::path::check(path.as_ref())?).await
     }
 

@@ -2,6 +2,7 @@
 
 mod data;
 mod holes;
+mod in_snapshot;
 mod io;
 mod objects;
 mod open;

@@ -42,7 +42,7 @@ pub(crate) trait PlacementSource: Sync {
 /// All calls fail with StaleGeneration if the file was truncated, moved or purged after the placement was given.
 pub(crate) struct FileObjects<'a> {
     pub(super) session: &'a Session,
-    pub(super) ino: u64,
+    ino: u64,
     pub(super) placement: Placement,
     /// The newest token for the generation of `placement`.
     token: Mutex<ObjectToken>,
@@ -131,8 +131,11 @@ impl<'a> FileObjects<'a> {
         self.with_token(|osds: ObjectClient| async move { osds.list(pg, after, limit).await }).await
     }
 
-    fn object(&self, index: u64) -> ObjectId {
-        ObjectId { pool: self.placement.pool, ino: self.ino, index }
+    /// Returns the id of an object. Shared objects are those of another file, in one vintage (R106).
+    pub(super) fn object(&self, index: u64) -> ObjectId {
+        let shared = self.placement.shared;
+        let ino = shared.map_or(self.ino, |shared| shared.ino);
+        ObjectId { pool: self.placement.pool, ino, index, vintage: shared.map(|shared| shared.vintage) }
     }
 
     /// Runs a request to an OSD, and repeats it while its token is too old. Only the refused request is repeated, so a
@@ -159,7 +162,8 @@ impl<'a> FileObjects<'a> {
         while self.token.lock().epoch < needed {
             let fresh = source.fetch_placement().await?;
             // A token vouches only for the generation that it came with. The tombstones of an older one may be gone.
-            if fresh.home() != DataHome::Objects || fresh.generation != self.placement.generation {
+            let is_same = (fresh.generation, fresh.shared) == (self.placement.generation, self.placement.shared);
+            if fresh.home() != DataHome::Objects || !is_same {
                 return Err(stale_generation());
             }
             self.keep_newer(fresh.object_token());

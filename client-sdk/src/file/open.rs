@@ -226,7 +226,13 @@ impl OpenFile {
             is_open: options.is_open,
             umask: options.umask,
         };
-        let result = client.run_at(Op::Open(request), path).await?;
+        let result = match client.run_at(Op::Open(request), path).await {
+            Err(error) if error.errno() == Errno::EROFS && flags & OpenFlag::Write as u32 == 0 => {
+                let opening = Self::open_in_snapshot(client, path, options.no_follow, options.directory);
+                return Box::pin(opening).await;
+            }
+            result => result?,
+        };
         let Answer::Open(answer) = &result.answer else { return Err(wrong_answer(path.original())) };
         if let Some(limit) = answer.inline_limit {
             session.inline_limits.learn(path, limit, client.map().inline_limit());

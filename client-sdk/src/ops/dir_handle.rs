@@ -22,6 +22,8 @@ pub struct Dir {
     client: Client,
     path: Checked,
     ino: u64,
+    /// The directory was a clone that had not copied any entry (R106).
+    was_unfilled: bool,
 }
 
 impl Client {
@@ -35,12 +37,11 @@ impl Client {
 
 impl Dir {
     pub(crate) async fn find(client: &Client, path: &Checked, follow: bool) -> Result<Self> {
-        let (found, subtree) = client.stat_with_subtree(path, follow).await?;
+        let (found, lasting) = client.stat_with_path(path, follow).await?;
         if !found.is_dir() {
             return Err(Error::posix(Errno::ENOTDIR).at(path.original()));
         }
-        let ino = found.ino();
-        Ok(Self { client: client.clone(), path: path.relative_to(Base { ino, subtree }), ino })
+        Ok(Self { client: client.clone(), path: lasting, ino: found.ino(), was_unfilled: found.as_proto().is_unfilled })
     }
 
     pub(crate) fn client(&self) -> &Client {
@@ -49,8 +50,10 @@ impl Dir {
 
     /// Returns a directory in this one whose number is known, without a request.
     pub(crate) fn child(&self, name: &[u8], ino: u64) -> Self {
-        let path = self.path.join(name).relative_to(Base { ino, subtree: self.path.start() });
-        Self { client: self.client.clone(), path, ino }
+        let path = self.path.join(name);
+        let base = Base { ino, subtree: self.path.start() };
+        let path = if pando_proto::Ino(ino).is_in_snapshot() { path } else { path.relative_to(base) };
+        Self { client: self.client.clone(), path, ino, was_unfilled: false }
     }
 
     /// The path of this directory, by its inode number.
@@ -68,6 +71,12 @@ impl Dir {
     /// The inode number of the directory.
     pub fn ino(&self) -> u64 {
         self.ino
+    }
+
+    /// Returns true if the directory was a clone that had not copied any entry when it was found. Its first listing copies
+    /// them, but [`Client::remove_dir_all`] does not.
+    pub fn was_unfilled_clone(&self) -> bool {
+        self.was_unfilled
     }
 
     /// Finds a directory in this directory. A symlink is not followed.
@@ -138,6 +147,6 @@ impl Dir {
     ///
     /// Errors: ENOENT, ENOTDIR, ENOTEMPTY, EACCES, EPERM.
     pub async fn remove_dir(&self, name: impl AsRef<OsStr>) -> Result<()> {
-        self.client.rmdir(&self.entry(name.as_ref())?).await
+        self.client.rmdir(&self.entry(name.as_ref())?, false).await
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use pando_proto::mds::{
     AccessRequest, SetAttrRequest, StatRequest, StatfsRequest, operation::Op, operation_result::Result as Answer,
 };
-use pando_proto::{Errno, Ino, SubtreeId};
+use pando_proto::{Errno, Ino};
 
 use crate::client::{call, wrong_answer};
 use crate::path::{self, Checked};
@@ -77,12 +77,14 @@ impl Client {
         Metadata::from_proto(answer.attr)
     }
 
-    /// Returns the attributes, and the subtree that the inode belongs to.
-    pub(crate) async fn stat_with_subtree(&self, path: &Checked, follow: bool) -> Result<(Metadata, SubtreeId)> {
+    /// Returns the attributes, and a path that always leads to this inode: its number, or its place in a snapshot.
+    pub(crate) async fn stat_with_path(&self, path: &Checked, follow: bool) -> Result<(Metadata, Checked)> {
         let request = StatRequest { caller: self.caller(), target: Some(path.target()), follow };
         let CallResult { answer, subtree, .. } = self.run_at(Op::Stat(request), path).await?;
         let Answer::Stat(answer) = answer else { return Err(wrong_answer(path.original())) };
-        Ok((Metadata::from_proto(answer.attr)?, subtree))
+        let found = Metadata::from_proto(answer.attr)?;
+        let target = answer.in_snapshot.unwrap_or_else(|| path::by_ino(found.ino()));
+        Ok((found, path.replaced_by(target, subtree)))
     }
 
     /// Returns the subtree and the rank that serve a path. Symlinks are followed.

@@ -64,11 +64,11 @@ impl Client {
     ///
     /// Errors: ENOENT, ENOTDIR, ENOTEMPTY, EACCES, EPERM.
     pub async fn remove_dir(&self, path: impl AsRef<Path>) -> Result<()> {
-        self.rmdir(&path::check(path.as_ref())?).await
+        self.rmdir(&path::check(path.as_ref())?, false).await
     }
 
-    pub(crate) async fn rmdir(&self, path: &Checked) -> Result<()> {
-        let request = RmdirRequest { caller: self.caller(), target: Some(path.target()) };
+    pub(crate) async fn rmdir(&self, path: &Checked, discards_unfilled: bool) -> Result<()> {
+        let request = RmdirRequest { caller: self.caller(), target: Some(path.target()), discards_unfilled };
         call!(self, path, Rmdir, request).map(|_| ())
     }
 

@@ -168,6 +168,10 @@ impl PendingRemoval {
     /// Removes all entries that are not directories, and returns the directories.
     async fn empty(&self, on_removed: &(impl Fn() + Sync)) -> Result<Vec<(Dir, OsString)>> {
         let dir = &self.parent.open_dir(&self.name).await?;
+        // R106: a listing would copy the entries of a clone. The first attempt removes it without them.
+        if dir.was_unfilled_clone() && self.attempt == 0 {
+            return Ok(Vec::new());
+        }
         let listing = dir.read_dir_with(ReadDirOptions::default()).await?;
         let removing = listing.map(|entry| async move {
             let entry = entry?;
@@ -195,7 +199,7 @@ impl PendingRemoval {
 
     /// Removes the directory. Returns false if it is not empty.
     async fn remove(&self, on_removed: &(impl Fn() + Sync)) -> Result<bool> {
-        match self.parent.remove_dir(&self.name).await {
+        match self.parent.client().rmdir(&self.parent.entry(&self.name)?, true).await {
             Ok(()) => {
                 on_removed();
                 Ok(true)

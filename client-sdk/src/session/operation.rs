@@ -68,6 +68,12 @@ pub(super) fn target_fields(op: &mut Op) -> TargetFields<'_> {
         Op::GetInlineLimit(request) => one_target!(request, false),
         Op::ReadTrash(request) => one_target!(request, false),
         Op::GetUsage(request) => one_target!(request, false),
+        Op::Borrow(request) => one_target!(request, false),
+        Op::Unshare(request) => one_target!(request, false),
+        Op::Lend(request) => one_target!(request, false),
+        Op::CloneTree(request) => one_target!(request, true),
+        Op::ChangeSnapshot(request) => one_target!(request, false),
+        Op::ListSnapshots(request) => one_target!(request, false),
         Op::Lock(request) => {
             let field = TargetField { target: &mut request.target, concerns_name: false };
             TargetFields { caller: None, fields: [Some(field), None] }
@@ -119,6 +125,12 @@ pub(super) fn handle_effect(op: &Op) -> HandleEffect {
         | Op::GetInlineLimit(_)
         | Op::ReadTrash(_)
         | Op::GetUsage(_)
+        | Op::Borrow(_)
+        | Op::Unshare(_)
+        | Op::Lend(_)
+        | Op::CloneTree(_)
+        | Op::ChangeSnapshot(_)
+        | Op::ListSnapshots(_)
         | Op::Rename(_)
         | Op::Link(_)
         | Op::Statfs(_)

@@ -53,6 +53,13 @@ impl ObjectService for Objects {
         Ok(Response::new(pando_proto::osd::WriteResponse { size: 1 }))
     }
 
+    async fn thin(
+        &self,
+        _: Request<pando_proto::osd::ThinRequest>,
+    ) -> Result<Response<pando_proto::osd::ThinResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
     async fn trim(&self, _: Request<TrimRequest>) -> Result<Response<TrimResponse>, Status> {
         Err(Status::unimplemented("not in these tests"))
     }
@@ -122,6 +129,7 @@ pub fn state(cuts: u64, size: u64) -> (Option<Attr>, Option<Placement>) {
         truncate_seq: cuts,
         token_epoch: 1,
         token: None,
+        shared: None,
     };
     (Some(Attr { size, version: 1 + cuts, ..attr() }), Some(placement))
 }

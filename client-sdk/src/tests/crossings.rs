@@ -302,7 +302,7 @@ async fn r15_a_listing_has_the_attributes_of_other_subtree_roots() {
     .await;
     let two = Fake::start_rank(1, 64, |_| {
         let attr = Attr { ino: 200, kind: FileKind::Directory.into(), mode: 0o700, ..Attr::default() };
-        vec![Act::Answer(Answer::Stat(StatResponse { attr: Some(attr), placement: None }))]
+        vec![Act::Answer(Answer::Stat(StatResponse { attr: Some(attr), placement: None, in_snapshot: None }))]
     })
     .await;
     let (client, _map) = fake::client(fake::map(1, &[&one, &two], &[Owned::root(), OTHER]));
@@ -361,7 +361,7 @@ async fn a_dir_is_looked_up_in_the_subtree_where_it_was_found() {
     let two = Fake::start_rank(1, 64, |seen| {
         let attr = Some(Attr { ino: 220, kind: FileKind::Directory.into(), ..Attr::default() });
         vec![Act::Answer(match op(seen) {
-            Op::Stat(_) => Answer::Stat(StatResponse { attr, placement: None }),
+            Op::Stat(_) => Answer::Stat(StatResponse { attr, placement: None, in_snapshot: None }),
             _ => Answer::Error(ProtoError::posix(Errno::ENOENT).at("y").to_rpc_status()),
         })]
     })

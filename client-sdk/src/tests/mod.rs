@@ -37,8 +37,9 @@ fn correct(seen: &Seen) -> Answer {
             attr: Some(attr()),
             placement: None,
             body: Some(request.target.clone().unwrap().path),
+            in_snapshot: None,
         }),
-        Op::Stat(_) => Answer::Stat(StatResponse { attr: Some(attr()), placement: None }),
+        Op::Stat(_) => Answer::Stat(StatResponse { attr: Some(attr()), placement: None, in_snapshot: None }),
         Op::Open(_) => Answer::Open(OpenResponse {
             attr: Some(attr()),
             placement: Some(Placement { home: DataHome::Inline.into(), ..Placement::default() }),
@@ -198,13 +199,15 @@ async fn invalid_answers_are_errors() {
         2 => vec![Act::Answer(Answer::ReadFile(ReadFileResponse::default()))],
         3 => {
             let placement = Placement { home: DataHome::Objects.into(), object_size: 0, ..Placement::default() };
-            let answer = ReadFileResponse { attr: Some(attr()), placement: Some(placement), body: None };
+            let answer =
+                ReadFileResponse { attr: Some(attr()), placement: Some(placement), body: None, in_snapshot: None };
             vec![Act::Answer(Answer::ReadFile(answer))]
         }
         _ => {
             let attr = Attr { size: u64::MAX, ..attr() };
             let placement = Placement { home: DataHome::Objects.into(), object_size: 4096, ..Placement::default() };
-            let answer = ReadFileResponse { attr: Some(attr), placement: Some(placement), body: None };
+            let answer =
+                ReadFileResponse { attr: Some(attr), placement: Some(placement), body: None, in_snapshot: None };
             vec![Act::Answer(Answer::ReadFile(answer))]
         }
     })

@@ -125,7 +125,7 @@ impl Model {
             Op::Stat(request) => {
                 let ino = find(&request.target, request.follow)?;
                 let attr = Attr { ino, kind: self.kind(ino).into(), ..Attr::default() };
-                Ok(Answer::Stat(StatResponse { attr: Some(attr), placement: None }))
+                Ok(Answer::Stat(StatResponse { attr: Some(attr), placement: None, in_snapshot: None }))
             }
             Op::Readdir(request) => {
                 let entries = self.entries(find(&request.target, true)?)?.iter().map(|(name, ino)| DirEntry {

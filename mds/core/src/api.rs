@@ -13,10 +13,11 @@
 //!
 //! Steps 1 and 3 happen in one turn of the actor, with nothing between them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_proto::mds::{OperationResult, PurgeRecord};
+use pando_proto::mds::{InodeRecord, OperationResult, PurgeRecord};
 use pando_proto::rights::{Right, Squash};
 use pando_proto::{ClientId, Error, Ino, ShardId, SubtreeId};
 use smallvec::SmallVec;
@@ -53,8 +54,12 @@ pub struct Context {
     pub keeping: Option<Keeping>,
     /// The cluster allows no new ACLs (R101). An entry of a log has succeeded already.
     pub refuses_acls: bool,
-    /// The program of the session is so old that it does not know ACLs.
-    pub ignores_acls: bool,
+    /// The program of the session is so old that it knows neither ACLs nor snapshots.
+    pub is_old_client: bool,
+    /// The inode whose content the operation shares, as the shell has read it (R106, R109).
+    pub source: Option<Arc<InodeRecord>>,
+    /// The epoch of the cluster map.
+    pub map_epoch: u64,
 }
 
 /// The locked ranges that one user may have in a file.
@@ -124,7 +129,7 @@ pub enum Outcome {
     AwaitAppends(Ino, Duration),
     /// The rank has no free inode number for this shard.
     NeedInos(ShardId),
-    /// The file outgrows its inline body and has to move to objects first (R24).
+    /// The file needs objects of its own first: it outgrows its inline body, or shares its objects (R24, R106).
     NeedSpill(Ino),
     /// A writer was granted a range above the file's size and never reported it. These objects have to be deleted first
     /// (R23). The change does that in a batch of its own: commit it, do its follow-up, wait as for `Wait`, and apply

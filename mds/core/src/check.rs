@@ -6,6 +6,7 @@
 //! Records that are read while the cluster works can contradict each other. Then a [`Finding`] is only a suspicion. The
 //! functions of this module also check single inodes and names again.
 
+mod bodies;
 mod finding;
 mod inode;
 
@@ -13,14 +14,20 @@ use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 
 use bytes::Bytes;
-use pando_proto::mds::{DataHome, DentryRecord, FileKind, InodeRecord, RemovedNameRecord, SavedInodeRecord};
+use pando_proto::generation::original_of_copy;
+use pando_proto::mds::{
+    DataHome, DentryRecord, FileKind, InodeRecord, NameVersionRecord, RemovedNameRecord, SavedInodeRecord,
+    VersionRecord,
+};
 use pando_proto::random::GOLDEN;
-use pando_proto::{Error, Ino, ShardId};
+use pando_proto::{Error, Ino};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::pipeline::redo::decode_record;
 use crate::placement::stored_body;
 use crate::records::Key;
+use bodies::Bodies;
+pub use bodies::needed_body;
 pub use finding::{Finding, InodeProblem, Name};
 pub use inode::{InodeRecords, body_length, body_length_in_head};
 
@@ -67,12 +74,28 @@ impl Part {
     }
 }
 
-/// Returns the inodes whose parts need a record. A dentry concerns its directory, and the inode that it names.
+/// Returns the living, the saved or the earlier inode in a record.
+///
+/// Errors: the value cannot be read.
+pub fn inode_in(key: &Key, value: &Bytes) -> Result<Option<InodeRecord>, Error> {
+    match key {
+        Key::Inode(_) => decode_record(value).map(Some),
+        Key::SavedInode(_) => Ok(decode_record::<SavedInodeRecord>(value)?.inode),
+        Key::Version(..) => Ok(decode_record::<VersionRecord>(value)?.inode),
+        _ => Ok(None),
+    }
+}
+
+/// Returns the inodes whose parts need a record. A dentry concerns its directory, and the inode that it names. A
+/// clone also concerns the inode whose content it shares.
 pub fn inodes_of_record(key: &Key, value: &Bytes) -> [Option<Ino>; 2] {
     match key {
         Key::Dentry(dir, _) => [Some(*dir), decode_record::<DentryRecord>(value).ok().map(|it| Ino(it.ino))],
         Key::Purge(ino) | Key::MovedBody(_, ino) | Key::RemovedName(ino, ..) => [Some(*ino), None],
-        _ => [InodeRecords::owner(key), None],
+        _ => {
+            let origin = inode_in(key, value).ok().flatten().and_then(|inode| inode.origin);
+            [InodeRecords::owner(key), origin.map(|origin| Ino(origin.ino))]
+        }
     }
 }
 
@@ -84,12 +107,13 @@ pub struct TreeCheck {
     inodes: FxHashMap<Ino, InodeRecords>,
     /// Names of which only one half was found: 1 if the directory has the name, and -1 if the inode refers to it.
     names: FxHashMap<Name, i8>,
-    /// Moved bodies of which only one half was found: the length that the inode names, and that of the record.
-    moved_bodies: FxHashMap<(Ino, ShardId), [Option<u64>; 2]>,
+    bodies: Bodies,
     /// Directories, and the directories that contain them. The caller may remove those that are in no loop.
     pub parents: BTreeMap<Ino, Ino>,
     /// Files whose data are in objects.
     objects: FxHashMap<Ino, Objects>,
+    /// Files with versions, and the number of objects that these may have.
+    kept_objects: FxHashMap<Ino, u64>,
     /// Inodes whose objects are being deleted.
     purges: FxHashSet<Ino>,
     /// Number of inodes.
@@ -98,6 +122,8 @@ pub struct TreeCheck {
     pub orphan_count: u64,
     /// Number of inodes in the trash.
     pub saved_count: u64,
+    /// Number of earlier states of inodes.
+    pub version_count: u64,
 }
 
 impl TreeCheck {
@@ -110,11 +136,22 @@ impl TreeCheck {
     ///
     /// Errors: the value cannot be read.
     pub fn add(&mut self, key: &Key, value: &Bytes) -> Result<(), Error> {
-        match key {
-            Key::Inode(ino) => {
-                let inode: InodeRecord = decode_record(value)?;
-                self.add_inode(*ino, &inode);
+        if let Some((ino, inode)) = InodeRecords::owner(key).zip(inode_in(key, value)?) {
+            // A clone comes a second time, with the part of its origin.
+            if let Some(body) = needed_body(key, &inode).filter(|body| self.part.contains(bodies::writer_of(body))) {
+                self.bodies.note_reader(body, ino, inode.size);
             }
+            match key {
+                _ if !self.part.contains(ino) => return Ok(()),
+                Key::Inode(_) => self.add_inode(ino, &inode),
+                Key::Version(..) if inode.max_size > 0 && inode.object_size > 0 => {
+                    let count = self.kept_objects.entry(ino).or_default();
+                    *count = inode.max_size.div_ceil(inode.object_size).max(*count);
+                }
+                _ => {}
+            }
+        }
+        match key {
             Key::Dentry(dir, name) => {
                 let dentry: DentryRecord = decode_record(value)?;
                 if self.part.contains(Ino(dentry.ino)) {
@@ -122,9 +159,11 @@ impl TreeCheck {
                 }
             }
             Key::BackLink(ino, dir, name) => self.count_name(Name::new(*dir, name, *ino), -1),
-            Key::MovedBody(shard, ino) => self.note_moved_body(*ino, *shard, 1, body_length(value)?),
+            Key::MovedBody(..) | Key::KeptBody { .. } => self.add_body(key.clone(), body_length(value)?),
+            Key::NameVersion(..) => drop(decode_record::<NameVersionRecord>(value)?),
             Key::Purge(ino) => drop(self.purges.insert(*ino)),
             Key::Orphan(_) => self.orphan_count += 1,
+            Key::Version(..) => self.version_count += 1,
             Key::SavedInode(ino) => self.add_saved_inode(*ino, decode_record(value)?),
             // R100: a removed name and its inode end independently.
             Key::RemovedName(..) => drop(decode_record::<RemovedNameRecord>(value)?),
@@ -136,12 +175,11 @@ impl TreeCheck {
         Ok(())
     }
 
-    /// Adds the body of a file by the bytes of its content, in place of its record in this shard.
-    pub fn add_body(&mut self, shard: ShardId, ino: Ino, bytes: u64) {
-        if shard == ino.shard() {
-            self.inodes.entry(ino).or_default().add_body(bytes);
-        } else {
-            self.note_moved_body(ino, shard, 1, bytes);
+    /// Adds a body by the bytes of its content, in place of its record.
+    pub fn add_body(&mut self, key: Key, bytes: u64) {
+        match key {
+            Key::Body(ino) => self.inodes.entry(ino).or_default().add_home_body(bytes),
+            other => self.bodies.note_found(other, bytes),
         }
     }
 
@@ -168,13 +206,13 @@ impl TreeCheck {
 
     /// Notes the moved body and the objects of an inode. With `is_needed`, a missing object is reported.
     fn add_content(&mut self, ino: Ino, inode: &InodeRecord, is_needed: bool) {
-        if let Some(Key::MovedBody(shard, _)) = stored_body(ino, inode) {
-            self.note_moved_body(ino, shard, 0, inode.size);
+        if let Some(key) = stored_body(ino, inode).filter(|key| *key != Key::Body(ino)) {
+            self.bodies.note_owner(key, inode.size);
             self.inodes.entry(ino).or_default().add_body(inode.size);
         }
         if inode.max_size > 0 && inode.object_size > 0 {
             // During a spill, objects exist beside the inline body (R24).
-            let is_complete = inode.home() == DataHome::Objects && is_needed;
+            let is_complete = inode.home() == DataHome::Objects && inode.origin.is_none() && is_needed;
             let expected = if is_complete { inode.size.min(inode.max_size) } else { 0 };
             let objects = Objects {
                 allowed: inode.max_size.div_ceil(inode.object_size),
@@ -182,14 +220,6 @@ impl TreeCheck {
                 found: 0,
             };
             self.objects.insert(ino, objects);
-        }
-    }
-
-    fn note_moved_body(&mut self, ino: Ino, shard: ShardId, half: usize, bytes: u64) {
-        let halves = self.moved_bodies.entry((ino, shard)).or_default();
-        halves[half] = Some(bytes);
-        if halves[0] == halves[1] {
-            self.moved_bodies.remove(&(ino, shard));
         }
     }
 
@@ -207,19 +237,11 @@ impl TreeCheck {
 
     /// Returns the wrong inodes of a part, its names without inodes, and its inodes without names. Frees their memory.
     pub fn end_part(&mut self) -> Vec<Finding> {
-        let is_doomed = |ino: &Ino| self.inodes.get(ino).is_some_and(InodeRecords::is_doomed);
-        let mut moved_bodies = std::mem::take(&mut self.moved_bodies);
-        moved_bodies.retain(|(ino, _), _| !is_doomed(ino));
+        let mut findings = std::mem::take(&mut self.bodies).findings(&self.inodes);
         let wrong = |(ino, records): (Ino, InodeRecords)| records.problem().map(|problem| Finding::Inode(ino, problem));
-        let mut findings: Vec<_> = std::mem::take(&mut self.inodes).into_iter().filter_map(wrong).collect();
+        findings.extend(std::mem::take(&mut self.inodes).into_iter().filter_map(wrong));
         let names = std::mem::take(&mut self.names).into_iter();
         findings.extend(names.map(|(name, halves)| Finding::Name(name, halves > 0)));
-        for ((ino, shard), [named, found]) in moved_bodies {
-            findings.push(match named {
-                Some(named) => Finding::Inode(ino, InodeProblem::Size(named as i64 - found.unwrap_or(0) as i64)),
-                None => Finding::LeakedBody(ino, shard),
-            });
-        }
         findings
     }
 
@@ -246,12 +268,16 @@ impl TreeCheck {
 
     /// Adds an object, and returns whether it belongs to a file. Call it after all records were added.
     pub fn add_object(&mut self, ino: Ino, index: u64) -> bool {
+        // R102: a copy ends before the last version of its file.
+        if let Some((ino, _)) = original_of_copy(ino, index) {
+            return self.kept_objects.contains_key(&ino);
+        }
         match self.objects.get_mut(&ino) {
             Some(objects) if index < objects.allowed => {
                 objects.found += u64::from(index < objects.expected);
                 true
             }
-            _ => self.purges.contains(&ino),
+            _ => self.purges.contains(&ino) || self.kept_objects.get(&ino).is_some_and(|count| index < *count),
         }
     }
 
@@ -259,6 +285,7 @@ impl TreeCheck {
     /// of each part.
     pub fn end_objects(&mut self) -> Vec<(Ino, u64)> {
         self.purges.clear();
+        self.kept_objects.clear();
         let lacking = |objects: Objects| objects.expected.saturating_sub(objects.found);
         std::mem::take(&mut self.objects)
             .into_iter()

@@ -10,7 +10,7 @@ use pando_proto::{Errno, Ino};
 use crate::api::FollowUp;
 use crate::block_reason::BlockReason;
 use crate::handles::HandleChange;
-use crate::inode::{Inode, S_ISGID, S_ISUID, encode, in_objects};
+use crate::inode::{Inode, S_ISGID, S_ISUID, encode, in_objects, shared_objects};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::records::Key;
 use crate::view::View;
@@ -95,12 +95,20 @@ pub(crate) fn check_unblocked(view: &View<'_>, ino: Ino) -> OpResult<()> {
     if view.ns.blocked.contains_key(&ino) { Err(Interrupt::Wait(ino)) } else { Ok(()) }
 }
 
-/// Requests a spill. The body is loaded first, because the spill needs it.
+/// Requests a spill. An inline body is loaded first, because the spill needs it.
 pub(crate) fn need_spill(view: &mut View<'_>, ino: Ino, inode: &Inode) -> Interrupt {
+    if in_objects(inode) {
+        return Interrupt::NeedSpill(ino);
+    }
     match view.body(ino, inode) {
         Ok(_) => Interrupt::NeedSpill(ino),
         Err(stop) => stop,
     }
+}
+
+/// Gives a file objects of its own, if the session could not read shared ones (R106).
+pub(crate) fn check_known_layout(view: &View<'_>, ino: Ino, inode: &Inode) -> OpResult<()> {
+    if view.ctx.is_old_client && shared_objects(inode).is_some() { Err(Interrupt::NeedSpill(ino)) } else { Ok(()) }
 }
 
 /// Changes the layout of an empty inline file to objects. No data move.
@@ -110,6 +118,7 @@ pub(crate) fn use_objects(view: &View<'_>, inode: &mut Inode) {
     inode.pool = view.ns.config.data_pool.0;
     inode.object_size = view.ns.config.object_size;
     inode.max_size = 0;
+    inode.origin = None;
 }
 
 /// Changes the size of a file. The caller stages `inode` and sets its times; the function stages everything else.
@@ -183,9 +192,14 @@ fn set_size_in_objects(view: &mut View<'_>, ino: Ino, inode: &mut Inode, size: u
         inode.inline_version += 1;
         invalidate_size_reports(view, ino, inode);
         inode.max_size = 0;
+        inode.origin = None;
     } else if size < inode.size {
         truncate_objects(view, ino, inode, size)?;
     } else if size > inode.size {
+        // R106: the shared objects may have bytes beyond the size.
+        if inode.origin.is_some() {
+            return Err(Interrupt::NeedSpill(ino));
+        }
         // Ranges that were granted and not reported are truncated first (R23), so that bytes of a dead writer do not
         // become visible. A live writer reports with the old `truncate_seq`. The report is ignored, and the client
         // writes again under the new generation.
@@ -275,6 +289,9 @@ fn purge_record(view: &View<'_>, inode: &Inode, from: u64, generation: u64) -> P
 pub(crate) fn grant(view: &View<'_>, ino: Ino, inode: &mut Inode, size: u64, first: bool) -> OpResult<bool> {
     if size > view.ns.config.max_file_size {
         return Err(Errno::EFBIG.into());
+    }
+    if inode.origin.is_some() {
+        return Err(Interrupt::NeedSpill(ino));
     }
     if first && inode.max_size > inode.size && view.ns.handles.granted(ino) == 0 {
         return Err(Interrupt::TruncateFirst(ino));

@@ -93,6 +93,12 @@ impl Handles {
         self.sessions.get(&client).is_some_and(|handles| handles.values().any(|handle| handle.ino == ino))
     }
 
+    /// Returns the inodes that a session has open for writing.
+    pub fn written_by(&self, client: ClientId) -> impl Iterator<Item = Ino> {
+        let handles = self.sessions.get(&client).into_iter().flat_map(|handles| handles.values());
+        handles.filter(|handle| handle.flags & OpenFlag::Write as u32 != 0).map(|handle| handle.ino)
+    }
+
     /// True if the handle is the last one of an orphan.
     pub fn is_last_of_orphan(&self, handle: Handle) -> bool {
         self.inodes.get(&handle.ino).is_some_and(|count| count.open == 1 && count.is_orphan)

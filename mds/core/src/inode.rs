@@ -1,7 +1,10 @@
 //! Inodes in memory: the record itself, with its rules.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use pando_proto::mds::{Attr, BodyRecord, DataHome, DentryRecord, FileKind, InodeRecord, Placement};
+use pando_proto::generation::latest;
+use pando_proto::mds::{
+    Attr, BodyRecord, DataHome, DentryRecord, FileKind, InodeRecord, Origin, Placement, SharedObjects,
+};
 use pando_proto::{Error, Ino, MAX_NAME_BYTES, MAX_PATH_BYTES, Reason};
 use prost::Message;
 
@@ -17,6 +20,15 @@ pub(crate) type Inode = InodeRecord;
 pub(crate) struct Dentry {
     pub ino: Ino,
     pub kind: FileKind,
+    /// The number of the last cut when the name was made (R104).
+    pub stamp: u32,
+}
+
+impl Dentry {
+    /// Returns a dentry without a stamp. It gets one when it is staged.
+    pub fn new(ino: Ino, kind: FileKind) -> Self {
+        Self { ino, kind, stamp: 0 }
+    }
 }
 
 pub(crate) const S_ISUID: u32 = 0o4000;
@@ -43,6 +55,22 @@ pub(crate) fn is_primary(inode: &Inode, dir: Ino, name: &Bytes) -> bool {
 
 pub(crate) fn in_objects(inode: &Inode) -> bool {
     inode.home == DataHome::Objects as i32
+}
+
+/// Returns the objects of another inode that a file shares (R106).
+pub(crate) fn shared_objects(inode: &Inode) -> Option<SharedObjects> {
+    let origin = inode.origin.as_deref().filter(|_| in_objects(inode))?;
+    Some(SharedObjects { ino: origin.ino, vintage: origin.vintage })
+}
+
+/// Returns the origin of a directory that does not have all its entries yet (R106).
+pub(crate) fn unfilled(inode: &Inode) -> Option<&Origin> {
+    inode.origin.as_deref().filter(|_| is_dir(inode))
+}
+
+/// Returns the bytes of a file that count for usage and quotas. A shared content does not count (R96).
+pub fn counted_size(inode: &Inode) -> u64 {
+    if inode.origin.is_some() { 0 } else { inode.size }
 }
 
 pub(crate) fn kind_of(inode: &Inode) -> FileKind {
@@ -80,6 +108,7 @@ pub(crate) fn attr(ino: Ino, inode: &Inode) -> Attr {
         device: inode.device,
         hole_bytes: inode.hole_bytes,
         parent: if is_dir(inode) { inode.parent } else { 0 },
+        is_unfilled: unfilled(inode).is_some_and(|origin| origin.after.is_empty()),
     }
 }
 
@@ -96,6 +125,7 @@ pub(crate) fn placement(inode: &Inode) -> Option<Placement> {
         // The rank issues tokens.
         token_epoch: 0,
         token: None,
+        shared: shared_objects(inode),
     })
 }
 
@@ -109,7 +139,13 @@ pub(crate) fn encode<M: Message>(message: &M) -> Bytes {
 }
 
 pub(crate) fn encode_dentry(dentry: Dentry) -> Bytes {
-    encode(&DentryRecord { ino: dentry.ino.0, kind: dentry.kind as i32 })
+    encode(&DentryRecord::from(dentry))
+}
+
+impl From<Dentry> for DentryRecord {
+    fn from(dentry: Dentry) -> Self {
+        Self { ino: dentry.ino.0, kind: dentry.kind as i32, stamp: dentry.stamp }
+    }
 }
 
 /// Encodes a body and returns (record, the content as a part of it).
@@ -158,8 +194,11 @@ pub(crate) fn decode_inode(ino: Ino, value: &[u8]) -> Result<Inode, Error> {
     // An intent without its owner (R24): its objects belong to nobody and are purged through the `p/`
     // record that was written with it. What comes next is above the generation of that purge.
     if inode.spill_generation != 0 {
-        inode.generation = inode.generation.max(inode.spill_generation + 2);
+        inode.generation = latest(inode.generation, inode.spill_generation + 2);
         inode.spill_generation = 0;
+        if inode.origin.is_some() {
+            inode.max_size = 0;
+        }
     }
     Ok(inode)
 }
@@ -171,7 +210,7 @@ pub(crate) fn decode_dentry(dir: Ino, value: &[u8]) -> Result<Dentry, Error> {
     if kind == FileKind::Unspecified || !ino.is_valid() {
         return Err(corrupt("dentry record", dir));
     }
-    Ok(Dentry { ino, kind })
+    Ok(Dentry { ino, kind, stamp: record.stamp })
 }
 
 pub(crate) fn decode_body(ino: Ino, value: &[u8]) -> Result<BodyRecord, Error> {
@@ -187,6 +226,7 @@ pub(crate) fn cost(inode: &Inode) -> usize {
     size_of::<Inode>()
         + 32
         + retention
+        + inode.origin.as_deref().map_or(0, |origin| size_of_val(origin) + ALLOCATION + 2 * origin.encoded_len())
         + heap(&inode.name)
         + heap(&inode.link_target)
         + xattrs

@@ -17,6 +17,7 @@
 //! | `leases/` | leases of clients: the table of a rank, the copy of a client, the log between them |
 //! | `usage/` | the counted usage of directories |
 //! | `trash/` | deletions that a trash keeps, and their entries for a reader |
+//! | `snapshots/` | versions of records, the inodes of clones, and answers from a snapshot |
 //! | `pipeline` | the commit order |
 //! | `records`, `pool_io` | keys on disk; reads and writes of the metadata pool |
 //! | `check` | contradictions between records, for `pando fsck` and the simulator |
@@ -57,6 +58,7 @@ mod placement;
 mod pool_io;
 pub mod records;
 mod resolve;
+pub mod snapshots;
 mod spill;
 mod split;
 mod subtree_bounds;
@@ -69,10 +71,12 @@ pub use cache_delta::CacheDelta;
 pub use config::Config;
 pub use data::outranks;
 pub use export::{DeltaSlices, Export};
+pub use inode::counted_size;
 pub use known_limits::{DirectoryLimit, InheritedLimits};
 pub use merge::Merging;
 pub use namespace::Namespace;
 pub use ops::create::spread_shard;
-pub use placement::Placement;
+pub use placement::{Placement, stored_body};
+pub use spill::SpillContent;
 pub use split::Splitting;
 pub use subtree_bounds::{SubtreeBounds, SubtreeIndex};

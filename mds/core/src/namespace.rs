@@ -23,6 +23,7 @@ use crate::known_limits::InlineLimits;
 use crate::leases::Journals;
 use crate::placement::Placement;
 use crate::records::Key;
+use crate::snapshots::{Coverage, LastRun};
 use crate::subtree_bounds::SubtreeBounds;
 use crate::usage::Ledger;
 
@@ -78,6 +79,10 @@ pub struct Namespace {
     journals: Journals,
     /// The counting of usage (R96).
     pub(crate) ledger: Ledger,
+    /// The snapshots that may read the records (R104).
+    pub(crate) coverage: Coverage,
+    /// The facts about the last operation that concern snapshots.
+    pub(crate) last_run: LastRun,
 }
 
 impl Namespace {
@@ -104,6 +109,8 @@ impl Namespace {
             lease_bytes: 0,
             journals: Journals::default(),
             ledger: Ledger::default(),
+            coverage: Coverage::default(),
+            last_run: LastRun::default(),
             config,
         }
     }
@@ -254,13 +261,13 @@ impl Namespace {
     /// Returns the approximate bytes that a fetch brings. Inodes are so small that they do not count.
     pub fn expected_bytes(&self, fetch: &Fetch) -> usize {
         match fetch {
-            Fetch::Record(Key::Body(ino) | Key::MovedBody(_, ino)) => {
+            Fetch::Record(Key::Body(ino) | Key::MovedBody(_, ino) | Key::KeptBody { file: ino, .. }) => {
                 match self.cache.peek(*ino).map(|node| &node.inode) {
                     Some(Slot::Present(inode)) => inode.size.min(MAX_INLINE_BYTES) as usize,
                     _ => MAX_INLINE_BYTES as usize,
                 }
             }
-            Fetch::Record(_) => 0,
+            Fetch::Record(_) | Fetch::Fill(_) => 0,
             Fetch::Dentries { limit, .. } | Fetch::BackLinks { limit, .. } => *limit as usize * NAME_BYTES,
         }
     }

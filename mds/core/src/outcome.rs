@@ -32,9 +32,9 @@ impl View<'_> {
         for fetch in &self.missing {
             match fetch {
                 Fetch::Record(Key::Inode(_)) => counters.inodes.misses += 1,
-                Fetch::Record(Key::Body(_) | Key::MovedBody(..)) => counters.bodies.misses += 1,
+                Fetch::Record(Key::Body(_) | Key::MovedBody(..) | Key::KeptBody { .. }) => counters.bodies.misses += 1,
                 Fetch::Record(Key::Dentry(..)) | Fetch::Dentries { .. } => counters.names.misses += 1,
-                Fetch::Record(_) | Fetch::BackLinks { .. } => {}
+                Fetch::Record(_) | Fetch::BackLinks { .. } | Fetch::Fill(_) => {}
             }
         }
     }

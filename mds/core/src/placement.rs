@@ -48,9 +48,9 @@ impl Placement {
     }
 }
 
-/// Returns the key of a file's inline body, if it has one.
+/// Returns the key of a file's inline body, if it has one of its own.
 pub fn stored_body(ino: Ino, inode: &Inode) -> Option<Key> {
-    (is_file(inode) && !in_objects(inode) && inode.size > 0).then(|| Key::body_of(ino, inode))
+    (is_file(inode) && !in_objects(inode) && inode.size > 0 && inode.origin.is_none()).then(|| Key::body_of(ino, inode))
 }
 
 impl Namespace {
@@ -87,6 +87,8 @@ fn move_body(view: &mut View<'_>, ino: Ino, overfull: &BTreeSet<ShardId>) -> OpR
     }
     let inode = view.inode(ino)?;
     let present = stored_body(ino, &inode).map(|key| key.shard()).filter(|shard| overfull.contains(shard));
+    // R102: a body of an earlier vintage would stay beside its copy.
+    let present = present.filter(|_| inode.body_vintage == pando_proto::generation::vintage_of(inode.generation));
     let target = view.ns.placement.of_body(ino, present);
     if present.is_none() || view.ns.placement.crowded.contains(&target) || inode.dead || inode.size < MIN_MOVED_BYTES {
         return Ok(StatResponse::default());

@@ -46,6 +46,9 @@ pub enum Fetch {
         /// Largest number of links.
         limit: u32,
     },
+    /// The entries of this clone of a directory, which are still in its origin (R106). The shell reads them there, and
+    /// commits [`Namespace::fill`](crate::Namespace::fill).
+    Fill(Ino),
 }
 
 /// Records that were read. They are passed to [`Namespace::install`](crate::Namespace::install) with the token of the

@@ -4,7 +4,7 @@
 //! dentries of a directory are neighbours.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use pando_proto::mds::InodeRecord;
+use pando_proto::mds::{InodeRecord, Origin};
 use pando_proto::{ClientId, Epoch, Ino, ShardId, SubtreeId};
 
 /// First byte of every record value: the version of its format.
@@ -21,6 +21,18 @@ pub enum Key {
     Body(Ino),
     /// `b/<ino>` in another shard than the inode (R82). The cache knows it as [`Key::Body`].
     MovedBody(ShardId, Ino),
+    /// `b/<ino>/<vintage>`, or the body of another inode that a clone shares (R102, R106). The cache knows it as
+    /// [`Key::Body`] of `file`.
+    KeptBody {
+        /// The file that has this content.
+        file: Ino,
+        /// The shard of the record.
+        shard: ShardId,
+        /// The inode that has written it.
+        ino: Ino,
+        /// The vintage of that inode at the time. The key of vintage 0 is `b/<ino>`.
+        vintage: u32,
+    },
     /// `l/<ino>/<dir>/<name>`
     BackLink(Ino, Ino, Bytes),
     /// `o/<ino>`
@@ -47,6 +59,38 @@ pub enum Key {
     SavedInode(Ino),
     /// `h/<dir>/<name>/<removed_at>/<ino>`. A zero byte ends the name.
     RemovedName(Ino, Box<Removal>),
+    /// `m/<ino>/<kind>/<number>`
+    Version(Ino, VersionKind),
+    /// `n/<dir>/<name>/<highest snapshot>`. A zero byte ends the name.
+    NameVersion(Ino, Bytes, u32),
+    /// `k/<snapshot>/<first ino>/<count>/<version>`
+    Pin(Pin),
+    /// `z` in the shard of the root directory
+    Holdings,
+}
+
+/// The reason for which an earlier state of an inode is stored (R104).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum VersionKind {
+    /// Snapshots up to this number read it.
+    Until(u32),
+    /// The inode has given up a content in this version. Nobody reads the record: it leads the sweep to the content.
+    Leftover(u64),
+    /// Other files may share the objects of this vintage (R109).
+    Lent(u32),
+}
+
+/// Consecutive inodes, of which some may have their origin in a snapshot (R108).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Pin {
+    /// The snapshot; 0 for contents that were lent.
+    pub snapshot: u32,
+    /// The first inode.
+    pub first: Ino,
+    /// The number of inodes.
+    pub count: u64,
+    /// The version of the first inode. So a file that gets an origin again gets another pin.
+    pub version: u64,
 }
 
 /// One removal of a name from a directory (R99).
@@ -71,17 +115,33 @@ impl Key {
         if shard == ino.shard() { Self::Body(ino) } else { Self::MovedBody(shard, ino) }
     }
 
+    /// Returns the key of a body that a file has written in a vintage.
+    pub fn body_with_vintage(shard: ShardId, ino: Ino, vintage: u32) -> Self {
+        if vintage == 0 { Self::body_in(shard, ino) } else { Self::KeptBody { file: ino, shard, ino, vintage } }
+    }
+
     /// Returns the key under which a file has its inline body.
-    pub fn body_of(ino: Ino, inode: &InodeRecord) -> Self {
-        Self::body_in(if inode.body_shard == 0 { ino.shard() } else { ShardId(inode.body_shard as u16) }, ino)
+    pub fn body_of(file: Ino, inode: &InodeRecord) -> Self {
+        let shard = |ino: Ino, body_shard: u32| if body_shard == 0 { ino.shard() } else { ShardId(body_shard as u16) };
+        match inode.origin.as_deref() {
+            Some(&Origin { ino, vintage, body_shard, .. }) => {
+                Self::KeptBody { file, shard: shard(Ino(ino), body_shard), ino: Ino(ino), vintage }
+            }
+            None => Self::body_with_vintage(shard(file, inode.body_shard), file, inode.body_vintage),
+        }
+    }
+
+    /// Returns the file, if this is the key of a body.
+    pub fn file_of_body(&self) -> Option<Ino> {
+        match self {
+            Self::Body(file) | Self::MovedBody(_, file) | Self::KeptBody { file, .. } => Some(*file),
+            _ => None,
+        }
     }
 
     /// Returns the key under which the cache knows the record.
     pub(crate) fn in_cache(&self) -> Self {
-        match self {
-            Self::MovedBody(_, ino) => Self::Body(*ino),
-            other => other.clone(),
-        }
+        self.file_of_body().map_or_else(|| self.clone(), Self::Body)
     }
 
     /// The shard that stores the record (R1).
@@ -91,6 +151,9 @@ impl Key {
             Self::BackLink(ino, ..) | Self::Orphan(ino) | Self::Purge(ino) => ino.shard(),
             Self::Usage(ino) | Self::ChildUsage(ino, _) => ino.shard(),
             Self::SavedInode(ino) | Self::RemovedName(ino, ..) => ino.shard(),
+            Self::Version(ino, _) | Self::NameVersion(ino, ..) | Self::Pin(Pin { first: ino, .. }) => ino.shard(),
+            Self::Holdings => Ino::ROOT.shard(),
+            Self::KeptBody { shard, .. } => *shard,
             Self::UsageChanges(shard, ..) => *shard,
             Self::Completed(shard, ..) | Self::Redo(shard, ..) | Self::ShardList(shard, _) => *shard,
             Self::Transaction(shard, ..) | Self::Log(shard, ..) | Self::MovedBody(shard, _) => *shard,
@@ -103,6 +166,16 @@ impl Key {
             Self::Inode(ino) => prefix(b'i', &[ino.0]).freeze(),
             Self::Dentry(dir, name) => with(prefix(b'd', &[dir.0]), name),
             Self::Body(ino) | Self::MovedBody(_, ino) => prefix(b'b', &[ino.0]).freeze(),
+            Self::KeptBody { ino, vintage: 0, .. } => prefix(b'b', &[ino.0]).freeze(),
+            Self::KeptBody { ino, vintage, .. } => prefix(b'b', &[ino.0, u64::from(*vintage)]).freeze(),
+            Self::Version(ino, VersionKind::Until(number)) => prefix(b'm', &[ino.0, 0, u64::from(*number)]).freeze(),
+            Self::Version(ino, VersionKind::Leftover(version)) => prefix(b'm', &[ino.0, 1, *version]).freeze(),
+            Self::Version(ino, VersionKind::Lent(vintage)) => prefix(b'm', &[ino.0, 2, u64::from(*vintage)]).freeze(),
+            Self::NameVersion(dir, name, until) => {
+                [&with(prefix(b'n', &[dir.0]), name), &prefix(0, &[u64::from(*until)])[..]].concat().into()
+            }
+            Self::Pin(pin) => prefix(b'k', &[pin.snapshot.into(), pin.first.0, pin.count, pin.version]).freeze(),
+            Self::Holdings => Bytes::from_static(b"z"),
             Self::BackLink(ino, dir, name) => with(prefix(b'l', &[ino.0, dir.0]), name),
             Self::Orphan(ino) => prefix(b'o', &[ino.0]).freeze(),
             Self::Purge(ino) => prefix(b'p', &[ino.0]).freeze(),
@@ -138,6 +211,7 @@ impl Key {
         Some(match kind {
             b'i' => exact(1).and(Some(Self::Inode(Ino(number(0)?))))?,
             b'd' => Self::Dentry(Ino(number(0)?), tail(1)),
+            b'b' if rest.len() == 16 => Self::body_with_vintage(shard, Ino(number(0)?), number(1)?.try_into().ok()?),
             b'b' => exact(1).and(Some(Self::body_in(shard, Ino(number(0)?))))?,
             b'l' => Self::BackLink(Ino(number(0)?), Ino(number(1)?), tail(2)),
             b'o' => exact(1).and(Some(Self::Orphan(Ino(number(0)?))))?,
@@ -158,6 +232,25 @@ impl Key {
                     Ino(u64::from_be_bytes(*ino)),
                 )
             }
+            b'm' => {
+                let kind = match exact(3).and(number(1))? {
+                    0 => VersionKind::Until(number(2)?.try_into().ok()?),
+                    1 => VersionKind::Leftover(number(2)?),
+                    2 => VersionKind::Lent(number(2)?.try_into().ok()?),
+                    _ => return None,
+                };
+                Self::Version(Ino(number(0)?), kind)
+            }
+            b'n' => {
+                let (start, until) = rest.split_last_chunk()?;
+                let name = bytes.slice_ref(start.get(8..)?.strip_suffix(&[0])?);
+                Self::NameVersion(Ino(number(0)?), name, u64::from_be_bytes(*until).try_into().ok()?)
+            }
+            b'k' => {
+                let snapshot = exact(4).and(number(0))?.try_into().ok()?;
+                Self::Pin(Pin { snapshot, first: Ino(number(1)?), count: number(2)?, version: number(3)? })
+            }
+            b'z' => exact(0).and(Some(Self::Holdings))?,
             b'u' if rest.len() == 8 => Self::Usage(Ino(number(0)?)),
             b'u' => Self::ChildUsage(Ino(number(0)?), tail(1)),
             b'c' => {
@@ -194,6 +287,44 @@ impl Key {
     /// Start (inclusive) and end (exclusive) of all saved inodes and removed names of a shard.
     pub fn trash() -> (Bytes, Bytes) {
         (Bytes::from_static(b"g"), Bytes::from_static(b"i"))
+    }
+
+    /// Start (inclusive) and end (exclusive) of all versions of inodes and names in a shard.
+    pub fn versions() -> (Bytes, Bytes) {
+        (Bytes::from_static(b"m"), Bytes::from_static(b"o"))
+    }
+
+    /// Start (inclusive) and end (exclusive) of all versions of an inode.
+    pub fn versions_of(ino: Ino) -> (Bytes, Bytes) {
+        range_after(b'm', ino, b"")
+    }
+
+    /// Start (inclusive) and end (exclusive) of the versions of an inode that end at a snapshot or later.
+    pub fn versions_from(ino: Ino, snapshot: u32) -> (Bytes, Bytes) {
+        (
+            Self::Version(ino, VersionKind::Until(snapshot)).encode(),
+            Self::Version(ino, VersionKind::Leftover(0)).encode(),
+        )
+    }
+
+    /// Start (inclusive) and end (exclusive) of the versions of the names after `after`, up to `last` if there is one.
+    pub fn name_versions(dir: Ino, after: &[u8], last: Option<&[u8]>) -> (Bytes, Bytes) {
+        let behind = |name: &[u8]| Bytes::from([&prefix(b'n', &[dir.0]), name, &[1]].concat());
+        (
+            if after.is_empty() { range_after(b'n', dir, b"").0 } else { behind(after) },
+            last.map_or_else(|| range_after(b'n', dir, b"").1, behind),
+        )
+    }
+
+    /// Start (inclusive) and end (exclusive) of all pins in a shard.
+    pub fn pins() -> (Bytes, Bytes) {
+        (Bytes::from_static(b"k"), Bytes::from_static(b"l"))
+    }
+
+    /// The ranges with the living, the saved and the earlier inodes of a pin. An inode only moves to a later one.
+    pub fn pinned_by(pin: Pin) -> [(Bytes, Bytes); 3] {
+        let bound = |kind: u8, ino: u64| prefix(kind, &[ino]).freeze();
+        b"igm".map(|kind| (bound(kind, pin.first.0), bound(kind, pin.first.0.saturating_add(pin.count))))
     }
 
     /// Start (inclusive) and end (exclusive) of all back links of an inode after `after`

@@ -1,10 +1,11 @@
-//! Move of an inline body to objects (R24). On `NeedSpill` the shell commits the intent, writes the objects durably
+//! Move of an inline body, or of shared objects, to objects of the file (R24, R106). On `NeedSpill` the shell commits the intent, writes the objects durably
 //! under the new generation, and commits the end.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_proto::mds::{DataHome, PurgeRecord};
+use pando_proto::generation::{latest, vintage_of};
+use pando_proto::mds::{PurgeRecord, SharedObjects};
 use pando_proto::{Error, Ino, Reason};
 
 use crate::Namespace;
@@ -12,13 +13,22 @@ use crate::api::{Change, Context};
 use crate::block_reason::BlockReason;
 use crate::cache::Slot;
 use crate::data::use_objects;
-use crate::inode::{Inode, encode, in_objects, is_file};
+use crate::inode::{Inode, encode, in_objects, is_file, shared_objects};
 use crate::interrupt::Interrupt;
 use crate::records::Key;
 use crate::view::View;
 
+/// The bytes that a spill writes.
+#[derive(Clone, Debug, PartialEq)]
+pub enum SpillContent {
+    /// The inline body.
+    Body(Bytes),
+    /// These objects, up to the `max_size` of the intent. They have the same pool and size as the new ones.
+    Objects(SharedObjects),
+}
+
 impl Namespace {
-    /// Blocks the inode. Returns the intent to commit, and the body to write as objects. The objects carry the old
+    /// Blocks the inode. Returns the intent to commit, and the content to write as objects. The objects carry the old
     /// generation + 1, and are below `max_size`.
     ///
     /// The intent also writes `p/<ino>`. If nobody finishes the spill, the next owner purges the objects.
@@ -26,24 +36,32 @@ impl Namespace {
     /// # Errors
     /// `Unavailable` if the inode or body is not in memory, if the inode is blocked, or if there is nothing to spill:
     /// apply the operation again.
-    pub fn begin_spill(&mut self, ino: Ino, max_size: u64, ctx: &Context) -> Result<(Change, Bytes), Error> {
+    pub fn begin_spill(&mut self, ino: Ino, max_size: u64, ctx: &Context) -> Result<(Change, SpillContent), Error> {
         let busy = self.is_blocked(ino);
         let mut view = View::new(self, ctx);
         let inode = view.try_inode(ino).ok().flatten();
-        let Some(inode) = inode.filter(|inode| is_file(inode) && !in_objects(inode) && inode.size > 0 && !busy) else {
+        let can_spill =
+            |inode: &Inode| is_file(inode) && inode.size > 0 && (!in_objects(inode) || inode.origin.is_some());
+        let Some(inode) = inode.filter(|inode| can_spill(inode) && !busy) else {
             return Err(not_spillable(ino));
         };
-        let body = view.body(ino, &inode).map_err(|stop| match stop {
-            Interrupt::Error(error) => *error,
-            _ => not_spillable(ino),
-        })?;
+        let (body, pool, object_size) = match shared_objects(&inode) {
+            Some(objects) => (SpillContent::Objects(objects), inode.pool, inode.object_size),
+            None => {
+                let body = view.body(ino, &inode).map_err(|stop| match stop {
+                    Interrupt::Error(error) => *error,
+                    _ => not_spillable(ino),
+                })?;
+                (SpillContent::Body(body), view.ns.config.data_pool.0, view.ns.config.object_size)
+            }
+        };
         let max_size = max_size.max(inode.size);
         let mut intent = (*inode).clone();
         intent.spill_generation = intent.generation + 1;
         intent.max_size = max_size;
         let purge = PurgeRecord {
-            pool: view.ns.config.data_pool.0,
-            object_size: view.ns.config.object_size,
+            pool,
+            object_size,
             max_size,
             from: 0,
             generation: intent.spill_generation + 1,
@@ -72,7 +90,11 @@ impl Namespace {
         let (pool, object_size, max_size) = (done.pool, done.object_size, done.max_size);
         use_objects(&view, &mut done);
         (done.pool, done.object_size, done.max_size) = (pool, object_size, max_size);
-        done.generation = done.spill_generation;
+        // R103: a snapshot has begun a vintage meanwhile, and the sweep may have passed the file before the objects existed.
+        if vintage_of(done.spill_generation) < vintage_of(done.generation) {
+            view.leave_content(ino);
+        }
+        done.generation = latest(done.generation, done.spill_generation);
         done.spill_generation = 0;
         done.version += 1;
         view.put_inode(ino, Arc::new(done));
@@ -82,7 +104,7 @@ impl Namespace {
         view.take_change().ok_or_else(|| not_spillable(ino))
     }
 
-    /// Keeps the file inline, because the objects could not be written. Commit the change; its follow-up purges the
+    /// Leaves the content where it is, because the objects could not be written. Commit the change; its follow-up purges the
     /// objects that were written.
     ///
     /// # Errors
@@ -101,10 +123,9 @@ impl Namespace {
             subtree: view.ns.config.tag(),
         };
         // The file's generation is above that of the purge.
-        done.generation = done.spill_generation + 2;
+        done.generation = latest(done.generation, done.spill_generation + 2);
         done.spill_generation = 0;
         done.max_size = 0;
-        done.home = DataHome::Inline as i32;
         done.version += 1;
         view.put_inode(ino, Arc::new(done));
         view.put_record(Key::Purge(ino), Some(encode(&purge)));

@@ -1,6 +1,8 @@
 //! View of one operation: the state in memory, overlaid with the changes that the operation has staged. Reads record
 //! the batches on which the operation depends (R6).
 
+mod change;
+
 use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -9,17 +11,17 @@ use pando_proto::{Errno, Error, Ino, Reason, ShardId, SubtreeId};
 use smallvec::SmallVec;
 
 use crate::Namespace;
-use crate::api::{BatchId, CacheCounters, Change, Context, Crossings, Fetch, FollowUp, Reads, Write};
+use crate::api::{BatchId, CacheCounters, Context, Crossings, Fetch, FollowUp, Reads};
 use crate::block_reason::BlockReason;
 use crate::cache::Slot;
 use crate::cache::names::{Lookup, Page};
 use crate::cache_delta::{CacheDelta, StagedInode};
 use crate::handles::{Handle, HandleChange};
-use crate::inode::{self, Dentry, Inode, encode};
+use crate::inode::{Dentry, Inode, encode, unfilled};
 use crate::inos::InoRange;
 use crate::interrupt::{Interrupt, OpResult, corrupt};
-use crate::placement::stored_body;
 use crate::records::Key;
+use crate::snapshots::LastRun;
 
 /// Largest number of fetches that one run of an operation requests.
 pub(crate) const MAX_FETCHES: usize = 1024;
@@ -70,6 +72,7 @@ pub(crate) struct View<'a> {
 impl<'a> View<'a> {
     pub fn new(ns: &'a mut Namespace, ctx: &'a Context) -> Self {
         ns.dirs_read.clear();
+        ns.last_run = LastRun::default();
         Self {
             ns,
             ctx,
@@ -125,7 +128,7 @@ impl<'a> View<'a> {
         Interrupt::Missing
     }
 
-    /// Reads an inode. `None` if it does not exist.
+    /// Reads an inode. `None` if it does not exist. A file that is due has its next vintage already (R104).
     pub fn try_inode(&mut self, ino: Ino) -> OpResult<Option<Arc<Inode>>> {
         if let Some(staged) = self.delta.inodes.iter().find(|staged| staged.ino == ino) {
             return Ok(staged.inode.clone());
@@ -141,7 +144,8 @@ impl<'a> View<'a> {
             Some(node) => match &node.inode {
                 Slot::Present(inode) => {
                     Self::add_read(&mut self.reads, node.stamp.batch);
-                    Ok(Some(Arc::clone(inode)))
+                    let inode = Arc::clone(inode);
+                    Ok(Some(self.ns.coverage.for_change(inode)))
                 }
                 Slot::Absent => {
                     Self::add_read(&mut self.reads, node.stamp.batch);
@@ -208,8 +212,14 @@ impl<'a> View<'a> {
         self.put_inode(ino, Arc::new(inode));
     }
 
+    /// Checks that a directory has all its entries (R106).
+    pub fn check_filled(&mut self, dir: Ino, inode: &Inode) -> OpResult<()> {
+        if unfilled(inode).is_some() { Err(self.need(Fetch::Fill(dir))) } else { Ok(()) }
+    }
+
     /// Looks up a name in a directory.
     pub fn lookup(&mut self, dir: Ino, inode: &Inode, name: &Bytes) -> OpResult<Option<Dentry>> {
+        self.check_filled(dir, inode)?;
         let mut staged = self.delta.names.iter();
         if let Some((.., value)) = staged.find(|(of, staged, _)| *of == dir && staged == name) {
             return Ok(*value);
@@ -245,6 +255,12 @@ impl<'a> View<'a> {
 
     /// Reads a page of a directory. The operation must not have staged changes of this directory.
     pub fn page(&mut self, dir: Ino, inode: &Inode, after: &Bytes, limit: usize) -> OpResult<Page> {
+        self.check_filled(dir, inode)?;
+        self.stored_page(dir, inode, after, limit)
+    }
+
+    /// Reads a page of the names that a directory has itself, without those that are still in its origin.
+    pub fn stored_page(&mut self, dir: Ino, inode: &Inode, after: &Bytes, limit: usize) -> OpResult<Page> {
         self.check_unlocked(dir)?;
         self.lookups.names.lookups += 1;
         let mut page = Page { unknown_after: Some(after.clone()), ..Page::default() };
@@ -377,6 +393,13 @@ impl<'a> View<'a> {
         self.stage_inode(ino, Some(inode), true);
     }
 
+    /// Stages a new inode and its name, without a search among the staged ones.
+    pub fn put_new_entry(&mut self, ino: Ino, inode: Inode) {
+        let is_new_dir = inode.kind() == FileKind::Directory;
+        self.delta.names.push((Ino(inode.parent), inode.name.clone(), Some(Dentry::new(ino, inode.kind()))));
+        self.delta.inodes.push(StagedInode { ino, inode: Some(Arc::new(inode)), is_new_dir });
+    }
+
     pub fn delete_inode(&mut self, ino: Ino) {
         self.stage_inode(ino, None, false);
     }
@@ -398,7 +421,7 @@ impl<'a> View<'a> {
 
     pub fn put_link(&mut self, ino: Ino, dir: Ino, name: &Bytes, present: bool) {
         let link = join_link(dir, name);
-        let value = present.then_some(Dentry { ino, kind: FileKind::File });
+        let value = present.then_some(Dentry::new(ino, FileKind::File));
         match self.delta.links.iter_mut().find(|(of, staged, _)| *of == ino && *staged == link) {
             Some((.., staged)) => *staged = value,
             None => self.delta.links.push((ino, link, value)),
@@ -442,62 +465,6 @@ impl<'a> View<'a> {
 
     pub fn follow_up(&mut self, follow_up: FollowUp) {
         self.follow_up.push(follow_up);
-    }
-
-    /// Chooses the shard of each staged body, and notes it in the staged inode (R82). Returns the writes of the bodies.
-    fn place_bodies(&self, memory: &mut CacheDelta) -> SmallVec<[Write; 2]> {
-        let mut writes = SmallVec::new();
-        for (ino, data) in &mut memory.bodies {
-            // The operation has read the inode, so the cache has it unless the file is new.
-            let present = self.ns.cache.peek_inode(*ino).and_then(|inode| stored_body(*ino, inode));
-            let shard = self.ns.placement.of_body(*ino, present.as_ref().map(Key::shard));
-            let new_key = data.is_some().then(|| Key::body_in(shard, *ino));
-            if let Some(key) = present.filter(|key| Some(key) != new_key.as_ref()) {
-                if matches!(key, Key::MovedBody(..)) {
-                    memory.left_shards.push(*ino);
-                }
-                writes.push(Write { key, value: None });
-            }
-            let staged = memory.inodes.iter_mut().find(|staged| staged.ino == *ino);
-            let Some(inode) = staged.and_then(|staged| staged.inode.as_mut()) else { continue };
-            let body_shard = if matches!(new_key, Some(Key::MovedBody(..))) { shard.0.into() } else { 0 };
-            if inode.body_shard != body_shard {
-                Arc::make_mut(inode).body_shard = body_shard;
-            }
-            if let Some((key, content)) = new_key.zip(data.take()) {
-                let (record, content) = inode::encode_body(inode.inline_version, content);
-                *data = Some(content);
-                writes.push(Write { key, value: Some(record) });
-            }
-        }
-        writes
-    }
-
-    /// Takes the staged change. `None` if nothing was staged.
-    pub fn take_change(&mut self) -> Option<Change> {
-        let mut memory = std::mem::take(&mut self.delta);
-        // The bodies come first, because their inodes say where they go.
-        let bodies = self.place_bodies(&mut memory);
-        let mut writes = Vec::with_capacity(
-            memory.inodes.len() + memory.names.len() + memory.bodies.len() + memory.links.len() + self.records.len(),
-        );
-        for staged in &memory.inodes {
-            writes.push(Write { key: Key::Inode(staged.ino), value: staged.inode.as_deref().map(encode) });
-        }
-        for (dir, name, value) in &memory.names {
-            writes.push(Write { key: Key::Dentry(*dir, name.clone()), value: value.map(inode::encode_dentry) });
-        }
-        for (ino, link, value) in &memory.links {
-            let (dir, name) = split_link(link);
-            let value = value.map(|_| encode(&pando_proto::mds::BackLinkRecord {}));
-            writes.push(Write { key: Key::BackLink(*ino, dir, name), value });
-        }
-        writes.extend(bodies);
-        writes.extend(self.records.drain(..).map(|(key, value)| Write { key, value }));
-        let follow_up = std::mem::take(&mut self.follow_up);
-        let keeps_memory = memory.handles.is_empty() && memory.blocked.is_empty() && memory.deferred_orphans.is_empty();
-        let idle = writes.is_empty() && keeps_memory && follow_up.is_empty();
-        (!idle).then_some(Change { writes, memory, follow_up })
     }
 }
 

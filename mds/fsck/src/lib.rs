@@ -158,9 +158,17 @@ pub async fn check(pools: &Pools, options: Options, progress: &impl Progress) ->
     tree.parents = suspects.narrow_down().await?;
     suspicions.extend(tree.end_records().into_iter().map(Suspicion::Finding));
     suspicions.sort();
+    suspicions.dedup();
     progress.advance(0, format!("{} suspicions are checked again", suspicions.len()));
     let outcome = recheck::recheck(pools, suspicions).await?;
-    Ok(Report { outcome, inodes: tree.inode_count, orphans: tree.orphan_count, in_trash: tree.saved_count, objects })
+    Ok(Report {
+        outcome,
+        inodes: tree.inode_count,
+        orphans: tree.orphan_count,
+        in_trash: tree.saved_count,
+        versions: tree.version_count,
+        objects,
+    })
 }
 
 /// Adds an item of the current part to the check. The objects of a part come after its records.
@@ -170,8 +178,8 @@ fn compare(tree: &mut TreeCheck, item: Item) -> Option<Suspicion> {
             let error = tree.add(&Key::decode(shard, &key)?, &value).err()?;
             Some(Suspicion::Record(shard, key, error.message))
         }
-        Item::Body { shard, ino, bytes } => {
-            tree.add_body(shard, ino, bytes);
+        Item::Body { shard, ino, vintage, bytes } => {
+            tree.add_body(Key::body_with_vintage(shard, ino, vintage), bytes);
             None
         }
         Item::Object { ino, index } => {
@@ -210,9 +218,10 @@ impl Collected {
     fn add_record(&mut self, shard: ShardId, key: Bytes, value: Bytes, options: Options) -> Result<(), Error> {
         // Other records are fences of the OSDs.
         let Some(decoded) = Key::decode(shard, &key) else { return Ok(()) };
-        if let Key::Body(ino) | Key::MovedBody(_, ino) = decoded {
+        if let Some(ino) = decoded.file_of_body() {
+            let vintage = if let Key::KeptBody { vintage, .. } = decoded { vintage } else { 0 };
             match if options.is_quick { body_length_in_head(&value) } else { body_length(&value) } {
-                Ok(bytes) => self.parts.add(&Item::Body { shard, ino, bytes })?,
+                Ok(bytes) => self.parts.add(&Item::Body { shard, ino, vintage, bytes })?,
                 // The copy does not keep the whole page in memory.
                 Err(error) => {
                     self.suspicions.push(Suspicion::Record(shard, Bytes::copy_from_slice(&key), error.message))
@@ -252,6 +261,8 @@ pub struct Report {
     pub orphans: u64,
     /// The number of inodes in the trash.
     pub in_trash: u64,
+    /// The number of earlier states of inodes, which snapshots and clones keep.
+    pub versions: u64,
     /// The number of objects.
     pub objects: u64,
 }
@@ -261,7 +272,8 @@ impl Suspicion {
     pub fn ino(&self) -> Option<Ino> {
         match self {
             Self::Finding(Finding::Inode(ino, _) | Finding::Loop(ino) | Finding::LeakedObject(ino, _)) => Some(*ino),
-            Self::Finding(Finding::LeakedBody(ino, _)) => Some(*ino),
+            Self::Finding(Finding::LeakedBody(key)) => key.file_of_body(),
+            Self::Finding(Finding::LostContent(ino)) => Some(*ino),
             Self::Finding(Finding::Name(name, _)) => Some(name.ino),
             Self::MissingObject(ino) => Some(*ino),
             Self::Record(..) => None,

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use pando_mds_core::check::{Part, inodes_of_record};
 use pando_mds_core::records::Key;
+use pando_proto::generation::original_of_copy;
 use pando_proto::{Error, Ino, Reason, ShardId};
 use tempfile::SpooledTempFile;
 
@@ -30,7 +31,7 @@ pub(crate) enum Item {
     /// A record other than a body.
     Record { shard: ShardId, key: Bytes, value: Bytes },
     /// The body of a file, with the bytes of its content.
-    Body { shard: ShardId, ino: Ino, bytes: u64 },
+    Body { shard: ShardId, ino: Ino, vintage: u32, bytes: u64 },
     /// An object, with its index in its file.
     Object { ino: Ino, index: u64 },
     /// A directory, the one that contains it, and one that is at least as far above it.
@@ -44,7 +45,8 @@ impl Item {
             Self::Record { shard, key, value } => {
                 Key::decode(*shard, key).map(|key| inodes_of_record(&key, value)).unwrap_or_default()
             }
-            Self::Body { ino, .. } | Self::Object { ino, .. } => [Some(*ino), None],
+            Self::Body { ino, .. } => [Some(*ino), None],
+            Self::Object { ino, index } => [Some(original_of_copy(*ino, *index).map_or(*ino, |(ino, _)| ino)), None],
             Self::Directory { ino, ancestor, .. } => [Some(*ino), Some(*ancestor)],
         }
     }
@@ -59,10 +61,11 @@ impl Item {
                 out.put_slice(key);
                 out.put_slice(value);
             }
-            Self::Body { shard, ino, bytes } => {
+            Self::Body { shard, ino, vintage, bytes } => {
                 out.put_u8(b'b');
                 out.put_u16(shard.0);
                 out.put_u64(ino.0);
+                out.put_u32(*vintage);
                 out.put_u64(*bytes);
             }
             Self::Object { ino, index } => {
@@ -89,6 +92,7 @@ impl Item {
             b'b' => Self::Body {
                 shard: ShardId(bytes.try_get_u16().ok()?),
                 ino: Ino(bytes.try_get_u64().ok()?),
+                vintage: bytes.try_get_u32().ok()?,
                 bytes: bytes.try_get_u64().ok()?,
             },
             b'o' => Self::Object { ino: Ino(bytes.try_get_u64().ok()?), index: bytes.try_get_u64().ok()? },
@@ -204,7 +208,7 @@ mod tests {
         let ino = Ino(5);
         let item = |number: u64| match number % 4 {
             0 => Item::Record { shard: ino.shard(), key: Key::Inode(ino).encode(), value: vec![1; 100].into() },
-            1 => Item::Body { shard: ShardId(8), ino, bytes: 2 * number },
+            1 => Item::Body { shard: ShardId(8), ino, vintage: 3, bytes: 2 * number },
             2 => Item::Directory { ino, parent: Ino(number), ancestor: ino },
             _ => Item::Object { ino, index: 3 * number },
         };

@@ -19,15 +19,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_cluster_map::{ClusterMap, TransactionId};
-use pando_mds_core::check::{Finding, InodeRecords, Name};
+use pando_mds_core::check::{Finding, InodeRecords, Name, body_length, needed_body};
 use pando_mds_core::pipeline::redo::decode_record;
-use pando_mds_core::records::Key;
-use pando_proto::mds::{DataHome, DentryRecord};
+use pando_mds_core::records::{Key, VersionKind};
+use pando_mds_core::stored_body;
+use pando_proto::generation::original_of_copy;
+use pando_proto::mds::{DataHome, DentryRecord, VersionRecord};
 use pando_proto::osd::{ObjectId, StatResponse};
-use pando_proto::{Epoch, Error, Ino, PoolId, ShardId, SubtreeId};
+use pando_proto::{Epoch, Error, Ino, PoolId, SubtreeId};
 
 use super::{PARALLEL_READS, Pools, Suspicion};
-use crate::records::{get, get_inode, get_owner, get_saved, path};
+use crate::records::{get, get_inode, get_owner, get_saved, get_versions, path};
 
 /// Time between two looks. A client of the OSDs repeats a commit without an answer after 5 s.
 const PAUSE: Duration = Duration::from_secs(6);
@@ -111,7 +113,8 @@ async fn look_at(pools: &Pools, suspicion: Suspicion) -> Result<Option<(Suspicio
         Suspicion::Finding(Finding::Name(name, _)) => return self::name(pools, name).await,
         Suspicion::Finding(Finding::Loop(ino)) => directory_loop(pools, *ino).await?,
         Suspicion::Finding(Finding::LeakedObject(ino, index)) => leaked_object(pools, *ino, *index).await?,
-        Suspicion::Finding(Finding::LeakedBody(ino, shard)) => leaked_body(pools, *ino, *shard).await?,
+        Suspicion::Finding(Finding::LeakedBody(key)) => leaked_body(pools, key).await?,
+        Suspicion::Finding(Finding::LostContent(ino)) => lost_content(pools, *ino).await?,
         Suspicion::MissingObject(ino) => missing_object(pools, *ino).await?,
         Suspicion::Record(shard, key, _) => {
             let found = pools.records.get(*shard, vec![key.clone()]).await?;
@@ -130,7 +133,7 @@ async fn inode(pools: &Pools, ino: Ino) -> Result<Option<(Suspicion, Versions)>,
         let before = get(&pools.records, Key::Inode(ino)).await?;
         let mut records = InodeRecords::default();
         let inode = get_owner(&pools.records, ino).await.ok().flatten();
-        let moved_body = inode.map(|inode| Key::body_of(ino, &inode)).filter(|key| *key != Key::Body(ino));
+        let moved_body = inode.and_then(|inode| stored_body(ino, &inode)).filter(|key| *key != Key::Body(ino));
         for key in [Key::Inode(ino), Key::Body(ino), Key::Orphan(ino)]
             .into_iter()
             .chain(moved_body)
@@ -140,7 +143,7 @@ async fn inode(pools: &Pools, ino: Ino) -> Result<Option<(Suspicion, Versions)>,
                 records.add(&key, &value)?;
             }
         }
-        for (start, end) in [Key::dentries_after(ino, b""), Key::back_links_after(ino, b"")] {
+        for (start, end) in [Key::dentries_after(ino, b""), Key::back_links_after(ino, b""), Key::versions_of(ino)] {
             let mut start = Some(start);
             while let Some(from) = start {
                 let (page, next) = pools.records.scan(ino.shard(), from, end.clone(), 0).await?;
@@ -189,28 +192,60 @@ async fn directory_loop(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Err
     Ok((at != Ino::ROOT).then_some(versions))
 }
 
-async fn leaked_body(pools: &Pools, ino: Ino, shard: ShardId) -> Result<Option<Versions>, Error> {
-    let key = Key::body_in(shard, ino);
+async fn leaked_body(pools: &Pools, key: &Key) -> Result<Option<Versions>, Error> {
+    let ino = key.file_of_body().unwrap_or(Ino(0));
     let body = get(&pools.records, key.clone()).await?;
     let inode = get_owner(&pools.records, ino).await?;
-    let is_named = inode.as_ref().is_some_and(|inode| Key::body_of(ino, inode) == key);
+    let versions = get_versions(&pools.records, ino).await?;
+    let mut inodes = inode.iter().chain(versions.iter().filter_map(|(_, version)| version.inode.as_ref()));
+    let is_named = inodes.any(|inode| stored_body(ino, inode).as_ref() == Some(key));
     Ok(body
         .filter(|_| !is_named)
         .map(|body| vec![crc32c::crc32c(&body).into(), inode.map_or(0, |inode| inode.version)]))
 }
 
+/// Looks for a missing body of a clone, or of a version that a snapshot reads. The sweep may have freed the others.
+async fn lost_content(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Error> {
+    let saved = get_saved(&pools.records, ino).await?.filter(|saved| !saved.is_doomed).and_then(|saved| saved.inode);
+    let present = get_inode(&pools.records, ino).await?.or(saved);
+    let mut needed = Vec::from_iter(present.map(|inode| (Key::Inode(ino), inode)));
+    let map = pools.map.current();
+    for (kind, VersionRecord { inode, readers, .. }) in get_versions(&pools.records, ino).await? {
+        if let (VersionKind::Until(until), Some(inode), Some(snapshots)) = (kind, inode, &map.snapshots)
+            && snapshots.is_read(inode.stamp, until, &readers.unwrap_or_default().tops)
+        {
+            needed.push((Key::Version(ino, kind), inode));
+        }
+    }
+    for (record, inode) in needed {
+        let Some(key) = needed_body(&record, &inode) else { continue };
+        if get(&pools.records, key).await?.as_ref().map(body_length).transpose()? != Some(inode.size) {
+            return Ok(Some(vec![inode.version]));
+        }
+    }
+    Ok(None)
+}
+
 async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Versions>, Error> {
-    let stat_in = |pool: PoolId| pools.within(pools.objects.stat(ObjectId { pool: pool.0, ino: ino.0, index }));
+    let stat_in =
+        |pool: PoolId| pools.within(pools.objects.stat(ObjectId { pool: pool.0, ino: ino.0, index, vintage: None }));
     let mut stat = StatResponse::default();
     for pool in pools.map.current().data_pools() {
         if !stat.exists {
             stat = stat_in(pool).await?;
         }
     }
+    let original = original_of_copy(ino, index);
+    let ino = original.map_or(ino, |(ino, _)| ino);
     let is_purged = get(&pools.records, Key::Purge(ino)).await?.is_some();
     // Objects are written only after the inode allows them, so the inode is read last (R23).
     let inode = get_owner(&pools.records, ino).await?;
-    let is_allowed = inode.as_ref().is_some_and(|inode| index.saturating_mul(inode.object_size) < inode.max_size);
+    let versions = get_versions(&pools.records, ino).await?;
+    let mut inodes = inode.iter().chain(versions.iter().filter_map(|(_, version)| version.inode.as_ref()));
+    let is_allowed = match original {
+        Some(_) => !versions.is_empty(),
+        None => inodes.any(|inode| index.saturating_mul(inode.object_size) < inode.max_size),
+    };
     let is_leaked = stat.exists && stat.size > 0 && !is_purged && !is_allowed;
     Ok(is_leaked.then(|| vec![stat.generation, stat.size, inode.map_or(0, |inode| inode.version)]))
 }
@@ -225,12 +260,15 @@ async fn missing_object(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Err
         None => get_saved(&pools.records, ino).await?.filter(|saved| !saved.is_doomed).and_then(|saved| saved.inode),
     };
     let Some(inode) = needed.filter(|inode| inode.hole_bytes == 0) else { return Ok(None) };
-    if inode.home() != DataHome::Objects || get(&pools.records, Key::Purge(ino)).await?.is_some() {
+    if inode.home() != DataHome::Objects
+        || inode.origin.is_some()
+        || get(&pools.records, Key::Purge(ino)).await?.is_some()
+    {
         return Ok(None);
     }
     let count = inode.size.min(inode.max_size).div_ceil(inode.object_size.max(1));
     let exists = async |index| {
-        let object = ObjectId { pool: inode.pool, ino: ino.0, index };
+        let object = ObjectId { pool: inode.pool, ino: ino.0, index, vintage: None };
         let stat = pools.within(pools.objects.stat(object)).await?;
         Ok::<_, Error>((!stat.exists).then_some(index))
     };

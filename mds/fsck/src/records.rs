@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_mds_core::pipeline::redo::decode_record;
-use pando_mds_core::records::Key;
+use pando_mds_core::records::{Key, VersionKind};
 use pando_metadata_pool::{RecordStore, connect_database};
 use pando_mon_client::MapWatch;
 use pando_osd_client::RecordClient;
-use pando_proto::mds::{InodeRecord, SavedInodeRecord};
+use pando_proto::mds::{InodeRecord, SavedInodeRecord, VersionRecord};
 use pando_proto::{Error, Ino};
 use pando_rpc::{Net, Shutdown};
 
@@ -42,6 +42,23 @@ pub(crate) async fn get_owner(records: &RecordStore, ino: Ino) -> Result<Option<
 
 pub(crate) async fn get_saved(records: &RecordStore, ino: Ino) -> Result<Option<SavedInodeRecord>, Error> {
     get(records, Key::SavedInode(ino)).await?.map(|value| decode_record(&value)).transpose()
+}
+
+/// Returns all versions of an inode (R104).
+pub(crate) async fn get_versions(records: &RecordStore, ino: Ino) -> Result<Vec<(VersionKind, VersionRecord)>, Error> {
+    let (start, end) = Key::versions_of(ino);
+    let mut start = Some(start);
+    let mut versions = Vec::new();
+    while let Some(from) = start {
+        let (page, next) = records.scan(ino.shard(), from, end.clone(), 0).await?;
+        for (key, value) in page {
+            if let Some(Key::Version(_, kind)) = Key::decode(ino.shard(), &key) {
+                versions.push((kind, decode_record(&value)?));
+            }
+        }
+        start = next;
+    }
+    Ok(versions)
 }
 
 /// Returns the path of an inode, if its names lead to the root.

@@ -1,23 +1,29 @@
 //! Service for administrators and other ranks: splits, merges, imports of caches, transactions, and waits for maps.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::subtree_service_server::{SubtreeService, SubtreeServiceServer};
 use pando_proto::mds::{
     AwaitMapRequest, AwaitMapResponse, ImportFrame, ImportResponse, MergeRequest, MergeResponse, PrepareRequest,
-    PrepareResponse, SplitRequest, SplitResponse, Target, prepare_response,
+    PrepareResponse, SplitRequest, SplitResponse, SynchronizeRequest, SynchronizeResponse, SynchronizedSubtree, Target,
+    prepare_response,
 };
 use pando_proto::{Epoch, Error, MAX_MESSAGE_BYTES, Reason, SubtreeId};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::command::{SubtreeCommand, run_command};
 use crate::registry::{SubtreeHandle, SubtreeRegistry};
-use crate::subtree::{DirectoryLocation, MapChanged, Prepare, ResolveDirectory, ask};
+use crate::subtree::{DirectoryLocation, MapChanged, Prepare, ResolveDirectory, Synchronize, ask};
 
 /// Longest wait for a map that the caller has and this rank has not.
 const MAP_WAIT: Duration = Duration::from_secs(5);
+/// A subtree that is being opened is looked for so often, with this pause.
+const OPENING_LOOKS: usize = 200;
+const OPENING_PAUSE: Duration = Duration::from_millis(5);
 /// Subtrees that a path may cross.
 pub(crate) const MAX_CROSSINGS: usize = 64;
 
@@ -111,6 +117,17 @@ impl Subtrees {
         taken.map(|_| items)
     }
 
+    /// Returns a subtree of this rank, which may be about to be opened.
+    async fn await_served(&self, subtree: SubtreeId) -> Result<SubtreeHandle, Error> {
+        for _ in 0..OPENING_LOOKS {
+            match self.0.served(subtree) {
+                Some(handle) => return Ok(handle),
+                None => tokio::time::sleep(OPENING_PAUSE).await,
+            }
+        }
+        Err(Error::new(Reason::Unavailable, format!("{} does not serve {subtree}", self.0.rank)))
+    }
+
     /// Returns a map that contains the move, if one arrives in time.
     async fn map_with_move(&self, subtree: SubtreeId, move_id: u64) -> Arc<pando_cluster_map::ClusterMap> {
         let map = self.0.map.current();
@@ -159,6 +176,22 @@ impl SubtreeService for Subtrees {
                 Ok(Response::new(PrepareResponse { answer: Some(refused), ..Default::default() }))
             }
         }
+    }
+
+    async fn synchronize(&self, request: Request<SynchronizeRequest>) -> Result<Response<SynchronizeResponse>, Status> {
+        let request = request.into_inner();
+        let map = self.0.map.wait_for(Epoch(request.map_epoch), MAP_WAIT).await?;
+        let step = request.step();
+        let number = request.number;
+        let map = &map;
+        let synchronize = |part: SynchronizedSubtree| async move {
+            let handle = self.await_served(SubtreeId(part.subtree)).await?;
+            let _ = handle.address.send(MapChanged(Arc::clone(map))).await;
+            ask(&handle.address, |reply| Synchronize { step, number, part, reply }).await?
+        };
+        let answers = try_join_all(request.subtrees.iter().copied().map(synchronize)).await?;
+        let writers: BTreeSet<u64> = answers.into_iter().flatten().map(|client| client.0).collect();
+        Ok(Response::new(SynchronizeResponse { writers: writers.into_iter().collect() }))
     }
 
     async fn await_map(&self, request: Request<AwaitMapRequest>) -> Result<Response<AwaitMapResponse>, Status> {

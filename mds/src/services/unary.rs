@@ -259,6 +259,12 @@ namespace_service! {
     remove_xattr, RemoveXattr, RemoveXattrRequest, RemoveXattrResponse;
     statfs, Statfs, StatfsRequest, StatfsResponse;
     get_inline_limit, GetInlineLimit, GetInlineLimitRequest, GetInlineLimitResponse;
+    borrow, Borrow, BorrowRequest, BorrowResponse;
+    unshare, Unshare, UnshareRequest, UnshareResponse;
+    lend, Lend, LendRequest, LendResponse;
+    clone_tree, CloneTree, CloneTreeRequest, CloneTreeResponse;
+    change_snapshot, ChangeSnapshot, ChangeSnapshotRequest, ChangeSnapshotResponse;
+    list_snapshots, ListSnapshots, ListSnapshotsRequest, ListSnapshotsResponse;
     read_trash, ReadTrash, ReadTrashRequest, ReadTrashResponse;
     get_usage, GetUsage, GetUsageRequest, GetUsageResponse;
 }

@@ -25,8 +25,10 @@ use tokio::task::JoinSet;
 use super::cache_copy::CacheCopy;
 use super::commits::Commits;
 use super::counting::Counting;
+use super::cut::Cuts;
 use super::fetches::Fetches;
 use super::fill_shard::FillShard;
+use super::fills::Fills;
 use super::freezer::{FreezeEvent, Freezer};
 use super::inherited_limits::LimitCheck;
 use super::inos::InoRequests;
@@ -34,8 +36,8 @@ use super::jobs::Jobs;
 use super::leases::Leases;
 use super::load_report::LoadReport;
 use super::messages::{
-    AttachHolder, Call, CheckBudget, CheckCounted, Event, Export, Freeze, HolderRequest, KeptAlive, MapChanged,
-    Release, ResolveDirectory, Stop, Submit, Thaw,
+    AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, Event, Export, Freeze, HolderRequest, KeptAlive,
+    MapChanged, Release, ResolveDirectory, Stop, Submit, Synchronize, Thaw,
 };
 use super::orphans::Orphans;
 use super::pool_reads::PoolReads;
@@ -45,6 +47,7 @@ use super::replies::Replies;
 use super::spills::Spills;
 use super::transactions::{Prepare, Transactions};
 use super::trash::Trash;
+use super::writers::Writers;
 use crate::backends::Backends;
 use crate::command::SubtreeCommand;
 use crate::dedup::Dedup;
@@ -54,6 +57,7 @@ use crate::memory::{Memory, Share};
 use crate::ownership::Ownership;
 use crate::room::Room;
 use crate::session::{SessionSubscriptions, Sessions, awaited};
+use crate::snapshots::ShownCache;
 use crate::takeover::Opened;
 use crate::topology::{Topology, TopologyCache};
 
@@ -87,6 +91,7 @@ pub(crate) struct ActorDeps {
     pub transaction_counter: Rc<Cell<u64>>,
     pub full_pgs: Rc<FullPgs>,
     pub room: Rc<Room>,
+    pub shown: Rc<ShownCache>,
 }
 
 /// The actor that owns a subtree.
@@ -151,6 +156,14 @@ pub(crate) struct Subtree {
     pub(super) pool_reads: PoolReads,
     /// The trash in force. `None` while no directory has ever had one (R99).
     pub(super) trash: Option<Trash>,
+    /// The cut that is under way (R105).
+    pub(super) cuts: Cuts,
+    /// The sessions that may write objects.
+    pub(super) writers: Writers,
+    /// The cloned directories that are being filled (R106).
+    pub(super) fills: Fills,
+    /// The inodes of snapshots that the rank has read last (R107).
+    pub(super) shown: Rc<ShownCache>,
     pub(super) ino_requests: InoRequests,
     /// Files whose inline bodies are being moved to objects (R24).
     pub(super) spills: Spills,
@@ -199,6 +212,7 @@ impl Subtree {
         for record in &opened.transactions {
             namespace.lock(record);
         }
+        let writers = Writers::after_takeover(&map, own.subtree, !opened.logs.is_empty());
         let purges = Purges::new(memory.budget());
         let mut subtree = Self {
             own,
@@ -235,6 +249,10 @@ impl Subtree {
             is_reporting_quota: false,
             pool_reads: PoolReads::default(),
             trash: Trash::of(&map, own.subtree),
+            cuts: Cuts::default(),
+            writers,
+            fills: Fills::default(),
+            shown: deps.shown,
             ino_requests: InoRequests::default(),
             spills: Spills::default(),
             purges,
@@ -249,6 +267,7 @@ impl Subtree {
             ended: Some(ended),
             map,
         };
+        subtree.update_coverage();
         subtree.dedup.listen(&subtree.subscriptions);
         subtree.subscriptions.awaits(subtree.reclaims.clients());
         subtree.resume_purges(opened.purges);
@@ -351,6 +370,8 @@ handlers!(
     Export => receive_export,
     CheckBudget => check_budget,
     CheckCounted => check_counted,
+    CheckKept => check_kept,
+    Synchronize => synchronize,
     Prepare => receive_prepare,
     Event => receive_event,
 );

@@ -315,6 +315,13 @@ impl Subtree {
         if is_owner { self.map.epoch } else { Epoch(0) }
     }
 
+    /// Uses the map that a task of this actor has seen. Otherwise the next request could miss what the task has answered.
+    pub(super) fn use_newest_map(&mut self) {
+        if self.is_still_ours() {
+            self.update_map(self.maps.current());
+        }
+    }
+
     /// Uses a newer cluster map from now on, and ends the sessions that are no longer in the map.
     pub(super) fn update_map(&mut self, map: Arc<ClusterMap>) {
         if map.epoch <= self.map.epoch {
@@ -326,6 +333,7 @@ impl Subtree {
         self.update_counting();
         self.check_quota();
         self.trash = super::trash::Trash::of(&self.map, self.own.subtree);
+        self.update_coverage();
         if before.subtrees.len() != self.map.subtrees.len() {
             self.transactions.forget_coordinators(&self.map);
         }

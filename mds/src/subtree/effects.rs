@@ -23,3 +23,5 @@ mod participant;
 mod purges;
 mod spills;
 mod transactions;
+
+pub(super) use self::coordinator::split_directory;

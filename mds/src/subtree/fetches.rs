@@ -158,6 +158,7 @@ impl Fetches {
                     records.entry(shard).or_default().push((key, bytes));
                     continue;
                 }
+                Fetch::Fill(_) => unreachable!("R106: a job waits for a fill instead of fetching it"),
                 Fetch::Dentries { dir, ref after, limit } => (Key::dentries_after(dir, after), limit),
                 Fetch::BackLinks { ino, ref after, limit } => (Key::back_links_after(ino, after), limit),
             };
@@ -232,7 +233,7 @@ fn add_gets(effects: &mut FetchEffects, shard: ShardId, keys: Vec<(Key, usize)>)
 pub(super) fn shard_of(fetch: &Fetch) -> ShardId {
     match fetch {
         Fetch::Record(key) => key.shard(),
-        Fetch::Dentries { dir, .. } => dir.shard(),
+        Fetch::Dentries { dir, .. } | Fetch::Fill(dir) => dir.shard(),
         Fetch::BackLinks { ino, .. } => ino.shard(),
     }
 }
@@ -254,6 +255,7 @@ fn page_arrived(fetch: &Fetch, (records, next): Page) -> Fetched {
             Fetched::BackLinks { ino: *ino, after: after.clone(), links, end }
         }
         Fetch::Record(key) => Fetched::Record(key.clone(), None),
+        Fetch::Fill(_) => unreachable!("R106: a job waits for a fill instead of fetching it"),
     }
 }
 

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_cluster_map::TransactionId;
+use pando_mds_core::snapshots::Filling;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::{Acquire, Operation, OperationResult, PrepareResponse, Target};
+use pando_proto::mds::{Acquire, InodeRecord, Operation, OperationResult, PrepareResponse, Target};
 use pando_proto::{ClientId, Epoch, Error, Ino, SubtreeId};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
@@ -41,6 +42,19 @@ pub(super) enum Work {
     Acquire(u64, Acquire),
     /// Run the next entry of the session's log (R38).
     RunLog,
+    /// Commit a slice of a cloned directory (R106).
+    Fill(Box<Filling>),
+}
+
+/// The result of the work that some operations need before they run.
+#[derive(Clone, Debug)]
+pub(crate) enum Prepared {
+    /// The source of a clone, from the snapshot with this number (R106).
+    Source(Arc<InodeRecord>, u32),
+    /// A content that was lent under the map with this epoch (R109).
+    Lent(Arc<InodeRecord>, Epoch),
+    /// No OSD accepts the earlier tokens of writers any more (R109).
+    Fenced,
 }
 
 /// The receiver of a reply.
@@ -87,6 +101,8 @@ pub(super) struct Job {
     pub awaits_appends_since: Option<Duration>,
     /// The job has waited for a place in the queue of purges, and does not wait again (R86).
     pub has_place_for_purge: bool,
+    /// The result of the work before the operation, if that is done.
+    pub prepared: Option<Prepared>,
     /// The waits of the request since its arrival at this rank.
     pub stopwatch: Stopwatch,
 }
@@ -108,7 +124,7 @@ impl Job {
     pub fn may_write_files(&self) -> bool {
         match &self.work {
             Work::Operation(operation) => !operation.is_read(),
-            Work::RunLog | Work::MoveBody(_) => true,
+            Work::RunLog | Work::MoveBody(_) | Work::Fill(_) => true,
             _ => false,
         }
     }

@@ -37,6 +37,10 @@ pub(super) enum WaitFor {
     Recall(Ino),
     /// The exclusive leases from before the takeover are known, or have ended (R36).
     LeaseHolders,
+    /// The cut of a snapshot has ended (R105).
+    Cut,
+    /// A cloned directory has got a slice of its entries (R106).
+    Fill(Ino),
 }
 
 impl WaitFor {
@@ -44,8 +48,10 @@ impl WaitFor {
         match self {
             Self::Recall(_) | Self::LeaseHolders => Cause::Recall,
             Self::Merge(_) => Cause::Move,
+            Self::Fill(_) => Cause::Fetch,
             Self::Inode(_)
             | Self::Purges
+            | Self::Cut
             | Self::InodeNumbers(_)
             | Self::Spill(_)
             | Self::Usage

@@ -108,6 +108,17 @@ impl Leases {
         self.table.is_empty() && self.awaited.is_empty() && self.between_turns.is_empty()
     }
 
+    /// Returns true if a session has an exclusive lease, or may have one from before the takeover.
+    pub fn has_exclusive(&self) -> bool {
+        !self.awaited.is_empty() || self.holders.keys().any(|client| self.table.exclusive_count(*client) > 0)
+    }
+
+    /// Does the same as [`has_exclusive`](Self::has_exclusive) for some directories.
+    pub fn has_exclusive_on(&self, is_meant: impl Fn(Ino) -> bool) -> bool {
+        let mut dirs = self.holders.keys().flat_map(|client| self.table.exclusive_dirs_of(*client));
+        !self.awaited.is_empty() || dirs.any(is_meant)
+    }
+
     /// Returns true if a session has a stream, a lease or a log.
     pub fn has_holders(&self) -> bool {
         !self.holders.is_empty()

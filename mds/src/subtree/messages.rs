@@ -10,10 +10,11 @@ use actix::{Actor, Addr, Handler, Message};
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
 use pando_mds_core::api::Reads;
+use pando_mds_core::snapshots::Filling;
 use pando_mds_core::usage::Border;
 use pando_proto::mds::{
-    Attach, CacheItem, Crossing, LeaseEvent, Operation, OperationResult, Request, Target, lease_request,
-    operation_result,
+    Attach, CacheItem, Crossing, LeaseEvent, Operation, OperationResult, Request, SynchronizeStep, SynchronizedSubtree,
+    Target, lease_request, operation_result,
 };
 use pando_proto::osd::CommitResponse;
 use pando_proto::{ClientId, Error, Ino, ShardId, SubtreeId};
@@ -22,6 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 use super::commits::SentCommit;
 use super::fetches::FetchResult;
+use super::job::Prepared;
 use super::relief::{ReliefTurn, Walk};
 use super::transactions::{Ending, Prepare, TransactionEvent};
 use crate::ownership::Ownership;
@@ -188,6 +190,18 @@ pub(crate) struct CheckBudget;
 /// Asks a frozen subtree whether its counting allows a merge (R96).
 pub(crate) struct CheckCounted(pub oneshot::Sender<Result<(), Error>>);
 
+/// Asks a frozen subtree for the stamp of its root. The answer is 0 unless the root is empty (R104).
+pub(crate) struct CheckKept(pub oneshot::Sender<u32>);
+
+/// A step of a cut (R105), or a request to settle (R108). The reply has the writers after a hold.
+pub(crate) struct Synchronize {
+    pub step: SynchronizeStep,
+    /// The number of the cut.
+    pub number: u32,
+    pub part: SynchronizedSubtree,
+    pub reply: oneshot::Sender<Result<Vec<ClientId>, Error>>,
+}
+
 /// Work outside the actor that has ended.
 pub(crate) enum Event {
     Fetched(Vec<FetchResult>),
@@ -232,6 +246,12 @@ pub(crate) enum Event {
     QuotaReported,
     /// The answer of a job was read from the pool.
     PoolRead(u64, Box<Result<operation_result::Result, Error>>, Reads),
+    /// The cut with this number has lasted too long, unless it has ended (R105).
+    CutOverdue(u32),
+    /// The next slice of a cloned directory was read (R106).
+    FillRead(Ino, Result<Box<Filling>, Error>),
+    /// The work that a job needs before its operation has ended.
+    Prepared(u64, Result<Prepared, Error>),
 }
 
 macro_rules! messages {
@@ -253,5 +273,7 @@ messages!(
     Export,
     CheckBudget,
     CheckCounted,
+    CheckKept,
+    Synchronize,
     Prepare
 );

@@ -41,6 +41,7 @@ impl Subtree {
         match job.work {
             Work::Acquire(..) => return self.deny_lease(job),
             Work::RunLog => return self.fail_log_job(&job, &error),
+            Work::Fill(_) => return self.end_fill(&job, Err(error)),
             _ => {}
         }
         if job.must_complete() {

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use pando_cluster_map::Feature;
 use pando_mds_core::api::Change;
 use pando_proto::access::ANONYMOUS;
 use pando_proto::mds::{DataHome, OperationResult};
@@ -10,7 +11,7 @@ use pando_proto::rights::User;
 use pando_proto::{ClientId, Ino};
 
 use super::actor::Subtree;
-use super::job::Job;
+use super::job::{Job, Work};
 use crate::permit::Permit;
 use crate::results::for_each_placement;
 
@@ -69,16 +70,35 @@ impl Subtree {
     ) -> Option<ObjectToken> {
         let changed = change.and_then(|change| change.inodes().find(|(changed, _)| *changed == ino));
         let inode = changed.map_or_else(|| self.namespace.cached_inode(ino), |(_, inode)| inode)?;
+        // R105: only a handle or a log gets the next vintage, and no token for the last one passes the fence.
+        let is_kept = changed.is_none() && self.namespace.coverage().is_due(inode);
+        let may_write = may_write && !is_kept;
         permit.token(self.map.token_key.as_ref()?, self.token(), ino, inode, may_write)
     }
 
     /// Adds a token to each placement of objects in a result (R54).
-    pub(super) fn add_tokens(&self, job: &Job, result: &mut OperationResult, change: Option<&Change>) {
+    pub(super) fn add_tokens(&mut self, job: &Job, result: &mut OperationResult, change: Option<&Change>) {
+        let written = self.namespace.last_run().written_file.filter(|_| matches!(job.work, Work::Operation(_)));
         for_each_placement(result, |ino, placement| {
-            if placement.home() == DataHome::Objects {
-                placement.token_epoch = self.token().0;
-                placement.token = job.permit.as_ref().and_then(|permit| self.signed_token(permit, ino, change, true));
+            if placement.home() != DataHome::Objects {
+                return;
+            }
+            // R106: such a session would read holes. It gets a copy of the objects when it opens the file.
+            if placement.shared.is_some() && self.is_old_client(job.client) {
+                placement.home = DataHome::Unspecified as i32;
+                return;
+            }
+            let may_write = written == Some(ino) || !self.cuts.is_holding();
+            placement.token_epoch = self.token().0;
+            placement.token = job.permit.as_ref().and_then(|permit| self.signed_token(permit, ino, change, may_write));
+            if written == Some(ino) || placement.token.is_some_and(|token| token.writes.is_some()) {
+                self.note_writer(job.client, ino);
             }
         });
+    }
+
+    /// Returns true if the program of a session knows neither ACLs nor snapshots.
+    pub(super) fn is_old_client(&self, client: ClientId) -> bool {
+        self.map.supports(Feature::Acls) && self.map.sessions.get(&client).is_some_and(|it| !it.supports(Feature::Acls))
     }
 }

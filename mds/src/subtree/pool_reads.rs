@@ -28,7 +28,7 @@ const MAX_POOL_READS: usize = 8;
 const MAX_KEYS: usize = 256;
 
 /// Returns the values of keys in any shards, in the same order.
-pub(super) async fn get_all(
+pub(crate) async fn get_all(
     records: &dyn Records,
     keys: impl Iterator<Item = Key>,
 ) -> Result<Vec<Option<Bytes>>, Error> {
@@ -49,7 +49,7 @@ pub(super) async fn get_all(
 
 /// The limits of these reads.
 pub(super) struct PoolReads {
-    permits: Arc<Semaphore>,
+    pub permits: Arc<Semaphore>,
     /// Reads that begin when all batches up to this one are settled, in the order of the batches.
     waiting: VecDeque<(BatchId, oneshot::Sender<()>)>,
 }
@@ -62,7 +62,7 @@ impl Default for PoolReads {
 
 impl Subtree {
     /// Begins the reads that an answer still needs. Returns the job if its answer is complete.
-    pub(super) fn read_pool_for(&mut self, mut job: Job, done: &Done) -> Option<Job> {
+    pub(super) fn read_pool_for(&mut self, job: Job, done: &Done) -> Option<Job> {
         let (Work::Operation(Operation { op: Some(op) }), Ok(result)) = (&job.work, &done.result) else {
             return Some(job);
         };
@@ -73,13 +73,6 @@ impl Subtree {
             }
             _ => return Some(job),
         };
-        if self.jobs.is_full(&job) {
-            self.fail(job, overloaded("too many operations wait for records"));
-            return None;
-        }
-        self.track(&mut job);
-        let id = job.id;
-        self.jobs.park(job, Cause::Fetch);
         // The pool has to show each change that was answered before, also in the further shards of its batch (R5).
         let settled = self.commits.unsettled().map(|(_, newest)| {
             let (sender, settled) = oneshot::channel();
@@ -87,16 +80,39 @@ impl Subtree {
             settled
         });
         let permits = Arc::clone(&self.pool_reads.permits);
-        let reads = done.reads.clone();
-        self.spawn(async move {
+        self.answer_later(job, done.reads.clone(), async move {
             if let Some(settled) = settled {
                 // The sender ends only with the actor, and so with this task.
                 let _ = settled.await;
             }
             let _permit = permits.acquire().await;
-            Event::PoolRead(id, Box::new(reading.await), reads)
+            reading.await
         });
         None
+    }
+
+    /// Parks a job until a task has its answer. The answer leaves when `reads` are durable.
+    pub(super) fn answer_later(
+        &mut self,
+        job: Job,
+        reads: Reads,
+        answering: impl Future<Output = Result<Reply, Error>> + 'static,
+    ) {
+        if let Some(id) = self.park_for_task(job) {
+            self.spawn(async move { Event::PoolRead(id, Box::new(answering.await), reads) });
+        }
+    }
+
+    /// Parks a job, and returns the number by which a task resumes it. Refuses the job if too many wait.
+    pub(super) fn park_for_task(&mut self, mut job: Job) -> Option<u64> {
+        if self.jobs.is_full(&job) {
+            self.fail(job, overloaded("too many operations wait for records"));
+            return None;
+        }
+        self.track(&mut job);
+        let id = job.id;
+        self.jobs.park(job, Cause::Fetch);
+        Some(id)
     }
 
     /// Lets the reads begin whose batches are settled.
@@ -111,6 +127,7 @@ impl Subtree {
     /// Answers a job whose reads have ended, when the batches that it has seen are durable.
     pub(super) fn pool_read_ended(&mut self, job: u64, reply: Result<Reply, Error>, reads: Reads) {
         let Some(job) = self.jobs.resume(job) else { return };
+        self.use_newest_map();
         match reply {
             Ok(reply) => {
                 self.release_job(&job);

@@ -6,7 +6,7 @@ use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::cross_subtree::{CrossSubtreeOp, InsertMode};
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::{Operation, ReachedLimits};
+use pando_proto::mds::{DataHome, Operation, ReachedLimits};
 use pando_proto::mon::ReportQuotaRequest;
 use pando_proto::{Error, SubtreeId};
 
@@ -51,6 +51,16 @@ impl Subtree {
                     }
                 }
                 Ok(())
+            }
+            // R106: a shared content begins to count when it is copied.
+            Outcome::NeedSpill(ino) => {
+                let shared = self
+                    .namespace
+                    .cached_inode(*ino)
+                    .filter(|inode| inode.origin.is_some() && inode.home() == DataHome::Objects);
+                let lacking =
+                    self.quota_rooms().find(|(_, [bytes, _])| shared.is_some_and(|inode| inode.size > *bytes));
+                lacking.map_or(Ok(()), |(id, _)| Err(self.map.quota_error(id, LIMITS[0])))
             }
             Outcome::CrossSubtree(op, _) if op.refusal.is_none() => self.check_quotas_for_transaction(op),
             _ => Ok(()),

@@ -3,6 +3,7 @@
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::api::Write;
 use pando_mds_core::pipeline::frees_space;
+use pando_mds_core::records::{Key, VersionKind};
 use pando_proto::ShardId;
 use pando_proto::osd::Fullness;
 
@@ -15,9 +16,10 @@ pub(super) struct Space<'a> {
 }
 
 impl Space<'_> {
-    /// True if the pool would refuse the writes. The pool accepts writes that free space.
+    /// True if the pool would refuse the writes. The pool accepts writes that free space. A deletion that stores a
+    /// version for a snapshot frees nothing, and may use only the first half of the reserve.
     pub fn is_lacking_for(&self, writes: &[Write]) -> bool {
-        self.is_any_full(writes) && !frees_space(writes)
+        self.is_any_full(writes) && !frees_space(writes) || self.log_needs_reserve(writes)
     }
 
     /// True if one of the writes goes to a placement group that is full.
@@ -32,7 +34,7 @@ impl Space<'_> {
 
     /// True if these writes of a log fit only into the reserve for deletes.
     pub fn log_needs_reserve(&self, writes: &[Write]) -> bool {
-        self.fullness_for(writes) == Fullness::Exhausted && !frees_space(writes)
+        self.fullness_for(writes) == Fullness::Exhausted && (!frees_space(writes) || stores_version(writes))
     }
 
     /// Finds space for writes of a log. Returns false if they would take the last space from the deletes.
@@ -56,4 +58,8 @@ impl Space<'_> {
         }
         writes.iter().map(|write| self.fullness_of(write.key.shard())).max().unwrap_or_default()
     }
+}
+
+fn stores_version(writes: &[Write]) -> bool {
+    writes.iter().any(|write| matches!(write.key, Key::Version(_, VersionKind::Until(_)) | Key::NameVersion(..)))
 }

@@ -1,4 +1,4 @@
-//! Spills: the inline body of a growing file moves to objects (R24).
+//! Spills: the inline body of a growing file moves to objects (R24). So do the objects that a clone shares (R106).
 //!
 //! 1. An operation needs objects. The subtree commits an intent, which blocks the file and contains a purge record.
 //! 2. When the intent is durable, a task writes the objects.
@@ -12,10 +12,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use pando_mds_core::Namespace;
 use pando_mds_core::api::{Change, Context, Fetch, Write};
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
+use pando_mds_core::{Namespace, SpillContent};
 use pando_proto::mds::PurgeRecord;
 use pando_proto::osd::ObjectId;
 use pando_proto::{Error, Ino, Reason};
@@ -33,8 +33,8 @@ const MAX_SPILL_BYTES: usize = 16 << 20;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Spill {
     /// The purge record of the intent, which contains the layout of the objects.
-    layout: PurgeRecord,
-    body: Bytes,
+    pub layout: PurgeRecord,
+    pub content: SpillContent,
 }
 
 impl Spill {
@@ -47,11 +47,27 @@ impl Spill {
     /// Returns the objects of the file, each with its part of the body.
     pub fn objects(&self, ino: Ino) -> impl Iterator<Item = (ObjectId, Bytes)> {
         let size = usize::try_from(self.layout.object_size.max(1)).unwrap_or(usize::MAX);
-        (0..self.body.len()).step_by(size).enumerate().map(move |(index, offset)| {
-            let object = ObjectId { pool: self.layout.pool, ino: ino.0, index: index as u64 };
-            let end = self.body.len().min(offset.saturating_add(size));
-            (object, self.body.slice(offset..end))
+        let body = self.body();
+        (0..body.len()).step_by(size).enumerate().map(move |(index, offset)| {
+            let object = ObjectId { pool: self.layout.pool, ino: ino.0, index: index as u64, vintage: None };
+            (object, body.slice(offset..body.len().min(offset.saturating_add(size))))
         })
+    }
+
+    /// Returns the inline body, which is empty for shared objects.
+    fn body(&self) -> Bytes {
+        match &self.content {
+            SpillContent::Body(body) => body.clone(),
+            SpillContent::Objects(_) => Bytes::new(),
+        }
+    }
+
+    /// Returns the bytes that the spill has in memory.
+    fn bytes(&self) -> usize {
+        match &self.content {
+            SpillContent::Body(body) => body.len(),
+            SpillContent::Objects(_) => self.layout.max_size.min(self.layout.object_size) as usize,
+        }
     }
 }
 
@@ -124,7 +140,7 @@ impl Spills {
         if namespace.is_blocked(ino) {
             return SpillDecision::AwaitInode;
         }
-        let bytes: usize = self.running.values().map(|spill| spill.body.len()).sum();
+        let bytes: usize = self.running.values().map(Spill::bytes).sum();
         if self.running.len() >= MAX_SPILLS || bytes >= MAX_SPILL_BYTES {
             return SpillDecision::Refuse(overloaded("too many files move to objects"));
         }
@@ -132,8 +148,8 @@ impl Spills {
         // (R23).
         match namespace.begin_spill(ino, 0, context) {
             Ok((intent, _)) if is_any_full(&intent.writes) => SpillDecision::Refuse(Error::no_space()),
-            Ok((intent, body)) => match layout_of(ino, &intent) {
-                Some(layout) => SpillDecision::Begin(Spill { layout, body }, Box::new(intent)),
+            Ok((intent, content)) => match layout_of(ino, &intent) {
+                Some(layout) => SpillDecision::Begin(Spill { layout, content }, Box::new(intent)),
                 None => SpillDecision::Refuse(Error::new(Reason::Internal, "R24: an intent without a purge record")),
             },
             // The inode or its body was evicted since the operation ran.

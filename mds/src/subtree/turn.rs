@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use pando_cluster_map::Feature;
 use pando_mds_core::api::{CacheUsage, Context, Outcome};
 use pando_proto::mds::Operation;
 use pando_proto::mds::operation::Op;
@@ -12,14 +11,13 @@ use smallvec::SmallVec;
 use super::actor::Subtree;
 use super::errors::overloaded;
 use super::freezer::FreezeEvent;
-use super::job::{Job, ReplyTo, Work};
+use super::job::{Job, Prepared, ReplyTo, Work};
 use super::jobs::WaitFor;
 use super::leases::LeaseEvent;
 use super::messages::Event;
 use super::orphans::OrphanEvent;
 use super::purges::PurgeEvent;
 use super::relief::Walk;
-use super::spills::SpillEvent;
 use super::transactions::TransactionEvent;
 use crate::memory::Kind;
 use crate::trace::Stopwatch;
@@ -111,6 +109,7 @@ impl Subtree {
         }
         self.send_replies();
         self.flush_leases();
+        self.answer_synchronized();
         while let Some(ended) = self.tasks.try_join_next() {
             // The event of this task will never come, so the actor cannot go on either.
             if let Err(error) = ended
@@ -172,7 +171,7 @@ impl Subtree {
                 self.apply_commit_effects(effect);
             }
             Event::Inos(shard, range) => self.inos_arrived(shard, range),
-            Event::Spilled(ino, outcome) => self.drive_spills(SpillEvent::Written(ino, outcome)),
+            Event::Spilled(ino, outcome) => self.spill_written(ino, outcome),
             Event::Purged(ino) => self.drive_purges(PurgeEvent::Ended(ino)),
             Event::PurgeTimer => self.drive_purges(PurgeEvent::Timer),
             Event::Usage(usage) => self.usage_arrived(usage),
@@ -193,6 +192,9 @@ impl Subtree {
             Event::BordersRead(borders) => self.borders_read(borders),
             Event::QuotaReported => self.quota_reported(),
             Event::PoolRead(job, reply, reads) => self.pool_read_ended(job, *reply, reads),
+            Event::CutOverdue(number) => self.abort_cut(number),
+            Event::FillRead(dir, filling) => self.fill_read(dir, filling),
+            Event::Prepared(job, prepared) => self.job_prepared(job, prepared),
         }
     }
 
@@ -214,9 +216,13 @@ impl Subtree {
             lock_limit: self.lock_limit(job),
             refuses_acls: matches!(job.work, Work::Operation(Operation { op: Some(Op::SetXattr(_)) }))
                 && !self.maps.current().allows_acls(),
-            ignores_acls: self.map.supports(Feature::Acls)
-                && self.map.sessions.get(&job.client).is_some_and(|it| it.feature_level < Feature::Acls.level()),
+            is_old_client: self.is_old_client(job.client),
             keeping: self.keeping(),
+            source: match &job.prepared {
+                Some(Prepared::Source(inode, _) | Prepared::Lent(inode, _)) => Some(inode.clone()),
+                Some(Prepared::Fenced) | None => None,
+            },
+            map_epoch: self.map.epoch.0,
         }
     }
 
@@ -262,6 +268,7 @@ impl Subtree {
             raised_routes: SmallVec::new(),
             awaits_appends_since: None,
             has_place_for_purge: false,
+            prepared: None,
             stopwatch,
         }
     }
@@ -281,6 +288,7 @@ impl Subtree {
         let job = self.recheck_before_run(job)?;
         let mut job = self.wait_for_holders(job)?;
         job.permit = self.permit_of_job(&job);
+        let job = self.read_source_first(job)?;
         if job.may_write_files() {
             self.update_placement();
         }
@@ -321,6 +329,7 @@ impl Subtree {
             Work::CountUsage => return self.run_usage_step(job),
             Work::Acquire(..) => return self.run_acquire(job),
             Work::RunLog => return self.run_log(job),
+            Work::Fill(_) => return self.run_fill(job),
         };
         Some((job, outcome))
     }
@@ -339,6 +348,10 @@ impl Subtree {
     /// Runs an operation until it has an outcome, or has to wait.
     fn run(&mut self, job: Job) {
         let Some((mut job, outcome)) = self.decide(job) else { return };
+        if self.is_held(&job, &outcome) {
+            self.wait_without_routes(WaitFor::Cut, job);
+            return;
+        }
         if let Some(dir) = self.recall_for_job(&job, &outcome) {
             self.wait_without_routes(WaitFor::Recall(dir), job);
             return;
@@ -351,7 +364,7 @@ impl Subtree {
         }
         match outcome {
             Outcome::Done(done) => {
-                if let Some(job) = self.read_pool_for(job, &done) {
+                if let Some(job) = self.read_pool_for(job, &done).and_then(|job| self.use_snapshots_for(job, &done)) {
                     self.done(job, done);
                 }
             }

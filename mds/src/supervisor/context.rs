@@ -14,6 +14,7 @@ use crate::full_pgs::FullPgs;
 use crate::memory::Memory;
 use crate::registry::SubtreeRegistry;
 use crate::room::Room;
+use crate::snapshots::ShownCache;
 use crate::topology::TopologyCache;
 
 /// State that the supervisors of all subtrees of a rank share.
@@ -32,6 +33,8 @@ pub(crate) struct RankContext {
     pub full_pgs: Rc<FullPgs>,
     /// The free space of the disks.
     pub room: Rc<Room>,
+    /// The inodes of snapshots that were read last.
+    pub shown: Rc<ShownCache>,
     /// Merged subtrees of which a takeover has found no records. The next merge reports them to the map (R10).
     pub settled_merges: Rc<RefCell<BTreeSet<SubtreeId>>>,
 }

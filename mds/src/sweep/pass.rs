@@ -9,13 +9,14 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
+use pando_mds_core::snapshots::leftover;
 use pando_mds_core::trash::{Content, doomed};
+use pando_proto::generation::vintage_of;
 use pando_proto::ids::SWEEP_SUBTREE;
 use pando_proto::mds::{PurgeRecord, RemovedNameRecord, Retention, SavedInodeRecord};
 use pando_proto::mon::TrashUsage;
 use pando_proto::osd::{CommitOutcome, CommitRequest, Record};
-use pando_proto::{Error, Ino, Reason, ShardId};
-use tokio::sync::Mutex;
+use pando_proto::{Epoch, Error, Ino, Reason, ShardId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Sweep;
@@ -64,6 +65,8 @@ struct Ended {
     dooms: Vec<Record>,
     purges: Vec<(Ino, PurgeRecord)>,
     moved_bodies: BTreeMap<ShardId, Vec<Bytes>>,
+    /// The inodes whose content versions may read. They are left to the sweep of the versions (R108).
+    leftovers: Vec<Record>,
     /// The keys in the shard of the page.
     deletes: Vec<Bytes>,
 }
@@ -71,6 +74,10 @@ struct Ended {
 impl Ended {
     fn add_inode(&mut self, ino: Ino, key: Bytes, saved: SavedInodeRecord) {
         self.deletes.push(key.clone());
+        if let Some(inode) = saved.inode.as_ref().filter(|inode| vintage_of(inode.generation) > 0) {
+            let leftover = leftover(ino, inode);
+            return self.leftovers.extend(leftover.value.map(|value| Record { key: leftover.key.encode(), value }));
+        }
         match saved.inode.as_ref().and_then(|inode| Content::of(ino, inode)) {
             None => return,
             Some(Content::Body(body @ Key::Body(_))) => return self.deletes.push(body.encode()),
@@ -83,16 +90,18 @@ impl Ended {
     }
 }
 
+fn replaced() -> Error {
+    Error::new(Reason::NotOwner, "another rank runs the sweep")
+}
+
 impl Sweep {
     /// Deletes all entries that have ended. Unless it `is_urgent`, the pass takes at most half of the time of a shard.
     pub(super) async fn pass(&self, is_urgent: bool) -> Remains {
         let remains = RefCell::<Remains>::default();
-        // R2: the batches of a shard have to arrive in the order of their numbers.
-        let turn = Mutex::new(());
         let sweep_page = async |shard: ShardId, from: Bytes| {
             let (page, next) = self.deps.backends.records.scan(shard, from, Key::trash().1, PAGE_RECORDS).await?;
             let ended = self.sort(shard, page, &mut remains.borrow_mut());
-            self.delete(shard, ended, &turn).await.map(|()| next)
+            self.delete(shard, ended).await.map(|()| next)
         };
         let sweep_shard = async |shard: ShardId| {
             let mut start = Some(Key::trash().0);
@@ -148,36 +157,35 @@ impl Sweep {
     }
 
     /// Dooms the inodes, deletes their contents, and only then their records (I7).
-    async fn delete(&self, shard: ShardId, ended: Ended, turn: &Mutex<()>) -> Result<(), Error> {
-        self.commit(shard, ended.dooms, Vec::new(), turn).await?;
+    async fn delete(&self, shard: ShardId, ended: Ended) -> Result<(), Error> {
+        self.commit(shard, ended.dooms, Vec::new()).await?;
         let purges =
             stream::iter(ended.purges).map(|(ino, record)| purge(Rc::clone(&self.deps.backends.objects), ino, record));
         purges.buffer_unordered(PARALLEL_PURGES).collect::<()>().await;
         for (other, bodies) in ended.moved_bodies {
-            self.commit(other, Vec::new(), bodies, turn).await?;
+            self.commit(other, Vec::new(), bodies).await?;
         }
-        self.commit(shard, Vec::new(), ended.deletes, turn).await
+        self.commit(shard, ended.leftovers, ended.deletes).await
     }
 
-    async fn commit(
-        &self,
-        shard: ShardId,
-        puts: Vec<Record>,
-        deletes: Vec<Bytes>,
-        turn: &Mutex<()>,
-    ) -> Result<(), Error> {
+    /// Refuses the later batches of earlier sweeps in a shard. Returns the epoch of this one.
+    pub(super) async fn fence(&self, shard: ShardId) -> Result<Epoch, Error> {
+        let epoch = self.epoch(&self.deps.map.current()).ok_or_else(replaced)?;
+        if self.fences.borrow().get(&shard) != Some(&epoch) {
+            self.deps.backends.records.raise_fence(shard, SWEEP_SUBTREE, epoch).await?;
+            self.fences.borrow_mut().insert(shard, epoch);
+        }
+        Ok(epoch)
+    }
+
+    pub(super) async fn commit(&self, shard: ShardId, puts: Vec<Record>, deletes: Vec<Bytes>) -> Result<(), Error> {
         if puts.is_empty() && deletes.is_empty() {
             return Ok(());
         }
-        let _turn = turn.lock().await;
+        let _turn = self.turn.lock().await;
+        let epoch = self.fence(shard).await?;
         let records = &self.deps.backends.records;
         let map = self.deps.map.current();
-        let replaced = || Error::new(Reason::NotOwner, "another rank runs the sweep");
-        let epoch = self.epoch(&map).ok_or_else(replaced)?;
-        if self.fences.borrow().get(&shard) != Some(&epoch) {
-            records.raise_fence(shard, SWEEP_SUBTREE, epoch).await?;
-            self.fences.borrow_mut().insert(shard, epoch);
-        }
         self.last_batch.set(self.last_batch.get() + 1);
         let request = CommitRequest {
             shard: shard.0.into(),

@@ -397,7 +397,7 @@ pub fn unlink(path: &str) -> Op {
 }
 
 pub fn rmdir(path: &str) -> Op {
-    Op::Rmdir(mds::RmdirRequest { caller: root(), target: at(path) })
+    Op::Rmdir(mds::RmdirRequest { caller: root(), target: at(path), discards_unfilled: false })
 }
 
 pub fn open(path: &str, handle: u64, flags: &[mds::OpenFlag]) -> Op {

@@ -494,6 +494,15 @@ impl MonClient {
         self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
     }
 
+    /// Changes the snapshots. Returns the epoch of a map that contains the change.
+    pub async fn change_snapshots(&self, request: mon::ChangeSnapshotsRequest) -> Result<Epoch, Error> {
+        let call = |channel| {
+            let request = request.clone();
+            async move { service(channel).change_snapshots(request).await }
+        };
+        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+    }
+
     /// Decides a transaction between subtrees (R18). If the transaction was decided before, that decision stands.
     /// Returns the decision, and the epoch of a map that has it. After an error, the outcome is unknown, and the caller
     /// has to repeat the call.

@@ -229,13 +229,16 @@ pub enum Command {
     /// Ends the oldest entries of all trashes (R100).
     #[prost(message, tag = "58")]
     DropTrash(pando_proto::mon::DropTrashRequest),
+    /// Makes, removes or forgets snapshots, or changes a schedule (R105).
+    #[prost(message, tag = "59")]
+    ChangeSnapshots(pando_proto::mon::ChangeSnapshotsRequest),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Envelope {
     #[prost(
         oneof = "Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59"
     )]
     command: Option<Command>,
 }
@@ -257,6 +260,7 @@ impl Command {
             Self::StopAvoidingOsd(_) | Self::CancelMoves(_) => Some(Feature::HostSpread),
             Self::SetQuota(_) | Self::ReportQuota(_) => Some(Feature::Quotas),
             Self::SetTrash(_) | Self::DropTrash(_) => Some(Feature::Trash),
+            Self::ChangeSnapshots(_) => Some(Feature::Snapshots),
             Self::AddMon(_) | Self::RemoveMon(_) => Some(Feature::MonChanges),
             Self::RequireCredentials(_) | Self::AddUser(_) | Self::Revoke(_) => Some(Feature::Credentials),
             _ => None,

@@ -16,6 +16,7 @@ use crate::map::{
     ClusterMap, Decision, InoGrant, Lineage, Mon, Osd, Pg, Pool, PreviousLeaseLength, RankInfo, Session, Subtree,
     Transaction, TransactionId,
 };
+use crate::snapshots::Snapshots;
 use crate::token_expiry::TokenExpiry;
 
 /// Reason why a received map is invalid.
@@ -136,6 +137,7 @@ impl ClusterMap {
             token_expiry: self.token_expiry.to_proto(),
             scrub_round: self.scrub_round,
             trash: self.trash,
+            snapshots: self.snapshots.as_deref().map(Snapshots::to_proto),
             first_metadata_pgs: self.first_metadata_pgs,
             access: (*self.access != AccessList::default()).then(|| self.access.to_proto()),
             token_key: self.token_key.clone(),
@@ -162,6 +164,7 @@ impl ClusterMap {
             history: proto.history.as_ref().map(History::from_proto).unwrap_or_default(),
             scrub_round: proto.scrub_round,
             trash: proto.trash,
+            snapshots: proto.snapshots.as_ref().map(|snapshots| Arc::new(Snapshots::from_proto(snapshots))),
             first_metadata_pgs: proto.first_metadata_pgs,
             access: Arc::new(proto.access.as_ref().map(AccessList::from_proto).unwrap_or_default()),
             token_key: proto.token_key.clone(),

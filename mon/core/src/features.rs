@@ -58,6 +58,8 @@ pub enum Feature {
     Trash,
     /// Ranks and the caches of clients check POSIX ACLs (R101).
     Acls,
+    /// Ranks and OSDs keep earlier contents for snapshots, and clients read shared objects (R102 to R109).
+    Snapshots,
 }
 
 impl Feature {
@@ -88,7 +90,8 @@ impl Feature {
             | Self::Quotas
             | Self::UnnamedFiles
             | Self::Trash
-            | Self::Acls => 2,
+            | Self::Acls
+            | Self::Snapshots => 2,
         }
     }
 }

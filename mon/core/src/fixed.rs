@@ -20,7 +20,8 @@ impl Subtree {
 }
 
 impl ClusterMap {
-    /// Refuses the merge of a subtree with a right (R74), a quota (R97) or a trash (R99). These would be lost, or cover the parent.
+    /// Refuses the merge of a subtree with a right (R74), a quota (R97), a trash (R99) or snapshots (R104). These would be
+    /// lost, or cover the parent.
     ///
     /// # Errors
     /// EBUSY, with the cure.
@@ -29,7 +30,8 @@ impl ClusterMap {
         let by_right = user.map(|(name, _)| {
             format!("{name} has a right to this directory: run `pando user withdraw {name} --path DIR` first")
         });
-        let cause = by_right.or_else(|| Some(self.subtrees.get(&subtree)?.fixed_by()?.to_owned()));
+        let by_map = || self.fixed_by_snapshots(subtree).or_else(|| self.subtrees.get(&subtree)?.fixed_by());
+        let cause = by_right.or_else(|| by_map().map(str::to_owned));
         cause.map_or(Ok(()), |cause| Err(Error::explained(Errno::EBUSY, cause)))
     }
 }

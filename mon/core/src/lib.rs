@@ -47,6 +47,7 @@ mod rights;
 mod scrub;
 mod session_changes;
 pub mod settings;
+pub mod snapshots;
 mod store;
 mod token_expiry;
 mod trash;

@@ -73,6 +73,8 @@ pub struct ClusterMap {
     pub scrub_round: u64,
     /// The state that all trashes share. `None` while no directory has ever had a trash (R99).
     pub trash: Option<pando_proto::mon::TrashHistory>,
+    /// The snapshots. `None` while no content has ever been kept or shared (R104). Copies of the map share them.
+    pub snapshots: Option<Arc<crate::snapshots::Snapshots>>,
     /// The users, and the revoked credentials (R72). Copies of the map share the list.
     pub access: Arc<AccessList>,
     /// The key for object tokens (R76). Only the daemons of a secured cluster have it.

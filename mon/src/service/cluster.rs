@@ -396,6 +396,14 @@ impl ClusterService for Cluster {
         Ok(Response::new(mon::DropTrashResponse { map_epoch: result.epoch.0 }))
     }
 
+    async fn change_snapshots(
+        &self,
+        request: Request<mon::ChangeSnapshotsRequest>,
+    ) -> Answer<mon::ChangeSnapshotsResponse> {
+        let result = self.propose(Command::ChangeSnapshots(request.into_inner())).await?;
+        Ok(Response::new(mon::ChangeSnapshotsResponse { map_epoch: result.epoch.0 }))
+    }
+
     async fn decide_transaction(
         &self,
         request: Request<mon::DecideTransactionRequest>,

@@ -44,8 +44,8 @@ pub(super) fn split(request: mon::SplitSubtreeRequest) -> Result<Command, Error>
 }
 
 pub(super) fn merge(request: mon::MergeSubtreeRequest) -> Command {
-    let mon::MergeSubtreeRequest { child, child_epoch, parent_epoch, settled } = request;
-    Command::MergeSubtree(MergeSubtree { child, child_epoch, parent_epoch, settled })
+    let mon::MergeSubtreeRequest { child, child_epoch, parent_epoch, settled, kept_through } = request;
+    Command::MergeSubtree(MergeSubtree { child, child_epoch, parent_epoch, settled, kept_through })
 }
 
 pub(super) fn renew(request: mon::RenewSubtreeRequest) -> Command {

@@ -42,7 +42,13 @@ async fn with_ranks(dir: &std::path::Path, ranks: u32) -> (TestMon, MonClient) {
 
 /// R11, R12.
 fn merge(child: pando_proto::SubtreeId, child_epoch: u64, parent_epoch: u64) -> pando_proto::mon::MergeSubtreeRequest {
-    pando_proto::mon::MergeSubtreeRequest { child: child.0, child_epoch, parent_epoch, settled: Vec::new() }
+    pando_proto::mon::MergeSubtreeRequest {
+        child: child.0,
+        child_epoch,
+        parent_epoch,
+        settled: Vec::new(),
+        kept_through: 0,
+    }
 }
 
 #[tokio::test]

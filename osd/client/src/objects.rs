@@ -12,8 +12,8 @@ use pando_cluster_map::ClusterMap;
 use pando_mon_client::{Awaited, MapWatch, OsdLinks, Waits};
 use pando_proto::ids::BUCKET_POOL;
 use pando_proto::osd::{
-    ListRequest, Mutation, ObjectId, ObjectToken, ReadRequest, StatRequest, StatResponse, TrimKind, TrimRequest,
-    WriteRequest,
+    ListRequest, Mutation, ObjectId, ObjectToken, ReadRequest, StatRequest, StatResponse, ThinRequest, TrimKind,
+    TrimRequest, WriteRequest,
 };
 use pando_proto::{ClientId, Epoch, Error, Ino, PgId, PoolId, Reason};
 use pando_rpc::{Keepalive, Net, Shutdown};
@@ -140,6 +140,28 @@ impl ObjectClient {
         let mut seen = FxHashSet::default();
         let group = |index: &u64| map.pg_of_object(PoolId(pool), Ino(ino), *index);
         Some(indexes.filter(|index| seen.insert(group(index))).take(groups).collect())
+    }
+
+    /// Frees the earlier contents of a file's objects in the placement group of `request.object` (R103).
+    ///
+    /// Errors: those of the OSD.
+    pub async fn thin(&self, request: ThinRequest) -> Result<(), Error> {
+        let reply = self.until_definite(request.object.unwrap_or_default(), |link, map_epoch| {
+            let request = ThinRequest { map_epoch, ..request.clone() };
+            async move { link.unary().thin(request).await.map(drop) }
+        });
+        reply.await
+    }
+
+    /// Returns an object for each placement group of the data pools that has a running primary. When all of them have
+    /// answered a call, each primary has the present map, because a later one learns of its role from a later map.
+    pub fn one_object_per_pg(&self) -> Vec<ObjectId> {
+        let map = self.shared.map.current();
+        let of_pool = |pool: PoolId| {
+            let indexes = self.first_index_per_pg(pool.0, Ino::ROOT.0, 0..u64::MAX).unwrap_or_default();
+            indexes.into_iter().map(move |index| ObjectId { pool: pool.0, ino: Ino::ROOT.0, index, vintage: None })
+        };
+        map.data_pools().flat_map(of_pool).filter(|object| map.primary(object.pg(&map)).is_some()).collect()
     }
 
     /// Reads bytes of an object, up to its end. The rest of the file up to its size is zeros.

@@ -78,6 +78,13 @@ impl ObjectService for Service {
         Ok(Response::new(WriteResponse { size: 1 }))
     }
 
+    async fn thin(
+        &self,
+        _: Request<pando_proto::osd::ThinRequest>,
+    ) -> Result<Response<pando_proto::osd::ThinResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
     async fn trim(&self, request: Request<TrimRequest>) -> Result<Response<TrimResponse>, Status> {
         let request = request.into_inner();
         assert_eq!((request.kind(), request.length), (TrimKind::Zero, 0));
@@ -161,7 +168,7 @@ impl Rig {
 }
 
 fn object(index: u64) -> ObjectId {
-    ObjectId { pool: DATA_POOL.0, ino: 9, index }
+    ObjectId { pool: DATA_POOL.0, ino: 9, index, vintage: None }
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use pando_proto::Ino;
+use pando_proto::generation::{COPY_BIT, MAX_VINTAGE, VINTAGE_BITS, original_of_copy};
 
 /// Name of an object within its PG. Engines list objects in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,6 +25,23 @@ impl ObjectKey {
     /// Returns whether this is the key of a [`floor`](Self::floor).
     pub fn is_floor(self) -> bool {
         self.index == u64::MAX
+    }
+
+    /// Returns the key of the copy that has the content of this object from before a vintage (R102). The copies of an
+    /// object are neighbours, in the order of these vintages.
+    pub fn copy_before(self, vintage: u32) -> Self {
+        Self { ino: Ino(self.ino.0 | COPY_BIT), index: self.index << VINTAGE_BITS | u64::from(vintage) }
+    }
+
+    /// Returns the object and the vintage of [`copy_before`](Self::copy_before), if this is the key of a copy.
+    pub fn original(self) -> Option<(Self, u32)> {
+        let (ino, index) = original_of_copy(self.ino, self.index)?;
+        Some((Self { ino, index }, self.index as u32 & MAX_VINTAGE))
+    }
+
+    /// Returns whether the key of a copy has room for the index. That holds for all objects of the largest file.
+    pub fn can_have_copies(self) -> bool {
+        self.index < 1 << (u64::BITS - VINTAGE_BITS)
     }
 
     /// Returns the last key before this one.

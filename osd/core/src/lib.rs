@@ -55,6 +55,7 @@ pub use position::{Position, Stored};
 pub use progress::Progress;
 pub use request::{
     Action, Batch, Configuration, Load, Loaded, Mutation, MutationKind, Purge, Reads, Reply, Request, Token, Verdict,
+    VintageChange, VintageStep,
 };
 pub use room::Room;
 pub use scrub::ScrubOutcome;

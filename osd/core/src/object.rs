@@ -1,5 +1,6 @@
 //! Effect of a mutation on an object's header and bytes (R22).
 
+use pando_proto::generation::{count_of, latest, vintage_of};
 use pando_proto::{Error, Reason};
 
 use crate::request::{Mutation, MutationKind, Reply};
@@ -15,7 +16,7 @@ pub(crate) struct Plan {
 /// Checks whether a reader or writer with this generation may use the object.
 pub fn check_read_generation(header: Option<ObjectHeader>, generation: u64) -> Result<(), Error> {
     match header {
-        Some(header) if generation < header.generation => Err(Error::new(
+        Some(header) if count_of(generation) < count_of(header.generation) => Err(Error::new(
             Reason::StaleGeneration,
             format!(
                 "the object has data generation {}, the request has {generation}: fetch the layout of the file again",
@@ -30,9 +31,14 @@ pub fn check_read_generation(header: Option<ObjectHeader>, generation: u64) -> R
 /// has a higher generation (R22).
 pub fn effective_header(own: Option<ObjectHeader>, floor: Option<ObjectHeader>) -> Option<ObjectHeader> {
     match (own, floor) {
-        (Some(own), Some(floor)) if own.generation < floor.generation => Some(floor),
+        (Some(own), Some(floor)) if count_of(own.generation) < count_of(floor.generation) => Some(floor),
         (own, floor) => own.or(floor),
     }
+}
+
+/// Returns whether a request with this generation has to keep the content of an object before it changes it (R102).
+pub(crate) fn must_keep(header: ObjectHeader, generation: u64) -> bool {
+    !header.deleted && vintage_of(header.generation) < vintage_of(generation)
 }
 
 /// Returns the reply to a repeated mutation.
@@ -76,10 +82,11 @@ pub(crate) fn plan(mutation: Mutation, header: Option<ObjectHeader>, next_client
             // Nobody writes with the generation of a truncation. So this truncation was done before, perhaps for a
             // later owner of the file, and the bytes behind its size were written since. A rank that no longer owns the
             // file may still repeat the request.
-            Some(header) if header.generation == generation && generation > 0 => {
+            Some(header) if count_of(header.generation) == count_of(generation) && count_of(generation) > 0 => {
                 Plan { changes: Vec::new(), header: Some(header), reply: Reply::Trimmed }
             }
             Some(header) => {
+                let generation = latest(generation, header.generation);
                 let mut changes = Vec::with_capacity(4);
                 if size < header.size {
                     changes.push(Change::Truncate { object, size });

@@ -11,6 +11,7 @@
 //! | `load` | state that the primary reads from its engine: fences, headers, session windows |
 //! | `replicate` | the log at the primary: submitting writes, and deciding them |
 //! | `purge` | deletion of all objects of a file |
+//! | `vintages` | copies of objects with their earlier contents |
 //! | `gc` | deletion of windows of ended sessions, and of tombstones |
 //! | `sync` | copying of the primary's content to another copy: what it has missed, or everything |
 //! | `inspect` | one step of a scrub: all members read a page, and a good copy replaces the others |
@@ -31,6 +32,7 @@ mod replicate;
 mod requests;
 mod sync;
 mod unreadable;
+mod vintages;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

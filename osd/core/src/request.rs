@@ -49,6 +49,8 @@ pub enum Request {
     Mutate(Mutation),
     /// Deletes an object and all later objects of its file.
     Purge(Box<Purge>),
+    /// Keeps or frees an earlier content of an object.
+    Vintage(Box<VintageChange>),
     /// Reads records or objects; [`Action::Fetch`] follows.
     Read(Reads),
     /// Deletes a tombstone, if the object still is one. Only the state machine itself makes this request, and nobody
@@ -109,6 +111,30 @@ pub enum MutationKind {
     Delete,
 }
 
+/// A step that keeps or frees an earlier content of an object (R102, R103). It never changes the bytes of a living file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VintageChange {
+    /// The object, or a copy of one.
+    pub object: ObjectKey,
+    /// The generation that the caller has seen in the header. With another one, the step does nothing.
+    pub generation: u64,
+    /// The step.
+    pub step: VintageStep,
+}
+
+/// Kind of [`VintageChange`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VintageStep {
+    /// Stores these bytes of the object as its copy, and raises the object to the vintage.
+    Keep(u32, Bytes),
+    /// Raises the object to the vintage, without a copy.
+    Raise(u32),
+    /// Deletes the object without a tombstone.
+    Forget,
+    /// Raises the floor of the file to the generation, whatever the object is.
+    SetFloor,
+}
+
 /// A purge of objects, and its progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Purge {
@@ -163,11 +189,19 @@ pub enum Reads {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Reply {
-    Committed { fence_epoch: u64 },
-    Fenced { fence_epoch: u64 },
+    Committed {
+        fence_epoch: u64,
+    },
+    Fenced {
+        fence_epoch: u64,
+    },
     Raised(Fence),
-    Written { size: u64 },
+    Written {
+        size: u64,
+    },
     Trimmed,
+    /// Nothing was changed. The caller has to keep this object, which has this generation, and then repeats the request.
+    KeepFirst(ObjectKey, u64),
 }
 
 /// State that the primary needs before it can decide on a request.

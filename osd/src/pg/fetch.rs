@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use pando_osd_core::{ObjectHeader, ObjectKey, Reads, Sessions, check_read_generation, effective_header, keys};
+use pando_proto::generation::vintage_of;
 use pando_proto::osd::{
     GetResponse, ListResponse, MaybeRecord, ObjectId, ReadResponse, Record, ScanResponse, StatResponse,
 };
@@ -18,14 +19,48 @@ pub(crate) const MAX_ANSWER_BYTES: usize = 8 << 20;
 /// Approximate bytes of a page of records.
 const SCAN_BYTES: usize = 2 << 20;
 
+/// Objects in a page of headers.
+const HEADERS_PAGE: usize = 128;
+
 /// A read whose form is valid. Keys are engine keys.
 #[derive(Clone, Debug)]
 pub(crate) enum Fetch {
-    Get { keys: Vec<Bytes> },
-    Scan { start: Bytes, end: Bytes, limit: usize, cuts_bodies: bool },
-    Read { object: ObjectKey, offset: u64, length: u64, generation: u64, token: Option<(ClientId, Epoch)> },
-    Stat { object: ObjectKey },
-    List { pool: u32, after: Option<ObjectKey>, limit: usize },
+    Get {
+        keys: Vec<Bytes>,
+    },
+    Scan {
+        start: Bytes,
+        end: Bytes,
+        limit: usize,
+        cuts_bodies: bool,
+    },
+    Read {
+        object: ObjectKey,
+        offset: u64,
+        length: u64,
+        generation: u64,
+        token: Option<(ClientId, Epoch)>,
+    },
+    ReadKept {
+        object: ObjectKey,
+        vintage: u32,
+        offset: u64,
+        length: u64,
+        token: Option<(ClientId, Epoch)>,
+    },
+    Stat {
+        object: ObjectKey,
+        vintage: Option<u32>,
+    },
+    /// A page of the objects that have the inode number of `first`, from that one on.
+    Headers {
+        first: ObjectKey,
+    },
+    List {
+        pool: u32,
+        after: Option<ObjectKey>,
+        limit: usize,
+    },
 }
 
 impl Fetch {
@@ -34,15 +69,19 @@ impl Fetch {
         match self {
             Self::Get { keys } => Reads::Keys(keys.clone()),
             Self::Scan { start, end, .. } => Reads::Range { start: start.clone(), end: end.clone() },
-            Self::Read { object, .. } | Self::Stat { object } => Reads::Object(*object),
-            Self::List { .. } => Reads::Objects,
+            Self::Read { object, .. } | Self::ReadKept { object, .. } | Self::Stat { object, .. } => {
+                Reads::Object(*object)
+            }
+            Self::List { .. } | Self::Headers { .. } => Reads::Objects,
         }
     }
 
     /// Checks the session and the token of a read, if it has them (R55).
     pub fn check_token(&self, sessions: &Sessions) -> Result<(), Error> {
         match self {
-            Self::Read { token: Some((session, epoch)), .. } => sessions.check_read(*session, *epoch),
+            Self::Read { token: Some((session, epoch)), .. } | Self::ReadKept { token: Some((session, epoch)), .. } => {
+                sessions.check_read(*session, *epoch)
+            }
             _ => Ok(()),
         }
     }
@@ -74,11 +113,30 @@ impl Fetch {
                 }
                 Ok(Answer::Read(ReadResponse { data, object_size }))
             }
-            Self::Stat { object } => {
-                let header = header(engine, pg, *object).map_err(engine_error)?;
+            Self::ReadKept { object, vintage, offset, length, .. } => {
+                let Some((key, header)) = find_kept(engine, pg, *object, *vintage).map_err(engine_error)? else {
+                    return Ok(Answer::Read(ReadResponse::default()));
+                };
+                let data = engine.read(pg, key, *offset, *length).map_err(engine_error)?;
+                Ok(Answer::Read(ReadResponse { data, object_size: header.size }))
+            }
+            Self::Headers { first } => {
+                let mut page = engine.list_objects(pg, first.previous(), HEADERS_PAGE).map_err(engine_error)?;
+                page.retain(|(object, _)| object.ino == first.ino && !object.is_floor());
+                let has_more = page.len() == HEADERS_PAGE;
+                Ok(Answer::Headers(page, has_more))
+            }
+            Self::Stat { object, vintage } => {
+                let (object, header) = match vintage {
+                    Some(vintage) => {
+                        let found = find_kept(engine, pg, *object, *vintage).map_err(engine_error)?;
+                        (found.map_or(*object, |(key, _)| key), found.map(|(_, header)| header))
+                    }
+                    None => (*object, header(engine, pg, *object).map_err(engine_error)?),
+                };
                 let alive = header.filter(|header| !header.deleted);
                 let stored_bytes = match alive {
-                    Some(_) => engine.stored_bytes(pg, *object).map_err(engine_error)?,
+                    Some(_) => engine.stored_bytes(pg, object).map_err(engine_error)?,
                     None => 0,
                 };
                 Ok(Answer::Stat(StatResponse {
@@ -128,6 +186,22 @@ fn header(engine: &dyn Engine, pg: PgId, object: ObjectKey) -> Result<Option<Obj
     }
 }
 
+/// Returns the object, or its copy, that has the content of a vintage. `None` is a hole (R102). A copy that is made
+/// meanwhile changes the object, so the core repeats the read (R25).
+fn find_kept(
+    engine: &dyn Engine,
+    pg: PgId,
+    object: ObjectKey,
+    vintage: u32,
+) -> Result<Option<(ObjectKey, ObjectHeader)>, EngineError> {
+    let has_begun = |header: &ObjectHeader| !header.deleted && vintage_of(header.generation) <= vintage;
+    if let Some(header) = engine.header(pg, object)?.filter(has_begun) {
+        return Ok(Some((object, header)));
+    }
+    let next_copy = engine.list_objects(pg, Some(object.copy_before(vintage)), 1)?.pop();
+    Ok(next_copy.filter(|(copy, header)| copy.original().is_some_and(|(of, _)| of == object) && has_begun(header)))
+}
+
 fn get(engine: &dyn Engine, pg: PgId, key: Option<&Bytes>, bytes: &AtomicUsize) -> Result<Answer, Error> {
     let Some(key) = key else { return Ok(Answer::Get(GetResponse::default())) };
     let check = |bytes: usize| match bytes {
@@ -167,7 +241,12 @@ fn list(engine: &dyn Engine, pg: PgId, pool: u32, after: Option<ObjectKey>, limi
         let more = page.len() == limit;
         last = page.last().map(|(object, _)| *object).or(last);
         let alive = page.into_iter().filter(|(_, header)| !header.deleted);
-        objects.extend(alive.map(|(object, _)| ObjectId { pool, ino: object.ino.0, index: object.index }));
+        objects.extend(alive.map(|(object, _)| ObjectId {
+            pool,
+            ino: object.ino.0,
+            index: object.index,
+            vintage: None,
+        }));
         if !more || objects.len() >= limit {
             // A page that contains only tombstones may make the answer longer than the limit. Then the rest follows in
             // the next answer.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_cluster_map::{ClusterMap, Feature, Pg};
-use pando_osd_core::{Configuration, Message, PageQuery, Request, ScrubOutcome, Sessions};
+use pando_osd_core::{Configuration, Message, ObjectHeader, ObjectKey, PageQuery, Request, ScrubOutcome, Sessions};
 use pando_proto::osd::{
     CommitResponse, GetResponse, ListResponse, RaiseFenceResponse, ReadResponse, RecordReply, ScanResponse,
     StatResponse, TrimResponse, WriteResponse, record_reply,
@@ -138,9 +138,9 @@ impl Call {
             Self::Write(_) => "write",
             Self::Read(Fetch::Get { .. }) => "get",
             Self::Read(Fetch::Scan { .. }) => "scan",
-            Self::Read(Fetch::Read { .. }) => "read",
+            Self::Read(Fetch::Read { .. } | Fetch::ReadKept { .. }) => "read",
             Self::Read(Fetch::Stat { .. }) => "stat",
-            Self::Read(Fetch::List { .. }) => "list",
+            Self::Read(Fetch::List { .. } | Fetch::Headers { .. }) => "list",
         }
     }
 }
@@ -157,6 +157,10 @@ pub(crate) enum Answer {
     Read(ReadResponse),
     Stat(StatResponse),
     List(ListResponse),
+    /// The object has to be kept before the call can change it. The number is its generation (R102).
+    KeepFirst(ObjectKey, u64),
+    /// Objects with their headers, and whether more may follow.
+    Headers(Vec<(ObjectKey, ObjectHeader)>, bool),
 }
 
 /// The receiver of an answer.

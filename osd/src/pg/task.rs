@@ -567,5 +567,6 @@ fn to_answer(reply: Reply, fullness: Fullness) -> Answer {
         }),
         Reply::Written { size } => Answer::Write(WriteResponse { size }),
         Reply::Trimmed => Answer::Trim(TrimResponse {}),
+        Reply::KeepFirst(object, generation) => Answer::KeepFirst(object, generation),
     }
 }

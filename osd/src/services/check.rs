@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_osd_core::{Batch, Change, Mutation, MutationKind, ObjectKey, ObjectToken, Purge, Request, keys};
+use pando_proto::generation::{MAX_VINTAGE, vintage_of};
 use pando_proto::osd::{
     CommitRequest, GetRequest, ListRequest, Mutation as ProtoMutation, ObjectId, RaiseFenceRequest, ReadRequest,
     ScanRequest, StatRequest, TrimKind, TrimRequest, WriteRequest, record_request,
@@ -150,7 +151,7 @@ pub(crate) fn scan(map: &ClusterMap, request: &ScanRequest) -> Result<Checked, E
     })
 }
 
-fn object(map: &ClusterMap, id: Option<ObjectId>) -> Result<(PgId, ObjectKey), Error> {
+pub(super) fn object(map: &ClusterMap, id: Option<ObjectId>) -> Result<(PgId, ObjectKey), Error> {
     let id = id.ok_or_else(|| invalid("the request names no object"))?;
     let pool = PoolId(id.pool);
     if !map.pools.contains_key(&pool) {
@@ -164,8 +165,11 @@ fn object(map: &ClusterMap, id: Option<ObjectId>) -> Result<(PgId, ObjectKey), E
         return Err(invalid(format!("{} is no inode number", id.ino)));
     }
     let object = ObjectKey { ino, index: id.index };
-    if object.is_floor() {
+    if object.is_floor() || id.vintage.is_some() && !object.can_have_copies() {
         return Err(invalid(format!("no object has the index {}", id.index)));
+    }
+    if id.vintage > Some(MAX_VINTAGE) {
+        return Err(invalid(format!("a vintage is at most {MAX_VINTAGE}")));
     }
     Ok((map.pg_of_object(pool, ino, id.index), object))
 }
@@ -180,6 +184,13 @@ fn mutation(
     let mutation = mutation.ok_or_else(|| invalid("the request lacks the session and number of its mutation (R22)"))?;
     if mutation.sequence == 0 {
         return Err(invalid("mutations of a session count from 1"));
+    }
+    if id.is_some_and(|id| id.vintage.is_some()) {
+        return Err(invalid("an earlier vintage of an object cannot be changed"));
+    }
+    let vintage = vintage_of(mutation.generation);
+    if vintage > MAX_VINTAGE || vintage > 0 && !object.can_have_copies() {
+        return Err(invalid("no file has this generation and this object"));
     }
     let map_epoch = Epoch(mutation.map_epoch);
     let token = match mutation.token {
@@ -235,14 +246,18 @@ pub(crate) fn read(map: &ClusterMap, request: &ReadRequest) -> Result<Checked, E
     let (pg, object) = object(map, request.object)?;
     let token = request.token.map(|token| (ClientId(request.session), Epoch(token.epoch)));
     let ReadRequest { offset, length, generation, .. } = *request;
-    let fetch = Fetch::Read { object, offset, length, generation, token };
+    let fetch = match request.object.and_then(|id| id.vintage) {
+        Some(vintage) => Fetch::ReadKept { object, vintage, offset, length, token },
+        None => Fetch::Read { object, offset, length, generation, token },
+    };
     let bytes = request.length as usize;
     Ok(Checked { pg, map_epoch: Epoch(request.map_epoch), call: Call::Read(fetch), bytes })
 }
 
 pub(crate) fn stat(map: &ClusterMap, request: &StatRequest) -> Result<Checked, Error> {
     let (pg, object) = object(map, request.object)?;
-    Ok(Checked { pg, map_epoch: Epoch(request.map_epoch), call: Call::Read(Fetch::Stat { object }), bytes: 0 })
+    let vintage = request.object.and_then(|id| id.vintage);
+    Ok(Checked { pg, map_epoch: Epoch(request.map_epoch), call: Call::Read(Fetch::Stat { object, vintage }), bytes: 0 })
 }
 
 pub(crate) fn list(map: &ClusterMap, request: &ListRequest) -> Result<Checked, Error> {

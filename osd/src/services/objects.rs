@@ -10,8 +10,8 @@ use pando_proto::mon::Work;
 use pando_proto::osd::object_service_server::ObjectService;
 use pando_proto::osd::{
     CopyState, ListCopiesRequest, ListCopiesResponse, ListRequest, ListResponse, Mutation, ObjectFrame, ObjectId,
-    ObjectReplyFrame, ObjectToken, ReadRequest, ReadResponse, StatRequest, StatResponse, TrimKind, TrimRequest,
-    TrimResponse, WriteRequest, WriteResponse,
+    ObjectReplyFrame, ObjectToken, ReadRequest, ReadResponse, StatRequest, StatResponse, ThinRequest, ThinResponse,
+    TrimKind, TrimRequest, TrimResponse, WriteRequest, WriteResponse,
 };
 use pando_proto::{ClientId, Epoch, Error, PgId, Reason};
 use pando_rpc::{AnswerMemory, StreamMemory};
@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 use self::stream::ObjectStream;
 use super::check::{self, Checked};
 use super::tokens::{Admission, Claim, Use};
+use super::vintages::Vintages;
 use super::{Replies, mismatch, unary};
 use crate::engine::Engine;
 use crate::pg::Answer;
@@ -63,14 +64,31 @@ impl Objects {
         Ok((unary(&self.0, Ok(call)).await.map_err(without_store)?, admission))
     }
 
+    /// Runs a call that changes objects. An object of an earlier vintage is kept first (R102).
+    async fn mutate(
+        &self,
+        client: Option<&Principal>,
+        claim: Claim,
+        call: impl Fn() -> Result<Checked, Error>,
+    ) -> Result<(Answer, Admission), Error> {
+        loop {
+            let (object, seen, generation) = match (self.run(client, claim, call()).await?, claim.usage) {
+                ((Answer::KeepFirst(object, seen), _), Use::Write { generation, .. }) => (object, seen, generation),
+                (answer, _) => return Ok(answer),
+            };
+            let keeping =
+                Vintages::of(&self.0, Some(claim.object), claim.map_epoch)?.keep(object, seen, generation).await;
+            keeping.map_err(|error| if client.is_some() { without_store(error) } else { error })?;
+        }
+    }
+
     async fn write_object(&self, client: Option<&Principal>, request: WriteRequest) -> Result<WriteResponse, Error> {
         let end = request.offset.saturating_add(request.data.len() as u64);
         let claim = write_claim(request.object, request.mutation, end);
         let session = claim.session;
         let bytes = Work { written_bytes: request.data.len() as u64, ..Work::default() };
         let began = Instant::now();
-        let call = check::write(&self.0.view().map, request);
-        let answer = self.run(client, claim, call).await?;
+        let answer = self.mutate(client, claim, || check::write(&self.0.view().map, request.clone())).await?;
         self.0.activity.count_transfer("write", session, bytes, began.elapsed());
         match answer {
             // The answer to a repeated write has the size of the object, and nothing vouches for this token.
@@ -123,11 +141,10 @@ impl ObjectService for Objects {
         }
         // Zeros never extend an object.
         let mut claim = write_claim(request.object, request.mutation, 0);
-        if request.length == 0 {
+        if request.length == 0 && request.kind() == TrimKind::Zero {
             claim.usage = Use::Cancel;
         }
-        let call = check::trim(&self.0.view().map, &request);
-        match self.run(client.as_ref(), claim, call).await?.0 {
+        match self.mutate(client.as_ref(), claim, || check::trim(&self.0.view().map, &request)).await?.0 {
             Answer::Trim(response) => Ok(Response::new(response)),
             _ => Err(mismatch()),
         }
@@ -156,6 +173,15 @@ impl ObjectService for Objects {
         let claim = read_claim(request.after, request.session, request.token, request.map_epoch);
         let ino = claim.object.ino;
         let call = check::list(&self.0.view().map, &request);
+        if request.after.is_some_and(|after| after.vintage.is_some()) {
+            let Checked { pg, map_epoch, .. } = call?;
+            if let Some(client) = &client {
+                // A read has no admission with an expired token.
+                claim.check(&self.0.map, client).await?;
+            }
+            let listing = Vintages::in_pg(&self.0, pg, map_epoch).list(claim.object, request.limit).await;
+            return Ok(Response::new(listing.map_err(without_store)?));
+        }
         let (Answer::List(mut page), admission) = self.run(client.as_ref(), claim, call).await? else {
             return Err(mismatch());
         };
@@ -164,6 +190,12 @@ impl ObjectService for Objects {
             page.objects.retain(|object| object.ino == ino);
         }
         Ok(Response::new(page))
+    }
+
+    async fn thin(&self, request: Request<ThinRequest>) -> Result<Response<ThinResponse>, Status> {
+        let request = request.into_inner();
+        Vintages::of(&self.0, request.object, Epoch(request.map_epoch))?.thin(request).await?;
+        Ok(Response::new(ThinResponse {}))
     }
 
     async fn list_copies(&self, _: Request<ListCopiesRequest>) -> Result<Response<ListCopiesResponse>, Status> {

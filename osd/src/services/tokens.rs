@@ -25,6 +25,7 @@ pub(super) enum Use {
 }
 
 /// The claims in a request of a client.
+#[derive(Clone, Copy)]
 pub(super) struct Claim {
     pub object: ObjectId,
     pub session: ClientId,
@@ -87,7 +88,9 @@ impl Claim {
                 Err(Error::new(Reason::StaleEpoch, message).with_epoch(map.oldest_token().0))
             }
             _ if token.epoch < key.since_epoch => Ok(Admission::Expired(map.epoch)),
-            _ if token.ino != self.object.ino || !key.verify(self.session, &token) => {
+            _ if (token.ino, token.vintage) != (self.object.ino, self.object.vintage)
+                || !key.verify(self.session, &token) =>
+            {
                 Err(refuse("no rank has signed the token for this file and session; update the client"))
             }
             Use::Write { generation, length }

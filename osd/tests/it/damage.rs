@@ -16,7 +16,7 @@ use pando_test_support::wait::{wait_until_async, within};
 use crate::cluster::{Cluster, batch, bytes};
 
 fn object(index: u64) -> ObjectId {
-    ObjectId { pool: DATA_POOL.0, ino: 9, index }
+    ObjectId { pool: DATA_POOL.0, ino: 9, index, vintage: None }
 }
 
 /// Three OSDs with an object of several blocks, their engines, the placement group, and the only client of the session.

@@ -85,7 +85,7 @@ impl Engine for Faulty {
 }
 
 fn object(index: u64) -> ObjectId {
-    ObjectId { pool: DATA_POOL.0, ino: 9, index }
+    ObjectId { pool: DATA_POOL.0, ino: 9, index, vintage: None }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,7 +20,7 @@ const WRITERS: u64 = 80;
 const OBJECT_BYTES: usize = 1 << 20;
 
 fn object(number: u64) -> ObjectId {
-    ObjectId { pool: DATA_POOL.0, ino: 9 + number, index: 0 }
+    ObjectId { pool: DATA_POOL.0, ino: 9 + number, index: 0, vintage: None }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -58,14 +58,23 @@ async fn invalid_requests_get_typed_errors() {
     assert_eq!(reason(service.get(GetRequest { shard: 3, keys, map_epoch: 0 }).await), Reason::TooLarge);
 
     let mut service = ObjectServiceClient::new(channel.clone()).max_encoding_message_size(MAX_MESSAGE_BYTES * 2);
-    let object = Some(ObjectId { pool: 2, ino: 9, index: 0 });
+    let object = Some(ObjectId { pool: 2, ino: 9, index: 0, vintage: None });
     let mutation = Some(Mutation { session: cluster.client.0, sequence: 1, low_water: 1, ..Mutation::default() });
     let good = WriteRequest { object, mutation, offset: 0, data: bytes("x") };
     for (request, expected) in [
         (WriteRequest { object: None, ..good.clone() }, Reason::InvalidRequest),
-        (WriteRequest { object: Some(ObjectId { pool: 1, ino: 9, index: 0 }), ..good.clone() }, Reason::InvalidRequest),
-        (WriteRequest { object: Some(ObjectId { pool: 7, ino: 9, index: 0 }), ..good.clone() }, Reason::UnknownId),
-        (WriteRequest { object: Some(ObjectId { pool: 2, ino: 0, index: 0 }), ..good.clone() }, Reason::InvalidRequest),
+        (
+            WriteRequest { object: Some(ObjectId { pool: 1, ino: 9, index: 0, vintage: None }), ..good.clone() },
+            Reason::InvalidRequest,
+        ),
+        (
+            WriteRequest { object: Some(ObjectId { pool: 7, ino: 9, index: 0, vintage: None }), ..good.clone() },
+            Reason::UnknownId,
+        ),
+        (
+            WriteRequest { object: Some(ObjectId { pool: 2, ino: 0, index: 0, vintage: None }), ..good.clone() },
+            Reason::InvalidRequest,
+        ),
         (WriteRequest { mutation: None, ..good.clone() }, Reason::InvalidRequest),
         (WriteRequest { offset: u64::MAX, ..good.clone() }, Reason::TooLarge),
         (WriteRequest { offset: 8 << 20, ..good.clone() }, Reason::TooLarge),
@@ -96,7 +105,7 @@ async fn invalid_requests_get_typed_errors() {
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_that_name_another_cluster_or_none_are_refused() {
     let cluster = Cluster::new(1, 1).await;
-    let object = ObjectId { pool: 2, ino: 9, index: 0 };
+    let object = ObjectId { pool: 2, ino: 9, index: 0, vintage: None };
     cluster.objects().write(object, 0, 0, bytes("own")).await.unwrap();
     cluster.records().commit(batch(3, 1, 1, &[("k", "v")])).await.unwrap();
     let address = cluster.nodes[0].as_ref().unwrap().address.clone();
@@ -126,7 +135,7 @@ async fn calls_that_name_another_cluster_or_none_are_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_of_an_earlier_cluster_write_nothing_into_this_one() {
     let cluster = Cluster::new(1, 1).await;
-    let object = ObjectId { pool: 2, ino: 9, index: 0 };
+    let object = ObjectId { pool: 2, ino: 9, index: 0, vintage: None };
     let mut former = ClusterMap::clone(&cluster.map.current());
     former.cluster_id = [7; 16];
     let (map, _map) = MapWatch::fixed(Arc::new(former));

@@ -8,7 +8,7 @@ use pando_proto::{Reason, ids::DATA_POOL};
 use crate::cluster::{Cluster, bytes, engines};
 
 fn object(ino: u64, index: u64) -> ObjectId {
-    ObjectId { pool: DATA_POOL.0, ino, index }
+    ObjectId { pool: DATA_POOL.0, ino, index, vintage: None }
 }
 
 #[tokio::test(flavor = "multi_thread")]

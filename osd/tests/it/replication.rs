@@ -25,7 +25,7 @@ async fn fill(cluster: &Cluster, from: u64, to: u64) {
             let done = records.commit(batch(shard, 1, number, &[(&key, &value), ("always", &value)])).await.unwrap();
             assert_eq!(done.outcome(), CommitOutcome::Done);
         }
-        let id = ObjectId { pool: DATA_POOL.0, ino: 9, index: number % 20 };
+        let id = ObjectId { pool: DATA_POOL.0, ino: 9, index: number % 20, vintage: None };
         if number % 13 == 0 {
             objects.trim(id, number, TrimKind::Delete, 0, 0).await.unwrap();
         } else {

@@ -22,11 +22,14 @@ use crate::faults::{DYING_CLIENT, Fault, Hosts, Schedule};
 use crate::isolation::on_a_fresh_thread;
 use crate::load::{DIRS, Load, MOVING_DIRS, SCRATCH, Tally};
 use crate::machine::Machine;
+use crate::mount::PlainClient;
 use crate::mount::{Mount, NO_DEADLINE};
 use crate::mount_load::{self, MountLoad};
 use crate::process::{Processes, WALL_START_NANOS};
 use crate::shared_state::{Replacing, SharedState};
+use crate::snapshot_load::{self, Keeper, Writer};
 use crate::verify::verify;
+use crate::verify::verify_records;
 
 pub(crate) const MONS: u64 = 3;
 pub(crate) const OSDS: u64 = 3;
@@ -47,6 +50,10 @@ const SHORT_DEADLINE: Duration = Duration::from_secs(3);
 /// Value of `session_timeout_millis`: longer than the faults between a client and a rank.
 const SESSION_TIMEOUT_MILLIS: u64 = 25_000;
 
+/// Value of `token_lifetime_millis` in runs with snapshots: short, so that the sweep frees space during the run.
+const TOKEN_LIFETIME_MILLIS: u64 = 6000;
+/// The signal of the writer in a run with snapshots.
+const WRITER_HAS_ENDED: &str = "the writer has ended";
 /// Value of `balancer_interval_millis`: short, so that the balancer acts during the run.
 const BALANCER_INTERVAL_MILLIS: u64 = 400;
 /// Value of `balancer_saturation_permille`: low, because a few simulated clients cause little load.
@@ -78,6 +85,8 @@ pub struct Plan {
     pub balancer: u64,
     /// The pools move to a bucket during the run, and their placement groups then move between the OSDs.
     pub uses_bucket: bool,
+    /// Two further clients change a tree, and make snapshots and clones of it.
+    pub has_snapshots: bool,
     /// Maximum virtual time of the run.
     pub limit: Duration,
 }
@@ -102,6 +111,7 @@ impl Plan {
             },
             uses_bucket: seed % 5 == 2 || std::env::var_os("PANDO_SIM_BUCKET").is_some(),
             limit: Duration::from_secs(900),
+            has_snapshots: false,
         }
     }
 
@@ -136,10 +146,21 @@ impl Plan {
         }
     }
 
+    /// The plan for a seed with snapshots. With an odd seed, the writer is a mount.
+    pub fn with_snapshots(seed: u64) -> Self {
+        let plan = Self::of(seed / 2 + seed % 2 * 4000);
+        Self { seed, clients: 0, hot_clients: 0, steps: plan.steps * 3 / 2, has_snapshots: true, ..plan }
+    }
+
     /// Every third seed has more OSDs than replicas, so that the ranks choose between the disks (R82).
     fn hosts(&self) -> Hosts {
         let osds = OSDS + u64::from(self.seed % 3 == 1 && !self.uses_bucket);
-        Hosts { mons: MONS, osds, ranks: self.ranks, clients: self.clients + self.hot_clients + self.mounts }
+        Hosts {
+            mons: MONS,
+            osds,
+            ranks: self.ranks,
+            clients: self.clients + self.hot_clients + self.mounts + 2 * u64::from(self.has_snapshots),
+        }
     }
 }
 
@@ -288,7 +309,7 @@ fn run_here(plan: &Plan) -> Result<Outcome, String> {
     let hosts = plan.hosts();
     let latency = Duration::from_millis(dice.random_range(2..20));
     let names = host_names(&hosts, &["admin", "verifier", DYING_CLIENT]);
-    let checkers = plan.clients + plan.hot_clients + plan.mounts.min(1);
+    let checkers = plan.clients + plan.hot_clients + plan.mounts.min(1) + u64::from(plan.has_snapshots);
     let mut shared = SharedState::new(plan.seed, MONS, hosts.osds, &names, checkers + 1, checkers);
     shared.repeats = Some(plan.seed);
     let mut cluster = Cluster::new(plan.seed, plan.limit, TICK, latency, hosts, shared);
@@ -304,6 +325,9 @@ fn run_here(plan: &Plan) -> Result<Outcome, String> {
     }
     if plan.mounts > 0 {
         add_mounts(&mut cluster, plan);
+    }
+    if plan.has_snapshots {
+        add_snapshots(&mut cluster, plan);
     }
     add_mortal(&mut cluster, plan.seed);
     add_administrator(&mut cluster, plan);
@@ -502,6 +526,41 @@ fn add_mounts(cluster: &mut Cluster, plan: &Plan) {
     });
 }
 
+fn add_snapshots(cluster: &mut Cluster, plan: &Plan) {
+    let history = Rc::new(std::cell::RefCell::default());
+    let Plan { seed, steps, .. } = *plan;
+    let shared = Arc::clone(&cluster.shared);
+    let written = Rc::clone(&history);
+    cluster.client("client-0", move |env| async move {
+        let client = connect(&env, CALL_DEADLINE).await?;
+        let writer = if seed % 2 == 1 {
+            Writer::Mount(
+                Mount::start(Machine::current(env, shared.control("client-0")), CacheOptions::default()).await?,
+            )
+        } else {
+            Writer::Plain(PlainClient::new(client.clone()))
+        };
+        writer.run(&client, &written, seed, steps).await?;
+        shared.signal(WRITER_HAS_ENDED);
+        Ok(client.close().await?)
+    });
+    let shared = Arc::clone(&cluster.shared);
+    cluster.client("client-1", move |env| async move {
+        let client = connect(&env, CALL_DEADLINE).await?;
+        let mut keeper = Keeper::new(client.clone(), &history, seed);
+        keeper.run().await?;
+        shared.wait_for_signal(WRITER_HAS_ENDED).await;
+        shared.worker_done();
+        shared.wait_until_healed().await;
+        verify_records(&client, &shared).await?;
+        keeper.remove_all().await?;
+        shared.tallies.lock().insert("keeper".to_owned(), keeper.tally.clone());
+        client.close().await?;
+        shared.checker_done();
+        Ok(())
+    });
+}
+
 fn add_mortal(cluster: &mut Cluster, seed: u64) {
     let shared = Arc::clone(&cluster.shared);
     cluster.host(DYING_CLIENT.to_owned(), move |env| {
@@ -527,7 +586,11 @@ fn add_administrator(cluster: &mut Cluster, plan: &Plan) {
                 // The larger files of the load are in objects.
                 (settings::INLINE_LIMIT, crate::load::INLINE as u64),
             ];
-            for (name, value) in set {
+            let for_snapshots = [
+                (settings::OBJECT_SIZE, snapshot_load::OBJECT_BYTES),
+                (settings::TOKEN_LIFETIME_MILLIS, TOKEN_LIFETIME_MILLIS),
+            ];
+            for (name, value) in set.into_iter().chain(for_snapshots.into_iter().filter(|_| plan.has_snapshots)) {
                 mon.admin().set_setting(name, &value.to_string()).await.map_err(|error| error.to_string())?;
             }
         }
@@ -537,6 +600,8 @@ fn add_administrator(cluster: &mut Cluster, plan: &Plan) {
             std::iter::once(format!("/load-{number}")).chain(below)
         });
         let loads = loads.chain(mount_load::dirs().filter(|_| plan.mounts > 0));
+        let of_snapshots = snapshot_load::DIRS.repeat(3).into_iter().filter(|_| plan.has_snapshots);
+        let loads = loads.chain(of_snapshots.map(str::to_owned));
         let mut administrator = Administrator {
             client: client.with_deadline(Duration::from_secs(10)),
             net: env.net,

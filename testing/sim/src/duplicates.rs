@@ -8,7 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use pando_cluster_map::{Decision, TransactionId};
 use pando_mds::backends::{Backends, Io, Mons, Page, Peers, Records};
-use pando_proto::mds::{ImportFrame, ImportResponse, PrepareRequest, PrepareResponse};
+use pando_proto::mds::{
+    ImportFrame, ImportResponse, PrepareRequest, PrepareResponse, SynchronizeRequest, SynchronizeResponse,
+};
+use pando_proto::mon::change_snapshots_request::Change;
 use pando_proto::mon::{
     CommitMoveRequest, DecideTransactionRequest, MergeSubtreeRequest, ReportQuotaRequest, SetInheritedLimitsRequest,
     SplitSubtreeRequest,
@@ -130,6 +133,9 @@ impl Mons for DuplicatedMons {
     fn report_quota(&self, request: ReportQuotaRequest) -> Io<Epoch> {
         self.again.send(OTHERS_ONE_IN, || self.inner.report_quota(request))
     }
+    fn change_snapshots(&self, change: Change) -> Io<()> {
+        self.again.send(OTHERS_ONE_IN, || self.inner.change_snapshots(change.clone()))
+    }
     fn decide(&self, request: DecideTransactionRequest) -> Io<(Decision, Epoch)> {
         self.again.send(OTHERS_ONE_IN, || self.inner.decide(request.clone()))
     }
@@ -155,6 +161,9 @@ impl Peers for DuplicatedPeers {
     }
     fn merge(&self, address: String, subtree: SubtreeId) -> Io<()> {
         self.again.send(OTHERS_ONE_IN, || self.inner.merge(address.clone(), subtree))
+    }
+    fn synchronize(&self, address: String, request: SynchronizeRequest) -> Io<SynchronizeResponse> {
+        self.again.send(OTHERS_ONE_IN, || self.inner.synchronize(address.clone(), request.clone()))
     }
     fn prepare(&self, address: String, request: PrepareRequest) -> Io<PrepareResponse> {
         self.again.send(OTHERS_ONE_IN, || self.inner.prepare(address.clone(), request.clone()))

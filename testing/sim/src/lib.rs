@@ -11,6 +11,7 @@
 //! | `contention` | clients that work on the same names |
 //! | [`mount`], [`machine`] | clients with leases and a model of the kernel, each on its own host |
 //! | [`mount_load`] | mounts and a plain client that take turns in the same trees |
+//! | [`snapshot_load`] | a writer, and a client that makes, reads and removes snapshots and clones of its tree |
 //! | `dying_client` | a client that crashes with open files |
 //! | `duplicates` | requests that arrive a second time, late |
 //! | [`model`], [`history`], `verify` | checks: file contents, linearizability, records and objects |
@@ -40,6 +41,7 @@ mod net;
 mod process;
 pub mod script;
 mod shared_state;
+pub mod snapshot_load;
 mod verify;
 
 pub use pando_test_support::history;

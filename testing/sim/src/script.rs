@@ -213,6 +213,14 @@ impl ScriptHost {
         verify_records(client, &self.shared).await
     }
 
+    /// Waits until removed snapshots and clones have left nothing, and then verifies the pools.
+    ///
+    /// # Errors
+    /// Something is left after five minutes.
+    pub async fn until_nothing_is_kept(&self, client: &Client) -> Result<(), String> {
+        crate::verify::until_nothing_is_kept(client, &self.shared).await
+    }
+
     /// Returns the number of purge records on the OSDs.
     ///
     /// # Errors

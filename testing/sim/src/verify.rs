@@ -20,6 +20,8 @@ use crate::shared_state::SharedState;
 
 /// Maximum time for cleanup in the background, such as purges.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(90);
+/// Maximum time until the last removed snapshot has left nothing.
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs all checks.
@@ -52,7 +54,25 @@ pub(crate) async fn verify(client: &Client, shared: &SharedState) -> Result<(), 
         client.empty_trash("/").await.map_err(|error| format!("R100: {error}"))?;
         verify_records(client, shared).await?;
     }
-    Ok(())
+    until_nothing_is_kept(client, shared).await
+}
+
+/// Waits until the sweep has freed all that snapshots and clones have kept, after the last one was removed (R108).
+pub(crate) async fn until_nothing_is_kept(client: &Client, shared: &SharedState) -> Result<(), String> {
+    let begun = tokio::time::Instant::now();
+    loop {
+        let map = client.map();
+        if map.snapshots.is_none() {
+            return Ok(());
+        }
+        let mut kept = pool::kept_for_snapshots(shared, &map)?;
+        kept.extend(map.all_snapshots().map(|snapshot| format!("{snapshot:?}")));
+        match kept.first() {
+            None => return verify_records(client, shared).await,
+            Some(_) if begun.elapsed() > SWEEP_TIMEOUT => return Err(format!("R108: these are left: {kept:?}")),
+            Some(_) => tokio::time::sleep(RETRY_DELAY).await,
+        }
+    }
 }
 
 /// Waits until the session of the dying client has ended (R9).

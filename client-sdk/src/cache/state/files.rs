@@ -225,7 +225,7 @@ impl CacheState {
         // R76: a grant brings the signed token for the file.
         if let Some(placement) = objects.as_mut().filter(|_| stored > 0 && self.needs_signed_tokens(subtree)) {
             let request = Acquire { ino: ino.0, ..Acquire::default() };
-            placement.token = Some(self.tokens.for_read(ino).ok_or(Need::Lease(request))?);
+            placement.token = Some(self.tokens.for_read(ino, placement).ok_or(Need::Lease(request))?);
         }
         let inline = body.slice(overlap(0, body.len(), &range).unwrap_or_default());
         let ahead = objects.and_then(|_| self.content_version(ino, &inode, &lease));

@@ -58,6 +58,7 @@ impl CacheState {
         // A spill can fail for lack of space, and an entry of the log must not fail (R42).
         let has_body = inode.size > 0 && LeasedCopy::object_placement(&inode).is_none();
         if LeasedCopy::has_privileges(&inode)
+            || LeasedCopy::object_placement(&inode).is_some_and(|placement| placement.shared.is_some())
             || size > self.copy.max_file_size()
             || !fits_inline && (has_body || self.space.is_low)
         {

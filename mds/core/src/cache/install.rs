@@ -49,7 +49,9 @@ impl Cache {
         }
         match fetched {
             Fetched::Record(Key::Inode(ino), value) => self.install_inode(ino, value),
-            Fetched::Record(Key::Body(ino) | Key::MovedBody(_, ino), value) => self.install_body(ino, value),
+            Fetched::Record(Key::Body(ino) | Key::MovedBody(_, ino) | Key::KeptBody { file: ino, .. }, value) => {
+                self.install_body(ino, value)
+            }
             Fetched::Record(Key::Dentry(dir, name), value) => {
                 let value = value.map(|value| inode::decode_dentry(dir, &value)).transpose()?;
                 self.update(dir, |node| names_of(node).install_one(&name, value));
@@ -64,7 +66,7 @@ impl Cache {
                 Ok(())
             }
             Fetched::BackLinks { ino, after, links, end } => {
-                let mark = |link: Bytes| (link, Dentry { ino, kind: FileKind::File });
+                let mark = |link: Bytes| (link, Dentry::new(ino, FileKind::File));
                 let links: Vec<_> = links.into_iter().map(mark).collect();
                 if links.iter().any(|(link, _)| link.len() <= 8) {
                     return Err(corrupt("back link", ino));
@@ -101,7 +103,10 @@ impl Cache {
             return false;
         }
         let ino = match fetched {
-            Fetched::Record(Key::Inode(ino) | Key::Body(ino) | Key::MovedBody(_, ino), _)
+            Fetched::Record(
+                Key::Inode(ino) | Key::Body(ino) | Key::MovedBody(_, ino) | Key::KeptBody { file: ino, .. },
+                _,
+            )
             | Fetched::BackLinks { ino, .. } => *ino,
             _ => Ino(0),
         };

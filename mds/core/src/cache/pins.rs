@@ -30,6 +30,7 @@ impl Pins {
             Fetch::BackLinks { ino, after, limit } => {
                 self.pages.entry((*ino, true)).or_default().push((after.clone(), *limit));
             }
+            Fetch::Fill(_) => {}
         }
         self.count += 1;
         self.waiters.entry(waiter).or_default().push(fetch.clone());
@@ -50,6 +51,7 @@ impl Pins {
                 }
                 Fetch::Dentries { dir, after, limit } => self.unpin_page((dir, false), &after, limit),
                 Fetch::BackLinks { ino, after, limit } => self.unpin_page((ino, true), &after, limit),
+                Fetch::Fill(_) => {}
             }
         }
     }

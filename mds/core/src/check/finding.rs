@@ -3,8 +3,10 @@
 use std::fmt;
 
 use bytes::Bytes;
+use pando_proto::Ino;
 use pando_proto::mds::InodeRecord;
-use pando_proto::{Ino, ShardId};
+
+use crate::records::Key;
 
 /// Name of an inode in a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -41,8 +43,10 @@ pub enum Finding {
     Loop(Ino),
     /// An object belongs to no file.
     LeakedObject(Ino, u64),
-    /// A body in this shard belongs to no file.
-    LeakedBody(Ino, ShardId),
+    /// The body with this key belongs to no file.
+    LeakedBody(Key),
+    /// A version of this inode, or the inode as a clone, lacks its body.
+    LostContent(Ino),
 }
 
 /// Contradiction between the records of one inode. Numbers are differences, because they stay the same while others
@@ -74,7 +78,13 @@ impl fmt::Display for Finding {
                 write!(out, "inode without name: {ino} is not `{}` in directory {dir}", name.escape_ascii())
             }
             Self::Loop(ino) => write!(out, "directory {ino} is below itself"),
-            Self::LeakedBody(ino, shard) => write!(out, "leaked content: that of {ino} in {shard} belongs to no file"),
+            Self::LeakedBody(key) => write!(
+                out,
+                "leaked content: that of {} in {} belongs to no file",
+                super::bodies::writer_of(key),
+                key.shard()
+            ),
+            Self::LostContent(ino) => write!(out, "lost content: a snapshot or a clone lacks that of {ino}"),
             Self::LeakedObject(ino, index) => write!(out, "leaked object: {index} of {ino} belongs to no file"),
         }
     }

@@ -8,7 +8,9 @@ use pando_proto::{Error, Ino};
 use prost::encoding::{decode_key, decode_varint};
 
 use super::finding::InodeProblem;
+use crate::inode::unfilled;
 use crate::pipeline::redo::decode_record;
+use crate::placement::stored_body;
 use crate::records::{FORMAT, Key};
 
 /// The number of `data` in [`BodyRecord`].
@@ -33,6 +35,12 @@ pub struct InodeRecords {
     saved: Option<(u64, bool)>,
     body_bytes: u64,
     has_body: bool,
+    /// The length of the record `b/<ino>` in the shard of the inode.
+    home_body: Option<u64>,
+    /// The living or the saved inode names that record.
+    owns_home_body: bool,
+    /// A version names that record.
+    keeps_home_body: bool,
     is_orphan: bool,
     /// Names other than the primary one.
     back_links: u32,
@@ -67,7 +75,15 @@ pub fn body_length_in_head(value: &Bytes) -> Result<u64, Error> {
 }
 
 fn inline_bytes(inode: &InodeRecord) -> u64 {
-    if inode.kind() == FileKind::File && inode.home() != DataHome::Objects { inode.size } else { 0 }
+    if inode.kind() == FileKind::File && inode.home() != DataHome::Objects && inode.origin.is_none() {
+        inode.size
+    } else {
+        0
+    }
+}
+
+fn names_home_body(ino: Ino, inode: Option<&InodeRecord>) -> bool {
+    inode.and_then(|inode| stored_body(ino, inode)) == Some(Key::Body(ino))
 }
 
 impl InodeRecords {
@@ -78,7 +94,7 @@ impl InodeRecords {
             Key::Inode(ino) | Key::Dentry(ino, _) | Key::Body(ino) | Key::BackLink(ino, ..) | Key::Orphan(ino) => {
                 Some(*ino)
             }
-            Key::SavedInode(ino) => Some(*ino),
+            Key::SavedInode(ino) | Key::Version(ino, _) => Some(*ino),
             _ => None,
         }
     }
@@ -88,8 +104,13 @@ impl InodeRecords {
     /// Errors: the value cannot be read.
     pub fn add(&mut self, key: &Key, value: &Bytes) -> Result<(), Error> {
         match key {
-            Key::Inode(_) => {
-                let inode: InodeRecord = decode_record(value)?;
+            Key::Inode(ino) => {
+                let mut inode: InodeRecord = decode_record(value)?;
+                self.owns_home_body |= names_home_body(*ino, Some(&inode));
+                // R106: a clone has only the entries that it has copied so far.
+                if let Some(origin) = unfilled(&inode) {
+                    (inode.entries, inode.nlink) = (origin.entries, 2 + origin.directories);
+                }
                 self.inode = Some(Inode {
                     kind: inode.kind(),
                     dead: inode.dead,
@@ -98,8 +119,12 @@ impl InodeRecords {
                     body_bytes: inline_bytes(&inode),
                 });
             }
-            Key::SavedInode(_) => {
+            Key::Version(ino, _) => {
+                self.keeps_home_body |= names_home_body(*ino, super::inode_in(key, value)?.as_ref());
+            }
+            Key::SavedInode(ino) => {
                 let saved: SavedInodeRecord = decode_record(value)?;
+                self.owns_home_body |= names_home_body(*ino, saved.inode.as_ref());
                 self.saved = Some((saved.inode.as_ref().map_or(0, inline_bytes), saved.is_doomed));
             }
             Key::RemovedName(..) => drop(decode_record::<RemovedNameRecord>(value)?),
@@ -107,7 +132,8 @@ impl InodeRecords {
                 self.entries += 1;
                 self.child_dirs += u32::from(decode_record::<DentryRecord>(value)?.kind() == FileKind::Directory);
             }
-            Key::Body(_) | Key::MovedBody(..) => self.add_body(body_length(value)?),
+            Key::Body(_) => self.add_home_body(body_length(value)?),
+            Key::MovedBody(..) | Key::KeptBody { .. } => self.add_body(body_length(value)?),
             Key::BackLink(..) => self.back_links += 1,
             Key::Orphan(_) => self.is_orphan = true,
             _ => {}
@@ -115,7 +141,15 @@ impl InodeRecords {
         Ok(())
     }
 
-    /// Adds a body of so many bytes.
+    pub(super) fn add_home_body(&mut self, bytes: u64) {
+        self.home_body = Some(bytes);
+    }
+
+    pub(super) fn home_body(&self) -> Option<u64> {
+        self.home_body
+    }
+
+    /// Adds a body of so many bytes that has another key.
     pub(super) fn add_body(&mut self, bytes: u64) {
         self.has_body = true;
         self.body_bytes += bytes;
@@ -128,15 +162,18 @@ impl InodeRecords {
 
     /// Returns the first contradiction between the records.
     pub fn problem(&self) -> Option<InodeProblem> {
+        let home_body = self.home_body.filter(|_| self.owns_home_body || !self.keeps_home_body);
+        let found_bytes = (self.body_bytes + home_body.unwrap_or(0)) as i64;
         if let Some((body_bytes, is_doomed)) = self.saved {
             if self.inode.is_some() || self.is_orphan || self.back_links > 0 || self.entries > 0 {
                 return Some(InodeProblem::InTrash);
             }
-            let excess = body_bytes as i64 - self.body_bytes as i64;
+            let excess = body_bytes as i64 - found_bytes;
             return (excess != 0 && !is_doomed).then_some(InodeProblem::Size(excess));
         }
         let Some(inode) = self.inode else {
-            let is_referred_to = self.has_body || self.is_orphan || self.back_links > 0 || self.entries > 0;
+            let is_referred_to =
+                self.has_body || home_body.is_some() || self.is_orphan || self.back_links > 0 || self.entries > 0;
             return is_referred_to.then_some(InodeProblem::Missing);
         };
         if inode.dead {
@@ -148,7 +185,7 @@ impl InodeRecords {
         let differences = [
             (InodeProblem::Links as fn(i64) -> _, i64::from(inode.nlink) - i64::from(links)),
             (InodeProblem::Entries, if is_directory { inode.entries as i64 - self.entries as i64 } else { 0 }),
-            (InodeProblem::Size, inode.body_bytes as i64 - self.body_bytes as i64),
+            (InodeProblem::Size, inode.body_bytes as i64 - found_bytes),
         ];
         differences.into_iter().find(|(_, excess)| *excess != 0).map(|(problem, excess)| problem(excess))
     }

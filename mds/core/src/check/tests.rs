@@ -43,7 +43,7 @@ fn tree() -> Vec<(Key, InodeRecord)> {
 fn findings(tree: &[(Key, InodeRecord)]) -> (TreeCheck, Vec<Finding>) {
     let mut check = TreeCheck::default();
     let (dir, file) = (ino(1, 7), ino(1, 8));
-    let dentry = |ino: Ino, kind: FileKind| value(&DentryRecord { ino: ino.0, kind: kind as i32 });
+    let dentry = |ino: Ino, kind: FileKind| value(&DentryRecord { ino: ino.0, kind: kind as i32, stamp: 0 });
     check.add(&Key::Dentry(Ino::ROOT, Bytes::from_static(b"dir")), &dentry(dir, FileKind::Directory)).unwrap();
     check.add(&Key::Dentry(dir, Bytes::from_static(b"file")), &dentry(file, FileKind::File)).unwrap();
     for (key, inode) in tree {

@@ -111,6 +111,10 @@ fn remove_name(view: &mut View<'_>, removal: &NameRemoval) -> OpResult<()> {
     }
     if !removal.keeps_name {
         let mut inode = (*view.child(dir)?).clone();
+        if view.ns.coverage.is_covered() {
+            // R104: the version needs the dentry, which a new owner does not have yet.
+            view.lookup(dir, &inode, &removal.name)?;
+        }
         view.put_name(dir, &removal.name, None);
         inode.entries = inode.entries.saturating_sub(1);
         inode.nlink = inode.nlink.saturating_sub(u32::from(removal.kind == FileKind::Directory as i32));
@@ -180,9 +184,9 @@ fn insert_name(view: &mut View<'_>, insertion: &NameInsertion, holders: &Holders
             false => drop_link(view, dir, &insertion.name, other.ino, &victim)?,
         }
     }
-    view.put_name(dir, &insertion.name, Some(Dentry { ino, kind }));
+    view.put_name(dir, &insertion.name, Some(Dentry::new(ino, kind)));
     if !insertion.inode.is_empty() {
-        let mut inode = decode_inode(ino, &insertion.inode)?;
+        let mut inode = view.keep_arrived(ino, decode_inode(ino, &insertion.inode)?);
         touch(&mut inode, now);
         inode.parent = dir.0;
         inode.name = Bytes::copy_from_slice(&insertion.name);
@@ -202,7 +206,7 @@ fn insert_name(view: &mut View<'_>, insertion: &NameInsertion, holders: &Holders
 /// Takes over an inode that has a name here already. This name becomes the primary one.
 fn adopt_inode(view: &mut View<'_>, insertion: &NameInsertion, holders: &Holders) -> OpResult<()> {
     let (ino, dir) = (Ino(insertion.ino), Ino(insertion.dir));
-    let mut inode = decode_inode(ino, &insertion.inode)?;
+    let mut inode = view.keep_arrived(ino, decode_inode(ino, &insertion.inode)?);
     view.put_link(ino, Ino(inode.parent), &inode.name, true);
     view.put_link(ino, dir, &insertion.name, false);
     inode.parent = dir.0;

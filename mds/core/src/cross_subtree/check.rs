@@ -192,7 +192,7 @@ fn check_exchange(
         DentryTarget::Primary => {
             (prepared.inode, prepared.unsettled) = prepare_inode_transfer(view, other.ino, &swapped)?;
             (removal.moves_inode, removal.to_dir, removal.to_name) = (true, to_dir.0, to_name.clone());
-            removal.size = swapped.size;
+            removal.size = crate::inode::counted_size(&swapped);
         }
         DentryTarget::Link => {
             prepared.unsettled = unsettled_batches(view, other.ino);

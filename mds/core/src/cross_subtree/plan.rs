@@ -16,7 +16,7 @@ use super::types::{
     name_and_slash,
 };
 use crate::data::check_unblocked;
-use crate::inode::{Dentry, Inode, attr, encode, is_dir, is_file, is_primary, kind_of, touch};
+use crate::inode::{Dentry, Inode, attr, counted_size, encode, is_dir, is_file, is_primary, kind_of, touch};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::ops::link::with_first_name;
 use crate::permission::{Credentials, WRITE};
@@ -106,7 +106,9 @@ pub(crate) fn prepare_inode_transfer(
     // deletion of `p/`.
     let mut batches = unsettled_batches(view, ino);
     batches.extend(view.ns.unblocked_by(ino));
-    Ok((encode(inode), batches))
+    // R104: no snapshot may cover the new owner, so the record says for which ones it has to store a version.
+    let owed_to = view.ns.cache.peek_inode(ino).and_then(|stored| view.ns.coverage.readers_of(stored)).map(Box::new);
+    Ok((encode(&Inode { owed_to, ..inode.clone() }), batches))
 }
 
 /// Batches that changed an inode and are not in all their shards yet.
@@ -129,7 +131,7 @@ pub(crate) fn rename(
     let who = Credentials::new(request.caller.as_ref());
     // Without an old name there is nothing to move. The other subtree is asked all the same, because its errors may
     // come first.
-    let nothing = Dentry { ino: from.dir, kind: FileKind::File };
+    let nothing = Dentry::new(from.dir, FileKind::File);
     let source = from.found.unwrap_or(nothing);
     let mode = match mode {
         RenameMode::Exchange => InsertMode::Exchange,
@@ -178,7 +180,7 @@ fn plan_source(
             (remote.insertion.inode, op.unsettled) = prepare_inode_transfer(view, source.ino, moved)?;
             for removal in &mut op.removals {
                 removal.moves_inode = true;
-                removal.size = moved.size;
+                removal.size = counted_size(moved);
             }
         }
         DentryTarget::Link => {
@@ -256,7 +258,7 @@ pub(crate) fn deleted_link(view: &View<'_>, entry: &Entry, dentry: Dentry, subtr
 
 /// Plans a new name in another subtree for an inode of this subtree.
 pub(crate) fn link(view: &View<'_>, request: &LinkRequest, ino: Ino, inode: &Inode, crossing: &Crossing) -> Interrupt {
-    let dentry = Dentry { ino, kind: kind_of(inode) };
+    let dentry = Dentry::new(ino, kind_of(inode));
     let remote = remote_name(crossing, InsertMode::Link, dentry);
     let refuse = |errno: Errno, after: CheckStage| Some(Refusal { errno, after });
     let refusal = if inode.nlink == 0 {
@@ -293,7 +295,7 @@ pub(crate) fn link_unnamed(
     inode: &Inode,
     crossing: &Crossing,
 ) -> OpResult<Interrupt> {
-    let mut remote = remote_name(crossing, InsertMode::Link, Dentry { ino, kind: kind_of(inode) });
+    let mut remote = remote_name(crossing, InsertMode::Link, Dentry::new(ino, kind_of(inode)));
     let mut linked = with_first_name(inode, Ino(remote.insertion.dir), &remote.insertion.name);
     touch(&mut linked, view.now());
     let (record, unsettled) = prepare_inode_transfer(view, ino, &linked)?;
@@ -325,7 +327,7 @@ pub(crate) fn move_to_other_link(
     inode: &Inode,
     (subtree, dir, name): (SubtreeId, Ino, Bytes),
 ) -> OpResult<()> {
-    let dentry = Dentry { ino, kind: kind_of(inode) };
+    let dentry = Dentry::new(ino, kind_of(inode));
     let (record, unsettled) = prepare_inode_transfer(view, ino, inode)?;
     let removal = NameRemoval {
         dir: inode.parent,
@@ -334,7 +336,7 @@ pub(crate) fn move_to_other_link(
         kind: inode.kind,
         moves_inode: true,
         keeps_name: true,
-        size: inode.size,
+        size: counted_size(inode),
         ..NameRemoval::default()
     };
     let insertion = NameInsertion { inode: record, name_exists: true, ..insertion(dentry, dir, &name) };

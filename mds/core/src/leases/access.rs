@@ -33,6 +33,11 @@ impl Change {
         self.memory.allocated_ino.map(|allocated| allocated.ino)
     }
 
+    /// Returns true if a transaction brings a file that may be written in objects.
+    pub fn brings_objects(&self) -> bool {
+        self.inodes().any(|(ino, inode)| self.memory.arrived.contains(&ino) && inode.is_some_and(|it| it.max_size > 0))
+    }
+
     /// Returns the directory that the change creates.
     pub fn new_dir(&self) -> Option<Ino> {
         self.memory.inodes.iter().find(|staged| staged.is_new_dir).map(|staged| staged.ino)

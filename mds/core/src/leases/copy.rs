@@ -36,11 +36,13 @@ const EVICTION_STEPS: usize = 4096;
 pub fn acquire_for(fetch: &Fetch) -> Option<Acquire> {
     let (ino, wanted, name) = match fetch.clone() {
         Fetch::Record(Key::Inode(ino)) => (ino, WantedRecords::Unspecified, Bytes::new()),
-        Fetch::Record(Key::Body(ino) | Key::MovedBody(_, ino)) => (ino, WantedRecords::Body, Bytes::new()),
+        Fetch::Record(Key::Body(ino) | Key::MovedBody(_, ino) | Key::KeptBody { file: ino, .. }) => {
+            (ino, WantedRecords::Body, Bytes::new())
+        }
         Fetch::Record(Key::Dentry(dir, name)) => (dir, WantedRecords::Name, name),
         Fetch::Dentries { dir, after, .. } => (dir, WantedRecords::Names, after),
         Fetch::BackLinks { ino, after, .. } => (ino, WantedRecords::Links, after),
-        Fetch::Record(_) => return None,
+        Fetch::Record(_) | Fetch::Fill(_) => return None,
     };
     Some(Acquire { ino: ino.0, wanted: wanted.into(), name, ..Acquire::default() })
 }

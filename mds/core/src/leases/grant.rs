@@ -10,7 +10,7 @@ use crate::Namespace;
 use crate::acl::has_acl;
 use crate::api::{Context, Fetch, Reads};
 use crate::data::check_writable;
-use crate::inode::{Dentry, Inode, encode, encode_body, encode_dentry, in_objects, is_dir, is_file};
+use crate::inode::{Dentry, Inode, encode, encode_body, encode_dentry, in_objects, is_dir, is_file, shared_objects};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::ops::create::spread_levels;
 use crate::records::Key;
@@ -57,7 +57,12 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
     let inode = view.inode(ino)?;
     let dir = covering_dir(ino, &inode).ok_or(Errno::ESTALE)?;
     // R101: the session would check only the mode, and create inodes without the default ACL.
-    if view.ctx.ignores_acls && (has_acl(&inode) || has_acl(&*view.inode(dir)?)) {
+    if view.ctx.is_old_client && (has_acl(&inode) || has_acl(&*view.inode(dir)?)) {
+        return Err(Errno::EOPNOTSUPP.into());
+    }
+    // R106: a fill changes the directory without a recall, and an old session would take shared objects for holes.
+    view.check_filled(ino, &inode)?;
+    if view.ctx.is_old_client && shared_objects(&inode).is_some() {
         return Err(Errno::EOPNOTSUPP.into());
     }
     // The end of a spill changes the inode without a recall.
@@ -191,7 +196,7 @@ fn add_inodes(view: &mut View<'_>, dir: Ino, files: impl Iterator<Item = Ino>, g
         }
         let Ok(Some(inode)) = view.try_inode(ino) else { continue };
         if covering_dir(ino, &inode) == Some(dir) {
-            if view.ctx.ignores_acls && has_acl(&inode) {
+            if view.ctx.is_old_client && (has_acl(&inode) || shared_objects(&inode).is_some()) {
                 continue;
             }
             let record = encode(&*inode);

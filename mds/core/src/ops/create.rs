@@ -38,7 +38,7 @@ pub(crate) fn create_inode(
     let now = view.now();
     let name = bytes::Bytes::copy_from_slice(&entry.name);
     let inode = Inode { name, ..new_inode(who, (entry.dir, dir), kind, mode, now) };
-    view.put_name(entry.dir, &entry.name, Some(Dentry { ino, kind }));
+    view.put_name(entry.dir, &entry.name, Some(Dentry::new(ino, kind)));
     let mut parent = (**dir).clone();
     parent.entries += 1;
     parent.nlink += u32::from(is_dir);

@@ -56,7 +56,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &LinkRequest) -> OpResult<LinkRe
         Inode { nlink: inode.nlink + 1, ..(*inode).clone() }
     };
     touch(&mut linked, now);
-    view.put_name(entry.dir, &entry.name, Some(Dentry { ino, kind: kind_of(&inode) }));
+    view.put_name(entry.dir, &entry.name, Some(Dentry::new(ino, kind_of(&inode))));
     let mut dir = (*entry.dir_inode).clone();
     dir.entries += 1;
     touch_content(&mut dir, now);

@@ -1,10 +1,12 @@
 //! File operations, one file for each. Each file has a function `run(view, request) -> reply`.
 
 mod access;
+mod clone_tree;
 mod close;
 pub(crate) mod create;
-mod flag;
+pub(crate) mod flag;
 pub(crate) mod inline_limit;
+mod lend;
 pub(crate) mod link;
 mod lock;
 mod mkdir;
@@ -20,6 +22,7 @@ mod rename;
 mod rmdir;
 pub(crate) mod set_attr;
 mod size;
+mod snapshots;
 mod stat;
 mod statfs;
 mod symlink;
@@ -86,11 +89,20 @@ fn run(mut view: View<'_>, operation: &Operation) -> Outcome {
             Op::GetInlineLimit(r) => (inline_limit::get(v, r).map(Reply::GetInlineLimit), path(&r.target)),
             Op::GetUsage(r) => (usage::run(v, r).map(Reply::GetUsage), path(&r.target)),
             Op::ReadTrash(r) => (trash::run(v, r).map(Reply::ReadTrash), path(&r.target)),
+            Op::ListSnapshots(r) => (snapshots::list(v, r).map(Reply::ListSnapshots), path(&r.target)),
+            Op::ChangeSnapshot(r) => (snapshots::change(v, r).map(Reply::ChangeSnapshot), path(&r.target)),
+            Op::CloneTree(r) => (clone_tree::run(v, r).map(Reply::CloneTree), path(&r.target)),
+            Op::Lend(r) => (lend::lend(v, r).map(Reply::Lend), path(&r.target)),
+            Op::Borrow(r) => (lend::borrow(v, r).map(Reply::Borrow), path(&r.target)),
+            Op::Unshare(r) => (clone_tree::unshare(v, r).map(Reply::Unshare), path(&r.target)),
             Op::Lock(r) => (lock::run(v, r).map(Reply::Lock), None),
             Op::Reclaim(r) => (reclaim::run(v, r).map(Reply::Reclaim), None),
         },
     };
-    let step = step.map(|reply| OperationResult { result: Some(reply) });
+    let step = step.and_then(|reply| {
+        crate::snapshots::keep_for_writer(&mut view, operation, &reply)?;
+        Ok(OperationResult { result: Some(reply) })
+    });
     view.finish(step, path.unwrap_or(&Bytes::new()))
 }
 

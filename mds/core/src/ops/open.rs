@@ -8,7 +8,10 @@ use pando_proto::{ClientId, Errno, Ino};
 
 use super::create::{NewMode, create_inode, create_unnamed};
 use super::flag;
-use crate::data::{check_not_running, check_readable, check_writable, clear_privileges, grant, set_size, use_objects};
+use crate::data::{
+    check_known_layout, check_not_running, check_readable, check_writable, clear_privileges, grant, set_size,
+    use_objects,
+};
 use crate::handles::{HANDLE_BYTES, Handle, HandleChange};
 use crate::inline_limits::directory_of;
 use crate::inode::{Inode, attr, in_objects, is_dir, is_file, is_symlink, placement, touch, touch_content};
@@ -146,6 +149,9 @@ fn open_existing(
     }
     if write != 0 {
         check_not_running(view, ino)?;
+    }
+    if flags & flag::TRUNCATE == 0 {
+        check_known_layout(view, ino, &inode)?;
     }
     let limit = if is_file(&inode) { limit_for_hint(view, request, directory_of(&inode))? } else { None };
     let is_large = limit.is_some_and(|limit| request.size_hint > limit);

@@ -3,7 +3,7 @@
 use pando_proto::Errno;
 use pando_proto::mds::{ReadFileRequest, ReadFileResponse};
 
-use crate::data::check_readable;
+use crate::data::{check_known_layout, check_readable};
 use crate::inode::{attr, in_objects, is_dir, is_file, is_symlink, placement};
 use crate::interrupt::OpResult;
 use crate::permission::{Credentials, READ};
@@ -25,6 +25,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &ReadFileRequest) -> OpResult<Re
         return Err(Errno::EINVAL.into());
     }
     check_readable(view, ino)?;
+    check_known_layout(view, ino, &inode)?;
     let body = if in_objects(&inode) { None } else { Some(view.body(ino, &inode)?) };
-    Ok(ReadFileResponse { attr: Some(attr(ino, &inode)), placement: placement(&inode), body })
+    Ok(ReadFileResponse { attr: Some(attr(ino, &inode)), placement: placement(&inode), body, in_snapshot: None })
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pando_proto::generation::vintage_of;
 use pando_proto::{Errno, Ino};
 
 use crate::cross_subtree::plan::move_to_other_link;
@@ -48,6 +49,7 @@ pub(crate) fn drop_link(view: &mut View<'_>, dir: Ino, name: &Bytes, ino: Ino, i
 /// Removes the only name of a directory, which must be empty (rmdir(2)).
 pub(crate) fn drop_directory(view: &mut View<'_>, ino: Ino, inode: &Inode) -> OpResult<()> {
     view.check_unlocked(ino)?;
+    view.check_filled(ino, inode)?;
     if inode.entries > 0 {
         return Err(Errno::ENOTEMPTY.into());
     }
@@ -85,7 +87,10 @@ pub(crate) fn delete_inode_and_data(view: &mut View<'_>, ino: Ino, inode: &Inode
     if !save_inode(view, ino, inode)? && is_file(inode) {
         // The end of a spill would write the inode again, and there is only one `p/` record for a purge.
         crate::data::check_writable(view, ino)?;
-        if in_objects(inode) {
+        if in_objects(inode) && inode.max_size > 0 && vintage_of(inode.generation) > 0 {
+            // R103: a purge would copy each object that versions may read.
+            view.leave_content(ino);
+        } else if in_objects(inode) {
             purge_all(view, ino, &mut inode.clone(), false)?;
         } else if inode.size > 0 {
             view.put_body(ino, None);

@@ -7,10 +7,11 @@ use pando_proto::mds::{FileKind, RmdirRequest, RmdirResponse};
 
 use super::remove::drop_directory;
 use crate::cross_subtree::plan::load_target;
-use crate::inode::touch_content;
+use crate::inode::{Inode, attr, touch_content};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::permission::Credentials;
 use crate::resolve::{End, entry};
+use crate::trash::retention;
 use crate::view::View;
 
 pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<RmdirResponse> {
@@ -30,6 +31,9 @@ pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<Rmdir
         return Err(Errno::ENOTDIR.into());
     }
     // R21: the count in the inode includes all that is committed in memory.
+    let is_discarded = request.discards_unfilled && attr(dentry.ino, &inode).is_unfilled && retention(view).is_none();
+    let inode =
+        if is_discarded { Arc::new(Inode { origin: None, entries: 0, nlink: 2, ..(*inode).clone() }) } else { inode };
     drop_directory(view, dentry.ino, &inode)?;
     view.put_name(entry.dir, &entry.name, None);
     let mut dir = (*entry.dir_inode).clone();

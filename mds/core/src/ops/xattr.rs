@@ -68,11 +68,16 @@ fn check(who: Credentials<'_>, inode: &Inode, name: &[u8], mask: u32) -> OpResul
 pub(crate) fn get(view: &mut View<'_>, request: &GetXattrRequest) -> OpResult<GetXattrResponse> {
     let who = Credentials::new(request.caller.as_ref());
     let (_, inode) = find(view, who, request.target.as_ref(), request.follow)?;
+    get_of(who, &inode, request)
+}
+
+/// Answers the request for an inode that was found.
+pub(crate) fn get_of(who: Credentials<'_>, inode: &Inode, request: &GetXattrRequest) -> OpResult<GetXattrResponse> {
     if request.name == inline_limit::XATTR {
-        return Ok(GetXattrResponse { value: inline_limit::xattr(&inode).ok_or(Errno::ENODATA)? });
+        return Ok(GetXattrResponse { value: inline_limit::xattr(inode).ok_or(Errno::ENODATA)? });
     }
     if !is_acl(&request.name) {
-        check(who, &inode, &request.name, READ)?;
+        check(who, inode, &request.name, READ)?;
     }
     let found = inode.xattrs.iter().find(|xattr| xattr.name == request.name);
     Ok(GetXattrResponse { value: found.ok_or(Errno::ENODATA)?.value.clone() })
@@ -149,7 +154,7 @@ pub(crate) fn list(view: &mut View<'_>, request: &ListXattrRequest) -> OpResult<
     let (_, inode) = find(view, who, request.target.as_ref(), request.follow)?;
     let visible = inode.xattrs.iter().filter(|xattr| is_visible(who, &xattr.name));
     // An old mount could not return the values of these names.
-    let visible = visible.filter(|xattr| !(view.ctx.ignores_acls && is_acl(&xattr.name)));
+    let visible = visible.filter(|xattr| !(view.ctx.is_old_client && is_acl(&xattr.name)));
     Ok(ListXattrResponse { names: visible.map(|xattr| xattr.name.clone()).collect() })
 }
 

@@ -47,7 +47,7 @@ type Part = BTreeMap<Bytes, Option<Bytes>>;
 /// delete, with one of three kinds of small records (shard lists, transactions and purges), or with nothing but the
 /// position of a log. A body that only changes its shard frees nothing.
 pub fn frees_space(writes: &[Write]) -> bool {
-    let is_body = |write: &Write| matches!(write.key, Key::Body(_) | Key::MovedBody(..));
+    let is_body = |write: &Write| write.key.file_of_body().is_some();
     let stores_body = writes.iter().any(|write| is_body(write) && write.value.is_some());
     let frees = |write: &Write| {
         let deletes = write.value.is_none() && !(stores_body && is_body(write));
@@ -149,7 +149,7 @@ impl Batch {
             if let Some((_, part)) = self.parts.iter_mut().find(|(known, _)| *known == shard) {
                 part.insert(key, write.value.clone());
             }
-            if let Write { key: Key::Body(_) | Key::MovedBody(..), value: Some(body) } = write {
+            if let Write { key: Key::Body(_) | Key::MovedBody(..) | Key::KeptBody { .. }, value: Some(body) } = write {
                 self.count_body(shard, body.len());
             }
         }

@@ -80,9 +80,9 @@ pub enum Content {
 }
 
 impl Content {
-    /// Returns the content of an inode, if it has any.
+    /// Returns the content of an inode, if it has any of its own.
     pub fn of(ino: Ino, inode: &Inode) -> Option<Self> {
-        if !in_objects(inode) {
+        if !in_objects(inode) || inode.origin.is_some() {
             return stored_body(ino, inode).map(Self::Body);
         }
         let Inode { pool, object_size, max_size, generation, .. } = *inode;

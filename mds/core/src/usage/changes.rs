@@ -12,7 +12,7 @@ use crate::api::{BatchId, Change, Context, Outcome};
 use crate::cache::Cache;
 use crate::cache::names::State;
 use crate::cache_delta::CacheDelta;
-use crate::inode::{Dentry, Inode, is_dir};
+use crate::inode::{Dentry, Inode, counted_size, is_dir};
 use crate::view::View;
 
 /// The change of one directory.
@@ -110,7 +110,8 @@ impl Ledger {
                     changes.add(staged.ino, Difference { own: none, is_new: staged.is_new_dir })
                 });
             }
-            let [before, after] = [before, after].map(|inode| inode.and_then(|it| Some((place_of(it)?, it.size))));
+            let [before, after] =
+                [before, after].map(|inode| inode.and_then(|it| Some((place_of(it)?, counted_size(it)))));
             if before == after {
                 continue;
             }
@@ -183,11 +184,12 @@ impl Namespace {
             let Some(after) = after else { continue };
             // The first name of a file brings all its bytes into the totals (R98).
             let before = self.cache.peek_inode(ino).filter(|before| !before.dead || after.dead);
-            let (size, max_size) = before.map_or((0, 0), |inode| (inode.size, inode.max_size));
+            let (size, max_size) = before.map_or((0, 0), |inode| (counted_size(inode), inode.max_size));
             let is_granted = after.max_size > max_size.max(after.size);
             // A file without a name is not in the totals, so all of it has to fit whenever it grows.
             let counted = if after.dead && after.size > size { 0 } else { size };
-            growth.bytes = growth.bytes.saturating_add(after.size.saturating_sub(counted).max(is_granted.into()));
+            growth.bytes =
+                growth.bytes.saturating_add(counted_size(after).saturating_sub(counted).max(is_granted.into()));
             growth.inodes += u64::from(before.is_none());
         }
         growth

@@ -117,7 +117,7 @@ impl Step<'_> {
         let Some((inode, mut record)) = self.directory(dir)? else { return Ok(None) };
         let limit = usize::try_from(inode.entries).map_or(*names, |entries| (entries + 1).min(*names));
         *names -= limit;
-        let page = self.view.page(dir, &inode, &count.after, limit)?;
+        let page = self.view.stored_page(dir, &inode, &count.after, limit)?;
         let mut own = count.own;
         let mut is_missing = false;
         for (name, dentry) in &page.entries {
@@ -154,7 +154,7 @@ impl Step<'_> {
     /// Returns what a file adds under this name.
     fn file_totals(&mut self, dir: Ino, name: &Bytes, dentry: Dentry) -> OpResult<Totals> {
         match self.view.try_inode(dentry.ino)?.filter(|inode| is_primary(inode, dir, name)) {
-            Some(inode) => Ok(Totals::of_file(inode.size)),
+            Some(inode) => Ok(Totals::of_file(crate::inode::counted_size(&inode))),
             None => {
                 // The file may belong to another subtree, whose owner can change it at any time.
                 self.view.foreign_inodes.push(dentry.ino);

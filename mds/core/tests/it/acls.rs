@@ -15,9 +15,9 @@ fn admit_one_user(rig: &mut Rig, path: &str, name: &'static [u8]) {
     rig.ok(Op::SetXattr(SetXattrRequest { target: at(path), name: name.into(), value, ..Default::default() }));
 }
 
-fn grant(rig: &mut Rig, path: &str, wanted: WantedRecords, ignores_acls: bool) -> Grant {
+fn grant(rig: &mut Rig, path: &str, wanted: WantedRecords, is_old_client: bool) -> Grant {
     let request = Acquire { ino: rig.stat(path).ino, wanted: wanted.into(), ..Acquire::default() };
-    match rig.ns.offer(&request, &Context { ignores_acls, ..Context::default() }) {
+    match rig.ns.offer(&request, &Context { is_old_client, ..Context::default() }) {
         Offer::Ready(grant, _) => grant,
         Offer::Missing(fetches) => panic!("{fetches:?}"),
     }
@@ -48,8 +48,8 @@ fn r101_an_old_session_gets_no_inode_with_an_acl() {
     rig.ok(mkdir("dir"));
     let inos = ["dir/plain", "dir/special"].map(|path| rig.write(path, b"content").ino);
     admit_one_user(&mut rig, "dir/special", ACCESS_XATTR);
-    for (ignores_acls, expected) in [(false, [true, true]), (true, [true, false])] {
-        let listing = grant(&mut rig, "dir", WantedRecords::Names, ignores_acls);
+    for (is_old_client, expected) in [(false, [true, true]), (true, [true, false])] {
+        let listing = grant(&mut rig, "dir", WantedRecords::Names, is_old_client);
         assert_eq!(inos.map(|ino| listing.inodes.iter().any(|inode| inode.ino == ino)), expected);
     }
     assert!(grant(&mut rig, "dir/special", WantedRecords::Body, true).lease.is_none());

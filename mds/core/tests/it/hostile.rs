@@ -55,6 +55,12 @@ proptest! {
                 target: target.clone(), size: Some(b), mode: Some(flags), uid: Some(flags), handle: a,
                 ..Default::default()
             },
+            ListSnapshots: pando_proto::mds::ListSnapshotsRequest { target: target.clone(), ..Default::default() },
+            ChangeSnapshot: pando_proto::mds::ChangeSnapshotRequest { target: target.clone(), ..Default::default() },
+            CloneTree: pando_proto::mds::CloneTreeRequest { target: target.clone(), ..Default::default() },
+            Lend: pando_proto::mds::LendRequest { target: target.clone(), ..Default::default() },
+            Borrow: pando_proto::mds::BorrowRequest { target: target.clone(), offset: a, size: b, ..Default::default() },
+            Unshare: pando_proto::mds::UnshareRequest { target: target.clone(), ..Default::default() },
             Access: AccessRequest { target: target.clone(), mask: flags, ..Default::default() },
             Open: OpenRequest {
                 target: target.clone(), handle: b, flags, mode: flags, size_hint: b,

@@ -85,5 +85,5 @@ fn r82_a_check_finds_a_moved_body_that_is_missing_or_left_over() {
     let found = findings(&rig.store);
     assert_eq!(found.len(), 2, "{found:?}");
     assert!(found.contains(&Finding::Inode(ino, InodeProblem::Size(BODY.len() as i64))), "{found:?}");
-    assert!(found.contains(&Finding::LeakedBody(ino, other)), "{found:?}");
+    assert!(found.contains(&Finding::LeakedBody(Key::MovedBody(other, ino))), "{found:?}");
 }

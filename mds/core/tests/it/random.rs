@@ -95,7 +95,7 @@ impl World {
                 self.compare(step, op, result, expected);
             }
             7 => {
-                let op = Op::Rmdir(RmdirRequest { caller, target: at(path) });
+                let op = Op::Rmdir(RmdirRequest { caller, target: at(path), discards_unfilled: false });
                 let result = self.run(&op);
                 let expected = self.rig.model.rmdir(now, uid, path);
                 self.compare(step, op, result, expected);

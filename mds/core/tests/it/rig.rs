@@ -91,6 +91,7 @@ pub fn placement_of(x: u16) -> Placement {
 
 pub fn read_store(store: &Store, page: usize, fetch: &Fetch) -> Fetched {
     match fetch {
+        Fetch::Fill(_) => unreachable!("the rig makes no clones"),
         Fetch::Record(key) => Fetched::Record(key.clone(), store.get(&stored_key(key)).cloned()),
         Fetch::Dentries { dir, after, limit } => {
             let (start, stop) = Key::dentries_after(*dir, after);
@@ -281,7 +282,8 @@ impl Rig {
             return self.unblock(ino);
         }
         let context = self.context(ClientId(0));
-        let (intent, body) = self.ns.begin_spill(ino, 1000, &context).unwrap();
+        let (intent, content) = self.ns.begin_spill(ino, 1000, &context).unwrap();
+        let pando_mds_core::SpillContent::Body(body) = content else { unreachable!("the rig makes no clones") };
         self.commit(intent);
         self.flush();
         let placement = self.inode(ino).unwrap();

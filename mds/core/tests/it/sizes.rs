@@ -101,7 +101,7 @@ fn during_a_spill_reads_go_on_and_writes_wait() {
     rig.open("f", 1, R | W);
     let ctx = Context { now: 5, client: ClientId(1), ..Context::default() };
     let (intent, body) = rig.ns.begin_spill(ino, 300, &ctx).unwrap();
-    assert_eq!(body, "body");
+    assert_eq!(body, pando_mds_core::SpillContent::Body("body".into()));
     rig.commit(intent);
     rig.flush();
     let record = rig.inode(ino).unwrap();

@@ -2,6 +2,7 @@
 
 use pando_mds_core::api::{BatchId, Change, FollowUp, Reads};
 use pando_proto::Error;
+use pando_proto::generation::vintage_of;
 use pando_proto::mds::{Completed, OperationResult};
 
 use crate::results::{encode_remembered, error_result, is_error};
@@ -37,7 +38,7 @@ impl Subtree {
         }
         // I9: programs lock files that they only read or delete. A body leaves a full disk for one with space (R83).
         let may_use_reserve = job.locked_inode().is_some() || matches!(job.work, Work::MoveBody(_));
-        if self.space().is_lacking_for(&change.writes) && !may_use_reserve {
+        if (self.space().is_lacking_for(&change.writes) || self.copies_without_space(&change)) && !may_use_reserve {
             let result = error_result(&self.with_origin(Error::no_space()));
             return self.reply_when_durable(job, result, reads, None);
         }
@@ -59,14 +60,26 @@ impl Subtree {
         self.reply_when_change_durable(job, result, batch, remember, after_truncate);
     }
 
+    /// Returns true if a truncation on a full pool may copy an object, and free nothing (R102).
+    fn copies_without_space(&self, change: &Change) -> bool {
+        let copies = |FollowUp::Purge(_, record): &FollowUp| record.from > 0 && vintage_of(record.generation) > 0;
+        !self.full_pgs.is_empty() && self.namespace.coverage().newest > 0 && change.follow_up.iter().any(copies)
+    }
+
     pub(in crate::subtree) fn space(&self) -> Space<'_> {
         Space { full_pgs: &self.full_pgs, map: &self.map }
     }
 
     /// Adds a change to a batch, and applies it to the state in memory. Its purges follow when the batch is durable.
-    pub(super) fn admit(&mut self, mut change: Change, reads: &[BatchId], completed: Option<Completed>) -> BatchId {
+    pub(in crate::subtree) fn admit(
+        &mut self,
+        mut change: Change,
+        reads: &[BatchId],
+        completed: Option<Completed>,
+    ) -> BatchId {
         let batch = self.commits.admit(&change.writes, reads, completed);
         self.purge_when_durable(batch, &mut change);
+        self.writers.note_change(&change, self.map.epoch);
         self.namespace.commit(change, batch);
         batch
     }

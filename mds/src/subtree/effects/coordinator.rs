@@ -151,7 +151,7 @@ impl Subtree {
 }
 
 /// Makes a directory a subtree. The split ends this actor.
-pub(super) async fn split_directory(
+pub(in crate::subtree) async fn split_directory(
     control: mpsc::Sender<SubtreeCommand>,
     maps: &MapWatch,
     backends: &Backends,

@@ -16,6 +16,9 @@ use crate::trace::Cause;
 impl Subtree {
     /// Parks a job until its records are in memory.
     pub(in crate::subtree) fn fetch(&mut self, mut job: Job, fetches: SmallVec<[Fetch; 2]>) {
+        if let Some(Fetch::Fill(dir)) = fetches.iter().find(|fetch| matches!(fetch, Fetch::Fill(_))) {
+            return self.wait_for_fill(job, *dir);
+        }
         let pinned = self.namespace.usage().pinned_bytes;
         // I8: only the first round is refused for memory. A job that has pinned records frees them when it ends.
         let is_pinned =

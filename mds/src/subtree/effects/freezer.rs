@@ -19,6 +19,7 @@ impl Subtree {
             has_work: !self.commits.are_drained()
                 || !self.events.is_empty()
                 || self.transactions.is_busy()
+                || self.cuts.is_holding()
                 || self.must_count_before_freeze(),
         };
         match self.freezer.handle(event, conditions) {

@@ -25,7 +25,7 @@ impl Subtree {
             map: Arc::clone(&self.map),
             is_freezing: self.freezer.has_freeze(),
             is_pool_full: self.full_pgs.was_any_full(now),
-            is_over_quota: self.is_over_quota(),
+            bars_exclusive: self.is_over_quota() || self.cuts.bars_exclusive(),
             rank_lease_left: self.lease.remaining(),
             is_owner: self.is_still_ours(),
             token: self.token(),
@@ -143,6 +143,8 @@ impl Subtree {
     /// Parks a job after a takeover, until the exclusive leases are known again (R36). Returns the job if it may run.
     pub(in crate::subtree) fn wait_for_holders(&mut self, job: Job) -> Option<Job> {
         match &job.work {
+            // R105: no transaction begins while a cut holds changes.
+            Work::Prepare(_) if self.cuts.is_holding() => self.reply_busy(job),
             _ if !self.leases.awaits_holders() => return Some(job),
             // A client registers its open files before it names its leases.
             Work::Operation(Operation { op: Some(Op::Reclaim(_)) })
@@ -190,11 +192,12 @@ impl Subtree {
             return None;
         };
         let is_forbidden = job.permit.as_ref().is_some_and(|permit| !permit.allows_lease(lease.exclusive));
-        if is_forbidden || lease.exclusive && self.would_overfill(client, Ino(lease.dir).shard()) {
+        let dir = Ino(lease.dir);
+        let is_held = self.is_grant_held(dir, &grant.inodes);
+        if is_forbidden || is_held || lease.exclusive && self.would_overfill(client, dir.shard()) {
             self.deny_lease(job);
             return None;
         }
-        let dir = Ino(lease.dir);
         let mut conditions = self.lease_conditions();
         // R61: an ordinary lookup may lead to another subtree, and need the directory of the waiting data there.
         conditions.is_pool_full &= lease.exclusive || !request.waits_for_space;

@@ -11,6 +11,7 @@ use crate::memory::Kind;
 use crate::session::stale_session;
 use crate::subtree::actor::Subtree;
 use crate::subtree::job::{Job, ReplyTo, Work};
+use crate::subtree::jobs::WaitFor;
 use crate::trace::{Cause, Stopwatch, Trace};
 
 /// Inode numbers that a log gets at once.
@@ -63,6 +64,10 @@ impl Subtree {
         }
         match (checked, outcome) {
             (Err(reason), _) => self.leases.revoke(client, &reason),
+            (_, outcome) if self.is_held(&job, &outcome) => {
+                self.wait_without_routes(WaitFor::Cut, job);
+                return None;
+            }
             (_, outcome) if self.lacks_place_for_purge(&job, &outcome) => {
                 self.wait_for_purges(job);
                 return None;
@@ -120,6 +125,7 @@ impl Subtree {
         };
         if let (Some(permit), Some(ino)) = (&job.permit, written) {
             answer.token = self.signed_token(permit, ino, change.as_ref(), true);
+            self.note_writer(client, ino);
         }
         match (entry.action, reply, change) {
             (Some(Action::TakeInos(shard)), Some(_), _) => {
@@ -157,6 +163,7 @@ impl Subtree {
         if let Some(dir) = change.new_dir() {
             self.leases.lease_new_dir(client, dir);
         }
+        self.writers.note_change(&change, self.map.epoch);
         self.namespace.commit(change, batch);
     }
 

@@ -3,11 +3,15 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use pando_mds_core::SpillContent;
 use pando_mds_core::api::{Change, Write};
 use pando_proto::{Epoch, Error, Ino};
 use pando_rpc::Backoff;
 
 use crate::backends::Objects;
+use crate::ownership::Ownership;
+use crate::snapshots::{Owner, unshare};
 use crate::subtree::actor::Subtree;
 use crate::subtree::commits::OnDurable;
 use crate::subtree::job::Job;
@@ -53,7 +57,15 @@ impl Subtree {
         for effect in self.spills.handle(event) {
             match effect {
                 SpillEffect::Write(ino, spill) => {
-                    let writing = write_body(Rc::clone(&self.backends.objects), ino, spill, self.token());
+                    let objects = Rc::clone(&self.backends.objects);
+                    let writing = match spill.content {
+                        SpillContent::Body(_) => write_body(objects, ino, spill, self.token()).boxed_local(),
+                        SpillContent::Objects(shared) => {
+                            let Ownership { subtree, epoch, .. } = self.own;
+                            let owner = Owner { maps: self.maps.clone(), subtree, epoch };
+                            unshare(objects, owner, shared, ino, spill.layout).boxed_local()
+                        }
+                    };
                     self.spawn(async move { Event::Spilled(ino, writing.await) });
                 }
                 SpillEffect::Finish(ino) => {

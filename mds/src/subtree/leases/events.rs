@@ -40,8 +40,8 @@ pub struct Conditions {
     pub is_freezing: bool,
     /// A placement group is full, or was full a short time ago (R42).
     pub is_pool_full: bool,
-    /// A quota leaves no room, so that all changes have to be ordinary requests (R97).
-    pub is_over_quota: bool,
+    /// All changes have to be ordinary requests: a quota leaves no room (R97), or a cut is under way (R105).
+    pub bars_exclusive: bool,
     /// The time that is left of the rank's own lease (R13).
     pub rank_lease_left: Duration,
     /// The rank owns the subtree by its newest map.

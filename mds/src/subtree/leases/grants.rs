@@ -130,7 +130,7 @@ impl Leases {
         let exclusive_count = self.table.exclusive_count(client);
         let has_room = (self.table.bytes() as u64) < conditions.budget_bytes / TABLE_SHARE
             && (!lease.exclusive
-                || exclusive_count + MAX_LOG_ENTRIES < MAX_EXCLUSIVE_LEASES && !conditions.is_over_quota);
+                || exclusive_count + MAX_LOG_ENTRIES < MAX_EXCLUSIVE_LEASES && !conditions.bars_exclusive);
         // R61: a client that keeps exclusive leases on a full pool cannot use ordinary requests for all its reads.
         let waits_for_space = !lease.exclusive && exclusive_count > 0 && !conditions.is_freezing;
         if !has_room || !(conditions.allow_leases() || waits_for_space) || conditions.has_transaction {

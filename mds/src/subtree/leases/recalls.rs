@@ -50,7 +50,7 @@ impl Leases {
         self.holders.get(&client).is_some_and(|holder| holder.needed_since().is_some())
     }
 
-    /// Recalls all leases in the subtree. For a quota, only the exclusive ones become shared ones (R97).
+    /// Recalls all leases in the subtree. For a quota or a cut, only the exclusive ones become shared ones (R97, R105).
     pub(super) fn recall_all(&mut self, conditions: &Conditions) {
         for client in self.holders.keys().copied().collect::<Vec<_>>() {
             self.recall_all_of(client, conditions);
@@ -61,7 +61,7 @@ impl Leases {
         if self.between_turns.contains_key(&client) {
             self.close_log_if_unused(client);
         }
-        if conditions.allow_leases() && conditions.is_over_quota {
+        if conditions.allow_leases() && conditions.bars_exclusive {
             let end = LeaseEnd { keeps_shared: true, keeps_copy: false, ends_all: true, cause: RecallCause::Nobody };
             return self.send_recall(client, self.table.exclusive_dirs_of(client).collect(), end, conditions.now);
         }
@@ -145,7 +145,7 @@ impl Leases {
         } else {
             self.close_log_if_unused(client);
         }
-        if !conditions.allow_leases() || conditions.is_over_quota {
+        if !conditions.allow_leases() || conditions.bars_exclusive {
             // The log may have created further directories.
             self.recall_all_of(client, conditions);
         }

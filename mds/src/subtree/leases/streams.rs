@@ -236,7 +236,7 @@ impl Leases {
         for client in self.holders.keys().copied().collect::<Vec<_>>() {
             self.check_holder(client, could_hear, conditions);
         }
-        if !conditions.allow_leases() || conditions.is_over_quota {
+        if !conditions.allow_leases() || conditions.bars_exclusive {
             self.recall_all(conditions);
         }
         self.close_idle_logs(now);

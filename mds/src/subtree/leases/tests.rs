@@ -35,7 +35,7 @@ impl Rig {
             map: Arc::new(ClusterMap { sessions, feature_level: FEATURE_LEVEL, ..ClusterMap::default() }),
             is_freezing: false,
             is_pool_full: false,
-            is_over_quota: false,
+            bars_exclusive: false,
             rank_lease_left: Duration::from_secs(2),
             is_owner: true,
             token: Epoch(5),

@@ -42,7 +42,10 @@ fn namespace_with(data: Bytes) -> Namespace {
 /// Returns the spill that the file needs.
 fn spill() -> Spill {
     let pool = Config::default().data_pool.0;
-    Spill { layout: PurgeRecord { pool, object_size: 4, max_size: 10, from: 0, generation: 8, subtree: 0 }, body: BODY }
+    Spill {
+        layout: PurgeRecord { pool, object_size: 4, max_size: 10, from: 0, generation: 8, subtree: 0 },
+        content: SpillContent::Body(BODY),
+    }
 }
 
 fn decide(spills: &Spills, namespace: &mut Namespace) -> SpillDecision {
@@ -128,7 +131,7 @@ fn i8_the_number_and_the_bytes_of_spills_are_limited() {
     for (count, bytes) in [(MAX_SPILLS, 1), (16, MAX_SPILL_BYTES / 16)] {
         let mut spills = Spills::default();
         let mut namespace = namespace_with(BODY);
-        let other = Spill { body: vec![0; bytes].into(), ..spill() };
+        let other = Spill { content: SpillContent::Body(vec![0; bytes].into()), ..spill() };
         for ino in 1..=count as u64 {
             spills.begin(Ino(ino), other.clone());
         }
@@ -141,7 +144,8 @@ fn i8_the_number_and_the_bytes_of_spills_are_limited() {
 #[test]
 fn r22_the_body_is_cut_into_objects_below_the_generation_of_the_purge() {
     let spill = spill();
-    let object = |index, data| (ObjectId { pool: spill.layout.pool, ino: FILE.0, index }, Bytes::from(data));
+    let object =
+        |index, data| (ObjectId { pool: spill.layout.pool, ino: FILE.0, index, vintage: None }, Bytes::from(data));
     assert_eq!(spill.objects(FILE).collect::<Vec<_>>(), [object(0, "0123"), object(1, "4567"), object(2, "89")]);
     assert_eq!(spill.generation(), 7);
 }

@@ -5,13 +5,16 @@ use std::sync::Arc;
 
 use actix::Addr;
 use pando_cluster_map::ClusterMap;
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Reply;
+use pando_proto::mds::{Operation, SetAttrRequest, StatRequest, Target};
 use pando_proto::mon::MergeSubtreeRequest;
 use pando_proto::{Epoch, Error, Reason, SubtreeId};
 
 use super::{ChangeRefused, FreezeGuard, NODES_PER_SLICE, OwnershipChange, StateAfterRefusal};
 use crate::command::CommandReply;
-use crate::results::not_served;
-use crate::subtree::{CheckCounted, MapChanged, Release, Released, Subtree, ask};
+use crate::results::{error_of, is_error, not_served};
+use crate::subtree::{Call, CheckCounted, CheckKept, MapChanged, Release, Released, Subtree, ask};
 use crate::supervisor::context::ChangeResult;
 use crate::supervisor::warm_caches::WarmCache;
 
@@ -57,8 +60,15 @@ impl OwnershipChange {
         let parent_epoch = map.subtrees.get(&parent).map_or(Epoch(0), |parent| parent.epoch);
         // R15: the inode of the root gets its name in this map before the subtree is frozen.
         let _ = self.address.send(MapChanged(Arc::clone(&map))).await;
+        if map.cover_lost_by_merge(self.own.subtree) > 0 {
+            self.keep_empty_root().await?;
+        }
         let child_guard = FreezeGuard::new(&self.address, true).await?;
         ask(&self.address, CheckCounted).await??;
+        let kept_through = ask(&self.address, CheckKept).await?;
+        if self.context.deps.map.current().cover_lost_by_merge(self.own.subtree) > kept_through {
+            return Err(Error::new(Reason::Unavailable, "a snapshot or an entry has come before the merge: try again"));
+        }
         // R96: the parent reads the totals of the child while it drains, so the child comes first.
         let parent_guard = FreezeGuard::new(&parent_handle.address, true).await?;
         let name = |map: &ClusterMap| {
@@ -72,6 +82,7 @@ impl OwnershipChange {
             child: self.own.subtree.0,
             child_epoch: self.own.epoch.0,
             parent_epoch: parent_epoch.0,
+            kept_through,
             // If this merge is refused, the next takeover of each parent finds the subtrees again.
             settled: self.context.settled_merges.take().into_iter().take(MAX_REPORTED_MERGES).map(|id| id.0).collect(),
         };
@@ -101,6 +112,25 @@ impl OwnershipChange {
                 Err(error)
             }
         }
+    }
+
+    /// Stores a version of the root for the snapshots that do not cover the parent. Only an empty subtree can be merged
+    /// then, because its other records would need versions too (R104).
+    async fn keep_empty_root(&self) -> Result<(), Error> {
+        let run =
+            |op: Op| ask(&self.address, |reply| Call { operation: Operation { op: Some(op) }, identity: None, reply });
+        let target = Some(Target { base: self.own.root.0, ..Target::default() });
+        let stat = run(Op::Stat(StatRequest { target: target.clone(), ..StatRequest::default() })).await?;
+        let Some(Reply::Stat(stat)) = &stat.result else { return Err(error_of(stat)) };
+        if stat.attr.is_some_and(|attr| attr.entries > 0) {
+            let cure = "remove them and their clones, or empty the directory";
+            return Err(Error::new(
+                Reason::InUse,
+                format!("snapshots read {}, but not its parent: {cure}", self.own.subtree),
+            ));
+        }
+        let touched = run(Op::SetAttr(SetAttrRequest { target, atime_now: true, ..SetAttrRequest::default() })).await?;
+        if is_error(&touched) { Err(error_of(touched)) } else { Ok(()) }
     }
 
     /// Joins both caches after the map has accepted the merge. Returns `None` if the parent's cache is gone, or is

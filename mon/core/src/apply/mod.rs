@@ -14,6 +14,7 @@ mod pg;
 mod quota;
 mod rank;
 mod setting;
+mod snapshots;
 mod stores;
 mod subtree;
 mod transaction;
@@ -88,6 +89,7 @@ impl ClusterMap {
             Command::ReportQuota(command) => quota::report(self, command),
             Command::SetTrash(command) => trash::set(self, command),
             Command::DropTrash(command) => trash::drop_oldest(self, command),
+            Command::ChangeSnapshots(command) => snapshots::change(self, command),
             Command::SetStores(stores) => stores::set(self, stores),
             Command::ConfirmUpload(command) => stores::confirm_upload(self, *command),
             Command::DrainRank(command) => rank::drain(self, *command),

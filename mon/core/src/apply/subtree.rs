@@ -155,6 +155,7 @@ fn add_child(map: &mut ClusterMap, command: &SplitSubtree, parent_id: SubtreeId,
         ..Subtree::default()
     };
     map.subtrees.insert(id, child);
+    super::snapshots::inherit_covers(map, parent_id, id);
     trim_lineage(map);
     let split = Lineage {
         child: id,
@@ -189,6 +190,10 @@ pub(super) fn merge(map: &mut ClusterMap, command: &MergeSubtree) -> Applied {
         return Err(CommandError::Invalid(format!("{child_id} has no parent to be merged into")));
     };
     map.check_not_fixed(child_id).map_err(|error| CommandError::InUse(error.message))?;
+    if map.cover_lost_by_merge(child_id) > command.kept_through {
+        let cure = "remove them and their clones, or empty the directory";
+        return Err(CommandError::InUse(format!("snapshots read {child_id}, but not its parent: {cure}")));
+    }
     check_epoch(child_id, child, command.child_epoch)?;
     check_epoch(parent_id, parent, command.parent_epoch)?;
     check_not_moving(child_id, child)?;
@@ -249,6 +254,7 @@ fn remove_child(map: &mut ClusterMap, child_id: SubtreeId, parent_id: SubtreeId,
     let Some(child) = map.subtrees.remove(&child_id) else { return Ok(UNCHANGED) };
     super::transaction::remove_finished(map);
     let epoch = map.next_epoch();
+    super::snapshots::drop_covers(map, child_id);
     if let Some(parent) = map.subtrees.get_mut(&parent_id) {
         parent.raise_epoch(epoch);
     }

@@ -18,6 +18,7 @@ fn is_optional(map: &ClusterMap) -> impl Fn(&SubtreeId, &Subtree) -> bool {
     let fixed: BTreeSet<&SubtreeId> = map.access.users.values().flat_map(|user| user.rights.keys()).collect();
     move |id, subtree| {
         let is_own_choice = subtree.automatic && !subtree.spread && subtree.pin.is_none() && !fixed.contains(id);
+        let is_own_choice = is_own_choice && map.cover_lost_by_merge(*id) == 0 && map.schedule_of(*id).is_none();
         is_own_choice && subtree.fixed_by().is_none() && !matches!(constraint_of(map, *id), Constraint::Distributed(_))
     }
 }

@@ -186,6 +186,7 @@ impl World {
                 child_epoch: child.epoch.0,
                 parent_epoch,
                 settled: Vec::new(),
+                kept_through: 0,
             }));
         }
         decision

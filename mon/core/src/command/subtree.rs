@@ -44,6 +44,9 @@ pub struct MergeSubtree {
     /// Subtrees that were merged earlier, and have no records left in the pool.
     #[prost(uint64, repeated, tag = "4")]
     pub settled: Vec<u64>,
+    /// The root of the child is empty, and has a version for all snapshots up to this number (R104).
+    #[prost(uint32, tag = "5")]
+    pub kept_through: u32,
 }
 
 /// See [`Command::StartMove`](super::Command::StartMove).

@@ -17,6 +17,7 @@
 use std::collections::BTreeSet;
 
 use pando_proto::Error;
+use pando_proto::generation::count_of;
 
 use super::unreadable::{RetryState, Unreadable};
 use super::{Pg, Primary, Waiter};
@@ -141,6 +142,14 @@ impl Pg {
         let (mut to_delete, mut unknown) = (Vec::new(), false);
         for (object, header) in &listed.objects {
             match primary.header_now(*object, *header, &changed) {
+                // R102: the objects before this one are deleted first, so that their copies never need more space.
+                Some(Some(header)) if is_purged_at(header, generation) && object::must_keep(header, generation) => {
+                    if to_delete.is_empty() {
+                        return self.reply(token, Ok(Reply::KeepFirst(*object, header.generation)));
+                    }
+                    unknown = true;
+                    break;
+                }
                 Some(header) if header.is_some_and(|header| is_purged_at(header, generation)) => {
                     to_delete.push(*object)
                 }
@@ -204,7 +213,8 @@ impl Pg {
 /// Returns whether a purge of this generation deletes the object. Nobody writes with the generation of a purge, so an
 /// object that has it is a tombstone of the same purge, which the floor replaces.
 fn is_purged_at(header: ObjectHeader, generation: u64) -> bool {
-    header.generation < generation || header.deleted && header.generation == generation
+    let order = count_of(header.generation).cmp(&count_of(generation));
+    order.is_lt() || header.deleted && order.is_eq()
 }
 
 impl Primary {

@@ -98,6 +98,7 @@ impl Pg {
             Request::RaiseFence { shard, subtree, epoch } => self.run_raise_fence(token, shard, subtree, epoch),
             Request::Mutate(mutation) => self.run_mutation(token, mutation),
             Request::Purge(purge) => self.run_purge(token, purge),
+            Request::Vintage(change) => self.run_vintage_change(token, change),
             Request::ForgetTombstone(object) => self.forget_tombstone(object),
             Request::Read(reads) => {
                 let Some(primary) = self.primary() else { return };
@@ -184,6 +185,17 @@ impl Pg {
         }
         if full && matches!(mutation.kind, crate::MutationKind::Write { .. }) {
             return self.reply(token, Err(Error::no_space()));
+        }
+        if let Some(header) =
+            header.filter(|header| !mutation.is_empty() && object::must_keep(*header, mutation.generation))
+        {
+            // I9: a hole needs a copy, and frees nothing. A rank refuses such a truncation before it begins.
+            let reply = match mutation.kind {
+                crate::MutationKind::Zero { .. } if full => Err(Error::no_space()),
+                _ => object::check_read_generation(Some(header), mutation.generation)
+                    .map(|()| Reply::KeepFirst(mutation.object, header.generation)),
+            };
+            return self.reply(token, reply);
         }
         let (session, sequence, low_water) = (mutation.session, mutation.sequence, mutation.low_water);
         let key = mutation.object;

@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::check::{Finding, TreeCheck};
+use pando_mds_core::check::{InodeRecords, inode_in};
 use pando_mds_core::pipeline::redo::{Position, decode_record};
-use pando_mds_core::records::Key;
+use pando_mds_core::records::{Key, Pin, VersionKind};
 use pando_osd::engine::Engine;
+use pando_proto::generation::original_of_copy;
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::mds::{
     DentryRecord, FenceRecord, InodeRecord, RedoRecord, RemovedNameRecord, Retention, SavedInodeRecord,
@@ -39,6 +41,9 @@ pub(super) struct Pool {
     tree: TreeCheck,
     /// The records of the trashes. A doomed inode has no retention.
     kept: Vec<(Key, Option<Retention>)>,
+    /// The inodes with an origin, each with its snapshot.
+    origins: Vec<(Ino, u32)>,
+    pins: Vec<Pin>,
     usages: BTreeMap<Ino, UsageRecord>,
     /// The subtree and the `counted_since` of each record `c/`.
     usage_changes: Vec<(SubtreeId, u64)>,
@@ -88,6 +93,21 @@ pub(crate) fn count_purges(shared: &SharedState, map: &ClusterMap) -> Result<usi
     Ok(count)
 }
 
+/// Returns the records and objects that exist only for snapshots and clones.
+pub(crate) fn kept_for_snapshots(shared: &SharedState, map: &ClusterMap) -> Result<Vec<String>, String> {
+    let mut kept = Vec::new();
+    for_each_pg(shared, map, |id, engine| {
+        let keys = records_of_shards(engine, id)?.into_iter().filter_map(|(key, _)| split_key(&key));
+        let keys = keys.filter_map(|(shard, key)| Key::decode(shard, &key));
+        let is_kept = |key: &Key| matches!(key, Key::Version(..) | Key::NameVersion(..) | Key::Pin(_) | Key::Holdings);
+        kept.extend(keys.filter(is_kept).map(|key| format!("{key:?}")));
+        let copies = objects_with_data(engine, id)?.into_iter().filter_map(|(ino, index)| original_of_copy(ino, index));
+        kept.extend(copies.map(|(ino, index)| format!("a copy of object {index} of {ino}")));
+        Ok(())
+    })?;
+    Ok(kept)
+}
+
 /// Returns the number of objects that contain data.
 pub(crate) fn count_objects(shared: &SharedState, map: &ClusterMap) -> Result<usize, String> {
     let mut count = 0;
@@ -123,6 +143,10 @@ impl Pool {
         let decoded = Key::decode(shard, &key);
         if let Some(key) = &decoded {
             self.tree.add(key, value).map_err(failed)?;
+            let origin = inode_in(key, value).map_err(failed)?.and_then(|inode| inode.origin);
+            // Nobody reads a leftover.
+            let sharer = InodeRecords::owner(key).filter(|_| !matches!(key, Key::Version(_, VersionKind::Leftover(_))));
+            self.origins.extend(sharer.zip(origin.map(|origin| origin.snapshot)));
         }
         match decoded {
             Some(Key::Inode(ino)) => drop(self.inodes.insert(ino, decode_record(value).map_err(failed)?)),
@@ -142,6 +166,8 @@ impl Pool {
             }
             Some(key @ Key::Transaction(..)) => self.transactions.push(key),
             Some(Key::BackLink(..) | Key::Body(_) | Key::MovedBody(..) | Key::Completed(..)) => {}
+            Some(Key::KeptBody { .. } | Key::Version(..) | Key::NameVersion(..) | Key::Holdings) => {}
+            Some(Key::Pin(pin)) => self.pins.push(pin),
             Some(Key::Usage(dir)) => drop(self.usages.insert(dir, decode_record(value).map_err(failed)?)),
             Some(key @ Key::RemovedName(..)) => {
                 self.kept.push((key, decode_record::<RemovedNameRecord>(value).map_err(failed)?.retention));
@@ -172,6 +198,7 @@ impl Pool {
         self.check_tree()?;
         self.check_kinds()?;
         self.check_trash(map)?;
+        self.check_pins(map)?;
         self.check_forest(map)?;
         // A crash just before the end of the counting leaves void records.
         for (subtree, since) in &self.usage_changes {
@@ -207,6 +234,18 @@ impl Pool {
             Some((key, _)) => Err(format!("R100: {key:?} was not swept")),
             None => Ok(()),
         }
+    }
+
+    /// Checks that each origin has a pin, and that the map still has its snapshot (R108).
+    fn check_pins(&self, map: &ClusterMap) -> Result<(), String> {
+        for (ino, snapshot) in &self.origins {
+            let covers =
+                |pin: &Pin| pin.snapshot == *snapshot && (pin.first.0..pin.first.0 + pin.count).contains(&ino.0);
+            if !self.pins.iter().any(covers) || *snapshot > 0 && map.all_snapshots().all(|it| it.number != *snapshot) {
+                return Err(format!("R108: nothing keeps snapshot {snapshot}, which {ino} shares"));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that the names say the right kind of their inodes.

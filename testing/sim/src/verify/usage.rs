@@ -17,7 +17,7 @@ pub(super) fn check(
     for (ino, inode) in inodes {
         let (first, own) = match inode.kind() {
             FileKind::Directory => (*ino, Totals { directories: 1, ..Totals::default() }),
-            _ => (Ino(inode.parent), Totals::of_file(inode.size)),
+            _ => (Ino(inode.parent), Totals::of_file(pando_mds_core::counted_size(inode))),
         };
         for dir in upwards(first) {
             let sum = walked.entry(dir).or_default();

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn dentry(ino: u64) -> Dentry {
-    Dentry { ino: Ino(ino), kind: FileKind::File }
+    Dentry::new(Ino(ino), FileKind::File)
 }
 
 fn name(text: &str) -> Bytes {

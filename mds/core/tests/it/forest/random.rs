@@ -83,7 +83,7 @@ impl Forest {
                 self.check(step, op, |forest| forest.model.unlink(now, uid, path));
             }
             11 => {
-                let op = Op::Rmdir(RmdirRequest { caller, target: at(path) });
+                let op = Op::Rmdir(RmdirRequest { caller, target: at(path), discards_unfilled: false });
                 self.check(step, op, |forest| forest.model.rmdir(now, uid, path));
             }
             12..=14 | 45 | 46 => {

@@ -32,7 +32,7 @@ fn split(parent: u64, parent_epoch: u64, root: u64, adopted: &[u64]) -> Command 
 }
 
 fn merge(child: u64, child_epoch: u64, parent_epoch: u64) -> Command {
-    Command::MergeSubtree(MergeSubtree { child, child_epoch, parent_epoch, settled: Vec::new() })
+    Command::MergeSubtree(MergeSubtree { child, child_epoch, parent_epoch, settled: Vec::new(), kept_through: 0 })
 }
 
 fn start(subtree: u64, to: u32) -> Command {

@@ -112,7 +112,7 @@ fn r18_a_late_proposal_of_merged_subtrees_leaves_nothing_in_the_map() {
         let late = decide(&map, 1, &[2, 4], true);
         for (child, parent) in [(2, 1), (4, 3)] {
             let [child_epoch, parent_epoch] = [child, parent].map(|id| map.subtrees[&SubtreeId(id)].epoch.0);
-            let merge = MergeSubtree { child, child_epoch, parent_epoch, settled: Vec::new() };
+            let merge = MergeSubtree { child, child_epoch, parent_epoch, settled: Vec::new(), kept_through: 0 };
             step(&mut map, &Command::MergeSubtree(merge)).unwrap();
         }
         assert_eq!(decided(&mut map, &late), Decision::Aborted);

@@ -319,7 +319,8 @@ async fn wait_until_forgotten(World { cluster, c, .. }: &World, ino: u64) {
         loop {
             let (map, _sender) = pando_mon_client::MapWatch::fixed(c.map());
             let osds = ObjectClient::new(cluster.env().net, map, c.id(), cluster.env().shutdown);
-            let object = osds.stat(ObjectId { pool: c.map().data_pool().0, ino, index: 0 }).await.unwrap();
+            let object =
+                osds.stat(ObjectId { pool: c.map().data_pool().0, ino, index: 0, vintage: None }).await.unwrap();
             if !object.exists && object.generation == 0 {
                 return;
             }

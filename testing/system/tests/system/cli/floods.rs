@@ -186,7 +186,7 @@ async fn r87_an_osd_keeps_its_memory_in_floods_of_calls() {
     let victim = Victim::start().await;
     let map = victim.client.map();
     let ino = victim.client.metadata("/large").await.unwrap().ino();
-    let object = Some(osd::ObjectId { pool: map.data_pool().0, ino, index: 0 });
+    let object = Some(osd::ObjectId { pool: map.data_pool().0, ino, index: 0, vintage: None });
     let map_epoch = map.epoch.0;
     let mut rank = namespace_service_client::NamespaceServiceClient::new(victim.connect("rank"));
     let found = rank.read_file(ReadFileRequest { target: target("large"), ..Default::default() }).await;

@@ -85,7 +85,7 @@ async fn damage(mons: &str) -> [u64; 3] {
     let other = Client::builder(mons).connect().await.unwrap();
     let objects = ObjectClient::new(Arc::new(TcpNet), map, other.id(), shutdown.clone());
     objects.raise_barrier(other.map().epoch);
-    let object = |ino| ObjectId { pool: DATA_POOL.0, ino, index: 0 };
+    let object = |ino| ObjectId { pool: DATA_POOL.0, ino, index: 0, vintage: None };
     let generation = objects.stat(object(large)).await.unwrap().generation;
     objects.trim(object(large), generation, TrimKind::Delete, 0, 0).await.unwrap();
     let nobody = Ino::new(linked.shard(), 1 << 40).unwrap().0;

@@ -215,7 +215,7 @@ async fn r73_a_session_belongs_to_its_identity() {
         let watch = site.mons("b").watch(site.mons("b").get_map(Epoch(0)).await.unwrap(), Shutdown::default());
         let objects =
             |session| pando_osd_client::ObjectClient::new(site.net("b"), watch.clone(), session, Shutdown::default());
-        let object = ObjectId { pool: map.data_pool().0, ino: 5000, index: 0 };
+        let object = ObjectId { pool: map.data_pool().0, ino: 5000, index: 0, vintage: None };
         is_foreign(objects(a.id()).write(object, 1, 0, "b".into()).await.unwrap_err());
         is_foreign(objects(own).trim(object, 1, TrimKind::Delete, 0, 0).await.unwrap_err());
 

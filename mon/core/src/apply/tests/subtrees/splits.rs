@@ -229,7 +229,11 @@ fn r10_settled_merges_are_forgotten_although_an_old_session_lives() {
     map.sessions.values_mut().for_each(|session| session.since = Epoch(1));
     let child = split_off(&mut map, ROOT, 50);
     let settled = (101..100 + 4096).collect();
-    step(&mut map, &Command::MergeSubtree(MergeSubtree { child, child_epoch: 1, parent_epoch: 2, settled })).unwrap();
+    step(
+        &mut map,
+        &Command::MergeSubtree(MergeSubtree { child, child_epoch: 1, parent_epoch: 2, settled, kept_through: 0 }),
+    )
+    .unwrap();
     assert_eq!(map.lineage.len(), 1 + 1024 + 1);
     assert!(map.has_forgotten(SubtreeId(101)));
     for remembered in [100, 4195, child] {

@@ -107,6 +107,46 @@ async fn r97_r99_a_user_sees_its_quota_and_restores_its_files_but_changes_neithe
     .await;
 }
 
+#[tokio::test]
+async fn r106_a_user_clones_only_snapshots_to_which_it_has_a_right() {
+    with_site(async |site| {
+        let tree = site.tree().await;
+        let secret = tree.admin.create_snapshot("/secret", "v1").await.unwrap().number;
+        let all = tree.admin.create_snapshot("/", "v1").await.unwrap().number;
+        tree.admin.create_snapshot("/data", "v1").await.unwrap();
+        let ci = site.connect("ci").await.unwrap();
+        let own = ci.create_snapshot("/builds", "v1").await.unwrap().number;
+        assert_eq!(errno(ci.create_snapshot("/data", "v2").await), Errno::EROFS);
+        assert_eq!(errno(ci.remove_snapshot("/data", "v1").await), Errno::EROFS);
+        for path in ["/secret/.snapshots/v1/small", "/.snapshots/v1/builds/small"] {
+            assert_eq!(errno(ci.read(path).await), Errno::EACCES);
+        }
+        assert_eq!(errno(ci.clone_tree("/builds/.snapshots/v1", "/data/clone").await), Errno::EROFS);
+        ci.clone_tree("/data/.snapshots/v1", "/builds/clone").await.unwrap();
+        assert!(ci.read("/builds/clone/large").await.unwrap() == LARGE[..]);
+
+        let [builds, foreign] = [tree.ino("/builds").await, tree.ino("/secret").await];
+        let mut client = ModifiedClient::connect(site).await;
+        let sources = [
+            (foreign, secret, ""),
+            (foreign, own, ""),
+            (builds, secret, ""),
+            (1, all, "/secret"),
+            (builds, own, "/../secret"),
+        ];
+        for (base, number, path) in sources {
+            let source = Some(at(base, &format!(".snapshots/@{number}{path}")));
+            let request = mds::CloneTreeRequest { target: Some(at(builds, "stolen")), source, ..Default::default() };
+            assert!(errno_of(&client.run(tree.builds, Op::CloneTree(request)).await).is_some(), "{base} {number}");
+        }
+        let objects = Some(mds::SharedObjects { ino: tree.ino("/secret/large").await, vintage: 0 });
+        ci.write("/builds/empty", "").await.unwrap();
+        let request = mds::BorrowRequest { target: Some(at(builds, "empty")), objects, size: 1, ..Default::default() };
+        assert_eq!(errno_of(&client.run(tree.builds, Op::Borrow(request)).await), Some(Errno::EOPNOTSUPP));
+    })
+    .await;
+}
+
 /// Returns an operation of each kind with a target, and whether it is a change. `own` is a file in `/builds`.
 fn operations(target: &Target, own: &Target, builds: u64) -> Vec<(Op, bool)> {
     macro_rules! op {
@@ -131,6 +171,7 @@ fn operations(target: &Target, own: &Target, builds: u64) -> Vec<(Op, bool)> {
         op!(GetXattr, GetXattrRequest, name: "user.a".into()),
         op!(ListXattr, ListXattrRequest),
         op!(GetInlineLimit, GetInlineLimitRequest),
+        op!(ListSnapshots, ListSnapshotsRequest),
         op!(ReadTrash, ReadTrashRequest),
         op!(GetUsage, GetUsageRequest),
     ];
@@ -147,6 +188,9 @@ fn operations(target: &Target, own: &Target, builds: u64) -> Vec<(Op, bool)> {
         op!(SetXattr, SetXattrRequest, name: "user.a".into(), mode: mds::XattrMode::Set.into()),
         op!(RemoveXattr, RemoveXattrRequest, name: "user.a".into()),
         op!(Lock, LockRequest, lock: Some(lock)),
+        op!(ChangeSnapshot, ChangeSnapshotRequest, change: Some(mds::change_snapshot_request::Change::Remove("v1".into()))),
+        op!(Lend, LendRequest),
+        op!(Unshare, UnshareRequest),
         rename(target, &at(builds, "stolen")),
         rename(own, target),
         link(target, &at(builds, "stolen")),

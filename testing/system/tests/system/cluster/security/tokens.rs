@@ -50,7 +50,7 @@ async fn r76_an_osd_serves_only_what_a_rank_has_signed() {
         let token = layout.token.unwrap();
         let read_only = placement(&mut client, tree.data, data).await.token.unwrap();
         let objects = objects_of(site, client.session).await;
-        let object = |ino, index| ObjectId { pool: layout.pool, ino, index };
+        let object = |ino, index| ObjectId { pool: layout.pool, ino, index, vintage: None };
         let x = || Bytes::from("x");
         let generation = layout.generation;
         objects.with_token(token).write(object(own, 0), generation, 0, x()).await.unwrap();
@@ -99,6 +99,30 @@ async fn r76_an_osd_serves_only_what_a_rank_has_signed() {
 }
 
 #[tokio::test]
+async fn r106_the_token_of_a_shared_file_reads_only_its_vintage() {
+    with_site(async |site| {
+        let tree = site.tree().await;
+        tree.admin.create_snapshot("/secret", "v1").await.unwrap();
+        tree.admin.clone_tree("/secret/.snapshots/v1/large", "/builds/given").await.unwrap();
+        let source = OpenOptions::new().write(true).open(&tree.admin, "/secret/large").await.unwrap();
+        source.write_at(0, "later").await.unwrap();
+        let mut client = ModifiedClient::connect(site).await;
+        let layout = placement(&mut client, tree.builds, tree.ino("/builds/given").await).await;
+        let shared = layout.shared.unwrap();
+        let objects = objects_of(site, client.session).await.with_token(layout.token.unwrap());
+        let object = |vintage| ObjectId { pool: layout.pool, ino: shared.ino, index: 0, vintage };
+        assert_eq!(objects.read(object(Some(shared.vintage)), 0, 0, 5).await.unwrap(), LARGE[..5]);
+        for vintage in [None, Some(shared.vintage + 1)] {
+            is_refused(objects.read(object(vintage), u64::from(u32::MAX), 0, 5).await);
+        }
+        let forged = objects.with_token(ObjectToken { vintage: None, ..layout.token.unwrap() });
+        is_refused(forged.read(object(None), u64::from(u32::MAX), 0, 5).await);
+        objects.write(object(Some(shared.vintage)), 0, 0, "x".into()).await.unwrap_err();
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn r76_a_token_ends_with_its_session() {
     with_site(async |site| {
         let tree = site.tree().await;
@@ -106,7 +130,7 @@ async fn r76_a_token_ends_with_its_session() {
         let mut client = ModifiedClient::connect(site).await;
         let layout = placement(&mut client, tree.builds, ino).await;
         let objects = objects_of(site, client.session).await.with_token(layout.token.unwrap());
-        let object = ObjectId { pool: layout.pool, ino, index: 0 };
+        let object = ObjectId { pool: layout.pool, ino, index: 0, vintage: None };
         objects.stat(object).await.unwrap();
 
         objects.raise_barrier(site.cluster.admin().admin().evict_session(client.session).await.unwrap());

@@ -1,0 +1,106 @@
+//! Clones: trees that share their content with a snapshot (R106).
+
+use std::path::Path;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use pando_cluster_map::Feature;
+use pando_proto::mds::change_snapshot_request::Change;
+use pando_proto::mds::{CloneTreeRequest, CreateSnapshot, Target, UnshareRequest};
+use pando_proto::snapshots::{name_of, top_of};
+use pando_proto::{Errno, Ino, Reason};
+
+use crate::client::call;
+use crate::path::{Checked, check};
+use crate::{Client, Dir, Error, FileKind, Metadata, ReadDirOptions, Result};
+
+/// Directories that are finished at the same time, and files in each of them.
+const PARALLEL_DIRS: usize = 4;
+const PARALLEL_FILES: usize = 16;
+
+impl Client {
+    /// Creates `to` as a copy of a directory, or of anything below `.snapshots`. The call takes the same time for any
+    /// size. Afterwards, changes of one tree do not affect the other.
+    ///
+    /// Owners, modes and times stay. Hard links become separate files. A living directory gets a hidden snapshot first.
+    ///
+    /// Errors: EEXIST; EPERM if the user does not own `from`; EINVAL if `to` is inside the living directory `from`;
+    /// ESTALE if the snapshot ends meanwhile; those of [`create_snapshot`](Self::create_snapshot).
+    pub async fn clone_tree(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<Metadata> {
+        self.make_clone(&check(from.as_ref())?, &check(to.as_ref())?, false).await
+    }
+
+    /// Clones like [`clone_tree`](Self::clone_tree), and gives all inodes of the clone to the user. The clone lacks what
+    /// the user may not read, and has no setuid or setgid programs. The user need not own a source in a snapshot.
+    ///
+    /// Errors: as [`clone_tree`](Self::clone_tree); EACCES if the user may not read `from`.
+    pub async fn clone_tree_as_own(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<Metadata> {
+        self.make_clone(&check(from.as_ref())?, &check(to.as_ref())?, true).await
+    }
+
+    async fn make_clone(&self, from: &Checked, to: &Checked, takes_ownership: bool) -> Result<Metadata> {
+        self.require(Feature::Snapshots).map_err(|error| error.at(from.original()))?;
+        let clone_from = async |source: Target| {
+            let target = Some(to.target());
+            let request = CloneTreeRequest { caller: self.caller(), target, source: Some(source), takes_ownership };
+            Metadata::from_proto(call!(self, to, CloneTree, request)?.attr)
+        };
+        let (found, source) = self.stat_with_path(from, true).await?;
+        if found.is_in_snapshot() {
+            return clone_from(source.target()).await;
+        }
+        if !found.is_dir() {
+            let text = "only a directory, or something in a snapshot, can be cloned: copy a single file instead";
+            return Err(Error::with_message(Errno::ENOTDIR, text).at(from.original()));
+        }
+        let hidden = self.take_snapshot(&source, CreateSnapshot { name: String::new(), is_temporary: true }).await?;
+        let cloned = clone_from(top_of(Ino(found.ino()), hidden.number)).await;
+        // If the removal fails, the snapshot ends with the session.
+        let _ = self.change_snapshot(&source, Change::Remove(name_of(hidden.number))).await;
+        cloned
+    }
+
+    /// Copies all that the clones in and below a directory still share, so that their snapshots can free their space.
+    /// Calls `on_file` after each file. The tree stays in use meanwhile.
+    ///
+    /// Errors: ENOENT, ENOTDIR, EACCES, ENOSPC, EDQUOT; EPERM for a file of another user. A second call goes on.
+    pub async fn finish_clone(&self, dir: impl AsRef<Path>, on_file: impl Fn() + Send + Sync) -> Result<()> {
+        self.require(Feature::Snapshots)?;
+        let mut ready = vec![self.open_dir(dir).await?];
+        let mut running = FuturesUnordered::new();
+        loop {
+            while running.len() < PARALLEL_DIRS
+                && let Some(dir) = ready.pop()
+            {
+                running.push(self.finish_entries(dir, &on_file));
+            }
+            let Some(subdirs) = running.next().await else { return Ok(()) };
+            ready.extend(subdirs?);
+        }
+    }
+
+    /// Copies the shared files of one directory, and returns its directories.
+    async fn finish_entries(&self, dir: Dir, on_file: &(impl Fn() + Sync)) -> Result<Vec<Dir>> {
+        let dir = &dir;
+        let listing = dir.read_dir_with(ReadDirOptions::default()).await?;
+        let finishing = listing.map(|entry| async move {
+            let entry = entry?;
+            if entry.kind() == FileKind::File {
+                self.unshare(&dir.entry(&entry.file_name())?).await.map(|()| on_file())?;
+            }
+            Ok((entry.kind() == FileKind::Directory).then(|| dir.child(entry.name(), entry.ino())))
+        });
+        finishing.buffer_unordered(PARALLEL_FILES).try_filter_map(|subdir| async { Ok(subdir) }).try_collect().await
+    }
+
+    async fn unshare(&self, file: &Checked) -> Result<()> {
+        loop {
+            match call!(self, file, Unshare, UnshareRequest { caller: self.caller(), target: Some(file.target()) }) {
+                // The rank goes on with the copy of a large file. The stat fails if the rank is away.
+                Err(error) if error.reason() == Reason::Timeout => self.stat(file, false).await.map(drop)?,
+                Err(error) if error.errno() == Errno::ENOENT => return Ok(()),
+                outcome => return outcome.map(drop),
+            }
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Calls on snapshots and clones (R104 to R107).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `mod` | the snapshots and the schedule of a directory |
+//! | `clone` | clones |
+//! | `diff` | the differences between two trees |
+//! | `path` | reads in a snapshot, name by name, as a mount needs them |
+
+mod clone;
+mod diff;
+mod path;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pando_cluster_map::Feature;
+use pando_proto::mds::change_snapshot_request::Change;
+use pando_proto::mds::{self, ChangeSnapshotRequest, CreateSnapshot, ListSnapshotsRequest};
+use pando_proto::snapshots::{DIRECTORY, name_of};
+use pando_proto::{Errno, SubtreeId};
+
+pub use self::diff::{Difference, DifferenceKind};
+pub use self::path::SnapshotPath;
+use crate::client::call;
+use crate::path::{Base, Checked, check};
+use crate::types::from_nanos;
+use crate::{Client, Error, Result};
+
+/// Subtrees that are asked for their snapshots at the same time.
+const PARALLEL_LISTS: usize = 16;
+
+/// The state of a directory tree at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Snapshot {
+    /// The name below `.snapshots`.
+    pub name: String,
+    /// No other snapshot of the cluster ever has this number.
+    pub number: u32,
+    /// The moment.
+    pub created: SystemTime,
+    /// The time at which a schedule removes the snapshot.
+    pub expires: Option<SystemTime>,
+    /// The snapshot ends with the session that has made it.
+    pub is_temporary: bool,
+    /// The number of its files that were changed or removed since. It lags by about a minute.
+    pub held_files: u64,
+    /// The sizes of these files in the snapshot. Its removal frees at most so much.
+    pub held_bytes: u64,
+}
+
+impl Snapshot {
+    /// Returns the path that leads to this snapshot of `dir`, and never to a later one of the same name.
+    pub fn path_in(&self, dir: impl AsRef<Path>) -> PathBuf {
+        dir.as_ref().join(DIRECTORY).join(name_of(self.number))
+    }
+}
+
+impl From<mds::SnapshotInfo> for Snapshot {
+    fn from(info: mds::SnapshotInfo) -> Self {
+        let holding = info.holding.unwrap_or_default();
+        Self {
+            name: info.name,
+            number: info.number,
+            created: from_nanos(info.created),
+            expires: (info.expires > 0).then(|| from_nanos(info.expires)),
+            is_temporary: info.is_temporary,
+            held_files: holding.files,
+            held_bytes: holding.bytes,
+        }
+    }
+}
+
+/// The rule by which the cluster makes and removes snapshots of a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SnapshotSchedule {
+    /// The time between two snapshots.
+    pub every: Duration,
+    /// The time after which each one is removed.
+    pub keep: Duration,
+}
+
+impl SnapshotSchedule {
+    /// Returns a schedule. Both times count in whole seconds.
+    pub fn new(every: Duration, keep: Duration) -> Self {
+        Self { every, keep }
+    }
+}
+
+/// The snapshots of one directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SnapshotList {
+    /// The path of the directory, for people. After a rename above it, the path may contain `...`.
+    pub path: PathBuf,
+    /// The snapshots, oldest first.
+    pub snapshots: Vec<Snapshot>,
+    /// The schedule, if there is one.
+    pub schedule: Option<SnapshotSchedule>,
+}
+
+impl Client {
+    /// Makes a snapshot of a directory with all below it. All calls that read then find it as `DIR/.snapshots/NAME`.
+    ///
+    /// The snapshot has all changes that any client has completed before. The directory becomes a subtree, and cannot be
+    /// removed while it has snapshots.
+    ///
+    /// ```
+    /// # use pando_local_cluster::{LocalCluster, Options};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let options = Options { osds: 1, replicas: 1, ..Options::default() };
+    /// # let cluster = LocalCluster::start(options.memory()).await?;
+    /// # let client = pando_client::Client::connect(&cluster.mon_addresses()).await?;
+    /// client.create_dir("/base").await?;
+    /// client.write("/base/file", "first").await?;
+    /// client.create_snapshot("/base", "v1").await?;
+    /// client.write("/base/file", "second").await?;
+    /// assert_eq!(client.read("/base/.snapshots/v1/file").await?, "first");
+    ///
+    /// client.clone_tree("/base/.snapshots/v1", "/job").await?;
+    /// assert_eq!(client.read("/job/file").await?, "first");
+    /// # cluster.shutdown().await;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// Errors: EPERM for others than the owner of the directory; EEXIST; EINVAL for an impossible name; ENOSPC; EBUSY if
+    /// a rank or an OSD is away; EMLINK if there are too many snapshots.
+    pub async fn create_snapshot(&self, dir: impl AsRef<Path>, name: &str) -> Result<Snapshot> {
+        self.take_snapshot(&check(dir.as_ref())?, CreateSnapshot { name: name.to_owned(), is_temporary: false }).await
+    }
+
+    /// Makes a snapshot that ends with this session, also if the program is killed. With an empty name, it is not listed.
+    ///
+    /// Errors: as [`create_snapshot`](Self::create_snapshot).
+    pub async fn create_temporary_snapshot(&self, dir: impl AsRef<Path>, name: &str) -> Result<Snapshot> {
+        self.take_snapshot(&check(dir.as_ref())?, CreateSnapshot { name: name.to_owned(), is_temporary: true }).await
+    }
+
+    async fn take_snapshot(&self, dir: &Checked, create: CreateSnapshot) -> Result<Snapshot> {
+        let created = self.change_snapshot(dir, Change::Create(create)).await?;
+        created.map(Snapshot::from).ok_or_else(|| Error::protocol("no snapshot"))
+    }
+
+    async fn change_snapshot(&self, dir: &Checked, change: Change) -> Result<Option<mds::SnapshotInfo>> {
+        self.require(Feature::Snapshots).map_err(|error| error.at(dir.original()))?;
+        let request = ChangeSnapshotRequest { caller: self.caller(), target: Some(dir.target()), change: Some(change) };
+        Ok(call!(self, dir, ChangeSnapshot, request)?.created)
+    }
+
+    /// Removes a snapshot by its name, or by `@` and its number. Its clones stay whole. The space becomes free in the
+    /// background.
+    ///
+    /// Errors: EPERM for others than the owner of the directory; ENOENT for an unknown name.
+    pub async fn remove_snapshot(&self, dir: impl AsRef<Path>, name: &str) -> Result<()> {
+        self.change_snapshot(&check(dir.as_ref())?, Change::Remove(name.to_owned())).await.map(drop)
+    }
+
+    /// Sets the schedule of a directory, or with `None` ends it. Present snapshots keep their times.
+    ///
+    /// Errors: EPERM for others than the owner of the directory; EINVAL if the schedule would keep too many snapshots.
+    pub async fn schedule_snapshots(&self, dir: impl AsRef<Path>, schedule: Option<SnapshotSchedule>) -> Result<()> {
+        let wanted = schedule
+            .map(|it| mds::SnapshotSchedule { every_seconds: it.every.as_secs(), keep_seconds: it.keep.as_secs() });
+        if wanted.is_some_and(|wanted| wanted.every_seconds == 0) {
+            return Err(Error::with_message(Errno::EINVAL, "a schedule needs at least 1 s between two snapshots"));
+        }
+        self.change_snapshot(&check(dir.as_ref())?, Change::Schedule(wanted.unwrap_or_default())).await.map(drop)
+    }
+
+    /// Returns the snapshots and the schedule of a directory.
+    ///
+    /// Errors: ENOENT, ENOTDIR, EACCES.
+    pub async fn snapshots(&self, dir: impl AsRef<Path>) -> Result<SnapshotList> {
+        self.snapshots_at(&check(dir.as_ref())?, dir.as_ref().to_owned()).await
+    }
+
+    async fn snapshots_at(&self, dir: &Checked, path: PathBuf) -> Result<SnapshotList> {
+        // An older rank does not know the request, and has no snapshots.
+        let found = if self.map().supports(Feature::Snapshots) {
+            call!(self, dir, ListSnapshots, ListSnapshotsRequest { caller: self.caller(), target: Some(dir.target()) })?
+        } else {
+            self.access_at(dir, 0).await.map(|()| Default::default())?
+        };
+        let schedule = found.schedule.map(|it| {
+            SnapshotSchedule::new(Duration::from_secs(it.every_seconds), Duration::from_secs(it.keep_seconds))
+        });
+        Ok(SnapshotList { path, snapshots: found.snapshots.into_iter().map(Snapshot::from).collect(), schedule })
+    }
+
+    /// Returns all directories with snapshots or a schedule that the user may read, sorted by path.
+    ///
+    /// Errors: the cluster cannot be reached.
+    pub async fn all_snapshots(&self) -> Result<Vec<SnapshotList>> {
+        let map = self.map();
+        let of_subtree = async |(subtree, ino): (SubtreeId, u64)| {
+            let root = Checked::default().relative_to(Base { ino, subtree });
+            match self.snapshots_at(&root, OsString::from_vec(map.path_of(subtree)).into()).await {
+                Err(error) if matches!(error.errno(), Errno::EACCES | Errno::ESTALE) && !self.is_ended() => Ok(None),
+                list => list.map(|list| Some(list).filter(|it| !it.snapshots.is_empty() || it.schedule.is_some())),
+            }
+        };
+        let lists: Vec<_> = map.subtrees.iter().map(|(id, subtree)| of_subtree((*id, subtree.root.0))).collect();
+        let lists: Vec<_> = stream::iter(lists).buffered(PARALLEL_LISTS).try_collect().await?;
+        let mut lists: Vec<SnapshotList> = lists.into_iter().flatten().collect();
+        lists.sort_by(|one, other| one.path.cmp(&other.path));
+        Ok(lists)
+    }
+}

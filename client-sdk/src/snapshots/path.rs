@@ -1,0 +1,123 @@
+//! [`SnapshotPath`]: reads below `.snapshots`, name by name (R107).
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pando_proto::mds::{ReaddirRequest, ReadlinkRequest};
+use pando_proto::snapshots::DIRECTORY;
+use pando_proto::{Errno, Ino};
+
+use crate::client::call;
+use crate::file::OpenFile;
+use crate::path::{Checked, check, check_name};
+use crate::{Client, DirEntry, File, Metadata, Result};
+
+/// The place of `.snapshots`, or of an inode below it. Only paths lead to these inodes, so this type replaces
+/// [`Inode`](crate::Inode) there. It takes little memory, and works with any session. Symlinks are never followed.
+///
+/// All calls fail with ESTALE after the snapshot was removed.
+#[derive(Clone, Debug)]
+pub struct SnapshotPath(Arc<Step>);
+
+#[derive(Debug)]
+enum Step {
+    Start(Box<Checked>),
+    Entry(SnapshotPath, Box<[u8]>),
+}
+
+impl Client {
+    /// Returns the attributes of a path, and its place if that is `.snapshots` or below. Symlinks are followed.
+    ///
+    /// Errors: as [`metadata`](Self::metadata).
+    pub async fn find_with_place(&self, path: impl AsRef<Path>) -> Result<(Metadata, Option<SnapshotPath>)> {
+        let (found, lasting) = self.stat_with_path(&check(path.as_ref())?, true).await?;
+        let place = found.is_in_snapshot().then(|| SnapshotPath::start(lasting));
+        Ok((found, place))
+    }
+}
+
+impl SnapshotPath {
+    pub(crate) fn start(path: Checked) -> Self {
+        Self(Arc::new(Step::Start(Box::new(path))))
+    }
+
+    fn checked(&self) -> Checked {
+        let mut names = Vec::new();
+        let mut step = &*self.0;
+        let start = loop {
+            match step {
+                Step::Start(start) => break start,
+                Step::Entry(dir, name) => {
+                    names.push(&name[..]);
+                    step = &dir.0;
+                }
+            }
+        };
+        names.reverse();
+        if names.is_empty() { (**start).clone() } else { start.join(&names.join(&b'/')) }
+    }
+
+    /// Returns true for `.snapshots` itself. Its entries and attributes change, and all below them do not.
+    pub fn lists_snapshots(&self) -> bool {
+        matches!(&*self.0, Step::Start(start) if start.target().path == DIRECTORY)
+    }
+
+    /// Finds an entry of this directory.
+    pub async fn find(&self, client: &Client, name: &[u8]) -> Result<Option<(Metadata, Self)>> {
+        check_name(name)?;
+        let (found, lasting) = match client.stat_with_path(&self.checked().join(name), false).await {
+            Err(error) if error.errno() == Errno::ENOENT => return Ok(None),
+            found => found?,
+        };
+        // A real `.snapshots` has appeared, which hides the snapshots.
+        if !Ino(found.ino()).is_in_snapshot() {
+            return Ok(None);
+        }
+        let entry = || Self(Arc::new(Step::Entry(self.clone(), name.into())));
+        Ok(Some((found, if self.lists_snapshots() { Self::start(lasting) } else { entry() })))
+    }
+
+    /// Returns the attributes.
+    pub async fn metadata(&self, client: &Client) -> Result<Metadata> {
+        client.stat(&self.checked(), false).await
+    }
+
+    /// Checks permissions as access(2) does. `mask` is the sum of 4 (read) and 1 (execute).
+    pub async fn access(&self, client: &Client, mask: u32) -> Result<()> {
+        client.access_at(&self.checked(), mask).await
+    }
+
+    /// Returns the target of this symlink.
+    pub async fn read_link(&self, client: &Client) -> Result<Bytes> {
+        let path = self.checked();
+        let request = ReadlinkRequest { caller: client.caller(), target: Some(path.target()) };
+        Ok(call!(client, &path, Readlink, request)?.link_target)
+    }
+
+    /// Returns the next entries of this directory like [`Inode::read_dir`](crate::Inode::read_dir).
+    pub async fn read_dir(&self, client: &Client, after: &[u8]) -> Result<(Vec<DirEntry>, bool)> {
+        let path = self.checked();
+        let after = Bytes::copy_from_slice(after);
+        let request =
+            ReaddirRequest { caller: client.caller(), target: Some(path.target()), after, ..Default::default() };
+        let page = call!(client, &path, Readdir, request)?;
+        let is_last = page.end || page.entries.is_empty();
+        Ok((page.entries.into_iter().map(DirEntry::from_proto).collect::<Result<_>>()?, is_last))
+    }
+
+    /// Returns the value of an extended attribute.
+    pub async fn get_xattr(&self, client: &Client, name: &[u8]) -> Result<Bytes> {
+        client.get_xattr_at(&self.checked(), false, name).await
+    }
+
+    /// Returns the names of all extended attributes.
+    pub async fn list_xattr(&self, client: &Client) -> Result<Vec<Bytes>> {
+        client.list_xattr_at(&self.checked(), false).await
+    }
+
+    /// Opens this file to read.
+    pub async fn open(&self, client: &Client) -> Result<File> {
+        Ok(File::new(OpenFile::open_in_snapshot(client, &self.checked(), true, false).await?.0, false))
+    }
+}

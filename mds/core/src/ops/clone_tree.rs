@@ -1,0 +1,77 @@
+//! The first inode of a clone, whose source the shell has read, and the end of a shared content (R106).
+
+use std::sync::Arc;
+
+use crate::data::{check_unblocked, need_spill};
+use crate::inode::{in_objects, is_file};
+use crate::resolve::find;
+use pando_proto::mds::{CloneTreeRequest, CloneTreeResponse, Taker, UnshareRequest, UnshareResponse};
+use pando_proto::{Errno, Error};
+
+use super::create::{NewMode, create_inode};
+use crate::inode::{Inode, attr, is_dir};
+use crate::interrupt::{OpResult, invalid};
+use crate::permission::Credentials;
+use crate::resolve::entry;
+use crate::snapshots::{copy_for, put_pin};
+use crate::view::View;
+
+/// Each clone of a clone by another user adds a taker to its directories.
+const MAX_TAKERS: usize = 16;
+
+pub(crate) fn run(view: &mut View<'_>, request: &CloneTreeRequest) -> OpResult<CloneTreeResponse> {
+    let who = Credentials::new(request.caller.as_ref());
+    let entry = entry(view, who, request.target.as_ref(), |_| Errno::EEXIST)?;
+    let source = view.ctx.source.as_deref().ok_or_else(|| invalid("only an ordinary request can make a clone"))?;
+    let refusal = |errno: Errno, text: &str| Err(Error::explained(errno, text.to_owned()).into());
+    if entry.found.is_some() {
+        return refusal(Errno::EEXIST, "the name of the clone exists: choose another one, or remove it first");
+    }
+    if entry.slash && !is_dir(source) {
+        return Err(Errno::ENOTDIR.into());
+    }
+    if !request.takes_ownership && !who.owns(source) {
+        return refusal(Errno::EPERM, "the clone would belong to another user: take it over with `--own`");
+    }
+    if source.origin.as_ref().is_some_and(|origin| origin.takers.len() >= MAX_TAKERS) {
+        return refusal(
+            Errno::ELOOP,
+            "too many users have cloned this from each other: list it first with `pando find`",
+        );
+    }
+    let taker = Taker { caller: request.caller.clone(), takes_ownership: request.takes_ownership };
+    let takers = Vec::from_iter((taker.takes_ownership || !who.is_root()).then_some(taker));
+    let copy = copy_for(&takers, source.clone()).ok_or(Errno::EACCES)?;
+    let (ino, named) = create_inode(view, who, &entry, source.kind(), NewMode { mode: 0, umask: 0 })?;
+    let inode = Arc::new(Inode { parent: named.parent, name: named.name, ..copy });
+    if let Some(origin) = &inode.origin {
+        put_pin(view, origin.snapshot, ino, 1, inode.version);
+    }
+    let attr = Some(attr(ino, &inode));
+    if is_dir(&inode) {
+        view.put_new_dir(ino, inode)
+    } else {
+        view.put_inode(ino, inode)
+    }
+    Ok(CloneTreeResponse { attr })
+}
+
+/// Gives a file its own copy of a shared content. Its attributes stay.
+pub(crate) fn unshare(view: &mut View<'_>, request: &UnshareRequest) -> OpResult<UnshareResponse> {
+    let who = Credentials::new(request.caller.as_ref());
+    let (ino, inode) = find(view, who, request.target.as_ref(), false)?;
+    if !is_file(&inode) || inode.origin.is_none() {
+        return Ok(UnshareResponse {});
+    }
+    if !who.owns(&inode) {
+        return Err(Errno::EPERM.into());
+    }
+    check_unblocked(view, ino)?;
+    if in_objects(&inode) {
+        return Err(need_spill(view, ino, &inode));
+    }
+    let body = view.body(ino, &inode)?;
+    view.put_inode(ino, Arc::new(Inode { version: inode.version + 1, ..(*inode).clone() }));
+    view.put_body(ino, Some(body));
+    Ok(UnshareResponse {})
+}

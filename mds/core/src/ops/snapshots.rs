@@ -1,0 +1,37 @@
+//! The directory whose snapshots are listed or changed. The shell does the rest with the cluster map (R105).
+
+use pando_proto::mds::{ChangeSnapshotRequest, ChangeSnapshotResponse, ListSnapshotsRequest, ListSnapshotsResponse};
+use pando_proto::{Errno, Error};
+
+use crate::inode::is_dir;
+use crate::interrupt::OpResult;
+use crate::permission::{Credentials, READ};
+use crate::resolve::find;
+use crate::view::View;
+
+pub(crate) fn list(view: &mut View<'_>, request: &ListSnapshotsRequest) -> OpResult<ListSnapshotsResponse> {
+    let who = Credentials::new(request.caller.as_ref());
+    let (ino, inode) = find(view, who, request.target.as_ref(), true)?;
+    if !is_dir(&inode) {
+        return Err(Errno::ENOTDIR.into());
+    }
+    who.check(&inode, READ)?;
+    Ok(ListSnapshotsResponse { ino: ino.0, ..ListSnapshotsResponse::default() })
+}
+
+pub(crate) fn change(view: &mut View<'_>, request: &ChangeSnapshotRequest) -> OpResult<ChangeSnapshotResponse> {
+    let who = Credentials::new(request.caller.as_ref());
+    let (ino, inode) = find(view, who, request.target.as_ref(), true)?;
+    if !is_dir(&inode) {
+        let text = "only a directory has snapshots: name the directory that contains the file";
+        return Err(Error::explained(Errno::ENOTDIR, text.to_owned()).into());
+    }
+    if inode.dead {
+        return Err(Errno::ENOENT.into());
+    }
+    if !who.owns(&inode) {
+        let text = "only the owner of a directory makes and removes its snapshots: ask the owner for one";
+        return Err(Error::explained(Errno::EPERM, text.to_owned()).into());
+    }
+    Ok(ChangeSnapshotResponse { ino: ino.0, created: None })
+}

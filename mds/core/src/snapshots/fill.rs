@@ -1,0 +1,114 @@
+//! The fill of a cloned directory: its entries become inodes, slice by slice (R106).
+//!
+//! No operation uses a directory before its last slice, and no session has a lease on it. So a slice needs no recall.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pando_proto::mds::operation_result::Result as Reply;
+use pando_proto::mds::{InodeRecord, OperationResult, Origin, StatResponse};
+use pando_proto::{Ino, ShardId};
+
+use super::put_pin;
+use crate::Namespace;
+use crate::api::{Context, Outcome};
+use crate::inode::{Inode, is_dir, unfilled};
+use crate::interrupt::{Interrupt, OpResult};
+use crate::view::View;
+
+/// One slice, as the shell has read it.
+#[derive(Debug)]
+pub struct Filling {
+    /// The directory.
+    pub dir: Ino,
+    /// Its origin before the slice.
+    pub origin: Origin,
+    /// The new inodes. A directory comes before its entries.
+    pub entries: Vec<NewEntry>,
+    /// The last name that was read, if the origin has more.
+    pub next: Option<Bytes>,
+}
+
+/// An inode of a slice.
+#[derive(Debug)]
+pub struct NewEntry {
+    /// The position of its directory in the slice, unless that is the directory that is filled.
+    pub parent: Option<usize>,
+    /// The inode, with its name.
+    pub inode: InodeRecord,
+}
+
+impl Filling {
+    /// Adds all entries of the directory at this position, which then needs its origin no more.
+    pub fn add_entries(&mut self, parent: usize, entries: Vec<InodeRecord>) {
+        let dir = &mut self.entries[parent].inode;
+        dir.origin = None;
+        dir.entries = entries.len() as u64;
+        dir.nlink = 2 + entries.iter().filter(|entry| is_dir(entry)).count() as u32;
+        self.entries.extend(entries.into_iter().map(|inode| NewEntry { parent: Some(parent), inode }));
+    }
+}
+
+impl Namespace {
+    /// Returns the origin of a directory in memory that is not filled.
+    pub fn origin_of(&self, dir: Ino) -> Option<&Origin> {
+        unfilled(self.cache.peek_inode(dir)?)
+    }
+
+    /// Returns the shard for the inodes of a slice.
+    pub fn shard_of_fill(&self, dir: Ino) -> ShardId {
+        self.placement.of_directory(dir, None)
+    }
+
+    /// Decides a slice. The result is an empty stat. Repeat the call as for an operation. Unlike an operation, the call
+    /// uses up its inode numbers also if its change is dropped.
+    pub fn fill(&mut self, filling: &Filling, ctx: &Context) -> Outcome {
+        let mut view = View::new(self, ctx);
+        let reply = OperationResult { result: Some(Reply::Stat(StatResponse::default())) };
+        let step = fill(&mut view, filling).map(|()| reply);
+        view.finish(step, &Bytes::new())
+    }
+}
+
+fn fill(view: &mut View<'_>, filling: &Filling) -> OpResult<()> {
+    // The directory may have been discarded meanwhile.
+    let Some(dir) = view.try_inode(filling.dir)?.filter(|dir| unfilled(dir) == Some(&filling.origin)) else {
+        return Ok(());
+    };
+    let inos = take_inos(view, view.ns.shard_of_fill(filling.dir), filling.entries.len() as u64)?;
+    let mut origin = filling.origin.clone();
+    let mut snapshots = BTreeSet::new();
+    for (NewEntry { parent, inode }, ino) in filling.entries.iter().zip(inos.clone()) {
+        if parent.is_none() {
+            origin.entries += 1;
+            origin.directories += u32::from(is_dir(inode));
+        }
+        snapshots.extend(inode.origin.as_ref().map(|origin| origin.snapshot));
+        let parent = parent.map_or(filling.dir.0, |at| inos.start + at as u64);
+        view.put_new_entry(Ino(ino), Inode { parent, ..inode.clone() });
+    }
+    for snapshot in snapshots {
+        put_pin(view, snapshot, Ino(inos.start), inos.end - inos.start, 1);
+    }
+    let mut dir = (*dir).clone();
+    match &filling.next {
+        Some(after) => dir.origin = Some(Box::new(Origin { after: after.clone(), ..origin })),
+        None => dir = Inode { origin: None, entries: origin.entries, nlink: 2 + origin.directories, ..dir },
+    }
+    dir.version += 1;
+    view.put_inode(filling.dir, Arc::new(dir));
+    Ok(())
+}
+
+/// Takes consecutive numbers, so that one pin covers them. Shorter ranges are abandoned.
+fn take_inos(view: &mut View<'_>, shard: ShardId, count: u64) -> OpResult<Range<u64>> {
+    loop {
+        match view.ns.take_inos(shard, count) {
+            range if range.end - range.start == count => return Ok(range),
+            range if range.is_empty() => return Err(Interrupt::NeedInos(shard)),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Snapshots and clones in the namespace of a subtree (R104 to R107).
+//!
+//! | file | contents |
+//! |---|---|
+//! | this one | the records that are due, and the writers of their objects |
+//! | `copies` | the inode that a clone gets for an inode of a snapshot |
+//! | `fill` | the entries of a cloned directory, slice by slice |
+//! | `shown` | answers about an inode below `.snapshots` |
+//!
+//! `view/change.rs` stages the versions.
+
+mod copies;
+mod fill;
+mod shown;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pando_proto::generation::{vintage_of, with_vintage};
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Reply;
+use pando_proto::mds::{Attr, DataHome, Operation, PinRecord, Placement, Readers, VersionRecord};
+use pando_proto::rights::Right;
+use pando_proto::{ClientId, Errno, Error, Ino};
+
+pub use self::copies::{copy_for, sharing};
+pub use self::fill::{Filling, NewEntry};
+pub use self::shown::Shown;
+use crate::Namespace;
+use crate::api::{Change, Write};
+use crate::inode::{Inode, encode, is_dir, is_file};
+use crate::interrupt::{Interrupt, OpResult};
+use crate::ops::flag;
+use crate::records::{Key, Pin, VersionKind};
+use crate::view::View;
+
+/// The part of the cluster map that says which records of a subtree are due. The copy of a client has none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Coverage {
+    /// The number of the last cut.
+    pub stamp: u32,
+    /// The highest snapshot in the cluster, or 0.
+    pub newest: u32,
+    /// The subtrees whose snapshots may read records of this one, each with the highest such snapshot.
+    pub covers: Vec<(u64, u32)>,
+    /// The root directory shows `.snapshots`.
+    pub shows_snapshots: bool,
+}
+
+/// Returns true for an inode with several names. One of them may be in any subtree (R15).
+pub fn is_linked(inode: &Inode) -> bool {
+    inode.nlink > 1 && !is_dir(inode)
+}
+
+impl Coverage {
+    pub(crate) fn has_snapshots(&self) -> bool {
+        self.newest > 0
+    }
+
+    pub(crate) fn is_covered(&self) -> bool {
+        !self.covers.is_empty()
+    }
+
+    /// Returns true if a snapshot may read the inode as it is, so that a change has to store a version.
+    pub fn is_due(&self, inode: &Inode) -> bool {
+        self.newest > inode.stamp
+            && !inode.dead
+            && (is_linked(inode) || self.covers.iter().any(|(_, number)| *number > inode.stamp))
+    }
+
+    /// Returns the readers of an inode that is due.
+    pub(crate) fn readers_of(&self, inode: &Inode) -> Option<Readers> {
+        match self.is_due(inode) {
+            true if is_linked(inode) => Some(Readers::default()),
+            true => self.readers_above(inode.stamp),
+            false => None,
+        }
+    }
+
+    /// Returns the readers of a record of this subtree that has this stamp, if there are any.
+    pub(crate) fn readers_above(&self, stamp: u32) -> Option<Readers> {
+        let tops: Vec<u64> = self.covers.iter().filter(|(_, number)| *number > stamp).map(|(top, _)| *top).collect();
+        (!tops.is_empty()).then_some(Readers { tops })
+    }
+
+    /// Gives a file that is due its next vintage. So each placement, purge and spill of an operation has that vintage.
+    pub(crate) fn for_change(&self, mut inode: Arc<Inode>) -> Arc<Inode> {
+        if self.is_due(&inode) && is_file(&inode) {
+            let generation = with_vintage(inode.generation, vintage_of(inode.generation) + 1);
+            Arc::make_mut(&mut inode).generation = generation;
+        }
+        inode
+    }
+}
+
+/// The facts about an operation that its outcome does not show.
+#[derive(Clone, Debug, Default)]
+pub struct LastRun {
+    /// The operation has failed because its path leads into `.snapshots` of the root. This is the rest of the path.
+    pub snapshot_path: Option<Bytes>,
+    /// The answer lets a handle write the objects of this file.
+    pub written_file: Option<Ino>,
+}
+
+impl Namespace {
+    /// Returns the snapshots that may read the records.
+    pub fn coverage(&self) -> &Coverage {
+        &self.coverage
+    }
+
+    /// Sets the snapshots that may read the records.
+    pub fn set_coverage(&mut self, coverage: Coverage) {
+        self.coverage = coverage;
+    }
+
+    /// Returns the facts about the operation that ran last.
+    pub fn last_run(&self) -> &LastRun {
+        &self.last_run
+    }
+
+    /// Returns true if a change concerns an inode that has several names before or after it.
+    pub fn changes_linked(&self, change: &Change) -> bool {
+        change.inodes().any(|(ino, after)| after.into_iter().chain(self.cache.peek_inode(ino)).any(is_linked))
+    }
+
+    /// Returns true if a session has a file open for writing: any file, or one with several names.
+    pub fn has_writing_handle(&self, client: ClientId, is_any: bool) -> bool {
+        self.handles.written_by(client).any(|ino| is_any || self.cache.peek_inode(ino).is_none_or(is_linked))
+    }
+
+    /// Returns the stamp of the root directory if that is empty. No other record of the subtree can be due then.
+    pub fn stamp_of_empty_root(&self) -> Option<u32> {
+        let root = self.cache.peek_inode(self.config.root)?;
+        (root.entries == 0 && root.origin.is_none()).then_some(root.stamp)
+    }
+}
+
+/// Returns the error for a change below `.snapshots`.
+pub fn read_only() -> Error {
+    Error::explained(Errno::EROFS, "a snapshot cannot be changed: make a copy of it with `pando clone`".to_owned())
+}
+
+/// Returns true if the running operation finds `.snapshots` in a directory. An old client would use the inode numbers.
+pub(crate) fn are_shown_in(view: &View<'_>, dir: Ino) -> bool {
+    view.ns.coverage.shows_snapshots && dir == view.root() && view.ctx.choices.is_none() && !view.ctx.is_old_client
+}
+
+/// Returns the record by which the sweep frees the content of an inode, as far as nothing else needs it.
+pub fn leftover(ino: Ino, inode: &Inode) -> Write {
+    let record = VersionRecord { inode: Some(inode.clone()), ..VersionRecord::default() };
+    Write { key: Key::Version(ino, VersionKind::Leftover(inode.version)), value: Some(encode(&record)) }
+}
+
+/// Returns the value of a record.
+pub fn encode_record(record: &impl prost::Message) -> Bytes {
+    encode(record)
+}
+
+pub(crate) fn put_pin(view: &mut View<'_>, snapshot: u32, first: Ino, count: u64, version: u64) {
+    view.put_record(Key::Pin(Pin { snapshot, first, count, version }), Some(encode(&PinRecord {})));
+}
+
+/// Returns the file whose objects a handle can write with the token in this answer.
+fn written_file(view: &View<'_>, op: &Op, reply: &Reply) -> Option<Ino> {
+    let in_objects = |attr: &Option<Attr>, placement: &Option<Placement>| {
+        placement.filter(|placement| placement.home() == DataHome::Objects).and(attr.map(|attr| Ino(attr.ino)))
+    };
+    let ino = match (op, reply) {
+        (Op::Open(open), Reply::Open(it)) => {
+            return in_objects(&it.attr, &it.placement).filter(|_| open.flags & flag::WRITE != 0);
+        }
+        (_, Reply::Write(it)) => return in_objects(&it.attr, &it.placement),
+        (_, Reply::GrantSize(it)) => return in_objects(&it.attr, &it.placement),
+        (_, Reply::ReportSize(it)) => return in_objects(&it.attr, &it.placement),
+        (_, Reply::Close(it)) => return in_objects(&it.attr, &it.placement),
+        (_, Reply::Read(it)) => in_objects(&it.attr, &it.placement)?,
+        (_, Reply::Stat(it)) => in_objects(&it.attr, &it.placement)?,
+        (_, Reply::SetAttr(it)) => in_objects(&it.attr, &it.placement)?,
+        _ => return None,
+    };
+    // R19: the handles of an awaited session are not known. A handle names its file by number.
+    let by_number = matches!(op, Op::Stat(stat) if stat.target.as_ref().is_some_and(|target| target.path.is_empty()));
+    let handles = &view.ns.handles;
+    let may_write = view.ctx.awaited && by_number
+        || handles.is_open(ino) && handles.written_by(view.ctx.client).any(|open| open == ino);
+    let has_right = view.ctx.limits.as_ref().is_none_or(|limits| limits.right == Right::Write);
+    (may_write && has_right && view.ctx.choices.is_none()).then_some(ino)
+}
+
+/// Stores the version of a file that is due before a writer gets its next vintage (R105).
+pub(crate) fn keep_for_writer(view: &mut View<'_>, operation: &Operation, reply: &Reply) -> OpResult<()> {
+    let Some(ino) = operation.op.as_ref().and_then(|op| written_file(view, op, reply)) else { return Ok(()) };
+    view.ns.last_run.written_file = Some(ino);
+    let Some(stored) = view.ns.cache.peek_inode(ino).filter(|stored| view.ns.coverage.is_due(stored)) else {
+        return Ok(());
+    };
+    // R60: the fence may have stopped an append, and later ones would wait for its range.
+    if view.ns.handles.append_end(ino) > stored.size {
+        return Err(Interrupt::TruncateFirst(ino));
+    }
+    if !view.has_staged(ino) {
+        let inode = view.inode(ino)?;
+        view.put_inode(ino, inode);
+    }
+    Ok(())
+}

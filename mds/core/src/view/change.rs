@@ -1,0 +1,147 @@
+//! The records that follow from the staged changes of an operation: versions (R104), bodies (R82), and the rest.
+
+use std::sync::Arc;
+
+use pando_proto::Ino;
+use pando_proto::generation::{latest, vintage_of, with_vintage};
+use pando_proto::mds::{NameVersionRecord, VersionRecord};
+use smallvec::SmallVec;
+
+use super::{View, split_link};
+use crate::api::{Change, Write};
+use crate::cache::names::State;
+use crate::cache_delta::CacheDelta;
+use crate::inode::{self, Inode, encode, is_file};
+use crate::placement::stored_body;
+use crate::records::{Key, VersionKind};
+use crate::snapshots::leftover;
+
+impl View<'_> {
+    /// Stages the version that the former owner of an inode owes. Returns the inode for further changes.
+    pub fn keep_arrived(&mut self, ino: Ino, mut inode: Inode) -> Inode {
+        if let Some(readers) = inode.owed_to.take() {
+            // The former owner has sent the file with its next vintage.
+            let generation = with_vintage(inode.generation, vintage_of(inode.generation).saturating_sub(1));
+            let earlier = Some(Inode { generation, ..inode.clone() });
+            let version = VersionRecord { inode: earlier, readers: Some(*readers), ..VersionRecord::default() };
+            inode.stamp = inode.stamp.max(self.ns.coverage.stamp);
+            self.put_record(Key::Version(ino, VersionKind::Until(inode.stamp)), Some(encode(&version)));
+        }
+        inode
+    }
+
+    /// Stages a record by which the sweep frees a content that the inode gives up, unless a version does that.
+    pub fn leave_content(&mut self, ino: Ino) {
+        if let Some(stored) = self.ns.cache.peek_inode(ino).filter(|stored| !self.ns.coverage.is_due(stored)) {
+            let Write { key, value } = leftover(ino, stored);
+            self.put_record(key, value);
+        }
+    }
+
+    /// Stamps all staged inodes and names, and stages a version of each one that is due. A version is in the shard of its
+    /// record, so both change at one moment.
+    fn keep_versions(&mut self, memory: &mut CacheDelta) {
+        let coverage = &self.ns.coverage;
+        if !coverage.has_snapshots() {
+            return;
+        }
+        let stamp = coverage.stamp;
+        for staged in &mut memory.inodes {
+            let stored = self.ns.cache.peek_inode(staged.ino).filter(|_| !memory.arrived.contains(&staged.ino));
+            let mut generation = 0;
+            if let Some((stored, readers)) = stored.and_then(|stored| Some((stored, coverage.readers_of(stored)?))) {
+                let version =
+                    VersionRecord { inode: Some(stored.clone()), readers: Some(readers), ..Default::default() };
+                self.records.push((Key::Version(staged.ino, VersionKind::Until(stamp)), Some(encode(&version))));
+                generation = if is_file(stored) { with_vintage(0, vintage_of(stored.generation) + 1) } else { 0 };
+            }
+            if let Some(inode) = staged.inode.as_mut().filter(|inode| inode.stamp < stamp || generation > 0) {
+                let inode = Arc::make_mut(inode);
+                inode.stamp = inode.stamp.max(stamp);
+                inode.generation = latest(inode.generation, generation);
+            }
+        }
+        for (dir, name, dentry) in &mut memory.names {
+            let stored = self.ns.cache.peek(*dir).and_then(|node| node.names.as_ref()?.state_of(name));
+            if let Some(State::Present(stored)) = stored
+                && let Some(readers) = coverage.readers_above(stored.stamp)
+            {
+                let version = NameVersionRecord { dentry: Some(stored.into()), readers: Some(readers) };
+                self.records.push((Key::NameVersion(*dir, name.clone(), stamp), Some(encode(&version))));
+            }
+            if let Some(dentry) = dentry {
+                dentry.stamp = stamp;
+            }
+        }
+    }
+
+    /// Chooses the key of each staged body, and notes it in the staged inode (R82). Returns the writes of the bodies.
+    fn place_bodies(&mut self, memory: &mut CacheDelta) -> SmallVec<[Write; 2]> {
+        let mut writes = SmallVec::new();
+        for (ino, data) in &mut memory.bodies {
+            let staged = memory.inodes.iter_mut().find(|staged| staged.ino == *ino);
+            let staged = staged.and_then(|staged| staged.inode.as_mut());
+            // The operation has read the inode, so the cache has it unless the file is new.
+            let stored = self.ns.cache.peek_inode(*ino);
+            let mut present = stored.and_then(|inode| stored_body(*ino, inode));
+            let generation = staged.as_deref().map(|inode| &**inode).or(stored).map_or(0, |inode| inode.generation);
+            let vintage = vintage_of(generation);
+            // R102: versions may read a body of an earlier vintage, so only the sweep deletes it.
+            if present.is_some() && stored.is_some_and(|it| it.body_vintage < vintage || self.ns.coverage.is_due(it)) {
+                present = None;
+                self.leave_content(*ino);
+            }
+            let shard = self.ns.placement.of_body(*ino, present.as_ref().map(Key::shard));
+            let new_key = data.is_some().then(|| Key::body_with_vintage(shard, *ino, vintage));
+            if let Some(key) = present.filter(|key| Some(key) != new_key.as_ref()) {
+                if key.shard() != ino.shard() {
+                    memory.left_shards.push(*ino);
+                }
+                writes.push(Write { key, value: None });
+            }
+            let Some(inode) = staged else { continue };
+            let body_shard = if new_key.is_some() && shard != ino.shard() { shard.0.into() } else { 0 };
+            let body_vintage = if new_key.is_some() { vintage } else { 0 };
+            if (inode.body_shard, inode.body_vintage) != (body_shard, body_vintage) || inode.origin.is_some() {
+                let inode = Arc::make_mut(inode);
+                inode.body_shard = body_shard;
+                inode.body_vintage = body_vintage;
+                inode.origin = None;
+            }
+            if let Some((key, content)) = new_key.zip(data.take()) {
+                let (record, content) = inode::encode_body(inode.inline_version, content);
+                *data = Some(content);
+                writes.push(Write { key, value: Some(record) });
+            }
+        }
+        writes
+    }
+
+    /// Takes the staged change. `None` if nothing was staged.
+    pub fn take_change(&mut self) -> Option<Change> {
+        let mut memory = std::mem::take(&mut self.delta);
+        self.keep_versions(&mut memory);
+        // The bodies come first, because their inodes say where they go.
+        let bodies = self.place_bodies(&mut memory);
+        let mut writes = Vec::with_capacity(
+            memory.inodes.len() + memory.names.len() + memory.bodies.len() + memory.links.len() + self.records.len(),
+        );
+        for staged in &memory.inodes {
+            writes.push(Write { key: Key::Inode(staged.ino), value: staged.inode.as_deref().map(encode) });
+        }
+        for (dir, name, value) in &memory.names {
+            writes.push(Write { key: Key::Dentry(*dir, name.clone()), value: value.map(inode::encode_dentry) });
+        }
+        for (ino, link, value) in &memory.links {
+            let (dir, name) = split_link(link);
+            let value = value.map(|_| encode(&pando_proto::mds::BackLinkRecord {}));
+            writes.push(Write { key: Key::BackLink(*ino, dir, name), value });
+        }
+        writes.extend(bodies);
+        writes.extend(self.records.drain(..).map(|(key, value)| Write { key, value }));
+        let follow_up = std::mem::take(&mut self.follow_up);
+        let keeps_memory = memory.handles.is_empty() && memory.blocked.is_empty() && memory.deferred_orphans.is_empty();
+        let idle = writes.is_empty() && keeps_memory && follow_up.is_empty();
+        (!idle).then_some(Change { writes, memory, follow_up })
+    }
+}

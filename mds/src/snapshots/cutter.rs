@@ -1,0 +1,152 @@
+//! The coordinator of a cut (R105), and the wait for all subtrees to settle (R108).
+//!
+//! 1. All subtrees end the exclusive leases that the snapshot concerns.
+//! 2. All subtrees hold the changes that it concerns, and name the sessions that may write objects.
+//! 3. The map fences these sessions, and all placement groups confirm that map.
+//! 4. The map takes the snapshot, unless a subtree has begun another epoch since the first step.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use pando_cluster_map::ClusterMap;
+use pando_mon_client::MapWatch;
+use pando_proto::mds::{SynchronizeRequest, SynchronizeStep, SynchronizedSubtree};
+use pando_proto::mon::change_snapshots_request::Change;
+use pando_proto::mon::{FenceWriters, Snapshot, TakeSnapshot};
+use pando_proto::random::mix;
+use pando_proto::{ClientId, Error, Rank, Reason, SubtreeId};
+use pando_rpc::Clock;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::backends::Backends;
+
+/// The longest wait for exclusive leases. A silent client loses them after 10 s (R40).
+pub(crate) const DOWNGRADE_TIME: Duration = Duration::from_secs(15);
+/// The longest time for which changes are held.
+pub(crate) const HOLD_TIME: Duration = Duration::from_secs(2);
+/// No further attempt begins after this time.
+const RETRY_TIME: Duration = Duration::from_secs(10);
+/// The longest pause between two attempts.
+const MAX_PAUSE_MILLIS: u64 = 500;
+/// Sessions in one command of the map.
+const MAX_FENCED: usize = 4096;
+
+/// See the [module](self).
+pub(crate) struct Cutter {
+    pub backends: Backends,
+    pub maps: MapWatch,
+    pub clock: Arc<dyn Clock>,
+}
+
+async fn within<T>(time: Duration, reason: &str, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    timeout(time, work).await.unwrap_or_else(|_| Err(Error::new(Reason::Unavailable, reason)))
+}
+
+impl Cutter {
+    /// Makes a snapshot, and returns it with its number and its time.
+    pub async fn take(&self, wanted: Snapshot) -> Result<Snapshot, Error> {
+        let began = Instant::now();
+        let mut pause_millis = 10;
+        loop {
+            let map = self.maps.current();
+            map.check_new_snapshot(SubtreeId(wanted.subtree), &wanted.name)?;
+            let snapshot = Snapshot { number: map.last_cut() + 1, created: self.clock.wall_nanos(), ..wanted.clone() };
+            let error = match owners(&map) {
+                Ok(_) => match self.attempt(&map, &snapshot).await {
+                    Ok(()) => return Ok(snapshot),
+                    Err(error) => {
+                        // The abort also decides a proposal whose answer was lost.
+                        self.backends.mons.change_snapshots(Change::Abort(snapshot.number)).await?;
+                        if self.maps.current().all_snapshots().any(|taken| *taken == snapshot) {
+                            return Ok(snapshot);
+                        }
+                        error
+                    }
+                },
+                Err(error) => error,
+            };
+            if !error.is_retryable() && error.reason != Reason::StaleEpoch {
+                return Err(error);
+            }
+            if began.elapsed() > RETRY_TIME {
+                let cure = "try again when `pando status` shows a healthy cluster";
+                return Err(Error::new(
+                    Reason::InUse,
+                    format!("no snapshot was made, because {}: {cure}", error.message),
+                ));
+            }
+            // Coordinators that have met choose different pauses.
+            sleep(Duration::from_millis(mix(snapshot.created.cast_unsigned() ^ snapshot.subtree) % pause_millis)).await;
+            pause_millis = MAX_PAUSE_MILLIS.min(2 * pause_millis);
+        }
+    }
+
+    async fn attempt(&self, map: &ClusterMap, snapshot: &Snapshot) -> Result<(), Error> {
+        let inside = map.with_descendants([SubtreeId(snapshot.subtree)]);
+        let step = |step| self.synchronize(map, step, snapshot.number, &inside);
+        within(DOWNGRADE_TIME, "a mount does not store its changes", step(SynchronizeStep::Downgrade)).await?;
+        let holding = async {
+            let writers = step(SynchronizeStep::Hold).await?;
+            if !writers.is_empty() {
+                self.fence(&writers).await?;
+            }
+            let inside = inside.iter().map(|subtree| subtree.0).collect();
+            let take = TakeSnapshot { snapshot: Some(snapshot.clone()), map_epoch: map.epoch.0, inside };
+            self.backends.mons.change_snapshots(Change::Take(take)).await
+        };
+        within(HOLD_TIME, "a rank, an OSD or the mons are too slow", holding).await
+    }
+
+    /// Makes all OSDs refuse the present tokens of these sessions for writes.
+    pub async fn fence(&self, writers: &[ClientId]) -> Result<(), Error> {
+        let ids: Vec<u64> = writers.iter().map(|client| client.0).collect();
+        // Even without writers, the map has to learn that contents are kept.
+        for start in (0..ids.len().max(1)).step_by(MAX_FENCED) {
+            let client_ids = ids[start..ids.len().min(start + MAX_FENCED)].to_vec();
+            self.backends.mons.change_snapshots(Change::Fence(FenceWriters { client_ids })).await?;
+        }
+        within(HOLD_TIME, "an OSD does not answer", self.backends.objects.await_map()).await
+    }
+
+    /// Waits until all subtrees have this map, and all their batches from before it are in the pool.
+    pub async fn settle(&self, map: &ClusterMap) -> Result<(), Error> {
+        let settling = async { self.synchronize(map, SynchronizeStep::Settle, 0, &BTreeSet::new()).await.map(drop) };
+        within(DOWNGRADE_TIME, "a rank does not answer", settling).await
+    }
+
+    /// Lets all subtrees of a map make a step. Returns their writers.
+    async fn synchronize(
+        &self,
+        map: &ClusterMap,
+        step: SynchronizeStep,
+        number: u32,
+        inside: &BTreeSet<SubtreeId>,
+    ) -> Result<Vec<ClientId>, Error> {
+        let calls = owners(map)?.into_values().map(|(address, subtrees)| {
+            let part = |id: SubtreeId| SynchronizedSubtree {
+                subtree: id.0,
+                epoch: map.subtrees[&id].epoch.0,
+                is_inside: inside.contains(&id),
+            };
+            let subtrees = subtrees.into_iter().map(part).collect();
+            let request = SynchronizeRequest { map_epoch: map.epoch.0, step: step.into(), number, subtrees };
+            self.backends.peers.synchronize(address.to_owned(), request)
+        });
+        let writers: BTreeSet<u64> = try_join_all(calls).await?.into_iter().flat_map(|answer| answer.writers).collect();
+        Ok(writers.into_iter().map(ClientId).collect())
+    }
+}
+
+/// Returns the address and the subtrees of each rank. All subtrees take part, because each may have a file with a
+/// second name in the snapshot.
+fn owners(map: &ClusterMap) -> Result<BTreeMap<Rank, (&str, Vec<SubtreeId>)>, Error> {
+    let mut owners = BTreeMap::new();
+    for (id, subtree) in &map.subtrees {
+        let away = || Error::new(Reason::Unavailable, format!("{} is away", subtree.owner));
+        let (rank, address) = map.owner(*id).ok_or_else(away)?;
+        owners.entry(rank).or_insert((address, Vec::new())).1.push(*id);
+    }
+    Ok(owners)
+}

@@ -1,0 +1,73 @@
+//! The next entries for a cloned directory, and those of some directories below it (R106).
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use pando_mds_core::snapshots::{Filling, NewEntry, copy_for, sharing};
+use pando_proto::mds::{FileKind, InodeRecord, Origin};
+use pando_proto::{Error, Ino};
+use prost::Message as _;
+
+use super::records::AtSnapshot;
+use crate::backends::Records;
+
+/// Inodes in one slice. One turn of the actor commits them (R27).
+const MAX_INODES: usize = 512;
+/// A slice takes inodes until their records have so many bytes.
+const MAX_BYTES: usize = 512 << 10;
+/// Levels of directories below the first one. Each level costs three round trips.
+const MAX_LEVELS: usize = 4;
+
+/// Returns the inodes for up to `limit` entries of an origin, and the name after which further ones begin.
+async fn read_copies(
+    records: &dyn Records,
+    origin: &Origin,
+    limit: usize,
+) -> Result<(Vec<InodeRecord>, Option<Bytes>), Error> {
+    let snapshot = AtSnapshot { records, number: origin.snapshot };
+    let (entries, next) = snapshot.entries(Ino(origin.ino), &origin.after, limit).await?;
+    let copy = |(name, ino, inode)| {
+        copy_for(&origin.takers, sharing(origin.snapshot, ino, inode)).map(|copy| InodeRecord { name, ..copy })
+    };
+    Ok((entries.into_iter().filter_map(copy).collect(), next))
+}
+
+/// Reads the next slice of a directory with this origin.
+pub(crate) async fn read_slice(records: &dyn Records, dir: Ino, origin: Origin) -> Result<Filling, Error> {
+    let (copies, next) = read_copies(records, &origin, MAX_INODES).await?;
+    let mut filling = Filling { dir, origin, entries: Vec::new(), next };
+    let mut bytes = 0;
+    for inode in copies {
+        if bytes > MAX_BYTES {
+            filling.next = filling.entries.last().map(|last| last.inode.name.clone());
+            break;
+        }
+        bytes += inode.encoded_len();
+        filling.entries.push(NewEntry { parent: None, inode });
+    }
+    // Each round takes the directories of the last round that fit as a whole.
+    let mut level = 0..filling.entries.len();
+    for _ in 0..MAX_LEVELS {
+        let mut room = MAX_INODES.saturating_sub(level.end) as u64;
+        let mut chosen = Vec::new();
+        for at in level.clone() {
+            let inode = &filling.entries[at].inode;
+            if let Some(origin) =
+                inode.origin.as_deref().filter(|_| inode.kind() == FileKind::Directory && inode.entries <= room)
+            {
+                room -= inode.entries;
+                chosen.push((at, origin, inode.entries as usize + 1));
+            }
+        }
+        let pages = try_join_all(chosen.iter().map(|(_, origin, limit)| read_copies(records, origin, *limit))).await?;
+        let parents: Vec<usize> = chosen.into_iter().map(|(at, ..)| at).collect();
+        for (parent, (copies, next)) in parents.into_iter().zip(pages) {
+            let more: usize = copies.iter().map(InodeRecord::encoded_len).sum();
+            if next.is_none() && bytes + more <= MAX_BYTES {
+                bytes += more;
+                filling.add_entries(parent, copies);
+            }
+        }
+        level = level.end..filling.entries.len();
+    }
+    Ok(filling)
+}

@@ -1,0 +1,103 @@
+//! The snapshots that schedules make and remove.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pando_cluster_map::ClusterMap;
+use pando_proto::mds::SnapshotSchedule;
+use pando_proto::mon::change_snapshots_request::Change;
+use pando_proto::mon::{RemoveSnapshots, Snapshot};
+use pando_proto::{Error, Reason, SubtreeId};
+use tokio::time::{Instant, sleep};
+
+use super::Sweep;
+use crate::snapshots::FULL;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// A schedule whose snapshot has failed rests for this time.
+const FAILURE_PAUSE: Duration = Duration::from_secs(30);
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
+
+fn nanos(seconds: u64) -> i64 {
+    seconds.cast_signed().saturating_mul(NANOS_PER_SECOND)
+}
+
+impl Sweep {
+    /// Runs the schedules whenever this process owns the root subtree. Never returns.
+    pub(super) async fn run_schedules(&self) {
+        let mut maps = self.deps.map.clone();
+        let mut failed_at = BTreeMap::<SubtreeId, Instant>::new();
+        // A snapshot that its owner has removed is not made again in the same period.
+        let mut made_at = BTreeMap::<SubtreeId, i64>::new();
+        loop {
+            let map = maps.current();
+            let has_work = |map: &ClusterMap| {
+                map.snapshots.as_ref().is_some_and(|it| !it.schedules.is_empty())
+                    || map.all_snapshots().any(|it| it.expires > 0)
+            };
+            if self.epoch(&map).is_none() || !has_work(&map) {
+                maps.changed().await;
+                continue;
+            }
+            if let Err(error) = self.remove_expired(&map).await {
+                tracing::warn!(%error, "the mons did not remove the snapshots that have expired");
+            }
+            failed_at.retain(|_, time| time.elapsed() < FAILURE_PAUSE);
+            made_at.retain(|subtree, _| map.schedule_of(*subtree).is_some());
+            for (subtree, schedule) in map.snapshots.iter().flat_map(|snapshots| &snapshots.schedules) {
+                let now = self.clock.wall_nanos();
+                let in_map =
+                    map.all_snapshots().rfind(|it| it.subtree == subtree.0 && it.expires > 0).map(|it| it.created);
+                let last = in_map.max(made_at.get(subtree).copied());
+                let every = nanos(schedule.every_seconds).max(1);
+                if failed_at.contains_key(subtree) || last.is_some_and(|last| last / every >= now / every) {
+                    continue;
+                }
+                match self.make_scheduled(&map, *subtree, *schedule, now).await {
+                    Ok(()) => drop(made_at.insert(*subtree, now)),
+                    Err(error) => {
+                        let path = map.path_of(*subtree).escape_ascii().to_string();
+                        tracing::warn!(%path, %error, "a scheduled snapshot has failed; it is tried again");
+                        failed_at.insert(*subtree, Instant::now());
+                    }
+                }
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    async fn remove_expired(&self, map: &ClusterMap) -> Result<(), Error> {
+        let now = self.clock.wall_nanos();
+        let has_expired = |snapshot: &&Snapshot| (1..=now).contains(&snapshot.expires) && map.is_open(snapshot);
+        let numbers: Vec<u32> = map.all_snapshots().filter(has_expired).map(|snapshot| snapshot.number).collect();
+        if numbers.is_empty() {
+            return Ok(());
+        }
+        self.deps
+            .backends
+            .mons
+            .change_snapshots(Change::Remove(RemoveSnapshots { numbers, ..Default::default() }))
+            .await
+    }
+
+    async fn make_scheduled(
+        &self,
+        map: &ClusterMap,
+        subtree: SubtreeId,
+        schedule: SnapshotSchedule,
+        now: i64,
+    ) -> Result<(), Error> {
+        if !self.full_pgs.is_empty() {
+            return Err(Error::new(Reason::NoSpace, FULL));
+        }
+        let time = jiff::Timestamp::from_second(now / NANOS_PER_SECOND).unwrap_or_default();
+        let wanted = Snapshot {
+            subtree: subtree.0,
+            root: map.subtrees.get(&subtree).map_or(0, |subtree| subtree.root.0),
+            name: time.strftime("auto-%Y%m%dT%H%M%SZ").to_string(),
+            expires: now.saturating_add(nanos(schedule.keep_seconds)),
+            ..Snapshot::default()
+        };
+        self.cutter().take(wanted).await.map(drop)
+    }
+}

@@ -1,0 +1,150 @@
+//! Commands for snapshots (R104, R105, R108).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use pando_proto::generation::MAX_VINTAGE;
+use pando_proto::mon::change_snapshots_request::Change;
+use pando_proto::mon::{ChangeSnapshotsRequest, RemoveSnapshots, SetSchedule, Snapshot, TakeSnapshot};
+use pando_proto::snapshots::check_name;
+use pando_proto::{ClientId, Error, SubtreeId};
+
+use super::subtree::find;
+use super::{Applied, CHANGED, UNCHANGED};
+use crate::command::CommandError;
+use crate::map::ClusterMap;
+use crate::snapshots::{Snapshots, check_schedule};
+
+fn edit(map: &mut ClusterMap) -> &mut Snapshots {
+    Arc::make_mut(map.snapshots.get_or_insert_default())
+}
+
+fn invalid(error: Error) -> CommandError {
+    CommandError::Invalid(error.message)
+}
+
+pub(super) fn change(map: &mut ClusterMap, command: &ChangeSnapshotsRequest) -> Applied {
+    match &command.change {
+        Some(Change::Fence(fence)) => fence_writers(map, &fence.client_ids),
+        Some(Change::Take(take)) => self::take(map, take),
+        Some(Change::Abort(number)) if *number == map.last_cut() + 1 && *number <= MAX_VINTAGE => {
+            edit(map).last_number = *number;
+            Ok(CHANGED)
+        }
+        Some(Change::Abort(_)) => Ok(UNCHANGED),
+        Some(Change::Remove(remove)) => self::remove(map, remove),
+        Some(Change::Forget(forget)) => self::forget(map, &forget.numbers),
+        Some(Change::Schedule(schedule)) => set_schedule(map, schedule),
+        None => Err(CommandError::Invalid("the request names no change of the snapshots".to_owned())),
+    }
+}
+
+/// The command also starts the sweep for contents that are lent (R109).
+fn fence_writers(map: &mut ClusterMap, clients: &[u64]) -> Applied {
+    let now = map.next_epoch();
+    for client in clients {
+        if let Some(session) = map.sessions.get_mut(&ClientId(*client)) {
+            session.fenced_at = now;
+        }
+    }
+    map.snapshots.get_or_insert_default();
+    Ok(CHANGED)
+}
+
+fn take(map: &mut ClusterMap, command: &TakeSnapshot) -> Applied {
+    let snapshot = command.snapshot.clone().unwrap_or_default();
+    let Snapshot { number, subtree, .. } = snapshot;
+    if map.all_snapshots().any(|taken| *taken == snapshot) {
+        return Ok(UNCHANGED);
+    }
+    let stale = |what: &str, have: u64, given: u64| Err(CommandError::Stale { what: what.to_owned(), have, given });
+    if number != map.last_cut() + 1 {
+        return stale("the number of the next cut", (map.last_cut() + 1).into(), number.into());
+    }
+    if number > MAX_VINTAGE {
+        return Err(CommandError::InUse("the cluster has used all numbers for snapshots".to_owned()));
+    }
+    let (top, found) = find(map, subtree)?;
+    if found.root.0 != snapshot.root || snapshot.is_removed {
+        return Err(CommandError::Invalid(format!("this is no new snapshot of the root of {top}")));
+    }
+    // Each split, merge, move and takeover begins an epoch, whose actor holds nothing.
+    let newest = map.subtrees.values().map(|subtree| subtree.since.0).max().unwrap_or(0);
+    let inside = map.with_descendants([top]);
+    if newest > command.map_epoch || inside != command.inside.iter().copied().map(SubtreeId).collect() {
+        return stale("the map of the last change of a subtree", newest, command.map_epoch);
+    }
+    if !snapshot.name.is_empty() || snapshot.holder == 0 {
+        check_name(&snapshot.name).map_err(invalid)?;
+    }
+    map.check_new_snapshot(top, &snapshot.name).map_err(|error| CommandError::InUse(error.message))?;
+    let snapshots = edit(map);
+    snapshots.last_number = number;
+    snapshots.by_number.insert(number, snapshot);
+    for subtree in inside {
+        snapshots.covers.entry(subtree).or_default().insert(top, number);
+    }
+    Ok(CHANGED)
+}
+
+fn remove(map: &mut ClusterMap, command: &RemoveSnapshots) -> Applied {
+    let open: Vec<u32> =
+        command.numbers.iter().copied().filter(|number| map.open_snapshot(*number).is_some()).collect();
+    for number in &open {
+        edit(map).by_number.entry(*number).and_modify(|snapshot| {
+            snapshot.is_removed = true;
+            snapshot.client_id = command.client_id;
+            snapshot.request = command.request;
+        });
+    }
+    Ok(if open.is_empty() { UNCHANGED } else { CHANGED })
+}
+
+fn forget(map: &mut ClusterMap, numbers: &[u32]) -> Applied {
+    let is_forgotten = |snapshot: &&Snapshot| numbers.contains(&snapshot.number) && !map.is_open(snapshot);
+    let forgotten: BTreeSet<u32> = map.all_snapshots().filter(is_forgotten).map(|snapshot| snapshot.number).collect();
+    if forgotten.is_empty() {
+        return Ok(UNCHANGED);
+    }
+    let Snapshots { by_number, covers, .. } = edit(map);
+    by_number.retain(|number, _| !forgotten.contains(number));
+    // A cover names a snapshot that exists, so that no subtree keeps versions for nobody.
+    let remaining: BTreeSet<(u64, u32)> = by_number.values().map(|it| (it.subtree, it.number)).collect();
+    covers.retain(|_, covers| {
+        covers.retain(|top, number| {
+            *number = remaining.range((top.0, 0)..=(top.0, *number)).next_back().map_or(0, |(_, earlier)| *earlier);
+            *number > 0
+        });
+        !covers.is_empty()
+    });
+    Ok(CHANGED)
+}
+
+fn set_schedule(map: &mut ClusterMap, command: &SetSchedule) -> Applied {
+    let (subtree, _) = find(map, command.subtree)?;
+    if map.schedule_of(subtree) == command.schedule {
+        return Ok(UNCHANGED);
+    }
+    match command.schedule {
+        Some(schedule) => {
+            check_schedule(schedule).map_err(invalid)?;
+            edit(map).schedules.insert(subtree, schedule)
+        }
+        None => edit(map).schedules.remove(&subtree),
+    };
+    Ok(CHANGED)
+}
+
+/// Gives a subtree that was split off the covers of its parent.
+pub(super) fn inherit_covers(map: &mut ClusterMap, parent: SubtreeId, child: SubtreeId) {
+    if let Some(covers) = map.snapshots.as_ref().and_then(|snapshots| snapshots.covers.get(&parent)).cloned() {
+        edit(map).covers.insert(child, covers);
+    }
+}
+
+/// Forgets the covers of a subtree that was merged.
+pub(super) fn drop_covers(map: &mut ClusterMap, subtree: SubtreeId) {
+    if map.covers_of(subtree).next().is_some() {
+        edit(map).covers.remove(&subtree);
+    }
+}

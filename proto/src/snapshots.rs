@@ -1,0 +1,62 @@
+//! The names by which paths lead into snapshots (R107).
+
+use bytes::Bytes;
+
+use crate::mds::Target;
+use crate::{Error, Ino, Reason};
+
+/// The name below which a directory shows its snapshots.
+pub const DIRECTORY: &str = ".snapshots";
+/// The longest name of a snapshot, in bytes. Each daemon has all names in its map.
+pub const MAX_NAME_BYTES: usize = 64;
+/// This bit is set in the inode numbers below [`DIRECTORY`], and in no other.
+pub const SHOWN_BIT: u64 = 1 << 63;
+
+/// Checks the name for a new snapshot.
+///
+/// # Errors
+/// `InvalidRequest`, with the rules for names.
+pub fn check_name(name: &str) -> Result<(), Error> {
+    let is_plain = |letter: char| letter.is_alphanumeric() || "._-+:,=".contains(letter);
+    if name.starts_with(char::is_alphanumeric) && name.len() <= MAX_NAME_BYTES && name.chars().all(is_plain) {
+        return Ok(());
+    }
+    let rules =
+        format!("begin with a letter or a digit, go on with these or `._-+:,=`, and use up to {MAX_NAME_BYTES} bytes");
+    Err(Error::new(Reason::InvalidRequest, format!("this is no name for a snapshot: {rules}")))
+}
+
+/// Returns the name that only the snapshot with this number ever has.
+pub fn name_of(number: u32) -> String {
+    format!("@{number}")
+}
+
+/// Returns the number in a name from [`name_of`].
+pub fn number_in(name: &[u8]) -> Option<u32> {
+    str::from_utf8(name.strip_prefix(b"@")?).ok()?.parse().ok()
+}
+
+/// Returns the target of the top directory in a snapshot of `dir`.
+pub fn top_of(dir: Ino, number: u32) -> Target {
+    Target { base: dir.0, path: format!("{DIRECTORY}/{}", name_of(number)).into() }
+}
+
+impl Target {
+    /// Returns the target of a relative path from this one.
+    #[must_use]
+    pub fn join(&self, path: &[u8]) -> Self {
+        let path: Bytes = match (self.path.is_empty(), path.is_empty()) {
+            (_, true) => self.path.clone(),
+            (true, false) => Bytes::copy_from_slice(path),
+            (false, false) => [&self.path[..], b"/", path].concat().into(),
+        };
+        Self { base: self.base, path }
+    }
+}
+
+impl Ino {
+    /// Returns true for the number of something below [`DIRECTORY`]. Only paths lead to these.
+    pub fn is_in_snapshot(self) -> bool {
+        self.0 & SHOWN_BIT != 0
+    }
+}
