@@ -6,6 +6,7 @@ mod leases;
 mod lost_mons;
 mod partitions;
 mod scenarios;
+mod snapshots;
 mod sweep;
 mod teams;
 mod transactions;
@@ -30,6 +31,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const SEEDS: u64 = 4;
 /// Number of seeds with mounts in the short suite. The same variables change it. These first seeds have fewer steps.
 const SEEDS_WITH_MOUNTS: u64 = 2;
+/// Number of seeds with snapshots in the short suite.
+const SEEDS_WITH_SNAPSHOTS: u64 = 2;
 /// Smallest average number of calls in a run that mounts answer without the cluster.
 const LEAST_LOCAL_CALLS: u64 = 50;
 /// Longest real time of a run. A longer run is stuck. CI gives runs the lowest priority, so they may wait for minutes.
@@ -62,6 +65,8 @@ struct Sum {
     local: u64,
     /// Number of times that a mount has reported lost changes.
     losses: u64,
+    /// Number of snapshots that were compared with the states of their writer.
+    cuts: u64,
 }
 
 impl Sum {
@@ -77,13 +82,15 @@ impl Sum {
             bereft: u64::from(outcome.died_with_open_orphan),
             local: outcome.count(LOCAL_CALLS),
             losses: outcome.count(LOSSES),
+            cuts: outcome.count(pando_sim::snapshot_load::CHECKED),
         }
     }
 
     fn say(&self) -> String {
-        let Self { runs, operations, faults, histories, undecided, seconds, across, bereft, local, losses } = self;
+        let Self { runs, operations, faults, histories, undecided, seconds, across, bereft, local, losses, cuts } =
+            self;
         format!(
-            "{SAID} {runs} {operations} {faults} {histories} {undecided} {seconds} {across} {bereft} {local} {losses}"
+            "{SAID} {runs} {operations} {faults} {histories} {undecided} {seconds} {across} {bereft} {local} {losses} {cuts}"
         )
     }
 
@@ -91,12 +98,12 @@ impl Sum {
     fn heard(text: &str) -> Option<Self> {
         let line = text.lines().find_map(|line| line.strip_prefix(SAID))?;
         let figures: Vec<u64> = line.split_whitespace().map_while(|figure| figure.parse().ok()).collect();
-        let &[runs, operations, faults, histories, undecided, seconds, across, bereft, local, losses] =
+        let &[runs, operations, faults, histories, undecided, seconds, across, bereft, local, losses, cuts] =
             figures.as_slice()
         else {
             return None;
         };
-        Some(Self { runs, operations, faults, histories, undecided, seconds, across, bereft, local, losses })
+        Some(Self { runs, operations, faults, histories, undecided, seconds, across, bereft, local, losses, cuts })
     }
 
     fn add(&mut self, other: &Self) {
@@ -110,6 +117,7 @@ impl Sum {
         self.bereft += other.bereft;
         self.local += other.local;
         self.losses += other.losses;
+        self.cuts += other.cuts;
     }
 }
 
@@ -132,6 +140,14 @@ fn every_seed_shows_all_mounts_the_same_state() {
         run_seeds("every_seed_shows_all_mounts_the_same_state", plan, SEEDS_WITH_MOUNTS);
     println!("{local} calls did not wait for the cluster; mounts have reported {losses} losses");
     assert!(local >= runs * LEAST_LOCAL_CALLS, "R37: the mounts have hardly used their leases");
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn every_seed_keeps_its_snapshots_and_clones() {
+    let sum = run_seeds("every_seed_keeps_its_snapshots_and_clones", Plan::with_snapshots, SEEDS_WITH_SNAPSHOTS);
+    println!("{} snapshots and clones were compared with the writer's states", sum.cuts);
+    assert!(sum.cuts >= sum.runs, "R105: hardly any snapshot was made");
 }
 
 /// Runs the plans of many seeds. `test` is the name of the calling test, for child processes. Returns their sums.

@@ -1,0 +1,210 @@
+//! The end of snapshots, and full disks (R103, R108).
+
+use pando_client::RestoreOptions;
+
+use super::*;
+
+#[test]
+fn r103_a_removed_snapshot_frees_only_what_no_other_one_reads() {
+    play(async |world, c| {
+        for letter in ['1', '2', '3'] {
+            open(c, "/s/large").await.write_at(0, large(letter)).await.unwrap();
+            c.write("/s/small", letter.to_string()).await.unwrap();
+            world.snapshot(&letter.to_string()).await;
+        }
+        c.remove_file("/s/large").await.unwrap();
+        c.remove_snapshot("/s", "2").await.unwrap();
+        sleep(SWEEP_TIME).await;
+        assert_eq!(world.cluster.count_objects(c), Ok(2));
+        for letter in ['1', '3'] {
+            holds(c, &format!("/s/.snapshots/{letter}/large"), large(letter)).await;
+            holds(c, &format!("/s/.snapshots/{letter}/small"), letter.to_string()).await;
+        }
+        let held = c.snapshots("/s").await.unwrap().snapshots.into_iter().map(|it| (it.held_files, it.held_bytes));
+        assert_eq!(held.collect::<Vec<_>>(), [(2, LARGE as u64 + 1), (1, LARGE as u64)]);
+    });
+}
+
+#[test]
+fn r108_a_slow_pass_leaves_the_versions_of_a_newer_snapshot() {
+    play(async |world, c| {
+        c.write("/s/f", large('0')).await.unwrap();
+        // The sweep of rank 0 is under way with an old map at some of these moments.
+        for round in 0..12 {
+            let letter = char::from(b'a' + round);
+            world.snapshot("old").await;
+            open(c, "/s/f").await.write_at(0, large(letter)).await.unwrap();
+            c.remove_snapshot("/s", "old").await.unwrap();
+            sleep(SECOND / 2).await;
+            world.with_osds(Fault::Hold, "mds-0").await;
+            sleep(SECOND).await;
+            world.snapshot(&letter.to_string()).await;
+            open(c, "/s/f").await.write_at(0, large('0')).await.unwrap();
+            world.with_osds(Fault::Release, "mds-0").await;
+        }
+        sleep(SWEEP_TIME).await;
+        for letter in 'a'..='l' {
+            holds(c, &format!("/s/.snapshots/{letter}/f"), large(letter)).await;
+        }
+    });
+}
+
+#[test]
+fn r108_a_read_that_arrives_after_the_sweep_fails() {
+    play(async |world, c| {
+        c.write("/s/f", large('1')).await.unwrap();
+        world.snapshot("v1").await;
+        c.remove_file("/s/f").await.unwrap();
+        let kept = c.open("/s/.snapshots/v1/f").await.unwrap();
+        c.remove_snapshot("/s", "v1").await.unwrap();
+        c.write("/s/f", large('2')).await.unwrap();
+        world.snapshot("v1").await;
+        let error = loop {
+            match kept.read_at(0, LARGE).await {
+                Ok(data) => assert_eq!(data, large('1')),
+                Err(error) => break error,
+            }
+            sleep(SECOND / 10).await;
+        };
+        assert!(error.errno() == Errno::ESTALE && error.to_string().contains("snapshot ls"), "{error}");
+    });
+}
+
+#[test]
+fn r108_a_rank_with_an_old_map_gets_a_whole_clone_or_an_error() {
+    play(async |world, c| {
+        for round in 0..6 {
+            c.write("/s/f", large('1')).await.unwrap();
+            let top = c.create_snapshot("/s", "v1").await.unwrap().path_in("/s");
+            c.remove_file("/s/f").await.unwrap();
+            let clone = format!("/out/{round}");
+            let removing = async {
+                sleep(SECOND / 50 * round).await;
+                world.cluster.inject(Fault::Freeze("mds-2".into())).await;
+                c.remove_snapshot("/s", "v1").await.unwrap();
+                sleep(SECOND).await;
+                world.cluster.inject(Fault::Thaw("mds-2".into())).await;
+            };
+            let (cloned, ()) = tokio::join!(c.clone_tree(top, &clone), removing);
+            sleep(SWEEP_TIME).await;
+            match cloned {
+                Ok(_) => holds(c, &format!("{clone}/f"), large('1')).await,
+                Err(error) => assert_eq!(error.errno(), Errno::ESTALE, "{error}"),
+            }
+        }
+    });
+}
+
+#[test]
+fn r108_the_snapshot_and_the_trash_of_a_clone_keep_its_shared_content() {
+    play(async |world, c| {
+        for name in ["written", "removed"] {
+            c.write(format!("/s/{name}"), large('1')).await.unwrap();
+        }
+        c.clone_tree("/s", "/out/c").await.unwrap();
+        c.clone_tree("/s", "/trashed").await.unwrap();
+        for name in ["written", "removed"] {
+            c.remove_file(format!("/s/{name}")).await.unwrap();
+        }
+        names(c, "/out/c").await;
+        c.create_snapshot("/out", "v1").await.unwrap();
+        c.write("/out/c/written", "new").await.unwrap();
+        c.remove_file("/out/c/removed").await.unwrap();
+        c.set_trash("/", Some(3600 * SECOND)).await.unwrap();
+        c.remove_dir_all("/trashed").await.unwrap();
+        sleep(2 * SWEEP_TIME).await;
+        for name in ["written", "removed"] {
+            holds(c, &format!("/out/.snapshots/v1/c/{name}"), large('1')).await;
+        }
+        c.remove_snapshot("/out", "v1").await.unwrap();
+        sleep(2 * SWEEP_TIME).await;
+        c.restore("/trashed", &RestoreOptions::default()).await.unwrap();
+        holds(c, "/trashed/removed", large('1')).await;
+        c.set_trash("/", None).await.unwrap();
+        c.empty_trash("/").await.unwrap();
+        world.cluster.until_nothing_is_kept(c).await.unwrap();
+    });
+}
+
+#[test]
+fn r108_a_file_in_the_trash_and_in_a_snapshot_stays_until_both_have_ended() {
+    play(async |world, c| {
+        c.set_trash("/s", Some(3600 * SECOND)).await.unwrap();
+        for (name, trash_ends_first) in [("f", true), ("g", false)] {
+            let [path, small] = ["", ".small"].map(|end| format!("/s/{name}{end}"));
+            tokio::try_join!(c.write(&path, large('1')), c.write(&small, "small")).unwrap();
+            world.snapshot(name).await;
+            tokio::try_join!(c.remove_file(&path), c.remove_file(&small)).unwrap();
+            if trash_ends_first { c.empty_trash("/s").await } else { c.remove_snapshot("/s", name).await }.unwrap();
+            sleep(SWEEP_TIME).await;
+            let top = if trash_ends_first { format!("/s/.snapshots/{name}") } else { "/s".to_owned() };
+            if !trash_ends_first {
+                c.restore("/s", &RestoreOptions::default()).await.unwrap();
+            }
+            holds(c, &format!("{top}/{name}"), large('1')).await;
+            holds(c, &format!("{top}/{name}.small"), "small").await;
+        }
+        c.set_trash("/s", None).await.unwrap();
+        c.empty_trash("/s").await.unwrap();
+    });
+}
+
+#[test]
+fn r108_a_temporary_snapshot_ends_with_its_session_and_a_finished_clone_frees_its_source() {
+    play(async |world, c| {
+        c.write("/s/large", large('1')).await.unwrap();
+        c.write("/s/small", "small").await.unwrap();
+        let holder = world.cluster.connect().await.unwrap();
+        holder.create_temporary_snapshot("/s", "held").await.unwrap();
+        c.clone_tree("/s/.snapshots/held", "/out/c").await.unwrap();
+        tokio::try_join!(c.remove_file("/s/large"), c.remove_file("/s/small")).unwrap();
+        sleep(SWEEP_TIME).await;
+        holds(c, "/s/.snapshots/held/large", large('1')).await;
+        holder.close().await.unwrap();
+        let before = c.metadata("/out/c/large").await.unwrap().modified();
+        c.finish_clone("/out/c", || {}).await.unwrap();
+        world.cluster.until_nothing_is_kept(c).await.unwrap();
+        holds(c, "/out/c/large", large('1')).await;
+        holds(c, "/out/c/small", "small").await;
+        assert_eq!(c.metadata("/out/c/large").await.unwrap().modified(), before);
+    });
+}
+
+#[test]
+fn r108_a_full_cluster_reads_and_removes_snapshots() {
+    play(async |world, c| {
+        for name in ["emptied", "cut", "removed"] {
+            c.write(format!("/s/{name}"), large('1')).await.unwrap();
+        }
+        world.snapshot("v1").await;
+        c.clone_tree("/s/.snapshots/v1", "/out/c").await.unwrap();
+        let cut = open(c, "/s/cut").await;
+        for osd in OSDS {
+            world.cluster.inject(Fault::FillDisk(osd.to_owned())).await;
+        }
+        // A rank learns from its commits that the disks are full.
+        for probe in ["/probe", "/s/probe", "/out/probe"] {
+            while c.write(probe, "").await.is_ok() {
+                c.remove_file(probe).await.unwrap();
+            }
+        }
+        sleep(2 * SECOND).await;
+        assert_eq!(errno(c.create_snapshot("/s", "v2").await), Errno::ENOSPC);
+        assert_eq!(errno(c.read("/out/c/cut").await), Errno::ENOSPC);
+        // These would copy objects, and free nothing.
+        assert_eq!(errno(cut.zero_range(0, 10).await), Errno::ENOSPC);
+        assert_eq!(errno(c.truncate("/s/cut", 10).await), Errno::ENOSPC);
+        c.truncate("/s/emptied", 0).await.unwrap();
+        c.remove_file("/s/removed").await.unwrap();
+        for name in ["emptied", "cut", "removed"] {
+            holds(c, &format!("/s/.snapshots/v1/{name}"), large('1')).await;
+        }
+        c.remove_dir_all("/out/c").await.unwrap();
+        c.remove_snapshot("/s", "v1").await.unwrap();
+        world.cluster.until_nothing_is_kept(c).await.unwrap();
+        assert_eq!(world.cluster.count_objects(c), Ok(1));
+        for osd in OSDS {
+            world.cluster.inject(Fault::FreeDisk(osd.to_owned())).await;
+        }
+    });
+}
