@@ -31,6 +31,9 @@ impl Call {
 
     /// Returns the attributes. `handle` is the open file for which the kernel asks.
     pub async fn getattr(self, handle: Option<FileHandle>) -> Result<(FileAttr, Duration)> {
+        if self.is_in_snapshot() {
+            return Box::pin(self.getattr_in_snapshot()).await;
+        }
         let cache = self.mount.connection.cache().await;
         let kernel = &self.mount.kernel;
         let open = handle.and_then(|handle| self.mount.files.get(handle));
@@ -112,6 +115,10 @@ impl Call {
     }
 
     pub async fn readlink(self) -> Result<Bytes> {
+        if self.is_in_snapshot() {
+            let (path, client) = self.place().await?;
+            return Box::pin(path.read_link(&client)).await.map_err(errno);
+        }
         if let Some(target) = self.mount.link_targets.lock().get(&self.ino) {
             return Ok(target.clone());
         }
@@ -148,6 +155,9 @@ impl Call {
                 return Ok(if may_write(self.mount.connection.last_cache().client()) { "rw" } else { "ro" }.into());
             }
         }
+        if self.is_in_snapshot() {
+            return Box::pin(self.getxattr_in_snapshot(&name)).await;
+        }
         if self.is_acl(&name) {
             let cache = self.mount.connection.cache().await;
             let value = cache.inode(self.ino, Caller::default()).get_xattr(&name).await.map_err(errno);
@@ -162,9 +172,22 @@ impl Call {
         as_user!(self, cache, rights, |inode| inode.get_xattr(&name))
     }
 
+    async fn getxattr_in_snapshot(&self, name: &[u8]) -> Result<Bytes> {
+        if !self.is_acl(name) {
+            check_supported(name)?;
+        }
+        let (path, client) = self.place().await?;
+        let value = path.get_xattr(&client, name).await.map_err(errno)?;
+        if self.is_acl(name) { self.map_acl(&value, IdMap::to_local) } else { Ok(value) }
+    }
+
     pub async fn listxattr(self) -> Result<Bytes> {
         let cache = self.mount.connection.cache().await;
-        let names = as_user!(self, cache, Rights::Ids, |inode| inode.list_xattr())?;
+        let names = if self.is_in_snapshot() {
+            Box::pin(self.xattr_names_in_snapshot(&cache)).await?
+        } else {
+            as_user!(self, cache, Rights::Ids, |inode| inode.list_xattr())?
+        };
         let names = names.iter().filter(|name| self.is_acl(name) || check_supported(name).is_ok());
         Ok(names.flat_map(|name| name.iter().copied().chain([0])).collect())
     }

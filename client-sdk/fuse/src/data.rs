@@ -69,6 +69,9 @@ impl Call {
     }
 
     pub async fn open(self, flags: OpenFlags) -> Result<Opened> {
+        if self.is_in_snapshot() {
+            return Box::pin(self.open_in_snapshot(flags)).await;
+        }
         let cache = self.mount.connection.cache().await;
         // R75: the kernel has checked the permissions of the local user, and lets root pass.
         let (rights, mask) =
@@ -108,6 +111,9 @@ impl Call {
 
     /// Handles a close(2).
     pub async fn flush(self, handle: FileHandle, owner: LockOwner) -> Result<()> {
+        if self.is_in_snapshot() {
+            return Ok(());
+        }
         // The data come first, because the next holder of a lock relies on them.
         let open = self.mount.files.get(handle).ok_or(Errno::EBADF)?;
         let mut flushed = open.appends.finish(&open.last_file()).await.and(open.flush());
@@ -121,6 +127,9 @@ impl Call {
 
     /// Handles the end of the last use of an open file.
     pub async fn release(self, handle: FileHandle) -> Result<()> {
+        if self.is_in_snapshot() {
+            return self.mount.snapshot_files.remove(handle).map(drop).ok_or(Errno::EBADF);
+        }
         let open = self.mount.files.remove(handle).ok_or(Errno::EBADF)?;
         if open.mode.uses_pages {
             let kernel = &self.mount.kernel;
@@ -136,6 +145,11 @@ impl Call {
     }
 
     pub async fn read(self, handle: FileHandle, offset: u64, size: u32) -> Result<Bytes> {
+        if self.is_in_snapshot() {
+            let reading =
+                async { self.file_in_snapshot(handle).await?.0.read_at(offset, size as usize).await.map_err(errno) };
+            return Box::pin(reading).await;
+        }
         let (open, file) = self.file(handle).await?;
         let data = file.read_at(offset, size as usize).await.map_err(errno)?;
         self.note_reader(&open);
@@ -212,6 +226,9 @@ impl Call {
     }
 
     pub async fn fsync(self, handle: FileHandle) -> Result<()> {
+        if self.is_in_snapshot() {
+            return Ok(());
+        }
         let (open, file) = self.file(handle).await?;
         open.appends.finish(&file).await?;
         file.sync().await.map_err(errno)
@@ -250,6 +267,10 @@ impl Call {
     }
 
     pub async fn lseek(self, handle: FileHandle, offset: i64, whence: i32) -> Result<u64> {
+        if self.is_in_snapshot() {
+            let open = Box::pin(self.file_in_snapshot(handle)).await?;
+            return seek(&open.0, u64::try_from(offset).map_err(|_| Errno::ENXIO)?, whence).await.map_err(errno);
+        }
         let (_, file) = self.file(handle).await?;
         let found = file.inode().metadata().await.map_err(errno)?.value;
         let offset = u64::try_from(offset).ok().filter(|offset| *offset < found.len()).ok_or(Errno::ENXIO)?;
@@ -261,16 +282,17 @@ impl Call {
         if found.stored_len() >= found.len() {
             return Ok(without_holes);
         }
-        let seeking = async {
-            let file = file.uncached().await?;
-            if whence == SEEK_DATA { file.seek_data(offset).await } else { file.seek_hole(offset).await }
-        };
+        let seeking = async { seek(file.uncached().await?, offset, whence).await };
         match seeking.await.map_err(errno) {
             // R61: written data wait for space, and only the rank knows the holes. A hole may count as data.
             Err(Errno::ENOSPC) => Ok(without_holes),
             position => position,
         }
     }
+}
+
+async fn seek(file: &pando_client::File, offset: u64, whence: i32) -> pando_client::Result<u64> {
+    if whence == SEEK_DATA { file.seek_data(offset).await } else { file.seek_hole(offset).await }
 }
 
 fn has_privileges(found: &Metadata) -> bool {

@@ -62,7 +62,10 @@ impl Listed {
         let Self { call, cache, .. } = self;
         let kernel = &call.mount.kernel;
         // The pages of an open file may need work before the kernel gets a new size (R44).
-        if listed.kind != FileType::RegularFile || kernel.pages(|pages| pages.is_open(listed.ino)) {
+        if call.is_in_snapshot()
+            || listed.kind != FileType::RegularFile
+            || kernel.pages(|pages| pages.is_open(listed.ino))
+        {
             return None;
         }
         let found = cache.inode(call.ino, Caller::default()).find_listed(listed.name, listed.ino)?;
@@ -79,6 +82,9 @@ impl Listed {
 impl Call {
     pub async fn opendir(self) -> Result<Opened> {
         let cache = self.mount.connection.cache().await;
+        if self.is_in_snapshot() {
+            return Box::pin(self.opendir_in_snapshot(&cache, R_OK)).await;
+        }
         // R75: the kernel lets root pass, and may have the listing from another user.
         if is_squashed(&cache) {
             Box::pin(cache.inode(self.ino, self.reader(&cache)).access(R_OK)).await.map_err(errno)?;
@@ -122,7 +128,12 @@ impl Call {
             listing.forget_pages();
         }
         let dir = &dir;
+        let place = &if self.is_in_snapshot() { Some(self.place().await?) } else { None };
         let read = |after: Vec<u8>| async move {
+            // A snapshot that was removed must not look empty.
+            if let Some((path, client)) = place {
+                return Box::pin(path.read_dir(client, &after)).await.map_err(errno);
+            }
             match dir.read_dir(&after).await.map_err(errno) {
                 // The directory was removed while it was open. It has no entries.
                 Err(Errno::ESTALE | Errno::ENOENT) => Ok((Vec::new(), true)),

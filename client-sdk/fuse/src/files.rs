@@ -66,11 +66,18 @@ pub struct MountedFile {
     /// A program may rely on locks that it has taken through this file.
     has_locks: AtomicBool,
     pub appends: Appends,
+    pub borrowed: Mutex<Option<crate::share::Borrowed>>,
 }
 
 impl MountedFile {
     pub fn new(file: CachedFile, mode: OpenMode, size: u64) -> Self {
-        Self { mode, file: Mutex::new(Arc::new(file)), has_locks: false.into(), appends: Appends::new(size) }
+        Self {
+            mode,
+            file: Mutex::new(Arc::new(file)),
+            has_locks: false.into(),
+            appends: Appends::new(size),
+            borrowed: Mutex::default(),
+        }
     }
 
     pub fn set_has_locks(&self, has_locks: bool) {

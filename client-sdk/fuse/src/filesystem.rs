@@ -120,9 +120,12 @@ impl Filesystem for MountedFilesystem {
         Ok(())
     }
 
-    fn forget(&self, _: &Request, ino: INodeNo, _lookups: u64) {
-        let kernel = &self.0.kernel;
-        kernel.pages(|pages| pages.forget(kernel.to_cluster(ino)));
+    fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
+        let ino = self.0.kernel.to_cluster(ino);
+        if pando_proto::Ino(ino).is_in_snapshot() {
+            return self.0.snapshot_nodes.forget(ino, lookups);
+        }
+        self.0.kernel.pages(|pages| pages.forget(ino));
     }
 
     fn lookup(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
@@ -390,6 +393,33 @@ impl Filesystem for MountedFilesystem {
             target("fallocate", ino, &[]),
             |call| call.fallocate(handle, offset, length, mode),
             empty(reply),
+        );
+    }
+
+    fn copy_file_range(
+        &self,
+        request: &Request,
+        source: INodeNo,
+        _: FileHandle,
+        start: u64,
+        ino: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        length: u64,
+        _: fuser::CopyFileRangeFlags,
+        reply: ReplyWrite,
+    ) {
+        // The kernel then copies the bytes itself, and does not ask again.
+        if !self.0.options.shares_copies {
+            return reply.error(Errno::ENOSYS);
+        }
+        let share = |call: crate::call::Call| call.share(handle, offset, source.0, start..start.saturating_add(length));
+        serve(
+            &self.0,
+            request,
+            target("copy_file_range", ino, &[]),
+            share,
+            answer!(reply, |bytes| reply.written(bytes)),
         );
     }
 

@@ -9,6 +9,8 @@
 //! | `serve.rs` | the run of one request: its thread, its log, its end by a deadline or a signal |
 //! | `spin.rs` | the wait for the next request of a busy program |
 //! | `names.rs`, `directory.rs`, `attributes.rs`, `data.rs`, `locks.rs`, `space.rs` | the work of the requests |
+//! | `snapshots.rs`, `snapshot_nodes.rs` | the requests below `.snapshots`; the inodes there that the kernel has (R107) |
+//! | `share.rs` | copy_file_range(2) without a copy (R109) |
 //! | `appends.rs`, `write_call.rs` | appends that the kernel splits or does not mark; the system call behind them (R90) |
 //! | `call.rs`, `caller.rs` | the user of a request; its process, as `/proc` describes it |
 //! | `mounted.rs` | the state that all requests share |
@@ -49,6 +51,9 @@ mod options;
 mod pages;
 mod readers;
 mod serve;
+mod share;
+mod snapshot_nodes;
+mod snapshots;
 mod space;
 mod spin;
 mod write_call;

@@ -41,6 +41,9 @@ impl Call {
     /// Returns a lock that prevents the wanted one.
     pub async fn test_lock(self, handle: FileHandle, wanted: Result<FileLock>) -> Result<Option<FileLock>> {
         let wanted = wanted?;
+        if self.is_in_snapshot() {
+            return Ok(None);
+        }
         if let Some(locks) = self.mount.locks.get(self.ino) {
             // Earlier releases come first.
             drop(locks.holders.lock().await);
@@ -61,6 +64,9 @@ impl Call {
     /// Takes, changes or releases a lock.
     pub async fn set_lock(self, handle: FileHandle, wanted: Result<FileLock>, waits: bool) -> Result<()> {
         let wanted = wanted?;
+        if self.is_in_snapshot() {
+            return crate::snapshots::lock(&wanted);
+        }
         let locks = self.mount.locks.get_or_add(self.ino);
         let began = Instant::now();
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);

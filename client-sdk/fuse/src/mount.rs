@@ -114,11 +114,12 @@ impl Mount {
         let description = format!("mount of {} on {}", source.display(), place.display());
         let settings =
             SessionSettings { mons: mons.to_owned(), credential: options.credential.clone(), description, cache };
-        let (client, root) = find_root(&settings, source, options.wait).await?;
+        let (client, (root, in_snapshot)) = find_root(&settings, source, options.wait).await?;
         if !root.is_dir() {
             return Err(MountError::NotADirectory(source.to_owned()));
         }
-        let options = &MountOptions { read_only: options.read_only || !may_write(&client), ..options.clone() };
+        let read_only = options.read_only || !may_write(&client) || in_snapshot.is_some();
+        let options = &MountOptions { read_only, ..options.clone() };
         let kernel = Arc::new(KernelCache::new(root.ino(), (options.cache.bytes / 32 * 3) as usize));
         let connection = Connection::start(client, settings, Arc::clone(&kernel) as _).await?;
         let [max, default] =
@@ -126,6 +127,9 @@ impl Mount {
         let source = format!("{mons}:{}", source.display());
         let config = config(options, &source);
         let mounted = Mounted::new(options.clone(), source, connection.clone(), Arc::clone(&kernel), max.min(default));
+        if let Some(path) = in_snapshot {
+            mounted.snapshot_nodes.add(root.ino(), root.ino(), path);
+        }
         let mounted = Arc::new(mounted);
         let filesystem = MountedFilesystem(Arc::clone(&mounted));
         let mounting = move || {
@@ -232,11 +236,15 @@ async fn serve_metrics(port: Option<HttpPort>, mounted: Arc<Mounted>) {
 }
 
 /// Connects to the cluster, and finds the directory to mount. Tries again for the time `wait` if servers are away.
-async fn find_root(settings: &SessionSettings, source: &Path, wait: Duration) -> Result<(Client, Metadata), Error> {
+async fn find_root(
+    settings: &SessionSettings,
+    source: &Path,
+    wait: Duration,
+) -> Result<(Client, (Metadata, Option<pando_client::SnapshotPath>)), Error> {
     let began = Instant::now();
     let attempt = async || {
         let client = settings.connect().await?;
-        let root = client.with_deadline(ROOT_LIMIT).metadata(source).await?;
+        let root = client.with_deadline(ROOT_LIMIT).find_with_place(source).await?;
         Ok::<_, Error>((client, root))
     };
     loop {

@@ -21,6 +21,8 @@ use crate::listing::{MountedDirectory, RecentPages};
 use crate::lock_table::LockTable;
 use crate::metrics::MountMetrics;
 use crate::options::MountOptions;
+use crate::snapshot_nodes::SnapshotNodes;
+use crate::snapshots::SnapshotFile;
 use crate::spin::Spinner;
 
 /// Number of inodes whose attributes the mount keeps for the time after their removal.
@@ -45,6 +47,8 @@ pub struct Mounted {
     pub kernel: Arc<KernelCache>,
     pub files: Handles<MountedFile>,
     pub directories: Handles<MountedDirectory>,
+    pub snapshot_nodes: SnapshotNodes,
+    pub snapshot_files: Handles<SnapshotFile>,
     pub locks: LockTable,
     pub processes: Processes,
     pub recent_pages: RecentPages,
@@ -87,6 +91,8 @@ impl Mounted {
             kernel,
             files: Handles::default(),
             directories: Handles::default(),
+            snapshot_nodes: SnapshotNodes::default(),
+            snapshot_files: Handles::default(),
             locks: LockTable::default(),
             processes: Processes::new(),
             recent_pages: RecentPages::default(),

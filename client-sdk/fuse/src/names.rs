@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, INodeNo, OpenFlags, Owner, RenameFlags};
 use pando_client::{AttributeChanges, Cache, CachedFile, Caller, Covered, FileKind, Ino, Metadata, RenameMode};
+use pando_proto::snapshots::DIRECTORY;
 use rustix::fs::OFlags;
 
 use crate::Result;
@@ -83,6 +84,9 @@ impl Call {
     }
 
     pub async fn lookup(self, name: Vec<u8>) -> Result<Entry> {
+        if self.is_in_snapshot() {
+            return Box::pin(self.lookup_in_snapshot(&name)).await;
+        }
         let cache = self.mount.connection.cache().await;
         if name == b"." || name == b".." {
             return Box::pin(self.lookup_dots(&cache, name == b"..")).await;
@@ -91,6 +95,9 @@ impl Call {
         for _ in 0..MAX_OPEN_ATTEMPTS {
             let found =
                 cache.inode(self.ino, self.reader(&cache)).find(&name).await.map_err(errno).map_err(in_directory)?;
+            if name == DIRECTORY.as_bytes() && found.value.as_ref().is_none_or(Metadata::is_in_snapshot) {
+                return Box::pin(self.lookup_snapshots(&cache)).await;
+            }
             // Another client has replaced a file between lookup and open. The kernel does not try a third time, so the
             // file stays open for a moment.
             if let Some(file) = found.value.as_ref().filter(|found| is_retry && found.is_file()) {
@@ -127,6 +134,9 @@ impl Call {
     }
 
     pub async fn link(self, name: Vec<u8>, existing: u64) -> Result<Entry> {
+        if Ino(existing).is_in_snapshot() {
+            return Err(Errno::EXDEV);
+        }
         let cache = self.mount.connection.cache().await;
         let created = as_user!(self, cache, Rights::Ids, |dir| dir.create_link(&name, existing))?;
         Ok(self.created(&cache, &name, created).await)

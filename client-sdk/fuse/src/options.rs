@@ -35,6 +35,8 @@ pub struct MountOptions {
     pub keeps_guard: bool,
     /// Let close(2) and rename(2) wait until their changes are durable.
     pub syncs_at_close: bool,
+    /// Let copy_file_range(2) share the objects of a large file instead of copying them.
+    pub shares_copies: bool,
     /// The source in the table of mounts, instead of `MONS:PATH`.
     pub shown_source: Option<String>,
     /// The file with the credential for a secured cluster. The path is absolute.

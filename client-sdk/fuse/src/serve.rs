@@ -64,6 +64,10 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     let id = request.request_id();
     let pid = request.pid();
     let ino = mount.kernel.to_cluster(ino);
+    if crate::snapshots::is_refused(operation, locked.iter().map(|dir| mount.kernel.to_cluster(*dir)).chain([ino])) {
+        count_request(mount, operation, began, Some(&Errno::EROFS));
+        return reply(Err(Errno::EROFS));
+    }
     let span = tracing::debug_span!("request", operation, id = id.0, ino, pid);
     let _runtime = mount.runtime.enter();
     let mut work = Box::pin(work(Call::new(Arc::clone(mount), request, ino)).instrument(span));
