@@ -15,6 +15,7 @@ mod scrub;
 mod security;
 mod setting;
 mod size;
+mod snapshot;
 mod subtree;
 mod trash;
 mod up;
@@ -40,6 +41,7 @@ pub use quota::QuotaCommand;
 pub use scrub::ScrubCommand;
 pub use security::{AuthorityArgs, RightArgs, SecureCommand, UserCommand};
 pub use setting::{InlineCommand, SettingCommand};
+pub use snapshot::{BackupArgs, CloneArgs, ConfigCommand, DiffArgs, SnapshotCommand};
 pub use subtree::{BalancerCommand, SubtreeArgs, SubtreeCommand, SubtreeName};
 pub use trash::{RestoreArgs, TrashCommand};
 pub use up::{Engine, UpArgs};
@@ -145,6 +147,22 @@ pub enum Command {
     /// Trashes: they keep the deletions below a directory, and bring them back.
     #[command(subcommand)]
     Trash(TrashCommand),
+    /// Snapshots: a directory keeps its state of one moment as `DIR/.snapshots/NAME`.
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
+    /// List what differs between two snapshots of a directory, or between one and the present.
+    ///
+    /// `+` marks an added path, `-` a removed one, and `M` a changed one.
+    Diff(DiffArgs),
+    /// Make a copy of a tree at once, whatever its size. Both share their content until one is changed.
+    Clone(CloneArgs),
+    /// Run a backup program in a snapshot of a directory, which ends with the program.
+    ///
+    /// The exit code is that of the program. $PANDO_BACKUP_CONFIG names a file with the output of `pando config export`.
+    Backup(BackupArgs),
+    /// Carry settings, users, rights, quotas, trashes and schedules to another cluster.
+    #[command(subcommand)]
+    Config(ConfigCommand),
     /// Find files by name, kind, size or time.
     Find(FindArgs),
     /// Extended attributes.

@@ -99,6 +99,16 @@ impl Temporary {
         Err(io::Error::from(io::ErrorKind::AlreadyExists))
     }
 
+    /// Replaces `path` by a hard link to `existing`.
+    pub fn link(existing: &Path, path: &Path) -> io::Result<()> {
+        let (temporary, _) = Self::beside(path)?;
+        if let Some(name) = &temporary.path {
+            fs::remove_file(name)?;
+            fs::hard_link(existing, name)?;
+        }
+        temporary.rename_to(path)
+    }
+
     /// Gives the file its name, and the mode and owner of the one `before`; without that `mode`.
     pub fn take_place(self, file: &File, path: &Path, before: Option<&Metadata>, mode: Permissions) -> io::Result<()> {
         let mode = match before {

@@ -127,6 +127,11 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Du(args) => verbs::du::run(session, args).await,
         Command::Quota(command) => verbs::quota::run(session, command).await,
         Command::Trash(command) => verbs::trash::run(session, command).await,
+        Command::Snapshot(command) => verbs::snapshot::run(session, command).await,
+        Command::Diff(args) => verbs::diff::run(session, args).await,
+        Command::Clone(args) => verbs::clone::run(session, args).await,
+        Command::Backup(args) => verbs::backup::run(session, args).await,
+        Command::Config(command) => verbs::config::run(session, command).await,
         Command::Find(args) => verbs::find::run(session, args).await,
         Command::Xattr(command) => verbs::xattr::run(session, command).await,
         Command::Fsck(args) => verbs::fsck::run(session, &args).await,
@@ -156,7 +161,7 @@ fn log_to_stderr(command: &Command, verbose: bool) {
     let default = match (command, verbose) {
         (_, true) => "info,pando=debug,fjall=warn,lsm_tree=warn",
         // fuser warns of each optional request that the mount leaves to the kernel.
-        (Command::Up(_) | Command::Mount(_), false) => {
+        (Command::Up(_) | Command::Mount(_) | Command::Backup(_), false) => {
             "warn,pando::audit=info,fuser=error,slatedb=error,slatedb::dispatcher=off"
         }
         _ => "error",

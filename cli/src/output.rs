@@ -10,6 +10,8 @@
 
 use std::fmt::Write as _;
 use std::io::Write as _;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use pando_client::{FileKind, Metadata};
 pub use pando_proto::shown;
@@ -28,6 +30,24 @@ pub fn put_name(object: &mut Map<String, Value>, key: &str, name: &[u8]) {
             object.insert("escaped".to_owned(), true.into());
         }
     }
+}
+
+/// Returns a path as text.
+pub fn text_of(path: &Path) -> String {
+    shown(path.as_os_str().as_encoded_bytes())
+}
+
+/// Returns a JSON object with the key `path`, and further ones.
+pub fn object_with<const N: usize>(path: &Path, rest: [(&str, Value); N]) -> Map<String, Value> {
+    let mut fields = Map::new();
+    put_name(&mut fields, "path", path.as_os_str().as_encoded_bytes());
+    fields.extend(rest.map(|(key, value)| (key.to_owned(), value)));
+    fields
+}
+
+/// Returns the nanoseconds since 1970.
+pub fn nanos(time: SystemTime) -> i64 {
+    time.duration_since(UNIX_EPOCH).map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
 }
 
 /// Prints a line on standard output. It cannot control a terminal, whatever names it contains.

@@ -75,8 +75,9 @@ async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(Su
 
 /// Makes room in a full map, if a directory is about to become a subtree.
 pub async fn make_room_for(session: &Session, client: &Client, dir: &Path) -> Result<(), Failure> {
+    let may_be_split = |found: pando_client::Metadata| found.is_dir() && !found.is_in_snapshot();
     let is_needed =
-        client.map().is_full() && client.metadata(dir).await?.is_dir() && root_at(client, dir).await.is_err();
+        client.map().is_full() && may_be_split(client.metadata(dir).await?) && root_at(client, dir).await.is_err();
     if is_needed { make_room(session).await } else { Ok(()) }
 }
 

@@ -212,6 +212,10 @@ pub async fn copy_all<C: TreeCopy>(copy: &C, found: Listing<C::Entry>, report: &
 async fn count_entries(top: Dir, count_directories: bool, progress: &Progress) -> pando_client::Result<()> {
     let mut stack = vec![top];
     while let Some(dir) = stack.pop() {
+        // A removal takes such a directory as a whole, and a listing would copy its entries.
+        if count_directories && dir.was_unfilled_clone() {
+            continue;
+        }
         let options = ReadDirOptions { metadata: !count_directories, ..ReadDirOptions::default() };
         let mut listing = dir.read_dir_with(options).await?;
         while let Some(entry) = listing.next_entry().await? {

@@ -52,9 +52,12 @@ pub struct GetArgs {
     #[arg(short, long, requires = "recursive")]
     pub keep_going: bool,
     /// Keep permission bits, ACLs, times of access and modification, owner and group. Owner and group are kept only if the
-    /// user may set them. Extended attributes and hard links are not kept.
+    /// user may set them. Other extended attributes are not kept.
     #[arg(short, long)]
     pub preserve: bool,
+    /// With `-r`: the names of one file become hard links, instead of separate copies.
+    #[arg(short = 'H', long, requires = "recursive")]
+    pub hard_links: bool,
     /// File to copy.
     pub remote: PathBuf,
     /// Destination. If it is a directory, the files are copied into it. `-` is standard output.

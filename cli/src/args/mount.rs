@@ -17,8 +17,8 @@ pub struct MountArgs {
     pub source: OsString,
     /// Local directory that shows the files from now on.
     pub dir: PathBuf,
-    /// Options separated by commas: `ro`, `allow_other`, `sync`, `sync_close`, `nosuid`, `noexec`, `nodev`, `nospin`, `subdir=PATH`,
-    /// `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`, `wait[=DURATION]`, `credential=FILE`,
+    /// Options separated by commas: `ro`, `allow_other`, `sync`, `sync_close`, `nosuid`, `noexec`, `nodev`, `nospin`, `reflink`,
+    /// `subdir=PATH`, `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`, `wait[=DURATION]`, `credential=FILE`,
     /// `http=HOST:PORT`, `http_name=HOST`, `http_cert=FILE`, `log_file=PATH`, `guard`, `stop_wait=DURATION`, `remount`.
     #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
@@ -146,6 +146,7 @@ impl MountArgs {
                 ("nospin" | "spin", "") => options.no_spin = option == "nospin",
                 ("sync" | "dirsync" | "async", "") => options.cache.writes_back = option == "async",
                 ("sync_close" | "nosync_close", "") => options.syncs_at_close = option == "sync_close",
+                ("reflink" | "noreflink", "") => options.shares_copies = option == "reflink",
                 ("guard" | "noguard", "") => options.keeps_guard = option == "guard",
                 ("stop_wait", time) => {
                     options.stop_wait = Some(duration::parse(time, duration::SECOND).map_err(in_option)?)

@@ -48,7 +48,7 @@ pub enum SecureCommand {
     },
 }
 
-#[derive(clap::Args, Clone, Debug)]
+#[derive(clap::Args, Clone, Debug, Default)]
 pub struct RightArgs {
     /// Let the user read this directory and all below. May be repeated. Without --path and --ro, a new user may write
     /// everywhere.

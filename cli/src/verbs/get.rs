@@ -3,6 +3,8 @@
 //! files. A killed command leaves them, `.pando-get-PROCESS-NUMBER`. What is no regular file, such as a pipe or a
 //! terminal, is written directly.
 
+use std::cell::RefCell;
+use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io;
@@ -16,6 +18,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use pando_client::{Client, Dir, File, FileKind, Metadata, OpenOptions, ReadDirOptions};
 use pando_proto::Errno;
 use tokio::io::AsyncWriteExt as _;
+use tokio::sync::OnceCell;
 
 use crate::args::GetArgs;
 use crate::attributes::Attributes;
@@ -50,6 +53,7 @@ pub async fn run(session: &Session, args: GetArgs) -> Result<(), Failure> {
         report: Report::new(session.json, args.keep_going),
         memory: MemoryLimit::new(),
         preserve: args.preserve,
+        links: args.hard_links.then(RefCell::default),
     };
     // A signal drops the copy, and with it the temporary files.
     let outcome = tokio::select! {
@@ -71,6 +75,8 @@ struct Get {
     memory: MemoryLimit,
     /// The copies get the attributes of their originals.
     preserve: bool,
+    /// With `-H`: the first copy of each file with several names, by its inode number.
+    links: Option<RefCell<HashMap<u64, Rc<OnceCell<PathBuf>>>>>,
 }
 
 /// A directory in the cluster, and its copy.
@@ -89,6 +95,8 @@ struct Entry {
     /// Permission bits and size, if the user may know them.
     mode: u32,
     size: u64,
+    /// The inode number, if the file has several names.
+    linked: Option<u64>,
     /// Attributes that the copy gets: none without `-p`.
     attributes: Option<Attributes>,
     /// The content of an inline file, which came with the listing.
@@ -164,6 +172,31 @@ impl Get {
         }
     }
 
+    /// Copies an entry that is not a directory.
+    async fn copy_entry(&self, entry: Entry) -> Result<(), Failure> {
+        let (from, to) = entry.paths();
+        let Entry { parent, name, kind, mode, size, attributes, body, .. } = entry;
+        if kind == FileKind::Symlink {
+            let target = parent.dir.read_link(&name).await?;
+            symlink(target, &to)
+                .and_then(|()| attributes.map_or(Ok(()), |attributes| attributes.set_on_symlink(&to)))
+                .map_err(|error| Failure::local(&to, &error))?;
+            self.report.progress.add_done(0);
+            return Ok(());
+        }
+        let _memory = self.memory.reserve(size.min(CHUNK_BYTES * MAX_PARALLEL_CHUNKS as u64)).await;
+        let content = match body {
+            Some(body) => Content::Whole(body),
+            None if size <= CHUNK_BYTES => Content::Whole(parent.dir.read(&name).await?),
+            None => {
+                Content::open(OpenOptions::new().read(true).no_follow(true).open_in(&parent.dir, &name).await?).await?
+            }
+        };
+        copy_file(Source { path: &from, mode, attributes, content }, &to, false).await?;
+        self.report.progress.add_done(size);
+        Ok(())
+    }
+
     /// Lists a directory. Small files are copied at once, because their content comes with the listing.
     async fn list(&self, dir: Dir, from: PathBuf, to: PathBuf) -> Result<Listing<Entry>, Failure> {
         let options = ReadDirOptions { metadata: true, bodies: true, ..ReadDirOptions::default() };
@@ -177,12 +210,13 @@ impl Get {
                 kind: found.kind(),
                 mode: found.metadata().map_or(0o644, Metadata::mode),
                 size: found.metadata().map_or(0, Metadata::len),
+                linked: found.metadata().filter(|found| found.nlink() > 1).map(Metadata::ino),
                 attributes: self.attributes(&parent.from.join(found.file_name()), found.metadata()).await?,
                 body: found.body().cloned(),
             };
             if entry.kind == FileKind::Directory {
                 listing.directories.push(entry);
-            } else if entry.body.is_some() && !is_special(&entry.paths().1) {
+            } else if entry.body.is_some() && entry.linked.is_none() && !is_special(&entry.paths().1) {
                 self.report.note(self.file(entry).await)?;
             } else {
                 listing.files.push(entry);
@@ -204,26 +238,15 @@ impl TreeCopy for Get {
     }
 
     async fn file(&self, entry: Entry) -> Result<(), Failure> {
-        let (from, to) = entry.paths();
-        let Entry { parent, name, kind, mode, size, attributes, body } = entry;
-        if kind == FileKind::Symlink {
-            let target = parent.dir.read_link(&name).await?;
-            symlink(target, &to)
-                .and_then(|()| attributes.map_or(Ok(()), |attributes| attributes.set_on_symlink(&to)))
-                .map_err(|error| Failure::local(&to, &error))?;
-            self.report.progress.add_done(0);
-            return Ok(());
+        let Some((ino, links)) = entry.linked.zip(self.links.as_ref()) else { return self.copy_entry(entry).await };
+        let (_, to) = entry.paths();
+        let size = entry.size;
+        let first = Rc::clone(links.borrow_mut().entry(ino).or_default());
+        let first = first.get_or_try_init(async || self.copy_entry(entry).await.map(|()| to.clone())).await?;
+        if *first != to {
+            Temporary::link(first, &to).map_err(|error| Failure::local(&to, &error))?;
+            self.report.progress.add_done(size);
         }
-        let _memory = self.memory.reserve(size.min(CHUNK_BYTES * MAX_PARALLEL_CHUNKS as u64)).await;
-        let content = match body {
-            Some(body) => Content::Whole(body),
-            None if size <= CHUNK_BYTES => Content::Whole(parent.dir.read(&name).await?),
-            None => {
-                Content::open(OpenOptions::new().read(true).no_follow(true).open_in(&parent.dir, &name).await?).await?
-            }
-        };
-        copy_file(Source { path: &from, mode, attributes, content }, &to, false).await?;
-        self.report.progress.add_done(size);
         Ok(())
     }
 

@@ -1,14 +1,18 @@
 //! Commands of `pando`, one file for each.
 
+pub mod backup;
 pub mod balancer;
 pub mod bench;
 pub mod cache;
 pub mod cat;
 pub mod chmod;
 pub mod chown;
+pub mod clone;
+pub mod config;
 pub mod console;
 pub mod cp;
 pub mod df;
+pub mod diff;
 pub mod du;
 pub mod explain;
 pub mod find;
@@ -34,6 +38,7 @@ pub mod secure;
 pub mod session;
 pub mod setting;
 pub mod slow;
+pub mod snapshot;
 pub mod stat;
 pub mod status;
 pub mod subtree;

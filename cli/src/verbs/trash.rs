@@ -9,16 +9,15 @@
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use pando_client::{Client, RestoreOptions, Restored, TrashEntry};
 use pando_grammar::duration;
 use pando_proto::{Error, Reason};
-use serde_json::{Map, Value};
 
 use crate::args::{RestoreArgs, TrashCommand};
 use crate::failure::Failure;
-use crate::output::{self, bytes_text, put_name, shown, time_text};
+use crate::output::{self, bytes_text, nanos, object_with, text_of, time_text};
 use crate::progress::Progress;
 use crate::session::{Session, finish};
 use crate::subtrees;
@@ -34,17 +33,6 @@ pub async fn run(session: &Session, command: TrashCommand) -> Result<(), Failure
         TrashCommand::Empty { dir } => empty(session, &client, &dir).await,
     };
     finish(client, outcome).await
-}
-
-fn text_of(path: &Path) -> String {
-    shown(path.as_os_str().as_bytes())
-}
-
-fn object_with<const N: usize>(path: &Path, rest: [(&str, Value); N]) -> Map<String, Value> {
-    let mut fields = Map::new();
-    put_name(&mut fields, "path", path.as_os_str().as_bytes());
-    fields.extend(rest.map(|(key, value)| (key.to_owned(), value)));
-    fields
 }
 
 async fn on(session: &Session, client: &Client, dir: &Path, keep: Duration) -> Result<(), Failure> {
@@ -92,10 +80,6 @@ fn list_trashes(session: &Session, client: &Client) -> Result<(), Failure> {
     }
     let rows: Vec<_> = trashes.iter().map(|trash| vec![text_of(&trash.path), duration::show(trash.keep)]).collect();
     output::table(&["DIRECTORY", "KEEPS"], &rows)
-}
-
-fn nanos(time: SystemTime) -> i64 {
-    time.duration_since(UNIX_EPOCH).map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
 }
 
 async fn list_entries(session: &Session, client: &Client, path: &Path, descends: bool) -> Result<(), Failure> {

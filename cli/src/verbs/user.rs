@@ -81,7 +81,7 @@ fn squash_of(args: &RightArgs) -> Option<Squash> {
 }
 
 /// Makes the directories of the arguments subtrees, and returns the rights to them.
-async fn rights_of(
+pub async fn rights_of(
     session: &Session,
     args: &RightArgs,
     before: Option<&User>,

@@ -3,6 +3,7 @@
 mod acls;
 mod activity;
 mod authorities;
+mod backup;
 mod bench;
 mod buckets;
 mod floods;
@@ -22,6 +23,7 @@ mod quotas;
 mod security;
 mod site;
 mod small_files;
+mod snapshots;
 mod storage;
 mod subtrees;
 mod transfers;

@@ -12,7 +12,7 @@ mod pando;
 mod ranks;
 mod replay;
 mod sharing;
-mod stores;
+pub mod stores;
 mod torture;
 mod usage;
 mod yardstick;

@@ -15,9 +15,10 @@ const PRELUDE: &str = r#"
 set -eux -o pipefail
 wait_for() { until "$@"; do sleep 0.1; done; }
 fails() { ! "$@"; }
+# start_cluster [FLAGS]
 start_cluster() {
   : >up.json
-  pando up --json --osds 1 --data data --mon-port "$port" >up.json &
+  pando up --json --osds 1 --data data --mon-port "$port" "$@" >up.json &
   cluster=$!
   wait_for test -s up.json
   PANDO_MONS=$(sed -n 's/.*"mons":\["\([^"]*\)".*/\1/p' up.json)
@@ -25,6 +26,14 @@ start_cluster() {
 }
 # start_mount DIR [OPTIONS]
 start_mount() { mkdir -p "$1" && pando mount --background -o "allow_other,log_file=$1.log,${2:-}" / "$1"; }
+# describe DIR prints everything that a copy keeps. says TEXT COMMAND expects an error.
+describe() (
+  cd "$1"
+  find . -printf '%p %y %m %U %G %T@ %l' \( -type d -o -printf ' %s %n' \) -printf '\n' | sort
+  find . -type f | sort | xargs -r md5sum
+  find . | sort | xargs getfattr -hd -m -
+)
+says() { ! "${@:2}" 2>message && grep -e "$1" message; }
 as_user() { setpriv --reuid 1234 --regid 1234 --clear-groups "$@"; }
 # The namespace has copies of the mounts of other tests, which would keep these mounts alive.
 findmnt -rn -t fuse.pando -o TARGET | grep -F "$(dirname "$PWD")/.tmp" | xargs -r umount -cil || true

@@ -107,6 +107,14 @@ static void unnamed(const char *dir, const char *path, size_t size) {
   CHECK(stat(path, &found) == 0 && found.st_nlink == 1 && (found.st_mode & 0777) == 0640);
 }
 
+// copy FROM TO: copies a file with copy_file_range(2), which cp(1) does not use for a sparse one.
+static void copy(const char *from, const char *to) {
+  int source = open(from, O_RDONLY), target = open(to, O_CREAT | O_WRONLY | O_TRUNC, 0644);
+  ssize_t copied;
+  while ((copied = copy_file_range(source, NULL, target, NULL, INT64_MAX / 2, 0)) > 0) {}
+  CHECK(copied == 0 && close(target) == 0);
+}
+
 int main(int count, char **words) {
   if (count == 3 && !strcmp(words[1], "mapping")) mapping(words[2]);
   else if (count == 3 && !strcmp(words[1], "dirty")) dirty(words[2]);
@@ -115,6 +123,7 @@ int main(int count, char **words) {
   else if (count == 3 && !strcmp(words[1], "signals")) signals(words[2]);
   else if (count == 4 && !strcmp(words[1], "unlocks")) unlocks(words[2], words[3]);
   else if (count == 5 && !strcmp(words[1], "unnamed")) unnamed(words[2], words[3], atoi(words[4]));
+  else if (count == 4 && !strcmp(words[1], "copy")) copy(words[2], words[3]);
   else if (count == 3 && !strcmp(words[1], "setuid")) return fchmod(atoi(words[2]), 04755) != 0;
   else return 2;
   return 0;

@@ -2,15 +2,7 @@
 
 use crate::cli::mount_scripts::run_script;
 
-/// `describe DIR` prints everything that a restore keeps. `says TEXT COMMAND` expects an error.
 const HELPERS: &str = r#"
-describe() (
-  cd "$1"
-  find . -printf '%p %y %m %U %G %T@ %l' \( -type d -o -printf ' %s %n' \) -printf '\n' | sort
-  find . -type f | sort | xargs -r md5sum
-  find . | sort | xargs getfattr -hd -m -
-)
-says() { ! "${@:2}" 2>message && grep -e "$1" message; }
 is_swept() { pando --json fsck | grep '"in_trash":0'; }
 "#;
 

@@ -145,6 +145,42 @@ fn r96_to_r100_quotas_and_the_trash_work_on_any_store() {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
+fn r102_to_r108_snapshots_and_clones_work_on_any_store() {
+    let (Some(database), Some(s3)) = (Postgres::start(), start_s3()) else { return };
+    for stores in
+        [format!("{} --data-store s3://pando/a", database.url(&[])), format!("{BUCKET} --data-store {BUCKET}")]
+    {
+        let mut cluster = Cluster::start(&format!("--metadata-store {stores}"), Some(&s3));
+        let run = |cluster: &Cluster, all: &[&str]| all.iter().for_each(|words| drop(cluster.pando(words).unwrap()));
+        let files = [("small", "s".repeat(100)), ("large", "l".repeat(9000)), ("copied", "c".repeat(9000))];
+        run(&cluster, &["setting set token_lifetime_millis 2s", "mkdir /base"]);
+        for (name, content) in &files {
+            let local = cluster.dir.path().join(name);
+            std::fs::write(&local, content).unwrap();
+            run(&cluster, &[&format!("put {} /base", local.display())]);
+        }
+        run(&cluster, &["snapshot create /base v1", "clone /base /job", "cp /base/small /base/copied"]);
+        run(&cluster, &["rm /base/small /base/large"]);
+        cluster.daemons.kill_all();
+        cluster.daemons.restart_all().unwrap();
+        let check = |top: &str| {
+            files
+                .iter()
+                .for_each(|(name, content)| assert_eq!(&cluster.pando(&format!("cat {top}/{name}")).unwrap(), content));
+        };
+        check("/base/.snapshots/v1");
+        check("/job");
+        run(&cluster, &["fsck", "fsck --quick", "snapshot rm /base v1", "rm -r /base", "clone --finish /job"]);
+        wait_until("the sweep", || {
+            let report: Value = serde_json::from_str(&cluster.pando("--json fsck").unwrap()).unwrap();
+            report["versions"] == 0 && report["objects"] == 2
+        });
+        check("/job");
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_failover_of_the_database_and_killed_ranks_lose_nothing() {
     let Some(mut primary) = Postgres::start() else { return };
     let mut standby = primary.start_standby();

@@ -1,0 +1,99 @@
+//! Arguments of `pando snapshot`, `diff`, `clone`, `backup` and `config`.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use pando_grammar::duration::{self, DAY, SECOND};
+
+/// The longest time in a schedule.
+const MAX_TIME: Duration = Duration::from_secs(3650 * 24 * 3600);
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum SnapshotCommand {
+    /// Make a snapshot of a directory that you own, with everything below it.
+    Create {
+        /// The directory.
+        dir: PathBuf,
+        /// The name: letters, digits and `._-+:,=` [default: the time, like 20261230T140000Z].
+        name: Option<String>,
+    },
+    /// List the snapshots of a directory, or of all directories, with the space that each one holds.
+    Ls {
+        /// The directory.
+        dir: Option<PathBuf>,
+    },
+    /// Remove snapshots. Their clones stay whole. The space becomes free in the background.
+    Rm {
+        /// The directory.
+        dir: PathBuf,
+        /// The names of the snapshots.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+    /// Let the cluster make snapshots of a directory, and remove them again.
+    Schedule {
+        /// The directory.
+        dir: PathBuf,
+        /// The time between two snapshots, such as `15min` or `1d`. A number alone counts hours.
+        #[arg(long, value_name = "TIME", required_unless_present = "off", value_parser = duration::within(HOUR, SECOND..=MAX_TIME))]
+        every: Option<Duration>,
+        /// The time after which each one is removed. A number alone counts days.
+        #[arg(long, value_name = "TIME", required_unless_present = "off", value_parser = duration::within(DAY, SECOND..=MAX_TIME))]
+        keep: Option<Duration>,
+        /// End the schedule. Its snapshots stay for their time.
+        #[arg(long, conflicts_with_all = ["every", "keep"])]
+        off: bool,
+    },
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct DiffArgs {
+    /// The directory with the snapshots.
+    pub dir: PathBuf,
+    /// The name of the first snapshot.
+    pub old: String,
+    /// The name of the second snapshot [default: the present state].
+    pub new: Option<String>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct CloneArgs {
+    /// A directory that you own, or a path in a snapshot: `DIR/.snapshots/NAME`. With --finish: the clone.
+    pub from: PathBuf,
+    /// The path of the clone, which must not exist.
+    #[arg(required_unless_present = "finish")]
+    pub to: Option<PathBuf>,
+    /// Become the owner of everything in the clone. It then has only what you may read.
+    #[arg(long, requires = "to")]
+    pub own: bool,
+    /// Copy all that the clone shares, so that its snapshot can free its space.
+    #[arg(long)]
+    pub finish: bool,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct BackupArgs {
+    /// The directory. A path in a snapshot is used as it is.
+    pub dir: PathBuf,
+    /// The local directory for the mount (`files`) and for `config.json`. Keep it the same for each backup
+    /// [default: below /run/pando/backup for root, else below $XDG_RUNTIME_DIR].
+    #[arg(long, value_name = "DIR")]
+    pub at: Option<PathBuf>,
+    /// The program and its arguments. Its working directory is the snapshot.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub command: Vec<OsString>,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum ConfigCommand {
+    /// Print the configuration as JSON. It contains no credentials and no keys.
+    Export,
+    /// Apply an exported configuration. Missing directories are created, and nothing is removed.
+    Import {
+        /// The file, or `-` for standard input.
+        file: PathBuf,
+    },
+}

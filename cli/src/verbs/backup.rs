@@ -1,0 +1,133 @@
+//! `pando backup`: a program runs in a mounted snapshot.
+//!
+//! The snapshot belongs to the session of this command. So it also ends if the command is killed.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
+
+use pando_client::Client;
+use pando_fuse::MountOptions;
+use pando_proto::Errno;
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+
+use super::{config, mount, snapshot, umount};
+use crate::args::{BackupArgs, UmountArgs};
+use crate::failure::Failure;
+use crate::interrupts::Interrupts;
+use crate::output::text_of;
+use crate::session::{Session, finish};
+use crate::subtrees;
+
+/// The variable with the path of the exported configuration.
+const CONFIG_VARIABLE: &str = "PANDO_BACKUP_CONFIG";
+/// The time for which processes that the program has left behind may still use the mount.
+const STOP_WAIT: Duration = Duration::from_secs(5);
+
+pub async fn run(session: &Session, args: BackupArgs) -> Result<(), Failure> {
+    let client = session.client().await?;
+    let outcome = back_up(session, &client, &args).await;
+    finish(client, outcome).await
+}
+
+/// Returns the local directory of a backup. It is the same each time, because restic and tar compare paths.
+fn default_place(dir: &Path) -> Result<PathBuf, Failure> {
+    let base = match std::env::var_os("XDG_RUNTIME_DIR") {
+        _ if geteuid().is_root() => PathBuf::from("/run"),
+        Some(dir) => dir.into(),
+        None => {
+            return Err(Failure::Usage("$XDG_RUNTIME_DIR is not set: name a directory for the mount with --at".into()));
+        }
+    };
+    let names: Vec<_> = dir.iter().filter(|name| *name != "/").map(|name| name.to_string_lossy()).collect();
+    Ok(base.join("pando/backup").join(format!("_{}", names.join("_"))))
+}
+
+/// Creates the local directory, and returns the mount point in it.
+fn prepare(place: &Path) -> Result<PathBuf, Failure> {
+    let files = place.join("files");
+    // A killed backup leaves its mount.
+    umount::run(&UmountArgs { dir: files.clone(), lazy: true, force: false, if_dead: true })?;
+    let mut builder = DirBuilder::new();
+    builder.recursive(true).mode(0o700).create(place).map_err(|error| Failure::local(place, &error))?;
+    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+    if device(&files).is_some_and(|mounted| Some(mounted) != device(place)) {
+        let place = text_of(place);
+        return Err(Failure::Local(format!(
+            "another backup uses {place}: wait for its end, or name a directory with --at"
+        )));
+    }
+    builder.create(&files).map_err(|error| Failure::local(&files, &error))?;
+    Ok(files)
+}
+
+async fn back_up(session: &Session, client: &Client, args: &BackupArgs) -> Result<(), Failure> {
+    let mut interrupts = Interrupts::watch()?;
+    let found = client.metadata(&args.dir).await?;
+    let place = args.at.clone().map_or_else(|| default_place(&args.dir), Ok)?;
+    let place = std::path::absolute(&place).map_err(|error| Failure::local(&place, &error))?;
+    let files = prepare(&place)?;
+    let mut command = Command::new(&args.command[0]);
+    command.args(&args.command[1..]).current_dir(&files).env("PWD", &files);
+    let config_file = place.join("config.json");
+    let _ = fs::remove_file(&config_file);
+    match config::export(session, client).await {
+        Ok(text) => {
+            fs::write(&config_file, text).map_err(|error| Failure::local(&config_file, &error))?;
+            command.env(CONFIG_VARIABLE, &config_file);
+        }
+        Err(failure) if matches!(failure.errno(), Some(Errno::EACCES | Errno::EPERM)) => {
+            eprintln!("pando: warning: the backup has no config.json, because only an administrator can export it");
+        }
+        Err(failure) => return Err(failure),
+    }
+
+    let source = if found.is_in_snapshot() {
+        args.dir.clone()
+    } else {
+        subtrees::make_room_for(session, client, &args.dir).await?;
+        let name = format!("backup-{}-{}", snapshot::name_by_time(), client.id().0);
+        client.create_temporary_snapshot(&args.dir, &name).await?.path_in(&args.dir)
+    };
+    let (_, top) = client.find_with_place(&source).await?;
+    let credential = session.credential.clone();
+    let options =
+        MountOptions { credential, no_suid: true, no_dev: true, stop_wait: Some(STOP_WAIT), ..Default::default() };
+    let mount = mount::start(&session.mons(), &source, &files, &options).await?;
+    let status = run_program(command, &mut interrupts).await;
+    let unmounted = mount::unmount(mount, &mut interrupts).await;
+    let _ = fs::remove_file(&config_file);
+
+    let status = status.map_err(|error| Failure::local(&args.command[0], &error))?;
+    // A program may skip the files that it cannot read.
+    if let Some(top) = top {
+        top.metadata(client).await.map_err(|error| match Failure::from(error) {
+            ended if ended.errno() == Some(Errno::ESTALE) => {
+                ended.saying("the snapshot has ended during the backup, which may be incomplete: run it again")
+            }
+            other => other,
+        })?;
+    }
+    match status.code().or(status.signal().map(|signal| 128 + signal)) {
+        Some(0) => unmounted.map_err(|error| Failure::local(&files, &error)),
+        code => Err(Failure::Printed(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))),
+    }
+}
+
+/// Runs the program, and passes signals on to it. The start enters the mount, which this thread has to serve.
+async fn run_program(mut command: Command, interrupts: &mut Interrupts) -> io::Result<ExitStatus> {
+    let mut child = tokio::task::spawn_blocking(move || command.spawn()).await??;
+    let pid = Pid::from_child(&child);
+    let mut waiting = tokio::task::spawn_blocking(move || child.wait());
+    loop {
+        tokio::select! {
+            biased;
+            status = &mut waiting => return status?,
+            _ = interrupts.next() => drop(kill_process(pid, Signal::TERM)),
+        }
+    }
+}

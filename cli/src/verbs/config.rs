@@ -1,0 +1,165 @@
+//! `pando config export|import`. `config/format.rs` has the JSON.
+
+mod format;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pando_client::{Client, QuotaChange, SnapshotSchedule};
+use pando_cluster_map::{ClusterMap, settings};
+use pando_proto::ids::ROOT_SUBTREE;
+use pando_proto::mon::{self, RevokeRequest};
+use pando_proto::rights::{Right, User};
+use pando_proto::{Epoch, Errno, Error, SubtreeId};
+use pando_rpc::Shutdown;
+
+use self::format::{Config, Directory, FORMAT, Schedule, UserConfig};
+use crate::args::{ConfigCommand, RightArgs};
+use crate::failure::{Failure, Failures};
+use crate::output::{self, text_of};
+use crate::session::{Session, finish};
+use crate::verbs::user;
+
+pub async fn run(session: &Session, command: ConfigCommand) -> Result<(), Failure> {
+    let wanted = match command {
+        ConfigCommand::Export => None,
+        ConfigCommand::Import { file } => Some(read(&file)?),
+    };
+    let client = session.client().await?;
+    let outcome = match wanted {
+        None => export(session, &client).await.and_then(output::line),
+        Some(config) => import(session, &client, config).await,
+    };
+    finish(client, outcome).await
+}
+
+/// Returns the present path of a subtree. The path in the map is only a hint.
+async fn path_of(session: &Session, client: &Client, map: &ClusterMap, subtree: SubtreeId) -> Result<PathBuf, Failure> {
+    let root = map.subtrees[&subtree].root;
+    let hint = PathBuf::from(OsString::from_vec(map.path_of(subtree)));
+    if crate::subtrees::without_links(client, &hint).await.is_ok_and(|path| path == hint)
+        && client.metadata(&hint).await.is_ok_and(|found| found.ino() == root.0)
+    {
+        return Ok(hint);
+    }
+    let shutdown = Shutdown::default();
+    let watch = session.watch_map(shutdown.clone()).await?;
+    let records = pando_fsck::records::connect(session.net()?, &watch, &shutdown).await?;
+    let path = pando_fsck::records::path(&records, root).await;
+    shutdown.stop();
+    let moved = || Error::explained(Errno::ESTALE, format!("{subtree} has no path now: try again"));
+    Ok(OsString::from_vec(path?.ok_or_else(moved)?).into())
+}
+
+/// Returns the configuration of the cluster as JSON.
+pub async fn export(session: &Session, client: &Client) -> Result<String, Failure> {
+    let admin = session.admin()?;
+    let access = admin.access_list().await?;
+    let map = session.mon()?.get_map(Epoch(0)).await?;
+    let users: Vec<_> = access.users.iter().map(|user| (&user.name, User::from_proto(user))).collect();
+    let mut directories = Vec::new();
+    for (id, subtree) in &map.subtrees {
+        let of_user = |(name, user): &(&String, User)| Some(((*name).clone(), (*user.rights.get(id)?).into()));
+        let directory = Directory {
+            max_bytes: subtree.quota.bytes,
+            max_files: subtree.quota.files,
+            is_tracked: subtree.is_tracked,
+            trash_seconds: subtree.trash_seconds,
+            schedule: map
+                .schedule_of(*id)
+                .map(|it| Schedule { every_seconds: it.every_seconds, keep_seconds: it.keep_seconds }),
+            rights: users.iter().filter_map(of_user).collect(),
+            ..Directory::default()
+        };
+        if directory != Directory::default() {
+            directories.push(Directory { path: path_of(session, client, &map, *id).await?.into(), ..directory });
+        }
+    }
+    directories.sort_by_key(|directory| directory.path.to_path());
+    let is_changed = |it: &mon::Setting| {
+        settings::find(&it.name).is_none_or(|known| known.parse(&it.value) != Some(known.initial()))
+    };
+    let config = Config {
+        format: FORMAT,
+        settings: admin.list_settings().await?.into_iter().filter(is_changed).map(|it| (it.name, it.value)).collect(),
+        users: access.users.iter().map(|user| (user.name.clone(), UserConfig::from(user))).collect(),
+        revoked_names: access.revoked_names,
+        revoked_serials: access.revoked_serials,
+        directories,
+    };
+    let text = if session.json { serde_json::to_string(&config) } else { serde_json::to_string_pretty(&config) };
+    text.map_err(|error| Failure::Local(error.to_string()))
+}
+
+fn read(file: &Path) -> Result<Config, Failure> {
+    let text =
+        if file == Path::new("-") { std::io::read_to_string(std::io::stdin()) } else { std::fs::read_to_string(file) };
+    let text = text.map_err(|error| Failure::local(file, &error))?;
+    Config::parse(text.trim_start_matches('\u{feff}'))
+        .map_err(|cause| Failure::Local(format!("{}: {cause}; use the output of `pando config export`", text_of(file))))
+}
+
+/// Applies all parts. An error in one does not stop the others.
+async fn import(session: &Session, client: &Client, config: Config) -> Result<(), Failure> {
+    let admin = session.admin()?;
+    let mut failures = Failures::default();
+    for (name, value) in &config.settings {
+        failures.note(admin.set_setting(name, value).await.map(drop).map_err(Failure::from))?;
+    }
+    for directory in &config.directories {
+        failures.note(import_directory(session, client, directory).await)?;
+    }
+    for (name, wanted) in &config.users {
+        let adding = async {
+            let mut rights = Vec::new();
+            for directory in &config.directories {
+                let Some(right) = directory.rights.get(name).map(|right| Right::from(*right)) else { continue };
+                let args = RightArgs {
+                    paths: vec![directory.path.to_path()],
+                    rw: right == Right::Write,
+                    ..RightArgs::default()
+                };
+                rights.extend(user::rights_of(session, &args, None).await?);
+            }
+            // A new user for whom no right is named could write everywhere.
+            if rights.is_empty() && !wanted.is_viewer {
+                rights.push(Right::None.to(ROOT_SUBTREE));
+            }
+            Ok(admin.add_user(wanted.to_proto(name, rights)).await.map(drop)?)
+        };
+        failures.note(adding.await)?;
+    }
+    let names = config.revoked_names.iter().map(|name| RevokeRequest { name: name.clone(), ..Default::default() });
+    let serials = config.revoked_serials.iter().map(|it| RevokeRequest { serial: it.clone(), ..Default::default() });
+    for request in names.chain(serials) {
+        failures.note(admin.revoke(request).await.map(drop).map_err(Failure::from))?;
+    }
+    failures.finish()?;
+    let [settings, users, directories] = [config.settings.len(), config.users.len(), config.directories.len()];
+    output::line(match session.json {
+        true => serde_json::json!({"settings": settings, "users": users, "directories": directories}).to_string(),
+        false => format!("Imported: settings {settings}, users {users}, directories {directories}."),
+    })
+}
+
+async fn import_directory(session: &Session, client: &Client, wanted: &Directory) -> Result<(), Failure> {
+    let path = wanted.path.to_path();
+    client.create_dir_all(&path).await?;
+    crate::subtrees::make_room_for(session, client, &path).await?;
+    if wanted.max_bytes > 0 || wanted.max_files > 0 {
+        client.set_quota(&path, QuotaChange::default().bytes(wanted.max_bytes).files(wanted.max_files)).await?;
+    }
+    if wanted.is_tracked {
+        client.track_usage(&path, true).await?;
+    }
+    if wanted.trash_seconds > 0 {
+        client.set_trash(&path, Some(Duration::from_secs(wanted.trash_seconds))).await?;
+    }
+    if let Some(Schedule { every_seconds, keep_seconds }) = wanted.schedule {
+        let [every, keep] = [every_seconds, keep_seconds].map(Duration::from_secs);
+        client.schedule_snapshots(&path, Some(SnapshotSchedule::new(every, keep))).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,170 @@
+//! The JSON of `pando config export`. Later versions read it too.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::PathBuf;
+
+use pando_proto::mon::{self, SquashMode};
+use pando_proto::rights::Right;
+use serde::{Deserialize, Serialize};
+
+/// The number of this format.
+pub const FORMAT: u32 = 1;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Config {
+    pub format: u32,
+    /// The settings that differ from their defaults.
+    #[serde(default)]
+    pub settings: BTreeMap<String, String>,
+    #[serde(default)]
+    pub users: BTreeMap<String, UserConfig>,
+    #[serde(default)]
+    pub revoked_names: Vec<String>,
+    #[serde(default)]
+    pub revoked_serials: Vec<String>,
+    /// Each directory comes before those below it.
+    #[serde(default)]
+    pub directories: Vec<Directory>,
+}
+
+impl Config {
+    /// Reads and checks a file. The error says what is wrong.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let value: serde_json::Value = serde_json::from_str(text).map_err(|error| format!("no JSON: {error}"))?;
+        if value["format"].as_u64().is_some_and(|format| format > FORMAT.into()) {
+            return Err("a later version of Pando has written this".to_owned());
+        }
+        let config: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        let mut named = config.directories.iter().flat_map(|directory| directory.rights.keys());
+        match named.find(|name| !config.users.contains_key(*name)) {
+            Some(name) => Err(format!("a right names the unknown user `{name}`")),
+            None => Ok(config),
+        }
+    }
+}
+
+/// A user. Its rights are listed with the directories.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct UserConfig {
+    pub is_viewer: bool,
+    root_squash: bool,
+    as_user: Option<PosixUser>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PosixUser {
+    uid: u32,
+    gid: u32,
+    #[serde(default)]
+    groups: Vec<u32>,
+}
+
+impl From<&mon::User> for UserConfig {
+    fn from(user: &mon::User) -> Self {
+        let squash = user.squash.clone().unwrap_or_default();
+        let mode = squash.mode();
+        let as_user = PosixUser { uid: squash.uid, gid: squash.gid, groups: squash.groups };
+        Self {
+            is_viewer: user.is_viewer,
+            root_squash: mode == SquashMode::Root,
+            as_user: (mode == SquashMode::All).then_some(as_user),
+        }
+    }
+}
+
+impl UserConfig {
+    pub fn to_proto(&self, name: &str, rights: Vec<mon::DirectoryRight>) -> mon::User {
+        let squash = match &self.as_user {
+            Some(it) => {
+                mon::Squash { mode: SquashMode::All.into(), uid: it.uid, gid: it.gid, groups: it.groups.clone() }
+            }
+            None if self.root_squash => mon::Squash { mode: SquashMode::Root.into(), ..mon::Squash::default() },
+            None => mon::Squash::default(),
+        };
+        mon::User {
+            name: name.to_owned(),
+            is_viewer: self.is_viewer,
+            rights,
+            squash: (!self.is_viewer).then_some(squash),
+        }
+    }
+}
+
+/// A directory with a quota, a trash, a schedule or a right. The number 0 means none.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Directory {
+    pub path: RawPath,
+    #[serde(default)]
+    pub max_bytes: u64,
+    #[serde(default)]
+    pub max_files: u64,
+    #[serde(default)]
+    pub is_tracked: bool,
+    #[serde(default)]
+    pub trash_seconds: u64,
+    pub schedule: Option<Schedule>,
+    /// The rights by the names of their users.
+    #[serde(default)]
+    pub rights: BTreeMap<String, Level>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Schedule {
+    pub every_seconds: u64,
+    pub keep_seconds: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    Ro,
+    Rw,
+}
+
+impl From<Right> for Level {
+    fn from(right: Right) -> Self {
+        if right == Right::Write { Self::Rw } else { Self::Ro }
+    }
+}
+
+impl From<Level> for Right {
+    fn from(level: Level) -> Self {
+        if level == Level::Rw { Self::Write } else { Self::Read }
+    }
+}
+
+/// A path as text, or as a list of bytes if it is not UTF-8.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum RawPath {
+    Text(String),
+    Bytes(Vec<u8>),
+}
+
+impl Default for RawPath {
+    fn default() -> Self {
+        Self::Text(String::new())
+    }
+}
+
+impl From<PathBuf> for RawPath {
+    fn from(path: PathBuf) -> Self {
+        path.into_os_string().into_string().map_or_else(|bytes| Self::Bytes(bytes.into_vec()), Self::Text)
+    }
+}
+
+impl RawPath {
+    pub fn to_path(&self) -> PathBuf {
+        match self {
+            Self::Text(text) => text.into(),
+            Self::Bytes(bytes) => OsString::from_vec(bytes.clone()).into(),
+        }
+    }
+}

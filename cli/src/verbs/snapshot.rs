@@ -1,0 +1,128 @@
+//! `pando snapshot create|ls`. JSON: `path` (of the directory), `name`, `number`, `created_ns`, `expires_ns` (null without
+//! a schedule), `is_temporary`, `held_files`, `held_bytes`.
+//!
+//! `pando snapshot schedule`, and a schedule in `pando snapshot ls`. JSON: `path`, `every_seconds` and `keep_seconds` (null
+//! without a schedule).
+//!
+//! `pando snapshot rm`. JSON: `path`, `name`.
+
+use std::path::Path;
+
+use pando_client::{Client, Snapshot, SnapshotList, SnapshotSchedule};
+use pando_grammar::duration;
+use pando_proto::snapshots::DIRECTORY;
+
+use crate::args::SnapshotCommand;
+use crate::failure::{Failure, Failures};
+use crate::output::{self, bytes_text, nanos, object_with, text_of, time_text};
+use crate::session::{Session, finish};
+use crate::subtrees;
+
+pub async fn run(session: &Session, command: SnapshotCommand) -> Result<(), Failure> {
+    let client = session.client().await?;
+    let outcome = match command {
+        SnapshotCommand::Create { dir, name } => create(session, &client, &dir, name).await,
+        SnapshotCommand::Ls { dir } => ls(session, &client, dir.as_deref()).await,
+        SnapshotCommand::Rm { dir, names } => rm(session, &client, &dir, &names).await,
+        SnapshotCommand::Schedule { dir, every, keep, .. } => {
+            let wanted = every.zip(keep).map(|(every, keep)| SnapshotSchedule::new(every, keep));
+            schedule(session, &client, &dir, wanted).await
+        }
+    };
+    finish(client, outcome).await
+}
+
+/// Returns the present time as the name of a snapshot.
+pub fn name_by_time() -> String {
+    jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string()
+}
+
+fn print_json(dir: &Path, snapshot: &Snapshot) -> Result<(), Failure> {
+    let fields = [
+        ("name", snapshot.name.clone().into()),
+        ("number", snapshot.number.into()),
+        ("created_ns", nanos(snapshot.created).into()),
+        ("expires_ns", snapshot.expires.map(nanos).into()),
+        ("is_temporary", snapshot.is_temporary.into()),
+        ("held_files", snapshot.held_files.into()),
+        ("held_bytes", snapshot.held_bytes.into()),
+    ];
+    output::object(object_with(dir, fields))
+}
+
+async fn create(session: &Session, client: &Client, dir: &Path, name: Option<String>) -> Result<(), Failure> {
+    subtrees::make_room_for(session, client, dir).await?;
+    let snapshot = client.create_snapshot(dir, &name.unwrap_or_else(name_by_time)).await?;
+    if session.json {
+        print_json(dir, &snapshot)
+    } else {
+        output::line(text_of(&dir.join(DIRECTORY).join(&snapshot.name)))
+    }
+}
+
+async fn rm(session: &Session, client: &Client, dir: &Path, names: &[String]) -> Result<(), Failure> {
+    let mut failures = Failures::default();
+    for name in names {
+        let outcome = client.remove_snapshot(dir, name).await.map_err(Failure::from);
+        if outcome.is_ok() && session.json {
+            output::object(object_with(dir, [("name", name.as_str().into())]))?;
+        }
+        failures.note(outcome)?;
+    }
+    failures.finish()
+}
+
+async fn schedule(
+    session: &Session,
+    client: &Client,
+    dir: &Path,
+    wanted: Option<SnapshotSchedule>,
+) -> Result<(), Failure> {
+    if wanted.is_some() {
+        subtrees::make_room_for(session, client, dir).await?;
+    }
+    client.schedule_snapshots(dir, wanted).await?;
+    print_schedule(session, dir, wanted)
+}
+
+fn print_schedule(session: &Session, dir: &Path, schedule: Option<SnapshotSchedule>) -> Result<(), Failure> {
+    if session.json {
+        let every = schedule.map(|schedule| schedule.every.as_secs());
+        let keep = schedule.map(|schedule| schedule.keep.as_secs());
+        return output::object(object_with(dir, [("every_seconds", every.into()), ("keep_seconds", keep.into())]));
+    }
+    let dir = text_of(dir);
+    output::line(match schedule.map(|it| [it.every, it.keep].map(duration::show)) {
+        Some([every, keep]) => format!("{dir} gets a snapshot every {every}, which is kept for {keep}."),
+        None => format!("{dir} has no schedule. Its snapshots stay for their time."),
+    })
+}
+
+async fn ls(session: &Session, client: &Client, dir: Option<&Path>) -> Result<(), Failure> {
+    let lists = match dir {
+        Some(dir) => vec![client.snapshots(dir).await?],
+        None => client.all_snapshots().await?,
+    };
+    let mut all = lists.iter().flat_map(|list| list.snapshots.iter().map(|snapshot| (&list.path, snapshot)));
+    if session.json {
+        all.try_for_each(|(dir, snapshot)| print_json(dir, snapshot))?;
+    } else if lists.iter().all(|list| list.snapshots.is_empty()) {
+        output::line("There are no snapshots. `pando snapshot create DIR NAME` makes one.")?;
+    } else {
+        let rows: Vec<_> = all.map(|(dir, snapshot)| row(dir, snapshot)).collect();
+        output::table(&["DIRECTORY", "NAME", "CREATED (UTC)", "HOLDS", "IN FILES", "ENDS"], &rows)?;
+    }
+    let mut scheduled = lists.iter().filter(|list| list.schedule.is_some());
+    scheduled.try_for_each(|SnapshotList { path, schedule, .. }| print_schedule(session, path, *schedule))
+}
+
+fn row(dir: &Path, snapshot: &Snapshot) -> Vec<String> {
+    let ends = match snapshot.expires {
+        Some(time) => time_text(nanos(time)),
+        None if snapshot.is_temporary => "with its program".to_owned(),
+        None => "-".to_owned(),
+    };
+    let created = time_text(nanos(snapshot.created));
+    let held = [bytes_text(snapshot.held_bytes), snapshot.held_files.to_string()];
+    [text_of(dir), snapshot.name.clone(), created].into_iter().chain(held).chain([ends]).collect()
+}

@@ -1,0 +1,86 @@
+//! `pando backup` and `pando config`, with real backup programs and databases.
+
+use pando_test_support::servers::Postgres;
+
+use crate::cli::mount_scripts::run_script;
+use crate::cli::snapshots::HELPERS;
+use crate::load::stores::start_s3;
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn restic_restores_a_tree_and_its_configuration_into_other_stores() {
+    let (Some(database), Some(s3)) = (Postgres::start(), start_s3()) else { return };
+    let variables: String = s3.environment().iter().map(|(name, value)| format!("export {name}='{value}'\n")).collect();
+    let stores = format!("stores=(--metadata-store '{}' --data-store s3://pando/restored)\n", database.url(&[]));
+    let script = r#"export RESTIC_REPOSITORY=$PWD/repository RESTIC_PASSWORD=test RESTIC_CACHE_DIR=$PWD/cache; restic init
+        start_secured() { start_cluster --secure "$@"; export PANDO_CREDENTIAL=$(echo $PWD/data/*/admin.*.pem); }
+        start_secured; pando setting set acl on; start_mount a
+        make_tree a/old/ann; setfacl -m u:77:r a/old/ann/medium; mkdir a/old/gone
+        pando user add ann --path /old/ann --rw --as-user 1234:4321; pando user add watcher --viewer
+        pando user add bob --path /old/gone; pando user withdraw bob --path /old/gone; pando user revoke eve || true
+        pando quota set /old/ann --bytes 1G; pando trash on /old/ann --keep 2d; mv a/old a/home
+        pando snapshot schedule /home --every 1000d --keep 1000d
+        describe a/home >before; pando config export >config-before; grep '"/home/ann"' config-before
+        pando backup /home -- sh -c "echo late >$PWD/a/home/ann/zero; restic backup --ignore-inode . ../config.json"
+        fails grep backup- <(pando snapshot ls)
+        pando umount a; kill $cluster; wait $cluster; mv data old-data; unset PANDO_CREDENTIAL
+
+        start_secured "${stores[@]}"
+        restic dump latest /config.json | pando config import -; pando config export | diff config-before -
+        start_mount b; restic restore latest --target b/home --exclude /config.json
+        diff <(tail -n +2 before) <(describe b/home | tail -n +2); [ b/home/ann/large -ef b/home/ann/deep/twin ]
+        pando user ls | grep '^bob .* nothing'; pando fsck --allow-holes"#;
+    run_script(&format!("{HELPERS}{variables}{stores}{script}"));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_backup_reports_its_program_and_its_snapshot_ends_with_it() {
+    let script = r#"start_cluster; pando setting set session_timeout_millis 5s; start_mount a; make_tree a/home
+        describe a/home >before; mkdir by-tar
+        pando backup /home -- tar --xattrs --format pax -c . | tar --xattrs -xp -C by-tar
+        pando backup /home -- rsync -aHX ./ "$PWD/by-rsync/"
+        for copy in by-tar by-rsync; do describe $copy | diff before -; done
+        status=0; pando backup /home -- sh -c 'exit 7' || status=$?; [ $status = 7 ]
+        says 'No such file' pando backup /home -- missing-program
+        has_none() { pando snapshot ls /home | grep 'no snapshots'; }
+        has_none
+        waiting() { rm -f began; pando backup /home -- sh -c "touch $PWD/began; $1" 2>said & wait_for test -e began; }
+        waiting "until [ -e $PWD/go ]; do sleep 0.1; done"; says 'another backup' pando backup /home -- true
+        pando snapshot rm /home "$(ls a/home/.snapshots)"; touch go; fails wait $!; grep 'may be incomplete' said
+        waiting 'exec sleep 100'; kill $!; fails wait $!; has_none
+        waiting 'exec sleep 100'; kill -9 $!; wait_for has_none; pando backup /home -- ls
+        echo '{"format": 1, "quota": 1}' >bad; says 'unknown field' pando config import bad"#;
+    run_script(&format!("{HELPERS}{script}"));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn sqlite_and_postgresql_under_load_recover_from_a_snapshot() {
+    let script = r#"start_cluster; start_mount a; start_mount b; mkdir -p a/db/pg socket; chown postgres a/db/pg socket
+        PATH=$PATH:$(echo /usr/lib/postgresql/*/bin | tr ' ' :); export PGHOST=$PWD/socket PGUSER=postgres
+        server() { setpriv --reuid postgres --regid postgres --clear-groups "$@"; }
+        start_server() { server pg_ctl start -t 200 -D $1 -o "-k $PGHOST -c listen_addresses= -c shared_buffers=1MB"; }
+        server initdb --no-sync --data-checksums a/db/pg; start_server a/db/pg
+        psql -c 'create table t (id int primary key, n int, pad text); insert into t select generate_series(1, 5000), 0'
+        move="update t set n = n - 1, pad = repeat('x', 99) where id = :a; update t set n = n + 1 where id = :b; commit;"
+        printf '\\set a random(1, 2500)\n\\set b random(2501, 5000)\nbegin;\n%s\n' "${move//; /;$'\n'}" >transfer
+        pgbench -n -T 200 -f transfer & loads=$!
+        for mode in wal delete; do
+          sqlite3 a/db/$mode "pragma journal_mode = $mode; create table t (n, pad); create index i on t (pad)"
+          yes 'begin; insert into t values (1, randomblob(3000)); insert into t values (-1, randomblob(3000)); commit;' |
+            sqlite3 a/db/$mode & loads+=" $!"
+        done
+        has_grown() { [ $(stat -c %s a/db/delete) -gt $1 ]; }
+        for round in 1 2; do wait_for has_grown $((round * 300000)); pando clone /db /copy$round; done
+        kill $loads; server pg_ctl stop -m immediate -D a/db/pg
+        for copy in b/copy1 b/copy2; do
+          for mode in wal delete; do
+            [ "$(sqlite3 $copy/$mode 'pragma integrity_check; select sum(n), count(*) > 0 from t' | xargs)" = "ok 0|1" ]
+          done
+          rm $copy/pg/postmaster.pid; start_server $copy/pg
+          [ "$(psql -At -c 'select sum(n), count(*), max(n) > 0 from t')" = "0|5000|t" ]
+          pg_amcheck --install-missing --heapallindexed -t t; server pg_ctl stop -m immediate -D $copy/pg
+        done"#;
+    run_script(script);
+}

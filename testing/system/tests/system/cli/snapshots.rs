@@ -1,0 +1,95 @@
+//! Snapshots and clones, with the command and on mounts (R102 to R109).
+
+use crate::cli::mount_scripts::run_script;
+
+/// `make_tree DIR` writes files of all kinds. `is_swept` holds when nothing of removed snapshots is left.
+pub const HELPERS: &str = r#"
+make_tree() (
+  mkdir -p "$1"/{deep/er,empty,closed}; cd "$1"
+  seq 3000 | split -l 100 - deep/er/
+  head -c 9M /dev/urandom >large; head -c 30K /dev/urandom >medium; touch zero
+  echo start >sparse; echo end | dd of=sparse seek=20 bs=1M
+  ln large deep/twin; ln medium deep/second; ln -s ../large deep/link; mkfifo pipe
+  echo secret >closed/file; setfattr -n user.note -v kept large deep zero
+  chown -hR 1234:4321 .; chmod 4751 large; chmod 700 closed; touch -d 2001-02-03 deep empty large
+)
+is_swept() { pando --json fsck --allow-holes | grep "\"objects\":$1,.*\"versions\":0"; }
+"#;
+
+#[test]
+fn r107_a_mount_shows_a_snapshot_as_it_was_and_refuses_changes() {
+    let script = r#"start_cluster; start_mount a; start_mount b; make_tree a/base; describe a/base >before
+        [ ! -e b/base/.snapshots ]
+        [ "$(pando snapshot create /base v1)" = /base/.snapshots/v1 ]
+        echo changed | dd of=a/base/large conv=notrunc; : >a/base/sparse; rm -r a/base/deep/er; echo new >a/base/new
+        cd b/base; [ "$(ls .snapshots)" = v1 ]; fails grep snapshots <(ls -a); cd -
+        v1=b/base/.snapshots/v1; describe $v1 | diff before -
+        [ $v1/large -ef $v1/deep/twin ]; cp $v1/sparse sparse; [ $(du -k sparse | cut -f 1) -lt 5000 ]
+        flock --shared $v1/medium true; df $v1; as_user cat $v1/closed/file
+        fails setpriv --reuid 5 cat $v1/closed/file
+        for change in "touch $v1/new" "rm $v1/zero" "chmod 0 $v1/zero" "mv $v1/zero b" "mkdir $v1/../v2" "tee $v1/zero"; do
+          says Read-only $change
+        done
+        fails ln $v1/zero b/link
+        pando diff /base v1 >changes; [ $(wc -l <changes) = 35 ]
+        [ "$(grep -v deep/er/. changes | xargs)" = "- deep/er/ M deep/twin M large + new M sparse" ]
+        rm a/base/pipe; pando snapshot create /base v2; pando get -rpH /base/.snapshots/v2 got; [ got/large -ef got/deep/twin ]
+        diff <(describe got | grep -v '^\(#\|user\|$\)') <(describe a/base | grep -v '^\(#\|user\|$\)')
+        pando snapshot ls | grep '^/base  *v2'; pando fsck --allow-holes | grep 'earlier versions'
+        exec 7<$v1/deep; pando snapshot rm /base v1; [ ! -e $v1 ]; says 'Stale' ls /dev/fd/7/
+        pando snapshot create /base v1; [ -e $v1/new ]"#;
+    run_script(&format!("{HELPERS}{script}"));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r106_clones_are_workspaces_and_leave_nothing_with_any_engine() {
+    for engine in ["fjall", "file", "memory"] {
+        let script = r#"pando setting set token_lifetime_millis 2s; start_mount a; start_mount b
+            make_tree a/base; rm a/base/deep/{twin,second}; describe a/base >before
+            pando clone /base /job1; pando snapshot create /base v1; pando clone /base/.snapshots/v1 /job2
+            pando --json fsck --allow-holes | grep '"objects":5,'
+            echo changed | dd of=a/base/large conv=notrunc; rm -r a/base/deep a/base/sparse
+            describe b/job1 | diff before -
+            for file in large medium sparse; do echo own | dd of=b/job1/$file conv=notrunc; done
+            cmp <(tail -c +5 a/job1/large) <(tail -c +5 a/job2/large); [ $(du -k a/job1/sparse | cut -f 1) -lt 9000 ]
+            pando snapshot rm /base v1; pando clone /job2 /job3; pando rm -r /job3
+            describe a/job2 | diff before -
+            pando rm -r /base /job1; pando clone --finish /job2
+            wait_for is_swept 5; describe b/job2 | diff before -
+            rm -r b/job2; wait_for is_swept 0"#;
+        run_script(&format!("{HELPERS}start_cluster --engine {engine}; {script}"));
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r109_cp_shares_a_large_file_with_the_option_reflink() {
+    let script = r#"start_cluster; pando setting set token_lifetime_millis 4s; start_mount a reflink; start_mount b
+        objects() { pando --json fsck --allow-holes | grep "\"objects\":$1,"; }
+        head -c 9M /dev/urandom >original; pando put original /large; echo small >a/small
+        cp a/large a/shared; cp a/small a/copied; cmp b/shared original; cmp a/shared original; cmp b/small b/copied; objects 3
+        cp b/large b/plain; sync b; objects 6; rm b/plain
+        echo changed | dd of=b/large conv=notrunc; cmp a/shared original; rm a/large
+        echo more >>a/shared; cmp b/shared <(cat original; echo more)
+        # The kernel asks for such a file in two parts.
+        truncate -s 5G b/huge; echo end >>b/huge; pando umount b; start_mount b; ./syscalls copy a/huge a/parts
+        [ "$(tail -c 4 b/parts) $(stat -c %s b/parts)" = "end $(stat -c %s b/huge)" ]; wait_for objects 4
+        rm a/shared a/huge a/parts; wait_for is_swept 0"#;
+    run_script(&format!("{HELPERS}{script}"));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r108_a_full_cluster_gives_a_snapshot_out_and_removes_it() {
+    let script = r#"mkdir data; mount -t tmpfs -o size=400M tmpfs data; start_cluster; start_mount a
+        pando setting set token_lifetime_millis 2s
+        make_tree a/base; rm a/base/pipe; head -c 24M /dev/urandom | tee sample >a/base/sample; cp -a a/base local
+        pando snapshot create /base v1; rm -r a/base/*; sync a
+        number=0; while pando put sample /$((number += 1)); do :; done
+        wait_for says 'is full' pando snapshot create /base
+        pando get -r /base/.snapshots/v1 got; diff -r local got
+        pando backup /base/.snapshots/v1 -- diff -r . "$PWD/local"
+        pando snapshot rm /base v1; wait_for pando put local/medium /again"#;
+    run_script(&format!("{HELPERS}{script}"));
+}
