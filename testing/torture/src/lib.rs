@@ -7,12 +7,13 @@
 //! | `clients`, `pace`, `messages` | make the calls in a process of their own, and report each one |
 //! | `history`, `journal` | decide whether the bytes of a read are right |
 //! | `monitor`, `status` | decide whether a wait, an error and an answer of `pando status` are right |
-//! | `teams` | gives the load quotas and a trash, and checks them |
+//! | `teams`, `snapshots`, `admin` | give the load quotas, a trash, snapshots and clones, and check them |
 //!
 //! `loadgen torture` runs the test. This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 
+mod admin;
 pub mod clients;
 mod cluster;
 mod disk;
@@ -26,6 +27,7 @@ mod programs;
 mod run;
 mod sandbox;
 mod schedule;
+mod snapshots;
 mod status;
 mod teams;
 

@@ -20,9 +20,12 @@ use super::messages::{self, CLIENTS, Order, Setup};
 use super::monitor::Monitor;
 use super::sandbox::child_command;
 use super::schedule::{Fault, FaultKind, Schedule};
+use super::snapshots::Snapshots;
 use super::status::{Status, admin_command};
 use super::teams::Teams;
 
+/// From this duration on, a run also waits until its snapshots have left nothing.
+const LONG_RUN: Duration = Duration::from_secs(600);
 /// Longest time from the end of a fault until all copies are complete, and `pando status` names no problem.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Longest recovery after a disk was added or replaced. Copies then move between hosts, with pauses for the clients.
@@ -99,6 +102,8 @@ pub struct Run<'a> {
     faults: Vec<FaultRecord>,
     /// `None` if a program is too old for quotas and trashes.
     teams: Option<Teams>,
+    /// `None` if a program is too old for snapshots.
+    snapshots: Option<Snapshots>,
 }
 
 impl<'a> Run<'a> {
@@ -106,6 +111,7 @@ impl<'a> Run<'a> {
     pub fn start(options: &'a Options, dir: &Path, logs: &Path) -> anyhow::Result<Self> {
         let cluster = Cluster::start(&options.programs, options.osds, options.is_secured, dir, logs)?;
         let teams = Teams::set_up(&options.programs.admin, dir)?;
+        let snapshots = Snapshots::set_up(&options.programs.admin, dir)?;
         let mut command = child_command(std::env::current_exe()?, None);
         command.arg("torture-clients").stderr(cluster.open_log("clients")?);
         let (clients, mut orders, events) = Program::start_with_pipes(&mut command)?;
@@ -127,7 +133,7 @@ impl<'a> Run<'a> {
         std::thread::spawn(move || probe_status(&pando, &for_status));
         messages::send(&mut orders, &setup)?;
         shared.announce(&format!("the load begins, with seed {}", options.seed));
-        Ok(Self { active_fault: None, cluster, clients, orders, shared, options, faults: Vec::new(), teams })
+        Ok(Self { active_fault: None, cluster, clients, orders, shared, options, faults: Vec::new(), teams, snapshots })
     }
 
     /// Causes the faults, makes the last checks, and ends all processes.
@@ -158,19 +164,29 @@ impl<'a> Run<'a> {
                 break;
             }
             self.use_teams("deletion of a tree", Teams::delete_tree)?;
+            self.use_snapshots("a new snapshot", Snapshots::make)?;
             self.wait_until(|run| run.shared.now() >= start)?;
             if let Fault::CutOff(client) | Fault::PauseMount(client) = planned.fault {
                 self.wait_for_write(client)?;
             }
             let fills_disk = matches!(planned.fault, Fault::DiskFull { .. });
+            if let Some(snapshots) = &mut self.snapshots {
+                snapshots.attempt();
+            }
             self.cause_fault(planned.fault, planned.duration.min(end - start))?;
             self.use_teams("trash and quota", |teams| teams.check(fills_disk))?;
+            self.use_snapshots("a snapshot and its clone", Snapshots::check)?;
         }
         self.wait_until(|run| run.shared.now() >= end)
     }
 
     fn use_teams(&mut self, subject: &str, step: impl FnOnce(&mut Teams) -> anyhow::Result<()>) -> Result<(), Abort> {
         let outcome = self.teams.as_mut().map_or(Ok(()), step);
+        outcome.map_err(|error| self.fail(subject, "success", format!("{error:#}")))
+    }
+
+    fn use_snapshots(&mut self, subject: &str, step: fn(&mut Snapshots) -> anyhow::Result<()>) -> Result<(), Abort> {
+        let outcome = self.snapshots.as_mut().map_or(Ok(()), step);
         outcome.map_err(|error| self.fail(subject, "success", format!("{error:#}")))
     }
 
@@ -235,6 +251,10 @@ impl<'a> Run<'a> {
         self.give_order(Order::Verify)?;
         self.wait_for_recovery(RECOVERY_TIMEOUT)?;
         self.use_teams("pando du --fast", |teams| teams.check_totals())?;
+        // The sweep waits for tokens to expire, which would add much to a short run.
+        if self.options.duration >= LONG_RUN {
+            self.use_snapshots("the sweep of snapshots", |snapshots| snapshots.check_sweep())?;
+        }
         self.run_fsck()
     }
 
@@ -302,6 +322,7 @@ impl<'a> Run<'a> {
         report.ops_per_s = rate(report.operations, report.seconds);
         report.extra.insert("seed".into(), self.options.seed.into());
         report.extra.insert("uses_quotas_and_trash".into(), self.teams.is_some().into());
+        report.extra.insert("snapshots".into(), self.snapshots.as_ref().map_or(0, |it| it.round).into());
         report.extra.insert("faults".into(), serde_json::to_value(&self.faults)?);
         for mismatch in &report.first_mismatches {
             self.shared.log(&format!("{}: expected {}, got {}", mismatch.operation, mismatch.expected, mismatch.got));

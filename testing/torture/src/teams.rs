@@ -3,13 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use loadgen_harness::content;
-use loadgen_harness::leftovers::run_tool;
 use serde_json::Value;
 
+use super::admin::Admin;
 use super::clients::files::{self, ROOT};
-use super::status::admin_command;
 
 /// The directory whose trash keeps the deleted trees for the whole run, and one whose quota is reached.
 const KEPT: &str = "/kept";
@@ -22,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// See the [module](self).
 pub struct Teams {
-    pando: PathBuf,
+    admin: Admin,
     /// A directory of this machine, with the original of the deleted trees.
     tree: PathBuf,
     /// The number of the last deleted tree.
@@ -36,63 +35,51 @@ fn content_of(size: usize) -> Vec<u8> {
 impl Teams {
     /// Sets the quotas and trashes. Returns `None` if a program of the cluster is too old for them.
     pub fn set_up(pando: &Path, dir: &Path) -> anyhow::Result<Option<Self>> {
-        let teams = Self { pando: pando.to_owned(), tree: dir.join("deleted-tree"), round: 0 };
-        if teams.json(&["status"])?["feature_level"].as_u64() < Some(2) || teams.run(&["trash", "ls"]).is_err() {
+        let teams = Self { admin: Admin(pando.to_owned()), tree: dir.join("deleted-tree"), round: 0 };
+        if teams.admin.json(&["status"])?["feature_level"].as_u64() < Some(2)
+            || teams.admin.run(&["trash", "ls"]).is_err()
+        {
             return Ok(None);
         }
         std::fs::create_dir(&teams.tree)?;
         for size in SIZES {
             std::fs::write(teams.tree.join(size.to_string()), content_of(size))?;
         }
-        teams.run(&["mkdir", "-p", KEPT, &format!("{FULL}/only")])?;
-        teams.run(&["trash", "on", KEPT, "--keep", "7d"])?;
-        teams.run(&["quota", "set", FULL, "--files", "1"])?;
+        teams.admin.run(&["mkdir", "-p", KEPT, &format!("{FULL}/only")])?;
+        teams.admin.run(&["trash", "on", KEPT, "--keep", "7d"])?;
+        teams.admin.run(&["quota", "set", FULL, "--files", "1"])?;
         // The load never reaches these quotas. The short time keeps the sweep busy.
-        teams.run(&["quota", "set", ROOT, "--bytes", "1T"])?;
-        teams.run(&["quota", "set", &format!("{ROOT}/{}", files::subtree(1)), "--files", "1M"])?;
-        teams.run(&["trash", "on", ROOT, "--keep", "5s"])?;
+        teams.admin.run(&["quota", "set", ROOT, "--bytes", "1T"])?;
+        teams.admin.run(&["quota", "set", &format!("{ROOT}/{}", files::subtree(1)), "--files", "1M"])?;
+        teams.admin.run(&["trash", "on", ROOT, "--keep", "5s"])?;
         Ok(Some(teams))
-    }
-
-    fn run(&self, args: &[&str]) -> anyhow::Result<()> {
-        run_tool(admin_command(&self.pando).args(args)).map(drop).with_context(|| format!("pando {}", args.join(" ")))
-    }
-
-    fn output(&self, args: &[&str]) -> anyhow::Result<Vec<u8>> {
-        let output = admin_command(&self.pando).args(args).output()?;
-        ensure!(output.status.success(), "pando {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr));
-        Ok(output.stdout)
-    }
-
-    fn json(&self, args: &[&str]) -> anyhow::Result<Value> {
-        Ok(serde_json::from_slice(&self.output(&[&["--json"], args].concat())?)?)
     }
 
     /// Writes a tree, and deletes it.
     pub fn delete_tree(&mut self) -> anyhow::Result<()> {
         self.round += 1;
         let path = format!("{KEPT}/{}", self.round);
-        self.run(&["put", "-r", &self.tree.to_string_lossy(), &path])?;
-        self.run(&["rm", "-r", &path])
+        self.admin.run(&["put", "-r", &self.tree.to_string_lossy(), &path])?;
+        self.admin.run(&["rm", "-r", &path])
     }
 
     /// Checks that the last deleted tree comes back, and that the quota still holds. With `may_be_dropped`, space was low.
     pub fn check(&self, may_be_dropped: bool) -> anyhow::Result<()> {
-        let refusal = self.output(&["mkdir", &format!("{FULL}/more")]).err().map(|error| error.to_string());
+        let refusal = self.admin.output(&["mkdir", &format!("{FULL}/more")]).err().map(|error| error.to_string());
         ensure!(refusal.as_ref().is_some_and(|text| text.contains("quota")), "a mkdir above a quota has {refusal:?}");
         if may_be_dropped {
             return Ok(());
         }
         let path = format!("{KEPT}/{}", self.round);
-        self.run(&["trash", "restore", &path])?;
+        self.admin.run(&["trash", "restore", &path])?;
         for size in SIZES {
             ensure!(
-                self.output(&["cat", &format!("{path}/{size}")])? == content_of(size),
+                self.admin.output(&["cat", &format!("{path}/{size}")])? == content_of(size),
                 "{path}/{size} has wrong bytes"
             );
         }
-        self.run(&["rm", "-r", &path])?;
-        self.run(&["trash", "empty", KEPT])
+        self.admin.run(&["rm", "-r", &path])?;
+        self.admin.run(&["trash", "empty", KEPT])
     }
 
     /// Checks that the totals of the load equal a walk. Nothing may change any more.
@@ -100,7 +87,8 @@ impl Teams {
         let sums = |found: Value| ["bytes", "files", "directories"].map(|key| found[key].as_u64());
         let deadline = Instant::now() + COUNT_TIMEOUT;
         loop {
-            let [walked, counted] = [self.json(&["du", "-s", ROOT])?, self.json(&["du", "--fast", ROOT])?].map(sums);
+            let [walked, counted] =
+                [self.admin.json(&["du", "-s", ROOT])?, self.admin.json(&["du", "--fast", ROOT])?].map(sums);
             if walked == counted {
                 return Ok(());
             }

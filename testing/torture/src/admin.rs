@@ -1,0 +1,29 @@
+//! The commands of an administrator during a run.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, ensure};
+use loadgen_harness::leftovers::run_tool;
+use serde_json::Value;
+
+use super::status::admin_command;
+
+/// The program `pando`.
+#[derive(Clone)]
+pub struct Admin(pub PathBuf);
+
+impl Admin {
+    pub fn run(&self, args: &[&str]) -> anyhow::Result<()> {
+        run_tool(admin_command(&self.0).args(args)).map(drop).with_context(|| format!("pando {}", args.join(" ")))
+    }
+
+    pub fn output(&self, args: &[&str]) -> anyhow::Result<Vec<u8>> {
+        let output = admin_command(&self.0).args(args).output()?;
+        ensure!(output.status.success(), "pando {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr));
+        Ok(output.stdout)
+    }
+
+    pub fn json(&self, args: &[&str]) -> anyhow::Result<Value> {
+        Ok(serde_json::from_slice(&self.output(&[&["--json"], args].concat())?)?)
+    }
+}
