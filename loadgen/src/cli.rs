@@ -282,6 +282,10 @@ struct ReplayArgs {
     #[arg(long, value_name = "MICROSECONDS", default_value = "0")]
     #[arg(value_parser = duration::within(MICROSECOND, Duration::ZERO..=MINUTE))]
     think_us: Duration,
+    /// The tree of each client is a copy or a clone of the tree that client 0 has unpacked. It may have further files, so
+    /// listings are not checked.
+    #[arg(long, requires = "phases", conflicts_with = "record_acks")]
+    copies: bool,
     #[command(flatten)]
     ranks: ranks::RanksArgs,
     #[command(flatten)]
@@ -356,6 +360,7 @@ impl ReplayArgs {
             trace_name: self.trace.to_string(),
             think: self.think_us,
             keep_roots: false,
+            has_copies: self.copies,
         };
         ranks::replay(&self, &trace, &options)
     }

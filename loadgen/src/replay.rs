@@ -46,6 +46,8 @@ pub struct Options {
     pub think: Duration,
     /// Keeps the clients' directories, even if the last phase has emptied them.
     pub keep_roots: bool,
+    /// Each client has a copy of the tree of client 0, which may have further files.
+    pub has_copies: bool,
 }
 
 impl Default for Options {
@@ -59,6 +61,7 @@ impl Default for Options {
             trace_name: String::new(),
             think: Duration::ZERO,
             keep_roots: false,
+            has_copies: false,
         }
     }
 }

@@ -1,6 +1,7 @@
 """The rows of the table, in groups. Mount A writes, and mount B is the other mount.
 
-`work.py GROUP SCALE A B` runs one group, and prints its rows as a JSON object. The caller sets the deadline.
+`python3 -m peers.work GROUP SCALE TOOLS A B` runs one group, and prints its rows as a JSON object.
+The caller sets the deadline.
 """
 
 import io
@@ -256,7 +257,7 @@ GROUPS: dict[str, Callable[[Work], None]] = {
 
 
 def main() -> None:
-    group, scale, a, b = sys.argv[1:]
+    group, scale, _, a, b = sys.argv[1:]
     work = Work(Path(a, group), Path(b, group), float(scale))
     work.a.mkdir()
     GROUPS[group](work)

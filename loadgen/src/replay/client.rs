@@ -61,7 +61,7 @@ pub(super) async fn run<T: Target>(shared: &Shared<'_, T>, number: usize) -> any
 /// Opens the session, creates the client's directory, and applies the phases of earlier runs to the model.
 async fn start<'a, T: Target>(shared: &'a Shared<'a, T>, number: usize) -> anyhow::Result<Client<'a, T>> {
     let session = shared.target.session(number).await?;
-    let state = State::new(client_seed(shared.options.seed, number));
+    let state = State::new(client_seed(shared.options.seed, if shared.options.has_copies { 0 } else { number }));
     let mut client = Client { shared, session, state, tally: Tally::default(), number };
     let first = shared.options.phases.first().copied().unwrap_or(PhaseName::Unpack);
     if first == PhaseName::Unpack {

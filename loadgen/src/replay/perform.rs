@@ -270,7 +270,7 @@ impl<T: Target> Client<'_, T> {
         }
         let listing = std::mem::take(&mut open.listing);
         let names = dir.filter(|(_, version)| *version == listing.version).map(|(entries, _)| entries.keys());
-        judge_listing(listing, names)
+        if self.shared.options.has_copies { Ok(()) } else { judge_listing(listing, names) }
     }
 
     fn judge_link(&self, operation: &Operation, path: &str, result: Outcome<String>) -> Judged {
