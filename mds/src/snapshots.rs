@@ -26,17 +26,10 @@ pub(crate) use self::path_read::PathRead;
 pub(crate) use self::reader::{Reader, ShownCache};
 pub(crate) use self::slice::read_slice;
 pub(crate) use self::unshare::{Owner, unshare};
+pub(crate) use pando_mds_core::snapshots::removed;
 
 /// The reason why a full cluster makes no snapshot.
 pub(crate) const FULL: &str = "the cluster is full, and a snapshot would keep what is deleted: free some space first";
-
-/// Returns the error for a snapshot that has ended while it was in use.
-pub(crate) fn removed() -> Error {
-    Error::explained(
-        Errno::ESTALE,
-        "the snapshot was removed, or has expired: `pando snapshot ls` lists the others".to_owned(),
-    )
-}
 
 /// Returns the error for a name that no snapshot has.
 pub(crate) fn unknown(name: &[u8]) -> Error {

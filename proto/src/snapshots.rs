@@ -1,6 +1,7 @@
 //! The names by which paths lead into snapshots (R107).
 
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 
 use crate::mds::Target;
 use crate::{Error, Ino, Reason};
@@ -39,6 +40,13 @@ pub fn number_in(name: &[u8]) -> Option<u32> {
 /// Returns the target of the top directory in a snapshot of `dir`.
 pub fn top_of(dir: Ino, number: u32) -> Target {
     Target { base: dir.0, path: format!("{DIRECTORY}/{}", name_of(number)).into() }
+}
+
+/// Returns the inode number for an entry that has no inode of its own. Caches rely on these numbers, so no user may be
+/// able to choose a name that gives the number of another file.
+pub fn number_below(dir: Ino, name: &[u8]) -> Ino {
+    let hash = Sha256::new().chain_update(dir.0.to_be_bytes()).chain_update(name).finalize();
+    Ino(hash[..8].iter().fold(0, |number, byte| number << 8 | u64::from(*byte)) | SHOWN_BIT)
 }
 
 impl Target {

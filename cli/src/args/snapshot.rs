@@ -78,8 +78,8 @@ pub struct CloneArgs {
 pub struct BackupArgs {
     /// The directory. A path in a snapshot is used as it is.
     pub dir: PathBuf,
-    /// The local directory for the mount (`files`) and for `config.json`. Keep it the same for each backup
-    /// [default: below /run/pando/backup for root, else below $XDG_RUNTIME_DIR].
+    /// The local directory below which the snapshot is mounted. Keep it the same for each backup [default: /run for root,
+    /// else $XDG_RUNTIME_DIR].
     #[arg(long, value_name = "DIR")]
     pub at: Option<PathBuf>,
     /// The program and its arguments. Its working directory is the snapshot.

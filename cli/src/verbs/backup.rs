@@ -13,6 +13,7 @@ use std::time::Duration;
 use pando_client::Client;
 use pando_fuse::MountOptions;
 use pando_proto::Errno;
+use pando_proto::snapshots::DIRECTORY;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use super::{config, mount, snapshot, umount};
@@ -23,6 +24,7 @@ use crate::output::text_of;
 use crate::session::{Session, finish};
 use crate::subtrees;
 
+const CONFIG_FILE: &str = "config.json";
 /// The variable with the path of the exported configuration.
 const CONFIG_VARIABLE: &str = "PANDO_BACKUP_CONFIG";
 /// The time for which processes that the program has left behind may still use the mount.
@@ -34,46 +36,56 @@ pub async fn run(session: &Session, args: BackupArgs) -> Result<(), Failure> {
     finish(client, outcome).await
 }
 
-/// Returns the local directory of a backup. It is the same each time, because restic and tar compare paths.
-fn default_place(dir: &Path) -> Result<PathBuf, Failure> {
-    let base = match std::env::var_os("XDG_RUNTIME_DIR") {
+/// Returns the local directory of a backup, and the mount point in it, which has the name of the directory. Both are the same
+/// for all snapshots of the directory, because restic and tar compare paths.
+fn places(args: &BackupArgs) -> Result<(PathBuf, PathBuf), Failure> {
+    let base = match (&args.at, std::env::var_os("XDG_RUNTIME_DIR")) {
+        (Some(dir), _) => std::path::absolute(dir).map_err(|error| Failure::local(dir, &error))?,
         _ if geteuid().is_root() => PathBuf::from("/run"),
-        Some(dir) => dir.into(),
-        None => {
-            return Err(Failure::Usage("$XDG_RUNTIME_DIR is not set: name a directory for the mount with --at".into()));
-        }
+        (None, Some(dir)) => dir.into(),
+        (None, None) => return Err(Failure::Usage("$XDG_RUNTIME_DIR is not set: name a directory with --at".into())),
     };
-    let names: Vec<_> = dir.iter().filter(|name| *name != "/").map(|name| name.to_string_lossy()).collect();
-    Ok(base.join("pando/backup").join(format!("_{}", names.join("_"))))
+    let mut names: Vec<_> = args.dir.iter().filter(|name| *name != "/").collect();
+    if let Some(at) = names.iter().position(|name| *name == DIRECTORY) {
+        names.drain(at..names.len().min(at + 2));
+    }
+    let path: PathBuf = names.iter().collect();
+    let place = base.join(format!("pando-backup-{:08x}", crc32c::crc32c(path.as_os_str().as_encoded_bytes())));
+    let files = place.join(path.file_name().filter(|name| *name != CONFIG_FILE).unwrap_or("files".as_ref()));
+    Ok((place, files))
 }
 
-/// Creates the local directory, and returns the mount point in it.
-fn prepare(place: &Path) -> Result<PathBuf, Failure> {
-    let files = place.join("files");
+/// Creates the local directories.
+fn prepare(place: &Path, files: &Path) -> Result<(), Failure> {
     // A killed backup leaves its mount.
-    umount::run(&UmountArgs { dir: files.clone(), lazy: true, force: false, if_dead: true })?;
+    umount::run(&UmountArgs { dir: files.to_owned(), lazy: true, force: false, if_dead: true })?;
     let mut builder = DirBuilder::new();
     builder.recursive(true).mode(0o700).create(place).map_err(|error| Failure::local(place, &error))?;
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-    if device(&files).is_some_and(|mounted| Some(mounted) != device(place)) {
+    if device(files).is_some_and(|mounted| Some(mounted) != device(place)) {
         let place = text_of(place);
         return Err(Failure::Local(format!(
             "another backup uses {place}: wait for its end, or name a directory with --at"
         )));
     }
-    builder.create(&files).map_err(|error| Failure::local(&files, &error))?;
-    Ok(files)
+    if fs::symlink_metadata(place).is_ok_and(|found| found.uid() != geteuid().as_raw()) {
+        return Err(Failure::Local(format!("{} belongs to another user: name a directory with --at", text_of(place))));
+    }
+    builder.create(files).map_err(|error| Failure::local(files, &error))
 }
 
 async fn back_up(session: &Session, client: &Client, args: &BackupArgs) -> Result<(), Failure> {
     let mut interrupts = Interrupts::watch()?;
     let found = client.metadata(&args.dir).await?;
-    let place = args.at.clone().map_or_else(|| default_place(&args.dir), Ok)?;
-    let place = std::path::absolute(&place).map_err(|error| Failure::local(&place, &error))?;
-    let files = prepare(&place)?;
-    let mut command = Command::new(&args.command[0]);
+    let (place, files) = places(args)?;
+    prepare(&place, &files)?;
+    // A relative path would be looked up in the snapshot.
+    let program = Path::new(&args.command[0]);
+    let is_path = program.as_os_str().as_encoded_bytes().contains(&b'/');
+    let absolute = std::path::absolute(program).ok().filter(|_| is_path);
+    let mut command = Command::new(absolute.as_deref().unwrap_or(program));
     command.args(&args.command[1..]).current_dir(&files).env("PWD", &files);
-    let config_file = place.join("config.json");
+    let config_file = place.join(CONFIG_FILE);
     let _ = fs::remove_file(&config_file);
     match config::export(session, client).await {
         Ok(text) => {
@@ -93,7 +105,9 @@ async fn back_up(session: &Session, client: &Client, args: &BackupArgs) -> Resul
         let name = format!("backup-{}-{}", snapshot::name_by_time(), client.id().0);
         client.create_temporary_snapshot(&args.dir, &name).await?.path_in(&args.dir)
     };
-    let (_, top) = client.find_with_place(&source).await?;
+    let ended =
+        || Failure::Local("the snapshot has ended during the backup, which may be incomplete: run it again".into());
+    let top = client.find_with_place(&source).await?.1.ok_or_else(ended)?;
     let credential = session.credential.clone();
     let options =
         MountOptions { credential, no_suid: true, no_dev: true, stop_wait: Some(STOP_WAIT), ..Default::default() };
@@ -104,13 +118,10 @@ async fn back_up(session: &Session, client: &Client, args: &BackupArgs) -> Resul
 
     let status = status.map_err(|error| Failure::local(&args.command[0], &error))?;
     // A program may skip the files that it cannot read.
-    if let Some(top) = top {
-        top.metadata(client).await.map_err(|error| match Failure::from(error) {
-            ended if ended.errno() == Some(Errno::ESTALE) => {
-                ended.saying("the snapshot has ended during the backup, which may be incomplete: run it again")
-            }
-            other => other,
-        })?;
+    match top.metadata(client).await {
+        Err(error) if error.errno() != Errno::ESTALE => return Err(error.into()),
+        Ok(found) if found.is_in_snapshot() => {}
+        _ => return Err(ended()),
     }
     match status.code().or(status.signal().map(|signal| 128 + signal)) {
         Some(0) => unmounted.map_err(|error| Failure::local(&files, &error)),

@@ -2,18 +2,16 @@
 
 mod format;
 
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use pando_client::{Client, QuotaChange, SnapshotSchedule};
-use pando_cluster_map::{ClusterMap, settings};
+use pando_cluster_map::settings;
+use pando_proto::Epoch;
+use pando_proto::access::Role;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mon::{self, RevokeRequest};
 use pando_proto::rights::{Right, User};
-use pando_proto::{Epoch, Errno, Error, SubtreeId};
-use pando_rpc::Shutdown;
 
 use self::format::{Config, Directory, FORMAT, Schedule, UserConfig};
 use crate::args::{ConfigCommand, RightArgs};
@@ -33,24 +31,6 @@ pub async fn run(session: &Session, command: ConfigCommand) -> Result<(), Failur
         Some(config) => import(session, &client, config).await,
     };
     finish(client, outcome).await
-}
-
-/// Returns the present path of a subtree. The path in the map is only a hint.
-async fn path_of(session: &Session, client: &Client, map: &ClusterMap, subtree: SubtreeId) -> Result<PathBuf, Failure> {
-    let root = map.subtrees[&subtree].root;
-    let hint = PathBuf::from(OsString::from_vec(map.path_of(subtree)));
-    if crate::subtrees::without_links(client, &hint).await.is_ok_and(|path| path == hint)
-        && client.metadata(&hint).await.is_ok_and(|found| found.ino() == root.0)
-    {
-        return Ok(hint);
-    }
-    let shutdown = Shutdown::default();
-    let watch = session.watch_map(shutdown.clone()).await?;
-    let records = pando_fsck::records::connect(session.net()?, &watch, &shutdown).await?;
-    let path = pando_fsck::records::path(&records, root).await;
-    shutdown.stop();
-    let moved = || Error::explained(Errno::ESTALE, format!("{subtree} has no path now: try again"));
-    Ok(OsString::from_vec(path?.ok_or_else(moved)?).into())
 }
 
 /// Returns the configuration of the cluster as JSON.
@@ -74,7 +54,7 @@ pub async fn export(session: &Session, client: &Client) -> Result<String, Failur
             ..Directory::default()
         };
         if directory != Directory::default() {
-            directories.push(Directory { path: path_of(session, client, &map, *id).await?.into(), ..directory });
+            directories.push(Directory { path: client.path_of_subtree(*id).await?.into(), ..directory });
         }
     }
     directories.sort_by_key(|directory| directory.path.to_path());
@@ -83,6 +63,7 @@ pub async fn export(session: &Session, client: &Client) -> Result<String, Failur
     };
     let config = Config {
         format: FORMAT,
+        is_secured: access.is_secured,
         settings: admin.list_settings().await?.into_iter().filter(is_changed).map(|it| (it.name, it.value)).collect(),
         users: access.users.iter().map(|user| (user.name.clone(), UserConfig::from(user))).collect(),
         revoked_names: access.revoked_names,
@@ -104,6 +85,15 @@ fn read(file: &Path) -> Result<Config, Failure> {
 /// Applies all parts. An error in one does not stop the others.
 async fn import(session: &Session, client: &Client, config: Config) -> Result<(), Failure> {
     let admin = session.admin()?;
+    let before = admin.access_list().await?;
+    let is_new = |name: &String| before.users.iter().all(|user| user.name != *name);
+    if config.is_secured && !before.is_secured {
+        eprintln!(
+            "pando: warning: this cluster is not secured, so the rights have no effect: see `pando secure --help`"
+        );
+    }
+    // A new user for whom no right is named could write everywhere.
+    let no_rights = || vec![Right::Read.to(ROOT_SUBTREE), Right::None.to(ROOT_SUBTREE)];
     let mut failures = Failures::default();
     for (name, value) in &config.settings {
         failures.note(admin.set_setting(name, value).await.map(drop).map_err(Failure::from))?;
@@ -123,17 +113,29 @@ async fn import(session: &Session, client: &Client, config: Config) -> Result<()
                 };
                 rights.extend(user::rights_of(session, &args, None).await?);
             }
-            // A new user for whom no right is named could write everywhere.
-            if rights.is_empty() && !wanted.is_viewer {
-                rights.push(Right::None.to(ROOT_SUBTREE));
+            if rights.is_empty() && !wanted.is_viewer && is_new(name) {
+                rights = no_rights();
             }
             Ok(admin.add_user(wanted.to_proto(name, rights)).await.map(drop)?)
         };
         failures.note(adding.await)?;
     }
-    let names = config.revoked_names.iter().map(|name| RevokeRequest { name: name.clone(), ..Default::default() });
-    let serials = config.revoked_serials.iter().map(|it| RevokeRequest { serial: it.clone(), ..Default::default() });
-    for request in names.chain(serials) {
+    for name in config.revoked_names.iter().filter(|name| !before.revoked_names.contains(name)) {
+        // This cluster may need the name for a daemon of its own.
+        if Role::in_name(name) != Ok(None) {
+            eprintln!("pando: warning: with the earlier authority, also run `pando user revoke {name}`");
+            continue;
+        }
+        let revoking = async {
+            if is_new(name) {
+                admin.add_user(mon::User { rights: no_rights(), ..mon::User::client(name) }).await?;
+            }
+            Ok(admin.revoke(RevokeRequest { name: name.clone(), ..Default::default() }).await.map(drop)?)
+        };
+        failures.note(revoking.await)?;
+    }
+    for serial in &config.revoked_serials {
+        let request = RevokeRequest { serial: serial.clone(), ..Default::default() };
         failures.note(admin.revoke(request).await.map(drop).map_err(Failure::from))?;
     }
     failures.finish()?;

@@ -53,11 +53,12 @@ fn print_json(dir: &Path, snapshot: &Snapshot) -> Result<(), Failure> {
 async fn create(session: &Session, client: &Client, dir: &Path, name: Option<String>) -> Result<(), Failure> {
     subtrees::make_room_for(session, client, dir).await?;
     let snapshot = client.create_snapshot(dir, &name.unwrap_or_else(name_by_time)).await?;
-    if session.json {
-        print_json(dir, &snapshot)
-    } else {
-        output::line(text_of(&dir.join(DIRECTORY).join(&snapshot.name)))
+    let mut path = dir.join(DIRECTORY).join(&snapshot.name);
+    if client.symlink_metadata(dir.join(DIRECTORY)).await.is_ok_and(|found| !found.is_in_snapshot()) {
+        eprintln!("pando: warning: the real entry {DIRECTORY} hides the names of the snapshots: rename it");
+        path = snapshot.path_in(dir);
     }
+    if session.json { print_json(dir, &snapshot) } else { output::line(text_of(&path)) }
 }
 
 async fn rm(session: &Session, client: &Client, dir: &Path, names: &[String]) -> Result<(), Failure> {

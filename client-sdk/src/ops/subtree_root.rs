@@ -1,7 +1,8 @@
 //! Directories about which the map says something, such as a quota. Each of them is the root of a subtree.
 
-use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::ffi::OsString;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -12,8 +13,8 @@ use pando_proto::mds::{AwaitMapRequest, SplitRequest};
 use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
 use tokio::time::timeout;
 
-use crate::path::by_ino;
-use crate::{Client, Error, Result};
+use crate::path::{Base, Checked, by_ino, check_name};
+use crate::{Client, Error, ReadDirOptions, Result};
 
 /// The pause before the owner of a directory is asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -96,5 +97,41 @@ impl Client {
         let request = SplitRequest { target: Some(by_ino(root.0)) };
         let done = SubtreeServiceClient::new(channel).split(request).await.map_err(pando_proto::Error::from)?;
         Ok(SubtreeId(done.into_inner().subtree))
+    }
+}
+
+impl Client {
+    /// Returns the present path of a subtree's root. After a rename above it, this lists the directories on the way.
+    ///
+    /// Errors: EACCES; ESTALE if the directory is renamed or removed meanwhile.
+    pub async fn path_of_subtree(&self, subtree: SubtreeId) -> Result<PathBuf> {
+        let map = self.map();
+        let moved = || Error::with_message(Errno::ESTALE, "a directory was renamed or removed just now: try again");
+        let by_number = |ino: u64| Checked::default().relative_to(Base { ino, subtree });
+        let hint = map.path_of(subtree);
+        let mut guesses = hint.rsplit(|byte| *byte == b'/');
+        let mut names = Vec::new();
+        let mut ino = map.subtrees.get(&subtree).ok_or_else(moved)?.root.0;
+        while ino != Ino::ROOT.0 {
+            let parent = self.stat(&by_number(ino), false).await?.as_proto().parent;
+            let guess = guesses.next().filter(|name| check_name(name).is_ok());
+            let name = match guess {
+                Some(name) if self.stat(&by_number(parent).join(name), false).await.is_ok_and(|it| it.ino() == ino) => {
+                    name.to_vec()
+                }
+                _ => {
+                    let mut listing = self.list(by_number(parent), ReadDirOptions::default()).await?;
+                    loop {
+                        let entry = listing.next_entry().await?.ok_or_else(moved)?;
+                        if entry.ino() == ino {
+                            break entry.name().to_vec();
+                        }
+                    }
+                }
+            };
+            names.push(OsString::from_vec(name));
+            ino = parent;
+        }
+        Ok(names.into_iter().chain(["/".into()]).rev().collect())
     }
 }

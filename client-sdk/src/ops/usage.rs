@@ -97,7 +97,18 @@ impl Client {
         if !self.map().supports(Feature::Quotas) {
             return self.access_at(path, 0).await.map(|()| GetUsageResponse::default());
         }
-        call!(self, path, GetUsage, GetUsageRequest { caller: self.caller(), target: Some(path.target()), ..request })
+        match call!(
+            self,
+            path,
+            GetUsage,
+            GetUsageRequest { caller: self.caller(), target: Some(path.target()), ..request }
+        ) {
+            // Nothing is counted in a snapshot either.
+            Err(error) if error.errno() == Errno::EROFS => {
+                self.access_at(path, 0).await.map(|()| GetUsageResponse::default())
+            }
+            outcome => outcome,
+        }
     }
 
     /// Returns the usage of a directory, with one request. Returns `None` unless the directory, or one above it, has a

@@ -46,6 +46,10 @@ impl Client {
             Metadata::from_proto(call!(self, to, CloneTree, request)?.attr)
         };
         let (found, source) = self.stat_with_path(from, true).await?;
+        if source.target().path == pando_proto::snapshots::DIRECTORY {
+            let text = "name one of the snapshots: `pando snapshot ls` lists them";
+            return Err(Error::with_message(Errno::EINVAL, text).at(from.original()));
+        }
         if found.is_in_snapshot() {
             return clone_from(source.target()).await;
         }

@@ -96,7 +96,7 @@ impl SnapshotSchedule {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SnapshotList {
-    /// The path of the directory, for people. After a rename above it, the path may contain `...`.
+    /// The path of the directory. It may contain `...` if the user may not read the directories above.
     pub path: PathBuf,
     /// The snapshots, oldest first.
     pub snapshots: Vec<Snapshot>,
@@ -200,10 +200,19 @@ impl Client {
         let map = self.map();
         let of_subtree = async |(subtree, ino): (SubtreeId, u64)| {
             let root = Checked::default().relative_to(Base { ino, subtree });
-            match self.snapshots_at(&root, OsString::from_vec(map.path_of(subtree)).into()).await {
-                Err(error) if matches!(error.errno(), Errno::EACCES | Errno::ESTALE) && !self.is_ended() => Ok(None),
-                list => list.map(|list| Some(list).filter(|it| !it.snapshots.is_empty() || it.schedule.is_some())),
+            let list = match self.snapshots_at(&root, OsString::from_vec(map.path_of(subtree)).into()).await {
+                Err(error) if matches!(error.errno(), Errno::EACCES | Errno::ESTALE) && !self.is_ended() => {
+                    return Ok(None);
+                }
+                list => list?,
+            };
+            if list.snapshots.is_empty() && list.schedule.is_none() {
+                return Ok(None);
             }
+            Ok::<_, Error>(Some(SnapshotList {
+                path: self.path_of_subtree(subtree).await.unwrap_or(list.path),
+                ..list
+            }))
         };
         let lists: Vec<_> = map.subtrees.iter().map(|(id, subtree)| of_subtree((*id, subtree.root.0))).collect();
         let lists: Vec<_> = stream::iter(lists).buffered(PARALLEL_LISTS).try_collect().await?;

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pando_proto::Errno;
 use pando_proto::mds::{ReaddirRequest, ReadlinkRequest};
 use pando_proto::snapshots::DIRECTORY;
-use pando_proto::{Errno, Ino};
 
 use crate::client::call;
 use crate::file::OpenFile;
@@ -70,9 +70,9 @@ impl SnapshotPath {
             Err(error) if error.errno() == Errno::ENOENT => return Ok(None),
             found => found?,
         };
-        // A real `.snapshots` has appeared, which hides the snapshots.
-        if !Ino(found.ino()).is_in_snapshot() {
-            return Ok(None);
+        // A real `.snapshots` has appeared.
+        if !found.is_in_snapshot() {
+            return Err(crate::Error::posix(Errno::ESTALE));
         }
         let entry = || Self(Arc::new(Step::Entry(self.clone(), name.into())));
         Ok(Some((found, if self.lists_snapshots() { Self::start(lasting) } else { entry() })))

@@ -200,10 +200,8 @@ fn walk_to(
             _ => {}
         }
         let found = view.lookup(here, &inode, &name)?;
-        // R107: a real entry wins, because the log of a mount may have made one.
-        if found.is_none() && name == pando_proto::snapshots::DIRECTORY && crate::snapshots::are_shown_in(view, here) {
-            view.ns.last_run.snapshot_path = Some(remainder(&rest));
-            return Err(crate::snapshots::read_only().into());
+        if name == pando_proto::snapshots::DIRECTORY {
+            crate::snapshots::check_way(view, here, found.is_some(), remainder(&rest))?;
         }
         // A slash behind the last name follows a symlink only for operations on the inode: `rmdir link/` is ENOTDIR.
         let follows = !last || if slash { to == LastComponent::Inode } else { follow };

@@ -88,10 +88,7 @@ impl Cutter {
         let step = |step| self.synchronize(map, step, snapshot.number, &inside);
         within(DOWNGRADE_TIME, "a mount does not store its changes", step(SynchronizeStep::Downgrade)).await?;
         let holding = async {
-            let writers = step(SynchronizeStep::Hold).await?;
-            if !writers.is_empty() {
-                self.fence(&writers).await?;
-            }
+            self.fence(&step(SynchronizeStep::Hold).await?).await?;
             let inside = inside.iter().map(|subtree| subtree.0).collect();
             let take = TakeSnapshot { snapshot: Some(snapshot.clone()), map_epoch: map.epoch.0, inside };
             self.backends.mons.change_snapshots(Change::Take(take)).await
@@ -99,13 +96,16 @@ impl Cutter {
         within(HOLD_TIME, "a rank, an OSD or the mons are too slow", holding).await
     }
 
-    /// Makes all OSDs refuse the present tokens of these sessions for writes.
+    /// Makes all OSDs refuse the present tokens of these sessions for writes, and those that the map has ended before.
     pub async fn fence(&self, writers: &[ClientId]) -> Result<(), Error> {
-        let ids: Vec<u64> = writers.iter().map(|client| client.0).collect();
-        // Even without writers, the map has to learn that contents are kept.
-        for start in (0..ids.len().max(1)).step_by(MAX_FENCED) {
-            let client_ids = ids[start..ids.len().min(start + MAX_FENCED)].to_vec();
-            self.backends.mons.change_snapshots(Change::Fence(FenceWriters { client_ids })).await?;
+        let mons = &self.backends.mons;
+        for part in writers.chunks(MAX_FENCED) {
+            let client_ids = part.iter().map(|client| client.0).collect();
+            mons.change_snapshots(Change::Fence(FenceWriters { client_ids })).await?;
+        }
+        if writers.is_empty() {
+            // An earlier attempt may have fenced a session in a map that an OSD still lacks.
+            mons.await_newest_map().await?;
         }
         within(HOLD_TIME, "an OSD does not answer", self.backends.objects.await_map()).await
     }

@@ -118,6 +118,7 @@ impl Subtree {
     fn join_cut(&mut self, message: &Synchronize) {
         let number = message.number;
         let may_change_linked = self.may_change_linked();
+        let is_new = self.cuts.running.is_none();
         let cut = self.cuts.running.get_or_insert_with(|| Cut { number, ..Cut::default() });
         cut.is_inside |= message.part.is_inside;
         let begins_downgrade = !cut.bars_exclusive && (cut.is_inside || may_change_linked);
@@ -127,7 +128,7 @@ impl Subtree {
         }
         if message.step == SynchronizeStep::Hold {
             self.spawn_timer(HOLD_TIME + SLACK, Event::CutOverdue(number));
-        } else if begins_downgrade {
+        } else if is_new {
             self.spawn_timer(DOWNGRADE_TIME + HOLD_TIME + SLACK, Event::CutOverdue(number));
         }
     }

@@ -11,6 +11,7 @@ use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{ChangeSnapshotResponse, ListSnapshotsResponse, Operation};
+use pando_proto::mon::change_snapshots_request::Change as MapChange;
 use pando_proto::{ClientId, Errno, Error, Ino, Reason};
 
 use super::actor::Subtree;
@@ -124,14 +125,15 @@ impl Subtree {
             (_, Some(Reply::Lend(_))) if job.prepared.is_none() => {
                 // A write whose call has failed may still arrive, and would change both files.
                 let writers = self.writers.sessions(&self.map, true);
-                if writers.is_empty() && self.map.snapshots.is_some() {
-                    return Some(job);
-                }
+                let starts_sweep = self.map.snapshots.is_none();
                 let checked = self.check_supported().and(self.check_no_unfenced_writer(true));
                 let cutter = self.cutter();
                 self.prepare(job, async move {
                     let fencing = async {
                         checked?;
+                        if starts_sweep {
+                            cutter.backends.mons.change_snapshots(MapChange::Fence(Default::default())).await?;
+                        }
                         cutter.fence(&writers).await
                     };
                     fencing.await.map(|()| Prepared::Fenced).map_err(|_| Error::posix(Errno::EOPNOTSUPP))

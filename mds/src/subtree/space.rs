@@ -60,6 +60,7 @@ impl Space<'_> {
     }
 }
 
-fn stores_version(writes: &[Write]) -> bool {
+/// True if the writes keep an earlier state for a snapshot (R104).
+pub(super) fn stores_version(writes: &[Write]) -> bool {
     writes.iter().any(|write| matches!(write.key, Key::Version(_, VersionKind::Until(_)) | Key::NameVersion(..)))
 }

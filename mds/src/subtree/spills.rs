@@ -28,6 +28,8 @@ use super::errors::overloaded;
 const MAX_SPILLS: usize = 256;
 /// Bytes of the inline bodies that move to objects at the same time, without the last one.
 const MAX_SPILL_BYTES: usize = 16 << 20;
+/// Copies of several shared objects that run at the same time. They take long, so other spills do not wait for them.
+const MAX_LONG_SPILLS: usize = 4;
 
 /// A file whose inline body is being moved to objects.
 #[derive(Clone, Debug, PartialEq)]
@@ -62,7 +64,11 @@ impl Spill {
         }
     }
 
-    /// Returns the bytes that the spill has in memory.
+    fn is_long(&self) -> bool {
+        matches!(self.content, SpillContent::Objects(_)) && self.layout.max_size > self.layout.object_size
+    }
+
+    /// Returns the bytes that a short spill has in memory.
     fn bytes(&self) -> usize {
         match &self.content {
             SpillContent::Body(body) => body.len(),
@@ -140,8 +146,12 @@ impl Spills {
         if namespace.is_blocked(ino) {
             return SpillDecision::AwaitInode;
         }
-        let bytes: usize = self.running.values().map(Spill::bytes).sum();
-        if self.running.len() >= MAX_SPILLS || bytes >= MAX_SPILL_BYTES {
+        let bytes: usize = self.running.values().filter(|spill| !spill.is_long()).map(Spill::bytes).sum();
+        let is_long = namespace
+            .cached_inode(ino)
+            .is_some_and(|it| it.object_size > 0 && it.origin.is_some() && it.size > it.object_size);
+        let long_ones = self.running.values().filter(|spill| spill.is_long()).count();
+        if self.running.len() >= MAX_SPILLS || bytes >= MAX_SPILL_BYTES || is_long && long_ones >= MAX_LONG_SPILLS {
             return SpillDecision::Refuse(overloaded("too many files move to objects"));
         }
         // No client may write objects above the size of the body yet. So nothing unreported has to be deleted there

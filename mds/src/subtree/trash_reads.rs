@@ -7,7 +7,7 @@ use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
-use pando_mds_core::trash::{Content, FoundInode, Reader};
+use pando_mds_core::trash::{FoundInode, Reader};
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{InodeRecord, ReadTrashRequest, ReadTrashResponse, RemovedNameRecord, TrashEntry, TrashKey};
 use pando_proto::{Epoch, Errno, Error, Ino, SubtreeId};
@@ -129,10 +129,10 @@ impl TrashRead {
             let entry = reader.entry(dir, key.clone(), &name, &found);
             match found {
                 FoundInode::Removed(inode, _) if !entry.is_forbidden => {
-                    let body = match Content::of(Ino(key.ino), &inode) {
-                        Some(Content::Body(body)) => Some(body),
-                        _ => None,
-                    };
+                    // R106: the body may be that of an origin.
+                    let is_inline = inode.kind() == pando_proto::mds::FileKind::File
+                        && inode.home() != pando_proto::mds::DataHome::Objects;
+                    let body = (is_inline && inode.size > 0).then(|| Key::body_of(Ino(key.ino), &inode));
                     bytes += inode.encoded_len() as u64 + body.as_ref().map_or(0, |_| inode.size);
                     chosen.push((entry, Some(inode), body));
                 }

@@ -9,6 +9,7 @@ use loadgen_harness::measure::Recorder;
 use loadgen_harness::report::{Mismatch, Report};
 use pando_proto::Errno;
 
+use super::clients::files;
 use super::messages::{CLIENTS, Event, MOUNTS, Operation, WorkerId, client_name};
 
 /// Longest time for which `pando status` may call a cluster healthy while a call waits: 10 s, and 3 s for the report.
@@ -191,7 +192,8 @@ impl Monitor {
     fn accepts_error(&mut self, now: Duration, client: usize, call: &Call, errno: Errno) -> bool {
         let is_during_fault = if errno == Errno::ENOSPC {
             let was_full = self.time_since(now, |impact| impact == Impact::NoSpace) <= SPACE_RETURN_TIME;
-            was_full && call.operation.needs_space()
+            // With a snapshot, a delete frees nothing (R104).
+ was_full && (call.operation.needs_space() || call.path.starts_with(&files::subtree(files::KEPT_RANK)))
         } else {
             self.time_since(now, |impact| impact.isolates(client)) <= self.stall_limit
         };

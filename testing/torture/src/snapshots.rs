@@ -1,7 +1,7 @@
 //! Snapshots and clones of the running load (R102 to R108).
 //!
-//! Before each fault, a subtree of the load gets a snapshot, which is read and cloned. A further snapshot of the whole
-//! load is attempted during the fault. Afterwards, the first snapshot and the clone must have the same bytes as before.
+//! Before each fault, a subtree of the load gets a snapshot, which is read and cloned. A further snapshot is
+//! attempted during the fault. Afterwards, the first snapshot and the clone must have the same bytes as before.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher as _};
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 
 use super::admin::Admin;
-use super::clients::files::{self, RANKS, ROOT};
+use super::clients::files::{self, KEPT_RANK, ROOT};
 
 const CLONE: &str = "/clone";
 /// The longest time until removed snapshots have left nothing.
@@ -33,6 +33,11 @@ pub struct Snapshots {
     pub round: u32,
     hashes: Hashes,
     attempt: Option<JoinHandle<()>>,
+}
+
+/// Returns the directory with the snapshots. The other subtree shows how the cluster works without any.
+fn top() -> String {
+    format!("{ROOT}/{}", files::subtree(KEPT_RANK))
 }
 
 fn hash_files(top: &Path, below: &Path, hashes: &mut Hashes) -> std::io::Result<()> {
@@ -65,10 +70,9 @@ impl Snapshots {
         }))
     }
 
-    /// Returns the directory and the path of the last snapshot.
-    fn last(&self) -> (String, String) {
-        let dir = format!("{ROOT}/{}", files::subtree(self.round % RANKS));
-        (dir.clone(), format!("{dir}/.snapshots/{}", self.round))
+    /// Returns the path of the last snapshot.
+    fn last(&self) -> String {
+        format!("{}/.snapshots/{}", top(), self.round)
     }
 
     fn read(&self, path: &str) -> anyhow::Result<Hashes> {
@@ -89,8 +93,8 @@ impl Snapshots {
     /// Makes, reads and clones a snapshot.
     pub fn make(&mut self) -> anyhow::Result<()> {
         self.round += 1;
-        let (dir, path) = self.last();
-        self.admin.run(&["snapshot", "create", &dir, &self.round.to_string()])?;
+        let path = self.last();
+        self.admin.run(&["snapshot", "create", &top(), &self.round.to_string()])?;
         self.hashes = self.read(&path)?;
         self.admin.run(&["clone", &path, CLONE])
     }
@@ -101,7 +105,7 @@ impl Snapshots {
         let delay = Duration::from_millis(u64::from(self.round) * 137 % MAX_DELAY_MILLIS);
         self.attempt = Some(std::thread::spawn(move || {
             std::thread::sleep(delay);
-            let _ = admin.run(&["snapshot", "create", ROOT]);
+            let _ = admin.run(&["snapshot", "create", &top()]);
         }));
     }
 
@@ -110,12 +114,12 @@ impl Snapshots {
         if let Some(attempt) = self.attempt.take() {
             attempt.join().ok().context("the attempt has panicked")?;
         }
-        self.expect(&self.last().1)?;
+        self.expect(&self.last())?;
         for line in String::from_utf8(self.admin.output(&["--json", "snapshot", "ls"])?)?.lines() {
             let found: serde_json::Value = serde_json::from_str(line)?;
             let [dir, name] = ["path", "name"].map(|key| found[key].as_str().unwrap_or_default());
-            if dir == ROOT {
-                self.read(&format!("{dir}/.snapshots/{name}/{}", files::journal_dir(0)))?;
+            if name != self.round.to_string() {
+                self.read(&format!("{dir}/.snapshots/{name}"))?;
             }
             self.admin.run(&["snapshot", "rm", dir, name])?;
         }

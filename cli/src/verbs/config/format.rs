@@ -16,6 +16,8 @@ pub const FORMAT: u32 = 1;
 #[serde(deny_unknown_fields)]
 pub struct Config {
     pub format: u32,
+    #[serde(default)]
+    pub is_secured: bool,
     /// The settings that differ from their defaults.
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
@@ -79,19 +81,14 @@ impl From<&mon::User> for UserConfig {
 
 impl UserConfig {
     pub fn to_proto(&self, name: &str, rights: Vec<mon::DirectoryRight>) -> mon::User {
+        // Without a squash in the file, a user that exists keeps its own.
         let squash = match &self.as_user {
             Some(it) => {
-                mon::Squash { mode: SquashMode::All.into(), uid: it.uid, gid: it.gid, groups: it.groups.clone() }
+                Some(mon::Squash { mode: SquashMode::All.into(), uid: it.uid, gid: it.gid, groups: it.groups.clone() })
             }
-            None if self.root_squash => mon::Squash { mode: SquashMode::Root.into(), ..mon::Squash::default() },
-            None => mon::Squash::default(),
+            None => self.root_squash.then(|| mon::Squash { mode: SquashMode::Root.into(), ..mon::Squash::default() }),
         };
-        mon::User {
-            name: name.to_owned(),
-            is_viewer: self.is_viewer,
-            rights,
-            squash: (!self.is_viewer).then_some(squash),
-        }
+        mon::User { name: name.to_owned(), is_viewer: self.is_viewer, rights, squash }
     }
 }
 

@@ -31,7 +31,11 @@ pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<Rmdir
         return Err(Errno::ENOTDIR.into());
     }
     // R21: the count in the inode includes all that is committed in memory.
-    let is_discarded = request.discards_unfilled && attr(dentry.ino, &inode).is_unfilled && retention(view).is_none();
+    // R106: nobody checks the permissions below, so only the user who has made the clone may discard it.
+    let taker = inode.origin.as_ref().and_then(|origin| origin.takers.last()?.caller.as_ref());
+    let may_discard = who.is_root() || taker.is_some_and(|taker| taker.uid == who.uid);
+    let is_discarded =
+        request.discards_unfilled && may_discard && attr(dentry.ino, &inode).is_unfilled && retention(view).is_none();
     let inode =
         if is_discarded { Arc::new(Inode { origin: None, entries: 0, nlink: 2, ..(*inode).clone() }) } else { inode };
     drop_directory(view, dentry.ino, &inode)?;

@@ -140,9 +140,27 @@ pub fn read_only() -> Error {
     Error::explained(Errno::EROFS, "a snapshot cannot be changed: make a copy of it with `pando clone`".to_owned())
 }
 
-/// Returns true if the running operation finds `.snapshots` in a directory. An old client would use the inode numbers.
-pub(crate) fn are_shown_in(view: &View<'_>, dir: Ino) -> bool {
-    view.ns.coverage.shows_snapshots && dir == view.root() && view.ctx.choices.is_none() && !view.ctx.is_old_client
+/// Returns the error for a snapshot that has ended while it was in use.
+pub fn removed() -> Error {
+    let text = "the snapshot was removed, or has expired: `pando snapshot ls` lists the others";
+    Error::explained(Errno::ESTALE, text.to_owned())
+}
+
+/// Stops a path at the name `.snapshots` in a directory if it leads into a snapshot. `rest` follows that name (R107).
+pub(crate) fn check_way(view: &mut View<'_>, dir: Ino, has_real_entry: bool, rest: Bytes) -> OpResult<()> {
+    // An old client would use the inode numbers.
+    if view.ctx.choices.is_some() || view.ctx.is_old_client {
+        return Ok(());
+    }
+    let number = rest.split(|byte| *byte == b'/').next().and_then(pando_proto::snapshots::number_in);
+    let is_by_number = number.is_some_and(|number| number <= view.ns.coverage.stamp);
+    // The log of a mount may have made a real entry. That hides the names of the snapshots, but not their numbers.
+    if view.ns.coverage.shows_snapshots && dir == view.root() && (is_by_number || !has_real_entry) {
+        view.ns.last_run.snapshot_path = Some(rest);
+        return Err(read_only().into());
+    }
+    // With ENOENT, a listing of the last snapshot would seem to have reached its end.
+    if is_by_number && !has_real_entry { Err(removed().into()) } else { Ok(()) }
 }
 
 /// Returns the record by which the sweep frees the content of an inode, as far as nothing else needs it.

@@ -55,8 +55,12 @@ impl Shown {
             return Some(Self::new(*snapshot, ino, inode));
         }
         let inode = copy_for(takers, sharing(*snapshot, ino, inode))?;
-        let id = name.iter().fold(self.id, |id, byte| id_of(id.0, u64::from(*byte)));
-        Some(Self { id: id_of(id.0, u64::MAX), links: inode.nlink, inode: Arc::new(inode), has_foreign_entries: true })
+        Some(Self {
+            id: pando_proto::snapshots::number_below(self.id, name),
+            links: inode.nlink,
+            inode: Arc::new(inode),
+            has_foreign_entries: true,
+        })
     }
 
     /// Returns the approximate memory in bytes.

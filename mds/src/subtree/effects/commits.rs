@@ -13,7 +13,7 @@ use crate::subtree::leases::LeaseEvent;
 use crate::subtree::messages::Event;
 use crate::subtree::purges::PurgeEvent;
 use crate::subtree::replies::Remember;
-use crate::subtree::space::Space;
+use crate::subtree::space::{Space, stores_version};
 use crate::subtree::spills::SpillEvent;
 use crate::subtree::transactions::TransactionEvent;
 use crate::takeover::{also_fenced, raise_all};
@@ -37,10 +37,12 @@ impl Subtree {
             return self.reply_when_durable(job, result, reads, remember);
         }
         // I9: programs lock files that they only read or delete. A body leaves a full disk for one with space (R83).
-        let may_use_reserve = job.locked_inode().is_some() || matches!(job.work, Work::MoveBody(_));
+        let may_use_reserve = self.only_keeps(&job, &change) || job.locked_inode().is_some() || matches!(job.work, Work::MoveBody(_));
         if (self.space().is_lacking_for(&change.writes) || self.copies_without_space(&change)) && !may_use_reserve {
-            let result = error_result(&self.with_origin(Error::no_space()));
-            return self.reply_when_durable(job, result, reads, None);
+            let text = "the cluster is full, and snapshots or clones keep this file: remove some, as with `pando snapshot rm`";
+            let is_kept = stores_version(&change.writes);
+            let error = if is_kept { Error::new(pando_proto::Reason::NoSpace, text) } else { Error::no_space() };
+            return self.reply_when_durable(job, error_result(&self.with_origin(error)), reads, None);
         }
         let completed =
             encoded.clone().map(|result| Completed { client_id: job.client.0, request: job.request, result });
@@ -58,6 +60,14 @@ impl Subtree {
         let reference = Some(self.commits.completed_in(batch));
         let remember = encoded.map(|result| Remember { result, reference });
         self.reply_when_change_durable(job, result, batch, remember, after_truncate);
+    }
+
+    /// Returns true if an operation stores a version only because a handle may write the file (R105). Programs also open a
+    /// file in order to empty it, so that works until the reserve runs low.
+    fn only_keeps(&self, job: &Job, change: &Change) -> bool {
+        let Work::Operation(operation) = &job.work else { return false };
+        let is_open = || operation.opens_handles() && change.new_ino().is_none() && change.follow_up.is_empty();
+        stores_version(&change.writes) && (operation.is_read() || is_open() && !self.space().log_needs_reserve(&change.writes))
     }
 
     /// Returns true if a truncation on a full pool may copy an object, and free nothing (R102).

@@ -89,7 +89,10 @@ fn changed_user(map: &ClusterMap, before: Option<&User>, request: &mon::User) ->
     }
     for right in &request.rights {
         match Right::from_proto(right.level()).ok_or_else(|| invalid("a right needs a level"))? {
-            Right::None if before.is_none() => return Err(unknown_user(&request.name)),
+            // A new user gets no right at all if the request takes back the one that it has given.
+            Right::None if before.is_none() && (user.rights.is_empty() || !map.supports(crate::Feature::Snapshots)) => {
+                return Err(unknown_user(&request.name));
+            }
             Right::None => user.rights.remove(&SubtreeId(right.subtree)),
             level => user.rights.insert(subtree::find(map, right.subtree)?.0, level),
         };

@@ -13,6 +13,8 @@ pub const TARGET_CLIENT: usize = 0;
 pub const ROOT: &str = "/client-0";
 /// Number of ranks, and of their subtrees.
 pub const RANKS: u32 = 2;
+/// The rank whose subtree gets snapshots.
+pub const KEPT_RANK: u32 = 0;
 /// Size of the largest files.
 pub const MAX_FILE_BYTES: u64 = 20 << 20;
 /// Largest sizes of the shared files of a subtree: inline, one object, several objects.

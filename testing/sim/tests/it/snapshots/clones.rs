@@ -111,6 +111,8 @@ fn r106_a_clone_of_another_user_has_only_what_that_user_may_read() {
         assert_eq!(errno(user.clone_tree("/s/.snapshots/v1", "/out/c").await), Errno::EPERM);
         assert_eq!(errno(user.clone_tree_as_own("/s/.snapshots/v1/closed/f", "/out/c").await), Errno::EACCES);
         user.clone_tree_as_own("/s/.snapshots/v1", "/out/c").await.unwrap();
+        c.clone_tree("/s/.snapshots/v1/closed", "/out/foreign").await.unwrap();
+        assert_eq!(errno(user.remove_dir_all("/out/foreign").await), Errno::EACCES);
         // The limits also hold if root looks first, and in a clone of the clone.
         c.clone_tree("/out/c", "/out/d").await.unwrap();
         for top in ["/out/d", "/out/c"] {

@@ -46,6 +46,24 @@ fn r105_a_late_write_of_a_closed_file_does_not_reach_the_snapshot() {
 }
 
 #[test]
+fn r105_a_repeated_cut_waits_for_an_osd_that_lacks_the_first_fence() {
+    play(async |world, _| {
+        let mount = world.mount().await;
+        let file = mount.machine.run(open(mount.cache.client(), "/s/f")).await;
+        mount.machine.run(file.write_at(0, large('1'))).await.unwrap();
+        world.with_osds(Fault::Hold, "mds-1").await;
+        // The first attempt has fenced the writer, and has given up. No further one may succeed without the OSDs.
+        let cut = world.snapshot("v1");
+        tokio::pin!(cut);
+        assert!(tokio::time::timeout(5 * SECOND, &mut cut).await.is_err());
+        world.with_osds(Fault::Release, "mds-1").await;
+        cut.await;
+        mount.machine.run(file.close()).await.unwrap();
+        mount.unmount().await.unwrap();
+    });
+}
+
+#[test]
 fn r105_an_append_that_the_fence_stops_delays_no_other() {
     play(async |world, c| {
         c.write("/s/f", large('1')).await.unwrap();

@@ -67,6 +67,9 @@ fn r108_a_read_that_arrives_after_the_sweep_fails() {
             sleep(SECOND / 10).await;
         };
         assert!(error.errno() == Errno::ESTALE && error.to_string().contains("snapshot ls"), "{error}");
+        let last = c.open_dir("/s/.snapshots/v1").await.unwrap();
+        c.remove_snapshot("/s", "v1").await.unwrap();
+        assert_eq!(errno(last.read_dir_with(Default::default()).await), Errno::ESTALE);
     });
 }
 
@@ -102,6 +105,7 @@ fn r108_the_snapshot_and_the_trash_of_a_clone_keep_its_shared_content() {
             c.write(format!("/s/{name}"), large('1')).await.unwrap();
         }
         c.clone_tree("/s", "/out/c").await.unwrap();
+        c.write("/s/small", "small").await.unwrap();
         c.clone_tree("/s", "/trashed").await.unwrap();
         for name in ["written", "removed"] {
             c.remove_file(format!("/s/{name}")).await.unwrap();
@@ -120,6 +124,7 @@ fn r108_the_snapshot_and_the_trash_of_a_clone_keep_its_shared_content() {
         sleep(2 * SWEEP_TIME).await;
         c.restore("/trashed", &RestoreOptions::default()).await.unwrap();
         holds(c, "/trashed/removed", large('1')).await;
+        holds(c, "/trashed/small", "small").await;
         c.set_trash("/", None).await.unwrap();
         c.empty_trash("/").await.unwrap();
         world.cluster.until_nothing_is_kept(c).await.unwrap();
@@ -173,12 +178,12 @@ fn r108_a_temporary_snapshot_ends_with_its_session_and_a_finished_clone_frees_it
 #[test]
 fn r108_a_full_cluster_reads_and_removes_snapshots() {
     play(async |world, c| {
-        for name in ["emptied", "cut", "removed"] {
+        for name in ["cut", "removed"] {
             c.write(format!("/s/{name}"), large('1')).await.unwrap();
         }
+        let cut = open(c, "/s/cut").await;
         world.snapshot("v1").await;
         c.clone_tree("/s/.snapshots/v1", "/out/c").await.unwrap();
-        let cut = open(c, "/s/cut").await;
         for osd in OSDS {
             world.cluster.inject(Fault::FillDisk(osd.to_owned())).await;
         }
@@ -194,15 +199,16 @@ fn r108_a_full_cluster_reads_and_removes_snapshots() {
         // These would copy objects, and free nothing.
         assert_eq!(errno(cut.zero_range(0, 10).await), Errno::ENOSPC);
         assert_eq!(errno(c.truncate("/s/cut", 10).await), Errno::ENOSPC);
-        c.truncate("/s/emptied", 0).await.unwrap();
-        c.remove_file("/s/removed").await.unwrap();
-        for name in ["emptied", "cut", "removed"] {
+        // The reserve is spent, so no delete may store a version. A read through a handle for writing may.
+        assert!(c.remove_file("/s/removed").await.unwrap_err().to_string().contains("pando snapshot rm"));
+        assert_eq!(cut.read_at(0, 1).await.unwrap(), "1");
+        for name in ["cut", "removed"] {
             holds(c, &format!("/s/.snapshots/v1/{name}"), large('1')).await;
         }
         c.remove_dir_all("/out/c").await.unwrap();
         c.remove_snapshot("/s", "v1").await.unwrap();
         world.cluster.until_nothing_is_kept(c).await.unwrap();
-        assert_eq!(world.cluster.count_objects(c), Ok(1));
+        c.remove_file("/s/removed").await.unwrap();
         for osd in OSDS {
             world.cluster.inject(Fault::FreeDisk(osd.to_owned())).await;
         }

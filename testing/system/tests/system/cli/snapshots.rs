@@ -85,9 +85,11 @@ fn r108_a_full_cluster_gives_a_snapshot_out_and_removes_it() {
     let script = r#"mkdir data; mount -t tmpfs -o size=400M tmpfs data; start_cluster; start_mount a
         pando setting set token_lifetime_millis 2s
         make_tree a/base; rm a/base/pipe; head -c 24M /dev/urandom | tee sample >a/base/sample; cp -a a/base local
-        pando snapshot create /base v1; rm -r a/base/*; sync a
-        number=0; while pando put sample /$((number += 1)); do :; done
-        wait_for says 'is full' pando snapshot create /base
+        pando snapshot create /base v1; rm -r a/base/deep; sync a
+        number=0; until says 'is full' pando mkdir /base/$((number += 1)); do pando put local/large /$number || true; done
+        says 'is full' pando snapshot create /base
+        # Both store a version, and the first one copies objects.
+        truncate -s 0 a/base/large; rm a/base/sample
         pando get -r /base/.snapshots/v1 got; diff -r local got
         pando backup /base/.snapshots/v1 -- diff -r . "$PWD/local"
         pando snapshot rm /base v1; wait_for pando put local/medium /again"#;
