@@ -193,7 +193,7 @@ impl Monitor {
         let is_during_fault = if errno == Errno::ENOSPC {
             let was_full = self.time_since(now, |impact| impact == Impact::NoSpace) <= SPACE_RETURN_TIME;
             // With a snapshot, a delete frees nothing (R104).
- was_full && (call.operation.needs_space() || call.path.starts_with(&files::subtree(files::KEPT_RANK)))
+            was_full && (call.operation.needs_space() || call.path.starts_with(&files::subtree(files::KEPT_RANK)))
         } else {
             self.time_since(now, |impact| impact.isolates(client)) <= self.stall_limit
         };

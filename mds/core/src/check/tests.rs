@@ -78,6 +78,32 @@ fn wrong_counts_and_lost_records_and_objects_are_found() {
 }
 
 #[test]
+fn r102_a_version_owns_its_body_and_the_copies_of_its_objects() {
+    let removed = ino(1, 9);
+    let copy = Ino(removed.0 | pando_proto::generation::COPY_BIT);
+    let inode =
+        InodeRecord { kind: FileKind::File as i32, size: 3, max_size: 3, object_size: 10, ..Default::default() };
+    let version = value(&VersionRecord { inode: Some(InodeRecord { body_vintage: 1, ..inode }), ..Default::default() });
+    let body = Key::body_with_vintage(removed.shard(), removed, 1);
+    let cases = [
+        (true, true, None),
+        (true, false, Some(Finding::LostContent(removed))),
+        (false, true, Some(Finding::LeakedBody(body.clone()))),
+    ];
+    for (has_version, has_body, expected) in cases {
+        let mut check = TreeCheck::default();
+        if has_body {
+            check.add_body(body.clone(), 3);
+        }
+        if has_version {
+            check.add(&Key::Version(removed, crate::records::VersionKind::Until(1)), &version).unwrap();
+        }
+        assert_eq!(check.end_records(), Vec::from_iter(expected));
+        assert_eq!(check.add_object(copy, 2), has_version);
+    }
+}
+
+#[test]
 fn directories_that_contain_each_other_are_found() {
     let mut check = TreeCheck::default();
     check.parents.extend([(Ino(5), Ino(6)), (Ino(6), Ino(5)), (Ino(7), Ino(5)), (Ino(8), Ino::ROOT)]);

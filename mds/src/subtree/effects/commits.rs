@@ -37,9 +37,11 @@ impl Subtree {
             return self.reply_when_durable(job, result, reads, remember);
         }
         // I9: programs lock files that they only read or delete. A body leaves a full disk for one with space (R83).
-        let may_use_reserve = self.only_keeps(&job, &change) || job.locked_inode().is_some() || matches!(job.work, Work::MoveBody(_));
+        let may_use_reserve =
+            self.only_keeps(&job, &change) || job.locked_inode().is_some() || matches!(job.work, Work::MoveBody(_));
         if (self.space().is_lacking_for(&change.writes) || self.copies_without_space(&change)) && !may_use_reserve {
-            let text = "the cluster is full, and snapshots or clones keep this file: remove some, as with `pando snapshot rm`";
+            let text =
+                "the cluster is full, and snapshots or clones keep this file: remove some, as with `pando snapshot rm`";
             let is_kept = stores_version(&change.writes);
             let error = if is_kept { Error::new(pando_proto::Reason::NoSpace, text) } else { Error::no_space() };
             return self.reply_when_durable(job, error_result(&self.with_origin(error)), reads, None);
@@ -67,7 +69,8 @@ impl Subtree {
     fn only_keeps(&self, job: &Job, change: &Change) -> bool {
         let Work::Operation(operation) = &job.work else { return false };
         let is_open = || operation.opens_handles() && change.new_ino().is_none() && change.follow_up.is_empty();
-        stores_version(&change.writes) && (operation.is_read() || is_open() && !self.space().log_needs_reserve(&change.writes))
+        stores_version(&change.writes)
+            && (operation.is_read() || is_open() && !self.space().log_needs_reserve(&change.writes))
     }
 
     /// Returns true if a truncation on a full pool may copy an object, and free nothing (R102).
