@@ -1,5 +1,6 @@
 //! `pando scrub`. JSON of `start`: `map_epoch`. JSON of `status`: one object for each damaged part, with `pg`, `cause`
-//! (`no-good-copy`, `copies-differ`, `no-space`), and `ino`, `object` and `path`, which are null if unknown. The last
+//! (`no-good-copy`, `copies-differ`, `no-space`), `is_in_snapshot`, and `ino`, `object` and `path`, which are null
+//! if unknown. The last
 //! object has `pgs`, `scrubbed_pgs`, `running_pgs`, `oldest_scrub` (nanoseconds since 1970, or null), `repaired_copies`
 //! and `damaged`.
 
@@ -9,6 +10,7 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use pando_fsck::records;
 use pando_proto::Ino;
+use pando_proto::generation::{COPY_BIT, original_of_copy};
 use pando_proto::mon::{Damage, DamageCause, ScrubReport};
 use pando_rpc::Shutdown;
 use serde_json::{Map, Value, json};
@@ -73,7 +75,7 @@ async fn find_paths(session: &Session, damage: &[Damage]) -> Result<BTreeMap<u64
     let store = records::connect(session.net()?, &session.watch_map(shutdown.clone()).await?, &shutdown).await?;
     let finding = async {
         for ino in damage.iter().map(|damage| damage.ino).filter(|ino| *ino != 0) {
-            if let Ok(Some(path)) = records::path(&store, Ino(ino)).await {
+            if let Ok(Some(path)) = records::path(&store, Ino(ino & !COPY_BIT)).await {
                 paths.insert(ino, path);
             }
         }
@@ -99,13 +101,16 @@ fn describe(cause: DamageCause) -> (&'static str, &'static str) {
 fn print_damage(session: &Session, damage: &Damage, path: Option<&Vec<u8>>) -> Result<(), Failure> {
     let (word, explanation) = describe(damage.cause());
     let pg = format!("{}.{}", damage.pool, damage.pg_index);
-    let ino = Some(damage.ino).filter(|ino| *ino != 0);
+    let original = original_of_copy(Ino(damage.ino), damage.index);
+    let (Ino(ino), index) = original.unwrap_or((Ino(damage.ino), damage.index));
+    let ino = Some(ino).filter(|ino| *ino != 0);
     if session.json {
         let fields = [
             ("pg", json!(pg)),
             ("cause", json!(word)),
             ("ino", json!(ino)),
-            ("object", json!(ino.and(Some(damage.index)))),
+            ("object", json!(ino.and(Some(index)))),
+            ("is_in_snapshot", json!(original.is_some())),
             ("path", Value::Null),
         ];
         let mut object: Map<String, Value> = fields.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
@@ -115,11 +120,12 @@ fn print_damage(session: &Session, damage: &Damage, path: Option<&Vec<u8>>) -> R
         return output::object(object);
     }
     let what = match (path, ino) {
-        (Some(path), _) => format!("{}, object {}", output::shown(path), damage.index),
-        (None, Some(ino)) => format!("{}, object {}", Ino(ino), damage.index),
+        (Some(path), _) => format!("{}, object {}", output::shown(path), index),
+        (None, Some(ino)) => format!("{}, object {}", Ino(ino), index),
         (None, None) => format!("records of placement group {pg} (`pando fsck` names the files)"),
     };
-    output::line(format!("damaged   {what}: {explanation}"))
+    let time = if original.is_some() { ", as snapshots and clones have it" } else { "" };
+    output::line(format!("damaged   {what}{time}: {explanation}"))
 }
 
 /// Returns the progress and the age of the scrubs, in one line.

@@ -271,7 +271,8 @@ impl Suspicion {
     /// Returns the inode that the suspicion concerns.
     pub fn ino(&self) -> Option<Ino> {
         match self {
-            Self::Finding(Finding::Inode(ino, _) | Finding::Loop(ino) | Finding::LeakedObject(ino, _)) => Some(*ino),
+            Self::Finding(Finding::Inode(ino, _) | Finding::Loop(ino)) => Some(*ino),
+            Self::Finding(Finding::LeakedObject(ino, _)) => Some(Ino(ino.0 & !pando_proto::generation::COPY_BIT)),
             Self::Finding(Finding::LeakedBody(key)) => key.file_of_body(),
             Self::Finding(Finding::LostContent(ino)) => Some(*ino),
             Self::Finding(Finding::Name(name, _)) => Some(name.ino),

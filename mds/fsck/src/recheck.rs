@@ -23,7 +23,7 @@ use pando_mds_core::check::{Finding, InodeRecords, Name, body_length, needed_bod
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::{Key, VersionKind};
 use pando_mds_core::stored_body;
-use pando_proto::generation::original_of_copy;
+use pando_proto::generation::{MAX_VINTAGE, original_of_copy};
 use pando_proto::mds::{DataHome, DentryRecord, VersionRecord};
 use pando_proto::osd::{ObjectId, StatResponse};
 use pando_proto::{Epoch, Error, Ino, PoolId, SubtreeId};
@@ -227,16 +227,18 @@ async fn lost_content(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Error
 }
 
 async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Versions>, Error> {
+    // R102: a copy can only be asked for as the last vintage that it covers.
+    let original = original_of_copy(ino, index);
+    let vintage = original.map(|_| (index as u32 & MAX_VINTAGE).saturating_sub(1));
+    let (ino, index) = original.unwrap_or((ino, index));
     let stat_in =
-        |pool: PoolId| pools.within(pools.objects.stat(ObjectId { pool: pool.0, ino: ino.0, index, vintage: None }));
+        |pool: PoolId| pools.within(pools.objects.stat(ObjectId { pool: pool.0, ino: ino.0, index, vintage }));
     let mut stat = StatResponse::default();
     for pool in pools.map.current().data_pools() {
         if !stat.exists {
             stat = stat_in(pool).await?;
         }
     }
-    let original = original_of_copy(ino, index);
-    let ino = original.map_or(ino, |(ino, _)| ino);
     let is_purged = get(&pools.records, Key::Purge(ino)).await?.is_some();
     // Objects are written only after the inode allows them, so the inode is read last (R23).
     let inode = get_owner(&pools.records, ino).await?;

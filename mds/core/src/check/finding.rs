@@ -85,7 +85,10 @@ impl fmt::Display for Finding {
                 key.shard()
             ),
             Self::LostContent(ino) => write!(out, "lost content: a snapshot or a clone lacks that of {ino}"),
-            Self::LeakedObject(ino, index) => write!(out, "leaked object: {index} of {ino} belongs to no file"),
+            Self::LeakedObject(ino, index) => match pando_proto::generation::original_of_copy(*ino, *index) {
+                Some((ino, index)) => write!(out, "leaked object: a copy of {index} of {ino} belongs to no snapshot"),
+                None => write!(out, "leaked object: {index} of {ino} belongs to no file"),
+            },
         }
     }
 }

@@ -137,7 +137,10 @@ impl Namespace {
 
 /// Returns the error for a change below `.snapshots`.
 pub fn read_only() -> Error {
-    Error::explained(Errno::EROFS, "a snapshot cannot be changed: make a copy of it with `pando clone`".to_owned())
+    Error::explained(
+        Errno::EROFS,
+        "a snapshot cannot be changed: `pando clone` makes a copy, and `pando snapshot rm` removes it".to_owned(),
+    )
 }
 
 /// Returns the error for a snapshot that has ended while it was in use.

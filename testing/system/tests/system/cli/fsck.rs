@@ -164,3 +164,32 @@ fn a_working_cluster_is_clean_and_each_damage_is_found() {
     );
     assert_eq!(up.stop(), Some(0));
 }
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r102_the_copy_of_an_object_is_damage_only_without_a_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::run(up_command(&dir.path().join("data"), &["--engine", "memory"]));
+    block_on(async {
+        let client = Client::builder(&up.mons).connect().await.unwrap();
+        client.write("/kept", vec![1; 300_000]).await.unwrap();
+        client.create_snapshot("/", "v1").await.unwrap();
+        for path in ["/kept", "/leaked"] {
+            client.write(path, vec![2; 300_000]).await.unwrap();
+        }
+        let other = Client::builder(&up.mons).connect().await.unwrap();
+        let shutdown = Shutdown::default();
+        let map = other.mon().unwrap().watch(other.map(), shutdown.clone());
+        let objects = ObjectClient::new(Arc::new(TcpNet), map, other.id(), shutdown.clone());
+        objects.raise_barrier(other.map().epoch);
+        let ino = client.metadata("/leaked").await.unwrap().ino();
+        let object = ObjectId { pool: DATA_POOL.0, ino, index: 0, vintage: None };
+        let generation = pando_proto::generation::with_vintage(objects.stat(object).await.unwrap().generation, 1);
+        objects.write(object, generation, 0, Bytes::from_static(b"later")).await.unwrap();
+        shutdown.stop();
+    });
+    let found = objects(&String::from_utf8_lossy(&pando(&up.mons, &["fsck", "--json"]).stdout));
+    assert_eq!((&found[0]["kind"], &found[0]["path"]), (&"leaked-object".into(), &"/leaked".into()));
+    assert_eq!(found[1]["problems"], 1);
+    assert_eq!(up.stop(), Some(0));
+}
