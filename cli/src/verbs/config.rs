@@ -1,4 +1,7 @@
-//! `pando config export|import`. `config/format.rs` has the JSON.
+//! `pando config export`. JSON: `format`, `is_secured`, `settings`, `users`, `revoked_names`, `revoked_serials`, and
+//! `directories`, each with `path`, `max_bytes`, `max_files`, `is_tracked`, `trash_seconds`, `schedule` and `rights`.
+//!
+//! `pando config import`. JSON: the numbers `settings`, `users` and `directories`.
 
 mod format;
 

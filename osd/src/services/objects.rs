@@ -56,8 +56,12 @@ impl Objects {
         call: Result<Checked, Error>,
     ) -> Result<(Answer, Admission), Error> {
         let Some(client) = client else { return Ok((unary(&self.0, call).await?, Admission::Everything)) };
+        // A generation that no rank has signed is refused for that reason, also if no file could have it.
+        let admission = match call {
+            Err(error) if !matches!(claim.usage, Use::Write { .. }) => return Err(error),
+            _ => claim.check(&self.0.map, client).await?,
+        };
         let mut call = call?;
-        let admission = claim.check(&self.0.map, client).await?;
         if let Admission::Expired(epoch) = admission {
             call.map_epoch = call.map_epoch.max(epoch);
         }
