@@ -142,6 +142,30 @@ fn i8_the_number_and_the_bytes_of_spills_are_limited() {
 }
 
 #[test]
+fn r106_long_copies_are_limited_and_hold_up_no_other_spill() {
+    let mut spills = Spills::default();
+    let layout = PurgeRecord { object_size: MAX_SPILL_BYTES as u64, max_size: 1 << 30, ..spill().layout };
+    for ino in 1..=MAX_LONG_SPILLS as u64 {
+        spills.begin(Ino(ino), Spill { layout, content: SpillContent::Objects(Default::default()) });
+    }
+    let mut clone = Namespace::new(Config::default());
+    let shared = InodeRecord {
+        kind: FileKind::File.into(),
+        home: DataHome::Objects.into(),
+        nlink: 1,
+        size: 10,
+        object_size: 4,
+        origin: Some(Box::default()),
+        ..InodeRecord::default()
+    };
+    install(&mut clone, Key::Inode(FILE), &shared);
+    assert_eq!(refusal(decide(&spills, &mut clone)), overloaded("too many files move to objects"));
+    assert!(matches!(decide(&spills, &mut namespace_with(BODY)), SpillDecision::Begin(..)));
+    let _ = spills.handle(Written(Ino(1), Ok(())));
+    assert!(matches!(decide(&spills, &mut clone), SpillDecision::Begin(..)));
+}
+
+#[test]
 fn r22_the_body_is_cut_into_objects_below_the_generation_of_the_purge() {
     let spill = spill();
     let object =

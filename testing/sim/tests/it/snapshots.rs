@@ -4,13 +4,16 @@
 
 mod clones;
 mod cuts;
+mod old_sessions;
 mod sweep;
 mod versions;
 
 use std::time::Duration;
 
-use pando_client::{CacheOptions, Client, Errno, File, OpenOptions, SubtreeId};
+use pando_client::{CacheOptions, Client, Epoch, Errno, File, OpenOptions, SubtreeId};
 use pando_proto::ids::ROOT_SUBTREE;
+use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
+use pando_proto::mds::{SynchronizeRequest, SynchronizeStep, SynchronizedSubtree};
 use pando_sim::faults::Fault;
 use pando_sim::mount::Mount;
 use pando_sim::script::{ScriptHost, Setup, script};
@@ -108,6 +111,20 @@ impl World {
             self.cluster.inject(fault(host.to_owned(), osd.to_owned())).await;
         }
         sleep(SECOND / 50).await;
+    }
+
+    /// Makes a subtree hold its changes, as the coordinator of a cut does that then goes away.
+    async fn abandon_a_cut_of(&self, subtree: SubtreeId) {
+        let map = self.c.mon().unwrap().get_map(Epoch(0)).await.unwrap();
+        let part = SynchronizedSubtree { subtree: subtree.0, epoch: map.subtrees[&subtree].epoch.0, is_inside: true };
+        let hold = SynchronizeRequest {
+            map_epoch: map.epoch.0,
+            step: SynchronizeStep::Hold.into(),
+            number: map.last_cut() + 1,
+            subtrees: vec![part],
+        };
+        let channel = pando_rpc::channel(&self.cluster.env().net, map.owner(subtree).unwrap().1).unwrap();
+        SubtreeServiceClient::new(channel).synchronize(hold).await.unwrap();
     }
 
     async fn fail_over(&self) {

@@ -74,7 +74,7 @@ fn r106_a_directory_that_is_half_filled_is_cloned_whole_and_survives_a_crash() {
 #[test]
 fn r106_a_copy_outlives_its_token_and_a_move_ends_it() {
     play(async |world, c| {
-        let content = "x".repeat(3 * OBJECT as usize);
+        let content = "x".repeat(16 * OBJECT as usize);
         c.write("/s/f", &content).await.unwrap();
         c.write("/s/g", &content).await.unwrap();
         c.clone_tree("/s", "/out/c").await.unwrap();
@@ -82,8 +82,9 @@ fn r106_a_copy_outlives_its_token_and_a_move_ends_it() {
         let subtree = world.cluster.subtree_of(c, "/out").await.unwrap();
         for (name, moves) in [("f", false), ("g", true)] {
             let file = open(c, &format!("/out/c/{name}")).await;
+            let before = world.cluster.count_objects(c);
             let disturbing = async {
-                sleep(SECOND / 25).await;
+                world.cluster.until("the copy begins", || world.cluster.count_objects(c) > before).await.unwrap();
                 if moves {
                     return world.cluster.move_to(c, subtree, 0).await.unwrap();
                 }

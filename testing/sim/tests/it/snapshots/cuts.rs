@@ -89,6 +89,14 @@ fn r105_an_append_that_the_fence_stops_delays_no_other() {
 fn r105_the_snapshot_has_the_unsent_changes_of_a_mount_and_none_of_its_later_ones() {
     play(async |world, c| {
         let mount = world.mount().await;
+        for number in 0..20 {
+            mount.call(Put(&format!("/s/{number}"), "")).await.unwrap();
+        }
+        mount.call(Open(0, "/s/19")).await.unwrap();
+        mount.call(Write(0, Some(0), &large('0'))).await.unwrap();
+        world.snapshot("plain").await;
+        holds(c, "/s/.snapshots/plain/19", large('0')).await;
+        mount.call(Close(0)).await.unwrap();
         // The second file belongs to a subtree outside.
         c.write("/out/linked", "").await.unwrap();
         c.hard_link("/out/linked", "/s/linked").await.unwrap();
@@ -194,15 +202,26 @@ fn r105_bad_input_is_refused_with_its_cure() {
 #[test]
 fn r105_a_rank_that_does_not_answer_gives_an_error_and_holds_no_writer() {
     play(async |world, c| {
-        world.cluster.inject(Fault::Cut("mds-1".into(), "mds-2".into())).await;
+        world.cluster.inject(Fault::Hold("mds-1".into(), "mds-2".into())).await;
         let (refused, ()) = tokio::join!(c.create_snapshot("/s", "v1"), async {
             sleep(SECOND).await;
             tokio::time::timeout(SECOND, c.write("/s/f", "served")).await.unwrap().unwrap();
         });
         let error = refused.unwrap_err();
         assert!(error.errno() == Errno::EBUSY && error.to_string().contains("pando status"), "{error}");
-        world.cluster.inject(Fault::Heal("mds-1".into(), "mds-2".into())).await;
+        world.cluster.inject(Fault::Release("mds-1".into(), "mds-2".into())).await;
         assert_eq!(c.snapshots("/s").await.unwrap().snapshots, []);
+        world.snapshot("v1").await;
+    });
+}
+
+#[test]
+fn r105_a_subtree_ends_a_cut_whose_coordinator_has_gone_away() {
+    play(async |world, c| {
+        world.abandon_a_cut_of(world.subtree).await;
+        let began = Instant::now();
+        c.write("/s/f", "held").await.unwrap();
+        assert!((2 * SECOND..3 * SECOND).contains(&began.elapsed()), "{:?}", began.elapsed());
         world.snapshot("v1").await;
     });
 }

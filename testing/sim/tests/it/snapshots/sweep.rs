@@ -1,6 +1,8 @@
 //! The end of snapshots, and full disks (R103, R108).
 
 use pando_client::RestoreOptions;
+use pando_osd_client::ObjectClient;
+use pando_proto::osd::{ObjectId, ThinRequest};
 
 use super::*;
 
@@ -22,6 +24,24 @@ fn r103_a_removed_snapshot_frees_only_what_no_other_one_reads() {
         }
         let held = c.snapshots("/s").await.unwrap().snapshots.into_iter().map(|it| (it.held_files, it.held_bytes));
         assert_eq!(held.collect::<Vec<_>>(), [(2, LARGE as u64 + 1), (1, LARGE as u64)]);
+    });
+}
+
+#[test]
+fn r103_a_late_request_of_the_sweep_leaves_a_newer_copy() {
+    play(async |world, c| {
+        c.write("/s/f", large('1')).await.unwrap();
+        let ino = c.metadata("/s/f").await.unwrap().ino();
+        // The request is from the time in which the file had the vintage 0, and no snapshot.
+        let object = ObjectId { pool: c.map().data_pool().0, ino, index: 0, vintage: None };
+        let late = ThinRequest { object: Some(object), ..ThinRequest::default() };
+        world.snapshot("v1").await;
+        open(c, "/s/f").await.write_at(0, large('2')).await.unwrap();
+        let env = world.cluster.env();
+        let maps = c.mon().unwrap().watch(c.map(), env.shutdown.clone());
+        ObjectClient::new(env.net, maps, c.id(), env.shutdown.clone()).thin(late).await.unwrap();
+        env.shutdown.stop();
+        holds(c, "/s/.snapshots/v1/f", large('1')).await;
     });
 }
 
@@ -52,20 +72,24 @@ fn r108_a_slow_pass_leaves_the_versions_of_a_newer_snapshot() {
 #[test]
 fn r108_a_read_that_arrives_after_the_sweep_fails() {
     play(async |world, c| {
+        // The token of the reader outlives several passes.
+        let lifetime = (4 * TOKEN_LIFETIME).as_millis().to_string();
+        c.mon().unwrap().admin().set_setting("token_lifetime_millis", &lifetime).await.unwrap();
         c.write("/s/f", large('1')).await.unwrap();
         world.snapshot("v1").await;
-        c.remove_file("/s/f").await.unwrap();
+        open(c, "/s/f").await.write_at(0, large('2')).await.unwrap();
         let kept = c.open("/s/.snapshots/v1/f").await.unwrap();
         c.remove_snapshot("/s", "v1").await.unwrap();
-        c.write("/s/f", large('2')).await.unwrap();
         world.snapshot("v1").await;
         let error = loop {
             match kept.read_at(0, LARGE).await {
                 Ok(data) => assert_eq!(data, large('1')),
                 Err(error) => break error,
             }
-            sleep(SECOND / 10).await;
+            sleep(SECOND / 2).await;
         };
+        let lifetime = TOKEN_LIFETIME.as_millis().to_string();
+        c.mon().unwrap().admin().set_setting("token_lifetime_millis", &lifetime).await.unwrap();
         assert!(error.errno() == Errno::ESTALE && error.to_string().contains("snapshot ls"), "{error}");
         let last = c.open_dir("/s/.snapshots/v1").await.unwrap();
         c.remove_snapshot("/s", "v1").await.unwrap();
@@ -74,27 +98,39 @@ fn r108_a_read_that_arrives_after_the_sweep_fails() {
 }
 
 #[test]
-fn r108_a_rank_with_an_old_map_gets_a_whole_clone_or_an_error() {
+fn r108_a_clone_fails_if_its_source_is_removed_while_it_waits() {
     play(async |world, c| {
-        for round in 0..6 {
-            c.write("/s/f", large('1')).await.unwrap();
-            let top = c.create_snapshot("/s", "v1").await.unwrap().path_in("/s");
-            c.remove_file("/s/f").await.unwrap();
-            let clone = format!("/out/{round}");
-            let removing = async {
-                sleep(SECOND / 50 * round).await;
-                world.cluster.inject(Fault::Freeze("mds-2".into())).await;
-                c.remove_snapshot("/s", "v1").await.unwrap();
-                sleep(SECOND).await;
-                world.cluster.inject(Fault::Thaw("mds-2".into())).await;
-            };
-            let (cloned, ()) = tokio::join!(c.clone_tree(top, &clone), removing);
+        world.snapshot("v1").await;
+        world.abandon_a_cut_of(world.cluster.subtree_of(c, "/out").await.unwrap()).await;
+        let removing = async {
+            sleep(SECOND).await;
+            c.remove_snapshot("/s", "v1").await.unwrap();
+        };
+        assert_eq!(errno(tokio::join!(c.clone_tree("/s/.snapshots/v1", "/out/c"), removing).0), Errno::ESTALE);
+    });
+}
+
+#[test]
+fn r108_the_sweep_waits_for_the_late_pin_of_a_clone() {
+    play(async |world, c| {
+        c.write("/s/f", large('1')).await.unwrap();
+        world.snapshot("v1").await;
+        c.remove_file("/s/f").await.unwrap();
+        // The directory gets its inode numbers, so that the clone needs no further read.
+        c.clone_tree("/s/.snapshots/v1/f", "/out/f").await.unwrap();
+        c.remove_file("/out/f").await.unwrap();
+        // The rank reads the source during the cut. It decides the clone afterwards, but its batch does not arrive.
+        world.abandon_a_cut_of(world.cluster.subtree_of(c, "/out").await.unwrap()).await;
+        let removing = async {
+            sleep(2 * SECOND).await;
+            world.with_osds(Fault::Hold, "mds-2").await;
+            sleep(SECOND).await;
+            c.remove_snapshot("/s", "v1").await.unwrap();
             sleep(SWEEP_TIME).await;
-            match cloned {
-                Ok(_) => holds(c, &format!("{clone}/f"), large('1')).await,
-                Err(error) => assert_eq!(error.errno(), Errno::ESTALE, "{error}"),
-            }
-        }
+            world.with_osds(Fault::Release, "mds-2").await;
+        };
+        tokio::join!(c.clone_tree("/s/.snapshots/v1/f", "/out/f"), removing).0.unwrap();
+        holds(c, "/out/f", large('1')).await;
     });
 }
 
@@ -105,8 +141,6 @@ fn r108_the_snapshot_and_the_trash_of_a_clone_keep_its_shared_content() {
             c.write(format!("/s/{name}"), large('1')).await.unwrap();
         }
         c.clone_tree("/s", "/out/c").await.unwrap();
-        c.write("/s/small", "small").await.unwrap();
-        c.clone_tree("/s", "/trashed").await.unwrap();
         for name in ["written", "removed"] {
             c.remove_file(format!("/s/{name}")).await.unwrap();
         }
@@ -114,6 +148,10 @@ fn r108_the_snapshot_and_the_trash_of_a_clone_keep_its_shared_content() {
         c.create_snapshot("/out", "v1").await.unwrap();
         c.write("/out/c/written", "new").await.unwrap();
         c.remove_file("/out/c/removed").await.unwrap();
+        // The second clone has other files, so that neither clone keeps the content for the other one.
+        tokio::try_join!(c.write("/s/removed", large('1')), c.write("/s/small", "small")).unwrap();
+        c.clone_tree("/s", "/trashed").await.unwrap();
+        tokio::try_join!(c.remove_file("/s/removed"), c.remove_file("/s/small")).unwrap();
         c.set_trash("/", Some(3600 * SECOND)).await.unwrap();
         c.remove_dir_all("/trashed").await.unwrap();
         sleep(2 * SWEEP_TIME).await;
@@ -121,7 +159,6 @@ fn r108_the_snapshot_and_the_trash_of_a_clone_keep_its_shared_content() {
             holds(c, &format!("/out/.snapshots/v1/c/{name}"), large('1')).await;
         }
         c.remove_snapshot("/out", "v1").await.unwrap();
-        sleep(2 * SWEEP_TIME).await;
         c.restore("/trashed", &RestoreOptions::default()).await.unwrap();
         holds(c, "/trashed/removed", large('1')).await;
         holds(c, "/trashed/small", "small").await;

@@ -101,7 +101,11 @@ fn r104_the_removed_root_of_a_covered_subtree_stays_in_the_snapshot() {
             world.cluster.split_to(c, dir, 2).await.unwrap();
         }
         world.snapshot("v1").await;
-        c.remove_dir_all("/s/sub").await.unwrap();
+        // In `/out`, no change of the file would store a version.
+        c.rename("/s/sub", "/out/sub").await.unwrap();
+        let moved = world.cluster.subtree_of(c, "/out/sub").await.unwrap();
+        assert!(world.cluster.merge(c, moved).await.unwrap_err().contains("snapshots read"));
+        c.remove_dir_all("/out/sub").await.unwrap();
         c.remove_dir("/s/empty").await.unwrap();
         assert_eq!(names(c, "/s/.snapshots/v1").await, ["empty", "sub"]);
         holds(c, "/s/.snapshots/v1/sub/f", "kept").await;
@@ -147,6 +151,24 @@ fn r107_a_snapshot_refuses_changes_checks_permissions_and_leads_nowhere_else() {
         assert_eq!(errno(c.open(format!("{top}/relative")).await.unwrap().set_permissions(0).await), Errno::EROFS);
         assert_eq!(errno(c.as_user(7, 7, []).remove_snapshot("/s", "v1").await), Errno::EPERM);
         assert!(!names(c, "/s").await.contains(&".snapshots".to_owned()));
+    });
+}
+
+#[test]
+fn r107_two_clones_in_a_snapshot_have_different_inode_numbers() {
+    play(async |world, c| {
+        file(c, "/out/dir/f", "1").await.unwrap();
+        c.create_snapshot("/out", "base").await.unwrap();
+        for clone in ["/s/a", "/s/b"] {
+            c.clone_tree("/out/.snapshots/base", clone).await.unwrap();
+        }
+        world.snapshot("v1").await;
+        let mut numbers = std::collections::BTreeSet::new();
+        for top in ["/out/.snapshots/base", "/s/.snapshots/v1/a", "/s/.snapshots/v1/b"] {
+            for path in ["dir", "dir/f"] {
+                assert!(numbers.insert(c.metadata(format!("{top}/{path}")).await.unwrap().ino()), "{top}/{path}");
+            }
+        }
     });
 }
 
