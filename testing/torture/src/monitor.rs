@@ -192,8 +192,10 @@ impl Monitor {
     fn accepts_error(&mut self, now: Duration, client: usize, call: &Call, errno: Errno) -> bool {
         let is_during_fault = if errno == Errno::ENOSPC {
             let was_full = self.time_since(now, |impact| impact == Impact::NoSpace) <= SPACE_RETURN_TIME;
-            // With a snapshot, a delete frees nothing (R104).
-            was_full && (call.operation.needs_space() || call.path.starts_with(&files::subtree(files::KEPT_RANK)))
+            // Below a snapshot, a delete or an open for writing stores a version (R104).
+            let stores_version = matches!(call.operation, Operation::Unlink | Operation::Open)
+                && call.path.starts_with(&files::subtree(files::KEPT_RANK));
+            was_full && (call.operation.needs_space() || stores_version)
         } else {
             self.time_since(now, |impact| impact.isolates(client)) <= self.stall_limit
         };
