@@ -89,13 +89,15 @@ fn r105_an_append_that_the_fence_stops_delays_no_other() {
 fn r105_the_snapshot_has_the_unsent_changes_of_a_mount_and_none_of_its_later_ones() {
     play(async |world, c| {
         let mount = world.mount().await;
+        // The request for the snapshot itself ends a lease on `/s`, but none further down.
+        mount.call(Mkdir("/s/dir")).await.unwrap();
         for number in 0..20 {
-            mount.call(Put(&format!("/s/{number}"), "")).await.unwrap();
+            mount.call(Put(&format!("/s/dir/{number}"), "")).await.unwrap();
         }
-        mount.call(Open(0, "/s/19")).await.unwrap();
+        mount.call(Open(0, "/s/dir/19")).await.unwrap();
         mount.call(Write(0, Some(0), &large('0'))).await.unwrap();
         world.snapshot("plain").await;
-        holds(c, "/s/.snapshots/plain/19", large('0')).await;
+        holds(c, "/s/.snapshots/plain/dir/19", large('0')).await;
         mount.call(Close(0)).await.unwrap();
         // The second file belongs to a subtree outside.
         c.write("/out/linked", "").await.unwrap();
