@@ -203,15 +203,19 @@ fn r105_bad_input_is_refused_with_its_cure() {
 
 #[test]
 fn r105_a_rank_that_does_not_answer_gives_an_error_and_holds_no_writer() {
+    type Between = fn(String, String) -> Fault;
     play(async |world, c| {
-        world.cluster.inject(Fault::Hold("mds-1".into(), "mds-2".into())).await;
-        let (refused, ()) = tokio::join!(c.create_snapshot("/s", "v1"), async {
-            sleep(SECOND).await;
-            tokio::time::timeout(SECOND, c.write("/s/f", "served")).await.unwrap().unwrap();
-        });
-        let error = refused.unwrap_err();
-        assert!(error.errno() == Errno::EBUSY && error.to_string().contains("pando status"), "{error}");
-        world.cluster.inject(Fault::Release("mds-1".into(), "mds-2".into())).await;
+        let faults: [(Between, Between); 2] = [(Fault::Hold, Fault::Release), (Fault::Cut, Fault::Heal)];
+        for (begin, end) in faults {
+            world.cluster.inject(begin("mds-1".into(), "mds-2".into())).await;
+            let (refused, ()) = tokio::join!(c.create_snapshot("/s", "v1"), async {
+                sleep(SECOND).await;
+                tokio::time::timeout(SECOND, c.write("/s/f", "served")).await.unwrap().unwrap();
+            });
+            let error = refused.unwrap_err();
+            assert!(error.errno() == Errno::EBUSY && error.to_string().contains("pando status"), "{error}");
+            world.cluster.inject(end("mds-1".into(), "mds-2".into())).await;
+        }
         assert_eq!(c.snapshots("/s").await.unwrap().snapshots, []);
         world.snapshot("v1").await;
     });

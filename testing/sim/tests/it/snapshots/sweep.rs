@@ -75,25 +75,55 @@ fn r108_a_read_that_arrives_after_the_sweep_fails() {
         // The token of the reader outlives several passes.
         let lifetime = (4 * TOKEN_LIFETIME).as_millis().to_string();
         c.mon().unwrap().admin().set_setting("token_lifetime_millis", &lifetime).await.unwrap();
-        c.write("/s/f", large('1')).await.unwrap();
+        tokio::try_join!(c.write("/s/f", large('1')), c.write("/s/removed", large('1'))).unwrap();
         world.snapshot("v1").await;
         open(c, "/s/f").await.write_at(0, large('2')).await.unwrap();
-        let kept = c.open("/s/.snapshots/v1/f").await.unwrap();
+        c.remove_file("/s/removed").await.unwrap();
+        let kept = tokio::try_join!(c.open("/s/.snapshots/v1/f"), c.open("/s/.snapshots/v1/removed")).unwrap();
         c.remove_snapshot("/s", "v1").await.unwrap();
+        c.write("/s/removed", large('2')).await.unwrap();
         world.snapshot("v1").await;
-        let error = loop {
-            match kept.read_at(0, LARGE).await {
-                Ok(data) => assert_eq!(data, large('1')),
-                Err(error) => break error,
-            }
-            sleep(SECOND / 2).await;
+        let read_until_stale = async |kept: File| {
+            let error = loop {
+                match kept.read_at(0, LARGE).await {
+                    Ok(data) => assert_eq!(data, large('1')),
+                    Err(error) => break error,
+                }
+                sleep(SECOND / 10).await;
+            };
+            assert!(error.errno() == Errno::ESTALE && error.to_string().contains("snapshot ls"), "{error}");
         };
+        tokio::join!(read_until_stale(kept.0), read_until_stale(kept.1));
         let lifetime = TOKEN_LIFETIME.as_millis().to_string();
         c.mon().unwrap().admin().set_setting("token_lifetime_millis", &lifetime).await.unwrap();
-        assert!(error.errno() == Errno::ESTALE && error.to_string().contains("snapshot ls"), "{error}");
         let last = c.open_dir("/s/.snapshots/v1").await.unwrap();
         c.remove_snapshot("/s", "v1").await.unwrap();
         assert_eq!(errno(last.read_dir_with(Default::default()).await), Errno::ESTALE);
+    });
+}
+
+#[test]
+fn r108_a_rank_with_an_old_map_gets_a_whole_clone_or_an_error() {
+    play(async |world, c| {
+        for round in 0..6 {
+            c.write("/s/f", large('1')).await.unwrap();
+            let top = c.create_snapshot("/s", "v1").await.unwrap().path_in("/s");
+            c.remove_file("/s/f").await.unwrap();
+            let clone = format!("/out/{round}");
+            let removing = async {
+                sleep(SECOND / 50 * round).await;
+                world.cluster.inject(Fault::Freeze("mds-2".into())).await;
+                c.remove_snapshot("/s", "v1").await.unwrap();
+                sleep(SECOND).await;
+                world.cluster.inject(Fault::Thaw("mds-2".into())).await;
+            };
+            let (cloned, ()) = tokio::join!(c.clone_tree(top, &clone), removing);
+            sleep(SWEEP_TIME).await;
+            match cloned {
+                Ok(_) => holds(c, &format!("{clone}/f"), large('1')).await,
+                Err(error) => assert_eq!(error.errno(), Errno::ESTALE, "{error}"),
+            }
+        }
     });
 }
 
@@ -159,6 +189,7 @@ fn r108_the_snapshot_and_the_trash_of_a_clone_keep_its_shared_content() {
             holds(c, &format!("/out/.snapshots/v1/c/{name}"), large('1')).await;
         }
         c.remove_snapshot("/out", "v1").await.unwrap();
+        sleep(2 * SWEEP_TIME).await;
         c.restore("/trashed", &RestoreOptions::default()).await.unwrap();
         holds(c, "/trashed/removed", large('1')).await;
         holds(c, "/trashed/small", "small").await;
