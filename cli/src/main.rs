@@ -18,7 +18,6 @@ mod progress;
 mod session;
 mod sparse;
 mod subtrees;
-mod tree;
 mod tree_copy;
 mod verbs;
 mod walk;

@@ -6,12 +6,12 @@
 use std::io;
 use std::time::Duration;
 
-use pando_client::{Client, Errno, Error, Reason};
+use pando_client::{Client, ClientBuilder, Errno, Error};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mons = std::env::args().nth(1).or(std::env::var("PANDO_MONS").ok()).ok_or("name the mons")?;
-    let mut client = connect(&mons).await?;
+    let client = builder(&mons).connect().await?;
     let dir = format!("/example-{}", client.id());
     let draft = format!("{dir}/draft");
     let report = format!("{dir}/report");
@@ -28,21 +28,19 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     assert_eq!(alice.read(&report).await?, "all is well");
     assert_eq!(alice.write(&report, "changed").await.unwrap_err().errno(), Errno::EACCES);
 
-    // Clones share the session, so `client` now fails as after an eviction.
-    alice.close().await?;
-    assert_eq!(read_in_any_session(&mut client, &mons, &report).await?, "all is well");
+    read_in_two_sessions(&mons, &report).await?;
 
     client.remove_dir_all(&dir).await?;
     client.close().await?;
     Ok(())
 }
 
-async fn connect(mons: &str) -> Result<Client, Error> {
+fn builder(mons: &str) -> ClientBuilder {
     let mut builder = Client::builder(mons).description("nightly report").deadline(Duration::from_secs(60));
     if let Some(path) = std::env::var_os("PANDO_CREDENTIAL") {
         builder = builder.credential(path);
     }
-    builder.connect().await
+    builder
 }
 
 async fn convert_an_error(client: &Client, missing: &str) {
@@ -72,13 +70,12 @@ async fn publish(client: &Client, draft: &str, name: &str) -> Result<(), Error> 
     }
 }
 
-/// Reads a file, and replaces the client if its session has ended.
-async fn read_in_any_session(client: &mut Client, mons: &str, path: &str) -> Result<String, Error> {
-    match client.read_to_string(path).await {
-        Err(error) if error.reason() == Reason::StaleSession => {
-            *client = connect(mons).await?;
-            client.read_to_string(path).await
-        }
-        result => result,
-    }
+async fn read_in_two_sessions(mons: &str, report: &str) -> Result<(), Error> {
+    let sessions = builder(mons).connect_reconnecting().await?;
+    let first = sessions.client().await?;
+    // This ends the session, as an eviction would.
+    first.close().await?;
+    let text = sessions.retry(|client| async move { client.read_to_string(report).await }).await?;
+    assert_eq!(text, "all is well");
+    sessions.close().await
 }

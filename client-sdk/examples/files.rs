@@ -1,11 +1,11 @@
-//! Whole files, open files, streams, batches and listings. `docs/sdk.md` explains the steps.
+//! Whole files, open files, streams, batches, listings and walks. `docs/sdk.md` explains the steps.
 //!
 //! Usage: `files [MONS]`. Without the argument, `$PANDO_MONS` names the mons.
 
 use std::error::Error;
 
 use bytes::Bytes;
-use pando_client::{Client, Errno, OpenOptions, ReadDirOptions};
+use pando_client::{Client, Errno, FileKind, OpenOptions, ReadDirOptions, Visitor, WalkEntry};
 use tokio::io::AsyncReadExt as _;
 
 const STREAM_BYTES: u64 = 10 << 20;
@@ -23,6 +23,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     use_an_open_file(&client, &format!("{dir}/table")).await?;
     stream_a_large_file(&client, &format!("{dir}/large")).await?;
     use_many_files(&client, &format!("{dir}/set")).await?;
+    replace_a_file(&client, &format!("{dir}/model")).await?;
+
+    let mut total = TotalSize(0);
+    client.walk(&dir, &mut total).await?;
+    assert!(total.0 > STREAM_BYTES);
 
     client.remove_dir_all(&dir).await?;
     client.close().await?;
@@ -77,4 +82,23 @@ async fn use_many_files(client: &Client, dir: &str) -> Result<(), Box<dyn Error>
     }
     assert_eq!(count, 100);
     Ok(())
+}
+
+async fn replace_a_file(client: &Client, path: &str) -> Result<(), Box<dyn Error>> {
+    client.replace(path, Bytes::from(vec![7; 3 << 20])).await?;
+    let tail = client.read_range_with(path, |size| size.saturating_sub(8)..size).await?;
+    assert_eq!((tail.data.len(), tail.metadata.len()), (8, 3 << 20));
+    Ok(())
+}
+
+struct TotalSize(u64);
+
+impl Visitor for TotalSize {
+    type Dir = ();
+    type Error = pando_client::Error;
+
+    fn visit(&mut self, entry: &WalkEntry, _parent: Option<&()>) -> Result<Option<()>, Self::Error> {
+        self.0 += entry.metadata.as_ref().filter(|found| found.is_file()).map_or(0, |file| file.len());
+        Ok((entry.kind == FileKind::Directory).then_some(()))
+    }
 }

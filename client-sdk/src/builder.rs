@@ -10,7 +10,7 @@ use pando_rpc::tls::TlsNet;
 use pando_rpc::{Clock, Net, Shutdown, SystemClock, TcpNet};
 
 use crate::session::Session;
-use crate::{Client, Error, Result};
+use crate::{Client, Error, ReconnectingClient, Result};
 
 /// Deadline of a call, unless the caller sets another one.
 pub(crate) const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
@@ -28,6 +28,7 @@ pub(crate) const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
 /// # drop(client); Ok(())
 /// # }
 /// ```
+#[derive(Clone)]
 #[must_use = "a builder does nothing until `connect`"]
 pub struct ClientBuilder {
     mons: Vec<String>,
@@ -132,6 +133,13 @@ impl ClientBuilder {
         let client = Client::new(session, self.caller, self.deadline);
         client.session().spawn_background();
         Ok(client)
+    }
+
+    /// Connects like [`connect`](Self::connect), and connects again each time the session has ended.
+    ///
+    /// Errors: as [`connect`](Self::connect).
+    pub async fn connect_reconnecting(self) -> Result<ReconnectingClient> {
+        Ok(ReconnectingClient::new(self.clone().connect().await?, self))
     }
 }
 

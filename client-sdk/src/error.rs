@@ -18,9 +18,14 @@ pub struct Error(Box<pando_proto::Error>);
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// The errno.
+    /// The errno, with the number that it has on Linux.
     pub fn errno(&self) -> Errno {
         self.0.errno
+    }
+
+    /// The number that the errno has on this operating system.
+    pub fn raw_os_error(&self) -> i32 {
+        local_number(self.0.errno)
     }
 
     /// The class of the error, for programs.
@@ -52,7 +57,7 @@ impl Error {
 
     /// The [`io::ErrorKind`] of the errno.
     pub fn kind(&self) -> io::ErrorKind {
-        io::Error::from_raw_os_error(self.0.errno.0).kind()
+        io::Error::from_raw_os_error(self.raw_os_error()).kind()
     }
 
     /// Converts this error to an [`io::Error`] with the same text and [`kind`](Self::kind), but without
@@ -118,6 +123,28 @@ impl Error {
     }
 }
 
+/// Translates a number of Linux. All errnos that are not listed have the same number on each Unix.
+fn local_number(errno: Errno) -> i32 {
+    match errno {
+        Errno::EAGAIN => libc::EAGAIN,
+        Errno::ENAMETOOLONG => libc::ENAMETOOLONG,
+        Errno::ENOLCK => libc::ENOLCK,
+        Errno::ENOSYS => libc::ENOSYS,
+        Errno::ENOTEMPTY => libc::ENOTEMPTY,
+        Errno::ELOOP => libc::ELOOP,
+        Errno::ENODATA => libc::ENODATA,
+        Errno::EPROTO => libc::EPROTO,
+        Errno::EOVERFLOW => libc::EOVERFLOW,
+        Errno::EOPNOTSUPP => libc::EOPNOTSUPP,
+        Errno::ETIMEDOUT => libc::ETIMEDOUT,
+        Errno::ECONNREFUSED => libc::ECONNREFUSED,
+        Errno::ESTALE => libc::ESTALE,
+        Errno::EDQUOT => libc::EDQUOT,
+        Errno::ECANCELED => libc::ECANCELED,
+        Errno(number) => number,
+    }
+}
+
 impl std::error::Error for Error {}
 
 impl fmt::Display for Error {
@@ -147,7 +174,7 @@ impl From<Error> for pando_proto::Error {
 
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
-        Self::from_raw_os_error(error.0.errno.0)
+        Self::from_raw_os_error(error.raw_os_error())
     }
 }
 

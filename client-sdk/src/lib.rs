@@ -25,6 +25,7 @@
 //! - Paths start at the root of the file system. They are bytes, and need not be UTF-8.
 //! - The calls work in any tokio runtime, current-thread or multi-thread.
 //! - A [`Client`] is cheap to clone. Clones share one session.
+//! - The crate supports Linux and macOS. [`Errno`] has the numbers of Linux on both; see [`Error::raw_os_error`].
 //!
 //! | type | calls | folder |
 //! |---|---|---|
@@ -32,6 +33,8 @@
 //! | [`Dir`] | on entries of one directory | `ops/dir_handle.rs` |
 //! | [`Cache`] | on inodes by number, with leases and write-back, as a mount needs them | `cache/` |
 //! | [`File`] | on open files | `file/` |
+//! | [`Replacement`] | on a file that gets its name when it is complete | `replace/` |
+//! | [`ReconnectingClient`], [`ReconnectingCache`] | give the present session, also after the end of an earlier one | `reconnect.rs` |
 //!
 //! All calls use `session/`, which sends a request to the rank that owns its subtree.
 
@@ -44,6 +47,8 @@ mod error;
 mod file;
 mod ops;
 mod path;
+mod reconnect;
+mod replace;
 mod session;
 mod snapshots;
 mod stripe;
@@ -56,9 +61,13 @@ pub use cache::{Cache, CacheContents, CacheOptions, CachedFile, Coverage, Covere
 pub use client::Client;
 pub use error::{Error, Result};
 pub use file::{File, OpenOptions};
-pub use ops::{AttributeChanges, Dir, QuotaChange, QuotaUsage, ReadDir, ReadDirOptions, Usage};
+pub use ops::{
+    AttributeChanges, Dir, FilePart, QuotaChange, QuotaUsage, ReadDir, ReadDirOptions, Usage, Visitor, WalkEntry,
+};
 pub use pando_proto::mds::{Caller, FileLock, LockKind};
 pub use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
+pub use reconnect::{ReconnectingCache, ReconnectingClient};
+pub use replace::{ReplaceOptions, Replacement, StagedFile};
 pub use snapshots::{Difference, DifferenceKind, Snapshot, SnapshotList, SnapshotPath, SnapshotSchedule};
 pub use trash::{RestoreOptions, Restored, Trash, TrashEntry};
 pub use types::{

@@ -22,8 +22,7 @@ const FALLBACK_DELAY: Duration = Duration::from_millis(250);
 const MAX_NAMES: usize = 4096;
 
 /// The resolver of this process.
-static SYSTEM: LazyLock<Resolver> =
-    LazyLock::new(|| Resolver::new(|name| name.to_socket_addrs().map(Iterator::collect)));
+static SYSTEM: LazyLock<Resolver> = LazyLock::new(Resolver::default);
 
 /// The blocking function that returns the addresses of `host:port`.
 type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
@@ -38,9 +37,17 @@ struct Name {
     is_looking_up: bool,
 }
 
-struct Resolver {
+/// Looks up names with the name service of the machine, and remembers their addresses. A process that may fork needs a
+/// new one in the child, because the threads of running lookups do not exist there.
+pub struct Resolver {
     look_up: Arc<LookUp>,
     names: Mutex<BTreeMap<String, watch::Sender<Name>>>,
+}
+
+impl Default for Resolver {
+    fn default() -> Self {
+        Self::new(|name| name.to_socket_addrs().map(Iterator::collect))
+    }
 }
 
 impl Resolver {
@@ -48,8 +55,11 @@ impl Resolver {
         Self { look_up: Arc::new(look_up), names: Mutex::default() }
     }
 
-    /// Returns the addresses of `host:port`: new ones if a name server answers soon, and otherwise the known ones.
-    async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+    /// Returns the addresses of `host:port`: new ones if a name server answers soon, and otherwise the known ones. The
+    /// first call for a name may take as long as the name servers do.
+    ///
+    /// Errors: the name has no address.
+    pub async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(literal) = address.parse() {
             return Ok(vec![literal]);
         }
@@ -97,7 +107,7 @@ impl Resolver {
     }
 }
 
-/// Returns the addresses of `host:port`. The first call for a name may take as long as the name servers do.
+/// Calls [`Resolver::resolve`] of the resolver of this process.
 ///
 /// Errors: the name has no address.
 pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {

@@ -13,14 +13,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use pando_client::{Client, FileKind};
+use pando_client::{Client, FileKind, Visitor, WalkEntry};
 use serde_json::{Map, Value, json};
 
 use crate::args::DuArgs;
 use crate::failure::{Failure, Failures};
 use crate::output::{self, bytes_text};
 use crate::session::{Session, finish};
-use crate::tree::{Found, Visitor, walk};
 
 pub async fn run(session: &Session, args: DuArgs) -> Result<(), Failure> {
     let client = session.client().await?;
@@ -34,13 +33,17 @@ pub async fn run(session: &Session, args: DuArgs) -> Result<(), Failure> {
 
 async fn all(client: &Client, args: &DuArgs, json: bool) -> Result<(), Failure> {
     let max_depth = if args.summarize { 0 } else { args.max_depth.unwrap_or(usize::MAX) };
-    let mut summer = Summer { printer: Printer { json, exact: args.bytes }, max_depth, linked: HashSet::new() };
-    let mut failures = Failures::default();
+    let mut summer = Summer {
+        printer: Printer { json, exact: args.bytes },
+        max_depth,
+        linked: HashSet::new(),
+        failures: Failures::default(),
+    };
     for path in &args.paths {
-        let outcome = walk(client, path, &mut summer, &mut failures).await;
-        failures.note(outcome.map_err(|failure| failure.at(path)))?;
+        let outcome = client.walk(path, &mut summer).await;
+        summer.failures.note(outcome.map_err(|failure| failure.at(path)))?;
     }
-    failures.finish()
+    summer.failures.finish()
 }
 
 /// Sums of a directory and everything below it.
@@ -74,12 +77,14 @@ struct Summer {
     max_depth: usize,
     /// Inode numbers of files with several names.
     linked: HashSet<u64>,
+    failures: Failures,
 }
 
 impl Visitor for Summer {
     type Dir = Rc<Line>;
+    type Error = Failure;
 
-    fn visit(&mut self, found: &Found, parent: Option<&Rc<Line>>) -> Result<Option<Rc<Line>>, Failure> {
+    fn visit(&mut self, found: &WalkEntry, parent: Option<&Rc<Line>>) -> Result<Option<Rc<Line>>, Failure> {
         let is_directory = found.kind == FileKind::Directory;
         let attributes = found.metadata.as_ref();
         let counts = attributes.is_none_or(|file| is_directory || file.nlink() < 2 || self.linked.insert(file.ino()));
@@ -98,6 +103,10 @@ impl Visitor for Summer {
         }
         self.printer.print(&line.path, own, None)?;
         Ok(None)
+    }
+
+    fn fail(&mut self, error: pando_client::Error) -> Result<(), Failure> {
+        self.failures.note(Err(error.into()))
     }
 
     fn leave(&mut self, dir: Rc<Line>) -> Result<(), Failure> {

@@ -4,14 +4,13 @@ use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::{Duration, SystemTime};
 
-use pando_client::{Client, FileKind, Metadata};
+use pando_client::{Client, FileKind, Metadata, Visitor, WalkEntry};
 
 use crate::args::{Comparison, FileType, FindArgs};
 use crate::failure::{Failure, Failures};
 use crate::glob::Glob;
 use crate::output;
 use crate::session::{Session, finish};
-use crate::tree::{Found, Visitor, walk};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -26,13 +25,12 @@ async fn all(client: &Client, args: &FindArgs, json: bool) -> Result<(), Failure
         Some(path) => Some(client.metadata(path).await.map_err(|error| Failure::from(error).at(path))?.modified()),
         None => None,
     };
-    let mut finder = Finder { args, json, newer, now: SystemTime::now() };
-    let mut failures = Failures::default();
+    let mut finder = Finder { args, json, newer, now: SystemTime::now(), failures: Failures::default() };
     for path in &args.paths {
-        let outcome = walk(client, path, &mut finder, &mut failures).await;
-        failures.note(outcome.map_err(|failure| failure.at(path)))?;
+        let outcome = client.walk(path, &mut finder).await;
+        finder.failures.note(outcome.map_err(|failure| failure.at(path)))?;
     }
-    failures.finish()
+    finder.failures.finish()
 }
 
 struct Finder<'a> {
@@ -41,12 +39,14 @@ struct Finder<'a> {
     /// Files must be modified after this time.
     newer: Option<SystemTime>,
     now: SystemTime,
+    failures: Failures,
 }
 
 impl Visitor for Finder<'_> {
     type Dir = ();
+    type Error = Failure;
 
-    fn visit(&mut self, found: &Found, _: Option<&()>) -> Result<Option<()>, Failure> {
+    fn visit(&mut self, found: &WalkEntry, _: Option<&()>) -> Result<Option<()>, Failure> {
         if self.is_wanted(found) {
             self.print(found)?;
         }
@@ -54,13 +54,13 @@ impl Visitor for Finder<'_> {
         Ok(is_listed.then_some(()))
     }
 
-    fn leave(&mut self, (): ()) -> Result<(), Failure> {
-        Ok(())
+    fn fail(&mut self, error: pando_client::Error) -> Result<(), Failure> {
+        self.failures.note(Err(error.into()))
     }
 }
 
 impl Finder<'_> {
-    fn is_wanted(&self, found: &Found) -> bool {
+    fn is_wanted(&self, found: &WalkEntry) -> bool {
         let Finder { args, .. } = self;
         let name = found.path.file_name().map_or(&b"/"[..], |name| name.as_bytes());
         let has_type = args.kind.is_none_or(|kind| kind == FileType::of(found.kind));
@@ -80,7 +80,7 @@ impl Finder<'_> {
             && self.newer.is_none_or(|newer| metadata.modified() > newer)
     }
 
-    fn print(&self, found: &Found) -> Result<(), Failure> {
+    fn print(&self, found: &WalkEntry) -> Result<(), Failure> {
         let path = found.path.as_os_str().as_bytes();
         if self.args.print0 {
             let mut out = std::io::stdout().lock();

@@ -5,16 +5,15 @@
 //! file, unless it replaces one in a tree.
 
 mod content;
-mod temporary;
 mod tree;
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_client::{Client, Metadata, OpenOptions};
+use pando_client::{Client, ReplaceOptions};
 use pando_proto::{Errno, Reason};
 
 use crate::args::PutArgs;
@@ -25,19 +24,13 @@ use crate::session::{Session, finish};
 use crate::tree_copy::{CHUNK_BYTES, MAX_PARALLEL_CHUNKS, MemoryLimit, Report};
 use crate::verbs::into_directory;
 use content::{Content, LocalFile};
-use temporary::Temporaries;
 
-/// Largest number of symlinks in a row, as in the kernel.
-const MAX_LINKS: usize = 40;
-/// Bit of [`Client::access`] for the right to write.
-const MAY_WRITE: u32 = 2;
 /// Time limit for the removal of temporary files after a signal.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A `put` that runs.
 struct Put {
     client: Client,
-    temporaries: Temporaries,
     report: Report,
     memory: MemoryLimit,
     /// The copies get the attributes of their originals.
@@ -51,7 +44,6 @@ pub async fn run(session: &Session, args: PutArgs) -> Result<(), Failure> {
         interrupted = interrupts.next() => return Err(interrupted),
     };
     let put = Put {
-        temporaries: Temporaries::new(client.clone()),
         client,
         report: Report::new(session.json, args.keep_going),
         memory: MemoryLimit::new(),
@@ -62,7 +54,7 @@ pub async fn run(session: &Session, args: PutArgs) -> Result<(), Failure> {
         interrupted = interrupts.next() => Err(interrupted),
     };
     let ending = async {
-        let _ = tokio::time::timeout(CLEAN_UP_TIMEOUT, put.temporaries.clean_up()).await;
+        let _ = tokio::time::timeout(CLEAN_UP_TIMEOUT, put.client.discard_replacements()).await;
         let outcome = if args.recursive { put.report.finish("copied", outcome) } else { outcome };
         finish(put.client, outcome).await
     };
@@ -73,14 +65,10 @@ pub async fn run(session: &Session, args: PutArgs) -> Result<(), Failure> {
     }
 }
 
-fn directory_of(path: &Path) -> &Path {
-    path.parent().unwrap_or(Path::new("/"))
-}
-
 async fn all(put: &Put, args: &PutArgs) -> Result<(), Failure> {
-    let (client, new) = (&put.client, 0o644);
+    let client = &put.client;
     if args.local.as_os_str() == "-" {
-        return put.replace(Content::Pipe(None), &target(client, &args.remote).await?, new, None, false).await;
+        return put.replace(Content::Pipe(None), &args.remote, ReplaceOptions::default(), None).await;
     }
     // A symlink stands for its target, and with `-r` for itself, as in `cp`.
     let look = if args.recursive { std::fs::symlink_metadata } else { std::fs::metadata };
@@ -107,7 +95,7 @@ async fn all(put: &Put, args: &PutArgs) -> Result<(), Failure> {
     }
     // A pipe, such as `<(command)`.
     let pipe = LocalFile { path: args.local.clone(), file: Arc::new(source), size: 0 };
-    put.replace(Content::Pipe(Some(pipe)), &target(client, &remote).await?, new, None, false).await
+    put.replace(Content::Pipe(Some(pipe)), &remote, ReplaceOptions::default(), None).await
 }
 
 /// Returns false for `put -r dir/. /x`, which copies the content of `dir`. [`Path::file_name`] ignores a `.` at the end.
@@ -177,102 +165,34 @@ impl Put {
                 }
             }
         }
-        let to = if links == Links::Follow { &target(&self.client, to).await? } else { to };
-        self.replace(content, to, mode, attributes, links == Links::None).await.map(|()| size)
+        let options = ReplaceOptions::default().mode(mode);
+        let options = options.follow_symlink(links == Links::Follow).in_new_directory(links == Links::None);
+        self.replace(content, to, options, attributes).await.map(|()| size)
     }
 
-    /// Writes a temporary file, and gives it the name. An existing file keeps its mode and owner, but not its other
-    /// names: they stay with the old content. An existing symlink is replaced itself. `attributes` replace mode and owner
-    /// in all cases. With `is_new`, the directory is new, so nothing exists.
+    /// Writes a temporary file, and gives it the name. `attributes` replace the mode and the owner of an earlier file.
     async fn replace(
         &self,
         content: Content,
         to: &Path,
-        mode: u32,
+        options: ReplaceOptions,
         attributes: Option<Attributes>,
-        is_new: bool,
     ) -> Result<(), Failure> {
-        let before = if is_new { None } else { existing_file(&self.client, to).await? };
-        if !is_new {
-            self.temporaries.sweep(directory_of(to)).await;
+        let mut replacement = self.client.begin_replacement(to, options.size_hint(content.size_hint()?)).await?;
+        // The user does not know the temporary file, so errors name `to`.
+        if let Err(failure) = content.write_to(replacement.file()).await {
+            replacement.discard().await;
+            return Err(failure.at(to));
         }
-        let temporary = self.temporaries.add(to);
-        let mode = before.as_ref().map_or(mode, Metadata::mode);
-        let outcome = async {
-            fill(&self.client, content, &temporary, before.as_ref(), mode).await?;
-            if let Some(attributes) = attributes {
-                attributes.set_in_cluster(&self.client, &temporary, false).await?;
-            }
-            Ok(self.client.rename(&temporary, to).await?)
-        };
-        let outcome: Result<(), Failure> = outcome.await;
-        match outcome {
-            Ok(()) => self.temporaries.forget(&temporary),
-            Err(_) => self.temporaries.remove(&temporary).await,
+        let staged = replacement.close().await?;
+        if let Some(attributes) = attributes
+            && let Err(failure) = attributes.set_in_cluster(&self.client, staged.path(), false).await
+        {
+            staged.discard().await;
+            return Err(failure.at(to));
         }
-        // The user does not know the temporary file.
-        outcome.map_err(|failure| failure.at(to))
+        Ok(staged.commit().await?)
     }
-}
-
-/// Returns the regular file at a path, if there is one.
-///
-/// Errors: EISDIR; EACCES if the user may not write the file.
-async fn existing_file(client: &Client, path: &Path) -> Result<Option<Metadata>, Failure> {
-    match client.symlink_metadata(path).await {
-        Ok(found) if found.is_file() => {
-            client.access(path, MAY_WRITE).await?;
-            Ok(Some(found))
-        }
-        Ok(found) if found.is_dir() => Err(failure_at(Errno::EISDIR, path)),
-        Ok(_) => Ok(None),
-        Err(error) if error.errno() == Errno::ENOENT => Ok(None),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Follows the symlinks in which `path` may end.
-async fn target(client: &Client, path: &Path) -> Result<PathBuf, Failure> {
-    let mut path = path.to_owned();
-    for _ in 0..MAX_LINKS {
-        match client.symlink_metadata(&path).await {
-            Ok(found) if found.is_symlink() => {
-                let to = client.read_link(&path).await?;
-                // An absolute target replaces the whole path.
-                path = directory_of(&path).join(to);
-            }
-            Err(error) if error.errno() != Errno::ENOENT => return Err(error.into()),
-            _ => return Ok(path),
-        }
-    }
-    Err(failure_at(Errno::ELOOP, &path))
-}
-
-/// Creates a file with this content, and with the owner of the file that it will replace.
-async fn fill(
-    client: &Client,
-    content: Content,
-    temporary: &Path,
-    before: Option<&Metadata>,
-    mode: u32,
-) -> Result<(), Failure> {
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(mode).size_hint(content.size_hint()?);
-    let mut file = options.open(client, temporary).await?;
-    content.write_to(&mut file).await?;
-    if let Some(before) = before {
-        let made = file.metadata().await?;
-        if (made.uid(), made.gid()) != (before.uid(), before.gid()) {
-            file.sync_all().await?;
-            match file.set_owner(Some(before.uid()), Some(before.gid())).await {
-                // A user who may write the file of another user may still not give files away.
-                Err(error) if error.errno() == Errno::EPERM => {}
-                // A change of the owner removes the setuid and setgid bits.
-                other => other.map(|_| ()).and(file.set_permissions(mode).await)?,
-            }
-        }
-    }
-    Ok(file.close().await?)
 }
 
 fn failure_at(errno: Errno, path: &Path) -> Failure {

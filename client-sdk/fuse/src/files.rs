@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use fuser::{Errno, FileHandle};
 use pando_client::CachedFile;
+use pando_client::ReconnectingCache;
 use parking_lot::Mutex;
 
 use crate::Result;
 use crate::appends::Appends;
-use crate::connection::Connection;
 use crate::convert::errno;
 
 /// Table of open files or directories, by the number that the kernel knows.
@@ -89,7 +89,7 @@ impl MountedFile {
     /// # Errors
     /// ESTALE if the file was removed while the mount had no session. EIO if its locks were lost, because another machine
     /// may have them now (R49).
-    pub async fn file(&self, connection: &Connection) -> Result<Arc<CachedFile>> {
+    pub async fn file(&self, connection: &ReconnectingCache) -> Result<Arc<CachedFile>> {
         let file = self.last_file();
         if self.has_locks.load(Ordering::Relaxed) && file.has_lost_locks() {
             return Err(Errno::EIO);

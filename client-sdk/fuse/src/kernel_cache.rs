@@ -13,13 +13,12 @@ use std::time::{Duration, Instant};
 use fuser::{INodeNo, InitFlags, Notifier};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
-use pando_client::{Cache, CachedFile, Caller, Coverage, Covered, Metadata, OuterCache};
+use pando_client::{Cache, CachedFile, Caller, Coverage, Covered, Metadata, OuterCache, ReconnectingCache};
 use pando_rpc::waiting_for;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::caller::Processes;
-use crate::connection::Connection;
 use crate::name_table::{NAME_TIMEOUT, Name, NameTable, Names, REPEAT_TIME, Walk};
 use crate::pages::{PageUpdate, Pages};
 use crate::readers::Readers;
@@ -263,7 +262,7 @@ impl KernelCache {
     ///
     /// Files about which the kernel asks are left to these requests. A notification would make the kernel ignore their
     /// answers, and nothing else can tell it of a smaller size.
-    pub async fn watch_pages(self: Arc<Self>, connection: Connection) {
+    pub async fn watch_pages(self: Arc<Self>, connection: ReconnectingCache) {
         loop {
             tokio::time::sleep(PAGE_CHECK_INTERVAL).await;
             self.pages(Pages::count_check);

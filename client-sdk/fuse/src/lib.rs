@@ -16,11 +16,10 @@
 //! | `mounted.rs` | the state that all requests share |
 //! | `kernel_cache.rs`, `name_table.rs`, `pages.rs` | names, attributes and pages that the kernel keeps (R43, R44) |
 //! | `readers.rs` | the threads that may still hold a removed page (R44) |
-//! | `connection.rs` | the session with the cluster, which is replaced when the cluster has ended it |
 //! | `files.rs`, `listing.rs`, `lock_table.rs` | open files, open directories, holders of locks |
 //! | `convert.rs`, `listing_reply.rs` | attributes, flags, errors and listings in the form of the kernel |
 //!
-//! Leases and write-back are in [`pando_client::Cache`].
+//! Leases and write-back are in [`pando_client::Cache`], and new sessions in [`pando_client::ReconnectingCache`].
 //!
 //! This crate is internal to Pando: its interface may change in any release.
 #![forbid(unsafe_code)]
@@ -29,7 +28,6 @@ mod appends;
 mod attributes;
 mod call;
 mod caller;
-mod connection;
 mod convert;
 mod data;
 mod directory;
@@ -58,7 +56,7 @@ mod space;
 mod spin;
 mod write_call;
 
-pub use mount::{Mount, MountError};
+pub use mount::{Mount, MountError, describes_mount_in};
 pub use mount_point::MountPoint;
 pub use mount_table::MountEntry;
 pub use options::{IdMap, MountOptions};

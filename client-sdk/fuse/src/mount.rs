@@ -8,13 +8,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fuser::{Config, MountOption, Session, SessionACL};
-use pando_client::{CacheOptions, Client, Error, Metadata, Reason};
+use pando_client::{CacheOptions, Client, ClientBuilder, Error, Metadata, Reason, ReconnectingCache};
 use pando_rpc::HttpPort;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use crate::call::may_write;
-use crate::connection::{Connection, SessionSettings, UNLIMITED};
 use crate::filesystem::MountedFilesystem;
 use crate::kernel_cache::KernelCache;
 use crate::mount_point::{Guard, MountPoint};
@@ -32,6 +31,12 @@ const REQUEST_TIMEOUT_MARGIN: Duration = Duration::from_secs(15);
 const ROOT_LIMIT: Duration = Duration::from_secs(20);
 /// Pause before the start is repeated, while the cluster cannot be reached.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Longest time to look for a mon.
+const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+/// Deadline of calls that wait until the servers are back.
+const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Start of the description of a mount's session. The mounted path follows.
+const DESCRIPTION_START: &str = "mount of ";
 /// Type of a FUSE file system in statfs(2).
 const FUSE_SUPER_MAGIC: rustix::fs::FsWord = 0x6573_5546;
 
@@ -111,17 +116,15 @@ impl Mount {
         // The rest of the memory is for the tables of the kernel's cache, for buffers, and for the allocator.
         let cache = CacheOptions { bytes: options.cache.bytes / 8 * 5, ..options.cache };
         let place = std::path::absolute(mount_point).unwrap_or_else(|_| mount_point.to_owned());
-        let description = format!("mount of {} on {}", source.display(), place.display());
-        let settings =
-            SessionSettings { mons: mons.to_owned(), credential: options.credential.clone(), description, cache };
-        let (client, (root, in_snapshot)) = find_root(&settings, source, options.wait).await?;
+        let builder = session_builder(mons, source, &place, options);
+        let (client, (root, in_snapshot)) = find_root(&builder, source, options.wait).await?;
         if !root.is_dir() {
             return Err(MountError::NotADirectory(source.to_owned()));
         }
         let read_only = options.read_only || !may_write(&client) || in_snapshot.is_some();
         let options = &MountOptions { read_only, ..options.clone() };
         let kernel = Arc::new(KernelCache::new(root.ino(), (options.cache.bytes / 32 * 3) as usize));
-        let connection = Connection::start(client, settings, Arc::clone(&kernel) as _).await?;
+        let connection = ReconnectingCache::start(client, builder, cache, Some(Arc::clone(&kernel) as _)).await?;
         let [max, default] =
             REQUEST_TIMEOUT_FILES.map(|file| request_deadline(std::fs::read_to_string(file).ok().as_deref()));
         let source = format!("{mons}:{}", source.display());
@@ -235,15 +238,32 @@ async fn serve_metrics(port: Option<HttpPort>, mounted: Arc<Mounted>) {
     port.serve(routes).await;
 }
 
+/// Returns true if a session with this description is a mount of the directory `dir`, or of one below it.
+pub fn describes_mount_in(description: &str, dir: &str) -> bool {
+    let Some(source) = description.strip_prefix(DESCRIPTION_START) else { return false };
+    let rest = source.trim_start_matches('/').strip_prefix(dir.trim_start_matches('/'));
+    rest.is_some_and(|rest| rest.starts_with('/') || rest.starts_with(" on "))
+}
+
+/// Returns the settings of all sessions of a mount.
+fn session_builder(mons: &str, source: &Path, place: &Path, options: &MountOptions) -> ClientBuilder {
+    let builder = Client::builder(mons)
+        .description(format!("{DESCRIPTION_START}{} on {}", source.display(), place.display()))
+        .reduced_map(true)
+        .deadline(UNLIMITED)
+        .connect_limit(CONNECT_LIMIT);
+    options.credential.iter().fold(builder, ClientBuilder::credential)
+}
+
 /// Connects to the cluster, and finds the directory to mount. Tries again for the time `wait` if servers are away.
 async fn find_root(
-    settings: &SessionSettings,
+    builder: &ClientBuilder,
     source: &Path,
     wait: Duration,
 ) -> Result<(Client, (Metadata, Option<pando_client::SnapshotPath>)), Error> {
     let began = Instant::now();
     let attempt = async || {
-        let client = settings.connect().await?;
+        let client = builder.clone().connect().await?;
         let root = client.with_deadline(ROOT_LIMIT).find_with_place(source).await?;
         Ok::<_, Error>((client, root))
     };

@@ -81,7 +81,9 @@ impl MountPoint {
     }
 
     fn unmount_now(&self, flags: UnmountFlags) -> io::Result<()> {
-        if MountEntry::at(&self.path).ok().flatten() != self.entry {
+        // A remount changes the options, but not the file system.
+        let file_system = |entry: MountEntry| (entry.device, entry.kind, entry.source);
+        if MountEntry::at(&self.path).ok().flatten().map(file_system) != self.entry.clone().map(file_system) {
             // Somebody has unmounted or covered the file system, whose session ends with its last use.
             return Ok(());
         }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::fd::AsRawFd as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::mount::{MountFlags, mount_remount};
@@ -25,6 +25,8 @@ pub struct MountEntry {
     pub kind: String,
     /// The source. That of a Pando mount is `MONS:PATH`, or the text that mount(8) has got.
     pub source: String,
+    /// The flags of this mount, such as `ro,nosuid`. Its binds may have others.
+    pub options: String,
 }
 
 impl MountEntry {
@@ -42,16 +44,30 @@ impl MountEntry {
         Ok(String::from_utf8_lossy(&table).lines().find_map(|line| Self::parse(line, id, &path.to_string_lossy())))
     }
 
+    /// Returns the mount points of the file system with this device number: its mount, and the binds of that.
+    ///
+    /// # Errors
+    /// `/proc` is not mounted.
+    pub fn points_of(device: &str) -> io::Result<Vec<PathBuf>> {
+        let table = std::fs::read("/proc/self/mountinfo")?;
+        let point_in = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
+            [_, _, found, _, point, ..] if found == device => Some(unescape(point).into()),
+            _ => None,
+        };
+        Ok(String::from_utf8_lossy(&table).lines().filter_map(point_in).collect())
+    }
+
     /// Reads a line of the table, if it has this id and this mount point.
     fn parse(line: &str, id: &str, mount_point: &str) -> Option<Self> {
         let (mount, file_system) = line.split_once(" - ")?;
         let fields: Vec<_> = mount.split(' ').collect();
-        let [number, _, device, _, point, ..] = fields[..] else { return None };
+        let [number, _, device, _, point, options, ..] = fields[..] else { return None };
         if number != id || unescape(point) != mount_point {
             return None;
         }
         let mut fields = file_system.split(' ');
-        Some(Self { device: device.to_owned(), kind: unescape(fields.next()?), source: unescape(fields.next()?) })
+        let kind = unescape(fields.next()?);
+        Some(Self { device: device.to_owned(), kind, source: unescape(fields.next()?), options: options.to_owned() })
     }
 
     /// Returns true if a working mount shows this directory of this cluster on `dir`, and is as writable as it can be
@@ -124,7 +140,7 @@ mod tests {
     #[test]
     fn other_file_systems_are_not_taken_for_pando() {
         let is_pando = |kind: &str, source: &str| {
-            MountEntry { kind: kind.into(), source: source.into(), device: String::new() }.is_pando()
+            MountEntry { kind: kind.into(), source: source.into(), ..MountEntry::default() }.is_pando()
         };
         assert!(is_pando("fuse", "127.0.0.1:7100:/"));
         assert!(!is_pando("fuse.sshfs", "host:/") && !is_pando("fuse", "/dev/fuse") && !is_pando("tmpfs", "a:/"));

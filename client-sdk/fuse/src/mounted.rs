@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use fuser::{FileAttr, RequestId};
 use lru::LruCache;
+use pando_client::ReconnectingCache;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::caller::Processes;
-use crate::connection::Connection;
 use crate::files::{Handles, MountedFile};
 use crate::kernel_cache::KernelCache;
 use crate::listing::{MountedDirectory, RecentPages};
@@ -41,7 +41,7 @@ pub struct Mounted {
     pub has_acls: bool,
     /// The mons and the mounted directory, as `MONS:PATH`.
     pub source: String,
-    pub connection: Connection,
+    pub connection: ReconnectingCache,
     /// The counters are set if the mount has a port for them.
     pub metrics: Option<Arc<MountMetrics>>,
     pub kernel: Arc<KernelCache>,
@@ -78,7 +78,7 @@ impl Mounted {
     pub fn new(
         options: MountOptions,
         source: String,
-        connection: Connection,
+        connection: ReconnectingCache,
         kernel: Arc<KernelCache>,
         deadline: Duration,
     ) -> Self {

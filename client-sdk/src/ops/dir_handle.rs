@@ -93,6 +93,13 @@ impl Dir {
         self.client.list(self.path.clone(), options).await
     }
 
+    /// Lists this directory from a name on, like [`Client::read_dir_after`].
+    ///
+    /// Errors: EACCES.
+    pub async fn read_dir_after(&self, after: impl AsRef<OsStr>, options: ReadDirOptions) -> Result<ReadDir> {
+        self.client.list_after(self.path.clone(), after.as_ref(), options).await
+    }
+
     /// Returns the attributes of an entry. A symlink is not followed.
     ///
     /// Errors: ENOENT, EACCES, EINVAL for what is no name.

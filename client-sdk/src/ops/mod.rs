@@ -10,10 +10,13 @@ mod read_write;
 mod recursive;
 mod subtree_root;
 mod usage;
+mod walk;
 mod xattr;
 
 pub use dir_handle::Dir;
 pub use metadata::AttributeChanges;
 pub use read_dir::{ReadDir, ReadDirOptions};
+pub use read_write::FilePart;
 pub use usage::{QuotaChange, QuotaUsage, Usage};
+pub use walk::{Visitor, WalkEntry};
 pub(crate) use xattr::set_request as set_xattr_request;

@@ -1,6 +1,8 @@
 //! Directory listings, fetched page by page.
 
 use std::collections::VecDeque;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,8 +10,8 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
-use pando_proto::Errno;
 use pando_proto::mds::{ReaddirRequest, ReaddirResponse};
+use pando_proto::{Errno, MAX_NAME_BYTES};
 
 use crate::client::call;
 use crate::path::{self, Checked};
@@ -67,13 +69,32 @@ impl Client {
         self.list(path::check(path.as_ref())?, options).await
     }
 
+    /// Lists the entries whose names come after `after` in byte order. No entry needs to have that name. The time does not
+    /// depend on the number of earlier entries.
+    ///
+    /// Errors: as [`read_dir`](Self::read_dir).
+    pub async fn read_dir_after(
+        &self,
+        path: impl AsRef<Path>,
+        after: impl AsRef<OsStr>,
+        options: ReadDirOptions,
+    ) -> Result<ReadDir> {
+        self.list_after(path::check(path.as_ref())?, after.as_ref(), options).await
+    }
+
     pub(crate) async fn list(&self, path: Checked, options: ReadDirOptions) -> Result<ReadDir> {
+        self.list_after(path, OsStr::new(""), options).await
+    }
+
+    pub(crate) async fn list_after(&self, path: Checked, after: &OsStr, options: ReadDirOptions) -> Result<ReadDir> {
+        // No name is longer, so the further bytes do not change which names come later.
+        let after = &after.as_bytes()[..after.len().min(MAX_NAME_BYTES)];
         let mut listing = ReadDir {
             client: self.clone(),
             path,
             options,
             ready: VecDeque::new(),
-            after: Bytes::new(),
+            after: Bytes::copy_from_slice(after),
             end: false,
             fetching: None,
         };

@@ -1,11 +1,12 @@
-//! Calls that read, write or copy a whole file.
+//! Calls that read, write or copy a file by its path.
 
+use std::ops::{Bound, Range, RangeBounds};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use pando_proto::mds::{OpenFlag, Placement, ReadFileRequest, WriteFileRequest};
+use pando_proto::mds::{Attr, OpenFlag, Placement, ReadFileRequest, WriteFileRequest};
 use pando_proto::{Errno, Reason};
 
 use crate::client::call;
@@ -19,6 +20,16 @@ const MAX_ATTEMPTS: usize = 16;
 const READ_STEP_BYTES: u64 = 32 << 20;
 /// Bytes that a copy reads and writes at a time.
 const COPY_STEP_BYTES: usize = 16 << 20;
+
+/// Some bytes of a file, and the attributes that it had at the read.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct FilePart {
+    /// The bytes. There are fewer than requested only at the end of the file.
+    pub data: Bytes,
+    /// The attributes. Two parts belong to the same content if inode number, size and time of modification agree.
+    pub metadata: Metadata,
+}
 
 /// A file that is read without a handle.
 struct FileAtPath<'a> {
@@ -50,25 +61,69 @@ impl Client {
         self.read_file(&path::check(path.as_ref())?, false).await
     }
 
+    /// Reads a range of a file, without opening it. The rank gets one request; objects are read from the OSDs.
+    ///
+    /// Errors: as [`read`](Self::read).
+    pub async fn read_range(&self, path: impl AsRef<Path>, range: impl RangeBounds<u64>) -> Result<FilePart> {
+        let start = match range.start_bound() {
+            Bound::Included(first) => *first,
+            Bound::Excluded(before) => before.saturating_add(1),
+            Bound::Unbounded => 0,
+        };
+        let end = match range.end_bound() {
+            Bound::Included(last) => last.saturating_add(1),
+            Bound::Excluded(end) => *end,
+            Bound::Unbounded => u64::MAX,
+        };
+        self.read_range_with(path, |_| start..end).await
+    }
+
+    /// Reads like [`read_range`](Self::read_range). `choose` gets the size of the file, and returns the range. So the
+    /// last bytes of a file need no further request.
+    ///
+    /// Errors: as [`read`](Self::read).
+    pub async fn read_range_with(
+        &self,
+        path: impl AsRef<Path>,
+        choose: impl Fn(u64) -> Range<u64> + Send + Sync,
+    ) -> Result<FilePart> {
+        let (data, attr) = self.read_part(&path::check(path.as_ref())?, false, &choose).await?;
+        Ok(FilePart { data, metadata: Metadata::from_proto(attr)? })
+    }
+
     pub(crate) async fn read_file(&self, path: &Checked, no_follow: bool) -> Result<Bytes> {
+        Ok(self.read_part(path, no_follow, &|size| 0..size).await?.0)
+    }
+
+    async fn read_part(
+        &self,
+        path: &Checked,
+        no_follow: bool,
+        choose: &(dyn Fn(u64) -> Range<u64> + Sync),
+    ) -> Result<(Bytes, Option<Attr>)> {
+        let within = |size: u64| {
+            let Range { start, end } = choose(size);
+            start.min(size)..end.max(start).min(size)
+        };
         let mut attempt = 0;
         loop {
             let request = ReadFileRequest { caller: self.caller(), target: Some(path.target()), no_follow };
             let answer = call!(self, path, ReadFile, request)?;
             if let Some(body) = answer.body {
-                return Ok(body);
+                let range = within(body.len() as u64);
+                return Ok((body.slice(range.start as usize..range.end as usize), answer.attr));
             }
             let attr = answer.attr.ok_or_else(|| Error::protocol("no attributes"))?;
             let placement = check_placement(answer.placement)?;
             let deadline = self.deadline();
             let file = FileAtPath { client: self, path, no_follow, ino: attr.ino };
             let objects = FileObjects::new(self.session(), attr.ino, placement, &file);
-            let reading = Self::read_whole_objects(&objects, attr.size);
+            let reading = Self::read_objects(&objects, within(attr.size));
             let timeout = |_| Error::timeout(deadline, false, None).at(path.original());
             match tokio::time::timeout(deadline, reading).await.map_err(timeout)? {
                 // The file was truncated, moved or removed after the answer. The next answer says which.
                 Err(error) if error.reason() == Reason::StaleGeneration && attempt < MAX_ATTEMPTS => attempt += 1,
-                other => return other.map_err(|error| error.at(path.original())),
+                other => return other.map(|data| (data, Some(attr))).map_err(|error| error.at(path.original())),
             }
         }
     }
@@ -119,9 +174,10 @@ impl Client {
         Ok(offset)
     }
 
-    async fn read_whole_objects(objects: &FileObjects<'_>, size: u64) -> Result<Bytes> {
+    async fn read_objects(objects: &FileObjects<'_>, range: Range<u64>) -> Result<Bytes> {
+        let size = range.end - range.start;
         if size <= READ_STEP_BYTES {
-            return objects.read(0, size).await;
+            return objects.read(range.start, size).await;
         }
         let mut whole = Vec::new();
         let reserved = usize::try_from(size).ok().and_then(|size| whole.try_reserve_exact(size).ok());
@@ -130,14 +186,14 @@ impl Client {
         let mut offset = 0;
         while offset < size {
             let length = READ_STEP_BYTES.min(size - offset);
-            whole.extend_from_slice(&objects.read(offset, length).await?);
+            whole.extend_from_slice(&objects.read(range.start + offset, length).await?);
             offset += length;
         }
         Ok(whole.into())
     }
 
     /// Writes a whole file. Creates the file with mode 0644 if it does not exist. If the content fits inline, the write
-    /// is one request, and happens completely or not at all.
+    /// is one request, and happens completely or not at all. [`replace`](Self::replace) promises that for any size.
     ///
     /// Errors: ENOENT if the directory is missing, EISDIR, EACCES, ENOSPC.
     pub async fn write(&self, path: impl AsRef<Path>, contents: impl AsRef<[u8]>) -> Result<()> {

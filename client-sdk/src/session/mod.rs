@@ -51,6 +51,8 @@ pub(crate) use read_handle::ReadHandle;
 use routes::RouteCache;
 use window::Window;
 
+use crate::replace::Temporaries;
+
 /// State of a session. All clones of a [`Client`](crate::Client) and all background tasks share it.
 pub(crate) struct Session {
     /// The client id that the mon gave to this session. It is never used for another session.
@@ -71,6 +73,8 @@ pub(crate) struct Session {
     pub shutdown: Shutdown,
     /// Inline limits of directories, as far as they are known.
     pub inline_limits: InlineLimits,
+    /// The temporary files of replacements.
+    pub temporaries: Temporaries,
     /// The window of open request numbers. All ranks share it (R9).
     window: Arc<Window>,
     /// The connections to ranks. A connection is never removed.
@@ -125,6 +129,7 @@ impl Session {
             mon,
             shutdown,
             inline_limits: InlineLimits::default(),
+            temporaries: Temporaries::default(),
             window: Arc::new(Window::new()),
             connections: Mutex::default(),
             handles: Mutex::default(),

@@ -9,8 +9,11 @@ mod large;
 mod late_writes;
 mod names;
 mod ownership_changes;
+mod parts;
 mod posix;
 mod random;
+mod reconnect;
+mod replace;
 mod whole;
 
 use pando_client::Client;

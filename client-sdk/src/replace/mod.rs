@@ -1,0 +1,270 @@
+//! Replacement of a file all at once. The bytes go to a temporary file beside it, which is then renamed.
+
+mod temporary;
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use pando_proto::{Errno, Reason};
+
+pub(crate) use self::temporary::Temporaries;
+use self::temporary::Temporary;
+use crate::file::FILE_MODE;
+use crate::{Client, Error, File, Metadata, OpenOptions, Result, path};
+
+/// Largest number of symlinks in a row, as in the kernel.
+const MAX_LINKS: usize = 40;
+/// Bit of [`Client::access`] for the right to write.
+const MAY_WRITE: u32 = 2;
+
+/// Options of a [`Replacement`].
+#[derive(Clone, Copy, Debug)]
+#[must_use]
+pub struct ReplaceOptions {
+    mode: u32,
+    size_hint: u64,
+    creates_new: bool,
+    follows_symlink: bool,
+    is_in_new_directory: bool,
+}
+
+impl Default for ReplaceOptions {
+    fn default() -> Self {
+        Self { mode: FILE_MODE, size_hint: 0, creates_new: false, follows_symlink: true, is_in_new_directory: false }
+    }
+}
+
+impl ReplaceOptions {
+    /// Sets the permission bits for the case that no file has the name yet. The default is 0644.
+    pub fn mode(self, mode: u32) -> Self {
+        Self { mode, ..self }
+    }
+
+    /// Announces the size, as [`OpenOptions::size_hint`] does.
+    pub fn size_hint(self, size_hint: u64) -> Self {
+        Self { size_hint, ..self }
+    }
+
+    /// Fails with EEXIST if the name exists, at the start or at the commit.
+    pub fn create_new(self, creates_new: bool) -> Self {
+        Self { creates_new, ..self }
+    }
+
+    /// With `false`, a symlink at the path is replaced itself. By default, the file that it leads to is replaced.
+    pub fn follow_symlink(self, follows_symlink: bool) -> Self {
+        Self { follows_symlink, ..self }
+    }
+
+    /// Says that the caller has just created the directory. This saves the requests that look for earlier files.
+    pub fn in_new_directory(self, is_in_new_directory: bool) -> Self {
+        Self { is_in_new_directory, ..self }
+    }
+}
+
+/// A file that is being written, and that gets its name at [`commit`](Self::commit). Until then, readers see the earlier
+/// file of that name.
+///
+/// The new file gets the mode of the earlier one, and its owner if the user may give files away. Further names, ACLs and
+/// extended attributes stay with the earlier file.
+///
+/// The temporary file has a name that begins with `.pando-put-`. A drop removes it in the background. A killed program
+/// leaves it, and a replacement in the same directory removes it after the end of the session.
+pub struct Replacement {
+    file: File,
+    /// The attributes of the earlier file.
+    before: Option<Metadata>,
+    staged: StagedFile,
+}
+
+/// A complete and durable file that does not have its name yet. A drop removes it in the background.
+#[derive(Debug)]
+pub struct StagedFile {
+    temporary: Temporary,
+    target: PathBuf,
+    creates_new: bool,
+}
+
+impl Client {
+    /// Writes a whole file of any size, completely or not at all. Readers get the earlier content or the new one.
+    ///
+    /// Content that fits inline needs one request, like [`write_bytes`](Self::write_bytes). Other content becomes a
+    /// [`Replacement`].
+    ///
+    /// Errors: as [`write`](Self::write). A replacement also needs the right to write the directory.
+    pub async fn replace(&self, path: impl AsRef<Path>, contents: Bytes) -> Result<()> {
+        self.replace_with(path, contents, ReplaceOptions::default()).await
+    }
+
+    /// Writes like [`replace`](Self::replace), with options.
+    ///
+    /// Errors: as [`replace`](Self::replace).
+    pub async fn replace_with(&self, path: impl AsRef<Path>, contents: Bytes, options: ReplaceOptions) -> Result<()> {
+        let path = path.as_ref();
+        let length = contents.len() as u64;
+        if length <= self.expected_inline_limit(path)? {
+            // A request that has to create the file follows no symlink.
+            let is_exclusive = options.creates_new || !options.follows_symlink;
+            match self.write_small(path, contents.clone(), options.mode, is_exclusive).await {
+                Err(error) if error.errno() == Errno::EEXIST && !options.creates_new => {}
+                Err(error) if error.reason() == Reason::TooLargeForInline => {}
+                other => return other.map(drop),
+            }
+        }
+        let replacement = self.begin_replacement(path, options.size_hint(length)).await?;
+        match replacement.file.write_bytes_at(0, contents).await {
+            Ok(()) => replacement.commit().await,
+            Err(error) => Err(replacement.staged.fail(error).await),
+        }
+    }
+
+    /// Begins a file that is written piece by piece, and that replaces `path` when it is complete.
+    ///
+    /// Errors: ENOENT if the directory is missing, EISDIR, ELOOP, ENOSPC, EDQUOT; EACCES unless the user may write both
+    /// the directory and the earlier file.
+    pub async fn begin_replacement(&self, path: impl AsRef<Path>, options: ReplaceOptions) -> Result<Replacement> {
+        let path = path.as_ref();
+        if path::check(path)?.original().ends_with(b"/") {
+            return Err(error_at(Errno::EISDIR, path));
+        }
+        let (target, before) =
+            if options.is_in_new_directory { (path.to_owned(), None) } else { self.find_target(path, options).await? };
+        if !options.is_in_new_directory {
+            // The replacement works without the sweep, for example in a directory that the user may not list.
+            let _ = self.sweep_temporaries(directory_of(&target)).await;
+        }
+        let temporary = Temporary::beside(self, &target);
+        let staged = StagedFile { temporary, target, creates_new: options.creates_new };
+        let mode = before.as_ref().map_or(options.mode, Metadata::mode);
+        let mut opening = OpenOptions::new();
+        opening.write(true).create_new(true).mode(mode).size_hint(options.size_hint);
+        match opening.open(self, staged.path()).await {
+            Ok(file) => Ok(Replacement { file, before, staged }),
+            Err(error) => Err(staged.fail(error).await),
+        }
+    }
+
+    /// Follows the symlinks in which a path may end. Returns the path to replace, and the regular file there.
+    async fn find_target(&self, path: &Path, options: ReplaceOptions) -> Result<(PathBuf, Option<Metadata>)> {
+        let mut path = path.to_owned();
+        for _ in 0..MAX_LINKS {
+            let found = match self.symlink_metadata(&path).await {
+                Err(error) if error.errno() == Errno::ENOENT => return Ok((path, None)),
+                found => found?,
+            };
+            if options.creates_new {
+                return Err(error_at(Errno::EEXIST, &path));
+            } else if found.is_dir() {
+                return Err(error_at(Errno::EISDIR, &path));
+            } else if found.is_file() {
+                self.access(&path, MAY_WRITE).await?;
+                return Ok((path, Some(found)));
+            } else if !found.is_symlink() || !options.follows_symlink {
+                return Ok((path, None));
+            }
+            // An absolute target replaces the whole path.
+            path = directory_of(&path).join(self.read_link(&path).await?);
+        }
+        Err(error_at(Errno::ELOOP, &path))
+    }
+}
+
+impl Replacement {
+    /// The new file, open to write. Its errors name the temporary file.
+    pub fn file(&mut self) -> &mut File {
+        &mut self.file
+    }
+
+    /// Closes the file, and gives it its name.
+    ///
+    /// Errors: as [`close`](Self::close) and [`StagedFile::commit`].
+    pub async fn commit(self) -> Result<()> {
+        self.close().await?.commit().await
+    }
+
+    /// Closes the file, but does not give it its name yet.
+    ///
+    /// Errors: those of the last writes. The temporary file is removed then.
+    pub async fn close(self) -> Result<StagedFile> {
+        let Self { mut file, before, staged } = self;
+        let closing = async {
+            if let Some(before) = before {
+                give_owner(&mut file, &before).await?;
+            }
+            file.close().await
+        };
+        match closing.await {
+            Ok(()) => Ok(staged),
+            Err(error) => Err(staged.fail(error).await),
+        }
+    }
+
+    /// Removes the new file. The earlier one stays.
+    pub async fn discard(self) {
+        drop(self.file);
+        self.staged.discard().await;
+    }
+}
+
+impl StagedFile {
+    /// The temporary path, at which the caller can still change the attributes.
+    pub fn path(&self) -> &Path {
+        &self.temporary.path
+    }
+
+    /// Gives the file its name.
+    ///
+    /// Errors: as [`Client::rename`]; ENOENT also if the directory was renamed. The temporary file is removed then.
+    pub async fn commit(self) -> Result<()> {
+        let client = &self.temporary.client;
+        let renamed = if self.creates_new {
+            client.rename_no_replace(self.path(), &self.target).await
+        } else {
+            client.rename(self.path(), &self.target).await
+        };
+        match renamed {
+            Ok(()) => {
+                self.temporary.forget();
+                Ok(())
+            }
+            Err(error) => Err(self.fail(error).await),
+        }
+    }
+
+    /// Removes the new file. The earlier one stays.
+    pub async fn discard(self) {
+        self.temporary.remove().await;
+    }
+
+    /// Removes the temporary file, and lets the error name the path that the caller knows.
+    async fn fail(self, error: Error) -> Error {
+        // While the cluster is away, the caller does not wait for a second deadline. The drop tries the removal.
+        if !error.is_retryable() {
+            self.temporary.remove().await;
+        }
+        error.only_at(self.target.as_os_str().as_bytes())
+    }
+}
+
+/// Gives a new file the owner of the one that it replaces, if the user may.
+async fn give_owner(file: &mut File, before: &Metadata) -> Result<()> {
+    let made = file.last_metadata()?;
+    if (made.uid(), made.gid()) == (before.uid(), before.gid()) {
+        return Ok(());
+    }
+    file.sync_all().await?;
+    match file.set_owner(Some(before.uid()), Some(before.gid())).await {
+        // A user who may write the file of another user may still not give files away.
+        Err(error) if error.errno() == Errno::EPERM => Ok(()),
+        // A change of the owner removes the setuid and setgid bits.
+        other => other.and(file.set_permissions(before.mode()).await),
+    }
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("/"))
+}
+
+fn error_at(errno: Errno, path: &Path) -> Error {
+    Error::posix(errno).at(path.as_os_str().as_bytes())
+}

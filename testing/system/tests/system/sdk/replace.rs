@@ -1,0 +1,90 @@
+//! Replacement of whole files.
+
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use pando_client::{Client, Errno, ReplaceOptions};
+use pando_test_support::wait::{wait_until_async, within};
+
+use crate::sdk::{end, pattern, small};
+
+const LARGE: usize = 300_000;
+
+async fn names(client: &Client) -> Vec<String> {
+    let listing = client.read_dir("/").await.unwrap();
+    listing.map_ok(|entry| entry.file_name().into_string().unwrap()).try_collect().await.unwrap()
+}
+
+#[tokio::test]
+async fn readers_get_the_old_content_or_the_new_one() {
+    let (cluster, client) = small().await;
+    let contents = [10, LARGE, 5 << 20, 0].map(|length| Bytes::from(pattern(length as u64, length)));
+    client.replace("/f", contents[0].clone()).await.unwrap();
+    let writing = async {
+        for content in contents.iter().cycle().take(16) {
+            client.replace("/f", content.clone()).await.unwrap();
+            assert!(client.read("/f").await.unwrap() == content);
+        }
+    };
+    let reading = async {
+        loop {
+            let read = client.read("/f").await.unwrap();
+            assert!(contents.contains(&read), "{} bytes", read.len());
+        }
+    };
+    tokio::select! {
+        () = within(writing) => {}
+        () = reading => {}
+    }
+    assert_eq!(names(&client).await, ["f"]);
+    end(cluster, client).await;
+}
+
+#[tokio::test]
+async fn a_replacement_keeps_mode_owner_and_symlinks_and_respects_rights() {
+    let (cluster, client) = small().await;
+    let large = Bytes::from(pattern(1, LARGE));
+    client.write("/f", "old").await.unwrap();
+    client.chown("/f", Some(5), Some(6)).await.unwrap();
+    client.set_permissions("/f", 0o4750).await.unwrap();
+    client.symlink("f", "/link").await.unwrap();
+    client.replace("link", large.clone()).await.unwrap();
+    let found = client.symlink_metadata("/f").await.unwrap();
+    assert_eq!((found.uid(), found.gid(), found.mode(), found.len()), (5, 6, 0o4750, LARGE as u64));
+
+    client.set_permissions("/", 0o777).await.unwrap();
+    let refused = client.as_user(7, 7, []).replace("/f", large.clone()).await.unwrap_err();
+    assert_eq!(refused.errno(), Errno::EACCES);
+    let missing = client.replace("/none/f", large.clone()).await.unwrap_err();
+    assert_eq!((missing.errno(), missing.path()), (Errno::ENOENT, Some(&b"/none/f"[..])));
+    assert_eq!(client.replace("/new/", large).await.unwrap_err().errno(), Errno::EISDIR);
+
+    client.replace_with("/link", "small".into(), ReplaceOptions::default().follow_symlink(false)).await.unwrap();
+    assert!(client.symlink_metadata("/link").await.unwrap().is_file());
+    assert_eq!(client.metadata("/f").await.unwrap().len(), LARGE as u64);
+    assert_eq!(names(&client).await, ["f", "link"]);
+    end(cluster, client).await;
+}
+
+#[tokio::test]
+async fn an_unfinished_replacement_leaves_nothing() {
+    let (cluster, client) = small().await;
+    let exclusive = client.begin_replacement("/f", ReplaceOptions::default().create_new(true)).await.unwrap();
+    client.write("/f", "first").await.unwrap();
+    assert_eq!(exclusive.commit().await.unwrap_err().errno(), Errno::EEXIST);
+    assert_eq!(names(&client).await, ["f"]);
+
+    drop(client.begin_replacement("/f", ReplaceOptions::default()).await.unwrap());
+    wait_until_async("the dropped file is removed", async || names(&client).await == ["f"]).await;
+
+    // A later session removes the file of an ended one, and not that of a living one.
+    let living = client.begin_replacement("/g", ReplaceOptions::default()).await.unwrap();
+    let killed = Client::connect(cluster.mon_addresses()).await.unwrap();
+    std::mem::forget(killed.begin_replacement("/f", ReplaceOptions::default()).await.unwrap());
+    killed.close().await.unwrap();
+    let later = Client::connect(cluster.mon_addresses()).await.unwrap();
+    later.replace("/h", pattern(1, LARGE).into()).await.unwrap();
+    living.commit().await.unwrap();
+    assert_eq!(names(&client).await, ["f", "g", "h"]);
+    assert_eq!(client.read("/f").await.unwrap(), "first");
+    end(cluster, client).await;
+}
