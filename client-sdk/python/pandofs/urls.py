@@ -1,0 +1,34 @@
+"""URLs of the forms `pando:///PATH` and `pando://HOST:PORT[,HOST:PORT]/PATH`."""
+
+import os
+import re
+
+SCHEME = "pando://"
+
+StrPath = str | os.PathLike[str]
+
+_MON = r"[^/@,]+:[0-9]+"
+_MONS = re.compile(f"{_MON}(,{_MON})*")
+_SLASHES = re.compile("//+")
+_OTHER_SCHEME = re.compile("[A-Za-z][A-Za-z0-9+.-]*:/")
+
+
+def split(url: StrPath) -> tuple[str | None, str]:
+    """Return the mons that a URL or path names, and its path. That begins with a slash, and ends without one."""
+    path = os.fspath(url)
+    if not isinstance(path, str):
+        raise TypeError(f"a path is a str, not {type(path).__name__}: convert bytes with os.fsdecode")
+    mons = None
+    if path.startswith(SCHEME):
+        mons, _, path = path[len(SCHEME) :].partition("/")
+        if "@" in mons:
+            raise ValueError("a URL of Pando has no user or password: pass the file of a credential as `credential`")
+        if mons and not _MONS.fullmatch(mons):
+            raise ValueError(
+                f"{url}: `{mons}` is no HOST:PORT of a mon. For a path, write three slashes: {SCHEME}/{mons}/{path}"
+            )
+    elif not path.startswith("/") and _OTHER_SCHEME.match(path):
+        raise ValueError(f"{url} is no URL of Pando: write {SCHEME}/PATH or {SCHEME}HOST:PORT/PATH")
+    if "//" in path:
+        path = _SLASHES.sub("/", path)
+    return mons or None, "/" + path.strip("/")

@@ -1,0 +1,205 @@
+"""Contents, names, snapshots, and libraries on top of fsspec."""
+
+import errno
+import os
+import pickle
+import random
+
+import fsspec
+import pandas
+import pyarrow.dataset
+import pyarrow.parquet
+import pytest
+from conftest import wait_until
+
+import pandofs
+
+LARGE = random.Random(1).randbytes((9 << 20) + 17)
+
+
+def names(fs, path):
+    return [os.path.basename(name) for name in fs.ls(path, detail=False)]
+
+
+@pytest.mark.parametrize("size", [0, 5, 70_000, len(LARGE)])
+def test_slices_and_streams_have_the_right_bytes(fs, top, size):
+    data = LARGE[:size]
+    fs.pipe(f"{top}/piped", data)
+    with fs.open(f"{top}/new/streamed", "wb", block_size=1 << 20) as file:
+        for start in range(0, size, 300_000):
+            file.write(data[start : start + 300_000])
+    fs.cp(f"{top}/piped", f"{top}/copied")
+    assert list(fs.cat(f"{top}", recursive=True).values()) == [data] * 3
+
+    bounds = [None, 0, 3, -3, 4 << 20, size + 1, -size - 1]
+    starts, ends = zip(*[(start, end) for start in bounds for end in bounds[2:4]] + [(-8, None)])
+    parts = fs.cat_ranges([f"{top}/piped"] * len(starts), list(starts), list(ends))
+    assert parts == [data[start:end] for start, end in zip(starts, ends)]
+
+    choose = random.Random(size)
+    with fs.open(f"{top}/piped") as file:
+        for _ in range(200):
+            if choose.random() < 0.3:
+                file.seek(max(0, choose.choice([choose.randrange(size + 2), file.tell() - 1000])))
+            at, length = file.tell(), choose.choice([1, 5000, 200_000])
+            assert file.read(length) == data[at : at + length]
+
+
+def test_a_large_copy_is_whole(fs, top):
+    fs.pipe(f"{top}/a", LARGE * 2)
+    fs.cp(f"{top}/a", f"{top}/b")
+    assert fs.cat(f"{top}/b") == LARGE * 2
+
+
+def test_reading_ahead_is_small_after_a_seek_and_grows(fs, top):
+    fs.pipe(f"{top}/f", LARGE)
+    with fs.open(f"{top}/f") as file:
+        lengths = []
+        fetch = file.cache.fetcher
+        file.cache.fetcher = lambda start, end: lengths.append(end - start) or fetch(start, end)
+        file.seek(1 << 20)
+        file.read(10)
+        assert lengths == [64 << 10]
+        while file.read(4096):
+            pass
+        assert len(lengths) < 10 and sum(lengths) == len(LARGE) - (1 << 20)
+
+
+def test_a_reader_never_mixes_two_contents(fs, top):
+    fs.pipe({f"{top}/small": b"old content", f"{top}/large": LARGE})
+    with fs.open(f"{top}/small") as small, fs.open(f"{top}/large") as large:
+        assert (small.read(3), large.read(3)) == (b"old", LARGE[:3])
+        pickled = pickle.dumps(large)
+        assert pickle.loads(pickled).read(3) == LARGE[3:6]
+        fs.pipe({f"{top}/small": b"new CONTENT", f"{top}/large": LARGE[::-1]})
+        assert small.read() == b" content"
+        for stale in (large.read, lambda: pickle.loads(pickled)):
+            with pytest.raises(OSError, match="open it again") as raised:
+                stale()
+            assert raised.value.errno == errno.ESTALE
+
+
+@pytest.mark.parametrize("size", [10, len(LARGE)])
+def test_an_exception_keeps_the_earlier_file(fs, top, size):
+    fs.pipe(f"{top}/f", b"old")
+    with pytest.raises(KeyError), fs.open(f"{top}/f", "wb") as file:
+        file.write(LARGE[:size])
+        assert fs.cat(f"{top}/f") == b"old"
+        raise KeyError
+    with pytest.raises(KeyError), fs.transaction:
+        with fs.open(f"{top}/f", "wb") as file:
+            file.write(LARGE[:size])
+        raise KeyError
+    wait_until(lambda: names(fs, top) == ["f"])
+    with fs.transaction:
+        with fs.open(f"{top}/f", "wb") as file:
+            file.write(LARGE[:size])
+        assert fs.cat(f"{top}/f") == b"old"
+    assert fs.cat(f"{top}/f") == LARGE[:size]
+
+
+def test_no_close_commits_a_file_after_a_failed_write(fs, top):
+    file = fs.open(f"{top}/d/f", "wb", block_size=10)
+    file.write(b"first block")
+    fs.rm(f"{top}/d", recursive=True)
+    with pytest.raises(FileNotFoundError):
+        file.close()
+    fs.pipe(f"{top}/d", b"in the way")
+    file = fs.open(f"{top}/d/f", "wb", block_size=10)
+    with pytest.raises(NotADirectoryError):
+        file.write(b"first block")
+    fs.rm(f"{top}/d")
+    file.close()
+    assert names(fs, top) == []
+
+
+def test_appends_and_text(fs, top):
+    with fs.open(f"{top}/log", "a") as file:
+        print("one", file=file, flush=True)
+        assert fs.cat(f"{top}/log") == b"one\n"
+        print("two", file=file)
+    with fs.open(f"{top}/log", "ab") as file:
+        assert file.tell() == 8
+        file.write(b"x" * 3000)
+    fs.touch(f"{top}/log", truncate=False)
+    with fs.open(f"{top}/log") as file:
+        assert [file.readline(2), *file] == [b"on", b"e\n", b"two\n", b"x" * 3000]
+
+
+def test_odd_names_mean_themselves(fs, top):
+    files = {f"{top}/{name}": os.fsencode(name) for name in ["a", "[a]", "*", "ü b", os.fsdecode(b"\xff")]}
+    fs.pipe(files)
+    assert fs.cat(fs.find(top)) == files
+    fs.rm([f"{top}/[a]", f"{top}/*"])
+    assert len(fs.find(top)) == 3 and fs.cat(f"{top}/[ab]") == {f"{top}/a": b"a"}
+    assert fs.cat([]) == {}
+
+
+def test_symlinks_to_files_count_and_no_removal_follows_one(cluster, fs, top):
+    fs.pipe({f"{top}/kept/f": b"content", f"{top}/set/own": b""})
+    for target, name in [("../kept/f", "file"), ("../kept", "dir"), ("nowhere", "dangling")]:
+        cluster.pando("ln", "-s", target, f"{top}/set/{name}")
+    assert [info["type"] for info in fs.ls(f"{top}/set")] == ["other", "other", "file", "file"]
+    assert fs.ls(f"{top}/set/dir", detail=False) == [f"{top}/set/dir/f"]
+    assert list(pandofs.Dataset(f"{top}/set", fs=fs)) == [b"content", b""]
+    fs.rm([f"{top}/set/dir", f"{top}/set", f"{top}/set/own"], recursive=True)
+    assert fs.find(top) == [f"{top}/kept/f"]
+
+
+def test_a_move_renames_and_loses_nothing(fs, top):
+    fs.pipe({f"{top}/d/a": b"1", f"{top}/d/b": b"2", f"{top}/e/a": b"3"})
+    ino = fs.info(f"{top}/d/a")["ino"]
+    fs.mv(f"{top}/d/*", f"{top}/d")
+    fs.mv(f"{top}/d", f"{top}/new/d", recursive=True)
+    fs.mv(f"{top}/new/d/b", f"{top}/e")
+    with pytest.raises(ValueError, match="target of its own"):
+        fs.mv([f"{top}/new/d/a", f"{top}/e/a"], top)
+    assert fs.cat(top, recursive=True) == {f"{top}/e/a": b"3", f"{top}/e/b": b"2", f"{top}/new/d/a": b"1"}
+    assert fs.info(f"{top}/new/d/a")["ino"] == ino
+
+
+def test_snapshots_and_clones(fs, top):
+    fs.pipe(f"{top}/base/f", b"first")
+    snapshot = fs.create_snapshot(f"{top}/base", "v1")
+    fs.pipe(f"{top}/base/f", b"second")
+    assert fs.snapshots(f"{top}/base") == [snapshot]
+    assert pandofs.Dataset(snapshot.path, fs=fs)[0] == b"first"
+    fs.clone(snapshot.path, f"{top}/jobs/7")
+    fs.remove_snapshot(f"{top}/base", "v1")
+    assert fs.snapshots(f"{top}/base") == [] and fs.cat(f"{top}/jobs/7/f") == b"first"
+
+
+def test_a_dataset_reads_batches_in_their_order(cluster, fs, top):
+    fs.pipe({f"{top}/{number // 100}/{number:03}": b"%d" % number for number in range(600)})
+    dataset = pickle.loads(pickle.dumps(pandofs.Dataset(f"pando://{cluster.mons}{top}")))
+    order = random.Random(2).sample(range(600), 600)
+    assert dataset.__getitems__(order) == [b"%d" % number for number in order]
+    assert (len(dataset), dataset[-1], dataset.path(7)) == (600, b"599", f"{top}/0/007")
+    with pytest.raises(IndexError):
+        dataset[600]
+    listed = pandofs.Dataset([f"{top}/1/101", f"{top}/missing"], lambda path, data: (path, int(data)), fs=fs)
+    assert listed[0] == (f"{top}/1/101", 101)
+    for missing in (lambda: listed[1], lambda: pandofs.Dataset(f"{top}/missing", fs=fs)):
+        with pytest.raises(FileNotFoundError):
+            missing()
+
+
+def test_partitioned_parquet(cluster, fs, top):
+    numbers = range(300_000)
+    frame = pandas.DataFrame({"id": numbers, "noise": [hash(str(it)) for it in numbers]})
+    frame["part"] = frame["id"] % 2
+    url = f"pando://{cluster.mons}{top}/table"
+    frame.to_parquet(url, partition_cols=["part"])
+    assert names(fs, f"{top}/table") == ["part=0", "part=1"]
+    assert pandas.read_parquet(url).sort_values("id")["noise"].tolist() == frame["noise"].tolist()
+
+    table = pyarrow.dataset.dataset(f"{top}/table", filesystem=fs, partitioning="hive").to_table()
+    for _ in range(2):
+        pyarrow.parquet.write_to_dataset(
+            table, f"{top}/copy", ["part"], filesystem=fs, existing_data_behavior="delete_matching"
+        )
+    assert pyarrow.parquet.read_table(f"{top}/copy", filesystem=fs, filters=[("part", "=", 1)]).num_rows == 150_000
+
+    frame[:3].to_csv(f"{url}.csv.gz", index=False)
+    assert pandas.read_csv(f"{url}.csv.gz").equals(frame[:3])
+    assert fsspec.get_mapper(url).getitems(["none"], on_error="omit") == {}
