@@ -2,6 +2,7 @@
 
 mod activity;
 mod bench;
+mod csi;
 mod daemon;
 mod files;
 mod find;
@@ -28,6 +29,7 @@ use pando_grammar::duration::{self, DAY, MILLISECOND, SECOND};
 
 pub use activity::{SlowArgs, TopArgs};
 pub use bench::BenchArgs;
+pub use csi::CsiCommand;
 pub use daemon::{CacheArgs, MonCommand, OsdArgs, OsdCommand, PgCommand, RankArgs, RankCommand, SessionCommand};
 pub use files::{
     CatArgs, ChmodArgs, ChownArgs, CpArgs, DuArgs, GetArgs, LnArgs, LsArgs, MkdirArgs, MvArgs, PutArgs, RmArgs,
@@ -106,6 +108,9 @@ pub enum Command {
     Mount(MountArgs),
     /// End a mount.
     Umount(UmountArgs),
+    /// Run a part of the driver for Kubernetes. The Helm chart starts all three.
+    #[command(subcommand)]
+    Csi(CsiCommand),
     /// Read trees on a mount in parallel, so that later programs find them in its caches.
     ///
     /// The contents stay in the page cache of this machine, as far as its memory lasts. The command follows no symlink

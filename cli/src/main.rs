@@ -108,6 +108,7 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
         }
         Command::Mount(args) => verbs::mount::run(session, args).await,
         Command::Umount(args) => verbs::umount::run(&args),
+        Command::Csi(command) => verbs::csi::run(session, command).await,
         Command::Warm(args) => verbs::warm::run(args, session.json).await,
         Command::Bench(args) => verbs::bench::run(session, args).await,
         Command::Ls(args) => verbs::ls::run(session, args).await,
@@ -163,6 +164,7 @@ fn log_to_stderr(command: &Command, verbose: bool) {
         (Command::Up(_) | Command::Mount(_) | Command::Backup(_), false) => {
             "warn,pando::audit=info,fuser=error,slatedb=error,slatedb::dispatcher=off"
         }
+        (Command::Csi(_), false) => "warn,pando_csi=info",
         _ => "error",
     };
     pando_rpc::log_to_stderr(default);

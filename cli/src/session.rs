@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_client::Client;
+use pando_client::{Client, ClientBuilder, ReconnectingClient};
 use pando_grammar::{address, path};
 use pando_mon_client::{AdminClient, MapWatch, MonClient};
 use pando_proto::Epoch;
@@ -60,15 +60,23 @@ impl Session {
 
     /// Begins a client session. Close it with [`finish`].
     pub async fn client(&self) -> Result<Client, Failure> {
-        let client = Client::builder(self.mons.as_slice())
+        self.builder()?.connect().await.map_err(|error| self.unreachable(error.into()))
+    }
+
+    /// Begins the sessions of a program that runs for long. Its map has the sessions of all clients.
+    pub async fn reconnecting_client(&self, program: &str) -> Result<ReconnectingClient, Failure> {
+        let builder = self.builder()?.reduced_map(false).description(program);
+        builder.connect_reconnecting().await.map_err(|error| self.unreachable(error.into()))
+    }
+
+    fn builder(&self) -> Result<ClientBuilder, Failure> {
+        Ok(Client::builder(self.mons.as_slice())
             .net(self.net()?)
             .user(self.uid, self.gid, [])
             .reduced_map(true)
             .deadline(self.call_limit())
             .connect_limit(self.connect_limit())
-            .description(format!("pando command, pid {}", std::process::id()))
-            .connect();
-        client.await.map_err(|error| self.unreachable(error.into()))
+            .description(format!("pando command, pid {}", std::process::id())))
     }
 
     /// Connects to the mons only, without a session.

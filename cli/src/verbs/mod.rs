@@ -11,6 +11,7 @@ pub mod clone;
 pub mod config;
 pub mod console;
 pub mod cp;
+pub mod csi;
 pub mod df;
 pub mod diff;
 pub mod du;

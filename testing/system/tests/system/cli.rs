@@ -6,6 +6,7 @@ mod authorities;
 mod backup;
 mod bench;
 mod buckets;
+mod csi;
 mod floods;
 mod fsck;
 mod full;

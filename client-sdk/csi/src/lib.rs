@@ -1,0 +1,49 @@
+//! Volumes for Kubernetes, by the Container Storage Interface (CSI). `docs/kubernetes.md` describes them for users.
+//!
+//! The driver is three processes. Each serves gRPC on a Unix socket.
+//!
+//! | process | work | state |
+//! |---|---|---|
+//! | [`run_controller`] | creates, clones, grows and deletes volumes and snapshots | in the cluster |
+//! | [`run_node`] | answers kubelet, and binds mounts into pods | the mount table |
+//! | [`run_mounter`] | is the parent of all mounts of a node, so that they outlive the node driver | its children |
+//!
+//! | file | contents |
+//! |---|---|
+//! | `controller/mod.rs`, `node/mod.rs`, `identity.rs` | the calls of the specification |
+//! | `controller/volumes.rs`, `controller/snapshots.rs` | volumes and snapshots as files of the cluster |
+//! | `controller/removal.rs` | the removal of deleted volumes in the background |
+//! | `node/mounts.rs` | the system calls on mounts |
+//! | `mounter.rs` | the processes of the mounts |
+//! | `request.rs` | checks of the fields of requests |
+//! | `calls.rs` | locks, the log, and the status of errors |
+//! | `socket.rs` | listening on Unix sockets |
+//!
+//! This crate is internal to Pando: its interface may change in any release.
+#![forbid(unsafe_code)]
+
+mod calls;
+mod controller;
+mod identity;
+mod mounter;
+mod node;
+mod request;
+mod socket;
+
+pub use controller::run_controller;
+pub use mounter::run_mounter;
+pub use node::{NodeOptions, run_node};
+
+/// The name of the driver in storage classes and persistent volumes.
+pub const DRIVER_NAME: &str = "csi.pando.internal";
+
+/// Generated messages, servers and clients.
+#[allow(missing_docs, clippy::all)]
+pub mod proto {
+    tonic::include_proto!("csi.v1");
+    tonic::include_proto!("pluginregistration");
+    tonic::include_proto!("pando.csi.v1");
+}
+
+/// The result of a call.
+type Result<T, E = tonic::Status> = std::result::Result<T, E>;

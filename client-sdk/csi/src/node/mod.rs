@@ -1,0 +1,268 @@
+//! The calls of kubelet. Staging mounts a volume once on a node, and publishing binds that mount into a pod.
+//!
+//! The node driver keeps no state, and no mount depends on it. So it can be killed or updated at any time.
+
+pub(crate) mod mounts;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tonic::service::Routes;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Response, Status};
+
+use self::mounts::Place;
+use crate::Result;
+use crate::calls::{Locks, blocking, perform};
+use crate::identity::{Identity, Registration};
+use crate::proto::mounter_client::MounterClient;
+use crate::proto::node_service_capability::{Rpc, Type, rpc};
+use crate::proto::volume_usage::Unit;
+use crate::proto::{self, identity_server, node_server, registration_server};
+use crate::request::{Access, check_capability, check_no_keys, check_volume_id, credential_in, local_path, required};
+use crate::socket::Socket;
+
+/// Options of each mount. The mount options of a volume come later, and so can undo them.
+const MOUNT_OPTIONS: [&str; 5] = ["allow_other", "nosuid", "nodev", "nospin", "stop_wait=5s"];
+/// Longest wait for the usage of a volume.
+const STATS_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Settings of the node driver.
+pub struct NodeOptions {
+    /// The name of the node in Kubernetes.
+    pub node_id: String,
+    /// The addresses of the mons, separated by commas.
+    pub mons: String,
+    /// The socket for the calls of kubelet. It has the same path on the node and in the driver's container.
+    pub socket: PathBuf,
+    /// The socket of the mounter.
+    pub mounter: PathBuf,
+    /// A socket in the directory in which kubelet looks for plugins.
+    pub registration: Option<PathBuf>,
+}
+
+/// Serves the node driver until the future is dropped.
+///
+/// # Errors
+/// A socket cannot be opened, or kubelet refuses the driver.
+pub async fn run_node(options: NodeOptions) -> io::Result<()> {
+    let socket = Socket::bind(&options.socket)?;
+    let registration = options.registration.as_deref().map(Socket::bind).transpose()?;
+    let endpoint = std::path::absolute(&options.socket)?.to_string_lossy().into_owned();
+    let node = Node(Arc::new(State { options, locks: Locks::default() }));
+    let routes =
+        Routes::new(identity_server::IdentityServer::new(Identity)).add_service(node_server::NodeServer::new(node));
+    let Some(registration) = registration else { return socket.serve(routes).await };
+    let (refusals, mut refused) = mpsc::channel(1);
+    let registering = Routes::new(registration_server::RegistrationServer::new(Registration { endpoint, refusals }));
+    tokio::select! {
+        ended = socket.serve(routes) => ended,
+        ended = registration.serve(registering) => ended,
+        // The restart of the container makes a new socket, and so a new attempt.
+        Some(reason) = refused.recv() => Err(io::Error::other(format!("kubelet has refused the driver: {reason}"))),
+    }
+}
+
+struct Node(Arc<State>);
+
+struct State {
+    options: NodeOptions,
+    locks: Locks,
+}
+
+impl State {
+    async fn mounter(&self) -> Result<MounterClient<Channel>> {
+        let socket = self.options.mounter.display();
+        let connecting = async { Endpoint::from_shared(format!("unix:{socket}"))?.connect().await };
+        let away = |_| Status::unavailable(format!("no mounter answers at {socket}: look at its pod on this node"));
+        connecting.await.map(MounterClient::new).map_err(away)
+    }
+
+    /// Has the mounter start a mount, or give a living one the credential.
+    async fn start(&self, volume: &str, dir: &str, access: &Access, secrets: &BTreeMap<String, String>) -> Result<()> {
+        let request = proto::StartRequest {
+            dir: dir.to_owned(),
+            mons: self.options.mons.clone(),
+            source: volume.to_owned(),
+            options: MOUNT_OPTIONS.map(str::to_owned).into_iter().chain(access.options.iter().cloned()).collect(),
+            credential: credential_in(secrets)?,
+        };
+        self.mounter().await?.start(request).await.map(drop)
+    }
+
+    async fn stage(&self, request: proto::NodeStageVolumeRequest) -> Result<proto::NodeStageVolumeResponse> {
+        let volume = required("volume_id", &request.volume_id)?;
+        local_path("staging_target_path", &request.staging_target_path)?;
+        let access = check_capability(request.volume_capability.as_ref())?;
+        check_no_keys("attributes for volumes", &request.volume_context)?;
+        check_volume_id(volume)?;
+        let _lock = self.locks.lock(volume).await?;
+        self.start(volume, &request.staging_target_path, &access, &request.secrets).await?;
+        Ok(proto::NodeStageVolumeResponse {})
+    }
+
+    async fn unstage(&self, request: proto::NodeUnstageVolumeRequest) -> Result<proto::NodeUnstageVolumeResponse> {
+        let volume = required("volume_id", &request.volume_id)?.to_owned();
+        let staged = local_path("staging_target_path", &request.staging_target_path)?;
+        let _lock = self.locks.lock(&volume).await?;
+        let unmounted = blocking(move || mounts::unstage(&volume, &staged)).await;
+        if unmounted.as_ref().is_err_and(|status| status.code() != Code::DataLoss) {
+            return unmounted.map(|()| proto::NodeUnstageVolumeResponse {});
+        }
+        // Without a mounter, no process is left to wait for.
+        if let Ok(mut mounter) = self.mounter().await {
+            mounter.release(proto::ReleaseRequest { dir: request.staging_target_path }).await?;
+        }
+        unmounted.map(|()| proto::NodeUnstageVolumeResponse {})
+    }
+
+    async fn publish(&self, request: proto::NodePublishVolumeRequest) -> Result<proto::NodePublishVolumeResponse> {
+        let volume = required("volume_id", &request.volume_id)?.to_owned();
+        let target = local_path("target_path", &request.target_path)?;
+        let access = check_capability(request.volume_capability.as_ref())?;
+        let not_staged = || Status::failed_precondition("the volume is not staged: call NodeStageVolume first");
+        if request.staging_target_path.is_empty() {
+            return Err(not_staged());
+        }
+        let staged = local_path("staging_target_path", &request.staging_target_path)?;
+        check_volume_id(&volume)?;
+        let _lock = self.locks.lock(&volume).await?;
+        // kubelet does not stage a volume again whose mount has died. So each new pod brings it back.
+        let place = mounts::look(&staged, &volume).await?;
+        if matches!(place, Place::Missing | Place::Foreign) {
+            return Err(not_staged());
+        }
+        let started = self.start(&volume, &request.staging_target_path, &access, &request.secrets).await;
+        match started {
+            Err(status) if matches!(place, Place::Living { .. }) => {
+                tracing::warn!(volume, error = status.message(), "the mount keeps its earlier credential");
+            }
+            started => started?,
+        }
+        let is_read_only = request.readonly || access.is_read_only;
+        blocking(move || mounts::publish(&volume, &staged, &target, is_read_only)).await?;
+        Ok(proto::NodePublishVolumeResponse {})
+    }
+
+    async fn unpublish(
+        &self,
+        request: proto::NodeUnpublishVolumeRequest,
+    ) -> Result<proto::NodeUnpublishVolumeResponse> {
+        let volume = required("volume_id", &request.volume_id)?.to_owned();
+        let target = local_path("target_path", &request.target_path)?;
+        let _lock = self.locks.lock(&volume).await?;
+        blocking(move || mounts::unpublish(&volume, &target)).await?;
+        Ok(proto::NodeUnpublishVolumeResponse {})
+    }
+
+    async fn stats(&self, volume: String, path: PathBuf) -> Result<proto::NodeGetVolumeStatsResponse> {
+        // The thread holds the lock, so the calls for a volume whose cluster is away do not pile up.
+        let lock = self.locks.lock(&format!("the usage of {volume}")).await?;
+        blocking(move || {
+            let _lock = lock;
+            match mounts::place(&path, &volume)? {
+                Place::Living { .. } => Ok(usage(&path)),
+                Place::Dead => Ok(abnormal("the mount has ended: delete the pods that use it".to_owned())),
+                _ => Err(Status::not_found(format!("{} is no mount of {volume}", path.display()))),
+            }
+        })
+        .await
+    }
+}
+
+fn abnormal(message: String) -> proto::NodeGetVolumeStatsResponse {
+    let condition = proto::VolumeCondition { abnormal: true, message };
+    // kubelet drops an answer without any usage.
+    let usage = vec![proto::VolumeUsage { unit: Unit::Bytes.into(), ..Default::default() }];
+    proto::NodeGetVolumeStatsResponse { usage, volume_condition: Some(condition) }
+}
+
+fn usage(path: &Path) -> proto::NodeGetVolumeStatsResponse {
+    let found = match rustix::fs::statvfs(path) {
+        Ok(found) => found,
+        Err(error) => return abnormal(format!("the mount fails with {error}: see the log of the mounter")),
+    };
+    let of = |unit: Unit, factor: u64, total: u64, free: u64| {
+        let scaled = |count: u64| i64::try_from(count.saturating_mul(factor)).unwrap_or(i64::MAX);
+        let used = scaled(total.saturating_sub(free));
+        proto::VolumeUsage { available: scaled(free), total: scaled(total), used, unit: unit.into() }
+    };
+    let bytes = of(Unit::Bytes, found.f_frsize, found.f_blocks, found.f_bavail);
+    let inodes = of(Unit::Inodes, 1, found.f_files, found.f_ffree);
+    let condition = proto::VolumeCondition { abnormal: false, message: "the volume works".to_owned() };
+    proto::NodeGetVolumeStatsResponse { usage: vec![bytes, inodes], volume_condition: Some(condition) }
+}
+
+#[tonic::async_trait]
+impl node_server::Node for Node {
+    async fn node_stage_volume(
+        &self,
+        request: Request<proto::NodeStageVolumeRequest>,
+    ) -> Result<Response<proto::NodeStageVolumeResponse>> {
+        let state = Arc::clone(&self.0);
+        let request = request.into_inner();
+        perform("NodeStageVolume", request.volume_id.clone(), async move { state.stage(request).await }).await
+    }
+
+    async fn node_unstage_volume(
+        &self,
+        request: Request<proto::NodeUnstageVolumeRequest>,
+    ) -> Result<Response<proto::NodeUnstageVolumeResponse>> {
+        let state = Arc::clone(&self.0);
+        let request = request.into_inner();
+        perform("NodeUnstageVolume", request.volume_id.clone(), async move { state.unstage(request).await }).await
+    }
+
+    async fn node_publish_volume(
+        &self,
+        request: Request<proto::NodePublishVolumeRequest>,
+    ) -> Result<Response<proto::NodePublishVolumeResponse>> {
+        let state = Arc::clone(&self.0);
+        let request = request.into_inner();
+        perform("NodePublishVolume", request.volume_id.clone(), async move { state.publish(request).await }).await
+    }
+
+    async fn node_unpublish_volume(
+        &self,
+        request: Request<proto::NodeUnpublishVolumeRequest>,
+    ) -> Result<Response<proto::NodeUnpublishVolumeResponse>> {
+        let state = Arc::clone(&self.0);
+        let request = request.into_inner();
+        perform("NodeUnpublishVolume", request.volume_id.clone(), async move { state.unpublish(request).await }).await
+    }
+
+    async fn node_get_volume_stats(
+        &self,
+        request: Request<proto::NodeGetVolumeStatsRequest>,
+    ) -> Result<Response<proto::NodeGetVolumeStatsResponse>> {
+        let request = request.into_inner();
+        let volume = required("volume_id", &request.volume_id)?.to_owned();
+        let path = required("volume_path", &request.volume_path)?.into();
+        let silent = || abnormal("the cluster does not answer: see `pando status`".to_owned());
+        match tokio::time::timeout(STATS_TIMEOUT, self.0.stats(volume, path)).await {
+            Ok(Err(status)) if status.code() == Code::Aborted => Ok(Response::new(silent())),
+            Ok(outcome) => outcome.map(Response::new),
+            Err(_) => Ok(Response::new(silent())),
+        }
+    }
+
+    async fn node_get_capabilities(
+        &self,
+        _: Request<proto::NodeGetCapabilitiesRequest>,
+    ) -> Result<Response<proto::NodeGetCapabilitiesResponse>> {
+        let capabilities = [rpc::Type::StageUnstageVolume, rpc::Type::GetVolumeStats, rpc::Type::VolumeCondition]
+            .map(|kind| proto::NodeServiceCapability { r#type: Some(Type::Rpc(Rpc { r#type: kind.into() })) });
+        Ok(Response::new(proto::NodeGetCapabilitiesResponse { capabilities: capabilities.into() }))
+    }
+
+    async fn node_get_info(
+        &self,
+        _: Request<proto::NodeGetInfoRequest>,
+    ) -> Result<Response<proto::NodeGetInfoResponse>> {
+        Ok(Response::new(proto::NodeGetInfoResponse { node_id: self.0.options.node_id.clone() }))
+    }
+}

@@ -1,0 +1,51 @@
+//! Listening on Unix sockets.
+
+use std::io;
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use tokio::net::UnixListener;
+use tokio_stream::wrappers::UnixListenerStream;
+use tonic::service::Routes;
+
+/// A listening socket. A drop removes its file, which tells kubelet that a plugin is gone.
+pub struct Socket {
+    path: PathBuf,
+    listener: Option<UnixListener>,
+}
+
+impl Socket {
+    /// Listens for the user of this process. Replaces the socket of a process that was killed.
+    pub fn bind(path: &Path) -> io::Result<Self> {
+        let explain = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+        if let Ok(found) = path.symlink_metadata() {
+            if !found.file_type().is_socket() {
+                return Err(explain(io::Error::other("this is no socket: name another path")));
+            }
+            if std::os::unix::net::UnixStream::connect(path).is_ok() {
+                return Err(explain(io::Error::other(
+                    "another process serves this socket: end it, or name another path",
+                )));
+            }
+            std::fs::remove_file(path).map_err(explain)?;
+        }
+        path.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(explain)?;
+        let listener = UnixListener::bind(path).map_err(explain)?;
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(explain)?;
+        Ok(Self { path: path.to_owned(), listener: Some(listener) })
+    }
+
+    /// Serves until the future is dropped.
+    pub async fn serve(mut self, routes: Routes) -> io::Result<()> {
+        let Some(listener) = self.listener.take() else { return Ok(()) };
+        tracing::info!(socket = %self.path.display(), "serving");
+        let server = tonic::transport::Server::builder();
+        server.serve_with_incoming(routes, UnixListenerStream::new(listener)).await.map_err(io::Error::other)
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.path);
+    }
+}

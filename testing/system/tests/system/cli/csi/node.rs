@@ -1,0 +1,298 @@
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use futures_util::future::join_all;
+use pando_csi::proto;
+use pando_csi::proto::node_client::NodeClient;
+use pando_csi::proto::registration_client::RegistrationClient;
+use pando_fuse::MountEntry;
+use pando_local_cluster::process::Process;
+use pando_test_support::wait::{DEADLINE, wait_until, wait_until_async};
+use rustix::io::Errno;
+use rustix::mount::{UnmountFlags, unmount};
+use rustix::process::{Pid, Signal, kill_process};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use super::{MIB, Site, assert_refused, capability, claim, map, patiently, start_part};
+use crate::cli::can_mount;
+
+const VOLUME: &str = "/volumes/a";
+
+/// A node with one volume.
+struct Node {
+    driver: Process,
+    mounter: Process,
+    site: Site,
+}
+
+fn start_driver(site: &Site) -> Process {
+    let [mounter, registration] = ["mounter.sock", "register.sock"].map(|name| site.path(name));
+    let flags =
+        ["--node-id", "n1", "--mounter", mounter.to_str().unwrap(), "--register", registration.to_str().unwrap()];
+    start_part(site.dir.path(), &site.up.mons, "node", &flags)
+}
+
+fn start_mounter(site: &Site) -> Process {
+    start_part(
+        site.dir.path(),
+        &site.up.mons,
+        "mounter",
+        &["--credentials-dir", site.path("secrets").to_str().unwrap()],
+    )
+}
+
+impl Node {
+    async fn start(bytes: i64) -> Option<Self> {
+        let site = can_mount().then(Site::start)?;
+        site.create(claim("a", bytes)).await.unwrap();
+        for dir in ["staged", "pods"] {
+            fs::create_dir(site.path(dir)).unwrap();
+        }
+        Some(Self { driver: start_driver(&site), mounter: start_mounter(&site), site })
+    }
+
+    fn api(&self) -> NodeClient<Channel> {
+        NodeClient::new(self.site.channel("node"))
+    }
+
+    fn text(&self, name: &str) -> String {
+        self.site.path(name).to_str().unwrap().to_owned()
+    }
+
+    fn pod(&self, name: &str) -> PathBuf {
+        self.site.path("pods").join(name)
+    }
+
+    fn staging(&self) -> proto::NodeStageVolumeRequest {
+        proto::NodeStageVolumeRequest {
+            volume_id: VOLUME.to_owned(),
+            staging_target_path: self.text("staged"),
+            volume_capability: Some(capability(&[])),
+            secrets: map(&[("credential", &fs::read_to_string(self.site.credential("k8s")).unwrap())]),
+            volume_context: map(&[("storage.kubernetes.io/csiProvisionerIdentity", "1")]),
+        }
+    }
+
+    fn publishing(&self, pod: &str) -> proto::NodePublishVolumeRequest {
+        proto::NodePublishVolumeRequest {
+            volume_id: VOLUME.to_owned(),
+            staging_target_path: self.text("staged"),
+            target_path: self.text(&format!("pods/{pod}")),
+            volume_capability: Some(capability(&[])),
+            readonly: false,
+            secrets: self.staging().secrets,
+        }
+    }
+
+    async fn stage(&self, request: proto::NodeStageVolumeRequest) -> Result<(), Status> {
+        patiently(async || self.api().node_stage_volume(request.clone()).await).await.map(drop)
+    }
+
+    async fn publish(&self, request: proto::NodePublishVolumeRequest) -> Result<(), Status> {
+        patiently(async || self.api().node_publish_volume(request.clone()).await).await.map(drop)
+    }
+
+    async fn unpublish(&self, pod: &str) -> Result<(), Status> {
+        let target_path = self.text(&format!("pods/{pod}"));
+        let request = proto::NodeUnpublishVolumeRequest { volume_id: VOLUME.to_owned(), target_path };
+        patiently(async || self.api().node_unpublish_volume(request.clone()).await).await.map(drop)
+    }
+
+    async fn unstage(&self) -> Result<(), Status> {
+        let request =
+            proto::NodeUnstageVolumeRequest { volume_id: VOLUME.to_owned(), staging_target_path: self.text("staged") };
+        patiently(async || self.api().node_unstage_volume(request.clone()).await).await.map(drop)
+    }
+
+    async fn stats(&self, pod: &str) -> Result<proto::NodeGetVolumeStatsResponse, Status> {
+        let volume_path = self.text(&format!("pods/{pod}"));
+        let request = proto::NodeGetVolumeStatsRequest { volume_id: VOLUME.to_owned(), volume_path };
+        patiently(async || self.api().node_get_volume_stats(request.clone()).await).await
+    }
+
+    async fn run_pod(&self, pod: &str) -> PathBuf {
+        self.stage(self.staging()).await.unwrap();
+        self.publish(self.publishing(pod)).await.unwrap();
+        self.pod(pod)
+    }
+
+    /// Returns the processes of the mounts.
+    fn mounts(&self) -> Vec<Pid> {
+        let tasks = fs::read_dir(format!("/proc/{}/task", self.mounter.id())).into_iter().flatten();
+        let children = tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("children")).ok());
+        children.collect::<String>().split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
+    }
+
+    fn kill_mounts(&self) {
+        for pid in self.mounts() {
+            let _ = kill_process(pid, Signal::KILL);
+        }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        if !self.mounter.has_ended() {
+            self.kill_mounts();
+        }
+        let pods = fs::read_dir(self.site.path("pods")).unwrap().map(|entry| entry.unwrap().path());
+        for path in pods.chain([self.site.path("staged")]) {
+            let _ = unmount(&path, UnmountFlags::DETACH);
+        }
+        if std::thread::panicking() {
+            eprintln!("{}", fs::read_to_string(self.site.path("log")).unwrap());
+        }
+    }
+}
+
+fn errno<T>(outcome: std::io::Result<T>) -> Option<Errno> {
+    Errno::from_io_error(&outcome.err()?)
+}
+
+fn is_empty(dir: &Path) -> bool {
+    MountEntry::at(dir).unwrap().is_none() && fs::read_dir(dir).unwrap().next().is_none()
+}
+
+#[tokio::test]
+async fn pods_share_one_mount_that_outlives_the_driver() {
+    let Some(mut node) = Node::start(100 * MIB).await else { return };
+    let info = RegistrationClient::new(node.site.channel("register")).get_info(proto::InfoRequest {}).await.unwrap();
+    assert_eq!(info.into_inner().endpoint, node.text("node.sock"));
+    join_all((0..4).map(|number| node.run_pod(["one", "two"][number % 2]))).await;
+    assert_eq!(node.mounts().len(), 1);
+    let read_only = proto::NodePublishVolumeRequest { readonly: true, ..node.publishing("reader") };
+    join_all((0..2).map(async |_| node.publish(read_only.clone()).await.unwrap())).await;
+    assert_refused(node.publish(node.publishing("reader")).await, Code::AlreadyExists, "readonly");
+    assert_eq!(errno(fs::write(node.pod("reader").join("f"), "")), Some(Errno::ROFS));
+    let device = MountEntry::at(&node.pod("one")).unwrap().unwrap().device;
+    assert_eq!(MountEntry::points_of(&device).unwrap().len(), 4);
+
+    let mut file = File::create(node.pod("one").join("f")).unwrap();
+    file.write_all(b"before ").unwrap();
+    node.driver.kill();
+    file.write_all(b"between ").unwrap();
+    node.driver = start_driver(&node.site);
+    node.run_pod("one").await;
+    file.write_all(b"after").unwrap();
+    drop(file);
+    assert_eq!(fs::read(node.pod("reader").join("f")).unwrap(), b"before between after");
+    assert_eq!(node.stats("two").await.unwrap().usage[0].total, 100 * MIB);
+
+    assert_refused(node.site.delete(VOLUME).await, Code::FailedPrecondition, "end its pods");
+    assert_refused(node.unstage().await, Code::FailedPrecondition, "unpublish it first");
+    join_all(["one", "two", "reader", "one"].map(async |pod| node.unpublish(pod).await.unwrap())).await;
+    join_all((0..3).map(async |_| node.unstage().await.unwrap())).await;
+    assert!(["pods", "staged", "secrets"].iter().all(|dir| is_empty(&node.site.path(dir))) && node.mounts().is_empty());
+    assert_refused(node.stats("one").await, Code::NotFound, "no mount");
+    assert_eq!(node.site.admin(&["cat", "/volumes/a/f"]), "before between after");
+    node.site.delete(VOLUME).await.unwrap();
+
+    let log = fs::read_to_string(node.site.path("log")).unwrap();
+    assert!(log.contains("NodeStageVolume"));
+    assert!(
+        node.staging().secrets["credential"].lines().filter(|line| line.len() > 20).all(|line| !log.contains(line))
+    );
+}
+
+#[tokio::test]
+async fn the_end_of_a_pod_waits_for_its_data_and_a_dead_mount_is_never_the_disk() {
+    let Some(mut node) = Node::start(100 * MIB).await else { return };
+    let old = node.run_pod("old").await;
+    let writer = node.run_pod("writer").await;
+    for number in 0..200 {
+        fs::write(writer.join(number.to_string()), "written").unwrap();
+    }
+    node.unpublish("writer").await.unwrap();
+    node.kill_mounts();
+    wait_until("the mount is dead", || MountEntry::is_dead(&old));
+    assert_eq!(errno(fs::write(old.join("new"), "")), Some(Errno::NOTCONN));
+    assert!(node.stats("old").await.unwrap().volume_condition.unwrap().abnormal);
+    assert_refused(node.publish(node.publishing("old")).await, Code::FailedPrecondition, "delete the pod");
+
+    // kubelet does not stage again, and a static volume may have no secret for publishing.
+    node.publish(proto::NodePublishVolumeRequest { secrets: map(&[]), ..node.publishing("new") }).await.unwrap();
+    assert!((0..200).all(|number| fs::read(node.pod("new").join(number.to_string())).unwrap() == b"written"));
+
+    fs::write(node.pod("new").join("last"), "unsynced").unwrap();
+    assert!(node.mounter.end_by(Signal::TERM, DEADLINE).unwrap().success());
+    assert_eq!(errno(fs::write(node.pod("new").join("new"), "")), Some(Errno::NOTCONN));
+    assert_eq!(node.site.admin(&["cat", "/volumes/a/last"]), "unsynced");
+    assert_refused(node.publish(node.publishing("late")).await, Code::Unavailable, "no mounter answers");
+    assert!(!node.pod("late").exists());
+    for pod in ["old", "new"] {
+        node.unpublish(pod).await.unwrap();
+    }
+    node.unstage().await.unwrap();
+    assert!(is_empty(&node.site.path("pods")) && is_empty(&node.site.path("staged")));
+}
+
+#[tokio::test]
+async fn a_full_volume_gives_edquot_until_it_grows() {
+    let Some(node) = Node::start(MIB).await else { return };
+    let pod = node.run_pod("one").await;
+    let mut count = 0;
+    let mut write = || {
+        count += 1;
+        let file = File::create(pod.join(count.to_string()));
+        errno(file.and_then(|mut file| file.write_all(&[7; 200_000]).and_then(|()| file.sync_all())))
+    };
+    wait_until("the volume is full", || write().inspect(|errno| assert_eq!(*errno, Errno::DQUOT)).is_some());
+    node.site.expand(VOLUME, 10_000 * MIB).await.unwrap();
+    wait_until("the volume has room", || write().is_none());
+}
+
+#[tokio::test]
+async fn bad_requests_mount_nothing_and_remove_nothing() {
+    let Some(node) = Node::start(MIB).await else { return };
+    let good = node.staging();
+    let of = |id: &str| proto::NodeStageVolumeRequest { volume_id: id.to_owned(), ..good.clone() };
+    let secret = |pairs| proto::NodeStageVolumeRequest { secrets: map(pairs), ..good.clone() };
+    let using = |volume_capability| proto::NodeStageVolumeRequest { volume_capability, ..good.clone() };
+    for (request, code, words) in [
+        (of(""), Code::InvalidArgument, "volume_id"),
+        (of("/volumes/../home"), Code::InvalidArgument, "without `.`, `..`"),
+        (of("datasets"), Code::NotFound, "like /datasets/images"),
+        (of("/volumes/none"), Code::NotFound, "/volumes/none"),
+        (of("/"), Code::PermissionDenied, "secret"),
+        (secret(&[]), Code::PermissionDenied, "secret"),
+        (secret(&[("k8s.pem", "x")]), Code::InvalidArgument, "--from-file=credential="),
+        (secret(&[("credential", "no credential")]), Code::PermissionDenied, "secret"),
+        (using(None), Code::InvalidArgument, "volume_capability"),
+        (using(Some(capability(&["fast"]))), Code::InvalidArgument, "unknown mount option `fast`"),
+        (
+            proto::NodeStageVolumeRequest { volume_context: map(&[("path", "/")]), ..good.clone() },
+            Code::InvalidArgument,
+            "`path`",
+        ),
+        (
+            proto::NodeStageVolumeRequest { staging_target_path: String::new(), ..good.clone() },
+            Code::InvalidArgument,
+            "staging",
+        ),
+    ] {
+        assert_refused(node.stage(request).await, code, words);
+    }
+    for staging_target_path in [String::new(), node.text("none")] {
+        let request = proto::NodePublishVolumeRequest { staging_target_path, ..node.publishing("one") };
+        assert_refused(node.publish(request).await, Code::FailedPrecondition, "NodeStageVolume");
+    }
+    assert!(["pods", "staged", "secrets"].iter().all(|dir| is_empty(&node.site.path(dir))));
+
+    fs::create_dir(node.pod("local")).unwrap();
+    fs::write(node.pod("local").join("kept"), "").unwrap();
+    assert_refused(node.unpublish("local").await, Code::Internal, "not empty");
+    assert!(node.pod("local").join("kept").exists());
+
+    node.stage(good.clone()).await.unwrap();
+    assert_refused(node.stage(of("/volumes")).await, Code::AlreadyExists, "something else");
+    node.unstage().await.unwrap();
+    node.site.admin(&["user", "revoke", "k8s"]);
+    wait_until_async("the revocation has effect", async || {
+        let refusal = node.stage(good.clone()).await.err();
+        node.unstage().await.unwrap();
+        refusal.is_some_and(|status| status.code() == Code::PermissionDenied && status.message().contains("revoked"))
+    })
+    .await;
+}
