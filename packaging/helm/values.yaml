@@ -1,0 +1,47 @@
+# HOST:PORT of the mons, as a list or separated by commas.
+mons: []
+# The directory of the cluster that holds the volumes.
+root: /volumes
+
+# The image from `packaging/build --image`. Import it on each node, or push it to your registry and name it here.
+image: localhost/pando:0.4.0
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# Secrets in the namespace of the release, each with the key `credential`. Both are "" for a cluster without credentials.
+secrets:
+  # A user who may write to `root`. The nodes mount with it.
+  node: pando
+  # An administrator. Only the controller gets it.
+  controller: pando-admin
+
+storageClass:
+  # "" creates none.
+  name: pando
+  reclaimPolicy: Delete
+  parameters: {}
+  mountOptions: []
+# The class is created if Kubernetes has the API for snapshots. "" creates none.
+snapshotClass: pando
+
+kubeletDir: /var/lib/kubelet
+# With the network of the node, mounts do not depend on the network plugin, which may stop before the pods do.
+hostNetwork: true
+
+# The nodes that get the driver and the mounter.
+nodeSelector:
+  kubernetes.io/os: linux
+tolerations:
+  - operator: Exists
+
+resources:
+  controller: {requests: {cpu: 10m, memory: 64Mi}}
+  node: {requests: {cpu: 10m, memory: 32Mi}}
+  # Each mounted volume needs up to 256 MiB. Set no limit for memory: the kernel would end mounts there.
+  mounter: {requests: {cpu: 100m, memory: 512Mi}}
+
+# The sidecars of the Kubernetes project.
+sidecars:
+  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
+  resizer: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
+  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.3.0
