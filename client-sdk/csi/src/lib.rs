@@ -14,14 +14,15 @@
 //! | `controller/volumes.rs`, `controller/snapshots.rs` | volumes and snapshots as files of the cluster |
 //! | `controller/removal.rs` | the removal of deleted volumes in the background |
 //! | `node/mounts.rs` | the system calls on mounts |
-//! | `mounter.rs` | the processes of the mounts |
+//! | `mounter/mod.rs`, `mounter/process.rs` | the start and the end of mounts, their credentials, and their processes |
 //! | `request.rs` | checks of the fields of requests |
 //! | `calls.rs` | locks, the log, and the status of errors |
-//! | `socket.rs` | listening on Unix sockets |
+//! | `socket.rs`, `authority.rs` | listening on Unix sockets; the repair of kubelet's requests |
 //!
 //! This crate is internal to Pando: its interface may change in any release.
 #![forbid(unsafe_code)]
 
+mod authority;
 mod calls;
 mod controller;
 mod identity;

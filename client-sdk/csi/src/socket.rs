@@ -4,6 +4,7 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use futures_util::TryStreamExt as _;
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::service::Routes;
@@ -40,7 +41,10 @@ impl Socket {
         let Some(listener) = self.listener.take() else { return Ok(()) };
         tracing::info!(socket = %self.path.display(), "serving");
         let server = tonic::transport::Server::builder();
-        server.serve_with_incoming(routes, UnixListenerStream::new(listener)).await.map_err(io::Error::other)
+        server
+            .serve_with_incoming(routes, UnixListenerStream::new(listener).map_ok(crate::authority::repaired))
+            .await
+            .map_err(io::Error::other)
     }
 }
 

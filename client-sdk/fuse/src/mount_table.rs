@@ -44,30 +44,32 @@ impl MountEntry {
         Ok(String::from_utf8_lossy(&table).lines().find_map(|line| Self::parse(line, id, &path.to_string_lossy())))
     }
 
-    /// Returns the mount points of the file system with this device number: its mount, and the binds of that.
+    /// Returns all mounts with their mount points. The binds of a mount have the same device number.
     ///
     /// # Errors
     /// `/proc` is not mounted.
-    pub fn points_of(device: &str) -> io::Result<Vec<PathBuf>> {
+    pub fn all() -> io::Result<Vec<(PathBuf, Self)>> {
         let table = std::fs::read("/proc/self/mountinfo")?;
-        let point_in = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
-            [_, _, found, _, point, ..] if found == device => Some(unescape(point).into()),
-            _ => None,
-        };
-        Ok(String::from_utf8_lossy(&table).lines().filter_map(point_in).collect())
+        let table = String::from_utf8_lossy(&table);
+        Ok(table.lines().filter_map(Self::parse_line).map(|(_, point, entry)| (point.into(), entry)).collect())
     }
 
     /// Reads a line of the table, if it has this id and this mount point.
     fn parse(line: &str, id: &str, mount_point: &str) -> Option<Self> {
+        let (number, point, entry) = Self::parse_line(line)?;
+        (number == id && point == mount_point).then_some(entry)
+    }
+
+    /// Returns the id, the mount point and the entry in a line of the table.
+    fn parse_line(line: &str) -> Option<(&str, String, Self)> {
         let (mount, file_system) = line.split_once(" - ")?;
         let fields: Vec<_> = mount.split(' ').collect();
         let [number, _, device, _, point, options, ..] = fields[..] else { return None };
-        if number != id || unescape(point) != mount_point {
-            return None;
-        }
         let mut fields = file_system.split(' ');
         let kind = unescape(fields.next()?);
-        Some(Self { device: device.to_owned(), kind, source: unescape(fields.next()?), options: options.to_owned() })
+        let entry =
+            Self { device: device.to_owned(), kind, source: unescape(fields.next()?), options: options.to_owned() };
+        Some((number, unescape(point), entry))
     }
 
     /// Returns true if a working mount shows this directory of this cluster on `dir`, and is as writable as it can be

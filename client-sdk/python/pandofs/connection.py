@@ -2,6 +2,7 @@
 
 import multiprocessing.util
 import os
+import threading
 import weakref
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -45,8 +46,9 @@ def connection_for(settings: Settings) -> _native.Connection:
 
 
 def _close_at_exit(key: tuple[int, Settings]) -> None:
-    # The interpreter closes forgotten files later, and they still need their session.
-    if not open_writers:
+    # Forgotten files are closed later, and a worker joins its threads later. Both still need the session.
+    has_threads = any(not it.daemon and it is not threading.current_thread() for it in threading.enumerate())
+    if not open_writers and not has_threads:
         _connections.pop(key).close()
 
 

@@ -26,6 +26,13 @@ _IGNORED_OPTIONS = {"use_listings_cache", "listings_expiry_time", "max_paths"}
 _MAX_TIMEOUT = 365 * 24 * 3600
 
 
+class _Environment:
+    """The variables that choose the cluster, as an attribute of a class."""
+
+    def __get__(self, instance: object, owner: type) -> tuple[str | None, ...]:
+        return os.environ.get("PANDO_MONS"), os.environ.get("PANDO_CREDENTIAL")
+
+
 class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
     """The files of a Pando cluster. The first call connects.
 
@@ -40,6 +47,9 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     protocol = "pando"
     root_marker = "/"
+    # fsspec returns an earlier object for the same arguments, unless these attributes have changed.
+    _environment = _Environment()
+    _extra_tokenize_attributes = ("_environment",)
 
     def __init__(
         self,
@@ -72,8 +82,8 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def __reduce__(self) -> tuple[Any, ...]:
         # Another process may have another environment.
-        options = dict(zip(("mons", "credential"), self.storage_args, strict=False)) | self.storage_options
-        return make_instance, (type(self), (), options | {"mons": self.settings.mons})
+        cluster = {"mons": self.settings.mons, "credential": self.settings.credential}
+        return make_instance, (type(self), (), self.storage_options | cluster)
 
     @property
     def connection(self) -> _native.Connection:
@@ -183,6 +193,13 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise OSError(errno.ENOENT, "no file matches", self.path_of(_listed(given)[0]))
         return list(dict.fromkeys(found))
 
+    def expand_path(self, path: Paths, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any) -> list[str]:
+        """Return the sorted paths that patterns stand for. The name of an existing file is no pattern."""
+        paths = set(map(self.path_of, _listed(path)))
+        literal = {path for path in paths if has_magic(path) and self.isfile(path)}
+        others = super().expand_path(list(paths - literal), recursive, maxdepth, **kwargs) if paths - literal or not paths else []
+        return sorted(literal.union(others))
+
     def cat_file(self, path: StrPath, start: int | None = None, end: int | None = None, **kwargs: Any) -> bytes:
         """Return the content of a file, or its slice `[start:end]`."""
         return checked(self.connection.read_ranges([(self.path_of(path), start, end)]))[0]
@@ -240,7 +257,12 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise ValueError(f'mode is {mode!r}: choose "overwrite" or "create"')
         given = path.items() if isinstance(path, Mapping) else [(path, value)]
         files = [(self.path_of(name), _as_bytes(data)) for name, data in given]
-        checked(self.connection.write(files, mode == "create", self.auto_mkdir))
+        if not self._intrans:
+            checked(self.connection.write(files, mode == "create", self.auto_mkdir))
+            return
+        for name, data in files:
+            with self.open(name, "xb" if mode == "create" else "wb") as file:
+                file.write(data)
 
     def touch(self, path: StrPath, truncate: bool = True, **kwargs: Any) -> None:
         """Make a file empty. Without `truncate`, an existing file only gets the present time."""

@@ -104,9 +104,10 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
         self._temporary = None
         open_writers.pop(id(self), None)
 
-    def __exit__(self, kind: type[BaseException] | None, *details: object) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        is_success = error is None or isinstance(error, GeneratorExit) or (isinstance(error, SystemExit) and not error.code)
         # Appended data are kept, as in a local file.
-        if kind is None or (self.mode == "ab" and issubclass(kind, Exception)):
+        if is_success or self.mode == "ab":
             self.close()
         else:
             self._abandon()

@@ -105,20 +105,12 @@ impl Connection {
     }
 
     fn read<'py>(&self, py: Python<'py>, paths: Vec<OsString>) -> Results<'py> {
-        let read = self.retried(py, paths, |client, paths| async move {
-            each(paths.iter().map(|path| client.read(path)).collect()).await
-        })?;
-        convert::batch(py, read, |data| Ok(convert::bytes(py, &data)))
+        self.read_ranges(py, paths.into_iter().map(|path| (path, None, None)).collect())
     }
 
-    fn read_ranges<'py>(&self, py: Python<'py>, ranges: Vec<(OsString, Option<i64>, Option<i64>)>) -> Results<'py> {
-        let read = self.retried(py, ranges, |client, ranges| async move {
-            let reads = ranges
-                .iter()
-                .map(|(path, start, end)| client.read_range_with(path, |size| files::slice(*start, *end, size)));
-            each(reads.collect()).await
-        })?;
-        convert::batch(py, read, |part| Ok(convert::bytes(py, &part.data)))
+    fn read_ranges<'py>(&self, py: Python<'py>, ranges: Vec<files::Slice>) -> Results<'py> {
+        let read = self.retried(py, ranges, |client, ranges| async move { files::read_all(&client, &ranges).await })?;
+        convert::batch(py, read, |data| Ok(convert::bytes(py, &data)))
     }
 
     /// Returns a range with the attributes of the file. A file of at most `whole_up_to` bytes is returned whole.
@@ -148,8 +140,7 @@ impl Connection {
             .map(|(path, data)| (PathBuf::from(path), Bytes::copy_from_slice(data.as_bytes())))
             .collect();
         let write = move |client: Client, files: Arc<Vec<(PathBuf, Bytes)>>| async move {
-            each(files.iter().map(|(path, data)| files::write(&client, path, data, is_new, makes_parents)).collect())
-                .await
+            files::write_all(&client, &files, is_new, makes_parents).await
         };
         // A second attempt to create a file would find the first one.
         let written = if is_new {

@@ -1,14 +1,20 @@
 //! The work of the calls that read, write, copy, move or remove files.
 
+use std::ffi::OsString;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use pando_client::{Client, Errno, Reason, ReplaceOptions, Result};
+use tokio::sync::Semaphore;
 
 /// Largest number of calls of a batch that are under way.
 const MAX_PARALLEL_CALLS: usize = 256;
+/// Reads and writes above this size take turns. Otherwise a batch could need more than the deadline for each of them.
+const LARGE_BYTES: u64 = 256 << 10;
+/// Largest number of such reads and writes of a batch that are under way.
+const MAX_PARALLEL_LARGE: usize = 8;
 /// Bytes that a copy reads and writes at a time.
 const COPY_STEP_BYTES: usize = 16 << 20;
 
@@ -24,7 +30,7 @@ pub async fn each<T>(calls: Vec<impl Future<Output = Result<T>>>) -> Result<Vec<
 }
 
 /// Returns the range that the Python slice `[start:end]` has in a file of this size.
-pub fn slice(start: Option<i64>, end: Option<i64>, size: u64) -> Range<u64> {
+fn slice(start: Option<i64>, end: Option<i64>, size: u64) -> Range<u64> {
     let offset = |index: i64| u64::try_from(index).unwrap_or_else(|_| size.saturating_sub(index.unsigned_abs()));
     start.map_or(0, offset)..end.map_or(size, offset)
 }
@@ -45,8 +51,47 @@ pub async fn creating<T, F: Future<Output = Result<T>>>(
     }
 }
 
-pub async fn write(client: &Client, path: &Path, data: &Bytes, is_new: bool, makes_parents: bool) -> Result<()> {
+/// A path, and the bounds of a Python slice.
+pub type Slice = (OsString, Option<i64>, Option<i64>);
+
+/// Reads slices of many files.
+pub async fn read_all(client: &Client, slices: &[Slice]) -> Result<Vec<Result<Bytes>>> {
+    let turns = &Semaphore::new(MAX_PARALLEL_LARGE);
+    each(slices.iter().map(|slice| read(client, slice, turns)).collect()).await
+}
+
+/// Reads a small slice at once. For a large one, the first request only finds the size.
+async fn read(client: &Client, (path, start, end): &Slice, turns: &Semaphore) -> Result<Bytes> {
+    let range = |size| slice(*start, *end, size);
+    let is_large = |size| range(size).end.min(size).saturating_sub(range(size).start) > LARGE_BYTES;
+    let first = client.read_range_with(path, |size| if is_large(size) { 0..0 } else { range(size) }).await?;
+    if !is_large(first.metadata.len()) {
+        return Ok(first.data);
+    }
+    let _turn = turns.acquire().await;
+    Ok(client.read_range_with(path, range).await?.data)
+}
+
+/// Replaces many files.
+pub async fn write_all(
+    client: &Client,
+    files: &[(PathBuf, Bytes)],
+    is_new: bool,
+    makes_parents: bool,
+) -> Result<Vec<Result<()>>> {
+    let turns = &Semaphore::new(MAX_PARALLEL_LARGE);
     let options = ReplaceOptions::default().create_new(is_new);
+    each(files.iter().map(|file| write(client, file, options, makes_parents, turns)).collect()).await
+}
+
+async fn write(
+    client: &Client,
+    (path, data): &(PathBuf, Bytes),
+    options: ReplaceOptions,
+    makes_parents: bool,
+    turns: &Semaphore,
+) -> Result<()> {
+    let _turn = if data.len() as u64 > LARGE_BYTES { turns.acquire().await.ok() } else { None };
     creating(client, path, makes_parents, || client.replace_with(path, data.clone(), options)).await
 }
 

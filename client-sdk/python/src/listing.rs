@@ -25,18 +25,22 @@ fn leads_nowhere(error: &Error) -> bool {
     matches!(error.errno(), Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP | Errno::EACCES | Errno::EXDEV)
 }
 
-struct Collector {
+struct Collector<'a> {
+    client: &'a Client,
     max_depth: usize,
     /// The attributes are kept. They need more memory than the names.
     is_detailed: bool,
     entries: Vec<Entry>,
 }
 
-impl Visitor for Collector {
+impl Visitor for Collector<'_> {
     type Dir = ();
     type Error = Error;
 
     fn visit(&mut self, entry: &WalkEntry, _: Option<&()>) -> Result<Option<()>> {
+        if entry.path.file_name().is_some_and(|name| self.client.is_temporary_name(name.as_encoded_bytes())) {
+            return Ok(None);
+        }
         // The root has a slash at its end.
         let path = if entry.depth == 0 { entry.path.components().as_path() } else { &entry.path };
         let metadata = entry.metadata.as_ref().filter(|_| self.is_detailed).cloned().map(Box::new);
@@ -57,8 +61,9 @@ impl Visitor for Collector {
 /// Returns `root` and all entries below it, sorted by path. For a file, returns only that.
 ///
 /// A symlink to a file counts as that file. No symlink to a directory is followed, except for the root.
+/// Files that are still being written under a temporary name are left out.
 pub async fn tree(client: &Client, root: &Path, max_depth: usize, is_detailed: bool) -> Result<Vec<Entry>> {
-    let mut found = Collector { max_depth, is_detailed, entries: Vec::new() };
+    let mut found = Collector { client, max_depth, is_detailed, entries: Vec::new() };
     // The slash at the end follows a symlink.
     match client.walk(root.join(""), &mut found).await {
         Err(error) if found.entries.is_empty() && matches!(error.errno(), Errno::ENOTDIR | Errno::ENOENT) => {

@@ -46,9 +46,9 @@ def test_slices_and_streams_have_the_right_bytes(fs, top, size):
 
 
 def test_a_large_copy_is_whole(fs, top):
-    fs.pipe(f"{top}/a", LARGE * 2)
+    fs.pipe(f"{top}/a", LARGE * 4)
     fs.cp(f"{top}/a", f"{top}/b")
-    assert fs.cat(f"{top}/b") == LARGE * 2
+    assert fs.cat_file(f"{top}/b", 5) == (LARGE * 4)[5:]
 
 
 def test_reading_ahead_is_small_after_a_seek_and_grows(fs, top):
@@ -80,22 +80,32 @@ def test_a_reader_never_mixes_two_contents(fs, top):
 
 
 @pytest.mark.parametrize("size", [10, len(LARGE)])
-def test_an_exception_keeps_the_earlier_file(fs, top, size):
+def test_an_exception_keeps_the_earlier_file(cluster, fs, top, size):
     fs.pipe(f"{top}/f", b"old")
     with pytest.raises(KeyError), fs.open(f"{top}/f", "wb") as file:
         file.write(LARGE[:size])
-        assert fs.cat(f"{top}/f") == b"old"
+        assert fs.cat(fs.find(top)) == {f"{top}/f": b"old"} and list(pandofs.Dataset(top, fs=fs)) == [b"old"]
         raise KeyError
     with pytest.raises(KeyError), fs.transaction:
         with fs.open(f"{top}/f", "wb") as file:
             file.write(LARGE[:size])
+        fs.pipe(f"{top}/piped", LARGE[:size])
+        fs.write_text(f"{top}/text", "text")
         raise KeyError
-    wait_until(lambda: names(fs, top) == ["f"])
+    wait_until(lambda: len(cluster.pando("ls", top)) == 1)
     with fs.transaction:
         with fs.open(f"{top}/f", "wb") as file:
             file.write(LARGE[:size])
         assert fs.cat(f"{top}/f") == b"old"
     assert fs.cat(f"{top}/f") == LARGE[:size]
+
+
+@pytest.mark.parametrize(("mode", "error"), [("wb", SystemExit(0)), ("wb", GeneratorExit()), ("ab", KeyError())])
+def test_an_orderly_exit_keeps_what_was_written(fs, top, mode, error):
+    with pytest.raises(type(error)), fs.open(f"{top}/f", mode) as file:
+        file.write(b"kept")
+        raise error
+    assert fs.cat(f"{top}/f") == b"kept"
 
 
 def test_no_close_commits_a_file_after_a_failed_write(fs, top):
@@ -130,6 +140,7 @@ def test_odd_names_mean_themselves(fs, top):
     files = {f"{top}/{name}": os.fsencode(name) for name in ["a", "[a]", "*", "ü b", os.fsdecode(b"\xff")]}
     fs.pipe(files)
     assert fs.cat(fs.find(top)) == files
+    assert fs.expand_path(f"{top}/[a]") == [f"{top}/[a]"]
     fs.rm([f"{top}/[a]", f"{top}/*"])
     assert len(fs.find(top)) == 3 and fs.cat(f"{top}/[ab]") == {f"{top}/a": b"a"}
     assert fs.cat([]) == {}

@@ -1,11 +1,14 @@
 """Forks, workers, and the end of sessions."""
 
 import os
+import pickle
 import re
 import subprocess
 
 import pytest
 from conftest import ROOT, read_line, wait_until
+
+import pandofs
 
 FORKS = """
 import os, sys, threading, pandofs
@@ -104,12 +107,41 @@ def test_workers_read_and_end_their_sessions(cluster, fs, top, method):
         wait_until(lambda pid=pid: not cluster.sessions_of(pid))
 
 
+THREADS = """
+import multiprocessing, sys, threading, pandofs
+def work():
+    fs = pandofs.PandoFileSystem(timeout=240)
+    fs.ls("/")
+    threading.Thread(target=lambda: [fs.touch(f"{sys.argv[1]}/{number}") for number in range(100)]).start()
+worker = multiprocessing.get_context("fork").Process(target=work)
+worker.start()
+worker.join()
+"""
+
+
+def test_the_threads_of_a_worker_outlive_its_function(cluster, fs, top):
+    cluster.run_python(THREADS, top)
+    assert len(fs.ls(top)) == 100
+
+
+def test_the_environment_counts_at_each_construction_and_travels_in_a_pickle(monkeypatch):
+    made = []
+    for name in ("one", "two"):
+        monkeypatch.setenv("PANDO_MONS", f"{name}.invalid:1")
+        monkeypatch.setenv("PANDO_CREDENTIAL", f"/{name}.pem")
+        made.append(pandofs.PandoFileSystem())
+    assert made[1].settings.mons == "two.invalid:1"
+    assert pickle.loads(pickle.dumps(made[0])).settings == made[0].settings
+
+
 def test_calls_go_on_after_an_eviction(cluster, fs, top):
     fs.pipe(f"{top}/f", b"content")
-    for session in cluster.sessions_of(os.getpid()):
-        cluster.pando("session", "evict", session["id"])
+    evicted = {session["id"] for session in cluster.sessions_of(os.getpid())}
+    for session in evicted:
+        cluster.pando("session", "evict", session)
     assert fs.cat(f"{top}/f") == b"content"
-    wait_until(lambda: fs.exists(top) and cluster.sessions_of(os.getpid()))
+    # A removal is not repeated, so it has to wait for the new sessions.
+    wait_until(lambda: len({session["id"] for session in cluster.sessions_of(os.getpid())} - evicted) == len(evicted))
     fs.rm(f"{top}/f")
 
 

@@ -27,7 +27,7 @@ const COPY_STEP_BYTES: usize = 16 << 20;
 pub struct FilePart {
     /// The bytes. There are fewer than requested only at the end of the file.
     pub data: Bytes,
-    /// The attributes. Two parts belong to the same content if inode number, size and time of modification agree.
+    /// The attributes. A replacement of the file changes its inode number, or its time of modification.
     pub metadata: Metadata,
 }
 
@@ -115,12 +115,9 @@ impl Client {
             }
             let attr = answer.attr.ok_or_else(|| Error::protocol("no attributes"))?;
             let placement = check_placement(answer.placement)?;
-            let deadline = self.deadline();
             let file = FileAtPath { client: self, path, no_follow, ino: attr.ino };
             let objects = FileObjects::new(self.session(), attr.ino, placement, &file);
-            let reading = Self::read_objects(&objects, within(attr.size));
-            let timeout = |_| Error::timeout(deadline, false, None).at(path.original());
-            match tokio::time::timeout(deadline, reading).await.map_err(timeout)? {
+            match self.read_objects(&objects, within(attr.size)).await {
                 // The file was truncated, moved or removed after the answer. The next answer says which.
                 Err(error) if error.reason() == Reason::StaleGeneration && attempt < MAX_ATTEMPTS => attempt += 1,
                 other => return other.map(|data| (data, Some(attr))).map_err(|error| error.at(path.original())),
@@ -174,10 +171,15 @@ impl Client {
         Ok(offset)
     }
 
-    async fn read_objects(objects: &FileObjects<'_>, range: Range<u64>) -> Result<Bytes> {
+    /// Reads in steps. Each has a deadline of its own, so that a file of any size can be read.
+    async fn read_objects(&self, objects: &FileObjects<'_>, range: Range<u64>) -> Result<Bytes> {
+        let read = async |offset: u64, length: u64| {
+            let reading = tokio::time::timeout(self.deadline(), objects.read(range.start + offset, length));
+            reading.await.map_err(|_| Error::timeout(self.deadline(), false, None))?
+        };
         let size = range.end - range.start;
         if size <= READ_STEP_BYTES {
-            return objects.read(range.start, size).await;
+            return read(0, size).await;
         }
         let mut whole = Vec::new();
         let reserved = usize::try_from(size).ok().and_then(|size| whole.try_reserve_exact(size).ok());
@@ -186,7 +188,7 @@ impl Client {
         let mut offset = 0;
         while offset < size {
             let length = READ_STEP_BYTES.min(size - offset);
-            whole.extend_from_slice(&objects.read(range.start + offset, length).await?);
+            whole.extend_from_slice(&read(offset, length).await?);
             offset += length;
         }
         Ok(whole.into())

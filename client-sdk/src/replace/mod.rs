@@ -15,6 +15,8 @@ use crate::{Client, Error, File, Metadata, OpenOptions, Result, path};
 
 /// Largest number of symlinks in a row, as in the kernel.
 const MAX_LINKS: usize = 40;
+/// Bytes that are written at a time, each with a deadline of its own.
+const WRITE_STEP_BYTES: usize = 32 << 20;
 /// Bit of [`Client::access`] for the right to write.
 const MAY_WRITE: u32 = 2;
 
@@ -112,10 +114,13 @@ impl Client {
             }
         }
         let replacement = self.begin_replacement(path, options.size_hint(length)).await?;
-        match replacement.file.write_bytes_at(0, contents).await {
-            Ok(()) => replacement.commit().await,
-            Err(error) => Err(replacement.staged.fail(error).await),
+        for start in (0..contents.len()).step_by(WRITE_STEP_BYTES) {
+            let step = contents.slice(start..contents.len().min(start + WRITE_STEP_BYTES));
+            if let Err(error) = replacement.file.write_bytes_at(start as u64, step).await {
+                return Err(replacement.staged.fail(error).await);
+            }
         }
+        replacement.commit().await
     }
 
     /// Begins a file that is written piece by piece, and that replaces `path` when it is complete.

@@ -88,6 +88,11 @@ async fn remove(client: &Client, path: &Path) {
 }
 
 impl Client {
+    /// Returns true for the name of the temporary file of a [replacement](crate::Replacement). Such a file is incomplete.
+    pub fn is_temporary_name(&self, name: &[u8]) -> bool {
+        name.starts_with(PREFIX.as_bytes()) && session_of(&self.map().cluster_id, name).is_some()
+    }
+
     /// Removes the temporary files of all unfinished [replacements](crate::Replacement) of this session, which fail then.
     /// A program calls this before an early end, because a dropped replacement is removed only in the background.
     pub async fn discard_replacements(&self) {

@@ -156,7 +156,8 @@ impl Volumes {
         let map = mons.get_map(Epoch(0)).await.map_err(|error| status_of(error.into()))?;
         match map.sessions.iter().find(|(_, session)| pando_fuse::describes_mount_in(&session.description, id)) {
             Some((client, session)) => Err(Status::failed_precondition(format!(
-                "the volume is in use by session {} from {} ({}): end its pods, or unmount it",
+                "the volume is in use by session {} from {} ({}): end its pods, or unmount it. The session of a dead mount \
+                 ends within a minute, or by `pando session evict`",
                 client.0, session.address, session.description
             ))),
             None => Ok(()),

@@ -132,17 +132,10 @@ impl State {
         check_volume_id(&volume)?;
         let _lock = self.locks.lock(&volume).await?;
         // kubelet does not stage a volume again whose mount has died. So each new pod brings it back.
-        let place = mounts::look(&staged, &volume).await?;
-        if matches!(place, Place::Missing | Place::Foreign) {
+        if matches!(mounts::look(&staged, &volume).await?, Place::Missing | Place::Foreign) {
             return Err(not_staged());
         }
-        let started = self.start(&volume, &request.staging_target_path, &access, &request.secrets).await;
-        match started {
-            Err(status) if matches!(place, Place::Living { .. }) => {
-                tracing::warn!(volume, error = status.message(), "the mount keeps its earlier credential");
-            }
-            started => started?,
-        }
+        self.start(&volume, &request.staging_target_path, &access, &request.secrets).await?;
         let is_read_only = request.readonly || access.is_read_only;
         blocking(move || mounts::publish(&volume, &staged, &target, is_read_only)).await?;
         Ok(proto::NodePublishVolumeResponse {})

@@ -66,6 +66,16 @@ pub fn detach(path: &Path) -> Result<()> {
     unmount(path, UnmountFlags::DETACH).map_err(|error| failed("unmount", path, error))
 }
 
+/// Unmounts the dead mounts among those that `is_staged` chooses. After its restart, kubelet stages each volume again. It
+/// fails on a dead mount before it calls the driver, but not on a bare directory.
+pub fn detach_dead(is_staged: impl Fn(&Path) -> bool) {
+    for (point, entry) in MountEntry::all().unwrap_or_default() {
+        if entry.is_pando() && is_staged(&point) && MountEntry::is_dead(&point) {
+            let _ = detach(&point);
+        }
+    }
+}
+
 /// Shows the staged mount of a volume at `target`.
 ///
 /// The bind is made at a private place first. It is checked there, because the staged mount may have ended just now, and
@@ -143,12 +153,13 @@ pub fn unstage(volume: &str, staged: &Path) -> Result<()> {
         Place::Dead => return detach(staged),
         Place::Living { device } => device,
     };
-    let points = MountEntry::points_of(&device).map_err(|error| failed("list the binds of", staged, error))?;
+    let table = MountEntry::all().map_err(|error| failed("list the binds of", staged, error))?;
+    let mut points = table.iter().filter(|(_, entry)| entry.device == device).map(|(point, _)| point);
     // The same mount can be in the table under several paths, if the directory of kubelet is a bind itself.
     let private = std::env::temp_dir();
     let is_pod =
         |point: &&std::path::PathBuf| point.file_name() != staged.file_name() && point.parent() != Some(&private);
-    if let Some(point) = points.iter().find(is_pod) {
+    if let Some(point) = points.find(is_pod) {
         let point = point.display();
         return Err(Status::failed_precondition(format!(
             "the volume is still published on {point}: unpublish it first"

@@ -8,7 +8,7 @@ use pando_csi::proto::node_client::NodeClient;
 use pando_csi::proto::registration_client::RegistrationClient;
 use pando_fuse::MountEntry;
 use pando_local_cluster::process::Process;
-use pando_test_support::wait::{DEADLINE, wait_until, wait_until_async};
+use pando_test_support::wait::{DEADLINE, wait_until};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
@@ -167,7 +167,7 @@ async fn pods_share_one_mount_that_outlives_the_driver() {
     assert_refused(node.publish(node.publishing("reader")).await, Code::AlreadyExists, "readonly");
     assert_eq!(errno(fs::write(node.pod("reader").join("f"), "")), Some(Errno::ROFS));
     let device = MountEntry::at(&node.pod("one")).unwrap().unwrap().device;
-    assert_eq!(MountEntry::points_of(&device).unwrap().len(), 4);
+    assert_eq!(MountEntry::all().unwrap().iter().filter(|(_, entry)| entry.device == device).count(), 4);
 
     let mut file = File::create(node.pod("one").join("f")).unwrap();
     file.write_all(b"before ").unwrap();
@@ -207,6 +207,7 @@ async fn the_end_of_a_pod_waits_for_its_data_and_a_dead_mount_is_never_the_disk(
     node.unpublish("writer").await.unwrap();
     node.kill_mounts();
     wait_until("the mount is dead", || MountEntry::is_dead(&old));
+    wait_until("kubelet could stage again", || MountEntry::at(&node.site.path("staged")).unwrap().is_none());
     assert_eq!(errno(fs::write(old.join("new"), "")), Some(Errno::NOTCONN));
     assert!(node.stats("old").await.unwrap().volume_condition.unwrap().abnormal);
     assert_refused(node.publish(node.publishing("old")).await, Code::FailedPrecondition, "delete the pod");
@@ -287,12 +288,52 @@ async fn bad_requests_mount_nothing_and_remove_nothing() {
 
     node.stage(good.clone()).await.unwrap();
     assert_refused(node.stage(of("/volumes")).await, Code::AlreadyExists, "something else");
-    node.unstage().await.unwrap();
+    let garbage = proto::NodePublishVolumeRequest { secrets: map(&[("credential", "x")]), ..node.publishing("one") };
+    assert_refused(node.publish(garbage).await, Code::PermissionDenied, "secret");
+    node.publish(proto::NodePublishVolumeRequest { secrets: map(&[]), ..node.publishing("one") }).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_revocation_refuses_new_pods_and_its_loss_is_reported() {
+    let Some(node) = Node::start(100 * MIB).await else { return };
+    let pod = node.run_pod("one").await;
+    let mount = node.mounts()[0];
+    // The mount keeps these bytes in its memory for a moment, and cannot send them while it is stopped. No file may stay
+    // open on it: each new process would wait when it closes its copy of the descriptor.
+    fs::write(pod.join("f"), "unsent").unwrap();
+    kill_process(mount, Signal::STOP).unwrap();
     node.site.admin(&["user", "revoke", "k8s"]);
-    wait_until_async("the revocation has effect", async || {
-        let refusal = node.stage(good.clone()).await.err();
-        node.unstage().await.unwrap();
-        refusal.is_some_and(|status| status.code() == Code::PermissionDenied && status.message().contains("revoked"))
-    })
-    .await;
+    wait_until("the session ends", || !node.site.admin(&["session", "ls"]).contains("mount of"));
+    kill_process(mount, Signal::CONT).unwrap();
+    assert_refused(node.publish(node.publishing("two")).await, Code::PermissionDenied, "revoked");
+    node.unpublish("one").await.unwrap();
+    let outcome = node.unstage().await;
+    if node.site.client().await.read("/volumes/a/f").await.ok().is_none_or(|content| content != "unsent") {
+        assert_refused(outcome, Code::DataLoss, "newest files");
+    }
+    node.unstage().await.unwrap();
+    assert_refused(node.stage(node.staging()).await, Code::PermissionDenied, "revoked");
+}
+
+#[test]
+fn the_authority_that_kubelet_sends_is_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    let registration = dir.path().join("register.sock");
+    let flags = ["--node-id", "n1", "--mounter", "none", "--register", registration.to_str().unwrap()];
+    let _driver = start_part(dir.path(), "127.0.0.1:1", "node", &flags);
+    wait_until("it listens", || registration.exists());
+    let mut command = std::process::Command::new("grpcurl");
+    command.args([
+        "-plaintext",
+        "-max-time",
+        "240",
+        "-authority",
+        "%2Fvar%2Flib%2Fkubelet%2Fplugins_registry%2Freg.sock",
+    ]);
+    command.args(["-import-path", "../../client-sdk/csi/proto", "-proto", "registration.proto"]);
+    command.arg(format!("unix://{}", registration.display())).arg("pluginregistration.Registration/GetInfo");
+    match command.output() {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => pando_test_support::skip("grpcurl"),
+        output => assert!(crate::cli::stdout(&output.unwrap()).contains("CSIPlugin")),
+    }
 }

@@ -1,0 +1,198 @@
+//! The parent of all mounts of a node. It runs in a pod of its own, which an update of the driver does not replace.
+
+mod process;
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_client::{Client, ClientBuilder};
+use parking_lot::Mutex;
+use tempfile::NamedTempFile;
+use tonic::service::Routes;
+use tonic::{Code, Request, Response, Status};
+
+use self::process::{End, Process};
+use crate::calls::{Locks, blocking, perform, status_of};
+use crate::node::mounts::{self, Place};
+use crate::proto::{self, mounter_server};
+use crate::socket::Socket;
+use crate::{DRIVER_NAME, Result};
+
+/// Longest wait for each step of the check of a credential.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+/// Pause between two looks at the mount table, while a mount starts.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Time in which the process of an unmounted volume ends by itself, unless a container has a copy of the mount.
+const END_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Serves the mounter until `stop` is ready. Then ends all mounts, and waits until their changes are durable.
+///
+/// The credentials of the mounts are files in `credentials`, which should be in memory.
+///
+/// # Errors
+/// The socket or the directory cannot be created.
+pub async fn run_mounter(socket: &Path, credentials: PathBuf, stop: impl Future<Output = ()>) -> io::Result<()> {
+    let explain = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", credentials.display()));
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&credentials).map_err(explain)?;
+    // kubelet stages the volumes of a driver in `plugins/kubernetes.io/csi/DRIVER/HASH/globalmount`.
+    mounts::detach_dead(|point| point.ends_with("globalmount") && point.iter().any(|name| name == DRIVER_NAME));
+    let state = Arc::new(State { credentials, locks: Locks::default(), processes: Mutex::default() });
+    let routes = Routes::new(mounter_server::MounterServer::new(Mounter(Arc::clone(&state))));
+    let ended = tokio::select! {
+        ended = Socket::bind(socket)?.serve(routes) => ended,
+        () = stop => Ok(()),
+    };
+    let processes = std::mem::take(&mut *state.processes.lock());
+    processes.values().for_each(Process::terminate);
+    for process in processes.values() {
+        process.ended().await;
+    }
+    ended
+}
+
+struct Mounter(Arc<State>);
+
+struct State {
+    credentials: PathBuf,
+    locks: Locks,
+    /// The processes by their directories.
+    processes: Mutex<BTreeMap<String, Process>>,
+}
+
+impl State {
+    fn credential_of(&self, dir: &str) -> PathBuf {
+        self.credentials.join(format!("{:032x}.pem", xxhash_rust::xxh3::xxh3_128(dir.as_bytes())))
+    }
+
+    /// Checks that the cluster accepts the credential of a request for its volume, and only then stores it. The file is
+    /// replaced all at once, because a running mount reads it for each new connection.
+    async fn accept_credential(&self, request: &proto::StartRequest) -> Result<()> {
+        let unstored = |error: io::Error| Status::internal(format!("cannot store the credential: {error}"));
+        let stored = self.credential_of(&request.dir);
+        if request.credential.is_empty() {
+            return check_access(request, Some(stored.as_path()).filter(|path| path.exists())).await;
+        }
+        let mut file = NamedTempFile::new_in(&self.credentials).map_err(unstored)?;
+        file.write_all(request.credential.as_bytes()).map_err(unstored)?;
+        check_access(request, Some(file.path())).await?;
+        file.persist(stored).map(drop).map_err(|error| unstored(error.error))
+    }
+
+    async fn start(self: Arc<Self>, request: proto::StartRequest) -> Result<proto::StartResponse> {
+        let _lock = self.locks.lock(&request.dir).await?;
+        let dir = Path::new(&request.dir);
+        match mounts::look(dir, &request.source).await? {
+            Place::Foreign => return Err(mounts::occupied(dir)),
+            Place::Missing => {
+                return Err(Status::invalid_argument(format!("{} does not exist: create it", request.dir)));
+            }
+            _ => {}
+        }
+        let credential = self.credential_of(&request.dir);
+        let was_staged = credential.exists();
+        self.accept_credential(&request).await?;
+        if matches!(mounts::look(dir, &request.source).await?, Place::Living { .. }) {
+            return Ok(proto::StartResponse {});
+        }
+        detach_if_dead(&request.dir).await?;
+        self.end_process(&request.dir).await;
+        let process = Process::spawn(&request, Some(credential.as_path()).filter(|path| path.exists()))
+            .map_err(|error| Status::internal(format!("cannot start `pando mount`: {error}")))?;
+        self.processes.lock().insert(request.dir.clone(), process.clone());
+        while !matches!(mounts::look(dir, &request.source).await?, Place::Living { .. }) {
+            if let Ok(end) = tokio::time::timeout(POLL_INTERVAL, process.ended()).await {
+                self.processes.lock().remove(&request.dir);
+                if !was_staged {
+                    self.remove_credential(&request.dir);
+                }
+                return Err(end.status());
+            }
+        }
+        let state = Arc::clone(&self);
+        tokio::spawn(async move {
+            process.ended().await;
+            let _lock = state.locks.lock(&request.dir).await?;
+            detach_if_dead(&request.dir).await
+        });
+        Ok(proto::StartResponse {})
+    }
+
+    /// Waits for the process of a directory that has no mount any more.
+    async fn end_process(&self, dir: &str) -> Option<End> {
+        let process = self.processes.lock().get(dir).cloned()?;
+        if tokio::time::timeout(END_TIMEOUT, process.ended()).await.is_err() {
+            process.terminate();
+        }
+        let end = process.ended().await;
+        self.processes.lock().remove(dir);
+        Some(end)
+    }
+
+    fn remove_credential(&self, dir: &str) {
+        let _ = std::fs::remove_file(self.credential_of(dir));
+    }
+
+    async fn release(&self, dir: &str) -> Result<proto::ReleaseResponse> {
+        let _lock = self.locks.lock(dir).await?;
+        // A start that an earlier node driver has asked for may have ended after the unmount.
+        if pando_fuse::MountEntry::at(Path::new(dir)).is_ok_and(|entry| entry.is_some()) {
+            return Err(Status::aborted("the volume was mounted meanwhile: unstage it again"));
+        }
+        let end = self.end_process(dir).await;
+        self.remove_credential(dir);
+        match end.filter(|end| end.has_failed) {
+            Some(end) => Err(Status::data_loss(format!("{}; check the newest files", end.status().message()))),
+            None => Ok(proto::ReleaseResponse {}),
+        }
+    }
+}
+
+async fn detach_if_dead(dir: &str) -> Result<()> {
+    let dir = PathBuf::from(dir);
+    blocking(move || {
+        // The table has the path without symlinks. Only its last name can be on the dead mount.
+        let real = dir.parent().and_then(|parent| parent.canonicalize().ok()).zip(dir.file_name());
+        let real = real.map_or(dir.clone(), |(parent, name)| parent.join(name));
+        mounts::detach_dead(|point| point == real);
+        Ok(())
+    })
+    .await
+}
+
+/// Looks at a volume with a credential. A running mount does not show that its credential or its directory is gone.
+async fn check_access(request: &proto::StartRequest, credential: Option<&Path>) -> Result<()> {
+    let builder =
+        Client::builder(&request.mons).reduced_map(true).deadline(CHECK_TIMEOUT).description("pando csi mounter");
+    let checking = async {
+        let client = credential.into_iter().fold(builder, ClientBuilder::credential).connect().await?;
+        let found = client.open_dir(&request.source).await.map(drop);
+        let _ = client.close().await;
+        found
+    };
+    checking.await.map_err(status_of).map_err(|status| match status.code() {
+        Code::PermissionDenied => Status::permission_denied(format!(
+            "{}; the credential is in the secret that the storage class or the volume names",
+            status.message()
+        )),
+        _ => status,
+    })
+}
+
+#[tonic::async_trait]
+impl mounter_server::Mounter for Mounter {
+    async fn start(&self, request: Request<proto::StartRequest>) -> Result<Response<proto::StartResponse>> {
+        let state = Arc::clone(&self.0);
+        let request = request.into_inner();
+        perform("Start", request.source.clone(), async move { state.start(request).await }).await
+    }
+
+    async fn release(&self, request: Request<proto::ReleaseRequest>) -> Result<Response<proto::ReleaseResponse>> {
+        let state = Arc::clone(&self.0);
+        let dir = request.into_inner().dir;
+        perform("Release", dir.clone(), async move { state.release(&dir).await }).await
+    }
+}
