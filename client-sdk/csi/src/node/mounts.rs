@@ -86,7 +86,12 @@ pub fn publish(volume: &str, staged: &Path, target: &Path, is_read_only: bool) -
         Place::Missing => std::fs::create_dir(target).map_err(|error| failed("create", target, error))?,
         Place::Bare => {}
         Place::Foreign => return Err(occupied(target)),
-        Place::Dead => return Err(Status::failed_precondition("the mount of this pod has ended: delete the pod")),
+        // kubelet publishes again after its restart. An error would delay all pods of the volume, which share one pause
+        // between attempts. A new bind would show the node's disk for a moment, and would not reach running containers.
+        Place::Dead => {
+            tracing::warn!(target = %target.display(), "the mount of this pod has ended: delete the pod");
+            return Ok(());
+        }
         Place::Living { .. } => {
             let is_same = read_only_at(target)? == (is_read_only || read_only_at(staged)?);
             let refusal = || Status::already_exists("the volume is published there with another value of `readonly`");

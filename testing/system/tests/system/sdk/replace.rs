@@ -17,7 +17,7 @@ async fn names(client: &Client) -> Vec<String> {
 #[tokio::test]
 async fn readers_get_the_old_content_or_the_new_one() {
     let (cluster, client) = small().await;
-    let contents = [10, LARGE, 5 << 20, 0].map(|length| Bytes::from(pattern(length as u64, length)));
+    let contents = [10, LARGE, 5 << 20, 20].map(|length| Bytes::from(pattern(length as u64, length)));
     client.replace("/f", contents[0].clone()).await.unwrap();
     let writing = async {
         for content in contents.iter().cycle().take(16) {

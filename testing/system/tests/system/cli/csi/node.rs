@@ -210,11 +210,13 @@ async fn the_end_of_a_pod_waits_for_its_data_and_a_dead_mount_is_never_the_disk(
     wait_until("kubelet could stage again", || MountEntry::at(&node.site.path("staged")).unwrap().is_none());
     assert_eq!(errno(fs::write(old.join("new"), "")), Some(Errno::NOTCONN));
     assert!(node.stats("old").await.unwrap().volume_condition.unwrap().abnormal);
-    assert_refused(node.publish(node.publishing("old")).await, Code::FailedPrecondition, "delete the pod");
 
     // kubelet does not stage again, and a static volume may have no secret for publishing.
     node.publish(proto::NodePublishVolumeRequest { secrets: map(&[]), ..node.publishing("new") }).await.unwrap();
     assert!((0..200).all(|number| fs::read(node.pod("new").join(number.to_string())).unwrap() == b"written"));
+
+    node.publish(node.publishing("old")).await.unwrap();
+    assert!(MountEntry::is_dead(&old));
 
     fs::write(node.pod("new").join("last"), "unsynced").unwrap();
     assert!(node.mounter.end_by(Signal::TERM, DEADLINE).unwrap().success());
