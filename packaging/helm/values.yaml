@@ -37,7 +37,7 @@ tolerations:
 resources:
   controller: {requests: {cpu: 10m, memory: 64Mi}}
   node: {requests: {cpu: 10m, memory: 32Mi}}
-  # Each mounted volume needs up to 256 MiB. Set no limit for memory: the kernel would end mounts there.
+  # Each mounted volume needs about 256 MiB for its cache. Set no limit for memory: the kernel would end mounts there.
   mounter: {requests: {cpu: 100m, memory: 512Mi}}
 
 # The sidecars of the Kubernetes project.

@@ -19,7 +19,7 @@ pub async fn run(session: &Session, command: CsiCommand) -> Result<(), Failure> 
             until(stop, async { pando_csi::run_node(options).await.map_err(local) }).await
         }
         CsiCommand::Mounter { socket, credentials_dir } => {
-            pando_csi::run_mounter(&socket, credentials_dir, stop).await.map_err(local)
+            pando_csi::run_mounter(&socket, credentials_dir, session.call_limit(), stop).await.map_err(local)
         }
     }
 }

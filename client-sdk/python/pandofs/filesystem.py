@@ -4,7 +4,7 @@ import errno
 import math
 import os
 import posixpath
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timezone
 from glob import has_magic
 from typing import Any, Literal
@@ -15,10 +15,9 @@ from pandofs import _native, snapshots, urls
 from pandofs.connection import Settings, checked, connection_for
 from pandofs.reader import Reader
 from pandofs.snapshots import Snapshot
-from pandofs.urls import StrPath
+from pandofs.urls import Paths, StrPath
 from pandofs.writer import Writer
 
-Paths = StrPath | Sequence[StrPath]
 Data = bytes | bytearray | memoryview
 
 # Other libraries pass these options to each file system. They concern the cache of listings.
@@ -78,7 +77,7 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self.settings = Settings(*_native.choose_cluster(listed, credential), min(timeout, _MAX_TIMEOUT), user)
         self.auto_mkdir = auto_mkdir
         # The methods of fsspec then also refuse the URLs of other clusters.
-        self.__dict__["_strip_protocol"] = lambda path: _each(self.path_of, path)
+        self.__dict__["_strip_protocol"] = lambda path: urls.each(self.path_of, path)
 
     def __reduce__(self) -> tuple[Any, ...]:
         # Another process may have another environment.
@@ -97,7 +96,7 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
-        return _each(lambda url: urls.split(url)[1], path)
+        return urls.each(lambda url: urls.split(url)[1], path)
 
     def path_of(self, url: StrPath) -> str:
         """Return the path in a URL of this cluster."""
@@ -185,19 +184,25 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def _expand(self, given: Paths) -> list[str]:
         """Return the paths, each once. A path with `*`, `?` or `[` is a pattern, unless a file has just that name."""
         found: list[str] = []
-        if "" in _listed(given):
+        if "" in urls.listed(given):
             raise ValueError('a path is empty: write "/" for the root')
-        for path in map(self.path_of, _listed(given)):
+        for path in map(self.path_of, urls.listed(given)):
             found += self.glob(path) if has_magic(path) and not self.exists(path) else [path]
-        if not found and _listed(given):
-            raise OSError(errno.ENOENT, "no file matches", self.path_of(_listed(given)[0]))
+        if not found and urls.listed(given):
+            raise OSError(errno.ENOENT, "no file matches", self.path_of(urls.listed(given)[0]))
         return list(dict.fromkeys(found))
 
-    def expand_path(self, path: Paths, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any) -> list[str]:
+    def expand_path(
+        self, path: Paths, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any
+    ) -> list[str]:
         """Return the sorted paths that patterns stand for. The name of an existing file is no pattern."""
-        paths = set(map(self.path_of, _listed(path)))
+        paths = set(map(self.path_of, urls.listed(path)))
         literal = {path for path in paths if has_magic(path) and self.isfile(path)}
-        others = super().expand_path(list(paths - literal), recursive, maxdepth, **kwargs) if paths - literal or not paths else []
+        others = (
+            super().expand_path(list(paths - literal), recursive, maxdepth, **kwargs)
+            if paths - literal or not paths
+            else []
+        )
         return sorted(literal.union(others))
 
     def cat_file(self, path: StrPath, start: int | None = None, end: int | None = None, **kwargs: Any) -> bytes:
@@ -313,8 +318,22 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if recursive:
             # The removal of a tree would race with that of its entries.
             all_paths = set(paths)
-            paths = [path for path in paths if all_paths.isdisjoint(_ancestors(path))]
+            paths = [path for path in paths if all_paths.isdisjoint(urls.ancestors(path))]
         checked(self.connection.remove(paths, recursive))
+
+    def _is_odd_file(self, path: Paths) -> bool:
+        """Return true for the name of a file that looks like a pattern. fsspec copies its match into a directory."""
+        return isinstance(path, str) and has_magic(path) and self.isfile(path)
+
+    def copy(self, path1: Paths, path2: Any, *args: Any, **kwargs: Any) -> None:
+        """Copy files or trees, one file after the other."""
+        is_pair = self._is_odd_file(path1) and isinstance(path2, str) and not (path2.endswith("/") or self.isdir(path2))
+        super().copy(*(([path1], [path2]) if is_pair else (path1, path2)), *args, **kwargs)
+
+    def get(self, rpath: Paths, lpath: Any, *args: Any, **kwargs: Any) -> None:
+        """Copy files or trees to the local disk, one file after the other."""
+        is_pair = self._is_odd_file(rpath) and not (os.fspath(lpath).endswith("/") or os.path.isdir(lpath))
+        super().get(*(([rpath], [lpath]) if is_pair else (rpath, lpath)), *args, **kwargs)
 
     def cp_file(self, path1: StrPath, path2: StrPath, **kwargs: Any) -> None:
         """Copy a file, or create the directory that corresponds to `path1`. `clone` copies a tree at once."""
@@ -323,7 +342,9 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         else:
             self.connection.copy(self.path_of(path1), self.path_of(path2), self.auto_mkdir)
 
-    def mv(self, path1: Paths, path2: Paths, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any) -> None:
+    def mv(
+        self, path1: Paths, path2: Paths, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any
+    ) -> None:
         """Rename files or trees, or move them into a directory, as the command `mv` does. Each rename is atomic."""
         if maxdepth is not None:
             raise NotImplementedError("mv has no maxdepth, because it moves a tree as a whole")
@@ -336,7 +357,7 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
             goes_into = not is_single or os.fspath(path2).endswith("/") or self.isdir(target)
             targets = [posixpath.join(target, posixpath.basename(it)) if goes_into else target for it in sources]
         else:
-            sources = [self.path_of(path) for path in _listed(path1)]
+            sources = [self.path_of(path) for path in urls.listed(path1)]
             targets = [self.path_of(path) for path in path2]
         if len(set(targets)) != len(sources) or len(targets) != len(sources):
             raise ValueError("each source needs a target of its own: pass two lists of the same length")
@@ -360,20 +381,6 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def clone(self, source: StrPath, target: StrPath, *, own: bool = False) -> None:
         """Copy a directory or a snapshot at once, whatever its size. With `own`, the user owns all of the copy."""
         self.connection.clone_tree(self.path_of(source), self.path_of(target), own, self.auto_mkdir)
-
-
-def _listed(paths: Paths) -> Sequence[StrPath]:
-    return [paths] if isinstance(paths, (str, bytes, os.PathLike)) else paths
-
-
-def _each(convert: Callable[[StrPath], str], paths: Any) -> str | list[str]:
-    return [convert(path) for path in paths] if isinstance(paths, list) else convert(paths)
-
-
-def _ancestors(path: str) -> Iterator[str]:
-    while path != "/":
-        path = posixpath.dirname(path)
-        yield path
 
 
 def _as_bytes(data: Any) -> bytes:

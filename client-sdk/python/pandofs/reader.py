@@ -18,6 +18,8 @@ class GrowingReadAhead(BaseCache):  # type: ignore[misc]
     """Reads little ahead after a seek, and twice as much each time that the program reads on."""
 
     name = "pando"
+    size: int
+    fetcher: Callable[[int, int], bytes]
 
     def __init__(self, blocksize: int, fetcher: Callable[[int, int], bytes], size: int) -> None:
         super().__init__(blocksize, fetcher, size)

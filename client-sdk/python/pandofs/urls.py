@@ -1,11 +1,15 @@
-"""URLs of the forms `pando:///PATH` and `pando://HOST:PORT[,HOST:PORT]/PATH`."""
+"""Paths, and URLs of the forms `pando:///PATH` and `pando://HOST:PORT[,HOST:PORT]/PATH`."""
 
 import os
+import posixpath
 import re
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
 
 SCHEME = "pando://"
 
 StrPath = str | os.PathLike[str]
+Paths = StrPath | Sequence[StrPath]
 
 _MON = r"[^/@,]+:[0-9]+"
 _MONS = re.compile(f"{_MON}(,{_MON})*")
@@ -32,3 +36,20 @@ def split(url: StrPath) -> tuple[str | None, str]:
     if "//" in path:
         path = _SLASHES.sub("/", path)
     return mons or None, "/" + path.strip("/")
+
+
+def listed(paths: Paths) -> Sequence[StrPath]:
+    """Return one path or several as a sequence."""
+    return [paths] if isinstance(paths, (str, bytes, os.PathLike)) else paths
+
+
+def each(convert: Callable[[StrPath], str], paths: Any) -> str | list[str]:
+    """Convert one path, or each path of a list."""
+    return [convert(path) for path in paths] if isinstance(paths, list) else convert(paths)
+
+
+def ancestors(path: str) -> Iterator[str]:
+    """Yield the directories above an absolute path, the nearest one first."""
+    while path != "/":
+        path = posixpath.dirname(path)
+        yield path

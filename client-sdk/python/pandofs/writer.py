@@ -105,9 +105,8 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
         open_writers.pop(id(self), None)
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        is_success = error is None or isinstance(error, GeneratorExit) or (isinstance(error, SystemExit) and not error.code)
         # Appended data are kept, as in a local file.
-        if is_success or self.mode == "ab":
+        if error is None or self.mode == "ab":
             self.close()
         else:
             self._abandon()

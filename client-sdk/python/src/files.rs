@@ -7,14 +7,16 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use pando_client::{Client, Errno, Reason, ReplaceOptions, Result};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Largest number of calls of a batch that are under way.
 const MAX_PARALLEL_CALLS: usize = 256;
 /// Reads and writes above this size take turns. Otherwise a batch could need more than the deadline for each of them.
 const LARGE_BYTES: u64 = 256 << 10;
-/// Largest number of such reads and writes of a batch that are under way.
-const MAX_PARALLEL_LARGE: usize = 8;
+/// Largest sum of the sizes of such reads and writes of a batch that are under way.
+const MAX_BYTES_UNDER_WAY: usize = 128 << 20;
+/// A larger file counts with this size, because the SDK reads and writes it in such steps.
+const STEP_BYTES: u64 = 32 << 20;
 /// Bytes that a copy reads and writes at a time.
 const COPY_STEP_BYTES: usize = 16 << 20;
 
@@ -56,20 +58,25 @@ pub type Slice = (OsString, Option<i64>, Option<i64>);
 
 /// Reads slices of many files.
 pub async fn read_all(client: &Client, slices: &[Slice]) -> Result<Vec<Result<Bytes>>> {
-    let turns = &Semaphore::new(MAX_PARALLEL_LARGE);
+    let turns = &Semaphore::new(MAX_BYTES_UNDER_WAY);
     each(slices.iter().map(|slice| read(client, slice, turns)).collect()).await
 }
 
 /// Reads a small slice at once. For a large one, the first request only finds the size.
 async fn read(client: &Client, (path, start, end): &Slice, turns: &Semaphore) -> Result<Bytes> {
     let range = |size| slice(*start, *end, size);
-    let is_large = |size| range(size).end.min(size).saturating_sub(range(size).start) > LARGE_BYTES;
+    let length = |size| range(size).end.min(size).saturating_sub(range(size).start);
+    let is_large = |size| length(size) > LARGE_BYTES;
     let first = client.read_range_with(path, |size| if is_large(size) { 0..0 } else { range(size) }).await?;
     if !is_large(first.metadata.len()) {
         return Ok(first.data);
     }
-    let _turn = turns.acquire().await;
+    let _turn = await_turn(turns, length(first.metadata.len())).await;
     Ok(client.read_range_with(path, range).await?.data)
+}
+
+async fn await_turn(turns: &Semaphore, bytes: u64) -> Option<SemaphorePermit<'_>> {
+    turns.acquire_many(bytes.min(STEP_BYTES) as u32).await.ok()
 }
 
 /// Replaces many files.
@@ -79,7 +86,7 @@ pub async fn write_all(
     is_new: bool,
     makes_parents: bool,
 ) -> Result<Vec<Result<()>>> {
-    let turns = &Semaphore::new(MAX_PARALLEL_LARGE);
+    let turns = &Semaphore::new(MAX_BYTES_UNDER_WAY);
     let options = ReplaceOptions::default().create_new(is_new);
     each(files.iter().map(|file| write(client, file, options, makes_parents, turns)).collect()).await
 }
@@ -91,7 +98,7 @@ async fn write(
     makes_parents: bool,
     turns: &Semaphore,
 ) -> Result<()> {
-    let _turn = if data.len() as u64 > LARGE_BYTES { turns.acquire().await.ok() } else { None };
+    let _turn = if data.len() as u64 > LARGE_BYTES { await_turn(turns, data.len() as u64).await } else { None };
     creating(client, path, makes_parents, || client.replace_with(path, data.clone(), options)).await
 }
 

@@ -100,11 +100,10 @@ def test_an_exception_keeps_the_earlier_file(cluster, fs, top, size):
     assert fs.cat(f"{top}/f") == LARGE[:size]
 
 
-@pytest.mark.parametrize(("mode", "error"), [("wb", SystemExit(0)), ("wb", GeneratorExit()), ("ab", KeyError())])
-def test_an_orderly_exit_keeps_what_was_written(fs, top, mode, error):
-    with pytest.raises(type(error)), fs.open(f"{top}/f", mode) as file:
+def test_an_exception_keeps_appended_data(fs, top):
+    with pytest.raises(SystemExit), fs.open(f"{top}/f", "ab") as file:
         file.write(b"kept")
-        raise error
+        raise SystemExit
     assert fs.cat(f"{top}/f") == b"kept"
 
 
@@ -136,11 +135,14 @@ def test_appends_and_text(fs, top):
         assert [file.readline(2), *file] == [b"on", b"e\n", b"two\n", b"x" * 3000]
 
 
-def test_odd_names_mean_themselves(fs, top):
+def test_odd_names_mean_themselves(fs, top, tmp_path):
     files = {f"{top}/{name}": os.fsencode(name) for name in ["a", "[a]", "*", "ü b", os.fsdecode(b"\xff")]}
     fs.pipe(files)
     assert fs.cat(fs.find(top)) == files
-    assert fs.expand_path(f"{top}/[a]") == [f"{top}/[a]"]
+    fs.cp(f"{top}/[a]", f"{top}-copy")
+    for target in (tmp_path / "copy", tmp_path):
+        fs.get(f"{top}/[a]", str(target))
+    assert {fs.cat_file(f"{top}-copy"), (tmp_path / "copy").read_bytes(), (tmp_path / "[a]").read_bytes()} == {b"[a]"}
     fs.rm([f"{top}/[a]", f"{top}/*"])
     assert len(fs.find(top)) == 3 and fs.cat(f"{top}/[ab]") == {f"{top}/a": b"a"}
     assert fs.cat([]) == {}

@@ -25,7 +25,9 @@ def daemons(tmp_path):
     with ExitStack() as stack:
 
         def start(kind, *flags):
-            return stack.enter_context(running([PANDO, "daemon", kind, "--mons", mons, "--listen", "127.0.0.1", *flags]))
+            return stack.enter_context(
+                running([PANDO, "daemon", kind, "--mons", mons, "--listen", "127.0.0.1", *flags])
+            )
 
         cluster = Cluster(stack.enter_context(running(mon)), mons)
         start("osd", "--data-dir", tmp_path / "osd")

@@ -7,6 +7,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use pando_client::{Client, ClientBuilder};
@@ -22,8 +23,6 @@ use crate::proto::{self, mounter_server};
 use crate::socket::Socket;
 use crate::{DRIVER_NAME, Result};
 
-/// Longest wait for each step of the check of a credential.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause between two looks at the mount table, while a mount starts.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time in which the process of an unmounted volume ends by itself, unless a container has a copy of the mount.
@@ -31,22 +30,38 @@ const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves the mounter until `stop` is ready. Then ends all mounts, and waits until their changes are durable.
 ///
-/// The credentials of the mounts are files in `credentials`, which should be in memory.
+/// The credentials of the mounts are files in `credentials`, which should be in memory. `timeout` limits each call to the
+/// cluster while a credential is checked.
 ///
 /// # Errors
 /// The socket or the directory cannot be created.
-pub async fn run_mounter(socket: &Path, credentials: PathBuf, stop: impl Future<Output = ()>) -> io::Result<()> {
+pub async fn run_mounter(
+    socket: &Path,
+    credentials: PathBuf,
+    timeout: Duration,
+    stop: impl Future<Output = ()>,
+) -> io::Result<()> {
     let explain = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", credentials.display()));
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&credentials).map_err(explain)?;
     // kubelet stages the volumes of a driver in `plugins/kubernetes.io/csi/DRIVER/HASH/globalmount`.
     mounts::detach_dead(|point| point.ends_with("globalmount") && point.iter().any(|name| name == DRIVER_NAME));
-    let state = Arc::new(State { credentials, locks: Locks::default(), processes: Mutex::default() });
+    let state = Arc::new(State {
+        credentials,
+        timeout,
+        locks: Locks::default(),
+        processes: Mutex::default(),
+        is_stopping: false.into(),
+    });
     let routes = Routes::new(mounter_server::MounterServer::new(Mounter(Arc::clone(&state))));
     let ended = tokio::select! {
         ended = Socket::bind(socket)?.serve(routes) => ended,
         () = stop => Ok(()),
     };
-    let processes = std::mem::take(&mut *state.processes.lock());
+    let processes = {
+        let mut processes = state.processes.lock();
+        state.is_stopping.store(true, Ordering::Relaxed);
+        std::mem::take(&mut *processes)
+    };
     processes.values().for_each(Process::terminate);
     for process in processes.values() {
         process.ended().await;
@@ -58,6 +73,9 @@ struct Mounter(Arc<State>);
 
 struct State {
     credentials: PathBuf,
+    timeout: Duration,
+    /// Set under the lock of `processes`. No mount starts from then on, because nobody would end it in order.
+    is_stopping: AtomicBool,
     locks: Locks,
     /// The processes by their directories.
     processes: Mutex<BTreeMap<String, Process>>,
@@ -74,11 +92,11 @@ impl State {
         let unstored = |error: io::Error| Status::internal(format!("cannot store the credential: {error}"));
         let stored = self.credential_of(&request.dir);
         if request.credential.is_empty() {
-            return check_access(request, Some(stored.as_path()).filter(|path| path.exists())).await;
+            return check_access(request, Some(stored.as_path()).filter(|path| path.exists()), self.timeout).await;
         }
         let mut file = NamedTempFile::new_in(&self.credentials).map_err(unstored)?;
         file.write_all(request.credential.as_bytes()).map_err(unstored)?;
-        check_access(request, Some(file.path())).await?;
+        check_access(request, Some(file.path()), self.timeout).await?;
         file.persist(stored).map(drop).map_err(|error| unstored(error.error))
     }
 
@@ -100,9 +118,7 @@ impl State {
         }
         detach_if_dead(&request.dir).await?;
         self.end_process(&request.dir).await;
-        let process = Process::spawn(&request, Some(credential.as_path()).filter(|path| path.exists()))
-            .map_err(|error| Status::internal(format!("cannot start `pando mount`: {error}")))?;
-        self.processes.lock().insert(request.dir.clone(), process.clone());
+        let process = self.spawn(&request, Some(credential.as_path()).filter(|path| path.exists()))?;
         while !matches!(mounts::look(dir, &request.source).await?, Place::Living { .. }) {
             if let Ok(end) = tokio::time::timeout(POLL_INTERVAL, process.ended()).await {
                 self.processes.lock().remove(&request.dir);
@@ -115,10 +131,25 @@ impl State {
         let state = Arc::clone(&self);
         tokio::spawn(async move {
             process.ended().await;
-            let _lock = state.locks.lock(&request.dir).await?;
+            let _lock = loop {
+                if let Ok(lock) = state.locks.lock(&request.dir).await {
+                    break lock;
+                }
+            };
             detach_if_dead(&request.dir).await
         });
         Ok(proto::StartResponse {})
+    }
+
+    fn spawn(&self, request: &proto::StartRequest, credential: Option<&Path>) -> Result<Process> {
+        let mut processes = self.processes.lock();
+        if self.is_stopping.load(Ordering::Relaxed) {
+            return Err(Status::unavailable("the mounter is stopping: the next one mounts the volume"));
+        }
+        let process = Process::spawn(request, credential)
+            .map_err(|error| Status::internal(format!("cannot start `pando mount`: {error}")))?;
+        processes.insert(request.dir.clone(), process.clone());
+        Ok(process)
     }
 
     /// Waits for the process of a directory that has no mount any more.
@@ -164,9 +195,8 @@ async fn detach_if_dead(dir: &str) -> Result<()> {
 }
 
 /// Looks at a volume with a credential. A running mount does not show that its credential or its directory is gone.
-async fn check_access(request: &proto::StartRequest, credential: Option<&Path>) -> Result<()> {
-    let builder =
-        Client::builder(&request.mons).reduced_map(true).deadline(CHECK_TIMEOUT).description("pando csi mounter");
+async fn check_access(request: &proto::StartRequest, credential: Option<&Path>, timeout: Duration) -> Result<()> {
+    let builder = Client::builder(&request.mons).reduced_map(true).deadline(timeout).description("pando csi mounter");
     let checking = async {
         let client = credential.into_iter().fold(builder, ClientBuilder::credential).connect().await?;
         let found = client.open_dir(&request.source).await.map(drop);
