@@ -234,6 +234,7 @@ fn with_limit(mut request: CreateVolumeRequest) -> CreateVolumeRequest {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_killed_controller_leaves_no_half_volume() {
     let mut site = Site::start();
     let client = site.client().await;

@@ -197,6 +197,7 @@ async fn pods_share_one_mount_that_outlives_the_driver() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn the_end_of_a_pod_waits_for_its_data_and_a_dead_mount_is_never_the_disk() {
     let Some(mut node) = Node::start(100 * MIB).await else { return };
     let old = node.run_pod("old").await;
@@ -232,6 +233,7 @@ async fn the_end_of_a_pod_waits_for_its_data_and_a_dead_mount_is_never_the_disk(
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_full_volume_gives_edquot_until_it_grows() {
     let Some(node) = Node::start(MIB).await else { return };
     let pod = node.run_pod("one").await;
@@ -296,6 +298,7 @@ async fn bad_requests_mount_nothing_and_remove_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_revocation_refuses_new_pods_and_its_loss_is_reported() {
     let Some(node) = Node::start(100 * MIB).await else { return };
     let pod = node.run_pod("one").await;
