@@ -91,7 +91,7 @@ impl Volumes {
             )));
         };
         let map = self.client.map();
-        let subtree = map.subtrees.iter().map(|(_, subtree)| subtree).find(|subtree| subtree.root == Ino(found.ino()));
+        let subtree = map.subtrees.values().find(|subtree| subtree.root == Ino(found.ino()));
         Ok(Some(Volume { ino: found.ino(), bytes: subtree.map_or(0, |subtree| subtree.quota.bytes), marker }))
     }
 
