@@ -101,6 +101,7 @@ fn read_number(block: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
     None
 }
 
+/// Steps over a string. Returns `None` if the block ends early; the frame then stays unchanged, and h2 refuses it.
 fn skip_string(block: &[u8], at: &mut usize) -> Option<()> {
     *at += read_number(block, at, 7)?;
     (*at <= block.len()).then_some(())

@@ -160,7 +160,8 @@ mod tests {
 
     #[test]
     fn only_names_that_a_session_made_are_temporary() {
-        let (cluster, other) = ([7; 16], [8; 16]);
+        let cluster = [7; 16];
+        let other = [8; 16];
         let name = temporary_name(&cluster, ClientId(20), 3);
         assert_eq!(session_of(&cluster, name.as_bytes()), Some(ClientId(20)));
         assert_eq!(session_of(&other, name.as_bytes()), None);

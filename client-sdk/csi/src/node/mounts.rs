@@ -160,7 +160,7 @@ pub fn unstage(volume: &str, staged: &Path) -> Result<()> {
     };
     let table = MountEntry::all().map_err(|error| failed("list the binds of", staged, error))?;
     let mut points = table.iter().filter(|(_, entry)| entry.device == device).map(|(point, _)| point);
-    // The same mount can be in the table under several paths, if the directory of kubelet is a bind itself.
+    // If the directory of kubelet is a bind, the staged mount is in the table under several paths. Those are no pods.
     let private = std::env::temp_dir();
     let is_pod =
         |point: &&std::path::PathBuf| point.file_name() != staged.file_name() && point.parent() != Some(&private);
