@@ -123,7 +123,7 @@ pub fn publish(volume: &str, staged: &Path, target: &Path, is_read_only: bool) -
     outcome
 }
 
-fn read_only_at(path: &Path) -> Result<bool> {
+pub fn read_only_at(path: &Path) -> Result<bool> {
     has_option(path, "ro")
 }
 

@@ -8,7 +8,7 @@ use pando_csi::proto::node_client::NodeClient;
 use pando_csi::proto::registration_client::RegistrationClient;
 use pando_fuse::MountEntry;
 use pando_local_cluster::process::Process;
-use pando_test_support::wait::{DEADLINE, wait_until};
+use pando_test_support::wait::{DEADLINE, wait_until, wait_until_async};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
@@ -290,7 +290,12 @@ async fn bad_requests_mount_nothing_and_remove_nothing() {
     assert_refused(node.unpublish("local").await, Code::Internal, "not empty");
     assert!(node.pod("local").join("kept").exists());
 
+    node.stage(using(Some(capability(&["ro"])))).await.unwrap();
+    assert_refused(node.stage(good.clone()).await, Code::AlreadyExists, "read-only");
+    node.unstage().await.unwrap();
+
     node.stage(good.clone()).await.unwrap();
+    node.stage(using(Some(capability(&["cache_bytes=1G"])))).await.unwrap();
     assert_refused(node.stage(of("/volumes")).await, Code::AlreadyExists, "something else");
     let garbage = proto::NodePublishVolumeRequest { secrets: map(&[("credential", "x")]), ..node.publishing("one") };
     assert_refused(node.publish(garbage).await, Code::PermissionDenied, "secret");
@@ -318,6 +323,31 @@ async fn a_revocation_refuses_new_pods_and_its_loss_is_reported() {
     }
     node.unstage().await.unwrap();
     assert_refused(node.stage(node.staging()).await, Code::PermissionDenied, "revoked");
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
+async fn a_stopping_mounter_starts_no_further_mount() {
+    let Some(mut node) = Node::start(MIB).await else { return };
+    node.stage(node.staging()).await.unwrap();
+    let late = node.pod("late");
+    fs::create_dir(&late).unwrap();
+    // The paused mount keeps the mounter from ending. The paused cluster holds the next stage in its check of access.
+    let mount = node.mounts()[0];
+    kill_process(mount, Signal::STOP).unwrap();
+    node.site.up.process.signal(Signal::STOP);
+    let staging = proto::NodeStageVolumeRequest { staging_target_path: node.text("pods/late"), ..node.staging() };
+    let stopping = async {
+        let credentials = || fs::read_dir(node.site.path("secrets")).unwrap().count();
+        wait_until_async("the check has begun", async || credentials() == 2).await;
+        node.mounter.signal(Signal::TERM);
+        wait_until_async("the mounter stops", async || !node.site.path("mounter.sock").exists()).await;
+        node.site.up.process.signal(Signal::CONT);
+    };
+    let (outcome, ()) = tokio::join!(node.stage(staging), stopping);
+    assert_refused(outcome, Code::Unavailable, "is stopping");
+    kill_process(mount, Signal::CONT).unwrap();
+    assert!(node.mounter.wait(DEADLINE).unwrap().success() && is_empty(&late));
 }
 
 #[test]
