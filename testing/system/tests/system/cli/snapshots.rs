@@ -86,8 +86,10 @@ fn r108_a_full_cluster_gives_a_snapshot_out_and_removes_it() {
         pando setting set token_lifetime_millis 2s
         make_tree a/base; rm a/base/pipe; head -c 24M /dev/urandom | tee sample >a/base/sample; cp -a a/base local
         pando snapshot create /base v1; rm -r a/base/deep; sync a
-        number=0; until says 'is full' pando mkdir /base/$((number += 1)); do pando put local/large /$number || true; done
-        says 'is full' pando snapshot create /base
+        # The engine frees space in the background, so the disk can have room again right after a refusal.
+        number=0; until says 'is full' pando mkdir /base/$((number += 1)) && says 'is full' pando snapshot create /base $number; do
+          [ $number -lt 200 ]; pando snapshot rm /base $number 2>/dev/null || true; pando put local/large /$number || true
+        done
         # Both store a version, and the first one copies objects.
         truncate -s 0 a/base/large; rm a/base/sample
         pando get -r /base/.snapshots/v1 got; diff -r local got
