@@ -17,6 +17,18 @@ use std::io::Write as _;
 /// this time, so a longer lease would delay the tests that wait for a report.
 pub const LONG_LEASE_MILLIS: u64 = 10_000;
 
+/// Returns bytes that cannot be compressed, different for each seed. This crate is optimized, unlike the tests.
+pub fn noise(seed: usize, length: usize) -> Vec<u8> {
+    let mut dice = seed as u64;
+    let mut bytes = Vec::with_capacity(length + 8);
+    while bytes.len() < length {
+        dice = dice.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+        bytes.extend_from_slice(&(dice ^ dice >> 29).to_le_bytes());
+    }
+    bytes.truncate(length);
+    bytes
+}
+
 /// Reports that the running test, or a part of it, cannot run on this machine. `need` says what is missing.
 ///
 /// # Panics

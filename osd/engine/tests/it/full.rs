@@ -23,18 +23,9 @@ fn random_mib(number: u64) -> Vec<u8> {
     random_bytes(number, MIB)
 }
 
-/// Returns bytes that cannot be compressed, different for each number. The length is a multiple of 8.
+/// Returns bytes that cannot be compressed, different for each number.
 pub fn random_bytes(number: u64, length: u64) -> Vec<u8> {
-    let mut dice = number;
-    let mut next = || {
-        dice = dice.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-        (dice ^ dice >> 29).to_le_bytes()
-    };
-    let mut bytes = Vec::with_capacity(length as usize);
-    for _ in 0..length / 8 {
-        bytes.extend_from_slice(&next());
-    }
-    bytes
+    pando_test_support::noise(number as usize, length as usize)
 }
 
 /// The kind of data that fills the disk.

@@ -13,13 +13,14 @@ use pando_proto::mds::client_frame::Frame as SessionFrame;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::*;
 use pando_proto::osd;
+use pando_test_support::noise;
 use pando_test_support::wait::wait_until_async;
 use tonic::body::Body;
 use tonic::codegen::Service as _;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 
-use crate::cli::site::{Site, noise};
+use crate::cli::site::Site;
 
 const MEMORY_CAP: usize = 3 << 29;
 /// The requests or the answers of each flood have so many bytes together.

@@ -13,6 +13,7 @@ use pando_client::Client;
 use pando_proto::Errno;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_test_support::disk::SmallDisk;
+use pando_test_support::noise;
 use pando_test_support::wait::{DEADLINE, wait_until};
 use tokio::runtime::Runtime;
 
@@ -54,15 +55,7 @@ impl Access {
 
 /// Returns the content of a file, which cannot be compressed.
 fn content(writer: usize, number: usize, sizes: &[usize]) -> Vec<u8> {
-    let length = sizes[number % sizes.len()];
-    let mut dice = (writer << 32 | number) as u64;
-    let mut bytes = Vec::with_capacity(length + 8);
-    while bytes.len() < length {
-        dice = dice.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-        bytes.extend_from_slice(&(dice ^ dice >> 29).to_le_bytes());
-    }
-    bytes.truncate(length);
-    bytes
+    noise(writer << 32 | number, sizes[number % sizes.len()])
 }
 
 fn path(writer: usize, number: usize) -> String {

@@ -5,10 +5,11 @@ use std::fs;
 use std::process::Command;
 
 use pando_test_support::disk::SmallDisk;
+use pando_test_support::noise;
 use pando_test_support::wait::wait_until;
 
 use crate::cli::failure;
-use crate::cli::site::{Site, noise};
+use crate::cli::site::Site;
 
 const MIB: usize = 1 << 20;
 const FEW_PGS: &str = "--metadata-pgs 6 --data-pgs 6";

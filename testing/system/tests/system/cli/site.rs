@@ -149,9 +149,3 @@ impl Site {
         self.text(&format!("put {} {path}", self.path("source").display()));
     }
 }
-
-/// Returns content that cannot be compressed.
-pub fn noise(seed: usize, length: usize) -> Vec<u8> {
-    let words = (0..length.div_ceil(8)).map(|at| pando_proto::random::mix((seed << 32 | at) as u64));
-    words.flat_map(u64::to_le_bytes).take(length).collect()
-}

@@ -11,11 +11,12 @@ use futures_util::future::join_all;
 use pando_client::Client;
 use pando_proto::Errno;
 use pando_test_support::disk::SmallDisk;
+use pando_test_support::noise;
 use pando_test_support::wait::{DEADLINE, wait_until, wait_until_async, within};
 use tokio::runtime::Runtime;
 
 use crate::cli::mount::{Mounted, can_mount};
-use crate::cli::site::{Site, noise};
+use crate::cli::site::Site;
 
 const FILE_BYTES: usize = 50_000;
 /// Files that fill a single disk of 96 MiB. The engine needs the other half of so small a disk.
