@@ -204,6 +204,7 @@ fn a_failover_of_the_database_and_killed_ranks_lose_nothing() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn killed_paused_and_drained_osds_and_a_killed_s3_server_lose_nothing() {
     let Some(mut s3) = start_s3() else { return };
     let mut cluster = Cluster::start(&format!("--metadata-store {BUCKET} --data-store {BUCKET}"), Some(&s3));
@@ -282,6 +283,7 @@ fn r51_an_interrupted_migration_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r53_both_pools_move_to_a_bucket_during_a_replay() {
     let Some(s3) = start_s3() else { return };
     let mut cluster = Cluster::start("--replicas 3", Some(&s3));
