@@ -96,19 +96,14 @@ impl State {
 
     async fn stage(&self, request: proto::NodeStageVolumeRequest) -> Result<proto::NodeStageVolumeResponse> {
         let volume = required("volume_id", &request.volume_id)?;
-        let staged = local_path("staging_target_path", &request.staging_target_path)?;
+        local_path("staging_target_path", &request.staging_target_path)?;
         let access = check_capability(request.volume_capability.as_ref())?;
         check_no_keys("attributes for volumes", &request.volume_context)?;
         check_volume_id(volume)?;
         let _lock = self.locks.lock(volume).await?;
+        // After its restart, kubelet stages a mounted volume again, with the present options. The mount keeps its own ones,
+        // because a refusal would keep all new pods of the volume from starting.
         self.start(volume, &request.staging_target_path, &access, &request.secrets).await?;
-        // After its restart, kubelet stages a mounted volume again, with the present options. An error keeps all new pods
-        // from starting. So only a mount that cannot serve the request is refused.
-        if !access.is_read_only && blocking(move || mounts::read_only_at(&staged)).await? {
-            return Err(Status::already_exists(
-                "the volume is mounted read-only on this node: end its pods there, and it is mounted again",
-            ));
-        }
         Ok(proto::NodeStageVolumeResponse {})
     }
 

@@ -123,7 +123,7 @@ pub fn publish(volume: &str, staged: &Path, target: &Path, is_read_only: bool) -
     outcome
 }
 
-pub fn read_only_at(path: &Path) -> Result<bool> {
+fn read_only_at(path: &Path) -> Result<bool> {
     has_option(path, "ro")
 }
 

@@ -290,16 +290,25 @@ async fn bad_requests_mount_nothing_and_remove_nothing() {
     assert_refused(node.unpublish("local").await, Code::Internal, "not empty");
     assert!(node.pod("local").join("kept").exists());
 
-    node.stage(using(Some(capability(&["ro"])))).await.unwrap();
-    assert_refused(node.stage(good.clone()).await, Code::AlreadyExists, "read-only");
-    node.unstage().await.unwrap();
-
     node.stage(good.clone()).await.unwrap();
     node.stage(using(Some(capability(&["cache_bytes=1G"])))).await.unwrap();
     assert_refused(node.stage(of("/volumes")).await, Code::AlreadyExists, "something else");
     let garbage = proto::NodePublishVolumeRequest { secrets: map(&[("credential", "x")]), ..node.publishing("one") };
     assert_refused(node.publish(garbage).await, Code::PermissionDenied, "secret");
     node.publish(proto::NodePublishVolumeRequest { secrets: map(&[]), ..node.publishing("one") }).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
+async fn a_snapshot_is_a_read_only_volume_with_any_access_mode() {
+    let Some(node) = Node::start(MIB).await else { return };
+    node.site.admin(&["mkdir", "/volumes/a/kept"]);
+    node.site.admin(&["snapshot", "create", VOLUME, "v1"]);
+    let volume_id = format!("{VOLUME}/.snapshots/v1");
+    node.stage(proto::NodeStageVolumeRequest { volume_id: volume_id.clone(), ..node.staging() }).await.unwrap();
+    node.publish(proto::NodePublishVolumeRequest { volume_id, ..node.publishing("one") }).await.unwrap();
+    assert!(node.pod("one").join("kept").is_dir());
+    assert_eq!(errno(fs::write(node.pod("one").join("new"), "")), Some(Errno::ROFS));
 }
 
 #[tokio::test]
