@@ -116,7 +116,6 @@ fn r57_ranks_refuse_the_database_under_a_backup_of_the_mon_until_the_recovery() 
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
 fn r58_the_bucket_alone_is_enough_for_a_recovery() {
     let Some(s3) = start_s3() else { return };
     let mut cluster = Cluster::start(&format!("--metadata-store {BUCKET} --data-store {BUCKET}"), Some(&s3));

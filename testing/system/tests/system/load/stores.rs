@@ -283,7 +283,6 @@ fn r51_an_interrupted_migration_changes_nothing() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
 fn r53_both_pools_move_to_a_bucket_during_a_replay() {
     let Some(s3) = start_s3() else { return };
     let mut cluster = Cluster::start("--replicas 3", Some(&s3));
