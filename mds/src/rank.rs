@@ -294,7 +294,7 @@ fn spawn_watched(
 }
 
 /// Evicts sessions that are silent for too long (R9). A rank without a lease, or without subtrees, receives no
-/// messages; so silence counts from the end of that time.
+/// messages; so silence counts from the end of that time. Each scan also closes stalled streams (R87).
 async fn evict_silent_sessions(registry: Arc<SubtreeRegistry>, backends: Backends, lease: Arc<Lease>) {
     let mut was_disconnected = true;
     loop {
@@ -302,6 +302,7 @@ async fn evict_silent_sessions(registry: Arc<SubtreeRegistry>, backends: Backend
             () = tokio::time::sleep(SESSION_SCAN_INTERVAL) => {}
             () = registry.shutdown.stopped() => return,
         }
+        registry.queued_bytes.close_stalled();
         let map = registry.map.current();
         if !lease.is_valid() || registry.serves_nothing() {
             was_disconnected = true;

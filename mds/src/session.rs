@@ -1,9 +1,10 @@
 //! Sessions of clients as the rank knows them: time of the last message, stream, and confirmed answers (R9, R19).
 
+mod queues;
 mod subscriptions;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,17 +16,13 @@ use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use tokio::sync::Notify;
 
+pub(crate) use queues::{QueuedBytes, RankQueues};
 pub(crate) use subscriptions::{KeepAliveTargets, SessionSubscriptions};
 
 /// Requests of a session that may be unanswered, or answered and not yet confirmed (R9).
 pub(crate) const WINDOW: usize = 1024;
 /// Messages that may wait to be sent to a client. A client that does not read loses its connection.
 pub(crate) const OUTGOING: usize = 8 * WINDOW;
-/// Bytes of replies that may wait for one client before its requests are refused.
-const MAX_QUEUED_BYTES: usize = 8 << 20;
-/// Bytes of replies that may wait for one user, and for all clients together (I8).
-const MAX_QUEUED_BYTES_OF_USER: usize = 32 << 20;
-const MAX_QUEUED_BYTES_TOTAL: usize = 64 << 20;
 
 /// A session ends after so much silence if its client has closed the connection, or if there are too many sessions.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -94,9 +91,7 @@ impl Connection {
     /// Returns true if so many replies wait for this client, its user or all clients that new requests must be refused
     /// (I8).
     pub fn is_congested(&self) -> bool {
-        self.queued_bytes.own.load(Ordering::Relaxed) > MAX_QUEUED_BYTES
-            || self.queued_bytes.of_user.load(Ordering::Relaxed) > MAX_QUEUED_BYTES_OF_USER
-            || self.queued_bytes.all.load(Ordering::Relaxed) > MAX_QUEUED_BYTES_TOTAL
+        self.queued_bytes.is_congested()
     }
 
     pub fn has_lost(&self) -> bool {
@@ -110,57 +105,6 @@ impl Connection {
 
     pub fn is_closed(&self) -> bool {
         self.out.is_closed()
-    }
-}
-
-/// Bytes of replies that wait to be sent by a rank.
-#[derive(Default)]
-pub(crate) struct RankQueues {
-    all: Arc<AtomicUsize>,
-    by_user: Mutex<BTreeMap<String, Arc<AtomicUsize>>>,
-}
-
-impl RankQueues {
-    /// Returns the counters of a new stream. All callers of a cluster without credentials are one user.
-    pub fn of_stream(&self, user: &str) -> Arc<QueuedBytes> {
-        let of_user = Arc::clone(self.by_user.lock().entry(user.to_owned()).or_default());
-        Arc::new(QueuedBytes { own: AtomicUsize::new(0), of_user, all: Arc::clone(&self.all) })
-    }
-}
-
-/// Bytes of replies that wait to be sent: on one stream, on all streams of its user, and on all streams.
-#[derive(Default)]
-pub(crate) struct QueuedBytes {
-    own: AtomicUsize,
-    of_user: Arc<AtomicUsize>,
-    all: Arc<AtomicUsize>,
-}
-
-/// Returns the part of `bytes` that counts for all streams, if the user has `others` beside them. Refusals are queued
-/// beyond the share of a user, and must not congest other users.
-fn within_share(others: usize, bytes: usize) -> usize {
-    // A reply may be sent before it is counted, so a counter may be below 0 for a moment.
-    let counted = |total: usize| total.cast_signed().min(MAX_QUEUED_BYTES_OF_USER.cast_signed());
-    counted(others.wrapping_add(bytes)).abs_diff(counted(others))
-}
-
-impl QueuedBytes {
-    fn add(&self, bytes: usize) {
-        self.own.fetch_add(bytes, Ordering::Relaxed);
-        let before = self.of_user.fetch_add(bytes, Ordering::Relaxed);
-        self.all.fetch_add(within_share(before, bytes), Ordering::Relaxed);
-    }
-
-    /// Records that bytes were sent.
-    pub fn sent(&self, bytes: usize) {
-        self.own.fetch_sub(bytes, Ordering::Relaxed);
-        let after = self.of_user.fetch_sub(bytes, Ordering::Relaxed).wrapping_sub(bytes);
-        self.all.fetch_sub(within_share(after, bytes), Ordering::Relaxed);
-    }
-
-    /// Removes the bytes of a stream that has ended. Running operations may keep the connection for a long time (I8).
-    pub fn ended(&self) {
-        self.sent(self.own.load(Ordering::Relaxed));
     }
 }
 

@@ -53,9 +53,10 @@ impl SessionService for Sessions {
     async fn stream(&self, request: Request<Streaming<ClientFrame>>) -> Result<Response<Frames>, Status> {
         let (sender, receiver) = queue::coalescing(OUTGOING, FRAME_ITEMS);
         let registry = Arc::clone(&self.0);
-        let queued_bytes = registry.queued_bytes.of_stream(Principal::of(&request).map_or("", |caller| &caller.name));
-        let (error_sender, read_error) = tokio::sync::oneshot::channel();
         let peer = Peer::of(&request);
+        let user = Principal::of(&request).map_or("", |caller| &caller.name);
+        let queued_bytes = registry.queued_bytes.of_stream(user, peer.clone());
+        let (error_sender, read_error) = tokio::sync::oneshot::channel();
         let frames = Frames {
             items: receiver,
             ready: VecDeque::new(),

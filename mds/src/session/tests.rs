@@ -131,30 +131,3 @@ fn r9_an_awaited_session_counts_as_silent_from_the_first_scan_on() {
     assert_eq!(sessions.tables_of(client), 0);
     assert!(sessions.lock().is_empty(), "I8");
 }
-
-#[test]
-fn r87_a_user_that_reads_no_replies_congests_only_its_own_streams() {
-    let queues = RankQueues::default();
-    let mut readers = Vec::new();
-    let mut connect = |user| {
-        let (out, reader) = pando_rpc::queue::coalescing(8, 8);
-        readers.push(reader);
-        Connection::new(ClientId(1), out, queues.of_stream(user))
-    };
-    for _ in 0..5 {
-        connect("idle").reply(1, OperationResult::default(), MAX_QUEUED_BYTES);
-    }
-    assert_eq!(["idle", "other"].map(|user| connect(user).is_congested()), [true, false]);
-}
-
-#[test]
-fn r87_the_refusals_that_one_user_does_not_read_congest_no_other_user() {
-    let queues = RankQueues::default();
-    let (out, _unread) = queue::coalescing(OUTGOING, 1);
-    let other = Connection::new(ClientId(1), out, queues.of_stream("other"));
-    let flooded = queues.of_stream("one");
-    (0..3).for_each(|_| flooded.add(MAX_QUEUED_BYTES_TOTAL / 2 - 1));
-    assert!(!other.is_congested());
-    flooded.ended();
-    assert_eq!(queues.all.load(Ordering::Relaxed), 0);
-}

@@ -15,8 +15,6 @@ use super::peer::Peer;
 const USER_DIVISOR: usize = 2;
 /// Memory for the answers on one connection. A machine that has failed holds it until the connection ends.
 pub(super) const CONNECTION_BYTES: usize = 32 << 20;
-/// A connection is closed if others lack memory while it has taken nothing of its answers for this time.
-const STALL_TIME: Duration = Duration::from_secs(5);
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// See the [module](self).
@@ -123,11 +121,9 @@ impl Budget {
 
     /// Closes the connections that hold a part of an exhausted share, and read nothing.
     fn close_stalled(&self, share: &Arc<Semaphore>) {
-        let now = Instant::now();
         for Holder { peer, since, .. } in self.holders.lock().values() {
-            let is_stalled = peer.last_progress().map_or(*since, |last| last.max(*since)) + STALL_TIME <= now;
-            if is_stalled && self.shares(peer).any(|held| Arc::ptr_eq(&held, share)) {
-                peer.disconnect();
+            if self.shares(peer).any(|held| Arc::ptr_eq(&held, share)) {
+                peer.close_if_stalled(*since);
             }
         }
     }
@@ -135,12 +131,11 @@ impl Budget {
 
 #[cfg(test)]
 mod tests {
-    use std::task::{Context, Waker};
-
     use futures_util::FutureExt as _;
     use pando_proto::access::Identity;
 
     use super::*;
+    use crate::server::peer::STALL_TIME;
 
     fn peer(name: &str) -> Peer {
         let identity = Identity { name: name.to_owned(), ..Identity::default() };
@@ -172,8 +167,7 @@ mod tests {
         for expected in [false, true, true] {
             holders[1].note_write(4096);
             assert!(tokio::time::timeout(STALL_TIME * 3 / 4, budget.take(&waiting, 1)).await.is_err());
-            let closed = holders.each_ref().map(|holder| holder.is_unwanted(&Context::from_waker(Waker::noop())));
-            assert_eq!(closed, [expected, false, false]);
+            assert_eq!(holders.each_ref().map(Peer::is_disconnected), [expected, false, false]);
         }
     }
 }

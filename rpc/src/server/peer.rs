@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Context;
+use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use pando_proto::access::Identity;
@@ -16,6 +17,8 @@ use crate::net::Proof;
 
 /// A smaller write may be a mere reply to a ping, and shows no progress of an answer.
 const MIN_PROGRESS_BYTES: usize = 1024;
+/// A connection is closed if others lack memory while it has taken nothing of its answers for this time.
+pub(super) const STALL_TIME: Duration = Duration::from_secs(5);
 
 /// The client end of the connection on which a request arrived.
 #[derive(Clone, Debug, Default)]
@@ -65,16 +68,25 @@ impl Peer {
         self.state.has_closed.store(true, Ordering::Relaxed);
     }
 
-    /// Makes the server close the connection.
-    pub(super) fn disconnect(&self) {
-        self.state.is_unwanted.store(true, Ordering::Relaxed);
-        self.state.reader.wake();
+    /// Makes the server close the connection if it has taken nothing for some seconds. Its answers have waited from
+    /// `since` on.
+    pub fn close_if_stalled(&self, since: Instant) {
+        let progress = self.state.progress.lock().map_or(since, |last| last.max(since));
+        if progress.elapsed() >= STALL_TIME {
+            self.state.is_unwanted.store(true, Ordering::Relaxed);
+            self.state.reader.wake();
+        }
     }
 
-    /// Returns true after [`disconnect`](Self::disconnect), which wakes this task.
+    /// Returns true if the server closes the connection because it has stalled.
+    pub fn is_disconnected(&self) -> bool {
+        self.state.is_unwanted.load(Ordering::Relaxed)
+    }
+
+    /// Returns [`is_disconnected`](Self::is_disconnected), and wakes this task when that changes.
     pub(super) fn is_unwanted(&self, cx: &Context<'_>) -> bool {
         self.state.reader.register(cx.waker());
-        self.state.is_unwanted.load(Ordering::Relaxed)
+        self.is_disconnected()
     }
 
     /// Records that the connection has taken so many bytes.
@@ -82,10 +94,6 @@ impl Peer {
         if bytes >= MIN_PROGRESS_BYTES {
             *self.state.progress.lock() = Some(Instant::now());
         }
-    }
-
-    pub(super) fn last_progress(&self) -> Option<Instant> {
-        *self.state.progress.lock()
     }
 
     /// Returns a number that no other open connection has.

@@ -4,11 +4,12 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes};
-use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
+use futures_util::FutureExt as _;
+use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use pando_client::{Client, XattrMode};
-use pando_mon_client::CLUSTER_HEADER;
+use pando_mon_client::{CLUSTER_HEADER, MonClient};
 use pando_proto::mds::client_frame::Frame as SessionFrame;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::*;
@@ -65,8 +66,9 @@ impl Victim {
 
     async fn flood_with(&self, daemon: &str, path: &str, request: impl prost::Message, bytes: usize, count: usize) {
         let frame = encode(&request);
+        let once = || stream::iter([frame.clone()]);
         let is_served = async || {
-            let response = self.call(self.connect(daemon), path, vec![frame.clone()]).await?;
+            let response = self.call(self.connect(daemon), path, once()).await?;
             let answer = response.into_body().collect().await.ok()?;
             let is_ok = answer.trailers()?["grpc-status"] == "0";
             Some(is_ok && answer.to_bytes().len().max(frame.len()) >= bytes)
@@ -74,14 +76,19 @@ impl Victim {
         wait_until_async(path, async || is_served().await == Some(true)).await;
         let channels = Vec::from_iter((0..CONNECTIONS).map(|_| self.connect(daemon)));
         let calls = channels.iter().cycle().take(count);
-        let _unread = await_quiet(calls.map(|channel| self.call(channel.clone(), path, vec![frame.clone()]))).await;
+        let _unread = await_quiet(calls.map(|channel| self.call(channel.clone(), path, once()))).await;
         wait_until_async(path, async || is_served().await == Some(true)).await;
         self.check_memory(daemon, path);
     }
 
     /// Begins a call, and returns when its answer begins.
-    async fn call(&self, mut channel: Channel, path: &str, frames: Vec<Bytes>) -> Option<http::Response<Body>> {
-        let body = StreamBody::new(stream::iter(frames).map(|frame| Ok::<_, Infallible>(Frame::data(frame))));
+    async fn call(
+        &self,
+        mut channel: Channel,
+        path: &str,
+        frames: impl Stream<Item = Bytes> + Send + 'static,
+    ) -> Option<http::Response<Body>> {
+        let body = StreamBody::new(frames.map(|frame| Ok::<_, Infallible>(Frame::data(frame))));
         let mut metadata = MetadataMap::new();
         metadata.insert_bin(CLUSTER_HEADER, MetadataValue::from_bytes(&self.client.map().cluster_id));
         let mut request = http::Request::post(path).header("content-type", "application/grpc");
@@ -147,6 +154,7 @@ async fn r87_a_rank_keeps_its_memory_in_floods_of_calls() {
 async fn r87_a_rank_keeps_its_memory_in_floods_of_sessions() {
     let victim = Victim::start().await;
     let map = victim.client.map();
+    let mons = MonClient::new(pando_rpc::tls::net_with(None).unwrap(), vec![victim.site.mons.clone()]).unwrap();
     let frame = |frame| encode(&ClientFrame { frame: Some(frame) });
     let echo =
         frame(SessionFrame::Echo(Echo { items: vec![EchoItem { id: 1, payload: vec![1; OBJECT_BYTES].into() }] }));
@@ -156,16 +164,21 @@ async fn r87_a_rank_keeps_its_memory_in_floods_of_sessions() {
         let requests = (first..first + 1000).map(request).collect();
         frame(SessionFrame::Requests(Requests { lowest_unanswered: first, map_epoch: map.epoch.0, requests }))
     };
-    let floods = [("reads", (1..8000).step_by(1000).map(reads).collect()), ("echoes", vec![echo; 100])];
-    for (name, frames) in floods {
-        let mut clients = Vec::new();
+    // The later reads arrive when the connections have taken all that they can. Their replies exhaust the share of the
+    // user, until the rank closes these connections.
+    let reads = (1..8000).step_by(1000).map(reads).collect();
+    let floods = [("reads", reads, QUIET_TIME / 16), ("echoes", vec![echo; 100], Duration::ZERO)];
+    for (name, frames, gap) in floods {
+        // The SDK would open a stream of its own for each session, which would replace that of the flood.
+        let mut sessions = Vec::new();
         for _ in 0..CONNECTIONS {
-            clients.push(Client::connect([&victim.site.mons]).await.unwrap());
+            sessions.push(mons.register_without_handles(name).await.unwrap());
         }
-        let calls = clients.iter().map(|client| {
+        let calls = sessions.iter().map(|(client, map)| {
             let cluster_id = map.cluster_id.to_vec().into();
-            let hello = Hello { cluster_id, client_id: client.id().0, map_epoch: client.map().epoch.0 };
+            let hello = Hello { cluster_id, client_id: client.0, map_epoch: map.epoch.0 };
             let frames = [vec![frame(SessionFrame::Hello(hello))], frames.clone()].concat();
+            let frames = stream::iter(frames).then(move |frame| tokio::time::sleep(gap).map(|()| frame));
             victim.call(victim.connect("rank"), "/pando.mds.v1.SessionService/Stream", frames)
         });
         let (_, unread) = await_quiet(calls).await;
@@ -198,7 +211,9 @@ async fn r87_an_osd_keeps_its_memory_in_floods_of_calls() {
     let request = |id| osd::ObjectRequest { id, call: Some(osd::object_request::Call::Read(small)) };
     let frames = vec![encode(&osd::ObjectFrame { requests: (0..128).map(request).collect() }); 16];
     let channels = Vec::from_iter((0..CONNECTIONS).map(|_| victim.connect("osd")));
-    let stream = |channel: &Channel| victim.call(channel.clone(), "/pando.osd.v1.ObjectService/Stream", frames.clone());
+    let stream = |channel: &Channel| {
+        victim.call(channel.clone(), "/pando.osd.v1.ObjectService/Stream", stream::iter(frames.clone()))
+    };
     let unread = await_quiet(channels.iter().cycle().take(FLOOD_BYTES >> 24).map(stream)).await;
     // A read through the SDK shows that the OSD has worked off the flood, or still serves beside it.
     wait_until_async("a read beside the streams", async || victim.client.read("/large").await.is_ok()).await;
