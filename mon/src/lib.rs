@@ -30,6 +30,7 @@ mod addresses;
 mod balancer;
 mod bootstrap;
 mod config;
+mod copy_progress;
 mod error;
 mod feed;
 mod input;

@@ -9,12 +9,11 @@ use pando_proto::ids::METADATA_POOL;
 use pando_proto::mon::{DemoteMemberRequest, PoolOutlook, ScrubReport};
 use pando_proto::{OsdId, PgId};
 
+use crate::copy_progress::{CopyCount, CopyProgress};
 use crate::restarts::Restarts;
 
 /// The time between two looks at the placement groups.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between two counts of the remaining copies. A count plans all moves, which takes long in a large cluster.
-const PLAN_INTERVAL: Duration = Duration::from_secs(10);
 /// Primaries change only when no copy was missing and no connection was broken for this time.
 const CALM_TIME: Duration = Duration::from_secs(10);
 /// The calm time after which avoided OSDs get copies again. It doubles with each try, because a broken connection or
@@ -62,14 +61,6 @@ impl DiskHistory {
     }
 }
 
-/// Progress of the copies to joining OSDs, since the last time without any.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CopyProgress {
-    pub done: usize,
-    pub remaining: usize,
-    pub time_left: Option<Duration>,
-}
-
 /// The observations for `pando status`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StorageStatus {
@@ -97,12 +88,7 @@ pub(crate) struct StorageWatch {
     calm_since: Duration,
     /// The changes of primaries that are due.
     handovers: Vec<DemoteMemberRequest>,
-    /// The joiners at the last check.
-    joiners: Vec<(PgId, OsdId)>,
-    /// The start of the present copies, and the number of those that have ended since.
-    copies: Option<(Duration, usize)>,
-    /// The time of the last count of the present copies, and their number with those that have ended.
-    planned_copies: Option<(Duration, usize)>,
+    copies: CopyCount,
 }
 
 impl StorageWatch {
@@ -128,7 +114,7 @@ impl StorageWatch {
         self.checked_at = Some(now);
         self.scrubs.retain(|osd, _| map.osds.contains_key(osd));
         self.disks.retain(|osd, _| map.osds.contains_key(osd));
-        self.count_copies(now, map);
+        self.copies.observe(now, map);
         // This mon did not lead all the time, so it knows nothing about the last seconds.
         let has_gap = age.is_none_or(|age| age > CALM_TIME);
         if has_gap {
@@ -137,7 +123,7 @@ impl StorageWatch {
             self.filled_by_moves = map.osds.iter().filter(|(_, osd)| osd.is_avoided).map(|(id, _)| *id).collect();
         }
         self.restarts.observe(now, map);
-        if has_gap || !self.joiners.is_empty() || has_broken_links() {
+        if has_gap || !self.copies.joiners().is_empty() || has_broken_links() {
             self.calm_since = now;
         }
         self.handovers.clear();
@@ -164,7 +150,7 @@ impl StorageWatch {
         }
         let mut commands = self.due_retries(now, map);
         // The planner counts placement groups, and one of them may be too large for its destination (R66).
-        let joining: BTreeSet<OsdId> = self.joiners.iter().map(|(_, osd)| *osd).collect();
+        let joining: BTreeSet<OsdId> = self.copies.joiners().iter().map(|(_, osd)| *osd).collect();
         for id in joining {
             if self.is_full(id) && !placement::optional_moves_to(map, id).is_empty() {
                 self.filled_by_moves.insert(id);
@@ -203,37 +189,17 @@ impl StorageWatch {
         commands
     }
 
-    fn count_copies(&mut self, now: Duration, map: &ClusterMap) {
-        let has_joined = |(id, osd): &&(PgId, OsdId)| map.pgs.get(id).is_some_and(|pg| pg.members.contains(osd));
-        let ended = self.joiners.iter().filter(has_joined).count();
-        let served = map.pgs.iter().filter(|(id, _)| map.primary(**id).is_some());
-        self.joiners = served.flat_map(|(id, pg)| pg.joining.iter().map(|osd| (*id, *osd))).collect();
-        let (since, done) = self.copies.unwrap_or((now, 0));
-        self.copies = (!self.joiners.is_empty()).then_some((since, done + ended));
-        if self.joiners.is_empty() {
-            self.planned_copies = None;
-        } else if self.planned_copies.is_none_or(|(at, _)| now >= at + PLAN_INTERVAL) {
-            self.planned_copies = Some((now, done + ended + placement::remaining_moves(map)));
-        }
-    }
-
     /// Returns the placement groups that an OSD has to hand over.
     pub fn handovers_of(&self, osd: OsdId) -> impl Iterator<Item = DemoteMemberRequest> {
         self.handovers.iter().filter(move |request| request.osd_id == osd.0).take(MAX_HANDOVERS).copied()
     }
 
     pub fn status(&self, now: Duration, map: &ClusterMap) -> StorageStatus {
-        let (since, done) = self.copies.unwrap_or((now, 0));
-        let served = map.pgs.iter().filter(|(id, _)| map.primary(**id).is_some());
-        let joining: usize = served.map(|(_, pg)| pg.joining.len()).sum();
-        let planned = self.planned_copies.filter(|_| joining > 0).map_or(0, |(_, total)| total);
-        let remaining = planned.saturating_sub(done).max(joining);
-        let time_left = (done > 0).then(|| now.saturating_sub(since).mul_f64(remaining as f64 / done as f64));
         StorageStatus {
             scrub: self.scrub(map),
             restart_loops: self.restarts.loops(now),
             pools: self.outlooks(map),
-            copies: CopyProgress { done, remaining, time_left },
+            copies: self.copies.progress(now, map),
             disks_full_in: self.disks.iter().filter_map(|(osd, disk)| Some((*osd, disk.time_until_full()?))).collect(),
         }
     }

@@ -9,9 +9,9 @@ use pando_mon_client::Awaited;
 use pando_proto::{ClientId, PgId, mon, shown};
 
 use super::status::place;
+use crate::copy_progress::CopyProgress;
 use crate::input::Status;
 use crate::progress::ReportedWait;
-use crate::storage_watch::CopyProgress;
 
 /// A wait of this length is a problem. A failover ends sooner, and a report of it arrives long before 10 s have passed.
 const LONG_WAIT: Duration = Duration::from_secs(5);
