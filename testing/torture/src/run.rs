@@ -100,6 +100,7 @@ pub struct Run<'a> {
     shared: Arc<SharedMonitor>,
     options: &'a Options,
     faults: Vec<FaultRecord>,
+    has_load: bool,
     /// `None` if a program is too old for quotas and trashes.
     teams: Option<Teams>,
     /// `None` if a program is too old for snapshots.
@@ -133,7 +134,18 @@ impl<'a> Run<'a> {
         std::thread::spawn(move || probe_status(&pando, &for_status));
         messages::send(&mut orders, &setup)?;
         shared.announce(&format!("the load begins, with seed {}", options.seed));
-        Ok(Self { active_fault: None, cluster, clients, orders, shared, options, faults: Vec::new(), teams, snapshots })
+        Ok(Self {
+            active_fault: None,
+            cluster,
+            clients,
+            orders,
+            shared,
+            options,
+            faults: Vec::new(),
+            has_load: true,
+            teams,
+            snapshots,
+        })
     }
 
     /// Causes the faults, makes the last checks, and ends all processes.
@@ -219,13 +231,18 @@ impl<'a> Run<'a> {
         }
         self.shared.lock().end_impact(self.shared.now());
         self.shared.log("the fault has ended");
-        self.wait_for_recovery(if moves_copies { MOVE_TIMEOUT } else { RECOVERY_TIMEOUT })?;
+        self.wait_for_recovery(moves_copies)?;
         distribute_directories().map_err(|error| self.fail("move of the subtrees", "success", format!("{error:#}")))
     }
 
-    fn wait_for_recovery(&self, timeout: Duration) -> Result<(), Abort> {
+    fn wait_for_recovery(&mut self, moves_copies: bool) -> Result<(), Abort> {
+        let timeout = if moves_copies { MOVE_TIMEOUT } else { RECOVERY_TIMEOUT };
         let deadline = self.shared.now() + timeout;
         loop {
+            // Moves of copies leave most of the time to clients, so a load beyond its time would add minutes to the run.
+            if moves_copies && self.shared.now() >= self.options.duration {
+                self.end_load()?;
+            }
             let status = Status::ask(&self.options.programs.admin);
             if status.is_ok_and(|status| status.is_complete() && !status.names_problem()) {
                 self.shared.log("the cluster is healthy");
@@ -240,16 +257,23 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn check_final_state(&mut self) -> Result<(), Abort> {
+    fn end_load(&mut self) -> Result<(), Abort> {
+        if !std::mem::take(&mut self.has_load) {
+            return Ok(());
+        }
         self.shared.announce("the load ends");
-        self.give_order(Order::Stop)?;
+        self.give_order(Order::Stop)
+    }
+
+    fn check_final_state(&mut self) -> Result<(), Abort> {
+        self.end_load()?;
         // After a restart of all daemons, the bytes come from the disks.
         if self.options.faults.contains(&FaultKind::Kill) {
             self.cause_fault(Fault::Kill(self.cluster.daemons()), Duration::ZERO)?;
         }
         self.shared.announce("each client reads all files");
         self.give_order(Order::Verify)?;
-        self.wait_for_recovery(RECOVERY_TIMEOUT)?;
+        self.wait_for_recovery(false)?;
         self.use_teams("pando du --fast", |teams| teams.check_totals())?;
         // The sweep waits for tokens to expire, which would add much to a short run.
         if self.options.duration >= LONG_RUN {
