@@ -75,6 +75,8 @@ class Cluster:
     @contextmanager
     def frozen(self):
         self.process.send_signal(signal.SIGSTOP)
+        # The threads of a process run on for a moment after the signal.
+        wait_until(lambda: os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WNOHANG))
         try:
             yield
         finally:

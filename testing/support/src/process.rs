@@ -5,13 +5,15 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 /// Maximum time until a daemon prints its address. It is longer than the lease of the previous process.
 pub const START: Duration = Duration::from_secs(60);
 /// Maximum number of buffered output lines. Further lines are dropped.
 const LINES: usize = 64;
 const PAUSE: Duration = Duration::from_millis(5);
+/// Longest wait for the effect of SIGSTOP. A thread that waits for a hanging disk does not stop.
+const STOP_WAIT: Duration = Duration::from_secs(5);
 
 /// A child process, killed when it is dropped.
 #[derive(Debug)]
@@ -80,10 +82,18 @@ impl Process {
         self.child.stdin.take()
     }
 
-    /// Sends a signal. Nothing happens if the process has ended.
+    /// Sends a signal. Nothing happens if the process has ended. After SIGSTOP, waits until all threads have stopped.
     pub fn signal(&self, signal: Signal) {
-        if !self.ended {
-            let _ = kill_process(Pid::from_child(&self.child), signal);
+        if self.ended {
+            return;
+        }
+        let pid = Pid::from_child(&self.child);
+        let _ = kill_process(pid, signal);
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let runs = || matches!(waitid(WaitId::Pid(pid), options), Ok(None));
+        let start = Instant::now();
+        while signal == Signal::STOP && runs() && start.elapsed() < STOP_WAIT {
+            std::thread::sleep(PAUSE);
         }
     }
 

@@ -24,6 +24,9 @@ start_cluster() {
   PANDO_MONS=$(sed -n 's/.*"mons":\["\([^"]*\)".*/\1/p' up.json)
   export PANDO_MONS
 }
+# The threads of a process run on for a moment after SIGSTOP.
+is_paused() { ! ps -L -o state= -p "$1" | grep -v T; }
+pause_cluster() { kill -STOP "$cluster" && wait_for is_paused "$cluster"; }
 # start_mount DIR [OPTIONS]
 start_mount() { mkdir -p "$1" && pando mount --background -o "allow_other,log_file=$1.log,${2:-}" / "$1"; }
 # describe DIR prints everything that a copy keeps. says TEXT COMMAND expects an error.
@@ -114,7 +117,7 @@ fn r61_moved_files_survive_a_disk_that_fills_at_that_moment() {
         mkdir a/out; cp sample a/out/first; sync a
         for name in $(seq 20); do cp sample source/$name; done
         # The stopped cluster cannot store the data before the disk is full.
-        kill -STOP $cluster
+        pause_cluster
         mv source/* a/out; echo ok >a/out/done
         fallocate -l $(($(df -B1 --output=avail data | tail -1) - (20 << 20))) data/other
         sleep 1; kill -CONT $cluster
@@ -140,7 +143,7 @@ fn r61_a_directory_whose_data_wait_for_space_can_be_copied_away() {
         start_mount a
         # Leases return at most a second after the last ordinary change.
         sleep 1; ls a/out; cp sample a/out/first; sync a
-        kill -STOP $cluster
+        pause_cluster
         cp sample a/out/waiting
         fallocate -l $(($(df -B1 --output=avail data | tail -1) - (20 << 20))) data/other
         sleep 1; kill -CONT $cluster
@@ -154,7 +157,7 @@ fn r61_a_directory_whose_data_wait_for_space_can_be_copied_away() {
 fn a_slow_call_is_logged_with_what_it_waits_for() {
     run_script(
         r#"start_cluster; start_mount a
-        kill -STOP $cluster
+        pause_cluster
         stat a/file &
         wait_for grep -q 'more than a second.*waits_for="a \(lease\|rank\)"' a.log
         kill -CONT $cluster
@@ -173,7 +176,7 @@ fn a_direct_read_can_be_killed_while_the_cluster_is_away() {
         dd if=a/file of=go iflag=direct bs=4096 &
         reader=$!
         wait_for test -e /proc/$reader/fd/0 -a /proc/$reader/fd/0 -ef a/file
-        kill -STOP $cluster
+        pause_cluster
         cat go >/dev/null &
         wait_for grep -q 'more than a second.*operation="read"' a.log
         kill $reader; wait $reader || true
@@ -223,7 +226,7 @@ fn r61_a_recall_gives_up_the_waiting_changes_of_its_subtree_and_of_no_other() {
         dirs='one/wanted one/beside other'
         # Leases return at most a second after the last ordinary change.
         sleep 1; for dir in $dirs; do cp sample a/$dir/first; done; sync a
-        kill -STOP $cluster
+        pause_cluster
         for dir in $dirs; do cp sample a/$dir/waiting; done
         fallocate -l $(($(df -B1 --output=avail data | tail -1) - (20 << 20))) data/other
         sleep 1; kill -CONT $cluster

@@ -31,7 +31,9 @@ fn start_driver(site: &Site) -> Process {
     let [mounter, registration] = ["mounter.sock", "register.sock"].map(|name| site.path(name));
     let flags =
         ["--node-id", "n1", "--mounter", mounter.to_str().unwrap(), "--register", registration.to_str().unwrap()];
-    start_part(site.dir.path(), &site.up.mons, "node", &flags)
+    let driver = start_part(site.dir.path(), &site.up.mons, "node", &flags);
+    wait_until("kubelet can register the driver", || std::os::unix::net::UnixStream::connect(&registration).is_ok());
+    driver
 }
 
 fn start_mounter(site: &Site) -> Process {
