@@ -294,7 +294,7 @@ fn spawn_watched(
 }
 
 /// Evicts sessions that are silent for too long (R9). A rank without a lease, or without subtrees, receives no
-/// messages; so silence counts from the end of that time. Each scan also closes stalled streams (R87).
+/// messages; so silence counts from the end of that time. Each scan also closes stalled connections (R87).
 async fn evict_silent_sessions(registry: Arc<SubtreeRegistry>, backends: Backends, lease: Arc<Lease>) {
     let mut was_disconnected = true;
     loop {

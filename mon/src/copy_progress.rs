@@ -1,4 +1,4 @@
-//! Counts the copies to joining OSDs, and estimates the time that the rest takes. All times are boottime.
+//! [`CopyCount`]: the copies to joining OSDs, and the time that the rest takes. All times are boottime.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use pando_proto::{OsdId, PgId};
 /// The time between two counts of the remaining copies. A count plans all moves, which takes long in a large cluster.
 const PLAN_INTERVAL: Duration = Duration::from_secs(10);
 /// The estimate uses the rate of the last one to two periods, because the pace changes: a recovery makes the missing
-/// copies at full speed, and then moves copies with pauses for the clients. A period lasts until a copy has ended too.
+/// copies at full speed, and all others with pauses for the clients. A period without an ended copy is extended.
 const RATE_PERIOD: Duration = Duration::from_secs(30);
 
 /// Progress of the copies to joining OSDs, since the last time without any.

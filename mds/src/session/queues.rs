@@ -1,4 +1,4 @@
-//! Counts the bytes of the replies that wait in the streams of sessions, and limits them (I8, R87).
+//! Limits for the bytes of replies that wait in the streams of sessions (I8, R87).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -26,7 +26,7 @@ struct WatchedStream {
     bytes: Weak<QueuedBytes>,
     peer: Peer,
     /// The last scan that found the stream empty or moving.
-    stuck_since: Instant,
+    last_progress: Instant,
 }
 
 impl RankQueues {
@@ -34,7 +34,7 @@ impl RankQueues {
     pub fn of_stream(&self, user: &str, peer: Peer) -> Arc<QueuedBytes> {
         let of_user = Arc::clone(self.by_user.lock().entry(user.to_owned()).or_default());
         let bytes = Arc::new(QueuedBytes { of_user, all: Arc::clone(&self.all), ..QueuedBytes::default() });
-        self.streams.lock().push(WatchedStream { bytes: Arc::downgrade(&bytes), peer, stuck_since: Instant::now() });
+        self.streams.lock().push(WatchedStream { bytes: Arc::downgrade(&bytes), peer, last_progress: Instant::now() });
         bytes
     }
 
@@ -44,9 +44,9 @@ impl RankQueues {
         self.streams.lock().retain_mut(|stream| {
             let Some(bytes) = stream.bytes.upgrade() else { return false };
             if bytes.has_sent.swap(false, Ordering::Relaxed) || bytes.own.load(Ordering::Relaxed) == 0 {
-                stream.stuck_since = Instant::now();
+                stream.last_progress = Instant::now();
             } else if bytes.is_share_exhausted() {
-                stream.peer.close_if_stalled(stream.stuck_since);
+                stream.peer.close_if_stalled(stream.last_progress);
             }
             true
         });
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn r87_a_session_that_reads_nothing_is_closed_when_others_lack_its_memory() {
+    async fn r87_a_session_that_reads_nothing_loses_its_connection_when_others_lack_its_memory() {
         let queues = RankQueues::default();
         let peers: [Peer; 4] = Default::default();
         let [stuck, slow, _idle] = [0, 1, 2].map(|index| queues.of_stream("one", peers[index].clone()));
@@ -140,7 +140,7 @@ mod tests {
                 slow.sent(1);
                 queues.close_stalled();
             }
-            peers.each_ref().map(Peer::is_disconnected)
+            peers.each_ref().map(Peer::is_unwanted)
         };
         slow.add(MAX_QUEUED_BYTES);
         other.add(MAX_QUEUED_BYTES);

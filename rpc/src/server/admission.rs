@@ -160,7 +160,7 @@ impl Admitted {
     }
 
     fn check_wanted(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        let has_to_go = self.is_expelled(cx) || self.peer.is_unwanted(cx);
+        let has_to_go = self.is_expelled(cx) || self.peer.poll_unwanted(cx);
         if has_to_go { Err(io::ErrorKind::PermissionDenied.into()) } else { Ok(()) }
     }
 

@@ -95,19 +95,18 @@ impl Budget {
         self.shares(peer).map(take).collect::<Option<_>>().map(Charge)
     }
 
+    /// Returns true if so many bytes are free for the peer now.
+    pub fn has_room(&self, peer: &Peer, bytes: usize) -> bool {
+        self.shares(peer).all(|share| share.available_permits() >= bytes)
+    }
+
     /// Waits for the memory of an answer, in the order of the calls. All calls take their shares in the same order.
     pub async fn take(&self, peer: &Peer, bytes: usize) -> Charge {
         let bytes = bytes.min(CONNECTION_BYTES) as u32;
-        // No share is ever closed, so there are no errors.
-        let mut permits = Vec::from_iter(peer.answer_share().acquire_many_owned(bytes).await.ok());
+        // A waiting call holds the memory of its request, so a stalled connection harms others at its own share too.
+        let mut permits = Vec::from_iter(wait_for(&peer.answer_share(), bytes, || self.close_if_stalled(peer)).await);
         for share in self.shares(peer) {
-            let mut taking = std::pin::pin!(Arc::clone(&share).acquire_many_owned(bytes));
-            loop {
-                match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut taking).await {
-                    Ok(permit) => break permits.extend(permit.ok()),
-                    Err(_) => self.close_stalled(&share),
-                }
-            }
+            permits.extend(wait_for(&share, bytes, || self.close_stalled(&share)).await);
         }
         Charge(permits)
     }
@@ -119,12 +118,31 @@ impl Budget {
         Unsent { budget: Arc::clone(self), connection: peer.key(), _charge: charge }
     }
 
+    /// Closes a connection if it has unsent answers, and reads nothing.
+    fn close_if_stalled(&self, peer: &Peer) {
+        if let Some(holder) = self.holders.lock().get(&peer.key()) {
+            peer.close_if_stalled(holder.since);
+        }
+    }
+
     /// Closes the connections that hold a part of an exhausted share, and read nothing.
     fn close_stalled(&self, share: &Arc<Semaphore>) {
         for Holder { peer, since, .. } in self.holders.lock().values() {
             if self.shares(peer).any(|held| Arc::ptr_eq(&held, share)) {
                 peer.close_if_stalled(*since);
             }
+        }
+    }
+}
+
+/// Takes bytes of a share, and calls `make_room` now and then while it waits. No share is ever closed, so the result is
+/// never `None`.
+async fn wait_for(share: &Arc<Semaphore>, bytes: u32, make_room: impl Fn()) -> Option<OwnedSemaphorePermit> {
+    let mut taking = std::pin::pin!(Arc::clone(share).acquire_many_owned(bytes));
+    loop {
+        match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut taking).await {
+            Ok(permit) => return permit.ok(),
+            Err(_) => make_room(),
         }
     }
 }
@@ -167,7 +185,20 @@ mod tests {
         for expected in [false, true, true] {
             holders[1].note_write(4096);
             assert!(tokio::time::timeout(STALL_TIME * 3 / 4, budget.take(&waiting, 1)).await.is_err());
-            assert_eq!(holders.each_ref().map(Peer::is_disconnected), [expected, false, false]);
+            assert_eq!(holders.each_ref().map(Peer::is_unwanted), [expected, false, false]);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn r87_a_connection_that_reads_nothing_is_closed_when_its_own_calls_wait() {
+        let budget = Budget::new(4 * CONNECTION_BYTES);
+        let peer = peer("one");
+        let wait = async || assert!(tokio::time::timeout(2 * STALL_TIME, budget.take(&peer, 1)).await.is_err());
+        let charge = budget.take(&peer, CONNECTION_BYTES).await;
+        wait().await;
+        assert!(!peer.is_unwanted(), "a slow handler has the memory");
+        let _unsent = budget.hold(&peer, charge);
+        wait().await;
+        assert!(peer.is_unwanted());
     }
 }

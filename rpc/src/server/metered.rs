@@ -12,13 +12,14 @@ use bytes::Bytes;
 use http_body::Frame;
 use pando_proto::access::{Principal, Role};
 use pando_proto::methods::{HEALTH_CHECK, rule_of};
-use pando_proto::{Error, Reason};
+use pando_proto::{Error, MAX_MESSAGE_BYTES, Reason};
 use parking_lot::Mutex;
+use tokio::time::Sleep;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::budget::{Budget, Charge, Unsent};
-use super::peer::Peer;
+use super::peer::{Peer, STALL_TIME};
 
 /// Memory for the answers of a daemon.
 const ANSWER_BYTES: usize = 256 << 20;
@@ -74,7 +75,7 @@ impl Budgets {
         // The first frame of the request pays for the call.
         let bytes = if SERVICES_OF_FILES.iter().any(|it| path.starts_with(it)) { MIN_COUNTED_BYTES } else { 0 };
         let body = std::mem::take(request.body_mut());
-        *request.body_mut() = Body::new(RequestBody { body, call: Arc::clone(&call), bytes, counting });
+        *request.body_mut() = Body::new(RequestBody { body, call: Arc::clone(&call), bytes, counting, stall: None });
         if is_stream {
             request.extensions_mut().insert(StreamMemory(Some(call)));
             return None;
@@ -199,6 +200,22 @@ struct RequestBody {
     /// The bytes that are not charged yet.
     bytes: usize,
     counting: Counting,
+    /// The time until the request counts as stalled. It runs while a request that holds memory gets no bytes.
+    stall: Option<Pin<Box<Sleep>>>,
+}
+
+impl RequestBody {
+    /// Becomes ready when the rest of the request is overdue, and other requests may lack its memory.
+    fn poll_stalled(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while !self.call.charges.lock().request.is_empty() {
+            ready!(self.stall.get_or_insert_with(|| Box::pin(tokio::time::sleep(STALL_TIME))).as_mut().poll(cx));
+            self.stall = None;
+            if !self.call.requests.has_room(&self.call.peer, MAX_MESSAGE_BYTES) {
+                return Poll::Ready(());
+            }
+        }
+        Poll::Pending
+    }
 }
 
 enum Counting {
@@ -246,7 +263,10 @@ impl http_body::Body for RequestBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
+            return self.poll_stalled(cx).map(|()| Some(Err(overloaded("requests").into())));
+        };
+        self.stall = None;
         let data = frame.iter().flatten().find_map(Frame::data_ref).map_or(&[][..], Bytes::as_ref);
         self.bytes += data.len();
         if let Counting::Incomplete(framing) = &mut self.counting
@@ -330,5 +350,41 @@ mod tests {
             assert_eq!(framing.advance(&stream[cut..]), (cut < 12).then_some(260));
             assert_eq!(framing.advance(&[7, 0]), Some(1));
         }
+    }
+
+    /// A request that stops after its first frame.
+    struct Stopped(Option<Bytes>);
+
+    impl http_body::Body for Stopped {
+        type Data = Bytes;
+        type Error = Status;
+
+        fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Polled {
+            self.0.take().map_or(Poll::Pending, |data| Poll::Ready(Some(Ok(Frame::data(data)))))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn r87_an_incomplete_request_is_refused_when_others_lack_its_memory() {
+        let budgets = Budgets::default();
+        let peer = Peer::default();
+        let begin = |sent_bytes: usize| {
+            let mut data = vec![0; PREFIX_BYTES + sent_bytes];
+            data[1..PREFIX_BYTES].copy_from_slice(&(1u32 << 20).to_be_bytes());
+            let request = http::Request::post("/pando.mds.v1.SessionService/Stream");
+            let mut request = request.body(Body::new(Stopped(Some(data.into())))).unwrap();
+            budgets.meter(&mut request, &peer);
+            request.into_body()
+        };
+        let refusal = async |body: &mut Body| loop {
+            let next = std::future::poll_fn(|cx| http_body::Body::poll_frame(Pin::new(body), cx));
+            if let Err(status) = tokio::time::timeout(3 * STALL_TIME, next).await.ok()?? {
+                return Some(Error::from_tonic(&status).reason);
+            }
+        };
+        let [mut incomplete, mut idle] = [1 << 19, 1 << 20].map(begin);
+        assert_eq!([refusal(&mut incomplete).await, refusal(&mut idle).await], [None, None]);
+        let _others = budgets.large_requests.try_take(&peer, LARGE_REQUEST_BYTES - MAX_MESSAGE_BYTES).unwrap();
+        assert_eq!([refusal(&mut incomplete).await, refusal(&mut idle).await], [Some(Reason::Overloaded), None]);
     }
 }

@@ -72,21 +72,23 @@ impl Peer {
     /// `since` on.
     pub fn close_if_stalled(&self, since: Instant) {
         let progress = self.state.progress.lock().map_or(since, |last| last.max(since));
-        if progress.elapsed() >= STALL_TIME {
-            self.state.is_unwanted.store(true, Ordering::Relaxed);
+        if progress.elapsed() >= STALL_TIME && !self.state.is_unwanted.swap(true, Ordering::Relaxed) {
+            let address = self.address.map(tracing::field::display);
+            let user = self.identity().map(|identity| identity.name.as_str());
+            tracing::warn!(address, user, "a connection is closed: it reads no answers, and their memory is needed");
             self.state.reader.wake();
         }
     }
 
-    /// Returns true if the server closes the connection because it has stalled.
-    pub fn is_disconnected(&self) -> bool {
+    /// Returns true if the connection has stalled, and has to be closed.
+    pub fn is_unwanted(&self) -> bool {
         self.state.is_unwanted.load(Ordering::Relaxed)
     }
 
-    /// Returns [`is_disconnected`](Self::is_disconnected), and wakes this task when that changes.
-    pub(super) fn is_unwanted(&self, cx: &Context<'_>) -> bool {
+    /// Returns [`is_unwanted`](Self::is_unwanted), and wakes this task when that changes.
+    pub(super) fn poll_unwanted(&self, cx: &Context<'_>) -> bool {
         self.state.reader.register(cx.waker());
-        self.is_disconnected()
+        self.is_unwanted()
     }
 
     /// Records that the connection has taken so many bytes.

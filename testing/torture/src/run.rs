@@ -239,7 +239,7 @@ impl<'a> Run<'a> {
         let timeout = if moves_copies { MOVE_TIMEOUT } else { RECOVERY_TIMEOUT };
         let deadline = self.shared.now() + timeout;
         loop {
-            // Moves of copies leave most of the time to clients, so a load beyond its time would add minutes to the run.
+            // Copies to a new OSD pause while clients work, so a load beyond its time would add minutes to the run.
             if moves_copies && self.shared.now() >= self.options.duration {
                 self.end_load()?;
             }

@@ -36,6 +36,8 @@ const QUIET_TIME: Duration = Duration::from_secs(2);
 struct Victim {
     site: Site,
     client: Client,
+    /// The number of connections that carry a flood of calls.
+    connections: usize,
 }
 
 impl Victim {
@@ -51,7 +53,7 @@ impl Victim {
         let file = client.create("/attributes").await.unwrap();
         file.set_xattr("user.large", noise(0, BODY_BYTES), XattrMode::Set).await.unwrap();
         file.close().await.unwrap();
-        Self { site, client }
+        Self { site, client, connections: CONNECTIONS }
     }
 
     fn connect(&self, daemon: &str) -> Channel {
@@ -74,7 +76,7 @@ impl Victim {
             Some(is_ok && answer.to_bytes().len().max(frame.len()) >= bytes)
         };
         wait_until_async(path, async || is_served().await == Some(true)).await;
-        let channels = Vec::from_iter((0..CONNECTIONS).map(|_| self.connect(daemon)));
+        let channels = Vec::from_iter((0..self.connections).map(|_| self.connect(daemon)));
         let calls = channels.iter().cycle().take(count);
         let _unread = await_quiet(calls.map(|channel| self.call(channel.clone(), path, once()))).await;
         wait_until_async(path, async || is_served().await == Some(true)).await;
@@ -147,6 +149,14 @@ async fn r87_a_rank_keeps_its_memory_in_floods_of_calls() {
     let write =
         WriteFileRequest { target: target("none/file"), data: vec![1; BODY_BYTES].into(), ..Default::default() };
     victim.flood("rank", &path("Batch"), batch(Op::WriteFile(write), 250), 15_000_000).await;
+}
+
+/// One connection cannot exhaust the memory for answers, but its waiting calls can exhaust that for requests.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn r87_a_rank_serves_others_beside_one_connection_that_reads_nothing() {
+    let victim = Victim { connections: 1, ..Victim::start().await };
+    victim.flood_with("rank", "/pando.mds.v1.NamespaceService/ReadFile", read_file(), BODY_BYTES, 25_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
