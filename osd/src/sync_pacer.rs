@@ -12,12 +12,16 @@ const REST_FACTOR: u32 = 7;
 const MAX_PART_TIME: Duration = Duration::from_millis(500);
 /// Clients count as gone when no request has come for this time.
 const IDLE_TIME: Duration = Duration::from_secs(1);
+/// So many reads of records in that time are no sign of clients. Idle ranks read the totals of trees, and sweep.
+const MAX_IDLE_READS: u32 = 16;
 /// The time between two checks whether a pause still has its reason.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 struct Times {
     last_request: Option<Instant>,
+    /// The start of the present count of reads of records, and their number.
+    reads: Option<(Instant, u32)>,
     /// The end of the last pause that was given out.
     paused_until: Option<Instant>,
 }
@@ -29,6 +33,17 @@ pub(crate) struct SyncPacer(Mutex<Times>);
 impl SyncPacer {
     pub fn note_client(&self) {
         self.0.lock().last_request = Some(Instant::now());
+    }
+
+    pub fn note_read_of_records(&self) {
+        let now = Instant::now();
+        let mut times = self.0.lock();
+        times.reads.take_if(|(since, _)| now >= *since + IDLE_TIME);
+        let (_, count) = times.reads.get_or_insert((now, 0));
+        *count += 1;
+        if *count > MAX_IDLE_READS {
+            times.last_request = Some(now);
+        }
     }
 
     pub fn has_clients(&self) -> bool {
@@ -77,5 +92,18 @@ mod tests {
         assert_eq!(timed(MAX_PART_TIME).await, IDLE_TIME, "the clients are gone");
         pacer.note_client();
         assert_eq!(timed(part).await, part * REST_FACTOR);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_few_reads_of_idle_ranks_are_no_sign_of_clients() {
+        let pacer = SyncPacer::default();
+        let has_clients_at = async |reads_per_second: u32| {
+            for _ in 0..10 * reads_per_second {
+                tokio::time::advance(Duration::from_secs(1) / reads_per_second).await;
+                pacer.note_read_of_records();
+            }
+            pacer.has_clients()
+        };
+        assert_eq!([has_clients_at(4).await, has_clients_at(50).await, has_clients_at(4).await], [false, true, false]);
     }
 }

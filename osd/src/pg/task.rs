@@ -222,8 +222,13 @@ impl Task {
         match input {
             Input::Requests(requests) => {
                 let lease = self.osd.lease.is_valid();
-                self.osd.sync_pacer.note_client();
                 for request in requests {
+                    match request.call {
+                        Call::Read(Fetch::Get { .. } | Fetch::Scan { .. }) => {
+                            self.osd.sync_pacer.note_read_of_records()
+                        }
+                        _ => self.osd.sync_pacer.note_client(),
+                    }
                     self.client(request, lease);
                 }
             }
