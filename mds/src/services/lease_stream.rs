@@ -58,9 +58,19 @@ impl LeaseService for LeaseStreams {
         let actor = self.registry.served(SubtreeId(attach.subtree)).ok_or_else(not_served)?.address;
         let (events, outgoing) = mpsc::channel(MAX_QUEUED_EVENTS);
         let (stream, stop_guard) = (attach.stream, self.registry.lease_holders.subscribe());
+        // The actor ends the stream by dropping its sender, so no other one may stay.
+        let refusals = events.downgrade();
         actor.send(AttachHolder { client, attach, events, stop_guard }).await.map_err(|_| not_served())?;
         let forwarding =
             forward(incoming, actor, client, stream, Arc::clone(&self.log_bytes), Arc::clone(&self.registry));
+        // HTTP/2 does not tell a client that nobody reads its requests. After the error, it attaches again with its log.
+        let forwarding = async move {
+            if let Err(status) = forwarding.await
+                && let Some(events) = refusals.upgrade()
+            {
+                let _ = events.send(Err(status)).await;
+            }
+        };
         let shutdown = self.registry.shutdown.clone();
         tokio::spawn(async move {
             tokio::select! {
@@ -72,7 +82,7 @@ impl LeaseService for LeaseStreams {
     }
 }
 
-/// Passes requests to the actor, until the stream or the actor ends.
+/// Passes requests to the actor, until the stream or the actor ends. Fails if a request is refused.
 async fn forward(
     mut incoming: Streaming<LeaseRequest>,
     actor: Addr<Subtree>,
@@ -80,21 +90,19 @@ async fn forward(
     stream: u64,
     log_bytes: Arc<Semaphore>,
     registry: Arc<SubtreeRegistry>,
-) {
+) -> Result<(), Status> {
     // With this permit, logs that are stuck in one subtree do not stop the streams of others.
     let own = Arc::new(Semaphore::new(1));
-    while let Ok(Some(LeaseRequest { request: Some(request) })) = incoming.message().await {
+    while let Some(LeaseRequest { request }) = incoming.message().await? {
+        let request = request.ok_or_else(|| Error::new(Reason::InvalidRequest, "a request of an unknown kind"))?;
         if matches!(request, Incoming::Renew(_)) {
             registry.sessions.note_lease_message(client, registry.clock.boottime());
         }
         let mut memory = None;
         if let Incoming::Log(log) = &request {
-            if log.entries.len() > MAX_LOG_ENTRIES {
-                return;
-            }
             let later_changes: usize = log.entries.iter().map(|entry| entry.later_changes.len()).sum();
-            if later_changes > log.entries.len() * MAX_LATER_CHANGES {
-                return;
+            if log.entries.len() > MAX_LOG_ENTRIES || later_changes > log.entries.len() * MAX_LATER_CHANGES {
+                return Err(Error::new(Reason::TooLarge, "a log has too many changes in one message").into());
             }
             let decoded = log.entries.len() * size_of::<LogEntry>() + later_changes * size_of::<LaterChange>();
             let bytes = log.encoded_len() + decoded;
@@ -105,7 +113,8 @@ async fn forward(
             };
         }
         if actor.send(HolderRequest { client, stream, request, memory }).await.is_err() {
-            return;
+            break;
         }
     }
+    Ok(())
 }

@@ -1,12 +1,18 @@
 //! The limits of each user for sessions, locks, open files and answers (R87, R88).
 
 use pando_client::{Cache, CacheOptions, Caller, FileLock, LockKind};
+use pando_mds_core::leases::MAX_LOG_ENTRIES;
+use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::namespace_service_client::NamespaceServiceClient;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Outcome;
-use pando_proto::mds::{BatchRequest, MkdirRequest, Operation, ReadFileRequest, Target};
+use pando_proto::mds::{
+    Acquire, BatchRequest, LeaseRequest, LogEntries, LogEntry, MkdirRequest, Operation, ReadFileRequest, Target,
+    lease_request,
+};
 use pando_proto::{MAX_MESSAGE_BYTES, Reason};
 
+use super::modified_client::ModifiedClient;
 use super::*;
 
 async fn with_two_users(setting: &str, test: impl AsyncFnOnce(&Site)) {
@@ -97,6 +103,25 @@ async fn r87_a_batch_ends_where_its_answer_is_full() {
 
         let empty = BatchRequest { operations: vec![Operation::default(); 200_000] };
         assert!(rank.batch(empty).await.unwrap_err().message().contains("too many parts"));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn r87_a_lease_stream_ends_with_a_request_that_the_rank_refuses() {
+    with_site(async |site| {
+        site.add_user("ci", false).await;
+        let large = Acquire { name: vec![1; 1 << 20].into(), ..Acquire::default() };
+        let long = LogEntries { entries: vec![LogEntry::default(); MAX_LOG_ENTRIES + 1] };
+        for (request, expected) in [
+            (Some(lease_request::Request::Acquire(large)), "too large"),
+            (Some(lease_request::Request::Log(long)), "too many"),
+            (None, "unknown kind"),
+        ] {
+            let stream = ModifiedClient::connect(site).await.attach(ROOT_SUBTREE, &[]).await;
+            let status = stream.refusal(LeaseRequest { request }).await;
+            assert!(status.message().contains(expected), "{status}");
+        }
     })
     .await;
 }

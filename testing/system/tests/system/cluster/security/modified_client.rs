@@ -178,6 +178,17 @@ impl LeaseStream {
         self.requests.send(mds::LeaseRequest { request: Some(request) }).unwrap();
     }
 
+    /// Sends a request, and returns the error with which the stream ends.
+    pub async fn refusal(mut self, request: mds::LeaseRequest) -> tonic::Status {
+        self.requests.send(request).unwrap();
+        loop {
+            match self.events.message().await {
+                Ok(event) => assert!(event.is_some(), "the stream has ended without an error"),
+                Err(status) => return status,
+            }
+        }
+    }
+
     pub async fn acquire(&mut self, ino: u64, exclusive: bool) -> mds::Grant {
         self.send(lease_request::Request::Acquire(mds::Acquire { ino, exclusive, ..Default::default() }));
         let Event::Grant(grant) = self.next().await else { panic!("no grant") };
