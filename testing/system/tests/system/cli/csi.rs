@@ -2,6 +2,7 @@
 
 mod controller;
 mod node;
+mod old_volumes;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

@@ -1,4 +1,4 @@
-//! Command lines, JSON keys and configuration files of the commits 2d855d9 and ffe3315, on which scripts rely.
+//! Command lines, JSON keys and configuration files of the commits 2d855d9, ffe3315 and 5e152c7b, on which scripts rely.
 
 mod metrics;
 
@@ -12,7 +12,7 @@ use pando_local_cluster::process::{Process, program};
 use pando_test_support::wait::DEADLINE;
 use serde_json::Value;
 
-use crate::cli::{failure, objects, stdout};
+use crate::cli::{Up, failure, objects, pando, stdout, up_command};
 
 fn data_lines(file: &str) -> impl Iterator<Item = &str> {
     file.lines().filter(|line| !line.starts_with('#'))
@@ -64,6 +64,35 @@ fn commands_of_2d855d9_keep_their_exit_codes_and_json_keys() {
 #[test]
 fn commands_of_ffe3315_keep_their_exit_codes_and_json_keys() {
     check_commands(include_str!("../../data/ffe3315/commands.txt"));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn commands_of_5e152c7b_keep_their_exit_codes_and_json_keys() {
+    check_commands(include_str!("../../data/5e152c7b/commands.txt"));
+}
+
+/// Returns true if `new` has all keys of `old`, with their values.
+fn contains(new: &Value, old: &Value) -> bool {
+    match (new, old) {
+        (Value::Object(_), Value::Object(old)) => old.iter().all(|(key, value)| contains(&new[key], value)),
+        (Value::Array(new), Value::Array(old)) => old.iter().all(|old| new.iter().any(|new| contains(new, old))),
+        _ => new == old,
+    }
+}
+
+#[test]
+fn the_exported_configuration_of_5e152c7b_is_imported_whole() {
+    let text = include_str!("../../data/5e152c7b/config.json");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("config.json");
+    std::fs::write(&file, text).unwrap();
+    let up = Up::run(up_command(&dir.path().join("data"), &["--secure"]));
+    let admin = dir.path().join("data/credentials/admin.root.pem");
+    let run = |args: &[&str]| stdout(&pando(&up.mons, &[&["--credential", admin.to_str().unwrap()], args].concat()));
+    run(&["config", "import", file.to_str().unwrap()]);
+    let exported = run(&["config", "export"]);
+    assert!(contains(&serde_json::from_str(&exported).unwrap(), &serde_json::from_str(text).unwrap()), "{exported}");
 }
 
 /// Runs the lines of a file `commands.txt`. The first line starts the cluster.
@@ -120,6 +149,12 @@ fn subcommands_and_options_of_2d855d9_still_exist() {
 #[ignore = "slow: .ci/run runs it"]
 fn subcommands_and_options_of_ffe3315_still_exist() {
     check_options(include_str!("../../data/ffe3315/options.txt"));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn subcommands_and_options_of_5e152c7b_still_exist() {
+    check_options(include_str!("../../data/5e152c7b/options.txt"));
 }
 
 /// Returns the options that have an entry in a help text. An entry begins like `  -r, --recursive` or `      --json`.

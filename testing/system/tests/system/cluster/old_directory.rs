@@ -1,5 +1,6 @@
 //! Start of today's cluster on a data directory of an earlier version.
 
+mod protection;
 #[expect(dead_code, reason = "the old version called the functions that write the tree")]
 mod tree;
 mod users;
@@ -105,4 +106,18 @@ async fn the_directory_of_ffe3315_opens_with_all_files_users_and_rights() {
         users::check_refusals(cluster).await;
     };
     open_and_change(archive, include_str!("../../data/ffe3315/manifest.txt"), 2, check).await;
+}
+
+/// The cluster is secured, and has snapshots, clones, shared copies, a trash, quotas and ACLs. It was killed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
+async fn the_directory_of_5e152c7b_opens_with_snapshots_clones_and_trash() {
+    let archive = include_bytes!("../../data/5e152c7b/data.tar.zst");
+    let check = async |cluster: &LocalCluster, client: &Client| {
+        protection::check_shared_files(client).await;
+        protection::check_quotas(client).await;
+        protection::check_trash(client).await;
+        protection::check_acls(cluster, client).await;
+    };
+    open_and_change(archive, include_str!("../../data/5e152c7b/manifest.txt"), 2, check).await;
 }

@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 use super::{MIB, Site, assert_refused, capability, claim, map, patiently};
 use crate::cli::{failure, pando};
 
-fn from(source: Type, request: CreateVolumeRequest) -> CreateVolumeRequest {
+pub(super) fn from(source: Type, request: CreateVolumeRequest) -> CreateVolumeRequest {
     CreateVolumeRequest { volume_content_source: Some(VolumeContentSource { r#type: Some(source) }), ..request }
 }
 
@@ -20,7 +20,7 @@ fn volume(id: &str) -> Type {
     Type::Volume(VolumeSource { volume_id: id.to_owned() })
 }
 
-fn snapshot(id: &str) -> Type {
+pub(super) fn snapshot(id: &str) -> Type {
     Type::Snapshot(SnapshotSource { snapshot_id: id.to_owned() })
 }
 
@@ -30,18 +30,18 @@ async fn take_snapshot(site: &Site, id: &str, name: &str) -> Result<proto::Snaps
     patiently(async || site.api().create_snapshot(request.clone()).await).await.map(|it| it.snapshot.unwrap())
 }
 
-async fn delete_snapshot(site: &Site, name: &str) -> Result<(), Status> {
+pub(super) async fn delete_snapshot(site: &Site, name: &str) -> Result<(), Status> {
     let request = proto::DeleteSnapshotRequest { snapshot_id: name.to_owned() };
     patiently(async || site.api().delete_snapshot(request.clone()).await).await.map(drop)
 }
 
-async fn quota(client: &Client, id: &str) -> (Option<u64>, Option<u64>) {
+pub(super) async fn quota(client: &Client, id: &str) -> (Option<u64>, Option<u64>) {
     let quota = client.quotas_of(id).await.unwrap().remove(0);
     (quota.max_bytes, quota.max_files)
 }
 
 /// Waits until the root has nothing but the driver's own empty directories.
-async fn await_nothing_left(client: &Client) {
+pub(super) async fn await_nothing_left(client: &Client) {
     wait_until_async("all is removed", async || {
         let mut entries = client.metadata("/volumes").await.unwrap().entries() - 1;
         for dir in ["new", "removed", "snapshots"] {

@@ -1,4 +1,4 @@
-//! Names, types and labels of the metrics of commit ffe3315, on which dashboards and alerts rely.
+//! Names, types and labels of the metrics of the commits ffe3315 and 5e152c7b, on which dashboards and alerts rely.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -12,7 +12,8 @@ use super::data_lines;
 use crate::cli::mount::{Mounted, can_mount};
 use crate::cli::{Up, pando, stdout, up_command};
 
-const METRICS: &str = include_str!("../../../data/ffe3315/metrics.txt");
+const METRICS: &str =
+    concat!(include_str!("../../../data/ffe3315/metrics.txt"), include_str!("../../../data/5e152c7b/metrics.txt"));
 const MOUNT_PREFIX: &str = "pando_mount_";
 
 /// Returns the body of a page. An answer in HTTP/1.0 has no chunks.
@@ -69,13 +70,19 @@ fn read_daemon_pages(mon: &str) -> String {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
-fn metrics_of_ffe3315_keep_their_names_types_and_labels() {
+fn metrics_of_the_releases_keep_their_names_types_and_labels() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::run(up_command(&dir.path().join("data"), &["--http", "127.0.0.1:0"]));
     let run = |args: &[&str]| stdout(&pando(&up.mons, args));
     let large = dir.path().join("large");
     std::fs::write(&large, "x".repeat(300_000)).unwrap();
     run(&["put", large.to_str().unwrap(), "/large"]);
+    run(&["mkdir", "/team"]);
+    run(&["quota", "set", "/team", "--bytes", "1G", "--files", "1k"]);
+    run(&["trash", "on", "/team"]);
+    run(&["cp", "/large", "/team/deleted"]);
+    run(&["snapshot", "create", "/team"]);
+    run(&["rm", "/team/deleted"]);
     run(&["scrub", "start", "--wait"]);
     let url = run(&["console"]);
     let mon = url.split('/').nth(2).unwrap();

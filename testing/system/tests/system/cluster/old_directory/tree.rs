@@ -55,8 +55,13 @@ pub async fn change_before_kill(client: &Client) -> Result<()> {
 
 /// Describes each file and directory below `/tree` in one line.
 pub async fn describe(client: &Client) -> Result<String> {
+    describe_tree(client, "/tree").await
+}
+
+/// Describes a directory, and each file and directory below it, in one line.
+pub async fn describe_tree(client: &Client, root: &str) -> Result<String> {
     let mut lines = String::new();
-    let mut waiting = VecDeque::from(["/tree".to_owned()]);
+    let mut waiting = VecDeque::from([root.to_owned()]);
     while let Some(path) = waiting.pop_front() {
         let found = client.symlink_metadata(&path).await?;
         let content = match found.kind() {

@@ -1,0 +1,54 @@
+"""A program that uses `pandofs` as it was at commit 5e152c7b. If it fails, change the package, and not this file."""
+
+import pickle
+from datetime import datetime
+
+import fsspec
+import pytest
+from conftest import DEADLINE
+
+import pandofs
+
+
+def size_of(path, content):
+    return path, len(content)
+
+
+def test_a_program_of_5e152c7b_gets_its_results(cluster, top):
+    assert isinstance(pandofs.__version__, str)
+    options = {"timeout": DEADLINE, "uid": 0, "gid": 0, "groups": (), "auto_mkdir": True}
+    fs = pandofs.PandoFileSystem(cluster.mons.split(","), None, **options)
+    assert isinstance(fsspec.filesystem("pando", mons=cluster.mons, credential=None), pandofs.PandoFileSystem)
+
+    fs.pipe({f"{top}/set/a": b"first", f"{top}/set/sub/b": b"second"})
+    with fs.open(f"pando://{top}/set/a", "ab") as file:
+        file.write(b"!")
+    with fs.transaction, fs.open(f"{top}/text", "w") as file:
+        file.write("text")
+    with fsspec.open(f"pando://{cluster.mons}{top}/text", "r") as file:
+        assert file.read() == "text"
+    assert fs.cat(fs.find(f"{top}/set")) == {f"{top}/set/a": b"first!", f"{top}/set/sub/b": b"second"}
+    assert fs.cat_ranges([f"{top}/text"], [1], [3]) == [b"ex"]
+    assert fs.du(f"{top}/set") == 12
+    info = fs.info(f"{top}/text")
+    assert (info["name"], info["type"], info["size"]) == (f"{top}/text", "file", 4)
+    assert {"islink", "mtime", "created", "mode", "uid", "gid", "ino"} <= info.keys()
+    assert isinstance(fs.modified(f"{top}/text"), datetime) and isinstance(fs.created(f"{top}/text"), datetime)
+    with pytest.raises(FileNotFoundError) as missing:
+        fs.cat_file(f"{top}/missing")
+    assert missing.value.filename == f"{top}/missing"
+
+    snapshot = fs.create_snapshot(f"{top}/set", "v1")
+    assert snapshot == pandofs.Snapshot("v1", f"{top}/set/.snapshots/v1", snapshot.created)
+    assert fs.snapshots(f"{top}/set") == [snapshot]
+    fs.rm(f"{top}/set/a")
+    fs.clone(snapshot.path, f"{top}/clone", own=True)
+    fs.remove_snapshot(f"{top}/set", "v1")
+
+    dataset = pickle.loads(pickle.dumps(pandofs.Dataset(f"{top}/clone", size_of, fs=fs)))
+    assert (len(dataset), dataset.path(1), dataset[0]) == (2, f"{top}/clone/sub/b", (f"{top}/clone/a", 6))
+    assert pandofs.Dataset([f"{top}/text"], fs=fs).__getitems__([0]) == [b"text"]
+    fs.mv(f"{top}/clone", f"{top}/moved")
+    fs.copy(f"{top}/moved/a", f"{top}/copy")
+    fs.rm(f"{top}/moved", recursive=True)
+    assert fs.ls(top, detail=False) == [f"{top}/{name}" for name in ["copy", "set", "text"]]
