@@ -53,7 +53,7 @@ pub struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// Starts all daemons, and returns when all ranks serve their subtrees.
+    /// Starts all daemons, and returns when they answer. The first call of a client waits until its subtree is served.
     ///
     /// # Errors
     /// - The options are invalid, or contradict the data directory.

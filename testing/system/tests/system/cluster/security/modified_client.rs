@@ -14,7 +14,8 @@ use pando_proto::mds::{
 };
 use pando_proto::mon::User;
 use pando_proto::rights::{Right, Squash};
-use pando_proto::{ClientId, Epoch, Error};
+use pando_proto::{ClientId, Epoch, Error, Reason};
+use pando_test_support::wait::wait_until_async;
 use tokio::sync::mpsc;
 use tonic::Streaming;
 use tonic::codegen::tokio_stream::wrappers::UnboundedReceiverStream;
@@ -123,7 +124,18 @@ impl<'a> ModifiedClient<'a> {
         Self { site, session, hello, frames, answers, last_number: 0 }
     }
 
+    /// Runs an operation. Like the SDK, it repeats the request while the rank does not serve the subtree.
     pub async fn run(&mut self, subtree: SubtreeId, op: Op) -> Answer {
+        let mut answer = None;
+        wait_until_async("the rank serves the subtree", async || {
+            let last = answer.insert(self.run_once(subtree, op.clone()).await);
+            !matches!(last, Answer::Error(status) if is_busy(&Error::from_rpc_status(status.clone())))
+        })
+        .await;
+        answer.unwrap()
+    }
+
+    async fn run_once(&mut self, subtree: SubtreeId, op: Op) -> Answer {
         self.last_number += 1;
         let operation = Some(mds::Operation { op: Some(op) });
         let request = mds::Request { id: self.last_number, subtree: subtree.0, operation, ..Default::default() };
@@ -137,8 +149,21 @@ impl<'a> ModifiedClient<'a> {
         }
     }
 
-    /// Begins a lease stream that claims exclusive leases.
+    /// Begins a lease stream that claims exclusive leases. Like the SDK, it tries again until the rank has accepted one.
     pub async fn attach(&mut self, subtree: SubtreeId, exclusive: &[u64]) -> LeaseStream {
+        let mut stream = None;
+        wait_until_async("the rank accepts a lease stream", async || {
+            match self.try_attach(subtree, exclusive).await.map_err(Error::from) {
+                Ok(attached) => stream = Some(attached),
+                Err(error) => assert!(error.is_retryable(), "{error}"),
+            }
+            stream.is_some()
+        })
+        .await;
+        stream.unwrap()
+    }
+
+    async fn try_attach(&mut self, subtree: SubtreeId, exclusive: &[u64]) -> Result<LeaseStream, tonic::Status> {
         self.last_number += 1;
         let attach = Attach {
             hello: Some(self.hello.clone()),
@@ -151,11 +176,14 @@ impl<'a> ModifiedClient<'a> {
         let (requests, outgoing) = mpsc::unbounded_channel();
         requests.send(mds::LeaseRequest { request: Some(lease_request::Request::Attach(attach)) }).unwrap();
         let mut service = LeaseServiceClient::new(self.site.channel("ci", "pando.mds.v1"));
-        LeaseStream {
-            requests,
-            events: service.stream(UnboundedReceiverStream::new(outgoing)).await.unwrap().into_inner(),
-        }
+        let events = service.stream(UnboundedReceiverStream::new(outgoing)).await?.into_inner();
+        Ok(LeaseStream { requests, events })
     }
+}
+
+/// Returns true for the refusals of a rank that has just started, or that changes its subtrees.
+fn is_busy(error: &Error) -> bool {
+    matches!(error.reason, Reason::Unavailable | Reason::Overloaded)
 }
 
 pub struct LeaseStream {
