@@ -3,7 +3,7 @@
 use crate::map::{ClusterMap, Session};
 
 /// The highest feature level that this program supports.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 3;
 
 /// A change of the protocols that older daemons do not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +60,16 @@ pub enum Feature {
     Acls,
     /// Ranks and OSDs keep earlier contents for snapshots, and clients read shared objects (R102 to R109).
     Snapshots,
+    /// Ranks repair the damage that a check has found.
+    Repairs,
+    /// Entries of a trash name the program that has removed them.
+    Removers,
+    /// An administrator can lock snapshots and schedules.
+    SnapshotLocks,
+    /// The map knows which schedules make no snapshots.
+    ScheduleReports,
+    /// Quotas also limit snapshots and files without a name, and one team cannot use up the subtrees.
+    TeamLimits,
 }
 
 impl Feature {
@@ -92,6 +102,7 @@ impl Feature {
             | Self::Trash
             | Self::Acls
             | Self::Snapshots => 2,
+            Self::Repairs | Self::Removers | Self::SnapshotLocks | Self::ScheduleReports | Self::TeamLimits => 3,
         }
     }
 }
