@@ -62,6 +62,15 @@ const MAX_HINTS: NonZeroUsize = NonZeroUsize::new(16 * 1024).unwrap();
 /// Largest number of entries in all logs while data wait for space. Only deletes and locks are added then (R61).
 const MAX_ENTRIES_WHILE_FULL: usize = 3 * MAX_LOG_ENTRIES;
 
+/// The subtree of an inode without a lease.
+#[derive(Clone, Copy)]
+enum Hint {
+    /// The inode was there. A split takes all directories below its border along, so a lease nearby is the better guess.
+    Seen(SubtreeId),
+    /// A rank has answered a wrong guess with this subtree.
+    Named(SubtreeId),
+}
+
 /// State of a cache. All calls and tasks share it under one lock.
 pub(super) struct CacheState {
     /// The id of the session that has the leases.
@@ -91,7 +100,7 @@ pub(super) struct CacheState {
     /// The number of the last stream.
     last_stream: u64,
     /// The subtrees in which inodes were seen last.
-    hints: LruCache<Ino, SubtreeId>,
+    hints: LruCache<Ino, Hint>,
     /// The number of the last entry of all logs.
     last_batch: BatchId,
     /// The limits that follow from the free space of the cluster (R42).
@@ -226,7 +235,7 @@ impl CacheState {
 
     /// Remembers the subtree in which a rank has found an inode.
     pub fn note_subtree(&mut self, ino: Ino, subtree: SubtreeId) {
-        self.hints.put(ino, subtree);
+        self.hints.put(ino, Hint::Seen(subtree));
     }
 
     fn log_bytes(&self) -> usize {
@@ -247,11 +256,20 @@ impl CacheState {
         self.leases.get(self.copy.covering_dir(ino)?).copied()
     }
 
-    /// Returns the subtree of the first of these inodes whose subtree is known, or else the root subtree.
+    /// Returns the subtree that a rank has named for an inode.
+    fn named_subtree(&self, ino: Ino) -> Option<SubtreeId> {
+        if let Some(Hint::Named(subtree)) = self.hints.peek(&ino) { Some(*subtree) } else { None }
+    }
+
+    /// Returns the best guess for the subtree of neighbouring inodes, or else the root subtree. A wrong guess costs the rank
+    /// a fetch for each directory above them.
     pub fn subtree_of(&mut self, inodes: &[Ino]) -> SubtreeId {
-        let mut find =
-            |ino: &Ino| self.lease_of(*ino).map(|lease| lease.subtree).or_else(|| self.hints.get(ino).copied());
-        let known = inodes.iter().find_map(&mut find);
+        let find = |ino: &Ino| self.lease_of(*ino).map(|lease| lease.subtree).or_else(|| self.named_subtree(*ino));
+        let known = inodes.iter().find_map(find).or_else(|| {
+            let (Hint::Seen(subtree) | Hint::Named(subtree)) =
+                inodes.iter().find_map(|ino| self.hints.get(ino).copied())?;
+            Some(subtree)
+        });
         // A remembered subtree may have been merged into another one since.
         known.and_then(|subtree| self.map.current().successor(subtree)).unwrap_or(ROOT_SUBTREE)
     }

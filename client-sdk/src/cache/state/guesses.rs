@@ -281,7 +281,7 @@ impl CacheState {
         let dir = step.dir;
         let lease = self.leases.get(dir).copied();
         let known = lease.map(|lease| lease.subtree).or_else(|| self.subtree_of_kept(dir));
-        let subtree = known.or(self.hints.peek(&dir).copied()).unwrap_or(step.subtree);
+        let subtree = known.or(self.named_subtree(dir)).unwrap_or(step.subtree);
         step.subtree = subtree;
         let now = self.now();
         // Another session needs the directory, or has needed it a moment ago.

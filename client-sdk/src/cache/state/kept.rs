@@ -3,6 +3,7 @@
 //! After a recall for another session, the next grant brings the missed changes (R68). After a split, merge or move, no
 //! rank knows these changes. The next request then asks for the present inodes, and the cache compares them (R95).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pando_mds_core::leases::{KEPT_COPY_TIME, TURN_TIME};
@@ -20,7 +21,7 @@ const UNCOVERED_TIME: Duration = TURN_TIME.saturating_add(Duration::from_millis(
 /// Longest time for which a copy waits for its comparison.
 const UNCOMPARED_TIME: Duration = Duration::from_secs(60);
 /// Directories above a kept one among which the cache looks for the root of its subtree.
-const MAX_ANCESTORS: usize = 32;
+const MAX_ANCESTORS: usize = 4096;
 
 impl CacheState {
     /// Returns true if the cache keeps a copy of the directory whose missed changes no rank knows.
@@ -41,12 +42,19 @@ impl CacheState {
     /// the old subtree would have to fetch all of these to name the new one.
     pub(super) fn subtree_of_kept(&self, dir: Ino) -> Option<SubtreeId> {
         self.leases.suspended(dir).filter(|suspended| suspended.recall.is_none() && !suspended.is_located)?;
-        let upwards: Vec<Ino> =
-            std::iter::successors(Some(dir), |dir| self.parent_of(*dir)).take(MAX_ANCESTORS).collect();
+        // The search ends at the first lease, so a walk from the top takes one step for each level.
+        let mut distances = BTreeMap::new();
+        let mut leased = None;
+        for (distance, above) in std::iter::successors(Some(dir), |dir| self.parent_of(*dir)).enumerate() {
+            leased = self.leases.get(above).map(|lease| lease.subtree);
+            if leased.is_some() || distance == MAX_ANCESTORS {
+                break;
+            }
+            distances.insert(above, distance);
+        }
         let map = self.map.current();
-        let distance_to = |root: Ino| upwards.iter().position(|dir| *dir == root);
-        let above = map.subtrees.iter().filter_map(|(id, subtree)| Some((distance_to(subtree.root)?, *id)));
-        above.min().map(|(_, id)| id)
+        let roots = map.subtrees.iter().filter_map(|(id, subtree)| Some((*distances.get(&subtree.root)?, *id)));
+        roots.min().map(|(_, id)| id).or(leased)
     }
 
     /// Brings the kept copy of a directory up to date for a new lease.

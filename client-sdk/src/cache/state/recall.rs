@@ -141,7 +141,7 @@ impl CacheState {
                     self.copy.forget(*dir);
                 }
                 // The next request for this lease goes to the same subtree.
-                self.hints.put(*dir, *subtree);
+                self.note_subtree(*dir, *subtree);
             } else if is_answered {
                 // Otherwise a later stream has named the lease as an exclusive one, or will do so.
                 self.leases.downgrade(*dir);

@@ -211,7 +211,7 @@ impl CacheState {
         // The waiting call repeats its attempt: it asks the other subtree, uses the lease, or finds the denial and
         // goes to the rank.
         if grant.elsewhere != 0 {
-            self.hints.put(Ino(request.ino), SubtreeId(grant.elsewhere));
+            self.hints.put(Ino(request.ino), super::Hint::Named(SubtreeId(grant.elsewhere)));
             self.leases.note_located(Ino(request.ino));
             answered.later = None;
         } else if !self.install_grant(subtree, &request, grant) {
