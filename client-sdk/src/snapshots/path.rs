@@ -97,10 +97,24 @@ impl SnapshotPath {
 
     /// Returns the next entries of this directory like [`Inode::read_dir`](crate::Inode::read_dir).
     pub async fn read_dir(&self, client: &Client, after: &[u8]) -> Result<(Vec<DirEntry>, bool)> {
+        self.read_page(client, after, false).await
+    }
+
+    /// Returns the next entries of this directory, with their attributes if the caller may search it.
+    pub async fn read_dir_with_metadata(&self, client: &Client, after: &[u8]) -> Result<(Vec<DirEntry>, bool)> {
+        self.read_page(client, after, true).await
+    }
+
+    async fn read_page(&self, client: &Client, after: &[u8], want_attrs: bool) -> Result<(Vec<DirEntry>, bool)> {
         let path = self.checked();
         let after = Bytes::copy_from_slice(after);
-        let request =
-            ReaddirRequest { caller: client.caller(), target: Some(path.target()), after, ..Default::default() };
+        let request = ReaddirRequest {
+            caller: client.caller(),
+            target: Some(path.target()),
+            after,
+            want_attrs,
+            ..Default::default()
+        };
         let page = call!(client, &path, Readdir, request)?;
         let is_last = page.end || page.entries.is_empty();
         Ok((page.entries.into_iter().map(DirEntry::from_proto).collect::<Result<_>>()?, is_last))

@@ -31,6 +31,8 @@ pub struct Config {
     pub max_page_entries: u32,
     /// Bytes of bodies in one page of a listing.
     pub max_page_body_bytes: usize,
+    /// Files whose objects a handle may write get a mark (R110). The shell then has to settle them.
+    pub marks_writers: bool,
 }
 
 impl Config {
@@ -56,6 +58,7 @@ impl Default for Config {
             max_links: 65_000,
             max_page_entries: 1024,
             max_page_body_bytes: 1 << 20,
+            marks_writers: false,
         }
     }
 }

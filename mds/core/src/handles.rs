@@ -22,11 +22,19 @@ pub(crate) struct Handle {
     pub privileged: bool,
 }
 
+impl Handle {
+    pub fn writes(self) -> bool {
+        self.flags & OpenFlag::Write as u32 != 0
+    }
+}
+
 /// Handles of one inode.
 #[derive(Clone, Copy, Debug, Default)]
 struct InodeHandles {
     /// Number of open handles.
     open: u32,
+    /// Number of handles for writes.
+    writing: u32,
     /// Number of handles that may have written objects.
     granted: u32,
     /// The inode has no name. The last close removes it.
@@ -96,7 +104,16 @@ impl Handles {
     /// Returns the inodes that a session has open for writing.
     pub fn written_by(&self, client: ClientId) -> impl Iterator<Item = Ino> {
         let handles = self.sessions.get(&client).into_iter().flat_map(|handles| handles.values());
-        handles.filter(|handle| handle.flags & OpenFlag::Write as u32 != 0).map(|handle| handle.ino)
+        handles.filter(|handle| handle.writes()).map(|handle| handle.ino)
+    }
+
+    /// Returns the number of handles for writes of an inode.
+    pub fn writing(&self, ino: Ino) -> u32 {
+        self.inodes.get(&ino).map_or(0, |count| count.writing)
+    }
+
+    pub fn has_writer(&self, ino: Ino) -> bool {
+        self.writing(ino) > 0
     }
 
     /// True if the handle is the last one of an orphan.
@@ -221,6 +238,8 @@ impl Handles {
             self.total += 1;
             count.open += 1;
         }
+        count.writing += u32::from(handle.writes());
+        count.writing -= before.map_or(0, |before| u32::from(before.writes()));
         count.granted += u32::from(handle.granted);
         count.granted -= before.map_or(0, |before| u32::from(before.granted));
         // Only reclaimed handles are granted from the start.
@@ -245,6 +264,7 @@ impl Handles {
         self.programs.remove(&(handle.ino, client, number));
         let count = self.inodes.get_mut(&handle.ino)?;
         count.open -= 1;
+        count.writing -= u32::from(handle.writes());
         count.granted -= u32::from(handle.granted);
         if count.open > 0 {
             return None;

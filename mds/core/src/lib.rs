@@ -10,7 +10,7 @@
 //! | `view`, `outcome` | what an operation reads and stages, and what follows from its result |
 //! | `resolve`, `permission`, `acl`, `data` | rules that operations share |
 //! | `cache/` | inodes, names and bodies in memory, with one budget |
-//! | `handles`, `inos`, `block_reason` | open files, free inode numbers, blocked inodes |
+//! | `handles`, `object_writers`, `inos`, `block_reason` | open files, the marks of those with writers, free inode numbers, blocked inodes |
 //! | `subtree_bounds`, `tree`, `locate` | borders of the subtree, and the owner of an inode |
 //! | `split`, `merge`, `export`, `heat` | the cache during a split, merge or move; load for the balancer |
 //! | `cross_subtree/` | operations that change several subtrees |
@@ -50,6 +50,7 @@ pub mod leases;
 mod locate;
 mod merge;
 mod namespace;
+mod object_writers;
 mod ops;
 mod outcome;
 mod permission;

@@ -21,6 +21,7 @@ use crate::inode::encode;
 use crate::inos::{InoRange, Inos};
 use crate::known_limits::InlineLimits;
 use crate::leases::Journals;
+use crate::object_writers::{EndedWriters, WriterEnd};
 use crate::placement::Placement;
 use crate::records::Key;
 use crate::snapshots::{Coverage, LastRun};
@@ -41,6 +42,8 @@ pub struct Namespace {
     pub(crate) cache: Cache,
     /// Open files of all sessions.
     pub(crate) handles: Handles,
+    /// The marked files that have lost a writer (R110).
+    pub(crate) ended_writers: EndedWriters,
     /// Free inode numbers.
     pub(crate) inos: Inos,
     /// Inodes whose data operations wait, with the reason.
@@ -91,6 +94,7 @@ impl Namespace {
         Self {
             cache: Cache::new(config.budget_bytes),
             handles: Handles::default(),
+            ended_writers: EndedWriters::default(),
             inos: Inos::default(),
             blocked: FxHashMap::default(),
             unblocked_by_batch: FxHashMap::default(),
@@ -193,6 +197,11 @@ impl Namespace {
             }
         }
         for change in memory.handles {
+            if let HandleChange::Close(client, number) = change
+                && let Some(handle) = self.handles.get(client, number).filter(|handle| handle.writes())
+            {
+                self.note_writer_end(handle.ino, WriterEnd::Closed);
+            }
             self.handles.apply(change);
         }
         for (ino, busy) in memory.blocked {
@@ -367,6 +376,7 @@ impl Namespace {
         debug_assert!(self.cache.is_clean(), "R11: drained before the epoch changes");
         debug_assert!(self.locks.is_empty(), "R18: transactions ended before the epoch changes");
         self.handles = Handles::default();
+        self.ended_writers = EndedWriters::default();
         self.journals.clear();
         self.ledger = Ledger::default();
         self.grace = false;
@@ -415,6 +425,9 @@ impl Namespace {
     /// Closes the handles of a session that ended. Returns the inodes without further handles; pass each to
     /// [`remove_orphan`](Self::remove_orphan).
     pub fn close_session(&mut self, client: ClientId) -> Vec<Ino> {
+        for ino in Vec::from_iter(self.handles.written_by(client)) {
+            self.note_writer_end(ino, WriterEnd::Killed);
+        }
         self.handles.close_session(client)
     }
 

@@ -145,6 +145,9 @@ impl<'a> View<'a> {
                 Slot::Present(inode) => {
                     Self::add_read(&mut self.reads, node.stamp.batch);
                     let inode = Arc::clone(inode);
+                    if inode.is_being_written {
+                        self.ns.note_marked(ino);
+                    }
                     Ok(Some(self.ns.coverage.for_change(inode)))
                 }
                 Slot::Absent => {

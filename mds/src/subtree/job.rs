@@ -24,6 +24,8 @@ pub(super) enum Work {
     Operation(Operation),
     /// Remove an orphan: an unlinked inode that nobody has open.
     RemoveOrphan(Ino),
+    /// Change the inode of a file that has lost a writer (R110).
+    SettleWrites(Ino),
     /// Move the body of a file, if it lies on an overfull disk (R83).
     MoveBody(Ino),
     /// Find the directory that a path names.

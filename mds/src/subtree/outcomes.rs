@@ -75,6 +75,9 @@ impl Subtree {
     pub(super) fn release_job(&mut self, job: &Job) {
         self.end_route_change(job.id);
         self.transactions.forget_tries(job.id);
+        if let Work::SettleWrites(ino) = job.work {
+            self.namespace.end_settling(ino);
+        }
         if job.fetch_rounds > 0 {
             self.namespace.unpin(job.id);
         }

@@ -100,6 +100,10 @@ impl Subtree {
     fn flush(&mut self) -> bool {
         if self.stop_reason.is_none() {
             self.finish_reclaims();
+            while let Some(ino) = self.namespace.next_unsettled_file() {
+                let job = self.new_job(Work::SettleWrites(ino), ClientId(0), 0, ReplyTo::Nobody);
+                self.jobs.push(job);
+            }
             self.check_inherited_limits();
             self.count_if_due();
             self.start_fetches();
@@ -314,6 +318,7 @@ impl Subtree {
                 outcome
             }
             Work::RemoveOrphan(ino) => self.namespace.remove_orphan(*ino, &self.context(&job)),
+            Work::SettleWrites(ino) => self.namespace.settle_writes(*ino, &self.context(&job)),
             Work::MoveBody(ino) => self.namespace.move_body(*ino, &self.room.survey().overfull, &self.context(&job)),
             &Work::ApplyDecision(id) => match self.run_decision(id) {
                 Outcome::Done(done) => {

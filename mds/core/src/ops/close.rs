@@ -28,10 +28,12 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloseRequest) -> OpResult<Close
         }
     } else if let Some(report) = &request.report {
         let inode = view.inode(handle.ino)?;
-        let Some(changed) = apply_report(view, handle, &inode, report)? else {
+        let Some(mut changed) = apply_report(view, handle, &inode, report)? else {
             let attr = Some(attr(handle.ino, &inode));
             return Ok(CloseResponse { report_ignored: true, attr, placement: placement(&inode) });
         };
+        // R110: the last writer removes the mark. During the grace period, another one may still come.
+        changed.is_being_written &= view.ns.grace || view.ns.handles.writing(handle.ino) > 1;
         view.put_inode(handle.ino, Arc::new(changed));
     }
     view.change_handle(HandleChange::Close(view.ctx.client, request.handle));

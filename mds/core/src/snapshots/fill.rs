@@ -9,9 +9,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{InodeRecord, OperationResult, Origin, StatResponse};
+use pando_proto::snapshots::number_below;
 use pando_proto::{Ino, ShardId};
 
 use super::put_pin;
+use super::shown::lasting_ino;
 use crate::Namespace;
 use crate::api::{Context, Outcome};
 use crate::inode::{Inode, is_dir, unfilled};
@@ -80,14 +82,18 @@ fn fill(view: &mut View<'_>, filling: &Filling) -> OpResult<()> {
     let inos = take_inos(view, view.ns.shard_of_fill(filling.dir), filling.entries.len() as u64)?;
     let mut origin = filling.origin.clone();
     let mut snapshots = BTreeSet::new();
+    let mut unfilled_inos = Vec::with_capacity(filling.entries.len());
     for (NewEntry { parent, inode }, ino) in filling.entries.iter().zip(inos.clone()) {
         if parent.is_none() {
             origin.entries += 1;
             origin.directories += u32::from(is_dir(inode));
         }
         snapshots.extend(inode.origin.as_ref().map(|origin| origin.snapshot));
+        let above = parent.map_or_else(|| lasting_ino(filling.dir, &dir), |at| unfilled_inos[at]);
+        let unfilled_ino = number_below(above, &inode.name);
+        unfilled_inos.push(unfilled_ino);
         let parent = parent.map_or(filling.dir.0, |at| inos.start + at as u64);
-        view.put_new_entry(Ino(ino), Inode { parent, ..inode.clone() });
+        view.put_new_entry(Ino(ino), Inode { parent, unfilled_ino: unfilled_ino.0, ..inode.clone() });
     }
     for snapshot in snapshots {
         put_pin(view, snapshot, Ino(inos.start), inos.end - inos.start, 1);

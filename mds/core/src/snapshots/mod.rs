@@ -100,6 +100,8 @@ pub struct LastRun {
     pub snapshot_path: Option<Bytes>,
     /// The answer lets a handle write the objects of this file.
     pub written_file: Option<Ino>,
+    /// The operation changes nothing of that file but its mark (R110).
+    pub only_marks: bool,
 }
 
 impl Namespace {

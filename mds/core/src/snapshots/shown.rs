@@ -6,7 +6,7 @@ use pando_proto::mds::{
     Attr, Caller, GetXattrRequest, GetXattrResponse, InodeRecord, ListXattrResponse, Origin, Placement,
 };
 use pando_proto::random::mix;
-use pando_proto::snapshots::SHOWN_BIT;
+use pando_proto::snapshots::{SHOWN_BIT, number_below};
 use pando_proto::{Errno, Error, Ino};
 
 use super::{copy_for, sharing};
@@ -21,6 +21,8 @@ use crate::records::Key;
 pub struct Shown {
     /// The inode number that clients see. All names of a file have the same one, and other snapshots have others.
     pub id: Ino,
+    /// The number that the inode has in all snapshots.
+    lasting_ino: Ino,
     /// The link count.
     links: u32,
     /// The inode as a clone would get it.
@@ -33,13 +35,19 @@ fn id_of(first: u64, second: u64) -> Ino {
     Ino(mix(mix(first) ^ second) | SHOWN_BIT)
 }
 
+/// Returns the number that an inode has in all snapshots. An entry of a clone keeps the one from before its fill.
+pub(super) fn lasting_ino(ino: Ino, inode: &InodeRecord) -> Ino {
+    if inode.unfilled_ino == 0 { ino } else { Ino(inode.unfilled_ino) }
+}
+
 impl Shown {
     /// Takes an inode as a snapshot has it.
     pub fn new(snapshot: u32, ino: Ino, inode: InodeRecord) -> Self {
         let links = inode.nlink;
+        let lasting_ino = lasting_ino(ino, &inode);
         let has_foreign_entries = inode.origin.is_some();
         let inode = Arc::new(sharing(snapshot, ino, inode));
-        Self { id: id_of(snapshot.into(), ino.0), links, inode, has_foreign_entries }
+        Self { id: id_of(snapshot.into(), ino.0), lasting_ino, links, inode, has_foreign_entries }
     }
 
     /// Returns `.snapshots` of a directory that has this inode now.
@@ -56,7 +64,8 @@ impl Shown {
         }
         let inode = copy_for(takers, sharing(*snapshot, ino, inode))?;
         Some(Self {
-            id: pando_proto::snapshots::number_below(self.id, name),
+            id: number_below(self.id, name),
+            lasting_ino: number_below(self.lasting_ino, name),
             links: inode.nlink,
             inode: Arc::new(inode),
             has_foreign_entries: true,
@@ -70,7 +79,7 @@ impl Shown {
 
     /// Returns the attributes.
     pub fn attr(&self) -> Attr {
-        Attr { nlink: self.links, is_unfilled: false, ..attr(self.id, &self.inode) }
+        Attr { nlink: self.links, is_unfilled: false, lasting_ino: self.lasting_ino.0, ..attr(self.id, &self.inode) }
     }
 
     /// Returns the placement of a file.

@@ -15,6 +15,7 @@ mod inodes;
 mod links;
 mod model;
 mod names;
+mod object_writers;
 mod open_files;
 mod permissions;
 mod placement;

@@ -329,6 +329,14 @@ impl Rig {
         self.run_own(|ns, context| ns.remove_orphan(ino, context));
     }
 
+    /// Settles the files that have lost a writer (R110).
+    pub fn settle_writes(&mut self) {
+        while let Some(ino) = self.ns.next_unsettled_file() {
+            self.run_own(|ns, context| ns.settle_writes(ino, context));
+            self.ns.end_settling(ino);
+        }
+    }
+
     /// Moves the body of a file, if it is in a crowded shard (R83).
     pub fn move_body(&mut self, ino: Ino) {
         let crowded = Arc::clone(&self.ns.placement().crowded);

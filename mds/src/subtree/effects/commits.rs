@@ -37,8 +37,10 @@ impl Subtree {
             return self.reply_when_durable(job, result, reads, remember);
         }
         // I9: programs lock files that they only read or delete. A body leaves a full disk for one with space (R83).
-        let may_use_reserve =
-            self.only_keeps(&job, &change) || job.locked_inode().is_some() || matches!(job.work, Work::MoveBody(_));
+        let may_use_reserve = self.only_keeps(&job, &change)
+            || self.only_marks(&job, &change)
+            || job.locked_inode().is_some()
+            || matches!(job.work, Work::MoveBody(_));
         if (self.space().is_lacking_for(&change.writes) || self.copies_without_space(&change)) && !may_use_reserve {
             let text =
                 "the cluster is full, and snapshots or clones keep this file: remove some, as with `pando snapshot rm`";
@@ -71,6 +73,15 @@ impl Subtree {
         let is_open = || operation.opens_handles() && change.new_ino().is_none() && change.follow_up.is_empty();
         stores_version(&change.writes)
             && (operation.is_read() || is_open() && !self.space().log_needs_reserve(&change.writes))
+    }
+
+    /// Returns true if a change only sets or removes the mark of a file with a writer (R110). That takes no space.
+    fn only_marks(&self, job: &Job, change: &Change) -> bool {
+        match job.work {
+            Work::Operation(_) => self.namespace.last_run().only_marks && change.writes.len() == 1,
+            Work::SettleWrites(_) => !self.space().log_needs_reserve(&change.writes) || !stores_version(&change.writes),
+            _ => false,
+        }
     }
 
     /// Returns true if a truncation on a full pool may copy an object, and free nothing (R102).
