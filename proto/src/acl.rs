@@ -9,6 +9,12 @@ pub const DEFAULT_XATTR: &[u8] = b"system.posix_acl_default";
 /// Both attributes.
 pub const XATTRS: [&[u8]; 2] = [ACCESS_XATTR, DEFAULT_XATTR];
 
+/// The largest value of an ACL, which has 511 entries. Linux passes at most one page through FUSE.
+pub const MAX_VALUE_BYTES: usize = 4096;
+/// The refusal of a larger one.
+pub const TOO_LARGE: &str =
+    "an ACL has at most 511 entries, because mounts cannot use more: name groups instead of users";
+
 /// The number at the start of a value.
 const VERSION: u32 = 2;
 const HEADER_BYTES: usize = 4;

@@ -68,6 +68,8 @@ pub const MAX_STREAMED_BYTES: u64 = 16 << 10;
 pub const MAX_OBJECT_FRAME_REQUESTS: usize = 128;
 /// Longest path in a request, in bytes (PATH_MAX without the NUL).
 pub const MAX_PATH_BYTES: usize = 4095;
+/// Longest path between two subtrees that the cluster map holds (R124).
+pub const MAX_REPORTED_PATH_BYTES: usize = 512;
 /// Largest inline limit: no file above this size is stored with its inode.
 pub const MAX_INLINE_BYTES: u64 = 256 << 10;
 /// Value in the place of an inline limit: the rank chooses the limit from the files that it sees.

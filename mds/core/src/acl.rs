@@ -4,7 +4,7 @@
 //! the mask.
 
 use bytes::Bytes;
-use pando_proto::acl::{ACCESS_XATTR, Acl, DEFAULT_XATTR, Entry, Tag, XATTRS, entries};
+use pando_proto::acl::{ACCESS_XATTR, Acl, DEFAULT_XATTR, Entry, MAX_VALUE_BYTES, TOO_LARGE, Tag, XATTRS, entries};
 use pando_proto::mds::Xattr;
 use pando_proto::{Errno, Error};
 
@@ -99,6 +99,9 @@ pub(crate) fn set(inode: &mut Inode, who: Credentials<'_>, name: &[u8], value: &
     let malformed =
         |rule| Error::explained(Errno::EINVAL, format!("this is no ACL: {rule}; `setfacl` writes valid ones"));
     let acl = Acl::parse(value).map_err(malformed)?;
+    if value.len() > MAX_VALUE_BYTES {
+        return Err(Error::explained(Errno::EINVAL, TOO_LARGE.to_owned()).into());
+    }
     if is_symlink(inode) {
         return Err(Errno::EOPNOTSUPP.into());
     }

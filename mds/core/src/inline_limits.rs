@@ -96,7 +96,9 @@ impl Namespace {
     pub(crate) fn note_limit_change(&mut self, staged: &StagedInode) {
         let Some(new) = staged.inode.as_ref().filter(|inode| is_dir(inode)) else { return };
         if let Some(Slot::Present(old)) = self.cache.peek(staged.ino).map(|node| &node.inode)
-            && (old.parent, old.inline_limit_plus_one) != (new.parent, new.inline_limit_plus_one)
+            && ((old.parent, old.inline_limit_plus_one) != (new.parent, new.inline_limit_plus_one)
+                // R124: only a directory with subdirectories can be in the path of a child subtree.
+                || new.nlink > 2 && old.name != new.name && !self.bounds.children.is_empty())
         {
             self.inline_limits.changed();
         }
@@ -167,7 +169,7 @@ impl View<'_> {
     }
 
     /// Reads an inode without a dependency on the batch that changed it.
-    fn peek_inode(&mut self, ino: Ino) -> OpResult<Option<Arc<Inode>>> {
+    pub(crate) fn peek_inode(&mut self, ino: Ino) -> OpResult<Option<Arc<Inode>>> {
         match self.ns.cache.peek(ino).map(|node| &node.inode) {
             Some(Slot::Present(inode)) => Ok(Some(Arc::clone(inode))),
             Some(Slot::Absent) => Ok(None),

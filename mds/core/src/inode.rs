@@ -109,6 +109,7 @@ pub(crate) fn attr(ino: Ino, inode: &Inode) -> Attr {
         hole_bytes: inode.hole_bytes,
         parent: if is_dir(inode) { inode.parent } else { 0 },
         is_unfilled: unfilled(inode).is_some_and(|origin| origin.after.is_empty()),
+        is_shared: inode.origin.is_some(),
         lasting_ino: 0,
     }
 }

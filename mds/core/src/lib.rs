@@ -10,8 +10,8 @@
 //! | `view`, `outcome` | what an operation reads and stages, and what follows from its result |
 //! | `resolve`, `permission`, `acl`, `data` | rules that operations share |
 //! | `cache/` | inodes, names and bodies in memory, with one budget |
+//! | `subtree_bounds`, `tree`, `locate`, `child_paths` | borders of the subtree, the owner of an inode, and the paths of child subtrees |
 //! | `handles`, `object_writers`, `inos`, `block_reason` | open files, the marks of those with writers, free inode numbers, blocked inodes |
-//! | `subtree_bounds`, `tree`, `locate` | borders of the subtree, and the owner of an inode |
 //! | `split`, `merge`, `export`, `heat` | the cache during a split, merge or move; load for the balancer |
 //! | `cross_subtree/` | operations that change several subtrees |
 //! | `leases/` | leases of clients: the table of a rank, the copy of a client, the log between them |
@@ -35,6 +35,7 @@ mod block_reason;
 mod cache;
 mod cache_delta;
 pub mod check;
+mod child_paths;
 mod config;
 pub mod cross_subtree;
 mod data;
@@ -77,6 +78,7 @@ pub use known_limits::{DirectoryLimit, InheritedLimits};
 pub use merge::Merging;
 pub use namespace::Namespace;
 pub use ops::create::spread_shard;
+pub use ops::usage::may_see_usage;
 pub use placement::{Placement, stored_body};
 pub use spill::SpillContent;
 pub use split::Splitting;

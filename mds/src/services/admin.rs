@@ -35,19 +35,16 @@ pub(crate) fn service(registry: &Arc<SubtreeRegistry>) -> SubtreeServiceServer<S
         .max_encoding_message_size(MAX_MESSAGE_BYTES)
 }
 
-/// Returns the subtree in which a target without a session begins: the subtree with this root, or the root subtree.
+/// Returns the subtree in which a target without a session begins: the subtree with this root, or else one of this rank.
 pub(crate) fn subtree_of(registry: &SubtreeRegistry, target: &Target) -> SubtreeId {
     let map = registry.map.current();
     let subtree_with_root =
         |base: u64| map.subtrees.iter().find(|(_, subtree)| subtree.root.0 == base).map(|(id, _)| *id);
-    let only_subtree = || {
-        // For an inode inside a subtree: the only subtree of this rank, or the root subtree, which finds the owner.
-        let served = registry.all_served();
-        if served.len() == 1 { served.first().map(|(id, _)| *id) } else { None }
-    };
+    // R15: each subtree finds the owner of an inode, but this rank can ask only its own.
+    let any_served = || registry.all_served().into_iter().map(|(id, _)| id).min();
     match target.base {
         0 => ROOT_SUBTREE,
-        base => subtree_with_root(base).or_else(only_subtree).unwrap_or(ROOT_SUBTREE),
+        base => subtree_with_root(base).or_else(any_served).unwrap_or(ROOT_SUBTREE),
     }
 }
 

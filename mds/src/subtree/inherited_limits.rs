@@ -5,9 +5,13 @@
 //! changed. Where the map differs, the owner proposes the right limit. The owner of the child sees the new map, and
 //! checks its own children. So a change goes down the tree of subtrees, whatever has caused it: a new limit, a rename, a
 //! split or a merge.
+//!
+//! The same check keeps the path to each child in the map (R124).
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use pando_cluster_map::Feature;
 use pando_mds_core::DirectoryLimit;
 use pando_mds_core::api::Outcome;
 use pando_proto::mon::{InheritedLimit, SetInheritedLimitsRequest};
@@ -25,8 +29,9 @@ const CHECK_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// State of the checks.
 #[derive(Debug, Default)]
 pub(super) struct LimitCheck {
-    /// Version of the limits that were checked last. `None`: they have to be checked.
-    checked: Option<u64>,
+    /// Version of the limits that were checked last, and whether the map could hold paths then. `None`: they have to be
+    /// checked.
+    checked: Option<(u64, bool)>,
     /// A check or a proposal is under way.
     is_running: bool,
 }
@@ -35,6 +40,7 @@ impl Subtree {
     /// Begins a check if limits may have changed since the last one. Called at the end of each turn.
     pub(super) fn check_inherited_limits(&mut self) {
         let Some(version) = self.namespace.limits_version() else { return };
+        let version = (version, self.map.supports(Feature::WholePaths));
         if self.limit_check.is_running || self.limit_check.checked == Some(version) {
             return;
         }
@@ -49,19 +55,36 @@ impl Subtree {
             Ok(limits) => limits,
             Err(fetches) => return Some((job, Outcome::Missing(fetches))),
         };
+        let mut paths = match self.namespace.child_paths() {
+            Ok(paths) => paths,
+            Err(fetches) => return Some((job, Outcome::Missing(fetches))),
+        };
         self.release_job(&job);
         self.close_job(&job);
-        let outdated = limits.into_iter().filter(|(child, limit)| self.is_outdated(*child, *limit));
-        let limits: Vec<InheritedLimit> = outdated.take(MAX_LIMITS_PER_PROPOSAL).map(to_proto).collect();
+        paths.retain(|child, path| self.lacks_path(*child, path));
+        let outdated =
+            limits.into_iter().filter(|(child, limit)| self.is_outdated(*child, *limit) || paths.contains_key(child));
+        let mut limits: Vec<_> =
+            outdated.map(|(child, limit)| to_proto(child, limit, paths.get(&child).cloned())).collect();
+        if limits.len() > MAX_LIMITS_PER_PROPOSAL {
+            limits.truncate(MAX_LIMITS_PER_PROPOSAL);
+            // A map that only has new paths causes no check.
+            self.limit_check.checked = None;
+        }
         if limits.is_empty() {
             self.limit_check.is_running = false;
             return None;
         }
         let (parent, parent_epoch) = (self.own.subtree.0, self.own.epoch.0);
+        let maps = self.maps.clone();
         let proposing =
             self.backends.mons.set_inherited_limits(SetInheritedLimitsRequest { parent, parent_epoch, limits });
         self.spawn(async move {
-            let result = proposing.await;
+            // The next check compares with the new map. With the old one, it would miss a rename back.
+            let result = match proposing.await {
+                Ok(epoch) => maps.wait_for(epoch, CHECK_RETRY_DELAY).await.map(drop),
+                Err(error) => Err(error),
+            };
             if let Err(error) = &result {
                 tracing::debug!(%error, "the mons did not store the inline limits of child subtrees");
                 tokio::time::sleep(CHECK_RETRY_DELAY).await;
@@ -74,6 +97,11 @@ impl Subtree {
     fn is_outdated(&self, child: SubtreeId, limit: Option<DirectoryLimit>) -> bool {
         let known = self.map.subtrees.get(&child).map(|child| child.inherited_limit);
         known.is_some_and(|known| known != limit.map(|limit| (limit.bytes, limit.directory)))
+    }
+
+    fn lacks_path(&self, child: SubtreeId, path: &[u8]) -> bool {
+        self.map.supports(Feature::WholePaths)
+            && self.maps.current().subtrees.get(&child).is_some_and(|it| it.parent_dir_path != path)
     }
 
     /// A proposal has ended, or the pause after a failure. The map with the new limits causes the next check.
@@ -90,7 +118,7 @@ impl Subtree {
     }
 }
 
-fn to_proto((child, limit): (SubtreeId, Option<DirectoryLimit>)) -> InheritedLimit {
+fn to_proto(child: SubtreeId, limit: Option<DirectoryLimit>, parent_dir_path: Option<Bytes>) -> InheritedLimit {
     let directory = limit.map_or(0, |limit| limit.directory.0);
-    InheritedLimit { subtree: child.0, bytes: limit.map(|limit| limit.bytes), directory }
+    InheritedLimit { subtree: child.0, bytes: limit.map(|limit| limit.bytes), directory, parent_dir_path }
 }

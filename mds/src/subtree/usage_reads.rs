@@ -3,10 +3,14 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use pando_mds_core::may_see_usage;
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::mds::{ChildUsage, ChildUsageRecord, GetUsageRequest, GetUsageResponse, QuotaUsage, UsageRecord};
+use pando_proto::mds::{
+    Caller, ChildUsage, ChildUsageRecord, DentryRecord, GetUsageRequest, GetUsageResponse, InodeRecord, QuotaUsage,
+    UsageRecord,
+};
 use pando_proto::{Epoch, Error, Ino, MAX_NAME_BYTES};
 
 use super::actor::Subtree;
@@ -27,6 +31,32 @@ pub(super) async fn read_records(
         Ok(UsageRecord::valid_since(value.as_ref().map(decode_record).transpose()?, since.0))
     };
     dirs.into_iter().zip(values).map(record_of).collect()
+}
+
+/// Leaves out the directories in `dir` that a user may not read.
+async fn readable(
+    records: &dyn Records,
+    caller: &Caller,
+    dir: Ino,
+    children: Vec<ChildUsage>,
+) -> Result<Vec<ChildUsage>, Error> {
+    let names = get_all(records, children.iter().map(|child| Key::Dentry(dir, child.name.clone()))).await?;
+    let mut named = Vec::new();
+    for (child, value) in children.into_iter().zip(names) {
+        if let Some(value) = value {
+            named.push((child, Ino(decode_record::<DentryRecord>(&value)?.ino)));
+        }
+    }
+    let inodes = get_all(records, named.iter().map(|(_, ino)| Key::Inode(*ino))).await?;
+    let mut readable = Vec::new();
+    for ((child, _), value) in named.into_iter().zip(inodes) {
+        if let Some(value) = value
+            && may_see_usage(Some(caller), &decode_record::<InodeRecord>(&value)?)
+        {
+            readable.push(child);
+        }
+    }
+    Ok(readable)
 }
 
 impl Subtree {
@@ -65,6 +95,9 @@ impl Subtree {
                     if child.since == record.since {
                         answer.children.push(ChildUsage { name, usage: child.totals.map(|totals| totals.to_usage()) });
                     }
+                }
+                if let Some(caller) = request.caller.as_ref().filter(|caller| caller.uid != 0) {
+                    answer.children = readable(&*records, caller, dir, std::mem::take(&mut answer.children)).await?;
                 }
             }
             Ok(Reply::GetUsage(answer))

@@ -430,6 +430,7 @@ impl Subtree {
             counted_since: self.counted_since.0,
             trash_seconds: self.trash_seconds,
             emptied_at: self.emptied_at.0,
+            parent_dir_path: self.parent_dir_path.clone().into(),
         }
     }
 
@@ -459,6 +460,7 @@ impl Subtree {
             counted_since: Epoch(proto.counted_since),
             trash_seconds: proto.trash_seconds,
             emptied_at: Epoch(proto.emptied_at),
+            parent_dir_path: proto.parent_dir_path.to_vec(),
         })
     }
 }

@@ -70,6 +70,8 @@ pub enum Feature {
     ScheduleReports,
     /// Quotas also limit snapshots and files without a name, and one team cannot use up the subtrees.
     TeamLimits,
+    /// Ranks keep the paths of subtrees in the map whole (R124), and say which inodes of a clone are shared.
+    WholePaths,
 }
 
 impl Feature {
@@ -102,7 +104,12 @@ impl Feature {
             | Self::Trash
             | Self::Acls
             | Self::Snapshots => 2,
-            Self::Repairs | Self::Removers | Self::SnapshotLocks | Self::ScheduleReports | Self::TeamLimits => 3,
+            Self::Repairs
+            | Self::Removers
+            | Self::SnapshotLocks
+            | Self::ScheduleReports
+            | Self::TeamLimits
+            | Self::WholePaths => 3,
         }
     }
 }

@@ -5,17 +5,14 @@ use pando_proto::{Errno, Error, SubtreeId};
 use crate::map::{ClusterMap, Subtree};
 
 impl Subtree {
-    /// Returns the reason why the subtree itself is fixed, and the command that ends it.
-    pub(crate) fn fixed_by(&self) -> Option<&'static str> {
-        if self.quota.is_set() {
-            Some("this directory has a quota: run `pando quota rm DIR` first")
-        } else if self.is_tracked {
-            Some("the usage of this directory is tracked: run `pando du --untrack DIR` first")
-        } else if self.trash_seconds > 0 {
-            Some("this directory has a trash: run `pando trash off DIR` first")
-        } else {
-            None
-        }
+    /// Returns the reasons why the subtree itself is fixed, each with the command that ends it.
+    pub(crate) fn fixed_by(&self) -> impl Iterator<Item = &'static str> {
+        let causes = [
+            (self.quota.is_set(), "this directory has a quota: run `pando quota rm DIR` first"),
+            (self.is_tracked, "the usage of this directory is tracked: run `pando du --untrack DIR` first"),
+            (self.trash_seconds > 0, "this directory has a trash: run `pando trash off DIR` first"),
+        ];
+        causes.into_iter().filter_map(|(holds, cause)| holds.then_some(cause))
     }
 }
 
@@ -24,14 +21,15 @@ impl ClusterMap {
     /// lost, or cover the parent.
     ///
     /// # Errors
-    /// EBUSY, with the cure.
+    /// EBUSY, with all causes and their cures.
     pub fn check_not_fixed(&self, subtree: SubtreeId) -> Result<(), Error> {
         let user = self.access.users.iter().find(|(_, user)| user.rights.contains_key(&subtree));
         let by_right = user.map(|(name, _)| {
             format!("{name} has a right to this directory: run `pando user withdraw {name} --path DIR` first")
         });
-        let by_map = || self.fixed_by_snapshots(subtree).or_else(|| self.subtrees.get(&subtree)?.fixed_by());
-        let cause = by_right.or_else(|| by_map().map(str::to_owned));
-        cause.map_or(Ok(()), |cause| Err(Error::explained(Errno::EBUSY, cause)))
+        let own = self.subtrees.get(&subtree).into_iter().flat_map(Subtree::fixed_by);
+        let by_map = self.fixed_by_snapshots(subtree).chain(own).map(str::to_owned);
+        let causes: Vec<String> = by_right.into_iter().chain(by_map).collect();
+        if causes.is_empty() { Ok(()) } else { Err(Error::explained(Errno::EBUSY, causes.join("; "))) }
     }
 }

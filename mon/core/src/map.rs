@@ -297,6 +297,9 @@ pub struct Subtree {
     pub moving_to: Rank,
     /// Directory in the parent subtree that contains the name of the root directory; `None` for the root subtree.
     pub parent_dir: Option<Ino>,
+    /// Path from the root of the parent subtree to `parent_dir`, as `/a/b`; empty if not known. The owner of the parent
+    /// subtree keeps it up to date, for administrators (R124).
+    pub parent_dir_path: Vec<u8>,
     /// Name of the root directory in `parent_dir`.
     pub name: Vec<u8>,
     /// Version of the route, from 1 on. It rises when the path from `/` to the root directory, or a permission on it,

@@ -76,6 +76,7 @@ pub(super) fn set_inherited_limits(request: mon::SetInheritedLimitsRequest) -> R
         subtree: limit.subtree,
         bytes: limit.bytes,
         directory: limit.directory,
+        parent_dir_path: limit.parent_dir_path.map(|path| path.to_vec()),
     };
     let limits = limits.into_iter().map(convert).collect();
     Ok(Command::SetInheritedLimits(SetInheritedLimits { parent, parent_epoch, limits }))

@@ -6,7 +6,7 @@ use crate::data::{check_unblocked, need_spill};
 use crate::inode::{in_objects, is_file};
 use crate::resolve::find;
 use pando_proto::mds::{CloneTreeRequest, CloneTreeResponse, Taker, UnshareRequest, UnshareResponse};
-use pando_proto::{Errno, Error};
+use pando_proto::{Errno, Error, Ino};
 
 use super::create::{NewMode, create_inode};
 use crate::inode::{Inode, attr, is_dir};
@@ -14,7 +14,7 @@ use crate::interrupt::{OpResult, invalid};
 use crate::permission::Credentials;
 use crate::resolve::entry;
 use crate::snapshots::{copy_for, put_pin};
-use crate::view::View;
+use crate::view::{MAX_DEPTH, View};
 
 /// Each clone of a clone by another user adds a taker to its directories.
 const MAX_TAKERS: usize = 16;
@@ -63,7 +63,7 @@ pub(crate) fn unshare(view: &mut View<'_>, request: &UnshareRequest) -> OpResult
     if !is_file(&inode) || inode.origin.is_none() {
         return Ok(UnshareResponse {});
     }
-    if !who.owns(&inode) {
+    if !who.owns(&inode) && !owns_directory_above(view, who, &inode)? {
         return Err(Errno::EPERM.into());
     }
     check_unblocked(view, ino)?;
@@ -74,4 +74,23 @@ pub(crate) fn unshare(view: &mut View<'_>, request: &UnshareRequest) -> OpResult
     view.put_inode(ino, Arc::new(Inode { version: inode.version + 1, ..(*inode).clone() }));
     view.put_body(ino, Some(body));
     Ok(UnshareResponse {})
+}
+
+/// Returns true if the user owns a directory of this subtree above a file, as the maker of a clone does.
+fn owns_directory_above(view: &mut View<'_>, who: Credentials<'_>, file: &Inode) -> OpResult<bool> {
+    let mut at = Ino(file.parent);
+    for _ in 0..MAX_DEPTH {
+        if !at.is_valid() {
+            break;
+        }
+        let Some(dir) = view.try_inode(at)? else { break };
+        if who.owns(&dir) {
+            return Ok(true);
+        }
+        if at == view.root() {
+            break;
+        }
+        at = Ino(dir.parent);
+    }
+    Ok(false)
 }

@@ -28,7 +28,7 @@ mod statfs;
 mod symlink;
 mod trash;
 mod unlink;
-mod usage;
+pub(crate) mod usage;
 mod write;
 mod write_file;
 pub(crate) mod xattr;

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use pando_proto::{AUTOMATIC_INLINE_LIMIT, Epoch, Ino, MAX_INLINE_BYTES, Rank, SubtreeId, is_file_name};
+use pando_proto::{
+    AUTOMATIC_INLINE_LIMIT, Epoch, Ino, MAX_INLINE_BYTES, MAX_REPORTED_PATH_BYTES, Rank, SubtreeId, is_file_name,
+};
 
 use super::{Applied, CHANGED, UNCHANGED};
 use crate::command::{
@@ -416,6 +418,10 @@ pub(super) fn set_inherited_limits(map: &mut ClusterMap, command: &SetInheritedL
             let inherited = limit.bytes.map(|bytes| (bytes, Ino(limit.directory)));
             has_changed |= child.inherited_limit != inherited;
             child.inherited_limit = inherited;
+            if let Some(path) = limit.parent_dir_path.as_ref().filter(|path| path.len() <= MAX_REPORTED_PATH_BYTES) {
+                has_changed |= child.parent_dir_path != *path;
+                child.parent_dir_path.clone_from(path);
+            }
         }
     }
     Ok((has_changed, CommandValue::Done))

@@ -19,7 +19,9 @@ fn is_optional(map: &ClusterMap) -> impl Fn(&SubtreeId, &Subtree) -> bool {
     move |id, subtree| {
         let is_own_choice = subtree.automatic && !subtree.spread && subtree.pin.is_none() && !fixed.contains(id);
         let is_own_choice = is_own_choice && map.cover_lost_by_merge(*id) == 0 && map.schedule_of(*id).is_none();
-        is_own_choice && subtree.fixed_by().is_none() && !matches!(constraint_of(map, *id), Constraint::Distributed(_))
+        is_own_choice
+            && subtree.fixed_by().next().is_none()
+            && !matches!(constraint_of(map, *id), Constraint::Distributed(_))
     }
 }
 

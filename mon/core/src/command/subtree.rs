@@ -147,7 +147,7 @@ pub struct SetInheritedLimits {
 }
 
 /// Inline limit that the root of a subtree inherits.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct InheritedLimit {
     /// Id of the subtree.
     #[prost(uint64, tag = "1")]
@@ -158,4 +158,7 @@ pub struct InheritedLimit {
     /// Directory on which the limit was set.
     #[prost(uint64, tag = "3")]
     pub directory: u64,
+    /// New value of [`Subtree::parent_dir_path`](crate::Subtree::parent_dir_path). `None` if it stays.
+    #[prost(bytes = "vec", optional, tag = "4")]
+    pub parent_dir_path: Option<Vec<u8>>,
 }

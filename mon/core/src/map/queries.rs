@@ -102,8 +102,8 @@ impl ClusterMap {
         self.subtrees.get(&ROOT_SUBTREE)
     }
 
-    /// Path of a subtree's root directory, for administrators. `...` stands for directories that the map does not know:
-    /// those between the root of the parent subtree and the name.
+    /// Path of a subtree's root directory, for administrators. `...` stands for directories that no rank has reported
+    /// yet (R124): those between the root of the parent subtree and the name.
     pub fn path_of(&self, id: SubtreeId) -> Vec<u8> {
         let mut line = Vec::new();
         let mut next = Some(id);
@@ -124,6 +124,9 @@ impl ClusterMap {
                 let hint = hint.filter(|rest| rest.starts_with(b"/") && rest.ends_with(&named));
                 match hint {
                     _ if subtree.parent_dir == Some(above.root) => path.extend(named),
+                    _ if !subtree.parent_dir_path.is_empty() => {
+                        path.extend([&subtree.parent_dir_path[..], &named[..]].concat())
+                    }
                     Some(rest) => path.extend_from_slice(rest),
                     None => path.extend([b"/...", &named[..]].concat()),
                 }

@@ -34,6 +34,8 @@ fn a_path_shows_dots_for_directories_that_the_map_does_not_know() {
     let expected = ["/", "/src", "/src/git/linux", "/src/.../gcc", "/src/.../new", "/src/git/linux/.../kernel"];
     assert_eq!(paths[..6], expected);
     assert_eq!(paths[6..], ["/src/git/linux/fs", "/"]);
+    map.subtrees.get_mut(&SubtreeId(3)).unwrap().parent_dir_path = b"/renamed/git".to_vec();
+    assert_eq!(map.path_of(SubtreeId(7)), b"/src/renamed/git/linux/fs", "a report replaces the path of the split");
     // Invalid data may contain a cycle.
     map.subtrees.get_mut(&SubtreeId(2)).unwrap().parent = Some(SubtreeId(7));
     assert!(map.path_of(SubtreeId(3)).len() < 1000);
