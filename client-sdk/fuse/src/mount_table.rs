@@ -25,6 +25,8 @@ pub struct MountEntry {
     pub kind: String,
     /// The source. That of a Pando mount is `MONS:PATH`, or the text that mount(8) has got.
     pub source: String,
+    /// The directory of the file system that the mount shows. It is `/`, except for the bind of a directory.
+    pub root: String,
     /// The flags of this mount, such as `ro,nosuid`. Its binds may have others.
     pub options: String,
 }
@@ -64,11 +66,11 @@ impl MountEntry {
     fn parse_line(line: &str) -> Option<(&str, String, Self)> {
         let (mount, file_system) = line.split_once(" - ")?;
         let fields: Vec<_> = mount.split(' ').collect();
-        let [number, _, device, _, point, options, ..] = fields[..] else { return None };
+        let [number, _, device, root, point, options, ..] = fields[..] else { return None };
         let mut fields = file_system.split(' ');
         let kind = unescape(fields.next()?);
-        let entry =
-            Self { device: device.to_owned(), kind, source: unescape(fields.next()?), options: options.to_owned() };
+        let source = unescape(fields.next()?);
+        let entry = Self { device: device.to_owned(), kind, source, root: unescape(root), options: options.to_owned() };
         Some((number, unescape(point), entry))
     }
 
@@ -76,18 +78,32 @@ impl MountEntry {
     /// with the wish `is_read_only`.
     pub fn shows(dir: &Path, mons: &str, source: &Path, is_read_only: bool) -> bool {
         let Some(entry) = Self::at(dir).ok().flatten().filter(Self::is_pando) else { return false };
-        let attribute = |name: &str| {
-            let mut value = vec![0; MAX_ATTRIBUTE_BYTES];
-            let length = rustix::fs::getxattr(dir, name, &mut value[..]).ok()?;
-            Some(String::from_utf8_lossy(&value[..length]).into_owned())
-        };
         // Mounts of older releases lack the attributes.
-        let shown = attribute(SOURCE_ATTRIBUTE).unwrap_or(entry.source);
+        let shown = attribute(dir, SOURCE_ATTRIBUTE).unwrap_or(entry.source);
         let has_source =
             shown.strip_prefix(mons).and_then(|rest| rest.strip_prefix(':')).map(Path::new) == Some(source);
-        let is_read_only = is_read_only || attribute(RIGHT_ATTRIBUTE).as_deref() == Some("ro");
+        let is_read_only = is_read_only || attribute(dir, RIGHT_ATTRIBUTE).as_deref() == Some("ro");
         has_source
             && rustix::fs::statvfs(dir).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY) == is_read_only)
+    }
+
+    /// Returns the path in the cluster for a local path on a Pando mount. `local` is absolute, has no symlinks, and need
+    /// not exist.
+    pub fn path_in_cluster(local: &Path) -> Option<PathBuf> {
+        let all = Self::all().ok()?;
+        // Of several mounts on one directory, the last one is visible.
+        let above = all.iter().filter(|(point, _)| local.starts_with(point));
+        let (point, entry) = above.max_by_key(|(point, _)| point.as_os_str().len())?;
+        if !entry.is_pando() {
+            return None;
+        }
+        let mut tops = all.iter().filter(|(_, other)| other.device == entry.device && other.root == "/");
+        let source = tops.find_map(|(top, _)| attribute(top, SOURCE_ATTRIBUTE));
+        let mut path = PathBuf::from("/");
+        path.extend(Path::new(directory_in(source.as_ref().unwrap_or(&entry.source))));
+        path.extend(Path::new(entry.root.trim_start_matches('/')));
+        path.extend(local.strip_prefix(point).ok()?);
+        Some(path)
     }
 
     /// Returns true if the process of the FUSE mount on `dir` has ended. The call waits for no cluster.
@@ -112,6 +128,23 @@ impl MountEntry {
         flags.set(MountFlags::NODEV, options.no_dev);
         flags.set(MountFlags::NOEXEC, options.no_exec);
         Ok(mount_remount(dir, flags, "")?)
+    }
+}
+
+fn attribute(dir: &Path, name: &str) -> Option<String> {
+    let mut value = vec![0; MAX_ATTRIBUTE_BYTES];
+    let length = rustix::fs::getxattr(dir, name, &mut value[..]).ok()?;
+    Some(String::from_utf8_lossy(&value[..length]).into_owned())
+}
+
+/// Returns the directory in the source of a mount: `MONS:PATH`, `PATH`, or `MONS` for the root.
+fn directory_in(source: &str) -> &str {
+    if source.starts_with('/') {
+        return source;
+    }
+    match source.split_once(":/").or_else(|| source.rsplit_once(':').filter(|(_, end)| end.parse::<u16>().is_err())) {
+        Some((_, path)) => path,
+        None => "",
     }
 }
 

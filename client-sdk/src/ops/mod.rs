@@ -2,6 +2,7 @@
 
 mod batch;
 mod dir_handle;
+mod fixed;
 mod inline_limit;
 mod metadata;
 mod names;

@@ -65,7 +65,7 @@ impl Client {
     ///
     /// Errors: ENOENT; ENOTDIR, also for a symlink; EACCES; ENOTEMPTY if others create entries all the time. A part of
     /// the content is then removed. Nothing is removed if the path is the root (EBUSY), or ends in `.` (EINVAL) or `..`
-    /// (ENOTEMPTY).
+    /// (ENOTEMPTY). No file is removed if a directory of the tree has a quota, a trash, snapshots or a right (EBUSY).
     pub async fn remove_dir_all(&self, path: impl AsRef<Path>) -> Result<()> {
         self.remove_dir_all_with(path, || {}).await
     }
@@ -78,7 +78,12 @@ impl Client {
         let path = path::check(path.as_ref())?;
         let (parent, name) = path.split()?;
         let parent = Dir::find(self, &parent, true).await.map_err(|error| error.only_at(path.original()))?;
-        let root = PendingRemoval { parent, name: OsString::from_vec(name.to_vec()), attempt: 0, above: None };
+        let name = OsString::from_vec(name.to_vec());
+        if self.check_removable(&parent, &name).await? {
+            on_removed();
+            return Ok(());
+        }
+        let root = PendingRemoval { parent, name, attempt: 0, above: None };
         // The last directory in the list is next, so the removal goes in depth, and the list stays short.
         let (mut ready, mut waiting) = (vec![root], WaitingRemovals::default());
         let mut running = FuturesUnordered::new();

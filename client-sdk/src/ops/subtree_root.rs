@@ -9,11 +9,11 @@ use futures_util::future::join_all;
 use pando_cluster_map::{ClusterMap, Feature, RankInfo};
 use pando_mon_client::MonClient;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
-use pando_proto::mds::{AwaitMapRequest, SplitRequest};
+use pando_proto::mds::{AwaitMapRequest, SplitRequest, Target};
 use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
 use tokio::time::timeout;
 
-use crate::path::{Base, Checked, by_ino, check_name};
+use crate::path::{Base, Checked, check, check_name};
 use crate::{Client, Error, ReadDirOptions, Result};
 
 /// The pause before the owner of a directory is asked again.
@@ -64,10 +64,14 @@ impl Client {
         dir: &Path,
         splits: bool,
     ) -> Result<Option<SubtreeId>> {
-        let found = self.metadata(dir).await?;
+        let (found, lasting) = self.stat_with_path(&check(dir)?, true).await?;
         let at = |error: Error| error.at(dir.as_os_str().as_bytes());
         if !found.is_dir() {
             return Err(at(Error::with_message(Errno::ENOTDIR, "is no directory: name the one around it")));
+        }
+        if found.is_in_snapshot() {
+            let text = "lies in a snapshot, which cannot be changed: name the living directory";
+            return Err(at(Error::with_message(Errno::EROFS, text)));
         }
         let root = Ino(found.ino());
         let finding = async {
@@ -76,8 +80,9 @@ impl Client {
                 if subtree.is_some() || !splits {
                     return Ok(subtree);
                 }
-                match self.split_off(dir, root).await {
-                    Ok(subtree) => return Ok(Some(subtree)),
+                match self.split_off(Base { ino: root.0, subtree: lasting.start() }, dir).await {
+                    // The map decides, because another directory may have taken the path.
+                    Ok(()) => continue,
                     Err(error)
                         if matches!(error.reason(), Reason::NotOwner | Reason::Unavailable | Reason::Overloaded) => {}
                     // Another call may have been faster.
@@ -92,12 +97,23 @@ impl Client {
         outcome.unwrap_or_else(|_| Err(Error::timeout(self.deadline(), false, None))).map_err(at)
     }
 
-    async fn split_off(&self, dir: &Path, root: Ino) -> Result<SubtreeId> {
-        let channel = pando_rpc::channel(&self.session().net, &self.locate(dir).await?.address)?;
-        let request = SplitRequest { target: Some(by_ino(root.0)) };
-        let done = SubtreeServiceClient::new(channel).split(request).await.map_err(pando_proto::Error::from)?;
-        Ok(SubtreeId(done.into_inner().subtree))
+    /// Asks the owner of a directory to split it off. The request has a path from the root of the subtree, by which ranks
+    /// of all releases find the subtree.
+    async fn split_off(&self, dir: Base, path: &Path) -> Result<()> {
+        let at = self.locate(self.path_of_directory(dir, path.as_os_str().as_bytes()).await?).await?;
+        let above = self.map().subtrees.get(&at.subtree).map(|subtree| subtree.root);
+        let Some(above) = above.filter(|_| at.ino.0 == dir.ino) else {
+            return Err(Error::new(Reason::NotOwner, "the directory changes its place"));
+        };
+        let target = Target { base: above.0, path: at.path.into_os_string().into_vec().into() };
+        let mut owner = SubtreeServiceClient::new(pando_rpc::channel(&self.session().net, &at.address)?);
+        owner.split(SplitRequest { target: Some(target) }).await.map_err(pando_proto::Error::from)?;
+        Ok(())
     }
+}
+
+fn moved() -> Error {
+    Error::with_message(Errno::ESTALE, "a directory was renamed or removed just now: try again")
 }
 
 impl Client {
@@ -106,12 +122,15 @@ impl Client {
     /// Errors: EACCES; ESTALE if the directory is renamed or removed meanwhile.
     pub async fn path_of_subtree(&self, subtree: SubtreeId) -> Result<PathBuf> {
         let map = self.map();
-        let moved = || Error::with_message(Errno::ESTALE, "a directory was renamed or removed just now: try again");
+        let ino = map.subtrees.get(&subtree).ok_or_else(moved)?.root.0;
+        self.path_of_directory(Base { ino, subtree }, &map.path_of(subtree)).await
+    }
+
+    /// Returns the path of a directory, without symlinks. Each right name in `hint` saves a listing.
+    async fn path_of_directory(&self, Base { mut ino, subtree }: Base, hint: &[u8]) -> Result<PathBuf> {
         let by_number = |ino: u64| Checked::default().relative_to(Base { ino, subtree });
-        let hint = map.path_of(subtree);
-        let mut guesses = hint.rsplit(|byte| *byte == b'/');
+        let mut guesses = hint.rsplit(|byte| *byte == b'/').filter(|name| !name.is_empty());
         let mut names = Vec::new();
-        let mut ino = map.subtrees.get(&subtree).ok_or_else(moved)?.root.0;
         while ino != Ino::ROOT.0 {
             let parent = self.stat(&by_number(ino), false).await?.as_proto().parent;
             let guess = guesses.next().filter(|name| check_name(name).is_ok());

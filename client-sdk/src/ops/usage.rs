@@ -47,7 +47,7 @@ impl From<mds::Usage> for Usage {
 pub struct QuotaUsage {
     /// The subtree whose root the directory is.
     pub subtree: SubtreeId,
-    /// The path of the directory, for people. After a rename above it, the path may contain `...`.
+    /// The path of the directory, for people. It follows a rename above it after a moment.
     pub path: PathBuf,
     /// The limit for [`Usage::bytes`].
     pub max_bytes: Option<u64>,
@@ -119,7 +119,8 @@ impl Client {
         Ok(self.get_usage(&path::check(dir.as_ref())?, GetUsageRequest::default()).await?.usage.map(Usage::from))
     }
 
-    /// Returns the directories in a counted directory, each with its usage, in the byte order of the names.
+    /// Returns the directories in a counted directory, each with its usage, in the byte order of the names. It
+    /// leaves out those that the user may not read.
     ///
     /// Errors: as [`usage`](Self::usage).
     pub async fn usage_of_children(&self, dir: impl AsRef<Path>) -> Result<Vec<(OsString, Usage)>> {

@@ -29,11 +29,19 @@ pub struct ReplaceOptions {
     creates_new: bool,
     follows_symlink: bool,
     is_in_new_directory: bool,
+    replaces_read_only: bool,
 }
 
 impl Default for ReplaceOptions {
     fn default() -> Self {
-        Self { mode: FILE_MODE, size_hint: 0, creates_new: false, follows_symlink: true, is_in_new_directory: false }
+        Self {
+            mode: FILE_MODE,
+            size_hint: 0,
+            creates_new: false,
+            follows_symlink: true,
+            is_in_new_directory: false,
+            replaces_read_only: false,
+        }
     }
 }
 
@@ -56,6 +64,11 @@ impl ReplaceOptions {
     /// With `false`, a symlink at the path is replaced itself. By default, the file that it leads to is replaced.
     pub fn follow_symlink(self, follows_symlink: bool) -> Self {
         Self { follows_symlink, ..self }
+    }
+
+    /// With `true`, [`Client::begin_replacement`] also accepts an earlier file that the user owns, but may not write.
+    pub fn replace_read_only(self, replaces_read_only: bool) -> Self {
+        Self { replaces_read_only, ..self }
     }
 
     /// Says that the caller has just created the directory. This saves the requests that look for earlier files.
@@ -149,6 +162,26 @@ impl Client {
         }
     }
 
+    /// Makes `link` a symlink to `target`. An earlier file or symlink of that name is replaced all at once.
+    ///
+    /// Errors: as [`symlink`](Self::symlink), without EEXIST; EISDIR.
+    pub async fn replace_symlink(&self, target: impl AsRef<Path>, link: impl AsRef<Path>) -> Result<()> {
+        let (target, link) = (target.as_ref(), link.as_ref());
+        match self.symlink(target, link).await {
+            Err(error) if error.errno() == Errno::EEXIST => {}
+            outcome => return outcome,
+        }
+        if self.read_link(link).await.is_ok_and(|present| present.as_os_str() == target.as_os_str()) {
+            return Ok(());
+        }
+        let staged =
+            StagedFile { temporary: Temporary::beside(self, link), target: link.to_owned(), creates_new: false };
+        match self.symlink(target, staged.path()).await {
+            Ok(()) => staged.commit().await,
+            Err(error) => Err(staged.fail(error).await),
+        }
+    }
+
     /// Follows the symlinks in which a path may end. Returns the path to replace, and the regular file there.
     async fn find_target(&self, path: &Path, options: ReplaceOptions) -> Result<(PathBuf, Option<Metadata>)> {
         let mut path = path.to_owned();
@@ -162,7 +195,10 @@ impl Client {
             } else if found.is_dir() {
                 return Err(error_at(Errno::EISDIR, &path));
             } else if found.is_file() {
-                self.access(&path, MAY_WRITE).await?;
+                let is_own = self.caller().is_some_and(|caller| caller.uid == found.uid());
+                if !(options.replaces_read_only && is_own) {
+                    self.access(&path, MAY_WRITE).await?;
+                }
                 return Ok((path, Some(found)));
             } else if !found.is_symlink() || !options.follows_symlink {
                 return Ok((path, None));

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt as _, TryStreamExt as _};
 use pando_cluster_map::Feature;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::{CloneTreeRequest, CreateSnapshot, Target, UnshareRequest};
@@ -17,6 +17,20 @@ use crate::{Client, Dir, Error, FileKind, Metadata, ReadDirOptions, Result};
 /// Directories that are finished at the same time, and files in each of them.
 const PARALLEL_DIRS: usize = 4;
 const PARALLEL_FILES: usize = 16;
+
+/// The result of finishing one directory.
+#[derive(Default)]
+struct Finished {
+    subdirs: Vec<Dir>,
+    /// The number of entries that were shared.
+    shared: u64,
+    /// The error for something that the user may not copy.
+    refusal: Option<Error>,
+}
+
+fn is_refusal(error: &Error) -> bool {
+    matches!(error.errno(), Errno::EACCES | Errno::EPERM)
+}
 
 impl Client {
     /// Creates `to` as a copy of a directory, or of anything below `.snapshots`. The call takes the same time for any
@@ -67,10 +81,22 @@ impl Client {
     /// Copies all that the clones in and below a directory still share, so that their snapshots can free their space.
     /// Calls `on_file` after each file. The tree stays in use meanwhile.
     ///
-    /// Errors: ENOENT, ENOTDIR, EACCES, ENOSPC, EDQUOT; EPERM for a file of another user. A second call goes on.
+    /// Errors: ENOENT, ENOTDIR, ENOSPC, EDQUOT. A second call goes on. EACCES and EPERM come at the end, after the call
+    /// has copied all that the user may.
     pub async fn finish_clone(&self, dir: impl AsRef<Path>, on_file: impl Fn() + Send + Sync) -> Result<()> {
+        self.finish_clone_and_count(dir, on_file).await.map(drop)
+    }
+
+    /// Copies like [`finish_clone`](Self::finish_clone). Returns the number of files and directories that were still
+    /// shared. Ranks of release 0.4 report none.
+    ///
+    /// Errors: as [`finish_clone`](Self::finish_clone).
+    pub async fn finish_clone_and_count(&self, dir: impl AsRef<Path>, on_file: impl Fn() + Send + Sync) -> Result<u64> {
         self.require(Feature::Snapshots)?;
-        let mut ready = vec![self.open_dir(dir).await?];
+        let top = self.open_dir(dir).await?;
+        let mut shared = u64::from(self.stat(top.checked(), false).await?.as_proto().is_shared);
+        let mut refusal = None;
+        let mut ready = vec![top];
         let mut running = FuturesUnordered::new();
         loop {
             while running.len() < PARALLEL_DIRS
@@ -78,23 +104,43 @@ impl Client {
             {
                 running.push(self.finish_entries(dir, &on_file));
             }
-            let Some(subdirs) = running.next().await else { return Ok(()) };
-            ready.extend(subdirs?);
+            let Some(finished) = running.next().await else { return refusal.map_or(Ok(shared), Err) };
+            let finished = finished?;
+            ready.extend(finished.subdirs);
+            shared += finished.shared;
+            refusal = refusal.or(finished.refusal);
         }
     }
 
-    /// Copies the shared files of one directory, and returns its directories.
-    async fn finish_entries(&self, dir: Dir, on_file: &(impl Fn() + Sync)) -> Result<Vec<Dir>> {
+    /// Copies the shared files of one directory.
+    async fn finish_entries(&self, dir: Dir, on_file: &(impl Fn() + Sync)) -> Result<Finished> {
         let dir = &dir;
-        let listing = dir.read_dir_with(ReadDirOptions::default()).await?;
+        let mut finished = Finished::default();
+        let listing = match dir.read_dir_with(ReadDirOptions { metadata: true, ..Default::default() }).await {
+            Err(error) if is_refusal(&error) => return Ok(Finished { refusal: Some(error), ..finished }),
+            listing => listing?,
+        };
         let finishing = listing.map(|entry| async move {
             let entry = entry?;
             if entry.kind() == FileKind::File {
                 self.unshare(&dir.entry(&entry.file_name())?).await.map(|()| on_file())?;
             }
-            Ok((entry.kind() == FileKind::Directory).then(|| dir.child(entry.name(), entry.ino())))
+            Ok::<_, Error>(entry)
         });
-        finishing.buffer_unordered(PARALLEL_FILES).try_filter_map(|subdir| async { Ok(subdir) }).try_collect().await
+        let mut finishing = std::pin::pin!(finishing.buffer_unordered(PARALLEL_FILES));
+        while let Some(outcome) = finishing.next().await {
+            match outcome {
+                Ok(entry) => {
+                    finished.shared += u64::from(entry.metadata().is_some_and(|found| found.as_proto().is_shared));
+                    if entry.kind() == FileKind::Directory {
+                        finished.subdirs.push(dir.child(entry.name(), entry.ino()));
+                    }
+                }
+                Err(error) if is_refusal(&error) => finished.refusal = Some(error),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(finished)
     }
 
     async fn unshare(&self, file: &Checked) -> Result<()> {

@@ -1,11 +1,13 @@
 //! The differences between two states of a tree, by a walk through both.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use pando_proto::Errno;
+use pando_proto::{Errno, Ino, Reason};
 
 use crate::{Client, Dir, DirEntry, Error, FileKind, Metadata, ReadDir, ReadDirOptions, Result};
 
@@ -20,7 +22,8 @@ pub enum DifferenceKind {
     Removed,
     /// Only the second tree has the path.
     Added,
-    /// The content or the attributes differ. New and removed entries do not count as a change of their directory.
+    /// The content or the attributes differ. The new time of a directory counts only if no entry of it was added, removed
+    /// or replaced.
     Changed,
 }
 
@@ -28,7 +31,7 @@ pub enum DifferenceKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Difference {
-    /// The path from the top of the trees.
+    /// The path from the top of the trees. That of the top itself is `.`.
     pub path: PathBuf,
     /// The way in which it differs.
     pub kind: DifferenceKind,
@@ -40,13 +43,61 @@ pub struct Difference {
 struct Pair {
     path: PathBuf,
     dirs: [Option<Dir>; 2],
+    /// The attributes of the directories, if both exist.
+    attributes: Option<[Metadata; 2]>,
 }
 
-/// Returns true if two inodes of one kind differ. Each change of a file sets its ctime, and a clone keeps all times.
-fn differs(one: &Metadata, other: &Metadata) -> bool {
-    let owners = |found: &Metadata| (found.mode(), found.uid(), found.gid());
+/// The result for one [`Pair`].
+#[derive(Default)]
+struct Compared {
+    differences: Vec<Difference>,
+    below: Vec<Pair>,
+    /// An entry was added, removed or replaced, which explains a new time of the directory.
+    has_other_entries: bool,
+    /// The user may not read all of the directory.
+    denied: Option<Error>,
+}
+
+fn owners_differ(one: &Metadata, other: &Metadata) -> bool {
+    let owners = |found: &Metadata| (found.mode(), found.uid(), found.gid(), found.has_acl());
+    owners(one) != owners(other)
+}
+
+/// Returns true if two files of one kind differ. Each change of a file sets its ctime, and a clone keeps all times.
+fn files_differ(one: &Metadata, other: &Metadata) -> bool {
     let content = |found: &Metadata| (found.len(), found.modified(), found.changed(), found.created());
-    owners(one) != owners(other) || !one.is_dir() && content(one) != content(other)
+    owners_differ(one, other) || content(one) != content(other)
+}
+
+/// Returns the extended attributes of a directory, with its ACLs.
+async fn xattrs_of(dir: &Dir) -> Result<BTreeMap<Bytes, Bytes>> {
+    let mut values = BTreeMap::new();
+    let names = match dir.client().list_xattr_at(dir.checked(), false).await {
+        Err(error) if is_removed(dir, &error) => Vec::new(),
+        names => names?,
+    };
+    for name in names {
+        match dir.client().get_xattr_at(dir.checked(), false, &name).await {
+            Err(error) if error.errno() == Errno::ENODATA || is_removed(dir, &error) => {}
+            value => _ = values.insert(name, value?),
+        }
+    }
+    Ok(values)
+}
+
+/// Returns true if an error says that a directory of a living tree was removed during the walk.
+fn is_removed(dir: &Dir, error: &Error) -> bool {
+    let is_gone = error.errno() == Errno::ENOENT || error.errno() == Errno::ESTALE && error.reason() == Reason::Posix;
+    is_gone && !Ino(dir.ino()).is_in_snapshot()
+}
+
+/// Lists a directory. One that is missing, or was just removed, has no listing.
+async fn list(dir: Option<&Dir>) -> Result<Option<ReadDir>> {
+    let Some(dir) = dir else { return Ok(None) };
+    match dir.read_dir_with(ReadDirOptions { metadata: true, ..Default::default() }).await {
+        Err(error) if is_removed(dir, &error) => Ok(None),
+        listing => listing.map(Some),
+    }
 }
 
 async fn next_of(listing: &mut Option<ReadDir>) -> Result<Option<DirEntry>> {
@@ -55,18 +106,46 @@ async fn next_of(listing: &mut Option<ReadDir>) -> Result<Option<DirEntry>> {
 }
 
 impl Pair {
-    /// Merges both listings. Returns the differences, and the directories below.
-    async fn compare(self) -> Result<(Vec<Difference>, Vec<Self>)> {
-        let list = async |dir: &Option<Dir>| match dir {
-            Some(dir) => dir.read_dir_with(ReadDirOptions { metadata: true, ..Default::default() }).await.map(Some),
-            None => Ok(None),
+    /// Compares the entries of the directories, and then the directories themselves.
+    async fn compare(self) -> Result<Compared> {
+        let mut found = Compared::default();
+        match self.merge_listings(&mut found).await {
+            Err(error) if error.errno() == Errno::EACCES => found.denied = Some(error),
+            outcome => outcome?,
+        }
+        let differs = match self.directories_differ(found.has_other_entries).await {
+            Err(error) if error.errno() == Errno::EACCES => {
+                found.denied.get_or_insert(error);
+                false
+            }
+            outcome => outcome?,
         };
-        let mut listings: [_; 2] = tokio::try_join!(list(&self.dirs[0]), list(&self.dirs[1]))?.into();
+        if differs {
+            let path = if self.path.as_os_str().is_empty() { ".".into() } else { self.path };
+            found.differences.push(Difference { path, kind: DifferenceKind::Changed, file_kind: FileKind::Directory });
+        }
+        Ok(found)
+    }
+
+    async fn directories_differ(&self, has_other_entries: bool) -> Result<bool> {
+        let (Some([before, after]), [Some(old), Some(new)]) = (&self.attributes, &self.dirs) else { return Ok(false) };
+        if owners_differ(before, after) || before.modified() != after.modified() && !has_other_entries {
+            return Ok(true);
+        }
+        // Each change of an extended attribute sets the ctime.
+        if (before.changed(), before.created()) == (after.changed(), after.created()) {
+            return Ok(false);
+        }
+        let (before, after) = tokio::try_join!(xattrs_of(old), xattrs_of(new))?;
+        Ok(before != after)
+    }
+
+    async fn merge_listings(&self, found: &mut Compared) -> Result<()> {
+        let mut listings: [_; 2] = tokio::try_join!(list(self.dirs[0].as_ref()), list(self.dirs[1].as_ref()))?.into();
         let mut heads = [next_of(&mut listings[0]).await?, next_of(&mut listings[1]).await?];
-        let mut found = (Vec::new(), Vec::new());
         loop {
             let order = match &heads {
-                [None, None] => return Ok(found),
+                [None, None] => return Ok(()),
                 [Some(old), Some(new)] if old.name() == new.name() && old.kind() != new.kind() => Ordering::Less,
                 [Some(old), Some(new)] => old.name().cmp(new.name()),
                 [Some(_), None] => Ordering::Less,
@@ -78,30 +157,39 @@ impl Pair {
                     entries[side] = std::mem::replace(&mut heads[side], next_of(&mut listings[side]).await?);
                 }
             }
-            self.compare_entries(&entries, &mut found)?;
+            self.compare_entries(&entries, found);
         }
     }
 
-    fn compare_entries(&self, entries: &[Option<DirEntry>; 2], found: &mut (Vec<Difference>, Vec<Self>)) -> Result<()> {
+    fn compare_entries(&self, entries: &[Option<DirEntry>; 2], found: &mut Compared) {
+        let mut attributes = None;
         let (entry, kind) = match entries {
-            [None, None] => return Ok(()),
+            [None, None] => return,
             [Some(old), None] => (old, Some(DifferenceKind::Removed)),
             [None, Some(new)] => (new, Some(DifferenceKind::Added)),
             [Some(old), Some(new)] => {
-                let denied = || Error::posix(Errno::EACCES).at(self.path.as_os_str().as_encoded_bytes());
-                let (before, after) = old.metadata().zip(new.metadata()).ok_or_else(denied)?;
-                (new, differs(before, after).then_some(DifferenceKind::Changed))
+                // The user may list the directory, but not search it.
+                let Some((before, after)) = old.metadata().zip(new.metadata()) else {
+                    let dir = self.dirs[1].as_ref().map_or(&[][..], |dir| &dir.checked().original()[..]);
+                    found.denied = Some(Error::posix(Errno::EACCES).at(dir));
+                    return;
+                };
+                attributes = Some([before.clone(), after.clone()]);
+                (new, (!after.is_dir() && files_differ(before, after)).then_some(DifferenceKind::Changed))
             }
         };
+        let is_same_inode = attributes.as_ref().is_some_and(|[before, after]| before.created() == after.created());
+        found.has_other_entries |= !is_same_inode;
         let path = self.path.join(entry.file_name());
-        found.0.extend(kind.map(|kind| Difference { path: path.clone(), kind, file_kind: entry.kind() }));
+        if let Some(kind) = kind {
+            found.differences.push(Difference { path: path.clone(), kind, file_kind: entry.kind() });
+        }
         if entry.kind() == FileKind::Directory {
             let child = |side: usize| {
                 entries[side].as_ref().zip(self.dirs[side].as_ref()).map(|(it, dir)| dir.child(it.name(), it.ino()))
             };
-            found.1.push(Self { path, dirs: [child(0), child(1)] });
+            found.below.push(Self { path, dirs: [child(0), child(1)], attributes });
         }
-        Ok(())
     }
 }
 
@@ -111,10 +199,26 @@ impl Client {
     ///
     /// Errors: ENOENT, ENOTDIR, EACCES; ESTALE if a snapshot ends meanwhile.
     pub async fn diff(&self, old: impl AsRef<Path>, new: impl AsRef<Path>) -> Result<Vec<Difference>> {
-        let dirs = [Some(self.open_dir(old).await?), Some(self.open_dir(new).await?)];
-        let mut ready = vec![Pair { path: PathBuf::new(), dirs }];
+        let (differences, denied) = self.diff_readable(old, new).await?;
+        denied.into_iter().next().map_or(Ok(differences), Err)
+    }
+
+    /// Compares like [`diff`](Self::diff), but goes on after a directory that the user may not read. Also returns an error
+    /// for each such directory.
+    ///
+    /// Errors: as [`diff`](Self::diff).
+    pub async fn diff_readable(
+        &self,
+        old: impl AsRef<Path>,
+        new: impl AsRef<Path>,
+    ) -> Result<(Vec<Difference>, Vec<Error>)> {
+        let old = self.open_dir(old).await?;
+        let new = self.open_dir(new).await?;
+        let attributes = Some([self.stat(old.checked(), false).await?, self.stat(new.checked(), false).await?]);
+        let mut ready = vec![Pair { path: PathBuf::new(), dirs: [Some(old), Some(new)], attributes }];
         let mut running = FuturesUnordered::new();
         let mut differences = Vec::new();
+        let mut denied = Vec::new();
         loop {
             while running.len() < PARALLEL_DIRS
                 && let Some(pair) = ready.pop()
@@ -122,11 +226,13 @@ impl Client {
                 running.push(pair.compare());
             }
             let Some(compared) = running.next().await else { break };
-            let (found, below) = compared?;
-            differences.extend(found);
-            ready.extend(below);
+            let compared = compared?;
+            differences.extend(compared.differences);
+            denied.extend(compared.denied);
+            ready.extend(compared.below);
         }
         differences.sort_by(|one, other| (&one.path, one.kind).cmp(&(&other.path, other.kind)));
-        Ok(differences)
+        denied.sort_by(|one: &Error, other| one.path().cmp(&other.path()));
+        Ok((differences, denied))
     }
 }

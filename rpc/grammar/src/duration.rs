@@ -1,4 +1,4 @@
-//! Durations: `500ms`, `2s`, `1.5h`, `1h 30m`, `7 days`. A number alone counts in the unit of its flag or setting.
+//! Durations: `500ms`, `2s`, `1.5h`, `1h 30m`, `7 days`, `6mo`. A number alone counts in the unit of its flag or setting.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -15,6 +15,9 @@ pub const SECOND: Duration = Duration::from_secs(1);
 pub const MINUTE: Duration = Duration::from_secs(60);
 /// One day.
 pub const DAY: Duration = Duration::from_secs(86_400);
+/// A year of 365.25 days, and a month of 30.44 days, as `humantime` reads them.
+const YEAR: Duration = Duration::from_secs(31_557_600);
+const MONTH: Duration = Duration::from_secs(2_630_016);
 
 /// Reads a duration. A number alone counts in `unit`.
 pub fn parse(text: &str, unit: Duration) -> Result<Duration, String> {
@@ -24,8 +27,8 @@ pub fn parse(text: &str, unit: Duration) -> Result<Duration, String> {
     } else if let Ok(count) = time.parse::<f64>() {
         Duration::try_from_secs_f64(count * unit.as_secs_f64()).ok()
     } else {
-        // The library takes `M` for months, which nobody means in `5M`.
-        humantime::parse_duration(&time.to_lowercase()).ok()
+        // The library takes `M` for months, which nobody means in `5M`. It does not know `mo`.
+        humantime::parse_duration(&time.to_lowercase().replace("month", "mo").replace("mo", "month")).ok()
     };
     parsed.ok_or_else(|| format!("{} is no duration: write one like 500ms, 2s, 10min or 1h", quoted(text)))
 }
@@ -46,7 +49,15 @@ pub fn within(
 
 /// Returns the shortest exact text of a duration in one unit: `200ms`, `90s`, `7d`.
 pub fn show(time: Duration) -> String {
-    let units = [(DAY, "d"), (60 * MINUTE, "h"), (MINUTE, "min"), (SECOND, "s"), (MILLISECOND, "ms")];
+    let units = [
+        (DAY, "d"),
+        (YEAR, "y"),
+        (MONTH, "mo"),
+        (60 * MINUTE, "h"),
+        (MINUTE, "min"),
+        (SECOND, "s"),
+        (MILLISECOND, "ms"),
+    ];
     let micros = time.as_micros();
     match units.into_iter().find(|(unit, _)| micros > 0 && micros.is_multiple_of(unit.as_micros())) {
         Some((unit, name)) => format!("{}{name}", micros / unit.as_micros()),
@@ -75,6 +86,12 @@ mod tests {
         }
         let parse = within(SECOND, MILLISECOND..=DAY);
         assert!(parse("0").unwrap_err().contains("at least 1ms") && parse("25h").unwrap_err().contains("at most 1d"));
+    }
+
+    #[test]
+    fn months_and_years_are_shown_as_they_were_typed() {
+        let shown = ["6mo", "6 Months", "1month", "1year", "6M"].map(|text| show(parse(text, DAY).unwrap()));
+        assert_eq!(shown, ["6mo", "6mo", "1mo", "1y", "6min"]);
     }
 
     #[test]

@@ -51,11 +51,19 @@ impl Volumes {
         }
         if list.snapshots.is_empty() {
             self.client.set_quota(path, QuotaChange::default().bytes(0).files(0)).await?;
-            self.client.remove_dir_all(path).await?;
+            match self.client.remove_dir_all(path).await {
+                // A trash or a right of an administrator needs the directory, but not its content.
+                Err(error) if error.errno() == Errno::EBUSY => return self.empty_volume(path).await.and(Err(error)),
+                outcome => outcome?,
+            }
             tracing::info!(path = %path.display(), "a deleted volume is removed");
             return Ok(());
         }
         // The snapshots need the directory itself, and keep their content.
+        self.empty_volume(path).await
+    }
+
+    async fn empty_volume(&self, path: &Path) -> Result<()> {
         let mut listing = self.client.read_dir(path).await?;
         while let Some(entry) = listing.next_entry().await? {
             let entry = path.join(entry.file_name());
