@@ -18,6 +18,7 @@ mod setting;
 mod size;
 mod snapshot;
 mod subtree;
+mod time;
 mod trash;
 mod up;
 
@@ -45,6 +46,7 @@ pub use security::{AuthorityArgs, RightArgs, SecureCommand, UserCommand};
 pub use setting::{InlineCommand, SettingCommand};
 pub use snapshot::{BackupArgs, CloneArgs, ConfigCommand, DiffArgs, SnapshotCommand};
 pub use subtree::{BalancerCommand, SubtreeArgs, SubtreeCommand, SubtreeName};
+pub use time::warn_of_capital_m;
 pub use trash::{RestoreArgs, TrashCommand};
 pub use up::{Engine, UpArgs};
 
@@ -67,12 +69,12 @@ pub struct Args {
     /// Give up connecting, and then each call, after this time [default: 5s to connect, 30s for a call].
     #[arg(long, global = true, value_name = "DURATION", value_parser = duration::within(SECOND, MILLISECOND..=DAY))]
     pub timeout: Option<Duration>,
-    /// Act as this user; root unless given.
-    #[arg(long, global = true, default_value_t = 0)]
-    pub uid: u32,
-    /// Act as this group.
-    #[arg(long, global = true, default_value_t = 0)]
-    pub gid: u32,
+    /// Act as this user [default: 0, which is root].
+    #[arg(long, global = true)]
+    pub uid: Option<u32>,
+    /// Act as this group [default: 0].
+    #[arg(long, global = true)]
+    pub gid: Option<u32>,
     /// Write a log to standard error.
     #[arg(short, long, global = true)]
     pub verbose: bool,
@@ -87,8 +89,8 @@ impl Args {
             ("--mons", self.mons.is_some() && matches!(daemon, DaemonCommand::Mon(_))),
             ("--json", self.json),
             ("--timeout", self.timeout.is_some()),
-            ("--uid", self.uid != 0),
-            ("--gid", self.gid != 0),
+            ("--uid", self.uid.is_some_and(|uid| uid != 0)),
+            ("--gid", self.gid.is_some_and(|gid| gid != 0)),
             ("--verbose", self.verbose),
         ];
         flags.into_iter().find_map(|(flag, is_given)| is_given.then_some(flag))

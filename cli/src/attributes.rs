@@ -98,6 +98,16 @@ impl Attributes {
         }
     }
 
+    /// Refuses ACLs that the cluster would refuse. A copy without its ACL would give its group the rights of the mask.
+    pub fn check_for(&self, client: &Client, original: &Path) -> Result<(), Failure> {
+        if client.map().allows_acls() && self.acls.iter().flatten().any(|value| value.len() > acl::MAX_VALUE_BYTES) {
+            return Err(
+                Failure::from(pando_proto::Error::explained(Errno::EINVAL, acl::TOO_LARGE.to_owned())).at(original)
+            );
+        }
+        Ok(())
+    }
+
     /// Sets the attributes of a copy in the cluster. If the user may not give it to its owner, the user stays the owner.
     /// `follow` selects the target of a symlink.
     pub async fn set_in_cluster(&self, client: &Client, path: &Path, follow: bool) -> Result<(), Failure> {

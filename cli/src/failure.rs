@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pando_proto::{Errno, Reason};
 use serde_json::{Map, Value};
 
-use crate::output;
+use crate::{mount_paths, output};
 
 /// True if errors are printed as JSON. Global, because standard error belongs to the whole process.
 static JSON: AtomicBool = AtomicBool::new(false);
@@ -175,12 +175,15 @@ impl Failure {
     }
 
     fn line(&self) -> Option<String> {
-        match self {
-            Self::Operation(error, hint) | Self::Refused(error, hint) => Some(operation_line(error, *hint)),
-            Self::NotServed(error, up, of) => Some(not_served_line(error, *up, *of)),
-            Self::Local(text) | Self::Usage(text) => Some(text.clone()),
-            Self::OutputClosed | Self::Interrupted(_) | Self::Printed(_) => None,
-        }
+        let line = match self {
+            Self::Operation(error, hint) | Self::Refused(error, hint) => {
+                line_for_path_on_mount(error).unwrap_or_else(|| operation_line(error, *hint))
+            }
+            Self::NotServed(error, up, of) => not_served_line(error, *up, *of),
+            Self::Local(text) | Self::Usage(text) => text.clone(),
+            Self::OutputClosed | Self::Interrupted(_) | Self::Printed(_) => return None,
+        };
+        Some(pando_proto::without_escapes(&line).into_owned())
     }
 }
 
@@ -197,6 +200,16 @@ fn not_served_line(error: &pando_proto::Error, up: u32, of: u32) -> String {
         _ => format!("the mons answer, and {up} of {of} metadata servers are up; `pando status` looks"),
     };
     format!("{path}{} ({}); {what}", error.message, error.errno)
+}
+
+/// Explains an ENOENT at a path that is one on a mount. The causes that the error itself gives would mislead then.
+fn line_for_path_on_mount(error: &pando_proto::Error) -> Option<String> {
+    if error.errno != Errno::ENOENT {
+        return None;
+    }
+    let (typed, meant) = mount_paths::meant_by(error.path.as_deref().map(|path| Path::new(OsStr::from_bytes(path))))?;
+    let [typed, meant] = [typed, &meant].map(output::text_of);
+    Some(format!("{typed}: no such path in the cluster (ENOENT); this is a path on a mount: use {meant}"))
 }
 
 fn operation_line(error: &pando_proto::Error, hint: Option<&str>) -> String {

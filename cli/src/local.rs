@@ -68,6 +68,12 @@ impl Place {
         };
         Ok(Self::File { path: path.to_owned(), before })
     }
+
+    /// Returns the place of a regular file that this process owns, whatever its mode.
+    pub fn of_own_file(path: &Path) -> Option<Self> {
+        let is_own = |found: &Metadata| found.is_file() && found.uid() == rustix::process::geteuid().as_raw();
+        Some(Self::File { path: path.to_owned(), before: Some(fs::symlink_metadata(path).ok().filter(is_own)?) })
+    }
 }
 
 /// Options to write what is there, unless it is a symlink.
@@ -101,10 +107,24 @@ impl Temporary {
 
     /// Replaces `path` by a hard link to `existing`.
     pub fn link(existing: &Path, path: &Path) -> io::Result<()> {
+        Self::replace_by(path, |name| fs::hard_link(existing, name))
+    }
+
+    /// Makes `path` a symlink. It replaces anything but a directory.
+    pub fn symlink(target: &Path, path: &Path) -> io::Result<()> {
+        let make = |name: &Path| std::os::unix::fs::symlink(target, name);
+        match make(path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Self::replace_by(path, make),
+            outcome => outcome,
+        }
+    }
+
+    /// Replaces `path` by what `make` creates under a temporary name.
+    fn replace_by(path: &Path, make: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
         let (temporary, _) = Self::beside(path)?;
         if let Some(name) = &temporary.path {
             fs::remove_file(name)?;
-            fs::hard_link(existing, name)?;
+            make(name)?;
         }
         temporary.rename_to(path)
     }

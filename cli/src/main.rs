@@ -13,9 +13,11 @@ mod failure;
 mod glob;
 mod interrupts;
 mod local;
+mod mount_paths;
 mod output;
 mod progress;
 mod session;
+mod snapshot_paths;
 mod sparse;
 mod subtrees;
 mod tree_copy;
@@ -24,7 +26,7 @@ mod walk;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::{CommandFactory as _, FromArgMatches as _};
 
 use args::{Args, Command, DaemonCommand};
 use failure::Failure;
@@ -35,7 +37,8 @@ use session::Session;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let args = Args::parse_from(args::with_long_flags(std::env::args_os()));
+    let line = Args::command().get_matches_from(args::with_long_flags(std::env::args_os()));
+    let args = Args::from_arg_matches(&line).unwrap_or_else(|error| error.exit());
     let verbose = args.verbose;
     let command = args.command.clone().unwrap_or_else(|| Command::Up(Box::default()));
     if let Command::Daemon(daemon) = command {
@@ -72,7 +75,11 @@ fn main() -> ExitCode {
             Ok(up) => run(verbs::up::run(up, args.json)),
             Err(text) => Err(Failure::Usage(text)),
         },
-        other => Session::new(&args).and_then(|session| run(perform(session, other))),
+        other => {
+            args::warn_of_capital_m(&line);
+            let session = mount_paths::check(&line).and_then(|()| Session::new(&args));
+            session.and_then(|session| run(perform(session, other)))
+        }
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -28,6 +28,8 @@ pub struct Session {
     timeout: Option<Duration>,
     uid: u32,
     gid: u32,
+    /// The command line has `--uid` or `--gid`.
+    pub names_user: bool,
 }
 
 impl Session {
@@ -36,12 +38,20 @@ impl Session {
         let mons = address::choose_mons(args.mons.as_slice(), None).map_err(Failure::Usage)?;
         let mons = mons.unwrap_or_else(|| vec![address::LOCAL_MON.to_owned()]);
         let credential = path::choose_credential(args.credential.as_deref()).map_err(Failure::Usage)?;
-        Ok(Self { mons, credential, json: args.json, timeout: args.timeout, uid: args.uid, gid: args.gid })
+        Ok(Self {
+            mons,
+            credential,
+            json: args.json,
+            timeout: args.timeout,
+            uid: args.uid.unwrap_or(0),
+            gid: args.gid.unwrap_or(0),
+            names_user: args.uid.or(args.gid).is_some(),
+        })
     }
 
     /// Returns the session of root with these mons.
     pub fn of_root(mons: Vec<String>, credential: Option<PathBuf>) -> Self {
-        Self { mons, credential, json: false, timeout: None, uid: 0, gid: 0 }
+        Self { mons, credential, json: false, timeout: None, uid: 0, gid: 0, names_user: false }
     }
 
     /// Returns the network for all connections of the command.

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use pando_client::Client;
 use pando_cluster_map::balancer::spare_subtree;
 use pando_mds_admin::{IfSplit, RetryPolicy, SubtreeAdmin};
@@ -17,6 +18,9 @@ use crate::session::{Session, finish};
 
 /// Largest number of symlinks in a path, as in Linux.
 const MAX_LINKS: usize = 40;
+/// Paths of subtrees that are looked up at the same time, and the time for all of them.
+const PARALLEL_PATHS: usize = 32;
+const PATHS_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF: Duration = Duration::from_millis(50);
 
 fn subtree_admin(session: &Session) -> Result<SubtreeAdmin, Error> {
@@ -69,6 +73,10 @@ pub async fn split(session: &Session, path: &Path) -> Result<(SubtreeId, Epoch),
 
 async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(SubtreeId, Epoch), Failure> {
     let path = without_links(client, path).await?;
+    if client.metadata(&path).await?.is_in_snapshot() {
+        let text = "lies in a snapshot, which cannot be changed: name the living directory";
+        return Err(Error::explained(Errno::EROFS, text.to_owned()).into());
+    }
     make_room(session).await?;
     Ok(subtree_admin(session)?.split(client, &path, IfSplit::Fail).await?)
 }
@@ -105,6 +113,17 @@ async fn make_room(session: &Session) -> Result<(), Failure> {
 /// The subtree is unknown, has no parent, has children, or its parent has another owner.
 pub async fn merge(session: &Session, subtree: SubtreeId) -> Result<Epoch, Failure> {
     Ok(subtree_admin(session)?.merge(&session.admin()?, subtree).await?)
+}
+
+/// Replaces paths from the map by the present ones, as far as the user may read them. The map lags behind a rename.
+pub async fn update_paths(client: &Client, listed: impl Iterator<Item = (SubtreeId, &mut PathBuf)>) {
+    let updating = stream::iter(listed).for_each_concurrent(PARALLEL_PATHS, |(subtree, path)| async move {
+        if let Ok(present) = client.path_of_subtree(subtree).await {
+            *path = present;
+        }
+    });
+    // A list also has to work while a rank is away.
+    let _ = tokio::time::timeout(PATHS_TIMEOUT, updating).await;
 }
 
 /// Resolves symlinks and `..` in a path, because owners accept only a plain path from the root of a subtree.

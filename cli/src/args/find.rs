@@ -122,19 +122,42 @@ fn parse_comparison(text: &str, parse: impl Fn(&str) -> Result<u64, String>) -> 
 
 /// Flags of `pando find` that users know with one dash.
 const FIND_FLAGS: [&str; 7] = ["-name", "-type", "-size", "-mtime", "-newer", "-maxdepth", "-print0"];
+/// Global flags and flags of `pando find` whose next word is their value.
+const FLAGS_WITH_VALUE: [&str; 12] = [
+    "--mons",
+    "--credential",
+    "--timeout",
+    "--uid",
+    "--gid",
+    "--name",
+    "--type",
+    "--size",
+    "--mtime",
+    "--newer",
+    "--maxdepth",
+    "--max-depth",
+];
 
 /// Gives the flags of `find` their second dash, because clap reads `-name` as `-n -a -m -e`.
 pub fn with_long_flags(line: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
+    let mut words: Vec<OsString> = line.collect();
     let mut is_find = false;
-    line.map(move |word| {
-        is_find |= word == "find";
-        if is_find && FIND_FLAGS.iter().any(|flag| word == *flag) {
-            let mut flag = OsString::from("-");
-            flag.push(word);
-            return flag;
+    let mut rest = words.iter_mut().skip(1);
+    while let Some(word) = rest.next() {
+        if is_find && FIND_FLAGS.iter().any(|flag| word == flag) {
+            *word = format!("-{}", word.display()).into();
         }
-        word
-    })
+        match word.to_str() {
+            Some("--") => break,
+            Some(flag) if FLAGS_WITH_VALUE.contains(&flag) => _ = rest.next(),
+            Some(flag) if flag.starts_with('-') => {}
+            Some("find") => is_find = true,
+            // This word names another command.
+            _ if !is_find => break,
+            _ => {}
+        }
+    }
+    words.into_iter()
 }
 
 #[cfg(test)]
@@ -155,7 +178,24 @@ mod tests {
         assert_eq!((find.size, find.mtime), (Some(Comparison::More(1024)), Some(Comparison::Less(7))));
         assert_eq!(parse_size("10c"), Ok(Comparison::Equal(10)));
         assert!(parse_size("+").is_err() && parse_days("x").is_err() && parse_size("").is_err());
-        let other = ["pando", "ls", "-name"].map(OsString::from);
-        assert!(with_long_flags(other.clone().into_iter()).eq(other), "only for find");
+    }
+
+    #[test]
+    fn only_the_flags_of_the_command_find_are_changed() {
+        let changed = |line: &str| {
+            with_long_flags(line.split(' ').map(OsString::from)).collect::<Vec<_>>().join(std::ffi::OsStr::new(" "))
+        };
+        for line in [
+            "pando backup /d -- find -name x",
+            "pando xattr set find x -name",
+            "pando --credential find ls -name",
+            "pando find -- -name",
+        ] {
+            assert_eq!(changed(line), line);
+        }
+        assert_eq!(
+            changed("pando -v --uid 5 find / -name -type -type f"),
+            "pando -v --uid 5 find / --name -type --type f"
+        );
     }
 }

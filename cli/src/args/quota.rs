@@ -58,8 +58,13 @@ fn parse_files(text: &str) -> Result<u64, String> {
             Some((at, 'g' | 'G')) => (&number[..at], 1_000_000_000),
             _ => (&number[..], 1),
         };
-        let count = digits.parse::<u64>().ok().and_then(|count| count.checked_mul(factor));
-        count.ok_or_else(|| "this is no number of files: write a whole number, like 5000000 or 5M".to_owned())
+        let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+        let count = || {
+            let scaled = format!("{whole}{fraction}").parse::<u64>().ok()?.checked_mul(factor)?;
+            let scale = 10_u64.checked_pow(fraction.len().try_into().ok()?)?;
+            scaled.is_multiple_of(scale).then_some(scaled / scale)
+        };
+        count().ok_or_else(|| "this is no number of files: write a whole number, like 5000000 or 1.5M".to_owned())
     })
 }
 
@@ -71,7 +76,8 @@ mod tests {
     fn limits_are_read_as_people_write_them() {
         assert_eq!(["5M", " 20k", "1_000", "None"].map(parse_files), [Ok(5_000_000), Ok(20_000), Ok(1000), Ok(0)]);
         assert_eq!(["1T", "unlimited"].map(parse_bytes), [Ok(1 << 40), Ok(0)]);
-        for wrong in ["", "0", "-1", "1.5", "M", "5 files", "99999999999999G"] {
+        assert_eq!(["1.5M", "0.25k"].map(parse_files), [Ok(1_500_000), Ok(250)]);
+        for wrong in ["", "1.2345k", "1.2.3M", "0", "-1", "1.5", "M", "5 files", "99999999999999G"] {
             assert!(parse_files(wrong).is_err(), "{wrong}");
         }
     }

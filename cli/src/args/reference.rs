@@ -27,8 +27,9 @@ Flags, configuration files, settings and `loadgen` share these forms.
 | kind | examples | notes |
 |---|---|---|
 | size | `4096`, `64K`, `1.5G`, `2Gi`, `64.0 KiB` | Each unit is a power of 1024, also `KB`. A number alone counts in the unit of its flag, usually bytes. |
-| duration | `500ms`, `2s`, `1.5h`, `1h 30m`, `7d` | A number alone counts in the unit of its flag or setting, usually seconds. |
+| duration | `500ms`, `2s`, `1.5h`, `1h 30m`, `7d`, `6mo`, `1y` | A number alone counts in the unit of its flag or setting, usually seconds. `m` and `M` are minutes. A month has 30.44 days. |
 | address | `10.0.0.1:7100`, `mon1`, `[::1]:7100` | The default port of a mon is 7100. Commas separate several mons. |
+| path in the cluster | `/ml/data` | It begins at the root of the cluster, also without `/`, and [also inside a mount](mount.md#commands-inside-a-mount). |
 | local path in a flag or file | `/srv/mon`, `~/mon` | `~` is the home directory, unless that path exists below the current directory. |
 
 The file of `--config` is TOML. Its keys are the flags of the daemon, with `_` for `-`. `--bootstrap`, `--recover`,
@@ -111,8 +112,10 @@ fn command_sections(command: &Command, name: &str) -> String {
 fn json_section(sources: &Path) -> String {
     let mut text = "\n## JSON\n\nWith `--json`, each line is one object. Later versions keep the keys.\n\n".to_owned();
     let mut files: Vec<_> = sources.join("verbs").read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
+    let folders: Vec<_> = files.iter().filter_map(|file| file.read_dir().ok()).collect();
+    files.extend(folders.into_iter().flatten().map(|entry| entry.unwrap().path()));
     files.sort();
-    let general = ["output.rs", "failure.rs", "verbs/bench/table.rs"].map(|name| sources.join(name));
+    let general = ["output.rs", "failure.rs"].map(|name| sources.join(name));
     for file in general.iter().chain(&files).filter(|file| file.is_file()) {
         let source = std::fs::read_to_string(file).unwrap();
         let comment: Vec<&str> = source.lines().map_while(|line| line.strip_prefix("//!")).map(str::trim).collect();

@@ -27,10 +27,10 @@ pub enum SnapshotCommand {
     },
     /// Remove snapshots. Their clones stay whole. The space becomes free in the background.
     Rm {
-        /// The directory.
+        /// The directory, or the path of a snapshot: `DIR/.snapshots/NAME`.
         dir: PathBuf,
-        /// The names of the snapshots.
-        #[arg(required = true, value_name = "NAME")]
+        /// The names of the snapshots, or their paths.
+        #[arg(value_name = "NAME")]
         names: Vec<String>,
     },
     /// Let the cluster make snapshots of a directory, and remove them again.
@@ -51,11 +51,11 @@ pub enum SnapshotCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct DiffArgs {
-    /// The directory with the snapshots.
+    /// The directory with the snapshots. `DIR/.snapshots/NAME` stands for both DIR and OLD.
     pub dir: PathBuf,
-    /// The name of the first snapshot.
-    pub old: String,
-    /// The name of the second snapshot [default: the present state].
+    /// The name or the absolute path of the first snapshot.
+    pub old: Option<String>,
+    /// The name or the absolute path of the second snapshot [default: the present state].
     pub new: Option<String>,
 }
 
@@ -66,7 +66,8 @@ pub struct CloneArgs {
     /// The path of the clone, which must not exist.
     #[arg(required_unless_present = "finish")]
     pub to: Option<PathBuf>,
-    /// Become the owner of everything in the clone. It then has only what you may read.
+    /// Become the owner of everything in the clone. It then has only what you may read. Without --uid, you are the user who
+    /// runs the command.
     #[arg(long, requires = "to")]
     pub own: bool,
     /// Copy all that the clone shares, so that its snapshot can free its space.

@@ -5,23 +5,28 @@
 
 mod format;
 
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
 use pando_client::{Client, QuotaChange, SnapshotSchedule};
 use pando_cluster_map::settings;
-use pando_proto::Epoch;
 use pando_proto::access::Role;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mon::{self, RevokeRequest};
 use pando_proto::rights::{Right, User};
+use pando_proto::{Epoch, Errno};
 
 use self::format::{Config, Directory, FORMAT, Schedule, UserConfig};
 use crate::args::{ConfigCommand, RightArgs};
 use crate::failure::{Failure, Failures};
-use crate::output::{self, text_of};
+use crate::output::{self, bytes_text, shown, text_of};
 use crate::session::{Session, finish};
 use crate::verbs::user;
+
+/// Largest file that an import reads. An export needs about 100 bytes for each user and each right.
+const MAX_FILE_BYTES: u64 = 32 << 20;
 
 pub async fn run(session: &Session, command: ConfigCommand) -> Result<(), Failure> {
     let wanted = match command {
@@ -78,11 +83,20 @@ pub async fn export(session: &Session, client: &Client) -> Result<String, Failur
 }
 
 fn read(file: &Path) -> Result<Config, Failure> {
-    let text =
-        if file == Path::new("-") { std::io::read_to_string(std::io::stdin()) } else { std::fs::read_to_string(file) };
-    let text = text.map_err(|error| Failure::local(file, &error))?;
-    Config::parse(text.trim_start_matches('\u{feff}'))
-        .map_err(|cause| Failure::Local(format!("{}: {cause}; use the output of `pando config export`", text_of(file))))
+    let local = |error| Failure::local(file, &error);
+    let source: Box<dyn Read> =
+        if file == Path::new("-") { Box::new(std::io::stdin()) } else { Box::new(File::open(file).map_err(local)?) };
+    let mut bytes = Vec::new();
+    source.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(local)?;
+    let parsed = match std::str::from_utf8(&bytes) {
+        _ if bytes.len() as u64 > MAX_FILE_BYTES => Err(format!("has more than {}", bytes_text(MAX_FILE_BYTES))),
+        Ok(text) => Config::parse(text.trim_start_matches('\u{feff}')),
+        Err(_) => Err("is no text in UTF-8".to_owned()),
+    };
+    parsed.map_err(|cause| {
+        let cause = shown(cause.as_bytes());
+        Failure::Local(format!("{}: {cause}; use the output of `pando config export`", text_of(file)))
+    })
 }
 
 /// Applies all parts. An error in one does not stop the others.
@@ -106,6 +120,7 @@ async fn import(session: &Session, client: &Client, config: Config) -> Result<()
     }
     for (name, wanted) in &config.users {
         let adding = async {
+            let present = before.users.iter().find(|user| user.name == *name).map(User::from_proto);
             let mut rights = Vec::new();
             for directory in &config.directories {
                 let Some(right) = directory.rights.get(name).map(|right| Right::from(*right)) else { continue };
@@ -114,7 +129,8 @@ async fn import(session: &Session, client: &Client, config: Config) -> Result<()
                     rw: right == Right::Write,
                     ..RightArgs::default()
                 };
-                rights.extend(user::rights_of(session, &args, None).await?);
+                // Without `--ro`, a right to write stays.
+                rights.extend(user::rights_of(session, &args, present.as_ref()).await?);
             }
             if rights.is_empty() && !wanted.is_viewer && is_new(name) {
                 rights = no_rights();
@@ -126,6 +142,7 @@ async fn import(session: &Session, client: &Client, config: Config) -> Result<()
     for name in config.revoked_names.iter().filter(|name| !before.revoked_names.contains(name)) {
         // This cluster may need the name for a daemon of its own.
         if Role::in_name(name) != Ok(None) {
+            let name = shown(name.as_bytes());
             eprintln!("pando: warning: with the earlier authority, also run `pando user revoke {name}`");
             continue;
         }
@@ -151,10 +168,23 @@ async fn import(session: &Session, client: &Client, config: Config) -> Result<()
 
 async fn import_directory(session: &Session, client: &Client, wanted: &Directory) -> Result<(), Failure> {
     let path = wanted.path.to_path();
-    client.create_dir_all(&path).await?;
+    // A user may have put a symlink where the directory was.
+    match user::walk_without_links(client, &path).await {
+        Err(failure) if failure.errno() == Some(Errno::ENOENT) => client.create_dir_all(&path).await?,
+        walked => _ = walked.map_err(|failure| failure.at(&path))?,
+    }
+    user::walk_without_links(client, &path).await.map_err(|failure| failure.at(&path))?;
     crate::subtrees::make_room_for(session, client, &path).await?;
-    if wanted.max_bytes > 0 || wanted.max_files > 0 {
-        client.set_quota(&path, QuotaChange::default().bytes(wanted.max_bytes).files(wanted.max_files)).await?;
+    // A limit that the file does not name stays.
+    let mut quota = QuotaChange::default();
+    if wanted.max_bytes > 0 {
+        quota = quota.bytes(wanted.max_bytes);
+    }
+    if wanted.max_files > 0 {
+        quota = quota.files(wanted.max_files);
+    }
+    if quota != QuotaChange::default() {
+        client.set_quota(&path, quota).await?;
     }
     if wanted.is_tracked {
         client.track_usage(&path, true).await?;

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -155,7 +155,7 @@ impl Get {
         }
         let top = client.open_dir(&args.remote).await?;
         let copying = async {
-            make_directory(&local, fs::metadata)?;
+            make_directory(&local, fs::metadata, attributes.is_some())?;
             // With the dot, the path leads to the directory also if the user has named a symlink.
             let attributes = attributes.map(|attributes| (local.join("."), attributes));
             let listing = Listing { attributes, ..self.list(top.clone(), args.remote.clone(), local).await? };
@@ -178,7 +178,7 @@ impl Get {
         let Entry { parent, name, kind, mode, size, attributes, body, .. } = entry;
         if kind == FileKind::Symlink {
             let target = parent.dir.read_link(&name).await?;
-            symlink(target, &to)
+            Temporary::symlink(&target, &to)
                 .and_then(|()| attributes.map_or(Ok(()), |attributes| attributes.set_on_symlink(&to)))
                 .map_err(|error| Failure::local(&to, &error))?;
             self.report.progress.add_done(0);
@@ -232,7 +232,7 @@ impl TreeCopy for Get {
     async fn directory(&self, entry: Entry) -> Result<Listing<Entry>, Failure> {
         let (from, to) = entry.paths();
         let dir = entry.parent.dir.open_dir(&entry.name).await?;
-        make_directory(&to, fs::symlink_metadata)?;
+        make_directory(&to, fs::symlink_metadata, entry.attributes.is_some())?;
         let attributes = entry.attributes.map(|attributes| (to.clone(), attributes));
         Ok(Listing { attributes, ..self.list(dir, from, to).await? })
     }
@@ -264,10 +264,23 @@ fn is_special(path: &Path) -> bool {
 
 /// Creates a directory, or finds it. As with `cp`, a symlink is accepted for the directory that the user has named, but
 /// not below it: there an earlier copy may have made it, and it may lead wherever somebody in the cluster wants.
-fn make_directory<'a>(to: &'a Path, look: impl FnOnce(&'a Path) -> io::Result<fs::Metadata>) -> Result<(), Failure> {
+///
+/// A directory that `gets_mode` at the end is writable until then, also if an earlier copy has left it read-only.
+fn make_directory<'a>(
+    to: &'a Path,
+    look: impl FnOnce(&'a Path) -> io::Result<fs::Metadata>,
+    gets_mode: bool,
+) -> Result<(), Failure> {
     match fs::create_dir(to) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match look(to) {
-            Ok(found) if found.is_dir() => Ok(()),
+            Ok(found) if found.is_dir() => {
+                let mode = found.permissions().mode();
+                if gets_mode && mode & 0o700 != 0o700 {
+                    // If the directory has another owner, its entries report the error.
+                    let _ = fs::set_permissions(to, fs::Permissions::from_mode(mode | 0o700));
+                }
+                Ok(())
+            }
             Ok(_) => Err(io::Error::from_raw_os_error(Errno::ENOTDIR.0)),
             Err(error) => Err(error),
         },
@@ -283,6 +296,9 @@ fn make_directory<'a>(to: &'a Path, look: impl FnOnce(&'a Path) -> io::Result<fs
 async fn copy_file(source: Source<'_>, to: &Path, follow: bool) -> Result<(), Failure> {
     let local = |error| Failure::local(to, &error);
     let place = if follow { Place::followed(to) } else { Place::itself(to) };
+    // The earlier copy of a read-only file is read-only too.
+    let is_read_only = source.mode & 0o200 == 0;
+    let place = place.or_else(|error| Place::of_own_file(to).filter(|_| is_read_only).ok_or(error));
     match place.map_err(local)? {
         Place::Other => {
             let mut options = if follow { fs::OpenOptions::new() } else { no_follow() };

@@ -80,7 +80,10 @@ async fn all(put: &Put, args: &PutArgs) -> Result<(), Failure> {
     };
     if found.is_dir() {
         if !args.recursive {
-            return Err(Failure::Usage(format!("{}: is a directory; use `put -r`", args.local.display())));
+            return Err(Failure::Usage(format!(
+                "{}: is a directory; use `put -r`",
+                crate::output::text_of(&args.local)
+            )));
         }
         return tree::copy(put, &args.local, &remote).await;
     }
@@ -122,9 +125,9 @@ impl Put {
         self.preserve.then(|| Attributes::of_local(found)).transpose()
     }
 
-    /// Creates a symlink.
+    /// Creates a symlink. It replaces anything but a directory.
     async fn symlink(&self, target: &Path, to: &Path, attributes: Option<Attributes>) -> Result<(), Failure> {
-        self.client.symlink(target, to).await?;
+        self.client.replace_symlink(target, to).await?;
         match attributes {
             Some(attributes) => attributes.set_in_cluster(&self.client, to, false).await,
             None => Ok(()),
@@ -137,6 +140,9 @@ impl Put {
         let (mode, size) = (found.permissions().mode() & 0o7777, found.len());
         let attributes = self.preserve.then(|| Attributes::of_file(&source)).transpose();
         let attributes = attributes.map_err(|error| Failure::local(from, &error))?;
+        if let Some(attributes) = &attributes {
+            attributes.check_for(&self.client, from)?;
+        }
         let _memory = self.memory.reserve(size.min(CHUNK_BYTES * MAX_PARALLEL_CHUNKS as u64)).await;
         let source = LocalFile { path: from.to_owned(), file: Arc::new(source), size };
         let inline_limit = self.client.expected_inline_limit(to)?;
@@ -165,7 +171,8 @@ impl Put {
                 }
             }
         }
-        let options = ReplaceOptions::default().mode(mode);
+        // The earlier copy of a read-only file is read-only too.
+        let options = ReplaceOptions::default().mode(mode).replace_read_only(mode & 0o200 == 0);
         let options = options.follow_symlink(links == Links::Follow).in_new_directory(links == Links::None);
         self.replace(content, to, options, attributes).await.map(|()| size)
     }

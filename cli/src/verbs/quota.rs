@@ -68,10 +68,14 @@ async fn set(
 }
 
 async fn ls(session: &Session, client: &Client, path: Option<&Path>) -> Result<(), Failure> {
-    let quotas = match path {
+    let mut quotas = match path {
         Some(path) => client.quotas_of(path).await?,
         None => client.quotas().await?,
     };
+    subtrees::update_paths(client, quotas.iter_mut().map(|quota| (quota.subtree, &mut quota.path))).await;
+    if path.is_none() {
+        quotas.sort_by(|one, other| one.path.cmp(&other.path));
+    }
     if quotas.is_empty() && !session.json {
         return output::line("No quota is in force. `pando quota set DIR --bytes SIZE` sets one.");
     }

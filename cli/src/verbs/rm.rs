@@ -16,7 +16,7 @@ pub async fn run(session: &Session, args: RmArgs) -> Result<(), Failure> {
     if args.recursive
         && let Some(root) = args.paths.iter().find(|path| is_root(path))
     {
-        let shown = root.display();
+        let shown = crate::output::text_of(root);
         return Err(Failure::Usage(format!("`rm -r {shown}` would remove everything: name what is below it instead")));
     }
     let client = session.client().await?;

@@ -63,10 +63,10 @@ async fn create(session: &Session, client: &Client, dir: &Path, name: Option<Str
 
 async fn rm(session: &Session, client: &Client, dir: &Path, names: &[String]) -> Result<(), Failure> {
     let mut failures = Failures::default();
-    for name in names {
+    for (dir, name) in crate::snapshot_paths::all_named(dir, names)? {
         let outcome = client.remove_snapshot(dir, name).await.map_err(Failure::from);
         if outcome.is_ok() && session.json {
-            output::object(object_with(dir, [("name", name.as_str().into())]))?;
+            output::object(object_with(dir, [("name", name.into())]))?;
         }
         failures.note(outcome)?;
     }

@@ -127,7 +127,7 @@ async fn check_directory(session: &Session, path: &Path) -> Result<Ino, Failure>
 }
 
 /// Follows no symlink, because a user who may write there could point it to the directory of another user.
-async fn walk_without_links(client: &Client, path: &Path) -> Result<Ino, Failure> {
+pub async fn walk_without_links(client: &Client, path: &Path) -> Result<Ino, Failure> {
     let refuse = |errno, text: &str| Failure::from(Error::explained(errno, text.to_owned()));
     let mut walked = PathBuf::from("/");
     let mut inodes = vec![Ino::ROOT];

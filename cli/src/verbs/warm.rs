@@ -78,7 +78,7 @@ fn first_job(path: &Path, progress: &Progress) -> Result<Job, Failure> {
     let real = fs::canonicalize(path).map_err(failure)?;
     let mount = real.ancestors().find_map(|dir| MountEntry::at(dir).ok().flatten());
     if !mount.is_some_and(|mount| mount.is_pando()) {
-        let shown = path.display();
+        let shown = output::text_of(path);
         return Err(Failure::Local(format!("{shown} is not on a Pando mount: name a local path below a mount point")));
     }
     let found = fs::metadata(&real).map_err(failure)?;
@@ -88,7 +88,10 @@ fn first_job(path: &Path, progress: &Progress) -> Result<Job, Failure> {
         progress.add_found(found.len());
         Ok(Job::Read(vec![(real, found.len())]))
     } else {
-        Err(Failure::Local(format!("{} has no content to keep: name a directory or a regular file", path.display())))
+        Err(Failure::Local(format!(
+            "{} has no content to keep: name a directory or a regular file",
+            output::text_of(path)
+        )))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The JSON of `pando config export`. Later versions read it too.
+//! The format of `pando config export`. Later versions read it too.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -35,8 +35,12 @@ pub struct Config {
 impl Config {
     /// Reads and checks a file. The error says what is wrong.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let value: serde_json::Value = serde_json::from_str(text).map_err(|error| format!("no JSON: {error}"))?;
-        if value["format"].as_u64().is_some_and(|format| format > FORMAT.into()) {
+        #[derive(Deserialize)]
+        struct Header {
+            format: Option<u64>,
+        }
+        let header: Header = serde_json::from_str(text).map_err(|error| format!("no JSON object: {error}"))?;
+        if header.format.is_some_and(|format| format > FORMAT.into()) {
             return Err("a later version of Pando has written this".to_owned());
         }
         let config: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;

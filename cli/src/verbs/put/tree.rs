@@ -95,9 +95,16 @@ impl Put {
         let local = |error| Failure::local(&from, &error);
         let found = dir.metadata().map_err(local)?;
         let attributes = self.preserve.then(|| dir.attributes()).transpose().map_err(local)?;
+        if let Some(attributes) = &attributes {
+            attributes.check_for(&self.client, &from)?;
+        }
         // The user must be able to write into the copy until its attributes are set.
         let mode = found.mode() & 0o7777 | if self.preserve { 0o700 } else { 0 };
         let is_new = make_directory(&self.client, &to, mode, follow).await?;
+        if self.preserve && !is_new && found.mode() & 0o700 != 0o700 {
+            // An earlier copy has left the directory read-only. If it has another owner, its entries report the error.
+            let _ = self.client.set_permissions(&to, mode).await;
+        }
         let entries = dir.entries().map_err(local)?;
         // With the dot, the path leads to the directory also if the user has named a symlink.
         let attributes = attributes.map(|attributes| (if follow { to.join(".") } else { to.clone() }, attributes));
@@ -112,7 +119,7 @@ impl Put {
 
     /// Reports something that cannot be copied, such as a socket.
     fn leave_out(&self, from: &Path) -> Result<(), Failure> {
-        let text = format!("{}: neither file, directory nor symlink, left out", from.display());
+        let text = format!("{}: neither file, directory nor symlink, left out", crate::output::text_of(from));
         self.report.warn(Failure::Local(text))
     }
 }

@@ -6,6 +6,7 @@ mod authorities;
 mod backup;
 mod bench;
 mod buckets;
+mod config;
 mod csi;
 mod floods;
 mod fsck;
@@ -16,15 +17,20 @@ mod limits;
 mod mount;
 mod mount_caches;
 mod mount_habits;
+mod mount_paths;
 mod mount_points;
 mod mount_rights;
 mod mount_scripts;
 mod old_command_lines;
 mod quotas;
+mod ranks;
+mod repeated_copies;
 mod security;
 mod site;
 mod small_files;
+mod snapshot_commands;
 mod snapshots;
+mod split;
 mod storage;
 mod subtrees;
 mod transfers;
@@ -52,7 +58,7 @@ use serde_json::Value;
 const MAX_MONS: u16 = 5;
 
 fn pando(mons: &str, args: &[&str]) -> Output {
-    let mut command = Command::new(crate::pando_program());
+    let mut command = split::program_for(mons);
     command.args(args).env("PANDO_MONS", mons).env_remove("RUST_LOG").stdin(Stdio::null());
     command.output().expect("the command runs")
 }
@@ -95,6 +101,7 @@ fn up_command(data: &Path, flags: &[&str]) -> Command {
     if !flags.contains(&"--osds") {
         command.args(["--osds", "1"]);
     }
+    split::add_ranks(&mut command);
     command.env_remove("RUST_LOG");
     command
 }
@@ -110,6 +117,7 @@ impl Up {
             process.wait_for_line(DEADLINE, |line| serde_json::from_str(line).ok()).expect("it serves in time");
         let mons =
             up["mons"].as_array().expect("a list").iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",");
+        split::note_cluster(&command, &mons);
         Self { process, mons }
     }
 

@@ -83,6 +83,10 @@ impl Site {
     }
 
     async fn create(&self, request: proto::CreateVolumeRequest) -> Result<proto::Volume, Status> {
+        if super::split::is_on() {
+            // Each command on files spreads the subtrees over the ranks.
+            self.admin(&["ls", "/"]);
+        }
         patiently(async || self.api().create_volume(request.clone()).await).await.map(|it| it.volume.unwrap())
     }
 

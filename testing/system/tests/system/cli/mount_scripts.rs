@@ -9,6 +9,7 @@ use pando_test_support::ports::reserve_port;
 use pando_test_support::wait::DEADLINE;
 
 use crate::cli::mount::can_mount;
+use crate::cli::split;
 
 /// The start of each script. `/sbin` gets the helpers of mount(8), and `$PANDO_MONS` names a running cluster.
 const PRELUDE: &str = r#"
@@ -18,6 +19,8 @@ fails() { ! "$@"; }
 # start_cluster [FLAGS]
 start_cluster() {
   : >up.json
+  unset PANDO_SPLITS
+  if [[ ${PANDO_TEST_SPLIT:-} = 1 && " $* " != *" --mds "* ]]; then set -- --mds 3 "$@"; export PANDO_SPLITS=1; fi
   pando up --json --osds 1 --data data --mon-port "$port" "$@" >up.json &
   cluster=$!
   wait_for test -s up.json
@@ -64,7 +67,8 @@ pub fn run_script(script: &str) {
     command.args(["unshare", "--mount-proc", "--pid", "--kill-child", "bash", "-c"]);
     command.arg(format!("{PRELUDE}{script}")).current_dir(dir.path()).env_remove("RUST_LOG");
     command.env("PANDO", pando).env("PROJECT", concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
-    command.env("PATH", format!("{}:{}", pando.parent().unwrap().display(), std::env::var("PATH").unwrap()));
+    let stand_in = if split::is_on() { format!("{}:", split::DIRECTORY) } else { String::new() };
+    command.env("PATH", format!("{stand_in}{}:{}", pando.parent().unwrap().display(), std::env::var("PATH").unwrap()));
     let status = command.stdout(log.as_file().try_clone().unwrap()).stderr(log.as_file().try_clone().unwrap()).status();
     assert!(status.unwrap().success(), "{}", String::from_utf8_lossy(&std::fs::read(log.path()).unwrap()));
 }

@@ -1,0 +1,147 @@
+//! Paths that a user means locally, on a mount. Commands take each path from the root of the cluster.
+//!
+//! The checks read the parsed command line, so they cover each new command and argument. The two tables have the
+//! exceptions.
+
+use std::path::{Component, Path, PathBuf};
+use std::sync::OnceLock;
+
+use clap::ArgMatches;
+use pando_fuse::MountEntry;
+
+use crate::args::SubtreeName;
+use crate::failure::Failure;
+use crate::output::text_of;
+
+/// Commands all of whose paths are local.
+const LOCAL_COMMANDS: [&str; 10] =
+    ["up", "daemon", "mount", "umount", "csi", "warm", "bench", "secure", "man", "config"];
+/// The last words of the commands that change nothing in the cluster.
+const READING_COMMANDS: [&str; 9] = ["ls", "list", "cat", "get", "stat", "du", "find", "diff", "explain"];
+
+/// The paths in the cluster that the user has typed. Global, because each error that is printed needs them.
+static TYPED: OnceLock<Vec<PathBuf>> = OnceLock::new();
+
+/// The last subcommand of a command line.
+struct Verb<'a> {
+    /// The names from the first subcommand on.
+    names: Vec<&'a str>,
+    arguments: &'a ArgMatches,
+}
+
+impl<'a> Verb<'a> {
+    fn of(mut arguments: &'a ArgMatches) -> Self {
+        let mut names = Vec::new();
+        while let Some((name, inner)) = arguments.subcommand() {
+            names.push(name);
+            arguments = inner;
+        }
+        Self { names, arguments }
+    }
+
+    fn has_flag(&self, id: &str) -> bool {
+        matches!(self.arguments.try_get_one::<bool>(id), Ok(Some(true)))
+    }
+
+    fn only_reads(&self) -> bool {
+        let is_listed = self.names.last().is_some_and(|name| READING_COMMANDS.contains(name));
+        is_listed && !self.has_flag("track") && !self.has_flag("untrack")
+    }
+
+    fn is_local(&self, id: &str) -> bool {
+        match (self.names.first().copied(), id) {
+            (_, "credential") | (Some("put" | "get"), "local") | (Some("backup"), "at") | (Some("user"), "dir") => true,
+            // The target of a symlink is only a text.
+            (Some("ln"), "target") => self.has_flag("symbolic"),
+            (name, _) => name.is_none_or(|name| LOCAL_COMMANDS.contains(&name)),
+        }
+    }
+
+    fn paths_in_cluster(&self) -> Vec<PathBuf> {
+        let mut paths = Vec::new();
+        for id in self.arguments.ids().map(clap::Id::as_str).filter(|id| !self.is_local(id)) {
+            if let Ok(Some(values)) = self.arguments.try_get_many::<PathBuf>(id) {
+                paths.extend(values.cloned());
+            }
+            for subtree in self.arguments.try_get_many::<SubtreeName>(id).ok().flatten().into_iter().flatten() {
+                if let SubtreeName::Path(path) = subtree {
+                    paths.push(path.clone());
+                }
+            }
+        }
+        paths
+    }
+}
+
+/// Refuses a change at a relative path that names something else in the working directory, if that is on a mount.
+pub fn check(line: &ArgMatches) -> Result<(), Failure> {
+    let verb = Verb::of(line);
+    let paths = TYPED.get_or_init(|| verb.paths_in_cluster());
+    let mut relative = paths.iter().filter(|path| path.is_relative()).peekable();
+    if verb.only_reads() || relative.peek().is_none() {
+        return Ok(());
+    }
+    let Some(here) = working_directory().filter(|here| MountEntry::path_in_cluster(here).is_some()) else {
+        return Ok(());
+    };
+    for path in relative {
+        let (start, rest) = without_leading_dots(&here, path);
+        let cure = match MountEntry::path_in_cluster(&start) {
+            Some(start) if start == Path::new("/") => continue,
+            Some(start) => format!("use {}", text_of(&joined(start, rest))),
+            None => "it leads out of this mount, so write the path in the cluster, with `/` at its start".to_owned(),
+        };
+        let path = text_of(path);
+        return Err(Failure::Usage(format!(
+            "{path}: a path begins at the root of the cluster, not in the working directory: {cure}"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns the typed path that an ENOENT at `missing` is about, and its path in the cluster, if it is one on a mount.
+pub fn meant_by(missing: Option<&Path>) -> Option<(&'static Path, PathBuf)> {
+    let from_root = |path: &Path| Path::new("/").join(path);
+    // An error may name a directory above the typed path, or an entry below it.
+    let is_concerned = |typed: &&PathBuf| {
+        missing.map(from_root).is_none_or(|it| it.starts_with(from_root(typed)) || from_root(typed).starts_with(it))
+    };
+    TYPED.get()?.iter().filter(is_concerned).find_map(|typed| {
+        let meant = on_mount(typed).filter(|meant| *meant != from_root(typed))?;
+        Some((typed.as_path(), meant))
+    })
+}
+
+/// Returns the path in the cluster for a local path, if that leads to a mount. Its end need not exist.
+pub fn on_mount(path: &Path) -> Option<PathBuf> {
+    let local = if path.is_absolute() { path.to_owned() } else { working_directory()?.join(path) };
+    let (existing, real) = local.ancestors().find_map(|dir| Some((dir, std::fs::canonicalize(dir).ok()?)))?;
+    MountEntry::path_in_cluster(&joined(real, local.strip_prefix(existing).ok()?))
+}
+
+/// Returns the working directory, also if it was removed. A user may want to restore it.
+fn working_directory() -> Option<PathBuf> {
+    std::env::current_dir().ok().or_else(|| {
+        let link = std::fs::read_link("/proc/self/cwd").ok()?;
+        Some(link.to_str()?.strip_suffix(" (deleted)")?.into())
+    })
+}
+
+/// Applies the `.` and `..` at the start of a path to a directory. Returns the directory, and the rest of the path.
+fn without_leading_dots<'a>(dir: &Path, path: &'a Path) -> (PathBuf, &'a Path) {
+    let mut dir = dir.to_owned();
+    let mut rest = path.components();
+    while let Some(dots @ (Component::CurDir | Component::ParentDir)) = rest.clone().next() {
+        if dots == Component::ParentDir {
+            dir.pop();
+        }
+        rest.next();
+    }
+    (dir, rest.as_path())
+}
+
+/// Joins two paths. An empty `rest` adds no slash.
+fn joined(mut dir: PathBuf, rest: &Path) -> PathBuf {
+    dir.extend(rest);
+    dir
+}

@@ -1,0 +1,51 @@
+//! `pando diff`, `clone` and `rm -r` around snapshots, with the words that users type.
+
+use crate::cli::mount_scripts::run_script;
+
+#[test]
+fn a_diff_shows_changes_of_directories_and_passes_unreadable_ones() {
+    run_script(
+        r#"start_cluster; pando setting set acl on; start_mount a
+        mkdir -p a/d/{default,access,xattr,time,grown,same,private/below}; chmod 700 a/d/private; setfacl -m u:1:rwx a/d/access
+        v1=$(pando snapshot create /d v1); [ -z "$(pando diff $v1)" ]
+        setfacl -m u:2:rwx a/d/access; setfacl -d -m u:2:rwx a/d/default; setfattr -n user.note -v new a/d/xattr a/d
+        touch -d 2001-02-03 a/d/time; touch a/d/grown/new a/d/private/new; chmod 755 a/d/same
+        open='M ./ M access/ M default/ + grown/new'; rest='M time/ M xattr/'
+        v2=$(pando snapshot create /d v2)
+        for trees in "/d v1" $v1 "$v1 $v2" "$v1 v2" "/d $v1 v2"; do
+          [ "$(pando diff $trees | xargs)" = "$open + private/new $rest" ]
+        done
+        says 'private.*EACCES' pando --uid 7 diff /d v1 >changes; [ "$(grep -v EACCES changes | xargs)" = "$open M private/ $rest" ]
+        says 'add the name' pando snapshot rm /d; pando snapshot rm $v1 $v2; pando snapshot ls | grep 'no snapshots'"#,
+    );
+}
+
+#[test]
+fn a_removal_that_cannot_end_removes_no_file_and_names_all_causes() {
+    run_script(
+        r#"start_cluster; pando mkdir -p /top/a/b/team /top/other; echo x >file
+        for dir in /top /top/other /top/a/b/team; do pando put file $dir; done
+        pando quota set /top/a/b/team --bytes 1G; pando trash on /top/a/b/team; pando snapshot create /top/a/b/team s
+        pando snapshot schedule /top/a/b/team --every 1mo --keep 6mo | grep 'every 1mo, which is kept for 6mo'
+        for dir in /top /top/a/b/team; do
+          says '/top/a/b/team: .*a schedule.*has snapshots.*a quota.*a trash' pando rm -r $dir
+          [ "$(pando find /top -type f | wc -l)" = 3 ]
+        done
+        pando trash on /top/a/b/team --keep 6M 2>&1 | xargs | grep '6mo.* kept for 6min'
+        pando mv /top/a /a; pando subtree split /top/other; pando rm -r /top; [ "$(pando ls /)" = a ]"#,
+    );
+}
+
+#[test]
+fn an_ordinary_user_owns_and_finishes_a_clone() {
+    run_script(
+        r#"start_cluster; pando mkdir -m 777 /base /jobs /base/theirs; pando chown 1234 /base; cp "$PANDO" program
+        echo x >file; for path in /base/a /base/theirs/b; do pando put file $path; done
+        v1=$(pando snapshot create /base v1)
+        as_user ./program clone --own $v1 /jobs/own; pando --json stat /jobs/own/a | grep '"uid":1234'
+        as_user ./program clone --own $v1 /of-root 2>&1 | grep 'belongs to user 0'
+        pando --uid 1234 clone $v1 /jobs/plain; says EPERM pando --uid 7 clone --finish /jobs/plain
+        [ -z "$(pando --uid 1234 clone --finish /jobs/plain 2>&1)" ]
+        for dir in /jobs/plain /base; do pando clone --finish $dir 2>&1 | grep 'it is no clone, or was finished'; done"#,
+    );
+}
