@@ -27,6 +27,8 @@ pub struct Client {
     guard: Arc<SessionGuard>,
     caller: Arc<Caller>,
     deadline: Duration,
+    /// The calls empty a directory in order to remove it (R116).
+    pub(crate) removes_tree: bool,
 }
 
 /// Longest time that the drop of a client in `main` waits for the mons.
@@ -77,7 +79,12 @@ impl Client {
 
     pub(crate) fn new(session: Session, caller: Caller, deadline: Duration) -> Self {
         let caller = session.squash.apply(caller);
-        Self { guard: Arc::new(SessionGuard { session: Arc::new(session) }), caller: Arc::new(caller), deadline }
+        Self {
+            guard: Arc::new(SessionGuard { session: Arc::new(session) }),
+            caller: Arc::new(caller),
+            deadline,
+            removes_tree: false,
+        }
     }
 
     /// Returns a client for the same session on behalf of another user.

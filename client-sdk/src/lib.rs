@@ -68,8 +68,11 @@ pub use pando_proto::mds::{Caller, FileLock, LockKind};
 pub use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
 pub use reconnect::{ReconnectingCache, ReconnectingClient};
 pub use replace::{ReplaceOptions, Replacement, StagedFile};
-pub use snapshots::{Difference, DifferenceKind, Snapshot, SnapshotList, SnapshotPath, SnapshotSchedule};
-pub use trash::{RestoreOptions, Restored, Trash, TrashEntry};
+pub use snapshots::{
+    Difference, DifferenceKind, Snapshot, SnapshotList, SnapshotPath, SnapshotSchedule, SnapshotVersion,
+    SnapshotVersions,
+};
+pub use trash::{PlannedEntry, RestoreChoice, RestoreOptions, RestorePlan, Restored, Trash, TrashEntry};
 pub use types::{
     DirEntry, DirectoryLimit, FileKind, FsStats, InlineLimit, InlineLimitSource, Location, Metadata, RenameMode,
     SetTime, XattrMode,

@@ -20,7 +20,7 @@ mod unshare;
 
 use pando_proto::{Errno, Error};
 
-pub(crate) use self::changer::{Changer, check_change};
+pub(crate) use self::changer::{Changer, add_states, check_change};
 pub(crate) use self::cutter::{Cutter, DOWNGRADE_TIME, HOLD_TIME};
 pub(crate) use self::path_read::PathRead;
 pub(crate) use self::reader::{Reader, ShownCache};

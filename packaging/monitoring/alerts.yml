@@ -70,6 +70,12 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "Space is low, so entries of the trash have ended before their time." }
 
+      - alert: PandoScheduleFails
+        expr: max by (job, subtree) (pando_cluster_schedule_failing) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The schedule of {{ $labels.subtree }} makes no snapshots: `pando health` has its path and the cause." }
+
       - alert: PandoSlowCommits
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(pando_osd_commit_duration_seconds_bucket[5m]))) > 1
         for: 10m

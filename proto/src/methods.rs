@@ -105,6 +105,7 @@ const RULES: &[Rule] = &[
             "SpreadSubtree",
             "SetQuota",
             "SetTrash",
+            "LockSnapshots",
             "DrainRank",
             "DrainOsd",
             "StartScrub",

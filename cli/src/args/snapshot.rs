@@ -21,8 +21,11 @@ pub enum SnapshotCommand {
         name: Option<String>,
     },
     /// List the snapshots of a directory, or of all directories, with the space that each one holds.
+    ///
+    /// The command also finds the path in the snapshots of the directories above it.
     Ls {
-        /// The directory.
+        /// A directory, a file, or a path that does not exist any more.
+        #[arg(value_name = "PATH")]
         dir: Option<PathBuf>,
     },
     /// Remove snapshots. Their clones stay whole. The space becomes free in the background.
@@ -46,6 +49,24 @@ pub enum SnapshotCommand {
         /// End the schedule. Its snapshots stay for their time.
         #[arg(long, conflicts_with_all = ["every", "keep"])]
         off: bool,
+    },
+    /// Keep everybody from removing snapshots, or from changing a schedule. Only an administrator may.
+    ///
+    /// Without names, this locks all present snapshots, and the schedule with all that it makes. These still expire.
+    Lock {
+        /// The directory.
+        dir: PathBuf,
+        /// Lock only these snapshots. They do not expire while they are locked.
+        #[arg(value_name = "NAME")]
+        names: Vec<String>,
+    },
+    /// End the locks of a directory. Only an administrator may.
+    Unlock {
+        /// The directory.
+        dir: PathBuf,
+        /// Unlock only these snapshots.
+        #[arg(value_name = "NAME")]
+        names: Vec<String>,
     },
 }
 

@@ -33,6 +33,8 @@ pub enum TrashCommand {
         recursive: bool,
     },
     /// Bring back a deleted file or tree, or what was deleted below a directory. Nothing is replaced.
+    ///
+    /// Names that other programs had removed earlier stay in the trash, and the command names them.
     Restore(RestoreArgs),
     /// End all entries of a trash, and of the trashes below it, for good.
     Empty {
@@ -45,10 +47,11 @@ pub enum TrashCommand {
 pub struct RestoreArgs {
     /// The path that was deleted, or a directory below which something was.
     pub path: PathBuf,
-    /// Bring back what was deleted at most so long before the last deletion. A number alone counts minutes.
-    #[arg(long, value_name = "TIME", default_value = "10min", value_parser = duration::within(MINUTE, Duration::ZERO..=MAX_TRASH_TIME))]
-    pub since: Duration,
-    /// Give the copy this path instead.
+    /// Bring back all that any program has deleted at most so long before the last deletion. A number alone counts minutes
+    /// [default: only the last deletion].
+    #[arg(long, value_name = "TIME", value_parser = duration::within(MINUTE, Duration::ZERO..=MAX_TRASH_TIME))]
+    pub since: Option<Duration>,
+    /// Give the copy this path instead. With a last `/`, a file goes into this directory.
     #[arg(long, value_name = "PATH")]
     pub to: Option<PathBuf>,
     /// Leave names that exist as they are, and bring back the others.
@@ -57,6 +60,9 @@ pub struct RestoreArgs {
     /// Choose an earlier deletion of the path, by its number in `pando trash ls`.
     #[arg(long, value_name = "N")]
     pub ino: Option<u64>,
+    /// List what would come back and what would be left out, and change nothing.
+    #[arg(short = 'n', long)]
+    pub dry_run: bool,
     /// Show no progress.
     #[arg(short, long)]
     pub quiet: bool,

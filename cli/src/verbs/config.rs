@@ -1,5 +1,6 @@
 //! `pando config export`. JSON: `format`, `is_secured`, `settings`, `users`, `revoked_names`, `revoked_serials`, and
-//! `directories`, each with `path`, `max_bytes`, `max_files`, `is_tracked`, `trash_seconds`, `schedule` and `rights`.
+//! `directories`, each with `path`, `max_bytes`, `max_files`, `is_tracked`, `trash_seconds`, `schedule` and `rights`,
+//! and with locks `is_schedule_locked` and `locked_snapshots`.
 //!
 //! `pando config import`. JSON: the numbers `settings`, `users` and `directories`.
 
@@ -58,6 +59,12 @@ pub async fn export(session: &Session, client: &Client) -> Result<String, Failur
             schedule: map
                 .schedule_of(*id)
                 .map(|it| Schedule { every_seconds: it.every_seconds, keep_seconds: it.keep_seconds }),
+            is_schedule_locked: map.is_schedule_locked(*id),
+            locked_snapshots: map
+                .snapshots_of(*id)
+                .filter(|it| map.has_own_lock(it))
+                .map(|it| it.name.clone())
+                .collect(),
             rights: users.iter().filter_map(of_user).collect(),
             ..Directory::default()
         };
@@ -195,6 +202,26 @@ async fn import_directory(session: &Session, client: &Client, wanted: &Directory
     if let Some(Schedule { every_seconds, keep_seconds }) = wanted.schedule {
         let [every, keep] = [every_seconds, keep_seconds].map(Duration::from_secs);
         client.schedule_snapshots(&path, Some(SnapshotSchedule::new(every, keep))).await?;
+    }
+    import_locks(client, &path, wanted).await
+}
+
+async fn import_locks(client: &Client, path: &Path, wanted: &Directory) -> Result<(), Failure> {
+    if wanted.is_schedule_locked {
+        client.lock_schedule(path).await?;
+    }
+    if wanted.locked_snapshots.is_empty() {
+        return Ok(());
+    }
+    let snapshots = client.snapshots(path).await?.snapshots;
+    let names = wanted.locked_snapshots.iter().map(String::as_str);
+    let (present, missing): (Vec<_>, Vec<_>) = names.partition(|name| snapshots.iter().any(|it| it.name == *name));
+    if !missing.is_empty() {
+        let missing = pando_proto::shown(missing.join(", ").as_bytes());
+        eprintln!("pando: warning: {} lacks these snapshots, so they get no lock: {missing}", text_of(path));
+    }
+    if !present.is_empty() {
+        client.lock_snapshots(path, &present).await?;
     }
     Ok(())
 }

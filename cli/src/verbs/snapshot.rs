@@ -1,20 +1,27 @@
 //! `pando snapshot create|ls`. JSON: `path` (of the directory), `name`, `number`, `created_ns`, `expires_ns` (null without
-//! a schedule), `is_temporary`, `held_files`, `held_bytes`.
+//! a schedule), `is_temporary`, `held_files`, `held_bytes`, `is_locked`.
 //!
 //! `pando snapshot schedule`, and a schedule in `pando snapshot ls`. JSON: `path`, `every_seconds` and `keep_seconds` (null
-//! without a schedule).
+//! without a schedule). `ls` adds `is_locked`, and `failure` (null while the schedule works).
+//!
+//! `pando snapshot ls PATH`, for each snapshot above that has the path. JSON: `path` (in the snapshot), `snapshot_dir`,
+//! `snapshot_name`, `created_ns`, `is_dir`, `size`, `mtime_ns`.
+//!
+//! `pando snapshot lock|unlock`. JSON: `path`, `locked_snapshots` (their names), `is_schedule_locked`.
 //!
 //! `pando snapshot rm`. JSON: `path`, `name`.
 
+mod list;
+
 use std::path::Path;
 
-use pando_client::{Client, Snapshot, SnapshotList, SnapshotSchedule};
+use pando_client::{Client, Snapshot, SnapshotSchedule};
 use pando_grammar::duration;
 use pando_proto::snapshots::DIRECTORY;
 
 use crate::args::SnapshotCommand;
 use crate::failure::{Failure, Failures};
-use crate::output::{self, bytes_text, nanos, object_with, text_of, time_text};
+use crate::output::{self, nanos, object_with, text_of};
 use crate::session::{Session, finish};
 use crate::subtrees;
 
@@ -22,12 +29,14 @@ pub async fn run(session: &Session, command: SnapshotCommand) -> Result<(), Fail
     let client = session.client().await?;
     let outcome = match command {
         SnapshotCommand::Create { dir, name } => create(session, &client, &dir, name).await,
-        SnapshotCommand::Ls { dir } => ls(session, &client, dir.as_deref()).await,
+        SnapshotCommand::Ls { dir } => list::run(session, &client, dir.as_deref()).await,
         SnapshotCommand::Rm { dir, names } => rm(session, &client, &dir, &names).await,
         SnapshotCommand::Schedule { dir, every, keep, .. } => {
             let wanted = every.zip(keep).map(|(every, keep)| SnapshotSchedule::new(every, keep));
             schedule(session, &client, &dir, wanted).await
         }
+        SnapshotCommand::Lock { dir, names } => set_locks(session, &client, &dir, &names, true).await,
+        SnapshotCommand::Unlock { dir, names } => set_locks(session, &client, &dir, &names, false).await,
     };
     finish(client, outcome).await
 }
@@ -46,6 +55,7 @@ fn print_json(dir: &Path, snapshot: &Snapshot) -> Result<(), Failure> {
         ("is_temporary", snapshot.is_temporary.into()),
         ("held_files", snapshot.held_files.into()),
         ("held_bytes", snapshot.held_bytes.into()),
+        ("is_locked", snapshot.is_locked.into()),
     ];
     output::object(object_with(dir, fields))
 }
@@ -99,31 +109,34 @@ fn print_schedule(session: &Session, dir: &Path, schedule: Option<SnapshotSchedu
     })
 }
 
-async fn ls(session: &Session, client: &Client, dir: Option<&Path>) -> Result<(), Failure> {
-    let lists = match dir {
-        Some(dir) => vec![client.snapshots(dir).await?],
-        None => client.all_snapshots().await?,
-    };
-    let mut all = lists.iter().flat_map(|list| list.snapshots.iter().map(|snapshot| (&list.path, snapshot)));
-    if session.json {
-        all.try_for_each(|(dir, snapshot)| print_json(dir, snapshot))?;
-    } else if lists.iter().all(|list| list.snapshots.is_empty()) {
-        output::line("There are no snapshots. `pando snapshot create DIR NAME` makes one.")?;
+async fn set_locks(
+    session: &Session,
+    client: &Client,
+    dir: &Path,
+    names: &[String],
+    locks: bool,
+) -> Result<(), Failure> {
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    if locks {
+        client.lock_snapshots(dir, &names).await?
     } else {
-        let rows: Vec<_> = all.map(|(dir, snapshot)| row(dir, snapshot)).collect();
-        output::table(&["DIRECTORY", "NAME", "CREATED (UTC)", "HOLDS", "IN FILES", "ENDS"], &rows)?;
+        client.unlock_snapshots(dir, &names).await?
     }
-    let mut scheduled = lists.iter().filter(|list| list.schedule.is_some());
-    scheduled.try_for_each(|SnapshotList { path, schedule, .. }| print_schedule(session, path, *schedule))
-}
-
-fn row(dir: &Path, snapshot: &Snapshot) -> Vec<String> {
-    let ends = match snapshot.expires {
-        Some(time) => time_text(nanos(time)),
-        None if snapshot.is_temporary => "with its program".to_owned(),
-        None => "-".to_owned(),
+    let list = client.snapshots(dir).await?;
+    let locked: Vec<&str> = list.snapshots.iter().filter(|it| it.is_locked).map(|it| it.name.as_str()).collect();
+    if session.json {
+        let fields = [("locked_snapshots", locked.into()), ("is_schedule_locked", list.is_schedule_locked.into())];
+        return output::object(object_with(dir, fields));
+    }
+    let schedule = match (list.schedule, list.is_schedule_locked) {
+        (None, _) => "",
+        (Some(_), true) => " The schedule is locked, with the snapshots that it makes.",
+        (Some(_), false) => " The schedule is not locked.",
     };
-    let created = time_text(nanos(snapshot.created));
-    let held = [bytes_text(snapshot.held_bytes), snapshot.held_files.to_string()];
-    [text_of(dir), snapshot.name.clone(), created].into_iter().chain(held).chain([ends]).collect()
+    output::line(format!(
+        "Locked snapshots of {}: {} of {}.{schedule}",
+        text_of(dir),
+        locked.len(),
+        list.snapshots.len()
+    ))
 }

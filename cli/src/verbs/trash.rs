@@ -4,21 +4,24 @@
 //!
 //! `pando trash ls PATH`. JSON: the keys of `pando ls`, `path`, `removed_at_ns`, `expires_ns`.
 //!
-//! `pando trash restore`. JSON: `path`, `files`, `directories`, `bytes`, `existing`, `older`, `forbidden`,
-//! `changed_owners`, `may_be_incomplete`.
+//! `pando trash restore`. JSON: `path`, `files`, `directories`, `bytes`, `existing`, `older`, `forbidden`, `of_others`,
+//! `separate`, `uncertain`, `changed_owners`, `may_be_incomplete`, `is_dry_run`. With `--dry-run`, a line for each name comes
+//! first: `path`, `is_dir`, `removed_at_ns`, `program` (null if unknown), and `choice`, which is `restored`, `uncertain`,
+//! `separate`, `older`, `forbidden`, `existing` or `too_deep`.
+
+mod restore;
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use pando_client::{Client, RestoreOptions, Restored, TrashEntry};
+use pando_client::{Client, TrashEntry};
 use pando_grammar::duration;
 use pando_proto::{Error, Reason};
 
-use crate::args::{RestoreArgs, TrashCommand};
+use crate::args::TrashCommand;
 use crate::failure::Failure;
 use crate::output::{self, bytes_text, nanos, object_with, text_of, time_text};
-use crate::progress::Progress;
 use crate::session::{Session, finish};
 use crate::subtrees;
 
@@ -27,9 +30,9 @@ pub async fn run(session: &Session, command: TrashCommand) -> Result<(), Failure
     let outcome = match command {
         TrashCommand::On { dir, keep } => on(session, &client, &dir, keep).await,
         TrashCommand::Off { dir } => off(session, &client, &dir).await,
-        TrashCommand::Ls { path: None, .. } => list_trashes(session, &client),
+        TrashCommand::Ls { path: None, .. } => list_trashes(session, &client).await,
         TrashCommand::Ls { path: Some(path), recursive } => list_entries(session, &client, &path, recursive).await,
-        TrashCommand::Restore(args) => restore(session, &client, args).await,
+        TrashCommand::Restore(args) => restore::run(session, &client, args).await,
         TrashCommand::Empty { dir } => empty(session, &client, &dir).await,
     };
     finish(client, outcome).await
@@ -68,12 +71,15 @@ async fn empty(session: &Session, client: &Client, dir: &Path) -> Result<(), Fai
     }
 }
 
-fn list_trashes(session: &Session, client: &Client) -> Result<(), Failure> {
-    let trashes = client.trashes();
+async fn list_trashes(session: &Session, client: &Client) -> Result<(), Failure> {
+    let trashes = client.own_trashes().await?;
     if session.json {
         return trashes
             .iter()
             .try_for_each(|it| output::object(object_with(&it.path, [("keep_seconds", it.keep.as_secs().into())])));
+    }
+    if trashes.is_empty() && !client.trashes().is_empty() {
+        return output::line("None of your directories has a trash. An administrator can run `pando trash on DIR`.");
     }
     if trashes.is_empty() {
         return output::line("No directory has a trash. `pando trash on DIR` gives it one.");
@@ -111,66 +117,4 @@ async fn list_entries(session: &Session, client: &Client, path: &Path, descends:
         &["DELETED (UTC)", "KEPT UNTIL", "USER", "SIZE", "INO", "PATH"],
         &entries.iter().map(row).collect::<Vec<_>>(),
     )
-}
-
-async fn restore(session: &Session, client: &Client, args: RestoreArgs) -> Result<(), Failure> {
-    let mut options = RestoreOptions::default();
-    options.since = args.since;
-    options.to = args.to.clone();
-    options.merges = args.merge;
-    options.ino = args.ino;
-    let progress = Progress::new(args.quiet || session.json);
-    let outcome = client.restore_with(&args.path, &options, |bytes| progress.add_done(bytes)).await;
-    progress.clear();
-    if let (Err(_), (files @ 1.., _)) = (&outcome, progress.done()) {
-        eprintln!("pando: {files} files are back; the same command with `--merge` brings the others");
-    }
-    let Restored {
-        files,
-        directories,
-        bytes,
-        existing,
-        older,
-        forbidden,
-        of_others,
-        changed_owners,
-        may_be_incomplete,
-        ..
-    } = outcome?;
-    let path = args.to.as_ref().unwrap_or(&args.path);
-    if session.json {
-        let counts = [
-            ("files", files.into()),
-            ("directories", directories.into()),
-            ("bytes", bytes.into()),
-            ("existing", existing.into()),
-            ("older", older.into()),
-            ("forbidden", forbidden.into()),
-            ("of_others", of_others.into()),
-            ("changed_owners", changed_owners.into()),
-            ("may_be_incomplete", may_be_incomplete.into()),
-        ];
-        return output::object(object_with(path, counts));
-    }
-    output::line(format!(
-        "Restored {}: files {files} ({}), directories {directories}.",
-        text_of(path),
-        bytes_text(bytes)
-    ))?;
-    let notes = [
-        (existing, "Left out because the name exists"),
-        (older, "Left out because deleted earlier; a longer `--since` with `--merge` brings them"),
-        (forbidden, "Left out because you may not read them; root can restore them"),
-        (of_others, "Left out because they belong to other users; restore each by its path"),
-        (changed_owners, "Restored with another owner or group"),
-    ];
-    for (count, note) in notes.into_iter().filter(|(count, _)| *count > 0) {
-        output::line(format!("{note}: {count}."))?;
-    }
-    if may_be_incomplete {
-        eprintln!(
-            "pando: warning: parts of this deletion may have left the trash already, by their time or for lack of space"
-        );
-    }
-    Ok(())
 }

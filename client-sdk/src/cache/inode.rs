@@ -23,6 +23,7 @@ pub struct Inode<'c> {
     pub(super) ino: Ino,
     pub(super) caller: Caller,
     pub(super) umask: u32,
+    remover: Option<Box<mds::Remover>>,
 }
 
 /// Runs an operation on the inode, and returns the response of the same name.
@@ -44,7 +45,13 @@ pub(super) fn metadata_of(answer: Covered<Result<Answer>>) -> Result<Covered<Met
 impl Cache {
     /// Returns the inode with this number, for calls on behalf of a user.
     pub fn inode(&self, ino: u64, caller: Caller) -> Inode<'_> {
-        Inode { cache: self, ino: Ino(ino), caller: self.client().session().squash.apply(caller), umask: 0 }
+        Inode {
+            cache: self,
+            ino: Ino(ino),
+            caller: self.client().session().squash.apply(caller),
+            umask: 0,
+            remover: None,
+        }
     }
 }
 
@@ -53,6 +60,13 @@ impl Inode<'_> {
     #[must_use]
     pub fn with_umask(self, umask: u32) -> Self {
         Self { umask, ..self }
+    }
+
+    /// Sets the program on whose behalf names are removed from this directory, for a restore from the trash.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn by_remover(self, remover: Option<mds::Remover>) -> Self {
+        Self { remover: remover.map(Box::new), ..self }
     }
 
     fn caller(&self) -> Option<Caller> {
@@ -174,17 +188,16 @@ impl Inode<'_> {
 
     /// Removes an entry of this directory that is not a directory.
     pub async fn remove_file(&self, name: &[u8]) -> Result<()> {
-        call!(self, Unlink, mds::UnlinkRequest { caller: self.caller(), target: self.entry(name)? }).map(drop)
+        let remover = self.remover.as_deref().cloned();
+        call!(self, Unlink, mds::UnlinkRequest { caller: self.caller(), target: self.entry(name)?, remover }).map(drop)
     }
 
     /// Removes an empty directory from this directory.
     pub async fn remove_dir(&self, name: &[u8]) -> Result<()> {
-        call!(
-            self,
-            Rmdir,
-            mds::RmdirRequest { caller: self.caller(), target: self.entry(name)?, discards_unfilled: false }
-        )
-        .map(drop)
+        let remover = self.remover.as_deref().cloned();
+        let request =
+            mds::RmdirRequest { caller: self.caller(), target: self.entry(name)?, discards_unfilled: false, remover };
+        call!(self, Rmdir, request).map(drop)
     }
 
     /// Renames the entry `from` of this directory to `to` in the directory `to_dir`.

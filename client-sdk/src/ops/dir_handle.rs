@@ -56,6 +56,12 @@ impl Dir {
         Self { client: self.client.clone(), path, ino, was_unfilled: false }
     }
 
+    /// Marks the removals in and below this directory as parts of the removal of a tree (R116).
+    pub(crate) fn for_tree_removal(mut self) -> Self {
+        self.client.removes_tree = true;
+        self
+    }
+
     /// The path of this directory, by its inode number.
     pub(crate) fn checked(&self) -> &Checked {
         &self.path

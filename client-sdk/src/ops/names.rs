@@ -56,7 +56,7 @@ impl Client {
     }
 
     pub(crate) async fn unlink(&self, path: &Checked) -> Result<()> {
-        let request = UnlinkRequest { caller: self.caller(), target: Some(path.target()) };
+        let request = UnlinkRequest { caller: self.caller(), target: Some(path.target()), remover: self.remover() };
         call!(self, path, Unlink, request).map(|_| ())
     }
 
@@ -68,7 +68,12 @@ impl Client {
     }
 
     pub(crate) async fn rmdir(&self, path: &Checked, discards_unfilled: bool) -> Result<()> {
-        let request = RmdirRequest { caller: self.caller(), target: Some(path.target()), discards_unfilled };
+        let request = RmdirRequest {
+            caller: self.caller(),
+            target: Some(path.target()),
+            discards_unfilled,
+            remover: self.remover(),
+        };
         call!(self, path, Rmdir, request).map(|_| ())
     }
 

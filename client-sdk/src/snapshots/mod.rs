@@ -5,11 +5,15 @@
 //! | `mod` | the snapshots and the schedule of a directory |
 //! | `clone` | clones |
 //! | `diff` | the differences between two trees |
+//! | `locks` | the locks of an administrator |
+//! | `versions` | the snapshots that have a path |
 //! | `path` | reads in a snapshot, name by name, as a mount needs them |
 
 mod clone;
 mod diff;
+mod locks;
 mod path;
+mod versions;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -25,6 +29,7 @@ use pando_proto::{Errno, SubtreeId};
 
 pub use self::diff::{Difference, DifferenceKind};
 pub use self::path::SnapshotPath;
+pub use self::versions::{SnapshotVersion, SnapshotVersions};
 use crate::client::call;
 use crate::path::{Base, Checked, check};
 use crate::types::from_nanos;
@@ -51,6 +56,8 @@ pub struct Snapshot {
     pub held_files: u64,
     /// The sizes of these files in the snapshot. Its removal frees at most so much.
     pub held_bytes: u64,
+    /// An administrator has locked the snapshot, or its schedule. So nobody can remove it.
+    pub is_locked: bool,
 }
 
 impl Snapshot {
@@ -71,6 +78,7 @@ impl From<mds::SnapshotInfo> for Snapshot {
             is_temporary: info.is_temporary,
             held_files: holding.files,
             held_bytes: holding.bytes,
+            is_locked: info.is_locked,
         }
     }
 }
@@ -102,6 +110,10 @@ pub struct SnapshotList {
     pub snapshots: Vec<Snapshot>,
     /// The schedule, if there is one.
     pub schedule: Option<SnapshotSchedule>,
+    /// An administrator has locked the schedule. So nobody can change or end it.
+    pub is_schedule_locked: bool,
+    /// The cause and the cure, if a snapshot of the schedule is overdue.
+    pub schedule_failure: Option<String>,
 }
 
 impl Client {
@@ -156,14 +168,15 @@ impl Client {
     /// Removes a snapshot by its name, or by `@` and its number. Its clones stay whole. The space becomes free in the
     /// background.
     ///
-    /// Errors: EPERM for others than the owner of the directory; ENOENT for an unknown name.
+    /// Errors: EPERM for others than the owner of the directory, and for a locked snapshot; ENOENT for an unknown name.
     pub async fn remove_snapshot(&self, dir: impl AsRef<Path>, name: &str) -> Result<()> {
         self.change_snapshot(&check(dir.as_ref())?, Change::Remove(name.to_owned())).await.map(drop)
     }
 
     /// Sets the schedule of a directory, or with `None` ends it. Present snapshots keep their times.
     ///
-    /// Errors: EPERM for others than the owner of the directory; EINVAL if the schedule would keep too many snapshots.
+    /// Errors: EPERM for others than the owner of the directory, and for a locked schedule; EINVAL if the schedule would
+    /// keep too many snapshots.
     pub async fn schedule_snapshots(&self, dir: impl AsRef<Path>, schedule: Option<SnapshotSchedule>) -> Result<()> {
         let wanted = schedule
             .map(|it| mds::SnapshotSchedule { every_seconds: it.every.as_secs(), keep_seconds: it.keep.as_secs() });
@@ -190,7 +203,13 @@ impl Client {
         let schedule = found.schedule.map(|it| {
             SnapshotSchedule::new(Duration::from_secs(it.every_seconds), Duration::from_secs(it.keep_seconds))
         });
-        Ok(SnapshotList { path, snapshots: found.snapshots.into_iter().map(Snapshot::from).collect(), schedule })
+        Ok(SnapshotList {
+            path,
+            snapshots: found.snapshots.into_iter().map(Snapshot::from).collect(),
+            schedule,
+            is_schedule_locked: found.is_schedule_locked,
+            schedule_failure: Some(found.schedule_failure).filter(|cause| !cause.is_empty()),
+        })
     }
 
     /// Returns all directories with snapshots or a schedule that the user may read, sorted by path.

@@ -54,7 +54,9 @@ impl Client {
         while !level.is_empty() {
             let all = level.iter().flat_map(|(place, entries)| entries.iter().map(move |entry| (place, entry)));
             listed.extend(all.clone().map(|found| describe(&found)).collect::<Result<Vec<_>>>()?);
-            let dirs = all.filter(|(_, entry)| descends && entry.is_dir()).map(|(place, entry)| place.enter(entry));
+            let dirs = all
+                .filter(|(place, entry)| descends && entry.is_dir() && !place.is_last_level())
+                .map(|(place, entry)| place.enter(entry));
             let read = async |place: Place| {
                 let entries = place.reachable_entries(None).await?.list;
                 Ok::<_, Error>((place, entries))

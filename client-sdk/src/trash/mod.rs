@@ -5,28 +5,47 @@
 //! | `mod` | the settings of trashes |
 //! | `place` | the entries of one directory, and the search for those of a path |
 //! | `list` | listings |
-//! | `plan` | the entries that a restore brings back, and its checks |
+//! | `deletion` | the rules that tell the entries of one deletion from others |
+//! | `selection` | the entries that a restore brings back |
+//! | `plan` | their new places, and the checks of a restore |
+//! | `preview` | the plan as its caller sees it |
 //! | `restore` | the copy of these entries |
 //! | `content` | the copy of one file |
 
 mod content;
+mod deletion;
 mod list;
 mod place;
 mod plan;
+mod preview;
 mod restore;
+mod selection;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use bytes::Bytes;
 use pando_cluster_map::Feature;
+use pando_proto::mds::{RemovalManner, Remover};
 use pando_proto::mon::SetTrashRequest;
 use pando_proto::{Errno, SubtreeId};
 
 pub use self::list::TrashEntry;
+pub use self::preview::{PlannedEntry, RestoreChoice, RestorePlan};
 pub use self::restore::{RestoreOptions, Restored};
+use crate::path::{Base, Checked};
 use crate::{Client, Error, Result};
+
+/// The permission to search, as for access(2).
+const SEARCH: u32 = 1;
+/// The name of this program.
+static PROGRAM: LazyLock<Bytes> = LazyLock::new(|| {
+    let path = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    Bytes::copy_from_slice(path.file_name().unwrap_or_default().as_bytes())
+});
 
 /// A directory with a trash.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +60,13 @@ pub struct Trash {
 }
 
 impl Client {
+    /// Describes this program for a removal, if the cluster has ever had a trash. The session stands for the process (R116).
+    pub(crate) fn remover(&self) -> Option<Remover> {
+        self.map().trash?;
+        let manner = if self.removes_tree { RemovalManner::Recursive } else { RemovalManner::Named };
+        Some(Remover { process: 1, program: PROGRAM.clone(), manner: manner.into(), ..Remover::default() })
+    }
+
     /// Returns all directories with a trash, sorted by path. This needs no request.
     pub fn trashes(&self) -> Vec<Trash> {
         let map = self.map();
@@ -53,6 +79,30 @@ impl Client {
         let mut trashes: Vec<Trash> = seconds.filter(|(_, seconds)| *seconds > 0).map(describe).collect();
         trashes.sort_by(|one, other| one.path.cmp(&other.path));
         trashes
+    }
+
+    /// Returns the trashes that concern the caller, sorted by path: those of the directories that it may reach, and those
+    /// above such directories.
+    ///
+    /// Errors: the cluster cannot be reached.
+    pub async fn own_trashes(&self) -> Result<Vec<Trash>> {
+        let map = self.map();
+        let mut own = Vec::new();
+        for trash in self.trashes() {
+            let below = map.with_descendants([trash.subtree]).into_iter().filter(|id| *id != trash.subtree);
+            for subtree in std::iter::once(trash.subtree).chain(below) {
+                let Some(root) = map.subtrees.get(&subtree).map(|it| it.root.0) else { continue };
+                match self.access_at(&Checked::default().relative_to(Base { ino: root, subtree }), SEARCH).await {
+                    Ok(()) => {
+                        own.push(trash);
+                        break;
+                    }
+                    Err(error) if place::is_out_of_reach(&error) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(own)
     }
 
     /// Keeps all later deletions in and below a directory for a time, or with `None` ends that. Present entries keep their

@@ -3,11 +3,12 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use pando_proto::Errno;
-use pando_proto::mds::{self, Attr, FileKind, ReadTrashRequest, ReadTrashResponse, TrashKey};
+use pando_proto::mds::{self, Attr, FileKind, ReadTrashRequest, ReadTrashResponse, Remover, TrashKey};
+use pando_proto::{Errno, MAX_PATH_BYTES};
 
 use crate::client::call;
 use crate::path::Checked;
@@ -15,9 +16,11 @@ use crate::{Client, Dir, Error, ReadDirOptions, Result, path};
 
 /// Directories that are read at the same time.
 pub(super) const PARALLEL_PLACES: usize = 16;
+/// Removed directories through which a rank descends: as many as a path can have.
+const MAX_LEVELS: usize = MAX_PATH_BYTES / 2;
 
 /// An entry of a trash.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Entry {
     pub key: TrashKey,
     pub attr: Attr,
@@ -27,12 +30,23 @@ pub(super) struct Entry {
     pub is_linked: bool,
     /// The caller may not read the content.
     pub is_forbidden: bool,
+    /// The program that has removed the name. It is empty in entries of release 0.4.
+    pub remover: Remover,
+    /// A restore has chosen the entry, although it may belong to an earlier deletion.
+    pub is_uncertain: bool,
 }
 
 impl Entry {
     fn from_proto(entry: mds::TrashEntry) -> Result<Self> {
         let mds::TrashEntry {
-            key: Some(mut key), attr: Some(attr), expires, dir_mtime, is_linked, is_forbidden, ..
+            key: Some(mut key),
+            attr: Some(attr),
+            expires,
+            dir_mtime,
+            is_linked,
+            is_forbidden,
+            remover,
+            ..
         } = entry
         else {
             return Err(Error::protocol("an entry of the trash without a name or attributes"));
@@ -40,7 +54,9 @@ impl Entry {
         path::check_name(&key.name)?;
         // The copy does not keep the buffer of the answer alive.
         key.name = Bytes::copy_from_slice(&key.name);
-        Ok(Self { key, attr, expires, dir_mtime, is_linked, is_forbidden })
+        let mut remover = remover.unwrap_or_default();
+        remover.program = Bytes::copy_from_slice(&remover.program);
+        Ok(Self { key, attr, expires, dir_mtime, is_linked, is_forbidden, remover, is_uncertain: false })
     }
 
     pub fn is_dir(&self) -> bool {
@@ -54,7 +70,7 @@ pub(super) struct Place {
     /// The living directory at which reads begin.
     pub dir: Dir,
     /// The removed directories between that one and this one, the last of which is this one.
-    pub below: Vec<Entry>,
+    pub below: Vec<Arc<Entry>>,
     pub path: PathBuf,
 }
 
@@ -104,9 +120,14 @@ impl Place {
         self.path.join(OsStr::from_bytes(name))
     }
 
+    /// Returns true if the removed directories in this one are too deep to be read.
+    pub fn is_last_level(&self) -> bool {
+        self.below.len() >= MAX_LEVELS
+    }
+
     /// Returns the place of a removed directory in this one.
     pub fn enter(&self, entry: &Entry) -> Self {
-        let below = self.below.iter().chain([entry]).cloned().collect();
+        let below = self.below.iter().cloned().chain([Arc::new(entry.clone())]).collect();
         Self { dir: self.dir.clone(), below, path: self.path_of(&entry.key.name) }
     }
 
@@ -201,5 +222,6 @@ pub(super) fn nothing_kept(client: &Client, path: &Path) -> Error {
         true => "is in no trash: no directory has one; `pando trash on DIR` keeps later deletions",
         false => "is in no trash: its time may be over; `pando trash ls DIR` shows what is kept",
     };
+    let text = format!("{text}; `pando snapshot ls PATH` finds the path in snapshots");
     Error::with_message(Errno::ENOENT, text).at(path.as_os_str().as_bytes())
 }

@@ -1,4 +1,4 @@
-//! The plan of a restore: the entries that it brings back, and the checks that come before its first change.
+//! The plan of a restore: the new places of its entries, and the checks that come before its first change.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -7,15 +7,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use pando_cluster_map::LOW_SPACE_DIVISOR;
 use pando_proto::mds::Attr;
 use pando_proto::{Errno, SubtreeId};
 use tokio::time::{Instant, sleep};
 
 use super::content::{is_unfinished, is_unfinished_copy};
-use super::place::{Entries, Entry, PARALLEL_PLACES, Place, find_removals, names_of, nothing_kept};
-use super::restore::{RestoreOptions, Restored};
+use super::deletion::{Deletion, find_anchor};
+use super::place::{Entry, Place, find_removals, names_of, nothing_kept};
+use super::preview::{PlannedEntry, RestoreChoice};
+use super::restore::{DEFAULT_SINCE, RestoreOptions, Restored};
+use super::selection::{Chosen, Selection};
 use crate::{Client, Dir, Error, FsStats, QuotaUsage, Result};
 
 /// Names that are looked up at the same time.
@@ -63,10 +66,12 @@ impl Folder {
 
 /// See the [module](self).
 pub(super) struct Plan<'a> {
-    client: &'a Client,
+    pub client: &'a Client,
     options: &'a RestoreOptions,
-    /// Entries that were removed before this time stay in the trash.
-    start: i64,
+    /// The path that the restore creates or fills.
+    pub destination: PathBuf,
+    /// The names that stay in the trash.
+    pub left_out: Vec<PlannedEntry>,
     /// Each folder comes after the one that contains it.
     pub folders: Vec<Folder>,
     /// The counts of the entries that are left out.
@@ -100,36 +105,75 @@ impl<'a> Plan<'a> {
             let others = entries.list.extract_if(.., |entry| entry.attr.uid != own_uid);
             of_others.extend(others.map(|entry| entry.key.removed_at));
         }
-        let last_below = below.iter().flat_map(|(_, entries)| &entries.list).map(|entry| entry.key.removed_at).max();
-        let last = last_below.max(removal.as_ref().map(|(_, entry)| entry.key.removed_at));
         let since = i64::try_from(options.since.as_nanos()).unwrap_or(i64::MAX);
-        let nothing = || match of_others.is_empty() {
-            true => nothing_kept(client, path),
-            false => {
-                refusal(Errno::ENOENT, "only files of other users were deleted here: restore each by its path", path)
+        let is_by_time = options.of_all_programs || options.since != DEFAULT_SINCE;
+        let in_living = below.iter().flat_map(|(_, entries)| &entries.list);
+        let last_below = if is_by_time { in_living.max_by_key(|it| it.order()) } else { find_anchor(in_living) };
+        // A program that is still busy may have made the directory again, and may remove its temporary files there.
+        let is_later = |last: &&Entry| {
+            removal.as_ref().is_none_or(|(_, own)| last.order() >= own.order() && (is_by_time || last.is_deliberate()))
+        };
+        let last_below = last_below.filter(is_later).cloned();
+        let deletion_of =
+            |anchor: Entry| Deletion { is_by_time: is_by_time || anchor.was_replaced(), anchors: vec![anchor], since };
+        let destination = options.to.as_deref().unwrap_or(path).to_owned();
+        let outcome = Restored::default();
+        let mut plan = Self { client, options, destination, left_out: Vec::new(), folders: Vec::new(), outcome };
+        let (start, selection) = match (living.zip(last_below), removal) {
+            (Some((living, anchor)), _) => {
+                let deletion = deletion_of(anchor);
+                let start = deletion.start();
+                plan.outcome.of_others = of_others.iter().filter(|removed_at| **removed_at >= start).count() as u64;
+                let mut selection = Selection::make(deletion, below).await?;
+                plan.add_living_tree(living, std::mem::take(&mut selection.living)).await?;
+                (start, selection)
+            }
+            (None, Some((place, entry))) => {
+                let deletion = deletion_of(entry.clone());
+                let content = entry.is_dir().then(|| place.enter(&entry));
+                plan.add_removal(place, entry).await?;
+                let mut tops = Vec::new();
+                if let Some(content) = content {
+                    let entries = content.entries(None).await?;
+                    tops.push((content, entries));
+                }
+                (deletion.start(), Selection::make(deletion, tops).await?)
+            }
+            (None, None) if of_others.is_empty() => return Err(nothing_kept(client, path)),
+            (None, None) => {
+                let text = "only files of other users were deleted here: restore each by its path";
+                return Err(refusal(Errno::ENOENT, text, path));
             }
         };
-        let start = last.ok_or_else(nothing)?.saturating_sub(since);
-        let mut plan = Self { client, options, start, folders: Vec::new(), outcome: Restored::default() };
-        match (living.filter(|_| last == last_below), removal) {
-            (Some(living), _) => {
-                plan.outcome.of_others = of_others.iter().filter(|removed_at| **removed_at >= start).count() as u64;
-                plan.add_living_tree(living, below).await?;
-            }
-            (None, Some((place, entry))) => plan.add_removal(place, entry).await?,
-            (None, None) => return Err(nothing_kept(client, path)),
-        }
-        plan.add_removed_trees().await?;
+        plan.add_removed_trees(selection, start);
         plan.check_names().await?;
         plan.check_quotas().await?;
         plan.check_space(path).await?;
+        plan.count_choices();
         Ok(plan)
+    }
+
+    /// Counts the names that are left out, and those that come back although they are uncertain.
+    fn count_choices(&mut self) {
+        let count = |choice: RestoreChoice| self.left_out.iter().filter(|entry| entry.choice == choice).count() as u64;
+        self.outcome.older = count(RestoreChoice::Older);
+        self.outcome.separate = count(RestoreChoice::Separate);
+        self.outcome.forbidden = count(RestoreChoice::Forbidden);
+        self.outcome.existing = count(RestoreChoice::Existing);
+        self.outcome.may_be_incomplete |= count(RestoreChoice::TooDeep) > 0;
+        for folder in self.folders.iter().filter(|folder| !folder.is_skipped) {
+            let own = folder.source.below.last().filter(|_| folder.destination.is_none()).map(|entry| &**entry);
+            let entries = folder.files.iter().map(|(_, entry)| entry).chain(own);
+            self.outcome.uncertain += entries.filter(|entry| entry.is_uncertain).count() as u64;
+        }
     }
 
     /// Begins with the directory of another path, if the options have one. Returns the last name of that path.
     async fn begin_elsewhere(&mut self, source: &Place) -> Result<Option<Bytes>> {
-        let Some(to) = &self.options.to else { return Ok(None) };
-        let (dir, name) = crate::path::check(to)?.split()?;
+        if self.options.to.is_none() {
+            return Ok(None);
+        }
+        let (dir, name) = crate::path::check(&self.destination)?.split()?;
         let destination = Some(Dir::find(self.client, &dir, true).await?);
         self.folders.push(Folder { destination, ..Folder::new(None, source.clone(), Attr::default(), true) });
         Ok(Some(name))
@@ -147,6 +191,15 @@ impl<'a> Plan<'a> {
             let text = "you may not read this: ask its owner or root to restore it";
             return Err(refusal(Errno::EACCES, text, &place.path_of(&entry.key.name)));
         }
+        // As with cp(1), a path that ends with `/` never becomes the name of a file.
+        let to = self.options.to.as_ref().filter(|to| to.as_os_str().as_bytes().ends_with(b"/") && !entry.is_dir());
+        if let Some(to) = to {
+            if !self.client.try_exists(to).await? {
+                let text = "is no directory: create it first, or leave the last `/` out to name the file";
+                return Err(refusal(Errno::ENOENT, text, to));
+            }
+            self.destination.push(OsStr::from_bytes(&entry.key.name));
+        }
         if let Some(name) = self.begin_elsewhere(&place).await? {
             self.add_entry(0, name, entry);
             return Ok(());
@@ -162,14 +215,13 @@ impl<'a> Plan<'a> {
     }
 
     /// Adds the entries of living directories, and the directories that lead to them.
-    async fn add_living_tree(&mut self, top: Place, below: Vec<(Place, Entries)>) -> Result<()> {
+    async fn add_living_tree(&mut self, top: Place, below: Vec<(Place, Chosen)>) -> Result<()> {
         match self.begin_elsewhere(&top).await? {
             Some(name) => self.add_living_folder(0, name, top.clone(), false).await?,
             None => self.begin_at(top.clone()),
         }
         let mut numbers = BTreeMap::<PathBuf, usize>::from([(top.path.clone(), self.folders.len() - 1)]);
-        for (place, entries) in below {
-            let (chosen, _) = self.choose(entries.list);
+        for (place, Chosen { entries: chosen, .. }) in below {
             if chosen.is_empty() {
                 continue;
             }
@@ -204,43 +256,25 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Chooses the last removal of each name, if it is late enough. Returns also the time of modification that the
-    /// directory had before the first of these.
-    fn choose(&mut self, entries: Vec<Entry>) -> (Vec<Entry>, Option<i64>) {
-        let last_of_names = entries.chunk_by(|one, other| one.key.name == other.key.name).filter_map(<[Entry]>::last);
-        let (recent, older): (Vec<_>, Vec<_>) = last_of_names.partition(|entry| entry.key.removed_at >= self.start);
-        let first = recent.iter().min_by_key(|entry| (entry.key.removed_at, entry.dir_mtime));
-        let mtime = first.map(|entry| entry.dir_mtime);
-        let (forbidden, chosen): (Vec<_>, Vec<_>) = recent.into_iter().cloned().partition(|entry| entry.is_forbidden);
-        self.outcome.older += older.len() as u64;
-        self.outcome.forbidden += forbidden.len() as u64;
-        (chosen, mtime)
-    }
-
-    /// Adds the contents of the removed directories, level by level.
-    async fn add_removed_trees(&mut self) -> Result<()> {
-        let mut next = 0;
-        while next < self.folders.len() {
-            let is_removed = |at: &usize| !self.folders[*at].may_exist && !self.folders[*at].source.below.is_empty();
-            let level: Vec<usize> = (next..self.folders.len()).filter(is_removed).collect();
-            next = self.folders.len();
-            let reads: Vec<_> = level.iter().map(|at| self.folders[*at].source.entries(None)).collect();
-            let found: Vec<Entries> = stream::iter(reads).buffered(PARALLEL_PLACES).try_collect().await?;
-            for (at, Entries { list, complete_since }) in level.into_iter().zip(found) {
-                let (chosen, mtime) = self.choose(list);
-                let attr = &mut self.folders[at].attr;
-                attr.mtime = mtime.unwrap_or(attr.mtime);
+    /// Adds the contents of the removed directories. `start` is the time from which all entries were wanted.
+    fn add_removed_trees(&mut self, mut selection: Selection, start: i64) {
+        self.left_out = selection.left_out;
+        let mut at = 0;
+        while let Some(folder) = self.folders.get_mut(at) {
+            let removal = folder.source.below.last().filter(|_| !folder.may_exist);
+            if let Some(chosen) = removal.and_then(|removal| selection.removed.remove(&removal.key.ino)) {
+                folder.attr.mtime = chosen.mtime.unwrap_or(folder.attr.mtime);
                 // The change before the first entry that is left may have been a removal whose entry has ended.
-                self.outcome.may_be_incomplete |= (self.start..=complete_since).contains(&attr.mtime);
-                chosen.into_iter().for_each(|entry| self.add_entry(at, entry.key.name.clone(), entry));
+                self.outcome.may_be_incomplete |= (start..=chosen.complete_since).contains(&folder.attr.mtime);
+                chosen.entries.into_iter().for_each(|entry| self.add_entry(at, entry.key.name.clone(), entry));
             }
+            at += 1;
         }
-        Ok(())
     }
 
-    /// Handles a name that exists already.
-    fn note_taken(&mut self, dir: &Dir, name: &[u8]) -> Result<()> {
-        self.outcome.existing += 1;
+    /// Handles a name that exists already. `planned` is the entry that would get it.
+    fn note_taken(&mut self, dir: &Dir, name: &[u8], planned: PlannedEntry) -> Result<()> {
+        self.left_out.push(planned);
         let text = "exists, and a restore replaces nothing: restore `--to` another path, or `--merge` what is missing";
         let taken = || Error::with_message(Errno::EEXIST, text).at(dir.checked().join(name).original());
         self.options.merges.then_some(()).ok_or_else(taken)
@@ -263,7 +297,11 @@ impl<'a> Plan<'a> {
                     }
                     Err(error) if error.errno() != Errno::ENOTDIR => return Err(error),
                     _ => {
-                        self.note_taken(&dir, &name)?;
+                        let Folder { source, attr, .. } = &self.folders[at];
+                        let living = Entry { attr: *attr, ..Entry::default() };
+                        let entry = source.below.last().map_or(&living, |entry| &**entry);
+                        let planned = PlannedEntry::of(source.path.clone(), entry, RestoreChoice::Existing);
+                        self.note_taken(&dir, &name, planned)?;
                         self.folders[at].is_skipped = true;
                     }
                 }
@@ -280,7 +318,10 @@ impl<'a> Plan<'a> {
                     Ok(found) if self.options.merges && is_unfinished_copy(&found, &file.1) => {
                         self.folders[at].files.push(file)
                     }
-                    Ok(_) => self.note_taken(&dir, &file.0)?,
+                    Ok(_) => {
+                        let path = self.folders[at].source.path_of(&file.1.key.name);
+                        self.note_taken(&dir, &file.0, PlannedEntry::of(path, &file.1, RestoreChoice::Existing))?;
+                    }
                     Err(error) if error.errno() == Errno::ENOENT => self.folders[at].files.push(file),
                     Err(error) => return Err(error),
                 }

@@ -22,13 +22,20 @@ const PARALLEL_GROUPS: usize = 8;
 /// The mode of a directory while it is filled.
 const FILLING_MODE: u32 = content::FILLING_MODE | 0o100;
 
+/// The longest pause within one deletion.
+pub(super) const DEFAULT_SINCE: Duration = Duration::from_secs(600);
+
 /// Options for [`Client::restore`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RestoreOptions {
-    /// Entries come back if they were removed at most so long before the last one. The default is ten minutes.
+    /// Entries come back if they were removed at most so long before the last one. The default is ten minutes. Each other
+    /// time implies [`of_all_programs`](Self::of_all_programs).
     pub since: Duration,
-    /// The path that the copy gets instead of the old one. Its directory has to exist.
+    /// All entries of that time come back, also those that were no part of the last deletion.
+    pub of_all_programs: bool,
+    /// The path that the copy gets instead of the old one. Its directory has to exist. If it ends with `/`, it is the
+    /// directory for a file.
     pub to: Option<PathBuf>,
     /// Names that exist are left as they are, instead of refusing the restore. Directories that exist are filled.
     pub merges: bool,
@@ -38,7 +45,7 @@ pub struct RestoreOptions {
 
 impl Default for RestoreOptions {
     fn default() -> Self {
-        Self { since: Duration::from_secs(600), to: None, merges: false, ino: None }
+        Self { since: DEFAULT_SINCE, of_all_programs: false, to: None, merges: false, ino: None }
     }
 }
 
@@ -56,6 +63,11 @@ pub struct Restored {
     pub existing: u64,
     /// The number of entries that were left out because they are older than [`RestoreOptions::since`].
     pub older: u64,
+    /// The number of entries that were left out because their removals were no part of the deletion.
+    pub separate: u64,
+    /// The number of entries that came back although an earlier deletion may have removed them.
+    /// [`plan_restore`](Client::plan_restore) names them.
+    pub uncertain: u64,
     /// The number of entries that were left out because the caller may not read them.
     pub forbidden: u64,
     /// The number of entries directly in living directories that were left out because they belong to other users.
@@ -79,6 +91,8 @@ impl Client {
     /// Brings back a removed file or directory with everything below it, or what was removed below a living directory.
     /// Owners, modes, times, extended attributes, holes and hard links are kept. The entries stay in the trash.
     ///
+    /// Names that other programs had removed earlier stay in the trash, unless the options ask for them.
+    ///
     /// Nothing is replaced. The call checks names, permissions, quotas and space before its first change.
     ///
     /// Errors: ENOENT if no trash keeps the path, or an entry ends during the call; EEXIST, EACCES, EDQUOT, ENOSPC. After
@@ -96,21 +110,26 @@ impl Client {
         options: &RestoreOptions,
         on_file: impl Fn(u64) + Send + Sync,
     ) -> Result<Restored> {
-        let Plan { mut folders, outcome, .. } = Plan::make(self, path.as_ref(), options).await?;
-        let restore = Restore { client: self, outcome: outcome.into(), copies: Mutex::default(), on_file: &on_file };
-        let mut created = (0..folders.len()).filter(|at| folders[*at].is_unfinished).map(|at| vec![at]).collect();
-        let filled = match restore.create_directories(&mut folders, &mut created).await {
-            Ok(()) => restore.copy_files(&folders).await,
-            failed => failed,
-        };
-        // A directory gets its mode and times last, also after an error. The mode may forbid the way to those below.
-        for level in created.iter().rev() {
-            let finishes: Vec<_> = level.iter().map(|at| restore.finish_directory(&folders, *at)).collect();
-            let finished = stream::iter(finishes).buffer_unordered(PARALLEL_PLACES).try_collect::<()>().await;
-            finished.or_else(|error| filled.clone().and(Err(error)))?;
-        }
-        filled.map(|()| restore.outcome.into_inner())
+        self.plan_restore(path, options).await?.run(on_file).await
     }
+}
+
+/// Carries a plan out.
+pub(super) async fn run(plan: Plan<'_>, on_file: &(dyn Fn(u64) + Send + Sync)) -> Result<Restored> {
+    let Plan { client, mut folders, outcome, .. } = plan;
+    let restore = Restore { client, outcome: outcome.into(), copies: Mutex::default(), on_file };
+    let mut created = (0..folders.len()).filter(|at| folders[*at].is_unfinished).map(|at| vec![at]).collect();
+    let filled = match restore.create_directories(&mut folders, &mut created).await {
+        Ok(()) => restore.copy_files(&folders).await,
+        failed => failed,
+    };
+    // A directory gets its mode and times last, also after an error. The mode may forbid the way to those below.
+    for level in created.iter().rev() {
+        let finishes: Vec<_> = level.iter().map(|at| restore.finish_directory(&folders, *at)).collect();
+        let finished = stream::iter(finishes).buffer_unordered(PARALLEL_PLACES).try_collect::<()>().await;
+        finished.or_else(|error| filled.clone().and(Err(error)))?;
+    }
+    filled.map(|()| restore.outcome.into_inner())
 }
 
 impl Restore<'_> {
@@ -166,7 +185,7 @@ impl Restore<'_> {
         let mut xattrs = Vec::new();
         if let Some((entry, above)) = source.below.split_last() {
             let place = super::place::Place { below: above.to_vec(), ..source.clone() };
-            xattrs = read_contents(&place, &[entry]).await?.into_iter().flat_map(|content| content.xattrs).collect();
+            xattrs = read_contents(&place, &[&**entry]).await?.into_iter().flat_map(|content| content.xattrs).collect();
         }
         let has_owner = content::set_attributes(self.client, dir.checked(), attr, &xattrs).await?;
         self.outcome.lock().changed_owners += u64::from(!has_owner);

@@ -228,6 +228,7 @@ pub(crate) fn cost(inode: &Inode) -> usize {
     size_of::<Inode>()
         + 32
         + retention
+        + inode.other_retentions.as_deref().map_or(0, |others| size_of_val(&others.list[..]) + 2 * ALLOCATION)
         + inode.origin.as_deref().map_or(0, |origin| size_of_val(origin) + ALLOCATION + 2 * origin.encoded_len())
         + heap(&inode.name)
         + heap(&inode.link_target)

@@ -61,6 +61,8 @@ pub(crate) struct View<'a> {
     last_inode: Ino,
     /// The operation applies the transaction that holds the locks.
     pub ignore_locks: bool,
+    /// The program that deletes a name, if a trash keeps that (R116).
+    pub remover: Option<pando_proto::mds::Remover>,
     /// Staged changes of memory.
     delta: CacheDelta,
     /// Staged records that the cache does not hold.
@@ -86,6 +88,7 @@ impl<'a> View<'a> {
             lookups: CacheCounters::default(),
             last_inode: Ino(0),
             ignore_locks: false,
+            remover: None,
             delta: CacheDelta::default(),
             records: SmallVec::new(),
             follow_up: SmallVec::new(),

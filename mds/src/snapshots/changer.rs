@@ -1,8 +1,9 @@
 //! Requests that make or remove a snapshot of a subtree's root, or change its schedule.
 
 use pando_cluster_map::snapshots::check_schedule;
-use pando_proto::mds::SnapshotInfo;
+use pando_cluster_map::{ClusterMap, Feature};
 use pando_proto::mds::change_snapshot_request::Change;
+use pando_proto::mds::{ListSnapshotsResponse, SnapshotInfo};
 use pando_proto::mon::change_snapshots_request::Change as MapChange;
 use pando_proto::mon::{RemoveSnapshots, SetSchedule, Snapshot};
 use pando_proto::snapshots::check_name;
@@ -28,7 +29,31 @@ pub(crate) fn check_change(change: Option<Change>, has_session: bool) -> Result<
 /// Returns a snapshot as clients see it.
 pub(super) fn info_of(snapshot: &Snapshot) -> SnapshotInfo {
     let Snapshot { number, created, expires, holder, .. } = *snapshot;
-    SnapshotInfo { number, name: snapshot.name.clone(), created, expires, is_temporary: holder != 0, holding: None }
+    SnapshotInfo {
+        number,
+        name: snapshot.name.clone(),
+        created,
+        expires,
+        is_temporary: holder != 0,
+        ..SnapshotInfo::default()
+    }
+}
+
+/// Adds the locks, and the failure of the schedule, to the list of the root of a subtree.
+pub(crate) fn add_states(
+    list: &mut ListSnapshotsResponse,
+    map: &ClusterMap,
+    subtree: SubtreeId,
+    now: i64,
+    is_full: bool,
+) {
+    for info in &mut list.snapshots {
+        let Some(snapshot) = map.open_snapshot(info.number) else { continue };
+        info.is_locked = map.is_locked(snapshot);
+        info.expires = map.expiry_of(snapshot).unwrap_or(0);
+    }
+    list.is_schedule_locked = map.is_schedule_locked(subtree);
+    list.schedule_failure = map.schedule_failure(subtree, now, is_full).map(|it| it.cause).unwrap_or_default();
 }
 
 /// One request.
@@ -38,6 +63,8 @@ pub(crate) struct Changer {
     pub client: ClientId,
     /// The number of the request in its session; 0 without one.
     pub request: u64,
+    /// The user who asks; empty for an administrator, and in an open cluster.
+    pub author: String,
 }
 
 impl Changer {
@@ -61,18 +88,29 @@ impl Changer {
                 };
                 return Ok(Some(match done {
                     Some(done) => info_of(done),
-                    None => info_of(&cutter.take(wanted).await?),
+                    None => {
+                        map.check_room_beside_lock(subtree)?;
+                        info_of(&cutter.take(wanted).await?)
+                    }
                 }));
             }
             Change::Remove(_) if done.is_some() => {}
             Change::Remove(name) => {
                 let found = map.find_snapshot(subtree, name.as_bytes()).ok_or_else(|| unknown(name.as_bytes()))?;
-                let removal = RemoveSnapshots { numbers: vec![found.number], client_id: client.0, request };
+                map.check_not_locked(found)?;
+                let numbers = vec![found.number];
+                let removal = RemoveSnapshots { numbers, client_id: client.0, request, is_expiry: false };
                 mons.change_snapshots(MapChange::Remove(removal)).await?;
             }
             Change::Schedule(schedule) => {
                 let schedule = Some(schedule).filter(|schedule| schedule.every_seconds > 0);
-                mons.change_snapshots(MapChange::Schedule(SetSchedule { subtree: subtree.0, schedule })).await?;
+                map.check_schedule_change(subtree, schedule)?;
+                let mut command = SetSchedule { subtree: subtree.0, schedule, ..SetSchedule::default() };
+                if map.supports(Feature::ScheduleReports) {
+                    command.now = cutter.clock.wall_nanos();
+                    command.author.clone_from(&self.author);
+                }
+                mons.change_snapshots(MapChange::Schedule(command)).await?;
             }
         }
         Ok(None)

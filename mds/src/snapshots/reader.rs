@@ -230,6 +230,6 @@ impl Reader {
                 snapshot.holding = Some(holdings.get(&snapshot.number).copied().unwrap_or_default());
             }
         }
-        ListSnapshotsResponse { ino: 0, snapshots, schedule: map.schedule_of(subtree) }
+        ListSnapshotsResponse { snapshots, schedule: map.schedule_of(subtree), ..Default::default() }
     }
 }

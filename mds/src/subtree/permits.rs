@@ -26,6 +26,16 @@ impl Subtree {
         .map(Rc::new)
     }
 
+    /// Returns the name of the user of a job. The name is empty for administrators, and in an open cluster.
+    pub(super) fn user_of(&self, job: &Job) -> String {
+        let of_session = self.map.sessions.get(&job.client).map(|session| session.identity.as_str());
+        let name = match job.identity.as_deref().or(of_session) {
+            Some("") if self.map.access.is_secured => ANONYMOUS,
+            name => name.unwrap_or_default(),
+        };
+        if self.map.access.users.contains_key(name) { name.to_owned() } else { String::new() }
+    }
+
     fn permit_of_session(&self, client: ClientId) -> Option<Permit> {
         match self.map.sessions.get(&client) {
             Some(session) => self.permit_of(&session.identity, client),

@@ -1,7 +1,9 @@
 //! Operations whose answers come from records that no cache holds. The namespace finds the directory, and checks the
 //! permissions. A task then reads the pool, and completes the answer.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,6 +20,7 @@ use super::actor::Subtree;
 use super::errors::overloaded;
 use super::job::{Job, Work};
 use super::messages::Event;
+use super::trash_reads::PassedWays;
 use crate::backends::{Io, Records};
 use crate::trace::Cause;
 
@@ -50,13 +53,19 @@ pub(crate) async fn get_all(
 /// The limits of these reads.
 pub(super) struct PoolReads {
     pub permits: Arc<Semaphore>,
+    /// Set by the first read of the trash.
+    pub trash_ways: OnceCell<Rc<PassedWays>>,
     /// Reads that begin when all batches up to this one are settled, in the order of the batches.
     waiting: VecDeque<(BatchId, oneshot::Sender<()>)>,
 }
 
 impl Default for PoolReads {
     fn default() -> Self {
-        Self { permits: Arc::new(Semaphore::new(MAX_POOL_READS)), waiting: VecDeque::new() }
+        Self {
+            permits: Arc::new(Semaphore::new(MAX_POOL_READS)),
+            trash_ways: OnceCell::new(),
+            waiting: VecDeque::new(),
+        }
     }
 }
 

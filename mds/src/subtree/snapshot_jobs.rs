@@ -114,8 +114,14 @@ impl Subtree {
             (_, Some(Reply::ListSnapshots(found))) if Ino(found.ino) == self.own.root => {
                 let listing = self.reader_for(&job).list(self.own.subtree);
                 let ino = found.ino;
+                let maps = self.maps.clone();
+                let subtree = self.own.subtree;
+                let now = self.now;
+                let is_full = !self.full_pgs.is_empty();
                 self.answer_later(job, reads, async move {
-                    Ok(Reply::ListSnapshots(ListSnapshotsResponse { ino, ..listing.await }))
+                    let mut list = ListSnapshotsResponse { ino, ..listing.await };
+                    snapshots::add_states(&mut list, &maps.current(), subtree, now, is_full);
+                    Ok(Reply::ListSnapshots(list))
                 });
             }
             (Op::ChangeSnapshot(request), Some(Reply::ChangeSnapshot(found))) => {
@@ -158,7 +164,9 @@ impl Subtree {
         let reads = done.reads.clone();
         let answer = move |created| Reply::ChangeSnapshot(ChangeSnapshotResponse { ino: dir.0, created });
         if dir == self.own.root {
-            let changer = Changer { subtree: self.own.subtree, root: dir, client: job.client, request: job.request };
+            let author = self.user_of(&job);
+            let changer =
+                Changer { subtree: self.own.subtree, root: dir, client: job.client, request: job.request, author };
             let cutter = self.cutter();
             let turn = Rc::clone(&self.cuts.turn);
             return self.answer_later(job, reads, async move {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, Feature};
 use pando_mds_core::trash::Keeping;
 use pando_proto::SubtreeId;
 use pando_proto::ids::ROOT_SUBTREE;
@@ -38,6 +38,6 @@ impl Subtree {
             trash: trash.0,
             map_epoch: self.map.epoch.0,
         });
-        Some(Keeping { now: self.now, retention, fixed_subtree })
+        Some(Keeping { now: self.now, retention, fixed_subtree, has_removers: self.map.supports(Feature::Removers) })
     }
 }

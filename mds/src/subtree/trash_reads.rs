@@ -1,9 +1,12 @@
 //! Reads of the trash from the pool, whichever subtree has written its records (R99).
 
+use std::cell::RefCell;
+use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lru::LruCache;
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
@@ -23,12 +26,26 @@ use crate::permit::Permit;
 const PAGE_NAMES: u32 = 256;
 /// An answer takes the contents of entries until they have so many bytes.
 const MAX_CONTENT_BYTES: u64 = 1 << 20;
+/// Ways that a subtree remembers, and the largest encoded caller in one (I8).
+const MAX_PASSED_WAYS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
+const MAX_CALLER_BYTES: usize = 1024;
 
 /// A removed name that is kept, with its inode.
 type Found = (RemovedNameRecord, FoundInode);
 
+/// The removed directories that callers have passed, each with the living directory at which the way began, and with the
+/// encoded caller. Without them, a restore would check each directory again for each level below it.
+pub(super) struct PassedWays(RefCell<LruCache<(Ino, Ino, Vec<u8>), ()>>);
+
+impl Default for PassedWays {
+    fn default() -> Self {
+        Self(RefCell::new(LruCache::new(MAX_PASSED_WAYS)))
+    }
+}
+
 /// One read.
 struct TrashRead {
+    ways: Rc<PassedWays>,
     records: Rc<dyn Records>,
     map: Arc<ClusterMap>,
     now: i64,
@@ -47,7 +64,9 @@ impl Subtree {
         let expired_until = time.map_or(0, |time| self.now.saturating_sub(time));
         answer.complete_since = expired_until.max(map.trash.map_or(0, |trash| trash.dropped_until));
         let records = Rc::clone(&self.backends.records);
-        let read = TrashRead { records, map, now: self.now, permit: job.permit.clone(), token: self.token(), request };
+        let ways = Rc::clone(self.pool_reads.trash_ways.get_or_init(Rc::default));
+        let read =
+            TrashRead { ways, records, map, now: self.now, permit: job.permit.clone(), token: self.token(), request };
         Box::pin(async move { read.run(answer).await.map(Reply::ReadTrash) })
     }
 }
@@ -70,8 +89,14 @@ impl TrashRead {
 
     /// Checks the way through the removed directories of the request, and returns the last one.
     async fn descend(&self, reader: &Reader<'_>, start: Ino) -> Result<Ino, Error> {
-        let ReadTrashRequest { below, name, contents, .. } = &self.request;
-        let dirs = std::iter::once(start).chain(below.iter().map(|key| Ino(key.ino)));
+        let ReadTrashRequest { below, name, contents, caller, .. } = &self.request;
+        let Some((last, above)) = below.split_last() else { return Ok(start) };
+        let caller = caller.as_ref().map(|caller| caller.encode_to_vec()).unwrap_or_default();
+        let way_to = |key: &TrashKey| (start, Ino(key.ino), caller.clone());
+        // A removed directory keeps its permissions. The last one is always checked, because its entry may have ended.
+        let passed = above.iter().rposition(|key| self.ways.0.borrow_mut().get(&way_to(key)).is_some());
+        let (first, below) = passed.map_or((start, &below[..]), |at| (Ino(below[at].ino), &below[at + 1..]));
+        let dirs = std::iter::once(first).chain(below.iter().map(|key| Ino(key.ino)));
         let names = get_all(&*self.records, dirs.zip(below).map(|(dir, key)| record_key(dir, key))).await?;
         for (at, found) in self.find(below, names).await?.into_iter().enumerate() {
             let ended =
@@ -79,7 +104,13 @@ impl TrashRead {
             let lists = at + 1 == below.len() && name.is_empty() && contents.is_empty();
             reader.check_directory(&found.ok_or_else(ended)?.1, lists)?;
         }
-        Ok(below.last().map_or(start, |key| Ino(key.ino)))
+        if caller.len() <= MAX_CALLER_BYTES {
+            // A restore reads the attributes of the directories on its way back, so some of those above count too.
+            for key in &below[below.len().saturating_sub(MAX_PASSED_WAYS.get() / 2)..] {
+                self.ways.0.borrow_mut().put(way_to(key), ());
+            }
+        }
+        Ok(Ino(last.ino))
     }
 
     /// Reads the inodes of removed names, whose values are given. The result has `None` for each name that has ended.

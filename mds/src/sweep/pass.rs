@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, stream};
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_mds_core::snapshots::leftover;
-use pando_mds_core::trash::{Content, doomed};
+use pando_mds_core::trash::{Content, doomed, retentions_of};
 use pando_proto::generation::vintage_of;
 use pando_proto::ids::SWEEP_SUBTREE;
 use pando_proto::mds::{PurgeRecord, RemovedNameRecord, Retention, SavedInodeRecord};
@@ -139,15 +139,12 @@ impl Sweep {
                 }
                 Some(Key::SavedInode(ino)) => {
                     let Ok(saved) = decode_record::<SavedInodeRecord>(&value) else { continue };
-                    let Some((inode, retention)) =
-                        saved.inode.as_ref().and_then(|it| Some((it, it.retention.as_deref()?)))
-                    else {
-                        continue;
-                    };
+                    let Some(inode) = saved.inode.as_ref().filter(|inode| inode.retention.is_some()) else { continue };
                     let bytes = inode.size.saturating_sub(inode.hole_bytes);
-                    match !saved.is_doomed && map.trash_keeps(retention, now) {
-                        true => remains.add(retention, TrashUsage { bytes, ..TrashUsage::default() }),
-                        false => ended.add_inode(ino, key, saved),
+                    let lasting = retentions_of(inode).find(|it| !saved.is_doomed && map.trash_keeps(it, now)).copied();
+                    match lasting {
+                        Some(retention) => remains.add(&retention, TrashUsage { bytes, ..TrashUsage::default() }),
+                        None => ended.add_inode(ino, key, saved),
                     }
                 }
                 _ => {}

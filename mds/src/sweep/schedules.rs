@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, Feature};
 use pando_proto::mds::SnapshotSchedule;
 use pando_proto::mon::change_snapshots_request::Change;
 use pando_proto::mon::{RemoveSnapshots, Snapshot};
@@ -46,11 +46,14 @@ impl Sweep {
             made_at.retain(|subtree, _| map.schedule_of(*subtree).is_some());
             for (subtree, schedule) in map.snapshots.iter().flat_map(|snapshots| &snapshots.schedules) {
                 let now = self.clock.wall_nanos();
-                let in_map =
-                    map.all_snapshots().rfind(|it| it.subtree == subtree.0 && it.expires > 0).map(|it| it.created);
-                let last = in_map.max(made_at.get(subtree).copied());
+                let last = map.last_scheduled(*subtree).max(made_at.get(subtree).copied());
                 let every = nanos(schedule.every_seconds).max(1);
-                if failed_at.contains_key(subtree) || last.is_some_and(|last| last / every >= now / every) {
+                let is_done = last.is_some_and(|last| last / every >= now / every);
+                if is_done || failed_at.contains_key(subtree) || map.author_without_right(*subtree).is_some() {
+                    continue;
+                }
+                // A limit may end with the next expiry, and its check costs no pause.
+                if map.check_new_snapshot(*subtree, "").is_err() {
                     continue;
                 }
                 match self.make_scheduled(&map, *subtree, *schedule, now).await {
@@ -68,16 +71,15 @@ impl Sweep {
 
     async fn remove_expired(&self, map: &ClusterMap) -> Result<(), Error> {
         let now = self.clock.wall_nanos();
-        let has_expired = |snapshot: &&Snapshot| (1..=now).contains(&snapshot.expires) && map.is_open(snapshot);
+        let has_expired =
+            |snapshot: &&Snapshot| map.expiry_of(snapshot).is_some_and(|time| time <= now) && map.is_open(snapshot);
         let numbers: Vec<u32> = map.all_snapshots().filter(has_expired).map(|snapshot| snapshot.number).collect();
         if numbers.is_empty() {
             return Ok(());
         }
-        self.deps
-            .backends
-            .mons
-            .change_snapshots(Change::Remove(RemoveSnapshots { numbers, ..Default::default() }))
-            .await
+        let is_expiry = map.supports(Feature::SnapshotLocks);
+        let removal = RemoveSnapshots { numbers, is_expiry, ..Default::default() };
+        self.deps.backends.mons.change_snapshots(Change::Remove(removal)).await
     }
 
     async fn make_scheduled(

@@ -393,11 +393,11 @@ pub fn mkdir(path: &str) -> Op {
 }
 
 pub fn unlink(path: &str) -> Op {
-    Op::Unlink(mds::UnlinkRequest { caller: root(), target: at(path) })
+    Op::Unlink(mds::UnlinkRequest { caller: root(), target: at(path), remover: None })
 }
 
 pub fn rmdir(path: &str) -> Op {
-    Op::Rmdir(mds::RmdirRequest { caller: root(), target: at(path), discards_unfilled: false })
+    Op::Rmdir(mds::RmdirRequest { caller: root(), target: at(path), discards_unfilled: false, remover: None })
 }
 
 pub fn open(path: &str, handle: u64, flags: &[mds::OpenFlag]) -> Op {

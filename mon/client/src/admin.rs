@@ -198,6 +198,15 @@ impl AdminClient {
         self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
     }
 
+    /// Locks or unlocks snapshots or the schedule of a subtree.
+    pub async fn lock_snapshots(&self, request: mon::LockSnapshotsRequest) -> Result<Epoch, Error> {
+        let call = |channel| {
+            let request = request.clone();
+            async move { service(channel).lock_snapshots(request).await }
+        };
+        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+    }
+
     /// Starts or ends the draining of a rank. A draining rank gives its subtrees to others and gets no new ones.
     pub async fn drain_rank(&self, rank: Rank, draining: bool) -> Result<Epoch, Error> {
         let request = mon::DrainRankRequest { rank: rank.0, draining };

@@ -28,6 +28,8 @@ tests:
       - { series: 'pando_cluster_quota_files_ratio{job="bad"}', values: "0.9x30" }
       - { series: 'pando_cluster_trash_dropped_timestamp_seconds{job="good"}', values: "-9000x30" }
       - { series: 'pando_cluster_trash_dropped_timestamp_seconds{job="bad"}', values: "60x30" }
+      - { series: 'pando_cluster_schedule_failing{job="good"}', values: "0x28 1x2" }
+      - { series: 'pando_cluster_schedule_failing{job="bad"}', values: "1x30" }
     promql_expr_test:
       - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
         eval_time: 30m
@@ -42,3 +44,4 @@ tests:
           - { labels: '{job="bad", alertname="PandoMountErrors"}', value: 1 }
           - { labels: '{job="bad", alertname="PandoQuotaNearlyReached"}', value: 1 }
           - { labels: '{job="bad", alertname="PandoTrashDropped"}', value: 1 }
+          - { labels: '{job="bad", alertname="PandoScheduleFails"}', value: 1 }

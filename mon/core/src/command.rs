@@ -21,6 +21,8 @@ mod setting;
 mod subtree;
 mod transaction;
 
+use pando_proto::mon::change_snapshots_request::Change as SnapshotChange;
+
 use crate::features::{FEATURE_LEVEL, Feature};
 use crate::settings::{SCRUB_BYTES_PER_SECOND, SCRUB_INTERVAL_MILLIS};
 
@@ -260,6 +262,9 @@ impl Command {
             Self::StopAvoidingOsd(_) | Self::CancelMoves(_) => Some(Feature::HostSpread),
             Self::SetQuota(_) | Self::ReportQuota(_) => Some(Feature::Quotas),
             Self::SetTrash(_) | Self::DropTrash(_) => Some(Feature::Trash),
+            Self::ChangeSnapshots(request) if matches!(request.change, Some(SnapshotChange::Lock(_))) => {
+                Some(Feature::SnapshotLocks)
+            }
             Self::ChangeSnapshots(_) => Some(Feature::Snapshots),
             Self::AddMon(_) | Self::RemoveMon(_) => Some(Feature::MonChanges),
             Self::RequireCredentials(_) | Self::AddUser(_) | Self::Revoke(_) => Some(Feature::Credentials),

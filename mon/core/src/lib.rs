@@ -44,9 +44,11 @@ pub mod reachability;
 mod recovery;
 mod reduced;
 mod rights;
+mod schedules;
 mod scrub;
 mod session_changes;
 pub mod settings;
+mod snapshot_locks;
 pub mod snapshots;
 mod store;
 mod token_expiry;
@@ -71,6 +73,7 @@ pub use map::{
     Subtree, Transaction, TransactionId,
 };
 pub use recovery::{MapRecords, SavedMap};
+pub use schedules::ScheduleFailure;
 pub use scrub::{MAX_LISTED_DAMAGE, add_scrub_report, scrub_rate, scrub_time};
 pub use store::Store;
 pub use token_expiry::{PeriodStart, TokenExpiry};

@@ -1,9 +1,9 @@
 //! The snapshots in the map, the subtrees that they cover, and the schedules (R104, R105).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pando_proto::mds::SnapshotSchedule;
-use pando_proto::mon::{self, Cover, Snapshot};
+use pando_proto::mon::{self, Cover, ScheduleState, Snapshot};
 use pando_proto::snapshots::number_in;
 use pando_proto::{ClientId, Errno, Error, SubtreeId};
 
@@ -30,6 +30,10 @@ pub struct Snapshots {
     pub covers: BTreeMap<SubtreeId, Covers>,
     /// The schedules.
     pub schedules: BTreeMap<SubtreeId, SnapshotSchedule>,
+    /// The states of the schedules. A schedule of release 0.4 has none until its next snapshot (R117).
+    pub schedule_states: BTreeMap<SubtreeId, ScheduleState>,
+    /// The snapshots that an administrator has locked one by one (R118).
+    pub locked: BTreeSet<u32>,
 }
 
 impl Snapshots {
@@ -54,6 +58,8 @@ impl Snapshots {
             snapshots: self.by_number.values().cloned().collect(),
             covers: self.covers.iter().flat_map(of_subtree).collect(),
             schedules: self.schedules.iter().map(|(subtree, schedule)| (subtree.0, *schedule)).collect(),
+            schedule_states: self.schedule_states.iter().map(|(subtree, state)| (subtree.0, state.clone())).collect(),
+            locked: self.locked.iter().copied().collect(),
         }
     }
 
@@ -67,6 +73,8 @@ impl Snapshots {
             by_number: proto.snapshots.iter().map(|snapshot| (snapshot.number, snapshot.clone())).collect(),
             covers,
             schedules: proto.schedules.iter().map(|(subtree, schedule)| (SubtreeId(*subtree), *schedule)).collect(),
+            schedule_states: proto.schedule_states.iter().map(|(id, state)| (SubtreeId(*id), state.clone())).collect(),
+            locked: proto.locked.iter().copied().collect(),
         }
     }
 }

@@ -8,6 +8,7 @@ mod explain;
 mod health;
 mod osd_warnings;
 mod pg;
+mod schedules;
 mod session;
 mod space;
 mod status;
@@ -251,6 +252,12 @@ impl AdminService for Admin {
     async fn set_trash(&self, request: Request<mon::SetTrashRequest>) -> Answer<mon::SetTrashResponse> {
         let result = self.propose(Command::SetTrash(request.into_inner())).await?;
         Ok(Response::new(mon::SetTrashResponse { map_epoch: result.epoch.0 }))
+    }
+
+    async fn lock_snapshots(&self, request: Request<mon::LockSnapshotsRequest>) -> Answer<mon::LockSnapshotsResponse> {
+        let change = Some(mon::change_snapshots_request::Change::Lock(request.into_inner()));
+        let result = self.propose(Command::ChangeSnapshots(mon::ChangeSnapshotsRequest { change })).await?;
+        Ok(Response::new(mon::LockSnapshotsResponse { map_epoch: result.epoch.0 }))
     }
 
     async fn list_usage(&self, request: Request<mon::ListUsageRequest>) -> Answer<mon::ListUsageResponse> {

@@ -50,6 +50,7 @@ async fn scrape(State(mon): State<Arc<Mon>>, Extension(caller): Extension<HttpCa
         add_health(&mut scrape, &state);
         add_storage(&mut scrape, &state);
         add_directories(&mut scrape, &state);
+        add_schedules(&mut scrape, &state);
     }
     Ok(scrape)
 }
@@ -113,6 +114,11 @@ fn add_storage(scrape: &mut Scrape, ClusterState { known, status, .. }: &Cluster
         let help = "End of the oldest last scrub of a placement group.";
         scrape.value("scrub_oldest_timestamp_seconds", help, scrub.oldest_finished_at as f64 / 1e9);
     }
+}
+
+fn add_schedules(scrape: &mut Scrape, ClusterState { schedules, .. }: &ClusterState) {
+    let failing = schedules.iter().map(|(subtree, failure)| (*subtree, failure.is_some().into()));
+    scrape.values("schedule_failing", "1 if a snapshot of the schedule is overdue.", "subtree", failing);
 }
 
 /// Adds the figures of quotas and trashes. Metrics contain no names of directories.

@@ -110,6 +110,12 @@ pub struct Directory {
     #[serde(default)]
     pub trash_seconds: u64,
     pub schedule: Option<Schedule>,
+    /// Both keys about locks are left out without a lock, so that release 0.4 reads the file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_schedule_locked: bool,
+    /// The names of the snapshots that have locks of their own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub locked_snapshots: Vec<String>,
     /// The rights by the names of their users.
     #[serde(default)]
     pub rights: BTreeMap<String, Level>,

@@ -107,6 +107,7 @@ fn rename_root(view: &mut View<'_>, dir: Ino, name: &Bytes) -> OpResult<()> {
 fn remove_name(view: &mut View<'_>, removal: &NameRemoval) -> OpResult<()> {
     let (dir, ino, now) = (Ino(removal.dir), Ino(removal.ino), view.now());
     if removal.is_deleted {
+        view.remover = Some(removal.remover.clone().unwrap_or_default());
         keep_foreign_name(view, dir, &removal.name, ino, removal.kind)?;
     }
     if !removal.keeps_name {
@@ -144,7 +145,7 @@ fn change_links(view: &mut View<'_>, change: &LinkChange) -> OpResult<()> {
     let ino = Ino(change.ino);
     let mut inode = (*view.child(ino)?).clone();
     touch(&mut inode, if change.ctime != 0 { change.ctime } else { view.now() });
-    extend_retention(&mut inode, change.retention);
+    extend_retention(&mut inode, change.retention, view.ctx.keeping);
     let (old_dir, new_dir) = (Ino(change.old_dir), Ino(change.new_dir));
     let (removal, insertion) = (change.old_dir != 0, change.new_dir != 0);
     if removal && insertion && (is_dir(&inode) || is_primary(&inode, old_dir, &change.old_name)) {

@@ -244,7 +244,7 @@ pub(crate) fn unlink(
     Interrupt::CrossSubtree(Box::new(CrossSubtreeOp {
         reply: Some(Reply::Unlink(UnlinkResponse {})),
         caller: request.caller.clone(),
-        removals: smallvec![NameRemoval { is_deleted: true, ..removal(entry, dentry) }],
+        removals: smallvec![NameRemoval { is_deleted: true, remover: view.remover.clone(), ..removal(entry, dentry) }],
         remote_links: smallvec![deleted_link(view, entry, dentry, home)],
         ..CrossSubtreeOp::default()
     }))

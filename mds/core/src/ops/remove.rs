@@ -23,7 +23,7 @@ pub(crate) fn drop_link(view: &mut View<'_>, dir: Ino, name: &Bytes, ino: Ino, i
         return remove_last_link(view, ino, inode);
     }
     let mut left = inode.clone();
-    extend_retention(&mut left, retention(view));
+    extend_retention(&mut left, retention(view), view.ctx.keeping);
     left.nlink -= 1;
     touch(&mut left, view.now());
     if is_primary(inode, dir, name) {
@@ -61,7 +61,7 @@ pub(crate) fn drop_directory(view: &mut View<'_>, ino: Ino, inode: &Inode) -> Op
 fn remove_last_link(view: &mut View<'_>, ino: Ino, inode: &Inode) -> OpResult<()> {
     let mut inode = Cow::Borrowed(inode);
     if let Some(retention) = retention(view) {
-        extend_retention(inode.to_mut(), Some(retention));
+        extend_retention(inode.to_mut(), Some(retention), view.ctx.keeping);
     }
     let open = view.ns.handles.is_open(ino);
     if !open && !view.ns.may_lack_handles() {

@@ -11,7 +11,7 @@ use crate::inode::{Inode, attr, touch_content};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::permission::Credentials;
 use crate::resolve::{End, entry};
-use crate::trash::retention;
+use crate::trash::{note_remover, retention};
 use crate::view::View;
 
 pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<RmdirResponse> {
@@ -38,6 +38,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<Rmdir
         request.discards_unfilled && may_discard && attr(dentry.ino, &inode).is_unfilled && retention(view).is_none();
     let inode =
         if is_discarded { Arc::new(Inode { origin: None, entries: 0, nlink: 2, ..(*inode).clone() }) } else { inode };
+    note_remover(view, request.remover.as_ref());
     drop_directory(view, dentry.ino, &inode)?;
     view.put_name(entry.dir, &entry.name, None);
     let mut dir = (*entry.dir_inode).clone();

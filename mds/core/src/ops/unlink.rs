@@ -11,6 +11,7 @@ use crate::inode::touch_content;
 use crate::interrupt::OpResult;
 use crate::permission::Credentials;
 use crate::resolve::{entry, remote_owner};
+use crate::trash::note_remover;
 use crate::view::View;
 
 pub(crate) fn run(view: &mut View<'_>, request: &UnlinkRequest) -> OpResult<UnlinkResponse> {
@@ -26,6 +27,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &UnlinkRequest) -> OpResult<Unli
     if is_dir {
         return Err(Errno::EISDIR.into());
     }
+    note_remover(view, request.remover.as_ref());
     if let Some(home) = remote_owner(view, entry.dir, &entry.name, dentry.ino, &inode)? {
         return Err(plan::unlink(view, request, &entry, dentry, home));
     }

@@ -73,6 +73,7 @@ impl Reader<'_> {
             expires: name.retention.map_or(0, |retention| retention.expires),
             attr: Some(Attr { ino: ino.0, kind: name.kind, uid: name.uid, size: name.size, ..Attr::default() }),
             dir_mtime: name.dir_mtime,
+            remover: name.remover.clone(),
             ..TrashEntry::default()
         };
         // The file may have been written later, in a directory that the caller cannot reach.

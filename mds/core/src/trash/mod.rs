@@ -4,18 +4,24 @@
 //! objects stay where they are. Only the sweep deletes these records. `entries` shows them to a reader.
 
 mod entries;
+mod retentions;
 
 use bytes::Bytes;
-use pando_proto::mds::{PurgeRecord, RemovedNameRecord, Retention, SavedInodeRecord};
+use pando_proto::mds::{PurgeRecord, RemovalManner, RemovedNameRecord, Remover, Retention, SavedInodeRecord};
 use pando_proto::{Ino, SubtreeId};
 
 pub use self::entries::{FoundInode, Reader};
+pub(crate) use self::retentions::extend_retention;
+pub use self::retentions::retentions_of;
 use crate::data::check_writable;
 use crate::inode::{Inode, encode, in_objects};
 use crate::interrupt::OpResult;
 use crate::placement::stored_body;
 use crate::records::Key;
 use crate::view::View;
+
+/// Bytes of the name of a program that a record keeps. Linux has no more for a process.
+const MAX_PROGRAM_BYTES: usize = 16;
 
 /// The way in which a subtree keeps the deletions of one moment.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +32,8 @@ pub struct Keeping {
     pub retention: Option<Retention>,
     /// The nearest subtree at or above this one that cannot be merged.
     pub fixed_subtree: SubtreeId,
+    /// All ranks know the removers of names, and inodes with several retentions (R56).
+    pub has_removers: bool,
 }
 
 /// Returns the retention of a name that the running operation removes.
@@ -33,12 +41,30 @@ pub(crate) fn retention(view: &View<'_>) -> Option<Retention> {
     view.ctx.keeping?.retention
 }
 
+/// Notes who deletes the name of the running operation (R116). Without this call, a name counts as replaced.
+pub(crate) fn note_remover(view: &mut View<'_>, told: Option<&Remover>) {
+    if retention(view).is_none() || !view.ctx.keeping.is_some_and(|keeping| keeping.has_removers) {
+        return;
+    }
+    let told = told.cloned().unwrap_or_default();
+    let program = Bytes::copy_from_slice(&told.program[..told.program.len().min(MAX_PROGRAM_BYTES)]);
+    view.remover = Some(Remover { program, session: view.ctx.client.0, called_at: view.now(), ..told });
+}
+
+/// Returns the remover for the record of a name.
+fn remover_of(view: &View<'_>) -> Option<Remover> {
+    view.ctx.keeping.filter(|keeping| keeping.has_removers)?;
+    let replacer = || Remover { manner: RemovalManner::Replaced.into(), called_at: view.now(), ..Remover::default() };
+    Some(view.remover.clone().unwrap_or_else(replacer))
+}
+
 /// Stages the record of a removed name, if a trash covers the subtree. The directory must still have its old time.
 pub(crate) fn keep_name(view: &mut View<'_>, dir: Ino, name: &Bytes, ino: Ino, inode: &Inode) -> OpResult<()> {
     let Some(retention) = retention(view) else { return Ok(()) };
     let dir_mtime = view.child(dir)?.mtime;
     let Inode { kind, uid, size, .. } = *inode;
-    let record = RemovedNameRecord { retention: Some(retention), dir_mtime, kind, uid, size };
+    let record =
+        RemovedNameRecord { retention: Some(retention), dir_mtime, kind, uid, size, remover: remover_of(view) };
     view.put_record(Key::removed_name(dir, name.clone(), retention.removed_at, ino), Some(encode(&record)));
     Ok(())
 }
@@ -50,18 +76,9 @@ pub(crate) fn keep_foreign_name(view: &mut View<'_>, dir: Ino, name: &Bytes, ino
     keep_name(view, dir, name, ino, &Inode { kind, uid, ..Inode::default() })
 }
 
-/// Lets an inode be kept for as long as one of its removed names. The earlier names may have been emptied or dropped, so
-/// only their time counts.
-pub(crate) fn extend_retention(inode: &mut Inode, retention: Option<Retention>) {
-    if let Some(retention) = retention {
-        let expires = inode.retention.as_ref().map_or(0, |earlier| earlier.expires).max(retention.expires);
-        inode.retention = Some(Box::new(Retention { expires, ..retention }));
-    }
-}
-
 /// Stages an inode that ends as a saved one. Returns false if no trash keeps a name of it.
 pub(crate) fn save_inode(view: &mut View<'_>, ino: Ino, inode: &Inode) -> OpResult<bool> {
-    let is_kept = |keeping: &Keeping| inode.retention.as_ref().is_some_and(|retention| keeping.now < retention.expires);
+    let is_kept = |keeping: &Keeping| retentions_of(inode).any(|retention| keeping.now < retention.expires);
     let Some(keeping) = view.ctx.keeping.filter(is_kept) else { return Ok(false) };
     check_writable(view, ino)?;
     let inode = Inode { nlink: 0, dead: true, locks: Vec::new(), ..inode.clone() };

@@ -89,13 +89,13 @@ impl World {
                 self.compare(step, op, result, expected);
             }
             5 | 6 => {
-                let op = Op::Unlink(UnlinkRequest { caller, target: at(path) });
+                let op = Op::Unlink(UnlinkRequest { caller, target: at(path), remover: None });
                 let result = self.run(&op);
                 let expected = self.rig.model.unlink(now, uid, path);
                 self.compare(step, op, result, expected);
             }
             7 => {
-                let op = Op::Rmdir(RmdirRequest { caller, target: at(path), discards_unfilled: false });
+                let op = Op::Rmdir(RmdirRequest { caller, target: at(path), discards_unfilled: false, remover: None });
                 let result = self.run(&op);
                 let expected = self.rig.model.rmdir(now, uid, path);
                 self.compare(step, op, result, expected);

@@ -5,13 +5,16 @@ use std::sync::Arc;
 
 use pando_proto::generation::MAX_VINTAGE;
 use pando_proto::mon::change_snapshots_request::Change;
-use pando_proto::mon::{ChangeSnapshotsRequest, RemoveSnapshots, SetSchedule, Snapshot, TakeSnapshot};
+use pando_proto::mon::{
+    ChangeSnapshotsRequest, LockSnapshotsRequest, RemoveSnapshots, SetSchedule, Snapshot, TakeSnapshot,
+};
 use pando_proto::snapshots::check_name;
 use pando_proto::{ClientId, Error, SubtreeId};
 
 use super::subtree::find;
 use super::{Applied, CHANGED, UNCHANGED};
 use crate::command::CommandError;
+use crate::features::Feature;
 use crate::map::ClusterMap;
 use crate::snapshots::{Snapshots, check_schedule};
 
@@ -21,6 +24,10 @@ fn edit(map: &mut ClusterMap) -> &mut Snapshots {
 
 fn invalid(error: Error) -> CommandError {
     CommandError::Invalid(error.message)
+}
+
+fn in_use(error: Error) -> CommandError {
+    CommandError::InUse(error.message)
 }
 
 pub(super) fn change(map: &mut ClusterMap, command: &ChangeSnapshotsRequest) -> Applied {
@@ -35,6 +42,7 @@ pub(super) fn change(map: &mut ClusterMap, command: &ChangeSnapshotsRequest) -> 
         Some(Change::Remove(remove)) => self::remove(map, remove),
         Some(Change::Forget(forget)) => self::forget(map, &forget.numbers),
         Some(Change::Schedule(schedule)) => set_schedule(map, schedule),
+        Some(Change::Lock(lock)) => set_locks(map, lock),
         None => Err(CommandError::Invalid("the request names no change of the snapshots".to_owned())),
     }
 }
@@ -77,7 +85,10 @@ fn take(map: &mut ClusterMap, command: &TakeSnapshot) -> Applied {
     if !snapshot.name.is_empty() || snapshot.holder == 0 {
         check_name(&snapshot.name).map_err(invalid)?;
     }
-    map.check_new_snapshot(top, &snapshot.name).map_err(|error| CommandError::InUse(error.message))?;
+    map.check_new_snapshot(top, &snapshot.name).map_err(in_use)?;
+    if snapshot.expires > 0 && map.schedule_of(top).is_some() && map.supports(Feature::ScheduleReports) {
+        edit(map).schedule_states.entry(top).or_default().last_made = snapshot.created;
+    }
     let snapshots = edit(map);
     snapshots.last_number = number;
     snapshots.by_number.insert(number, snapshot);
@@ -88,8 +99,16 @@ fn take(map: &mut ClusterMap, command: &TakeSnapshot) -> Applied {
 }
 
 fn remove(map: &mut ClusterMap, command: &RemoveSnapshots) -> Applied {
-    let open: Vec<u32> =
-        command.numbers.iter().copied().filter(|number| map.open_snapshot(*number).is_some()).collect();
+    let mut open = Vec::new();
+    for snapshot in command.numbers.iter().filter_map(|number| map.open_snapshot(*number)) {
+        if !command.is_expiry {
+            map.check_not_locked(snapshot).map_err(in_use)?;
+        }
+        // The lock may be newer than the map in which the sweep has found the expiry.
+        if !map.has_own_lock(snapshot) {
+            open.push(snapshot.number);
+        }
+    }
     for number in &open {
         edit(map).by_number.entry(*number).and_modify(|snapshot| {
             snapshot.is_removed = true;
@@ -122,16 +141,57 @@ fn forget(map: &mut ClusterMap, numbers: &[u32]) -> Applied {
 
 fn set_schedule(map: &mut ClusterMap, command: &SetSchedule) -> Applied {
     let (subtree, _) = find(map, command.subtree)?;
-    if map.schedule_of(subtree) == command.schedule {
+    map.check_schedule_change(subtree, command.schedule).map_err(in_use)?;
+    let is_same = map.schedule_of(subtree) == command.schedule;
+    // The same schedule again takes over one that rests.
+    if is_same && map.author_without_right(subtree).is_none() {
         return Ok(UNCHANGED);
     }
-    match command.schedule {
-        Some(schedule) => {
-            check_schedule(schedule).map_err(invalid)?;
-            edit(map).schedules.insert(subtree, schedule)
-        }
-        None => edit(map).schedules.remove(&subtree),
+    let Some(schedule) = command.schedule else {
+        edit(map).schedules.remove(&subtree);
+        edit(map).schedule_states.remove(&subtree);
+        return Ok(CHANGED);
     };
+    check_schedule(schedule).map_err(invalid)?;
+    edit(map).schedules.insert(subtree, schedule);
+    if map.supports(Feature::ScheduleReports) {
+        let state = edit(map).schedule_states.entry(subtree).or_default();
+        state.since = command.now;
+        state.author.clone_from(&command.author);
+    }
+    Ok(CHANGED)
+}
+
+fn set_locks(map: &mut ClusterMap, command: &LockSnapshotsRequest) -> Applied {
+    let (subtree, _) = find(map, command.subtree)?;
+    let mut changed = Vec::new();
+    for number in &command.numbers {
+        let found = map.open_snapshot(*number).filter(|snapshot| snapshot.subtree == subtree.0);
+        let snapshot = found.ok_or_else(|| CommandError::Unknown(format!("snapshot @{number} of {subtree}")))?;
+        if snapshot.holder != 0 && command.locks {
+            let text = format!("the snapshot `{}` ends with its program: make a lasting one", snapshot.name);
+            return Err(CommandError::Invalid(text));
+        }
+        if map.has_own_lock(snapshot) != command.locks {
+            changed.push(*number);
+        }
+    }
+    let changes_schedule = command.includes_schedule && map.is_schedule_locked(subtree) != command.locks;
+    if changes_schedule && map.schedule_of(subtree).is_none() {
+        return Err(CommandError::Unknown(format!("schedule of {subtree}")));
+    }
+    if changed.is_empty() && !changes_schedule {
+        return Ok(UNCHANGED);
+    }
+    let Snapshots { locked, schedule_states, .. } = edit(map);
+    if command.locks {
+        locked.extend(changed);
+    } else {
+        locked.retain(|number| !changed.contains(number));
+    }
+    if changes_schedule {
+        schedule_states.entry(subtree).or_default().is_locked = command.locks;
+    }
     Ok(CHANGED)
 }
 

@@ -11,6 +11,7 @@ mod hosts;
 mod mons;
 mod pgs;
 mod random;
+mod schedules;
 mod subtrees;
 mod transactions;
 

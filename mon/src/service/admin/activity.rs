@@ -20,7 +20,7 @@ pub(super) type RankLoads = BTreeMap<Rank, mon::RankLoad>;
 
 pub(super) fn summarize(
     leader: &Mon,
-    ClusterState { map, known, status, directories }: ClusterState,
+    ClusterState { map, known, status, directories, .. }: ClusterState,
     loads: Vec<mon::RankLoadOf>,
     request: mon::GetActivityRequest,
 ) -> mon::GetActivityResponse {

@@ -9,6 +9,7 @@ use pando_cluster_map::{ClusterMap, Mon, Pg, PgState, placement};
 use pando_mon_client::Daemon;
 use pando_proto::{Error, OsdId, PgId, mon};
 
+use super::schedules::{self, Schedules};
 use super::space::Space;
 use super::{access, activity, directories, health, osd_warnings};
 use crate::input::{Input, MonStates, Status};
@@ -21,6 +22,7 @@ pub(crate) struct ClusterState {
     pub status: mon::GetStatusResponse,
     /// The directories that have a quota or a trash, or are tracked.
     pub directories: Vec<mon::DirectoryUsage>,
+    pub schedules: Schedules,
 }
 
 impl ClusterState {
@@ -32,9 +34,10 @@ impl ClusterState {
             let loads = leader.ask_node(|reply| Input::Loads { reply }).await?;
             directories = directories::list(&map, &activity::current_loads(&map, loads));
         }
-        let mut status = status(&map, &known, *leader.leadership.borrow());
+        let schedules = schedules::judge(&map, &known, leader.clock.wall_nanos());
+        let mut status = status(&map, &known, &schedules, *leader.leadership.borrow());
         status.warnings.extend(directories::advice(&map, &directories, leader.clock.wall_nanos()));
-        Ok(Self { map, known, status, directories })
+        Ok(Self { map, known, status, directories, schedules })
     }
 }
 
@@ -43,7 +46,7 @@ pub(super) fn is_full(disk: &mon::DiskUsage) -> bool {
     disk.total_bytes > 0 && disk.writable_bytes == 0
 }
 
-fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -> mon::GetStatusResponse {
+fn status(map: &ClusterMap, known: &Status, schedules: &Schedules, leadership: Leadership) -> mon::GetStatusResponse {
     let count = |state| pgs_in_state(map, state).count() as u32;
     let space = Space::of(map, &known.disks);
     let report = |daemon: Daemon| mon::StoreReport {
@@ -56,7 +59,11 @@ fn status(map: &ClusterMap, known: &Status, leadership: Leadership) -> mon::GetS
     let bucket_reports: Vec<_> = osds.map(|(id, _)| report(Daemon::Osd(*id))).collect();
     let (advice, faults): (Vec<_>, Vec<_>) =
         database_reports.iter().chain(&bucket_reports).partition(|it| it.is_advice);
-    let health = health::judge(map, known, [warnings(map, known), store_warnings(&faults)].concat());
+    let health = health::judge(
+        map,
+        known,
+        [warnings(map, known), store_warnings(&faults), schedules::problems(map, schedules)].concat(),
+    );
     mon::GetStatusResponse {
         cluster_id: Bytes::copy_from_slice(&map.cluster_id),
         map_epoch: map.epoch.0,

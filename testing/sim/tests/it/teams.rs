@@ -64,6 +64,44 @@ fn r96_a_directory_that_has_changed_outside_is_counted_again() {
 }
 
 #[test]
+fn r99_the_end_of_one_trash_leaves_the_entries_of_another() {
+    play(async |cluster, client| {
+        for dir in ["/one", "/two"] {
+            client.create_dir(dir).await.unwrap();
+            client.set_trash(dir, DAY).await.unwrap();
+        }
+        client.write("/one/f", vec![7; LARGE]).await.unwrap();
+        client.hard_link("/one/f", "/two/f").await.unwrap();
+        client.remove_file("/one/f").await.unwrap();
+        client.remove_file("/two/f").await.unwrap();
+        client.empty_trash("/two").await.unwrap();
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(client.list_trash("/two", false).await.unwrap(), []);
+        client.restore("/one/f", &RestoreOptions::default()).await.unwrap();
+        assert!(client.read("/one/f").await.unwrap() == vec![7; LARGE]);
+        client.empty_trash("/one").await.unwrap();
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(cluster.count_objects(client).unwrap(), 1, "only the copy is left");
+    });
+}
+
+#[test]
+fn r116_a_program_gets_its_tree_back_without_the_journal_that_it_had_removed() {
+    play(async |_, client| {
+        client.set_trash("/", DAY).await.unwrap();
+        for path in ["/app/db", "/app/journal", "/app/tmp/old"] {
+            file(client, path, "1").await.unwrap();
+        }
+        client.remove_dir_all("/app/tmp").await.unwrap();
+        client.remove_file("/app/journal").await.unwrap();
+        client.remove_dir_all("/app").await.unwrap();
+        let restored = client.restore("/app", &RestoreOptions::default()).await.unwrap();
+        assert_eq!((restored.files, restored.directories, restored.separate, restored.uncertain), (1, 1, 2, 0));
+        assert!(client.try_exists("/app/db").await.unwrap());
+    });
+}
+
+#[test]
 fn r97_a_writer_with_a_large_grant_is_stopped_and_a_quota_covers_the_subtrees_below() {
     play(async |cluster, client| {
         file(client, "/team/sub/first", "1").await.unwrap();

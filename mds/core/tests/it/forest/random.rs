@@ -79,11 +79,11 @@ impl Forest {
                 self.check(step, op, |forest| forest.model.mkdir(now, uid, path, mode).map(|_| ()));
             }
             9 | 10 | 44 => {
-                let op = Op::Unlink(UnlinkRequest { caller, target: at(path) });
+                let op = Op::Unlink(UnlinkRequest { caller, target: at(path), remover: None });
                 self.check(step, op, |forest| forest.model.unlink(now, uid, path));
             }
             11 => {
-                let op = Op::Rmdir(RmdirRequest { caller, target: at(path), discards_unfilled: false });
+                let op = Op::Rmdir(RmdirRequest { caller, target: at(path), discards_unfilled: false, remover: None });
                 self.check(step, op, |forest| forest.model.rmdir(now, uid, path));
             }
             12..=14 | 45 | 46 => {

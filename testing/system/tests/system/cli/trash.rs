@@ -49,8 +49,10 @@ fn r99_a_restore_replaces_nothing_and_explains_what_it_refuses() {
         says 'is no directory' pando trash on /t/dir/file
         pando trash restore /t/dir/file --to /t/first; [ "$(cat a/t/first a/t/dir/file | xargs)" = "one two" ]
         head -c 50K /dev/zero >a/t/dir/sub/more; rm a/t/dir/sub/more
-        says --merge pando trash restore /t/dir; [ ! -e a/t/dir/sub/more ]
-        pando --json trash restore /t/dir --merge | grep '"existing":1'
+        says --merge pando trash restore /t/dir --since 10min; [ ! -e a/t/dir/sub/more ]
+        says 'create it first' pando trash restore /t/dir/file --to /t/new/; [ ! -e a/t/new ]
+        mkdir a/t/into; pando trash restore /t/dir/file --to /t/into/; [ "$(cat a/t/into/file)" = one ]
+        pando --json trash restore /t/dir --since 10min --merge | grep '"existing":1'
         rm -r a/t/dir
         pando quota set /t --bytes 10K; says 'has no room' pando trash restore /t/dir; [ ! -e a/t/dir ]
         pando trash restore /t/dir/file; [ "$(ls a/t/dir) $(cat a/t/dir/file)" = "file two" ]
@@ -70,4 +72,74 @@ fn r100_the_oldest_entries_make_room_and_the_status_says_so() {
         pando status | grep 'so the trash has dropped'
         says 'is in no trash' pando trash restore /1"#;
     run_script(&format!("{HELPERS}{script}"));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r116_a_restore_gives_the_state_before_the_deletion() {
+    let script = r#"start_cluster; start_mount a; mkdir a/t; pando trash on /t
+        # fill DIR makes a tree from which other programs have removed names a moment ago.
+        fill() {
+          mkdir -p "$1"/sub/deep; touch "$1"/{one,two,old,sub/three,sub/deep/four}; rm "$1/old"
+          sqlite3 "$1/db" 'create table t(x); insert into t values (7)'
+        }
+        is_whole() {
+          [ "$(cd "$1"; find . -type f | sort | xargs)" = "./db ./one ./sub/deep/four ./sub/three ./two" ]
+          [ "$(sqlite3 "$1/db" 'select x from t')" = 7 ]
+        }
+        check() { pando trash restore "/t/$1" >out 2>warnings; is_whole "a/t/$1"; grep "$1/db-journal" out; [ ! -s warnings ]; }
+        fill a/t/rm; rm -rf a/t/rm
+        pando trash restore --dry-run /t/rm >plan; [ ! -e a/t/rm ]
+        grep 'leave out.*sqlite3 */t/rm/db-journal' plan; grep '^restore.* rm */t/rm/sub/three' plan
+        check rm
+        pando trash restore /t/rm --since 10min --to /t/all; ls a/t/all/db-journal a/t/all/old
+        fill a/t/sdk; pando rm -r /t/sdk; check sdk
+        fill a/t/exec; find a/t/exec -depth -exec rm -d {} ';'; check exec
+        fill a/t/xargs; find a/t/xargs -depth | xargs -n 2 sh -c 'rm -d "$@"; true' sh; check xargs
+        # The first `rm` cannot finish.
+        fill a/t/twice; chown -R 1234 a/t/twice; chown 0 a/t/twice/sub/deep
+        fails as_user rm -rf a/t/twice; rm -rf a/t/twice; check twice
+        # One program commits, and then removes the tree in threads.
+        fill a/t/own; python3 -c "if True:
+          import concurrent.futures, os, sqlite3
+          with sqlite3.connect('a/t/own/db') as db: db.execute('create table u(x)')
+          with concurrent.futures.ThreadPoolExecutor(3) as pool:
+            for top, _, files in os.walk('a/t/own', topdown=False):
+              list(pool.map(os.remove, [top + '/' + name for name in files])); os.rmdir(top)"
+        check own
+        # The directory stays, and its database is still busy.
+        fill a/t/living; find a/t/living -mindepth 1 ! -name db -delete; sqlite3 a/t/living/db 'create table u(x)'; check living
+        # Nobody can tell whether `find` has begun this deletion.
+        fill a/t/steps; find a/t/steps -type f -delete; rm -r a/t/steps
+        pando trash restore /t/steps 2>warnings; is_whole a/t/steps; grep 'cannot tell' warnings; grep /t/steps/db warnings"#;
+    run_script(script);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_lost_file_is_found_in_the_snapshots_above_it() {
+    run_script(
+        r#"start_cluster; pando mkdir -p /home/ann; pando ln -s home/ann /link; pando snapshot create /home sunday
+        echo text | pando put - /home/ann/f; pando snapshot create /home monday; pando rm /home/ann/f
+        [ "$(pando snapshot ls /home/ann | grep -c '/home/.snapshots/.*day/ann$')" = 2 ]
+        pando --json snapshot ls /link/f >found; [ "$(wc -l <found)" = 1 ]; grep '"/home/.snapshots/monday/ann/f"' found
+        says 'no snapshot of /home has' pando snapshot ls /home/ann/never"#,
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r118_locks_hold_until_an_unlock_and_are_imported() {
+    run_script(
+        r#"start_cluster; pando mkdir /d; pando snapshot create /d kept; pando snapshot schedule /d --every 1000d --keep 1000d
+        pando snapshot lock /d; pando snapshot create /d later; pando snapshot ls /d | grep 'kept.*locked'
+        says 'is locked' pando snapshot rm /d kept; pando snapshot rm /d later
+        says 'is locked' pando snapshot schedule /d --off
+        says 'is locked' pando snapshot schedule /d --every 1s --keep 1s
+        says 'only root' pando --uid 7 snapshot unlock /d
+        pando config export >config; pando snapshot unlock /d; pando snapshot schedule /d --off
+        pando config import config; pando config import config; pando config export | diff config -
+        says 'is locked' pando snapshot rm /d kept
+        pando snapshot unlock /d kept; pando snapshot rm /d kept; says 'is locked' pando snapshot schedule /d --off"#,
+    );
 }

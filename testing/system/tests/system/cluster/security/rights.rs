@@ -108,6 +108,47 @@ async fn r97_r99_a_user_sees_its_quota_and_restores_its_files_but_changes_neithe
 }
 
 #[tokio::test]
+async fn r117_r118_a_user_keeps_to_locks_and_its_schedule_rests_without_its_right() {
+    with_site(async |site| {
+        let Tree { admin, .. } = site.tree().await;
+        let second = std::time::Duration::from_secs(1);
+        for dir in ["/", "/builds", "/secret"] {
+            admin.set_trash(dir, Some(second)).await.unwrap();
+        }
+        let ci = site.connect("ci").await.unwrap();
+        let trashes = ci.own_trashes().await.unwrap();
+        assert_eq!(trashes.iter().map(|trash| trash.path.to_str().unwrap()).collect::<Vec<_>>(), ["/", "/builds"]);
+
+        let schedule = pando_client::SnapshotSchedule::new(second, 60 * second);
+        ci.create_snapshot("/builds", "v1").await.unwrap();
+        ci.schedule_snapshots("/builds", Some(schedule)).await.unwrap();
+        admin.lock_snapshots("/builds", &[]).await.unwrap();
+        assert_eq!(errno(ci.remove_snapshot("/builds", "v1").await), Errno::EPERM);
+        assert_eq!(errno(ci.schedule_snapshots("/builds", None).await), Errno::EPERM);
+        ci.unlock_snapshots("/builds", &[]).await.unwrap_err();
+        // The mons refuse a client that skips the checks of the library.
+        let subtree = trashes[1].subtree;
+        let request = pando_proto::mon::LockSnapshotsRequest {
+            subtree: subtree.0,
+            includes_schedule: true,
+            ..Default::default()
+        };
+        ci.mon().unwrap().admin().lock_snapshots(request).await.unwrap_err();
+        assert!(ci.snapshots("/builds").await.unwrap().is_schedule_locked);
+
+        admin.unlock_snapshots("/builds", &[]).await.unwrap();
+        let mons = admin.mon().unwrap().admin();
+        let rights = vec![pando_proto::rights::Right::None.to(subtree)];
+        mons.add_user(pando_proto::mon::User { rights, ..pando_proto::mon::User::client("ci") }).await.unwrap();
+        let has_failed = async || admin.snapshots("/builds").await.unwrap().schedule_failure.is_some();
+        pando_test_support::wait::wait_until_async("the schedule rests", has_failed).await;
+        let is_reported = async || mons.status().await.unwrap().health.unwrap().verdict.contains("ci has set it");
+        pando_test_support::wait::wait_until_async("the verdict names the schedule", is_reported).await;
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn r106_a_user_clones_only_snapshots_to_which_it_has_a_right() {
     with_site(async |site| {
         let tree = site.tree().await;
@@ -309,7 +350,7 @@ async fn r74_leases_claims_and_logs_stay_within_the_rights() {
             assert_eq!(matches!(placement, Event::Durable(ack) if ack.placement.is_some()), dir == "/data");
             assert!(matches!(client.attach(subtree, &[ino]).await.next().await, Event::Revoked(_)));
 
-            let unlink = Op::Unlink(mds::UnlinkRequest { caller: None, target: Some(at(ino, "small")) });
+            let unlink = Op::Unlink(mds::UnlinkRequest { caller: None, target: Some(at(ino, "small")), remover: None });
             for action in [
                 Action::StoreBody(mds::StoreBody { ino: small, data: "x".into() }),
                 Action::ReserveObjects(mds::ReserveObjects { ino: large, size: 1 << 30, continues: true }),

@@ -1,0 +1,170 @@
+//! `pando trash restore`: the plan, the copy, and the report of what was left out.
+
+use std::path::Path;
+
+use pando_client::{Client, PlannedEntry, RestoreChoice, RestoreOptions, RestorePlan, Restored};
+
+use crate::args::RestoreArgs;
+use crate::failure::Failure;
+use crate::output::{self, bytes_text, nanos, object_with, text_of, time_text};
+use crate::progress::Progress;
+use crate::session::Session;
+
+/// Names of one kind that a report lists.
+const MAX_NAMED_ENTRIES: usize = 20;
+
+pub async fn run(session: &Session, client: &Client, args: RestoreArgs) -> Result<(), Failure> {
+    let mut options = RestoreOptions::default();
+    options.since = args.since.unwrap_or(options.since);
+    options.of_all_programs = args.since.is_some();
+    options.to = args.to.clone();
+    options.merges = args.merge;
+    options.ino = args.ino;
+    let plan = client.plan_restore(&args.path, &options).await?;
+    let path = plan.destination().to_owned();
+    if args.dry_run {
+        print_plan(session, &plan)?;
+        return print_counts(session, &path, &plan.expected(), true);
+    }
+    let mut notable: Vec<PlannedEntry> = plan.entries().filter(|it| it.choice != RestoreChoice::Restored).collect();
+    notable.sort_by_key(|entry| entry.removed_at);
+    let progress = Progress::new(args.quiet || session.json);
+    let outcome = plan.run(|bytes| progress.add_done(bytes)).await;
+    progress.clear();
+    if let (Err(_), (files @ 1.., _)) = (&outcome, progress.done()) {
+        eprintln!("pando: {files} files are back; the same command with `--merge` brings the others");
+    }
+    let restored = outcome?;
+    print_counts(session, &path, &restored, false)?;
+    if restored.separate > 0 && !session.json {
+        // The last ones are the most likely to be missed.
+        output::line(names_of(notable.iter().rev(), RestoreChoice::Separate))?;
+    }
+    print_warnings(&restored, &notable);
+    Ok(())
+}
+
+fn word_of(choice: RestoreChoice) -> &'static str {
+    match choice {
+        RestoreChoice::Restored => "restored",
+        RestoreChoice::Uncertain => "uncertain",
+        RestoreChoice::Separate => "separate",
+        RestoreChoice::Older => "older",
+        RestoreChoice::Forbidden => "forbidden",
+        RestoreChoice::Existing => "existing",
+        RestoreChoice::TooDeep => "too_deep",
+        _ => "other",
+    }
+}
+
+fn path_text(entry: &PlannedEntry) -> String {
+    text_of(&entry.path) + if entry.is_dir { "/" } else { "" }
+}
+
+fn program_text(entry: &PlannedEntry) -> Option<String> {
+    entry.program.as_ref().map(|program| text_of(Path::new(program)))
+}
+
+/// Returns a line for each of the first entries with a choice.
+fn names_of<'a>(entries: impl Iterator<Item = &'a PlannedEntry>, choice: RestoreChoice) -> String {
+    let mut entries = entries.filter(|entry| entry.choice == choice);
+    let line = |entry: &PlannedEntry| {
+        let program = program_text(entry).map_or_else(String::new, |program| format!(" by {program}"));
+        format!("  {} (removed{program} at {} UTC)", path_text(entry), time_text(nanos(entry.removed_at)))
+    };
+    let mut lines: Vec<String> = entries.by_ref().take(MAX_NAMED_ENTRIES).map(line).collect();
+    if let more @ 1.. = entries.count() {
+        lines.push(format!("  and {more} more: `--dry-run --to /NEW` lists all"));
+    }
+    lines.join("\n")
+}
+
+fn print_plan(session: &Session, plan: &RestorePlan<'_>) -> Result<(), Failure> {
+    let mut entries: Vec<PlannedEntry> = plan.entries().collect();
+    entries.sort_by(|one, other| one.path.cmp(&other.path));
+    if session.json {
+        return entries.iter().try_for_each(|entry| {
+            let fields = [
+                ("is_dir", entry.is_dir.into()),
+                ("removed_at_ns", nanos(entry.removed_at).into()),
+                ("program", program_text(entry).into()),
+                ("choice", word_of(entry.choice).into()),
+            ];
+            output::object(object_with(&entry.path, fields))
+        });
+    }
+    let row = |entry: &PlannedEntry| {
+        let action = match entry.choice {
+            RestoreChoice::Restored => "restore".to_owned(),
+            RestoreChoice::Uncertain => "restore (uncertain)".to_owned(),
+            other => format!("leave out ({})", word_of(other).replace('_', " ")),
+        };
+        let program = program_text(entry).unwrap_or_else(|| "-".to_owned());
+        vec![action, time_text(nanos(entry.removed_at)), program, path_text(entry)]
+    };
+    output::table(&["PLAN", "DELETED (UTC)", "BY", "PATH"], &entries.iter().map(row).collect::<Vec<_>>())
+}
+
+fn print_counts(session: &Session, path: &Path, restored: &Restored, is_dry_run: bool) -> Result<(), Failure> {
+    let Restored { files, directories, bytes, existing, older, forbidden, of_others, separate, changed_owners, .. } =
+        *restored;
+    if session.json {
+        let counts = [
+            ("files", files.into()),
+            ("directories", directories.into()),
+            ("bytes", bytes.into()),
+            ("existing", existing.into()),
+            ("older", older.into()),
+            ("forbidden", forbidden.into()),
+            ("of_others", of_others.into()),
+            ("separate", separate.into()),
+            ("uncertain", restored.uncertain.into()),
+            ("changed_owners", changed_owners.into()),
+            ("may_be_incomplete", restored.may_be_incomplete.into()),
+            ("is_dry_run", is_dry_run.into()),
+        ];
+        return output::object(object_with(path, counts));
+    }
+    let verb = if is_dry_run { "Would restore" } else { "Restored" };
+    output::line(format!(
+        "{verb} {}: files {files} ({}), directories {directories}.",
+        text_of(path),
+        bytes_text(bytes)
+    ))?;
+    let notes = [
+        (existing, "Left out because the name exists"),
+        (older, "Left out because deleted earlier; a longer `--since` with `--merge` brings them"),
+        (forbidden, "Left out because you may not read them; root can restore them"),
+        (of_others, "Left out because they belong to other users; restore each by its path"),
+        (changed_owners, "Restored with another owner or group"),
+        (
+            separate,
+            "Left out because they were no part of this deletion; restore each by its path, or all with `--since 10min --merge`",
+        ),
+    ];
+    notes
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .try_for_each(|(count, note)| output::line(format!("{note}: {count}.")))
+}
+
+fn print_warnings(restored: &Restored, notable: &[PlannedEntry]) {
+    if restored.uncertain > 0 {
+        eprintln!(
+            "pando: warning: cannot tell whether these {} restored names belong to this deletion, or were removed earlier. \
+             Remove those that do not belong before you start a program there: an old journal can damage a database.\n{}",
+            restored.uncertain,
+            names_of(notable.iter(), RestoreChoice::Uncertain)
+        );
+    }
+    if let Some(deep) = notable.iter().find(|entry| entry.choice == RestoreChoice::TooDeep) {
+        let name = text_of(Path::new(deep.path.file_name().unwrap_or_default()));
+        eprintln!(
+            "pando: warning: a restore ends at 2,047 levels of directories, so `{name}` is missing at that depth"
+        );
+    } else if restored.may_be_incomplete {
+        eprintln!(
+            "pando: warning: parts of this deletion may have left the trash already, by their time or for lack of space"
+        );
+    }
+}

@@ -1,0 +1,47 @@
+//! The retentions of an inode: one for each trash that keeps a name of it (R99).
+
+use pando_proto::ids::ROOT_SUBTREE;
+use pando_proto::mds::{Retention, Retentions};
+
+use super::Keeping;
+use crate::inode::Inode;
+
+/// Retentions that an inode has beside its last one (I8).
+const MAX_OTHER_RETENTIONS: usize = 8;
+
+/// Returns the retentions of an inode, the last one first. The inode is kept while any of them lasts.
+pub fn retentions_of(inode: &Inode) -> impl Iterator<Item = &Retention> {
+    inode.retention.as_deref().into_iter().chain(inode.other_retentions.iter().flat_map(|others| &others.list))
+}
+
+/// Returns a retention in `trash` that ends before neither of two others.
+fn outlasting(one: Retention, other: Retention, trash: u64) -> Retention {
+    Retention {
+        removed_at: one.removed_at.max(other.removed_at),
+        expires: one.expires.max(other.expires),
+        trash,
+        map_epoch: one.map_epoch.max(other.map_epoch),
+    }
+}
+
+/// Lets an inode be kept for as long as a further removed name.
+pub(crate) fn extend_retention(inode: &mut Inode, added: Option<Retention>, keeping: Option<Keeping>) {
+    let Some(mut last) = added else { return };
+    // A rank of release 0.4 reads only the last retention.
+    let keeps_others = keeping.is_none_or(|keeping| keeping.has_removers);
+    let mut others = Vec::new();
+    for earlier in retentions_of(inode).copied() {
+        if earlier.trash == last.trash || !keeps_others {
+            last = outlasting(earlier, last, last.trash);
+        } else if earlier.expires > last.removed_at {
+            others.push(earlier);
+        }
+    }
+    if others.len() > MAX_OTHER_RETENTIONS {
+        // The trash of the root is emptied only together with all others.
+        let surplus = others.split_off(MAX_OTHER_RETENTIONS - 1);
+        others.extend(surplus.into_iter().reduce(|one, other| outlasting(one, other, ROOT_SUBTREE.0)));
+    }
+    inode.retention = Some(Box::new(last));
+    inode.other_retentions = (!others.is_empty()).then(|| Box::new(Retentions { list: others }));
+}

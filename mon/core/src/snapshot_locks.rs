@@ -1,0 +1,75 @@
+//! The locks of an administrator on snapshots and schedules (R118).
+
+use pando_proto::mds::SnapshotSchedule;
+use pando_proto::mon::Snapshot;
+use pando_proto::{Errno, Error, SubtreeId};
+
+use crate::ClusterMap;
+use crate::snapshots::MAX_PER_DIRECTORY;
+
+impl ClusterMap {
+    /// Returns true if the schedule of a subtree is locked.
+    pub fn is_schedule_locked(&self, subtree: SubtreeId) -> bool {
+        self.schedule_state(subtree).is_some_and(|state| state.is_locked)
+    }
+
+    /// Returns true if a snapshot has a lock of its own.
+    pub fn has_own_lock(&self, snapshot: &Snapshot) -> bool {
+        self.snapshots.as_ref().is_some_and(|snapshots| snapshots.locked.contains(&snapshot.number))
+    }
+
+    /// Returns true if a snapshot has a lock of its own, or belongs to a locked schedule.
+    pub fn is_locked(&self, snapshot: &Snapshot) -> bool {
+        self.has_own_lock(snapshot) || snapshot.expires > 0 && self.is_schedule_locked(SubtreeId(snapshot.subtree))
+    }
+
+    /// Returns the time at which a schedule removes a snapshot. A lock of its own keeps a snapshot beyond its time.
+    pub fn expiry_of(&self, snapshot: &Snapshot) -> Option<i64> {
+        (snapshot.expires > 0 && !self.has_own_lock(snapshot)).then_some(snapshot.expires)
+    }
+
+    /// Checks that a snapshot may be removed before its time.
+    ///
+    /// # Errors
+    /// EPERM, with the cure.
+    pub fn check_not_locked(&self, snapshot: &Snapshot) -> Result<(), Error> {
+        if !self.is_locked(snapshot) {
+            return Ok(());
+        }
+        let text =
+            format!("the snapshot `{}` is locked: an administrator can run `pando snapshot unlock`", snapshot.name);
+        Err(Error::explained(Errno::EPERM, text))
+    }
+
+    /// Checks that a subtree may get this schedule, or lose its schedule.
+    ///
+    /// # Errors
+    /// EPERM, with the cure.
+    pub fn check_schedule_change(&self, subtree: SubtreeId, wanted: Option<SnapshotSchedule>) -> Result<(), Error> {
+        if !self.is_schedule_locked(subtree) || self.schedule_of(subtree) == wanted {
+            return Ok(());
+        }
+        let text = "the schedule is locked: an administrator can run `pando snapshot unlock`";
+        Err(Error::explained(Errno::EPERM, text.to_owned()))
+    }
+
+    /// Checks that a further snapshot by hand leaves a locked schedule its places. Otherwise a team could stop the schedule,
+    /// and wait until its snapshots have expired.
+    ///
+    /// # Errors
+    /// EMLINK, with the cure.
+    pub fn check_room_beside_lock(&self, subtree: SubtreeId) -> Result<(), Error> {
+        let Some(schedule) = self.schedule_of(subtree).filter(|_| self.is_schedule_locked(subtree)) else {
+            return Ok(());
+        };
+        // A new snapshot may come a moment before the oldest one ends.
+        let reserved = schedule.keep_seconds.div_ceil(schedule.every_seconds.max(1)) as usize + 1;
+        let room = MAX_PER_DIRECTORY.saturating_sub(reserved);
+        if self.snapshots_of(subtree).filter(|snapshot| self.expiry_of(snapshot).is_none()).count() < room {
+            return Ok(());
+        }
+        let text =
+            format!("the locked schedule leaves room for {room} other snapshots: remove some with `pando snapshot rm`");
+        Err(Error::explained(Errno::EMLINK, text))
+    }
+}
