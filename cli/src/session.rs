@@ -54,6 +54,11 @@ impl Session {
         Self { mons, credential, json: false, timeout: None, uid: 0, gid: 0, names_user: false }
     }
 
+    /// Returns the user and the group of `--uid` and `--gid`.
+    pub fn ids(&self) -> (u32, u32) {
+        (self.uid, self.gid)
+    }
+
     /// Returns the network for all connections of the command.
     pub fn net(&self) -> Result<Arc<dyn Net>, pando_proto::Error> {
         tls::net_with(self.credential.as_deref())

@@ -2,16 +2,17 @@
 //!
 //! The snapshot belongs to the session of this command. So it also ends if the command is killed.
 
+use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use pando_client::Client;
-use pando_fuse::MountOptions;
+use pando_fuse::{Frame, MountEntry, MountOptions};
 use pando_proto::Errno;
 use pando_proto::snapshots::DIRECTORY;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
@@ -27,6 +28,10 @@ use crate::subtrees;
 const CONFIG_FILE: &str = "config.json";
 /// The variable with the path of the exported configuration.
 const CONFIG_VARIABLE: &str = "PANDO_BACKUP_CONFIG";
+/// The variable with the default options of GNU tar.
+const TAR_VARIABLE: &str = "TAR_OPTIONS";
+/// The time after which a call that waits is worth a warning. Backups run unattended, and beside other load.
+const SLOW_TIME: Duration = Duration::from_secs(60);
 /// The time for which processes that the program has left behind may still use the mount.
 const STOP_WAIT: Duration = Duration::from_secs(5);
 
@@ -36,7 +41,7 @@ pub async fn run(session: &Session, args: BackupArgs) -> Result<(), Failure> {
     finish(client, outcome).await
 }
 
-/// Returns the local directory of a backup, and the mount point in it, which has the name of the directory. Both are the same
+/// Returns the mount point of a backup, and the place of the files in it, which has the name of the directory. Both are the same
 /// for all snapshots of the directory, because restic and tar compare paths.
 fn places(args: &BackupArgs) -> Result<(PathBuf, PathBuf), Failure> {
     let base = match (&args.at, std::env::var_os("XDG_RUNTIME_DIR")) {
@@ -45,7 +50,14 @@ fn places(args: &BackupArgs) -> Result<(PathBuf, PathBuf), Failure> {
         (None, Some(dir)) => dir.into(),
         (None, None) => return Err(Failure::Usage("$XDG_RUNTIME_DIR is not set: name a directory with --at".into())),
     };
-    let mut names: Vec<_> = args.dir.iter().filter(|name| *name != "/").collect();
+    let mut names = Vec::new();
+    for part in args.dir.components() {
+        match part {
+            Component::Normal(name) => names.push(name),
+            Component::ParentDir => names.truncate(names.len().saturating_sub(1)),
+            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
+        }
+    }
     if let Some(at) = names.iter().position(|name| *name == DIRECTORY) {
         names.drain(at..names.len().min(at + 2));
     }
@@ -55,48 +67,54 @@ fn places(args: &BackupArgs) -> Result<(PathBuf, PathBuf), Failure> {
     Ok((place, files))
 }
 
-/// Creates the local directories.
-fn prepare(place: &Path, files: &Path) -> Result<(), Failure> {
+/// Creates the mount point.
+fn prepare(place: &Path) -> Result<(), Failure> {
     // A killed backup leaves its mount.
-    umount::run(&UmountArgs { dir: files.to_owned(), lazy: true, force: false, if_dead: true })?;
-    let mut builder = DirBuilder::new();
-    builder.recursive(true).mode(0o700).create(place).map_err(|error| Failure::local(place, &error))?;
-    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-    if device(files).is_some_and(|mounted| Some(mounted) != device(place)) {
-        let place = text_of(place);
+    umount::run(&UmountArgs { dir: place.to_owned(), lazy: true, force: false, if_dead: true })?;
+    let local = |error| Failure::local(place, &error);
+    DirBuilder::new().recursive(true).mode(0o700).create(place).map_err(local)?;
+    let shown = text_of(place);
+    if MountEntry::at(place).map_err(local)?.is_some() {
         return Err(Failure::Local(format!(
-            "another backup uses {place}: wait for its end, or name a directory with --at"
+            "another backup uses {shown}: wait for its end, or name a directory with --at"
         )));
     }
     if fs::symlink_metadata(place).is_ok_and(|found| found.uid() != geteuid().as_raw()) {
-        return Err(Failure::Local(format!("{} belongs to another user: name a directory with --at", text_of(place))));
+        return Err(Failure::Local(format!("{shown} belongs to another user: name a directory with --at")));
     }
-    builder.create(files).map_err(|error| Failure::local(files, &error))
+    Ok(())
+}
+
+/// Returns the options for GNU tar. Each mount may get another device number, and `tar -g` would then save all files again.
+fn tar_options() -> OsString {
+    let mut options = OsString::from("--no-check-device ");
+    options.push(std::env::var_os(TAR_VARIABLE).unwrap_or_default());
+    options
 }
 
 async fn back_up(session: &Session, client: &Client, args: &BackupArgs) -> Result<(), Failure> {
     let mut interrupts = Interrupts::watch()?;
     let found = client.metadata(&args.dir).await?;
     let (place, files) = places(args)?;
-    prepare(&place, &files)?;
+    prepare(&place)?;
     // A relative path would be looked up in the snapshot.
     let program = Path::new(&args.command[0]);
     let is_path = program.as_os_str().as_encoded_bytes().contains(&b'/');
     let absolute = std::path::absolute(program).ok().filter(|_| is_path);
     let mut command = Command::new(absolute.as_deref().unwrap_or(program));
     command.args(&args.command[1..]).current_dir(&files).env("PWD", &files);
-    let config_file = place.join(CONFIG_FILE);
-    let _ = fs::remove_file(&config_file);
-    match config::export(session, client).await {
+    command.env(TAR_VARIABLE, tar_options()).env_remove(CONFIG_VARIABLE);
+    let file = match config::export(session, client).await {
         Ok(text) => {
-            fs::write(&config_file, text).map_err(|error| Failure::local(&config_file, &error))?;
-            command.env(CONFIG_VARIABLE, &config_file);
+            command.env(CONFIG_VARIABLE, place.join(CONFIG_FILE));
+            Some((CONFIG_FILE.into(), text.into()))
         }
         Err(failure) if matches!(failure.errno(), Some(Errno::EACCES | Errno::EPERM)) => {
             eprintln!("pando: warning: the backup has no config.json, because only an administrator can export it");
+            None
         }
         Err(failure) => return Err(failure),
-    }
+    };
 
     let source = if found.is_in_snapshot() {
         args.dir.clone()
@@ -108,13 +126,18 @@ async fn back_up(session: &Session, client: &Client, args: &BackupArgs) -> Resul
     let ended =
         || Failure::Local("the snapshot has ended during the backup, which may be incomplete: run it again".into());
     let top = client.find_with_place(&source).await?.1.ok_or_else(ended)?;
-    let credential = session.credential.clone();
-    let options =
-        MountOptions { credential, no_suid: true, no_dev: true, stop_wait: Some(STOP_WAIT), ..Default::default() };
-    let mount = mount::start(&session.mons(), &source, &files, &options).await?;
+    let name = files.file_name().unwrap_or_default().as_encoded_bytes().to_vec();
+    let options = MountOptions {
+        credential: session.credential.clone(),
+        frame: Some(Frame { name, file }),
+        reader: Some(session.ids()).filter(|ids| *ids != (0, 0)),
+        slow_time: Some(SLOW_TIME),
+        stop_wait: Some(STOP_WAIT),
+        ..Default::default()
+    };
+    let mount = mount::start(&session.mons(), &source, &place, &options).await?;
     let status = run_program(command, &mut interrupts).await;
     let unmounted = mount::unmount(mount, &mut interrupts).await;
-    let _ = fs::remove_file(&config_file);
 
     let status = status.map_err(|error| Failure::local(&args.command[0], &error))?;
     // A program may skip the files that it cannot read.
@@ -124,7 +147,7 @@ async fn back_up(session: &Session, client: &Client, args: &BackupArgs) -> Resul
         _ => return Err(ended()),
     }
     match status.code().or(status.signal().map(|signal| 128 + signal)) {
-        Some(0) => unmounted.map_err(|error| Failure::local(&files, &error)),
+        Some(0) => unmounted.map_err(|error| Failure::local(&place, &error)),
         code => Err(Failure::Printed(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))),
     }
 }

@@ -229,7 +229,7 @@ impl Call {
         if size < size_in_pages.unwrap_or(seen) {
             self.make_kernel_ask().await;
         } else if size > size_in_pages.unwrap_or(seen) {
-            kernel.keep_attributes(file.cache(), &found);
+            kernel.observe(file.cache(), &found);
             kernel.drop_and_grow(file.cache(), &found.value, Some(&file)).await;
         }
         Ok(())

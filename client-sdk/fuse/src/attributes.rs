@@ -14,6 +14,7 @@ use crate::call::{Call, Rights, as_user, is_squashed, may_write, outlast_program
 use crate::convert::{self, errno};
 use crate::mount_table::{RIGHT_ATTRIBUTE, SOURCE_ATTRIBUTE};
 use crate::options::IdMap;
+use crate::pages::Asker;
 
 impl Call {
     /// Converts attributes, and returns the time for which the kernel may keep them.
@@ -26,7 +27,9 @@ impl Call {
         if !self.is_visible() {
             mount.shown_owners.lock().put(ino, found.value.uid());
         }
-        (attributes, mount.kernel.keep_attributes(cache, found))
+        let timeout = mount.kernel.keep_attributes(cache, found, self.pid);
+        let expects_retry = found.value.is_dir() && mount.kernel.moved_dirs.lock().expects_retry_in(ino);
+        (attributes, if expects_retry { Duration::ZERO } else { timeout })
     }
 
     /// Returns the attributes. `handle` is the open file for which the kernel asks.
@@ -36,6 +39,9 @@ impl Call {
         }
         let cache = self.mount.connection.cache().await;
         let kernel = &self.mount.kernel;
+        if handle.is_none() {
+            self.prepare_retry().await;
+        }
         let open = handle.and_then(|handle| self.mount.files.get(handle));
         // R94: the size in the cluster would make a read end early, without an error.
         if open.as_ref().is_some_and(|open| open.last_file().has_lost_content()) {
@@ -53,7 +59,8 @@ impl Call {
                 let open = open.filter(|_| found.value.is_file());
                 kernel.pages(|pages| pages.note_return(self.ino, self.pid));
                 let file = open.as_ref().map(|open| open.last_file());
-                kernel.update_pages(&cache, &found.value, file.as_deref()).await;
+                let asker = if open.is_some() { self.asker().await } else { None };
+                kernel.update_pages_for(&cache, &found.value, file.as_deref(), asker).await;
                 open.inspect(|open| self.note_reader(open));
                 answer
             }
@@ -62,6 +69,14 @@ impl Call {
             kernel.wait_for_walk(&cache, self.ino).await;
         }
         Ok((attributes, timeout))
+    }
+
+    /// Returns the caller of a request for the size of an open file, if the kernel may still have a larger one (R111).
+    async fn asker(&self) -> Option<Asker> {
+        if !self.mount.kernel.pages(|pages| pages.is_shrinking(self.ino)) {
+            return None;
+        }
+        Some(Asker { thread: self.pid, seeks: self.system_call().await.map(|call| call.seeks()) })
     }
 
     /// Changes attributes. `is_open`: the right to change the size comes from an open file, as with ftruncate(2).
@@ -175,6 +190,9 @@ impl Call {
     async fn getxattr_in_snapshot(&self, name: &[u8]) -> Result<Bytes> {
         if !self.is_acl(name) {
             check_supported(name)?;
+        }
+        if self.frame().is_some() {
+            return Err(Errno::ENODATA);
         }
         let (path, client) = self.place().await?;
         let value = path.get_xattr(&client, name).await.map_err(errno)?;

@@ -9,12 +9,14 @@ use pando_cluster_map::Feature;
 
 use crate::locks::RELEASE_TIME;
 use crate::mounted::Mounted;
+use crate::write_call::SystemCall;
 
 /// The user and the group of a request whose caller the kernel hides.
 const NOBODY: u32 = 65534;
 const PROGRAM_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// One request. The modules `names`, `directory`, `attributes`, `data` and `locks` have its methods.
+#[derive(Clone)]
 pub struct Call {
     pub mount: Arc<Mounted>,
     /// The inode to which the request is addressed, by its number in the cluster.
@@ -106,6 +108,21 @@ impl Call {
         }
     }
 
+    /// Returns the same request for another inode.
+    pub fn at(&self, ino: u64) -> Self {
+        Self { ino, ..self.clone() }
+    }
+
+    /// Returns the user and the group of the request, by the numbers of this machine.
+    pub fn local_ids(&self) -> (u32, u32) {
+        (self.uid, self.gid)
+    }
+
+    /// Returns the system call of the caller, if `/proc` shows it.
+    pub async fn system_call(&self) -> Option<SystemCall> {
+        if self.mount.processes.shows(self.pid) { Box::pin(SystemCall::of(self.pid)).await } else { None }
+    }
+
     /// Sets the owner of the inode that the request creates.
     pub fn owned_by(self, owner: Owner) -> Self {
         Self { uid: owner.uid, gid: owner.gid, ..self }
@@ -143,6 +160,9 @@ impl Call {
     /// Returns the caller for a search or a listing that the kernel has allowed. That is root, unless the cluster would
     /// turn root into a user without rights (R75).
     pub fn reader(&self, cache: &Cache) -> Caller {
+        if let Some((uid, gid)) = self.mount.options.reader {
+            return Caller { uid, gid, ..Caller::default() };
+        }
         if is_squashed(cache) { self.caller(cache, Rights::Groups) } else { Caller::default() }
     }
 

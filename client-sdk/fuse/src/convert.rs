@@ -10,9 +10,9 @@ use crate::Result;
 use crate::mounted::Mounted;
 
 /// Size that programs should choose for their reads and writes.
-const PREFERRED_IO_BYTES: u32 = 64 << 10;
+pub const PREFERRED_IO_BYTES: u32 = 64 << 10;
 /// Unit of `st_blocks`.
-const BLOCK_BYTES: u64 = 512;
+pub const BLOCK_BYTES: u64 = 512;
 /// The kinds of locks by their numbers in fcntl(2): F_RDLCK, F_WRLCK, F_UNLCK.
 const LOCK_KINDS: [LockKind; 3] = [LockKind::Read, LockKind::Write, LockKind::Unspecified];
 
@@ -117,11 +117,15 @@ pub fn writes(open: OpenFlags) -> bool {
     flags(open) & OFlags::RWMODE != OFlags::RDONLY
 }
 
+/// Returns true if the kernel opens a program for execve(2).
+pub fn executes(open: OpenFlags) -> bool {
+    const FMODE_EXEC: u32 = 0x20;
+    flags(open).bits() & FMODE_EXEC != 0
+}
+
 /// Returns the permissions that an open needs: the sum of 4 (read), 2 (write) and 1 (execute).
 pub fn access_mask(open: OpenFlags) -> u32 {
-    /// The flag with which the kernel opens a program for execve(2).
-    const FMODE_EXEC: u32 = 0x20;
-    if flags(open).bits() & FMODE_EXEC != 0 { 1 } else { 4 * u32::from(reads(open)) + 2 * u32::from(writes(open)) }
+    if executes(open) { 1 } else { 4 * u32::from(reads(open)) + 2 * u32::from(writes(open)) }
 }
 
 /// Converts a lock, without its range.

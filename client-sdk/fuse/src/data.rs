@@ -21,8 +21,6 @@ const MIN_HOLE_BYTES: u64 = 4096;
 /// Values of `whence` in lseek(2).
 const SEEK_DATA: i32 = 3;
 const SEEK_HOLE: i32 = 4;
-/// The flag `__FMODE_EXEC`, which the kernel adds to the open of execve(2).
-const OPEN_TO_EXECUTE: i32 = 0x20;
 
 /// Answer to an open.
 pub struct Opened {
@@ -78,7 +76,7 @@ impl Call {
             if is_squashed(&cache) { (Rights::Groups, convert::access_mask(flags)) } else { (Rights::Ids, 0) };
         let inode = cache.inode(self.ino, self.caller(&cache, rights));
         let mut file = outlast_program(|| inode.open(convert::writes(flags), mask)).await?;
-        if flags.0 & OPEN_TO_EXECUTE != 0 {
+        if convert::executes(flags) {
             file.mark_running().await;
         }
         let mut mode = self.open_mode(self.ino, flags);
@@ -128,7 +126,9 @@ impl Call {
     /// Handles the end of the last use of an open file.
     pub async fn release(self, handle: FileHandle) -> Result<()> {
         if self.is_in_snapshot() {
-            return self.mount.snapshot_files.remove(handle).map(drop).ok_or(Errno::EBADF);
+            self.mount.snapshot_locks.release(self.ino, handle);
+            self.mount.snapshot_files.remove(handle);
+            return Ok(());
         }
         let open = self.mount.files.remove(handle).ok_or(Errno::EBADF)?;
         if open.mode.uses_pages {
@@ -144,14 +144,17 @@ impl Call {
         Ok(())
     }
 
-    pub async fn read(self, handle: FileHandle, offset: u64, size: u32) -> Result<Bytes> {
+    pub async fn read(self, handle: FileHandle, offset: u64, size: u32, fills_pages: bool) -> Result<Bytes> {
         if self.is_in_snapshot() {
-            let reading =
-                async { self.file_in_snapshot(handle).await?.0.read_at(offset, size as usize).await.map_err(errno) };
-            return Box::pin(reading).await;
+            return Box::pin(self.read_in_snapshot(handle, offset, size)).await;
         }
         let (open, file) = self.file(handle).await?;
         let data = file.read_at(offset, size as usize).await.map_err(errno)?;
+        let end = offset + data.len() as u64;
+        // R111: the kernel repeats a read-ahead that fails, and programs repeat a call after EINTR.
+        if fills_pages && data.len() < size as usize && !self.mount.kernel.may_end_read(self.ino, self.pid, end).await {
+            return Err(Errno::EINTR);
+        }
         self.note_reader(&open);
         Ok(data)
     }
@@ -186,6 +189,7 @@ impl Call {
             }
             self.write_piece(&open, &file, Piece { offset, data, flags: convert::flags(flags) }).await
         };
+        self.mount.kernel.pages(|pages| pages.note_writer(self.ino, self.pid));
         // Only writes that bypass the pages name an owner. Others may hold the lock of a page, also with `O_DIRECT`.
         if kind.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
             self.mount.kernel.write_past_pages(self.ino, writing).await?;
@@ -268,8 +272,12 @@ impl Call {
 
     pub async fn lseek(self, handle: FileHandle, offset: i64, whence: i32) -> Result<u64> {
         if self.is_in_snapshot() {
+            let offset = u64::try_from(offset).map_err(|_| Errno::ENXIO)?;
+            if let Some(frame) = self.frame() {
+                return frame.seek(offset, whence == SEEK_DATA);
+            }
             let open = Box::pin(self.file_in_snapshot(handle)).await?;
-            return seek(&open.0, u64::try_from(offset).map_err(|_| Errno::ENXIO)?, whence).await.map_err(errno);
+            return seek(&open.0, offset, whence).await.map_err(errno);
         }
         let (_, file) = self.file(handle).await?;
         let found = file.inode().metadata().await.map_err(errno)?.value;

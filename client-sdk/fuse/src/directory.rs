@@ -12,7 +12,7 @@ use crate::Result;
 use crate::call::{Call, is_squashed};
 use crate::convert::errno;
 use crate::data::Opened;
-use crate::listing::{ListedEntry, Listing, Source};
+use crate::listing::{ListedEntry, Listing, Page, Source};
 use crate::listing_reply::ListingReply;
 use crate::names::Entry;
 
@@ -91,7 +91,8 @@ impl Call {
         }
         let found = cache.inode(self.ino, Caller::default()).metadata().await.ok();
         let parent = found.as_ref().map_or(0, |found| found.value.as_proto().parent);
-        let small = found.filter(|found| found.value.entries() <= MAX_CACHED_ENTRIES);
+        let snapshots = self.mount.reconnecting.lock().pop(&self.pid).filter(|(dir, _)| *dir == self.ino);
+        let small = found.filter(|found| found.value.entries() <= MAX_CACHED_ENTRIES && snapshots.is_none());
         let cached = small.as_ref().filter(|found| found.coverage.is_some());
         let mut flags = FopenFlags::empty();
         if let Some(found) = cached {
@@ -101,7 +102,8 @@ impl Call {
             flags
                 .set(FopenFlags::FOPEN_KEEP_CACHE, kernel.open_pages(&cache, found) && !kernel.needs_listing(self.ino));
         }
-        let listing = Listing::new(cached.is_some(), small.is_some(), parent);
+        let mut listing = Listing::new(cached.is_some(), small.is_some(), parent);
+        listing.snapshots = snapshots.map(|(_, ino)| ino);
         Ok(Opened { handle: self.mount.directories.add(Mutex::new(listing)), flags })
     }
 
@@ -128,17 +130,17 @@ impl Call {
             listing.forget_pages();
         }
         let dir = &dir;
-        let place = &if self.is_in_snapshot() { Some(self.place().await?) } else { None };
+        let call = &self;
         let read = |after: Vec<u8>| async move {
-            // A snapshot that was removed must not look empty.
-            if let Some((path, client)) = place {
-                return Box::pin(path.read_dir(client, &after)).await.map_err(errno);
+            if call.is_in_snapshot() {
+                return Box::pin(call.read_page_in_snapshot(&after)).await;
             }
-            match dir.read_dir(&after).await.map_err(errno) {
+            let (entries, is_last) = match dir.read_dir(&after).await.map_err(errno) {
                 // The directory was removed while it was open. It has no entries.
-                Err(Errno::ESTALE | Errno::ENOENT) => Ok((Vec::new(), true)),
-                page => page,
-            }
+                Err(Errno::ESTALE | Errno::ENOENT) => (Vec::new(), true),
+                page => page?,
+            };
+            Ok((Page::new(call.ino, entries.iter().map(|entry| (entry.name(), entry.ino(), entry.kind()))), is_last))
         };
         listing.seek(offset, &Source { dir: self.ino, recent: &self.mount.recent_pages, read }).await?;
         if is_cached && !cache.still_covers(found.and_then(|found| found.coverage)) {

@@ -92,12 +92,12 @@ impl Filesystem for MountedFilesystem {
             | InitFlags::FUSE_ASYNC_DIO
             | InitFlags::FUSE_AUTO_INVAL_DATA
             | InitFlags::FUSE_CACHE_SYMLINKS
-            | InitFlags::FUSE_POSIX_LOCKS
-            | InitFlags::FUSE_FLOCK_LOCKS
             // The ranks clear setuid and setgid bits themselves.
             | InitFlags::FUSE_HANDLE_KILLPRIV_V2
             | InitFlags::FUSE_EXPORT_SUPPORT
             | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
+        // The kernel keeps the locks itself then, as for a local disk.
+        wanted.set(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS, !self.0.shows_one_snapshot);
         // Attributes in listings are of use only if the kernel may keep names (R43).
         wanted.set(InitFlags::FUSE_DO_READDIRPLUS, config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY));
         // Each inode then costs a further request, if others than its owner use it.
@@ -121,8 +121,11 @@ impl Filesystem for MountedFilesystem {
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
+        if self.0.kernel.moved_dirs.lock().forget(ino.0, lookups) {
+            return;
+        }
         let ino = self.0.kernel.to_cluster(ino);
-        if pando_proto::Ino(ino).is_in_snapshot() {
+        if self.0.is_in_snapshot(ino) {
             return self.0.snapshot_nodes.forget(ino, lookups);
         }
         self.0.kernel.pages(|pages| pages.forget(ino));
@@ -315,7 +318,8 @@ impl Filesystem for MountedFilesystem {
         reply: ReplyData,
     ) {
         // The kernel names an owner only for reads that bypass its pages.
-        if owner.is_none() {
+        let fills_pages = owner.is_none();
+        if fills_pages {
             self.0.kernel.pages(|pages| pages.note_fill(ino.0));
         }
         let target = Target { is_direct: has_direct_flag(flags), ..target("read", ino, &[]) };
@@ -326,7 +330,7 @@ impl Filesystem for MountedFilesystem {
             }
             data(reply)(outcome);
         };
-        serve(&self.0, request, target, |call| call.read(handle, offset, size), answer);
+        serve(&self.0, request, target, |call| call.read(handle, offset, size, fills_pages), answer);
     }
 
     fn write(

@@ -19,9 +19,11 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::caller::Processes;
+use crate::moved_dirs::{MovedDirs, Place, may_be_stand_in};
 use crate::name_table::{NAME_TIMEOUT, Name, NameTable, Names, REPEAT_TIME, Walk};
-use crate::pages::{PageUpdate, Pages};
+use crate::pages::{Asker, PageUpdate, Pages, ShortRead};
 use crate::readers::Readers;
+use crate::shrink::HOLD_TIME;
 
 /// Time for which the kernel keeps attributes that a lease covers.
 const ATTRIBUTE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -31,6 +33,10 @@ const RECALL_WAIT: Duration = Duration::from_millis(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Time between two checks of the open files that no lease covers.
 const PAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time within which the kernel gets a notification that a thread has begun to send.
+const NOTIFICATION_TIME: Duration = Duration::from_millis(20);
+/// Longest time that a walk waits for the removal of a name. The caller itself may hold the lock of its directory.
+const REMOVAL_WAIT: Duration = Duration::from_millis(250);
 /// Largest file whose pages are filled when it is opened.
 const MAX_STORED_BYTES: u64 = 64 << 10;
 /// Directories whose names expire at the same time, each on a thread.
@@ -54,6 +60,7 @@ pub struct KernelCache {
     notifier: OnceLock<Notifier>,
     tables: Mutex<Tables>,
     pub readers: Readers,
+    pub moved_dirs: Mutex<MovedDirs>,
     processes: Processes,
     threads: Semaphore,
     /// This signal wakes recalls and walks that wait for an expiry.
@@ -81,6 +88,7 @@ impl KernelCache {
             notifier: OnceLock::new(),
             tables: Mutex::new(tables),
             readers: Readers::default(),
+            moved_dirs: Mutex::default(),
             processes: Processes::new(),
             threads: Semaphore::new(MAX_THREADS),
             changed: Notify::new(),
@@ -108,7 +116,11 @@ impl KernelCache {
 
     /// Returns the number that the cluster uses for an inode.
     pub fn to_cluster(&self, ino: INodeNo) -> u64 {
-        if ino == INodeNo::ROOT { self.root } else { ino.0 }
+        match ino {
+            INodeNo::ROOT => self.root,
+            INodeNo(node) if may_be_stand_in(node) => self.moved_dirs.lock().behind(node).unwrap_or(node),
+            INodeNo(node) => node,
+        }
     }
 
     /// Sends a notification. It fails only if the kernel does not know the object, or if the mount has ended.
@@ -120,7 +132,55 @@ impl KernelCache {
 
     /// Makes the kernel ask again for the attributes of an inode.
     pub fn invalidate_attributes(&self, ino: u64) {
-        self.notify(|kernel| kernel.inval_inode(self.to_kernel(ino), -1, 0));
+        self.send_invalidation(ino, false);
+    }
+
+    /// Invalidates attributes, unless they are invalid already. The kernel would ignore the answers that are under way.
+    fn send_invalidation(&self, ino: u64, is_repeat: bool) {
+        let Some(answers) = self.pages(|pages| pages.begin_invalidation(ino, is_repeat)) else { return };
+        let is_sent = self.notifier.get().is_some_and(|kernel| kernel.inval_inode(self.to_kernel(ino), -1, 0).is_ok());
+        self.pages(|pages| pages.end_invalidation(ino, is_sent.then_some(answers)));
+    }
+
+    /// Sends a notification about the pages of a file. Blocks while the kernel takes a smaller size (R111).
+    fn notify_pages(&self, ino: u64, send: impl FnOnce(&Notifier) -> std::io::Result<()>) {
+        let began = Instant::now();
+        while !self.pages(|pages| pages.begin_notification(ino, began.elapsed() >= HOLD_TIME)) {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        self.notify(send);
+        self.pages(|pages| pages.end_notification(ino));
+    }
+
+    /// Returns false if a read of pages has to fail instead of ending at `end`, because the kernel would show zeros (R111).
+    pub async fn may_end_read(&self, ino: u64, thread: u32, end: u64) -> bool {
+        let ShortRead::Refuse { is_notifying } = self.pages(|pages| pages.end_short_read(ino, thread, end)) else {
+            return true;
+        };
+        // The notification waits for the page of this read, so its end comes too late.
+        if is_notifying {
+            Box::pin(tokio::time::sleep(NOTIFICATION_TIME)).await;
+        }
+        self.pages(|pages| pages.note_refusal(ino, thread));
+        false
+    }
+
+    /// Removes a name that is gone from the cluster. That also detaches the file systems that are mounted below it.
+    pub async fn remove_name(self: &Arc<Self>, Place { parent, name }: Place) {
+        let this = Arc::clone(self);
+        let removing = tokio::spawn(async move {
+            let _thread = this.threads.acquire().await;
+            while this.tables.lock().names.is_busy(parent) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            let sender = Arc::clone(&this);
+            let send =
+                move || sender.notify(|kernel| kernel.inval_entry(sender.to_kernel(parent), OsStr::from_bytes(&name)));
+            let _ = tokio::task::spawn_blocking(send).await;
+        });
+        let abort = removing.abort_handle();
+        let _ = waiting_for("the kernel to drop names", tokio::time::timeout(REMOVAL_WAIT, removing)).await;
+        abort.abort();
     }
 
     /// Uses the table of the files whose pages the kernel may have.
@@ -130,7 +190,16 @@ impl KernelCache {
 
     /// Counts an open that can read pages. Returns false if the kernel has to remove the pages at this open.
     pub fn open_pages(&self, cache: &Cache, found: &Covered<Metadata>) -> bool {
-        self.pages(|pages| pages.open(&found.value, cache.still_covers(found.coverage)))
+        let mut is_covered = false;
+        let keeps_pages = self.pages(|pages| {
+            is_covered = cache.still_covers(found.coverage);
+            pages.open(&found.value, is_covered)
+        });
+        // R111: later recalls then need no notification, which could meet the answer with a smaller size.
+        if !is_covered && found.value.is_file() {
+            self.invalidate_attributes(found.value.ino());
+        }
+        keeps_pages
     }
 
     /// Fills the pages of a small file that was just opened, which saves the requests of its first read (R44). Returns
@@ -155,19 +224,25 @@ impl KernelCache {
         is_stored && self.pages(|pages| pages.undisturbed(ino)) == before
     }
 
-    /// Returns the time for which the kernel may keep attributes.
-    pub fn keep_attributes(&self, cache: &Cache, found: &Covered<Metadata>) -> Duration {
+    /// Notes attributes that no answer gives to the kernel.
+    pub fn observe(&self, cache: &Cache, found: &Covered<Metadata>) {
+        self.pages(|pages| pages.observe(&found.value, cache.still_covers(found.coverage)));
+    }
+
+    /// Returns the time for which the kernel may keep the attributes that a thread gets.
+    pub fn keep_attributes(&self, cache: &Cache, found: &Covered<Metadata>, thread: u32) -> Duration {
         let mut tables = self.tables.lock();
         let ino = found.value.ino();
         let is_covered = cache.still_covers(found.coverage);
         tables.pages.observe(&found.value, is_covered);
+        tables.pages.note_answer(ino, found.value.len(), thread);
         let may_keep = is_covered && tables.pages.may_keep_attributes(ino) && !tables.names.is_expiring(ino);
         if may_keep { ATTRIBUTE_TIMEOUT } else { Duration::ZERO }
     }
 
     /// Removes the pages of a file, and blocks until no reader holds one. The kernel waits for their reads and writes.
     fn drop_pages(&self, ino: u64) {
-        self.notify(|kernel| kernel.inval_inode(self.to_kernel(ino), 0, 0));
+        self.notify_pages(ino, |kernel| kernel.inval_inode(self.to_kernel(ino), 0, 0));
         self.readers.wait(ino, &self.processes);
     }
 
@@ -189,14 +264,28 @@ impl KernelCache {
     /// Makes the pages and the size of an open file agree with its attributes, before an answer has these (R44). `file` is
     /// an open of it, if the request names one.
     pub async fn update_pages(self: &Arc<Self>, cache: &Cache, found: &Metadata, file: Option<&CachedFile>) {
+        self.update_pages_for(cache, found, file, None).await;
+    }
+
+    /// Does the same as [`update_pages`](Self::update_pages), for a thread that goes on to use the kernel's size.
+    pub async fn update_pages_for(
+        self: &Arc<Self>,
+        cache: &Cache,
+        found: &Metadata,
+        file: Option<&CachedFile>,
+        asker: Option<Asker>,
+    ) {
         let plan = |pages: &mut Pages| {
             pages.note_version(found.ino(), found.version(), found.len());
-            pages.plan_update(found.ino(), found.len())
+            pages.plan_update_for(found.ino(), found.len(), asker)
         };
         match self.pages(plan) {
             PageUpdate::Nothing => {}
             PageUpdate::Drop => self.drop_stale_pages(found.ino()).await,
             PageUpdate::DropAndGrow => Box::pin(self.drop_and_grow(cache, found, file)).await,
+        }
+        if let Some(asker) = asker {
+            self.pages(|pages| pages.note_asker_in_step(found.ino(), asker.thread));
         }
     }
 
@@ -220,15 +309,18 @@ impl KernelCache {
         let this = Arc::clone(self);
         let growing = tokio::task::spawn_blocking(move || {
             this.drop_pages(ino);
-            // The kernel may have got a later and smaller size during that wait.
-            if this.pages(|pages| pages.has_shrunk_since(ino, version, size)) {
-                return false;
-            }
-            let ino = this.to_kernel(ino);
-            this.notify(|kernel| kernel.store(ino, last, &byte));
-            // The byte may be outdated by now.
-            this.notify(|kernel| kernel.inval_inode(ino, last.cast_signed(), 1));
-            true
+            let mut has_grown = false;
+            this.notify_pages(ino, |kernel| {
+                // The kernel may have got a later and smaller size during these waits.
+                if this.pages(|pages| pages.has_shrunk_since(ino, version, size)) {
+                    return Ok(());
+                }
+                has_grown = true;
+                let _ = kernel.store(this.to_kernel(ino), last, &byte);
+                // The byte may be outdated by now.
+                kernel.inval_inode(this.to_kernel(ino), last.cast_signed(), 1)
+            });
+            has_grown
         });
         let has_grown = waiting_for("the kernel to drop pages", growing).await.unwrap_or(true);
         self.pages(|pages| {
@@ -271,7 +363,7 @@ impl KernelCache {
                 if let Ok(found) = cache.inode(ino, Caller::default()).metadata().await
                     && !self.pages(|pages| pages.was_asked(ino))
                 {
-                    self.keep_attributes(&cache, &found);
+                    self.observe(&cache, &found);
                     if found.value.len() > self.pages(|pages| pages.kernel_size(ino)) {
                         self.update_pages(&cache, &found.value, None).await;
                     } else {
@@ -321,7 +413,8 @@ impl KernelCache {
             } else {
                 self.start_expiry(table, dir, Names::from([(name.into(), moved)]));
                 table.block_walks(dir);
-                self.invalidate_attributes(dir);
+                // `invalidate_attributes` would take the lock of the tables again.
+                self.notify(|kernel| kernel.inval_inode(self.to_kernel(dir), -1, 0));
             }
         }
     }
@@ -380,7 +473,7 @@ impl KernelCache {
             let age = now - known.answered_at;
             if let Some(ino) = known.ino.filter(|_| age < REPEAT_TIME) {
                 // The kernel may have created the inode after the invalidation of its attributes.
-                self.invalidate_attributes(ino);
+                self.send_invalidation(ino, true);
                 recent.insert(name.clone(), Name { has_expired: true, ..known });
             }
             self.tables.lock().names.end_call(dir, &name, known, age);

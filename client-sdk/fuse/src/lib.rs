@@ -10,12 +10,15 @@
 //! | `spin.rs` | the wait for the next request of a busy program |
 //! | `names.rs`, `directory.rs`, `attributes.rs`, `data.rs`, `locks.rs`, `space.rs` | the work of the requests |
 //! | `snapshots.rs`, `snapshot_nodes.rs` | the requests below `.snapshots`; the inodes there that the kernel has (R107) |
+//! | `snapshot_locks.rs`, `frame.rs` | locks there; the directory around the snapshot of a backup |
 //! | `share.rs` | copy_file_range(2) without a copy (R109) |
 //! | `appends.rs`, `write_call.rs` | appends that the kernel splits or does not mark; the system call behind them (R90) |
 //! | `call.rs`, `caller.rs` | the user of a request; its process, as `/proc` describes it |
 //! | `mounted.rs` | the state that all requests share |
 //! | `kernel_cache.rs`, `name_table.rs`, `pages.rs` | names, attributes and pages that the kernel keeps (R43, R44) |
 //! | `readers.rs` | the threads that may still hold a removed page (R44) |
+//! | `shrink.rs` | a file that another client has shortened (R111) |
+//! | `moved_dirs.rs` | directories that another client has moved (R112) |
 //! | `files.rs`, `listing.rs`, `lock_table.rs` | open files, open directories, holders of locks |
 //! | `convert.rs`, `listing_reply.rs` | attributes, flags, errors and listings in the form of the kernel |
 //!
@@ -33,6 +36,7 @@ mod data;
 mod directory;
 mod files;
 mod filesystem;
+mod frame;
 mod kernel_cache;
 mod listing;
 mod listing_reply;
@@ -43,6 +47,7 @@ mod mount;
 mod mount_point;
 mod mount_table;
 mod mounted;
+mod moved_dirs;
 mod name_table;
 mod names;
 mod options;
@@ -50,6 +55,8 @@ mod pages;
 mod readers;
 mod serve;
 mod share;
+mod shrink;
+mod snapshot_locks;
 mod snapshot_nodes;
 mod snapshots;
 mod space;
@@ -59,7 +66,7 @@ mod write_call;
 pub use mount::{Mount, MountError, describes_mount_in};
 pub use mount_point::MountPoint;
 pub use mount_table::MountEntry;
-pub use options::{IdMap, MountOptions};
+pub use options::{Frame, IdMap, MountOptions};
 
 /// Result of a request of the kernel.
 type Result<T, E = fuser::Errno> = std::result::Result<T, E>;

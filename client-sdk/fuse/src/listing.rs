@@ -11,8 +11,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use fuser::{FileType, INodeNo};
-use pando_client::{DirEntry, FileKind};
+use pando_client::FileKind;
 use pando_proto::MAX_NAME_BYTES;
+use pando_proto::snapshots::DIRECTORY;
 use tokio::sync::Mutex;
 
 use crate::Result;
@@ -32,7 +33,7 @@ const MAX_RECENT_PAGES: usize = 64;
 pub type MountedDirectory = Mutex<Listing>;
 
 /// Entries that one request has brought.
-struct Page {
+pub struct Page {
     dir: u64,
     /// The names of the entries, one after the other.
     names: Vec<u8>,
@@ -47,13 +48,14 @@ struct KnownEntry {
 }
 
 impl Page {
-    fn new(dir: u64, found: &[DirEntry]) -> Self {
+    /// Takes entries in the order of their names, each with its inode.
+    pub fn new<'n>(dir: u64, found: impl Iterator<Item = (&'n [u8], u64, FileKind)>) -> Self {
         let mut names = Vec::new();
-        let entries = found.iter().map(|entry| {
+        let entries = found.map(|(name, ino, kind)| {
             let start = names.len();
-            names.extend_from_slice(entry.name());
-            let hash = (xxhash_rust::xxh3::xxh3_64_with_seed(entry.name(), dir) >> 2).max(DOTS + 1);
-            KnownEntry { hash, name: start..names.len(), ino: entry.ino(), kind: entry.kind() }
+            names.extend_from_slice(name);
+            let hash = (xxhash_rust::xxh3::xxh3_64_with_seed(name, dir) >> 2).max(DOTS + 1);
+            KnownEntry { hash, name: start..names.len(), ino, kind }
         });
         let entries = entries.collect();
         Self { dir, names, entries }
@@ -118,6 +120,8 @@ pub struct Listing {
     is_small: bool,
     /// The inode of `..`. 0 if the rank has not named it.
     pub parent: u64,
+    /// The inode of `.snapshots`, if the kernel searches the listing for it.
+    pub snapshots: Option<u64>,
     /// The version of the directory when such a listing began.
     pub version: u64,
     /// Consecutive pages, in the order of the names.
@@ -144,14 +148,18 @@ impl Listing {
     }
 
     pub fn forget_pages(&mut self) {
-        *self = Self { version: self.version, ..Self::new(self.is_cached, self.is_small, self.parent) };
+        *self = Self {
+            version: self.version,
+            snapshots: self.snapshots,
+            ..Self::new(self.is_cached, self.is_small, self.parent)
+        };
     }
 
     /// Reads pages until the entries after the position `offset` begin to be known.
     pub async fn seek<F, R>(&mut self, offset: u64, source: &Source<'_, F>) -> Result<()>
     where
         F: Fn(Vec<u8>) -> R,
-        R: Future<Output = Result<(Vec<DirEntry>, bool)>>,
+        R: Future<Output = Result<(Page, bool)>>,
     {
         // The position decides about the order, because the directory may have been smaller or larger at its time.
         let is_by_hash = if offset <= DOTS { self.is_small } else { offset & BY_NAME == 0 };
@@ -194,7 +202,7 @@ impl Listing {
     async fn search<F, R>(&mut self, hash: u64, source: &Source<'_, F>) -> Result<()>
     where
         F: Fn(Vec<u8>) -> R,
-        R: Future<Output = Result<(Vec<DirEntry>, bool)>>,
+        R: Future<Output = Result<(Page, bool)>>,
     {
         self.forget_pages();
         let hint = match source.recent.find(source.dir, hash) {
@@ -218,14 +226,13 @@ impl Listing {
     async fn read_page<F, R>(&mut self, source: &Source<'_, F>, start: Vec<u8>) -> Result<()>
     where
         F: Fn(Vec<u8>) -> R,
-        R: Future<Output = Result<(Vec<DirEntry>, bool)>>,
+        R: Future<Output = Result<(Page, bool)>>,
     {
         let is_first = self.pages.is_empty() && start.is_empty();
-        let (entries, is_last) =
-            (source.read)(self.pages.last().map_or(start, |page| page.last_name().to_vec())).await?;
-        let page = Arc::new(Page::new(source.dir, &entries));
+        let (page, is_last) = (source.read)(self.pages.last().map_or(start, |page| page.last_name().to_vec())).await?;
+        let page = Arc::new(page);
         // A small directory is searched quickly, and a walk of a tree would push all other pages out.
-        if !(entries.is_empty() || is_first && is_last) {
+        if !(page.entries.is_empty() || is_first && is_last) {
             source.recent.add(&page);
         }
         self.pages.push(page);
@@ -263,6 +270,7 @@ impl Listing {
             let entry = self.entry(place);
             ListedEntry { ino: entry.ino, position, kind: file_type(entry.kind), name: self.pages[place.0].name(entry) }
         });
-        dots.into_iter().filter(move |dot| dot.position > offset).chain(entries)
+        let snapshots = self.snapshots.map(|ino| dot(ino, 1, DIRECTORY.as_bytes()));
+        snapshots.into_iter().chain(dots).filter(move |dot| dot.position > offset).chain(entries)
     }
 }

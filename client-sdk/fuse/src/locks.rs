@@ -65,7 +65,7 @@ impl Call {
     pub async fn set_lock(self, handle: FileHandle, wanted: Result<FileLock>, waits: bool) -> Result<()> {
         let wanted = wanted?;
         if self.is_in_snapshot() {
-            return crate::snapshots::lock(&wanted);
+            return Box::pin(self.lock_in_snapshot(handle, wanted, waits)).await;
         }
         let locks = self.mount.locks.get_or_add(self.ino);
         let began = Instant::now();

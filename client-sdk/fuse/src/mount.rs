@@ -5,7 +5,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use fuser::{Config, MountOption, Session, SessionACL};
 use pando_client::{CacheOptions, Client, ClientBuilder, Error, Metadata, Reason, ReconnectingCache};
@@ -15,11 +15,14 @@ use tokio::task::JoinHandle;
 
 use crate::call::may_write;
 use crate::filesystem::MountedFilesystem;
+use crate::frame::{FRAME_DIR, MountedFrame};
 use crate::kernel_cache::KernelCache;
 use crate::mount_point::{Guard, MountPoint};
 use crate::mount_table::SUBTYPE;
 use crate::mounted::Mounted;
 use crate::options::MountOptions;
+use crate::snapshot_nodes::Node;
+use crate::snapshots::lasting_number;
 use crate::spin::Spinner;
 
 /// The kernel's limits for one request, in seconds. A mount that exceeds one is aborted. 0 means no limit.
@@ -122,16 +125,27 @@ impl Mount {
             return Err(MountError::NotADirectory(source.to_owned()));
         }
         let read_only = options.read_only || !may_write(&client) || in_snapshot.is_some();
-        let options = &MountOptions { read_only, ..options.clone() };
-        let kernel = Arc::new(KernelCache::new(root.ino(), (options.cache.bytes / 32 * 3) as usize));
+        // Only root may mount file systems with setuid programs and devices, and a snapshot gives nobody more rights.
+        let is_plain = !rustix::process::geteuid().is_root() || in_snapshot.is_some();
+        let no_suid = options.no_suid || is_plain;
+        let no_dev = options.no_dev || is_plain;
+        let options = &MountOptions { read_only, no_suid, no_dev, ..options.clone() };
+        let shows_one_snapshot = in_snapshot.as_ref().is_some_and(|path| !path.lists_snapshots());
+        let frame = options.frame.clone();
+        let top = if shows_one_snapshot { lasting_number(&root, frame.is_some()) } else { root.ino() };
+        let kernel_root = if frame.is_some() { FRAME_DIR } else { top };
+        let kernel = Arc::new(KernelCache::new(kernel_root, (options.cache.bytes / 32 * 3) as usize));
         let connection = ReconnectingCache::start(client, builder, cache, Some(Arc::clone(&kernel) as _)).await?;
         let [max, default] =
             REQUEST_TIMEOUT_FILES.map(|file| request_deadline(std::fs::read_to_string(file).ok().as_deref()));
         let source = format!("{mons}:{}", source.display());
         let config = config(options, &source);
-        let mounted = Mounted::new(options.clone(), source, connection.clone(), Arc::clone(&kernel), max.min(default));
+        let mut mounted =
+            Mounted::new(options.clone(), source, connection.clone(), Arc::clone(&kernel), max.min(default));
+        mounted.shows_one_snapshot = shows_one_snapshot;
+        mounted.frame = frame.map(|frame| MountedFrame { frame, top, made_at: SystemTime::now() });
         if let Some(path) = in_snapshot {
-            mounted.snapshot_nodes.add(root.ino(), root.ino(), path);
+            mounted.snapshot_nodes.add(top, Node { path, parent: kernel_root });
         }
         let mounted = Arc::new(mounted);
         let filesystem = MountedFilesystem(Arc::clone(&mounted));
@@ -290,7 +304,6 @@ fn config(options: &MountOptions, source: &str) -> Config {
         vec![MountOption::FSName(options.shown_source.as_deref().unwrap_or(source).to_owned()), subtype];
     // The kernel checks permissions itself, because it walks through cached names without a request (R43).
     config.mount_options.push(MountOption::DefaultPermissions);
-    // Only root may mount file systems with setuid programs and devices.
     let is_root = rustix::process::geteuid().is_root();
     let flags = [
         (options.read_only, MountOption::RO),

@@ -16,11 +16,13 @@ use tokio::sync::watch;
 
 use crate::caller::Processes;
 use crate::files::{Handles, MountedFile};
+use crate::frame::MountedFrame;
 use crate::kernel_cache::KernelCache;
 use crate::listing::{MountedDirectory, RecentPages};
 use crate::lock_table::LockTable;
 use crate::metrics::MountMetrics;
 use crate::options::MountOptions;
+use crate::snapshot_locks::SnapshotLocks;
 use crate::snapshot_nodes::SnapshotNodes;
 use crate::snapshots::SnapshotFile;
 use crate::spin::Spinner;
@@ -33,6 +35,8 @@ const MAX_LINK_TARGETS: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
 const MAX_SHOWN_OWNERS: NonZeroUsize = NonZeroUsize::new(32 * 1024).unwrap();
 /// Number of threads whose last ESTALE the mount remembers.
 const MAX_RETRYING_THREADS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
+/// Bytes of the option `cache_bytes` for each inode of a snapshot whose file handle outlasts the kernel's inode.
+const CACHE_BYTES_PER_HANDLE: u64 = 2048;
 
 /// See the [module](self).
 pub struct Mounted {
@@ -47,7 +51,13 @@ pub struct Mounted {
     pub kernel: Arc<KernelCache>,
     pub files: Handles<MountedFile>,
     pub directories: Handles<MountedDirectory>,
+    /// The mounted directory is in a snapshot. Its inodes have their lasting numbers (R107).
+    pub shows_one_snapshot: bool,
+    pub frame: Option<MountedFrame>,
     pub snapshot_nodes: SnapshotNodes,
+    pub snapshot_locks: SnapshotLocks,
+    /// The threads that search a directory for the name of its `.snapshots`, each with the numbers of both.
+    pub reconnecting: Mutex<LruCache<u32, (u64, u64)>>,
     pub snapshot_files: Handles<SnapshotFile>,
     pub locks: LockTable,
     pub processes: Processes,
@@ -85,13 +95,17 @@ impl Mounted {
         Self {
             has_acls: connection.last_cache().client().map().allows_acls(),
             metrics: options.http.as_ref().map(|_| Arc::new(MountMetrics::new())),
+            snapshot_nodes: SnapshotNodes::new((options.cache.bytes / CACHE_BYTES_PER_HANDLE) as usize),
             options,
             source,
             connection,
             kernel,
             files: Handles::default(),
             directories: Handles::default(),
-            snapshot_nodes: SnapshotNodes::default(),
+            shows_one_snapshot: false,
+            frame: None,
+            snapshot_locks: SnapshotLocks::default(),
+            reconnecting: Mutex::new(LruCache::new(MAX_RETRYING_THREADS)),
             snapshot_files: Handles::default(),
             locks: LockTable::default(),
             processes: Processes::new(),

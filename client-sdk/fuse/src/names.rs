@@ -43,6 +43,12 @@ impl Call {
         if found.value.is_file() {
             kernel.update_pages(cache, &found.value, None).await;
         }
+        if found.value.is_dir()
+            && let Some(ino) = self.note_directory(name, found.value.ino()).await
+        {
+            let attributes = FileAttr { ino, ..attributes };
+            return Entry { attributes, attribute_timeout: Duration::ZERO, name_timeout: Duration::ZERO };
+        }
         let name_timeout =
             kernel.keep_name(cache, self.ino, name, Covered { value: Some(found.value.ino()), coverage });
         // An invalidation misses an inode that the kernel is just creating. The expiry of the name repeats it, but only if
@@ -51,13 +57,39 @@ impl Call {
         Entry { attributes, attribute_timeout: if is_repeated { timeout } else { Duration::ZERO }, name_timeout }
     }
 
+    /// Notes that the kernel gets a directory under a name. Returns a stand-in if it cannot move its old name (R112).
+    async fn note_directory(&self, name: &[u8], ino: u64) -> Option<INodeNo> {
+        let kernel = &self.mount.kernel;
+        let is_retry = kernel.moved_dirs.lock().is_retry(self.pid, self.ino, ino);
+        if is_retry && self.system_call().await.is_some_and(|call| call.renames()) {
+            return Some(INodeNo(kernel.moved_dirs.lock().add_stand_in(self.pid, self.ino, name, ino)));
+        }
+        let has_moved = kernel.moved_dirs.lock().note_lookup(self.pid, self.ino, name, ino);
+        if has_moved {
+            kernel.invalidate_attributes(self.ino);
+        }
+        None
+    }
+
+    /// Removes the old names of moved directories, before the caller repeats their lookups in this one (R112).
+    pub async fn prepare_retry(&self) {
+        let old_names = self.mount.kernel.moved_dirs.lock().note_walk(self.pid, self.ino);
+        // A stand-in also works for a directory that is in use, and leaves the mounts below it alone.
+        if old_names.is_empty() || self.system_call().await.is_some_and(|call| call.renames()) {
+            return;
+        }
+        for place in old_names {
+            Box::pin(self.mount.kernel.remove_name(place)).await;
+        }
+    }
+
     async fn created(&self, cache: &Cache, name: &[u8], created: Covered<Metadata>) -> Entry {
         self.mount.kernel.forget_name(self.ino, name);
         self.entry(cache, name, Covered { value: Some(created.value), coverage: created.coverage }).await
     }
 
     /// Answers the lookup of `.` or `..`, with which the kernel finds the inode of a file handle and its path.
-    async fn lookup_dots(&self, cache: &Cache, is_parent: bool) -> Result<Entry> {
+    pub async fn lookup_dots(&self, cache: &Cache, is_parent: bool) -> Result<Entry> {
         let metadata = async |ino| cache.inode(ino, Caller::default()).metadata().await.map_err(errno);
         let mut found = metadata(self.ino).await?;
         if is_parent && self.mount.kernel.to_kernel(self.ino) != INodeNo::ROOT {
@@ -70,6 +102,7 @@ impl Call {
         }
         let (attributes, _) = self.attributes(cache, &found);
         self.mount.kernel.update_pages(cache, &found.value, None).await;
+        self.mount.kernel.moved_dirs.lock().note_dots(found.value.ino());
         Ok(Entry { attributes, attribute_timeout: Duration::ZERO, name_timeout: Duration::ZERO })
     }
 
@@ -231,9 +264,11 @@ impl Call {
             _ => return Err(Errno::EINVAL),
         };
         let cache = self.mount.connection.cache().await;
+        self.mount.kernel.moved_dirs.lock().begin_rename(self.pid);
         let renamed = as_user!(self, cache, Rights::Ids, |dir| dir.rename(&from, to_dir, &to, mode))?;
         let names = [(self.ino, &from[..]), (to_dir, &to[..])];
         self.mount.kernel.rename(&cache, names, mode == RenameMode::Exchange, renamed.coverage);
+        self.mount.kernel.moved_dirs.lock().rename(names, mode == RenameMode::Exchange);
         let syncs = self.mount.options.syncs_at_close;
         if let Some(owner) = whiteout {
             let call = self.owned_by(owner);

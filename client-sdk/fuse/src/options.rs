@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bytes::Bytes;
 use pando_client::CacheOptions;
 use pando_grammar::http::HttpOptions;
 
@@ -45,6 +46,21 @@ pub struct MountOptions {
     pub http: Option<HttpOptions>,
     /// The memory of the mount, and whether changes may return before they are durable.
     pub cache: CacheOptions,
+    /// The directory that the mount shows around a snapshot. The mounted path has to be in one.
+    pub frame: Option<Frame>,
+    /// The user and the group of the cluster as which all programs read a mounted snapshot.
+    pub reader: Option<(u32, u32)>,
+    /// The time after which the log names a call that waits, instead of a second.
+    pub slow_time: Option<Duration>,
+}
+
+/// A directory that has the mounted one as an entry. Programs that stay on one file system thus find both its entries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Frame {
+    /// The name of the mounted directory.
+    pub name: Vec<u8>,
+    /// The name and the content of a file beside it.
+    pub file: Option<(Vec<u8>, Bytes)>,
 }
 
 impl MountOptions {

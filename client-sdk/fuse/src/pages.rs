@@ -5,11 +5,22 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap};
+use std::num::NonZeroUsize;
+use std::time::Instant;
 
+use lru::LruCache;
 use pando_client::Metadata;
+
+use crate::shrink::Shrink;
+
+mod smaller_sizes;
 
 /// A file counts as growing for so many checks of the open files after its last growth.
 const GROWTH_CHECKS: u8 = 10;
+/// An answer to another thread may be under way for so many checks of the open files.
+const RIVAL_CHECKS: u8 = 2;
+/// Files without an entry whose sizes are remembered.
+const MAX_SIZES: NonZeroUsize = NonZeroUsize::new(16 * 1024).unwrap();
 
 #[derive(Debug, Default)]
 struct FilePages {
@@ -38,12 +49,73 @@ struct FilePages {
     /// The version at the last open for reads.
     opened_version: u64,
     opens: usize,
+    /// The inode is a regular file, and no directory.
+    is_file: bool,
+    /// The kernel may still have a larger size than the file (R111).
+    shrink: Option<Box<Shrink>>,
+    /// The number of answers whose attributes a recall has to invalidate.
+    covered_answers: u64,
+    /// That number at the last invalidation that has surely reached the inode.
+    invalidated_answers: Option<u64>,
+    /// The kernel has asked for the attributes of the open file, and so has finished creating its inode.
+    was_ever_asked: bool,
+    /// The number of notifications that are being sent.
+    notifications: u32,
+    /// The thread that has got attributes or has written last.
+    last_thread: Option<u32>,
+    /// The number of checks for which the answer to another thread may still make the kernel ignore one.
+    rival_checks: u8,
 }
 
 impl FilePages {
     fn note_size(&mut self, version: u64, size: u64) {
-        self.has_shrunk |= !self.is_covered && self.version.0 != version && size < self.kernel_size;
+        if !self.is_covered && self.version.0 != version && size < self.kernel_size {
+            self.has_shrunk = true;
+            self.begin_shrink().is_filled = false;
+        }
     }
+
+    fn begin_shrink(&mut self) -> &mut Shrink {
+        let shrink = self.shrink.get_or_insert_with(|| Box::new(Shrink::new(0, Instant::now())));
+        shrink.old_size = shrink.old_size.max(self.kernel_size);
+        shrink
+    }
+
+    /// Notes an event that makes the kernel ignore the answers that are under way.
+    fn disturb(&mut self) {
+        if let Some(shrink) = &mut self.shrink {
+            shrink.disturb(Instant::now());
+        }
+    }
+
+    fn note_thread(&mut self, thread: u32) {
+        if self.last_thread.replace(thread).is_some_and(|last| last != thread) {
+            self.rival_checks = RIVAL_CHECKS;
+        }
+    }
+
+    /// Returns true if the kernel has no valid attributes, and gets none from an answer that is under way.
+    fn is_invalidated(&self) -> bool {
+        self.invalidated_answers == Some(self.covered_answers)
+    }
+}
+
+/// The caller of a request for the size of an open file.
+#[derive(Clone, Copy, Debug)]
+pub struct Asker {
+    pub thread: u32,
+    /// The thread is in lseek(2), and uses no pages. `None` if `/proc` does not show its call.
+    pub seeks: Option<bool>,
+}
+
+/// The answer to a read of pages that meets the end of the file.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ShortRead {
+    Answer,
+    /// The kernel may keep a larger size, and would show zeros up to it.
+    Refuse {
+        is_notifying: bool,
+    },
 }
 
 /// The work that has to precede an answer with the size of a file.
@@ -72,19 +144,29 @@ pub struct PageState {
 }
 
 /// See the [module](self).
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Pages {
     open: HashMap<u64, FilePages>,
     /// The other files whose inodes the kernel has. A file that is missing here loses its pages at the next open.
     closed: BTreeMap<u64, FilePages>,
     /// The number of running writes that bypass the pages, by file.
     direct_writes: HashMap<u64, usize>,
+    /// The last sizes of files that have no entry.
+    sizes: LruCache<u64, u64>,
+}
+
+impl Default for Pages {
+    fn default() -> Self {
+        let sizes = LruCache::new(MAX_SIZES);
+        Self { open: HashMap::new(), closed: BTreeMap::new(), direct_writes: HashMap::new(), sizes }
+    }
 }
 
 impl Pages {
     /// Notes that the kernel has dropped an inode with its pages. It may have got the inode again meanwhile.
     pub fn forget(&mut self, ino: u64) {
         self.closed.remove(&ino);
+        self.sizes.pop(&ino);
     }
 
     fn get(&mut self, ino: u64) -> Option<&mut FilePages> {
@@ -93,7 +175,11 @@ impl Pages {
 
     /// Notes the present attributes of an inode.
     pub fn observe(&mut self, found: &Metadata, is_covered: bool) {
+        if found.is_file() && self.get(found.ino()).is_none() {
+            self.note_size_without_entry(found.ino(), found.len());
+        }
         let Some(file) = self.get(found.ino()) else { return };
+        file.is_file = found.is_file();
         let version = (found.version(), found.as_proto().ctime);
         file.note_size(found.version(), found.len());
         file.changes.0 += u64::from(!file.is_covered && file.version != version);
@@ -102,6 +188,15 @@ impl Pages {
         // For open files, `plan_update` decides how the kernel gets the size.
         if file.opens == 0 {
             (file.kernel_size, file.raising_thread) = (found.len(), None);
+        }
+    }
+
+    /// Remembers the size of a file without an entry. A file that has shrunk gets one.
+    fn note_size_without_entry(&mut self, ino: u64, size: u64) {
+        if let Some(old_size) = self.sizes.put(ino, size).filter(|before| size < *before) {
+            self.sizes.pop(&ino);
+            let shrink = Some(Box::new(Shrink::new(old_size, Instant::now())));
+            self.closed.insert(ino, FilePages { shrink, ..FilePages::default() });
         }
     }
 
@@ -122,7 +217,10 @@ impl Pages {
 
     /// Notes a request whose answer will bring the pages and the size of an open file up to date.
     pub fn note_question(&mut self, ino: u64) {
-        self.open.get_mut(&ino).into_iter().for_each(|file| file.was_asked = true);
+        if let Some(file) = self.open.get_mut(&ino) {
+            file.was_asked = true;
+            file.was_ever_asked = true;
+        }
     }
 
     pub fn was_asked(&self, ino: u64) -> bool {
@@ -182,6 +280,26 @@ impl Pages {
         }
     }
 
+    /// Decides the same as [`plan_update`](Self::plan_update), and also for a file that has shrunk (R111).
+    pub fn plan_update_for(&mut self, ino: u64, size: u64, asker: Option<Asker>) -> PageUpdate {
+        let plan = self.plan_update(ino, size);
+        let Some(file) = self.open.get_mut(&ino).filter(|_| plan != PageUpdate::DropAndGrow) else { return plan };
+        let may_be_ignored = file.rival_checks > 0 || !file.is_invalidated();
+        let Some(shrink) = file.shrink.as_mut().filter(|shrink| size < shrink.old_size) else { return plan };
+        let plan = match asker.and_then(|asker| asker.seeks) {
+            Some(true) => PageUpdate::Nothing,
+            // Without its old pages, the kernel has to read, and learns the size from that.
+            Some(false) if may_be_ignored => PageUpdate::Drop,
+            // The kernel removes the pages with the first answer that it takes, and has filled none since.
+            _ if !shrink.is_filled => PageUpdate::Nothing,
+            _ => plan,
+        };
+        if let (PageUpdate::Nothing, Some(asker)) = (&plan, asker) {
+            shrink.hold(asker.thread, Instant::now());
+        }
+        plan
+    }
+
     /// Notes that the kernel has at least this size, or ignores other answers until it has.
     pub fn raise_size(&mut self, ino: u64, size: u64) {
         if let Some(file) = self.get(ino).filter(|file| size >= file.kernel_size) {
@@ -193,6 +311,7 @@ impl Pages {
     pub fn set_size(&mut self, ino: u64, size: u64) {
         if let Some(file) = self.get(ino) {
             (file.kernel_size, file.raising_thread) = (size, None);
+            file.shrink = None;
         }
     }
 
@@ -200,6 +319,9 @@ impl Pages {
     pub fn note_fill(&mut self, ino: u64) {
         if let Some(file) = self.get(ino) {
             file.is_filled = true;
+            if let Some(shrink) = &mut file.shrink {
+                shrink.is_filled = true;
+            }
         }
     }
 
@@ -231,12 +353,18 @@ impl Pages {
     pub fn note_return(&mut self, ino: u64, thread: u32) {
         if let Some(file) = self.open.get_mut(&ino) {
             file.raising_thread.take_if(|raising| *raising == thread && thread != 0);
+            if let Some(shrink) = &mut file.shrink {
+                shrink.release(thread);
+            }
         }
     }
 
     /// Counts a check of the open files.
     pub fn count_check(&mut self) {
-        self.open.values_mut().for_each(|file| file.growth_checks = file.growth_checks.saturating_sub(1));
+        for file in self.open.values_mut() {
+            file.growth_checks = file.growth_checks.saturating_sub(1);
+            file.rival_checks = file.rival_checks.saturating_sub(1);
+        }
     }
 
     /// Notes a change that has bypassed the pages.
@@ -254,7 +382,9 @@ impl Pages {
     /// Returns false if each read of a file has to ask for its attributes. The mount thus knows all readers of a file that
     /// grows.
     pub fn may_keep_attributes(&self, ino: u64) -> bool {
-        self.staleness(ino).is_none() && self.open.get(&ino).is_none_or(|file| file.growth_checks == 0)
+        self.staleness(ino).is_none()
+            && !self.is_shrinking(ino)
+            && self.open.get(&ino).is_none_or(|file| file.growth_checks == 0)
     }
 
     /// Notes that the pages were removed after this change.
@@ -265,6 +395,10 @@ impl Pages {
     /// Counts an open that can read pages. Returns false if the kernel has to remove the pages at this open.
     pub fn open(&mut self, found: &Metadata, is_covered: bool) -> bool {
         let ino = found.ino();
+        if found.is_file() && self.get(ino).is_none() {
+            self.note_size_without_entry(ino, found.len());
+            self.sizes.pop(&ino);
+        }
         self.open.entry(ino).or_insert_with(|| self.closed.remove(&ino).unwrap_or_default());
         self.observe(found, is_covered);
         let file = self.open.entry(ino).or_default();

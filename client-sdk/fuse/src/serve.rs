@@ -64,7 +64,11 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     let id = request.request_id();
     let pid = request.pid();
     let ino = mount.kernel.to_cluster(ino);
-    if crate::snapshots::is_refused(operation, locked.iter().map(|dir| mount.kernel.to_cluster(*dir)).chain([ino])) {
+    if crate::snapshots::is_refused(
+        mount,
+        operation,
+        locked.iter().map(|dir| mount.kernel.to_cluster(*dir)).chain([ino]),
+    ) {
         count_request(mount, operation, began, Some(&Errno::EROFS));
         return reply(Err(Errno::EROFS));
     }
@@ -89,7 +93,7 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     tokio::spawn(async move {
         let finished = tokio::select! {
             biased;
-            outcome = log_if_slow(work, mount.metrics.as_deref(), operation, ino, pid) => Ok(outcome),
+            outcome = log_if_slow(work, &mount, operation, ino, pid) => Ok(outcome),
             () = mount.processes.killed(pid, signalled, is_direct) => Err(Errno::EINTR),
             () = tokio::time::sleep(mount.deadline) => Err(Errno::EIO),
         };
@@ -119,15 +123,15 @@ fn count_request(mount: &Mounted, operation: &str, began: Instant, error: Option
 /// Runs the work of a request. If it is slow, the log says what it waits for, and later how long it took.
 async fn log_if_slow<F: Future>(
     mut work: Pin<Box<F>>,
-    metrics: Option<&MountMetrics>,
+    mount: &Mounted,
     operation: &str,
     ino: u64,
     pid: u32,
 ) -> F::Output {
     let began = Instant::now();
-    let mut wait = Wait { metrics, cause: UNKNOWN_CAUSE, since: began };
+    let mut wait = Wait { metrics: mount.metrics.as_deref(), cause: UNKNOWN_CAUSE, since: began };
     let polling = poll_fn(|context| wait.poll(work.as_mut(), context));
-    if let Ok(outcome) = tokio::time::timeout(SLOW_TIME, polling).await {
+    if let Ok(outcome) = tokio::time::timeout(mount.options.slow_time.unwrap_or(SLOW_TIME), polling).await {
         return outcome;
     }
     let waits_for = wait.cause;

@@ -1,47 +1,64 @@
 //! The inodes below `.snapshots` that the kernel has (R107). Their numbers lead nowhere, so the mount keeps their paths.
+//!
+//! A file handle, as an NFS server gives it out, has only the number. So the paths of forgotten inodes stay for a while.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
+use lru::LruCache;
 use pando_client::SnapshotPath;
 use parking_lot::Mutex;
 
-/// An inode that the kernel has.
-struct Node {
-    path: SnapshotPath,
+/// The place of an inode.
+#[derive(Clone)]
+pub struct Node {
+    pub path: SnapshotPath,
     /// The directory in which the inode was found last.
-    parent: u64,
-    /// The lookups that the kernel has not forgotten.
-    lookups: u64,
+    pub parent: u64,
+}
+
+struct Tables {
+    /// The inodes of the kernel, each with the lookups that it has not forgotten.
+    known: HashMap<u64, (Node, u64)>,
+    forgotten: LruCache<u64, Node>,
+    max_forgotten: usize,
 }
 
 /// See the [module](self).
-#[derive(Default)]
-pub struct SnapshotNodes(Mutex<HashMap<u64, Node>>);
+pub struct SnapshotNodes(Mutex<Tables>);
 
 impl SnapshotNodes {
+    pub fn new(max_forgotten: usize) -> Self {
+        Self(Mutex::new(Tables { known: HashMap::new(), forgotten: LruCache::unbounded(), max_forgotten }))
+    }
+
     /// Counts a lookup. A file with several names gets the last path, which its present user has walked.
-    pub fn add(&self, ino: u64, parent: u64, path: SnapshotPath) {
-        let mut nodes = self.0.lock();
-        let lookups = nodes.get(&ino).map_or(0, |node| node.lookups) + 1;
-        nodes.insert(ino, Node { path, parent, lookups });
+    pub fn add(&self, ino: u64, node: Node) {
+        let mut tables = self.0.lock();
+        tables.forgotten.pop(&ino);
+        let lookups = tables.known.get(&ino).map_or(0, |(_, lookups)| *lookups) + 1;
+        tables.known.insert(ino, (node, lookups));
     }
 
     pub fn forget(&self, ino: u64, lookups: u64) {
-        let mut nodes = self.0.lock();
-        if let Entry::Occupied(mut node) = nodes.entry(ino) {
-            node.get_mut().lookups = node.get().lookups.saturating_sub(lookups);
-            if node.get().lookups == 0 {
-                node.remove();
+        let Tables { known, forgotten, max_forgotten } = &mut *self.0.lock();
+        if let Entry::Occupied(mut entry) = known.entry(ino) {
+            let (_, left) = entry.get_mut();
+            *left = left.saturating_sub(lookups);
+            if *left == 0 {
+                forgotten.put(ino, entry.remove().0);
             }
         }
-        if nodes.len() < nodes.capacity() / 8 {
-            nodes.shrink_to_fit();
+        if forgotten.len() > *max_forgotten {
+            forgotten.pop_lru();
+        }
+        if known.len() < known.capacity() / 8 {
+            known.shrink_to_fit();
         }
     }
 
-    /// Returns the path of an inode, and the number of its directory.
-    pub fn get(&self, ino: u64) -> Option<(SnapshotPath, u64)> {
-        self.0.lock().get(&ino).map(|node| (node.path.clone(), node.parent))
+    pub fn get(&self, ino: u64) -> Option<Node> {
+        let Tables { known, forgotten, .. } = &mut *self.0.lock();
+        known.get(&ino).map(|(node, _)| node).or_else(|| forgotten.get(&ino)).cloned()
     }
 }

@@ -85,6 +85,21 @@ impl SystemCall {
         Some(Self { pid, number, arguments })
     }
 
+    pub fn seeks(&self) -> bool {
+        self.number == libc::SYS_lseek
+    }
+
+    pub fn renames(&self) -> bool {
+        #[cfg(target_arch = "x86_64")]
+        const RENAMES: [libc::c_long; 3] = [libc::SYS_rename, libc::SYS_renameat, libc::SYS_renameat2];
+        // The C library does not name `renameat` for this architecture.
+        #[cfg(target_arch = "aarch64")]
+        const RENAMES: [libc::c_long; 2] = [38, libc::SYS_renameat2];
+        #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+        const RENAMES: [libc::c_long; 1] = [libc::SYS_renameat2];
+        RENAMES.contains(&self.number)
+    }
+
     /// Returns a path of the open file that a call for locks names.
     pub fn locked_file(&self) -> Option<String> {
         let is_lock = [libc::SYS_flock, libc::SYS_fcntl].contains(&self.number);

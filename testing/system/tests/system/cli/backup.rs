@@ -21,7 +21,7 @@ fn restic_restores_a_tree_and_its_configuration_into_other_stores() {
         pando quota set /old/ann --bytes 1G; pando trash on /old/ann --keep 2d; mv a/old a/home
         pando snapshot schedule /home --every 1000d --keep 1000d
         describe a/home >before; pando config export >config-before; grep '"/home/ann"' config-before
-        pando backup /home -- sh -c "echo late >$PWD/a/home/ann/zero; restic backup --ignore-inode .."
+        pando backup /home -- sh -c "echo late >$PWD/a/home/ann/zero; restic backup -x .."
         fails grep backup- <(pando snapshot ls)
         pando umount a; kill $cluster; wait $cluster; mv data old-data; unset PANDO_CREDENTIAL
 
@@ -54,6 +54,78 @@ fn a_backup_reports_its_program_and_its_snapshot_ends_with_it() {
         waiting 'exec sleep 100'; kill -9 $!; wait_for has_none; pando backup /home -- ls
         echo '{"format": 1, "quota": 1}' >bad; says 'unknown field' pando config import bad"#;
     run_script(&format!("{HELPERS}{script}"));
+}
+
+/// Each program has `save RUN` and `restore RUN DIR`. strace shows which files it reads.
+const THREE_RUNS: &str = r#"start_cluster; start_mount a; mkdir -p a/home/{dir/below,template/sub}; here=$PWD
+    for file in dir/below/same-1 dir/same-2 template/sub/same-3 changed gone; do echo "$file 1" >a/home/$file; done
+    head -c 300K /dev/urandom >a/home/same-large; ln a/home/same-large a/home/dir/same-link; chmod 4755 a/home/dir/same-2
+    touch -d 1985-10-26 a/home/changed; pando clone /home/template /model; pando clone /model /home/clone
+    # borg reads the file with the latest ctime again.
+    touch a/home/latest
+    traced() { pando backup /home -- strace -f -qq -y -e trace=read,pread64,readv,mmap -s 0 -o $here/reads "$@"; }
+    for run in 1 2 3; do
+      save $run; pando snapshot create /home s$run; restore $run restored$run
+      diff <(describe a/home/.snapshots/s$run) <(describe restored$run/home)
+      if [ $run = 1 ]; then grep 'pando-backup.*same-3' reads; else fails grep 'pando-backup.*same-' reads; fi
+      grep 'pando-backup.*/changed' reads
+      echo "changed $((run + 1))" >a/home/changed; $keep_time a/home/changed
+      rm -f a/home/gone; echo new >a/home/new$run
+      # The second run finds the clone unfilled, and the third one filled. Its mount has another device number.
+      if [ $run = 2 ]; then ls -R a/home/clone; start_mount b; fi
+      touch a/home/latest
+    done"#;
+
+fn check_three_runs(program: &str) {
+    run_script(&format!("keep_time='touch -d 1985-10-26'\n{program}\n{THREE_RUNS}"));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn restic_saves_each_change_and_reads_no_unchanged_file() {
+    check_three_runs(
+        r#"export RESTIC_REPOSITORY=$PWD/repository RESTIC_PASSWORD=test RESTIC_CACHE_DIR=$PWD/cache; restic init
+        save() { traced restic backup -x ..; }
+        restore() { restic restore latest --target $2; grep -q format $2/config.json; }"#,
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn borg_saves_each_change_and_reads_no_unchanged_file() {
+    check_three_runs(
+        r#"export BORG_REPO=$PWD/repository BORG_BASE_DIR=$PWD/cache; borg init -e none
+        save() { traced borg create -x ::$1 ..; }
+        restore() { mkdir $2; (cd $2; borg extract --numeric-ids ::$1); }"#,
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn rsync_and_tar_save_each_change_and_read_no_unchanged_file() {
+    check_three_runs(
+        r#"set_time() { touch -d "1985-10-2$run" $1; }; keep_time=set_time
+        save() { traced rsync -aHXSx --modify-window=-1 --delete ../ $here/mirror/; }
+        restore() { cp -a mirror $2; }"#,
+    );
+    check_three_runs(
+        r#"save() { traced tar --one-file-system --format pax -g $here/index -cSf $here/$1.tar -C .. .; }
+        restore() { mkdir $2; for part in $(seq $1); do tar -g /dev/null -xpf $part.tar -C $2; done; }"#,
+    );
+}
+
+#[test]
+fn a_backup_has_one_path_and_the_rights_of_its_user() {
+    run_script(
+        r#"start_cluster; start_mount a; mkdir a/d; echo own >a/d/own; echo secret >a/d/secret
+        chown 1234 a/d a/d/own; chmod 600 a/d/own a/d/secret
+        [ "$(pando backup ./d/../d/ -- pwd)" = "$(pando backup /d -- pwd)" ]
+        [ "$(pando backup /d -- stat -c %i . own)" = "$(stat -c %i a/d a/d/own)" ]
+        [ "$(pando backup /d -- sh -c 'ls ..; cmp ../config.json $PANDO_BACKUP_CONFIG' | xargs)" = "config.json d" ]
+        [ "$(pando backup / -- find .. -xdev -name own)" = ../files/d/own ]
+        [ "$(pando --uid 1234 backup /d -- cat own)" = own ]
+        says 'Permission denied' pando --uid 1234 backup /d -- cat secret"#,
+    );
 }
 
 #[test]

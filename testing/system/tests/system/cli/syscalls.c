@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/sendfile.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
@@ -56,6 +57,37 @@ static void handle(const char *path, const char *mount) {
   snprintf(link, sizeof link, "/proc/self/fd/%d", opened);
   CHECK(readlink(link, target, sizeof target - 1) > 0);
   puts(target);
+}
+
+// forgotten MOUNT PATH...: opens each PATH by its handle after the kernel has dropped its inode.
+static void forgotten(const char *mount_point, char **paths) {
+  enum { REMOUNT = 32 };
+  for (int top = open(mount_point, O_RDONLY), id; *paths; paths++) {
+    struct file_handle *found = malloc(sizeof *found + MAX_HANDLE_SZ);
+    struct stat before, after;
+    found->handle_bytes = MAX_HANDLE_SZ;
+    CHECK(stat(*paths, &before) == 0 && name_to_handle_at(AT_FDCWD, *paths, found, &id, 0) == 0);
+    // A remount drops the unused names of one mount.
+    CHECK(syscall(SYS_mount, 0, mount_point, 0, REMOUNT, 0) == 0);
+    int opened = open_by_handle_at(top, found, O_RDONLY);
+    CHECK(opened >= 0 && fstat(opened, &after) == 0 && after.st_ino == before.st_ino && close(opened) == 0);
+  }
+}
+
+// ends CALL FILE: opens and reads FILE. For each line of input, prints where the call `seek`, `read` or `send` finds its end.
+static void ends(const char *call, const char *path) {
+  static char bytes[1 << 16];
+  int file = open(path, O_RDONLY), sink = open("/dev/null", O_WRONLY);
+  printf("%zd\n", pread(file, bytes, sizeof bytes, 0));
+  while (fflush(stdout) == 0 && getchar() == '\n') {
+    off_t start = 0;
+    if (!strcmp(call, "seek")) printf("%jd\n", (intmax_t)lseek(file, 0, SEEK_END));
+    if (!strcmp(call, "read")) printf("%zd\n", pread(file, bytes, sizeof bytes, 0));
+    if (!strcmp(call, "send")) {
+      CHECK(posix_fadvise(file, 0, 0, POSIX_FADV_DONTNEED) == 0);
+      printf("%zd\n", sendfile(sink, file, &start, sizeof bytes));
+    }
+  }
 }
 
 // idmap DIR USER_NAMESPACE TARGET: mounts an idmapped copy of DIR on TARGET (mount_setattr(2)).
@@ -119,6 +151,8 @@ int main(int count, char **words) {
   if (count == 3 && !strcmp(words[1], "mapping")) mapping(words[2]);
   else if (count == 3 && !strcmp(words[1], "dirty")) dirty(words[2]);
   else if (count == 4 && !strcmp(words[1], "handle")) handle(words[2], words[3]);
+  else if (count >= 4 && !strcmp(words[1], "forgotten")) forgotten(words[2], words + 3);
+  else if (count == 4 && !strcmp(words[1], "ends")) ends(words[2], words[3]);
   else if (count == 5 && !strcmp(words[1], "idmap")) idmap(words[2], words[3], words[4]);
   else if (count == 3 && !strcmp(words[1], "signals")) signals(words[2]);
   else if (count == 4 && !strcmp(words[1], "unlocks")) unlocks(words[2], words[3]);

@@ -1,0 +1,183 @@
+//! Notifications and answers that decide whether the kernel takes the size of a file that has shrunk (R111).
+
+use std::time::Instant;
+
+use super::{Pages, ShortRead};
+
+impl Pages {
+    /// Returns true if the kernel may still have a larger size than the file.
+    pub fn is_shrinking(&self, ino: u64) -> bool {
+        self.open.get(&ino).or_else(|| self.closed.get(&ino)).is_some_and(|file| file.shrink.is_some())
+    }
+
+    /// Notes that a thread gets the attributes that were observed last.
+    pub fn note_answer(&mut self, ino: u64, size: u64, thread: u32) {
+        let Some(file) = self.get(ino) else { return };
+        file.note_thread(thread);
+        let reached = size.min(file.kernel_size);
+        file.shrink.take_if(|shrink| {
+            let now = Instant::now();
+            shrink.answer(now) || shrink.old_size <= reached && !shrink.is_held(now)
+        });
+        file.covered_answers += u64::from(file.is_covered && file.shrink.is_none());
+    }
+
+    /// Notes that a thread gets its answer after the notifications that its request has caused.
+    pub fn note_asker_in_step(&mut self, ino: u64, thread: u32) {
+        if let Some(file) = self.get(ino).filter(|file| file.notifications == 0)
+            && let Some(shrink) = &mut file.shrink
+        {
+            shrink.bring_in_step(thread);
+        }
+    }
+
+    /// Notes a write. Its reply has the same effect on other answers as a notification.
+    pub fn note_writer(&mut self, ino: u64, thread: u32) {
+        let Some(file) = self.get(ino) else { return };
+        file.note_thread(thread);
+        file.disturb();
+        if let Some(shrink) = &mut file.shrink {
+            shrink.release(thread);
+        }
+    }
+
+    /// Begins an invalidation of attributes, unless they are invalid. Returns the number of the answers that it ends.
+    /// `is_repeat`: the last one may have missed an inode that the kernel was creating.
+    pub fn begin_invalidation(&mut self, ino: u64, is_repeat: bool) -> Option<u64> {
+        let Some(file) = self.get(ino) else { return Some(u64::MAX) };
+        if file.is_invalidated() && (file.was_ever_asked || !is_repeat) {
+            return None;
+        }
+        file.notifications += 1;
+        file.disturb();
+        Some(file.covered_answers)
+    }
+
+    /// Ends an invalidation. `answers` is the number from its start, if the kernel had the inode.
+    pub fn end_invalidation(&mut self, ino: u64, answers: Option<u64>) {
+        self.end_notification(ino);
+        // The kernel can drop the inode of a closed file, and create it again from an answer that is under way.
+        if let Some(file) = self.open.get_mut(&ino).filter(|file| file.is_file && answers == Some(file.covered_answers))
+        {
+            file.invalidated_answers = answers;
+        }
+    }
+
+    /// Begins a notification about pages. Returns false if it has to wait for a thread that takes a smaller size.
+    pub fn begin_notification(&mut self, ino: u64, is_overdue: bool) -> bool {
+        let Some(file) = self.get(ino) else { return true };
+        if !is_overdue && file.shrink.as_ref().is_some_and(|shrink| shrink.is_held(Instant::now())) {
+            return false;
+        }
+        file.notifications += 1;
+        file.disturb();
+        true
+    }
+
+    pub fn end_notification(&mut self, ino: u64) {
+        if let Some(file) = self.get(ino) {
+            file.notifications = file.notifications.saturating_sub(1);
+        }
+    }
+
+    /// Decides about a read of pages that has met the end of the file at this offset.
+    pub fn end_short_read(&mut self, ino: u64, thread: u32, end: u64) -> ShortRead {
+        let Some(file) = self.open.get_mut(&ino) else { return ShortRead::Answer };
+        if end < file.kernel_size && !file.is_covered {
+            file.begin_shrink().is_filled = true;
+        }
+        let Some(shrink) = file.shrink.as_mut().filter(|shrink| end < shrink.old_size) else {
+            return ShortRead::Answer;
+        };
+        shrink.hold(thread, Instant::now());
+        if !shrink.is_in_step(thread) {
+            return ShortRead::Refuse { is_notifying: file.notifications > 0 };
+        }
+        shrink.old_size = end;
+        file.kernel_size = file.kernel_size.min(end);
+        ShortRead::Answer
+    }
+
+    /// Notes that a read of a thread fails. The kernel begins the next one after all notifications so far.
+    pub fn note_refusal(&mut self, ino: u64, thread: u32) {
+        if let Some(shrink) = self.get(ino).and_then(|file| file.shrink.as_mut()) {
+            shrink.hold(thread, Instant::now());
+            shrink.bring_in_step(thread);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pages::{Asker, FilePages, PageUpdate};
+
+    const FILE: u64 = 7;
+
+    /// Returns an open file of 9,000 bytes whose lease has ended.
+    fn recalled() -> Pages {
+        let mut pages = Pages::default();
+        let file = FilePages { opens: 1, is_file: true, is_covered: true, kernel_size: 9000, ..FilePages::default() };
+        pages.open.insert(FILE, file);
+        pages.note_question(FILE);
+        pages.note_answer(FILE, 9000, 1);
+        pages.end_coverage(FILE);
+        let answers = pages.begin_invalidation(FILE, false);
+        assert!(answers.is_some());
+        pages.end_invalidation(FILE, answers);
+        pages
+    }
+
+    /// Answers a thread under a new lease, after another client has cut the file to 10 bytes.
+    fn ask(pages: &mut Pages, thread: u32, seeks: bool) -> PageUpdate {
+        let file = pages.get(FILE).unwrap();
+        file.note_size(2, 10);
+        file.version.0 = 2;
+        file.is_covered = true;
+        pages.note_answer(FILE, 10, thread);
+        pages.note_return(FILE, thread);
+        let plan = pages.plan_update_for(FILE, 10, Some(Asker { thread, seeks: Some(seeks) }));
+        pages.note_asker_in_step(FILE, thread);
+        plan
+    }
+
+    #[test]
+    fn r111_no_recall_meets_the_answer_with_a_smaller_size() {
+        let mut pages = recalled();
+        assert_eq!(pages.begin_invalidation(FILE, false), None, "a recall comes while the request runs");
+        assert_eq!(ask(&mut pages, 1, false), PageUpdate::Nothing);
+        assert!(!pages.may_keep_attributes(FILE));
+        assert_eq!(pages.begin_invalidation(FILE, true), None, "a recall comes before the thread runs again");
+        assert_eq!(pages.end_short_read(FILE, 1, 10), ShortRead::Answer);
+        pages.note_return(FILE, 1);
+        ask(&mut pages, 1, false);
+        assert!(pages.may_keep_attributes(FILE) && pages.begin_invalidation(FILE, false).is_some());
+    }
+
+    #[test]
+    fn r111_a_reader_beside_another_thread_loses_the_old_pages_first() {
+        let mut pages = recalled();
+        assert_eq!(ask(&mut pages, 2, false), PageUpdate::Drop);
+        pages.note_fill(FILE);
+        assert_eq!(ask(&mut pages, 2, true), PageUpdate::Nothing, "only an answer gives lseek the size");
+    }
+
+    #[test]
+    fn r111_a_short_read_that_a_notification_may_have_met_fails_once() {
+        let mut pages = recalled();
+        ask(&mut pages, 1, false);
+        assert!(pages.begin_notification(FILE, true));
+        assert_eq!(pages.end_short_read(FILE, 1, 10), ShortRead::Refuse { is_notifying: true });
+        pages.note_refusal(FILE, 1);
+        pages.end_notification(FILE);
+        assert_eq!(pages.end_short_read(FILE, 1, 10), ShortRead::Answer);
+        assert_eq!(pages.end_short_read(FILE, 2, 10), ShortRead::Answer, "the kernel has the size");
+    }
+
+    #[test]
+    fn r111_a_read_can_be_the_first_to_find_the_smaller_size() {
+        let mut pages = recalled();
+        assert_eq!(pages.end_short_read(FILE, 1, 9000), ShortRead::Answer);
+        assert_eq!(pages.end_short_read(FILE, 1, 10), ShortRead::Refuse { is_notifying: false });
+    }
+}

@@ -1,0 +1,66 @@
+//! Mounts that meet the changes of other clients at a bad moment.
+
+use crate::cli::mount_scripts::run_script;
+
+/// `start_process DIR [OPTIONS]` mounts, and sets `$process`.
+const HELPERS: &str = r#"
+start_process() { mkdir $1; pando mount -o "nospin,${2:-}" / $1 2>$1.log & process=$!; wait_for mountpoint -q $1; }
+pause() { kill -STOP $1; wait_for is_paused $1; }
+"#;
+
+/// The reader's request waits for a lease. Its mount then gets the grant and the recall together, before it can answer.
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r111_an_open_file_ends_at_its_new_size_although_a_recall_meets_the_answer() {
+    let script = r#"start_cluster; start_process a; start_mount b sync; calls='seek read send'; input=5
+        for call in $calls; do
+          mkdir b/$call; head -c 3000 /dev/zero | tr '\0' x >b/$call/file; mkfifo $call.in
+          ./syscalls ends $call a/$call/file <$call.in >$call.out &
+          eval "exec $((input += 1))>$call.in"; wait_for grep -qx 3000 $call.out
+          truncate -s 1000 b/$call/file
+        done
+        pause_cluster; echo >&6; echo >&7; echo >&8
+        all_wait() { [ $(grep -c 'more than a second' a.log) -ge 3 ]; }
+        wait_for all_wait; pause $process; kill -CONT $cluster; pando ls /
+        for call in $calls; do printf y | dd of=b/$call/file conv=notrunc; done
+        kill -CONT $process
+        has_answered() { [ $(wc -l <$1.out) = 2 ]; }
+        for call in $calls; do wait_for has_answered $call; done
+        [ "$(tail -qn 1 seek.out read.out send.out | xargs)" = '1000 1000 1000' ]"#;
+    run_script(&format!("{HELPERS}{script}"));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r110_all_mounts_show_one_content_after_a_writer_was_killed() {
+    let script = r#"start_cluster; start_mount a; start_process b sync; pando setting set session_timeout_millis 5s
+        head -c 1M /dev/zero >zeros; pando put zeros /file
+        exec 7<>b/file; printf '\0' >&7; cmp a/file zeros; before=$(stat -c %z a/file)
+        # The reader's mount cannot know whether a write has reached the objects, so it has to see a change.
+        kill -9 $process
+        has_changed() { [ "$(stat -c %z a/file)" != "$before" ]; }
+        wait_for has_changed; cmp a/file zeros"#;
+    run_script(&format!("{HELPERS}{script}"));
+}
+
+#[test]
+fn r112_a_directory_that_another_mount_has_moved_can_be_renamed() {
+    let script = r#"start_cluster; start_mount a; start_mount b; mkdir a/{queue,running,done}
+        # The mount `hidden` cannot see the system calls of its users.
+        mkdir hidden; unshare --pid --fork pando mount / hidden & wait_for mountpoint -q hidden
+        rename() { perl -e 'rename $ARGV[0], $ARGV[1] or die $!' "$@"; }
+        moved() { mkdir -p a/queue/$1/sub; stat $2/queue/$1/sub; mv a/queue/$1 a/running/; }
+        for mount in b hidden; do
+          moved $mount.1 $mount; rename $mount/{running,done}/$mount.1; rename $mount/{done,running}/$mount.1
+          moved $mount.2 $mount; rename $mount/{running,queue}/$mount.2
+          moved $mount.3 $mount; rename $mount/{running/$mount.3/sub,done/$mount.3}
+          ls -d {a,$mount}/{running/$mount.1/sub,queue/$mount.2/sub,done/$mount.3}
+        done
+        # A program works in the directory, and a file system is mounted in it.
+        mkdir -p a/queue/used/sub; mount -t tmpfs tmpfs b/queue/used/sub; exec 7<b/queue/used; mv a/queue/used a/running
+        rename b/{running,done}/used; mountpoint b/done/used/sub; [ $(readlink /dev/fd/7) = $PWD/b/done/used ]
+        # Both names lead to moved directories.
+        mkdir a/queue/{one,two}; stat b/queue/{one,two}; mv a/queue/one a/running; mv a/queue/two a/done
+        rename b/running/one b/done/two; [ ! -e a/running/one ]"#;
+    run_script(script);
+}

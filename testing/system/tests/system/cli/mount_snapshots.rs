@@ -1,0 +1,50 @@
+//! Calls below `.snapshots` on a mount (R107).
+
+use crate::cli::mount_scripts::run_script;
+
+#[test]
+fn r107_handles_and_locks_work_in_a_snapshot() {
+    run_script(
+        r#"start_cluster; start_mount a; mkdir -p a/d/sub/deep alone; echo text >a/d/sub/file; pando snapshot create /d one
+        ./syscalls forgotten a a/d/.snapshots{,/one{,/sub{,/file,/deep}}}; fails grep snapshots <(ls -a a/d)
+        pando mount --background /d/.snapshots/one alone
+        for file in {a/d/.snapshots/one,alone}/sub/file; do
+          exec 7<$file; flock 7; fails flock --nonblock --shared $file true
+          flock --shared 7; flock --nonblock --shared $file true; fails flock --nonblock $file true
+          exec 7<&-; flock $file true
+        done"#,
+    );
+}
+
+#[test]
+fn r107_a_snapshot_gives_nobody_more_rights() {
+    run_script(
+        r#"start_cluster; start_mount a; start_mount plain nosuid,nodev; mkdir a/d alone
+        install -m 4755 /usr/bin/id a/d/user; install -m 2755 /usr/bin/id a/d/group
+        for name in plain capable; do install /usr/bin/id a/d/$name; done
+        setfattr -n security.capability -v 0sAQAAAgIAAAAAAAAAAAAAAAAAAAA= a/d/capable; mknod -m 666 a/d/device c 1 3
+        [ $(as_user a/d/user -u) = 0 ]; as_user cat a/d/device
+        pando snapshot create /d one; rm a/d/*; one=d/.snapshots/one
+        for name in user group capable; do says 'Permission denied' as_user a/$one/$name; done
+        as_user a/$one/plain; says 'Permission denied' as_user cat a/$one/device
+        pando mount --background -o allow_other /$one alone
+        for dir in plain/$one alone; do
+          [ $(as_user $dir/user -u) = 1234 ]; fails as_user cat $dir/device; [ $(stat -c %a $dir/device) = 666 ]
+        done
+        [ $(stat -c %a a/$one/user) = 4755 ]; getfattr -n security.capability a/$one/capable
+        [ "$(pando backup /$one -- stat -c %a user group device | xargs)" = '4755 2755 666' ]"#,
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r95_a_walk_of_a_deep_tree_fetches_few_inodes_after_its_first_snapshot() {
+    run_script(
+        r#"start_cluster; start_mount a; deepest=a/t/$(printf 'd/%.0s' $(seq 100)); mkdir -p $deepest; echo x >$deepest/f
+        pando snapshot create /t/d one; [ "$(pando warm a/t/d)" = 'read 1 file (2 B)' ]
+        # The rank reports its counters in the background.
+        count() { pando --json cache | perl -ne '$sum += $1 if /"inodes":\{[^}]*"'$1'":(\d+)/; END { print $sum }'; }
+        before=$(count lookups); has_reported() { pando stat /t; [ $(count lookups) -gt $before ]; }
+        wait_for has_reported; [ $(count misses) -lt 500 ]"#,
+    );
+}
