@@ -41,6 +41,15 @@ pub struct Credentials {
     pub has_capabilities: bool,
 }
 
+/// A process, with all its threads.
+#[derive(Clone)]
+pub struct Process {
+    pub id: u32,
+    pub parent: u32,
+    /// The first 15 bytes of the name of its program.
+    pub program: bytes::Bytes,
+}
+
 /// The state of a thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Activity {
@@ -76,6 +85,19 @@ impl Processes {
 
     fn status(&self, pid: u32) -> Option<String> {
         if self.shows(pid) { std::fs::read_to_string(format!("/proc/{pid}/status")).ok() } else { None }
+    }
+
+    /// Returns the process of a thread, if `/proc` shows it. Unlike `stat` and `cmdline`, the status needs no lock that the
+    /// process may hold while it waits for this mount.
+    pub fn process_of(&self, pid: u32) -> Option<Process> {
+        let status = self.status(pid)?;
+        let number = |name: &str| status_line(&status, name)?.trim().parse::<u32>().ok();
+        let id = number("Tgid")?;
+        // Each thread may have a name of its own.
+        if id != pid {
+            return self.process_of(id);
+        }
+        Some(Process { id, parent: number("PPid")?, program: status_line(&status, "Name")?.trim().to_owned().into() })
     }
 
     /// Returns the rights of a thread, if `/proc` shows it.

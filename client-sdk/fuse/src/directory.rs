@@ -85,6 +85,7 @@ impl Call {
         if self.is_in_snapshot() {
             return Box::pin(self.opendir_in_snapshot(&cache, R_OK)).await;
         }
+        self.note_listing(&cache);
         // R75: the kernel lets root pass, and may have the listing from another user.
         if is_squashed(&cache) {
             Box::pin(cache.inode(self.ino, self.reader(&cache)).access(R_OK)).await.map_err(errno)?;

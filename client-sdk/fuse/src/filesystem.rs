@@ -465,7 +465,7 @@ impl Filesystem for MountedFilesystem {
     }
 
     fn fsyncdir(&self, request: &Request, dir: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        serve(&self.0, request, target("fsyncdir", dir, &[dir]), |call| call.sync_all(), empty(reply));
+        serve(&self.0, request, target("fsyncdir", dir, &[dir]), |call| call.sync_directory(), empty(reply));
     }
 
     fn syncfs(&self, request: &Request, ino: INodeNo, reply: ReplyEmpty) {

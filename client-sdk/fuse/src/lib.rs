@@ -14,6 +14,7 @@
 //! | `share.rs` | copy_file_range(2) without a copy (R109) |
 //! | `appends.rs`, `write_call.rs` | appends that the kernel splits or does not mark; the system call behind them (R90) |
 //! | `call.rs`, `caller.rs` | the user of a request; its process, as `/proc` describes it |
+//! | `removers.rs` | the process that removes a name, for a restore from the trash (R116) |
 //! | `mounted.rs` | the state that all requests share |
 //! | `kernel_cache.rs`, `name_table.rs`, `pages.rs` | names, attributes and pages that the kernel keeps (R43, R44) |
 //! | `readers.rs` | the threads that may still hold a removed page (R44) |
@@ -53,6 +54,7 @@ mod names;
 mod options;
 mod pages;
 mod readers;
+mod removers;
 mod serve;
 mod share;
 mod shrink;

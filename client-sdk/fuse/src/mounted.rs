@@ -22,6 +22,7 @@ use crate::listing::{MountedDirectory, RecentPages};
 use crate::lock_table::LockTable;
 use crate::metrics::MountMetrics;
 use crate::options::MountOptions;
+use crate::removers::Removers;
 use crate::snapshot_locks::SnapshotLocks;
 use crate::snapshot_nodes::SnapshotNodes;
 use crate::snapshots::SnapshotFile;
@@ -61,6 +62,7 @@ pub struct Mounted {
     pub snapshot_files: Handles<SnapshotFile>,
     pub locks: LockTable,
     pub processes: Processes,
+    pub removers: Removers,
     pub recent_pages: RecentPages,
     /// The last attributes of inodes other than files. The kernel may use them after their removal, for example as a
     /// working directory.
@@ -109,6 +111,7 @@ impl Mounted {
             snapshot_files: Handles::default(),
             locks: LockTable::default(),
             processes: Processes::new(),
+            removers: Removers::default(),
             recent_pages: RecentPages::default(),
             last_attributes: Mutex::new(LruCache::new(MAX_LAST_ATTRIBUTES)),
             link_targets: Mutex::new(LruCache::new(MAX_LINK_TARGETS)),

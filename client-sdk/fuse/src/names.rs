@@ -84,6 +84,7 @@ impl Call {
     }
 
     async fn created(&self, cache: &Cache, name: &[u8], created: Covered<Metadata>) -> Entry {
+        self.note_work(cache);
         self.mount.kernel.forget_name(self.ino, name);
         self.entry(cache, name, Covered { value: Some(created.value), coverage: created.coverage }).await
     }
@@ -238,13 +239,15 @@ impl Call {
 
     pub async fn unlink(self, name: Vec<u8>) -> Result<()> {
         let cache = self.mount.connection.cache().await;
-        as_user!(self, cache, Rights::Ids, |dir| dir.remove_file(&name))
+        let remover = self.remover(&cache);
+        as_user!(self, cache, Rights::Ids, |dir| dir.by_remover(remover.clone()).remove_file(&name))
             .map(|()| self.mount.kernel.forget_name(self.ino, &name))
     }
 
     pub async fn rmdir(self, name: Vec<u8>) -> Result<()> {
         let cache = self.mount.connection.cache().await;
-        as_user!(self, cache, Rights::Ids, |dir| dir.remove_dir(&name))
+        let remover = self.remover(&cache);
+        as_user!(self, cache, Rights::Ids, |dir| dir.by_remover(remover.clone()).remove_dir(&name))
             .map(|()| self.mount.kernel.forget_name(self.ino, &name))
     }
 

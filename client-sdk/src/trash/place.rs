@@ -18,6 +18,8 @@ use crate::{Client, Dir, Error, ReadDirOptions, Result, path};
 pub(super) const PARALLEL_PLACES: usize = 16;
 /// Removed directories through which a rank descends: as many as a path can have.
 const MAX_LEVELS: usize = MAX_PATH_BYTES / 2;
+/// Removed directories that a request names at first.
+const SHORT_WAY_LEVELS: usize = 32;
 
 /// An entry of a trash.
 #[derive(Clone, Debug, Default)]
@@ -132,8 +134,19 @@ impl Place {
     }
 
     pub async fn read(&self, request: ReadTrashRequest) -> Result<ReadTrashResponse> {
+        // R99: the rank remembers the directories that the caller has just passed, so the end of a long way is enough.
+        if self.below.len() > SHORT_WAY_LEVELS {
+            match self.read_through(&self.below[self.below.len() - SHORT_WAY_LEVELS..], request.clone()).await {
+                Err(error) if error.errno() == Errno::ENOENT => {}
+                answer => return answer,
+            }
+        }
+        self.read_through(&self.below, request).await
+    }
+
+    async fn read_through(&self, way: &[Arc<Entry>], request: ReadTrashRequest) -> Result<ReadTrashResponse> {
         let client = self.dir.client();
-        let below = self.below.iter().map(|entry| entry.key.clone()).collect();
+        let below = way.iter().map(|entry| entry.key.clone()).collect();
         let dir: &Checked = self.dir.checked();
         let request = ReadTrashRequest { caller: client.caller(), target: Some(dir.target()), below, ..request };
         call!(client, dir, ReadTrash, request).map_err(|error| error.only_at(self.path.as_os_str().as_bytes()))

@@ -71,8 +71,7 @@ impl Sweep {
 
     async fn remove_expired(&self, map: &ClusterMap) -> Result<(), Error> {
         let now = self.clock.wall_nanos();
-        let has_expired =
-            |snapshot: &&Snapshot| map.expiry_of(snapshot).is_some_and(|time| time <= now) && map.is_open(snapshot);
+        let has_expired = |snapshot: &&Snapshot| map.has_expired(snapshot, now);
         let numbers: Vec<u32> = map.all_snapshots().filter(has_expired).map(|snapshot| snapshot.number).collect();
         if numbers.is_empty() {
             return Ok(());

@@ -28,6 +28,16 @@ impl ClusterMap {
         (snapshot.expires > 0 && !self.has_own_lock(snapshot)).then_some(snapshot.expires)
     }
 
+    /// Returns true if the sweep has to remove a snapshot at this time. A locked schedule keeps its newest snapshot until it
+    /// has made the next one, because a team can delay that, for example by filling the cluster.
+    pub fn has_expired(&self, snapshot: &Snapshot, now: i64) -> bool {
+        let subtree = SubtreeId(snapshot.subtree);
+        let is_newest = || self.last_scheduled(subtree).is_some_and(|last| snapshot.created >= last);
+        self.is_open(snapshot)
+            && self.expiry_of(snapshot).is_some_and(|time| time <= now)
+            && !(self.is_schedule_locked(subtree) && is_newest())
+    }
+
     /// Checks that a snapshot may be removed before its time.
     ///
     /// # Errors

@@ -86,6 +86,21 @@ fn r99_the_end_of_one_trash_leaves_the_entries_of_another() {
 }
 
 #[test]
+fn r99_a_deep_tree_comes_back_and_stays_closed_to_other_users() {
+    play(async |_, client| {
+        client.set_trash("/", DAY).await.unwrap();
+        let deep = format!("/top/closed{}/f", "/d".repeat(40));
+        file(client, &deep, "1").await.unwrap();
+        client.set_permissions("/top/closed", 0o700).await.unwrap();
+        client.remove_dir_all("/top").await.unwrap();
+        assert_eq!(client.list_trash("/top", true).await.unwrap().len(), 43);
+        assert_eq!(client.as_user(7, 7, []).list_trash("/top", true).await.unwrap().len(), 2);
+        client.restore("/top", &RestoreOptions::default()).await.unwrap();
+        assert_eq!(client.read(&deep).await.unwrap(), "1");
+    });
+}
+
+#[test]
 fn r116_a_program_gets_its_tree_back_without_the_journal_that_it_had_removed() {
     play(async |_, client| {
         client.set_trash("/", DAY).await.unwrap();

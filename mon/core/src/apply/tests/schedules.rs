@@ -123,6 +123,20 @@ fn r118_snapshots_by_hand_leave_a_locked_schedule_its_places() {
     assert_eq!(map.snapshots_of(ROOT_SUBTREE).count(), MAX_PER_DIRECTORY - 25);
 }
 
+#[test]
+fn r118_a_locked_schedule_keeps_its_newest_snapshot_until_the_next_one() {
+    let mut map = scheduled();
+    let numbers = [100, 3600].map(|second| add_snapshot(&mut map, second * SECOND, true));
+    let expired =
+        |map: &ClusterMap| numbers.map(|number| map.has_expired(map.open_snapshot(number).unwrap(), i64::MAX));
+    assert_eq!(expired(&map), [true, true]);
+    change(&mut map, lock(true, &[], true)).unwrap();
+    assert_eq!(expired(&map), [true, false]);
+    change(&mut map, lock(true, &numbers[..1], false)).unwrap();
+    add_snapshot(&mut map, 7200 * SECOND, true);
+    assert_eq!(expired(&map), [false, true]);
+}
+
 proptest! {
     #[test]
     fn r118_only_an_unlock_or_its_time_ends_what_is_locked(steps in prop::collection::vec((0..7u8, 1..5u32, any::<bool>()), 0..60)) {
