@@ -62,6 +62,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".pando.mon.v1.Snapshots.schedules")
         .btree_map(".pando.mon.v1.Snapshots.schedule_states")
         .btree_map(".pando.mds.v1.HoldingsRecord.by_snapshot")
+        .btree_map(".pando.mds.v1.HoldingsRecord.by_subtree")
+        .btree_map(".pando.mds.v1.HoldingsRecord.keepers")
+        .btree_map(".pando.mon.v1.RankLoad.snapshots")
         .extern_path(".google.rpc", "::tonic_types::pb")
         .skip_debug([".pando.mon.v1.TokenKey"])
         .compile_fds_with_config(descriptors, messages)?;

@@ -40,7 +40,7 @@ pub use find::{Comparison, FileType, FindArgs, with_long_flags};
 pub use fsck::FsckArgs;
 pub use mount::{MountArgs, UmountArgs, WarmArgs, as_mount_options};
 pub use pool::{PoolCommand, PoolName};
-pub use quota::QuotaCommand;
+pub use quota::{Limits as QuotaLimits, QuotaCommand};
 pub use scrub::ScrubCommand;
 pub use security::{AuthorityArgs, RightArgs, SecureCommand, UserCommand};
 pub use setting::{InlineCommand, SettingCommand};

@@ -18,6 +18,7 @@ mod output;
 mod progress;
 mod session;
 mod snapshot_paths;
+mod snapshot_usage;
 mod sparse;
 mod subtrees;
 mod tree_copy;

@@ -86,7 +86,11 @@ pub async fn make_room_for(session: &Session, client: &Client, dir: &Path) -> Re
     let may_be_split = |found: pando_client::Metadata| found.is_dir() && !found.is_in_snapshot();
     let is_needed =
         client.map().is_full() && may_be_split(client.metadata(dir).await?) && root_at(client, dir).await.is_err();
-    if is_needed { make_room(session).await } else { Ok(()) }
+    match if is_needed { make_room(session).await } else { Ok(()) } {
+        // A user may merge no subtrees. The rank does that for its snapshot, or says why it cannot.
+        Err(failure) if failure.errno() == Some(Errno::EPERM) => Ok(()),
+        outcome => outcome,
+    }
 }
 
 /// Merges subtrees of renames and of the balancer until the map has room for one more (R88).

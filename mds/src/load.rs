@@ -115,6 +115,8 @@ pub struct Loads {
     pub(crate) cache: OnceLock<watch::Receiver<CacheState>>,
     /// The content of the trashes, while this rank runs the sweep.
     pub(crate) trashes: Mutex<Vec<TrashUsage>>,
+    /// The snapshots of the counted directories, while this rank runs the sweep.
+    pub(crate) snapshots: Mutex<BTreeMap<u64, pando_proto::mds::SnapshotUsage>>,
 }
 
 fn blend(old: f64, new: f64) -> f64 {
@@ -129,7 +131,15 @@ impl Loads {
     /// Starts without counters. `runtime` is the rank's own; `None` in a simulation.
     pub fn new(clock: Arc<dyn Clock>, runtime: Option<tokio::runtime::Handle>) -> Self {
         let activity = Mutex::new(RankActivity::new(clock.boottime()));
-        Self { clock, runtime, state: Mutex::default(), activity, cache: OnceLock::new(), trashes: Mutex::default() }
+        Self {
+            clock,
+            runtime,
+            state: Mutex::default(),
+            activity,
+            cache: OnceLock::new(),
+            trashes: Mutex::default(),
+            snapshots: Mutex::default(),
+        }
     }
 
     pub(crate) fn cache_report(&self) -> Option<CacheReport> {
@@ -174,6 +184,7 @@ impl Loads {
             cpu_millis: u64::try_from(times.running.as_millis()).unwrap_or(u64::MAX),
             awaited: awaited.into_iter().take(MAX_AWAITED).collect(),
             trashes: self.trashes.lock().clone(),
+            snapshots: self.snapshots.lock().clone(),
         }
     }
 

@@ -25,7 +25,7 @@ const MAX_NAMED_RIGHTS: usize = 3;
 /// See the [module](self).
 pub(crate) struct Permit {
     /// The name of the identity.
-    name: String,
+    name: Arc<str>,
     session: ClientId,
     user: Arc<User>,
     /// The map from which the rights follow.
@@ -38,7 +38,7 @@ pub(crate) struct Permit {
 
 impl Permit {
     pub fn new(name: &str, session: ClientId, user: Arc<User>, map: Arc<ClusterMap>, subtree: SubtreeId) -> Self {
-        Self { name: name.to_owned(), session, right: map.right_of(&user, subtree), user, map, subtree }
+        Self { name: name.into(), session, right: map.right_of(&user, subtree), user, map, subtree }
     }
 
     pub fn right(&self) -> Right {
@@ -46,7 +46,7 @@ impl Permit {
     }
 
     pub fn limits(&self) -> Limits {
-        Limits { right: self.right, squash: self.user.squash.clone() }
+        Limits { right: self.right, squash: self.user.squash.clone(), identity: Arc::clone(&self.name) }
     }
 
     /// Checks the caller and the outcome of an operation. `has_read`: the operation has read inodes of the subtree.

@@ -12,7 +12,10 @@
 
 mod changer;
 mod cutter;
+pub(crate) mod holdings;
+mod links;
 mod path_read;
+pub(crate) mod places;
 mod reader;
 mod records;
 mod slice;

@@ -6,6 +6,7 @@
 //! Beside that, the sweep runs the [`schedules`] of snapshots, and frees what [`snapshots`] have kept (R108).
 
 mod ages;
+mod keepers;
 mod pass;
 mod pins;
 mod schedules;

@@ -24,7 +24,7 @@ pub mod rights;
 pub mod snapshots;
 pub mod ticket;
 pub mod token;
-mod usage;
+pub mod usage;
 
 pub use error::{Errno, Error, Reason};
 pub use ids::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, RequestId, ShardId, SubtreeId};

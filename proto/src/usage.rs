@@ -7,6 +7,21 @@ use crate::mds::{Quota, ReachedLimits, Totals, Usage, UsageRecord};
 /// A sum below this has wrapped around, by huge sparse files.
 const WRAPPED_BELOW: i64 = -(1 << 56);
 
+/// One of the limits of a quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    /// The sizes of the files.
+    Bytes,
+    /// The number of files and directories.
+    Files,
+    /// The sizes of the open files without a name.
+    UnnamedBytes,
+    /// The number of snapshots.
+    Snapshots,
+    /// The sizes of the files that snapshots hold.
+    SnapshotBytes,
+}
+
 impl Totals {
     /// The totals of a directory of which nothing is counted yet.
     pub const UNCOUNTED: Self = Self { bytes: 0, files: 0, directories: 1, uncounted: 1 };
@@ -20,7 +35,7 @@ impl Totals {
     pub fn to_usage(self) -> Usage {
         let shown = |sum: i64| if sum < WRAPPED_BELOW { sum.cast_unsigned() } else { sum.max(0).cast_unsigned() };
         let [bytes, files, directories] = [self.bytes, self.files, self.directories].map(shown);
-        Usage { bytes, files, directories, is_complete: self.uncounted == 0 }
+        Usage { bytes, files, directories, is_complete: self.uncounted == 0, unnamed_bytes: 0 }
     }
 
     /// The sums wrap around, so that they are right again when huge sparse files are gone.
@@ -56,6 +71,11 @@ impl UsageRecord {
         stored.filter(|record| record.since >= since).unwrap_or(Self { since, ..Self::default() })
     }
 
+    /// Returns the numbers for users, if the directory is the root of a subtree.
+    pub fn usage_of_root(&self) -> Usage {
+        Usage { unnamed_bytes: self.unnamed_bytes, ..self.totals().to_usage() }
+    }
+
     /// Returns the totals of the directory and of all directories below it.
     pub fn totals(&self) -> Totals {
         let itself = Totals { directories: 1, uncounted: i64::from(!self.is_counted), ..Totals::default() };
@@ -76,12 +96,6 @@ impl Quota {
         *self != Self::default()
     }
 
-    /// Returns the bytes and the inodes that may still be added. Each is `u64::MAX` without a limit.
-    pub fn room(&self, usage: &Usage) -> [u64; 2] {
-        let room = |limit: u64, used: u64| if limit == 0 { u64::MAX } else { limit.saturating_sub(used) };
-        [room(self.bytes, usage.bytes), room(self.files, usage.inodes())]
-    }
-
     /// Returns the used parts of the limits for bytes and for inodes, as far as the quota has these limits.
     pub fn shares(&self, usage: &Usage) -> [Option<f64>; 2] {
         let share = |limit: u64, used: u64| (limit > 0).then(|| used as f64 / limit as f64);
@@ -92,6 +106,6 @@ impl Quota {
 impl ReachedLimits {
     /// Returns true if one of the limits is reached.
     pub fn is_any(&self) -> bool {
-        self.bytes || self.files
+        self.bytes || self.files || self.unnamed_bytes
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{ArgGroup, Subcommand};
+use clap::{Args, Subcommand};
 use pando_grammar::size;
 
 #[derive(Subcommand, Clone, Debug)]
@@ -10,16 +10,11 @@ pub enum QuotaCommand {
     /// Set or change the quota of a directory. It covers all directories below, which may have quotas too.
     ///
     /// Writers get EDQUOT a few seconds after a limit is reached. Deletes always work. A limit that you do not name stays.
-    #[command(group(ArgGroup::new("limit").required(true).multiple(true)))]
     Set {
         /// The directory.
         dir: PathBuf,
-        /// Limit for the sum of the sizes of the files, such as `500G`, or `none`.
-        #[arg(long, group = "limit", value_name = "SIZE", value_parser = parse_bytes)]
-        bytes: Option<u64>,
-        /// Limit for the number of files and directories, such as `5000000` or `5M`, or `none`.
-        #[arg(long, group = "limit", value_name = "N", value_parser = parse_files)]
-        files: Option<u64>,
+        #[command(flatten)]
+        limits: Limits,
     },
     /// List the quotas with their usage: all that your credential may see, or those in force at a path.
     Ls {
@@ -31,6 +26,26 @@ pub enum QuotaCommand {
         /// The directory.
         dir: PathBuf,
     },
+}
+
+#[derive(Args, Clone, Copy, Debug)]
+#[group(required = true, multiple = true)]
+pub struct Limits {
+    /// Limit for the sum of the sizes of the files, such as `500G`, or `none`.
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    pub bytes: Option<u64>,
+    /// Limit for the number of files and directories, such as `5000000` or `5M`, or `none`.
+    #[arg(long, value_name = "N", value_parser = parse_files)]
+    pub files: Option<u64>,
+    /// Limit for the number of snapshots in and below the directory, with the removed and hidden ones, or `none`.
+    #[arg(long, value_name = "N", value_parser = parse_snapshots)]
+    pub snapshots: Option<u64>,
+    /// Make no further snapshot while these snapshots hold so much, or `none`.
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    pub snapshot_bytes: Option<u64>,
+    /// Let no file grow while the open files without a name have this size, or `none`.
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    pub unnamed_bytes: Option<u64>,
 }
 
 /// Reads a limit. The result 0 removes the limit.
@@ -46,6 +61,11 @@ fn parse_limit(text: &str, parse: impl Fn(&str) -> Result<u64, String>) -> Resul
 
 fn parse_bytes(text: &str) -> Result<u64, String> {
     parse_limit(text, size::parse)
+}
+
+fn parse_snapshots(text: &str) -> Result<u64, String> {
+    let wrong = |_| "this is no number of snapshots: write a whole number, like 50".to_owned();
+    parse_limit(text, |text| text.trim().parse().map_err(wrong))
 }
 
 /// Reads a number, in which `k`, `M` and `G` are powers of 1,000.

@@ -20,7 +20,7 @@ use pando_proto::rights::{Right, User};
 use pando_proto::{Epoch, Errno};
 
 use self::format::{Config, Directory, FORMAT, Schedule, UserConfig};
-use crate::args::{ConfigCommand, RightArgs};
+use crate::args::{ConfigCommand, QuotaLimits, RightArgs};
 use crate::failure::{Failure, Failures};
 use crate::output::{self, bytes_text, shown, text_of};
 use crate::session::{Session, finish};
@@ -54,6 +54,9 @@ pub async fn export(session: &Session, client: &Client) -> Result<String, Failur
         let directory = Directory {
             max_bytes: subtree.quota.bytes,
             max_files: subtree.quota.files,
+            max_snapshots: subtree.quota.snapshots,
+            max_snapshot_bytes: subtree.quota.snapshot_bytes,
+            max_unnamed_bytes: subtree.quota.unnamed_bytes,
             is_tracked: subtree.is_tracked,
             trash_seconds: subtree.trash_seconds,
             schedule: map
@@ -183,13 +186,14 @@ async fn import_directory(session: &Session, client: &Client, wanted: &Directory
     user::walk_without_links(client, &path).await.map_err(|failure| failure.at(&path))?;
     crate::subtrees::make_room_for(session, client, &path).await?;
     // A limit that the file does not name stays.
-    let mut quota = QuotaChange::default();
-    if wanted.max_bytes > 0 {
-        quota = quota.bytes(wanted.max_bytes);
-    }
-    if wanted.max_files > 0 {
-        quota = quota.files(wanted.max_files);
-    }
+    let named = |limit: u64| Some(limit).filter(|limit| *limit > 0);
+    let quota = super::quota::change_of(QuotaLimits {
+        bytes: named(wanted.max_bytes),
+        files: named(wanted.max_files),
+        snapshots: named(wanted.max_snapshots),
+        snapshot_bytes: named(wanted.max_snapshot_bytes),
+        unnamed_bytes: named(wanted.max_unnamed_bytes),
+    });
     if quota != QuotaChange::default() {
         client.set_quota(&path, quota).await?;
     }

@@ -1,4 +1,5 @@
-//! `pando du`. JSON: `path`, `bytes`, `files`, `directories`; with `--fast` also `is_complete`.
+//! `pando du`. JSON: `path`, `bytes`, `files`, `directories`; with `--fast` also `is_complete`. A directory that is
+//! named also has `unnamed_bytes`, and the keys of [`snapshot_usage`].
 //!
 //! `pando du --track|--untrack`. JSON: `path`, `is_tracked`.
 //!
@@ -13,13 +14,14 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use pando_client::{Client, FileKind, Visitor, WalkEntry};
+use pando_client::{Client, FileKind, SnapshotUsage, Visitor, WalkEntry};
 use serde_json::{Map, Value, json};
 
 use crate::args::DuArgs;
 use crate::failure::{Failure, Failures};
 use crate::output::{self, bytes_text};
 use crate::session::{Session, finish};
+use crate::snapshot_usage;
 
 pub async fn run(session: &Session, args: DuArgs) -> Result<(), Failure> {
     let client = session.client().await?;
@@ -34,12 +36,13 @@ pub async fn run(session: &Session, args: DuArgs) -> Result<(), Failure> {
 async fn all(client: &Client, args: &DuArgs, json: bool) -> Result<(), Failure> {
     let max_depth = if args.summarize { 0 } else { args.max_depth.unwrap_or(usize::MAX) };
     let mut summer = Summer {
-        printer: Printer { json, exact: args.bytes },
+        printer: Printer { json, exact: args.bytes, beside: None },
         max_depth,
         linked: HashSet::new(),
         failures: Failures::default(),
     };
     for path in &args.paths {
+        summer.printer.beside = Beside::of(client, path).await;
         let outcome = client.walk(path, &mut summer).await;
         summer.failures.note(outcome.map_err(|failure| failure.at(path)))?;
     }
@@ -123,14 +126,46 @@ impl Visitor for Summer {
     }
 }
 
+/// The space that a named directory takes beside its files.
+struct Beside {
+    path: PathBuf,
+    snapshots: SnapshotUsage,
+    unnamed_bytes: u64,
+}
+
+impl Beside {
+    /// Returns `None` for a path that is no readable directory. The walk reports that.
+    async fn of(client: &Client, path: &Path) -> Option<Self> {
+        let (snapshots, usage) = tokio::join!(client.snapshot_usage(path), client.usage(path));
+        let unnamed_bytes = usage.ok()?.map_or(0, |usage| usage.unnamed_bytes);
+        Some(Self { path: path.to_owned(), snapshots: snapshots.ok()?, unnamed_bytes })
+    }
+
+    /// Prints notes on standard error, so that the output keeps one line for each directory.
+    fn print_notes(&self) {
+        let mut lines = snapshot_usage::lines_of_kept(&self.snapshots);
+        if self.snapshots.held_bytes > 0 {
+            lines.insert(0, format!("snapshots hold {} more", bytes_text(self.snapshots.held_bytes)));
+        }
+        if self.unnamed_bytes > 0 {
+            lines.push(format!("open files without a name have {} more", bytes_text(self.unnamed_bytes)));
+        }
+        for line in lines {
+            pando_rpc::complain!("pando: {}: {line}", output::text_of(&self.path));
+        }
+    }
+}
+
 struct Printer {
     json: bool,
     exact: bool,
+    beside: Option<Beside>,
 }
 
 impl Printer {
     /// `is_complete` is set for counted totals.
     fn print(&self, path: &Path, totals: Totals, is_complete: Option<bool>) -> Result<(), Failure> {
+        let beside = self.beside.as_ref().filter(|beside| beside.path == path && totals.directories > 0);
         let path = path.as_os_str().as_bytes();
         if self.json {
             let mut fields = Map::new();
@@ -140,10 +175,18 @@ impl Printer {
                 fields.extend(numbers);
             }
             fields.extend(is_complete.map(|is_complete| ("is_complete".to_owned(), is_complete.into())));
+            if let Some(beside) = beside {
+                fields.insert("unnamed_bytes".to_owned(), beside.unnamed_bytes.into());
+                snapshot_usage::put(&mut fields, &beside.snapshots);
+            }
             return output::object(fields);
         }
         let size = if self.exact { totals.bytes.to_string() } else { bytes_text(totals.bytes) };
         let note = if is_complete == Some(false) { "  (incomplete: still being counted)" } else { "" };
-        output::line(format!("{size:>10}  {}{note}", output::shown(path)))
+        output::line(format!("{size:>10}  {}{note}", output::shown(path)))?;
+        if let Some(beside) = beside {
+            beside.print_notes();
+        }
+        Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! `pando quota set|ls`. JSON: `path`, `max_bytes` and `max_files` (null without a limit), `bytes`, `files` (with the
-//! directories below, as the limit counts them), `is_complete`.
+//! directories below, as the limit counts them), `is_complete`, `unnamed_bytes`, `max_unnamed_bytes`, `max_snapshots`,
+//! `max_snapshot_bytes`, and the keys of [`snapshot_usage`].
 //!
 //! `pando quota rm`. JSON: `path`.
 
@@ -11,11 +12,11 @@ use pando_client::{Client, QuotaChange, QuotaUsage};
 use pando_proto::{Error, Reason};
 use serde_json::Map;
 
-use crate::args::QuotaCommand;
+use crate::args::{QuotaCommand, QuotaLimits};
 use crate::failure::Failure;
 use crate::output::{self, bytes_text, put_name, shown};
 use crate::session::{Session, finish};
-use crate::subtrees;
+use crate::{snapshot_usage, subtrees};
 
 /// `set` looks so often whether the directory is counted, with this pause, before it shows the usage.
 const COUNT_CHECKS: u32 = 30;
@@ -24,7 +25,7 @@ const COUNT_PAUSE: Duration = Duration::from_millis(100);
 pub async fn run(session: &Session, command: QuotaCommand) -> Result<(), Failure> {
     let client = session.client().await?;
     let outcome = match command {
-        QuotaCommand::Set { dir, bytes, files } => set(session, &client, &dir, bytes, files).await,
+        QuotaCommand::Set { dir, limits } => set(session, &client, &dir, limits).await,
         QuotaCommand::Ls { path } => ls(session, &client, path.as_deref()).await,
         QuotaCommand::Rm { dir } => rm(session, &client, &dir).await,
     };
@@ -38,17 +39,21 @@ async fn own_quota(client: &Client, dir: &Path) -> Result<Option<QuotaUsage>, Fa
     Ok(nearest.filter(|quota| client.map().subtrees.get(&quota.subtree).is_some_and(|subtree| subtree.root.0 == ino)))
 }
 
-async fn set(
-    session: &Session,
-    client: &Client,
-    dir: &Path,
-    bytes: Option<u64>,
-    files: Option<u64>,
-) -> Result<(), Failure> {
-    let change = bytes.into_iter().fold(QuotaChange::default(), QuotaChange::bytes);
+/// Returns the change that sets the named limits.
+pub fn change_of(limits: QuotaLimits) -> QuotaChange {
+    let mut change = QuotaChange::default();
+    change = limits.bytes.map_or(change, |limit| change.bytes(limit));
+    change = limits.files.map_or(change, |limit| change.files(limit));
+    change = limits.snapshots.map_or(change, |limit| change.snapshots(limit));
+    change = limits.snapshot_bytes.map_or(change, |limit| change.snapshot_bytes(limit));
+    limits.unnamed_bytes.map_or(change, |limit| change.unnamed_bytes(limit))
+}
+
+async fn set(session: &Session, client: &Client, dir: &Path, limits: QuotaLimits) -> Result<(), Failure> {
     subtrees::make_room_for(session, client, dir).await?;
-    client.set_quota(dir, files.into_iter().fold(change, QuotaChange::files)).await?;
-    let has_limit = [bytes, files].iter().flatten().any(|limit| *limit > 0);
+    client.set_quota(dir, change_of(limits)).await?;
+    let QuotaLimits { bytes, files, snapshots, snapshot_bytes, unnamed_bytes } = limits;
+    let has_limit = [bytes, files, snapshots, snapshot_bytes, unnamed_bytes].iter().flatten().any(|limit| *limit > 0);
     let mut quota = own_quota(client, dir).await?;
     for _ in 0..COUNT_CHECKS {
         if quota.as_ref().map_or(!has_limit, |quota| quota.usage.is_complete) {
@@ -87,7 +92,7 @@ async fn rm(session: &Session, client: &Client, dir: &Path) -> Result<(), Failur
         let error = Error::new(Reason::UnknownId, "has no quota of its own: `pando quota ls` lists the directories");
         return Err(Failure::from(error).at(dir));
     }
-    client.set_quota(dir, QuotaChange::default().bytes(0).files(0)).await?;
+    client.set_quota(dir, QuotaChange::removal()).await?;
     print_removed(session, dir)
 }
 
@@ -106,8 +111,14 @@ fn percents(quota: &QuotaUsage) -> [Option<u128>; 2] {
 }
 
 fn state_of(quota: &QuotaUsage) -> &'static str {
+    let is_at = |used: u64, limit: Option<u64>| limit.is_some_and(|limit| used >= limit);
+    let snapshots = &quota.snapshots;
     match percents(quota).into_iter().flatten().max() {
         Some(100..) => REACHED,
+        _ if is_at(quota.usage.unnamed_bytes, quota.max_unnamed_bytes) => REACHED,
+        _ if is_at(snapshots.count, quota.max_snapshots) || is_at(snapshots.held_bytes, quota.max_snapshot_bytes) => {
+            "no further snapshots"
+        }
         _ if !quota.usage.is_complete => "counting",
         Some(90..) => "nearly reached",
         _ => "",
@@ -124,6 +135,11 @@ fn print(session: &Session, quotas: &[QuotaUsage]) -> Result<(), Failure> {
             fields.insert("bytes".to_owned(), quota.usage.bytes.into());
             fields.insert("files".to_owned(), quota.usage.inodes().into());
             fields.insert("is_complete".to_owned(), quota.usage.is_complete.into());
+            fields.insert("max_unnamed_bytes".to_owned(), quota.max_unnamed_bytes.into());
+            fields.insert("unnamed_bytes".to_owned(), quota.usage.unnamed_bytes.into());
+            fields.insert("max_snapshots".to_owned(), quota.max_snapshots.into());
+            fields.insert("max_snapshot_bytes".to_owned(), quota.max_snapshot_bytes.into());
+            snapshot_usage::put(&mut fields, &quota.snapshots);
             output::object(fields)
         });
     }
@@ -138,9 +154,28 @@ fn print(session: &Session, quotas: &[QuotaUsage]) -> Result<(), Failure> {
             quota.usage.inodes().to_string(),
             or_dash(quota.max_files.map(|limit| limit.to_string())),
             of_files,
+            used_of(quota.snapshots.count, quota.max_snapshots, |count| count.to_string()),
+            used_of(quota.snapshots.held_bytes, quota.max_snapshot_bytes, bytes_text),
+            used_of(quota.usage.unnamed_bytes, quota.max_unnamed_bytes, bytes_text),
             state_of(quota).to_owned(),
         ]
     };
-    let head = ["DIRECTORY", "BYTES", "LIMIT", "USED", "FILES", "LIMIT", "USED", "STATE"];
-    output::table(&head, &quotas.iter().map(row).collect::<Vec<_>>())
+    let head =
+        ["DIRECTORY", "BYTES", "LIMIT", "USED", "FILES", "LIMIT", "USED", "SNAPSHOTS", "HELD", "UNNAMED", "STATE"];
+    output::table(&head, &quotas.iter().map(row).collect::<Vec<_>>())?;
+    for quota in quotas {
+        for line in snapshot_usage::lines_of_kept(&quota.snapshots) {
+            output::line(format!("{}: {line}", output::text_of(&quota.path)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns a cell with a figure and its limit.
+fn used_of(used: u64, limit: Option<u64>, text: fn(u64) -> String) -> String {
+    match limit {
+        Some(limit) => format!("{} of {}", text(used), text(limit)),
+        None if used == 0 => "-".to_owned(),
+        None => text(used),
+    }
 }

@@ -294,7 +294,9 @@ impl OpenFile {
     /// Returns the placement, after it has got a grant of at least `end` bytes (R23). Returns `None` if the file was
     /// truncated or moved meanwhile.
     pub(super) async fn ensure_grant(&self, end: u64) -> Result<Option<Placement>> {
-        {
+        // R97: the owner refuses to fill holes beyond a quota. After the write, it could not take the bytes back.
+        let has_holes = self.lock().attr.hole_bytes > 0;
+        if !has_holes || !self.client.session().exceeds_quota(self.handle) {
             let state = self.lock();
             let is_granted = end <= state.placement.max_size && (state.granted || end <= state.attr.size);
             // R75: the token for a setuid program allows no writes before a grant has removed the bit.

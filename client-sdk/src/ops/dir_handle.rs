@@ -8,6 +8,8 @@ use bytes::Bytes;
 use pando_proto::Errno;
 
 use super::names::DIR_MODE;
+use pando_proto::mds::UnshareRequest;
+
 use crate::path::{self, Base, Checked};
 use crate::{Client, Error, Metadata, ReadDir, ReadDirOptions, RenameMode, Result};
 
@@ -83,6 +85,13 @@ impl Dir {
     /// them, but [`Client::remove_dir_all`] does not.
     pub fn was_unfilled_clone(&self) -> bool {
         self.was_unfilled
+    }
+
+    /// Drops the entries that a cloned directory has not copied yet, if the caller may. Returns true if there were any.
+    pub(crate) async fn discard_unfilled(&self) -> Result<bool> {
+        let client = &self.client;
+        let request = UnshareRequest { caller: client.caller(), target: Some(self.path.target()), discards: true };
+        Ok(crate::client::call!(client, &self.path, Unshare, request)?.has_discarded)
     }
 
     /// Finds a directory in this directory. A symlink is not followed.

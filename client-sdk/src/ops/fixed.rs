@@ -13,14 +13,14 @@ use crate::path::{Base, Checked};
 use crate::{Client, Dir, Result};
 
 /// The directories of which a search knows whether they lie in the tree.
-struct Tree<'a> {
-    client: &'a Client,
-    known: BTreeMap<u64, bool>,
+pub(super) struct Tree<'a> {
+    pub client: &'a Client,
+    pub known: BTreeMap<u64, bool>,
 }
 
 impl Tree<'_> {
     /// Follows the parents of a directory up to a known one. A directory that the user cannot reach counts as outside.
-    async fn contains(&mut self, mut dir: Base) -> Result<bool> {
+    pub async fn contains(&mut self, mut dir: Base) -> Result<bool> {
         let mut passed = Vec::new();
         let is_inside = loop {
             if let Some(is_inside) = self.known.get(&dir.ino) {

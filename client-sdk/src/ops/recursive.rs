@@ -177,7 +177,17 @@ impl PendingRemoval {
         if dir.was_unfilled_clone() && self.attempt == 0 {
             return Ok(Vec::new());
         }
-        let listing = dir.read_dir_with(ReadDirOptions::default()).await?;
+        // That attempt fails for the root of a subtree.
+        if dir.was_unfilled_clone() {
+            dir.discard_unfilled().await?;
+        }
+        let listing = match dir.read_dir_with(ReadDirOptions::default()).await {
+            // The cluster has become full while the directory copied its entries.
+            Err(error) if error.errno() == Errno::ENOSPC && dir.discard_unfilled().await? => {
+                dir.read_dir_with(ReadDirOptions::default()).await?
+            }
+            listing => listing?,
+        };
         let removing = listing.map(|entry| async move {
             let entry = entry?;
             let name = entry.file_name();

@@ -12,7 +12,7 @@ use pando_proto::{Errno, SubtreeId};
 
 use crate::client::call;
 use crate::path::{self, Base, Checked};
-use crate::{Client, Result};
+use crate::{Client, Result, SnapshotUsage};
 
 /// The content of a directory and of all directories below it. The numbers lag by a few seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +26,9 @@ pub struct Usage {
     pub directories: u64,
     /// False while some directories are not counted yet. The numbers are too low then.
     pub is_complete: bool,
+    /// The sum of the sizes of the open files without a name. They count at the nearest root of a subtree, such as a
+    /// directory with a quota.
+    pub unnamed_bytes: u64,
 }
 
 impl Usage {
@@ -36,8 +39,8 @@ impl Usage {
 }
 
 impl From<mds::Usage> for Usage {
-    fn from(mds::Usage { bytes, files, directories, is_complete }: mds::Usage) -> Self {
-        Self { bytes, files, directories, is_complete }
+    fn from(mds::Usage { bytes, files, directories, is_complete, unnamed_bytes }: mds::Usage) -> Self {
+        Self { bytes, files, directories, is_complete, unnamed_bytes }
     }
 }
 
@@ -55,6 +58,14 @@ pub struct QuotaUsage {
     pub max_files: Option<u64>,
     /// The usage of the directory.
     pub usage: Usage,
+    /// The limit for [`Usage::unnamed_bytes`].
+    pub max_unnamed_bytes: Option<u64>,
+    /// The limit for [`SnapshotUsage::count`].
+    pub max_snapshots: Option<u64>,
+    /// The limit for [`SnapshotUsage::held_bytes`].
+    pub max_snapshot_bytes: Option<u64>,
+    /// The snapshots in and below the directory.
+    pub snapshots: SnapshotUsage,
 }
 
 impl From<mds::QuotaUsage> for QuotaUsage {
@@ -66,6 +77,10 @@ impl From<mds::QuotaUsage> for QuotaUsage {
             max_bytes: Some(quota.bytes).filter(|limit| *limit > 0),
             max_files: Some(quota.files).filter(|limit| *limit > 0),
             usage: found.usage.unwrap_or_default().into(),
+            max_unnamed_bytes: Some(quota.unnamed_bytes).filter(|limit| *limit > 0),
+            max_snapshots: Some(quota.snapshots).filter(|limit| *limit > 0),
+            max_snapshot_bytes: Some(quota.snapshot_bytes).filter(|limit| *limit > 0),
+            snapshots: found.snapshots.unwrap_or_default().into(),
         }
     }
 }
@@ -75,9 +90,17 @@ impl From<mds::QuotaUsage> for QuotaUsage {
 pub struct QuotaChange {
     bytes: Option<u64>,
     files: Option<u64>,
+    unnamed_bytes: Option<u64>,
+    snapshots: Option<u64>,
+    snapshot_bytes: Option<u64>,
 }
 
 impl QuotaChange {
+    /// Returns the change that removes all limits.
+    pub fn removal() -> Self {
+        Self::default().bytes(0).files(0).unnamed_bytes(0).snapshots(0).snapshot_bytes(0)
+    }
+
     /// Sets the limit for the sum of the sizes of the files. 0 removes the limit.
     #[must_use]
     pub fn bytes(self, limit: u64) -> Self {
@@ -89,10 +112,29 @@ impl QuotaChange {
     pub fn files(self, limit: u64) -> Self {
         Self { files: Some(limit), ..self }
     }
+
+    /// Sets the limit for the open files without a name. No file grows while it is reached. 0 removes the limit.
+    #[must_use]
+    pub fn unnamed_bytes(self, limit: u64) -> Self {
+        Self { unnamed_bytes: Some(limit), ..self }
+    }
+
+    /// Sets the limit for the number of snapshots in and below the directory. 0 removes the limit.
+    #[must_use]
+    pub fn snapshots(self, limit: u64) -> Self {
+        Self { snapshots: Some(limit), ..self }
+    }
+
+    /// Sets the limit for the bytes that these snapshots hold. No further one is made while it is reached. 0 removes the
+    /// limit.
+    #[must_use]
+    pub fn snapshot_bytes(self, limit: u64) -> Self {
+        Self { snapshot_bytes: Some(limit), ..self }
+    }
 }
 
 impl Client {
-    async fn get_usage(&self, path: &Checked, request: GetUsageRequest) -> Result<GetUsageResponse> {
+    pub(super) async fn get_usage(&self, path: &Checked, request: GetUsageRequest) -> Result<GetUsageResponse> {
         // An older rank does not know the request. Nothing is counted there.
         if !self.map().supports(Feature::Quotas) {
             return self.access_at(path, 0).await.map(|()| GetUsageResponse::default());
@@ -144,21 +186,26 @@ impl Client {
     ///
     /// Errors: ENOENT, EACCES.
     pub async fn quotas_of(&self, path: impl AsRef<Path>) -> Result<Vec<QuotaUsage>> {
-        self.quotas_at(&path::check(path.as_ref())?).await
+        self.quotas_at(&path::check(path.as_ref())?, true).await
     }
 
-    async fn quotas_at(&self, path: &Checked) -> Result<Vec<QuotaUsage>> {
-        let found = self.get_usage(path, GetUsageRequest { only_quotas: true, ..Default::default() }).await?;
+    async fn quotas_at(&self, path: &Checked, want_snapshots: bool) -> Result<Vec<QuotaUsage>> {
+        let found =
+            self.get_usage(path, GetUsageRequest { only_quotas: true, want_snapshots, ..Default::default() }).await?;
         Ok(found.quotas.into_iter().map(QuotaUsage::from).collect())
     }
 
-    /// Returns the quotas in force in a subtree. Without any, this needs no request.
+    /// Returns the quotas in force in a subtree. Without any, this needs no request. The result has no snapshots.
     pub(crate) async fn quotas_in(&self, subtree: SubtreeId) -> Result<Vec<QuotaUsage>> {
+        self.quotas_over(subtree, false).await
+    }
+
+    async fn quotas_over(&self, subtree: SubtreeId, want_snapshots: bool) -> Result<Vec<QuotaUsage>> {
         let map = self.map();
         let Some(own) = map.subtrees.get(&subtree).filter(|_| map.quotas_over(subtree).next().is_some()) else {
             return Ok(Vec::new());
         };
-        self.quotas_at(&Checked::default().relative_to(Base { ino: own.root.0, subtree })).await
+        self.quotas_at(&Checked::default().relative_to(Base { ino: own.root.0, subtree }), want_snapshots).await
     }
 
     /// Returns all quotas that are in force in directories to which the credential has a right, sorted by path.
@@ -174,7 +221,7 @@ impl Client {
             if !asked.insert(subtree) {
                 continue;
             }
-            match self.quotas_in(subtree).await {
+            match self.quotas_over(subtree, true).await {
                 Ok(found) => quotas.extend(found),
                 // The right may begin further down.
                 Err(error) if error.errno() == Errno::EACCES => open.extend(map.children(subtree).map(|(id, _)| id)),
@@ -192,9 +239,14 @@ impl Client {
     ///
     /// Errors: ENOENT, ENOTDIR, EPERM, EACCES; EBUSY if the cluster has `max_subtrees` subtrees.
     pub async fn set_quota(&self, dir: impl AsRef<Path>, change: QuotaChange) -> Result<()> {
-        let QuotaChange { bytes, files } = change;
-        let adds = [bytes, files].iter().flatten().any(|limit| *limit > 0);
-        self.change_quota(dir.as_ref(), adds, SetQuotaRequest { bytes, files, ..Default::default() }).await
+        let QuotaChange { bytes, files, unnamed_bytes, snapshots, snapshot_bytes } = change;
+        let sets_any = |limits: &[Option<u64>]| limits.iter().flatten().any(|limit| *limit > 0);
+        let sets_newer = sets_any(&[unnamed_bytes, snapshots, snapshot_bytes]);
+        if sets_newer {
+            self.require(Feature::TeamLimits)?;
+        }
+        let request = SetQuotaRequest { bytes, files, unnamed_bytes, snapshots, snapshot_bytes, ..Default::default() };
+        self.change_quota(dir.as_ref(), sets_newer || sets_any(&[bytes, files]), request).await
     }
 
     /// Lets the usage of a directory be counted also without a quota, or ends that.

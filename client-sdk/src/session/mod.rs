@@ -255,6 +255,13 @@ impl Session {
         is_closed
     }
 
+    /// Returns true if the map says that a quota above the file of a handle is exceeded (R97).
+    pub fn exceeds_quota(&self, handle: u64) -> bool {
+        let map = self.map.current();
+        let subtree = self.handles.lock().subtree_of(handle).ok().and_then(|subtree| map.successor(subtree));
+        subtree.is_some_and(|subtree| map.quotas_over(subtree).any(|(_, above)| above.reached.is_exceeded))
+    }
+
     /// Handles the Welcome of a rank. A new process of the rank does not know our handles, so it needs a reclaim.
     fn on_welcome(&self, rank: Rank, incarnation: u64) {
         if self.handles.lock().welcome(rank, incarnation) {

@@ -145,7 +145,12 @@ impl Client {
 
     async fn unshare(&self, file: &Checked) -> Result<()> {
         loop {
-            match call!(self, file, Unshare, UnshareRequest { caller: self.caller(), target: Some(file.target()) }) {
+            match call!(
+                self,
+                file,
+                Unshare,
+                UnshareRequest { caller: self.caller(), target: Some(file.target()), discards: false }
+            ) {
                 // The rank goes on with the copy of a large file. The stat fails if the rank is away.
                 Err(error) if error.reason() == Reason::Timeout => self.stat(file, false).await.map(drop)?,
                 Err(error) if error.errno() == Errno::ENOENT => return Ok(()),

@@ -79,6 +79,8 @@ pub struct Limits {
     pub right: Right,
     /// The POSIX users as which the identity may act.
     pub squash: Squash,
+    /// The name of the identity.
+    pub identity: std::sync::Arc<str>,
 }
 
 /// Values that a client has chosen for a change under an exclusive lease.

@@ -74,6 +74,9 @@ pub(crate) struct Handles {
     /// The handles of programs that run (R89).
     programs: BTreeSet<(Ino, ClientId, u64)>,
     total: usize,
+    /// The sizes of the open files without a name, and their sum (R119).
+    unnamed: FxHashMap<Ino, u64>,
+    unnamed_bytes: u64,
 }
 
 /// Memory of a handle: its entry, its share of a tree node, and the entry of its inode.
@@ -141,6 +144,18 @@ impl Handles {
     pub fn is_run_by_other(&self, client: ClientId, ino: Ino) -> bool {
         let of_inode = self.programs.range((ino, ClientId(0), 0)..).take_while(|(program, ..)| *program == ino);
         of_inode.map(|(_, runner, _)| *runner).any(|runner| runner != client)
+    }
+
+    /// Returns the sum of the sizes of the open files without a name.
+    pub fn unnamed_bytes(&self) -> u64 {
+        self.unnamed_bytes
+    }
+
+    /// Notes the size of an open file without a name, or 0 for any other file.
+    pub fn set_unnamed_size(&mut self, ino: Ino, size: u64) {
+        let size = if size > 0 && self.is_open(ino) { size } else { 0 };
+        let before = if size > 0 { self.unnamed.insert(ino, size) } else { self.unnamed.remove(&ino) };
+        self.unnamed_bytes = self.unnamed_bytes.wrapping_sub(before.unwrap_or(0)).wrapping_add(size);
     }
 
     pub fn append_end(&self, ino: Ino) -> u64 {
@@ -269,6 +284,7 @@ impl Handles {
         if count.open > 0 {
             return None;
         }
+        self.set_unnamed_size(handle.ino, 0);
         self.inodes.remove(&handle.ino);
         Some(handle.ino)
     }

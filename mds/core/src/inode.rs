@@ -68,9 +68,14 @@ pub(crate) fn unfilled(inode: &Inode) -> Option<&Origin> {
     inode.origin.as_deref().filter(|_| is_dir(inode))
 }
 
-/// Returns the bytes of a file that count for usage and quotas. A shared content does not count (R96).
+/// Returns the bytes of a file that count for usage and quotas. A content in a snapshot counts for that (R106). A lent
+/// content counts for each file that keeps it, because its source may be gone (R109).
 pub fn counted_size(inode: &Inode) -> u64 {
-    if inode.origin.is_some() { 0 } else { inode.size }
+    match inode.origin.as_deref() {
+        None => inode.size,
+        Some(origin) if origin.snapshot == 0 => inode.size.max(origin.lent_bytes),
+        Some(_) => 0,
+    }
 }
 
 pub(crate) fn kind_of(inode: &Inode) -> FileKind {

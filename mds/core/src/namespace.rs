@@ -27,6 +27,7 @@ use crate::records::Key;
 use crate::snapshots::{Coverage, LastRun};
 use crate::subtree_bounds::SubtreeBounds;
 use crate::usage::Ledger;
+use crate::usage::unnamed_size;
 
 /// Bit that marks the pins of spills. No inode number has this bit.
 const SPILL_PIN: u64 = 1 << 63;
@@ -178,6 +179,7 @@ impl Namespace {
         }
         for staged in memory.inodes {
             self.note_limit_change(&staged);
+            self.handles.set_unnamed_size(staged.ino, staged.inode.as_deref().map_or(0, unnamed_size));
             self.cache.set_inode(staged.ino, staged.inode, staged.is_new_dir, batch);
         }
         for (dir, name, value) in memory.names {
@@ -203,6 +205,9 @@ impl Namespace {
                 self.note_writer_end(handle.ino, WriterEnd::Closed);
             }
             self.handles.apply(change);
+            if let HandleChange::Orphan(ino) = change {
+                self.handles.set_unnamed_size(ino, self.cache.peek_inode(ino).map_or(0, unnamed_size));
+            }
         }
         for (ino, busy) in memory.blocked {
             self.set_block(ino, busy);

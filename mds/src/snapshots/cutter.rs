@@ -47,6 +47,7 @@ async fn within<T>(time: Duration, reason: &str, work: impl Future<Output = Resu
 impl Cutter {
     /// Makes a snapshot, and returns it with its number and its time.
     pub async fn take(&self, wanted: Snapshot) -> Result<Snapshot, Error> {
+        self.check_space(SubtreeId(wanted.subtree)).await?;
         let began = Instant::now();
         let mut pause_millis = 10;
         loop {
@@ -81,6 +82,16 @@ impl Cutter {
             sleep(Duration::from_millis(mix(snapshot.created.cast_unsigned() ^ snapshot.subtree) % pause_millis)).await;
             pause_millis = MAX_PAUSE_MILLIS.min(2 * pause_millis);
         }
+    }
+
+    /// Refuses a snapshot while the snapshots under a quota hold too much (R120).
+    async fn check_space(&self, subtree: SubtreeId) -> Result<(), Error> {
+        let map = self.maps.current();
+        if map.quotas_over(subtree).all(|(_, above)| above.quota.snapshot_bytes == 0) {
+            return Ok(());
+        }
+        let held = super::holdings::read(&*self.backends.records).await?.by_subtree;
+        map.check_snapshot_space(subtree, |quota| held.get(&quota.0).copied().unwrap_or(0))
     }
 
     async fn attempt(&self, map: &ClusterMap, snapshot: &Snapshot) -> Result<(), Error> {

@@ -12,6 +12,7 @@ use pando_proto::mds::{
 use pando_proto::snapshots::DIRECTORY;
 use pando_proto::{Errno, Error, Ino, Reason, SubtreeId};
 
+use super::links::Links;
 use super::reader::{READ, Reader, SEARCH, leads_out, names_in};
 use super::unknown;
 use crate::subtree::get_all;
@@ -204,11 +205,14 @@ async fn list(reader: &Reader, dir: &Shown, request: &ReaddirRequest) -> Result<
     let mut entries = Vec::new();
     let mut with_bodies = Vec::new();
     let mut bytes = 0;
+    let map = reader.maps.current();
+    let mut links = Links::new(&*reader.backends.records, &map);
     for (shown, name) in &found {
         if bytes >= MAX_PAGE_BODY_BYTES {
             break;
         }
         reader.cache.put(dir.id.0, name.clone(), shown);
+        let has_attrs = has_attrs && reader.has_right_to(&mut links, shown).await?;
         let mut entry = entry_of(reader, name.clone(), shown, has_attrs);
         if shown.check(caller, READ).is_err() {
             entry.placement = None;

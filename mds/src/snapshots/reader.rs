@@ -24,6 +24,7 @@ use pando_proto::snapshots::{DIRECTORY, number_in, top_of};
 use pando_proto::{ClientId, Epoch, Errno, Error, Ino, MAX_NAME_BYTES, MAX_PATH_BYTES, Reason, SubtreeId};
 
 use super::changer::info_of;
+use super::links::Links;
 use super::records::AtSnapshot;
 use super::removed;
 use crate::backends::Backends;
@@ -118,6 +119,12 @@ impl Reader {
         Ok(dir.entry(&name, ino, inode).inspect(|child| self.cache.put(dir.id.0, name, child)))
     }
 
+    /// Returns true unless the primary name of a file is in a directory to which the credential has no right (R122).
+    pub(super) async fn has_right_to(&self, links: &mut Links<'_>, shown: &Shown) -> Result<bool, Error> {
+        let Some((permit, name)) = self.permit.as_ref().zip(shown.further_name) else { return Ok(true) };
+        links.allow(name, |subtree| permit.may_read_in(subtree)).await
+    }
+
     /// Resolves names from the top of a snapshot. Also returns the target that leads there without symlinks.
     pub(super) async fn resolve(
         &self,
@@ -143,6 +150,12 @@ impl Reader {
                 _ if name.len() > MAX_NAME_BYTES => return Err(Error::posix(Errno::ENAMETOOLONG)),
                 _ => self.child(&here, &name).await?.ok_or_else(|| Error::posix(Errno::ENOENT))?,
             };
+            if child.further_name.is_some()
+                && !self.has_right_to(&mut Links::new(&*self.backends.records, &self.maps.current()), &child).await?
+            {
+                let text = "this credential has no right to the directory that has the first name of this file";
+                return Err(Error::explained(Errno::EACCES, text.to_owned()));
+            }
             if child.inode.kind() != FileKind::Symlink || names.is_empty() && !follows {
                 above.push((std::mem::replace(&mut here, child), name));
                 continue;

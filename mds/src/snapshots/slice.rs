@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use pando_mds_core::snapshots::{Filling, NewEntry, copy_for, sharing};
+use pando_cluster_map::ClusterMap;
+use pando_mds_core::snapshots::{Filling, FurtherName, NewEntry, copy_for, sharing};
 use pando_proto::mds::{FileKind, InodeRecord, Origin};
 use pando_proto::{Error, Ino};
 use prost::Message as _;
 
+use super::links::Links;
 use super::records::AtSnapshot;
 use crate::backends::Records;
 
@@ -20,20 +22,35 @@ const MAX_LEVELS: usize = 4;
 /// Returns the inodes for up to `limit` entries of an origin, and the name after which further ones begin.
 async fn read_copies(
     records: &dyn Records,
+    map: &ClusterMap,
     origin: &Origin,
     limit: usize,
 ) -> Result<(Vec<InodeRecord>, Option<Bytes>), Error> {
     let snapshot = AtSnapshot { records, number: origin.snapshot };
     let (entries, next) = snapshot.entries(Ino(origin.ino), &origin.after, limit).await?;
-    let copy = |(name, ino, inode)| {
-        copy_for(&origin.takers, sharing(origin.snapshot, ino, inode)).map(|copy| InodeRecord { name, ..copy })
-    };
-    Ok((entries.into_iter().filter_map(copy).collect(), next))
+    let mut links = Links::new(records, map);
+    let mut copies = Vec::with_capacity(entries.len());
+    for (name, ino, inode) in entries {
+        if let Some(further) = FurtherName::of(origin, &inode)
+            && !links.allow_takers(further, &origin.takers).await?
+        {
+            continue;
+        }
+        if let Some(copy) = copy_for(&origin.takers, sharing(origin.snapshot, ino, inode)) {
+            copies.push(InodeRecord { name, ..copy });
+        }
+    }
+    Ok((copies, next))
 }
 
 /// Reads the next slice of a directory with this origin.
-pub(crate) async fn read_slice(records: &dyn Records, dir: Ino, origin: Origin) -> Result<Filling, Error> {
-    let (copies, next) = read_copies(records, &origin, MAX_INODES).await?;
+pub(crate) async fn read_slice(
+    records: &dyn Records,
+    map: &ClusterMap,
+    dir: Ino,
+    origin: Origin,
+) -> Result<Filling, Error> {
+    let (copies, next) = read_copies(records, map, &origin, MAX_INODES).await?;
     let mut filling = Filling { dir, origin, entries: Vec::new(), next };
     let mut bytes = 0;
     for inode in copies {
@@ -58,7 +75,8 @@ pub(crate) async fn read_slice(records: &dyn Records, dir: Ino, origin: Origin) 
                 chosen.push((at, origin, inode.entries as usize + 1));
             }
         }
-        let pages = try_join_all(chosen.iter().map(|(_, origin, limit)| read_copies(records, origin, *limit))).await?;
+        let pages =
+            try_join_all(chosen.iter().map(|(_, origin, limit)| read_copies(records, map, origin, *limit))).await?;
         let parents: Vec<usize> = chosen.into_iter().map(|(at, ..)| at).collect();
         for (parent, (copies, next)) in parents.into_iter().zip(pages) {
             let more: usize = copies.iter().map(InodeRecord::encoded_len).sum();

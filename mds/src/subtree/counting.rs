@@ -92,6 +92,10 @@ impl Subtree {
 
     /// Begins the work that is due. Called at the end of each turn.
     pub(super) fn count_if_due(&mut self) {
+        // The files of a subtree that drains are counted again by its next actor.
+        if self.freezer.is_running() {
+            self.namespace.note_unnamed_files();
+        }
         let ledger = self.namespace.ledger();
         if !ledger.is_counting() && !ledger.has_work() || self.freezer.is_frozen() || self.stop_reason.is_some() {
             return;
@@ -179,7 +183,7 @@ impl Subtree {
                     (false, true) => now + LOCK_PAUSE,
                     (false, false) => now + INTERVAL,
                 };
-                self.load.set_usage(self.namespace.ledger().totals().map(|totals| totals.to_usage()));
+                self.load.set_usage(self.namespace.counted_usage());
                 self.check_quota();
             }
         }
@@ -215,7 +219,12 @@ impl Subtree {
                 return Event::BordersRead(None);
             };
             let borders = children.into_iter().zip(found).filter_map(|(child, record)| {
-                let border = Border { dir: child.parent_dir?, name: Bytes::from(child.name), totals: record.totals() };
+                let border = Border {
+                    dir: child.parent_dir?,
+                    name: Bytes::from(child.name),
+                    totals: record.totals(),
+                    unnamed_bytes: record.unnamed_bytes,
+                };
                 Some((child.root, border))
             });
             Event::BordersRead(Some(borders.collect()))

@@ -33,10 +33,11 @@ impl Subtree {
             return;
         }
         let records = Rc::clone(&self.backends.records);
+        let maps = self.maps.clone();
         let permits = Arc::clone(&self.pool_reads.permits);
         self.spawn(async move {
             let _permit = permits.acquire().await;
-            Event::FillRead(dir, read_slice(&*records, dir, origin).await.map(Box::new))
+            Event::FillRead(dir, read_slice(&*records, &maps.current(), dir, origin).await.map(Box::new))
         });
     }
 
@@ -60,8 +61,8 @@ impl Subtree {
             Outcome::Done(Done { result: Err(error), .. }) => Err(error),
             Outcome::Done(Done { change: None, .. }) => Ok(()),
             Outcome::Done(Done { change: Some(change), .. }) if self.space().is_any_full(&change.writes) => {
-                let text =
-                    "the cluster is full, and this part of a clone needs space at its first use: delete something";
+                let text = "the cluster is full, and this part of a clone needs space at its first use: delete \
+                     something. `pando rm -r` removes a clone without that space";
                 Err(Error::new(Reason::NoSpace, text))
             }
             Outcome::Done(Done { change: Some(change), reads, .. }) => {

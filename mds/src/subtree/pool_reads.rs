@@ -76,7 +76,9 @@ impl Subtree {
             return Some(job);
         };
         let reading: Io<Reply> = match (op, &result.result) {
-            (Op::GetUsage(request), Some(Reply::GetUsage(found))) => self.read_usage(request.clone(), found.clone()),
+            (Op::GetUsage(request), Some(Reply::GetUsage(found))) => {
+                self.read_usage(&job, request.clone(), found.clone())
+            }
             (Op::ReadTrash(request), Some(Reply::ReadTrash(found))) => {
                 self.read_trash(&job, request.clone(), found.clone())
             }

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use pando_cluster_map::Feature;
 use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::cross_subtree::{CrossSubtreeOp, InsertMode};
+use pando_mds_core::usage::Room;
 use pando_proto::ids::ROOT_SUBTREE;
+use pando_proto::mds::Operation;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::{DataHome, Operation, ReachedLimits};
 use pando_proto::mon::ReportQuotaRequest;
 use pando_proto::{Error, SubtreeId};
 
@@ -16,55 +18,39 @@ use super::messages::Event;
 
 /// Least time between two reports, because each one changes the map.
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
-/// The names of the two limits of a quota.
-const LIMITS: [&str; 2] = ["bytes", "files"];
 
 impl Subtree {
-    /// Returns each quota in force, with the bytes and the inodes that may still be added under it.
-    fn quota_rooms(&self) -> impl Iterator<Item = (SubtreeId, [u64; 2])> {
+    /// Returns each quota in force, with the room that it leaves.
+    fn quota_rooms(&self) -> impl Iterator<Item = (SubtreeId, Room)> {
         let is_counting = self.namespace.ledger().is_counting();
         let quotas = is_counting.then(|| self.map.quotas_over(self.own.subtree)).into_iter().flatten();
         quotas.map(|(id, subtree)| {
             // The subtree knows its own usage. Of the usage above, it only knows which limits are reached.
-            let totals = self.namespace.ledger().totals().filter(|_| id == self.own.subtree);
-            let usage = totals.map(|totals| totals.to_usage()).unwrap_or_default();
-            let [bytes, inodes] = subtree.quota.room(&usage);
-            let reached = if usage.is_complete { ReachedLimits::default() } else { subtree.reached };
-            (id, [if reached.bytes { 0 } else { bytes }, if reached.files { 0 } else { inodes }])
+            let usage = self.namespace.counted_usage().filter(|_| id == self.own.subtree);
+            (id, Room::under(&subtree.quota, usage, subtree.reached))
         })
     }
 
     /// Returns true if a quota leaves no room, so that the subtree grants no exclusive leases.
     pub(super) fn is_over_quota(&self) -> bool {
-        self.quota_rooms().any(|(_, room)| room.contains(&0))
+        self.quota_rooms().any(|(_, room)| room.reached().is_any())
     }
 
     /// Refuses the outcome of an ordinary request that adds more than a quota allows.
-    pub(super) fn check_quotas(&self, outcome: &Outcome) -> Result<(), Error> {
-        match outcome {
-            Outcome::Done(Done { change: Some(change), .. }) => {
-                for (id, room) in self.quota_rooms() {
-                    let growth = self.namespace.growth(change);
-                    let added = [growth.bytes, growth.inodes];
-                    if let Some(limit) = (0..2).find(|limit| added[*limit] > room[*limit]) {
-                        return Err(self.map.quota_error(id, LIMITS[limit]));
-                    }
-                }
-                Ok(())
+    pub(super) fn check_quotas(&self, job: &Job, outcome: &Outcome) -> Result<(), Error> {
+        let Work::Operation(Operation { op: Some(op) }) = &job.work else { return Ok(()) };
+        let growth = match outcome {
+            Outcome::CrossSubtree(op, _) if op.refusal.is_none() => return self.check_quotas_for_transaction(op),
+            _ if self.quota_rooms().next().is_none() => return Ok(()),
+            Outcome::Done(Done { result: Ok(_), change, .. }) => self.namespace.growth(job.client, op, change.as_ref()),
+            // R106: a shared content begins to count when it is copied. The copies under way need their room too.
+            Outcome::NeedSpill(ino) if self.namespace.growth_by_copies([*ino]).bytes > 0 => {
+                self.namespace.growth_by_copies(self.spills.files().filter(|other| other != ino).chain([*ino]))
             }
-            // R106: a shared content begins to count when it is copied.
-            Outcome::NeedSpill(ino) => {
-                let shared = self
-                    .namespace
-                    .cached_inode(*ino)
-                    .filter(|inode| inode.origin.is_some() && inode.home() == DataHome::Objects);
-                let lacking =
-                    self.quota_rooms().find(|(_, [bytes, _])| shared.is_some_and(|inode| inode.size > *bytes));
-                lacking.map_or(Ok(()), |(id, _)| Err(self.map.quota_error(id, LIMITS[0])))
-            }
-            Outcome::CrossSubtree(op, _) if op.refusal.is_none() => self.check_quotas_for_transaction(op),
-            _ => Ok(()),
-        }
+            _ => return Ok(()),
+        };
+        let refusal = self.quota_rooms().find_map(|(id, room)| Some((id, room.refusing(&growth)?)));
+        refusal.map_or(Ok(()), |(id, limit)| Err(self.map.quota_error(id, limit)))
     }
 
     /// Fails a job. The data of a refused report are in objects already, where no quota would count them.
@@ -98,8 +84,9 @@ impl Subtree {
     /// Tells the mons which limits of the root's quota are reached, if the map says something else.
     pub(super) fn check_quota(&mut self) {
         let Some(own) = self.map.subtrees.get(&self.own.subtree).filter(|own| own.quota.is_set()) else { return };
-        let Some((_, [bytes, inodes])) = self.quota_rooms().next().filter(|_| !self.is_reporting_quota) else { return };
-        let reached = ReachedLimits { bytes: bytes == 0, files: inodes == 0 };
+        let Some((_, room)) = self.quota_rooms().next().filter(|_| !self.is_reporting_quota) else { return };
+        let mut reached = room.reached();
+        reached.is_exceeded &= self.map.supports(Feature::TeamLimits);
         if reached == own.reached {
             return;
         }

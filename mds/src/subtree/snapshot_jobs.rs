@@ -181,6 +181,9 @@ impl Subtree {
             }
             Change::Create(_) | Change::Schedule(_) => {}
         }
+        if let Err(error) = self.maps.current().check_snapshot_root(self.own.subtree, true) {
+            return self.fail_when_durable(job, error, reads);
+        }
         // The split ends this actor, and the client repeats its request.
         let control = self.control.clone();
         let maps = self.maps.clone();

@@ -168,6 +168,11 @@ impl Spills {
         }
     }
 
+    /// Returns the files whose spills are under way.
+    pub fn files(&self) -> impl Iterator<Item = Ino> {
+        self.running.keys().copied()
+    }
+
     /// Begins the spill of a [`SpillDecision::Begin`].
     pub fn begin(&mut self, ino: Ino, spill: Spill) {
         self.running.insert(ino, spill);

@@ -361,7 +361,7 @@ impl Subtree {
             self.wait_without_routes(WaitFor::Recall(dir), job);
             return;
         }
-        if let (Work::Operation(_), Err(error)) = (&job.work, self.check_quotas(&outcome)) {
+        if let Err(error) = self.check_quotas(&job, &outcome) {
             return self.refuse_by_quota(job, &outcome, error);
         }
         if self.lacks_place_for_purge(&job, &outcome) {

@@ -14,11 +14,15 @@ use pando_proto::mds::{
 use pando_proto::{Epoch, Error, Ino, MAX_NAME_BYTES};
 
 use super::actor::Subtree;
+use super::job::Job;
 use super::pool_reads::get_all;
 use crate::backends::{Io, Records};
+use crate::snapshots::holdings::{self, Holdings};
 
 /// Directories in one page of an answer.
 const PAGE_CHILDREN: u32 = 1024;
+/// Removed and hidden snapshots in the usage of one directory.
+const MAX_KEPT_SNAPSHOTS: usize = 256;
 
 /// Returns the records of directories, each of which comes with `counted_since` of its subtree.
 pub(super) async fn read_records(
@@ -61,27 +65,44 @@ async fn readable(
 
 impl Subtree {
     /// Adds the numbers to the answer of the namespace.
-    pub(super) fn read_usage(&self, request: GetUsageRequest, mut answer: GetUsageResponse) -> Io<Reply> {
+    pub(super) fn read_usage(&self, job: &Job, request: GetUsageRequest, mut answer: GetUsageResponse) -> Io<Reply> {
         let records = Rc::clone(&self.backends.records);
         // R14: the client may have set the quota a moment ago.
         let map = self.maps.current();
         let own = self.own.subtree;
+        let is_root = Ino(answer.ino) == self.own.root;
+        let permit = job.permit.clone();
         Box::pin(async move {
             let dir = Ino(answer.ino);
             let since = map.subtrees.get(&own).map(|own| own.counted_since).filter(|since| *since != Epoch(0));
             let wanted = since.filter(|_| !request.only_quotas).map(|since| (dir, since));
             let roots = map.quotas_over(own).map(|(_, subtree)| (subtree.root, subtree.counted_since));
             let mut found = read_records(&*records, roots.chain(wanted)).await?.into_iter();
+            let held = match request.want_snapshots && map.snapshots.is_some() {
+                true => Some(holdings::read(&*records).await?),
+                false => None,
+            };
+            let is_visible = |subtree| permit.as_ref().is_none_or(|permit| permit.may_read_in(subtree));
+            let holdings = held.as_ref().map(|record| Holdings { map: &map, record, is_visible: &is_visible });
+            let snapshots_below = |subtree| holdings.as_ref().map(|it| it.below(subtree, MAX_KEPT_SNAPSHOTS));
+            if is_root && !request.only_quotas {
+                answer.snapshots = snapshots_below(own);
+            } else if request.want_snapshots && !request.only_quotas {
+                let counts = map.snapshot_counts();
+                let children = map.children(own).map(|(child, _)| child).filter(|child| counts.contains_key(child));
+                answer.subtrees_with_snapshots = children.map(|child| child.0).collect();
+            }
             for ((id, subtree), record) in map.quotas_over(own).zip(&mut found) {
                 answer.quotas.push(QuotaUsage {
                     subtree: id.0,
                     path: map.path_of(id).into(),
                     quota: Some(subtree.quota),
-                    usage: Some(record.totals().to_usage()),
+                    usage: Some(record.usage_of_root()),
+                    snapshots: snapshots_below(id),
                 });
             }
             let Some(record) = found.next() else { return Ok(Reply::GetUsage(answer)) };
-            answer.usage = Some(record.totals().to_usage());
+            answer.usage = Some(if is_root { record.usage_of_root() } else { record.totals().to_usage() });
             if request.want_children {
                 let (start, end) =
                     Key::child_usages_after(dir, &request.after[..request.after.len().min(MAX_NAME_BYTES)]);

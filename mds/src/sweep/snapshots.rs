@@ -1,10 +1,11 @@
 //! The end of snapshots, and the passes that free what they have kept (R108).
 //!
 //! 1. All subtrees get the map in which a snapshot is closed, and settle. From then on, only a fill adds a pin of it.
-//! 2. The pass deletes the pins whose inodes have no origin any more. A snapshot of which it finds no pin is unused.
+//! 2. The pass deletes the pins whose inodes have no origin any more. A snapshot that no pin needs is unused.
 //! 3. When the tokens of that time have expired, the map forgets the snapshot.
 //! 4. The next pass deletes the versions that no snapshot reads, with their contents.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,22 +15,26 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::records::Key;
-use pando_mds_core::snapshots::encode_record;
+use pando_mds_core::snapshots::{PinCensus, encode_record};
 use pando_proto::mds::HoldingsRecord;
 use pando_proto::mon::ForgetSnapshots;
 use pando_proto::mon::change_snapshots_request::Change;
 use pando_proto::osd::Record;
-use pando_proto::{Epoch, Error, Reason, ShardId};
+use pando_proto::{Epoch, Error, Reason, ShardId, SubtreeId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{MAX_OVERDUE_TIME, MIN_REST_TIME, REST_FACTOR, Sweep};
 use crate::snapshots::Cutter;
+use crate::snapshots::holdings::Holdings;
 
 /// Shards that are read at the same time, and records in one page.
 const PARALLEL_SHARDS: usize = 4;
 const PAGE_RECORDS: u32 = 256;
 /// A shard whose page takes longer is left to the next pass.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Directories in a report to the mons, and kept snapshots of each one.
+const MAX_REPORTED_DIRECTORIES: usize = 256;
+const MAX_REPORTED_SNAPSHOTS: usize = 3;
 /// Time between two looks at the map, and the shortest rest while snapshots end.
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -42,8 +47,10 @@ struct Progress {
     holdings: Option<HoldingsRecord>,
     /// The last pass has met contents that are lent.
     has_lent: bool,
-    /// The last pass has deleted pins, so the next one may find a snapshot unused.
+    /// The last pass has found pins newly spent, so the next one may find a snapshot unused.
     has_unpinned: bool,
+    /// The pins of closed snapshots in the last pass.
+    census: PinCensus,
 }
 
 fn closed_snapshots(map: &ClusterMap) -> impl Iterator<Item = u32> {
@@ -63,6 +70,7 @@ impl Sweep {
             let map = maps.current();
             if map.snapshots.is_none() || self.epoch(&map).is_none() {
                 progress = Progress::default();
+                self.deps.loads.snapshots.lock().clear();
                 maps.changed().await;
                 continue;
             }
@@ -108,31 +116,47 @@ impl Sweep {
         let closed: Vec<u32> = closed_snapshots(map).filter(|number| !progress.unused.contains_key(number)).collect();
         let is_needed = !closed.is_empty() || progress.has_lent;
         let settled = if is_needed { self.settle(map).await } else { Ok(()) };
-        let pins = self.sweep_pins().await;
-        progress.has_unpinned =
-            pins.as_ref().is_ok_and(|pins| pins.unpinned.iter().any(|number| closed.contains(number)));
+        let pins = self.sweep_pins(map, std::mem::take(&mut progress.census).for_next_pass()).await;
+        progress.has_unpinned = pins.as_ref().is_ok_and(|pins| pins.census.is_provisional());
+        let open = map.all_snapshots().filter(|it| map.is_open(it)).map(|it| it.number);
+        let needed = pins.as_ref().map(|pins| pins.census.needed(open)).unwrap_or_default();
+        let (kept, unused): (Vec<u32>, Vec<u32>) = closed.into_iter().partition(|number| needed.contains(number));
         let mut shared = None;
         if let (true, Ok(()), Ok(pins)) = (is_needed, &settled, &pins) {
             // No rank has issued a token for an unused content under a later map than this one.
             self.deps.backends.mons.await_newest_map().await?;
             let now = self.deps.map.current().epoch;
-            progress
-                .unused
-                .extend(closed.into_iter().filter(|number| !pins.seen.contains(number)).map(|number| (number, now)));
+            progress.unused.extend(unused.into_iter().map(|number| (number, now)));
             shared = Some((&pins.lent, now));
         }
-        let (holdings, has_lent) = self.sweep_versions(map, shared).await?;
+        let (mut holdings, has_lent) = self.sweep_versions(map, shared).await?;
         progress.has_lent = has_lent;
+        let pins = pins?;
+        progress.census = pins.census;
+        holdings.keepers = self.name_keepers(map, kept, &pins.clones).await?;
+        self.report_holdings(map, &holdings);
         if progress.holdings.as_ref() != Some(&holdings) {
             let key = Key::Holdings.encode();
-            let (puts, deletes) = match holdings.by_snapshot.is_empty() {
+            let (puts, deletes) = match holdings == HoldingsRecord::default() {
                 true => (Vec::new(), vec![key]),
                 false => (vec![Record { key, value: encode_record(&holdings) }], Vec::new()),
             };
             self.commit(Key::Holdings.shard(), puts, deletes).await?;
             progress.holdings = Some(holdings);
         }
-        settled.and(pins.map(drop))
+        settled
+    }
+
+    /// Lets the next heartbeats say what the snapshots of the counted directories hold.
+    fn report_holdings(&self, map: &ClusterMap, record: &HoldingsRecord) {
+        let held_bytes = |subtree: &SubtreeId| record.by_subtree.get(&subtree.0).copied();
+        let is_counted = |subtree: &SubtreeId| map.subtrees.get(subtree).is_some_and(|it| it.needs_counting());
+        let mut subtrees: Vec<SubtreeId> = map.snapshot_counts().into_keys().filter(is_counted).collect();
+        subtrees.sort_by_key(|subtree| Reverse(held_bytes(subtree)));
+        subtrees.truncate(MAX_REPORTED_DIRECTORIES);
+        let holdings = Holdings { map, record, is_visible: &|_| true };
+        *self.deps.loads.snapshots.lock() =
+            subtrees.into_iter().map(|subtree| (subtree.0, holdings.below(subtree, MAX_REPORTED_SNAPSHOTS))).collect();
     }
 
     /// Waits until the pool has all pins from before this map, and no earlier sweep can delete one any more.

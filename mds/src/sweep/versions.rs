@@ -15,9 +15,10 @@ use pando_mds_core::records::{Key, VersionKind};
 use pando_mds_core::snapshots::encode_record;
 use pando_mds_core::stored_body;
 use pando_proto::generation::{latest, vintage_of};
+use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{DataHome, FileKind, HoldingsRecord, InodeRecord, NameVersionRecord, VersionRecord};
 use pando_proto::osd::{ObjectId, Record, ThinRequest};
-use pando_proto::{Epoch, Error, Ino, ShardId};
+use pando_proto::{Epoch, Error, Ino, ShardId, SubtreeId};
 
 use super::Sweep;
 use pando_mds_core::check::inode_in;
@@ -61,10 +62,21 @@ impl Judge<'_> {
         let Some(inode) = version.inode.as_ref().filter(|inode| inode.kind() == FileKind::File) else { return };
         // Nothing says which snapshots have a name of a file with several names.
         let tops = version.readers.as_ref().map_or(&[][..], |readers| &readers.tops);
+        let bytes = pando_mds_core::counted_size(inode).saturating_sub(inode.hole_bytes);
+        let mut homes = BTreeSet::new();
         for snapshot in self.snapshots.readers(inode.stamp, until, tops) {
             let holding = holdings.by_snapshot.entry(snapshot.number).or_default();
             holding.files += 1;
-            holding.bytes += pando_mds_core::counted_size(inode).saturating_sub(inode.hole_bytes);
+            holding.bytes += bytes;
+            homes.insert(self.map.home_of(snapshot));
+        }
+        // R120: such a file counts for its own subtree, and not for each team that has a snapshot.
+        if tops.is_empty() {
+            homes = [self.map.successor(SubtreeId(version.subtree)).unwrap_or(ROOT_SUBTREE)].into();
+        }
+        let above: BTreeSet<SubtreeId> = homes.into_iter().flat_map(|home| self.map.with_ancestors(home)).collect();
+        for subtree in above {
+            *holdings.by_subtree.entry(subtree.0).or_default() += bytes;
         }
     }
 }

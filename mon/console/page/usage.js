@@ -204,6 +204,21 @@ function trash({ trash_seconds, trash_bytes, trash_entries }) {
   ];
 }
 
+function snapshots({ snapshots, snapshot_bytes, keeping_clones, quota }) {
+  if (snapshots === 0 && !quota?.snapshot_bytes && !quota?.snapshots) return "–";
+  const most = quota?.snapshots ? ` of ${count(quota.snapshots)}` : "";
+  const keepers = keeping_clones.length > 0 ? `; removed ones are kept by ${keeping_clones.join(", ")}` : "";
+  return [
+    limit(snapshot_bytes, quota?.snapshot_bytes, bytes),
+    element("small", `${plural(snapshots, "snapshot")}${most}${keepers}`),
+  ].flat();
+}
+
+function unnamed({ usage, quota }) {
+  if (!usage?.unnamed_bytes && !quota?.unnamed_bytes) return "–";
+  return limit(usage?.unnamed_bytes, quota?.unnamed_bytes, bytes);
+}
+
 const COLUMNS = [
   ["Directory", "wide", (it) => [element("b", it.name), quotaShare(it) >= 1 && badge("bad", "quota reached")]],
   ["Size", "limit", ({ usage, quota }) => limit(usage?.bytes, quota?.bytes, bytes)],
@@ -213,6 +228,8 @@ const COLUMNS = [
     ({ usage, quota }) => limit(usage ? inodes(usage) : undefined, quota?.files, count),
   ],
   ["Trash", "number", trash],
+  ["Held by snapshots", "limit", snapshots],
+  ["Open without a name", "limit", unnamed],
 ];
 
 export function quotasAndTrashes(directories) {

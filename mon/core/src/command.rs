@@ -260,6 +260,11 @@ impl Command {
             Self::HandOverPrimary(_) | Self::AddDataPool(_) => Some(Feature::EvenFilling),
             Self::GrowMetadataPool(_) => Some(Feature::RecordSpread),
             Self::StopAvoidingOsd(_) | Self::CancelMoves(_) => Some(Feature::HostSpread),
+            Self::SetQuota(set)
+                if [set.snapshots, set.snapshot_bytes, set.unnamed_bytes].iter().flatten().any(|limit| *limit > 0) =>
+            {
+                Some(Feature::TeamLimits)
+            }
             Self::SetQuota(_) | Self::ReportQuota(_) => Some(Feature::Quotas),
             Self::SetTrash(_) | Self::DropTrash(_) => Some(Feature::Trash),
             Self::ChangeSnapshots(request) if matches!(request.change, Some(SnapshotChange::Lock(_))) => {

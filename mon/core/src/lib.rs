@@ -51,6 +51,7 @@ pub mod settings;
 mod snapshot_locks;
 pub mod snapshots;
 mod store;
+mod teams;
 mod token_expiry;
 mod trash;
 
@@ -76,5 +77,6 @@ pub use recovery::{MapRecords, SavedMap};
 pub use schedules::ScheduleFailure;
 pub use scrub::{MAX_LISTED_DAMAGE, add_scrub_report, scrub_rate, scrub_time};
 pub use store::Store;
+pub use teams::MovedDirectory;
 pub use token_expiry::{PeriodStart, TokenExpiry};
 pub use trash::{LOW_SPACE_DIVISOR, MAX_TRASH_TIME};

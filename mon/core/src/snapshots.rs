@@ -100,6 +100,11 @@ impl ClusterMap {
         self.snapshots.as_ref()?.by_number.get(&number).filter(|snapshot| self.is_open(snapshot))
     }
 
+    /// Returns the snapshot with this number, if it is closed and not forgotten.
+    pub fn closed_snapshot(&self, number: u32) -> Option<&Snapshot> {
+        self.snapshots.as_ref()?.by_number.get(&number).filter(|snapshot| !self.is_open(snapshot))
+    }
+
     /// Returns the open snapshots of the root of a subtree, oldest first.
     pub fn snapshots_of(&self, subtree: SubtreeId) -> impl DoubleEndedIterator<Item = &Snapshot> {
         self.all_snapshots().filter(move |snapshot| snapshot.subtree == subtree.0 && self.is_open(snapshot))
@@ -127,9 +132,19 @@ impl ClusterMap {
     /// Returns the highest snapshot that covers a subtree and not its parent, or 0.
     pub fn cover_lost_by_merge(&self, child: SubtreeId) -> u32 {
         let parent = self.subtrees.get(&child).and_then(|child| child.parent).unwrap_or(child);
+        self.cover_lost_in(child, parent)
+    }
+
+    /// Returns the highest snapshot that covers the subtree `child` and not the subtree `parent`, or 0.
+    pub(crate) fn cover_lost_in(&self, child: SubtreeId, parent: SubtreeId) -> u32 {
         let is_lost =
             |(top, number): &(SubtreeId, u32)| !self.covers_of(parent).any(|it| it.0 == *top && it.1 >= *number);
         self.covers_of(child).filter(is_lost).map(|(_, number)| number).max().unwrap_or(0)
+    }
+
+    /// Returns true if a subtree has to stay for snapshots, or for its schedule.
+    pub(crate) fn is_needed_by_snapshots(&self, subtree: SubtreeId) -> bool {
+        self.cover_lost_by_merge(subtree) > 0 || self.schedule_of(subtree).is_some()
     }
 
     /// Returns the reason why snapshots keep a subtree from being merged, and the command that ends it.
@@ -148,7 +163,7 @@ impl ClusterMap {
     /// Checks that the root of a subtree may get a further snapshot with this name.
     ///
     /// # Errors
-    /// EEXIST or EMLINK, with the cure.
+    /// EEXIST, EMLINK, EDQUOT or EBUSY, with the cure.
     pub fn check_new_snapshot(&self, subtree: SubtreeId, name: &str) -> Result<(), Error> {
         let (errno, text) = if self.find_snapshot(subtree, name.as_bytes()).is_some() {
             (Errno::EEXIST, format!("the directory has a snapshot `{name}` already: choose another name, or remove it"))
@@ -159,7 +174,7 @@ impl ClusterMap {
             let cure = "remove some, and their clones; each one counts for some minutes more";
             (Errno::EMLINK, format!("the cluster has {MAX_SNAPSHOTS} snapshots, which is the limit: {cure}"))
         } else {
-            return Ok(());
+            return self.check_snapshot_share(subtree).and_then(|()| self.check_snapshot_root(subtree, false));
         };
         Err(Error::explained(errno, text))
     }

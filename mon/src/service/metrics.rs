@@ -137,6 +137,12 @@ fn add_directories(scrape: &mut Scrape, ClusterState { map, directories, .. }: &
     add("directory_files", "Files and directories below a counted directory.", |it| Some(it.usage?.inodes() as f64));
     add("quota_bytes_ratio", "Used part of the quota for bytes.", |it| it.quota?.shares(&it.usage?)[0]);
     add("quota_files_ratio", "Used part of the quota for files.", |it| it.quota?.shares(&it.usage?)[1]);
+    add("snapshot_bytes", "Bytes that the snapshots in and below a counted directory hold.", |it| {
+        it.usage.map(|_| it.snapshot_bytes as f64)
+    });
+    add("unnamed_bytes", "Bytes of the open files without a name below a counted directory.", |it| {
+        Some(it.usage?.unnamed_bytes as f64)
+    });
     add("trash_bytes", "Bytes of the files in a trash.", |it| (it.trash_seconds > 0).then_some(it.trash_bytes as f64));
     add("trash_entries", "Removed names in a trash.", |it| (it.trash_seconds > 0).then_some(it.trash_entries as f64));
     if let Some(trash) = map.trash {

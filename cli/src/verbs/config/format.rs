@@ -96,6 +96,10 @@ impl UserConfig {
     }
 }
 
+fn is_zero(limit: &u64) -> bool {
+    *limit == 0
+}
+
 /// A directory with a quota, a trash, a schedule or a right. The number 0 means none.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -105,6 +109,13 @@ pub struct Directory {
     pub max_bytes: u64,
     #[serde(default)]
     pub max_files: u64,
+    /// Release 0.4 refuses the three further limits, so the file names them only if they are set.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub max_snapshots: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub max_snapshot_bytes: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub max_unnamed_bytes: u64,
     #[serde(default)]
     pub is_tracked: bool,
     #[serde(default)]

@@ -7,7 +7,7 @@ use pando_client::{Client, Usage};
 use pando_proto::{Errno, Error};
 use serde_json::Map;
 
-use super::{Printer, Totals};
+use super::{Beside, Printer, Totals};
 use crate::args::DuArgs;
 use crate::failure::{Failure, Failures};
 use crate::session::Session;
@@ -29,9 +29,9 @@ pub async fn track(session: &Session, client: &Client, args: &DuArgs) -> Result<
 }
 
 pub async fn show(client: &Client, args: &DuArgs, json: bool) -> Result<(), Failure> {
-    let printer = Printer { json, exact: args.bytes };
     let mut failures = Failures::default();
     for path in &args.paths {
+        let printer = Printer { json, exact: args.bytes, beside: Beside::of(client, path).await };
         let outcome = show_tree(client, &printer, path, args.max_depth.unwrap_or(0), &mut failures).await;
         failures.note(outcome.map_err(|failure| failure.at(path)))?;
     }

@@ -50,7 +50,7 @@ impl Volumes {
             self.client.schedule_snapshots(path, None).await?;
         }
         if list.snapshots.is_empty() {
-            self.client.set_quota(path, QuotaChange::default().bytes(0).files(0)).await?;
+            self.client.set_quota(path, QuotaChange::removal()).await?;
             match self.client.remove_dir_all(path).await {
                 // A trash or a right of an administrator needs the directory, but not its content.
                 Err(error) if error.errno() == Errno::EBUSY => return self.empty_volume(path).await.and(Err(error)),

@@ -76,6 +76,9 @@ fn access_acl(inode: &InodeRecord) -> Option<&Xattr> {
     inode.xattrs.iter().find(|xattr| xattr.name == acl::ACCESS_XATTR)
 }
 
+/// Under a quota, a log extends a file by at most so many bytes without data.
+const MAX_UNCHECKED_GROWTH: u64 = 1 << 20;
+
 fn changes_size(op: &Op) -> bool {
     matches!(op, Op::SetAttr(request) if request.size.is_some())
 }
@@ -101,6 +104,9 @@ impl CacheState {
         if matches!(op, Op::SetXattr(request) if acl::XATTRS.contains(&&request.name[..]))
             && !self.map.current().allows_acls()
         {
+            return Err(Need::Rank);
+        }
+        if self.may_pass_quota(base, op) {
             return Err(Need::Rank);
         }
         let is_full = self.buffers.waits_for_space();
@@ -181,6 +187,20 @@ impl CacheState {
             self.note_lock_change(base);
         }
         Ok(self.result_of(outcome, coverage, duties))
+    }
+
+    /// Returns true if an operation gives a file a much larger size under a quota, which only the rank can refuse (R97).
+    fn may_pass_quota(&mut self, base: Ino, op: &Op) -> bool {
+        let Op::SetAttr(request) = op else { return false };
+        let before = self.copy.inode(base).map_or(0, |inode| inode.size);
+        if request.size.is_none_or(|size| size.saturating_sub(before) <= MAX_UNCHECKED_GROWTH) {
+            return false;
+        }
+        let map = self.map.current();
+        let subtree = map.successor(self.subtree_of(&[base]));
+        subtree.is_some_and(|subtree| {
+            map.quotas_over(subtree).any(|(_, it)| it.quota.bytes > 0 || it.quota.unnamed_bytes > 0)
+        })
     }
 
     /// Orders a change after the buffered writes to its files (R41). Returns true if that has changed the copy.

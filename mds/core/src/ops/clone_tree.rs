@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use crate::data::{check_unblocked, need_spill};
-use crate::inode::{in_objects, is_file};
+use crate::inode::{in_objects, is_file, touch_content, unfilled};
 use crate::resolve::find;
 use pando_proto::mds::{CloneTreeRequest, CloneTreeResponse, Taker, UnshareRequest, UnshareResponse};
+use pando_proto::rights::Squash;
 use pando_proto::{Errno, Error, Ino};
 
 use super::create::{NewMode, create_inode};
@@ -13,7 +14,8 @@ use crate::inode::{Inode, attr, is_dir};
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::Credentials;
 use crate::resolve::entry;
-use crate::snapshots::{copy_for, put_pin};
+use crate::snapshots::{copy_for, put_pin, without_origin};
+use crate::trash::retention;
 use crate::view::{MAX_DEPTH, View};
 
 /// Each clone of a clone by another user adds a taker to its directories.
@@ -39,10 +41,21 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloneTreeRequest) -> OpResult<C
             "too many users have cloned this from each other: list it first with `pando find`",
         );
     }
-    let taker = Taker { caller: request.caller.clone(), takes_ownership: request.takes_ownership };
-    let takers = Vec::from_iter((taker.takes_ownership || !who.is_root()).then_some(taker));
-    let copy = copy_for(&takers, source.clone()).ok_or(Errno::EACCES)?;
+    let squash = view.ctx.limits.as_ref().map(|limits| &limits.squash);
+    let taker = Taker {
+        caller: request.caller.clone(),
+        takes_ownership: request.takes_ownership,
+        squashes_root: matches!(squash, Some(Squash::Root)),
+        squashes_all: matches!(squash, Some(Squash::All(_))),
+        identity: view.ctx.limits.as_ref().map(|limits| limits.identity.to_string()).unwrap_or_default(),
+    };
+    let takers =
+        Vec::from_iter((taker.takes_ownership || view.ctx.limits.is_some() || !who.is_root()).then_some(taker));
+    let mut copy = copy_for(&takers, source.clone()).ok_or(Errno::EACCES)?;
     let (ino, named) = create_inode(view, who, &entry, source.kind(), NewMode { mode: 0, umask: 0 })?;
+    if let Some(origin) = &mut copy.origin {
+        origin.clone = ino.0;
+    }
     let inode = Arc::new(Inode { parent: named.parent, name: named.name, ..copy });
     if let Some(origin) = &inode.origin {
         put_pin(view, origin.snapshot, ino, 1, inode.version);
@@ -56,12 +69,28 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloneTreeRequest) -> OpResult<C
     Ok(CloneTreeResponse { attr })
 }
 
-/// Gives a file its own copy of a shared content. Its attributes stay.
+/// Returns true if a user may drop the entries that a cloned directory has not copied yet. Nobody checks the permissions
+/// below, so that is only for the user who has made the clone. A trash would have to keep the entries.
+pub(super) fn may_discard(view: &View<'_>, who: Credentials<'_>, dir: &Inode) -> bool {
+    let taker = dir.origin.as_ref().and_then(|origin| origin.takers.last()?.caller.as_ref());
+    (who.is_root() || taker.is_some_and(|taker| taker.uid == who.uid)) && retention(view).is_none()
+}
+
+/// Gives a file its own copy of a shared content, and keeps its attributes. Or lets a directory give up its origin.
 pub(crate) fn unshare(view: &mut View<'_>, request: &UnshareRequest) -> OpResult<UnshareResponse> {
     let who = Credentials::new(request.caller.as_ref());
     let (ino, inode) = find(view, who, request.target.as_ref(), false)?;
+    if request.discards {
+        let Some(origin) = unfilled(&inode).filter(|_| may_discard(view, who, &inode)) else {
+            return Ok(UnshareResponse::default());
+        };
+        let mut dir = without_origin((*inode).clone(), origin);
+        touch_content(&mut dir, view.now());
+        view.put_inode(ino, Arc::new(dir));
+        return Ok(UnshareResponse { has_discarded: true });
+    }
     if !is_file(&inode) || inode.origin.is_none() {
-        return Ok(UnshareResponse {});
+        return Ok(UnshareResponse::default());
     }
     if !who.owns(&inode) && !owns_directory_above(view, who, &inode)? {
         return Err(Errno::EPERM.into());
@@ -73,7 +102,7 @@ pub(crate) fn unshare(view: &mut View<'_>, request: &UnshareRequest) -> OpResult
     let body = view.body(ino, &inode)?;
     view.put_inode(ino, Arc::new(Inode { version: inode.version + 1, ..(*inode).clone() }));
     view.put_body(ino, Some(body));
-    Ok(UnshareResponse {})
+    Ok(UnshareResponse::default())
 }
 
 /// Returns true if the user owns a directory of this subtree above a file, as the maker of a clone does.

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use pando_proto::Errno;
 use pando_proto::mds::{FileKind, RmdirRequest, RmdirResponse};
 
+use super::clone_tree::may_discard;
 use super::remove::drop_directory;
 use crate::cross_subtree::plan::load_target;
 use crate::inode::{Inode, attr, touch_content};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::permission::Credentials;
 use crate::resolve::{End, entry};
-use crate::trash::{note_remover, retention};
+use crate::trash::note_remover;
 use crate::view::View;
 
 pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<RmdirResponse> {
@@ -31,11 +32,8 @@ pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<Rmdir
         return Err(Errno::ENOTDIR.into());
     }
     // R21: the count in the inode includes all that is committed in memory.
-    // R106: nobody checks the permissions below, so only the user who has made the clone may discard it.
-    let taker = inode.origin.as_ref().and_then(|origin| origin.takers.last()?.caller.as_ref());
-    let may_discard = who.is_root() || taker.is_some_and(|taker| taker.uid == who.uid);
     let is_discarded =
-        request.discards_unfilled && may_discard && attr(dentry.ino, &inode).is_unfilled && retention(view).is_none();
+        request.discards_unfilled && attr(dentry.ino, &inode).is_unfilled && may_discard(view, who, &inode);
     let inode =
         if is_discarded { Arc::new(Inode { origin: None, entries: 0, nlink: 2, ..(*inode).clone() }) } else { inode };
     note_remover(view, request.remover.as_ref());

@@ -18,7 +18,10 @@ pub fn sharing(snapshot: u32, ino: Ino, inode: Inode) -> Inode {
         Some(origin) => Some(Origin { after: Bytes::new(), entries: 0, directories: 0, ..(**origin).clone() }),
         None if is_dir(&inode) => (inode.entries > 0).then_some(own),
         None if !is_file(&inode) || inode.size == 0 => None,
-        None if in_objects(&inode) => Some(Origin { vintage: vintage_of(inode.generation), ..own }),
+        None if in_objects(&inode) => {
+            let lent_bytes = if snapshot == 0 { inode.size } else { 0 };
+            Some(Origin { vintage: vintage_of(inode.generation), lent_bytes, ..own })
+        }
         None => Some(Origin { vintage: inode.body_vintage, body_shard: inode.body_shard, ..own }),
     };
     let layout = match origin.is_some() && in_objects(&inode) {
@@ -49,16 +52,43 @@ pub fn sharing(snapshot: u32, ino: Ino, inode: Inode) -> Inode {
     }
 }
 
+/// A file in a snapshot whose primary name is in another directory. The right to that one decides about it (R122).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FurtherName {
+    /// The snapshot.
+    pub snapshot: u32,
+    /// The directory of the primary name, at the time of the snapshot.
+    pub primary_dir: Ino,
+}
+
+impl FurtherName {
+    /// Returns the primary name of an entry of an origin, if that is in another directory.
+    pub fn of(origin: &Origin, entry: &Inode) -> Option<Self> {
+        let is_elsewhere = super::is_linked(entry) && entry.parent != origin.ino;
+        is_elsewhere.then_some(Self { snapshot: origin.snapshot, primary_dir: Ino(entry.parent) })
+    }
+}
+
 /// Applies the limits of the users who have cloned an inode from [`sharing`]. Returns `None` if the clone leaves it out.
 pub fn copy_for(takers: &[Taker], mut inode: Inode) -> Option<Inode> {
     for taker in takers {
         let who = Credentials::new(taker.caller.as_ref());
-        if taker.takes_ownership {
+        // Root gets an exact copy. It is a taker only for the rights of its identity (R122).
+        let is_exact = who.is_root() && !taker.takes_ownership && !taker.squashes_all;
+        // The owner of a device could open it, and a copy would stay open to others after the original was closed.
+        if matches!(inode.kind(), FileKind::CharDevice | FileKind::BlockDevice) && !who.is_root() {
+            return None;
+        }
+        // R75: a squashed user makes no file with a forbidden owner or group.
+        let has_forbidden_owner = taker.squashes_root && inode.uid == 0 || taker.squashes_all && inode.uid != who.uid;
+        let has_forbidden_group =
+            taker.squashes_root && inode.gid == 0 || taker.squashes_all && !who.in_group(inode.gid);
+        // The copy of a program would keep its privileges after the original has been repaired.
+        let mut is_own = who.uid == inode.uid && (inode.mode & S_ISGID == 0 || who.in_group(inode.gid));
+        if taker.takes_ownership || has_forbidden_owner {
             let is_allowed = match inode.kind() {
                 FileKind::Directory => who.may(&inode, READ | EXECUTE),
                 FileKind::File => who.may(&inode, READ),
-                // The owner of a device could open it.
-                FileKind::CharDevice | FileKind::BlockDevice => who.is_root(),
                 _ => true,
             };
             if !is_allowed {
@@ -66,13 +96,19 @@ pub fn copy_for(takers: &[Taker], mut inode: Inode) -> Option<Inode> {
             }
             inode.uid = who.uid;
             inode.gid = who.gid;
+            is_own = false;
+        } else if has_forbidden_group {
+            // The new group keeps the permissions that its members had as others.
+            inode.gid = who.gid;
+            inode.mode &= !0o070 | (inode.mode & 0o007) << 3;
+            crate::acl::follow_mode(&mut inode);
         }
-        // The copy of a program would keep its privileges after the original has been repaired.
-        let is_own = who.uid == inode.uid && (inode.mode & S_ISGID == 0 || who.in_group(inode.gid));
-        if !is_dir(&inode) {
-            clear_privileges(&mut inode, is_own && !taker.takes_ownership);
-        } else if let Some(origin) = inode.origin.as_mut().filter(|origin| origin.takers.last() != Some(taker)) {
-            origin.takers.push(taker.clone());
+        if is_dir(&inode) {
+            if let Some(origin) = inode.origin.as_mut().filter(|origin| origin.takers.last() != Some(taker)) {
+                origin.takers.push(taker.clone());
+            }
+        } else if !is_exact {
+            clear_privileges(&mut inode, is_own);
         }
     }
     Some(inode)

@@ -93,7 +93,11 @@ fn fill(view: &mut View<'_>, filling: &Filling) -> OpResult<()> {
         let unfilled_ino = number_below(above, &inode.name);
         unfilled_inos.push(unfilled_ino);
         let parent = parent.map_or(filling.dir.0, |at| inos.start + at as u64);
-        view.put_new_entry(Ino(ino), Inode { parent, unfilled_ino: unfilled_ino.0, ..inode.clone() });
+        let mut entry = Inode { parent, unfilled_ino: unfilled_ino.0, ..inode.clone() };
+        if let Some(shared) = &mut entry.origin {
+            shared.clone = origin.clone;
+        }
+        view.put_new_entry(Ino(ino), entry);
     }
     for snapshot in snapshots {
         put_pin(view, snapshot, Ino(inos.start), inos.end - inos.start, 1);
@@ -101,11 +105,16 @@ fn fill(view: &mut View<'_>, filling: &Filling) -> OpResult<()> {
     let mut dir = (*dir).clone();
     match &filling.next {
         Some(after) => dir.origin = Some(Box::new(Origin { after: after.clone(), ..origin })),
-        None => dir = Inode { origin: None, entries: origin.entries, nlink: 2 + origin.directories, ..dir },
+        None => dir = without_origin(dir, &origin),
     }
     dir.version += 1;
     view.put_inode(filling.dir, Arc::new(dir));
     Ok(())
+}
+
+/// Returns a directory with only the entries that it has got from its origin.
+pub(crate) fn without_origin(dir: Inode, origin: &Origin) -> Inode {
+    Inode { origin: None, entries: origin.entries, nlink: 2 + origin.directories, ..dir }
 }
 
 /// Takes consecutive numbers, so that one pin covers them. Shorter ranges are abandoned.

@@ -5,12 +5,14 @@
 //! | this one | the records that are due, and the writers of their objects |
 //! | `copies` | the inode that a clone gets for an inode of a snapshot |
 //! | `fill` | the entries of a cloned directory, slice by slice |
+//! | `needed` | the closed snapshots that clones still need |
 //! | `shown` | answers about an inode below `.snapshots` |
 //!
 //! `view/change.rs` stages the versions.
 
 mod copies;
 mod fill;
+mod needed;
 mod shown;
 
 use std::sync::Arc;
@@ -23,8 +25,10 @@ use pando_proto::mds::{Attr, DataHome, Operation, PinRecord, Placement, Readers,
 use pando_proto::rights::Right;
 use pando_proto::{ClientId, Errno, Error, Ino};
 
-pub use self::copies::{copy_for, sharing};
+pub use self::copies::{FurtherName, copy_for, sharing};
+pub(crate) use self::fill::without_origin;
 pub use self::fill::{Filling, NewEntry};
+pub use self::needed::PinCensus;
 pub use self::shown::Shown;
 use crate::Namespace;
 use crate::api::{Change, Write};

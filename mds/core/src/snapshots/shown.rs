@@ -9,7 +9,7 @@ use pando_proto::random::mix;
 use pando_proto::snapshots::{SHOWN_BIT, number_below};
 use pando_proto::{Errno, Error, Ino};
 
-use super::{copy_for, sharing};
+use super::{FurtherName, copy_for, sharing};
 use crate::inode::{attr, cost, in_objects, is_dir, is_file, placement};
 use crate::interrupt::Interrupt;
 use crate::ops::xattr;
@@ -29,6 +29,8 @@ pub struct Shown {
     pub inode: Arc<InodeRecord>,
     /// The entries are those of an origin, which several clones in the snapshot may have.
     has_foreign_entries: bool,
+    /// Set if a credential needs the right to another directory for the inode.
+    pub further_name: Option<FurtherName>,
 }
 
 fn id_of(first: u64, second: u64) -> Ino {
@@ -47,7 +49,7 @@ impl Shown {
         let lasting_ino = lasting_ino(ino, &inode);
         let has_foreign_entries = inode.origin.is_some();
         let inode = Arc::new(sharing(snapshot, ino, inode));
-        Self { id: id_of(snapshot.into(), ino.0), lasting_ino, links, inode, has_foreign_entries }
+        Self { id: id_of(snapshot.into(), ino.0), lasting_ino, links, inode, has_foreign_entries, further_name: None }
     }
 
     /// Returns `.snapshots` of a directory that has this inode now.
@@ -58,9 +60,10 @@ impl Shown {
 
     /// Returns the entry that the origin of this directory has under a name, unless a clone leaves it out.
     pub fn entry(&self, name: &[u8], ino: Ino, inode: InodeRecord) -> Option<Self> {
-        let Origin { snapshot, takers, .. } = self.inode.origin.as_deref()?;
+        let origin @ Origin { snapshot, takers, .. } = self.inode.origin.as_deref()?;
+        let further_name = FurtherName::of(origin, &inode);
         if !self.has_foreign_entries {
-            return Some(Self::new(*snapshot, ino, inode));
+            return Some(Self { further_name, ..Self::new(*snapshot, ino, inode) });
         }
         let inode = copy_for(takers, sharing(*snapshot, ino, inode))?;
         Some(Self {
@@ -69,6 +72,8 @@ impl Shown {
             links: inode.nlink,
             inode: Arc::new(inode),
             has_foreign_entries: true,
+            // The clone of an administrator has made the file a separate one.
+            further_name: further_name.filter(|_| takers.iter().any(|taker| !taker.identity.is_empty())),
         })
     }
 

@@ -1,4 +1,4 @@
-//! The changes of usage that a batch makes (R96), and the growth that quotas limit (R97).
+//! The changes of usage that a batch makes (R96).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,13 +7,11 @@ use pando_proto::Ino;
 use pando_proto::mds::{ChangedName, DirectoryChange, FileKind, Totals, UsageChangesRecord};
 
 use super::Ledger;
-use crate::Namespace;
-use crate::api::{BatchId, Change, Context, Outcome};
+use crate::api::BatchId;
 use crate::cache::Cache;
 use crate::cache::names::State;
 use crate::cache_delta::CacheDelta;
 use crate::inode::{Dentry, Inode, counted_size, is_dir};
-use crate::view::View;
 
 /// The change of one directory.
 #[derive(Clone, Copy, Debug, Default)]
@@ -156,42 +154,5 @@ impl Ledger {
     pub(super) fn unapplied_in(&self, dir: Ino) -> Totals {
         let all = self.unsettled.values().map(|(_, changes)| changes).chain(self.ready.iter().map(|(_, it)| it));
         all.filter_map(|changes| changes.dirs.get(&dir)).fold(Totals::default(), |sum, difference| sum + difference.own)
-    }
-}
-
-/// The usage that a change adds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Growth {
-    /// The bytes by which files grow. A grant to write objects beyond the end of a file counts as one byte (R23).
-    pub bytes: u64,
-    /// The number of files and directories that are added.
-    pub inodes: u64,
-}
-
-impl Namespace {
-    /// Returns the truncation of the objects beyond the size of a file, for a report that a quota has refused.
-    pub fn drop_unreported(&mut self, ino: Ino, ctx: &Context) -> Option<Change> {
-        match View::new(self, ctx).truncate_first(ino) {
-            Outcome::TruncateFirst(_, change) => Some(change),
-            _ => None,
-        }
-    }
-
-    /// Returns the usage that a change adds.
-    pub fn growth(&self, change: &Change) -> Growth {
-        let mut growth = Growth::default();
-        for (ino, after) in change.inodes() {
-            let Some(after) = after else { continue };
-            // The first name of a file brings all its bytes into the totals (R98).
-            let before = self.cache.peek_inode(ino).filter(|before| !before.dead || after.dead);
-            let (size, max_size) = before.map_or((0, 0), |inode| (counted_size(inode), inode.max_size));
-            let is_granted = after.max_size > max_size.max(after.size);
-            // A file without a name is not in the totals, so all of it has to fit whenever it grows.
-            let counted = if after.dead && after.size > size { 0 } else { size };
-            growth.bytes =
-                growth.bytes.saturating_add(counted_size(after).saturating_sub(counted).max(is_granted.into()));
-            growth.inodes += u64::from(before.is_none());
-        }
-        growth
     }
 }

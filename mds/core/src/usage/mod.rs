@@ -8,23 +8,26 @@
 //! |---|---|
 //! | `mod` | the state between two steps, and the calls of the shell |
 //! | `changes` | the changes of a batch |
+//! | `room` | the room that a quota leaves, and the growth that needs it |
 //! | `step` | a step |
 //! | `walk` | its slice of the walk |
 
 mod changes;
+mod room;
 mod step;
 mod walk;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use pando_proto::mds::{Totals, UsageChangesRecord};
+use pando_proto::mds::{Totals, Usage, UsageChangesRecord};
 use pando_proto::osd::Record;
 use pando_proto::{Epoch, Ino};
 use rustc_hash::FxHashMap;
 
 use self::changes::Changes;
-pub use self::changes::Growth;
+pub(crate) use self::room::unnamed_size;
+pub use self::room::{Growth, Room};
 pub use self::step::StepOutcome;
 use self::walk::Walk;
 use crate::Namespace;
@@ -46,6 +49,8 @@ pub struct Border {
     pub name: Bytes,
     /// The totals of the root, as its owner has stored them.
     pub totals: Totals,
+    /// The open files without a name in the child subtree, and in those below it.
+    pub unnamed_bytes: u64,
 }
 
 /// The counting of one subtree in one epoch.
@@ -70,6 +75,11 @@ pub struct Ledger {
     walk: Walk,
     /// The totals of the subtree's root after the last step.
     root: Option<Totals>,
+    /// The open files without a name in the child subtrees (R119).
+    unnamed_bytes_below: u64,
+    /// The same files together with those in this subtree, and the value that the last step has stored.
+    unnamed_bytes: u64,
+    stored_unnamed_bytes: u64,
 }
 
 impl Ledger {
@@ -136,11 +146,14 @@ impl Ledger {
         let changed = borders.iter().filter(|(ino, border)| self.borders.get(ino) != Some(border));
         self.changed_borders.extend(changed.map(|(_, border)| (border.dir, border.name.clone())));
         self.borders = borders;
+        self.unnamed_bytes_below =
+            self.borders.values().fold(0, |sum, border| sum.saturating_add(border.unnamed_bytes));
     }
 
     /// Returns true if a step has something to apply, apart from the walk.
     pub fn has_work(&self) -> bool {
-        !self.ready.is_empty() || !self.changed_borders.is_empty() || self.is_counting() && self.root.is_none()
+        let lacks_root = self.root.is_none() || self.stored_unnamed_bytes != self.unnamed_bytes;
+        !self.ready.is_empty() || !self.changed_borders.is_empty() || self.is_counting() && lacks_root
     }
 
     /// Returns true while a walk is under way.
@@ -160,6 +173,20 @@ impl Ledger {
 }
 
 impl Namespace {
+    /// Returns the usage of the subtree's root, as far as it is known here. `None` before the first step.
+    pub fn counted_usage(&self) -> Option<Usage> {
+        self.ledger.totals().map(|totals| Usage { unnamed_bytes: self.unnamed_bytes(), ..totals.to_usage() })
+    }
+
+    /// Lets the next step store the present size of the open files without a name.
+    pub fn note_unnamed_files(&mut self) {
+        self.ledger.unnamed_bytes = self.unnamed_bytes();
+    }
+
+    fn unnamed_bytes(&self) -> u64 {
+        self.handles.unnamed_bytes().saturating_add(self.ledger.unnamed_bytes_below)
+    }
+
     /// Returns the state of the counting.
     pub fn ledger(&self) -> &Ledger {
         &self.ledger

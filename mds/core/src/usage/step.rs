@@ -96,6 +96,7 @@ impl Namespace {
             }
         }
         ledger.changed_borders.clear();
+        ledger.stored_unnamed_bytes = ledger.unnamed_bytes;
         ledger.root = Some(root).filter(|_| ledger.is_counting());
         let has_more = open.len() > 0 || slice.has_progress || consumed > 0 && !ledger.ready.is_empty();
         ledger.walk.continue_after(slice);
@@ -155,7 +156,7 @@ impl Step<'_> {
         // 4. The root always gets a valid record, which the parent subtree may take over by a merge.
         let root = self.view.root();
         self.view.try_inode(root)?;
-        let record = self.record(root)?;
+        let record = UsageRecord { unnamed_bytes: self.view.ns.ledger.unnamed_bytes, ..self.record(root)? };
         self.staged.insert(Key::Usage(root), Some(encode(&record)));
         Ok(Decided { consumed, slice, root: record.totals() })
     }

@@ -50,8 +50,14 @@ impl View<'_> {
             let stored = self.ns.cache.peek_inode(staged.ino).filter(|_| !memory.arrived.contains(&staged.ino));
             let mut generation = 0;
             if let Some((stored, readers)) = stored.and_then(|stored| Some((stored, coverage.readers_of(stored)?))) {
-                let version =
-                    VersionRecord { inode: Some(stored.clone()), readers: Some(readers), ..Default::default() };
+                // R120: the readers of a file with several names are not known, so it counts for its own subtree.
+                let subtree = if readers.tops.is_empty() { self.ns.config.subtree.0 } else { 0 };
+                let version = VersionRecord {
+                    inode: Some(stored.clone()),
+                    readers: Some(readers),
+                    subtree,
+                    ..Default::default()
+                };
                 self.records.push((Key::Version(staged.ino, VersionKind::Until(stamp)), Some(encode(&version))));
                 generation = if is_file(stored) { with_vintage(0, vintage_of(stored.generation) + 1) } else { 0 };
             }

@@ -3,7 +3,8 @@
 use pando_mds_core::api::{BatchId, Change, FollowUp, Reads};
 use pando_proto::Error;
 use pando_proto::generation::vintage_of;
-use pando_proto::mds::{Completed, OperationResult};
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::{Completed, Operation, OperationResult};
 
 use crate::results::{encode_remembered, error_result, is_error};
 use crate::subtree::actor::Subtree;
@@ -39,6 +40,7 @@ impl Subtree {
         // I9: programs lock files that they only read or delete. A body leaves a full disk for one with space (R83).
         let may_use_reserve = self.only_keeps(&job, &change)
             || self.only_marks(&job, &change)
+            || self.only_discards(&job, &change)
             || job.locked_inode().is_some()
             || matches!(job.work, Work::MoveBody(_));
         if (self.space().is_lacking_for(&change.writes) || self.copies_without_space(&change)) && !may_use_reserve {
@@ -82,6 +84,12 @@ impl Subtree {
             Work::SettleWrites(_) => !self.space().log_needs_reserve(&change.writes) || !stores_version(&change.writes),
             _ => false,
         }
+    }
+
+    /// Returns true if a cloned directory gives up its origin. That is a part of its removal (R106).
+    fn only_discards(&self, job: &Job, change: &Change) -> bool {
+        matches!(&job.work, Work::Operation(Operation { op: Some(Op::Unshare(request)) }) if request.discards)
+            && !(stores_version(&change.writes) && self.space().log_needs_reserve(&change.writes))
     }
 
     /// Returns true if a truncation on a full pool may copy an object, and free nothing (R102).

@@ -1,9 +1,9 @@
 //! Decisions before a transaction begins: limits, cycles between subtrees, and probes (R17, R18).
 
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, MovedDirectory};
 use pando_mds_core::Namespace;
 use pando_mds_core::api::Fetch;
-use pando_mds_core::cross_subtree::{CheckStage, CrossSubtreeOp, Directory, Refusal};
+use pando_mds_core::cross_subtree::{CheckStage, CrossSubtreeOp, Directory, InsertMode, Refusal};
 use pando_proto::mds::OperationResult;
 use pando_proto::mds::operation_result::Result as OpReply;
 use pando_proto::{Errno, Error, Ino, SubtreeId};
@@ -61,6 +61,13 @@ impl Transactions {
             Ok(_) => {}
             Err(fetches) => return Start::Fetch(fetches),
         }
+        if op.refusal.is_none() && conditions.map.may_lack_subtrees() {
+            match self.check_subtrees(op, to, conditions.map, namespace) {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => return Start::Refuse(error),
+                Err(fetches) => return Start::Fetch(fetches),
+            }
+        }
         // A refused operation needs a probe, because an error of the other subtree may come first. A plain directory
         // needs one, so that it does not become a subtree for an operation that fails.
         if op.refusal.is_some() || matches!(op.directory, Directory::Plain(_)) {
@@ -68,6 +75,30 @@ impl Transactions {
         } else {
             Start::Transaction
         }
+    }
+
+    /// Refuses a rename after which too many subtrees could not be merged (R121). The outer error contains the records
+    /// that are missing for the answer.
+    fn check_subtrees(
+        &self,
+        op: &CrossSubtreeOp,
+        to: SubtreeId,
+        map: &ClusterMap,
+        namespace: &mut Namespace,
+    ) -> Result<Result<(), Error>, SmallVec<[Fetch; 2]>> {
+        let own = self.own.subtree;
+        let checked = match op.directory {
+            Directory::None => Ok(()),
+            Directory::Root(root) => map.check_subtrees_for_rename(MovedDirectory::Root(root), to),
+            Directory::Plain(ino) => {
+                map.check_subtrees_for_rename(MovedDirectory::Plain(own, &namespace.children_below(ino)?), to)
+            }
+        };
+        // Only the other subtree knows whether an exchange brings a directory here.
+        if op.remote_name.as_ref().is_some_and(|there| there.mode == InsertMode::Exchange) {
+            return Ok(checked.and(map.check_subtrees_for_rename(MovedDirectory::Plain(to, &[]), own)));
+        }
+        Ok(checked)
     }
 
     /// True if the subtree `to` lies below a directory that is to be moved there (R17). The error contains the records

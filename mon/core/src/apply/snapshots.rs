@@ -153,6 +153,7 @@ fn set_schedule(map: &mut ClusterMap, command: &SetSchedule) -> Applied {
         return Ok(CHANGED);
     };
     check_schedule(schedule).map_err(invalid)?;
+    map.check_snapshot_root(subtree, false).map_err(|error| CommandError::InUse(error.message))?;
     edit(map).schedules.insert(subtree, schedule);
     if map.supports(Feature::ScheduleReports) {
         let state = edit(map).schedule_states.entry(subtree).or_default();
@@ -199,6 +200,16 @@ fn set_locks(map: &mut ClusterMap, command: &LockSnapshotsRequest) -> Applied {
 pub(super) fn inherit_covers(map: &mut ClusterMap, parent: SubtreeId, child: SubtreeId) {
     if let Some(covers) = map.snapshots.as_ref().and_then(|snapshots| snapshots.covers.get(&parent)).cloned() {
         edit(map).covers.insert(child, covers);
+    }
+}
+
+/// Lets the snapshots of a subtree that was merged count for its parent (R120).
+pub(super) fn pass_snapshots_on(map: &mut ClusterMap, child: SubtreeId, parent: SubtreeId) {
+    let is_of_child = |snapshot: &Snapshot| [snapshot.subtree, snapshot.merged_into].contains(&child.0);
+    if map.supports(crate::Feature::TeamLimits) && map.all_snapshots().any(is_of_child) {
+        for snapshot in edit(map).by_number.values_mut().filter(|snapshot| is_of_child(snapshot)) {
+            snapshot.merged_into = parent.0;
+        }
     }
 }
 

@@ -257,6 +257,7 @@ fn remove_child(map: &mut ClusterMap, child_id: SubtreeId, parent_id: SubtreeId,
     super::transaction::remove_finished(map);
     let epoch = map.next_epoch();
     super::snapshots::drop_covers(map, child_id);
+    super::snapshots::pass_snapshots_on(map, child_id, parent_id);
     if let Some(parent) = map.subtrees.get_mut(&parent_id) {
         parent.raise_epoch(epoch);
     }

@@ -14,15 +14,20 @@ const REMOTE_IDLE_FACTOR: u64 = 4;
 const SPARED_SPLITS: u64 = 2;
 
 /// Returns a test for the subtrees that no administrator needs.
-fn is_optional(map: &ClusterMap) -> impl Fn(&SubtreeId, &Subtree) -> bool {
+pub(crate) fn is_automatic(map: &ClusterMap) -> impl Fn(&SubtreeId, &Subtree) -> bool {
     let fixed: BTreeSet<&SubtreeId> = map.access.users.values().flat_map(|user| user.rights.keys()).collect();
     move |id, subtree| {
         let is_own_choice = subtree.automatic && !subtree.spread && subtree.pin.is_none() && !fixed.contains(id);
-        let is_own_choice = is_own_choice && map.cover_lost_by_merge(*id) == 0 && map.schedule_of(*id).is_none();
         is_own_choice
             && subtree.fixed_by().next().is_none()
             && !matches!(constraint_of(map, *id), Constraint::Distributed(_))
     }
+}
+
+/// Returns a test for the subtrees that neither an administrator nor a snapshot needs.
+fn is_optional(map: &ClusterMap) -> impl Fn(&SubtreeId, &Subtree) -> bool {
+    let is_automatic = is_automatic(map);
+    move |id, subtree| is_automatic(id, subtree) && !map.is_needed_by_snapshots(*id)
 }
 
 /// Returns the subtrees that may be merged: they are optional, and have no children.

@@ -27,6 +27,7 @@ use crate::settings;
 pub use assign::assign;
 pub use constraints::pinned_to;
 pub use history::History;
+pub(crate) use idle::is_automatic;
 pub use idle::spare_subtree;
 pub use load::{HotDirectory, Load, SubtreeLoad};
 

@@ -1,13 +1,13 @@
 //! The directories that have a quota or a trash, or are tracked: their figures, and the warnings about them.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use pando_cluster_map::{ClusterMap, Subtree};
 use pando_proto::mds::namespace_service_client::NamespaceServiceClient;
-use pando_proto::mds::{ChildUsage, GetUsageRequest, Target};
+use pando_proto::mds::{ChildUsage, GetUsageRequest, Quota, Target};
 use pando_proto::mon::{self, DirectoryUsage};
 use pando_proto::{Epoch, Error, Ino, Reason, SubtreeId};
 use pando_rpc::rough_duration;
@@ -24,6 +24,8 @@ const DROP_NOTICE_TIME: Duration = Duration::from_secs(86_400);
 /// Directories in a summary of the activity, and children in a listing.
 const MAX_DIRECTORIES: usize = 256;
 const MAX_CHILDREN: usize = 100;
+/// Clones that are named for one directory.
+const MAX_CLONES: usize = 3;
 /// The longest time for a listing.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -55,17 +57,30 @@ pub(super) fn list(map: &ClusterMap, loads: &RankLoads) -> Vec<DirectoryUsage> {
     let reported = loads.iter().flat_map(|(rank, load)| load.subtrees.iter().map(|it| ((*rank, it.subtree), it.usage)));
     let usages: BTreeMap<_, _> = reported.collect();
     let trashes: BTreeMap<_, _> = loads.values().flat_map(|load| &load.trashes).map(|it| (it.subtree, *it)).collect();
+    let snapshot_counts = map.snapshot_counts();
     let with_figures = |(id, subtree): (&SubtreeId, &Subtree)| {
         let trash = trashes.get(&id.0).copied().unwrap_or_default();
         let usage = usages.get(&(subtree.owner, id.0)).copied().flatten();
-        DirectoryUsage { usage, trash_bytes: trash.bytes, trash_entries: trash.entries, ..describe(map, *id, subtree) }
+        let held = loads.values().find_map(|load| load.snapshots.get(&id.0));
+        let clones = held.into_iter().flat_map(|held| &held.kept).flat_map(|kept| &kept.clones);
+        let clones: BTreeSet<String> = clones.map(|path| short_text(path)).collect();
+        DirectoryUsage {
+            usage,
+            trash_bytes: trash.bytes,
+            trash_entries: trash.entries,
+            snapshots: snapshot_counts.get(id).copied().unwrap_or(0),
+            snapshot_bytes: held.map_or(0, |held| held.held_bytes),
+            keeping_clones: clones.into_iter().take(MAX_CLONES).collect(),
+            ..describe(map, *id, subtree)
+        }
     };
     map.subtrees.iter().filter(|(_, subtree)| is_listed(subtree)).map(with_figures).collect()
 }
 
 /// Returns the largest directories, sorted by path.
 pub(super) fn largest(mut directories: Vec<DirectoryUsage>) -> Vec<DirectoryUsage> {
-    directories.sort_by_key(|it| Reverse(it.usage.unwrap_or_default().bytes.max(it.trash_bytes)));
+    directories
+        .sort_by_key(|it| Reverse(it.usage.unwrap_or_default().bytes.max(it.trash_bytes).max(it.snapshot_bytes)));
     directories.truncate(MAX_DIRECTORIES);
     directories.sort_by(|one, other| one.name.cmp(&other.name));
     directories
@@ -89,6 +104,20 @@ pub(super) fn advice(map: &ClusterMap, directories: &[DirectoryUsage], now: i64)
         (named(NEARLY_REACHED..1.0), "is nearly reached"),
     ] {
         advice.extend((!paths.is_empty()).then(|| format!("the quota of {paths} {state}: {cure}")));
+    }
+    let named_if = |holds: fn(&DirectoryUsage, Quota) -> bool| {
+        names(directories.iter().filter(|it| holds(it, it.quota.unwrap_or_default())).map(|it| it.name.clone()))
+    };
+    let paths = named_if(|it, quota| {
+        (1..=it.snapshots).contains(&quota.snapshots) || (1..=it.snapshot_bytes).contains(&quota.snapshot_bytes)
+    });
+    if !paths.is_empty() {
+        advice.push(format!("the quota of {paths} allows no further snapshot: {cure}"));
+    }
+    let paths = named_if(|it, quota| (1..=it.usage.unwrap_or_default().unnamed_bytes).contains(&quota.unnamed_bytes));
+    if !paths.is_empty() {
+        let cure = "end the programs that keep deleted files open";
+        advice.push(format!("files without a name have reached the quota of {paths}, so writers get EDQUOT: {cure}"));
     }
     let between = |from: i64, to: i64| Duration::from_nanos(to.saturating_sub(from).max(0).cast_unsigned());
     if let Some(trash) = map.trash.filter(|it| it.dropped_at != 0 && between(it.dropped_at, now) < DROP_NOTICE_TIME) {

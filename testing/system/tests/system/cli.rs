@@ -35,6 +35,7 @@ mod snapshots;
 mod split;
 mod storage;
 mod subtrees;
+mod team_limits;
 mod transfers;
 mod trash;
 mod trees;

@@ -9,6 +9,7 @@ mod moves;
 mod owners;
 mod random;
 mod splits;
+mod teams;
 
 pub(super) use random::{aim, any_subtree_command};
 

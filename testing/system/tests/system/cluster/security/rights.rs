@@ -75,6 +75,34 @@ async fn r74_the_primary_name_decides_about_a_hard_link() {
 }
 
 #[tokio::test]
+async fn r122_a_snapshot_and_a_clone_show_no_foreign_file_through_a_hard_link() {
+    with_site(async |site| {
+        let Tree { admin, .. } = site.tree().await;
+        admin.write("/builds/sub/file", "own").await.unwrap();
+        for (existing, name) in [("/secret/small", "foreign"), ("/data/small", "readable"), ("/builds/sub/file", "own")]
+        {
+            admin.hard_link(existing, format!("/builds/{name}")).await.unwrap();
+        }
+        let ci = site.connect("ci").await.unwrap();
+        let snapshot = ci.create_snapshot("/builds", "s").await.unwrap().path_in("/builds");
+        admin.rename("/builds/sub", "/secret/moved").await.unwrap();
+        ci.clone_tree(&snapshot, "/builds/clone").await.unwrap();
+        let unfilled = ci.create_snapshot("/builds", "t").await.unwrap().path_in("/builds").join("clone");
+        for dir in [&snapshot, &unfilled] {
+            assert_eq!(errno(ci.read(dir.join("foreign")).await), Errno::EACCES);
+            assert_eq!(errno(ci.clone_tree(dir.join("foreign"), "/builds/single").await), Errno::EACCES);
+        }
+        assert_eq!(errno(ci.read("/builds/clone/foreign").await), Errno::ENOENT);
+        for dir in [snapshot.as_path(), &unfilled, "/builds/clone".as_ref()] {
+            assert_eq!(ci.read(dir.join("readable")).await.unwrap(), "/data");
+            assert_eq!(ci.read(dir.join("own")).await.unwrap(), "own");
+        }
+        assert_eq!(admin.read(snapshot.join("foreign")).await.unwrap(), "/secret");
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn r97_r99_a_user_sees_its_quota_and_restores_its_files_but_changes_neither() {
     with_site(async |site| {
         let Tree { admin, .. } = site.tree().await;
