@@ -113,7 +113,7 @@ pub fn meant_by(missing: Option<&Path>) -> Option<(&'static Path, PathBuf)> {
 }
 
 /// Returns the path in the cluster for a local path, if that leads to a mount. Its end need not exist.
-pub fn on_mount(path: &Path) -> Option<PathBuf> {
+fn on_mount(path: &Path) -> Option<PathBuf> {
     let local = if path.is_absolute() { path.to_owned() } else { working_directory()?.join(path) };
     let (existing, real) = local.ancestors().find_map(|dir| Some((dir, std::fs::canonicalize(dir).ok()?)))?;
     MountEntry::path_in_cluster(&joined(real, local.strip_prefix(existing).ok()?))

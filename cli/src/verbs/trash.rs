@@ -72,7 +72,9 @@ async fn empty(session: &Session, client: &Client, dir: &Path) -> Result<(), Fai
 }
 
 async fn list_trashes(session: &Session, client: &Client) -> Result<(), Failure> {
-    let trashes = client.own_trashes().await?;
+    let mut trashes = client.own_trashes().await?;
+    subtrees::update_paths(client, trashes.iter_mut().map(|trash| (trash.subtree, &mut trash.path))).await;
+    trashes.sort_by(|one, other| one.path.cmp(&other.path));
     if session.json {
         return trashes
             .iter()
@@ -101,6 +103,9 @@ async fn list_entries(session: &Session, client: &Client, path: &Path, descends:
         });
     }
     if entries.is_empty() {
+        if let Some((_, meant)) = crate::mount_paths::meant_by(Some(path)) {
+            return output::line(format!("{} is a path on a mount: use {}", text_of(path), text_of(&meant)));
+        }
         return output::line(format!("No trash keeps anything from {}.", text_of(path)));
     }
     let row = |TrashEntry { path, removed_at, expires, metadata, .. }: &TrashEntry| {

@@ -2,6 +2,7 @@
 //! change a result. A client follows crossings and remembers routes. Operations on several subtrees are transactions.
 
 mod client;
+mod paths;
 mod random;
 mod transaction;
 

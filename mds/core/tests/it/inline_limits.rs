@@ -172,6 +172,29 @@ fn the_root_of_a_subtree_inherits_from_the_map_and_passes_the_limit_on() {
     assert_eq!(rig.ns.inherited_limits().unwrap()[0], (SubtreeId(7), limit));
 }
 
+#[test]
+fn r124_a_new_name_of_an_inner_directory_causes_a_check_of_the_paths() {
+    let mut rig = Rig::new(config());
+    let long = "n".repeat(255);
+    for dir in ["a", "a/b", "leaf", "x", "x/y", &long, &format!("{long}/{long}")] {
+        rig.ok(mkdir(dir));
+    }
+    let [near, far] = ["a/b", &format!("{long}/{long}")].map(|dir| Ino(rig.stat(dir).ino));
+    rig.ns.set_bounds(SubtreeBounds {
+        subtree: SubtreeId(1),
+        index: SubtreeIndex { roots: BTreeMap::from([(Ino::ROOT, SubtreeId(1))]), ..Default::default() }.into(),
+        children: vec![(SubtreeId(7), near), (SubtreeId(8), far)],
+        ..Default::default()
+    });
+    let version = rig.ns.limits_version();
+    rig.ok(mv("leaf", "other"));
+    assert_eq!(rig.ns.limits_version(), version);
+    rig.ok(mv("x", "z"));
+    assert!(rig.ns.limits_version() > version);
+    let paths: Vec<Bytes> = rig.ns.child_paths().unwrap().into_values().collect();
+    assert_eq!(paths, ["/a/b".to_owned(), format!("/.../{long}")]);
+}
+
 const DIRS: [&str; 6] = ["a", "b", "a/a", "a/b", "a/a/a", "b/a"];
 
 /// The limit in force by a walk up the path.

@@ -359,6 +359,10 @@ fn run(steps: Vec<Step>, budget_bytes: u64) {
             forest.stat_all();
         }
         forest.step(step);
+        // The check fetches records, so most steps go without it.
+        if step.x.is_multiple_of(8) {
+            forest.check_child_paths();
+        }
         if changes_ways {
             forest.stat_all();
         }

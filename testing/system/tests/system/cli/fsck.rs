@@ -148,7 +148,9 @@ fn a_working_cluster_is_clean_and_each_damage_is_found() {
     let summary = &objects(&stdout(&under_load))[0];
     assert_eq!((&summary["verdict"], &summary["problems"]), (&"clean".into(), &0.into()), "{summary}");
 
-    stdout(&pando(&up.mons, &["subtree", "split", "/a"]));
+    if !super::split::is_on() {
+        stdout(&pando(&up.mons, &["subtree", "split", "/a"]));
+    }
     let [linked, large, leaked] = block_on(damage(&up.mons));
     let output = pando(&up.mons, &["fsck", "--json"]);
     assert_eq!(output.status.code(), Some(1));

@@ -27,6 +27,7 @@ fn a_change_refuses_a_relative_path_that_means_another_directory() {
         for line in "trash restore" cat "quota set --files 1" "subtree merge"; do
           for path in $top/m/b/f $top/link/f; do says 'on a mount: use /b/f$' pando $line $path; done
         done
+        { pando trash ls $top/m/b 2>&1 || true; } | grep 'on a mount: use /b$'
         says 'no such file' pando cat $top/missing"#,
     );
 }

@@ -109,7 +109,7 @@ fn a_cluster_is_secured_below_a_running_mount() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let up = Up::start(dir.path());
+    let up = Up::run(up_command(dir.path(), &["--mds", "1"]));
     let mons = up.mons.clone();
     let old = Mounted::at(&mons, "rw");
     let content = vec![7; 1 << 20];
@@ -120,7 +120,7 @@ fn a_cluster_is_secured_below_a_running_mount() {
     forgotten.wait_for_line(DEADLINE, |line| line.contains("listens on").then_some(())).unwrap();
     assert_eq!(up.stop(), Some(0));
 
-    let _up = Up::run(up_command(dir.path(), &["--secure"]));
+    let _up = Up::run(up_command(dir.path(), &["--secure", "--mds", "1"]));
     let keys = dir.path().join("credentials");
     let admin = |args: &[&str]| stdout(&with(&keys.join("admin.root.pem"), &mons, args));
     forgotten.wait(DEADLINE).expect("a rank without a credential stops");

@@ -202,12 +202,13 @@ fn cache(mons: &str) {
 }
 
 fn cluster(mons: &str) {
+    let ranks: usize = if super::split::is_on() { 3 } else { 1 };
     let status = objects(&stdout(&pando(mons, &["status", "--json"])));
-    assert_eq!((&status[0]["osds_up"], &status[0]["ranks_up"]), (&1.into(), &1.into()));
+    assert_eq!((&status[0]["osds_up"], &status[0]["ranks_up"]), (&1.into(), &ranks.into()));
     assert!(stdout(&pando(mons, &["status"])).contains("1 of 1 up"));
     assert!(objects(&stdout(&pando(mons, &["df", "--json"])))[0]["total_bytes"].as_u64().unwrap() > 0);
     assert_eq!(objects(&stdout(&pando(mons, &["osd", "ls", "--json"]))).len(), 1);
-    assert_eq!(objects(&stdout(&pando(mons, &["rank", "ls", "--json"]))).len(), 1);
+    assert_eq!(objects(&stdout(&pando(mons, &["rank", "ls", "--json"]))).len(), ranks);
     cache(mons);
     assert!(stdout(&pando(mons, &["pg", "ls", "--pool", "data"])).lines().count() > 1);
     assert_eq!(failure(&pando(mons, &["pg", "ls", "--pool", "none"])).0, 2);
