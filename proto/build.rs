@@ -17,7 +17,7 @@ const OTHER_JSON_MESSAGES: [&str; 9] = [
     ".pando.mon.v1.RankFigure",
 ];
 
-const PROTOS: [&str; 17] = [
+const PROTOS: [&str; 18] = [
     "google/rpc/error_details.proto",
     "pando/mon/v1/access.proto",
     ACTIVITY,
@@ -31,6 +31,7 @@ const PROTOS: [&str; 17] = [
     "pando/mds/v1/lease.proto",
     "pando/mds/v1/subtree.proto",
     "pando/mds/v1/records.proto",
+    "pando/mds/v1/repair.proto",
     "pando/mds/v1/cache.proto",
     "pando/mds/v1/usage.proto",
     "pando/osd/v1/osd.proto",
@@ -59,6 +60,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".pando.mds.v1.InodeRecord.other_retentions")
         .boxed(".pando.mds.v1.InodeRecord.origin")
         .boxed(".pando.mds.v1.InodeRecord.owed_to")
+        .boxed(".pando.mds.v1.InodeRecord.lost_parts")
         .btree_map(".pando.mon.v1.Snapshots.schedules")
         .btree_map(".pando.mon.v1.Snapshots.schedule_states")
         .btree_map(".pando.mds.v1.HoldingsRecord.by_snapshot")

@@ -187,7 +187,7 @@ pub enum Command {
     Slow(SlowArgs),
     /// Print the address of the console. In a secured cluster, it contains a ticket for 12 hours.
     Console,
-    /// Check the whole tree and all objects, while the cluster works.
+    /// Check the whole tree and all objects, or repair them, while the cluster works.
     ///
     /// Exit codes: 0 clean, 1 damaged, 3 the cluster cannot be reached.
     Fsck(FsckArgs),

@@ -193,6 +193,7 @@ pub struct DirEntry {
     kind: FileKind,
     metadata: Option<Metadata>,
     body: Option<Bytes>,
+    is_lost: bool,
 }
 
 impl DirEntry {
@@ -203,13 +204,21 @@ impl DirEntry {
         }
         let metadata = entry.attr.map(|attr| Metadata::from_proto(Some(attr))).transpose()?;
         let kind = FileKind::from_proto(entry.kind)?;
-        Ok(Self { name: entry.name, ino: entry.ino, kind, metadata, body: entry.body })
+        Ok(Self { name: entry.name, ino: entry.ino, kind, metadata, body: entry.body, is_lost: false })
     }
 
     pub(crate) fn with_metadata(self, metadata: Metadata) -> Self {
         Self { kind: metadata.kind(), metadata: Some(metadata), ..self }
     }
 
+    pub(crate) fn into_lost(self) -> Self {
+        Self { is_lost: true, ..self }
+    }
+
+    /// True if the listing requested the attributes, and the cluster has lost them. Each use of the name fails with EIO.
+    pub fn is_lost(&self) -> bool {
+        self.is_lost
+    }
     /// The name.
     pub fn file_name(&self) -> OsString {
         OsString::from_vec(self.name.to_vec())

@@ -76,8 +76,8 @@ mod writers;
 pub(crate) use actor::{ActorDeps, Subtree};
 pub(crate) use messages::{
     AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, DirectoryLocation, Export, ExportStep, Freeze,
-    FreezeToken, HolderRequest, KeptAlive, MapChanged, Part, Release, Released, ResolveDirectory, SplitPoint, Stop,
-    Submit, Synchronize, Thaw, ask,
+    FreezeToken, HolderRequest, KeptAlive, MapChanged, Part, Release, Released, Repair, ResolveDirectory, SplitPoint,
+    Stop, Submit, Synchronize, Thaw, ask,
 };
 pub(crate) use pool_reads::get_all;
 pub(crate) use purges::{Trim, trims};

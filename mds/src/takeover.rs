@@ -400,9 +400,12 @@ impl Takeover {
         Ok(try_join_all(scans).await?.into_iter().flatten().collect())
     }
 
-    /// Creates the root directory of a new cluster.
+    /// Creates the root directory of a new cluster, or of one that has lost it.
     async fn make_root(&mut self, map: &ClusterMap, now: i64) -> Result<(), Error> {
         let mut namespace = Namespace::new(self.own.namespace_config(map, 0));
+        // R114: a root that replaces a lost one is younger than all snapshots, which must not look empty.
+        let stamp = map.last_cut();
+        namespace.set_coverage(pando_mds_core::snapshots::Coverage { stamp, newest: stamp, ..Default::default() });
         let change = namespace.create_root(&Context { now, ..Context::default() });
         let writes = change.into_iter().flat_map(|change| change.writes);
         let puts = writes.filter_map(|write| Some(Record { key: write.key.encode(), value: write.value? })).collect();

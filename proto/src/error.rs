@@ -241,6 +241,12 @@ impl Error {
         Self::new(Reason::NoSpace, "the cluster is full: delete something, or add an OSD")
     }
 
+    /// Returns the error for the content of a file with lost parts (R115).
+    pub fn lost_parts() -> Self {
+        let cure = "restore it from a backup, remove it, or let its owner run `pando fsck --accept PATH`";
+        Self::new(Reason::Corrupt, format!("parts of this file are lost: {cure}"))
+    }
+
     /// The error for a caller whose credential is missing, invalid or revoked. A retry does not help.
     pub fn credential_refused(message: impl Into<String>) -> Self {
         Self { errno: Errno::EACCES, ..Self::new(Reason::InvalidRequest, message) }

@@ -1,14 +1,19 @@
 //! `pando fsck`: check of the whole tree and of all objects while the cluster works.
 //!
 //! JSON: each problem has `problem` (a text), `kind` (`inode`, `name`, `loop`, `leaked-object`, `missing-object`,
-//! `record`), `ino` and `path` (null if there is none). The last object has `verdict` (`clean`, `damaged`, or `undecided`
-//! if some files changed all the time), `problems`, `undecided`, `inodes`, `open_without_name`, `in_trash`, `versions` and
-//! `objects`.
+//! `record`), `ino`, `path` (null if there is none) and `place` (`tree`, `snapshot`, `trash`). The last object has
+//! `verdict` (`clean`, `damaged`, or `undecided` if some files changed all the time), `problems`, `undecided`, `inodes`,
+//! `open_without_name`, `in_trash`, `versions` and `objects`.
+
+mod repair;
 
 use std::io::IsTerminal as _;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use pando_fsck::{Finding, Outcome, Pools, Progress, Report, Suspicion};
+use pando_cluster_map::Feature;
+use pando_fsck::{Cause, Finding, Loss, Place, Pools, Problem, Progress, Report};
+use pando_mon_client::MapWatch;
+use pando_proto::mon::CheckEvent;
 use pando_rpc::Shutdown;
 use serde_json::{Map, Value, json};
 
@@ -17,20 +22,62 @@ use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
 
+/// Some damage shows only after other damage is repaired. A repair ends after so many rounds.
+const MAX_ROUNDS: usize = 6;
+
 pub async fn run(session: &Session, args: &FsckArgs) -> Result<(), Failure> {
+    if !args.accept.is_empty() {
+        return repair::accept(session, &args.accept).await;
+    }
     let shutdown = Shutdown::default();
     let map = session.watch_map(shutdown.clone()).await?;
-    let was_in_database = map.current().stores.metadata_in_database;
-    let pools = Pools::connect(session.net()?, &map, &shutdown, session.call_limit()).await?;
-    let bar = Bar(progress_bar(session.json));
-    let options = pando_fsck::Options { allows_holes: args.allow_holes, is_quick: args.quick };
-    let outcome = pando_fsck::check(&pools, options, &bar).await;
-    bar.0.finish_and_clear();
+    let outcome = check_and_repair(session, args, &map, &shutdown).await;
     shutdown.stop();
-    if map.current().stores.metadata_in_database != was_in_database {
-        return Err(Failure::Local("the records were migrated during the check: run it again".to_owned()));
+    outcome
+}
+
+async fn check_and_repair(
+    session: &Session,
+    args: &FsckArgs,
+    map: &MapWatch,
+    shutdown: &Shutdown,
+) -> Result<(), Failure> {
+    let was_in_database = map.current().stores.metadata_in_database;
+    let pools = Pools::connect(session.net()?, map, shutdown, session.call_limit()).await?;
+    let check = async || {
+        if args.repair {
+            pando_fsck::check_repairable(&map.current()).map_err(|error| Failure::from(error).by_state())?;
+        }
+        let bar = Bar(progress_bar(session.json));
+        let options = pando_fsck::Options { allows_holes: args.allow_holes, is_quick: args.quick };
+        let outcome = pando_fsck::check(&pools, options, &bar).await;
+        bar.0.finish_and_clear();
+        if map.current().stores.metadata_in_database != was_in_database {
+            return Err(Failure::Local("the records were migrated during the check: run it again".to_owned()));
+        }
+        Ok(outcome?)
+    };
+    let mut report = check().await?;
+    let mut rounds = 0;
+    while args.yes && rounds < MAX_ROUNDS && !report.plan.steps.is_empty() {
+        repair::print_plan(&report.plan, session.json)?;
+        let has_changed = repair::carry_out(session, &pools, &report).await?;
+        report = check().await?;
+        // A step does nothing if a client has changed its records, so one further round may succeed.
+        rounds += if has_changed { 1 } else { MAX_ROUNDS / 2 };
     }
-    print(&outcome?, session.json)
+    let is_clean = report.problems.is_empty() && report.undecided == 0;
+    let newest = map.current();
+    if is_clean && !args.allow_holes && newest.has_unchecked_loss() && newest.supports(Feature::Repairs) {
+        session.admin()?.report_check(report.loss_number, CheckEvent::Clean).await?;
+    }
+    for problem in &report.problems {
+        if session.json { output::object(object(problem))? } else { output::line(line(problem))? }
+    }
+    if args.repair && !args.yes {
+        repair::print_plan(&report.plan, session.json)?;
+    }
+    print_summary(&report, args, session.json)
 }
 
 struct Bar(ProgressBar);
@@ -54,33 +101,28 @@ fn progress_bar(is_quiet: bool) -> ProgressBar {
     ProgressBar::new(0).with_style(style)
 }
 
-fn print(report: &Report, is_json: bool) -> Result<(), Failure> {
-    let Outcome { damage, undecided } = &report.outcome;
-    for (suspicion, path) in damage {
-        if is_json {
-            output::object(object(suspicion, path.as_deref()))?
-        } else {
-            output::line(line(suspicion, path.as_deref()))?
-        }
-    }
-    let verdict = match (damage.len(), undecided) {
+fn print_summary(report: &Report, args: &FsckArgs, is_json: bool) -> Result<(), Failure> {
+    let Report { problems, undecided, inodes, orphans, in_trash, versions, objects, .. } = report;
+    let verdict = match (problems.len(), undecided) {
         (0, 0) => "clean",
         (0, _) => "undecided",
         _ => "damaged",
     };
-    let Report { inodes, orphans, in_trash, versions, objects, .. } = report;
     if is_json {
         let fields = json!({
-            "verdict": verdict, "problems": damage.len(), "undecided": undecided, "inodes": inodes,
+            "verdict": verdict, "problems": problems.len(), "undecided": undecided, "inodes": inodes,
             "open_without_name": orphans, "in_trash": in_trash, "versions": versions, "objects": objects,
         });
         output::line(fields.to_string())?;
     } else {
+        for advice in advice(report, args) {
+            output::line(advice)?;
+        }
         let orphans = if *orphans > 0 { format!(" ({orphans} open without a name)") } else { String::new() };
         let in_trash = if *in_trash > 0 { format!(", {in_trash} more in the trash") } else { String::new() };
         let versions = if *versions > 0 { format!(", {versions} earlier versions") } else { String::new() };
         output::line(format!("{inodes} files and directories{orphans}{in_trash}{versions}, {objects} objects"))?;
-        output::line(match (damage.len(), undecided) {
+        output::line(match (problems.len(), undecided) {
             (0, 0) => "clean".to_owned(),
             (0, _) => format!("undecided: {undecided} suspicions changed all the time; run the command again"),
             (1, _) => "damaged: 1 problem".to_owned(),
@@ -90,36 +132,70 @@ fn print(report: &Report, is_json: bool) -> Result<(), Failure> {
     if verdict == "clean" { Ok(()) } else { Err(Failure::Printed(1)) }
 }
 
-fn kind(suspicion: &Suspicion) -> &'static str {
-    match suspicion {
-        Suspicion::Finding(Finding::Inode(..) | Finding::LeakedBody(..) | Finding::LostContent(_)) => "inode",
-        Suspicion::Finding(Finding::Name(..)) => "name",
-        Suspicion::Finding(Finding::Loop(_)) => "loop",
-        Suspicion::Finding(Finding::LeakedObject(..)) => "leaked-object",
-        Suspicion::MissingObject(_) => "missing-object",
-        Suspicion::Record(..) => "record",
+/// Returns the next steps for the administrator.
+fn advice(report: &Report, args: &FsckArgs) -> Vec<&'static str> {
+    if !report.plan.steps.is_empty() {
+        return vec![match (args.repair, args.yes) {
+            (false, _) => "`pando fsck --repair` shows the plan of a repair.",
+            (true, false) => "Nothing was changed. `pando fsck --repair --yes` carries out this plan.",
+            (true, true) => "Some steps have not succeeded. Run the command again.",
+        }];
     }
+    let cures = [
+        (
+            Place::Tree,
+            "Restore these files from a backup, remove them, or keep the rest by `pando fsck --accept PATH`.",
+        ),
+        (Place::Snapshot, "Copy what you need from the damaged snapshots, and remove them by `pando snapshot rm`."),
+        (Place::Trash, "Damaged files in a trash end with their time, or by `pando trash empty`."),
+    ];
+    let is_needed = |(place, _): &(Place, &str)| report.problems.iter().any(|problem| problem.place == *place);
+    cures.into_iter().filter(is_needed).map(|(_, cure)| cure).collect()
 }
 
-fn text(suspicion: &Suspicion) -> String {
-    match suspicion {
-        Suspicion::Finding(finding) => finding.to_string(),
-        Suspicion::MissingObject(ino) => {
-            format!("missing object: a part of {ino} is lost, or is a hole (see --allow-holes)")
+fn kind(cause: &Cause) -> &'static str {
+    match cause {
+        Cause::Finding(Finding::Inode(..) | Finding::LeakedBody(..) | Finding::LostContent(_)) => "inode",
+        Cause::Finding(Finding::Name(..)) | Cause::Loss(Loss::Inode(_) | Loss::Names(_) | Loss::RemovedName(_)) => {
+            "name"
         }
-        Suspicion::Record(shard, key, error) => format!("record {} in {shard}: {error}", key.escape_ascii()),
+        Cause::Finding(Finding::Loop(_)) => "loop",
+        Cause::Finding(Finding::LeakedObject(..)) => "leaked-object",
+        Cause::Loss(Loss::Parts { is_in_objects: true, .. }) => "missing-object",
+        Cause::Loss(Loss::Parts { .. } | Loss::SubtreeRoot(_) | Loss::Origin(_)) => "inode",
+        Cause::Record(..) => "record",
     }
 }
 
-fn line(suspicion: &Suspicion, path: Option<&[u8]>) -> String {
-    path.map_or_else(|| text(suspicion), |path| format!("{}: {}", output::shown(path), text(suspicion)))
+fn text(cause: &Cause) -> String {
+    match cause {
+        Cause::Finding(finding) => finding.to_string(),
+        Cause::Loss(loss) => loss.to_string(),
+        Cause::Record(shard, key, error) => format!("record {} in {shard}: {error}", key.escape_ascii()),
+    }
 }
 
-fn object(suspicion: &Suspicion, path: Option<&[u8]>) -> Map<String, Value> {
+fn line(Problem { cause, path, place }: &Problem) -> String {
+    let place = if *place == Place::Trash { " (in the trash)" } else { "" };
+    path.as_ref().map_or_else(|| text(cause), |path| format!("{}{place}: {}", output::shown(path), text(cause)))
+}
+
+fn object(Problem { cause, path, place }: &Problem) -> Map<String, Value> {
+    let ino = match cause {
+        Cause::Finding(finding) => finding.ino(),
+        Cause::Loss(loss) => loss.ino(),
+        Cause::Record(..) => None,
+    };
+    let place = match place {
+        Place::Tree => "tree",
+        Place::Snapshot => "snapshot",
+        Place::Trash => "trash",
+    };
     let mut fields = Map::new();
-    fields.insert("problem".to_owned(), text(suspicion).into());
-    fields.insert("kind".to_owned(), kind(suspicion).into());
-    fields.insert("ino".to_owned(), suspicion.ino().map(|ino| ino.0).into());
+    fields.insert("problem".to_owned(), text(cause).into());
+    fields.insert("kind".to_owned(), kind(cause).into());
+    fields.insert("ino".to_owned(), ino.map(|ino| ino.0).into());
+    fields.insert("place".to_owned(), place.into());
     match path {
         Some(path) => output::put_name(&mut fields, "path", path),
         None => drop(fields.insert("path".to_owned(), Value::Null)),

@@ -47,9 +47,17 @@ impl Lister<'_> {
         let options = ReadDirOptions { metadata: self.long, ..ReadDirOptions::default() };
         let mut listing = self.client.read_dir_with(path, options).await?;
         let mut closed = false;
+        let mut lost = None;
         while let Some(entry) = listing.next_entry().await? {
-            closed |= self.long && entry.metadata().is_none();
+            closed |= self.long && entry.metadata().is_none() && !entry.is_lost();
+            if entry.is_lost() {
+                lost = Some(path.join(entry.file_name()));
+            }
             self.entry(path, &entry).await?;
+        }
+        if let Some(lost) = lost {
+            // The error of the cluster has the cure.
+            self.client.symlink_metadata(lost).await?;
         }
         if closed {
             let error = pando_proto::Error::posix(Errno::EACCES).at(path.as_os_str().as_bytes());

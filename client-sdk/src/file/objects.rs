@@ -26,6 +26,7 @@ pub(crate) fn check_placement(placement: Option<Placement>) -> Result<Placement>
     let placement = placement.ok_or_else(|| Error::protocol("no placement"))?;
     match DataHome::try_from(placement.home) {
         Ok(DataHome::Inline) => Ok(placement),
+        Ok(DataHome::Lost) => Err(pando_proto::Error::lost_parts().into()),
         Ok(DataHome::Objects) if placement.object_size > 0 => Ok(placement),
         _ => Err(Error::protocol("an impossible placement")),
     }

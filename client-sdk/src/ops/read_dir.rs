@@ -202,6 +202,8 @@ async fn add_missing_attributes(client: &Client, dir: &Checked, page: Page) -> R
                 is_search_denied.store(true, Ordering::Relaxed);
                 Ok(Some(entry))
             }
+            // R113: a lost inode hides no neighbour.
+            Err(error) if error.reason() == pando_proto::Reason::Corrupt => Ok(Some(entry.into_lost())),
             Err(error) => Err(error),
         }
     });

@@ -49,7 +49,7 @@ pub trait Visitor {
         Ok(())
     }
 
-    /// Handles a directory that cannot be listed or searched. After `Ok`, the walk goes on without the missing part.
+    /// Handles a directory that cannot be listed or searched, or a lost inode. After `Ok`, the walk goes on without the missing part.
     fn fail(&mut self, error: Error) -> Result<(), Self::Error> {
         Err(error.into())
     }
@@ -118,13 +118,19 @@ fn visit_batch<V: Visitor>(
     (path, depth, state): (PathBuf, usize, V::Dir),
     Batch { dir, entries, rest }: Batch,
 ) -> Result<(), V::Error> {
-    if entries.iter().any(|entry| entry.metadata().is_none()) {
+    if entries.iter().any(|entry| entry.metadata().is_none() && !entry.is_lost()) {
         let denied =
             Error::with_message(Errno::EACCES, "no permission to search the directory: it needs the mode bit `x`");
         visitor.fail(denied.at(path.as_os_str().as_bytes()))?;
     }
     let mut below = Vec::new();
     for entry in entries {
+        if entry.is_lost() {
+            let text = "the inode is lost: ask an administrator for `pando fsck --repair`";
+            let lost = Error::new(pando_proto::Reason::Corrupt, text);
+            visitor.fail(lost.at(path.join(entry.file_name()).as_os_str().as_bytes()))?;
+            continue;
+        }
         let (name, kind, metadata) = (entry.file_name(), entry.kind(), entry.metadata().cloned());
         let found = WalkEntry { path: path.join(&name), kind, metadata, depth };
         if let Some(state) = visitor.visit(&found, Some(&state))? {

@@ -60,6 +60,8 @@ pub struct Context {
     pub source: Option<Arc<InodeRecord>>,
     /// The epoch of the cluster map.
     pub map_epoch: u64,
+    /// The operation has fetched records again and again, and the cluster has lost some. So a missing one is lost (R113).
+    pub suspects_loss: bool,
 }
 
 /// The locked ranges that one user may have in a file.

@@ -16,8 +16,7 @@ use std::collections::hash_map::Entry;
 use bytes::Bytes;
 use pando_proto::generation::original_of_copy;
 use pando_proto::mds::{
-    DataHome, DentryRecord, FileKind, InodeRecord, NameVersionRecord, RemovedNameRecord, SavedInodeRecord,
-    VersionRecord,
+    DentryRecord, FileKind, InodeRecord, NameVersionRecord, RemovedNameRecord, SavedInodeRecord, VersionRecord,
 };
 use pando_proto::random::GOLDEN;
 use pando_proto::{Error, Ino};
@@ -30,16 +29,6 @@ use bodies::Bodies;
 pub use bodies::needed_body;
 pub use finding::{Finding, InodeProblem, Name};
 pub use inode::{InodeRecords, body_length, body_length_in_head};
-
-/// Objects of a file: which ones may exist, and how many were found.
-#[derive(Clone, Copy, Debug)]
-struct Objects {
-    /// Objects below this index may exist (R23).
-    allowed: u64,
-    /// Objects below this index contain data, unless the file has holes.
-    expected: u64,
-    found: u64,
-}
 
 /// A set of inodes that can be checked apart from the others. The default has all inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -110,8 +99,8 @@ pub struct TreeCheck {
     bodies: Bodies,
     /// Directories, and the directories that contain them. The caller may remove those that are in no loop.
     pub parents: BTreeMap<Ino, Ino>,
-    /// Files whose data are in objects.
-    objects: FxHashMap<Ino, Objects>,
+    /// Files whose data are in objects, and the number of objects that they may have (R23).
+    objects: FxHashMap<Ino, u64>,
     /// Files with versions, and the number of objects that these may have.
     kept_objects: FxHashMap<Ino, u64>,
     /// Inodes whose objects are being deleted.
@@ -124,6 +113,8 @@ pub struct TreeCheck {
     pub saved_count: u64,
     /// Number of earlier states of inodes.
     pub version_count: u64,
+    /// Number of living, saved and earlier inodes that are marked because of lost parts (R115).
+    pub marked_count: u64,
 }
 
 impl TreeCheck {
@@ -141,6 +132,7 @@ impl TreeCheck {
             if let Some(body) = needed_body(key, &inode).filter(|body| self.part.contains(bodies::writer_of(body))) {
                 self.bodies.note_reader(body, ino, inode.size);
             }
+            self.marked_count += u64::from(self.part.contains(ino) && crate::repair::lost_bytes(&inode).is_some());
             match key {
                 _ if !self.part.contains(ino) => return Ok(()),
                 Key::Inode(_) => self.add_inode(ino, &inode),
@@ -191,7 +183,7 @@ impl TreeCheck {
         if inode.kind() == FileKind::Directory && !inode.dead {
             self.parents.insert(ino, Ino(inode.parent));
         }
-        self.add_content(ino, inode, !inode.dead);
+        self.add_content(ino, inode);
     }
 
     fn add_saved_inode(&mut self, ino: Ino, saved: SavedInodeRecord) {
@@ -200,26 +192,18 @@ impl TreeCheck {
             // The content may exist or not.
             self.purges.insert(ino);
         } else {
-            self.add_content(ino, &saved.inode.unwrap_or_default(), true);
+            self.add_content(ino, &saved.inode.unwrap_or_default());
         }
     }
 
-    /// Notes the moved body and the objects of an inode. With `is_needed`, a missing object is reported.
-    fn add_content(&mut self, ino: Ino, inode: &InodeRecord, is_needed: bool) {
+    /// Notes the moved body and the objects of an inode.
+    fn add_content(&mut self, ino: Ino, inode: &InodeRecord) {
         if let Some(key) = stored_body(ino, inode).filter(|key| *key != Key::Body(ino)) {
             self.bodies.note_owner(key, inode.size);
             self.inodes.entry(ino).or_default().add_body(inode.size);
         }
         if inode.max_size > 0 && inode.object_size > 0 {
-            // During a spill, objects exist beside the inline body (R24).
-            let is_complete = inode.home() == DataHome::Objects && inode.origin.is_none() && is_needed;
-            let expected = if is_complete { inode.size.min(inode.max_size) } else { 0 };
-            let objects = Objects {
-                allowed: inode.max_size.div_ceil(inode.object_size),
-                expected: expected.div_ceil(inode.object_size),
-                found: 0,
-            };
-            self.objects.insert(ino, objects);
+            self.objects.insert(ino, inode.max_size.div_ceil(inode.object_size));
         }
     }
 
@@ -272,26 +256,15 @@ impl TreeCheck {
         if let Some((ino, _)) = original_of_copy(ino, index) {
             return self.kept_objects.contains_key(&ino);
         }
-        match self.objects.get_mut(&ino) {
-            Some(objects) if index < objects.allowed => {
-                objects.found += u64::from(index < objects.expected);
-                true
-            }
-            _ => self.purges.contains(&ino) || self.kept_objects.get(&ino).is_some_and(|count| index < *count),
-        }
+        let is_allowed = |counts: &FxHashMap<Ino, u64>| counts.get(&ino).is_some_and(|count| index < *count);
+        is_allowed(&self.objects) || is_allowed(&self.kept_objects) || self.purges.contains(&ino)
     }
 
-    /// Returns the files that lack objects, and how many. Sparse files lack some as well. Call it after the last object
-    /// of each part.
-    pub fn end_objects(&mut self) -> Vec<(Ino, u64)> {
+    /// Frees the memory of a part. Call it after its last object. A missing object is no finding: it may be a hole (R113).
+    pub fn end_objects(&mut self) {
         self.purges.clear();
         self.kept_objects.clear();
-        let lacking = |objects: Objects| objects.expected.saturating_sub(objects.found);
-        std::mem::take(&mut self.objects)
-            .into_iter()
-            .map(|(ino, objects)| (ino, lacking(objects)))
-            .filter(|(_, count)| *count > 0)
-            .collect()
+        self.objects.clear();
     }
 }
 

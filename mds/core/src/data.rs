@@ -13,6 +13,7 @@ use crate::handles::HandleChange;
 use crate::inode::{Inode, S_ISGID, S_ISUID, encode, in_objects, shared_objects};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::records::Key;
+use crate::repair::lost_parts::check_whole;
 use crate::view::View;
 
 /// An inline file of at most this size takes changes of any length.
@@ -127,6 +128,13 @@ pub(crate) fn set_size(view: &mut View<'_>, ino: Ino, inode: &mut Inode, size: u
         return Err(Errno::EFBIG.into());
     }
     check_writable(view, ino)?;
+    if size > 0 {
+        check_whole(inode)?;
+    } else if inode.lost_parts.take().is_some() && !in_objects(inode) {
+        // R115: an empty file lacks nothing. The body cannot be read.
+        view.put_body(ino, None);
+        inode.size = 0;
+    }
     if in_objects(inode) {
         return set_size_in_objects(view, ino, inode, size);
     }
@@ -290,6 +298,7 @@ pub(crate) fn grant(view: &View<'_>, ino: Ino, inode: &mut Inode, size: u64, fir
     if size > view.ns.config.max_file_size {
         return Err(Errno::EFBIG.into());
     }
+    check_whole(inode)?;
     if inode.origin.is_some() {
         return Err(Interrupt::NeedSpill(ino));
     }

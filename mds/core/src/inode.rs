@@ -11,6 +11,7 @@ use prost::Message;
 use crate::acl;
 use crate::interrupt::corrupt;
 use crate::records::FORMAT;
+use crate::repair::lost_bytes;
 
 /// An inode is its record: what is on disk is what is in memory.
 pub(crate) type Inode = InodeRecord;
@@ -122,7 +123,8 @@ pub(crate) fn attr(ino: Ino, inode: &Inode) -> Attr {
 /// Placement of a file's data. `None` for inodes without data.
 pub(crate) fn placement(inode: &Inode) -> Option<Placement> {
     is_file(inode).then_some(Placement {
-        home: inode.home,
+        // R115: no client, of whatever release, reads objects with this home.
+        home: if lost_bytes(inode).is_some() { DataHome::Lost as i32 } else { inode.home },
         inline_version: inode.inline_version,
         generation: inode.generation,
         pool: inode.pool,
@@ -179,7 +181,7 @@ fn decode<M: Message + Default>(value: &[u8], what: &str, ino: Ino) -> Result<M,
 
 pub(crate) fn decode_inode(ino: Ino, value: &[u8]) -> Result<Inode, Error> {
     let mut inode: Inode = decode(value, "inode record", ino)?;
-    let home_known = DataHome::try_from(inode.home).is_ok();
+    let home_known = DataHome::try_from(inode.home).is_ok_and(|home| home != DataHome::Lost);
     let kind_known = FileKind::try_from(inode.kind).is_ok_and(|kind| kind != FileKind::Unspecified);
     // Counters far beyond what a cluster can reach: checked here, so that adding to them cannot overflow.
     let counters = [
@@ -236,6 +238,7 @@ pub(crate) fn cost(inode: &Inode) -> usize {
         + inode.other_retentions.as_deref().map_or(0, |others| size_of_val(&others.list[..]) + 2 * ALLOCATION)
         + inode.origin.as_deref().map_or(0, |origin| size_of_val(origin) + ALLOCATION + 2 * origin.encoded_len())
         + heap(&inode.name)
+        + inode.lost_parts.as_deref().map_or(0, |parts| size_of_val(parts) + ALLOCATION)
         + heap(&inode.link_target)
         + xattrs
         + size_of_val(&inode.locks[..])

@@ -54,9 +54,14 @@ pub(crate) fn corrupt(what: &str, ino: Ino) -> Error {
     Error::new(
         Reason::Corrupt,
         format!(
-            "{what} of inode {ino}: run a scrub of the metadata pool, and restore from a backup if that does not help"
+            "{what} of inode {ino}: ask an administrator for `pando fsck --repair`, or for `pando scrub start` if a disk is damaged"
         ),
     )
+}
+
+/// Error for a record that another one names, and that does not exist. A scrub cannot help, because no copy has it.
+pub(crate) fn lost(what: &str, ino: Ino) -> Error {
+    Error::new(Reason::Corrupt, format!("{what} {ino} is lost: ask an administrator for `pando fsck --repair`"))
 }
 
 pub(crate) fn invalid(message: &str) -> Interrupt {

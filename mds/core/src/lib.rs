@@ -21,6 +21,7 @@
 //! | `pipeline` | the commit order |
 //! | `records`, `pool_io` | keys on disk; reads and writes of the metadata pool |
 //! | `check` | contradictions between records, for `pando fsck` and the simulator |
+//! | `repair/` | the plan and the steps of `pando fsck --repair`, and files with lost parts |
 //!
 //! Access times change only when a client sets them. So a read never writes, and is answered at once.
 //!
@@ -59,6 +60,7 @@ pub mod pipeline;
 mod placement;
 mod pool_io;
 pub mod records;
+pub mod repair;
 mod resolve;
 pub mod snapshots;
 mod spill;

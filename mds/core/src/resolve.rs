@@ -163,10 +163,12 @@ fn walk_to(
     let mut links = 0;
     // The path has led only through directories, without symlinks and `..`.
     let mut plain = true;
+    // A name has led here, so the directory is not stale, but lost, if it does not exist.
+    let mut is_named = false;
     loop {
         view.ns.heat.current = here;
         let Some((name, last, slash)) = next(&mut rest) else { return Ok(Resolved::Inode(here, end)) };
-        let inode = view.inode(here)?;
+        let inode = if is_named { view.child(here)? } else { view.inode(here)? };
         if !is_dir(&inode) {
             return Err(Errno::ENOTDIR.into());
         }
@@ -233,6 +235,7 @@ fn walk_to(
             Some(dentry) if dentry.kind != FileKind::Directory => return Err(Errno::ENOTDIR.into()),
             Some(dentry) => {
                 here = dentry.ino;
+                is_named = true;
                 end = End::Base;
             }
         }

@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 
 use crate::api::{Crossing, Fetch};
 use crate::inode::{Inode, is_dir};
-use crate::interrupt::{Interrupt, OpResult};
+use crate::interrupt::{Interrupt, OpResult, lost};
 use crate::records::Key;
 use crate::view::{MAX_DEPTH, View};
 
@@ -66,6 +66,7 @@ impl View<'_> {
                     at = Ino(inode.parent);
                 }
                 None if at == ino => return self.orphan_owner(ino),
+                _ if self.ctx.suspects_loss => return Err(lost("the directory", at).into()),
                 // The records contradict each other because the owner moves the directory at this moment. They are read
                 // again.
                 _ => {

@@ -19,7 +19,7 @@ use crate::cache_delta::{CacheDelta, StagedInode};
 use crate::handles::{Handle, HandleChange};
 use crate::inode::{Dentry, Inode, encode, unfilled};
 use crate::inos::InoRange;
-use crate::interrupt::{Interrupt, OpResult, corrupt};
+use crate::interrupt::{Interrupt, OpResult, corrupt, lost};
 use crate::records::Key;
 use crate::snapshots::LastRun;
 
@@ -176,12 +176,17 @@ impl<'a> View<'a> {
         if !ino.is_valid() {
             return Err(Errno::ESTALE.into());
         }
-        self.try_inode(ino)?.ok_or(Interrupt::Posix(Errno::ESTALE))
+        match self.try_inode(ino)? {
+            Some(inode) => Ok(inode),
+            // The root of a subtree is never removed.
+            None if ino == self.root() => Err(lost("the directory", ino).into()),
+            None => Err(Errno::ESTALE.into()),
+        }
     }
 
     /// Reads the inode behind a dentry. It must exist.
     pub fn child(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {
-        let inode = self.try_inode(ino)?.ok_or_else(|| corrupt("dentry without inode: record", ino))?;
+        let inode = self.try_inode(ino)?.ok_or_else(|| lost("the inode", ino))?;
         self.ns.note_read(ino, &inode);
         Ok(inode)
     }
@@ -302,7 +307,7 @@ impl<'a> View<'a> {
                     Self::add_read(&mut self.reads, body.stamp.batch);
                     data
                 }
-                Slot::Absent => return Err(corrupt("missing body", ino).into()),
+                Slot::Absent => return Err(lost("the content of inode", ino).into()),
                 Slot::Unknown => return Err(self.need_unique(Key::body_of(ino, inode))),
             },
             None => return Err(self.need_unique(Key::body_of(ino, inode))),

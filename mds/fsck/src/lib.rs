@@ -1,10 +1,13 @@
 //! Check of the whole tree and of all objects while the cluster works.
 //!
 //! The check reads all records from their store, then lists all objects, and compares them
-//! ([`TreeCheck`]). It changes nothing, and needs no metadata server.
+//! ([`TreeCheck`]). It changes nothing, and needs no metadata server. Only [`apply`] does both.
 //!
 //! Files change meanwhile, so each contradiction is only a suspicion. `recheck` reads the records in question again,
 //! and only suspicions that last count as damage.
+//!
+//! After the loss of a placement group, and if there is damage, `losses` also follows each name of each snapshot, clone
+//! and trash to its bytes. `repair` then finds the paths, and the plan of a repair.
 //!
 //! Everything that was read is sorted into `parts` of a limited size, which are compared one after the other. The search
 //! for `loops` works in the same way. So the check needs memory for one part, and for the damage that it finds.
@@ -13,20 +16,27 @@
 
 #![forbid(unsafe_code)]
 
+mod contents;
 mod loops;
+mod losses;
 mod parts;
 mod recheck;
 pub mod records;
+mod repair;
+mod walk;
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 pub use pando_mds_core::check::Finding;
-use pando_mds_core::check::{TreeCheck, body_length, body_length_in_head};
+use pando_mds_core::check::{InodeProblem, TreeCheck, body_length, body_length_in_head};
 use pando_mds_core::records::Key;
+use pando_mds_core::repair::Way;
+pub use pando_mds_core::repair::{LOST_AND_FOUND, LOST_BYTES_XATTR, Loss, Move, Plan};
 use pando_metadata_pool::RecordStore;
 use pando_mon_client::MapWatch;
 use pando_osd_client::ObjectClient;
@@ -37,7 +47,7 @@ use pando_rpc::{Net, Shutdown};
 
 use loops::Suspects;
 use parts::{Item, Parts};
-pub use recheck::Outcome;
+pub use repair::{Applied, apply, check_repairable};
 
 /// Number of shards that are read at the same time. Most shards are small, so one frame to an OSD asks for many.
 const PARALLEL_SHARDS: usize = 32;
@@ -55,17 +65,16 @@ const MAX_PAGE_BODIES: u32 = 1024;
 
 /// Something that is probably wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Suspicion {
+enum Suspicion {
     /// Records or objects contradict each other.
     Finding(Finding),
-    /// Some of the first objects of a file do not exist. The recheck drops files with known holes.
-    MissingObject(Ino),
     /// A record cannot be read.
     Record(ShardId, Bytes, String),
 }
 
 /// Connections to the stores of both pools.
 pub struct Pools {
+    net: Arc<dyn Net>,
     map: MapWatch,
     records: RecordStore,
     objects: ObjectClient,
@@ -83,8 +92,8 @@ impl Pools {
     ) -> Result<Self, Error> {
         let records = records::connect(Arc::clone(&net), map, shutdown).await?;
         // Only mutations need a session.
-        let objects = ObjectClient::new(net, map.clone(), ClientId(0), shutdown.clone());
-        Ok(Self { map: map.clone(), records, objects, timeout })
+        let objects = ObjectClient::new(Arc::clone(&net), map.clone(), ClientId(0), shutdown.clone());
+        Ok(Self { net, map: map.clone(), records, objects, timeout })
     }
 
     async fn within<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
@@ -120,6 +129,7 @@ struct Collected {
 
 /// Checks everything.
 pub async fn check(pools: &Pools, options: Options, progress: &impl Progress) -> Result<Report, Error> {
+    let map = pools.map.current();
     let collected = RefCell::new(Collected { parts: Parts::new(), suspicions: Vec::new(), inodes: 0, objects: 0 });
     let groups: Vec<PgId> = pools.map.current().pgs.keys().copied().filter(|pg| pg.pool != METADATA_POOL).collect();
     // A shard may get its first inode during the check. Its name is then a suspicion, which the recheck drops.
@@ -150,8 +160,7 @@ pub async fn check(pools: &Pools, options: Options, progress: &impl Progress) ->
         })?;
         suspects.extend(std::mem::take(&mut tree.parents))?;
         suspicions.extend(tree.end_part().into_iter().map(Suspicion::Finding));
-        let lacking = tree.end_objects().into_iter().filter(|_| !options.allows_holes);
-        suspicions.extend(lacking.map(|(ino, _)| Suspicion::MissingObject(ino)));
+        tree.end_objects();
         // The connections and the watch of the map run on this thread too.
         tokio::task::yield_now().await;
     }
@@ -160,15 +169,70 @@ pub async fn check(pools: &Pools, options: Options, progress: &impl Progress) ->
     suspicions.sort();
     suspicions.dedup();
     progress.advance(0, format!("{} suspicions are checked again", suspicions.len()));
-    let outcome = recheck::recheck(pools, suspicions).await?;
-    Ok(Report {
-        outcome,
+    let (lasting, undecided) = recheck::recheck(pools, suspicions).await?;
+    let mut report = Report {
+        problems: Vec::new(),
+        undecided,
+        plan: Plan::default(),
+        loss_number: map.loss_number(),
         inodes: tree.inode_count,
         orphans: tree.orphan_count,
         in_trash: tree.saved_count,
         versions: tree.version_count,
         objects,
-    })
+    };
+    if !lasting.is_empty() || tree.marked_count > 0 || map.has_unchecked_loss() {
+        progress.advance(0, "the names of snapshots, clones and trashes are followed to their bytes".to_owned());
+        examine_damage(pools, &map, options, lasting, &mut report).await?;
+    }
+    if pools.map.current().loss_number() != report.loss_number {
+        return Err(Error::new(Reason::InUse, "a placement group has lost data during the check: run it again"));
+    }
+    Ok(report)
+}
+
+/// Adds the lasting suspicions and the losses to a report, with their paths and the plan of their repair.
+async fn examine_damage(
+    pools: &Pools,
+    map: &pando_cluster_map::ClusterMap,
+    options: Options,
+    lasting: Vec<Suspicion>,
+    report: &mut Report,
+) -> Result<(), Error> {
+    let mut findings = Vec::new();
+    for suspicion in lasting {
+        match suspicion {
+            Suspicion::Finding(finding) => findings.push(finding),
+            Suspicion::Record(shard, key, error) => {
+                report.problems.push(Problem {
+                    cause: Cause::Record(shard, key, error),
+                    path: None,
+                    place: Place::Tree,
+                });
+            }
+        }
+    }
+    let suspects = findings.iter().filter_map(Finding::ino).collect();
+    let (losses, undecided) = losses::search(pools, map, options, suspects).await?;
+    report.undecided += undecided;
+    // The search has found each name of a lost body. One without a name concerns nobody.
+    let lacking: BTreeSet<Ino> = losses.iter().filter_map(|(loss, _)| loss.ino()).collect();
+    findings.retain(|finding| match finding {
+        Finding::LostContent(_) => false,
+        Finding::Inode(ino, InodeProblem::Size(_)) => !lacking.contains(ino),
+        _ => true,
+    });
+    report.plan = repair::plan(pools, findings.clone(), losses.clone(), report.loss_number).await?;
+    let of_findings = findings.into_iter().map(|finding| (Cause::Finding(finding), Place::Tree));
+    let of_losses = losses.into_iter().map(|(loss, way)| {
+        let place = Place::of(&loss, way.as_ref());
+        (Cause::Loss(loss), place)
+    });
+    for ((cause, place), path) in of_findings.chain(of_losses).zip(std::mem::take(&mut report.plan.paths)) {
+        report.problems.push(Problem { cause, path, place });
+    }
+    report.problems.sort_by(|one, other| one.path.cmp(&other.path));
+    Ok(())
 }
 
 /// Adds an item of the current part to the check. The objects of a part come after its records.
@@ -253,8 +317,14 @@ async fn collect_objects(pools: &Pools, pg: PgId, collected: &RefCell<Collected>
 
 /// Result of the whole check.
 pub struct Report {
-    /// The damage.
-    pub outcome: Outcome,
+    /// The damage, in the order of the paths.
+    pub problems: Vec<Problem>,
+    /// The number of suspicions whose records changed all the time.
+    pub undecided: usize,
+    /// The repair of the damage.
+    pub plan: Plan,
+    /// The loss number of the map during the check.
+    pub loss_number: u64,
     /// The number of inodes.
     pub inodes: u64,
     /// The number of inodes that are open without a name.
@@ -267,17 +337,44 @@ pub struct Report {
     pub objects: u64,
 }
 
-impl Suspicion {
-    /// Returns the inode that the suspicion concerns.
-    pub fn ino(&self) -> Option<Ino> {
-        match self {
-            Self::Finding(Finding::Inode(ino, _) | Finding::Loop(ino)) => Some(*ino),
-            Self::Finding(Finding::LeakedObject(ino, _)) => Some(Ino(ino.0 & !pando_proto::generation::COPY_BIT)),
-            Self::Finding(Finding::LeakedBody(key)) => key.file_of_body(),
-            Self::Finding(Finding::LostContent(ino)) => Some(*ino),
-            Self::Finding(Finding::Name(name, _)) => Some(name.ino),
-            Self::MissingObject(ino) => Some(*ino),
-            Self::Record(..) => None,
+/// One piece of damage.
+pub struct Problem {
+    /// The thing that is wrong.
+    pub cause: Cause,
+    /// The path. Where the way to the root is lost, it is the path after a repair.
+    pub path: Option<Vec<u8>>,
+    /// The tree in which the path lies.
+    pub place: Place,
+}
+
+/// The kinds of damage.
+pub enum Cause {
+    /// Records or objects contradict each other.
+    Finding(Finding),
+    /// A name does not lead to all its bytes.
+    Loss(Loss),
+    /// A record cannot be read.
+    Record(ShardId, Bytes, String),
+}
+
+/// The trees that have names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// The living tree, with its clones.
+    Tree,
+    /// A snapshot.
+    Snapshot,
+    /// A trash. The path is the one that the file had.
+    Trash,
+}
+
+impl Place {
+    fn of(loss: &Loss, way: Option<&Way>) -> Self {
+        match loss {
+            _ if way.is_some_and(|way| way.is_in_snapshot) => Self::Snapshot,
+            Loss::RemovedName(_) | Loss::Origin(Key::SavedInode(_)) => Self::Trash,
+            Loss::Parts { record: Key::SavedInode(_), .. } => Self::Trash,
+            _ => Self::Tree,
         }
     }
 }

@@ -24,12 +24,12 @@ use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::{Key, VersionKind};
 use pando_mds_core::stored_body;
 use pando_proto::generation::{MAX_VINTAGE, original_of_copy};
-use pando_proto::mds::{DataHome, DentryRecord, VersionRecord};
+use pando_proto::mds::{DentryRecord, VersionRecord};
 use pando_proto::osd::{ObjectId, StatResponse};
 use pando_proto::{Epoch, Error, Ino, PoolId, SubtreeId};
 
 use super::{PARALLEL_READS, Pools, Suspicion};
-use crate::records::{get, get_inode, get_owner, get_saved, get_versions, path};
+use crate::records::{get, get_inode, get_owner, get_saved, get_versions};
 
 /// Time between two looks. A client of the OSDs repeats a commit without an answer after 5 s.
 const PAUSE: Duration = Duration::from_secs(6);
@@ -40,14 +40,6 @@ const MAX_READS: u64 = 50;
 
 /// Versions of the records in which a look has found the contradiction.
 type Versions = Vec<u64>;
-
-/// Result of all looks.
-pub struct Outcome {
-    /// Lasting contradictions, with the paths of their files if they have any.
-    pub damage: Vec<(Suspicion, Option<Vec<u8>>)>,
-    /// Number of suspicions whose records changed all the time.
-    pub undecided: usize,
-}
 
 /// Events that can make records contradict each other for a while.
 struct Unrest {
@@ -71,7 +63,8 @@ impl Unrest {
     }
 }
 
-pub(crate) async fn recheck(pools: &Pools, suspicions: Vec<Suspicion>) -> Result<Outcome, Error> {
+/// Returns the lasting contradictions, and the number of suspicions whose records changed all the time.
+pub(crate) async fn recheck(pools: &Pools, suspicions: Vec<Suspicion>) -> Result<(Vec<Suspicion>, usize), Error> {
     let mut damage = Vec::new();
     let mut open = look(pools, suspicions).await?;
     // An event that lasts from one look to the next is there after the first one and before the second one.
@@ -90,15 +83,7 @@ pub(crate) async fn recheck(pools: &Pools, suspicions: Vec<Suspicion>) -> Result
         open = changed.into_iter().collect();
     }
     damage.sort();
-    let with_path = async |suspicion: Suspicion| {
-        let path = match suspicion.ino() {
-            Some(ino) => path(&pools.records, ino).await?,
-            None => None,
-        };
-        Ok::<_, Error>((suspicion, path))
-    };
-    let damage = stream::iter(damage).map(with_path).buffered(PARALLEL_READS).try_collect().await?;
-    Ok(Outcome { damage, undecided: open.len() })
+    Ok((damage, open.len()))
 }
 
 /// Returns the suspicions that are still there.
@@ -115,7 +100,6 @@ async fn look_at(pools: &Pools, suspicion: Suspicion) -> Result<Option<(Suspicio
         Suspicion::Finding(Finding::LeakedObject(ino, index)) => leaked_object(pools, *ino, *index).await?,
         Suspicion::Finding(Finding::LeakedBody(key)) => leaked_body(pools, key).await?,
         Suspicion::Finding(Finding::LostContent(ino)) => lost_content(pools, *ino).await?,
-        Suspicion::MissingObject(ino) => missing_object(pools, *ino).await?,
         Suspicion::Record(shard, key, _) => {
             let found = pools.records.get(*shard, vec![key.clone()]).await?;
             let still = Key::decode(*shard, key).zip(found.into_iter().flatten().next());
@@ -226,19 +210,25 @@ async fn lost_content(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Error
     Ok(None)
 }
 
-async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Versions>, Error> {
+/// Returns the pool that has an object or a copy, and its state there.
+pub(crate) async fn find_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<(PoolId, StatResponse)>, Error> {
     // R102: a copy can only be asked for as the last vintage that it covers.
     let original = original_of_copy(ino, index);
     let vintage = original.map(|_| (index as u32 & MAX_VINTAGE).saturating_sub(1));
     let (ino, index) = original.unwrap_or((ino, index));
-    let stat_in =
-        |pool: PoolId| pools.within(pools.objects.stat(ObjectId { pool: pool.0, ino: ino.0, index, vintage }));
-    let mut stat = StatResponse::default();
     for pool in pools.map.current().data_pools() {
-        if !stat.exists {
-            stat = stat_in(pool).await?;
+        let stat = pools.within(pools.objects.stat(ObjectId { pool: pool.0, ino: ino.0, index, vintage })).await?;
+        if stat.exists {
+            return Ok(Some((pool, stat)));
         }
     }
+    Ok(None)
+}
+
+async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Versions>, Error> {
+    let stat = find_object(pools, ino, index).await?.map(|(_, stat)| stat).unwrap_or_default();
+    let original = original_of_copy(ino, index);
+    let (ino, index) = original.unwrap_or((ino, index));
     let is_purged = get(&pools.records, Key::Purge(ino)).await?.is_some();
     // Objects are written only after the inode allows them, so the inode is read last (R23).
     let inode = get_owner(&pools.records, ino).await?;
@@ -250,31 +240,4 @@ async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Ver
     };
     let is_leaked = stat.exists && stat.size > 0 && !is_purged && !is_allowed;
     Ok(is_leaked.then(|| vec![stat.generation, stat.size, inode.map_or(0, |inode| inode.version)]))
-}
-
-/// Looks for the first object of the file that does not exist, unless the file is known to be sparse.
-///
-/// `hole_bytes` is only a lower bound, because each overwrite lowers it. So a sparse file may lack more bytes than
-/// `hole_bytes`, and no number of missing objects proves a loss. A file without holes always has the value 0.
-async fn missing_object(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Error> {
-    let needed = match get_inode(&pools.records, ino).await? {
-        Some(inode) => Some(inode).filter(|inode| !inode.dead),
-        None => get_saved(&pools.records, ino).await?.filter(|saved| !saved.is_doomed).and_then(|saved| saved.inode),
-    };
-    let Some(inode) = needed.filter(|inode| inode.hole_bytes == 0) else { return Ok(None) };
-    if inode.home() != DataHome::Objects
-        || inode.origin.is_some()
-        || get(&pools.records, Key::Purge(ino)).await?.is_some()
-    {
-        return Ok(None);
-    }
-    let count = inode.size.min(inode.max_size).div_ceil(inode.object_size.max(1));
-    let exists = async |index| {
-        let object = ObjectId { pool: inode.pool, ino: ino.0, index, vintage: None };
-        let stat = pools.within(pools.objects.stat(object)).await?;
-        Ok::<_, Error>((!stat.exists).then_some(index))
-    };
-    let looks = stream::iter(0..count).map(exists).buffered(PARALLEL_READS).try_filter_map(async |found| Ok(found));
-    let missing = std::pin::pin!(looks).try_next().await?;
-    Ok(missing.map(|index| vec![index, inode.version]))
 }

@@ -9,7 +9,7 @@ use pando_metadata_pool::{RecordStore, connect_database};
 use pando_mon_client::MapWatch;
 use pando_osd_client::RecordClient;
 use pando_proto::mds::{InodeRecord, SavedInodeRecord, VersionRecord};
-use pando_proto::{Error, Ino};
+use pando_proto::{Error, Ino, ShardId};
 use pando_rpc::{Net, Shutdown};
 
 /// A longer chain of parents is taken for a loop.
@@ -26,6 +26,22 @@ pub async fn connect(net: Arc<dyn Net>, map: &MapWatch, shutdown: &Shutdown) -> 
 
 pub(crate) async fn get(records: &RecordStore, key: Key) -> Result<Option<Bytes>, Error> {
     Ok(records.get(key.shard(), vec![key.encode()]).await?.into_iter().flatten().next())
+}
+
+/// Returns all records of the namespace in a range.
+pub(crate) async fn scan_all(
+    records: &RecordStore,
+    shard: ShardId,
+    (start, end): (Bytes, Bytes),
+) -> Result<Vec<(Key, Bytes)>, Error> {
+    let mut start = Some(start);
+    let mut found = Vec::new();
+    while let Some(from) = start {
+        let (page, next) = records.scan(shard, from, end.clone(), 0).await?;
+        found.extend(page.into_iter().filter_map(|(key, value)| Some((Key::decode(shard, &key)?, value))));
+        start = next;
+    }
+    Ok(found)
 }
 
 pub(crate) async fn get_inode(records: &RecordStore, ino: Ino) -> Result<Option<InodeRecord>, Error> {
@@ -46,17 +62,11 @@ pub(crate) async fn get_saved(records: &RecordStore, ino: Ino) -> Result<Option<
 
 /// Returns all versions of an inode (R104).
 pub(crate) async fn get_versions(records: &RecordStore, ino: Ino) -> Result<Vec<(VersionKind, VersionRecord)>, Error> {
-    let (start, end) = Key::versions_of(ino);
-    let mut start = Some(start);
     let mut versions = Vec::new();
-    while let Some(from) = start {
-        let (page, next) = records.scan(ino.shard(), from, end.clone(), 0).await?;
-        for (key, value) in page {
-            if let Some(Key::Version(_, kind)) = Key::decode(ino.shard(), &key) {
-                versions.push((kind, decode_record(&value)?));
-            }
+    for (key, value) in scan_all(records, ino.shard(), Key::versions_of(ino)).await? {
+        if let Key::Version(_, kind) = key {
+            versions.push((kind, decode_record(&value)?));
         }
-        start = next;
     }
     Ok(versions)
 }

@@ -9,15 +9,15 @@ use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::subtree_service_server::{SubtreeService, SubtreeServiceServer};
 use pando_proto::mds::{
     AwaitMapRequest, AwaitMapResponse, ImportFrame, ImportResponse, MergeRequest, MergeResponse, PrepareRequest,
-    PrepareResponse, SplitRequest, SplitResponse, SynchronizeRequest, SynchronizeResponse, SynchronizedSubtree, Target,
-    prepare_response,
+    PrepareResponse, RepairRequest, RepairResponse, SplitRequest, SplitResponse, SynchronizeRequest,
+    SynchronizeResponse, SynchronizedSubtree, Target, operation_result, prepare_response,
 };
 use pando_proto::{Epoch, Error, MAX_MESSAGE_BYTES, Reason, SubtreeId};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::command::{SubtreeCommand, run_command};
 use crate::registry::{SubtreeHandle, SubtreeRegistry};
-use crate::subtree::{DirectoryLocation, MapChanged, Prepare, ResolveDirectory, Synchronize, ask};
+use crate::subtree::{DirectoryLocation, MapChanged, Prepare, Repair, ResolveDirectory, Synchronize, ask};
 
 /// Longest wait for a map that the caller has and this rank has not.
 const MAP_WAIT: Duration = Duration::from_secs(5);
@@ -148,6 +148,29 @@ impl SubtreeService for Subtrees {
     async fn merge(&self, request: Request<MergeRequest>) -> Result<Response<MergeResponse>, Status> {
         let (_, epoch) = self.merge_into_parent(SubtreeId(request.into_inner().subtree)).await?;
         Ok(Response::new(MergeResponse { map_epoch: epoch.0 }))
+    }
+
+    async fn repair(&self, request: Request<RepairRequest>) -> Result<Response<RepairResponse>, Status> {
+        let RepairRequest { subtree, map_epoch, step } = request.into_inner();
+        let step = Box::new(step.ok_or_else(|| Error::new(Reason::InvalidRequest, "the request has no step"))?);
+        let map = self.0.map.wait_for(Epoch(map_epoch), MAP_WAIT).await?;
+        if !map.supports(pando_cluster_map::Feature::Repairs) {
+            return Err(Error::new(Reason::InUse, "a repair needs all daemons to be updated").into());
+        }
+        let handle = self.await_served(SubtreeId(subtree)).await?;
+        let _ = handle.address.send(MapChanged(map)).await;
+        let response = match ask(&handle.address, |reply| Repair { step, reply }).await?.result {
+            Some(operation_result::Result::Stat(stat)) => {
+                RepairResponse { is_applied: stat.attr.is_some(), elsewhere: 0 }
+            }
+            Some(operation_result::Result::Redirect(redirect)) => {
+                let elsewhere = redirect.crossings.first().map_or(redirect.subtree, |crossing| crossing.subtree);
+                RepairResponse { is_applied: false, elsewhere }
+            }
+            Some(operation_result::Result::Error(status)) => return Err(Error::from_rpc_status(status).into()),
+            _ => return Err(Error::new(Reason::Internal, "the actor sent the result of another operation").into()),
+        };
+        Ok(Response::new(response))
     }
 
     async fn import(&self, request: Request<Streaming<ImportFrame>>) -> Result<Response<ImportResponse>, Status> {

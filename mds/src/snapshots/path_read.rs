@@ -178,7 +178,12 @@ async fn bodies_of(reader: &Reader, files: &[&Shown]) -> Result<Vec<Bytes>, Erro
         let value = file.body_key().and_then(|_| values.next()?);
         let data = value.as_ref().map(decode_record::<BodyRecord>).transpose()?.unwrap_or_default().data;
         // I10: a missing body is no empty file.
-        let lost = || Error::new(Reason::Corrupt, "the snapshot lacks the content of this file: run `pando fsck`");
+        let lost = || {
+            Error::new(
+                Reason::Corrupt,
+                "the snapshot has lost the content of this file: use another snapshot, or a backup",
+            )
+        };
         if data.len() as u64 == file.inode.size { Ok(data) } else { Err(lost()) }
     };
     files.iter().map(body_of).collect()
@@ -223,7 +228,12 @@ async fn list(reader: &Reader, dir: &Shown, request: &ReaddirRequest) -> Result<
         entries.push(entry);
     }
     let (positions, files): (Vec<usize>, Vec<&Shown>) = with_bodies.into_iter().unzip();
-    for (at, body) in positions.into_iter().zip(bodies_of(reader, &files).await?) {
+    let bodies = match bodies_of(reader, &files).await {
+        // R113: a lost body hides no neighbour. The client then asks for each file.
+        Err(error) if error.reason == Reason::Corrupt => Vec::new(),
+        bodies => bodies?,
+    };
+    for (at, body) in positions.into_iter().zip(bodies) {
         entries[at].body = Some(body);
     }
     Ok(ReaddirResponse { end: next.is_none() && entries.len() == found.len(), entries })

@@ -111,7 +111,8 @@ impl Reader {
     }
 
     async fn child(&self, dir: &Shown, name: &Bytes) -> Result<Option<Shown>, Error> {
-        let cached = self.cache.get(dir.id.0, name);
+        // R115: a repair marks the inodes of snapshots too.
+        let cached = self.cache.get(dir.id.0, name).filter(|_| !self.maps.current().has_unchecked_loss());
         let Some(origin) = dir.inode.origin.as_deref().filter(|_| cached.is_none()) else { return Ok(cached) };
         let Some((name, ino, inode)) = self.at(origin.snapshot).entry(Ino(origin.ino), name).await? else {
             return Ok(None);

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
-use pando_proto::mds::{DentryRecord, InodeRecord, NameVersionRecord, VersionRecord};
+use pando_mds_core::repair::lost_inode;
+use pando_proto::mds::{DentryRecord, FileKind, InodeRecord, NameVersionRecord, VersionRecord};
 use pando_proto::{Error, Ino, Reason};
 
 use crate::backends::Records;
@@ -39,7 +40,7 @@ fn decode<M: prost::Message + Default>(value: &Bytes) -> Result<M, Error> {
 }
 
 impl AtSnapshot<'_> {
-    /// Returns inodes that the snapshot has.
+    /// Returns inodes that the snapshot has. A lost one comes as a directory that gives errors (R115).
     pub async fn inodes(self, inos: &[Ino]) -> Result<Vec<InodeRecord>, Error> {
         let get =
             |inos: &[Ino]| get_all(self.records, Vec::from_iter(inos.iter().copied().map(Key::Inode)).into_iter());
@@ -64,9 +65,8 @@ impl AtSnapshot<'_> {
         let (start, end) = Key::versions_from(ino, self.number);
         let (page, _) = self.records.scan(ino.shard(), start, end, 1).await?;
         let version = page.first().map(|(_, value)| decode::<VersionRecord>(value)).transpose()?;
-        version.and_then(|version| version.inode).filter(|inode| inode.stamp < self.number).ok_or_else(|| {
-            Error::new(Reason::Corrupt, format!("snapshot {} lacks the inode {ino}: use another snapshot", self.number))
-        })
+        let inode = version.and_then(|version| version.inode).filter(|inode| inode.stamp < self.number);
+        Ok(inode.unwrap_or_else(|| lost_inode(FileKind::Directory)))
     }
 
     /// Returns the entry of a directory with this name.
@@ -81,8 +81,8 @@ impl AtSnapshot<'_> {
             let version = page.first().map(|(_, value)| decode_record::<NameVersionRecord>(value)).transpose()?;
             dentry = version.and_then(|version| version.dentry).filter(|dentry| dentry.stamp < self.number);
         }
-        let Some(ino) = dentry.map(|dentry| Ino(dentry.ino)) else { return Ok(None) };
-        Ok(self.inodes(&[ino]).await?.pop().map(|inode| (Bytes::copy_from_slice(name), ino, inode)))
+        let Some(dentry) = dentry else { return Ok(None) };
+        Ok(self.inodes(&[Ino(dentry.ino)]).await?.pop().map(|inode| entry_of(name, dentry, inode)))
     }
 
     /// Returns up to `limit` entries of a directory after a name. If more may follow, also returns the name after which
@@ -96,7 +96,7 @@ impl AtSnapshot<'_> {
             let Some(Key::Dentry(_, name)) = Key::decode(dir.shard(), &key) else { continue };
             let dentry: DentryRecord = decode_record(&value)?;
             if dentry.stamp < self.number {
-                names.insert(name.clone(), Ino(dentry.ino));
+                names.insert(name.clone(), dentry);
             }
             last = Some(name).filter(|_| more.is_some());
         }
@@ -110,7 +110,7 @@ impl AtSnapshot<'_> {
                 // The times of the versions of a name do not overlap.
                 let dentry = decode_record::<NameVersionRecord>(&value)?.dentry.unwrap_or_default();
                 if dentry.stamp < self.number && self.number <= until {
-                    names.insert(name, Ino(dentry.ino));
+                    names.insert(name, dentry);
                     earlier += 1;
                 }
             }
@@ -120,12 +120,15 @@ impl AtSnapshot<'_> {
         if names.len() > limit {
             last = names.keys().nth(limit - 1).cloned();
         }
-        let (names, inos): (Vec<Bytes>, Vec<Ino>) = names.into_iter().take(limit).unzip();
+        let inos: Vec<Ino> = names.values().take(limit).map(|dentry| Ino(dentry.ino)).collect();
         let inodes = self.inodes(&inos).await?;
-        let entry = |((name, ino), inode): ((Bytes, Ino), _)| (Bytes::copy_from_slice(&name), ino, inode);
-        Ok((
-            names.into_iter().zip(inos).zip(inodes).map(entry).collect(),
-            last.map(|name| Bytes::copy_from_slice(&name)),
-        ))
+        let entries = names.into_iter().zip(inodes).map(|((name, dentry), inode)| entry_of(&name, dentry, inode));
+        Ok((entries.collect(), last.map(|name| Bytes::copy_from_slice(&name))))
     }
+}
+
+/// Returns an entry. The stand-in for a lost inode gets the kind of its name.
+fn entry_of(name: &[u8], dentry: DentryRecord, inode: InodeRecord) -> Entry {
+    let inode = if inode.kind == dentry.kind { inode } else { lost_inode(dentry.kind()) };
+    (Bytes::copy_from_slice(name), Ino(dentry.ino), inode)
 }

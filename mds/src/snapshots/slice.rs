@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use pando_cluster_map::ClusterMap;
-use pando_mds_core::snapshots::{Filling, FurtherName, NewEntry, copy_for, sharing};
+use pando_mds_core::snapshots::{Filling, FurtherName, NewEntry, copy_for, sharing, stand_in_for_names};
 use pando_proto::mds::{FileKind, InodeRecord, Origin};
 use pando_proto::{Error, Ino};
 use prost::Message as _;
@@ -18,6 +18,8 @@ const MAX_INODES: usize = 512;
 const MAX_BYTES: usize = 512 << 10;
 /// Levels of directories below the first one. Each level costs three round trips.
 const MAX_LEVELS: usize = 4;
+/// The name of the file that stands for the lost entries of an origin.
+const LOST_ENTRIES: &[u8] = b"lost-entries";
 
 /// Returns the inodes for up to `limit` entries of an origin, and the name after which further ones begin.
 async fn read_copies(
@@ -28,6 +30,12 @@ async fn read_copies(
 ) -> Result<(Vec<InodeRecord>, Option<Bytes>), Error> {
     let snapshot = AtSnapshot { records, number: origin.snapshot };
     let (entries, next) = snapshot.entries(Ino(origin.ino), &origin.after, limit).await?;
+    // R115: an empty directory is no origin. So this one has lost its names, and its clone must not look empty.
+    if entries.is_empty() && next.is_none() && origin.after.is_empty() {
+        let stand_in = copy_for(&origin.takers, stand_in_for_names());
+        let name = Bytes::from_static(LOST_ENTRIES);
+        return Ok((Vec::from_iter(stand_in.map(|inode| InodeRecord { name, ..inode })), None));
+    }
     let mut links = Links::new(records, map);
     let mut copies = Vec::with_capacity(entries.len());
     for (name, ino, inode) in entries {

@@ -37,7 +37,7 @@ use super::leases::Leases;
 use super::load_report::LoadReport;
 use super::messages::{
     AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, Event, Export, Freeze, HolderRequest, KeptAlive,
-    MapChanged, Release, ResolveDirectory, Stop, Submit, Synchronize, Thaw,
+    MapChanged, Release, Repair, ResolveDirectory, Stop, Submit, Synchronize, Thaw,
 };
 use super::orphans::Orphans;
 use super::pool_reads::PoolReads;
@@ -361,6 +361,7 @@ handlers!(
     HolderRequest => receive_holder_request,
     KeptAlive => receive_keep_alive,
     Call => call,
+    Repair => repair,
     MapChanged => receive_map,
     Stop => receive_stop,
     Freeze => receive_freeze,

@@ -248,6 +248,11 @@ impl Subtree {
         self.enqueue(Job { identity, ..job });
     }
 
+    pub(super) fn repair(&mut self, repair: super::Repair) {
+        let job = self.new_job(Work::Repair(repair.step), ClientId(0), 0, ReplyTo::Unary(repair.reply));
+        self.enqueue(job);
+    }
+
     /// A session from before the takeover has no more handles to register.
     fn on_reclaim_done(&mut self, client: ClientId) {
         self.reclaims.set_done(client);

@@ -46,6 +46,8 @@ pub(super) enum Work {
     RunLog,
     /// Commit a slice of a cloned directory (R106).
     Fill(Box<Filling>),
+    /// Make a step of a repair (R114).
+    Repair(Box<pando_proto::mds::repair_request::Step>),
 }
 
 /// The result of the work that some operations need before they run.

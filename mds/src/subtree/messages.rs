@@ -82,6 +82,12 @@ pub(crate) struct Call {
     pub reply: oneshot::Sender<OperationResult>,
 }
 
+/// A step of a repair, from an administrator (R114).
+pub(crate) struct Repair {
+    pub step: Box<pando_proto::mds::repair_request::Step>,
+    pub reply: oneshot::Sender<OperationResult>,
+}
+
 /// A newer cluster map.
 pub(crate) struct MapChanged(pub Arc<ClusterMap>);
 
@@ -263,6 +269,7 @@ messages!(
     Submit,
     KeptAlive,
     Call,
+    Repair,
     MapChanged,
     Stop,
     Event,

@@ -36,6 +36,8 @@ const MAX_FUTILE_EVICTIONS: u32 = 16;
 const MAX_TURN_BYTES: usize = 2 << 20;
 /// Rounds of fetching that an operation may need before it is refused.
 const MAX_ROUNDS: u32 = 20_000;
+/// After so many rounds, a missing directory is not one that another subtree moves at this moment.
+const ROUNDS_BEFORE_LOSS: u32 = 16;
 
 impl Subtree {
     /// Continues what the takeover found. Called once, when the actor has started.
@@ -227,6 +229,7 @@ impl Subtree {
                 Some(Prepared::Fenced) | None => None,
             },
             map_epoch: self.map.epoch.0,
+            suspects_loss: job.fetch_rounds > ROUNDS_BEFORE_LOSS && self.map.has_unchecked_loss(),
         }
     }
 
@@ -320,6 +323,7 @@ impl Subtree {
             Work::RemoveOrphan(ino) => self.namespace.remove_orphan(*ino, &self.context(&job)),
             Work::SettleWrites(ino) => self.namespace.settle_writes(*ino, &self.context(&job)),
             Work::MoveBody(ino) => self.namespace.move_body(*ino, &self.room.survey().overfull, &self.context(&job)),
+            Work::Repair(step) => self.namespace.repair(step, &self.context(&job)),
             &Work::ApplyDecision(id) => match self.run_decision(id) {
                 Outcome::Done(done) => {
                     self.decision_applied(job, id, done);

@@ -249,6 +249,13 @@ impl AdminClient {
         self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
     }
 
+    /// Reports the result of a check, or the progress of a repair, that began under a map with this loss number.
+    pub async fn report_check(&self, loss_number: u64, event: mon::CheckEvent) -> Result<Epoch, Error> {
+        let request = mon::ReportCheckRequest { loss_number, event: event.into() };
+        let call = |channel| async move { service(channel).report_check(request).await };
+        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+    }
+
     /// Gives new files a pool with at least so many placement groups. Without a number, the OSDs of the cluster decide.
     ///
     /// Errors: `IN_USE` while a client of an older version is connected.

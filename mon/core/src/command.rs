@@ -234,13 +234,16 @@ pub enum Command {
     /// Makes, removes or forgets snapshots, or changes a schedule (R105).
     #[prost(message, tag = "59")]
     ChangeSnapshots(pando_proto::mon::ChangeSnapshotsRequest),
+    /// Ends the losses of placement groups after a clean check, or adapts the map to a repair (R113, R114).
+    #[prost(message, tag = "60")]
+    ReportCheck(pando_proto::mon::ReportCheckRequest),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Envelope {
     #[prost(
         oneof = "Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60"
     )]
     command: Option<Command>,
 }
@@ -257,6 +260,7 @@ impl Command {
                 Some(Feature::Scrub)
             }
             Self::StartScrub(_) => Some(Feature::Scrub),
+            Self::ReportCheck(_) => Some(Feature::Repairs),
             Self::HandOverPrimary(_) | Self::AddDataPool(_) => Some(Feature::EvenFilling),
             Self::GrowMetadataPool(_) => Some(Feature::RecordSpread),
             Self::StopAvoidingOsd(_) | Self::CancelMoves(_) => Some(Feature::HostSpread),

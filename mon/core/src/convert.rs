@@ -351,6 +351,7 @@ impl Pg {
             absent: raw(&self.absent),
             leaving: raw(&self.leaving),
             forgiven: self.forgiven,
+            checked: self.checked,
             is_shared: self.is_shared,
             has_database: self.has_database,
         }
@@ -364,6 +365,7 @@ impl Pg {
             absent: typed(&proto.absent),
             leaving: typed(&proto.leaving),
             forgiven: proto.forgiven,
+            checked: proto.checked,
             is_shared: proto.is_shared,
             has_database: proto.has_database,
         }

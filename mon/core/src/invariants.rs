@@ -81,6 +81,7 @@ fn check_pg(map: &ClusterMap, id: PgId, pg: &Pg) -> Check {
     require(pg.members.len() <= size && placement::places(pg).count() <= size, "no more places than the size", detail)?;
     require((pg.config == 0) == pg.members.is_empty(), "a configuration has members", detail)?;
     require(pg.forgiven <= pg.config, "what is given up is of the past (R26)", detail)?;
+    require(pg.checked <= pg.forgiven, "a check ends only past losses (R113)", detail)?;
     let up = |osd: &_| map.osds.get(osd).is_some_and(|osd| osd.up);
     let living = pg.members.iter().filter(|osd| up(osd)).count();
     require(living == 0 || living == pg.members.len(), "a dead member is the last or none", detail)?;

@@ -12,6 +12,7 @@
 //! | `balancer/` | decisions to move, split and merge subtrees |
 //! | `features` | feature levels, for updates of one daemon after the other |
 //! | `history` | the check that a map continues an earlier one |
+//! | `losses` | the placement groups that have lost data since the last clean check |
 //! | `recovery` | the saved copy of the map, and the map after the loss of the mons |
 //! | `token_expiry` | the periods after which object tokens and tombstones expire |
 //! | `access`, `rights` | the owners of sessions, and the maps of clients; the rights of users to subtrees |
@@ -36,6 +37,7 @@ mod fixed;
 mod history;
 pub mod invariants;
 mod location;
+mod losses;
 mod map;
 mod metadata_pool;
 pub mod placement;

@@ -239,6 +239,8 @@ pub struct Pg {
     /// Last configuration that began with the override of an administrator; 0 if there was none. Acknowledged writes of
     /// earlier configurations are lost if its primary did not have them (R26).
     pub forgiven: u64,
+    /// Value of `forgiven` at the last clean check of the tree. With a lower value, data may be lost (R113).
+    pub checked: u64,
     /// The content is in the bucket. The placement group has one member, and any OSD can take its place (R52).
     pub is_shared: bool,
     /// The database in the bucket was created. An OSD that does not find it serves nothing.

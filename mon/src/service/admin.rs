@@ -276,6 +276,11 @@ impl AdminService for Admin {
         Ok(Response::new(mon::StartScrubResponse { map_epoch: result.epoch.0 }))
     }
 
+    async fn report_check(&self, request: Request<mon::ReportCheckRequest>) -> Answer<mon::ReportCheckResponse> {
+        let result = self.propose(Command::ReportCheck(request.into_inner())).await?;
+        Ok(Response::new(mon::ReportCheckResponse { map_epoch: result.epoch.0 }))
+    }
+
     async fn grow_data_pool(&self, request: Request<mon::GrowDataPoolRequest>) -> Answer<mon::GrowDataPoolResponse> {
         let pg_count = match request.into_inner().pg_count {
             0 => self.read().await?.suitable_pg_count(),

@@ -149,8 +149,9 @@ fn print_text(choices: &[Choice], lost: &BTreeSet<OsdId>, is_accepted: bool) -> 
     let count = choices.len();
     if is_accepted {
         return output::line(format!(
-            "{count} placement groups go on with these copies. Removed {lost}. Start OSDs in their places, until `pando \
-             health` passes. Then run `pando fsck`, and restore what it names: lost parts of files read as zeros."
+            "{count} placement groups go on with these copies. Removed {lost}. Start OSDs in their places. Then run \
+             `pando fsck --repair`. Until a repair, lost parts of files read as zeros. The cluster is not healthy until \
+             `pando fsck` is clean."
         ));
     }
     let down = other_down_osds(choices);

@@ -49,6 +49,18 @@ pub enum Finding {
     LostContent(Ino),
 }
 
+impl Finding {
+    /// Returns the inode that the finding concerns.
+    pub fn ino(&self) -> Option<Ino> {
+        match self {
+            Self::Inode(ino, _) | Self::Loop(ino) | Self::LostContent(ino) => Some(*ino),
+            Self::Name(name, _) => Some(name.ino),
+            Self::LeakedObject(ino, _) => Some(Ino(ino.0 & !pando_proto::generation::COPY_BIT)),
+            Self::LeakedBody(key) => key.file_of_body(),
+        }
+    }
+}
+
 /// Contradiction between the records of one inode. Numbers are differences, because they stay the same while others
 /// change the inode.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -59,11 +59,10 @@ fn a_tree_without_damage_has_no_findings() {
     assert_eq!(found, []);
     assert!(check.add_object(ino(1, 8), 0) && check.add_object(ino(1, 8), 1));
     assert!(!check.add_object(ino(1, 8), 2) && !check.add_object(ino(1, 9), 0));
-    assert_eq!(check.end_objects(), []);
 }
 
 #[test]
-fn wrong_counts_and_lost_records_and_objects_are_found() {
+fn wrong_counts_and_lost_records_are_found() {
     let mut wrong = tree();
     wrong[2].1.nlink = 2;
     assert_eq!(findings(&wrong).1, [Finding::Inode(ino(1, 8), InodeProblem::Links(1))]);
@@ -72,9 +71,6 @@ fn wrong_counts_and_lost_records_and_objects_are_found() {
     assert_eq!(findings(&wrong).1, [Finding::Inode(ino(1, 7), InodeProblem::Entries(-1))]);
     let name = Name::new(ino(1, 7), &Bytes::from_static(b"file"), ino(1, 8));
     assert_eq!(findings(&tree()[..2]).1, [Finding::Name(name, true)]);
-    let (mut check, _) = findings(&tree());
-    assert!(check.add_object(ino(1, 8), 1));
-    assert_eq!(check.end_objects(), [(ino(1, 8), 1)]);
 }
 
 #[test]

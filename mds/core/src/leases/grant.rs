@@ -14,6 +14,8 @@ use crate::inode::{Dentry, Inode, encode, encode_body, encode_dentry, in_objects
 use crate::interrupt::{Interrupt, OpResult};
 use crate::ops::create::spread_levels;
 use crate::records::Key;
+use crate::repair::lost_bytes;
+use crate::repair::lost_parts::check_whole;
 use crate::view::{SMALL_DIRECTORY, View};
 
 /// A grant takes the inodes of directory entries until their records have so many bytes.
@@ -65,6 +67,8 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
     if view.ctx.is_old_client && shared_objects(&inode).is_some() {
         return Err(Errno::EOPNOTSUPP.into());
     }
+    // R115: only the rank serves a file with lost parts, because older sessions do not know the mark.
+    check_whole(&inode)?;
     // The end of a spill changes the inode without a recall.
     check_writable(view, ino)?;
     if request.exclusive {
@@ -196,7 +200,8 @@ fn add_inodes(view: &mut View<'_>, dir: Ino, files: impl Iterator<Item = Ino>, g
         }
         let Ok(Some(inode)) = view.try_inode(ino) else { continue };
         if covering_dir(ino, &inode) == Some(dir) {
-            if view.ctx.is_old_client && (has_acl(&inode) || shared_objects(&inode).is_some()) {
+            let is_unknown = view.ctx.is_old_client && (has_acl(&inode) || shared_objects(&inode).is_some());
+            if is_unknown || lost_bytes(&inode).is_some() {
                 continue;
             }
             let record = encode(&*inode);

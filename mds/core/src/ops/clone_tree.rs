@@ -13,6 +13,7 @@ use super::create::{NewMode, create_inode};
 use crate::inode::{Inode, attr, is_dir};
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::Credentials;
+use crate::repair::lost_parts::check_whole;
 use crate::resolve::entry;
 use crate::snapshots::{copy_for, put_pin, without_origin};
 use crate::trash::retention;
@@ -95,6 +96,7 @@ pub(crate) fn unshare(view: &mut View<'_>, request: &UnshareRequest) -> OpResult
     if !who.owns(&inode) && !owns_directory_above(view, who, &inode)? {
         return Err(Errno::EPERM.into());
     }
+    check_whole(&inode)?;
     check_unblocked(view, ino)?;
     if in_objects(&inode) {
         return Err(need_spill(view, ino, &inode));

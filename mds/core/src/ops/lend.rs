@@ -12,6 +12,7 @@ use crate::inode::{Inode, attr, encode, in_objects, is_file, touch_content};
 use crate::interrupt::OpResult;
 use crate::permission::{Credentials, READ, WRITE};
 use crate::records::{Key, VersionKind};
+use crate::repair::lost_parts::check_whole;
 use crate::resolve::find;
 use crate::snapshots::put_pin;
 use crate::view::View;
@@ -21,6 +22,7 @@ pub(crate) fn lend(view: &mut View<'_>, request: &LendRequest) -> OpResult<LendR
     let who = Credentials::new(request.caller.as_ref());
     let (ino, inode) = find(view, who, request.target.as_ref(), true)?;
     who.check(&inode, READ)?;
+    check_whole(&inode)?;
     check_unblocked(view, ino)?;
     let vintage = vintage_of(inode.generation);
     let is_written = view.ns.grace || view.ns.holders(ino).handles.iter().any(|handle| handle.flags & flag::WRITE != 0);

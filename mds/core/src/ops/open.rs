@@ -17,6 +17,7 @@ use crate::inline_limits::directory_of;
 use crate::inode::{Inode, attr, in_objects, is_dir, is_file, is_symlink, placement, touch, touch_content};
 use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::permission::{Credentials, READ, WRITE};
+use crate::repair::lost_parts::check_whole;
 use crate::resolve::{Entry, Resolved, find, local_inode, walk, walk_to_create};
 use crate::view::View;
 
@@ -151,6 +152,7 @@ fn open_existing(
         check_not_running(view, ino)?;
     }
     if flags & flag::TRUNCATE == 0 {
+        check_whole(&inode)?;
         check_known_layout(view, ino, &inode)?;
     }
     let limit = if is_file(&inode) { limit_for_hint(view, request, directory_of(&inode))? } else { None };

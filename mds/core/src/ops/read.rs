@@ -7,6 +7,7 @@ use super::flag;
 use crate::data::check_readable;
 use crate::inode::{attr, in_objects, is_dir, placement};
 use crate::interrupt::OpResult;
+use crate::repair::lost_parts::check_whole;
 use crate::view::View;
 
 pub(crate) fn run(view: &mut View<'_>, request: &ReadRequest) -> OpResult<ReadResponse> {
@@ -19,6 +20,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &ReadRequest) -> OpResult<ReadRe
         return Err(Errno::EISDIR.into());
     }
     check_readable(view, handle.ino)?;
+    check_whole(&inode)?;
     let data = if in_objects(&inode) {
         None
     } else {

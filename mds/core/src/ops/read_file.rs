@@ -7,6 +7,7 @@ use crate::data::{check_known_layout, check_readable};
 use crate::inode::{attr, in_objects, is_dir, is_file, is_symlink, placement};
 use crate::interrupt::OpResult;
 use crate::permission::{Credentials, READ};
+use crate::repair::lost_parts::check_whole;
 use crate::resolve::find;
 use crate::view::View;
 
@@ -25,6 +26,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &ReadFileRequest) -> OpResult<Re
         return Err(Errno::EINVAL.into());
     }
     check_readable(view, ino)?;
+    check_whole(&inode)?;
     check_known_layout(view, ino, &inode)?;
     let body = if in_objects(&inode) { None } else { Some(view.body(ino, &inode)?) };
     Ok(ReadFileResponse { attr: Some(attr(ino, &inode)), placement: placement(&inode), body, in_snapshot: None })

@@ -12,7 +12,7 @@ use crate::permission::{Credentials, EXECUTE, READ};
 use crate::resolve::{find, remote_owner};
 use crate::view::View;
 use bytes::Bytes;
-use pando_proto::{Ino, MAX_NAME_BYTES};
+use pando_proto::{Ino, MAX_NAME_BYTES, Reason};
 
 pub(crate) fn run(view: &mut View<'_>, request: &ReaddirRequest) -> OpResult<ReaddirResponse> {
     if request.after.len() > MAX_NAME_BYTES {
@@ -41,10 +41,14 @@ pub(crate) fn run(view: &mut View<'_>, request: &ReaddirRequest) -> OpResult<Rea
             end = false;
             break;
         }
-        match entry_with_attr(view, who, request, dir, name, dentry, &mut room) {
+        match entry_with_attr(view, who, request, dir, name.clone(), dentry, &mut room) {
             Ok(entry) => entries.push(entry),
             // The loop continues, to find all missing records at once.
             Err(Interrupt::Missing) => missing = true,
+            // R113: a lost record hides no neighbour. The client gets the error when it asks for this entry.
+            Err(Interrupt::Error(error)) if error.reason == Reason::Corrupt => {
+                entries.push(entry_without_attr(name, dentry));
+            }
             Err(stop) => return Err(stop),
         }
     }

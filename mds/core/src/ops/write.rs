@@ -13,6 +13,7 @@ use crate::data::{
 use crate::handles::{Handle, HandleChange};
 use crate::inode::{Inode, attr, in_objects, placement, touch, touch_content};
 use crate::interrupt::{Interrupt, OpResult};
+use crate::repair::lost_parts::check_whole;
 use crate::view::View;
 
 pub(crate) fn run(view: &mut View<'_>, request: &WriteRequest) -> OpResult<WriteResponse> {
@@ -23,6 +24,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &WriteRequest) -> OpResult<Write
     let ino = handle.ino;
     let inode = view.inode(ino)?;
     check_not_running(view, ino)?;
+    check_whole(&inode)?;
     check_writable(view, ino)?;
     let length = request.data.len() as u64;
     let append = request.append || handle.flags & flag::APPEND != 0;

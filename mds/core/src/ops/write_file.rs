@@ -98,6 +98,8 @@ fn overwrite(
     };
     let mut changed = inode.clone();
     changed.size = body.len() as u64;
+    // R115: the body is whole, because a write that keeps a part has read it.
+    changed.lost_parts = None;
     touch_content(&mut changed, view.now());
     clear_privileges(&mut changed, who.keeps_setuid());
     if changed.size > 0 || inode.size > 0 {

@@ -1,7 +1,7 @@
 //! Extended attributes (xattr(7)): `user.` for all who may read or write the file, `trusted.` for root. All users may read
 //! `security.` attributes, and only root may change them. The two `system.posix_acl_` attributes are the ACLs.
 //! `pando.inline_limit` is the inline limit of a directory. Like the virtual attributes of CephFS, it is not listed, so
-//! that tools which copy all attributes do not copy it.
+//! that tools which copy all attributes do not copy it. The same holds for `pando.lost_bytes` (R115).
 
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ use crate::acl::{self, is_acl};
 use crate::inode::{Inode, S_ISVTX, is_dir, is_file, touch};
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::{Credentials, READ, WRITE};
+use crate::repair::{LOST_BYTES_XATTR, lost_bytes, lost_parts};
 use crate::resolve::find;
 use crate::view::View;
 
@@ -75,6 +76,9 @@ pub(crate) fn get(view: &mut View<'_>, request: &GetXattrRequest) -> OpResult<Ge
 pub(crate) fn get_of(who: Credentials<'_>, inode: &Inode, request: &GetXattrRequest) -> OpResult<GetXattrResponse> {
     if request.name == inline_limit::XATTR {
         return Ok(GetXattrResponse { value: inline_limit::xattr(inode).ok_or(Errno::ENODATA)? });
+    }
+    if request.name == LOST_BYTES_XATTR {
+        return Ok(GetXattrResponse { value: lost_bytes(inode).ok_or(Errno::ENODATA)?.to_string().into() });
     }
     if !is_acl(&request.name) {
         check(who, inode, &request.name, READ)?;
@@ -165,6 +169,9 @@ pub(crate) fn remove(view: &mut View<'_>, request: &RemoveXattrRequest) -> OpRes
         inline_limit::xattr(&inode).ok_or(Errno::ENODATA)?;
         inline_limit::set(view, who, ino, &inode, None)?;
         return Ok(RemoveXattrResponse {});
+    }
+    if request.name == LOST_BYTES_XATTR {
+        return lost_parts::accept(view, who, ino, &inode).map(|()| RemoveXattrResponse {});
     }
     if is_acl(&request.name) {
         return set_acl(view, who, (ino, &inode), &request.name, b"").map(|()| RemoveXattrResponse {});

@@ -8,6 +8,7 @@ use pando_proto::mds::{DataHome, FileKind, Origin, Taker};
 use crate::data::clear_privileges;
 use crate::inode::{Inode, S_ISGID, in_objects, is_dir, is_file};
 use crate::permission::{Credentials, EXECUTE, READ};
+use crate::repair::{lost_bytes, lost_inode};
 
 /// Returns a new inode without a name that shares the content of an inode in a snapshot. An inode that has an origin
 /// passes that on, so origins form no chains.
@@ -47,9 +48,15 @@ pub fn sharing(snapshot: u32, ino: Ino, inode: Inode) -> Inode {
         device: inode.device,
         xattrs: inode.xattrs,
         link_target: inode.link_target,
+        lost_parts: inode.lost_parts,
         origin: origin.map(Box::new),
         ..layout
     }
+}
+
+/// Returns the file that a clone gets in the place of entries that its origin has lost. It has no body.
+pub fn stand_in_for_names() -> Inode {
+    lost_inode(FileKind::File)
 }
 
 /// A file in a snapshot whose primary name is in another directory. The right to that one decides about it (R122).
@@ -71,6 +78,10 @@ impl FurtherName {
 
 /// Applies the limits of the users who have cloned an inode from [`sharing`]. Returns `None` if the clone leaves it out.
 pub fn copy_for(takers: &[Taker], mut inode: Inode) -> Option<Inode> {
+    // R115: a lost directory must not look empty. A file gives an error, and can be removed.
+    if is_dir(&inode) && lost_bytes(&inode).is_some() {
+        inode = stand_in_for_names();
+    }
     for taker in takers {
         let who = Credentials::new(taker.caller.as_ref());
         // Root gets an exact copy. It is a taker only for the rights of its identity (R122).

@@ -25,7 +25,7 @@ use pando_proto::mds::{Attr, DataHome, Operation, PinRecord, Placement, Readers,
 use pando_proto::rights::Right;
 use pando_proto::{ClientId, Errno, Error, Ino};
 
-pub use self::copies::{FurtherName, copy_for, sharing};
+pub use self::copies::{FurtherName, copy_for, sharing, stand_in_for_names};
 pub(crate) use self::fill::without_origin;
 pub use self::fill::{Filling, NewEntry};
 pub use self::needed::PinCensus;

@@ -110,8 +110,12 @@ impl Shown {
     /// Checks the permissions in a mask of access(2).
     ///
     /// # Errors
-    /// EACCES.
+    /// EACCES, or EIO for a directory that is lost.
     pub fn check(&self, caller: Option<&Caller>, mask: u32) -> Result<(), Error> {
+        if self.is_dir() && crate::repair::lost_bytes(&self.inode).is_some() {
+            let text = "the snapshot has lost this directory: use another snapshot, or a backup";
+            return Err(Error::new(pando_proto::Reason::Corrupt, text));
+        }
         if Credentials::new(caller).may(&self.inode, mask) { Ok(()) } else { Err(Error::posix(Errno::EACCES)) }
     }
 

@@ -14,6 +14,7 @@ use crate::cache_delta::CacheDelta;
 use crate::inode::{self, Inode, encode, is_file};
 use crate::placement::stored_body;
 use crate::records::{Key, VersionKind};
+use crate::repair::lost_bytes;
 use crate::snapshots::leftover;
 
 impl View<'_> {
@@ -50,14 +51,15 @@ impl View<'_> {
             let stored = self.ns.cache.peek_inode(staged.ino).filter(|_| !memory.arrived.contains(&staged.ino));
             let mut generation = 0;
             if let Some((stored, readers)) = stored.and_then(|stored| Some((stored, coverage.readers_of(stored)?))) {
+                let mut earlier = stored.clone();
+                // R115: the snapshot has the objects that the repair has found incomplete.
+                if let Some(marked) = staged.inode.as_deref().filter(|inode| lost_bytes(inode).is_some()) {
+                    earlier.lost_parts.clone_from(&marked.lost_parts);
+                }
                 // R120: the readers of a file with several names are not known, so it counts for its own subtree.
                 let subtree = if readers.tops.is_empty() { self.ns.config.subtree.0 } else { 0 };
-                let version = VersionRecord {
-                    inode: Some(stored.clone()),
-                    readers: Some(readers),
-                    subtree,
-                    ..Default::default()
-                };
+                let version =
+                    VersionRecord { inode: Some(earlier), readers: Some(readers), subtree, ..Default::default() };
                 self.records.push((Key::Version(staged.ino, VersionKind::Until(stamp)), Some(encode(&version))));
                 generation = if is_file(stored) { with_vintage(0, vintage_of(stored.generation) + 1) } else { 0 };
             }

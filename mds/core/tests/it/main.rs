@@ -23,6 +23,7 @@ mod placement;
 mod quotas;
 mod races;
 mod random;
+mod repair;
 mod rig;
 mod sizes;
 mod small_writes;

@@ -343,6 +343,11 @@ impl Rig {
         self.run_own(|ns, context| ns.move_body(ino, &crowded, context));
     }
 
+    /// Makes a step of a repair (R114).
+    pub fn repair(&mut self, step: &repair_request::Step) {
+        self.run_own(|ns, context| ns.repair(step, context));
+    }
+
     /// Runs a change that no client has asked for.
     fn run_own(&mut self, change: impl Fn(&mut Namespace, &Context) -> Outcome) {
         self.waiters += 1;

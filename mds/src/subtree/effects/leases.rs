@@ -163,7 +163,7 @@ impl Subtree {
     pub(in crate::subtree) fn recall_for_job(&mut self, job: &Job, outcome: &Outcome) -> Option<Ino> {
         // No lease covers the name of the root. A recall for a mere look could cost changes that wait for space (R61).
         let is_unchanged = matches!(outcome, Outcome::Done(done) if done.change.is_none());
-        let is_ordinary = matches!(job.work, Work::Operation(_))
+        let is_ordinary = matches!(job.work, Work::Operation(_) | Work::Repair(_))
             || matches!(job.work, Work::RenameRoot | Work::SettleWrites(_)) && !is_unchanged;
         if matches!(job.work, Work::Operation(Operation { op: Some(Op::Lock(_)) })) {
             self.leases.note_locks(&self.namespace.access(outcome), self.clock.boottime());

@@ -4,6 +4,7 @@
 //! command can be repeated without harm.
 
 mod access;
+mod check;
 mod client;
 mod create;
 mod features;
@@ -103,6 +104,7 @@ impl ClusterMap {
             Command::GrowMetadataPool(command) => create::grow_metadata_pool(self, *command),
             Command::AddDataPool(command) => create::add_data_pool(self, *command),
             Command::StartScrub(command) => pg::start_scrub(self, *command),
+            Command::ReportCheck(command) => check::report(self, command),
             Command::RequireCredentials(command) => access::require_credentials(self, command),
             Command::AddUser(user) => access::add_user(self, user),
             Command::Revoke(command) => access::revoke(self, command),

@@ -76,6 +76,7 @@ pub(super) fn confirm_upload(map: &mut ClusterMap, command: ConfirmMember) -> Ap
         config: pg.config + 1,
         members: vec![osd],
         forgiven: pg.forgiven,
+        checked: pg.checked,
         is_shared: true,
         has_database: true,
         ..Pg::default()

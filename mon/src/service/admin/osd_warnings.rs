@@ -17,6 +17,15 @@ const NEARLY_FULL_PERCENT: u64 = 85;
 /// A disk causes a warning if the usual disk has this percentage of its size more left.
 const UNEVEN_PERCENT: u64 = 25;
 
+/// Counts the placement groups that have lost data since the last clean check (R113).
+pub(super) fn of_losses(map: &ClusterMap) -> Option<String> {
+    let count = map.pgs_with_losses().count();
+    // Older mons could not store the clean check, so the warning would never end.
+    (count > 0 && map.supports(pando_cluster_map::Feature::Repairs)).then(|| {
+        format!("{count} placement groups may have lost data: run `pando fsck --repair`, until `pando fsck` is clean")
+    })
+}
+
 /// Names the placement groups that take no writes, and the OSDs for which they wait.
 pub(super) fn of_pgs(map: &ClusterMap) -> Vec<String> {
     if map.pgs.values().any(|pg| pg.members.is_empty()) {

@@ -136,6 +136,7 @@ fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
         ));
     }
     warnings.extend(osd_warnings::of_osds(map, known));
+    warnings.extend(osd_warnings::of_losses(map));
     if known.storage.scrub.damage_count > 0 {
         warnings.push(
             "a scrub has found damaged data that it cannot repair: `pando scrub status` names the files".to_owned(),

@@ -295,6 +295,31 @@ fn an_administrator_can_declare_an_incomplete_copy_valid() {
     assert!(map.pgs[&id].joining.contains(&second));
 }
 
+#[test]
+fn r113_a_loss_ends_only_with_a_clean_check_that_began_after_it() {
+    use pando_proto::mon::{CheckEvent, ReportCheckRequest};
+    let mut map = cluster(3, 3);
+    confirm_all(&mut map);
+    map.feature_level = crate::FEATURE_LEVEL;
+    let lose = |map: &mut ClusterMap| {
+        let chosen = ConfirmMember { pool: PG.pool.0, index: 0, config: pg(map).config, osd_id: pg(map).members[0].0 };
+        step(map, &Command::OverridePg(chosen)).unwrap();
+        map.loss_number()
+    };
+    let report =
+        |loss_number, event: CheckEvent| Command::ReportCheck(ReportCheckRequest { loss_number, event: event.into() });
+    assert!(!map.has_unchecked_loss());
+    let first = lose(&mut map);
+    let second = lose(&mut map);
+    assert!(step(&mut map, &report(first, CheckEvent::Clean)).is_err());
+    step(&mut map, &report(second, CheckEvent::Repaired)).unwrap();
+    assert_eq!(map.pgs_with_losses().collect::<Vec<_>>(), [PG]);
+    step(&mut map, &report(second, CheckEvent::Clean)).unwrap();
+    assert!(!map.has_unchecked_loss());
+    lose(&mut map);
+    assert!(map.has_lost_data(PG));
+}
+
 /// R26.
 #[test]
 fn a_leaving_member_that_is_demoted_does_not_join_again() {

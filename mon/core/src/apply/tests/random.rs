@@ -50,6 +50,9 @@ fn any_command() -> impl Strategy<Value = Command> {
             Command::SetSetting(SetSetting { name: "lease_millis".into(), value: value.to_string() })
         }),
         1 => (0..3u64).prop_map(|since| Command::ForgetLongerLease(ForgetLongerLease { since })),
+        1 => (0..6u64, 0..4i32).prop_map(|(loss_number, event)| {
+            Command::ReportCheck(pando_proto::mon::ReportCheckRequest { loss_number, event })
+        }),
     ]
 }
 

@@ -1,5 +1,7 @@
 //! Tests of `pando fsck`, with records and objects that are damaged on purpose.
 
+mod repair;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -126,7 +128,7 @@ fn sparse_files_in_many_shards_are_counted_and_clean() {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
-fn a_working_cluster_is_clean_and_each_damage_is_found() {
+fn a_working_cluster_is_clean_and_each_damage_is_repaired() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::run(up_command(&dir.path().join("data"), &["--engine", "memory"]));
     let (stop, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
@@ -157,13 +159,26 @@ fn a_working_cluster_is_clean_and_each_damage_is_found() {
     let found = objects(&String::from_utf8(output.stdout).unwrap());
     let problems: Vec<_> = found.iter().filter(|line| line["kind"].is_string()).collect();
     let is_found = |kind: &str, ino: u64| problems.iter().any(|line| line["kind"] == kind && line["ino"] == ino);
-    assert!(is_found("inode", linked) && is_found("missing-object", large) && is_found("leaked-object", leaked));
-    assert_eq!((problems.len(), &found[3]["verdict"]), (3, &"damaged".into()), "{found:?}");
-    let text = String::from_utf8(pando(&up.mons, &["fsck", "--allow-holes", "--quick"]).stdout).unwrap();
+    // R113: no placement group has lost data, so the deleted object is a hole.
+    assert!(is_found("inode", linked) && !is_found("missing-object", large) && is_found("leaked-object", leaked));
+    assert_eq!((problems.len(), &found[2]["verdict"]), (2, &"damaged".into()), "{found:?}");
+    let text = String::from_utf8(pando(&up.mons, &["fsck", "--repair", "--quick"]).stdout).unwrap();
     assert!(
         text.contains("/linked: ") && text.contains("wrong link count, by +1") && text.contains("2 problems"),
         "{text}"
     );
+    assert!(text.contains("plan: /linked: correct the counts") && text.contains("Nothing was changed"), "{text}");
+
+    // The repair runs beside clients.
+    stop.store(false, Ordering::Relaxed);
+    let repaired = std::thread::scope(|scope| {
+        scope.spawn(|| block_on(load(up.mons.clone(), "c", &stop, &rounds)));
+        let output = pando(&up.mons, &["fsck", "--repair", "--yes"]);
+        stop.store(true, Ordering::Relaxed);
+        output
+    });
+    assert!(stdout(&repaired).ends_with("clean\n"));
+    assert_eq!(stdout(&pando(&up.mons, &["cat", &format!("/lost+found/{leaked}")])), "leaked");
     assert_eq!(up.stop(), Some(0));
 }
 

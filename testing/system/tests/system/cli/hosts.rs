@@ -182,6 +182,9 @@ fn r26_one_command_goes_on_with_the_newest_copies_after_the_last_members_are_los
     assert!(site.refusal(&site.osd("a", &site.path("1")).words("--strict")).contains("does not know this OSD"));
     site.start_osd("4", "a");
     site.start_osd("5", "b");
+    // R113: all copies are older by the same writes, so the tree is whole. Only a check can tell.
+    site.wait_for("health", "Not healthy: 12 placement groups may have lost data");
+    site.text("fsck");
     site.settle();
     assert!(site.pando("cat /old").stdout == noise(1, MIB));
     assert_eq!(site.text("ls /").trim(), "old");

@@ -1,0 +1,150 @@
+//! The bytes that a file has lost (R113).
+//!
+//! A lost object looks like a hole. So only the objects of placement groups that have lost data count, and a sparse file
+//! is whole if its remaining objects have as many bytes as were ever written to it.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pando_cluster_map::ClusterMap;
+use pando_mds_core::check::body_length;
+use pando_mds_core::records::Key;
+use pando_mds_core::repair::surely_written_bytes;
+use pando_proto::mds::InodeRecord;
+use pando_proto::osd::{ObjectId, StatResponse};
+use pando_proto::{Error, Ino, PgId, PoolId, Reason};
+
+use crate::records::get;
+use crate::{PARALLEL_READS, Pools};
+
+/// For a sparse file with more objects, the placement groups are asked which ones exist.
+const MAX_UNLISTED: u64 = 256;
+/// Objects in one page of such a list. Most of them belong to other files.
+const PAGE_OBJECTS: u32 = 64;
+/// Bytes of an object in one read.
+const READ_BYTES: u64 = 1 << 20;
+
+/// Returns the size of an inline file, unless its body is whole.
+pub(crate) async fn lost_in_body(pools: &Pools, ino: Ino, inode: &InodeRecord) -> Result<u64, Error> {
+    let body = get(&pools.records, Key::body_of(ino, inode)).await?;
+    let is_whole = body.is_some_and(|body| body_length(&body).is_ok_and(|length| length == inode.size));
+    Ok(if is_whole { 0 } else { inode.size })
+}
+
+/// The objects of one file, as one reader sees them.
+pub(crate) struct Content<'a> {
+    pools: &'a Pools,
+    map: &'a ClusterMap,
+    inode: &'a InodeRecord,
+    /// The first object.
+    first: ObjectId,
+    /// The offset below which objects may have data.
+    end: u64,
+}
+
+impl<'a> Content<'a> {
+    /// Takes a file in objects. A reader in a snapshot has a `vintage`.
+    pub fn new(pools: &'a Pools, map: &'a ClusterMap, ino: Ino, inode: &'a InodeRecord, vintage: Option<u32>) -> Self {
+        let (ino, vintage, end) = match inode.origin.as_deref() {
+            Some(origin) => (origin.ino, Some(origin.vintage), inode.size),
+            None => (ino.0, vintage, inode.size.min(inode.max_size)),
+        };
+        Self { pools, map, inode, first: ObjectId { pool: inode.pool, ino, index: 0, vintage }, end }
+    }
+
+    /// Returns values that are equal for two files only if they have lost the same bytes.
+    pub fn identity(&self) -> (u64, Option<u32>, u64, u64) {
+        (self.first.ino, self.first.vintage, self.end, self.inode.hole_bytes)
+    }
+
+    /// Returns an upper bound for the lost bytes.
+    pub async fn lost_bytes(&self) -> Result<u64, Error> {
+        // `hole_bytes` is a lower bound.
+        let written = self.inode.size.saturating_sub(self.inode.hole_bytes);
+        let pool = PoolId(self.first.pool);
+        if written == 0 || self.inode.object_size == 0 || !self.map.pgs_with_losses().any(|pg| pg.pool == pool) {
+            return Ok(0);
+        }
+        let gaps = self.gaps(written).await?;
+        if gaps == 0 || self.inode.hole_bytes == 0 {
+            return Ok(gaps);
+        }
+        let objects: Vec<_> = self.stats(self.candidates().await?.into_iter()).try_collect().await?;
+        let mut found: u64 = objects.iter().map(|(_, stat)| stat.stored_bytes).sum();
+        if found >= written {
+            found = 0;
+            for (index, stat) in objects {
+                found += self.read_written_bytes(index, stat).await?;
+            }
+        }
+        Ok(gaps.min(written.saturating_sub(found)))
+    }
+
+    fn count(&self) -> u64 {
+        self.end.div_ceil(self.inode.object_size)
+    }
+
+    fn object(&self, index: u64) -> ObjectId {
+        ObjectId { index, ..self.first }
+    }
+
+    fn stats(
+        &self,
+        indexes: impl Iterator<Item = u64>,
+    ) -> impl futures_util::Stream<Item = Result<(u64, StatResponse), Error>> {
+        let stat = async |index| Ok((index, self.pools.within(self.pools.objects.stat(self.object(index))).await?));
+        stream::iter(indexes).map(stat).buffered(PARALLEL_READS)
+    }
+
+    /// Returns the bytes that placement groups with a loss do not have, up to `limit`.
+    async fn gaps(&self, limit: u64) -> Result<u64, Error> {
+        let pg_of = |index: u64| self.map.pg_of_object(PoolId(self.first.pool), Ino(self.first.ino), index);
+        let mut stats = std::pin::pin!(self.stats((0..self.count()).filter(|at| self.map.has_lost_data(pg_of(*at)))));
+        let mut gaps = 0;
+        while gaps < limit
+            && let Some((index, stat)) = stats.try_next().await?
+        {
+            let expected = self.inode.object_size.min(self.end - index * self.inode.object_size);
+            // A write after the loss may have made the object again. A copy stores no zeros (R102).
+            let present = if self.first.vintage.is_some() { stat.size } else { stat.stored_bytes };
+            gaps += expected.saturating_sub(present);
+        }
+        Ok(gaps.min(limit))
+    }
+
+    /// Returns the indexes of all objects that may exist.
+    async fn candidates(&self) -> Result<Vec<u64>, Error> {
+        let mut indexes = Vec::from_iter(0..self.count().min(MAX_UNLISTED));
+        if self.count() > MAX_UNLISTED {
+            let groups = self.map.pgs.keys().filter(|pg| pg.pool.0 == self.first.pool);
+            let lists = stream::iter(groups).map(|pg| self.list(*pg)).buffered(PARALLEL_READS);
+            indexes.extend(lists.try_concat().await?);
+        }
+        Ok(indexes)
+    }
+
+    /// Returns the indexes from [`MAX_UNLISTED`] on that a placement group has.
+    async fn list(&self, pg: PgId) -> Result<Vec<u64>, Error> {
+        let mut indexes = Vec::new();
+        loop {
+            let after = self.object(indexes.last().copied().unwrap_or(MAX_UNLISTED - 1));
+            let (page, has_more) = self.pools.within(self.pools.objects.list(pg, Some(after), PAGE_OBJECTS)).await?;
+            let is_own = |object: &&ObjectId| object.ino == self.first.ino && object.index < self.count();
+            indexes.extend(page.iter().filter(is_own).map(|object| object.index));
+            if !has_more || !page.iter().next_back().is_some_and(|last| is_own(&last)) {
+                return Ok(indexes);
+            }
+        }
+    }
+
+    async fn read_written_bytes(&self, index: u64, stat: StatResponse) -> Result<u64, Error> {
+        let mut bytes = 0;
+        for offset in (0..stat.size).step_by(READ_BYTES as usize) {
+            let read = self.pools.objects.read(self.object(index), stat.generation, offset, READ_BYTES);
+            match self.pools.within(read).await {
+                // The file has changed, and the caller notices that.
+                Err(error) if error.reason == Reason::StaleGeneration => break,
+                data => bytes += surely_written_bytes(&data?),
+            }
+        }
+        Ok(bytes)
+    }
+}
