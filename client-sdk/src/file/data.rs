@@ -307,8 +307,10 @@ impl OpenFile {
         let wanted_grant =
             if end <= self.size_hint { self.size_hint } else { end.saturating_add(end.min(MAX_GRANT_AHEAD)) };
         let placement = match self.request_grant(wanted_grant.min(MAX_FILE_BYTES)).await {
-            // The grant beyond the end may exceed the largest size of a file. The needed grant may still be possible.
-            Err(error) if error.errno() == Errno::EFBIG && wanted_grant > end => self.request_grant(end).await?,
+            // The grant beyond the end may exceed a quota, or the largest size of a file. The needed one may be possible.
+            Err(error) if matches!(error.errno(), Errno::EFBIG | Errno::EDQUOT) && wanted_grant > end => {
+                self.request_grant(end).await?
+            }
             other => other?,
         };
         {

@@ -282,3 +282,66 @@ fn r108_a_full_cluster_reads_and_removes_snapshots() {
         }
     });
 }
+
+#[test]
+fn r106_a_full_cluster_removes_a_cloned_subtree_and_a_half_filled_clone() {
+    play(async |world, c| {
+        // One slice of a fill has 512 entries.
+        let writing = (0..520).map(|number| c.write(format!("/s/{number}"), ""));
+        futures_util::future::try_join_all(writing).await.unwrap();
+        world.snapshot("v1").await;
+        for clone in ["/out/volume", "/out/half"] {
+            c.clone_tree("/s/.snapshots/v1", clone).await.unwrap();
+        }
+        world.cluster.split_to(c, "/out/volume", 2).await.unwrap();
+        // The disks fill up between the two slices.
+        let filling_disks = async {
+            while c.open_dir("/out/half").await.unwrap().was_unfilled_clone() {}
+            for osd in OSDS {
+                world.cluster.inject(Fault::FillDisk(osd.to_owned())).await;
+            }
+        };
+        let _ = tokio::join!(c.read_dir("/out/half"), filling_disks);
+        for probe in ["/probe", "/s/probe", "/out/probe"] {
+            while c.write(probe, "").await.is_ok() {
+                c.remove_file(probe).await.unwrap();
+            }
+        }
+        sleep(2 * SECOND).await;
+        assert_eq!(errno(c.read_dir("/out/volume").await), Errno::ENOSPC);
+        for clone in ["/out/volume", "/out/half"] {
+            c.remove_dir_all(clone).await.unwrap();
+        }
+        assert_eq!(names(c, "/out").await, [""; 0]);
+        for osd in OSDS {
+            world.cluster.inject(Fault::FreeDisk(osd.to_owned())).await;
+        }
+    });
+}
+
+#[test]
+fn r108_a_chain_of_removed_clones_is_freed_in_the_time_of_one() {
+    play(async |world, c| {
+        c.create_dir("/s/0").await.unwrap();
+        for link in 0..6 {
+            c.write(format!("/s/{link}/own-{link}"), large('1')).await.unwrap();
+            c.clone_tree(format!("/s/{link}"), format!("/s/{}", link + 1)).await.unwrap();
+            c.remove_dir_all(format!("/s/{link}")).await.unwrap();
+        }
+        sleep(SWEEP_TIME).await;
+        let usage = c.snapshot_usage("/s").await.unwrap();
+        assert_eq!((usage.count, usage.held_bytes), (6, 6 * LARGE as u64));
+        assert_eq!(usage.kept.last().unwrap().clones, [std::path::Path::new("/s/6")]);
+        for link in 0..6 {
+            holds(c, &format!("/s/6/own-{link}"), large('1')).await;
+        }
+        // Only the snapshot keeps the chain now.
+        world.snapshot("last").await;
+        c.remove_dir_all("/s/6").await.unwrap();
+        sleep(2 * SWEEP_TIME).await;
+        holds(c, "/s/.snapshots/last/6/own-0", large('1')).await;
+        c.remove_snapshot("/s", "last").await.unwrap();
+        sleep(SWEEP_TIME).await;
+        assert_eq!(world.cluster.count_objects(c), Ok(0));
+    });
+}
