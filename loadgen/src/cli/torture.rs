@@ -41,6 +41,9 @@ pub(super) struct TortureArgs {
     /// Gives all daemons, mounts and clients credentials.
     #[arg(long)]
     secure: bool,
+    /// Also uses ACLs, shared copies, a chain of clones, a locked schedule, backups and fsck. All programs have to be new.
+    #[arg(long)]
+    all_features: bool,
     /// After a failed check, leaves the cluster and the fault as they are until Ctrl-C.
     #[arg(long)]
     hold: bool,
@@ -61,6 +64,7 @@ impl TortureArgs {
             programs: Programs::find(&self.programs)?,
             data: self.data,
             is_secured: self.secure,
+            has_all_features: self.all_features,
             holds_after_failure: self.hold,
         })?;
         super::publish(&report, self.json.as_deref())

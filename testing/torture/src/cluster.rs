@@ -116,7 +116,8 @@ pub struct Cluster {
 
 impl Cluster {
     /// Creates a cluster in `dir` with the directories of the load, and mounts it.
-    pub fn start(programs: &Programs, osds: u32, is_secured: bool, dir: &Path, logs: &Path) -> anyhow::Result<Self> {
+    pub fn start(options: &crate::Options, dir: &Path, logs: &Path) -> anyhow::Result<Self> {
+        let crate::Options { ref programs, osds, is_secured, .. } = *options;
         let authority = is_secured.then(|| issue_credentials(&dir.join("credentials"), osds)).transpose()?;
         network::use_credential(authority.as_ref().map(|authority| authority.path_of(ADMIN)).as_deref())?;
         let mut cluster = Self {
@@ -143,8 +144,15 @@ impl Cluster {
         if is_secured {
             add_user().context("cannot add the user of the mounts")?;
         }
+        // The clients have another group than the mount.
+        let mut mount_options = "allow_other";
+        if options.has_all_features {
+            // A mount reads the setting at its start.
+            crate::admin::Admin(programs.admin.clone()).run(&["setting", "set", "acl", "on"])?;
+            mount_options = "allow_other,reflink";
+        }
         for client in 0..MOUNTS {
-            cluster.mount(client, dir.join(client_name(client)))?;
+            cluster.mount(client, dir.join(client_name(client)), mount_options)?;
         }
         Ok(cluster)
     }
@@ -218,12 +226,11 @@ impl Cluster {
         remove_osd(&self.programs.admin, &osd.address()).with_context(|| format!("cannot remove {osd}"))
     }
 
-    fn mount(&mut self, client: usize, dir: PathBuf) -> anyhow::Result<()> {
+    fn mount(&mut self, client: usize, dir: PathBuf, options: &str) -> anyhow::Result<()> {
         let name = client_name(client);
         let mount_point = MountPoint::new(&dir, || Ok(()))?;
         let mut command = child_command(&self.programs.mount, Some(client_group(client)));
-        // The clients have another group than the mount.
-        command.args(["mount", "--options", "allow_other", &format!("{}:/", mon_addresses())]).arg(&dir);
+        command.args(["mount", "--options", options, &format!("{}:/", mon_addresses())]).arg(&dir);
         self.add_credential(&mut command, USER);
         let program = Program::start(command.stderr(self.open_log(&name)?))?;
         let is_mounted = |line: &str| line.contains("is mounted").then_some(());

@@ -14,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 mod admin;
+mod all_features;
 pub mod clients;
 mod cluster;
 mod disk;
@@ -63,6 +64,8 @@ pub struct Options {
     pub data: Option<PathBuf>,
     /// All processes have credentials.
     pub is_secured: bool,
+    /// ACLs, shared copies, a chain of clones, a schedule, backups and `fsck` run beside the load.
+    pub has_all_features: bool,
     /// The cluster stays after a failed check, until a signal ends this process.
     pub holds_after_failure: bool,
 }

@@ -14,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 
 use super::Options;
+use super::all_features::AllFeatures;
 use super::cluster::{Cluster, distribute_directories, mon_addresses};
 use super::faults::ActiveFault;
 use super::messages::{self, CLIENTS, Order, Setup};
@@ -105,14 +106,18 @@ pub struct Run<'a> {
     teams: Option<Teams>,
     /// `None` if a program is too old for snapshots.
     snapshots: Option<Snapshots>,
+    /// `None` unless the options ask for all features.
+    all_features: Option<AllFeatures>,
 }
 
 impl<'a> Run<'a> {
     /// Starts the cluster and the load.
     pub fn start(options: &'a Options, dir: &Path, logs: &Path) -> anyhow::Result<Self> {
-        let cluster = Cluster::start(&options.programs, options.osds, options.is_secured, dir, logs)?;
+        let cluster = Cluster::start(options, dir, logs)?;
         let teams = Teams::set_up(&options.programs.admin, dir)?;
         let snapshots = Snapshots::set_up(&options.programs.admin, dir)?;
+        let set_up = || AllFeatures::set_up(&options.programs.admin, cluster.mount_points(), dir);
+        let all_features = options.has_all_features.then(set_up).transpose()?;
         let mut command = child_command(std::env::current_exe()?, None);
         command.arg("torture-clients").stderr(cluster.open_log("clients")?);
         let (clients, mut orders, events) = Program::start_with_pipes(&mut command)?;
@@ -145,6 +150,7 @@ impl<'a> Run<'a> {
             has_load: true,
             teams,
             snapshots,
+            all_features,
         })
     }
 
@@ -177,6 +183,7 @@ impl<'a> Run<'a> {
             }
             self.use_teams("deletion of a tree", Teams::delete_tree)?;
             self.use_snapshots("a new snapshot", Snapshots::make)?;
+            self.use_all_features("the next generation of clones", AllFeatures::renew)?;
             self.wait_until(|run| run.shared.now() >= start)?;
             if let Fault::CutOff(client) | Fault::PauseMount(client) = planned.fault {
                 self.wait_for_write(client)?;
@@ -188,6 +195,7 @@ impl<'a> Run<'a> {
             self.cause_fault(planned.fault, planned.duration.min(end - start))?;
             self.use_teams("trash and quota", |teams| teams.check(fills_disk))?;
             self.use_snapshots("a snapshot and its clone", Snapshots::check)?;
+            self.use_all_features("clones, backup and fsck", AllFeatures::check)?;
         }
         self.wait_until(|run| run.shared.now() >= end)
     }
@@ -199,6 +207,15 @@ impl<'a> Run<'a> {
 
     fn use_snapshots(&mut self, subject: &str, step: fn(&mut Snapshots) -> anyhow::Result<()>) -> Result<(), Abort> {
         let outcome = self.snapshots.as_mut().map_or(Ok(()), step);
+        outcome.map_err(|error| self.fail(subject, "success", format!("{error:#}")))
+    }
+
+    fn use_all_features(
+        &mut self,
+        subject: &str,
+        step: fn(&mut AllFeatures) -> anyhow::Result<()>,
+    ) -> Result<(), Abort> {
+        let outcome = self.all_features.as_mut().map_or(Ok(()), step);
         outcome.map_err(|error| self.fail(subject, "success", format!("{error:#}")))
     }
 
@@ -274,6 +291,7 @@ impl<'a> Run<'a> {
         self.shared.announce("each client reads all files");
         self.give_order(Order::Verify)?;
         self.wait_for_recovery(false)?;
+        self.use_all_features("the end of the clones", AllFeatures::remove)?;
         self.use_teams("pando du --fast", |teams| teams.check_totals())?;
         // The sweep waits for tokens to expire, which would add much to a short run.
         if self.options.duration >= LONG_RUN {
@@ -339,7 +357,7 @@ impl<'a> Run<'a> {
     }
 
     fn report(&self) -> anyhow::Result<Report> {
-        let target = format!("pando (processes: 3 mons, {} osds, 3 replicas, 2 ranks, 2 mounts)", self.options.osds);
+        let target = format!("pando (processes: 3 mons, {} osds, 3 replicas, 3 ranks, 2 mounts)", self.options.osds);
         let mut report = Report::new("torture", target, CLIENTS);
         self.shared.lock().fill_report(&mut report);
         report.seconds = self.shared.now().as_secs_f64();

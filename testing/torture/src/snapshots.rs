@@ -35,7 +35,7 @@ pub struct Snapshots {
     attempt: Option<JoinHandle<()>>,
 }
 
-/// Returns the directory with the snapshots. The other subtree shows how the cluster works without any.
+/// Returns the directory with the snapshots. The other subtrees show how the cluster works without any.
 fn top() -> String {
     format!("{ROOT}/{}", files::subtree(KEPT_RANK))
 }
@@ -118,6 +118,9 @@ impl Snapshots {
         for line in String::from_utf8(self.admin.output(&["--json", "snapshot", "ls"])?)?.lines() {
             let found: serde_json::Value = serde_json::from_str(line)?;
             let [dir, name] = ["path", "name"].map(|key| found[key].as_str().unwrap_or_default());
+            if dir != top() {
+                continue;
+            }
             if name != self.round.to_string() {
                 self.read(&format!("{dir}/.snapshots/{name}"))?;
             }

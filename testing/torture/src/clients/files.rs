@@ -12,7 +12,7 @@ pub const TARGET_CLIENT: usize = 0;
 /// Path of that directory in the cluster.
 pub const ROOT: &str = "/client-0";
 /// Number of ranks, and of their subtrees.
-pub const RANKS: u32 = 2;
+pub const RANKS: u32 = 3;
 /// The rank whose subtree gets snapshots.
 pub const KEPT_RANK: u32 = 0;
 /// Size of the largest files.

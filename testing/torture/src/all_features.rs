@@ -1,0 +1,114 @@
+//! The further features of `--all-features`, in one directory beside the load.
+//!
+//! The directory has a locked schedule, and lies under the quotas and the trash of the load. It has one *generation*.
+//! Before each fault, a mount adds a shared copy to that, a clone becomes the next generation, and the last one is removed.
+//! After the fault, the other mount and a backup have to show the copies, and `fsck` has to find nothing.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use loadgen_harness::content;
+use loadgen_harness::leftovers::run_tool;
+
+use super::admin::Admin;
+use super::clients::files::{self, RANKS, ROOT};
+use super::sandbox::child_command;
+
+/// A mount shares the content of a file of this size.
+const COPY_BYTES: usize = 2 << 20;
+/// A generation has the copies of so many rounds.
+const KEPT_COPIES: u64 = 3;
+/// The longest time for a program on a mount, in seconds.
+const TOOL_SECONDS: &str = "120";
+/// The longest time until the snapshots of the ended schedule are gone.
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// See the [module](self).
+pub struct AllFeatures {
+    admin: Admin,
+    mount_points: Vec<PathBuf>,
+    /// A directory of this machine for the originals and the backups.
+    local: PathBuf,
+    generation: u64,
+}
+
+fn top() -> String {
+    format!("{ROOT}/features")
+}
+
+/// Runs a shell command in a directory, which may be on a mount.
+fn run_in(dir: &Path, script: &str, argument: &Path) -> anyhow::Result<()> {
+    let mut command = child_command("timeout", None);
+    command.args([TOOL_SECONDS, "sh", "-ec", &format!("cd \"$0\"; {script}")]).arg(dir).arg(argument);
+    run_tool(&mut command).map(drop).with_context(|| format!("`{script}` in {}", dir.display()))
+}
+
+impl AllFeatures {
+    pub fn set_up(pando: &Path, mount_points: Vec<PathBuf>, dir: &Path) -> anyhow::Result<Self> {
+        let all = Self { admin: Admin(pando.to_owned()), mount_points, local: dir.join("features"), generation: 0 };
+        std::fs::create_dir_all(all.local.join("expected"))?;
+        all.admin.run(&["mkdir", "-p", &all.path()])?;
+        all.admin.run(&[
+            "quota",
+            "set",
+            ROOT,
+            "--snapshots",
+            "1000",
+            "--snapshot-bytes",
+            "1T",
+            "--unnamed-bytes",
+            "1T",
+        ])?;
+        all.admin.run(&["snapshot", "schedule", &top(), "--every", "10s", "--keep", "30s"])?;
+        all.admin.run(&["snapshot", "lock", &top()])?;
+        let with_acls = all.on_mount(0, &format!("{ROOT}/{}", files::subtree(RANKS - 1)));
+        run_in(&with_acls, "setfacl -R -m u:1000:rwX,d:u:1000:rwX .", Path::new(""))?;
+        Ok(all)
+    }
+
+    /// Returns the path of the present generation.
+    fn path(&self) -> String {
+        format!("{}/{}", top(), self.generation)
+    }
+
+    fn on_mount(&self, mount: u64, path: &str) -> PathBuf {
+        self.mount_points[mount as usize % self.mount_points.len()].join(path.trim_start_matches('/'))
+    }
+
+    /// Adds a copy whose source is gone, and replaces the generation by its clone.
+    pub fn renew(&mut self) -> anyhow::Result<()> {
+        let name = self.generation % KEPT_COPIES;
+        let original = self.local.join("expected").join(name.to_string());
+        std::fs::write(&original, content::generated(self.generation, 0, COPY_BYTES))?;
+        let script = format!("rm -f {name}; cp \"$1\" source; sync source; cp source {name}; sync {name}; rm source");
+        run_in(&self.on_mount(self.generation, &self.path()), &script, &original)?;
+        let last = self.path();
+        self.generation += 1;
+        self.admin.run(&["clone", &last, &self.path()])?;
+        self.admin.run(&["rm", "-r", &last])
+    }
+
+    /// Checks the generation in a backup and on a mount, and the whole cluster with `fsck`.
+    pub fn check(&mut self) -> anyhow::Result<()> {
+        let expected = self.local.join("expected");
+        let [at, original] = [&self.local, &expected].map(|path| path.to_string_lossy());
+        self.admin.run(&["backup", "--at", &at, &self.path(), "--", "diff", "-r", ".", &original])?;
+        run_in(&self.on_mount(self.generation, &self.path()), "diff -r . \"$1\"", &expected)?;
+        self.admin.run(&["fsck", "--quick", "--allow-holes"])
+    }
+
+    /// Ends the schedule, and removes the directory with its snapshots.
+    pub fn remove(&mut self) -> anyhow::Result<()> {
+        self.admin.run(&["snapshot", "unlock", &top()])?;
+        self.admin.run(&["snapshot", "schedule", &top(), "--off"])?;
+        // The snapshots of the schedule expire by themselves.
+        let deadline = Instant::now() + EXPIRY_TIMEOUT;
+        while !self.admin.output(&["--json", "snapshot", "ls", &top()])?.is_empty() {
+            ensure!(Instant::now() < deadline, "the snapshots of the schedule do not expire");
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        self.admin.run(&["rm", "-r", &top()])
+    }
+}
