@@ -139,7 +139,7 @@ fn print_counts(session: &Session, path: &Path, restored: &Restored, is_dry_run:
         (changed_owners, "Restored with another owner or group"),
         (
             separate,
-            "Left out because they were no part of this deletion; restore each by its path, or all with `--since 10min --merge`",
+            "Left out because no part of this deletion; restore each by its path (`--since` brings all, also old journals)",
         ),
     ];
     notes

@@ -45,3 +45,22 @@ pub(crate) fn extend_retention(inode: &mut Inode, added: Option<Retention>, keep
     inode.retention = Some(Box::new(last));
     inode.other_retentions = (!others.is_empty()).then(|| Box::new(Retentions { list: others }));
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn r99_an_inode_with_names_in_many_trashes_outlasts_each_of_them() {
+        let mut inode = Inode::default();
+        for trash in 2..40 {
+            let expires = 1000 - trash as i64;
+            extend_retention(&mut inode, Some(Retention { removed_at: 1, expires, trash, map_epoch: trash }), None);
+        }
+        assert!(retentions_of(&inode).count() <= MAX_OTHER_RETENTIONS + 1);
+        for trash in 2..40 {
+            let covers = |it: &Retention| [trash, ROOT_SUBTREE.0].contains(&it.trash) && it.map_epoch >= trash;
+            assert!(retentions_of(&inode).any(|it| covers(it) && it.expires >= 1000 - trash as i64), "{trash}");
+        }
+    }
+}
