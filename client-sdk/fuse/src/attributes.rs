@@ -47,7 +47,12 @@ impl Call {
         if open.as_ref().is_some_and(|open| open.last_file().has_lost_content()) {
             return Err(Errno::ESTALE);
         }
-        kernel.pages(|pages| pages.note_question(self.ino));
+        kernel.pages(|pages| {
+            pages.note_question(self.ino);
+            if open.is_some() {
+                pages.note_asker(self.ino, self.pid);
+            }
+        });
         let (attributes, timeout) = match cache.inode(self.ino, Caller::default()).metadata().await.map_err(errno) {
             Err(Errno::ESTALE) => {
                 let last = self.mount.last_attributes.lock().get(&self.ino).copied();
@@ -59,7 +64,7 @@ impl Call {
                 let open = open.filter(|_| found.value.is_file());
                 kernel.pages(|pages| pages.note_return(self.ino, self.pid));
                 let file = open.as_ref().map(|open| open.last_file());
-                let asker = if open.is_some() { self.asker().await } else { None };
+                let asker = if open.is_some() { Some(self.asker().await) } else { None };
                 kernel.update_pages_for(&cache, &found.value, file.as_deref(), asker).await;
                 open.inspect(|open| self.note_reader(open));
                 answer
@@ -71,12 +76,11 @@ impl Call {
         Ok((attributes, timeout))
     }
 
-    /// Returns the caller of a request for the size of an open file, if the kernel may still have a larger one (R111).
-    async fn asker(&self) -> Option<Asker> {
-        if !self.mount.kernel.pages(|pages| pages.is_shrinking(self.ino)) {
-            return None;
-        }
-        Some(Asker { thread: self.pid, seeks: self.system_call().await.map(|call| call.seeks()) })
+    /// Returns the caller of a request for the size of an open file. Its call matters only if the file has shrunk (R111).
+    async fn asker(&self) -> Asker {
+        let is_shrinking = self.mount.kernel.pages(|pages| pages.is_shrinking(self.ino));
+        let call = if is_shrinking { self.system_call().await } else { None };
+        Asker { thread: self.pid, seeks: call.map(|call| call.seeks()) }
     }
 
     /// Changes attributes. `is_open`: the right to change the size comes from an open file, as with ftruncate(2).

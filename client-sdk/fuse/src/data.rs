@@ -149,10 +149,13 @@ impl Call {
             return Box::pin(self.read_in_snapshot(handle, offset, size)).await;
         }
         let (open, file) = self.file(handle).await?;
+        let kernel = &self.mount.kernel;
+        let step = kernel.pages(|pages| pages.begin_read(self.ino, self.pid));
         let data = file.read_at(offset, size as usize).await.map_err(errno)?;
-        let end = offset + data.len() as u64;
-        // R111: the kernel repeats a read-ahead that fails, and programs repeat a call after EINTR.
-        if fills_pages && data.len() < size as usize && !self.mount.kernel.may_end_read(self.ino, self.pid, end).await {
+        if data.len() == size as usize {
+            kernel.pages(|pages| pages.end_whole_read(self.ino, self.pid));
+        } else if fills_pages && !kernel.may_end_read(self.ino, self.pid, offset + data.len() as u64, step).await {
+            // R111: the kernel repeats a read-ahead that fails, and programs repeat a call after EINTR.
             return Err(Errno::EINTR);
         }
         self.note_reader(&open);

@@ -21,9 +21,9 @@ use tokio::sync::{Notify, Semaphore};
 use crate::caller::Processes;
 use crate::moved_dirs::{MovedDirs, Place, may_be_stand_in};
 use crate::name_table::{NAME_TIMEOUT, Name, NameTable, Names, REPEAT_TIME, Walk};
-use crate::pages::{Asker, PageUpdate, Pages, ShortRead};
+use crate::pages::{Asker, PageUpdate, Pages};
 use crate::readers::Readers;
-use crate::shrink::HOLD_TIME;
+use crate::shrink::{MAX_DELAY, Step};
 
 /// Time for which the kernel keeps attributes that a lease covers.
 const ATTRIBUTE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -145,7 +145,7 @@ impl KernelCache {
     /// Sends a notification about the pages of a file. Blocks while the kernel takes a smaller size (R111).
     fn notify_pages(&self, ino: u64, send: impl FnOnce(&Notifier) -> std::io::Result<()>) {
         let began = Instant::now();
-        while !self.pages(|pages| pages.begin_notification(ino, began.elapsed() >= HOLD_TIME)) {
+        while !self.pages(|pages| pages.begin_notification(ino, began.elapsed() >= MAX_DELAY)) {
             std::thread::sleep(POLL_INTERVAL);
         }
         self.notify(send);
@@ -153,14 +153,13 @@ impl KernelCache {
     }
 
     /// Returns false if a read of pages has to fail instead of ending at `end`, because the kernel would show zeros (R111).
-    pub async fn may_end_read(&self, ino: u64, thread: u32, end: u64) -> bool {
-        let ShortRead::Refuse { is_notifying } = self.pages(|pages| pages.end_short_read(ino, thread, end)) else {
+    pub async fn may_end_read(&self, ino: u64, thread: u32, end: u64, step: Option<Step>) -> bool {
+        if self.pages(|pages| pages.end_short_read(ino, thread, end, step)) {
             return true;
-        };
-        // The notification waits for the page of this read, so its end comes too late.
-        if is_notifying {
-            Box::pin(tokio::time::sleep(NOTIFICATION_TIME)).await;
         }
+        // A notification may wait for the page of this read, so nothing else shows that it has reached the kernel. Further
+        // reads of the same read-ahead arrive meanwhile.
+        Box::pin(tokio::time::sleep(NOTIFICATION_TIME)).await;
         self.pages(|pages| pages.note_refusal(ino, thread));
         false
     }

@@ -61,6 +61,8 @@ struct FilePages {
     was_ever_asked: bool,
     /// The number of notifications that are being sent.
     notifications: u32,
+    /// The threads whose requests for the size have no plan yet, each with the time of its request.
+    askers: Vec<(u32, Instant)>,
     /// The thread that has got attributes or has written last.
     last_thread: Option<u32>,
     /// The number of checks for which the answer to another thread may still make the kernel ignore one.
@@ -106,16 +108,6 @@ pub struct Asker {
     pub thread: u32,
     /// The thread is in lseek(2), and uses no pages. `None` if `/proc` does not show its call.
     pub seeks: Option<bool>,
-}
-
-/// The answer to a read of pages that meets the end of the file.
-#[derive(Debug, PartialEq, Eq)]
-pub enum ShortRead {
-    Answer,
-    /// The kernel may keep a larger size, and would show zeros up to it.
-    Refuse {
-        is_notifying: bool,
-    },
 }
 
 /// The work that has to precede an answer with the size of a file.
@@ -283,6 +275,9 @@ impl Pages {
     /// Decides the same as [`plan_update`](Self::plan_update), and also for a file that has shrunk (R111).
     pub fn plan_update_for(&mut self, ino: u64, size: u64, asker: Option<Asker>) -> PageUpdate {
         let plan = self.plan_update(ino, size);
+        if let (Some(file), Some(asker)) = (self.open.get_mut(&ino), asker) {
+            file.askers.retain(|(thread, _)| *thread != asker.thread);
+        }
         let Some(file) = self.open.get_mut(&ino).filter(|_| plan != PageUpdate::DropAndGrow) else { return plan };
         let may_be_ignored = file.rival_checks > 0 || !file.is_invalidated();
         let Some(shrink) = file.shrink.as_mut().filter(|shrink| size < shrink.old_size) else { return plan };
@@ -423,6 +418,7 @@ impl Pages {
         if file.opens > 0 {
             self.open.insert(ino, file);
         } else {
+            file.askers = Vec::new();
             self.closed.insert(ino, file);
         }
     }

@@ -2,12 +2,21 @@
 
 use std::time::Instant;
 
-use super::{Pages, ShortRead};
+use super::Pages;
+use crate::shrink::{MAX_DELAY, Step, push_limited};
 
 impl Pages {
     /// Returns true if the kernel may still have a larger size than the file.
     pub fn is_shrinking(&self, ino: u64) -> bool {
         self.open.get(&ino).or_else(|| self.closed.get(&ino)).is_some_and(|file| file.shrink.is_some())
+    }
+
+    /// Notes a request for the size of an open file. Its answer may be the first with a smaller one.
+    pub fn note_asker(&mut self, ino: u64, thread: u32) {
+        if let Some(file) = self.open.get_mut(&ino) {
+            file.askers.retain(|(asker, _)| *asker != thread);
+            push_limited(&mut file.askers, (thread, Instant::now()));
+        }
     }
 
     /// Notes that a thread gets the attributes that were observed last.
@@ -66,7 +75,9 @@ impl Pages {
     /// Begins a notification about pages. Returns false if it has to wait for a thread that takes a smaller size.
     pub fn begin_notification(&mut self, ino: u64, is_overdue: bool) -> bool {
         let Some(file) = self.get(ino) else { return true };
-        if !is_overdue && file.shrink.as_ref().is_some_and(|shrink| shrink.is_held(Instant::now())) {
+        if let Some(shrink) = file.shrink.as_ref().filter(|_| !is_overdue)
+            && (shrink.is_held(Instant::now()) || file.askers.iter().any(|(_, since)| since.elapsed() < MAX_DELAY))
+        {
             return false;
         }
         file.notifications += 1;
@@ -80,29 +91,44 @@ impl Pages {
         }
     }
 
-    /// Decides about a read of pages that has met the end of the file at this offset.
-    pub fn end_short_read(&mut self, ino: u64, thread: u32, end: u64) -> ShortRead {
-        let Some(file) = self.open.get_mut(&ino) else { return ShortRead::Answer };
+    /// Returns the step in which a read of pages has begun, if that is known.
+    pub fn begin_read(&mut self, ino: u64, thread: u32) -> Option<Step> {
+        self.open.get(&ino)?.shrink.as_ref()?.step_of(thread)
+    }
+
+    /// Notes a read that has all its bytes. After a refusal, the kernel reads page by page up to the end of the file.
+    pub fn end_whole_read(&mut self, ino: u64, thread: u32) {
+        let Some(file) = self.open.get_mut(&ino) else { return };
+        if let Some(shrink) = &mut file.shrink
+            && shrink.old_size > file.kernel_size
+            && shrink.leads_to_end(thread)
+        {
+            shrink.hold(thread, Instant::now());
+            self.note_asker_in_step(ino, thread);
+        }
+    }
+
+    /// Returns false if a read of pages must not end at this offset. The kernel may keep a larger size, and would show
+    /// zeros up to it.
+    pub fn end_short_read(&mut self, ino: u64, thread: u32, end: u64, step: Option<Step>) -> bool {
+        let Some(file) = self.open.get_mut(&ino) else { return true };
         if end < file.kernel_size && !file.is_covered {
             file.begin_shrink().is_filled = true;
         }
-        let Some(shrink) = file.shrink.as_mut().filter(|shrink| end < shrink.old_size) else {
-            return ShortRead::Answer;
-        };
+        let Some(shrink) = file.shrink.as_mut().filter(|shrink| end < shrink.old_size) else { return true };
         shrink.hold(thread, Instant::now());
-        if !shrink.is_in_step(thread) {
-            return ShortRead::Refuse { is_notifying: file.notifications > 0 };
+        if !step.is_some_and(|step| shrink.is_present(step)) {
+            return false;
         }
         shrink.old_size = end;
         file.kernel_size = file.kernel_size.min(end);
-        ShortRead::Answer
+        true
     }
 
     /// Notes that a read of a thread fails. The kernel begins the next one after all notifications so far.
     pub fn note_refusal(&mut self, ino: u64, thread: u32) {
         if let Some(shrink) = self.get(ino).and_then(|file| file.shrink.as_mut()) {
-            shrink.hold(thread, Instant::now());
-            shrink.bring_in_step(thread);
+            shrink.refuse(thread, Instant::now());
         }
     }
 }
@@ -141,6 +167,35 @@ mod tests {
         plan
     }
 
+    /// Returns true if a read may end at this offset.
+    fn read(pages: &mut Pages, thread: u32, end: u64) -> bool {
+        let step = pages.begin_read(FILE, thread);
+        pages.end_short_read(FILE, thread, end, step)
+    }
+
+    #[test]
+    fn r111_the_refusal_of_one_read_does_not_vouch_for_another_one_under_way() {
+        let mut pages = recalled();
+        ask(&mut pages, 1, false);
+        let step = pages.begin_read(FILE, 1);
+        assert!(pages.begin_notification(FILE, true));
+        assert!(!read(&mut pages, 1, 8192));
+        pages.note_refusal(FILE, 1);
+        assert!(!pages.end_short_read(FILE, 1, 10, step));
+    }
+
+    #[test]
+    fn r111_the_removal_of_pages_waits_for_the_requests_of_other_threads() {
+        let mut pages = recalled();
+        pages.note_asker(FILE, 3);
+        assert_eq!(ask(&mut pages, 2, false), PageUpdate::Drop);
+        pages.get(FILE).unwrap().askers[0].1 += MAX_DELAY * 1000;
+        assert!(!pages.begin_notification(FILE, false));
+        ask(&mut pages, 3, true);
+        pages.note_return(FILE, 3);
+        assert!(pages.begin_notification(FILE, false));
+    }
+
     #[test]
     fn r111_no_recall_meets_the_answer_with_a_smaller_size() {
         let mut pages = recalled();
@@ -148,7 +203,7 @@ mod tests {
         assert_eq!(ask(&mut pages, 1, false), PageUpdate::Nothing);
         assert!(!pages.may_keep_attributes(FILE));
         assert_eq!(pages.begin_invalidation(FILE, true), None, "a recall comes before the thread runs again");
-        assert_eq!(pages.end_short_read(FILE, 1, 10), ShortRead::Answer);
+        assert!(read(&mut pages, 1, 10));
         pages.note_return(FILE, 1);
         ask(&mut pages, 1, false);
         assert!(pages.may_keep_attributes(FILE) && pages.begin_invalidation(FILE, false).is_some());
@@ -167,17 +222,18 @@ mod tests {
         let mut pages = recalled();
         ask(&mut pages, 1, false);
         assert!(pages.begin_notification(FILE, true));
-        assert_eq!(pages.end_short_read(FILE, 1, 10), ShortRead::Refuse { is_notifying: true });
+        assert!(!read(&mut pages, 1, 10));
         pages.note_refusal(FILE, 1);
         pages.end_notification(FILE);
-        assert_eq!(pages.end_short_read(FILE, 1, 10), ShortRead::Answer);
-        assert_eq!(pages.end_short_read(FILE, 2, 10), ShortRead::Answer, "the kernel has the size");
+        assert!(pages.begin_read(FILE, 2).is_some(), "a thread that has waited for the page may repeat the read");
+        assert!(read(&mut pages, 1, 10));
+        assert!(read(&mut pages, 2, 10), "the kernel has the size");
     }
 
     #[test]
     fn r111_a_read_can_be_the_first_to_find_the_smaller_size() {
         let mut pages = recalled();
-        assert_eq!(pages.end_short_read(FILE, 1, 9000), ShortRead::Answer);
-        assert_eq!(pages.end_short_read(FILE, 1, 10), ShortRead::Refuse { is_notifying: false });
+        assert!(read(&mut pages, 1, 9000));
+        assert!(!read(&mut pages, 1, 10));
     }
 }

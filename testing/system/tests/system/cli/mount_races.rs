@@ -20,7 +20,8 @@ fn r111_an_open_file_ends_at_its_new_size_although_a_recall_meets_the_answer() {
           truncate -s 1000 b/$call/file
         done
         pause_cluster; echo >&6; echo >&7; echo >&8
-        all_wait() { [ $(grep -c 'more than a second' a.log) -ge 3 ]; }
+        # A reader needs no lease if the check of the open files has just got one.
+        all_wait() { [ $(cat a.log {seek,read,send}.out | grep -c -e 'more than a second' -e '^1000$') -ge 3 ]; }
         wait_for all_wait; pause $process; kill -CONT $cluster; pando ls /
         for call in $calls; do printf y | dd of=b/$call/file conv=notrunc; done
         kill -CONT $process
