@@ -55,7 +55,7 @@ async fn root_at(client: &Client, path: &Path) -> Result<SubtreeId, Failure> {
     if subtree.is_some_and(|subtree| subtree.root == at.ino) {
         return Ok(at.subtree);
     }
-    let hint = subtree.map(|subtree| output::shown(&subtree.path_hint)).unwrap_or_default();
+    let hint = output::shown(&map.path_of(at.subtree));
     let text = format!("lies in {} ({hint}) and is no subtree of its own: `pando subtree split` makes one", at.subtree);
     Err(Failure::from(Error::new(Reason::UnknownId, text)).at(path))
 }
@@ -74,11 +74,16 @@ pub async fn split(session: &Session, path: &Path) -> Result<(SubtreeId, Epoch),
 async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(SubtreeId, Epoch), Failure> {
     let path = without_links(client, path).await?;
     if client.metadata(&path).await?.is_in_snapshot() {
-        let text = "lies in a snapshot, which cannot be changed: name the living directory";
-        return Err(Error::explained(Errno::EROFS, text.to_owned()).into());
+        return Err(in_snapshot());
     }
     make_room(session).await?;
     Ok(subtree_admin(session)?.split(client, &path, IfSplit::Fail).await?)
+}
+
+/// Returns the refusal of a directory in a snapshot, which cannot become a subtree.
+pub fn in_snapshot() -> Failure {
+    let text = "lies in a snapshot, which cannot be changed: name the living directory";
+    Error::explained(Errno::EROFS, text.to_owned()).into()
 }
 
 /// Makes room in a full map, if a directory is about to become a subtree.

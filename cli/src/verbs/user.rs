@@ -149,6 +149,9 @@ pub async fn walk_without_links(client: &Client, path: &Path) -> Result<Ino, Fai
         if !found.is_dir() {
             return Err(refuse(Errno::ENOTDIR, "is no directory: name the one around it"));
         }
+        if found.is_in_snapshot() {
+            return Err(subtrees::in_snapshot());
+        }
         if inodes.last() != Some(&Ino(found.as_proto().parent)) {
             return Err(replaced().into());
         }

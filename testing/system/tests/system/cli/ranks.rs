@@ -13,7 +13,7 @@ fn each_command_splits_a_directory_on_a_rank_without_the_root() {
         pando quota set /teams/a/../../link/deep --files 1.5k | grep '^/teams/f/deep .* 1500 '
         echo '{"format": 1, "directories": [{"path": "/teams/g/new", "max_files": 7}]}' | pando config import -
         [ "$(pando --json quota ls | wc -l)" = 4 ]
-        for change in "quota set --bytes 1G" "trash on" "du --track" "subtree split" "snapshot create"; do
+        for change in "quota set --bytes 1G" "trash on" "du --track" "subtree split" "snapshot create" "user add ann --path"; do
           says '(EROFS)' pando $change /teams/e/.snapshots/s
         done"#,
     );
