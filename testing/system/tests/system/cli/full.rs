@@ -152,7 +152,8 @@ struct Setup {
 
 impl Setup {
     fn start(&self, data: &Path, runtime: &Arc<Runtime>) -> Cluster {
-        let mut command = up_command(data, self.flags);
+        // The tests count the epochs of the root subtree, which splits would raise.
+        let mut command = up_command(data, &[self.flags, &["--mds", "1"]].concat());
         command.env("RUST_LOG", "error");
         let up = Up::run(command);
         let client = runtime.block_on(Client::builder(up.mons.clone()).deadline(DEADLINE).connect()).unwrap();
