@@ -275,8 +275,8 @@ impl Pages {
     /// Decides the same as [`plan_update`](Self::plan_update), and also for a file that has shrunk (R111).
     pub fn plan_update_for(&mut self, ino: u64, size: u64, asker: Option<Asker>) -> PageUpdate {
         let plan = self.plan_update(ino, size);
-        if let (Some(file), Some(asker)) = (self.open.get_mut(&ino), asker) {
-            file.askers.retain(|(thread, _)| *thread != asker.thread);
+        if let Some(asker) = asker {
+            self.forget_asker(ino, asker.thread);
         }
         let Some(file) = self.open.get_mut(&ino).filter(|_| plan != PageUpdate::DropAndGrow) else { return plan };
         let may_be_ignored = file.rival_checks > 0 || !file.is_invalidated();

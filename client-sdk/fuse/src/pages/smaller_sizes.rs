@@ -13,9 +13,15 @@ impl Pages {
 
     /// Notes a request for the size of an open file. Its answer may be the first with a smaller one.
     pub fn note_asker(&mut self, ino: u64, thread: u32) {
+        self.forget_asker(ino, thread);
+        if let Some(file) = self.open.get_mut(&ino) {
+            push_limited(&mut file.askers, (thread, Instant::now()));
+        }
+    }
+
+    pub fn forget_asker(&mut self, ino: u64, thread: u32) {
         if let Some(file) = self.open.get_mut(&ino) {
             file.askers.retain(|(asker, _)| *asker != thread);
-            push_limited(&mut file.askers, (thread, Instant::now()));
         }
     }
 
@@ -92,7 +98,7 @@ impl Pages {
     }
 
     /// Returns the step in which a read of pages has begun, if that is known.
-    pub fn begin_read(&mut self, ino: u64, thread: u32) -> Option<Step> {
+    pub fn begin_read(&self, ino: u64, thread: u32) -> Option<Step> {
         self.open.get(&ino)?.shrink.as_ref()?.step_of(thread)
     }
 

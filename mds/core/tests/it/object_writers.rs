@@ -1,9 +1,12 @@
 //! The mark of a file whose objects a handle may write (R110).
 
+use std::collections::BTreeSet;
+
 use pando_mds_core::Config;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::{CloseRequest, InodeRecord, SizeReport};
 use pando_proto::{ClientId, Ino};
+use proptest::prelude::*;
 
 use crate::rig::*;
 
@@ -83,4 +86,40 @@ fn r110_a_close_with_a_report_needs_no_further_change() {
     rig.ok(Op::Close(CloseRequest { handle: 1, report: Some(report), ino: ino.0 }));
     assert_eq!(rig.ns.next_unsettled_file(), None);
     assert!(!settled(&mut rig, ino).is_being_written);
+}
+
+proptest! {
+    #[test]
+    fn r110_the_mark_follows_the_writers_in_any_order(steps in prop::collection::vec((0..6_u8, 1..4_u64), 1..40)) {
+        let (mut rig, ino, mut before) = closed_file();
+        let mut writers = BTreeSet::new();
+        for (action, number) in steps {
+            let client = ClientId(number);
+            let had_writers = writers.len();
+            match action {
+                0 | 1 if writers.insert(number) => drop(rig.run_as(client, open("f", 1, W)).unwrap()),
+                2 if writers.remove(&number) => drop(rig.run_as(client, close(1)).unwrap()),
+                3 => {
+                    writers.remove(&number);
+                    rig.ns.close_session(client);
+                }
+                4 => {
+                    writers.clear();
+                    rig.restart(marking());
+                    rig.stat("f");
+                }
+                _ => {
+                    rig.ns.set_budget(1);
+                    rig.ns.evict(1000);
+                    rig.ns.set_budget(config().budget_bytes);
+                }
+            }
+            let after = settled(&mut rig, ino);
+            let has_lost_writer = writers.len() < had_writers;
+            prop_assert_eq!(after.is_being_written, !writers.is_empty());
+            prop_assert!(!has_lost_writer || after.version > before.version);
+            prop_assert_eq!(after.ctime > before.ctime, has_lost_writer && action != 2);
+            before = after;
+        }
+    }
 }
