@@ -77,12 +77,23 @@ pub(crate) struct OpenFile {
     pub(super) in_snapshot: Option<Box<InSnapshot>>,
 }
 
+/// Checks the placement of an open file. A handle treats a file with lost parts as inline, and so asks the owner for each
+/// read and write. The owner refuses these until the file is emptied, or its loss is accepted (R115).
+fn placement_for(handle: u64, placement: Option<Placement>) -> Result<Placement> {
+    match placement {
+        Some(lost) if lost.home() == DataHome::Lost && handle != 0 => {
+            Ok(Placement { home: DataHome::Inline as i32, ..lost })
+        }
+        other => check_placement(other),
+    }
+}
+
 impl OpenFile {
     pub fn new(client: Client, request: &Opening, path: Bytes, opened: &OpenResponse) -> Result<Self> {
         let attr = opened.attr.ok_or_else(|| Error::protocol("no attributes"))?;
         // A directory has no data, and its placement has no meaning.
         let is_file = Metadata::from_proto(opened.attr)?.is_file();
-        let placement = if is_file { check_placement(opened.placement)? } else { Placement::default() };
+        let placement = if is_file { placement_for(request.handle, opened.placement)? } else { Placement::default() };
         let state = FileState { attr, placement, granted: opened.granted, closed: request.handle == 0 };
         let Opening { handle, writable, appends, size_hint } = *request;
         Ok(Self { client, handle, path, writable, appends, size_hint, state: Mutex::new(state), in_snapshot: None })
@@ -113,7 +124,7 @@ impl OpenFile {
 
     /// Records the state in an answer, if it is newer than the known state.
     fn update_state(&self, attr: Option<Attr>, placement: Option<Placement>) -> Result<()> {
-        let placement = check_placement(placement)?;
+        let placement = placement_for(self.handle, placement)?;
         let attr = attr.ok_or_else(|| Error::protocol("no attributes"))?;
         let mut state = self.lock();
         // Answers may arrive in another order than they were given. The version tells which one is newer.

@@ -22,6 +22,9 @@ const PAGE_OBJECTS: u32 = 64;
 /// Bytes of an object in one read.
 const READ_BYTES: u64 = 1 << 20;
 
+/// The inode and the vintage of some objects, the end of their data, and the known holes.
+pub(crate) type Identity = (u64, Option<u32>, u64, u64);
+
 /// Returns the size of an inline file, unless its body is whole.
 pub(crate) async fn lost_in_body(pools: &Pools, ino: Ino, inode: &InodeRecord) -> Result<u64, Error> {
     let body = get(&pools.records, Key::body_of(ino, inode)).await?;
@@ -51,7 +54,7 @@ impl<'a> Content<'a> {
     }
 
     /// Returns values that are equal for two files only if they have lost the same bytes.
-    pub fn identity(&self) -> (u64, Option<u32>, u64, u64) {
+    pub fn identity(&self) -> Identity {
         (self.first.ino, self.first.vintage, self.end, self.inode.hole_bytes)
     }
 
@@ -129,7 +132,7 @@ impl<'a> Content<'a> {
             let (page, has_more) = self.pools.within(self.pools.objects.list(pg, Some(after), PAGE_OBJECTS)).await?;
             let is_own = |object: &&ObjectId| object.ino == self.first.ino && object.index < self.count();
             indexes.extend(page.iter().filter(is_own).map(|object| object.index));
-            if !has_more || !page.iter().next_back().is_some_and(|last| is_own(&last)) {
+            if !has_more || !page.last().is_some_and(|last| is_own(&last)) {
                 return Ok(indexes);
             }
         }

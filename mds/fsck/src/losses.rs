@@ -19,8 +19,8 @@ use pando_proto::generation::vintage_of;
 use pando_proto::mds::{DataHome, FileKind, InodeRecord, RemovedNameRecord, Retention, SavedInodeRecord};
 use pando_proto::{Error, Ino, ShardId};
 
-use crate::contents::{Content, lost_in_body};
-use crate::records::{get, get_inode, get_owner, get_versions};
+use crate::contents::{Content, Identity, lost_in_body};
+use crate::records::{get, get_inode, get_owner, get_versions, scan_all};
 use crate::walk::{self, Listing};
 use crate::{Options, PARALLEL_READS, Pools};
 
@@ -28,6 +28,9 @@ use crate::{Options, PARALLEL_READS, Pools};
 const MAX_LOOKS: usize = 8;
 /// Contents whose result is kept, because many snapshots have the same ones.
 const MAX_REMEMBERED: usize = 1 << 20;
+
+/// Losses, each with its way if a walk has found it.
+pub(crate) type Losses = Vec<(Loss, Option<Way>)>;
 
 /// The state of a search.
 pub(crate) struct Search<'a> {
@@ -37,8 +40,8 @@ pub(crate) struct Search<'a> {
     options: Options,
     /// The inodes whose bodies the check has found wrong, and those whose objects belong to no file.
     suspects: BTreeSet<Ino>,
-    remembered: RefCell<HashMap<(u64, Option<u32>, u64, u64), u64>>,
-    found: RefCell<Vec<(Loss, Option<Way>)>>,
+    remembered: RefCell<HashMap<Identity, u64>>,
+    found: RefCell<Losses>,
     undecided: Cell<usize>,
 }
 
@@ -48,7 +51,7 @@ pub(crate) async fn search(
     map: &ClusterMap,
     options: Options,
     suspects: BTreeSet<Ino>,
-) -> Result<(Vec<(Loss, Option<Way>)>, usize), Error> {
+) -> Result<(Losses, usize), Error> {
     let (remembered, found, undecided) = Default::default();
     let search = Search { pools, map, options, suspects, remembered, found, undecided };
     let shards = stream::iter(map.used_shards()).map(Ok);
@@ -113,7 +116,7 @@ impl Search<'_> {
     }
 
     /// Returns the losses of a record. The check has reported one that cannot be read.
-    async fn look_at(&self, key: &Key, value: &Bytes) -> Result<Vec<(Loss, Option<Way>)>, Error> {
+    async fn look_at(&self, key: &Key, value: &Bytes) -> Result<Losses, Error> {
         let (ino, inode) = match key {
             Key::Inode(ino) => (*ino, inode_in(key, value).ok().flatten().filter(|inode| !inode.dead)),
             Key::SavedInode(ino) => {
@@ -139,7 +142,15 @@ impl Search<'_> {
             return walk::tree(self, Listing::of_clone(origin, inode.entries, way)).await;
         }
         let losses = self.examine_file(key, ino, &inode, false).await?;
-        Ok(losses.into_iter().map(|loss| (loss, None)).collect())
+        let mut ways = vec![None];
+        if !losses.is_empty() && inode.nlink > 1 {
+            for (link, _) in scan_all(&self.pools.records, ino.shard(), Key::back_links_after(ino, b"")).await? {
+                if let Key::BackLink(_, dir, name) = link {
+                    ways.push(Some(Way { base: dir, path: Vec::new(), is_in_snapshot: false }.join(name)));
+                }
+            }
+        }
+        Ok(losses.iter().flat_map(|loss| ways.iter().map(|way| (loss.clone(), way.clone()))).collect())
     }
 
     /// Returns the losses of the inode in a record. A snapshot reads the objects in the vintage of that inode.

@@ -14,14 +14,12 @@ use pando_proto::mon::Snapshot;
 use pando_proto::snapshots::DIRECTORY;
 use pando_proto::{Error, Ino};
 
-use crate::losses::Search;
+use crate::losses::{Losses, Search};
 use crate::records::{get, scan_all};
 use crate::{PARALLEL_READS, Pools};
 
 /// A walk ends at a path of this length.
 const MAX_WAY_BYTES: usize = 1 << 18;
-
-type Losses = Vec<(Loss, Option<Way>)>;
 
 /// A directory of a snapshot whose names are still to be read.
 pub(crate) struct Listing {

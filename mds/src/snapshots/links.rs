@@ -63,10 +63,10 @@ impl<'a> Links<'a> {
         let mut dir = primary_dir;
         while dir != Ino(top.root) && dir != Ino::ROOT && !passed.contains(&dir) {
             passed.push(dir);
-            match snapshot.inodes(&[dir]).await {
-                // A directory outside of the tree leaves no version when it changes.
-                Err(error) if error.reason == Reason::Corrupt => return Ok(false),
-                found => dir = found?.pop().map_or(Ino::ROOT, |inode| Ino(inode.parent)),
+            // A directory outside of the tree leaves no version when it changes, and so seems lost.
+            match snapshot.inodes(&[dir]).await?.pop().filter(|inode| inode.lost_parts.is_none()) {
+                Some(inode) => dir = Ino(inode.parent),
+                None => return Ok(false),
             }
         }
         Ok(dir == Ino(top.root))

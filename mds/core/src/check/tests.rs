@@ -3,6 +3,8 @@
 use pando_proto::ShardId;
 use prost::Message;
 
+use pando_proto::mds::DataHome;
+
 use super::*;
 use crate::records::FORMAT;
 

@@ -151,8 +151,11 @@ fn open_existing(
     if write != 0 {
         check_not_running(view, ino)?;
     }
-    if flags & flag::TRUNCATE == 0 {
+    // R115: a mount empties a file only after its open. Until then, each read and write of the handle fails.
+    if write == 0 {
         check_whole(&inode)?;
+    }
+    if flags & flag::TRUNCATE == 0 {
         check_known_layout(view, ino, &inode)?;
     }
     let limit = if is_file(&inode) { limit_for_hint(view, request, directory_of(&inode))? } else { None };
@@ -163,7 +166,8 @@ fn open_existing(
         inode = Arc::new(changed);
         view.put_inode(ino, Arc::clone(&inode));
     }
-    let body = if request.want_body && read != 0 && is_file(&inode) && !in_objects(&inode) {
+    let has_body = is_file(&inode) && !in_objects(&inode) && check_whole(&inode).is_ok();
+    let body = if request.want_body && read != 0 && has_body {
         check_readable(view, ino)?;
         Some(view.body(ino, &inode)?)
     } else {

@@ -331,7 +331,9 @@ impl Planner<'_> {
             if !present.is_empty() {
                 self.restore_file(*ino, file(&present));
             }
-            if !copies.is_empty() {
+            // R102: a write copies each object of an earlier vintage, until the sweep has raised it.
+            let has_new_vintage = shared.is_some() && self.places.planned.contains_key(ino);
+            if !copies.is_empty() || has_new_vintage {
                 self.free_versions(*ino, 0, file(objects));
             }
         }

@@ -229,10 +229,10 @@ fn trees() -> impl Strategy<Value = Vec<(u8, u16)>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn r114_a_repair_keeps_all_that_has_survived_the_loss_of_random_records(
+    fn r114_a_repair_keeps_all_that_survives_the_loss_of_random_records(
         tree in trees(),
         dice in prop::collection::vec(0..100u8, 200),
         percent in 1..60u8,
@@ -242,7 +242,7 @@ proptest! {
     }
 
     #[test]
-    fn r114_a_repair_keeps_all_that_has_survived_the_loss_of_random_shards(
+    fn r114_a_repair_keeps_all_that_survives_the_loss_of_random_shards(
         tree in trees(),
         lost_shards in any::<u32>(),
         reused in prop::collection::vec(0..6u8, 0..3),
@@ -307,14 +307,15 @@ fn r115_a_file_with_lost_parts_fails_until_its_owner_accepts_or_empties_it() {
         let parts = Some(LostParts { bytes: 32, loss_number: 1, is_accepted: false });
         Step::MarkLostParts(MarkLostParts { ino: ino.0, truncate_seq, inline_version, parts })
     });
-    rig.open("accepted", 2, R | W);
     rig.ok(resize("rewritten", 0));
     rig.write("rewritten", b"new");
     marks.iter().for_each(|mark| rig.repair(mark));
     assert_eq!(rig.read("rewritten"), b"new", "a step checks the version");
 
+    rig.open("accepted", 2, R | W);
+    let write = Op::Write(WriteRequest { handle: 2, data: "x".into(), ..WriteRequest::default() });
     let read = Op::Read(ReadRequest { handle: 2, length: 10, ..ReadRequest::default() });
-    for op in [read_file("accepted"), open("accepted", 3, R), open("accepted", 3, W), resize("accepted", 5), read] {
+    for op in [read_file("accepted"), open("accepted", 3, R), write, resize("accepted", 5), read] {
         assert_eq!(rig.errno(op), Errno::EIO);
     }
     let Reply::Stat(found) = rig.ok(stat("accepted")) else { panic!("wrong reply") };

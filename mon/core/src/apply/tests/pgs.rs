@@ -320,6 +320,25 @@ fn r113_a_loss_ends_only_with_a_clean_check_that_began_after_it() {
     assert!(map.has_lost_data(PG));
 }
 
+#[test]
+fn r114_all_snapshots_cover_the_root_subtree_before_it_adopts_a_directory() {
+    use pando_proto::mon::{CheckEvent, ReportCheckRequest, Snapshot};
+    let mut map = cluster(3, 3);
+    step(&mut map, &register_rank(0, 1)).unwrap();
+    map.feature_level = crate::FEATURE_LEVEL;
+    let snapshot = |(number, subtree)| (number, Snapshot { number, subtree, ..Snapshot::default() });
+    let by_number = [(1, 7), (2, 8), (3, 7)].map(snapshot).into();
+    map.snapshots = Some(crate::snapshots::Snapshots { last_number: 3, by_number, ..Default::default() }.into());
+    let epoch = map.root_subtree().unwrap().epoch;
+    let report = Command::ReportCheck(ReportCheckRequest { loss_number: 0, event: CheckEvent::Adopting.into() });
+    for _ in 0..2 {
+        map.apply(&report).unwrap();
+        let covers = map.covers_of(pando_proto::ids::ROOT_SUBTREE).map(|(top, number)| (top.0, number));
+        assert_eq!(covers.collect::<Vec<_>>(), [(7, 3), (8, 2)]);
+        assert_eq!(map.root_subtree().unwrap().epoch.0, epoch.0 + 1);
+    }
+}
+
 /// R26.
 #[test]
 fn a_leaving_member_that_is_demoted_does_not_join_again() {

@@ -89,6 +89,17 @@ async fn read_tree(client: &Client, top: &str) -> BTreeMap<String, (Ino, Result<
     found
 }
 
+/// Opens a file with lost parts, and only then empties it.
+async fn overwrite_as_a_mount_does(client: &Client, path: &str) {
+    let file = OpenOptions::new().read(true).write(true).open(client, path).await.unwrap();
+    assert_eq!(file.read_at(0, 10).await.unwrap_err().errno(), Errno::EIO, "{path}");
+    assert_eq!(file.write_at(0, "new").await.unwrap_err().errno(), Errno::EIO, "{path}");
+    client.truncate(path, 0).await.unwrap();
+    file.write_at(0, "new").await.unwrap();
+    file.close().await.unwrap();
+    assert_eq!(client.read(path).await.unwrap(), "new");
+}
+
 fn problems(site: &Site, command: &str) -> Vec<Value> {
     let output = site.pando(&format!("{command} --json"));
     let lines = objects(&String::from_utf8_lossy(&output.stdout));
@@ -164,10 +175,18 @@ async fn lose_and_repair(disk: u32) {
     }
     assert!(!site.pando("health").status.success());
 
-    // The owners give up what is left: every second file by accepting its loss.
-    for (number, (path, _)) in tree.iter().filter(|(_, (_, content))| content.is_err()).enumerate() {
-        site.text(&if number % 2 == 0 { format!("fsck --accept {path}") } else { format!("rm {path}") });
-        assert!(number % 2 == 1 || client.read(path).await.is_ok(), "{path}");
+    // The owners decide about what is left. A decision holds for all names of a file.
+    let damaged = tree.iter().filter(|(_, (_, content))| content.is_err());
+    let damaged: BTreeMap<Ino, &String> = damaged.map(|(path, (ino, _))| (*ino, path)).collect();
+    for (number, path) in damaged.into_values().enumerate() {
+        match number % 3 {
+            0 if client.metadata(path).await.unwrap().nlink() == 1 => client.remove_file(path).await.unwrap(),
+            1 => overwrite_as_a_mount_does(&client, path).await,
+            _ => {
+                site.text(&format!("fsck --accept {path}"));
+                client.read(path).await.unwrap();
+            }
+        }
     }
     client.close().await.unwrap();
     site.text("snapshot rm / v1");
@@ -180,7 +199,7 @@ async fn lose_and_repair(disk: u32) {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
-fn r114_after_the_loss_of_any_disk_a_repair_saves_all_files_that_have_survived() {
+fn r114_a_repair_saves_all_files_that_survive_the_loss_of_any_disk() {
     // The clusters mostly wait, so they run at the same time.
     std::thread::scope(|scope| {
         for disk in 1..=DISKS {
