@@ -25,7 +25,7 @@ const MAX_NAMED_RIGHTS: usize = 3;
 /// See the [module](self).
 pub(crate) struct Permit {
     /// The name of the identity.
-    name: Arc<str>,
+    name: String,
     session: ClientId,
     user: Arc<User>,
     /// The map from which the rights follow.
@@ -38,15 +38,21 @@ pub(crate) struct Permit {
 
 impl Permit {
     pub fn new(name: &str, session: ClientId, user: Arc<User>, map: Arc<ClusterMap>, subtree: SubtreeId) -> Self {
-        Self { name: name.into(), session, right: map.right_of(&user, subtree), user, map, subtree }
+        Self { name: name.to_owned(), session, right: map.right_of(&user, subtree), user, map, subtree }
     }
 
     pub fn right(&self) -> Right {
         self.right
     }
 
-    pub fn limits(&self) -> Limits {
-        Limits { right: self.right, squash: self.user.squash.clone(), identity: Arc::clone(&self.name) }
+    /// Returns the limits for an operation. Only one that `is_clone` needs the roots of the rights.
+    pub fn limits(&self, is_clone: bool) -> Limits {
+        let mut readable_roots = Vec::new();
+        if is_clone {
+            let subtrees = self.user.rights.keys().filter_map(|subtree| self.map.subtrees.get(subtree));
+            readable_roots.extend(subtrees.map(|subtree| subtree.root.0));
+        }
+        Limits { right: self.right, squash: self.user.squash.clone(), readable_roots }
     }
 
     /// Checks the caller and the outcome of an operation. `has_read`: the operation has read inodes of the subtree.

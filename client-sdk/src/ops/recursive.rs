@@ -182,8 +182,8 @@ impl PendingRemoval {
             dir.discard_unfilled().await?;
         }
         let listing = match dir.read_dir_with(ReadDirOptions::default()).await {
-            // The cluster has become full while the directory copied its entries.
-            Err(error) if error.errno() == Errno::ENOSPC && dir.discard_unfilled().await? => {
+            // The cluster or a quota has become full while the directory copied its entries.
+            Err(error) if matches!(error.errno(), Errno::ENOSPC | Errno::EDQUOT) && dir.discard_unfilled().await? => {
                 dir.read_dir_with(ReadDirOptions::default()).await?
             }
             listing => listing?,

@@ -81,8 +81,8 @@ pub struct Limits {
     pub right: Right,
     /// The POSIX users as which the identity may act.
     pub squash: Squash,
-    /// The name of the identity.
-    pub identity: std::sync::Arc<str>,
+    /// For a clone: the directories to which the identity has a right (R122).
+    pub readable_roots: Vec<u64>,
 }
 
 /// Values that a client has chosen for a change under an exclusive lease.

@@ -47,12 +47,13 @@ async fn within<T>(time: Duration, reason: &str, work: impl Future<Output = Resu
 impl Cutter {
     /// Makes a snapshot, and returns it with its number and its time.
     pub async fn take(&self, wanted: Snapshot) -> Result<Snapshot, Error> {
-        self.check_space(SubtreeId(wanted.subtree)).await?;
+        self.check_space(&wanted).await?;
         let began = Instant::now();
         let mut pause_millis = 10;
         loop {
             let map = self.maps.current();
             map.check_new_snapshot(SubtreeId(wanted.subtree), &wanted.name)?;
+            map.check_snapshot_share(&wanted)?;
             let snapshot = Snapshot { number: map.last_cut() + 1, created: self.clock.wall_nanos(), ..wanted.clone() };
             let error = match owners(&map) {
                 Ok(_) => match self.attempt(&map, &snapshot).await {
@@ -85,13 +86,13 @@ impl Cutter {
     }
 
     /// Refuses a snapshot while the snapshots under a quota hold too much (R120).
-    async fn check_space(&self, subtree: SubtreeId) -> Result<(), Error> {
+    async fn check_space(&self, wanted: &Snapshot) -> Result<(), Error> {
         let map = self.maps.current();
-        if map.quotas_over(subtree).all(|(_, above)| above.quota.snapshot_bytes == 0) {
+        if map.quotas_over(SubtreeId(wanted.subtree)).all(|(_, above)| above.quota.snapshot_bytes == 0) {
             return Ok(());
         }
         let held = super::holdings::read(&*self.backends.records).await?.by_subtree;
-        map.check_snapshot_space(subtree, |quota| held.get(&quota.0).copied().unwrap_or(0))
+        map.check_snapshot_space(wanted, |quota| held.get(&quota.0).copied().unwrap_or(0))
     }
 
     async fn attempt(&self, map: &ClusterMap, snapshot: &Snapshot) -> Result<(), Error> {

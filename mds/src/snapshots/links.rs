@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::snapshots::FurtherName;
 use pando_proto::mds::Taker;
-use pando_proto::rights::Right;
-use pando_proto::{Error, Ino, Reason, SubtreeId};
+use pando_proto::{Error, Ino, Reason};
 
-use super::places::Places;
+use super::places::{Place, Places};
 use super::records::AtSnapshot;
 use crate::backends::Records;
 
@@ -27,11 +26,11 @@ impl<'a> Links<'a> {
         Self { records, map, places: None, is_inside: BTreeMap::new() }
     }
 
-    /// Returns true if an identity may read the file. `may_read_in` gives its right to a subtree.
-    pub async fn allow(&mut self, name: FurtherName, may_read_in: impl Fn(SubtreeId) -> bool) -> Result<bool, Error> {
+    /// Returns true if an identity may read the file. `may_read` gives its right to a directory.
+    pub async fn allow(&mut self, name: FurtherName, may_read: impl Fn(&Place) -> bool) -> Result<bool, Error> {
         let places = self.places.get_or_insert_with(|| Places::new(self.records, self.map));
         // In the living tree too, a file follows its remaining name when the primary one is gone (R15).
-        if places.find(name.primary_dir).await?.is_none_or(|place| may_read_in(place.subtree)) {
+        if places.find(name.primary_dir).await?.is_none_or(|place| may_read(&place)) {
             return Ok(true);
         }
         if let Some(is_inside) = self.is_inside.get(&name) {
@@ -44,9 +43,9 @@ impl<'a> Links<'a> {
 
     /// Returns true if all users who have made a clone may read the file.
     pub async fn allow_takers(&mut self, name: FurtherName, takers: &[Taker]) -> Result<bool, Error> {
-        let map = self.map;
-        for user in takers.iter().filter(|it| !it.identity.is_empty()).filter_map(|it| map.limits_of(&it.identity)) {
-            if !self.allow(name, |subtree| map.right_of(&user, subtree) >= Right::Read).await? {
+        let is_limited = |roots: &&Vec<u64>| !roots.is_empty() && !roots.contains(&Ino::ROOT.0);
+        for roots in takers.iter().map(|taker| &taker.readable_roots).filter(is_limited) {
+            if !self.allow(name, |place| place.inos.iter().any(|dir| roots.contains(&dir.0))).await? {
                 return Ok(false);
             }
         }

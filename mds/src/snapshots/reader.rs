@@ -123,7 +123,7 @@ impl Reader {
     /// Returns true unless the primary name of a file is in a directory to which the credential has no right (R122).
     pub(super) async fn has_right_to(&self, links: &mut Links<'_>, shown: &Shown) -> Result<bool, Error> {
         let Some((permit, name)) = self.permit.as_ref().zip(shown.further_name) else { return Ok(true) };
-        links.allow(name, |subtree| permit.may_read_in(subtree)).await
+        links.allow(name, |place| permit.may_read_in(place.subtree)).await
     }
 
     /// Resolves names from the top of a snapshot. Also returns the target that leads there without symlinks.

@@ -29,6 +29,9 @@ impl Subtree {
         let Some(origin) = self.namespace.origin_of(dir).filter(|_| self.freezer.is_running()).cloned() else {
             return self.fail(job, Error::new(Reason::Unavailable, "a cloned directory cannot get its entries now"));
         };
+        if let Err(error) = self.check_quotas_for_fill() {
+            return self.fail(job, error);
+        }
         if !self.wait_for(WaitFor::Fill(dir), job) || !self.fills.0.insert(dir) {
             return;
         }

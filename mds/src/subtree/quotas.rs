@@ -10,6 +10,7 @@ use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::Operation;
 use pando_proto::mds::operation::Op;
 use pando_proto::mon::ReportQuotaRequest;
+use pando_proto::usage::Limit;
 use pando_proto::{Error, SubtreeId};
 
 use super::actor::Subtree;
@@ -53,6 +54,13 @@ impl Subtree {
         refusal.map_or(Ok(()), |(id, limit)| Err(self.map.quota_error(id, limit)))
     }
 
+    /// Refuses to give a cloned directory its entries far beyond a limit for files.
+    pub(super) fn check_quotas_for_fill(&self) -> Result<(), Error> {
+        let Some((id, _)) = self.quota_rooms().find(|(_, room)| !room.allows_fills()) else { return Ok(()) };
+        let error = self.map.quota_error(id, Limit::Files);
+        Err(Error { message: format!("{}. `pando rm -r` removes a clone without that room", error.message), ..error })
+    }
+
     /// Fails a job. The data of a refused report are in objects already, where no quota would count them.
     pub(super) fn refuse_by_quota(&mut self, job: Job, outcome: &Outcome, error: Error) {
         if let Work::Operation(Operation { op: Some(Op::ReportSize(_) | Op::Close(_)) }) = &job.work
@@ -87,6 +95,7 @@ impl Subtree {
         let Some((_, room)) = self.quota_rooms().next().filter(|_| !self.is_reporting_quota) else { return };
         let mut reached = room.reached();
         reached.is_exceeded &= self.map.supports(Feature::TeamLimits);
+        reached.files_doubled &= self.map.supports(Feature::TeamLimits);
         if reached == own.reached {
             return;
         }

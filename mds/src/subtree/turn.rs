@@ -218,7 +218,7 @@ impl Subtree {
             ended_sessions,
             awaited_appends_for: awaited_appends_for.unwrap_or_default(),
             choices: None,
-            limits: job.permit.as_ref().map(|permit| permit.limits()),
+            limits: job.permit.as_ref().map(|permit| permit.limits(matches!(job.prepared, Some(Prepared::Source(..))))),
             lock_limit: self.lock_limit(job),
             refuses_acls: matches!(job.work, Work::Operation(Operation { op: Some(Op::SetXattr(_)) }))
                 && !self.maps.current().allows_acls(),

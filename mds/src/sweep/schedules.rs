@@ -53,7 +53,7 @@ impl Sweep {
                     continue;
                 }
                 // A limit may end with the next expiry, and its check costs no pause.
-                if map.check_new_snapshot(*subtree, "").is_err() {
+                if map.check_scheduled_snapshot(*subtree).is_err() {
                     continue;
                 }
                 match self.make_scheduled(&map, *subtree, *schedule, now).await {

@@ -70,7 +70,7 @@ impl ClusterMap {
                  schedule DIR --off`"
             ));
         }
-        if let Err(limit) = self.check_new_snapshot(subtree, "") {
+        if let Err(limit) = self.check_scheduled_snapshot(subtree) {
             return Some(limit.message);
         }
         if is_full {

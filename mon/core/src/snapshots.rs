@@ -174,7 +174,7 @@ impl ClusterMap {
             let cure = "remove some, and their clones; each one counts for some minutes more";
             (Errno::EMLINK, format!("the cluster has {MAX_SNAPSHOTS} snapshots, which is the limit: {cure}"))
         } else {
-            return self.check_snapshot_share(subtree).and_then(|()| self.check_snapshot_root(subtree, false));
+            return self.check_snapshot_root(subtree, false);
         };
         Err(Error::explained(errno, text))
     }

@@ -9,7 +9,7 @@ use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mon::Snapshot;
 use pando_proto::rights::Right;
 use pando_proto::usage::Limit;
-use pando_proto::{Errno, Error, SubtreeId, shown};
+use pando_proto::{ClientId, Errno, Error, SubtreeId, shown};
 
 use crate::balancer::is_automatic;
 use crate::snapshots::MAX_SNAPSHOTS;
@@ -112,11 +112,31 @@ impl ClusterMap {
         counts
     }
 
-    /// Refuses a further snapshot of a subtree beyond a quota, or beyond the share of its team.
-    pub(crate) fn check_snapshot_share(&self, subtree: SubtreeId) -> Result<(), Error> {
-        if !self.supports(Feature::TeamLimits) {
+    /// Returns true for a snapshot of a locked schedule, and for that of an administrator's backup. A team must not be able
+    /// to stop these by using up its limits.
+    fn is_of_administrator(&self, wanted: &Snapshot) -> bool {
+        let holder = self.sessions.get(&ClientId(wanted.holder)).filter(|_| !wanted.name.is_empty());
+        self.is_locked(wanted) || holder.is_some_and(|session| self.limits_of(&session.identity).is_none())
+    }
+
+    /// Checks that the schedule of a subtree may make its next snapshot, as far as the map shows.
+    ///
+    /// # Errors
+    /// As [`check_new_snapshot`](Self::check_new_snapshot) and [`check_snapshot_share`](Self::check_snapshot_share).
+    pub fn check_scheduled_snapshot(&self, subtree: SubtreeId) -> Result<(), Error> {
+        self.check_new_snapshot(subtree, "")?;
+        self.check_snapshot_share(&Snapshot { subtree: subtree.0, expires: i64::MAX, ..Snapshot::default() })
+    }
+
+    /// Refuses a further snapshot beyond a quota, or beyond the share of its team.
+    ///
+    /// # Errors
+    /// EDQUOT.
+    pub fn check_snapshot_share(&self, wanted: &Snapshot) -> Result<(), Error> {
+        if !self.supports(Feature::TeamLimits) || self.is_of_administrator(wanted) {
             return Ok(());
         }
+        let subtree = SubtreeId(wanted.subtree);
         let mut has_limit = false;
         for (id, above) in self.quotas_over(subtree).filter(|(_, above)| above.quota.snapshots > 0) {
             if self.snapshots_below(id).count() as u64 >= above.quota.snapshots {
@@ -142,13 +162,16 @@ impl ClusterMap {
         Err(Error::explained(Errno::EDQUOT, message))
     }
 
-    /// Refuses a further snapshot of a subtree while the snapshots under one of its quotas hold too much. `held_bytes`
+    /// Refuses a further snapshot while the snapshots under one of its quotas hold too much. `held_bytes`
     /// gives these bytes for the subtree of a quota.
     ///
     /// # Errors
     /// EDQUOT.
-    pub fn check_snapshot_space(&self, subtree: SubtreeId, held_bytes: impl Fn(SubtreeId) -> u64) -> Result<(), Error> {
-        let mut quotas = self.quotas_over(subtree);
+    pub fn check_snapshot_space(&self, wanted: &Snapshot, held_bytes: impl Fn(SubtreeId) -> u64) -> Result<(), Error> {
+        if self.is_of_administrator(wanted) {
+            return Ok(());
+        }
+        let mut quotas = self.quotas_over(SubtreeId(wanted.subtree));
         match quotas.find(|(id, above)| (1..=held_bytes(*id)).contains(&above.quota.snapshot_bytes)) {
             Some((id, _)) => Err(self.quota_error(id, Limit::SnapshotBytes)),
             None => Ok(()),

@@ -48,7 +48,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloneTreeRequest) -> OpResult<C
         takes_ownership: request.takes_ownership,
         squashes_root: matches!(squash, Some(Squash::Root)),
         squashes_all: matches!(squash, Some(Squash::All(_))),
-        identity: view.ctx.limits.as_ref().map(|limits| limits.identity.to_string()).unwrap_or_default(),
+        readable_roots: view.ctx.limits.as_ref().map(|limits| limits.readable_roots.clone()).unwrap_or_default(),
     };
     let takers =
         Vec::from_iter((taker.takes_ownership || view.ctx.limits.is_some() || !who.is_root()).then_some(taker));

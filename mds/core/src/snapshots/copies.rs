@@ -84,10 +84,13 @@ pub fn copy_for(takers: &[Taker], mut inode: Inode) -> Option<Inode> {
     }
     for taker in takers {
         let who = Credentials::new(taker.caller.as_ref());
-        // Root gets an exact copy. It is a taker only for the rights of its identity (R122).
+        // Root gets an exact copy. It is a taker only for the rights of its credential (R122).
         let is_exact = who.is_root() && !taker.takes_ownership && !taker.squashes_all;
         // The owner of a device could open it, and a copy would stay open to others after the original was closed.
-        if matches!(inode.kind(), FileKind::CharDevice | FileKind::BlockDevice) && !who.is_root() {
+        // The character device 0 is none: overlay file systems mark deleted names with it.
+        let is_device =
+            inode.kind() == FileKind::BlockDevice || inode.kind() == FileKind::CharDevice && inode.device != 0;
+        if is_device && !who.is_root() {
             return None;
         }
         // R75: a squashed user makes no file with a forbidden owner or group.

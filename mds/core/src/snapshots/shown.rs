@@ -73,7 +73,7 @@ impl Shown {
             inode: Arc::new(inode),
             has_foreign_entries: true,
             // The clone of an administrator has made the file a separate one.
-            further_name: further_name.filter(|_| takers.iter().any(|taker| !taker.identity.is_empty())),
+            further_name: further_name.filter(|_| takers.iter().any(|taker| !taker.readable_roots.is_empty())),
         })
     }
 

@@ -6,8 +6,9 @@ use pando_proto::usage::Limit;
 use pando_proto::{ClientId, Ino};
 
 use crate::Namespace;
-use crate::api::{Change, Context, Outcome};
-use crate::inode::{Inode, counted_size, in_objects};
+use crate::api::{Change, Context};
+use crate::data::truncate_unreported_grant;
+use crate::inode::{Inode, counted_size, in_objects, touch_content};
 use crate::view::View;
 
 /// The usage that an operation adds.
@@ -31,6 +32,8 @@ pub struct Room {
     inodes: u64,
     /// The limit for bytes that the usage has passed. A file that was preallocated within the quota may be filled.
     exceeded: Option<Limit>,
+    /// The files are twice their limit.
+    has_doubled_files: bool,
 }
 
 impl Room {
@@ -56,6 +59,7 @@ impl Room {
             unnamed_bytes: room(quota.unnamed_bytes, usage.unnamed_bytes, reported.unnamed_bytes),
             inodes: room(quota.files, usage.inodes(), reported.files),
             exceeded,
+            has_doubled_files: quota.files > 0 && (usage.inodes() / 2 >= quota.files || reported.files_doubled),
         }
     }
 
@@ -66,7 +70,13 @@ impl Room {
             files: self.inodes == 0,
             unnamed_bytes: self.unnamed_bytes == 0,
             is_exceeded: self.exceeded.is_some(),
+            files_doubled: self.has_doubled_files,
         }
+    }
+
+    /// Returns true if cloned directories may get their entries. Reads and deletes need that, so it works beyond the limit.
+    pub fn allows_fills(&self) -> bool {
+        !self.has_doubled_files
     }
 
     /// Returns the limit that refuses a growth.
@@ -90,12 +100,15 @@ pub(crate) fn unnamed_size(inode: &Inode) -> u64 {
 }
 
 impl Namespace {
-    /// Returns the truncation of the objects beyond the size of a file, for a report that a quota has refused.
+    /// Returns the truncation of the objects beyond the size of a file, for a report that a quota has refused. The
+    /// file gets new times, because the writer may have changed bytes within its size too.
     pub fn drop_unreported(&mut self, ino: Ino, ctx: &Context) -> Option<Change> {
-        match View::new(self, ctx).truncate_first(ino) {
-            Outcome::TruncateFirst(_, change) => Some(change),
-            _ => None,
-        }
+        let mut view = View::new(self, ctx);
+        truncate_unreported_grant(&mut view, ino).ok()?;
+        let mut inode = (*view.inode(ino).ok()?).clone();
+        touch_content(&mut inode, ctx.now);
+        view.put_inode(ino, inode.into());
+        view.take_change()
     }
 
     /// Returns the usage that an operation of a session adds with its change.

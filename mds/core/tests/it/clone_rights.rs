@@ -20,6 +20,13 @@ fn permissions(inode: &InodeRecord, uid: u32, gid: u32) -> u32 {
     inode.mode >> shift & 7
 }
 
+#[test]
+fn r106_the_clone_of_a_user_keeps_the_whiteouts_of_an_overlay() {
+    let taker = Taker { caller: Some(Caller { uid: 1, gid: 1, ..Caller::default() }), ..Taker::default() };
+    let whiteout = InodeRecord { kind: FileKind::CharDevice.into(), uid: 1, gid: 1, ..InodeRecord::default() };
+    assert_eq!(copy_for(&[taker], whiteout.clone()), Some(whiteout));
+}
+
 proptest! {
     #[test]
     fn r75_the_clone_of_a_squashed_user_has_no_device_and_no_forbidden_owner(
@@ -28,7 +35,7 @@ proptest! {
         let caller = Caller { uid: 1, gid: 1, ..Caller::default() };
         let squash = if squashes_all { Squash::All(caller.clone().into()) } else { Squash::Root };
         let taker = Taker { caller: Some(caller), squashes_root: !squashes_all, squashes_all, ..Taker::default() };
-        let source = InodeRecord { kind: KINDS[kind].into(), mode, uid, gid, ..InodeRecord::default() };
+        let source = InodeRecord { kind: KINDS[kind].into(), mode, uid, gid, device: 0x103, ..InodeRecord::default() };
         let may_read = permissions(&source, 1, 1) & 4 != 0;
         let Some(copy) = copy_for(&[taker], source.clone()) else {
             prop_assert!(KINDS[kind] == FileKind::CharDevice || !squash.allows_uid(uid));

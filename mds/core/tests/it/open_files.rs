@@ -233,6 +233,6 @@ fn r74_the_orphan_of_a_forgotten_subtree_needs_a_handle_or_all_rights() {
         let context = Context { client: ClientId(client), limits, ..Context::default() };
         matches!(rig.ns.apply(&Operation { op: Some(stat.clone()) }, &context), Outcome::Done(done) if done.result.is_ok())
     };
-    let limits = Some(Limits { right: Right::Write, squash: Squash::None, identity: "user".into() });
+    let limits = Some(Limits { right: Right::Write, squash: Squash::None, readable_roots: Vec::new() });
     assert_eq!([is_shown(1, limits.clone()), is_shown(2, None), is_shown(2, limits)], [true, true, false]);
 }

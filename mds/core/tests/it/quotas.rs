@@ -47,6 +47,15 @@ fn r97_holes_may_be_filled_only_while_the_quota_is_not_exceeded() {
 }
 
 #[test]
+fn r97_a_refused_report_gives_the_file_new_times() {
+    let (mut rig, ino) = large();
+    let now = rig.stat("f").ctime + 5;
+    let change = rig.ns.drop_unreported(ino, &Context { now, ..Context::default() }).unwrap();
+    let after = change.inodes().find_map(|(_, inode)| inode).unwrap();
+    assert_eq!((after.mtime, after.ctime, after.size, after.max_size), (now, now, 200, 200));
+}
+
+#[test]
 fn r109_a_lent_content_counts_whole_and_that_of_a_snapshot_does_not() {
     let (rig, ino) = large();
     let source = rig.ns.cached_inode(ino).unwrap().clone();

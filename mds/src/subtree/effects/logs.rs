@@ -43,7 +43,7 @@ impl Subtree {
             self.fail_log_job(&job, &error);
             return None;
         }
-        let limits = job.permit.as_ref().map(|permit| permit.limits());
+        let limits = job.permit.as_ref().map(|permit| permit.limits(false));
         let context = Context {
             routes: job.raised_routes.clone(),
             limits,

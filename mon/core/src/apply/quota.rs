@@ -30,6 +30,7 @@ pub(super) fn set(map: &mut ClusterMap, command: &SetQuotaRequest) -> Applied {
     subtree.reached.files &= (1..=before.files).contains(&quota.files);
     subtree.reached.unnamed_bytes &= (1..=before.unnamed_bytes).contains(&quota.unnamed_bytes);
     subtree.reached.is_exceeded &= subtree.reached.bytes || subtree.reached.unnamed_bytes;
+    subtree.reached.files_doubled &= subtree.reached.files;
     subtree.quota = quota;
     subtree.is_tracked = is_tracked;
     update_counting(map);
@@ -39,7 +40,7 @@ pub(super) fn set(map: &mut ClusterMap, command: &SetQuotaRequest) -> Applied {
 pub(super) fn report(map: &mut ClusterMap, command: &ReportQuotaRequest) -> Applied {
     let (id, subtree) = find(map, command.subtree)?;
     check_epoch(id, subtree, command.epoch)?;
-    // R56: an older mon would not store this flag.
+    // R56: an older mon would not store these flags.
     let knows_excess = map.supports(Feature::TeamLimits);
     let subtree = find_mut(map, command.subtree)?;
     let mut reached = command.reached.unwrap_or_default();
@@ -47,6 +48,7 @@ pub(super) fn report(map: &mut ClusterMap, command: &ReportQuotaRequest) -> Appl
     reached.bytes &= subtree.quota.bytes > 0;
     reached.files &= subtree.quota.files > 0;
     reached.unnamed_bytes &= subtree.quota.unnamed_bytes > 0;
+    reached.files_doubled &= knows_excess && reached.files;
     reached.is_exceeded &= knows_excess && (reached.bytes || reached.unnamed_bytes);
     Ok((std::mem::replace(&mut subtree.reached, reached) != reached, CommandValue::Done))
 }

@@ -86,6 +86,7 @@ fn take(map: &mut ClusterMap, command: &TakeSnapshot) -> Applied {
         check_name(&snapshot.name).map_err(invalid)?;
     }
     map.check_new_snapshot(top, &snapshot.name).map_err(in_use)?;
+    map.check_snapshot_share(&snapshot).map_err(in_use)?;
     if snapshot.expires > 0 && map.schedule_of(top).is_some() && map.supports(Feature::ScheduleReports) {
         edit(map).schedule_states.entry(top).or_default().last_made = snapshot.created;
     }

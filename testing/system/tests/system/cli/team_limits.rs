@@ -87,7 +87,12 @@ fn r106_a_clone_is_shortened_at_its_quota_and_not_finished_beyond_it() {
         pando clone /base /team/job; says quota pando clone --finish /team/job
         [ "$(pando du -b --fast /team | cut -c-10)" -le $((10 << 20)) ]
         pando clone /base /team/second; pando quota set /team --bytes 1; wait_for has reached pando quota ls
-        truncate -s 4 a/team/second/small; [ "$(pando cat /team/second/small)" = some ]"#
+        truncate -s 4 a/team/second/small; [ "$(pando cat /team/second/small)" = some ]
+
+        pando mkdir /few; pando quota set /few --files 5
+        for n in 1 2 3; do pando clone /base /few/$n; done
+        pando ls /few/1 /few/2; says 'removes a clone' pando ls /few/3
+        pando rm -r /few/3 /few/2"#
     ));
 }
 

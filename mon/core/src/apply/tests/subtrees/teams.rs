@@ -127,7 +127,7 @@ fn r120_a_team_leaves_as_many_snapshots_as_it_takes() {
         snapshots.by_number.insert(number, Snapshot { number, ..snapshots.by_number[&first].clone() });
     }
     take(&mut map, one).unwrap();
-    assert_eq!(map.check_new_snapshot(one, "next").unwrap_err().errno, Errno::EDQUOT);
+    assert_eq!(map.check_scheduled_snapshot(one).unwrap_err().errno, Errno::EDQUOT);
     take(&mut map, other).unwrap();
     let raise = SetQuotaRequest { subtree: one.0, snapshots: Some(3000), ..Default::default() };
     step(&mut map, &Command::SetQuota(raise)).unwrap();
@@ -144,14 +144,25 @@ fn r120_a_snapshot_counts_for_its_quota_until_it_is_forgotten() {
     remove_subtree(&mut map, source, 1).unwrap();
     map.lineage.clear();
     assert_eq!(map.snapshot_counts(), [(ROOT_SUBTREE, 1), (team, 1)].into());
-    assert!(map.check_new_snapshot(team, "next").unwrap_err().message.contains("--snapshots"));
+    assert!(map.check_scheduled_snapshot(team).unwrap_err().message.contains("--snapshots"));
     change(&mut map, Change::Forget(ForgetSnapshots { numbers: vec![1] })).unwrap();
     take(&mut map, team).unwrap();
 
-    let below = add_subtree(&mut map, team).unwrap();
+    let of = |subtree: SubtreeId| Snapshot { subtree: subtree.0, ..Snapshot::default() };
+    let below = &of(add_subtree(&mut map, team).unwrap());
     map.check_snapshot_space(below, |_| 9).unwrap();
     assert!(map.check_snapshot_space(below, |_| 10).unwrap_err().message.contains("--snapshot-bytes"));
-    map.check_snapshot_space(ROOT_SUBTREE, |_| 10).unwrap();
+    map.check_snapshot_space(&of(ROOT_SUBTREE), |_| 10).unwrap();
+
+    // The team has reached both limits, and stops neither a backup nor a locked schedule.
+    step(&mut map, &client(1)).unwrap();
+    let hidden = Snapshot { holder: map.sessions.keys().next().unwrap().0, ..of(team) };
+    assert!(map.check_snapshot_share(&hidden).is_err());
+    let snapshots = std::sync::Arc::make_mut(map.snapshots.as_mut().unwrap());
+    snapshots.schedule_states.entry(team).or_default().is_locked = true;
+    for wanted in [Snapshot { name: "backup".into(), ..hidden }, Snapshot { expires: 1, ..of(team) }] {
+        map.check_snapshot_share(&wanted).and(map.check_snapshot_space(&wanted, |_| 10)).unwrap();
+    }
 }
 
 #[test]

@@ -77,7 +77,7 @@ async fn r74_the_primary_name_decides_about_a_hard_link() {
 #[tokio::test]
 async fn r122_a_snapshot_and_a_clone_show_no_foreign_file_through_a_hard_link() {
     with_site(async |site| {
-        let Tree { admin, .. } = site.tree().await;
+        let Tree { admin, data, .. } = site.tree().await;
         admin.write("/builds/sub/file", "own").await.unwrap();
         for (existing, name) in [("/secret/small", "foreign"), ("/data/small", "readable"), ("/builds/sub/file", "own")]
         {
@@ -98,6 +98,11 @@ async fn r122_a_snapshot_and_a_clone_show_no_foreign_file_through_a_hard_link() 
             assert_eq!(ci.read(dir.join("own")).await.unwrap(), "own");
         }
         assert_eq!(admin.read(snapshot.join("foreign")).await.unwrap(), "/secret");
+        // A clone keeps what its maker could read, also if that right ends before the first look.
+        ci.clone_tree(&snapshot, "/builds/later").await.unwrap();
+        site.change_user(&[(data, Right::None)], None).await;
+        ci.ended().await;
+        assert_eq!(admin.read("/builds/later/readable").await.unwrap(), "/data");
     })
     .await;
 }
