@@ -228,9 +228,8 @@ impl Call {
         let size_in_pages = kernel.pages(|pages| pages.is_open(self.ino).then(|| pages.kernel_size(self.ino)));
         if size < size_in_pages.unwrap_or(seen) {
             // R111: the check of the open files must not make the kernel ignore the answer.
-            kernel.pages(|pages| pages.note_asker(self.ino, self.pid));
+            let _request = kernel.begin_size_request(self.ino, self.pid);
             self.make_kernel_ask().await;
-            kernel.pages(|pages| pages.forget_asker(self.ino, self.pid));
         } else if size > size_in_pages.unwrap_or(seen) {
             kernel.observe(file.cache(), &found);
             kernel.drop_and_grow(file.cache(), &found.value, Some(&file)).await;

@@ -47,12 +47,8 @@ impl Call {
         if open.as_ref().is_some_and(|open| open.last_file().has_lost_content()) {
             return Err(Errno::ESTALE);
         }
-        kernel.pages(|pages| {
-            pages.note_question(self.ino);
-            if open.is_some() {
-                pages.note_asker(self.ino, self.pid);
-            }
-        });
+        kernel.pages(|pages| pages.note_question(self.ino));
+        let _request = open.is_some().then(|| kernel.begin_size_request(self.ino, self.pid));
         let (attributes, timeout) = match cache.inode(self.ino, Caller::default()).metadata().await.map_err(errno) {
             Err(Errno::ESTALE) => {
                 let last = self.mount.last_attributes.lock().get(&self.ino).copied();

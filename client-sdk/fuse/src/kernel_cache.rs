@@ -79,6 +79,19 @@ impl Drop for DirectWrite<'_> {
     }
 }
 
+/// A running request for the size of an open file.
+pub struct SizeRequest<'k> {
+    kernel: &'k KernelCache,
+    ino: u64,
+    thread: u32,
+}
+
+impl Drop for SizeRequest<'_> {
+    fn drop(&mut self) {
+        self.kernel.pages(|pages| pages.forget_asker(self.ino, self.thread));
+    }
+}
+
 impl KernelCache {
     pub fn new(root: u64, budget_bytes: usize) -> Self {
         let tables = Tables { names: NameTable::new(budget_bytes), pages: Pages::default() };
@@ -150,6 +163,12 @@ impl KernelCache {
         }
         self.notify(send);
         self.pages(|pages| pages.end_notification(ino));
+    }
+
+    /// Makes notifications about a file that has shrunk wait for the answer to a thread (R111).
+    pub fn begin_size_request(&self, ino: u64, thread: u32) -> SizeRequest<'_> {
+        self.pages(|pages| pages.note_asker(ino, thread));
+        SizeRequest { kernel: self, ino, thread }
     }
 
     /// Returns false if a read of pages has to fail instead of ending at `end`, because the kernel would show zeros (R111).

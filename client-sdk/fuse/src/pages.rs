@@ -61,8 +61,8 @@ struct FilePages {
     was_ever_asked: bool,
     /// The number of notifications that are being sent.
     notifications: u32,
-    /// The threads whose requests for the size have no plan yet, each with the time of its request.
-    askers: Vec<(u32, Instant)>,
+    /// The threads whose requests for the size have no plan yet.
+    askers: Vec<u32>,
     /// The thread that has got attributes or has written last.
     last_thread: Option<u32>,
     /// The number of checks for which the answer to another thread may still make the kernel ignore one.

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::Pages;
-use crate::shrink::{MAX_DELAY, Step, push_limited};
+use crate::shrink::{Step, push_limited};
 
 impl Pages {
     /// Returns true if the kernel may still have a larger size than the file.
@@ -15,13 +15,13 @@ impl Pages {
     pub fn note_asker(&mut self, ino: u64, thread: u32) {
         self.forget_asker(ino, thread);
         if let Some(file) = self.open.get_mut(&ino) {
-            push_limited(&mut file.askers, (thread, Instant::now()));
+            push_limited(&mut file.askers, thread);
         }
     }
 
     pub fn forget_asker(&mut self, ino: u64, thread: u32) {
         if let Some(file) = self.open.get_mut(&ino) {
-            file.askers.retain(|(asker, _)| *asker != thread);
+            file.askers.retain(|asker| *asker != thread);
         }
     }
 
@@ -82,7 +82,7 @@ impl Pages {
     pub fn begin_notification(&mut self, ino: u64, is_overdue: bool) -> bool {
         let Some(file) = self.get(ino) else { return true };
         if let Some(shrink) = file.shrink.as_ref().filter(|_| !is_overdue)
-            && (shrink.is_held(Instant::now()) || file.askers.iter().any(|(_, since)| since.elapsed() < MAX_DELAY))
+            && (shrink.is_held(Instant::now()) || !file.askers.is_empty())
         {
             return false;
         }
@@ -195,7 +195,6 @@ mod tests {
         let mut pages = recalled();
         pages.note_asker(FILE, 3);
         assert_eq!(ask(&mut pages, 2, false), PageUpdate::Drop);
-        pages.get(FILE).unwrap().askers[0].1 += MAX_DELAY * 1000;
         assert!(!pages.begin_notification(FILE, false));
         ask(&mut pages, 3, true);
         pages.note_return(FILE, 3);

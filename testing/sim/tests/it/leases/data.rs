@@ -169,7 +169,8 @@ fn s30_the_copy_and_the_rank_compute_the_same_attributes() {
         a.with_inode(d, async |dir| dir.create_node(b"p", FileKind::Fifo, 0o600, 0).await).await.unwrap();
         a.with_inode(f, async |file| file.set_xattr(b"user.a", b"1", XattrMode::default()).await).await.unwrap();
         ok(a, Sync).await;
-        // The spill was an ordinary request.
+        // The spill was an ordinary request, and the end of its handle has changed the file again (R110).
+        sleep(TICK * 250).await;
         ok(a, Stat(j)).await;
         let in_copy = paths.map(|path| a.with_inode(path, async |inode| inode.metadata().await).now_or_never());
         for (path, in_copy) in paths.into_iter().zip(in_copy) {
