@@ -17,10 +17,37 @@ pub fn split(path: &Path) -> Option<(&Path, &str)> {
 pub fn all_named<'a>(first: &'a Path, others: &'a [String]) -> Result<Vec<(&'a Path, &'a str)>, Failure> {
     let mut named = Vec::from_iter(split(first));
     let dir = named.first().map_or(first, |(dir, _)| dir);
-    named.extend(others.iter().map(|word| split(Path::new(word)).unwrap_or((dir, word))));
+    for word in others {
+        let path = Path::new(word);
+        named.push(match split(path) {
+            None => (dir, word),
+            Some(found) if path.is_absolute() => found,
+            // Other directories often have a snapshot of the same name, so a relative path must not lead to the root.
+            Some((_, name)) if path.strip_prefix(".").unwrap_or(path).starts_with(DIRECTORY) => (dir, name),
+            Some(_) => {
+                let word = text_of(path);
+                return Err(Failure::Usage(format!("{word}: write only the name, or the path with `/` at its start")));
+            }
+        });
+    }
     if named.is_empty() { Err(name_is_missing(first)) } else { Ok(named) }
 }
 
 pub fn name_is_missing(dir: &Path) -> Failure {
     Failure::Usage(format!("add the name of a snapshot: `pando snapshot ls {}` lists them", text_of(dir)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_relative_path_never_names_a_snapshot_of_the_root() {
+        let team = Path::new("/team");
+        let words = ["a", ".snapshots/b", "./.snapshots/c", "/.snapshots/d"].map(String::from);
+        assert_eq!(all_named(team, &words).unwrap(), [(team, "a"), (team, "b"), (team, "c"), (Path::new("/"), "d")]);
+        for word in ["sub/.snapshots/a", "../.snapshots/a"] {
+            assert!(all_named(team, &[word.to_owned()]).is_err(), "{word}");
+        }
+    }
 }

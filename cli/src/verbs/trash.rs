@@ -5,9 +5,9 @@
 //! `pando trash ls PATH`. JSON: the keys of `pando ls`, `path`, `removed_at_ns`, `expires_ns`.
 //!
 //! `pando trash restore`. JSON: `path`, `files`, `directories`, `bytes`, `existing`, `older`, `forbidden`, `of_others`,
-//! `separate`, `uncertain`, `changed_owners`, `may_be_incomplete`, `is_dry_run`. With `--dry-run`, a line for each name comes
+//! `separate`, `replaced`, `uncertain`, `changed_owners`, `may_be_incomplete`, `is_dry_run`. With `--dry-run`, a line for each name comes
 //! first: `path`, `is_dir`, `removed_at_ns`, `program` (null if unknown), and `choice`, which is `restored`, `uncertain`,
-//! `separate`, `older`, `forbidden`, `existing` or `too_deep`.
+//! `separate`, `replaced`, `older`, `forbidden`, `existing` or `too_deep`.
 
 mod restore;
 

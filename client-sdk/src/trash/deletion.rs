@@ -156,16 +156,29 @@ impl Deletion {
         }
         let listings = listings_of(dirs);
         let processes = self.processes(dirs, &listings);
-        let judge_entry = |at: usize, entry: &Entry| match processes.get(&entry.process()) {
+        let judge_entry = |at: usize, entry: &Entry, is_repeated: bool| match processes.get(&entry.process()) {
             _ if entry.was_replaced() => Verdict::Replaced,
             _ if entry.key == self.anchors[0].key && !entry.follows_work() => Verdict::Part,
             None => Verdict::Separate,
+            // A program that removes a name again and again during its work does not need it, as with a journal.
+            Some(_) if is_repeated && entry.follows_work() && entry.key != self.anchors[0].key => Verdict::Separate,
             Some(verdict) => match self.judge_step(dirs[at], at, entry, listings.get(&entry.process())) {
                 Verdict::Part => *verdict,
                 doubt => doubt,
             },
         };
-        let of_dir = |at: usize| dirs[at].entries.iter().map(|entry| judge_entry(at, entry)).collect();
+        let of_dir = |at: usize| {
+            let mut verdicts = Vec::with_capacity(dirs[at].entries.len());
+            for of_name in dirs[at].entries.chunk_by(|one, other| one.key.name == other.key.name) {
+                let mut removals = BTreeMap::<Process<'_>, usize>::new();
+                for entry in of_name.iter().filter(|entry| entry.follows_work() && !entry.is_dir()) {
+                    *removals.entry(entry.process()).or_default() += 1;
+                }
+                let is_repeated = |entry: &Entry| removals.get(&entry.process()).is_some_and(|count| *count > 1);
+                verdicts.extend(of_name.iter().map(|entry| judge_entry(at, entry, is_repeated(entry))));
+            }
+            verdicts
+        };
         let mut verdicts: Vec<Vec<Verdict>> = (0..dirs.len()).map(of_dir).collect();
         self.mark_older(dirs, &mut verdicts);
         verdicts

@@ -158,6 +158,7 @@ impl<'a> Plan<'a> {
         let count = |choice: RestoreChoice| self.left_out.iter().filter(|entry| entry.choice == choice).count() as u64;
         self.outcome.older = count(RestoreChoice::Older);
         self.outcome.separate = count(RestoreChoice::Separate);
+        self.outcome.replaced = count(RestoreChoice::Replaced);
         self.outcome.forbidden = count(RestoreChoice::Forbidden);
         self.outcome.existing = count(RestoreChoice::Existing);
         self.outcome.may_be_incomplete |= count(RestoreChoice::TooDeep) > 0;

@@ -30,6 +30,8 @@ pub enum RestoreChoice {
     Existing,
     /// The directory is left out, because more than 2,047 removed directories lead to its entries.
     TooDeep,
+    /// The earlier file is left out, because a rename has given its name to another one.
+    Replaced,
 }
 
 /// A removed name that a restore has considered.

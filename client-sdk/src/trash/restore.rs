@@ -65,6 +65,8 @@ pub struct Restored {
     pub older: u64,
     /// The number of entries that were left out because their removals were no part of the deletion.
     pub separate: u64,
+    /// The number of files that were left out because a rename had replaced them, at about the time of the deletion.
+    pub replaced: u64,
     /// The number of entries that came back although an earlier deletion may have removed them.
     /// [`plan_restore`](Client::plan_restore) names them.
     pub uncertain: u64,

@@ -124,12 +124,13 @@ impl Selection {
             }
             match Deletion::further_anchor(&dirs, &verdicts) {
                 Some(anchor) if deletion.anchors.len() < MAX_ANCHORS => deletion.anchors.push(anchor),
-                _ => return Ok(Self::of(tree, &verdicts)),
+                _ => return Ok(Self::of(tree, &verdicts, deletion.start())),
             }
         }
     }
 
-    fn of(tree: Tree, verdicts: &[Vec<Verdict>]) -> Self {
+    /// `start` is the time from which replaced files are worth a note.
+    fn of(tree: Tree, verdicts: &[Vec<Verdict>], start: i64) -> Self {
         let mut selection = Self::default();
         let mut chosen_dirs = BTreeSet::new();
         for (at, ((place, entries), verdicts)) in tree.dirs.into_iter().zip(verdicts).enumerate() {
@@ -137,7 +138,7 @@ impl Selection {
             if at >= tree.tops && !ino.is_some_and(|ino| chosen_dirs.contains(&ino)) {
                 continue;
             }
-            let chosen = selection.choose(&place, &entries, verdicts);
+            let chosen = selection.choose(&place, &entries, verdicts, start);
             chosen_dirs.extend(chosen.entries.iter().filter(|entry| entry.is_dir()).map(|entry| entry.key.ino));
             match ino {
                 Some(ino) => drop(selection.removed.insert(ino, chosen)),
@@ -148,7 +149,7 @@ impl Selection {
     }
 
     /// Chooses one removal of each name in a directory, or notes why the name is left out.
-    fn choose(&mut self, place: &Place, entries: &Entries, verdicts: &[Verdict]) -> Chosen {
+    fn choose(&mut self, place: &Place, entries: &Entries, verdicts: &[Verdict], start: i64) -> Chosen {
         let mut chosen = Chosen { complete_since: entries.complete_since, ..Chosen::default() };
         let mut first: Option<(i64, i64)> = None;
         for (entry, verdict) in by_name(&entries.list, verdicts).filter_map(decisive) {
@@ -157,7 +158,8 @@ impl Selection {
                 first = Some(first.map_or(times, |first| first.min(times)));
             }
             let choice = match verdict {
-                Verdict::Replaced => continue,
+                Verdict::Replaced if entry.key.removed_at < start => continue,
+                Verdict::Replaced => RestoreChoice::Replaced,
                 Verdict::Separate => RestoreChoice::Separate,
                 Verdict::Older => RestoreChoice::Older,
                 _ if entry.is_forbidden => RestoreChoice::Forbidden,

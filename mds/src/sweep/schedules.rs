@@ -92,10 +92,14 @@ impl Sweep {
             return Err(Error::new(Reason::NoSpace, FULL));
         }
         let time = jiff::Timestamp::from_second(now / NANOS_PER_SECOND).unwrap_or_default();
+        // A snapshot by hand may have taken the name. A directory has too few snapshots to take all of these.
+        let plain = time.strftime("auto-%Y%m%dT%H%M%SZ").to_string();
+        let mut names = std::iter::once(plain.clone()).chain((2..).map(|number| format!("{plain}-{number}")));
+        let name = names.find(|name| map.find_snapshot(subtree, name.as_bytes()).is_none()).unwrap_or_default();
         let wanted = Snapshot {
             subtree: subtree.0,
             root: map.subtrees.get(&subtree).map_or(0, |subtree| subtree.root.0),
-            name: time.strftime("auto-%Y%m%dT%H%M%SZ").to_string(),
+            name,
             expires: now.saturating_add(nanos(schedule.keep_seconds)),
             ..Snapshot::default()
         };

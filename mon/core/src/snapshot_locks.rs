@@ -28,14 +28,18 @@ impl ClusterMap {
         (snapshot.expires > 0 && !self.has_own_lock(snapshot)).then_some(snapshot.expires)
     }
 
-    /// Returns true if the sweep has to remove a snapshot at this time. A locked schedule keeps its newest snapshot until it
-    /// has made the next one, because a team can delay that, for example by filling the cluster.
+    /// Returns true if the sweep has to remove a snapshot at this time. A locked schedule keeps as many snapshots as fit into
+    /// its time, because a team can delay the next ones, for example by filling the cluster.
     pub fn has_expired(&self, snapshot: &Snapshot, now: i64) -> bool {
+        if !self.is_open(snapshot) || self.expiry_of(snapshot).is_none_or(|time| time > now) {
+            return false;
+        }
         let subtree = SubtreeId(snapshot.subtree);
-        let is_newest = || self.last_scheduled(subtree).is_some_and(|last| snapshot.created >= last);
-        self.is_open(snapshot)
-            && self.expiry_of(snapshot).is_some_and(|time| time <= now)
-            && !(self.is_schedule_locked(subtree) && is_newest())
+        let Some(schedule) = self.schedule_of(subtree).filter(|_| self.is_schedule_locked(subtree)) else {
+            return true;
+        };
+        let later = self.snapshots_of(subtree).filter(|it| it.expires > 0 && it.number > snapshot.number);
+        later.count() as u64 >= schedule.keep_seconds / schedule.every_seconds.max(1)
     }
 
     /// Checks that a snapshot may be removed before its time.

@@ -53,6 +53,7 @@ fn word_of(choice: RestoreChoice) -> &'static str {
         RestoreChoice::Forbidden => "forbidden",
         RestoreChoice::Existing => "existing",
         RestoreChoice::TooDeep => "too_deep",
+        RestoreChoice::Replaced => "replaced",
         _ => "other",
     }
 }
@@ -118,6 +119,7 @@ fn print_counts(session: &Session, path: &Path, restored: &Restored, is_dry_run:
             ("forbidden", forbidden.into()),
             ("of_others", of_others.into()),
             ("separate", separate.into()),
+            ("replaced", restored.replaced.into()),
             ("uncertain", restored.uncertain.into()),
             ("changed_owners", changed_owners.into()),
             ("may_be_incomplete", restored.may_be_incomplete.into()),
@@ -136,6 +138,10 @@ fn print_counts(session: &Session, path: &Path, restored: &Restored, is_dry_run:
         (older, "Left out because deleted earlier; a longer `--since` with `--merge` brings them"),
         (forbidden, "Left out because you may not read them; root can restore them"),
         (of_others, "Left out because they belong to other users; restore each by its path"),
+        (
+            restored.replaced,
+            "Left out because a rename has replaced them; `--dry-run` names them, and `--since` with `--to` brings them",
+        ),
         (changed_owners, "Restored with another owner or group"),
         (
             separate,

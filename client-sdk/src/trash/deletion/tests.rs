@@ -58,6 +58,18 @@ fn r116_the_journal_of_the_program_that_removes_the_tree_is_separate() {
 }
 
 #[test]
+fn r116_a_name_that_the_last_program_has_removed_repeatedly_is_separate() {
+    let step = |time, manner| file(time, 1, "python3", manner);
+    let journal = |time| {
+        let mut entry = step(time, AfterWork);
+        entry.key.name = "journal".into();
+        entry
+    };
+    let entries = [journal(1), journal(2), step(3, AfterWork)];
+    assert_eq!(in_removed(step(4, Named), &entries), [Separate, Separate, Uncertain]);
+}
+
+#[test]
 fn r116_entries_without_a_process_are_uncertain() {
     let old = |time| file(time, 0, "", Unspecified);
     assert_eq!(

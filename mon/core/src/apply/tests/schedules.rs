@@ -124,16 +124,20 @@ fn r118_snapshots_by_hand_leave_a_locked_schedule_its_places() {
 }
 
 #[test]
-fn r118_a_locked_schedule_keeps_its_newest_snapshot_until_the_next_one() {
+fn r118_a_locked_schedule_keeps_each_snapshot_until_it_has_made_its_successors() {
     let mut map = scheduled();
+    change(&mut map, set(Some(SnapshotSchedule { every_seconds: 3600, keep_seconds: 7200 }), "")).unwrap();
     let numbers = [100, 3600].map(|second| add_snapshot(&mut map, second * SECOND, true));
     let expired =
         |map: &ClusterMap| numbers.map(|number| map.has_expired(map.open_snapshot(number).unwrap(), i64::MAX));
     assert_eq!(expired(&map), [true, true]);
     change(&mut map, lock(true, &[], true)).unwrap();
+    assert_eq!(expired(&map), [false, false]);
+    // The schedule goes on after a long pause.
+    add_snapshot(&mut map, 1_000_000 * SECOND, true);
     assert_eq!(expired(&map), [true, false]);
     change(&mut map, lock(true, &numbers[..1], false)).unwrap();
-    add_snapshot(&mut map, 7200 * SECOND, true);
+    add_snapshot(&mut map, 1_003_600 * SECOND, true);
     assert_eq!(expired(&map), [false, true]);
 }
 

@@ -93,6 +93,10 @@ fn r116_a_restore_gives_the_state_before_the_deletion() {
         grep 'leave out.*sqlite3 */t/rm/db-journal' plan; grep '^restore.* rm */t/rm/sub/three' plan
         check rm
         pando trash restore /t/rm --since 10min --to /t/all; ls a/t/all/db-journal a/t/all/old
+        # A wrong `rsync --delete` has replaced one file, and removed another.
+        mkdir a/t/synced; echo old | tee a/t/synced/{a,b}; echo new >a/t/new; mv a/t/new a/t/synced/a; rm a/t/synced/b
+        pando trash restore /t/synced --to /t/part | grep 'a rename has replaced them.*: 1'
+        pando trash restore /t/synced --since 10min --to /t/before; [ "$(cat a/t/before/a)" = old ]
         fill a/t/sdk; pando rm -r /t/sdk; check sdk
         fill a/t/exec; find a/t/exec -depth -exec rm -d {} ';'; check exec
         fill a/t/xargs; find a/t/xargs -depth | xargs -n 2 sh -c 'rm -d "$@"; true' sh; check xargs
