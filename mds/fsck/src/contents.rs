@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::check::body_length;
 use pando_mds_core::records::Key;
-use pando_mds_core::repair::surely_written_bytes;
+use pando_mds_core::repair::WrittenBytes;
 use pando_proto::mds::InodeRecord;
 use pando_proto::osd::{ObjectId, StatResponse};
 use pando_proto::{Error, Ino, PgId, PoolId, Reason};
@@ -71,14 +71,15 @@ impl<'a> Content<'a> {
             return Ok(gaps);
         }
         let objects: Vec<_> = self.stats(self.candidates().await?.into_iter()).try_collect().await?;
-        let mut found: u64 = objects.iter().map(|(_, stat)| stat.stored_bytes).sum();
-        if found >= written {
-            found = 0;
-            for (index, stat) in objects {
-                found += self.read_written_bytes(index, stat).await?;
-            }
+        let stored: u64 = objects.iter().map(|(_, stat)| stat.stored_bytes).sum();
+        if stored < written {
+            return Ok(gaps.min(written - stored));
         }
-        Ok(gaps.min(written.saturating_sub(found)))
+        let mut found = WrittenBytes::default();
+        for (index, stat) in objects {
+            self.read_into(&mut found, index, stat).await?;
+        }
+        Ok(gaps.min(found.lost_of(written)))
     }
 
     fn count(&self) -> u64 {
@@ -138,16 +139,15 @@ impl<'a> Content<'a> {
         }
     }
 
-    async fn read_written_bytes(&self, index: u64, stat: StatResponse) -> Result<u64, Error> {
-        let mut bytes = 0;
+    async fn read_into(&self, found: &mut WrittenBytes, index: u64, stat: StatResponse) -> Result<(), Error> {
         for offset in (0..stat.size).step_by(READ_BYTES as usize) {
             let read = self.pools.objects.read(self.object(index), stat.generation, offset, READ_BYTES);
             match self.pools.within(read).await {
                 // The file has changed, and the caller notices that.
                 Err(error) if error.reason == Reason::StaleGeneration => break,
-                data => bytes += surely_written_bytes(&data?),
+                data => found.add(&data?),
             }
         }
-        Ok(bytes)
+        Ok(())
     }
 }

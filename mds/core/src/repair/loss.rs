@@ -12,6 +12,8 @@ use crate::records::Key;
 
 /// So many zeros in a row may be a part of a hole.
 const MIN_HOLE_BYTES: usize = 8;
+/// Local file systems report holes in this unit.
+const PAGE_BYTES: usize = 4096;
 
 /// Something that a name leads to, and that is gone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -95,8 +97,29 @@ pub fn is_origin_kept<'a>(origin: &Origin, mut records: impl Iterator<Item = &'a
     records.any(|inode| in_objects(inode) && inode.origin.is_none() && vintage_of(inode.generation) == origin.vintage)
 }
 
-/// Returns the bytes in a part of an object that cannot be in a hole. An OSD stores the zeros before a write too.
-pub fn surely_written_bytes(data: &[u8]) -> u64 {
-    let runs = data.chunk_by(|one, next| (*one == 0) == (*next == 0));
-    runs.filter(|run| run[0] != 0 || run.len() < MIN_HOLE_BYTES).map(|run| run.len() as u64).sum()
+/// The bytes that were written to the remaining objects of a sparse file. An OSD stores the zeros before a write too, so
+/// their lengths do not tell.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WrittenBytes {
+    /// The bytes that cannot be in a hole.
+    sure: u64,
+    /// The bytes of the pages that have more than zeros.
+    in_pages: u64,
+}
+
+impl WrittenBytes {
+    /// Adds a part of an object that begins at a page.
+    pub fn add(&mut self, data: &[u8]) {
+        let runs = data.chunk_by(|one, next| (*one == 0) == (*next == 0));
+        self.sure +=
+            runs.filter(|run| run[0] != 0 || run.len() < MIN_HOLE_BYTES).map(<[u8]>::len).sum::<usize>() as u64;
+        let pages = data.chunks(PAGE_BYTES).filter(|page| page.iter().any(|byte| *byte != 0));
+        self.in_pages += pages.map(<[u8]>::len).sum::<usize>() as u64;
+    }
+
+    /// Returns the bytes that may be lost, of all that were written to the file.
+    pub fn lost_of(self, written: u64) -> u64 {
+        // A copy of a sparse file writes whole pages, with their zeros. Other writes do not add up to exactly these.
+        if self.in_pages == written { 0 } else { written.saturating_sub(self.sure) }
+    }
 }

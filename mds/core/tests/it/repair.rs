@@ -7,7 +7,7 @@ use pando_mds_core::api::Context;
 use pando_mds_core::check::{Finding, InodeProblem};
 use pando_mds_core::records::Key;
 use pando_mds_core::repair::{
-    Damage, FoundObject, KnownRecords, LOST_BYTES_XATTR, Loss, Plan, Wanted, lost_bytes, plan, surely_written_bytes,
+    Damage, FoundObject, KnownRecords, LOST_BYTES_XATTR, Loss, Plan, Wanted, WrittenBytes, lost_bytes, plan,
 };
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
@@ -330,6 +330,9 @@ fn r115_a_file_with_lost_parts_fails_until_its_owner_accepts_or_empties_it() {
 }
 
 #[test]
-fn r113_zeros_that_may_be_a_hole_do_not_count_as_written() {
-    assert_eq!(surely_written_bytes(&[&[0; 100][..], b"da\0ta", &[0; 8], b"!"].concat()), 6);
+fn r113_a_sparse_file_is_whole_if_its_objects_have_all_written_bytes() {
+    let mut found = WrittenBytes::default();
+    found.add(&[&[0; 4196][..], b"da\0ta", &[0; 3990], b"!"].concat());
+    // Two small writes, one of a whole page, and a further write to a lost object beside each of these.
+    assert_eq!([6, 4096, 6 + 4, 4096 + 4096].map(|written| found.lost_of(written)), [0, 0, 4, 8186]);
 }
