@@ -21,6 +21,7 @@ use crate::data::Opened;
 use crate::directory::Listed;
 use crate::locks::END_OF_FILE;
 use crate::mounted::Mounted;
+use crate::moved_dirs::may_be_stand_in;
 use crate::names::Entry;
 use crate::serve::{Target, serve};
 use crate::{Result, convert};
@@ -293,11 +294,12 @@ impl Filesystem for MountedFilesystem {
         reply: ReplyEmpty,
     ) {
         let (from, to_dir, to) = (owned(from), self.0.kernel.to_cluster(new_dir), owned(to));
+        let is_under_stand_in = may_be_stand_in(dir.0) || may_be_stand_in(new_dir.0);
         serve(
             &self.0,
             request,
             target("rename", dir, &[dir, new_dir]),
-            |call| call.rename(from, to_dir, to, flags, whiteout),
+            |call| call.rename(from, to_dir, to, flags, whiteout, is_under_stand_in),
             empty(reply),
         );
     }

@@ -429,12 +429,28 @@ impl KernelCache {
             if cache.still_covers(coverage) {
                 table.remember(dir, name, moved);
             } else {
-                self.start_expiry(table, dir, Names::from([(name.into(), moved)]));
-                table.block_walks(dir);
-                // `invalidate_attributes` would take the lock of the tables again.
-                self.notify(|kernel| kernel.inval_inode(self.to_kernel(dir), -1, 0));
+                self.expire_name(table, dir, name, moved);
             }
         }
+    }
+
+    /// Expires the names of a rename under a stand-in. The kernel leaves those of the directory itself unchanged (R112).
+    pub fn expire_renamed(self: &Arc<Self>, names: [(u64, &[u8]); 2]) {
+        let table = &mut self.tables.lock().names;
+        let [from, to] = names.map(|(dir, name)| table.take_name(dir, name));
+        for ((dir, name), known) in names.into_iter().zip([from.or(to), to.or(from)]) {
+            if let Some(known) = known {
+                self.expire_name(table, dir, name, Name { has_expired: false, ..known });
+            }
+        }
+    }
+
+    /// Expires a name, and makes the walks through its directory wait for that.
+    fn expire_name(self: &Arc<Self>, table: &mut NameTable, dir: u64, name: &[u8], known: Name) {
+        self.start_expiry(table, dir, Names::from([(name.into(), known)]));
+        table.block_walks(dir);
+        // `invalidate_attributes` would take the lock of the tables again.
+        self.notify(|kernel| kernel.inval_inode(self.to_kernel(dir), -1, 0));
     }
 
     /// Counts the start or the end of a request that waits while the kernel may hold the lock of a directory. No thread

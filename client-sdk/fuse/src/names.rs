@@ -259,6 +259,7 @@ impl Call {
         to: Vec<u8>,
         flags: RenameFlags,
         whiteout: Option<Owner>,
+        is_under_stand_in: bool,
     ) -> Result<()> {
         let mode = match flags - RenameFlags::RENAME_WHITEOUT {
             flags if flags.is_empty() => RenameMode::Replace,
@@ -270,7 +271,11 @@ impl Call {
         self.mount.kernel.moved_dirs.lock().begin_rename(self.pid);
         let renamed = as_user!(self, cache, Rights::Ids, |dir| dir.rename(&from, to_dir, &to, mode))?;
         let names = [(self.ino, &from[..]), (to_dir, &to[..])];
-        self.mount.kernel.rename(&cache, names, mode == RenameMode::Exchange, renamed.coverage);
+        if is_under_stand_in {
+            self.mount.kernel.expire_renamed(names);
+        } else {
+            self.mount.kernel.rename(&cache, names, mode == RenameMode::Exchange, renamed.coverage);
+        }
         self.mount.kernel.moved_dirs.lock().rename(names, mode == RenameMode::Exchange);
         let syncs = self.mount.options.syncs_at_close;
         if let Some(owner) = whiteout {

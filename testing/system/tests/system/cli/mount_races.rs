@@ -65,3 +65,16 @@ fn r112_a_directory_that_another_mount_has_moved_can_be_renamed() {
         rename b/running/one b/done/two; [ ! -e a/running/one ]"#;
     run_script(script);
 }
+
+#[test]
+fn r112_a_rename_within_a_moved_directory_leaves_no_old_name() {
+    let script = r#"start_cluster; start_mount a; start_mount b; mkdir -p a/{queue/{one,two},running}
+        echo old >a/queue/two/out; echo new >a/queue/two/tmp
+        exec 7<b/queue/two; stat b/queue/one; mv a/queue/{one,two} a/running; sleep 1.1
+        for round in 1 2 3; do cat /dev/fd/7/{out,tmp}; done
+        # The thread finds one moved directory without using it, so the next one gets a stand-in.
+        perl -MPOSIX -e 'access "b/running/one", F_OK; rename "b/running/two/tmp", "b/running/two/out" or die $!;
+          die "the old name is left" if -e "b/running/two/tmp"'
+        echo half >b/running/two/tmp; [ $(<a/running/two/out) = new ]"#;
+    run_script(script);
+}
