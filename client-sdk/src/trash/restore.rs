@@ -9,13 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_proto::Errno;
+use pando_proto::mds::DataHome;
 use parking_lot::Mutex;
 
 use super::content::{self, MAX_CONTENTS, read_contents};
 use super::place::{Entry, PARALLEL_PLACES};
 use super::plan::{Folder, Plan};
 use crate::path::Checked;
-use crate::{Client, Dir, Result};
+use crate::{Client, Dir, Error, Result};
 
 /// Groups of files that are copied at the same time.
 const PARALLEL_GROUPS: usize = 8;
@@ -86,6 +87,8 @@ struct Restore<'a> {
     outcome: Mutex<Restored>,
     /// The numbers of the copies of files, by the numbers of their originals.
     copies: Mutex<BTreeMap<u64, u64>>,
+    /// The paths of the files with lost parts, by their inode numbers.
+    damaged: Mutex<BTreeMap<u64, PathBuf>>,
     on_file: &'a (dyn Fn(u64) + Send + Sync),
 }
 
@@ -98,7 +101,8 @@ impl Client {
     /// Nothing is replaced. The call checks names, permissions, quotas and space before its first change.
     ///
     /// Errors: ENOENT if no trash keeps the path, or an entry ends during the call; EEXIST, EACCES, EDQUOT, ENOSPC. After
-    /// an error in the middle, a second call with [`merges`](RestoreOptions::merges) brings the rest.
+    /// an error in the middle, a second call with [`merges`](RestoreOptions::merges) brings the rest. EIO after all else is
+    /// back, if files have lost parts.
     pub async fn restore(&self, path: impl AsRef<Path>, options: &RestoreOptions) -> Result<Restored> {
         self.restore_with(path, options, |_| {}).await
     }
@@ -119,7 +123,8 @@ impl Client {
 /// Carries a plan out.
 pub(super) async fn run(plan: Plan<'_>, on_file: &(dyn Fn(u64) + Send + Sync)) -> Result<Restored> {
     let Plan { client, mut folders, outcome, .. } = plan;
-    let restore = Restore { client, outcome: outcome.into(), copies: Mutex::default(), on_file };
+    let restore =
+        Restore { client, outcome: outcome.into(), copies: Mutex::default(), damaged: Mutex::default(), on_file };
     let mut created = (0..folders.len()).filter(|at| folders[*at].is_unfinished).map(|at| vec![at]).collect();
     let filled = match restore.create_directories(&mut folders, &mut created).await {
         Ok(()) => restore.copy_files(&folders).await,
@@ -131,7 +136,14 @@ pub(super) async fn run(plan: Plan<'_>, on_file: &(dyn Fn(u64) + Send + Sync)) -
         let finished = stream::iter(finishes).buffer_unordered(PARALLEL_PLACES).try_collect::<()>().await;
         finished.or_else(|error| filled.clone().and(Err(error)))?;
     }
-    filled.map(|()| restore.outcome.into_inner())
+    filled?;
+    let damaged = restore.damaged.into_inner();
+    let Some(path) = damaged.values().next() else { return Ok(restore.outcome.into_inner()) };
+    let text = format!(
+        "parts of this file are lost. All is restored except {} damaged files: `pando fsck` lists them, and only a backup has them",
+        damaged.len()
+    );
+    Err(Error::with_message(Errno::EIO, &text).at(path.as_os_str().as_bytes()))
 }
 
 impl Restore<'_> {
@@ -217,6 +229,10 @@ impl Restore<'_> {
         // Each large file has its own buffers, so these are copied one after the other.
         let width = if contents.iter().any(|content| content.placement.is_some()) { 1 } else { MAX_CONTENTS };
         let copies = group.iter().zip(contents).map(async |((path, entry), content)| {
+            if content.placement.is_some_and(|placement| placement.home() == DataHome::Lost) {
+                self.damaged.lock().insert(entry.key.ino, folder.source.path_of(&entry.key.name));
+                return Ok(());
+            }
             let Some((ino, has_owner)) =
                 self.unless_taken(content::copy(&folder.source, entry, content, path).await)?
             else {
@@ -230,6 +246,9 @@ impl Restore<'_> {
     }
 
     async fn link(&self, path: Checked, entry: &Entry) -> Result<()> {
+        if self.damaged.lock().contains_key(&entry.key.ino) {
+            return Ok(());
+        }
         let copy = self.copies.lock().get(&entry.key.ino).copied();
         if self.unless_taken(self.client.link_by_ino(copy.unwrap_or(entry.key.ino), &path).await)?.is_some() {
             self.count_file(0, true);

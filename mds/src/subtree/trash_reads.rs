@@ -33,9 +33,11 @@ const MAX_CALLER_BYTES: usize = 1024;
 /// A removed name that is kept, with its inode.
 type Found = (RemovedNameRecord, FoundInode);
 
-/// The removed directories that callers have passed, each with the living directory at which the way began, and with the
-/// encoded caller. Without them, a restore would check each directory again for each level below it.
-pub(super) struct PassedWays(RefCell<LruCache<(Ino, Ino, Vec<u8>), ()>>);
+/// A removed directory, with the living directory at which the way began, and with the encoded caller.
+type PassedWay = (Ino, Ino, Vec<u8>);
+
+/// The ways that callers have passed. Without them, a restore would check each directory again for each level below it.
+pub(super) struct PassedWays(RefCell<LruCache<PassedWay, ()>>);
 
 impl Default for PassedWays {
     fn default() -> Self {

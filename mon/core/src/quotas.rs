@@ -42,7 +42,11 @@ impl ClusterMap {
             Limit::UnnamedBytes => {
                 ("open files without a name", "end the programs that keep deleted files open", "unnamed-bytes")
             }
-            Limit::Snapshots => ("a further snapshot", "remove snapshots and their clones", "snapshots"),
+            Limit::Snapshots => (
+                "a further snapshot",
+                "remove snapshots and their clones (a removed one counts for about a minute more)",
+                "snapshots",
+            ),
             Limit::SnapshotBytes => {
                 ("the files that snapshots hold", "remove snapshots and their clones", "snapshot-bytes")
             }

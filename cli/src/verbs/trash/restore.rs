@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use pando_client::{Client, PlannedEntry, RestoreChoice, RestoreOptions, RestorePlan, Restored};
+use pando_client::{Client, Errno, PlannedEntry, RestoreChoice, RestoreOptions, RestorePlan, Restored};
 
 use crate::args::RestoreArgs;
 use crate::failure::Failure;
@@ -31,7 +31,9 @@ pub async fn run(session: &Session, client: &Client, args: RestoreArgs) -> Resul
     let progress = Progress::new(args.quiet || session.json);
     let outcome = plan.run(|bytes| progress.add_done(bytes)).await;
     progress.clear();
-    if let (Err(_), (files @ 1.., _)) = (&outcome, progress.done()) {
+    if let (Err(error), (files @ 1.., _)) = (&outcome, progress.done())
+        && error.errno() != Errno::EIO
+    {
         eprintln!("pando: {files} files are back; the same command with `--merge` brings the others");
     }
     let restored = outcome?;

@@ -63,7 +63,7 @@ pub(super) fn list(map: &ClusterMap, loads: &RankLoads) -> Vec<DirectoryUsage> {
         let usage = usages.get(&(subtree.owner, id.0)).copied().flatten();
         let held = loads.values().find_map(|load| load.snapshots.get(&id.0));
         let clones = held.into_iter().flat_map(|held| &held.kept).flat_map(|kept| &kept.clones);
-        let clones: BTreeSet<String> = clones.map(|path| short_text(path)).collect();
+        let clones: BTreeSet<String> = clones.map(short_text).collect();
         DirectoryUsage {
             usage,
             trash_bytes: trash.bytes,
