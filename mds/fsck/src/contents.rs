@@ -3,11 +3,12 @@
 //! A lost object looks like a hole. So only the objects of placement groups that have lost data count, and a sparse file
 //! is whole if its remaining objects have as many bytes as were ever written to it.
 
+use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::check::body_length;
 use pando_mds_core::records::Key;
-use pando_mds_core::repair::WrittenBytes;
+use pando_mds_core::repair::{MIN_HOLE_BYTES, WrittenBytes};
 use pando_proto::mds::InodeRecord;
 use pando_proto::osd::{ObjectId, StatResponse};
 use pando_proto::{Error, Ino, PgId, PoolId, Reason};
@@ -107,8 +108,13 @@ impl<'a> Content<'a> {
             && let Some((index, stat)) = stats.try_next().await?
         {
             let expected = self.inode.object_size.min(self.end - index * self.inode.object_size);
-            // A write after the loss may have made the object again. A copy stores no zeros (R102).
-            let present = if self.first.vintage.is_some() { stat.size } else { stat.stored_bytes };
+            // A copy stores no zeros (R102).
+            let mut present = if self.first.vintage.is_some() { stat.size } else { stat.stored_bytes };
+            // A write after the loss makes the object again, with zeros before its bytes. A clone is younger than its data.
+            let birth_time = if self.inode.origin.is_some() { 0 } else { self.inode.birth_time };
+            if present > 0 && self.map.may_have_remade_object(pg_of(index), birth_time, self.inode.ctime) {
+                present = present.min(stat.size - self.leading_hole(index, stat).await?);
+            }
             gaps += expected.saturating_sub(present);
         }
         Ok(gaps.min(limit))
@@ -141,13 +147,29 @@ impl<'a> Content<'a> {
 
     async fn read_into(&self, found: &mut WrittenBytes, index: u64, stat: StatResponse) -> Result<(), Error> {
         for offset in (0..stat.size).step_by(READ_BYTES as usize) {
-            let read = self.pools.objects.read(self.object(index), stat.generation, offset, READ_BYTES);
-            match self.pools.within(read).await {
-                // The file has changed, and the caller notices that.
-                Err(error) if error.reason == Reason::StaleGeneration => break,
-                data => found.add(&data?),
-            }
+            found.add(&self.read(index, stat, offset).await?);
         }
         Ok(())
+    }
+
+    /// Returns the number of zeros at the start of an object, if they may be a hole.
+    async fn leading_hole(&self, index: u64, stat: StatResponse) -> Result<u64, Error> {
+        let mut zeros = 0;
+        for offset in (0..stat.size).step_by(READ_BYTES as usize) {
+            zeros += self.read(index, stat, offset).await?.iter().take_while(|byte| **byte == 0).count() as u64;
+            if zeros < offset + READ_BYTES {
+                break;
+            }
+        }
+        Ok(if zeros < MIN_HOLE_BYTES as u64 { 0 } else { zeros.min(stat.size) })
+    }
+
+    async fn read(&self, index: u64, stat: StatResponse, offset: u64) -> Result<Bytes, Error> {
+        let read = self.pools.objects.read(self.object(index), stat.generation, offset, READ_BYTES);
+        match self.pools.within(read).await {
+            // The file has changed, and the caller notices that.
+            Err(error) if error.reason == Reason::StaleGeneration => Ok(Bytes::new()),
+            data => data,
+        }
     }
 }

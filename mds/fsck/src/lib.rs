@@ -223,6 +223,9 @@ async fn examine_damage(
         _ => true,
     });
     report.plan = repair::plan(pools, findings.clone(), losses.clone(), report.loss_number).await?;
+    if undecided > 0 {
+        report.plan.keep_earlier_contents();
+    }
     let of_findings = findings.into_iter().map(|finding| (Cause::Finding(finding), Place::Tree));
     let of_losses = losses.into_iter().map(|(loss, way)| {
         let place = Place::of(&loss, way.as_ref());

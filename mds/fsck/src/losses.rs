@@ -26,6 +26,8 @@ use crate::{Options, PARALLEL_READS, Pools};
 
 /// Looks at a file that changes each time. Then the file counts as undecided.
 const MAX_LOOKS: usize = 8;
+/// Passes over all records. Then the losses that have vanished in the last one count as undecided.
+const MAX_PASSES: usize = 4;
 /// Contents whose result is kept, because many snapshots have the same ones.
 const MAX_REMEMBERED: usize = 1 << 20;
 
@@ -43,34 +45,56 @@ pub(crate) struct Search<'a> {
     remembered: RefCell<HashMap<Identity, u64>>,
     found: RefCell<Losses>,
     undecided: Cell<usize>,
+    /// Records that had a loss, and then were removed or had none.
+    vanished: Cell<usize>,
 }
 
 /// Returns the losses, and the number of files that have changed at each look.
+///
+/// Damaged content can move to a record that the search has passed: a clone is filled, or a file is copied or restored,
+/// and its source is removed. So the search is repeated if it has seen a loss vanish, and once if it has found nothing.
 pub(crate) async fn search(
     pools: &Pools,
     map: &ClusterMap,
     options: Options,
     suspects: BTreeSet<Ino>,
 ) -> Result<(Losses, usize), Error> {
-    let (remembered, found, undecided) = Default::default();
-    let search = Search { pools, map, options, suspects, remembered, found, undecided };
-    let shards = stream::iter(map.used_shards()).map(Ok);
+    let (remembered, found, undecided, vanished) = Default::default();
+    let search = Search { pools, map, options, suspects, remembered, found, undecided, vanished };
+    let mut passes = 0;
+    loop {
+        pass(&search).await?;
+        passes += 1;
+        let (mut found, undecided, vanished) = (search.found.take(), search.undecided.take(), search.vanished.take());
+        let is_confirmed = passes > 1 || !found.is_empty() || !map.has_unchecked_loss();
+        if vanished == 0 && is_confirmed || passes == MAX_PASSES {
+            found.sort();
+            return Ok((found, undecided + vanished));
+        }
+    }
+}
+
+/// Looks at each record and at each snapshot once.
+async fn pass(search: &Search<'_>) -> Result<(), Error> {
+    let (pools, map) = (search.pools, search.map);
+    let shards = stream::iter(pools.map.current().used_shards()).map(Ok);
     shards.try_for_each_concurrent(PARALLEL_READS, |shard| search.examine_shard(shard)).await?;
     for root in map.subtrees.values().map(|subtree| subtree.root).filter(|root| *root != Ino::ROOT) {
         if search.has_lost(root.shard()) && get(&pools.records, Key::Inode(root)).await?.is_none() {
             search.found.borrow_mut().push((Loss::SubtreeRoot(root), None));
         }
     }
-    for snapshot in map.all_snapshots().filter(|snapshot| map.is_open(snapshot) && !snapshot.name.is_empty()) {
-        let losses = walk::snapshot(&search, snapshot).await?;
+    let newest = pools.map.current();
+    for snapshot in newest.all_snapshots().filter(|snapshot| newest.is_open(snapshot) && !snapshot.name.is_empty()) {
+        let losses = walk::snapshot(search, snapshot).await?;
         // R108: the sweep frees the records of a snapshot only long after its removal.
         if pools.map.current().open_snapshot(snapshot.number).is_some() {
             search.found.borrow_mut().extend(losses);
+        } else if !losses.is_empty() {
+            search.vanished.update(|count| count + 1);
         }
     }
-    let mut found = search.found.into_inner();
-    found.sort();
-    Ok((found, search.undecided.get()))
+    Ok(())
 }
 
 impl Search<'_> {
@@ -99,12 +123,16 @@ impl Search<'_> {
 
     /// Examines a record, until it is the same before and after a look that has found a loss.
     async fn examine(&self, key: Key, mut value: Bytes) -> Result<(), Error> {
-        for _ in 0..MAX_LOOKS {
+        for look in 0..MAX_LOOKS {
             let losses = self.look_at(&key, &value).await?;
             if losses.is_empty() {
+                self.vanished.update(|count| count + usize::from(look > 0));
                 return Ok(());
             }
-            let Some(again) = get(&self.pools.records, key.clone()).await? else { return Ok(()) };
+            let Some(again) = get(&self.pools.records, key.clone()).await? else {
+                self.vanished.update(|count| count + 1);
+                return Ok(());
+            };
             if again == value {
                 self.found.borrow_mut().extend(losses);
                 return Ok(());

@@ -34,7 +34,7 @@ pub use features::RaiseFeatureLevel;
 pub use inos::AllocateInos;
 pub use mon::{BeginEra, MonDirectory, SetMon};
 pub use osd::{DaemonState, DrainOsd, RegisterOsd, RemoveDaemon};
-pub use pg::{AddDataPool, ConfirmMember, GrowMetadataPool, ReplaceMember, StartScrub};
+pub use pg::{AddDataPool, ConfirmMember, GrowMetadataPool, OverridePg, ReplaceMember, StartScrub};
 pub use rank::{Assignment, DrainRank, RankDown, RegisterRank};
 pub use result::{CommandResult, CommandValue};
 pub use setting::{ForgetLongerLease, SetSetting};
@@ -138,7 +138,7 @@ pub enum Command {
     FinishTransactions(FinishTransactions),
     /// Declares one copy of a placement group to be the valid one (R26).
     #[prost(message, tag = "29")]
-    OverridePg(ConfirmMember),
+    OverridePg(OverridePg),
     /// Forgets the longer leases from before `lease_millis` was lowered, because all of them have ended (R13).
     #[prost(message, tag = "30")]
     ForgetLongerLease(ForgetLongerLease),

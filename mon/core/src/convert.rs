@@ -352,6 +352,7 @@ impl Pg {
             leaving: raw(&self.leaving),
             forgiven: self.forgiven,
             checked: self.checked,
+            lost_at: self.lost_at,
             is_shared: self.is_shared,
             has_database: self.has_database,
         }
@@ -366,6 +367,7 @@ impl Pg {
             leaving: typed(&proto.leaving),
             forgiven: proto.forgiven,
             checked: proto.checked,
+            lost_at: proto.lost_at,
             is_shared: proto.is_shared,
             has_database: proto.has_database,
         }

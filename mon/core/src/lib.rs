@@ -62,10 +62,10 @@ pub use command::{
     AddDataPool, AllocateInos, Assignment, BeginEra, BeginTokenPeriod, CancelMove, Command, CommandError,
     CommandResult, CommandValue, CommitMove, ConfirmMember, CreateCluster, DaemonState, DecideTransaction, DrainOsd,
     DrainRank, EndSession, EndSessions, FenceSession, FinishTransactions, ForgetLongerLease, InheritedLimit,
-    MergeSubtree, MonDirectory, Participant, PinSubtree, PoolSpec, RaiseFeatureLevel, RaiseRoutes, RankDown,
-    RegisterClient, RegisterOsd, RegisterRank, RemoveDaemon, RenewSubtree, Reparent, ReplaceMember, RequireCredentials,
-    Revoke, SetInheritedLimits, SetMon, SetSetting, SplitSubtree, SpreadSubtree, StartMove, StartScrub,
-    TransactionName,
+    MergeSubtree, MonDirectory, OverridePg, Participant, PinSubtree, PoolSpec, RaiseFeatureLevel, RaiseRoutes,
+    RankDown, RegisterClient, RegisterOsd, RegisterRank, RemoveDaemon, RenewSubtree, Reparent, ReplaceMember,
+    RequireCredentials, Revoke, SetInheritedLimits, SetMon, SetSetting, SplitSubtree, SpreadSubtree, StartMove,
+    StartScrub, TransactionName,
 };
 pub use convert::MapError;
 pub use data_pools::{MAX_PGS, data_pg_count};

@@ -4,10 +4,19 @@ use pando_proto::PgId;
 
 use crate::map::ClusterMap;
 
+/// Nanoseconds by which the clock of a rank may lag behind that of a mon.
+const MAX_CLOCK_SKEW: i64 = 1_000_000_000;
+
 impl ClusterMap {
     /// Returns true if a placement group may have lost data since the last clean check.
     pub fn has_lost_data(&self, id: PgId) -> bool {
         self.pgs.get(&id).is_some_and(|pg| pg.forgiven > pg.checked)
+    }
+
+    /// Returns true if a file with these times may have lost an object in a group, and may have written to it again.
+    pub fn may_have_remade_object(&self, id: PgId, birth_time: i64, ctime: i64) -> bool {
+        let lost_at = self.pgs.get(&id).map_or(0, |pg| pg.lost_at);
+        self.has_lost_data(id) && lost_at > 0 && birth_time <= lost_at && ctime >= lost_at - MAX_CLOCK_SKEW
     }
 
     /// Returns the placement groups that may have lost data since the last clean check.

@@ -241,6 +241,8 @@ pub struct Pg {
     pub forgiven: u64,
     /// Value of `forgiven` at the last clean check of the tree. With a lower value, data may be lost (R113).
     pub checked: u64,
+    /// Time of the last override, in nanoseconds since 1970; 0 if it is not known.
+    pub lost_at: i64,
     /// The content is in the bucket. The placement group has one member, and any OSD can take its place (R52).
     pub is_shared: bool,
     /// The database in the bucket was created. An OSD that does not find it serves nothing.

@@ -77,6 +77,13 @@ pub struct Plan {
     pub paths: Vec<Option<Vec<u8>>>,
 }
 
+impl Plan {
+    /// Drops the steps that free earlier contents. A file that the check has missed may still share them.
+    pub fn keep_earlier_contents(&mut self) {
+        self.steps.retain(|step| step.effect != FREE_VERSIONS);
+    }
+}
+
 const RESTORE_DIRECTORY: (&str, &str) = ("restore-directory", "make the lost directory again, for root only");
 const RESTORE_FILE: (&str, &str) = ("restore-file", "give a content without an inode a new one, for root only");
 const ADD_NAME: (&str, &str) = ("add-name", "give the surviving inode this name");

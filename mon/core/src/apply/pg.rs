@@ -4,7 +4,7 @@ use pando_proto::ids::METADATA_POOL;
 use pando_proto::{OsdId, PgId, PoolId};
 
 use super::{Applied, CHANGED, UNCHANGED};
-use crate::command::{CommandError, ConfirmMember, ReplaceMember, StartScrub};
+use crate::command::{CommandError, ConfirmMember, OverridePg, ReplaceMember, StartScrub};
 use crate::features::Feature;
 use crate::map::{ClusterMap, Osd, Pg};
 use crate::placement;
@@ -224,11 +224,12 @@ pub(super) fn replace_member(map: &mut ClusterMap, command: ReplaceMember) -> Ap
 
 /// Declares one copy to be the valid one, as an administrator has asked; the other copies get its content (R26). Ranks
 /// may have records in memory that are lost now, so every subtree is opened anew.
-pub(super) fn override_pg(map: &mut ClusterMap, command: ConfirmMember) -> Applied {
+pub(super) fn override_pg(map: &mut ClusterMap, command: OverridePg) -> Applied {
     let id = PgId { pool: PoolId(command.pool), index: command.index };
     let osd = OsdId(command.osd_id);
     let osds = &map.osds;
     let may_be_empty = map.supports(Feature::AnyOverride) && map.primary(id).is_none();
+    let lost_at = if map.supports(Feature::Repairs) { command.now } else { 0 };
     let others = map.pools.get(&id.pool).map_or(0, |pool| pool.size as usize).saturating_sub(1);
     let pg = map.pgs.get_mut(&id).ok_or_else(|| CommandError::Unknown(format!("PG {id}")))?;
     // This is a repeated command: the answer to the first one was lost.
@@ -256,6 +257,7 @@ pub(super) fn override_pg(map: &mut ClusterMap, command: ConfirmMember) -> Appli
     pg.leaving.clear();
     pg.config += 1;
     pg.forgiven = pg.config;
+    pg.lost_at = lost_at;
     if id.pool == METADATA_POOL {
         let now = map.next_epoch();
         for subtree in map.subtrees.values_mut() {

@@ -77,6 +77,7 @@ pub(super) fn confirm_upload(map: &mut ClusterMap, command: ConfirmMember) -> Ap
         members: vec![osd],
         forgiven: pg.forgiven,
         checked: pg.checked,
+        lost_at: pg.lost_at,
         is_shared: true,
         has_database: true,
         ..Pg::default()

@@ -20,8 +20,8 @@ pub struct ReplaceMember {
     pub joining_osd: u32,
 }
 
-/// See [`Command::ConfirmMember`](super::Command::ConfirmMember),
-/// [`Command::DemoteMember`](super::Command::DemoteMember) and [`Command::OverridePg`](super::Command::OverridePg).
+/// See [`Command::ConfirmMember`](super::Command::ConfirmMember) and
+/// [`Command::DemoteMember`](super::Command::DemoteMember).
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct ConfirmMember {
     /// Pool of the placement group.
@@ -33,9 +33,29 @@ pub struct ConfirmMember {
     /// Configuration for which the command was made. The command fails if the configuration has changed.
     #[prost(uint64, tag = "3")]
     pub config: u64,
-    /// OSD that becomes a member, that is removed, or that has the valid copy.
+    /// OSD that becomes a member, or that is removed.
     #[prost(uint32, tag = "4")]
     pub osd_id: u32,
+}
+
+/// See [`Command::OverridePg`](super::Command::OverridePg).
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct OverridePg {
+    /// Pool of the placement group.
+    #[prost(uint32, tag = "1")]
+    pub pool: u32,
+    /// Number of the placement group in its pool.
+    #[prost(uint32, tag = "2")]
+    pub index: u32,
+    /// Configuration for which the command was made. The command fails if the configuration has changed.
+    #[prost(uint64, tag = "3")]
+    pub config: u64,
+    /// OSD that has the valid copy.
+    #[prost(uint32, tag = "4")]
+    pub osd_id: u32,
+    /// The time of the mon, in nanoseconds since 1970.
+    #[prost(int64, tag = "5")]
+    pub now: i64,
 }
 
 /// See [`Command::AddDataPool`](super::Command::AddDataPool).

@@ -273,7 +273,7 @@ fn an_administrator_can_declare_an_incomplete_copy_valid() {
     assert_eq!((map.pg_state(id), map.pgs[&id].members.as_slice()), (PgState::Down, [second].as_slice()));
     let chosen = |map: &ClusterMap, osd: OsdId, behind: u64| {
         let config = map.pgs[&id].config - behind;
-        Command::OverridePg(ConfirmMember { pool: id.pool.0, index: id.index, config, osd_id: osd.0 })
+        Command::OverridePg(crate::OverridePg { pool: id.pool.0, index: id.index, config, osd_id: osd.0, now: 1 })
     };
     let command = chosen(&map, third, 0);
     assert!(matches!(step(&mut map, &command), Err(CommandError::Invalid(why)) if why.contains("is down")));
@@ -302,7 +302,13 @@ fn r113_a_loss_ends_only_with_a_clean_check_that_began_after_it() {
     confirm_all(&mut map);
     map.feature_level = crate::FEATURE_LEVEL;
     let lose = |map: &mut ClusterMap| {
-        let chosen = ConfirmMember { pool: PG.pool.0, index: 0, config: pg(map).config, osd_id: pg(map).members[0].0 };
+        let chosen = crate::OverridePg {
+            pool: PG.pool.0,
+            index: 0,
+            config: pg(map).config,
+            osd_id: pg(map).members[0].0,
+            now: 1,
+        };
         step(map, &Command::OverridePg(chosen)).unwrap();
         map.loss_number()
     };

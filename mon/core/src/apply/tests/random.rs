@@ -23,7 +23,7 @@ fn any_command() -> impl Strategy<Value = Command> {
             }
         ),
         1 => (1..3u32, 0..4u32, 1..8u64, 1..6u32).prop_map(|(pool, index, config, osd_id)| {
-            Command::OverridePg(ConfirmMember { pool, index, config, osd_id })
+            Command::OverridePg(crate::OverridePg { pool, index, config, osd_id, now: 1 })
         }),
         1 => (0..3u32, 1..4u8).prop_map(|(rank, boot)| register_rank(rank, boot)),
         1 => any::<bool>().prop_map(|metadata_in_bucket| {

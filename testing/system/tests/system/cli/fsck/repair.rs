@@ -208,3 +208,47 @@ fn r114_a_repair_saves_all_files_that_survive_the_loss_of_any_disk() {
         }
     });
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
+async fn r113_neither_an_append_nor_a_restore_hides_a_lost_object() {
+    let mut site = Site::start("--replicas 1 --expected-osds 2 --metadata-pgs 1 --data-pgs 2");
+    site.start_osd("1", "1");
+    site.start_osd("2", "2");
+    site.settle();
+    site.text("setting set inline_limit 1024");
+    let client = Client::builder(&site.mons).connect().await.unwrap();
+    let map = client.map();
+    let disk = 3 - map.pgs[&map.pg_of_shard(Ino::ROOT.shard())].members[0].0;
+    let is_on_disk = |ino| map.pgs[&map.pg_of_object(map.data_pool(), Ino(ino), 0)].members == [OsdId(disk)];
+    let mut lost = BTreeSet::new();
+    for path in (0..24).map(|number| format!("/log{number}")) {
+        client.write(&path, vec![b'x'; 3000]).await.unwrap();
+        lost.extend(is_on_disk(client.metadata(&path).await.unwrap().ino()).then_some(path));
+    }
+    assert!(!lost.is_empty());
+    site.kill_osds(&[&disk.to_string()]);
+    site.text(&format!("osd lost {disk} --accept-data-loss"));
+    for number in 0..24 {
+        let log = OpenOptions::new().write(true).open(&client, format!("/log{number}")).await.unwrap();
+        log.write_at(3000, "line").await.unwrap();
+        log.close().await.unwrap();
+        // The zeros of a file from after the loss are no damage.
+        client.write(format!("/image{number}"), vec![0; 3000]).await.unwrap();
+    }
+    site.text("snapshot create / v1");
+    let found = problems(&site, "fsck");
+    assert_eq!(paths_in(&found, "tree"), lost);
+    assert_eq!(paths_in(&found, "snapshot"), lost.iter().map(|path| format!("/.snapshots/v1{path}")).collect());
+
+    site.text("trash on / --keep 1d");
+    problems(&site, "fsck --repair --yes");
+    for number in 0..24 {
+        client.remove_file(format!("/log{number}")).await.unwrap();
+    }
+    let (code, text) = failure(&site.pando("trash restore /"));
+    assert!(code == 1 && text.contains(&format!("except {} damaged files", lost.len())), "{code}: {text}");
+    for path in (0..24).map(|number| format!("/log{number}")) {
+        assert_eq!(client.try_exists(&path).await.unwrap(), !lost.contains(&path), "{path}");
+    }
+}
