@@ -476,7 +476,8 @@ async fn r74_a_right_keeps_its_directory_and_its_loss_ends_the_sessions() {
 
         site.change_user(&[(tree.data, Right::None)], None).await;
         cache.client().ended().await;
-        tree.admin.remove_dir("/plain/renamed").await.unwrap();
+        assert_eq!(tree.admin.read("/plain/renamed/small").await.unwrap(), "/data", "the refused removal took nothing");
+        tree.admin.remove_dir_all("/plain/renamed").await.unwrap();
     })
     .await;
 }
