@@ -27,9 +27,9 @@ fn perform(dir: &Path, call: Call) -> io::Result<Answer> {
         Call::Remove(name) => fs::remove_file(path(dir, name)).map(done),
         Call::Rename(from, to) => fs::rename(path(dir, from), path(dir, to)).map(done),
         Call::Read(name) => Ok(Answer::Value(fs::read_to_string(path(dir, name))?.parse().unwrap())),
-        Call::List(_) => {
+        Call::List(mask) => {
             let bit = |entry: fs::DirEntry| 1 << entry.file_name().to_str().unwrap().parse::<u8>().unwrap();
-            Ok(Answer::Names(fs::read_dir(dir.join("0"))?.map(|entry| bit(entry.unwrap())).sum()))
+            Ok(Answer::Names(fs::read_dir(dir.join("0"))?.map(|entry| bit(entry.unwrap()) & mask).sum()))
         }
         other => unreachable!("{other:?} is not generated"),
     }
@@ -58,7 +58,8 @@ fn choose(random: &mut StdRng, value: u64, renames: bool) -> Call {
         0 | 1 => Call::Create(name, value),
         2 => Call::Remove(name),
         3 | 4 if renames => Call::Rename(name, (name + random.random_range(1..NAMES)) % NAMES),
-        5 => Call::List(0b11),
+        // A listing takes several system calls. As on a local disk, it may show both names of a rename in between.
+        5 => Call::List(1 << (name % 2)),
         _ => Call::Read(name),
     }
 }
