@@ -38,6 +38,7 @@ before(async () => {
     await box.run(`pando user add ${user} --dir data/credentials`);
   await box.run("mkdir mount; echo x | pando put - /private-name");
   await box.run("pando mkdir /private-dir; pando quota set / --bytes 1G --files 1M; pando trash on /");
+  await box.run("pando snapshot schedule / --every 1h --keep 1d");
   box.start("secured-mount", `pando mount -o credential=${credential("ci")},http=${MOUNT},http_cert=web.pem / mount`);
   await eventually(() => box.run("mountpoint mount"));
   await box.run("head -c 1M /dev/zero >mount/large; sync mount/large; pando cat /large >/dev/null; pando scrub start");
