@@ -18,6 +18,8 @@ pub struct Failure {
     pub errno: Errno,
     /// Message for people. It may be empty.
     pub message: String,
+    /// The session of the client has ended, so the error says nothing about the file.
+    pub has_lost_session: bool,
 }
 
 /// Result of an operation on a target.
@@ -26,7 +28,7 @@ pub type Outcome<T> = Result<T, Failure>;
 impl Failure {
     /// Creates an error without a message.
     pub fn new(errno: Errno) -> Self {
-        Self { errno, message: String::new() }
+        Self { errno, message: String::new(), has_lost_session: false }
     }
 
     /// Returns true if the target seems to be unreachable, so that the run should stop.
@@ -55,7 +57,8 @@ impl From<rustix::io::Errno> for Failure {
 
 impl From<pando_proto::Error> for Failure {
     fn from(error: pando_proto::Error) -> Self {
-        Self { errno: error.errno, message: error.to_string() }
+        let has_lost_session = error.reason == pando_proto::Reason::StaleSession;
+        Self { errno: error.errno, message: error.to_string(), has_lost_session }
     }
 }
 

@@ -107,7 +107,8 @@ pub struct PandoHandle {
 
 impl From<pando_client::Error> for Failure {
     fn from(error: pando_client::Error) -> Self {
-        Self { errno: error.errno(), message: error.to_string() }
+        let has_lost_session = error.reason() == pando_proto::Reason::StaleSession;
+        Self { errno: error.errno(), message: error.to_string(), has_lost_session }
     }
 }
 

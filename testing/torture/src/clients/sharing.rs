@@ -154,7 +154,7 @@ pub async fn read_job<S: Session>(worker: &mut Worker<'_, S>, random: &mut Rando
 
 async fn read_if_present<S: Session>(worker: &mut Worker<'_, S>, path: &str) -> Outcome<Option<Vec<u8>>> {
     match worker.read_whole(path).await {
-        Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(None),
+        Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) && !failure.has_lost_session => Ok(None),
         outcome => outcome.map(Some),
     }
 }

@@ -44,7 +44,7 @@ async fn watch<T>(
     report(&Event::CallBegan { worker, operation, path: path.to_owned() });
     let outcome = call.await;
     match &outcome {
-        Err(failure) if !judged.contains(&failure.errno) => {
+        Err(failure) if failure.has_lost_session || !judged.contains(&failure.errno) => {
             report(&Event::CallFailed { worker, errno: failure.errno.0, message: failure.to_string() });
         }
         _ => report(&Event::CallReturned { worker }),
@@ -203,7 +203,9 @@ impl<'a, S: Session> Worker<'a, S> {
         let observation = match &outcome {
             Ok(bytes) => Observation::Content(bytes),
             Err(failure) if failure.errno == Errno::ENOENT => Observation::Absent,
-            Err(failure) if failure.errno == Errno::ESTALE => Observation::DeletedMeanwhile,
+            Err(failure) if failure.errno == Errno::ESTALE && !failure.has_lost_session => {
+                Observation::DeletedMeanwhile
+            }
             Err(failure) => return Err(failure.clone()),
         };
         match view.check(observation) {
@@ -268,7 +270,7 @@ async fn write_all<S: Session>(
             _ => session.write_at(handle, offset + done as u64, &bytes[done..]).await?,
         };
         if written == 0 {
-            return Err(Failure { errno: Errno::EIO, message: "a write has taken no byte".into() });
+            return Err(Failure { message: "a write has taken no byte".into(), ..Failure::new(Errno::EIO) });
         }
         done += written as usize;
     }
