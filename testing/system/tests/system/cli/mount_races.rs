@@ -67,14 +67,24 @@ fn r112_a_directory_that_another_mount_has_moved_can_be_renamed() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r112_a_rename_within_a_moved_directory_leaves_no_old_name() {
-    let script = r#"start_cluster; start_mount a; start_mount b; mkdir -p a/{queue/{one,two},running}
-        echo old >a/queue/two/out; echo new >a/queue/two/tmp
-        exec 7<b/queue/two; stat b/queue/one; mv a/queue/{one,two} a/running; sleep 1.1
-        for round in 1 2 3; do cat /dev/fd/7/{out,tmp}; done
-        # The thread finds one moved directory without using it, so the next one gets a stand-in.
-        perl -MPOSIX -e 'access "b/running/one", F_OK; rename "b/running/two/tmp", "b/running/two/out" or die $!;
-          die "the old name is left" if -e "b/running/two/tmp"'
-        echo half >b/running/two/tmp; [ $(<a/running/two/out) = new ]"#;
+    let script = r#"start_cluster; start_mount a; start_mount b
+        python3 -c 'if True:
+          import os, pathlib, time
+          for round in range(5):
+            a, b = pathlib.Path(f"a/{round}"), pathlib.Path(f"b/{round}")
+            for dir in "queue/one", "queue/two", "running": (a / dir).mkdir(parents=True)
+            (a / "queue/two/out").write_text("old"); (a / "queue/two/tmp").write_text("new"); time.sleep(1.1)
+            kept = os.open(b / "queue/two", os.O_RDONLY); (b / "queue/one").stat()
+            for job in "one", "two": (a / "queue" / job).rename(a / "running" / job)
+            time.sleep(1.1)
+            for name in ["out", "tmp"] * 3: os.close(os.open(name, os.O_RDONLY, dir_fd=kept))
+            # The thread finds one moved directory without using it, so the next one gets a stand-in.
+            os.close(os.open(b / "running/one", os.O_PATH))
+            (b / "running/two/tmp").rename(b / "running/two/out")
+            assert not (b / "running/two/tmp").exists(), round
+            (b / "running/two/tmp").write_text("half")
+            assert (a / "running/two/out").read_text() == "new", round'"#;
     run_script(script);
 }
