@@ -1,7 +1,7 @@
 //! The differences between two states of a tree, by a walk through both.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ pub enum DifferenceKind {
     /// Only the second tree has the path.
     Added,
     /// The content or the attributes differ. The new time of a directory counts only if no entry of it was added, removed
-    /// or replaced.
+    /// or replaced. A file also differs if a hard link between two paths of both trees was made or broken.
     Changed,
 }
 
@@ -47,11 +47,34 @@ struct Pair {
     attributes: Option<[Metadata; 2]>,
 }
 
+/// A path of both trees whose file has several names in one of them.
+struct Link {
+    /// The entry for the list, if the path has other partners in the second tree.
+    difference: Difference,
+    inos: [u64; 2],
+}
+
+/// Returns the paths that do not share their inode with the same paths in both trees. Times cannot show that: a clone has
+/// separate files with the times of the links.
+fn changed_links(links: Vec<Link>) -> impl Iterator<Item = Difference> {
+    let keys = |[old, new]: [u64; 2]| [(Some(old), None), (None, Some(new)), (Some(old), Some(new))];
+    let mut counts: HashMap<_, usize> = HashMap::new();
+    for key in links.iter().flat_map(|link| keys(link.inos)) {
+        *counts.entry(key).or_default() += 1;
+    }
+    let has_other_partners = move |link: &Link| {
+        let [before, after, in_both] = keys(link.inos).map(|key| counts[&key]);
+        before != in_both || after != in_both
+    };
+    links.into_iter().filter(has_other_partners).map(|link| link.difference)
+}
+
 /// The result for one [`Pair`].
 #[derive(Default)]
 struct Compared {
     differences: Vec<Difference>,
     below: Vec<Pair>,
+    links: Vec<Link>,
     /// An entry was added, removed or replaced, which explains a new time of the directory.
     has_other_entries: bool,
     /// The user may not read all of the directory.
@@ -184,6 +207,12 @@ impl Pair {
         if let Some(kind) = kind {
             found.differences.push(Difference { path: path.clone(), kind, file_kind: entry.kind() });
         }
+        if let Some(files) = &attributes
+            && files.iter().any(|file| !file.is_dir() && file.nlink() > 1)
+        {
+            let difference = Difference { path: path.clone(), kind: DifferenceKind::Changed, file_kind: entry.kind() };
+            found.links.push(Link { difference, inos: files.each_ref().map(Metadata::ino) });
+        }
         if entry.kind() == FileKind::Directory {
             let child = |side: usize| {
                 entries[side].as_ref().zip(self.dirs[side].as_ref()).map(|(it, dir)| dir.child(it.name(), it.ino()))
@@ -219,6 +248,7 @@ impl Client {
         let mut running = FuturesUnordered::new();
         let mut differences = Vec::new();
         let mut denied = Vec::new();
+        let mut links = Vec::new();
         loop {
             while running.len() < PARALLEL_DIRS
                 && let Some(pair) = ready.pop()
@@ -229,9 +259,12 @@ impl Client {
             let compared = compared?;
             differences.extend(compared.differences);
             denied.extend(compared.denied);
+            links.extend(compared.links);
             ready.extend(compared.below);
         }
+        differences.extend(changed_links(links));
         differences.sort_by(|one, other| (&one.path, one.kind).cmp(&(&other.path, other.kind)));
+        differences.dedup();
         denied.sort_by(|one: &Error, other| one.path().cmp(&other.path()));
         Ok((differences, denied))
     }
