@@ -7,9 +7,11 @@
 //! | `records` | the records of the pool as a snapshot has them |
 //! | `reader` | paths in a snapshot, with the permissions of a caller |
 //! | `path_read` | answers to operations below `.snapshots` |
+//! | `by_number` | the path of an inode in a snapshot, for a file handle |
 //! | `slice` | the entries for a cloned directory |
 //! | `unshare` | the copy of shared objects |
 
+mod by_number;
 mod changer;
 mod cutter;
 pub(crate) mod holdings;

@@ -2,17 +2,18 @@
 //!
 //! The snapshot belongs to the session of this command. So it also ends if the command is killed.
 
-use std::ffi::OsString;
+mod tar;
+
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::process::{Command, ExitStatus};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use pando_client::Client;
-use pando_fuse::{Frame, MountEntry, MountOptions};
+use pando_fuse::{Frame, Mount, MountEntry, MountOptions};
 use pando_proto::Errno;
 use pando_proto::snapshots::DIRECTORY;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
@@ -28,8 +29,6 @@ use crate::subtrees;
 const CONFIG_FILE: &str = "config.json";
 /// The variable with the path of the exported configuration.
 const CONFIG_VARIABLE: &str = "PANDO_BACKUP_CONFIG";
-/// The variable with the default options of GNU tar.
-const TAR_VARIABLE: &str = "TAR_OPTIONS";
 /// The time after which a call that waits is worth a warning. Backups run unattended, and beside other load.
 const SLOW_TIME: Duration = Duration::from_secs(60);
 /// The time for which processes that the program has left behind may still use the mount.
@@ -85,13 +84,6 @@ fn prepare(place: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the options for GNU tar. Each mount may get another device number, and `tar -g` would then save all files again.
-fn tar_options() -> OsString {
-    let mut options = OsString::from("--no-check-device ");
-    options.push(std::env::var_os(TAR_VARIABLE).unwrap_or_default());
-    options
-}
-
 async fn back_up(session: &Session, client: &Client, args: &BackupArgs) -> Result<(), Failure> {
     let mut interrupts = Interrupts::watch()?;
     let found = client.metadata(&args.dir).await?;
@@ -103,7 +95,7 @@ async fn back_up(session: &Session, client: &Client, args: &BackupArgs) -> Resul
     let absolute = std::path::absolute(program).ok().filter(|_| is_path);
     let mut command = Command::new(absolute.as_deref().unwrap_or(program));
     command.args(&args.command[1..]).current_dir(&files).env("PWD", &files);
-    command.env(TAR_VARIABLE, tar_options()).env_remove(CONFIG_VARIABLE);
+    command.env(tar::VARIABLE, tar::options()).env_remove(CONFIG_VARIABLE);
     let file = match config::export(session, client).await {
         Ok(text) => {
             command.env(CONFIG_VARIABLE, place.join(CONFIG_FILE));
@@ -116,16 +108,20 @@ async fn back_up(session: &Session, client: &Client, args: &BackupArgs) -> Resul
         Err(failure) => return Err(failure),
     };
 
-    let source = if found.is_in_snapshot() {
-        args.dir.clone()
+    let (source, made) = if found.is_in_snapshot() {
+        (args.dir.clone(), None)
     } else {
         subtrees::make_room_for(session, client, &args.dir).await?;
         let name = format!("backup-{}-{}", snapshot::name_by_time(), client.id().0);
-        client.create_temporary_snapshot(&args.dir, &name).await?.path_in(&args.dir)
+        let made = client.create_temporary_snapshot(&args.dir, &name).await?;
+        (made.path_in(&args.dir), Some(made))
     };
     let ended =
         || Failure::Local("the snapshot has ended during the backup, which may be incomplete: run it again".into());
     let top = client.find_with_place(&source).await?.1.ok_or_else(ended)?;
+    let snapshot = if made.is_some() { made } else { top.snapshot(client).await.ok().flatten() };
+    // Without the time, tar saves all files in its next run.
+    let moment = snapshot.map_or(UNIX_EPOCH, |snapshot| snapshot.created);
     let name = files.file_name().unwrap_or_default().as_encoded_bytes().to_vec();
     let options = MountOptions {
         credential: session.credential.clone(),
@@ -136,8 +132,10 @@ async fn back_up(session: &Session, client: &Client, args: &BackupArgs) -> Resul
         ..Default::default()
     };
     let mount = mount::start(&session.mons(), &source, &place, &options).await?;
+    let indexes = tar::Indexes::watch(&mount);
     let status = run_program(command, &mut interrupts).await;
-    let unmounted = mount::unmount(mount, &mut interrupts).await;
+    let unmounted = unmount(mount, &mut interrupts).await;
+    indexes.set_back_to(moment)?;
 
     let status = status.map_err(|error| Failure::local(&args.command[0], &error))?;
     // A program may skip the files that it cannot read.
@@ -150,6 +148,24 @@ async fn back_up(session: &Session, client: &Client, args: &BackupArgs) -> Resul
         Some(0) => unmounted.map_err(|error| Failure::local(&place, &error)),
         code => Err(Failure::Printed(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))),
     }
+}
+
+/// Ends the mount. It has no changes, so only a process that still reads is worth a word.
+async fn unmount(mount: Mount, interrupts: &mut Interrupts) -> io::Result<()> {
+    let mount_point = mount.mount_point();
+    let was_read = tokio::select! {
+        was_read = mount.unmount_snapshot() => was_read?,
+        _ = interrupts.next() => {
+            mount_point.abort().await;
+            return Err(io::Error::other("the unmount was interrupted"));
+        }
+    };
+    if was_read {
+        eprintln!(
+            "pando: warning: a process still reads the snapshot, and now gets errors: let the program wait for it"
+        );
+    }
+    Ok(())
 }
 
 /// Runs the program, and passes signals on to it. The start enters the mount, which this thread has to serve.

@@ -110,6 +110,7 @@ impl Call {
     /// Handles a close(2).
     pub async fn flush(self, handle: FileHandle, owner: LockOwner) -> Result<()> {
         if self.is_in_snapshot() {
+            self.mount.snapshot_locks.release_owner(self.ino, owner);
             return Ok(());
         }
         // The data come first, because the next holder of a lock relies on them.

@@ -37,6 +37,10 @@ impl<T> Handles<T> {
         self.open.lock().get(&handle.0).cloned()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.open.lock().is_empty()
+    }
+
     pub fn remove(&self, handle: FileHandle) -> Option<Arc<T>> {
         self.open.lock().remove(&handle.0)
     }

@@ -98,7 +98,7 @@ impl Filesystem for MountedFilesystem {
             | InitFlags::FUSE_EXPORT_SUPPORT
             | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
         // The kernel keeps the locks itself then, as for a local disk.
-        wanted.set(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS, !self.0.shows_one_snapshot);
+        wanted.set(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS, !self.0.shows_one_snapshot());
         // Attributes in listings are of use only if the kernel may keep names (R43).
         wanted.set(InitFlags::FUSE_DO_READDIRPLUS, config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY));
         // Each inode then costs a further request, if others than its owner use it.

@@ -42,7 +42,7 @@ impl Call {
     pub async fn test_lock(self, handle: FileHandle, wanted: Result<FileLock>) -> Result<Option<FileLock>> {
         let wanted = wanted?;
         if self.is_in_snapshot() {
-            return Ok(None);
+            return Ok(self.mount.snapshot_locks.conflict(self.ino, wanted));
         }
         if let Some(locks) = self.mount.locks.get(self.ino) {
             // Earlier releases come first.

@@ -4,7 +4,8 @@ use std::io;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use fuser::{Config, MountOption, Session, SessionACL};
@@ -19,7 +20,7 @@ use crate::frame::{FRAME_DIR, MountedFrame};
 use crate::kernel_cache::KernelCache;
 use crate::mount_point::{Guard, MountPoint};
 use crate::mount_table::SUBTYPE;
-use crate::mounted::Mounted;
+use crate::mounted::{Mounted, Observer};
 use crate::options::MountOptions;
 use crate::snapshot_nodes::Node;
 use crate::snapshots::lasting_number;
@@ -82,11 +83,14 @@ pub enum MountError {
 
 /// Longest wait for the changed pages of mappings, before a mount that is in use ends.
 const PAGES_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time between two checks whether a copy of an unmounted snapshot has open files.
+const OPEN_FILES_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A mounted file system. Dropping it does not end the mount.
 #[derive(Debug)]
 pub struct Mount {
     point: MountPoint,
+    mounted: Weak<Mounted>,
     stop_wait: Option<Duration>,
     guard_problem: Option<String>,
     /// This signal ends the session, although the kernel still has the file system.
@@ -142,7 +146,7 @@ impl Mount {
         let config = config(options, &source);
         let mut mounted =
             Mounted::new(options.clone(), source, connection.clone(), Arc::clone(&kernel), max.min(default));
-        mounted.shows_one_snapshot = shows_one_snapshot;
+        mounted.one_snapshot = in_snapshot.clone().filter(|_| shows_one_snapshot);
         mounted.frame = frame.map(|frame| MountedFrame { frame, top, made_at: SystemTime::now() });
         if let Some(path) = in_snapshot {
             mounted.snapshot_nodes.add(top, Node { path, parent: kernel_root });
@@ -169,6 +173,7 @@ impl Mount {
         let abandon = Arc::new(Notify::new());
         let abandoned = Arc::clone(&abandon);
         let aborted = point.clone();
+        let state = Arc::downgrade(&mounted);
         let ended = tokio::spawn(async move {
             let names = tokio::spawn(Arc::clone(&kernel).watch_names());
             let pages = tokio::spawn(Arc::clone(&kernel).watch_pages(connection.clone()));
@@ -188,7 +193,7 @@ impl Mount {
             metrics.abort();
             connection.close().await.map_err(Error::into_io_with_message).and(served)
         });
-        Ok(Self { point, stop_wait: options.stop_wait, guard_problem, abandon, ended })
+        Ok(Self { point, mounted: state, stop_wait: options.stop_wait, guard_problem, abandon, ended })
     }
 
     /// Returns the reason why the option `guard` does not keep all writes from the bare directory.
@@ -227,6 +232,38 @@ impl Mount {
         tracing::warn!("the mount ends although programs may use it: their calls fail from now on");
         self.abandon.notify_one();
         joined(self.ended.await)
+    }
+
+    /// Shows each thread that reads in a snapshot to a function, before the answer. Only the first function counts.
+    pub fn observe_readers(&self, observer: Observer) {
+        if let Some(mounted) = self.mounted.upgrade() {
+            let _ = mounted.observer.set(observer);
+        }
+    }
+
+    /// Ends the mount of a snapshot when programs have left it, or after the option `stop_wait`. Returns true if a program
+    /// was still reading then. A mere working directory does not count, nor a copy of the mount in another namespace.
+    ///
+    /// # Errors
+    /// The operating system refuses it.
+    pub async fn unmount_snapshot(self) -> io::Result<bool> {
+        let reads = || self.mounted.upgrade().map(|mounted| mounted.snapshot_reads.load(Ordering::Relaxed));
+        let has_open_files = || {
+            let is_unused = |mounted: Arc<Mounted>| mounted.snapshot_files.is_empty() && mounted.directories.is_empty();
+            !self.ended.is_finished() && !self.mounted.upgrade().is_none_or(is_unused)
+        };
+        let reads_before = reads();
+        let orderly = async {
+            self.point.unmount_when_idle().await?;
+            while has_open_files() {
+                tokio::time::sleep(OPEN_FILES_INTERVAL).await;
+            }
+            Ok(false)
+        };
+        let waited = tokio::time::timeout(self.stop_wait.unwrap_or(UNLIMITED), orderly).await;
+        let was_read = waited.unwrap_or_else(|_| Ok(has_open_files() || reads() != reads_before));
+        self.abandon.notify_one();
+        joined(self.ended.await).and(was_read)
     }
 }
 

@@ -3,13 +3,15 @@
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fuser::{FileAttr, RequestId};
+use futures_util::future::BoxFuture;
 use lru::LruCache;
-use pando_client::ReconnectingCache;
+use pando_client::{ReconnectingCache, SnapshotPath};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -39,6 +41,9 @@ const MAX_RETRYING_THREADS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 /// Bytes of the option `cache_bytes` for each inode of a snapshot whose file handle outlasts the kernel's inode.
 const CACHE_BYTES_PER_HANDLE: u64 = 2048;
 
+/// A function that looks at a thread, by its number in `/proc`, while this thread waits for the mount.
+pub type Observer = Box<dyn Fn(u32) -> BoxFuture<'static, ()> + Send + Sync>;
+
 /// See the [module](self).
 pub struct Mounted {
     pub options: MountOptions,
@@ -52,8 +57,12 @@ pub struct Mounted {
     pub kernel: Arc<KernelCache>,
     pub files: Handles<MountedFile>,
     pub directories: Handles<MountedDirectory>,
-    /// The mounted directory is in a snapshot. Its inodes have their lasting numbers (R107).
-    pub shows_one_snapshot: bool,
+    /// The mounted directory, if that is in a snapshot. Its inodes have their lasting numbers (R107).
+    pub one_snapshot: Option<SnapshotPath>,
+    /// The number of requests that have needed a path in a snapshot.
+    pub snapshot_reads: AtomicU64,
+    /// This function sees the thread of each such request first.
+    pub observer: OnceLock<Observer>,
     pub frame: Option<MountedFrame>,
     pub snapshot_nodes: SnapshotNodes,
     pub snapshot_locks: SnapshotLocks,
@@ -104,7 +113,9 @@ impl Mounted {
             kernel,
             files: Handles::default(),
             directories: Handles::default(),
-            shows_one_snapshot: false,
+            one_snapshot: None,
+            snapshot_reads: AtomicU64::new(0),
+            observer: OnceLock::new(),
             frame: None,
             snapshot_locks: SnapshotLocks::default(),
             reconnecting: Mutex::new(LruCache::new(MAX_RETRYING_THREADS)),

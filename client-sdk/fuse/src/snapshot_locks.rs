@@ -1,9 +1,9 @@
-//! The locks of flock(2) on files below `.snapshots`. These files never change, so the locks stay on this mount.
+//! The locks on files below `.snapshots`. These files never change, so the locks stay on this mount.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use fuser::{Errno, FileHandle};
+use fuser::{Errno, FileHandle, LockOwner};
 use pando_client::{FileLock, LockKind};
 use pando_rpc::waiting_for;
 use parking_lot::Mutex;
@@ -15,17 +15,91 @@ use crate::locks::LOCK_OF_ANOTHER_OWNER;
 
 /// Time between two checks whether a waiting process has got a signal.
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Locked ranges of one file, at most. A living file has the same limit.
+const MAX_RANGES: usize = 2048;
+
+/// A lock of fcntl(2), and the open file through which it was taken. It is shared, because only writers get exclusive ones.
+type Range = (FileHandle, FileLock);
 
 /// See the [module](self).
 #[derive(Default)]
 pub struct SnapshotLocks {
-    /// The open files that hold a lock, by inode.
+    /// The open files that hold a lock of flock(2), by inode.
     held: Mutex<HashMap<u64, Vec<(FileHandle, LockKind)>>>,
     released: Notify,
+    /// The locks of fcntl(2), by inode.
+    ranges: Mutex<HashMap<u64, Vec<Range>>>,
+}
+
+/// Returns the ranges after a lock or an unlock. As in Linux, the ranges of one owner merge and split.
+fn ranges_after(before: &[Range], handle: FileHandle, mut wanted: FileLock) -> Vec<Range> {
+    let is_unlock = wanted.kind() == LockKind::Unspecified;
+    let mut after = Vec::new();
+    for &(through, held) in before {
+        let touches = held.start <= wanted.end.saturating_add(1) && wanted.start <= held.end.saturating_add(1);
+        if held.owner != wanted.owner || !touches {
+            after.push((through, held));
+        } else if is_unlock {
+            if held.start < wanted.start {
+                after.push((through, FileLock { end: wanted.start - 1, ..held }));
+            }
+            if held.end > wanted.end {
+                after.push((through, FileLock { start: wanted.end + 1, ..held }));
+            }
+        } else {
+            wanted.start = wanted.start.min(held.start);
+            wanted.end = wanted.end.max(held.end);
+        }
+    }
+    if !is_unlock {
+        after.push((handle, wanted));
+    }
+    after
 }
 
 impl SnapshotLocks {
+    /// Ends the locks of an open file, after its last use.
     pub fn release(&self, ino: u64, handle: FileHandle) {
+        self.release_flock(ino, handle);
+        self.release_ranges(ino, |(through, _)| *through == handle);
+    }
+
+    /// Ends the locks of fcntl(2) of a process that closes a descriptor.
+    pub fn release_owner(&self, ino: u64, owner: LockOwner) {
+        self.release_ranges(ino, |(_, held)| held.owner == owner.0);
+    }
+
+    fn release_ranges(&self, ino: u64, is_released: impl Fn(&Range) -> bool) {
+        let mut files = self.ranges.lock();
+        let Some(ranges) = files.get_mut(&ino) else { return };
+        ranges.retain(|range| !is_released(range));
+        if ranges.is_empty() {
+            files.remove(&ino);
+        }
+    }
+
+    fn set_range(&self, ino: u64, handle: FileHandle, wanted: FileLock) -> Result<()> {
+        let mut files = self.ranges.lock();
+        let ranges = files.entry(ino).or_default();
+        let after = ranges_after(ranges, handle, wanted);
+        if after.len() > MAX_RANGES {
+            return Err(Errno::ENOLCK);
+        }
+        *ranges = after;
+        Ok(())
+    }
+
+    /// Returns the first lock of fcntl(2) that would prevent the wanted one.
+    pub fn conflict(&self, ino: u64, wanted: FileLock) -> Option<FileLock> {
+        if wanted.kind() != LockKind::Write {
+            return None;
+        }
+        let conflicts =
+            |held: &FileLock| held.owner != wanted.owner && held.start <= wanted.end && wanted.start <= held.end;
+        self.ranges.lock().get(&ino)?.iter().map(|(_, held)| *held).filter(conflicts).min_by_key(|held| held.start)
+    }
+
+    fn release_flock(&self, ino: u64, handle: FileHandle) {
         let mut held = self.held.lock();
         let Some(holders) = held.get_mut(&ino) else { return };
         let count = holders.len();
@@ -59,10 +133,10 @@ impl Call {
         let locks = &self.mount.snapshot_locks;
         // fcntl(2) gives exclusive locks only to writers, so its locks never conflict here.
         if !wanted.is_flock {
-            return Ok(());
+            return locks.set_range(self.ino, handle, wanted);
         }
         if wanted.kind() == LockKind::Unspecified {
-            locks.release(self.ino, handle);
+            locks.release_flock(self.ino, handle);
             return Ok(());
         }
         loop {
@@ -71,7 +145,7 @@ impl Call {
                 return Ok(());
             }
             // As in Linux, a conversion gives up the earlier lock. So two of them do not wait for each other.
-            locks.release(self.ino, handle);
+            locks.release_flock(self.ino, handle);
             if !waits {
                 return Err(Errno::EAGAIN);
             }

@@ -1,6 +1,7 @@
-//! The inodes below `.snapshots` that the kernel has (R107). Their numbers lead nowhere, so the mount keeps their paths.
+//! The inodes below `.snapshots` that the kernel has (R107). Requests need their paths, so the mount keeps these.
 //!
-//! A file handle, as an NFS server gives it out, has only the number. So the paths of forgotten inodes stay for a while.
+//! A file handle, as an NFS server gives it out, has only the number. The cluster cannot find each inode by that, so the
+//! paths of forgotten inodes stay for a while.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -22,6 +23,8 @@ struct Tables {
     known: HashMap<u64, (Node, u64)>,
     forgotten: LruCache<u64, Node>,
     max_forgotten: usize,
+    /// The path that the cluster has found last for a number. The next number is likely of the same directory.
+    last_path: Option<SnapshotPath>,
 }
 
 /// See the [module](self).
@@ -29,7 +32,12 @@ pub struct SnapshotNodes(Mutex<Tables>);
 
 impl SnapshotNodes {
     pub fn new(max_forgotten: usize) -> Self {
-        Self(Mutex::new(Tables { known: HashMap::new(), forgotten: LruCache::unbounded(), max_forgotten }))
+        Self(Mutex::new(Tables {
+            known: HashMap::new(),
+            forgotten: LruCache::unbounded(),
+            max_forgotten,
+            last_path: None,
+        }))
     }
 
     /// Counts a lookup. A file with several names gets the last path, which its present user has walked.
@@ -40,8 +48,22 @@ impl SnapshotNodes {
         tables.known.insert(ino, (node, lookups));
     }
 
+    /// Keeps the place that the cluster has found for an inode which the kernel lacks.
+    pub fn remember(&self, ino: u64, node: Node) {
+        let mut tables = self.0.lock();
+        if tables.forgotten.len() >= tables.max_forgotten {
+            tables.forgotten.pop_lru();
+        }
+        tables.last_path = Some(node.path.clone());
+        tables.forgotten.put(ino, node);
+    }
+
+    pub fn last_path(&self) -> Option<SnapshotPath> {
+        self.0.lock().last_path.clone()
+    }
+
     pub fn forget(&self, ino: u64, lookups: u64) {
-        let Tables { known, forgotten, max_forgotten } = &mut *self.0.lock();
+        let Tables { known, forgotten, max_forgotten, .. } = &mut *self.0.lock();
         if let Entry::Occupied(mut entry) = known.entry(ino) {
             let (_, left) = entry.get_mut();
             *left = left.saturating_sub(lookups);

@@ -3,6 +3,7 @@
 //! These inodes have no leases. They never change, so the kernel may keep all but `.snapshots` and the names in it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -61,13 +62,18 @@ pub fn lasting_number(found: &Metadata, has_frame: bool) -> u64 {
 }
 
 impl Mounted {
+    /// Returns true if the mounted directory is in a snapshot.
+    pub fn shows_one_snapshot(&self) -> bool {
+        self.one_snapshot.is_some()
+    }
+
     /// Returns true for `.snapshots`, for an inode below it, and for a frame.
     pub fn is_in_snapshot(&self, ino: u64) -> bool {
-        self.shows_one_snapshot || self.frame.is_some() || Ino(ino).is_in_snapshot()
+        self.shows_one_snapshot() || self.frame.is_some() || Ino(ino).is_in_snapshot()
     }
 
     fn number_in_snapshot(&self, found: &Metadata) -> u64 {
-        if self.shows_one_snapshot { lasting_number(found, self.frame.is_some()) } else { found.ino() }
+        if self.shows_one_snapshot() { lasting_number(found, self.frame.is_some()) } else { found.ino() }
     }
 }
 
@@ -84,9 +90,17 @@ impl Call {
     /// Returns the path of the inode, and a client for a read that the kernel has allowed.
     pub async fn place(&self) -> Result<(SnapshotPath, Client)> {
         let path = self.node()?.path;
+        self.mount.snapshot_reads.fetch_add(1, Ordering::Relaxed);
+        if let Some(observer) = self.mount.observer.get().filter(|_| self.mount.processes.shows(self.pid)) {
+            observer(self.pid).await;
+        }
+        Ok((path, self.reading_client().await))
+    }
+
+    async fn reading_client(&self) -> Client {
         let cache = self.mount.connection.cache().await;
         let reader = self.reader(&cache);
-        Ok((path, cache.client().as_user(reader.uid, reader.gid, reader.groups)))
+        cache.client().as_user(reader.uid, reader.gid, reader.groups)
     }
 
     fn attributes_at(&self, ino: u64, path: &SnapshotPath, found: &Metadata) -> (FileAttr, Duration) {
@@ -130,11 +144,28 @@ impl Call {
 
     /// Answers a lookup that leads to the inode of the request.
     async fn entry_by_number(&self) -> Result<Entry> {
+        if self.frame().is_none() && self.node().is_err() {
+            Box::pin(self.find_node()).await?;
+        }
         let (attributes, timeout) = self.getattr_in_snapshot().await?;
         if self.frame().is_none() {
             self.mount.snapshot_nodes.add(self.ino, self.node()?);
         }
         Ok(Entry { attributes, attribute_timeout: timeout, name_timeout: timeout })
+    }
+
+    /// Asks the cluster for the place of an inode that the mount does not know. Its file handle may be of an earlier mount.
+    async fn find_node(&self) -> Result<()> {
+        let nodes = &self.mount.snapshot_nodes;
+        let client = self.reading_client().await;
+        let path = match &self.mount.one_snapshot {
+            Some(top) => top.find_by_lasting_number(&client, self.ino).await,
+            None => client.find_in_snapshots(self.ino, nodes.last_path().as_ref()).await,
+        };
+        let path = path.map_err(errno)?.ok_or(Errno::ESTALE)?;
+        let parent = self.mount.number_in_snapshot(&path.parent(&client).await.map_err(errno)?);
+        nodes.remember(self.ino, Node { path, parent });
+        Ok(())
     }
 
     async fn lookup_parent(&self) -> Result<Entry> {
@@ -155,7 +186,7 @@ impl Call {
         let (path, client) = self.place().await?;
         let found = path.metadata(&client).await.map_err(errno)?;
         // The path of an inode in one snapshot leads to no other inode.
-        if self.mount.shows_one_snapshot || found.ino() == self.ino {
+        if self.mount.shows_one_snapshot() || found.ino() == self.ino {
             Ok(self.attributes_at(self.ino, &path, &found))
         } else {
             Err(Errno::ESTALE)
@@ -182,7 +213,7 @@ impl Call {
             return Ok((frame.page_after(after), true));
         }
         let (path, client) = self.place().await?;
-        let page = if self.mount.shows_one_snapshot {
+        let page = if self.mount.shows_one_snapshot() {
             path.read_dir_with_metadata(&client, after).await
         } else {
             path.read_dir(&client, after).await
@@ -199,7 +230,9 @@ impl Call {
         if convert::writes(flags) {
             return Err(Errno::EROFS);
         }
-        let answer = FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_NOFLUSH;
+        let mut answer = FopenFlags::FOPEN_KEEP_CACHE;
+        // A close ends locks. On a mount of one snapshot, the kernel keeps these itself.
+        answer.set(FopenFlags::FOPEN_NOFLUSH, self.mount.shows_one_snapshot());
         if self.frame().is_some() {
             return Ok(Opened { handle: FileHandle(0), flags: answer });
         }

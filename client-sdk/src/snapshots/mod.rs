@@ -8,7 +8,9 @@
 //! | `locks` | the locks of an administrator |
 //! | `versions` | the snapshots that have a path |
 //! | `path` | reads in a snapshot, name by name, as a mount needs them |
+//! | `by_number` | the place of an inode in a snapshot, for a file handle |
 
+mod by_number;
 mod clone;
 mod diff;
 mod locks;

@@ -42,7 +42,7 @@ impl SnapshotPath {
         Self(Arc::new(Step::Start(Box::new(path))))
     }
 
-    fn checked(&self) -> Checked {
+    pub(super) fn checked(&self) -> Checked {
         let mut names = Vec::new();
         let mut step = &*self.0;
         let start = loop {

@@ -1,8 +1,10 @@
 //! Answers to operations whose path leads into `.snapshots` (R107). They store nothing, so they work on a full cluster.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use pando_mds_core::pipeline::redo::decode_record;
-use pando_mds_core::snapshots::{Shown, read_only};
+use pando_mds_core::snapshots::{BY_NUMBER, Shown, read_only};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{
@@ -12,6 +14,7 @@ use pando_proto::mds::{
 use pando_proto::snapshots::DIRECTORY;
 use pando_proto::{Errno, Error, Ino, Reason, SubtreeId};
 
+use super::by_number::unknown_number;
 use super::links::Links;
 use super::reader::{READ, Reader, SEARCH, leads_out, names_in};
 use super::unknown;
@@ -63,13 +66,22 @@ impl PathRead {
         }
         let map = reader.maps.current();
         let Some(name) = names.pop_front() else { return self.answer_for_list(reader, caller).await };
-        let snapshot = map
-            .find_snapshot(self.subtree, &name)
-            .ok_or_else(|| if name == ".." { leads_out() } else { unknown(&name) })?;
+        let number = shown_number_in(&name, &names);
+        let (snapshot, names) = match number {
+            Some(number) => reader.find_number(&map, self.subtree, number).await?,
+            None => {
+                let missing = || if name == ".." { leads_out() } else { unknown(&name) };
+                (map.find_snapshot(self.subtree, &name).ok_or_else(missing)?, names)
+            }
+        };
         let has_slash = self.path.ends_with(b"/");
         let answering = async {
             let (shown, target) =
                 reader.resolve(snapshot, caller, names, has_slash || follows(&self.op) == Some(true)).await?;
+            // A primary name may have been removed, and given to another file.
+            if number.is_some_and(|number| number != shown.id) {
+                return Err(unknown_number());
+            }
             if has_slash && !shown.is_dir() {
                 return Err(Error::posix(Errno::ENOTDIR));
             }
@@ -143,6 +155,14 @@ impl PathRead {
             _ => return Err(Error::posix(Errno::EINVAL)),
         })
     }
+}
+
+/// Returns the inode number in a path that has one instead of names. `first` is the name after `.snapshots`.
+fn shown_number_in(first: &Bytes, rest: &VecDeque<Bytes>) -> Option<Ino> {
+    if first != BY_NUMBER || rest.len() != 1 {
+        return None;
+    }
+    str::from_utf8(&rest[0]).ok()?.parse().ok().map(Ino)
 }
 
 fn limit_of(request: &ReaddirRequest) -> usize {

@@ -57,6 +57,10 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloneTreeRequest) -> OpResult<C
     if let Some(origin) = &mut copy.origin {
         origin.clone = ino.0;
     }
+    // The file may replace another one of this name. Incremental backups notice that only by the ctime.
+    if !is_dir(&copy) {
+        copy.ctime = named.ctime;
+    }
     let inode = Arc::new(Inode { parent: named.parent, name: named.name, ..copy });
     if let Some(origin) = &inode.origin {
         put_pin(view, origin.snapshot, ino, 1, inode.version);

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use pando_proto::mds::{
     Attr, Caller, GetXattrRequest, GetXattrResponse, InodeRecord, ListXattrResponse, Origin, Placement,
 };
-use pando_proto::random::mix;
-use pando_proto::snapshots::{SHOWN_BIT, number_below};
+use pando_proto::snapshots::number_below;
 use pando_proto::{Errno, Error, Ino};
 
-use super::{FurtherName, copy_for, sharing};
+use super::{FurtherName, copy_for, sharing, shown_number};
 use crate::inode::{attr, cost, in_objects, is_dir, is_file, placement};
 use crate::interrupt::Interrupt;
 use crate::ops::xattr;
@@ -33,10 +32,6 @@ pub struct Shown {
     pub further_name: Option<FurtherName>,
 }
 
-fn id_of(first: u64, second: u64) -> Ino {
-    Ino(mix(mix(first) ^ second) | SHOWN_BIT)
-}
-
 /// Returns the number that an inode has in all snapshots. An entry of a clone keeps the one from before its fill.
 pub(super) fn lasting_ino(ino: Ino, inode: &InodeRecord) -> Ino {
     if inode.unfilled_ino == 0 { ino } else { Ino(inode.unfilled_ino) }
@@ -49,7 +44,7 @@ impl Shown {
         let lasting_ino = lasting_ino(ino, &inode);
         let has_foreign_entries = inode.origin.is_some();
         let inode = Arc::new(sharing(snapshot, ino, inode));
-        Self { id: id_of(snapshot.into(), ino.0), lasting_ino, links, inode, has_foreign_entries, further_name: None }
+        Self { id: shown_number(snapshot, ino), lasting_ino, links, inode, has_foreign_entries, further_name: None }
     }
 
     /// Returns `.snapshots` of a directory that has this inode now.

@@ -115,6 +115,38 @@ fn rsync_and_tar_save_each_change_and_read_no_unchanged_file() {
 }
 
 #[test]
+fn the_next_run_of_tar_saves_a_change_between_the_snapshot_and_its_start() {
+    run_script(
+        r#"start_cluster; start_mount a; mkdir a/d restored; echo 0 | tee a/d/{changed,same,cloned}; here=$PWD
+        check() { tar -g /dev/null -xf $1.tar -C restored; [ "$(cat restored/{changed,cloned} | xargs)" = "$2" ]; }
+        pando snapshot create /d old; echo 1 >a/d/cloned
+        # The script names tar by its path, and renames the index.
+        pando backup /d -- sh -ec "echo 1 >$here/a/d/changed; $(which tar) cgf $here/new $here/1.tar .; mv $here/new $here/index"
+        check 1 '0 1'
+        rm a/d/cloned; pando clone /d/.snapshots/old/cloned /d/cloned
+        pando snapshot create /d kept; echo 2 >a/d/changed
+        pando backup /d/.snapshots/kept -- tar --listed-incremental=$here/index -cf $here/2.tar .; check 2 '1 0'
+        pando backup /d -- tar -g $here/index -cf $here/3.tar .; check 3 '2 0'
+        [ "$(tar -tf 3.tar | xargs)" = './ ./changed' ]"#,
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_backup_warns_only_of_a_process_that_still_reads() {
+    run_script(
+        r#"start_cluster; start_mount a; mkdir a/{copied,entered,read}; touch a/read/file; mkfifo began go
+        # A container that starts meanwhile gets a copy of the mount.
+        (read <began; exec unshare --mount sh -c 'echo >go; exec sleep 1000') &
+        pando backup /copied -- sh -c "echo >$PWD/began; read line <$PWD/go" 2>copied
+        # The shared connection of ssh stays in its working directory.
+        pando backup /entered -- sh -c 'sleep 1000 &' 2>entered & entered=$!
+        pando backup /read -- sh -c 'exec 7<file; sleep 1000 &' 2>read; wait $entered
+        fails grep . copied entered; grep 'still reads' read; fails grep pando-backup /proc/mounts"#,
+    );
+}
+
+#[test]
 fn a_backup_has_one_path_and_the_rights_of_its_user() {
     run_script(
         r#"start_cluster; start_mount a; mkdir a/d; echo own >a/d/own; echo secret >a/d/secret

@@ -74,6 +74,26 @@ static void forgotten(const char *mount_point, char **paths) {
   }
 }
 
+// ranges FILE: F_GETLK finds the shared locks of fcntl(2), which merge, split and end as on a local disk.
+static void ranges(const char *path) {
+  for (int is_ofd = 0; is_ofd < 2; is_ofd++) {
+    int holder = open(path, O_RDONLY), asker = open(path, O_RDONLY), set = is_ofd ? F_OFD_SETLK : F_SETLK;
+    struct flock lock;
+#define CALL(file, command, type, start, length) \
+  (lock = (struct flock){.l_type = type, .l_start = start, .l_len = length}, fcntl(file, command, &lock) == 0)
+    CHECK(CALL(holder, set, F_RDLCK, 10, 10) && CALL(holder, set, F_RDLCK, 20, 10));
+    CHECK(CALL(asker, F_OFD_GETLK, F_WRLCK, 0, 0) && lock.l_type == F_RDLCK && lock.l_start == 10 && lock.l_len == 20);
+    CHECK(CALL(asker, F_OFD_GETLK, F_RDLCK, 0, 0) && lock.l_type == F_UNLCK);
+    CHECK(CALL(asker, F_GETLK, F_WRLCK, 0, 0) && lock.l_type == (is_ofd ? F_RDLCK : F_UNLCK));
+    CHECK(CALL(holder, set, F_UNLCK, 12, 3) && CALL(asker, F_OFD_GETLK, F_WRLCK, 12, 3) && lock.l_type == F_UNLCK);
+    CHECK(CALL(asker, F_OFD_GETLK, F_WRLCK, 13, 0) && lock.l_start == 15 && lock.l_len == 15);
+    // Any close ends the locks of a process.
+    CHECK(close(open(path, O_RDONLY)) == 0);
+    CHECK(CALL(asker, F_OFD_GETLK, F_WRLCK, 0, 0) && lock.l_type == (is_ofd ? F_RDLCK : F_UNLCK));
+    CHECK(close(holder) == 0 && CALL(asker, F_OFD_GETLK, F_WRLCK, 0, 0) && lock.l_type == F_UNLCK);
+  }
+}
+
 // ends CALL FILE: opens and reads FILE. For each line of input, prints where the call `seek`, `read` or `send` finds its end.
 static void ends(const char *call, const char *path) {
   static char bytes[1 << 16];
@@ -152,6 +172,7 @@ int main(int count, char **words) {
   else if (count == 3 && !strcmp(words[1], "dirty")) dirty(words[2]);
   else if (count == 4 && !strcmp(words[1], "handle")) handle(words[2], words[3]);
   else if (count >= 4 && !strcmp(words[1], "forgotten")) forgotten(words[2], words + 3);
+  else if (count == 3 && !strcmp(words[1], "ranges")) ranges(words[2]);
   else if (count == 4 && !strcmp(words[1], "ends")) ends(words[2], words[3]);
   else if (count == 5 && !strcmp(words[1], "idmap")) idmap(words[2], words[3], words[4]);
   else if (count == 3 && !strcmp(words[1], "signals")) signals(words[2]);
