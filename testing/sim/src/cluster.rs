@@ -1,63 +1,41 @@
 //! A simulated cluster: three mons, three or four OSDs, several ranks, and clients with a load.
 
+mod clients;
+mod daemons;
+
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use pando_client::{CacheOptions, Client};
+use pando_client::Client;
 use pando_cluster_map::settings;
-use pando_mon_client::MonClient;
 use pando_rpc::Env;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use turmoil::Sim;
 
-use crate::admin::Administrator;
-use crate::contention::{ACROSS, ContendingClient, SHARED_DIRS};
-use crate::duplicates::with_duplicates;
-use crate::dying_client::{self, DyingClient};
+use self::clients::{add_administrator, add_hot, add_load, add_mortal, add_mounts, add_snapshots, add_verifier};
+use self::daemons::{add_mon, add_operator, add_osd, add_rank};
+use crate::contention::ACROSS;
+use crate::dying_client;
 use crate::faults::{DYING_CLIENT, Fault, Hosts, Schedule};
 use crate::isolation::on_a_fresh_thread;
-use crate::load::{DIRS, Load, MOVING_DIRS, SCRATCH, Tally};
+use crate::load::Tally;
 use crate::machine::Machine;
-use crate::mount::PlainClient;
-use crate::mount::{Mount, NO_DEADLINE};
-use crate::mount_load::{self, MountLoad};
+use crate::mount::NO_DEADLINE;
 use crate::process::{Processes, WALL_START_NANOS};
-use crate::shared_state::{Replacing, SharedState};
-use crate::snapshot_load::{self, Keeper, Writer};
-use crate::verify::verify;
-use crate::verify::verify_records;
+use crate::shared_state::SharedState;
 
 pub(crate) const MONS: u64 = 3;
 pub(crate) const OSDS: u64 = 3;
 /// Number of replicas in both pools, if a script does not choose another one.
 pub(crate) const REPLICAS: u32 = 3;
-/// Host of the operator, who replaces the disks of mons.
-const OPERATOR: &str = "operator";
-const OPERATOR_INTERVAL: Duration = Duration::from_millis(500);
 const MON_PORT: u16 = 7100;
-const DAEMON_PORT: u16 = 7200;
 /// Virtual time for which each host runs before the next one does. Shorter steps cost more and find no more problems.
 /// Longer steps make everything take more virtual time, and save nothing.
 const TICK: Duration = Duration::from_millis(2);
-/// Deadline of most calls: longer than every fault, so that the outcome is nearly always known.
-const CALL_DEADLINE: Duration = Duration::from_secs(90);
-/// Deadline of a client that shall sometimes give up, so that unknown outcomes are tested.
-const SHORT_DEADLINE: Duration = Duration::from_secs(3);
-/// Value of `session_timeout_millis`: longer than the faults between a client and a rank.
-const SESSION_TIMEOUT_MILLIS: u64 = 25_000;
-
-/// Value of `token_lifetime_millis` in runs with snapshots: short, so that the sweep frees space during the run.
-const TOKEN_LIFETIME_MILLIS: u64 = 6000;
-/// The signal of the writer in a run with snapshots.
-const WRITER_HAS_ENDED: &str = "the writer has ended";
-/// Value of `balancer_interval_millis`: short, so that the balancer acts during the run.
-const BALANCER_INTERVAL_MILLIS: u64 = 400;
-/// Value of `balancer_saturation_permille`: low, because a few simulated clients cause little load.
-const SATURATION_PERMILLE: u64 = 100;
 
 /// Parameters of a run.
 #[derive(Clone, Debug)]
@@ -352,290 +330,6 @@ pub(crate) fn host_names(hosts: &Hosts, others: &[&str]) -> Vec<String> {
 
 pub(crate) fn mons() -> Vec<String> {
     (1..=MONS).map(|mon| format!("mon-{mon}:{MON_PORT}")).collect()
-}
-
-fn loopback(port: u16) -> std::net::SocketAddr {
-    std::net::SocketAddr::from(([127, 0, 0, 1], port))
-}
-
-fn add_mon(cluster: &mut Cluster, seed: u64, id: u64) {
-    let shared = Arc::clone(&cluster.shared);
-    cluster.host(format!("mon-{id}"), move |env| {
-        let disk = shared.mon_disks[id as usize - 1].clone();
-        let replicas = shared.replicas;
-        let expected_osds = shared.engines.len() as u32;
-        let config = move || {
-            let storage = pando_mon::Storage::Backend(Box::new(disk.backend()));
-            let mut config = pando_mon::Config::new(id, loopback(MON_PORT), storage);
-            config.peers = (1..=MONS).zip(mons()).collect();
-            config.expected_osds = expected_osds;
-            config.metadata_pool = pando_mon::PoolSpec::new(replicas, 4);
-            config.data_pool = pando_mon::PoolSpec::new(replicas, 4);
-            config.election_seed = Some(seed.wrapping_mul(31).wrapping_add(id));
-            config.compact_every = 50;
-            config
-        };
-        let is_creator = id == 1 && shared.creates_cluster();
-        let shared = Arc::clone(&shared);
-        async move {
-            if id == 1 && shared.needs_recovery.load(Ordering::Relaxed) {
-                pando_mon::recover(config(), env.clone(), pando_mon::RecoveryOptions::default()).await?;
-                shared.needs_recovery.store(false, Ordering::Relaxed);
-            }
-            if is_creator {
-                pando_mon::bootstrap(config(), &*env.clock)?;
-            }
-            pando_mon::start(config(), env).await?.join().await;
-            Ok(())
-        }
-    });
-}
-
-fn add_osd(cluster: &mut Cluster, osd: u64) {
-    let (shared, host) = (Arc::clone(&cluster.shared), format!("osd-{osd}"));
-    cluster.host(host.clone(), move |env| {
-        let engine = Arc::clone(&shared.engines[osd as usize - 1]);
-        let storage = pando_osd::Storage::Engine { engine, uuid: [osd as u8; 16] };
-        let mut config = pando_osd::Config::new(mons(), loopback(DAEMON_PORT), storage);
-        config.advertise = Some(format!("{host}:{DAEMON_PORT}"));
-        config.host.clone_from(&host);
-        config.inline_io = true;
-        config.bucket = Some(shared.bucket.clone());
-        async move {
-            pando_osd::start(config, env).await?.join().await;
-            Ok(())
-        }
-    });
-}
-
-fn add_rank(cluster: &mut Cluster, rank: u32) {
-    let (shared, host) = (Arc::clone(&cluster.shared), format!("mds-{rank}"));
-    cluster.host(host.clone(), move |env| {
-        let config = pando_mds::Config {
-            mons: mons(),
-            listen: loopback(DAEMON_PORT),
-            advertise: format!("{host}:{DAEMON_PORT}"),
-            rank,
-            cache_bytes: 1 << 20,
-            boot_seed: Some(shared.next_boot_id()),
-            ..pando_mds::Config::default()
-        };
-        let repeats = shared.repeats.map(|seed| seed ^ shared.next_boot_id().rotate_left(40));
-        let between = move |outside| match repeats {
-            Some(seed) => with_duplicates(outside, seed),
-            None => outside,
-        };
-        async move {
-            loop {
-                match pando_mds::rank::start_with(config.clone(), env.clone(), Box::new(between)).await {
-                    Ok(handle) => {
-                        handle.join().await;
-                        return Ok(());
-                    }
-                    // In a real cluster, a supervisor restarts the process.
-                    Err(error) if error.is_retryable() => tokio::time::sleep(Duration::from_millis(200)).await,
-                    Err(error) => panic!("a rank does not start: {error}"),
-                }
-            }
-        }
-    });
-}
-
-/// Adds the operator, who replaces the disks of mons.
-fn add_operator(cluster: &mut Cluster) {
-    let shared = Arc::clone(&cluster.shared);
-    cluster.host(OPERATOR.to_owned(), move |env| {
-        let shared = Arc::clone(&shared);
-        async move {
-            let client = MonClient::new(env.net, mons())?;
-            let mut is_declared = false;
-            loop {
-                tokio::time::sleep(OPERATOR_INTERVAL).await;
-                match shared.replacing() {
-                    Replacing::Nobody => is_declared = false,
-                    // The mons refuse while they still get heartbeats of the old process.
-                    Replacing::Mon(mon) if !is_declared => is_declared = client.admin().replace_mon(mon).await.is_ok(),
-                    Replacing::Mon(_) | Replacing::Unjoined => {
-                        let status = client.admin().status().await;
-                        if status.is_ok_and(|status| status.voting_mons.len() == MONS as usize) {
-                            shared.mons_are_complete();
-                        }
-                    }
-                }
-            }
-        }
-    });
-}
-
-fn add_load(cluster: &mut Cluster, plan: &Plan, number: u64) {
-    let (shared, seed, steps, host) = (Arc::clone(&cluster.shared), plan.seed, plan.steps, format!("client-{number}"));
-    cluster.client(&host.clone(), move |env| async move {
-        let client = connect(&env, CALL_DEADLINE).await?;
-        let mut load = Load::new(client.clone(), number, seed);
-        load.run(steps).await?;
-        shared.worker_done();
-        shared.wait_until_healed().await;
-        let files = load.check_all().await?;
-        shared.files.lock().extend(files);
-        shared.tallies.lock().insert(host, load.tally.clone());
-        drop(load);
-        client.close().await?;
-        shared.checker_done();
-        Ok(())
-    });
-}
-
-fn add_hot(cluster: &mut Cluster, plan: &Plan, number: u64) {
-    let (shared, seed, steps, host) = (Arc::clone(&cluster.shared), plan.seed, plan.steps, format!("client-{number}"));
-    let last = number + 1 == plan.clients + plan.hot_clients;
-    let is_mount = plan.mounts > 0 && !last;
-    cluster.client(&host.clone(), move |env| async move {
-        let client = connect(&env, CALL_DEADLINE).await?;
-        // The last client sometimes gives up.
-        let hasty = if last { SHORT_DEADLINE } else { CALL_DEADLINE };
-        let mut hot = ContendingClient::new(client.with_deadline(hasty), number, seed, Arc::clone(&shared));
-        if is_mount {
-            hot.mount =
-                Some(Mount::start(Machine::current(env, shared.control(&host)), CacheOptions::default()).await?);
-        }
-        hot.run(steps).await?;
-        shared.worker_done();
-        shared.wait_until_healed().await;
-        hot.read_all().await?;
-        hot.unmount(&host).await?;
-        shared.tallies.lock().insert(host, hot.tally.clone());
-        drop(hot);
-        client.close().await?;
-        shared.checker_done();
-        Ok(())
-    });
-}
-
-fn add_mounts(cluster: &mut Cluster, plan: &Plan) {
-    let (shared, seed, rows) = (Arc::clone(&cluster.shared), plan.seed, plan.steps / 2);
-    let numbers = plan.clients + plan.hot_clients..plan.hosts().clients;
-    let hosts: Vec<_> = numbers.map(|number| format!("client-{number}")).collect();
-    hosts.iter().for_each(|host| cluster.idle_host(host));
-    cluster.client("mounts", move |env| async move {
-        let client = connect(&env, NO_DEADLINE).await?;
-        let tally = MountLoad::run(&shared, client.clone(), hosts, seed, rows).await?;
-        shared.tallies.lock().insert("mounts".to_owned(), tally);
-        client.close().await?;
-        shared.checker_done();
-        Ok(())
-    });
-}
-
-fn add_snapshots(cluster: &mut Cluster, plan: &Plan) {
-    let history = Rc::new(std::cell::RefCell::default());
-    let Plan { seed, steps, .. } = *plan;
-    let shared = Arc::clone(&cluster.shared);
-    let written = Rc::clone(&history);
-    cluster.client("client-0", move |env| async move {
-        let client = connect(&env, CALL_DEADLINE).await?;
-        let writer = if seed % 2 == 1 {
-            Writer::Mount(
-                Mount::start(Machine::current(env, shared.control("client-0")), CacheOptions::default()).await?,
-            )
-        } else {
-            Writer::Plain(PlainClient::new(client.clone()))
-        };
-        writer.run(&client, &written, seed, steps).await?;
-        shared.signal(WRITER_HAS_ENDED);
-        Ok(client.close().await?)
-    });
-    let shared = Arc::clone(&cluster.shared);
-    cluster.client("client-1", move |env| async move {
-        let client = connect(&env, CALL_DEADLINE).await?;
-        let mut keeper = Keeper::new(client.clone(), &history, seed);
-        keeper.run().await?;
-        shared.wait_for_signal(WRITER_HAS_ENDED).await;
-        shared.worker_done();
-        shared.wait_until_healed().await;
-        verify_records(&client, &shared).await?;
-        keeper.remove_all().await?;
-        shared.tallies.lock().insert("keeper".to_owned(), keeper.tally.clone());
-        client.close().await?;
-        shared.checker_done();
-        Ok(())
-    });
-}
-
-fn add_mortal(cluster: &mut Cluster, seed: u64) {
-    let shared = Arc::clone(&cluster.shared);
-    cluster.host(DYING_CLIENT.to_owned(), move |env| {
-        let shared = Arc::clone(&shared);
-        async move {
-            let client = connect_as(dying_client::DESCRIPTION, &env, SHORT_DEADLINE).await?;
-            DyingClient::new(client, seed, &shared).run().await;
-            Ok(())
-        }
-    });
-}
-
-fn add_administrator(cluster: &mut Cluster, plan: &Plan) {
-    let (shared, plan) = (Arc::clone(&cluster.shared), plan.clone());
-    cluster.client("admin", move |env| async move {
-        let client = connect(&env, CALL_DEADLINE).await?;
-        if let Some(mon) = client.mon() {
-            let set = [
-                (settings::BALANCER_MODE, plan.balancer),
-                (settings::BALANCER_INTERVAL_MILLIS, BALANCER_INTERVAL_MILLIS),
-                (settings::BALANCER_SATURATION_PERMILLE, SATURATION_PERMILLE),
-                (settings::SESSION_TIMEOUT_MILLIS, SESSION_TIMEOUT_MILLIS),
-                // The larger files of the load are in objects.
-                (settings::INLINE_LIMIT, crate::load::INLINE as u64),
-            ];
-            let for_snapshots = [
-                (settings::OBJECT_SIZE, snapshot_load::OBJECT_BYTES),
-                (settings::TOKEN_LIFETIME_MILLIS, TOKEN_LIFETIME_MILLIS),
-            ];
-            for (name, value) in set.into_iter().chain(for_snapshots.into_iter().filter(|_| plan.has_snapshots)) {
-                mon.admin().set_setting(name, &value.to_string()).await.map_err(|error| error.to_string())?;
-            }
-        }
-        let loads = (0..plan.clients).flat_map(|number| {
-            let below =
-                DIRS.iter().chain([&SCRATCH]).chain(&MOVING_DIRS).map(move |dir| format!("/load-{number}/{dir}"));
-            std::iter::once(format!("/load-{number}")).chain(below)
-        });
-        let loads = loads.chain(mount_load::dirs().filter(|_| plan.mounts > 0));
-        let of_snapshots = snapshot_load::DIRS.repeat(3).into_iter().filter(|_| plan.has_snapshots);
-        let loads = loads.chain(of_snapshots.map(str::to_owned));
-        let mut administrator = Administrator {
-            client: client.with_deadline(Duration::from_secs(10)),
-            net: env.net,
-            shared: Arc::clone(&shared),
-            hosts: plan.hosts(),
-            dirs: loads.chain(SHARED_DIRS.map(str::to_owned)).chain([dying_client::DIR.to_owned()]).collect(),
-            dice: Administrator::dice(plan.seed),
-            draining: None,
-            balancer_follows_pins: plan.balancer != settings::BALANCER_OFF,
-            tally: Tally::default(),
-        };
-        administrator.begin().await;
-        let bucket = futures_util::future::OptionFuture::from(
-            plan.uses_bucket.then(|| crate::bucket::administer(&client, &shared)),
-        );
-        tokio::join!(administrator.run(plan.moves, plan.pause), bucket);
-        shared.worker_done();
-        shared.wait_until_healed().await;
-        shared.tallies.lock().insert("admin".to_owned(), administrator.tally.clone());
-        drop(administrator);
-        client.close().await?;
-        Ok(())
-    });
-}
-
-fn add_verifier(cluster: &mut Cluster) {
-    let shared = Arc::clone(&cluster.shared);
-    cluster.client("verifier", move |env| async move {
-        shared.all_checked().await;
-        let client = connect(&env, CALL_DEADLINE).await?;
-        verify(&client, &shared).await?;
-        client.close().await?;
-        Ok(())
-    });
 }
 
 /// Connects a client. Retries while the cluster is starting.
