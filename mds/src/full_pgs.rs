@@ -7,6 +7,8 @@
 //! [`WatchedRecords`] takes the reports from all answers of the pool, and [`watch`] asks the full placement groups until
 //! they have space again.
 
+mod fill_budget;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -19,10 +21,12 @@ use pando_cluster_map::ClusterMap;
 use pando_mon_client::MapWatch;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::osd::{CommitRequest, CommitResponse, Fullness, RaiseFenceResponse};
-use pando_proto::{Epoch, PgId, Reason, ShardId, SubtreeId};
+use pando_proto::{Epoch, Ino, PgId, Reason, ShardId, SubtreeId};
 use pando_rpc::Clock;
 use tokio::sync::Notify;
 
+use self::fill_budget::FillBudget;
+pub(crate) use self::fill_budget::Slice;
 use crate::backends::{Io, Page, Records};
 use crate::room::Room;
 
@@ -38,6 +42,11 @@ const NO_LEASES_TIME: Duration = Duration::from_secs(30);
 /// so many bytes (R42).
 const LOG_RESERVE_DIVISOR: u64 = 256;
 const MIN_LOG_RESERVE_BYTES: u64 = 2 << 20;
+/// The fills of all ranks together may borrow this part of the smallest disk while it is full. The part of one rank lies
+/// between these numbers of bytes (R106).
+const FILL_RESERVE_DIVISOR: u64 = 128;
+const MIN_FILL_RESERVE_BYTES: u64 = 4 << 20;
+const MAX_FILL_RESERVE_BYTES: u64 = 256 << 20;
 
 /// Full placement groups. All subtrees of a rank share them, and they survive the actors.
 #[derive(Default)]
@@ -47,6 +56,8 @@ pub(crate) struct FullPgs {
     last_full: Cell<Option<Duration>>,
     /// Bytes of the reserve that logs have used since no placement group was full.
     log_bytes: Cell<u64>,
+    /// The part of the reserve that fills have borrowed since no placement group was full.
+    fills: RefCell<FillBudget>,
     /// Signals that a placement group is full.
     filled: Notify,
 }
@@ -74,6 +85,7 @@ impl FullPgs {
             self.filled.notify_one();
         } else if pgs.remove(&pg).is_some() && pgs.is_empty() {
             self.log_bytes.set(0);
+            self.fills.take();
         }
     }
 
@@ -103,8 +115,7 @@ impl FullPgs {
     /// Counts bytes of a log that an exhausted placement group has to take. Returns false if logs have used their part
     /// of the reserve.
     pub fn claim_reserve_for_log(&self, bytes: u64, map: &ClusterMap) -> bool {
-        let smallest_disk = map.osds.values().filter(|osd| osd.up).map(|osd| osd.total_bytes).min().unwrap_or(0);
-        let share = smallest_disk / LOG_RESERVE_DIVISOR / map.ranks.len().max(1) as u64;
+        let share = share_of_rank(map, LOG_RESERVE_DIVISOR);
         let used = self.log_bytes.get() + bytes;
         let fits = used <= share.max(MIN_LOG_RESERVE_BYTES);
         if fits {
@@ -112,6 +123,23 @@ impl FullPgs {
         }
         fits
     }
+
+    /// Counts a slice that a full placement group has to take. Returns false if its clone has used its part of the reserve.
+    pub fn borrow_reserve_for_fill(&self, slice: Slice, map: &ClusterMap) -> bool {
+        let limit = share_of_rank(map, FILL_RESERVE_DIVISOR).clamp(MIN_FILL_RESERVE_BYTES, MAX_FILL_RESERVE_BYTES);
+        self.fills.borrow_mut().claim(slice, limit)
+    }
+
+    /// Notes the deletion of an inode, which a fill may have made.
+    pub fn note_deleted(&self, ino: Ino) {
+        self.fills.borrow_mut().repay(ino);
+    }
+}
+
+/// Returns the bytes of one rank, if all ranks together get one part in `divisor` of the smallest disk.
+fn share_of_rank(map: &ClusterMap, divisor: u64) -> u64 {
+    let smallest_disk = map.osds.values().filter(|osd| osd.up).map(|osd| osd.total_bytes).min().unwrap_or(0);
+    smallest_disk / divisor / map.ranks.len().max(1) as u64
 }
 
 /// The metadata pool, whose answers update the [`FullPgs`], and whose commits update the [`Room`].

@@ -40,6 +40,7 @@ pub const ABSENT: FileAttr = FileAttr {
 
 /// Converts an error. Programs know EIO for servers that cannot be reached.
 pub fn errno(error: Error) -> Errno {
+    crate::space_log::note(&error);
     match error.reason() {
         Reason::Timeout | Reason::Unavailable | Reason::StaleSession => Errno::EIO,
         _ => Errno::from_i32(error.errno().0),

@@ -62,6 +62,7 @@ mod snapshot_locks;
 mod snapshot_nodes;
 mod snapshots;
 mod space;
+mod space_log;
 mod spin;
 mod write_call;
 

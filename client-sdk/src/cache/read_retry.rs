@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_proto::{Errno, Ino};
+use pando_proto::{Ino, Reason};
 use pando_rpc::waiting_for;
 
 use super::handle::Cache;
@@ -26,7 +26,7 @@ impl ReadRetry {
 
     /// Takes the error of a read that has got no lease. Waits if the read should begin again, or else returns the error.
     pub async fn pause_after(&mut self, cache: &Cache, error: Error) -> Result<(), Error> {
-        if error.errno() != Errno::ENOSPC || !self.may_get_lease(cache) {
+        if error.reason() != Reason::NoSpace || !self.may_get_lease(cache) {
             return Err(error);
         }
         waiting_for("a lease, or space for written data", tokio::time::sleep(RETRY_DELAY)).await;

@@ -88,6 +88,7 @@ pub(super) struct NoSpace;
 
 impl From<NoSpace> for crate::Error {
     fn from(_: NoSpace) -> Self {
-        Self::with_message(pando_proto::Errno::ENOSPC, "written data wait for space: delete something, or add an OSD")
+        let text = "written data wait for space: delete something, or add an OSD";
+        pando_proto::Error::new(pando_proto::Reason::NoSpace, text).into()
     }
 }

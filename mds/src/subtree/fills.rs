@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::snapshots::Filling;
-use pando_proto::{ClientId, Error, Ino, Reason};
+use pando_proto::{ClientId, Errno, Error, Ino, Reason};
 
 use super::actor::Subtree;
 use super::job::{Job, ReplyTo, Work};
@@ -29,6 +29,10 @@ impl Subtree {
         let Some(origin) = self.namespace.origin_of(dir).filter(|_| self.freezer.is_running()).cloned() else {
             return self.fail(job, Error::new(Reason::Unavailable, "a cloned directory cannot get its entries now"));
         };
+        // A full cluster grants no lease, and the slice would take the space of one for which a program waits.
+        if matches!(&job.work, Work::Acquire(_, request) if request.is_guess) && !self.full_pgs.is_empty() {
+            return self.deny_lease(job);
+        }
         if let Err(error) = self.check_quotas_for_fill() {
             return self.fail(job, error);
         }
@@ -63,10 +67,11 @@ impl Subtree {
             outcome if self.is_held(&job, &outcome) => return Some((job, outcome)),
             Outcome::Done(Done { result: Err(error), .. }) => Err(error),
             Outcome::Done(Done { change: None, .. }) => Ok(()),
-            Outcome::Done(Done { change: Some(change), .. }) if self.space().is_any_full(&change.writes) => {
+            Outcome::Done(Done { change: Some(change), .. }) if !self.space().claim_for_fill(filling, &change) => {
+                // With the reason `NoSpace`, a mount would repeat each read for some time (R61).
                 let text = "the cluster is full, and this part of a clone needs space at its first use: delete \
-                     something. `pando rm -r` removes a clone without that space";
-                Err(Error::new(Reason::NoSpace, text))
+                     something. `pando rm -r` removes a clone of any size without that space";
+                Err(Error::explained(Errno::ENOSPC, text.to_owned()))
             }
             Outcome::Done(Done { change: Some(change), reads, .. }) => {
                 self.admit(change, &reads, None);

@@ -1,13 +1,17 @@
 //! Checks whether the pool has space for writes, as far as this rank knows (I9, R7, R42).
 
 use pando_cluster_map::ClusterMap;
-use pando_mds_core::api::Write;
+use pando_mds_core::api::{Change, Write};
 use pando_mds_core::pipeline::frees_space;
 use pando_mds_core::records::{Key, VersionKind};
-use pando_proto::ShardId;
+use pando_mds_core::snapshots::Filling;
 use pando_proto::osd::Fullness;
+use pando_proto::{Ino, ShardId};
 
-use crate::full_pgs::FullPgs;
+use crate::full_pgs::{FullPgs, Slice};
+
+/// The bytes that a record takes beside its value: its key, and its part of the engine's indexes.
+const RECORD_OVERHEAD_BYTES: u64 = 64;
 
 /// The full placement groups, with the map that leads from shards to them.
 pub(super) struct Space<'a> {
@@ -45,6 +49,34 @@ impl Space<'_> {
         }
         let bytes = writes.iter().filter_map(|write| write.value.as_ref()).map(|value| value.len() as u64).sum();
         self.full_pgs.claim_reserve_for_log(bytes, self.map)
+    }
+
+    /// Finds space for a slice of a clone. Returns false if the slice would take space that deletes need (R106).
+    pub fn claim_for_fill(&self, filling: &Filling, change: &Change) -> bool {
+        match self.fullness_for(&change.writes) {
+            Fullness::NotFull => return true,
+            Fullness::Exhausted => return false,
+            Fullness::Full => {}
+        }
+        // A slice without inodes only changes its directory.
+        let Some(first) = change.inodes().map(|(ino, _)| ino).find(|ino| *ino != filling.dir) else { return true };
+        let values = change.writes.iter().filter_map(|write| write.value.as_ref());
+        let bytes = values.map(|value| value.len() as u64 + RECORD_OVERHEAD_BYTES).sum();
+        let slice = Slice::new(Ino(filling.origin.clone), first, filling.entries.len() as u64, bytes);
+        self.full_pgs.borrow_reserve_for_fill(slice, self.map)
+    }
+
+    /// Returns the space of the inodes that a change deletes to the fills. A version would keep that space.
+    pub fn note_deletes(&self, change: &Change) {
+        if self.full_pgs.is_empty() {
+            return;
+        }
+        for (ino, inode) in change.inodes() {
+            let is_version = |write: &Write| matches!(write.key, Key::Version(of, VersionKind::Until(_)) if of == ino);
+            if inode.is_none() && !change.writes.iter().any(is_version) {
+                self.full_pgs.note_deleted(ino);
+            }
+        }
     }
 
     fn fullness_of(&self, shard: ShardId) -> Fullness {

@@ -111,6 +111,7 @@ impl Subtree {
     ) -> BatchId {
         let batch = self.commits.admit(&change.writes, reads, completed);
         self.purge_when_durable(batch, &mut change);
+        self.space().note_deletes(&change);
         self.writers.note_change(&change, self.map.epoch);
         self.namespace.commit(change, batch);
         batch

@@ -81,6 +81,31 @@ fn r109_cp_shares_a_large_file_with_the_option_reflink() {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
+fn r106_a_mount_removes_a_clone_on_a_full_cluster_also_after_a_reader_of_another() {
+    let script = r#"mkdir data; mount -t tmpfs -o size=1G tmpfs data; start_cluster; start_mount a
+        # The records of a clone take 5 MB, which is more than its fills may borrow at once.
+        mkdir -p a/base/{1..20}; touch a/base/{1..20}/{1..5}; setfattr -n user.ballast -v "text$(printf %050000d 0)" a/base/*/*
+        pando snapshot create /base v1
+        for clone in read removed; do pando clone /base/.snapshots/v1 /$clone; done
+        # The disk gets full, and keeps most of its reserve. That needs a report from after the writes.
+        reported() { pando --json osd ls | sed 's/.*"used_bytes":\([0-9]*\).*"writable_bytes":\([0-9]*\).*/\1 \2/'; }
+        is_reported() { read -r used writable < <(reported); [ $used -ge $((500 << 20)) ]; }
+        fallocate -l 500M data/filler; wait_for is_reported
+        top_up() {
+          # The engine reports its spare file of 16 MiB as free.
+          is_reported; more=$((used + writable + (20 << 20) - $(df -B1 --output=used data | tail -1)))
+          [ $writable = 0 ] || [ $more -le 0 ] || fallocate -l $more "$(mktemp -p data)"
+        }
+        is_full() { top_up; says 'is full' pando mkdir $1/probe$((probes += 1)); }
+        probes=0; wait_for is_full /; wait_for is_full /base
+        says 'No space left' find a/read -name none; wait_for grep 'pando rm -r' a.log
+        rm -rf a/removed; [ ! -e a/removed ]
+        pando rm -r /read"#;
+    run_script(script);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r108_a_full_cluster_gives_a_snapshot_out_and_removes_it() {
     let script = r#"mkdir data; mount -t tmpfs -o size=400M tmpfs data; start_cluster; start_mount a
         pando setting set token_lifetime_millis 2s
