@@ -11,10 +11,12 @@
 //! | `preview` | the plan as its caller sees it |
 //! | `restore` | the copy of these entries |
 //! | `content` | the copy of one file |
+//! | `living` | the source of a file that still has another name |
 
 mod content;
 mod deletion;
 mod list;
+mod living;
 mod place;
 mod plan;
 mod preview;

@@ -28,8 +28,10 @@ pub(super) struct Entry {
     pub attr: Attr,
     pub expires: i64,
     pub dir_mtime: i64,
-    /// The inode lives on under another name.
+    /// The inode lives on under another name, and a restore links to it.
     pub is_linked: bool,
+    /// The inode lives on under another name, and a restore copies it. `attr` has its present attributes.
+    pub is_copy_of_living: bool,
     /// The caller may not read the content.
     pub is_forbidden: bool,
     /// The program that has removed the name. It is empty in entries of release 0.4.
@@ -58,7 +60,17 @@ impl Entry {
         key.name = Bytes::copy_from_slice(&key.name);
         let mut remover = remover.unwrap_or_default();
         remover.program = Bytes::copy_from_slice(&remover.program);
-        Ok(Self { key, attr, expires, dir_mtime, is_linked, is_forbidden, remover, is_uncertain: false })
+        Ok(Self {
+            key,
+            attr,
+            expires,
+            dir_mtime,
+            is_linked,
+            is_copy_of_living: false,
+            is_forbidden,
+            remover,
+            is_uncertain: false,
+        })
     }
 
     pub fn is_dir(&self) -> bool {

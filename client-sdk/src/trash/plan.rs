@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::content::{is_unfinished, is_unfinished_copy};
 use super::deletion::{Deletion, find_anchor};
+use super::living::LivingInode;
 use super::place::{Entry, Place, find_removals, names_of, nothing_kept};
 use super::preview::{PlannedEntry, RestoreChoice};
 use super::restore::{DEFAULT_SINCE, RestoreOptions, Restored};
@@ -28,6 +29,7 @@ const USAGE_PATIENCE: Duration = Duration::from_secs(4);
 const USAGE_PAUSE: Duration = Duration::from_millis(250);
 /// The permissions to write and search, as for access(2).
 const WRITE_AND_SEARCH: u32 = 3;
+const FORBIDDEN: &str = "you may not read this: ask its owner or root to restore it";
 
 /// A directory that a restore creates or fills.
 pub(super) struct Folder {
@@ -146,6 +148,9 @@ impl<'a> Plan<'a> {
             }
         };
         plan.add_removed_trees(selection, start);
+        if options.to.is_some() {
+            plan.copy_linked_files().await?;
+        }
         plan.check_names().await?;
         plan.check_quotas().await?;
         plan.check_space(path).await?;
@@ -189,8 +194,7 @@ impl<'a> Plan<'a> {
     /// Adds one entry, and the removed directories above it unless it goes elsewhere.
     async fn add_removal(&mut self, place: Place, entry: Entry) -> Result<()> {
         if entry.is_forbidden {
-            let text = "you may not read this: ask its owner or root to restore it";
-            return Err(refusal(Errno::EACCES, text, &place.path_of(&entry.key.name)));
+            return Err(refusal(Errno::EACCES, FORBIDDEN, &place.path_of(&entry.key.name)));
         }
         // As with cp(1), a path that ends with `/` never becomes the name of a file.
         let to = self.options.to.as_ref().filter(|to| to.as_os_str().as_bytes().ends_with(b"/") && !entry.is_dir());
@@ -271,6 +275,29 @@ impl<'a> Plan<'a> {
             }
             at += 1;
         }
+    }
+
+    /// Plans a copy of each file that still has a living name, instead of a link to it.
+    async fn copy_linked_files(&mut self) -> Result<()> {
+        for (at, folder) in self.folders.iter_mut().enumerate() {
+            let linked: Vec<_> = folder.files.extract_if(.., |(_, entry)| entry.is_linked).collect();
+            let source = &folder.source;
+            let reads: Vec<_> =
+                linked.iter().map(|(_, entry)| LivingInode::of(source, entry).readable_attr()).collect();
+            let attrs: Vec<_> = stream::iter(reads).buffered(PARALLEL_LOOKUPS).collect().await;
+            for ((name, entry), attr) in linked.into_iter().zip(attrs) {
+                let path = source.path_of(&entry.key.name);
+                match attr? {
+                    Some(attr) => {
+                        folder.files.push((name, Entry { attr, is_linked: false, is_copy_of_living: true, ..entry }));
+                    }
+                    // The first folder has only the file that the caller has named.
+                    None if at == 0 => return Err(refusal(Errno::EACCES, FORBIDDEN, &path)),
+                    None => self.left_out.push(PlannedEntry::of(path, &entry, RestoreChoice::Forbidden)),
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Handles a name that exists already. `planned` is the entry that would get it.

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use pando_proto::Errno;
 use pando_proto::mds::DataHome;
+use pando_proto::{Errno, Reason};
 use parking_lot::Mutex;
 
 use super::content::{self, MAX_CONTENTS, read_contents};
+use super::living::LivingInode;
 use super::place::{Entry, PARALLEL_PLACES};
 use super::plan::{Folder, Plan};
 use crate::path::Checked;
@@ -36,7 +37,7 @@ pub struct RestoreOptions {
     /// All entries of that time come back, also those that were no part of the last deletion.
     pub of_all_programs: bool,
     /// The path that the copy gets instead of the old one. Its directory has to exist. If it ends with `/`, it is the
-    /// directory for a file.
+    /// directory for a file. A file that still has a living name is then copied. Otherwise it gets a further name.
     pub to: Option<PathBuf>,
     /// Names that exist are left as they are, instead of refusing the restore. Directories that exist are filled.
     pub merges: bool,
@@ -210,16 +211,21 @@ impl Restore<'_> {
     async fn copy_files(&self, folders: &[Folder]) -> Result<()> {
         let mut seen = std::collections::BTreeSet::new();
         let mut groups = Vec::new();
+        let mut living = Vec::new();
         let mut links = Vec::new();
         for folder in folders {
             let Some(dir) = &folder.destination else { continue };
             let files = folder.files.iter().map(|(name, entry)| (dir.checked().join(name), entry));
             let (firsts, others): (Vec<_>, Vec<_>) =
                 files.partition(|(_, entry)| !entry.is_linked && seen.insert(entry.key.ino));
+            let (of_living, firsts): (Vec<_>, Vec<_>) =
+                firsts.into_iter().partition(|(_, entry)| entry.is_copy_of_living);
+            living.extend(of_living.into_iter().map(|(path, entry)| self.copy_living(folder, path, entry)));
             groups.extend(firsts.chunks(MAX_CONTENTS).map(|group| self.copy_group(folder, group.to_vec())));
-            links.extend(others.into_iter().map(|(path, entry)| self.link(path, entry)));
+            links.extend(others.into_iter().map(|(path, entry)| self.link(folder, path, entry)));
         }
         stream::iter(groups).buffer_unordered(PARALLEL_GROUPS).try_collect::<()>().await?;
+        stream::iter(living).buffer_unordered(PARALLEL_GROUPS).try_collect::<()>().await?;
         stream::iter(links).buffer_unordered(PARALLEL_PLACES).try_collect().await
     }
 
@@ -233,23 +239,45 @@ impl Restore<'_> {
                 self.damaged.lock().insert(entry.key.ino, folder.source.path_of(&entry.key.name));
                 return Ok(());
             }
-            let Some((ino, has_owner)) =
-                self.unless_taken(content::copy(&folder.source, entry, content, path).await)?
-            else {
-                return Ok(());
-            };
-            self.copies.lock().insert(entry.key.ino, ino);
-            self.count_file(entry.attr.size, has_owner);
-            Ok(())
+            self.note_copy(entry, content::copy(&folder.source, entry, content, path).await)
         });
         stream::iter(copies.collect::<Vec<_>>()).buffer_unordered(width).try_collect().await
     }
 
-    async fn link(&self, path: Checked, entry: &Entry) -> Result<()> {
+    /// Copies a file that still has a living name.
+    async fn copy_living(&self, folder: &Folder, path: Checked, entry: &Entry) -> Result<()> {
+        // The futures of all files exist at once, so each one has to be small until it runs.
+        let copying = Box::pin(async {
+            let content = LivingInode::of(&folder.source, entry).read_content().await?;
+            content::copy(&folder.source, entry, content, &path).await
+        });
+        match copying.await {
+            Err(error) if error.reason() == Reason::Corrupt => {
+                self.damaged.lock().insert(entry.key.ino, folder.source.path_of(&entry.key.name));
+                Ok(())
+            }
+            copied => self.note_copy(entry, copied),
+        }
+    }
+
+    /// Takes the result of [`content::copy`].
+    fn note_copy(&self, entry: &Entry, copied: Result<(u64, bool)>) -> Result<()> {
+        if let Some((ino, has_owner)) = self.unless_taken(copied)? {
+            self.copies.lock().insert(entry.key.ino, ino);
+            self.count_file(entry.attr.size, has_owner);
+        }
+        Ok(())
+    }
+
+    async fn link(&self, folder: &Folder, path: Checked, entry: &Entry) -> Result<()> {
         if self.damaged.lock().contains_key(&entry.key.ino) {
             return Ok(());
         }
         let copy = self.copies.lock().get(&entry.key.ino).copied();
+        // Somebody has taken the first name since the plan was made.
+        if copy.is_none() && entry.is_copy_of_living {
+            return self.copy_living(folder, path, entry).await;
+        }
         if self.unless_taken(self.client.link_by_ino(copy.unwrap_or(entry.key.ino), &path).await)?.is_some() {
             self.count_file(0, true);
         }

@@ -286,6 +286,65 @@ fn r99_each_name_of_a_file_brings_it_back_whichever_was_its_last() {
 }
 
 #[test]
+fn r99_a_restore_to_another_path_copies_the_files_that_still_have_a_name() {
+    play(async |_, client| {
+        const HOLE: u64 = 64 << 20;
+        client.create_dir_with_mode("/kept", 0o777).await.unwrap();
+        client.create_dir_with_mode("/plain", 0o777).await.unwrap();
+        client.set_trash("/kept", DAY).await.unwrap();
+        let ann = client.as_user(1, 1, []);
+        ann.create_dir_all("/kept/tree/sub").await.unwrap();
+        ann.write_with("/kept/small", "small".into(), 0o640, true).await.unwrap();
+        ann.set_xattr("/kept/small", "user.note", "kept", XattrMode::Set).await.unwrap();
+        let sparse = ann.create("/plain/sparse").await.unwrap();
+        sparse.write_at(HOLE, vec![1; LARGE]).await.unwrap();
+        sparse.close().await.unwrap();
+        ann.symlink("text", "/kept/symlink").await.unwrap();
+        ann.write("/kept/closed", "closed").await.unwrap();
+        let links = [
+            ("/kept/small", "small"),
+            ("/kept/small", "sub/twin"),
+            ("/plain/sparse", "sparse"),
+            ("/kept/symlink", "symlink"),
+            ("/kept/closed", "closed"),
+        ];
+        for (living, name) in links {
+            ann.hard_link(living, format!("/kept/tree/{name}")).await.unwrap();
+        }
+        ann.remove_dir_all("/kept/tree").await.unwrap();
+        ann.set_permissions("/kept/closed", 0).await.unwrap();
+
+        let mut options = RestoreOptions::default();
+        options.to = Some("/plain/copy".into());
+        assert_eq!(errno(ann.restore("/kept/tree/closed", &options).await), Errno::EACCES);
+        let plan = ann.plan_restore("/kept/tree", &options).await.unwrap();
+        let expected = plan.expected();
+        assert_eq!((expected.files, expected.forbidden), (4, 1));
+        assert!(expected.bytes > HOLE);
+        assert_eq!(plan.run(|_| {}).await.unwrap(), expected);
+        for (living, name) in &links[..4] {
+            let living = ann.symlink_metadata(living).await.unwrap();
+            let copy = ann.symlink_metadata(format!("/plain/copy/{name}")).await.unwrap();
+            assert_ne!(living.ino(), copy.ino(), "{name}");
+            assert_eq!((living.mode(), living.len(), living.modified()), (copy.mode(), copy.len(), copy.modified()));
+        }
+        assert_eq!(ann.get_xattr("/plain/copy/small", "user.note").await.unwrap(), "kept");
+        assert_eq!(ann.read_link("/plain/copy/symlink").await.unwrap(), std::path::Path::new("text"));
+        let sparse = ann.open("/plain/copy/sparse").await.unwrap();
+        assert_eq!(sparse.seek_data(0).await.unwrap(), HOLE);
+        assert_eq!(sparse.read_at(HOLE, LARGE).await.unwrap(), vec![1; LARGE]);
+        ann.append("/plain/copy/small", " edit").await.unwrap();
+        assert_eq!(ann.read("/plain/copy/sub/twin").await.unwrap(), "small edit");
+        assert_eq!(ann.read("/kept/small").await.unwrap(), "small");
+
+        // In its old place, the name is a hard link again.
+        ann.restore("/kept/tree", &RestoreOptions::default()).await.unwrap();
+        let [living, restored] = ["/kept/small", "/kept/tree/small"].map(|path| ann.metadata(path));
+        assert_eq!(living.await.unwrap().ino(), restored.await.unwrap().ino());
+    });
+}
+
+#[test]
 fn r99_a_user_reads_in_the_trash_only_what_he_could_read_before() {
     play(async |_, client| {
         client.create_dir_with_mode("/shared", 0o1777).await.unwrap();

@@ -1,0 +1,113 @@
+//! The source for a removed name whose inode lives on under another name. A restore to another path copies that inode.
+
+use std::os::unix::ffi::OsStrExt as _;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pando_proto::Errno;
+use pando_proto::mds::{self, Attr, FileKind, Xattr};
+
+use super::place::{Entry, Place};
+use crate::file::OpenFile;
+use crate::path::{Base, Checked};
+use crate::{Error, File, OpenOptions, Result};
+
+/// The permission to read, as for access(2).
+const READ: u32 = 4;
+/// A file up to this size is read at once.
+const MAX_BODY_BYTES: u64 = 64 << 10;
+/// The bytes of one read of a larger file, and the reads that run at the same time.
+const PIECE_BYTES: u64 = 4 << 20;
+const PARALLEL_PIECES: usize = 4;
+
+/// The living inode of an entry.
+pub(super) struct LivingInode<'a> {
+    place: &'a Place,
+    entry: &'a Entry,
+    /// The inode by its number, with the removed name for messages.
+    path: Checked,
+}
+
+impl<'a> LivingInode<'a> {
+    pub fn of(place: &'a Place, entry: &'a Entry) -> Self {
+        let base = Base { ino: entry.key.ino, subtree: place.dir.checked().start() };
+        let name = Checked::default().join(place.path_of(&entry.key.name).as_os_str().as_bytes());
+        Self { place, entry, path: name.relative_to(base) }
+    }
+
+    /// Returns the present attributes, or `None` if the caller may not read the inode.
+    pub async fn readable_attr(self) -> Result<Option<Attr>> {
+        let client = self.place.dir.client();
+        let checking = async {
+            let attr = *client.stat(&self.path, false).await?.as_proto();
+            if attr.kind() == FileKind::File {
+                client.access_at(&self.path, READ).await?;
+            }
+            Ok::<_, Error>(attr)
+        };
+        match checking.await {
+            Err(error) if error.errno() == Errno::EACCES => Ok(None),
+            found => found.map(Some).map_err(|error| self.explain(error)),
+        }
+    }
+
+    /// Returns the inode as the trash would. A large file has neither a body nor a placement.
+    pub async fn read_content(&self) -> Result<mds::TrashEntry> {
+        let client = self.place.dir.client();
+        let reading = async {
+            let mut attr = *client.stat(&self.path, false).await?.as_proto();
+            let mut content = mds::TrashEntry::default();
+            for name in client.list_xattr_at(&self.path, false).await? {
+                let value = client.get_xattr_at(&self.path, false, &name).await?;
+                content.xattrs.push(Xattr { name, value });
+            }
+            if attr.kind() == FileKind::Symlink {
+                content.link_target = Bytes::copy_from_slice(client.readlink(&self.path).await?.as_os_str().as_bytes());
+            } else if attr.kind() == FileKind::File && attr.size <= MAX_BODY_BYTES {
+                let file = self.open().await?;
+                let body = file.read_at(0, attr.size as usize).await?;
+                file.close().await?;
+                attr.size = body.len() as u64;
+                content.body = Some(body);
+            }
+            Ok::<_, Error>(mds::TrashEntry { attr: Some(attr), ..content })
+        };
+        reading.await.map_err(|error| self.explain(error))
+    }
+
+    /// Copies the data below `size`, so that holes stay holes.
+    pub async fn copy_to(&self, copy: &File, size: u64) -> Result<()> {
+        let source = self.open().await.map_err(|error| self.explain(error))?;
+        let mut offset = 0;
+        while offset < size {
+            let start = match source.seek_data(offset).await {
+                Err(error) if error.errno() == Errno::ENXIO => break,
+                start => start?,
+            };
+            offset = source.seek_hole(start).await?.min(size);
+            let end = offset;
+            let starts = stream::iter((start..end).step_by(PIECE_BYTES as usize));
+            let pieces = starts.map(|at| copy_piece(&source, copy, at, PIECE_BYTES.min(end - at)));
+            pieces.buffer_unordered(PARALLEL_PIECES).try_collect::<()>().await?;
+        }
+        source.close().await
+    }
+
+    async fn open(&self) -> Result<File> {
+        let open = OpenFile::open(self.place.dir.client(), &self.path, OpenOptions::new().read(true)).await?;
+        Ok(File::new(open, false))
+    }
+
+    /// Adds the cure to the error for an inode that has ended.
+    fn explain(&self, error: Error) -> Error {
+        if error.errno() != Errno::ESTALE || error.reason() == pando_proto::Reason::StaleSession {
+            return error;
+        }
+        let text = "has lost its last name during the restore: repeat the restore with `--merge`";
+        Error::with_message(Errno::ENOENT, text).at(self.place.path_of(&self.entry.key.name).as_os_str().as_bytes())
+    }
+}
+
+async fn copy_piece(source: &File, copy: &File, offset: u64, length: u64) -> Result<()> {
+    copy.write_bytes_at(offset, source.read_at(offset, length as usize).await?).await
+}
