@@ -2,6 +2,7 @@
 //! the batches on which the operation depends (R6).
 
 mod change;
+mod linked;
 
 use std::sync::Arc;
 
@@ -63,6 +64,8 @@ pub(crate) struct View<'a> {
     pub ignore_locks: bool,
     /// The program that deletes a name, if a trash keeps that (R116).
     pub remover: Option<pando_proto::mds::Remover>,
+    /// Staged files with several names, all of which were in this subtree (R104).
+    confined_files: SmallVec<[Ino; 1]>,
     /// Staged changes of memory.
     delta: CacheDelta,
     /// Staged records that the cache does not hold.
@@ -89,6 +92,7 @@ impl<'a> View<'a> {
             last_inode: Ino(0),
             ignore_locks: false,
             remover: None,
+            confined_files: SmallVec::new(),
             delta: CacheDelta::default(),
             records: SmallVec::new(),
             follow_up: SmallVec::new(),

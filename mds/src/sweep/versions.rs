@@ -60,7 +60,6 @@ impl Judge<'_> {
 
     fn count(&self, holdings: &mut HoldingsRecord, until: u32, version: &VersionRecord) {
         let Some(inode) = version.inode.as_ref().filter(|inode| inode.kind() == FileKind::File) else { return };
-        // Nothing says which snapshots have a name of a file with several names.
         let tops = version.readers.as_ref().map_or(&[][..], |readers| &readers.tops);
         let bytes = pando_mds_core::counted_size(inode).saturating_sub(inode.hole_bytes);
         let mut homes = BTreeSet::new();
@@ -70,11 +69,12 @@ impl Judge<'_> {
             holding.bytes += bytes;
             homes.insert(self.map.home_of(snapshot));
         }
-        // R120: such a file counts for its own subtree, and not for each team that has a snapshot.
+        let mut above: BTreeSet<SubtreeId> = homes.into_iter().flat_map(|home| self.map.with_ancestors(home)).collect();
+        // R120: all snapshots keep a file with names in several subtrees. It counts only where both it and one of them lie.
         if tops.is_empty() {
-            homes = [self.map.successor(SubtreeId(version.subtree)).unwrap_or(ROOT_SUBTREE)].into();
+            let own = self.map.successor(SubtreeId(version.subtree)).unwrap_or(ROOT_SUBTREE);
+            above = self.map.with_ancestors(own).filter(|subtree| above.contains(subtree)).collect();
         }
-        let above: BTreeSet<SubtreeId> = homes.into_iter().flat_map(|home| self.map.with_ancestors(home)).collect();
         for subtree in above {
             *holdings.by_subtree.entry(subtree.0).or_default() += bytes;
         }

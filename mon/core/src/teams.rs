@@ -171,7 +171,7 @@ impl ClusterMap {
         if self.is_of_administrator(wanted) {
             return Ok(());
         }
-        // Snapshots of others may hold hard-linked files of a team, which then has nothing to remove.
+        // The bytes are from the last pass of the sweep. A team without snapshots has nothing left to remove.
         let has_snapshots = |id: SubtreeId| self.snapshots_below(id).next().is_some();
         let mut quotas = self.quotas_over(SubtreeId(wanted.subtree)).filter(|(id, _)| has_snapshots(*id));
         match quotas.find(|(id, above)| (1..=held_bytes(*id)).contains(&above.quota.snapshot_bytes)) {

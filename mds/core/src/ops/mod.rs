@@ -102,6 +102,7 @@ fn run(mut view: View<'_>, operation: &Operation) -> Outcome {
     let step = step.and_then(|reply| {
         crate::snapshots::keep_for_writer(&mut view, operation, &reply)?;
         crate::object_writers::mark_written_file(&mut view, operation.op.as_ref())?;
+        view.locate_linked()?;
         Ok(OperationResult { result: Some(reply) })
     });
     view.finish(step, path.unwrap_or(&Bytes::new()))

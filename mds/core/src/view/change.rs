@@ -24,7 +24,8 @@ impl View<'_> {
             // The former owner has sent the file with its next vintage.
             let generation = with_vintage(inode.generation, vintage_of(inode.generation).saturating_sub(1));
             let earlier = Some(Inode { generation, ..inode.clone() });
-            let version = VersionRecord { inode: earlier, readers: Some(*readers), ..VersionRecord::default() };
+            let subtree = if readers.tops.is_empty() { self.ns.config.subtree.0 } else { 0 };
+            let version = VersionRecord { inode: earlier, readers: Some(*readers), subtree, ..Default::default() };
             inode.stamp = inode.stamp.max(self.ns.coverage.stamp);
             self.put_record(Key::Version(ino, VersionKind::Until(inode.stamp)), Some(encode(&version)));
         }
@@ -50,13 +51,15 @@ impl View<'_> {
         for staged in &mut memory.inodes {
             let stored = self.ns.cache.peek_inode(staged.ino).filter(|_| !memory.arrived.contains(&staged.ino));
             let mut generation = 0;
-            if let Some((stored, readers)) = stored.and_then(|stored| Some((stored, coverage.readers_of(stored)?))) {
+            if let Some((stored, readers)) =
+                stored.and_then(|stored| Some((stored, self.readers_of(staged.ino, stored)?)))
+            {
                 let mut earlier = stored.clone();
                 // R115: the snapshot has the objects that the repair has found incomplete.
                 if let Some(marked) = staged.inode.as_deref().filter(|inode| lost_bytes(inode).is_some()) {
                     earlier.lost_parts.clone_from(&marked.lost_parts);
                 }
-                // R120: the readers of a file with several names are not known, so it counts for its own subtree.
+                // R120: if the readers are not known, the place of the file decides for which quotas it counts.
                 let subtree = if readers.tops.is_empty() { self.ns.config.subtree.0 } else { 0 };
                 let version =
                     VersionRecord { inode: Some(earlier), readers: Some(readers), subtree, ..Default::default() };

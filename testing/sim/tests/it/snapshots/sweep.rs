@@ -345,3 +345,64 @@ fn r108_a_chain_of_removed_clones_is_freed_in_the_time_of_one() {
         assert_eq!(world.cluster.count_objects(c), Ok(0));
     });
 }
+
+#[test]
+fn r120_a_snapshot_neither_holds_nor_charges_the_linked_files_of_another_team() {
+    play(async |world, c| {
+        for dir in ["/out/a", "/out/b", "/out/split", "/s/sub"] {
+            c.create_dir(dir).await.unwrap();
+        }
+        world.cluster.split_to(c, "/out/split", 0).await.unwrap();
+        let links = [
+            ("/out/a/removed", "/out/b/removed"),
+            ("/out/a/written", "/out/b/written"),
+            ("/out/a/split", "/out/split/twin"),
+            ("/s/own", "/s/sub/own"),
+        ];
+        for (first, second) in links {
+            c.write(first, large('1')).await.unwrap();
+            c.hard_link(first, second).await.unwrap();
+        }
+        world.snapshot("v1").await;
+        let out = world.cluster.subtree_of(c, "/out").await.unwrap();
+        crate::scenarios::with_a_cold_cache(&world.cluster, c, out).await.unwrap();
+        open(c, "/out/b/written").await.write_at(0, large('2')).await.unwrap();
+        for path in ["/out/b/removed", "/out/a/removed", "/out/a/split", "/out/split/twin", "/s/own", "/s/sub/own"] {
+            c.remove_file(path).await.unwrap();
+        }
+        // This snapshot has none of the removed files.
+        c.create_snapshot("/out", "later").await.unwrap();
+        sleep(SWEEP_TIME).await;
+        // Only the file with names in two subtrees stays without need.
+        for (dir, files) in [("/out", 0), ("/s", 1), ("/", 2)] {
+            assert_eq!(c.snapshot_usage(dir).await.unwrap().held_bytes, files * LARGE as u64, "{dir}");
+        }
+        assert_eq!(world.cluster.count_objects(c), Ok(3));
+        holds(c, "/s/.snapshots/v1/sub/own", large('1')).await;
+        holds(c, "/out/a/written", large('2')).await;
+    });
+}
+
+#[test]
+fn r104_the_sweep_leaves_a_linked_file_of_which_a_snapshot_has_any_name() {
+    play(async |world, c| {
+        c.create_dir("/s/dir").await.unwrap();
+        let names = ["stays", "renamed", "dir/leaves"];
+        for (number, name) in names.iter().enumerate() {
+            c.write(format!("/out/{number}"), large('1')).await.unwrap();
+            c.hard_link(format!("/out/{number}"), format!("/out/{number}-twin")).await.unwrap();
+            c.hard_link(format!("/out/{number}"), format!("/s/{name}")).await.unwrap();
+        }
+        world.snapshot("v1").await;
+        c.rename("/s/renamed", "/out/renamed").await.unwrap();
+        c.rename("/s/dir", "/out/dir").await.unwrap();
+        for number in 0..names.len() {
+            c.remove_file(format!("/out/{number}-twin")).await.unwrap();
+            open(c, &format!("/out/{number}")).await.write_at(0, large('2')).await.unwrap();
+        }
+        sleep(SWEEP_TIME).await;
+        for name in names {
+            holds(c, &format!("/s/.snapshots/v1/{name}"), large('1')).await;
+        }
+    });
+}
