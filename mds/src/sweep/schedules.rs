@@ -22,6 +22,15 @@ fn nanos(seconds: u64) -> i64 {
     seconds.cast_signed().saturating_mul(NANOS_PER_SECOND)
 }
 
+/// Returns the name for a scheduled snapshot of this time. A snapshot by hand may have taken the plain name.
+fn free_name(now: i64, is_taken: impl Fn(&str) -> bool) -> String {
+    let time = jiff::Timestamp::from_second(now / NANOS_PER_SECOND).unwrap_or_default();
+    let plain = time.strftime("auto-%Y%m%dT%H%M%SZ").to_string();
+    // A directory has too few snapshots to take all of these.
+    let mut names = std::iter::once(plain.clone()).chain((2..).map(|number| format!("{plain}-{number}")));
+    names.find(|name| !is_taken(name)).unwrap_or_default()
+}
+
 impl Sweep {
     /// Runs the schedules whenever this process owns the root subtree. Never returns.
     pub(super) async fn run_schedules(&self) {
@@ -91,11 +100,7 @@ impl Sweep {
         if !self.full_pgs.is_empty() {
             return Err(Error::new(Reason::NoSpace, FULL));
         }
-        let time = jiff::Timestamp::from_second(now / NANOS_PER_SECOND).unwrap_or_default();
-        // A snapshot by hand may have taken the name. A directory has too few snapshots to take all of these.
-        let plain = time.strftime("auto-%Y%m%dT%H%M%SZ").to_string();
-        let mut names = std::iter::once(plain.clone()).chain((2..).map(|number| format!("{plain}-{number}")));
-        let name = names.find(|name| map.find_snapshot(subtree, name.as_bytes()).is_none()).unwrap_or_default();
+        let name = free_name(now, |name| map.find_snapshot(subtree, name.as_bytes()).is_some());
         let wanted = Snapshot {
             subtree: subtree.0,
             root: map.subtrees.get(&subtree).map_or(0, |subtree| subtree.root.0),
@@ -104,5 +109,20 @@ impl Sweep {
             ..Snapshot::default()
         };
         self.cutter().take(wanted).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn r117_a_scheduled_snapshot_gets_a_suffix_if_its_name_is_taken() {
+        let mut taken = Vec::new();
+        for _ in 0..3 {
+            let name = free_name(nanos(86_400 + 61), |name| taken.contains(&name.to_owned()));
+            taken.push(name);
+        }
+        assert_eq!(taken, ["auto-19700102T000101Z", "auto-19700102T000101Z-2", "auto-19700102T000101Z-3"]);
     }
 }

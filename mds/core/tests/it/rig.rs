@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pando_mds_core::api::{BatchId, Change, Context, Fetch, FetchToken, Fetched, FollowUp, Outcome, Write};
 use pando_mds_core::records::Key;
+use pando_mds_core::trash::Keeping;
 use pando_mds_core::{Config, Namespace, Placement};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
@@ -49,6 +50,8 @@ pub struct Rig {
     /// State of the model after the last durable batch.
     pub durable_model: Model,
     pub now: i64,
+    /// The way in which deletions are kept (R99).
+    pub keeping: Option<Keeping>,
     pub page: usize,
     /// Fetches that have read the store and are not installed yet (R8).
     pub late: Vec<(FetchToken, Fetched)>,
@@ -132,6 +135,7 @@ impl Rig {
             model: Model::new(),
             durable_model: Model::new(),
             now: 0,
+            keeping: None,
             page: 1000,
             late: Vec::new(),
             fetches: 0,
@@ -149,7 +153,7 @@ impl Rig {
     }
 
     fn context(&self, client: ClientId) -> Context {
-        Context { now: self.now, client, ..Context::default() }
+        Context { now: self.now, client, keeping: self.keeping, ..Context::default() }
     }
 
     pub fn commit(&mut self, change: Change) {

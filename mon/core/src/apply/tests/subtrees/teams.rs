@@ -166,6 +166,22 @@ fn r120_a_snapshot_counts_for_its_quota_until_it_is_forgotten() {
 }
 
 #[test]
+fn r120_a_team_without_snapshots_can_make_one_whatever_was_counted_for_it() {
+    let mut map = site();
+    let limit = SetQuotaRequest { snapshot_bytes: Some(10), ..Default::default() };
+    let team = add_team(&mut map, limit);
+    let other = add_team(&mut map, limit);
+    take(&mut map, other).unwrap();
+    let wanted = Snapshot { subtree: team.0, ..Snapshot::default() };
+    map.check_snapshot_space(&wanted, |_| 99).unwrap();
+    take(&mut map, team).unwrap();
+    assert_eq!(map.check_snapshot_space(&wanted, |_| 99).unwrap_err().errno, Errno::EDQUOT);
+    remove(&mut map, 2);
+    change(&mut map, Change::Forget(ForgetSnapshots { numbers: vec![2] })).unwrap();
+    map.check_snapshot_space(&wanted, |_| 99).unwrap();
+}
+
+#[test]
 fn r109_an_updated_cluster_counts_its_shared_copies() {
     let mut map = ClusterMap { feature_level: 2, ..site() };
     let team = add_team(&mut map, SetQuotaRequest::default());
