@@ -4,7 +4,6 @@
 //! one call into pieces, between which another mount could append. So the mount looks at the system call of the writer. It
 //! joins the pieces of an append, and stores them with the last one. The kernel holds the lock of the inode meanwhile.
 
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use parking_lot::Mutex;
 use rustix::fs::OFlags;
 
 use crate::Result;
-use crate::call::{Call, outlast_program};
+use crate::call::{Call, outlast_program, stat_process};
 use crate::convert::errno;
 use crate::files::MountedFile;
 use crate::write_call::{SystemCall, WriteCall};
@@ -237,14 +236,11 @@ impl Call {
         Ok(())
     }
 
-    /// Lets a process ask for the attributes, because no notification lowers a size. A thread of the mount must not do
-    /// that: if the mount were killed meanwhile, the thread would wait for its own process for ever.
+    /// Lets a process ask for the attributes, because no notification lowers a size.
     async fn make_kernel_ask(&self) {
         let call = if self.mount.processes.shows(self.pid) { SystemCall::of(self.pid).await } else { None };
-        let Some(path) = call.and_then(|call| call.locked_file()) else { return };
+        let Some(path) = call.and_then(|call| call.open_file()) else { return };
         self.mount.kernel.invalidate_attributes(self.ino);
-        let stat =
-            move || Command::new("stat").args(["-L", &path]).stdout(Stdio::null()).stderr(Stdio::null()).status();
-        let _ = tokio::time::timeout(STAT_TIMEOUT, tokio::task::spawn_blocking(stat)).await;
+        stat_process::size_of(path, None, STAT_TIMEOUT).await;
     }
 }

@@ -40,6 +40,9 @@ impl Call {
         let cache = self.mount.connection.cache().await;
         let kernel = &self.mount.kernel;
         if handle.is_none() {
+            if let Some(attributes) = self.answer_probe() {
+                return Ok((attributes, Duration::ZERO));
+            }
             self.prepare_retry().await;
         }
         let open = handle.and_then(|handle| self.mount.files.get(handle));
@@ -62,6 +65,9 @@ impl Call {
                 let file = open.as_ref().map(|open| open.last_file());
                 let asker = if open.is_some() { Some(self.asker().await) } else { None };
                 kernel.update_pages_for(&cache, &found.value, file.as_deref(), asker).await;
+                if asker.is_some_and(|asker| asker.seeks == Some(true)) {
+                    Box::pin(self.lower_kernel_size(answer.0)).await;
+                }
                 open.inspect(|open| self.note_reader(open));
                 answer
             }

@@ -11,6 +11,8 @@ use crate::locks::RELEASE_TIME;
 use crate::mounted::Mounted;
 use crate::write_call::SystemCall;
 
+pub mod stat_process;
+
 /// The user and the group of a request whose caller the kernel hides.
 const NOBODY: u32 = 65534;
 const PROGRAM_RETRY_DELAY: Duration = Duration::from_millis(20);

@@ -144,8 +144,14 @@ impl Mount {
             REQUEST_TIMEOUT_FILES.map(|file| request_deadline(std::fs::read_to_string(file).ok().as_deref()));
         let source = format!("{mons}:{}", source.display());
         let config = config(options, &source);
-        let mut mounted =
-            Mounted::new(options.clone(), source, connection.clone(), Arc::clone(&kernel), max.min(default));
+        let mut mounted = Mounted::new(
+            options.clone(),
+            source,
+            place.clone(),
+            connection.clone(),
+            Arc::clone(&kernel),
+            max.min(default),
+        );
         mounted.one_snapshot = in_snapshot.clone().filter(|_| shows_one_snapshot);
         mounted.frame = frame.map(|frame| MountedFrame { frame, top, made_at: SystemTime::now() });
         if let Some(path) = in_snapshot {

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
 use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -51,6 +52,8 @@ pub struct Mounted {
     pub has_acls: bool,
     /// The mons and the mounted directory, as `MONS:PATH`.
     pub source: String,
+    /// The absolute path of the mount point.
+    pub place: PathBuf,
     pub connection: ReconnectingCache,
     /// The counters are set if the mount has a port for them.
     pub metrics: Option<Arc<MountMetrics>>,
@@ -99,6 +102,7 @@ impl Mounted {
     pub fn new(
         options: MountOptions,
         source: String,
+        place: PathBuf,
         connection: ReconnectingCache,
         kernel: Arc<KernelCache>,
         deadline: Duration,
@@ -109,6 +113,7 @@ impl Mounted {
             snapshot_nodes: SnapshotNodes::new((options.cache.bytes / CACHE_BYTES_PER_HANDLE) as usize),
             options,
             source,
+            place,
             connection,
             kernel,
             files: Handles::default(),

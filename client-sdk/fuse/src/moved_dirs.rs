@@ -4,8 +4,12 @@
 //! within a rename, which holds the lock for such moves. The kernel then repeats the system call once.
 
 use std::collections::{HashMap, VecDeque};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use pando_proto::MAX_PATH_BYTES;
 use pando_proto::snapshots::SHOWN_BIT;
 
 /// Time within which a thread repeats its system call.
@@ -47,6 +51,8 @@ struct Move {
     answered_at: Instant,
     /// The mount has removed the old name, or has answered with a stand-in.
     cure: Option<Cure>,
+    /// The mount has taken the new path for a lookup of its own.
+    is_walked: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -99,7 +105,7 @@ impl MovedDirs {
         if self.moves.len() == MAX_MOVES {
             self.moves.pop_front();
         }
-        self.moves.push_back(Move { thread, ino, to, answered_at: Instant::now(), cure });
+        self.moves.push_back(Move { thread, ino, to, answered_at: Instant::now(), cure, is_walked: false });
     }
 
     /// Notes the answer to a lookup. Returns true if the kernel has the directory under another parent.
@@ -152,6 +158,33 @@ impl MovedDirs {
     pub fn expects_retry_in(&mut self, parent: u64) -> bool {
         self.drop_old_moves();
         self.moves.iter().any(|found| found.to.parent == parent && found.cure.is_none())
+    }
+
+    /// Returns the paths from `root` to the directories that a thread has found in this one, and has not used. Each path
+    /// is returned once.
+    pub fn take_new_paths(&mut self, thread: u32, dir: u64, root: u64) -> Vec<PathBuf> {
+        self.drop_old_moves();
+        let mut places = Vec::new();
+        for found in &mut self.moves {
+            if (found.thread, found.to.parent, found.cure) == (thread, dir, None) && !found.is_walked {
+                found.is_walked = true;
+                places.push(found.to.clone());
+            }
+        }
+        places.iter().filter_map(|place| self.path_of(place, root)).collect()
+    }
+
+    fn path_of<'m>(&'m self, mut place: &'m Place, root: u64) -> Option<PathBuf> {
+        let mut names = vec![OsStr::from_bytes(&place.name)];
+        while place.parent != root {
+            // Outdated places can form a circle.
+            if 2 * names.len() > MAX_PATH_BYTES {
+                return None;
+            }
+            place = &self.dirs.get(&place.parent)?.place;
+            names.push(OsStr::from_bytes(&place.name));
+        }
+        Some(names.into_iter().rev().collect())
     }
 
     /// Notes that a thread asks for the attributes of a directory. If it has just found that one, the kernel has moved the
@@ -245,6 +278,18 @@ mod tests {
         assert_eq!(dirs.note_walk(1, RUNNING), [Place::new(QUEUE, b"job")]);
         let mut dirs = moved();
         dirs.note_lookup(2, QUEUE, b"job", JOB + 1);
+        assert_eq!(dirs.note_walk(1, RUNNING), []);
+    }
+
+    #[test]
+    fn r112_the_old_name_stays_after_another_thread_has_walked_the_new_path() {
+        let mut dirs = moved();
+        dirs.note_lookup(1, 1, b"running", RUNNING);
+        assert!(dirs.take_new_paths(2, RUNNING, 1).is_empty());
+        assert_eq!(dirs.take_new_paths(1, RUNNING, 1), [PathBuf::from("running/job")]);
+        assert!(dirs.take_new_paths(1, RUNNING, 1).is_empty());
+        dirs.note_lookup(2, RUNNING, b"job", JOB);
+        dirs.note_walk(2, JOB);
         assert_eq!(dirs.note_walk(1, RUNNING), []);
     }
 

@@ -71,8 +71,14 @@ impl Call {
         None
     }
 
-    /// Removes the old names of moved directories, before the caller repeats their lookups in this one (R112).
+    /// Moves or removes the old names of moved directories, before the caller repeats their lookups in this one (R112).
     pub async fn prepare_retry(&self) {
+        let root = self.mount.kernel.to_cluster(INodeNo::ROOT);
+        let new_paths = self.mount.kernel.moved_dirs.lock().take_new_paths(self.pid, self.ino, root);
+        // Only a caller that is known to rename gets a stand-in.
+        if !new_paths.is_empty() && self.system_call().await.is_none() {
+            Box::pin(self.walk_to_moved_dirs(new_paths)).await;
+        }
         let old_names = self.mount.kernel.moved_dirs.lock().note_walk(self.pid, self.ino);
         // A stand-in also works for a directory that is in use, and leaves the mounts below it alone.
         if old_names.is_empty() || self.system_call().await.is_some_and(|call| call.renames()) {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroUsize;
 use std::time::Instant;
 
+use fuser::FileAttr;
 use lru::LruCache;
 use pando_client::Metadata;
 
@@ -67,6 +68,8 @@ struct FilePages {
     last_thread: Option<u32>,
     /// The number of checks for which the answer to another thread may still make the kernel ignore one.
     rival_checks: u8,
+    /// The attributes for a process of the mount that asks for the size, while a thread holds the inode in lseek(2).
+    probe: Option<Box<FileAttr>>,
 }
 
 impl FilePages {
@@ -94,6 +97,11 @@ impl FilePages {
         if self.last_thread.replace(thread).is_some_and(|last| last != thread) {
             self.rival_checks = RIVAL_CHECKS;
         }
+    }
+
+    /// Returns true if a notification, or the answer to another thread, may make the kernel ignore an answer.
+    fn may_ignore_answer(&self) -> bool {
+        self.rival_checks > 0 || !self.is_invalidated()
     }
 
     /// Returns true if the kernel has no valid attributes, and gets none from an answer that is under way.
@@ -279,7 +287,7 @@ impl Pages {
             self.forget_asker(ino, asker.thread);
         }
         let Some(file) = self.open.get_mut(&ino).filter(|_| plan != PageUpdate::DropAndGrow) else { return plan };
-        let may_be_ignored = file.rival_checks > 0 || !file.is_invalidated();
+        let may_be_ignored = file.may_ignore_answer();
         let Some(shrink) = file.shrink.as_mut().filter(|shrink| size < shrink.old_size) else { return plan };
         let plan = match asker.and_then(|asker| asker.seeks) {
             Some(true) => PageUpdate::Nothing,

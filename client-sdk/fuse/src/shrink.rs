@@ -83,9 +83,13 @@ impl Shrink {
         }
     }
 
+    pub fn step(&self) -> Step {
+        Step(self.disturbances)
+    }
+
     /// Returns the step of a thread, if it has got an answer since the last notification.
     pub fn step_of(&self, thread: u32) -> Option<Step> {
-        (self.are_all_in_step || self.in_step.contains(&thread)).then_some(Step(self.disturbances))
+        (self.are_all_in_step || self.in_step.contains(&thread)).then_some(self.step())
     }
 
     /// Returns true if no notification has come since a request began in this step.

@@ -100,10 +100,10 @@ impl SystemCall {
         RENAMES.contains(&self.number)
     }
 
-    /// Returns a path of the open file that a call for locks names.
-    pub fn locked_file(&self) -> Option<String> {
-        let is_lock = [libc::SYS_flock, libc::SYS_fcntl].contains(&self.number);
-        is_lock.then(|| format!("/proc/{}/fd/{}", self.pid, self.arguments[0] as i32))
+    /// Returns a path of the open file that lseek(2) or a call for locks names.
+    pub fn open_file(&self) -> Option<String> {
+        let has_file = [libc::SYS_flock, libc::SYS_fcntl, libc::SYS_lseek].contains(&self.number);
+        has_file.then(|| format!("/proc/{}/fd/{}", self.pid, self.arguments[0] as i32))
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use fuser::FileAttr;
+
 use super::Pages;
 use crate::shrink::{Step, push_limited};
 
@@ -43,6 +45,34 @@ impl Pages {
             && let Some(shrink) = &mut file.shrink
         {
             shrink.bring_in_step(thread);
+        }
+    }
+
+    /// Returns the present step if the kernel may keep a larger size, whatever the answer to lseek(2) says.
+    pub fn doubt_for_seek(&self, ino: u64, size: u64) -> Option<Step> {
+        let file = self.open.get(&ino).filter(|file| file.may_ignore_answer())?;
+        file.shrink.as_ref().filter(|shrink| size < shrink.old_size).map(|shrink| shrink.step())
+    }
+
+    pub fn set_probe(&mut self, ino: u64, attributes: Option<FileAttr>) {
+        if let Some(file) = self.get(ino) {
+            file.probe = attributes.map(Box::new);
+        }
+    }
+
+    /// Returns the answer for a process of the mount. Its size is the one that the kernel should have by now: a larger
+    /// one would need a notification, which would make the kernel ignore the answer.
+    pub fn probe_answer(&self, ino: u64) -> Option<FileAttr> {
+        let file = self.open.get(&ino)?;
+        Some(FileAttr { size: file.kernel_size, ..**file.probe.as_ref()? })
+    }
+
+    /// Notes that a process has seen at most this size in the kernel. A notification since the step may have raised it.
+    pub fn confirm_size(&mut self, ino: u64, size: u64, step: Step) {
+        if let Some(shrink) =
+            self.get(ino).and_then(|file| file.shrink.as_mut()).filter(|shrink| shrink.is_present(step))
+        {
+            shrink.old_size = shrink.old_size.min(size);
         }
     }
 
@@ -220,6 +250,20 @@ mod tests {
         assert_eq!(ask(&mut pages, 2, false), PageUpdate::Drop);
         pages.note_fill(FILE);
         assert_eq!(ask(&mut pages, 2, true), PageUpdate::Nothing, "only an answer gives lseek the size");
+    }
+
+    #[test]
+    fn r111_a_seek_beside_another_thread_is_in_doubt_until_a_process_has_seen_the_size() {
+        let mut pages = recalled();
+        ask(&mut pages, 1, true);
+        assert!(pages.doubt_for_seek(FILE, 10).is_none(), "nothing can meet the answer");
+        ask(&mut pages, 2, true);
+        let step = pages.doubt_for_seek(FILE, 10).unwrap();
+        assert!(pages.begin_notification(FILE, true));
+        pages.confirm_size(FILE, 10, step);
+        let step = pages.doubt_for_seek(FILE, 10).unwrap();
+        pages.confirm_size(FILE, 10, step);
+        assert!(pages.doubt_for_seek(FILE, 10).is_none() && pages.doubt_for_seek(FILE, 5).is_some());
     }
 
     #[test]

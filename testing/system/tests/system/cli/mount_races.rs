@@ -31,6 +31,50 @@ fn r111_an_open_file_ends_at_its_new_size_although_a_recall_meets_the_answer() {
     run_script(&format!("{HELPERS}{script}"));
 }
 
+/// A process gets no CPU to take its answer with the old size, until another one waits in lseek(2).
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r111_a_seek_finds_the_new_end_although_an_older_answer_meets_it() {
+    let script = r#"start_cluster; start_process a; start_mount b sync
+        python3 -c 'if True:
+          import contextlib, os, signal, sys, time
+          mount, cpus = int(sys.argv[1]), sorted(os.sched_getaffinity(0))
+          def wait_for(holds):
+            while not holds(): time.sleep(0.002)
+          def read(path):
+            with contextlib.suppress(OSError): return open(path).read()
+            return ""
+          def pause():
+            os.kill(mount, signal.SIGSTOP)
+            threads = lambda: os.listdir(f"/proc/{mount}/task")
+            wait_for(lambda: all("State:\tT" in read(f"/proc/{mount}/task/{id}/status") for id in threads()))
+          def start(work):
+            pid = os.fork()
+            if pid == 0: os._exit(work())
+            return pid
+          def start_request(cpu, call):
+            began, says = os.pipe()
+            pid = start(lambda: os.sched_setaffinity(0, {cpu}) or os.write(says, b"x") and call())
+            os.read(began, 1); wait_for(lambda: "State:\tR" not in read(f"/proc/{pid}/status"))
+            return pid
+          def occupy_cpu():
+            os.sched_setaffinity(0, cpus[-1:]); end = time.time() + 0.5
+            with contextlib.suppress(OSError): os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+            while time.time() < end: pass
+            return 0
+          for round in range(3):
+            writer = os.open(f"b/{round}", os.O_RDWR | os.O_CREAT); os.write(writer, bytes(9000))
+            reader = os.open(f"a/{round}", os.O_RDONLY); os.read(reader, 9000)
+            os.ftruncate(writer, 200); assert os.lseek(reader, 0, os.SEEK_END) == 200
+            pause(); start_request(cpus[-1], lambda: os.fstat(reader).st_size)
+            hog = start(occupy_cpu); time.sleep(0.04); os.kill(mount, signal.SIGCONT); time.sleep(0.04)
+            os.ftruncate(writer, 10); pause()
+            seeker = start_request(cpus[0], lambda: os.lseek(reader, 0, os.SEEK_END))
+            os.kill(hog, signal.SIGKILL); time.sleep(0.04); os.kill(mount, signal.SIGCONT)
+            end = os.waitstatus_to_exitcode(os.waitpid(seeker, 0)[1]); assert end == 10, end' $process"#;
+    run_script(&format!("{HELPERS}{script}"));
+}
+
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r110_all_mounts_show_one_content_after_a_writer_was_killed() {
@@ -58,8 +102,11 @@ fn r112_a_directory_that_another_mount_has_moved_can_be_renamed() {
           ls -d {a,$mount}/{running/$mount.1/sub,queue/$mount.2/sub,done/$mount.3}
         done
         # A program works in the directory, and a file system is mounted in it.
-        mkdir -p a/queue/used/sub; mount -t tmpfs tmpfs b/queue/used/sub; exec 7<b/queue/used; mv a/queue/used a/running
-        rename b/{running,done}/used; mountpoint b/done/used/sub; [ $(readlink /dev/fd/7) = $PWD/b/done/used ]
+        for mount in b hidden; do
+          mkdir -p a/queue/$mount/sub; mount -t tmpfs tmpfs $mount/queue/$mount/sub; exec 7<$mount/queue/$mount
+          mv a/queue/$mount a/running; rename $mount/{running,done}/$mount
+          mountpoint $mount/done/$mount/sub; [ $(readlink /dev/fd/7) = $PWD/$mount/done/$mount ]
+        done
         # Both names lead to moved directories.
         mkdir a/queue/{one,two}; stat b/queue/{one,two}; mv a/queue/one a/running; mv a/queue/two a/done
         rename b/running/one b/done/two; [ ! -e a/running/one ]"#;
