@@ -72,6 +72,8 @@ impl Subtree {
         let own = self.own.subtree;
         let is_root = Ino(answer.ino) == self.own.root;
         let permit = job.permit.clone();
+        // R97: requests are refused by these totals, which reach the pool only with the next step.
+        let newest = self.namespace.counted_usage().filter(|usage| usage.is_complete);
         Box::pin(async move {
             let dir = Ino(answer.ino);
             let since = map.subtrees.get(&own).map(|own| own.counted_since).filter(|since| *since != Epoch(0));
@@ -97,7 +99,7 @@ impl Subtree {
                     subtree: id.0,
                     path: map.path_of(id).into(),
                     quota: Some(subtree.quota),
-                    usage: Some(record.usage_of_root()),
+                    usage: Some(newest.filter(|_| id == own).unwrap_or_else(|| record.usage_of_root())),
                     snapshots: snapshots_below(id),
                 });
             }

@@ -145,6 +145,20 @@ fn r97_a_writer_with_a_large_grant_is_stopped_and_a_quota_covers_the_subtrees_be
 }
 
 #[test]
+fn r97_a_quota_shows_the_usage_by_which_it_refuses() {
+    play(async |cluster, client| {
+        file(client, "/team/0", "1").await.unwrap();
+        client.set_quota("/team", QuotaChange::default().bytes(3)).await.unwrap();
+        cluster.verify(client).await.unwrap();
+        for name in ["/team/1", "/team/2"] {
+            client.write(name, "1").await.unwrap();
+        }
+        assert_eq!(errno(client.write("/team/3", "1").await), Errno::EDQUOT);
+        assert_eq!(client.quotas_of("/team").await.unwrap()[0].usage.bytes, 3);
+    });
+}
+
+#[test]
 fn r97_no_data_get_past_a_quota_uncounted() {
     play(async |cluster, client| {
         file(client, "/outside", "1").await.unwrap();

@@ -9,7 +9,8 @@ fn r97_two_mounts_get_edquot_and_lose_no_accepted_write() {
         r#"start_cluster; start_mount a; start_mount b
         mkdir -p a/team/one a/team/two a/other; sync a
         pando quota set /team --bytes 3M --files 5k
-        head -c 20000 /dev/urandom >sample
+        # The size divides the limit, so the writers reach it also if they pass it by nothing.
+        head -c 16384 /dev/urandom >sample
         fill() { for n in $(seq 100000); do cp sample $1/$n 2>$2 || return 0; echo $1/$n >>accepted; sleep 0.01; done; }
         fill a/team/one one.log & one=$!
         fill b/team/two two.log; wait $one
