@@ -44,7 +44,7 @@ struct Origin {
 struct Tables {
     /// The processes of the threads that have used a directory, each with the time at which it was read.
     users: LruCache<u32, (Instant, Process)>,
-    /// The same for the threads that have removed a name. A shell that becomes `rm` is not in this table yet.
+    /// The processes of the threads that have removed a name. A shell that becomes `rm` is not in this table yet.
     origins: LruCache<u32, (Instant, Origin)>,
     /// The uses by process, program and directory.
     uses: LruCache<(u32, Bytes, u64), Use>,

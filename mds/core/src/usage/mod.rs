@@ -77,7 +77,7 @@ pub struct Ledger {
     root: Option<Totals>,
     /// The open files without a name in the child subtrees (R119).
     unnamed_bytes_below: u64,
-    /// The same files together with those in this subtree, and the value that the last step has stored.
+    /// The open files without a name in and below this subtree, and the value that the last step has stored.
     unnamed_bytes: u64,
     stored_unnamed_bytes: u64,
 }

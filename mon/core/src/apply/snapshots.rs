@@ -144,7 +144,7 @@ fn set_schedule(map: &mut ClusterMap, command: &SetSchedule) -> Applied {
     let (subtree, _) = find(map, command.subtree)?;
     map.check_schedule_change(subtree, command.schedule).map_err(in_use)?;
     let is_same = map.schedule_of(subtree) == command.schedule;
-    // The same schedule again takes over one that rests.
+    // A schedule that is set again takes over an equal one that rests.
     if is_same && map.author_without_right(subtree).is_none() {
         return Ok(UNCHANGED);
     }
