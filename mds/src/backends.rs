@@ -68,7 +68,7 @@ pub trait Objects {
     /// there are groups.
     fn first_index_per_pg(&self, pool: u32, ino: Ino, indexes: Range<u64>) -> Option<Vec<u64>>;
     /// Reads up to so many bytes of an earlier vintage of an object (R102).
-    fn read(&self, _object: ObjectId, _length: u64) -> Io<Bytes> {
+    fn read(&self, _object: ObjectId, _length: u64, _losses_before: u64) -> Io<Bytes> {
         no_vintages()
     }
     /// Lists objects of the same file and vintage in a placement group, and says whether more follow.
@@ -223,8 +223,8 @@ impl Objects for ObjectClient {
         ObjectClient::first_index_per_pg(self, pool, ino.0, indexes)
     }
 
-    fn read(&self, object: ObjectId, length: u64) -> Io<Bytes> {
-        let client = self.clone();
+    fn read(&self, object: ObjectId, length: u64, losses_before: u64) -> Io<Bytes> {
+        let client = self.clone().with_losses_before(losses_before);
         Box::pin(async move { ObjectClient::read(&client, object, 0, 0, length).await })
     }
 

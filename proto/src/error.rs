@@ -247,6 +247,12 @@ impl Error {
         Self::new(Reason::Corrupt, format!("parts of this file are lost: {cure}"))
     }
 
+    /// The error for bytes that a placement group lacks after a loss, before a check has told losses from holes (R125).
+    pub fn unchecked_loss() -> Self {
+        let cure = "an administrator has to run `pando fsck --repair --yes`";
+        Self::new(Reason::Corrupt, format!("this part of the file may have been on a lost disk: {cure}"))
+    }
+
     /// The error for a caller whose credential is missing, invalid or revoked. A retry does not help.
     pub fn credential_refused(message: impl Into<String>) -> Self {
         Self { errno: Errno::EACCES, ..Self::new(Reason::InvalidRequest, message) }

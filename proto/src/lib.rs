@@ -22,6 +22,7 @@ mod operation;
 pub mod random;
 pub mod rights;
 pub mod snapshots;
+mod sparse;
 pub mod ticket;
 pub mod token;
 pub mod usage;
@@ -31,6 +32,7 @@ pub use ids::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, RequestId, ShardI
 pub use name::{MAX_NAME_BYTES, is_file_name, shown, shown_end, without_escapes};
 
 pub use packages::{mds::v1 as mds, mon::v1 as mon, osd::v1 as osd};
+pub use sparse::SparseObjects;
 
 /// The generated code, nested as the packages are, because they name each other by relative paths.
 #[allow(missing_docs, clippy::all)]

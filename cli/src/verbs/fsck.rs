@@ -68,8 +68,15 @@ async fn check_and_repair(
     }
     let is_clean = report.problems.is_empty() && report.undecided == 0;
     let newest = map.current();
-    if is_clean && !args.allow_holes && newest.has_unchecked_loss() && newest.supports(Feature::Repairs) {
-        session.admin()?.report_check(report.loss_number, CheckEvent::Clean).await?;
+    // R125: without a further step, each file with lost parts has its mark.
+    let is_repaired = report.plan.steps.is_empty() && report.undecided == 0;
+    if (is_clean || is_repaired)
+        && !args.allow_holes
+        && newest.has_unchecked_loss()
+        && newest.supports(Feature::Repairs)
+    {
+        let event = if is_clean { CheckEvent::Clean } else { CheckEvent::Marked };
+        session.admin()?.report_check(report.loss_number, event).await?;
     }
     for problem in &report.problems {
         if session.json { output::object(object(problem))? } else { output::line(line(problem))? }

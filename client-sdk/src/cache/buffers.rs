@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pando_mds_core::api::BatchId;
+use pando_mds_core::object_history::MAX_WRITTEN_RANGES;
 use pando_proto::mds::Attr;
 use pando_proto::{Ino, SubtreeId};
 
@@ -46,6 +47,18 @@ pub(super) struct TakenBuffer {
     /// The modification time of the last write.
     pub modified: i64,
     bytes: usize,
+}
+
+impl TakenBuffer {
+    /// Returns the starts and ends of ranges that contain all parts. Neighbours share a range if there are many.
+    pub fn bounds(&self) -> Vec<u64> {
+        let groups = self.parts.chunks(self.parts.len().div_ceil(MAX_WRITTEN_RANGES).max(1));
+        let bounds = |group: &[(u64, Bytes)]| {
+            let (start, bytes) = group.last()?;
+            Some([group.first()?.0, start + bytes.len() as u64])
+        };
+        groups.filter_map(bounds).flatten().collect()
+    }
 }
 
 /// A buffer for which the log has reserved objects.
@@ -298,6 +311,18 @@ mod tests {
         assert_eq!(next_end(&buffers, 1), None);
         buffers.pop_sealed(FILE).unwrap();
         assert_eq!(next_end(&buffers, 0), Some(7));
+    }
+
+    #[test]
+    fn r125_the_bounds_of_a_buffer_contain_all_its_parts() {
+        let bounds_of = |count: u64| {
+            let mut buffers = WriteBuffers::default();
+            (0..count).for_each(|number| write(&mut buffers, 10 * number, b"abcd"));
+            buffers.take_buffer(FILE).unwrap().bounds()
+        };
+        assert_eq!(bounds_of(2), [0, 4, 10, 14]);
+        let many = bounds_of(2 * MAX_WRITTEN_RANGES as u64);
+        assert_eq!((many.len(), &many[..4]), (2 * MAX_WRITTEN_RANGES, &[0, 14, 20, 34][..]));
     }
 
     #[test]

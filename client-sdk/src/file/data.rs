@@ -299,7 +299,13 @@ impl OpenFile {
 
     pub(super) fn size_report(&self, placement: &Placement, data: &Bytes, end: u64) -> SizeReport {
         let mtime = self.client.session().clock.wall_nanos();
-        SizeReport { size: end, truncate_seq: placement.truncate_seq, mtime, written: data.len() as u64 }
+        SizeReport {
+            size: end,
+            truncate_seq: placement.truncate_seq,
+            mtime,
+            written: data.len() as u64,
+            is_one_range: true,
+        }
     }
 
     /// Returns the placement, after it has got a grant of at least `end` bytes (R23). Returns `None` if the file was

@@ -46,7 +46,12 @@ impl OpenFile {
                 };
                 // Objects that a truncate has deleted during the scan were never holes (R22).
                 self.refresh_regular_file().await?;
-                if self.snapshot().0.generation == placement.generation {
+                let (fresh, _) = self.snapshot();
+                if fresh.generation == placement.generation {
+                    // R125: a program would skip a lost object as a hole. So all counts as data, whose read fails.
+                    if fresh.home() != DataHome::Objects || self.objects(&fresh).has_doubts() {
+                        return Ok(if matches!(target, SeekTarget::Data) { offset } else { size });
+                    }
                     let index = index?.ok_or_else(|| Error::posix(Errno::ENXIO))?;
                     return Ok(index.saturating_mul(placement.object_size).clamp(offset, size));
                 }

@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use pando_osd_client::ObjectClient;
 use pando_proto::mds::{DataHome, Placement};
 use pando_proto::osd::{ObjectId, ObjectToken, TrimKind};
-use pando_proto::{PgId, Reason};
+use pando_proto::{Ino, PgId, PoolId, Reason};
 use pando_rpc::waiting_for;
 use parking_lot::Mutex;
 
@@ -88,8 +88,42 @@ impl<'a> FileObjects<'a> {
     async fn read_piece(&self, piece: Piece) -> Result<(Piece, Bytes)> {
         let object = self.object(piece.index);
         let generation = self.placement.generation;
-        let read = |osds: ObjectClient| async move { osds.read(object, generation, piece.offset, piece.length).await };
-        Ok((piece, self.with_token(read).await?))
+        let read = |losses_before: u64| {
+            self.with_token(move |osds: ObjectClient| async move {
+                osds.with_losses_before(losses_before).read(object, generation, piece.offset, piece.length).await
+            })
+        };
+        let data = match (read(known_losses(&self.placement)).await, self.source) {
+            // R125: the placement may be older than the loss. A new one says whether that has hit only holes.
+            (Err(error), Some(source)) if error.reason() == Reason::Corrupt => {
+                let fresh = source.fetch_placement().await?;
+                if !self.is_same_content(&fresh) {
+                    return Err(stale_generation());
+                }
+                if known_losses(&fresh) <= known_losses(&self.placement) {
+                    return Err(error);
+                }
+                read(known_losses(&fresh)).await?
+            }
+            (data, _) => data?,
+        };
+        Ok((piece, data))
+    }
+
+    /// Returns true if an object that does not exist may be lost, and no hole (R125).
+    pub fn has_doubts(&self) -> bool {
+        self.session.map.current().has_doubts(PoolId(self.placement.pool), known_losses(&self.placement))
+    }
+
+    /// Fails if one of the objects below `size` may be lost. A list of the objects does not show that (R125).
+    pub async fn check_none_lost(&self, size: u64) -> Result<()> {
+        let Placement { pool, object_size, .. } = self.placement;
+        let map = self.session.map.current();
+        let (ino, indexes) = (Ino(self.object(0).ino), 0..size.div_ceil(object_size));
+        for index in map.objects_in_doubt(PoolId(pool), ino, indexes, known_losses(&self.placement)) {
+            self.read(index * object_size, 1).await?;
+        }
+        Ok(())
     }
 
     /// Writes `data` at `offset`. The end must lie below the placement's `max_size` (R23). The data are durable when
@@ -105,6 +139,7 @@ impl<'a> FileObjects<'a> {
         let generation = self.placement.generation;
         let write = |osds: ObjectClient| {
             let part = data.slice(piece.at as usize..(piece.at + piece.length) as usize);
+            let osds = osds.with_losses_before(self.placement.losses_before);
             async move { osds.write(object, generation, piece.offset, part).await }
         };
         self.with_token(write).await.map(drop)
@@ -163,8 +198,7 @@ impl<'a> FileObjects<'a> {
         while self.token.lock().epoch < needed {
             let fresh = source.fetch_placement().await?;
             // A token vouches only for the generation that it came with. The tombstones of an older one may be gone.
-            let is_same = (fresh.generation, fresh.shared) == (self.placement.generation, self.placement.shared);
-            if fresh.home() != DataHome::Objects || !is_same {
+            if !self.is_same_content(&fresh) {
                 return Err(stale_generation());
             }
             self.keep_newer(fresh.object_token());
@@ -175,12 +209,22 @@ impl<'a> FileObjects<'a> {
         Ok(())
     }
 
+    fn is_same_content(&self, fresh: &Placement) -> bool {
+        let is_same = (fresh.generation, fresh.shared) == (self.placement.generation, self.placement.shared);
+        is_same && fresh.home() == DataHome::Objects
+    }
+
     fn keep_newer(&self, fresh: ObjectToken) {
         let mut token = self.token.lock();
         if fresh.epoch > token.epoch {
             *token = fresh;
         }
     }
+}
+
+/// Returns the last loss that cannot have taken bytes of a file (R125).
+fn known_losses(placement: &Placement) -> u64 {
+    placement.losses_before.max(placement.spared_until)
 }
 
 /// Returns the error for a placement that is out of date.

@@ -120,6 +120,8 @@ impl Osds {
 /// Attributes and placement of a file that was truncated `cuts` times.
 pub fn state(cuts: u64, size: u64) -> (Option<Attr>, Option<Placement>) {
     let placement = Placement {
+        losses_before: 0,
+        spared_until: 0,
         home: DataHome::Objects.into(),
         inline_version: 1,
         generation: 1 + 2 * cuts,

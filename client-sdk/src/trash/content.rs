@@ -9,6 +9,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_proto::mds::{self, Attr, FileKind, MknodRequest, Placement, ReadTrashRequest, SetAttrRequest, Xattr};
 use pando_proto::{Errno, Reason, acl};
 
+use super::living::LivingInode;
 use super::place::{Entry, Place};
 use crate::client::call;
 use crate::file::{FileObjects, ObjectScan, OpenFile, PlacementSource, check_placement};
@@ -98,7 +99,9 @@ impl SavedFile<'_> {
                 let copies: Vec<_> = page.into_iter().map(copy_object).collect();
                 stream::iter(copies).buffer_unordered(PARALLEL_OBJECTS).try_collect::<()>().await?;
             }
-            Ok(())
+            tokio::time::timeout(client.deadline(), reader.check_none_lost(size))
+                .await
+                .unwrap_or_else(|_| Err(Error::timeout(client.deadline(), false, None)))
         };
         let copied = copying.await;
         // R100: an object that the sweep has deleted looks like a hole. The sweep dooms the inode before that.
@@ -160,6 +163,7 @@ async fn copy_large(place: &Place, entry: &Entry, content: mds::TrashEntry, to: 
     prepare(client, &inode, &file.last_metadata()?).await?;
     match content.body {
         Some(body) => file.write_bytes_at(0, body).await?,
+        None if entry.is_copy_of_living => LivingInode::of(place, entry).copy_to(&file, attr.size).await?,
         None => SavedFile { place, entry }.copy_to(&file, check_placement(content.placement)?, attr.size).await?,
     }
     if file.last_metadata()?.len() < attr.size {

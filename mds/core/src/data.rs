@@ -1,5 +1,6 @@
 //! Rules for sizes and data layouts of files, shared by the operations.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -12,6 +13,7 @@ use crate::block_reason::BlockReason;
 use crate::handles::HandleChange;
 use crate::inode::{Inode, S_ISGID, S_ISUID, encode, in_objects, shared_objects};
 use crate::interrupt::{Interrupt, OpResult};
+use crate::object_history;
 use crate::records::Key;
 use crate::repair::lost_parts::check_whole;
 use crate::view::View;
@@ -120,6 +122,7 @@ pub(crate) fn use_objects(view: &View<'_>, inode: &mut Inode) {
     inode.object_size = view.ns.config.object_size;
     inode.max_size = 0;
     inode.origin = None;
+    object_history::begin(inode, view.ns.config.losses_before);
 }
 
 /// Changes the size of a file. The caller stages `inode` and sets its times; the function stages everything else.
@@ -148,15 +151,21 @@ pub(crate) fn set_size(view: &mut View<'_>, ino: Ino, inode: &mut Inode, size: u
     } else if inode.size == 0 {
         check_unblocked(view, ino)?;
         use_objects(view, inode);
-        set_size_and_holes(inode, size, 0);
+        set_size_and_holes(inode, size, 0, []);
     } else {
         return Err(need_spill(view, ino, inode));
     }
     Ok(())
 }
 
-/// Sets the size of a file in objects after `written` bytes were written, and counts its holes.
-pub(crate) fn set_size_and_holes(inode: &mut Inode, size: u64, written: u64) {
+/// Sets the size of a file in objects after `written` bytes were written within `ranges`, and notes its holes.
+pub(crate) fn set_size_and_holes(
+    inode: &mut Inode,
+    size: u64,
+    written: u64,
+    ranges: impl IntoIterator<Item = Range<u64>>,
+) {
+    object_history::note_writes(inode, size, ranges);
     let stored = (inode.size - inode.hole_bytes).saturating_add(written).min(size);
     inode.size = size;
     inode.hole_bytes = size - stored;
@@ -201,6 +210,7 @@ fn set_size_in_objects(view: &mut View<'_>, ino: Ino, inode: &mut Inode, size: u
         invalidate_size_reports(view, ino, inode);
         inode.max_size = 0;
         inode.origin = None;
+        inode.object_history = None;
     } else if size < inode.size {
         truncate_objects(view, ino, inode, size)?;
     } else if size > inode.size {
@@ -216,7 +226,7 @@ fn set_size_in_objects(view: &mut View<'_>, ino: Ino, inode: &mut Inode, size: u
         }
         check_unblocked(view, ino)?;
     }
-    set_size_and_holes(inode, size, 0);
+    set_size_and_holes(inode, size, 0, []);
     Ok(())
 }
 

@@ -135,6 +135,9 @@ pub(crate) fn placement(inode: &Inode) -> Option<Placement> {
         token_epoch: 0,
         token: None,
         shared: shared_objects(inode),
+        losses_before: crate::object_history::losses_before(inode),
+        // The shell has the map of the losses.
+        spared_until: 0,
     })
 }
 
@@ -239,6 +242,7 @@ pub(crate) fn cost(inode: &Inode) -> usize {
         + inode.origin.as_deref().map_or(0, |origin| size_of_val(origin) + ALLOCATION + 2 * origin.encoded_len())
         + heap(&inode.name)
         + inode.lost_parts.as_deref().map_or(0, |parts| size_of_val(parts) + ALLOCATION)
+        + inode.object_history.as_deref().map_or(0, |it| size_of_val(it) + size_of_val(&it.holes[..]) + 2 * ALLOCATION)
         + heap(&inode.link_target)
         + xattrs
         + size_of_val(&inode.locks[..])

@@ -20,6 +20,7 @@
 //! | `snapshots/` | versions of records, the inodes of clones, and answers from a snapshot |
 //! | `pipeline` | the commit order |
 //! | `records`, `pool_io` | keys on disk; reads and writes of the metadata pool |
+//! | `object_history` | the known holes of a file, and the losses that are older than its objects |
 //! | `check` | contradictions between records, for `pando fsck` and the simulator |
 //! | `repair/` | the plan and the steps of `pando fsck --repair`, and files with lost parts |
 //!
@@ -52,6 +53,7 @@ pub mod leases;
 mod locate;
 mod merge;
 mod namespace;
+pub mod object_history;
 mod object_writers;
 mod ops;
 mod outcome;

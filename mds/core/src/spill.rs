@@ -15,6 +15,7 @@ use crate::cache::Slot;
 use crate::data::use_objects;
 use crate::inode::{Inode, encode, in_objects, is_file, shared_objects};
 use crate::interrupt::Interrupt;
+use crate::object_history;
 use crate::records::Key;
 use crate::view::View;
 
@@ -70,6 +71,9 @@ impl Namespace {
         // The layout is fixed now, because the settings may change before the spill ends.
         intent.pool = purge.pool;
         intent.object_size = purge.object_size;
+        if !in_objects(&intent) {
+            object_history::begin(&mut intent, view.ns.config.losses_before);
+        }
         intent.version += 1;
         view.put_inode(ino, Arc::new(intent));
         view.put_record(Key::Purge(ino), Some(encode(&purge)));
@@ -90,6 +94,8 @@ impl Namespace {
         let (pool, object_size, max_size) = (done.pool, done.object_size, done.max_size);
         use_objects(&view, &mut done);
         (done.pool, done.object_size, done.max_size) = (pool, object_size, max_size);
+        // R125: a copy has the holes of its origin, and a loss during the spill may have hit the new objects.
+        done.object_history = inode.object_history.clone();
         // R103: a snapshot has begun a vintage meanwhile, and the sweep may have passed the file before the objects existed.
         if vintage_of(done.spill_generation) < vintage_of(done.generation) {
             view.leave_content(ino);

@@ -1,14 +1,15 @@
 //! The bytes that a file has lost (R113).
 //!
-//! A lost object looks like a hole. So only the objects of placement groups that have lost data count, and a sparse file
-//! is whole if its remaining objects have as many bytes as were ever written to it.
+//! A lost object looks like a hole. So only the objects of placement groups that have lost data count, outside the holes
+//! that the inode knows (R125). A file with further holes is whole if its objects have as many bytes as were written to it.
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::check::body_length;
+use pando_mds_core::object_history::{losses_before, written_within};
 use pando_mds_core::records::Key;
-use pando_mds_core::repair::{MIN_HOLE_BYTES, WrittenBytes};
+use pando_mds_core::repair::WrittenBytes;
 use pando_proto::mds::InodeRecord;
 use pando_proto::osd::{ObjectId, StatResponse};
 use pando_proto::{Error, Ino, PgId, PoolId, Reason};
@@ -23,8 +24,8 @@ const PAGE_OBJECTS: u32 = 64;
 /// Bytes of an object in one read.
 const READ_BYTES: u64 = 1 << 20;
 
-/// The inode and the vintage of some objects, the end of their data, and the known holes.
-pub(crate) type Identity = (u64, Option<u32>, u64, u64);
+/// The inode and the vintage of some objects, the end of their data, the bytes in holes, and the earlier losses.
+pub(crate) type Identity = (u64, Option<u32>, u64, u64, u64);
 
 /// Returns the size of an inline file, unless its body is whole.
 pub(crate) async fn lost_in_body(pools: &Pools, ino: Ino, inode: &InodeRecord) -> Result<u64, Error> {
@@ -56,7 +57,7 @@ impl<'a> Content<'a> {
 
     /// Returns values that are equal for two files only if they have lost the same bytes.
     pub fn identity(&self) -> Identity {
-        (self.first.ino, self.first.vintage, self.end, self.inode.hole_bytes)
+        (self.first.ino, self.first.vintage, self.end, self.inode.hole_bytes, losses_before(self.inode))
     }
 
     /// Returns an upper bound for the lost bytes.
@@ -64,7 +65,8 @@ impl<'a> Content<'a> {
         // `hole_bytes` is a lower bound.
         let written = self.inode.size.saturating_sub(self.inode.hole_bytes);
         let pool = PoolId(self.first.pool);
-        if written == 0 || self.inode.object_size == 0 || !self.map.pgs_with_losses().any(|pg| pg.pool == pool) {
+        let is_suspect = |pg: PgId| pg.pool == pool && self.map.may_have_lost(pg, losses_before(self.inode));
+        if written == 0 || self.inode.object_size == 0 || !self.map.pgs_with_losses().any(is_suspect) {
             return Ok(0);
         }
         let gaps = self.gaps(written).await?;
@@ -102,20 +104,22 @@ impl<'a> Content<'a> {
     /// Returns the bytes that placement groups with a loss do not have, up to `limit`.
     async fn gaps(&self, limit: u64) -> Result<u64, Error> {
         let pg_of = |index: u64| self.map.pg_of_object(PoolId(self.first.pool), Ino(self.first.ino), index);
-        let mut stats = std::pin::pin!(self.stats((0..self.count()).filter(|at| self.map.has_lost_data(pg_of(*at)))));
+        let object_size = self.inode.object_size;
+        let mut indexes = written_within(self.inode, 0..self.end);
+        indexes.iter_mut().for_each(|range| *range = range.start / object_size..range.end.div_ceil(object_size));
+        // Two ranges may share an object.
+        let mut last = None;
+        let indexes = indexes.into_iter().flatten().filter(|index| last.replace(*index) != Some(*index));
+        let is_suspect = |index: &u64| self.map.may_have_lost(pg_of(*index), losses_before(self.inode));
+        let mut stats = std::pin::pin!(self.stats(indexes.filter(is_suspect)));
         let mut gaps = 0;
         while gaps < limit
             && let Some((index, stat)) = stats.try_next().await?
         {
-            let expected = self.inode.object_size.min(self.end - index * self.inode.object_size);
-            // A copy stores no zeros (R102).
-            let mut present = if self.first.vintage.is_some() { stat.size } else { stat.stored_bytes };
-            // A write after the loss makes the object again, with zeros before its bytes. A clone is younger than its data.
-            let birth_time = if self.inode.origin.is_some() { 0 } else { self.inode.birth_time };
-            if present > 0 && self.map.may_have_remade_object(pg_of(index), birth_time, self.inode.ctime) {
-                present = present.min(stat.size - self.leading_hole(index, stat).await?);
-            }
-            gaps += expected.saturating_sub(present);
+            let start = index * object_size;
+            let end = self.end.min(start.saturating_add(object_size));
+            let missing = written_within(self.inode, end.min(start + stat.size)..end);
+            gaps += missing.iter().map(|range| range.end - range.start).sum::<u64>();
         }
         Ok(gaps.min(limit))
     }
@@ -150,18 +154,6 @@ impl<'a> Content<'a> {
             found.add(&self.read(index, stat, offset).await?);
         }
         Ok(())
-    }
-
-    /// Returns the number of zeros at the start of an object, if they may be a hole.
-    async fn leading_hole(&self, index: u64, stat: StatResponse) -> Result<u64, Error> {
-        let mut zeros = 0;
-        for offset in (0..stat.size).step_by(READ_BYTES as usize) {
-            zeros += self.read(index, stat, offset).await?.iter().take_while(|byte| **byte == 0).count() as u64;
-            if zeros < offset + READ_BYTES {
-                break;
-            }
-        }
-        Ok(if zeros < MIN_HOLE_BYTES as u64 { 0 } else { zeros.min(stat.size) })
     }
 
     async fn read(&self, index: u64, stat: StatResponse, offset: u64) -> Result<Bytes, Error> {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use pando_mds_core::object_history::sparse_objects;
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::snapshots::{BY_NUMBER, Shown, read_only};
 use pando_proto::mds::operation::Op;
@@ -175,7 +176,8 @@ fn placement_of(reader: &Reader, shown: &Shown) -> Option<Placement> {
     let map = reader.maps.current();
     let signer = reader.permit.as_ref().zip(map.token_key.as_ref());
     let token = signer.and_then(|(permit, key)| permit.token(key, reader.token, shown.id, &shown.inode, false));
-    Some(Placement { token_epoch: reader.token.0, token, ..placement })
+    let spared_until = map.spared_until(sparse_objects(shown.id, &shown.inode));
+    Some(Placement { token_epoch: reader.token.0, token, spared_until, ..placement })
 }
 
 fn entry_of(reader: &Reader, name: Bytes, shown: &Shown, has_attr: bool) -> DirEntry {

@@ -34,19 +34,21 @@ impl Owner {
     }
 }
 
-/// Writes the objects of a file. `layout` is the purge record of the intent. Objects that do not exist stay holes.
+/// Writes the objects of a file. `layout` is the purge record of the intent. Objects that do not exist stay holes,
+/// unless a loss after `losses_before` may have taken them (R125).
 pub(crate) async fn unshare(
     objects: Rc<dyn Objects>,
     owner: Owner,
-    shared: SharedObjects,
+    (shared, losses_before): (SharedObjects, u64),
     ino: Ino,
     layout: PurgeRecord,
 ) -> Result<(), Error> {
     let PurgeRecord { pool, object_size, max_size, generation, .. } = layout;
     let count = max_size.div_ceil(object_size.max(1));
     let source = |index: u64| ObjectId { pool, ino: shared.ino, index, vintage: Some(shared.vintage) };
+    let read = |index: u64| objects.read(source(index), object_size.min(max_size - index * object_size), losses_before);
     let copy = async |index: u64| {
-        let data = objects.read(source(index), object_size.min(max_size - index * object_size)).await?;
+        let data = read(index).await?;
         let object = ObjectId { pool, ino: ino.0, index, vintage: None };
         while !data.is_empty()
             && let Err(error) = objects.write(object, generation - 1, owner.token()?, 0, data.clone()).await
@@ -71,6 +73,11 @@ pub(crate) async fn unshare(
             after = page.last().map(|object| object.index).filter(|last| has_more && *last < count);
             copy_all(page.iter().map(|object| object.index).filter(|index| *index < count).collect()).await?;
         }
+    }
+    // A list does not show that an object is lost, and a read does.
+    let map = owner.maps.current();
+    for index in map.objects_in_doubt(PoolId(pool), Ino(shared.ino), MAX_UNLISTED..count, losses_before) {
+        read(index).await?;
     }
     Ok(())
 }

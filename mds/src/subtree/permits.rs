@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use pando_cluster_map::Feature;
 use pando_mds_core::api::Change;
+use pando_mds_core::object_history::sparse_objects;
 use pando_proto::access::ANONYMOUS;
 use pando_proto::mds::{DataHome, OperationResult};
 use pando_proto::osd::ObjectToken;
@@ -99,12 +100,18 @@ impl Subtree {
                 return;
             }
             let may_write = written == Some(ino) || !self.cuts.is_holding();
+            placement.spared_until = self.spared_until(ino);
             placement.token_epoch = self.token().0;
             placement.token = job.permit.as_ref().and_then(|permit| self.signed_token(permit, ino, change, may_write));
             if written == Some(ino) || placement.token.is_some_and(|token| token.writes.is_some()) {
                 self.note_writer(job.client, ino);
             }
         });
+    }
+
+    /// Returns the last loss that has hit only holes of a file in memory, or 0 (R125).
+    pub(super) fn spared_until(&self, ino: Ino) -> u64 {
+        self.map.spared_until(self.namespace.cached_inode(ino).and_then(|inode| sparse_objects(ino, inode)))
     }
 
     /// Returns true if the program of a session knows neither ACLs nor snapshots.

@@ -352,7 +352,8 @@ impl Pg {
             leaving: raw(&self.leaving),
             forgiven: self.forgiven,
             checked: self.checked,
-            lost_at: self.lost_at,
+            loss_number: self.loss_number,
+            marked_in: self.marked_in.0,
             is_shared: self.is_shared,
             has_database: self.has_database,
         }
@@ -367,7 +368,8 @@ impl Pg {
             leaving: typed(&proto.leaving),
             forgiven: proto.forgiven,
             checked: proto.checked,
-            lost_at: proto.lost_at,
+            loss_number: proto.loss_number,
+            marked_in: Epoch(proto.marked_in),
             is_shared: proto.is_shared,
             has_database: proto.has_database,
         }

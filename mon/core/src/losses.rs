@@ -1,11 +1,17 @@
 //! The placement groups that have lost data, until a clean check of the tree (R113).
 
-use pando_proto::PgId;
+use std::ops::Range;
 
-use crate::map::ClusterMap;
+use pando_proto::{Epoch, Ino, PgId, PoolId, SparseObjects};
 
-/// Nanoseconds by which the clock of a rank may lag behind that of a mon.
-const MAX_CLOCK_SKEW: i64 = 1_000_000_000;
+use crate::map::{ClusterMap, Pg};
+
+impl Pg {
+    /// See [`ClusterMap::is_in_doubt`].
+    pub(crate) fn is_in_doubt(&self, losses_before: u64) -> bool {
+        self.forgiven > self.checked && self.loss_number > losses_before && self.marked_in == Epoch(0)
+    }
+}
 
 impl ClusterMap {
     /// Returns true if a placement group may have lost data since the last clean check.
@@ -13,10 +19,47 @@ impl ClusterMap {
         self.pgs.get(&id).is_some_and(|pg| pg.forgiven > pg.checked)
     }
 
-    /// Returns true if a file with these times may have lost an object in a group, and may have written to it again.
-    pub fn may_have_remade_object(&self, id: PgId, birth_time: i64, ctime: i64) -> bool {
-        let lost_at = self.pgs.get(&id).map_or(0, |pg| pg.lost_at);
-        self.has_lost_data(id) && lost_at > 0 && birth_time <= lost_at && ctime >= lost_at - MAX_CLOCK_SKEW
+    /// Returns true if a placement group may have lost objects of a file that is younger than so many losses.
+    pub fn may_have_lost(&self, id: PgId, losses_before: u64) -> bool {
+        // A loss without a number counts as the first one.
+        self.pgs.get(&id).is_some_and(|pg| pg.forgiven > pg.checked && pg.loss_number.max(1) > losses_before)
+    }
+
+    /// Returns true if a missing object of such a file must not read as a hole, because no check has marked the
+    /// damaged files yet (R125).
+    pub fn is_in_doubt(&self, id: PgId, losses_before: u64) -> bool {
+        self.pgs.get(&id).is_some_and(|pg| pg.is_in_doubt(losses_before))
+    }
+
+    /// Returns true if any placement group of a pool [is in doubt](Self::is_in_doubt).
+    pub fn has_doubts(&self, pool: PoolId, losses_before: u64) -> bool {
+        let mut groups = self.pgs.range(PgId { pool, index: 0 }..=PgId { pool, index: u32::MAX });
+        groups.any(|(_, pg)| pg.is_in_doubt(losses_before))
+    }
+
+    /// Returns the indexes of the objects of a file whose placement groups [are in doubt](Self::is_in_doubt).
+    pub fn objects_in_doubt(
+        &self,
+        pool: PoolId,
+        ino: Ino,
+        indexes: Range<u64>,
+        losses_before: u64,
+    ) -> impl Iterator<Item = u64> {
+        let indexes = if self.has_doubts(pool, losses_before) { indexes } else { 0..0 };
+        indexes.filter(move |index| self.is_in_doubt(self.pg_of_object(pool, ino, *index), losses_before))
+    }
+
+    /// Returns the loss number if the groups in doubt hold only holes of a file, and else 0.
+    pub fn spared_until(&self, objects: Option<SparseObjects>) -> u64 {
+        let Some(SparseObjects { pool, ino, losses_before, indexes }) = objects else { return 0 };
+        let is_hit = |index: u64| self.is_in_doubt(self.pg_of_object(pool, ino, index), losses_before);
+        let is_spared = self.has_doubts(pool, losses_before) && !indexes.into_iter().flatten().any(is_hit);
+        if is_spared { self.loss_number() } else { 0 }
+    }
+
+    /// Returns the `losses_before` of a file that gets its first objects now. Checked losses need no note in its inode.
+    pub fn losses_before_now(&self) -> u64 {
+        if self.has_unchecked_loss() { self.loss_number() } else { 0 }
     }
 
     /// Returns the placement groups that may have lost data since the last clean check.

@@ -241,8 +241,10 @@ pub struct Pg {
     pub forgiven: u64,
     /// Value of `forgiven` at the last clean check of the tree. With a lower value, data may be lost (R113).
     pub checked: u64,
-    /// Time of the last override, in nanoseconds since 1970; 0 if it is not known.
-    pub lost_at: i64,
+    /// Loss number of the map after the last override; 0 if that came before feature level 3.
+    pub loss_number: u64,
+    /// Epoch since which each file that this loss has damaged has a mark; 0 until then (R125).
+    pub marked_in: Epoch,
     /// The content is in the bucket. The placement group has one member, and any OSD can take its place (R52).
     pub is_shared: bool,
     /// The database in the bucket was created. An OSD that does not find it serves nothing.

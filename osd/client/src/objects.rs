@@ -47,6 +47,8 @@ pub struct ObjectClient {
     pub(crate) shared: Arc<Shared>,
     /// The token that reads and mutations carry.
     pub(crate) token: Option<ObjectToken>,
+    /// The losses of placement groups up to this number do not concern the reads and writes (R125).
+    pub(crate) losses_before: u64,
 }
 
 impl ObjectClient {
@@ -74,13 +76,19 @@ impl ObjectClient {
         let barrier = AtomicU64::new(0);
         let sequences = Sequences::default();
         let shared = Shared { connections, reachability, map, barrier, session, shutdown, sequences, waits };
-        Self { shared: Arc::new(shared), token: None }
+        Self { shared: Arc::new(shared), token: None, losses_before: u64::MAX }
     }
 
     /// Returns a clone whose reads and mutations carry a token. They fail with [`Reason::StaleEpoch`]
     /// if the token is too old, and then have no effect (R54, R55).
     pub fn with_token(&self, token: ObjectToken) -> Self {
-        Self { shared: Arc::clone(&self.shared), token: Some(token) }
+        Self { token: Some(token), ..self.clone() }
+    }
+
+    /// Makes reads and writes beyond the end of an object fail with [`Reason::Corrupt`], if its placement group has had
+    /// a loss with a higher number (R125).
+    pub fn with_losses_before(self, losses_before: u64) -> Self {
+        Self { losses_before, ..self }
     }
 
     /// Makes OSDs wait for the map of this epoch before they serve later calls. Then they know all fences and ended
@@ -102,7 +110,13 @@ impl ObjectClient {
     pub async fn write(&self, object: ObjectId, generation: u64, offset: u64, data: Bytes) -> Result<u64, Error> {
         check_size(data.len())?;
         let reply = self.mutate(object, generation, |link, mutation| {
-            let request = WriteRequest { object: Some(object), mutation: Some(mutation), offset, data: data.clone() };
+            let request = WriteRequest {
+                object: Some(object),
+                mutation: Some(mutation),
+                offset,
+                data: data.clone(),
+                losses_before: self.losses_before,
+            };
             link.write(request)
         });
         Ok(reply.await?.size)
@@ -177,6 +191,7 @@ impl ObjectClient {
                 generation,
                 token: self.token,
                 session: self.shared.session.0,
+                losses_before: self.losses_before,
             };
             link.read(request)
         });

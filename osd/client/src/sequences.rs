@@ -204,7 +204,7 @@ impl Cancellation {
     pub async fn run(mut self, map: MapWatch, shutdown: Shutdown) {
         let mut backoff = Backoff::new(map, shutdown);
         while let (Some(numbered), Some(shared)) = (self.numbered, self.shared.upgrade()) {
-            let client = ObjectClient { shared, token: None };
+            let client = ObjectClient { shared, token: None, losses_before: u64::MAX };
             match client.attempt_empty_mutation(numbered).await {
                 Err(error) if !applies_to_all_copies(&error) => {
                     // The task does not keep the client alive while it waits.

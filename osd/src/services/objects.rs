@@ -1,5 +1,6 @@
 //! `pando.osd.v1.ObjectService`.
 
+mod doubts;
 mod stream;
 
 use std::sync::Arc;
@@ -92,6 +93,7 @@ impl Objects {
         let session = claim.session;
         let bytes = Work { written_bytes: request.data.len() as u64, ..Work::default() };
         let began = Instant::now();
+        self.check_no_gap(client, claim, &request).await?;
         let answer = self.mutate(client, claim, || check::write(&self.0.view().map, request.clone())).await?;
         self.0.activity.count_transfer("write", session, bytes, began.elapsed());
         match answer {
@@ -109,6 +111,9 @@ impl Objects {
         let (Answer::Read(response), _) = self.run(client, claim, call).await? else {
             return Err(Error::from_tonic(&mismatch()));
         };
+        if (response.data.len() as u64) < request.length {
+            self.check_short_read(&request)?;
+        }
         let bytes = Work { read_bytes: response.data.len() as u64, ..Work::default() };
         self.0.activity.count_transfer("read", ClientId(request.session), bytes, began.elapsed());
         Ok(response)

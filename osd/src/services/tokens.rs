@@ -9,7 +9,7 @@ use pando_proto::osd::{ObjectId, ObjectToken};
 use pando_proto::{ClientId, Epoch, Error, Reason};
 
 /// Longest wait for the map that has the session and the key of a request.
-const MAP_WAIT: Duration = Duration::from_secs(5);
+pub(super) const MAP_WAIT: Duration = Duration::from_secs(5);
 
 /// The effect of a request on its object.
 #[derive(Clone, Copy)]

@@ -60,7 +60,7 @@ async fn invalid_requests_get_typed_errors() {
     let mut service = ObjectServiceClient::new(channel.clone()).max_encoding_message_size(MAX_MESSAGE_BYTES * 2);
     let object = Some(ObjectId { pool: 2, ino: 9, index: 0, vintage: None });
     let mutation = Some(Mutation { session: cluster.client.0, sequence: 1, low_water: 1, ..Mutation::default() });
-    let good = WriteRequest { object, mutation, offset: 0, data: bytes("x") };
+    let good = WriteRequest { object, mutation, offset: 0, data: bytes("x"), losses_before: 0 };
     for (request, expected) in [
         (WriteRequest { object: None, ..good.clone() }, Reason::InvalidRequest),
         (
@@ -115,7 +115,7 @@ async fn calls_that_name_another_cluster_or_none_are_refused() {
         let mutation = Mutation { session: cluster.client.0, sequence: 9, low_water: 9, ..Mutation::default() };
         let (id, mutation) = (Some(object), Some(mutation));
         let mut objects = ObjectServiceClient::new(channel.clone());
-        let write = WriteRequest { object: id, mutation, offset: 0, data: bytes("evil") };
+        let write = WriteRequest { object: id, mutation, offset: 0, data: bytes("evil"), losses_before: 0 };
         assert_eq!(reason(objects.write(write).await), Reason::WrongCluster);
         let trim = TrimRequest { object: id, mutation, kind: 3, offset: 0, length: 0 };
         assert_eq!(reason(objects.trim(trim).await), Reason::WrongCluster);

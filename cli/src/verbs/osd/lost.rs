@@ -150,7 +150,7 @@ fn print_text(choices: &[Choice], lost: &BTreeSet<OsdId>, is_accepted: bool) -> 
     if is_accepted {
         return output::line(format!(
             "{count} placement groups go on with these copies. Removed {lost}. Start OSDs in their places. Then run \
-             `pando fsck --repair`. Until a repair, lost parts of files read as zeros. The cluster is not healthy until \
+             `pando fsck --repair`. Until a repair, reads that may meet lost parts of files fail. The cluster is not healthy until \
              `pando fsck` is clean."
         ));
     }

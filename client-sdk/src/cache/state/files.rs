@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use pando_cluster_map::Feature;
 use pando_mds_core::api::BatchId;
+use pando_mds_core::object_history::sparse_objects;
 use pando_proto::mds::{Acquire, FileKind, InodeRecord, Placement};
 use pando_proto::osd::ObjectToken;
 use pando_proto::{Errno, Ino};
@@ -213,6 +214,9 @@ impl CacheState {
         let is_replaced = parts.iter().any(|(start, bytes)| *start == range.start && bytes.len() as u64 >= stored);
         let subtree = lease.subtree;
         let mut objects = self.object_placement(subtree, &inode).filter(|_| stored > 0 && !is_replaced);
+        if let Some(placement) = &mut objects {
+            placement.spared_until = self.map.current().spared_until(sparse_objects(ino, &inode));
+        }
         if objects.is_some() && self.awaits_placement(subtree, ino) {
             // R61: the answer does not come before there is space.
             let stuck_log = self.log(subtree).filter(|_| self.buffers.waits_for_space_in(subtree));

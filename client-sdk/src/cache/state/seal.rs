@@ -9,8 +9,8 @@ use std::time::Duration;
 use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::leases::LeasedCopy;
 use pando_proto::mds::log_entry::Action;
-use pando_proto::mds::{LogEntry, ObjectsWritten, Placement, ReserveObjects, StoreBody};
-use pando_proto::{Ino, Reason, SubtreeId};
+use pando_proto::mds::{InodeRecord, LogEntry, ObjectsWritten, Placement, ReserveObjects, StoreBody};
+use pando_proto::{Ino, PoolId, Reason, SubtreeId};
 
 use super::CacheState;
 use super::commit::Place;
@@ -59,6 +59,7 @@ impl CacheState {
         let has_body = inode.size > 0 && LeasedCopy::object_placement(&inode).is_none();
         if LeasedCopy::has_privileges(&inode)
             || LeasedCopy::object_placement(&inode).is_some_and(|placement| placement.shared.is_some())
+            || self.may_hit_lost_object(ino, &inode)
             || size > self.copy.max_file_size()
             || !fits_inline && (has_body || self.space.is_low)
         {
@@ -94,6 +95,12 @@ impl CacheState {
             self.send_log(subtree);
         }
         Ok(())
+    }
+
+    /// Returns true if an OSD may refuse a write because of a loss (R125). The writer has to get that error itself.
+    fn may_hit_lost_object(&self, ino: Ino, inode: &InodeRecord) -> bool {
+        let placement = LeasedCopy::object_placement(inode).filter(|_| !self.buffers.contains(ino));
+        placement.is_some_and(|it| self.map.current().has_doubts(PoolId(it.pool), it.losses_before))
     }
 
     /// Seals the buffers that have waited for long enough.
@@ -246,7 +253,8 @@ impl CacheState {
             self.effects.push(Effect::ForgetWriter(ino));
         }
         let written = sealed.content.parts.iter().map(|(_, bytes)| bytes.len() as u64).sum();
-        let report = Action::ObjectsWritten(ObjectsWritten { ino: ino.0, size: sealed.content.end, written });
+        let (size, ranges) = (sealed.content.end, sealed.content.bounds());
+        let report = Action::ObjectsWritten(ObjectsWritten { ino: ino.0, size, written, ranges });
         if let Err(error) = self.commit_data(ino, 0, report, Place::Report(ino, sealed.reservation)) {
             self.lose_data(ino, &LossReason::Seal(error));
             return None;

@@ -183,5 +183,6 @@ fn get_placement() -> LogEntry {
 }
 
 fn report(size: u64) -> LogEntry {
-    entry(0, Action::ObjectsWritten(ObjectsWritten { ino: FILE.0, size, written: LARGE.len() as u64 }))
+    let written = LARGE.len() as u64;
+    entry(0, Action::ObjectsWritten(ObjectsWritten { ino: FILE.0, size, written, ranges: vec![size - written, size] }))
 }

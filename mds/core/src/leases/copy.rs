@@ -266,6 +266,7 @@ impl LeasedCopy {
             if inode::in_objects(inode) && placement.object_size > 0 {
                 (inode.pool, inode.object_size) = (placement.pool, placement.object_size);
                 inode.generation = placement.generation;
+                crate::object_history::raise_losses_before(inode, placement.losses_before);
             }
         });
     }

@@ -18,6 +18,7 @@ use crate::api::{ClientChoices, Context, Outcome};
 use crate::data::{self, check_readable, check_writable};
 use crate::inode::{Inode, in_objects, is_file, placement, touch_content};
 use crate::interrupt::{Interrupt, OpResult, invalid};
+use crate::object_history::{MAX_WRITTEN_RANGES, ranges_in};
 use crate::ops::set_attr;
 use crate::view::View;
 
@@ -52,6 +53,7 @@ impl Namespace {
             Some(Action::TakeInos(shard)) => check_inos(&view, *shard),
             Some(Action::Operation(_)) | None => Err(invalid("a log cannot contain this kind of entry")),
         };
+        let step = step.and_then(|()| view.locate_linked());
         view.finish(step.map(|()| OperationResult { result: Some(Reply::Stat(reply)) }), &Bytes::new())
     }
 
@@ -162,9 +164,11 @@ fn report_objects(view: &mut View<'_>, request: &ObjectsWritten) -> OpResult<()>
     if !in_objects(&inode) || request.size > inode.max_size {
         return Err(invalid("the log reports objects that it has not reserved"));
     }
-    let before = (inode.size, inode.hole_bytes);
-    data::set_size_and_holes(&mut inode, before.0.max(request.size), request.written);
-    if before != (inode.size, inode.hole_bytes) {
+    let before = (inode.size, inode.hole_bytes, inode.object_history.clone());
+    let is_known = (2..=2 * MAX_WRITTEN_RANGES).contains(&request.ranges.len());
+    let ranges = ranges_in(if is_known { &request.ranges } else { &[0, u64::MAX] });
+    data::set_size_and_holes(&mut inode, before.0.max(request.size), request.written, ranges);
+    if before != (inode.size, inode.hole_bytes, inode.object_history.clone()) {
         inode.version += 1;
         view.put_inode(ino, Arc::new(inode));
     }

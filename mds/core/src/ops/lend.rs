@@ -66,6 +66,7 @@ pub(crate) fn borrow(view: &mut View<'_>, request: &BorrowRequest) -> OpResult<B
     let hole_bytes = source.hole_bytes.saturating_sub(source.size - size);
     let mut changed =
         Inode { home, pool, object_size, size, hole_bytes, origin: source.origin.clone(), ..(*inode).clone() };
+    changed.object_history = source.object_history.clone();
     changed.inline_version += 1;
     touch_content(&mut changed, view.now());
     clear_privileges(&mut changed, who.keeps_setuid());

@@ -94,7 +94,8 @@ pub(crate) fn apply_report(
     check_earlier_appends(view, handle.ino, inode, report)?;
     let now = view.now();
     let mut changed = inode.clone();
-    set_size_and_holes(&mut changed, inode.size.max(report.size), report.written);
+    let range = if report.is_one_range { report.size.saturating_sub(report.written)..report.size } else { 0..u64::MAX };
+    set_size_and_holes(&mut changed, inode.size.max(report.size), report.written, [range]);
     changed.mtime = if report.mtime == 0 { now } else { report.mtime };
     touch(&mut changed, now);
     clear_privileges(&mut changed, handle.privileged);

@@ -11,7 +11,7 @@ use crate::inode::in_objects;
 use crate::records::Key;
 
 /// So many zeros in a row may be a part of a hole.
-pub const MIN_HOLE_BYTES: usize = 8;
+const MIN_HOLE_BYTES: usize = 8;
 /// Local file systems report holes in this unit.
 const PAGE_BYTES: usize = 4096;
 
@@ -77,7 +77,7 @@ impl fmt::Display for Loss {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Parts { bytes, is_in_objects: true, is_marked: false, .. } => {
-                write!(out, "missing object: up to {bytes} bytes are lost, and read as zeros")
+                write!(out, "missing object: up to {bytes} bytes are lost, and the file has no mark yet")
             }
             Self::Parts { bytes, is_in_objects: true, .. } => {
                 write!(out, "missing object: up to {bytes} bytes are lost, so reads fail")

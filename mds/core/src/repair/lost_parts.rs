@@ -51,7 +51,10 @@ pub(crate) fn accept(view: &mut View<'_>, who: Credentials<'_>, ino: Ino, inode:
     check_unblocked(view, ino)?;
     let mut changed = inode.clone();
     if in_objects(inode) {
-        changed.lost_parts.get_or_insert_default().is_accepted = true;
+        let parts = changed.lost_parts.get_or_insert_default();
+        parts.is_accepted = true;
+        let loss_number = parts.loss_number;
+        crate::object_history::raise_losses_before(&mut changed, loss_number);
     } else {
         changed.lost_parts = None;
         changed.inline_version += 1;

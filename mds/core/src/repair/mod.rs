@@ -19,7 +19,7 @@ mod remnants;
 mod steps;
 
 pub use known::{KnownRecords, Wanted};
-pub use loss::{Loss, MIN_HOLE_BYTES, Way, WrittenBytes, is_origin_kept};
+pub use loss::{Loss, Way, WrittenBytes, is_origin_kept};
 pub use lost_parts::{LOST_BYTES_XATTR, is_accepted_since, lost_bytes, lost_inode};
 pub use places::{LOST_AND_FOUND, SubtreeRoot};
 pub use plan::{Damage, Move, Plan, PlannedStep, plan};

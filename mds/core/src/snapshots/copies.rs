@@ -49,6 +49,7 @@ pub fn sharing(snapshot: u32, ino: Ino, inode: Inode) -> Inode {
         xattrs: inode.xattrs,
         link_target: inode.link_target,
         lost_parts: inode.lost_parts,
+        object_history: inode.object_history,
         origin: origin.map(Box::new),
         ..layout
     }

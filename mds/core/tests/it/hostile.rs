@@ -48,7 +48,7 @@ proptest! {
         rig.open("f", 1, R | W);
         let target = Some(Target { base, path: path.into() });
         let (flags, data) = (a as u32, Bytes::from(data));
-        let report = Some(SizeReport { size: a, truncate_seq: b, mtime: b as i64, written: a });
+        let report = Some(SizeReport { size: a, truncate_seq: b, mtime: b as i64, written: a, is_one_range: b % 2 == 0 });
         let mut operations = each_operation![
             Stat: StatRequest { target: target.clone(), ..Default::default() },
             SetAttr: SetAttrRequest {
@@ -132,7 +132,7 @@ proptest! {
             let action = match kind {
                 0 => Some(Action::StoreBody(StoreBody { ino, data: vec![7; a as usize % 300_000].into() })),
                 1 => Some(Action::ReserveObjects(ReserveObjects { ino, size: a, continues: b % 2 == 0 })),
-                2 => Some(Action::ObjectsWritten(ObjectsWritten { ino, size: a, written: b })),
+                2 => Some(Action::ObjectsWritten(ObjectsWritten { ino, size: a, written: b, ranges: vec![a, b, b] })),
                 3 => Some(Action::GetPlacement(ino)),
                 4 => Some(Action::TakeInos(a as u32)),
                 5 => Some(Action::Operation(Operation { op: Some(write_file(&format!("{a}"), b"x")) })),

@@ -82,7 +82,7 @@ fn r110_after_a_takeover_a_read_settles_the_file_when_the_grace_period_ends() {
 fn r110_a_close_with_a_report_needs_no_further_change() {
     let (mut rig, ino, before) = closed_file();
     rig.open("f", 1, W);
-    let report = SizeReport { size: 200, truncate_seq: before.truncate_seq, mtime: 0, written: 1 };
+    let report = SizeReport { size: 200, truncate_seq: before.truncate_seq, mtime: 0, written: 1, is_one_range: true };
     rig.ok(Op::Close(CloseRequest { handle: 1, report: Some(report), ino: ino.0 }));
     assert_eq!(rig.ns.next_unsettled_file(), None);
     assert!(!settled(&mut rig, ino).is_being_written);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use pando_mds_core::SpillContent;
 use pando_mds_core::api::{Change, Write};
+use pando_mds_core::object_history::losses_before;
 use pando_proto::{Epoch, Error, Ino};
 use pando_rpc::Backoff;
 
@@ -63,7 +64,9 @@ impl Subtree {
                         SpillContent::Objects(shared) => {
                             let Ownership { subtree, epoch, .. } = self.own;
                             let owner = Owner { maps: self.maps.clone(), subtree, epoch };
-                            unshare(objects, owner, shared, ino, spill.layout).boxed_local()
+                            let known =
+                                self.namespace.cached_inode(ino).map_or(0, losses_before).max(self.spared_until(ino));
+                            unshare(objects, owner, (shared, known), ino, spill.layout).boxed_local()
                         }
                     };
                     self.spawn(async move { Event::Spilled(ino, writing.await) });

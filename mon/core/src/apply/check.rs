@@ -20,6 +20,7 @@ pub(super) fn report(map: &mut ClusterMap, command: &ReportCheckRequest) -> Appl
         CheckEvent::Clean => end_losses(map),
         CheckEvent::Adopting => cover_root_by_all(map),
         CheckEvent::Repaired => count_again(map),
+        CheckEvent::Marked => end_doubts(map),
         CheckEvent::Unspecified => return Err(CommandError::Invalid("the report names no event".to_owned())),
     };
     Ok(if has_changed { CHANGED } else { UNCHANGED })
@@ -35,6 +36,17 @@ fn end_losses(map: &mut ClusterMap) -> bool {
         pg.checked = pg.forgiven;
     }
     had_losses
+}
+
+/// Lets missing objects count as holes again, because the damaged files fail by their marks (R125).
+fn end_doubts(map: &mut ClusterMap) -> bool {
+    let now = map.next_epoch();
+    let mut has_changed = false;
+    for pg in map.pgs.values_mut().filter(|pg| pg.is_in_doubt(0)) {
+        pg.marked_in = now;
+        has_changed = true;
+    }
+    has_changed
 }
 
 /// Voids all records of the usage (R96). Returns true if any subtree is counted.

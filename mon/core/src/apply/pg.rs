@@ -229,7 +229,6 @@ pub(super) fn override_pg(map: &mut ClusterMap, command: OverridePg) -> Applied 
     let osd = OsdId(command.osd_id);
     let osds = &map.osds;
     let may_be_empty = map.supports(Feature::AnyOverride) && map.primary(id).is_none();
-    let lost_at = if map.supports(Feature::Repairs) { command.now } else { 0 };
     let others = map.pools.get(&id.pool).map_or(0, |pool| pool.size as usize).saturating_sub(1);
     let pg = map.pgs.get_mut(&id).ok_or_else(|| CommandError::Unknown(format!("PG {id}")))?;
     // This is a repeated command: the answer to the first one was lost.
@@ -257,7 +256,10 @@ pub(super) fn override_pg(map: &mut ClusterMap, command: OverridePg) -> Applied 
     pg.leaving.clear();
     pg.config += 1;
     pg.forgiven = pg.config;
-    pg.lost_at = lost_at;
+    if map.supports(Feature::Repairs) {
+        let loss_number = map.loss_number();
+        map.pgs.entry(id).and_modify(|pg| (pg.loss_number, pg.marked_in) = (loss_number, pando_proto::Epoch(0)));
+    }
     if id.pool == METADATA_POOL {
         let now = map.next_epoch();
         for subtree in map.subtrees.values_mut() {

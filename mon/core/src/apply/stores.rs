@@ -77,7 +77,8 @@ pub(super) fn confirm_upload(map: &mut ClusterMap, command: ConfirmMember) -> Ap
         members: vec![osd],
         forgiven: pg.forgiven,
         checked: pg.checked,
-        lost_at: pg.lost_at,
+        loss_number: pg.loss_number,
+        marked_in: pg.marked_in,
         is_shared: true,
         has_database: true,
         ..Pg::default()

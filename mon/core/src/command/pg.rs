@@ -53,9 +53,6 @@ pub struct OverridePg {
     /// OSD that has the valid copy.
     #[prost(uint32, tag = "4")]
     pub osd_id: u32,
-    /// The time of the mon, in nanoseconds since 1970.
-    #[prost(int64, tag = "5")]
-    pub now: i64,
 }
 
 /// See [`Command::AddDataPool`](super::Command::AddDataPool).

@@ -1,14 +1,11 @@
 //! Override of a placement group that has lost its newest copy (R26).
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use pando_cluster_map::{ClusterMap, Command, OverridePg};
 use pando_proto::{Error, OsdId, PgId, PoolId, Reason, mon};
 
 pub(super) fn override_command(request: mon::OverridePlacementGroupRequest) -> Command {
     let mon::OverridePlacementGroupRequest { pool, index, config, osd_id, .. } = request;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i64);
-    Command::OverridePg(OverridePg { pool, index, config, osd_id, now })
+    Command::OverridePg(OverridePg { pool, index, config, osd_id })
 }
 
 /// Refuses an override without `accept_data_loss`. The error says what would be lost.

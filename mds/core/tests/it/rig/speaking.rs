@@ -76,7 +76,7 @@ impl Rig {
         assert!(end <= placement.max_size);
         self.put_objects(ino, placement.generation, reply.offset, data);
         let (mtime, written) = (self.now, data.len() as u64);
-        let report = SizeReport { size: end, truncate_seq: placement.truncate_seq, mtime, written };
+        let report = SizeReport { size: end, truncate_seq: placement.truncate_seq, mtime, written, is_one_range: true };
         let request = ReportSizeRequest { handle, report: Some(report), ..Default::default() };
         let Reply::ReportSize(reply) = self.run_as(client, Op::ReportSize(request))? else { panic!("wrong reply") };
         self.flush();

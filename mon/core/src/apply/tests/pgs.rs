@@ -273,7 +273,7 @@ fn an_administrator_can_declare_an_incomplete_copy_valid() {
     assert_eq!((map.pg_state(id), map.pgs[&id].members.as_slice()), (PgState::Down, [second].as_slice()));
     let chosen = |map: &ClusterMap, osd: OsdId, behind: u64| {
         let config = map.pgs[&id].config - behind;
-        Command::OverridePg(crate::OverridePg { pool: id.pool.0, index: id.index, config, osd_id: osd.0, now: 1 })
+        Command::OverridePg(crate::OverridePg { pool: id.pool.0, index: id.index, config, osd_id: osd.0 })
     };
     let command = chosen(&map, third, 0);
     assert!(matches!(step(&mut map, &command), Err(CommandError::Invalid(why)) if why.contains("is down")));
@@ -302,13 +302,8 @@ fn r113_a_loss_ends_only_with_a_clean_check_that_began_after_it() {
     confirm_all(&mut map);
     map.feature_level = crate::FEATURE_LEVEL;
     let lose = |map: &mut ClusterMap| {
-        let chosen = crate::OverridePg {
-            pool: PG.pool.0,
-            index: 0,
-            config: pg(map).config,
-            osd_id: pg(map).members[0].0,
-            now: 1,
-        };
+        let chosen =
+            crate::OverridePg { pool: PG.pool.0, index: 0, config: pg(map).config, osd_id: pg(map).members[0].0 };
         step(map, &Command::OverridePg(chosen)).unwrap();
         map.loss_number()
     };
@@ -320,10 +315,15 @@ fn r113_a_loss_ends_only_with_a_clean_check_that_began_after_it() {
     assert!(step(&mut map, &report(first, CheckEvent::Clean)).is_err());
     step(&mut map, &report(second, CheckEvent::Repaired)).unwrap();
     assert_eq!(map.pgs_with_losses().collect::<Vec<_>>(), [PG]);
+    assert_eq!([0, first, second].map(|before| map.is_in_doubt(PG, before)), [true, true, false]);
+    assert!(step(&mut map, &report(first, CheckEvent::Marked)).is_err());
+    step(&mut map, &report(second, CheckEvent::Marked)).unwrap();
+    assert!(!map.is_in_doubt(PG, 0) && map.may_have_lost(PG, first) && !map.may_have_lost(PG, second));
+    assert_eq!(pg(&map).marked_in, map.epoch);
     step(&mut map, &report(second, CheckEvent::Clean)).unwrap();
-    assert!(!map.has_unchecked_loss());
+    assert!(!map.has_unchecked_loss() && !map.may_have_lost(PG, 0));
     lose(&mut map);
-    assert!(map.has_lost_data(PG));
+    assert!(map.has_lost_data(PG) && map.is_in_doubt(PG, second));
 }
 
 #[test]

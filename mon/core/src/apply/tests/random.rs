@@ -23,7 +23,7 @@ fn any_command() -> impl Strategy<Value = Command> {
             }
         ),
         1 => (1..3u32, 0..4u32, 1..8u64, 1..6u32).prop_map(|(pool, index, config, osd_id)| {
-            Command::OverridePg(crate::OverridePg { pool, index, config, osd_id, now: 1 })
+            Command::OverridePg(crate::OverridePg { pool, index, config, osd_id })
         }),
         1 => (0..3u32, 1..4u8).prop_map(|(rank, boot)| register_rank(rank, boot)),
         1 => any::<bool>().prop_map(|metadata_in_bucket| {
@@ -50,7 +50,7 @@ fn any_command() -> impl Strategy<Value = Command> {
             Command::SetSetting(SetSetting { name: "lease_millis".into(), value: value.to_string() })
         }),
         1 => (0..3u64).prop_map(|since| Command::ForgetLongerLease(ForgetLongerLease { since })),
-        1 => (0..6u64, 0..4i32).prop_map(|(loss_number, event)| {
+        1 => (0..6u64, 0..5i32).prop_map(|(loss_number, event)| {
             Command::ReportCheck(pando_proto::mon::ReportCheckRequest { loss_number, event })
         }),
     ]

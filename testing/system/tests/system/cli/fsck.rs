@@ -1,5 +1,6 @@
 //! Tests of `pando fsck`, with records and objects that are damaged on purpose.
 
+mod doubts;
 mod repair;
 
 use std::sync::Arc;

@@ -53,7 +53,9 @@ async fn fill(client: &Client) -> BTreeMap<String, File> {
         if number < 3 {
             let sparse =
                 OpenOptions::new().write(true).create(true).open(client, format!("{dir}/sparse")).await.unwrap();
-            sparse.write_at(offset, "data").await.unwrap();
+            for text in ["old", "data"] {
+                sparse.write_at(offset, text).await.unwrap();
+            }
             sparse.close().await.unwrap();
             written.push(("sparse", [&vec![0; offset as usize][..], b"data"].concat(), vec![SPARSE_OBJECT]));
         }
@@ -100,14 +102,14 @@ async fn overwrite_as_a_mount_does(client: &Client, path: &str) {
     assert_eq!(client.read(path).await.unwrap(), "new");
 }
 
-fn problems(site: &Site, command: &str) -> Vec<Value> {
+pub(super) fn problems(site: &Site, command: &str) -> Vec<Value> {
     let output = site.pando(&format!("{command} --json"));
     let lines = objects(&String::from_utf8_lossy(&output.stdout));
     assert!(output.stderr.is_empty() && lines.last().is_some_and(|last| last["verdict"].is_string()), "{output:?}");
     lines.into_iter().filter(|line| line["problem"].is_string()).collect()
 }
 
-fn paths_in(problems: &[Value], place: &str) -> BTreeSet<String> {
+pub(super) fn paths_in(problems: &[Value], place: &str) -> BTreeSet<String> {
     let there = problems.iter().filter(|problem| problem["place"] == place);
     there.map(|problem| problem["path"].as_str().expect("each problem has a path").to_owned()).collect()
 }
@@ -207,48 +209,4 @@ fn r114_a_repair_saves_all_files_that_survive_the_loss_of_any_disk() {
             scope.spawn(move || runtime.block_on(lose_and_repair(disk)));
         }
     });
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/run runs it"]
-async fn r113_neither_an_append_nor_a_restore_hides_a_lost_object() {
-    let mut site = Site::start("--replicas 1 --expected-osds 2 --metadata-pgs 1 --data-pgs 2");
-    site.start_osd("1", "1");
-    site.start_osd("2", "2");
-    site.settle();
-    site.text("setting set inline_limit 1024");
-    let client = Client::builder(&site.mons).connect().await.unwrap();
-    let map = client.map();
-    let disk = 3 - map.pgs[&map.pg_of_shard(Ino::ROOT.shard())].members[0].0;
-    let is_on_disk = |ino| map.pgs[&map.pg_of_object(map.data_pool(), Ino(ino), 0)].members == [OsdId(disk)];
-    let mut lost = BTreeSet::new();
-    for path in (0..24).map(|number| format!("/log{number}")) {
-        client.write(&path, vec![b'x'; 3000]).await.unwrap();
-        lost.extend(is_on_disk(client.metadata(&path).await.unwrap().ino()).then_some(path));
-    }
-    assert!(!lost.is_empty());
-    site.kill_osds(&[&disk.to_string()]);
-    site.text(&format!("osd lost {disk} --accept-data-loss"));
-    for number in 0..24 {
-        let log = OpenOptions::new().write(true).open(&client, format!("/log{number}")).await.unwrap();
-        log.write_at(3000, "line").await.unwrap();
-        log.close().await.unwrap();
-        // The zeros of a file from after the loss are no damage.
-        client.write(format!("/image{number}"), vec![0; 3000]).await.unwrap();
-    }
-    site.text("snapshot create / v1");
-    let found = problems(&site, "fsck");
-    assert_eq!(paths_in(&found, "tree"), lost);
-    assert_eq!(paths_in(&found, "snapshot"), lost.iter().map(|path| format!("/.snapshots/v1{path}")).collect());
-
-    site.text("trash on / --keep 1d");
-    problems(&site, "fsck --repair --yes");
-    for number in 0..24 {
-        client.remove_file(format!("/log{number}")).await.unwrap();
-    }
-    let (code, text) = failure(&site.pando("trash restore /"));
-    assert!(code == 1 && text.contains(&format!("except {} damaged files", lost.len())), "{code}: {text}");
-    for path in (0..24).map(|number| format!("/log{number}")) {
-        assert_eq!(client.try_exists(&path).await.unwrap(), !lost.contains(&path), "{path}");
-    }
 }

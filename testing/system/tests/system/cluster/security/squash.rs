@@ -79,7 +79,7 @@ async fn r75_a_setuid_program_of_root_gets_no_new_content() {
         for action in [
             Action::StoreBody(mds::StoreBody { ino: small, data: "x".into() }),
             Action::ReserveObjects(mds::ReserveObjects { ino: large, size: 1, continues: true }),
-            Action::ObjectsWritten(mds::ObjectsWritten { ino: large, size: 1, written: 0 }),
+            Action::ObjectsWritten(mds::ObjectsWritten { ino: large, size: 1, ..Default::default() }),
         ] {
             let mut stream = client.attach(tree.builds, &[]).await;
             assert!(stream.acquire(builds, true).await.lease.is_some());
