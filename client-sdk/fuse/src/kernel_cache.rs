@@ -463,6 +463,10 @@ impl KernelCache {
         }
     }
 
+    pub fn is_busy(&self, dir: u64) -> bool {
+        self.tables.lock().names.is_busy(dir)
+    }
+
     fn start_expiry(self: &Arc<Self>, table: &mut NameTable, dir: u64, names: Names) {
         if table.add_to_expiry(dir, names) {
             tokio::spawn(Arc::clone(self).expire_all(dir));

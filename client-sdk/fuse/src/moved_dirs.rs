@@ -71,6 +71,8 @@ pub struct MovedDirs {
     /// The directory behind each stand-in: a second node, which the kernel uses for one rename.
     stand_ins: HashMap<u64, u64>,
     stand_in_count: u64,
+    /// The parents of the new paths that the mount looks up now. An entry is true once a walk has reached the parent.
+    walks: HashMap<u64, bool>,
 }
 
 /// Returns false for most node ids that belong to no stand-in.
@@ -164,6 +166,9 @@ impl MovedDirs {
     /// is returned once.
     pub fn take_new_paths(&mut self, thread: u32, dir: u64, root: u64) -> Vec<PathBuf> {
         self.drop_old_moves();
+        if let Some(is_reached) = self.walks.get_mut(&dir) {
+            *is_reached = true;
+        }
         let mut places = Vec::new();
         for found in &mut self.moves {
             if (found.thread, found.to.parent, found.cure) == (thread, dir, None) && !found.is_walked {
@@ -172,6 +177,19 @@ impl MovedDirs {
             }
         }
         places.iter().filter_map(|place| self.path_of(place, root)).collect()
+    }
+
+    pub fn begin_walk(&mut self, parent: u64) {
+        self.walks.entry(parent).or_insert(false);
+    }
+
+    /// Returns false while the mount's walk has not reached the parent.
+    pub fn is_reached(&self, parent: u64) -> bool {
+        self.walks.get(&parent) != Some(&false)
+    }
+
+    pub fn end_walk(&mut self, parent: u64) {
+        self.walks.remove(&parent);
     }
 
     fn path_of<'m>(&'m self, mut place: &'m Place, root: u64) -> Option<PathBuf> {

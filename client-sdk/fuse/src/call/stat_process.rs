@@ -21,6 +21,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_ATTEMPTS: usize = 3;
 /// Walks to moved directories at the same time. A walk that fails may cause a further one.
 const MAX_WALKS: usize = 8;
+/// A walk counts as blocked when it has reached the parent, and so many checks have found no lookup there.
+const MAX_IDLE_CHECKS: u32 = 50;
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
 static WALKS: Semaphore = Semaphore::const_new(MAX_WALKS);
 
 /// Runs stat(1), and returns the size that it prints. `cached` is the value of its option `--cached`, which coreutils
@@ -87,8 +91,27 @@ impl Call {
     /// may be about to repeat a rename, within which the kernel cannot move their old names (R112).
     pub async fn walk_to_moved_dirs(&self, paths: Vec<PathBuf>) {
         let Ok(_walk) = WALKS.try_acquire() else { return };
-        for path in paths {
-            size_of(self.mount.place.join(path), None, TIMEOUT).await;
+        let kernel = &self.mount.kernel;
+        kernel.moved_dirs.lock().begin_walk(self.ino);
+        let walking = async {
+            for path in paths {
+                size_of(self.mount.place.join(path), None, TIMEOUT).await;
+            }
+        };
+        // Callers outside the PID namespace share one number. So this caller may be another one, which holds the lock of
+        // the directory. The lookup of the process then never arrives.
+        let blocked = async {
+            let mut idle_checks = 0;
+            while idle_checks < MAX_IDLE_CHECKS {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+                let is_reached = kernel.moved_dirs.lock().is_reached(self.ino);
+                idle_checks += u32::from(is_reached && !kernel.is_busy(self.ino));
+            }
+        };
+        tokio::select! {
+            () = walking => {}
+            () = blocked => {}
         }
+        kernel.moved_dirs.lock().end_walk(self.ino);
     }
 }
