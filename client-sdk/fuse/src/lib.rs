@@ -20,6 +20,7 @@
 //! | `readers.rs` | the threads that may still hold a removed page (R44) |
 //! | `shrink.rs` | a file that another client has shortened (R111) |
 //! | `moved_dirs.rs` | directories that another client has moved (R112) |
+//! | `call/stat_process.rs` | calls on this mount by another process, which make the kernel take a size or move a name |
 //! | `files.rs`, `listing.rs`, `lock_table.rs` | open files, open directories, holders of locks |
 //! | `convert.rs`, `listing_reply.rs` | attributes, flags, errors and listings in the form of the kernel |
 //!
