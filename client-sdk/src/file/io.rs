@@ -289,6 +289,12 @@ impl File {
         });
     }
 
+    /// Sends the write buffer from a task, because the next call of the program may come after the deadline of the write.
+    fn write_in_background(&mut self) {
+        self.start_writing(false);
+        self.writing = self.writing.take().map(SyncFuture::spawn);
+    }
+
     /// Waits for the write that is under way, if there is one.
     fn poll_writing(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let Some(writing) = self.writing.as_mut() else { return Poll::Ready(Ok(())) };
@@ -367,7 +373,7 @@ impl AsyncWrite for File {
         }
         if this.write_buffer.len() >= WRITE_BUFFER_BYTES {
             ready!(this.poll_writing(cx)).map_err(Error::into_io_with_message)?;
-            this.start_writing(false);
+            this.write_in_background();
         }
         let count = buf.len().min(WRITE_BUFFER_BYTES - this.write_buffer.len());
         if this.position.checked_add(count as u64).is_none_or(|end| end > i64::MAX as u64) {
@@ -376,12 +382,7 @@ impl AsyncWrite for File {
         this.write_buffer.extend_from_slice(&buf[..count]);
         this.position += count as u64;
         if this.write_buffer.len() >= WRITE_BUFFER_BYTES && this.writing.is_none() {
-            this.start_writing(false);
-            // A future does nothing before its first poll, so this poll sends the data. The next call waits for the
-            // result.
-            if let Poll::Ready(Err(error)) = this.poll_writing(cx) {
-                return Poll::Ready(Err(error.into_io_with_message()));
-            }
+            this.write_in_background();
         }
         Poll::Ready(Ok(count))
     }

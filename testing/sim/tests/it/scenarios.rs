@@ -502,3 +502,18 @@ fn r16_no_client_uses_an_old_route_after_a_rename_above() {
     });
     run(10, vec![actor, director]);
 }
+
+#[test]
+fn the_writes_of_a_stream_go_on_while_its_program_pauses() {
+    use tokio::io::AsyncWriteExt as _;
+    let writer = script("writer", |cluster| async move {
+        let client = cluster.connect().await?;
+        let mut file =
+            pando_client::OpenOptions::new().write(true).create(true).open(&client, "/dump").await.map_err(text)?;
+        file.write_all(&vec![7; (4 << 20) + 1]).await.map_err(text)?;
+        tokio::time::sleep(LONG).await;
+        expect("the full buffer", client.metadata("/dump").await.map_err(text)?.len().to_string(), "4194304")?;
+        file.close().await.map_err(text)
+    });
+    run(10, vec![writer]);
+}
