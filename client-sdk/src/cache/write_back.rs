@@ -104,7 +104,15 @@ impl Cache {
     async fn write_parts(&self, ino: Ino, placement: Placement, parts: &[(u64, Bytes)]) -> Result<()> {
         let objects = FileObjects::under_lease(self.client().session(), ino.0, placement);
         let write = |at: usize| objects.write(parts[at].0, &parts[at].1);
-        futures_util::stream::iter(0..parts.len()).map(write).buffer_unordered(MAX_PARALLEL_RANGES).try_collect().await
+        let before = self.client().map();
+        let writing = futures_util::stream::iter(0..parts.len()).map(write).buffer_unordered(MAX_PARALLEL_RANGES);
+        writing.try_collect::<()>().await?;
+        // R125: a log cannot void its report, so the writer itself repeats what a disk may have lost meanwhile.
+        let after = self.client().map();
+        if after.epoch != before.epoch && after.last_loss_of_objects() > before.last_loss_of_objects() {
+            return Err(crate::Error::new(Reason::Unavailable, "a disk was lost during the write"));
+        }
+        Ok(())
     }
 
     /// Watches the free space of the cluster (R42).

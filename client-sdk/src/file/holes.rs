@@ -17,6 +17,8 @@ use crate::{Error, Result};
 const PROBED_OBJECTS: u64 = 4;
 /// Largest number of objects that a later page gets from each placement group.
 const LISTED_OBJECTS_PER_PG: u32 = 64;
+/// Largest number of objects in a page that may be lost.
+const MAX_IN_DOUBT: usize = 4096;
 /// Largest number of pages in a search for a hole. The rest of the file counts as data.
 const MAX_SEEK_PAGES: usize = 128;
 
@@ -46,12 +48,7 @@ impl OpenFile {
                 };
                 // Objects that a truncate has deleted during the scan were never holes (R22).
                 self.refresh_regular_file().await?;
-                let (fresh, _) = self.snapshot();
-                if fresh.generation == placement.generation {
-                    // R125: a program would skip a lost object as a hole. So all counts as data, whose read fails.
-                    if fresh.home() != DataHome::Objects || self.objects(&fresh).has_doubts() {
-                        return Ok(if matches!(target, SeekTarget::Data) { offset } else { size });
-                    }
+                if self.snapshot().0.generation == placement.generation {
                     let index = index?.ok_or_else(|| Error::posix(Errno::ENXIO))?;
                     return Ok(index.saturating_mul(placement.object_size).clamp(offset, size));
                 }
@@ -154,12 +151,22 @@ impl<'a> ObjectScan<'a> {
         Ok(self.rest.end)
     }
 
-    /// Removes indexes from the start of `rest`, and returns those whose objects exist.
+    /// Removes indexes from the start of `rest`, and returns those whose objects exist, or may be lost.
     pub async fn next_page(&mut self) -> Result<Option<Vec<u64>>> {
         if self.rest.is_empty() {
             return Ok(None);
         }
-        let (page, end) = if self.is_first_page { self.probe_objects().await? } else { self.list_objects().await? };
+        let (mut page, mut end) =
+            if self.is_first_page { self.probe_objects().await? } else { self.list_objects().await? };
+        // R125: a program would skip a lost object as a hole. So it counts as data, whose read fails.
+        let in_doubt = self.objects.in_doubt(self.rest.start..end, MAX_IN_DOUBT);
+        if let Some(last) = in_doubt.get(MAX_IN_DOUBT - 1) {
+            end = last + 1;
+        }
+        page.retain(|index| *index < end);
+        page.extend(in_doubt);
+        page.sort_unstable();
+        page.dedup();
         (self.rest.start, self.is_first_page) = (end, false);
         Ok(Some(page))
     }

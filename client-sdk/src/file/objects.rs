@@ -110,20 +110,15 @@ impl<'a> FileObjects<'a> {
         Ok((piece, data))
     }
 
-    /// Returns true if an object that does not exist may be lost, and no hole (R125).
-    pub fn has_doubts(&self) -> bool {
-        self.session.map.current().has_doubts(PoolId(self.placement.pool), known_losses(&self.placement))
-    }
-
-    /// Fails if one of the objects below `size` may be lost. A list of the objects does not show that (R125).
-    pub async fn check_none_lost(&self, size: u64) -> Result<()> {
-        let Placement { pool, object_size, .. } = self.placement;
-        let map = self.session.map.current();
-        let (ino, indexes) = (Ino(self.object(0).ino), 0..size.div_ceil(object_size));
-        for index in map.objects_in_doubt(PoolId(pool), ino, indexes, known_losses(&self.placement)) {
-            self.read(index * object_size, 1).await?;
-        }
-        Ok(())
+    /// Returns up to `limit` of these indexes whose objects may be lost, and no holes, if they do not exist (R125).
+    pub(super) fn in_doubt(&self, indexes: std::ops::Range<u64>, limit: usize) -> Vec<u64> {
+        let (pool, ino) = (PoolId(self.placement.pool), Ino(self.object(0).ino));
+        self.session
+            .map
+            .current()
+            .objects_in_doubt(pool, ino, indexes, known_losses(&self.placement))
+            .take(limit)
+            .collect()
     }
 
     /// Writes `data` at `offset`. The end must lie below the placement's `max_size` (R23). The data are durable when

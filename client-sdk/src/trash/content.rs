@@ -99,9 +99,7 @@ impl SavedFile<'_> {
                 let copies: Vec<_> = page.into_iter().map(copy_object).collect();
                 stream::iter(copies).buffer_unordered(PARALLEL_OBJECTS).try_collect::<()>().await?;
             }
-            tokio::time::timeout(client.deadline(), reader.check_none_lost(size))
-                .await
-                .unwrap_or_else(|_| Err(Error::timeout(client.deadline(), false, None)))
+            Ok(())
         };
         let copied = copying.await;
         // R100: an object that the sweep has deleted looks like a hole. The sweep dooms the inode before that.

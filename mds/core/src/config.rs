@@ -19,8 +19,8 @@ pub struct Config {
     pub object_size: u64,
     /// Pool of the objects of such files.
     pub data_pool: PoolId,
-    /// The losses of placement groups that precede the objects of such files (R125).
-    pub losses_before: u64,
+    /// The number of the last loss of objects, or 0 (R125).
+    pub last_loss: u64,
     /// Open handles a session may have (EMFILE beyond).
     pub max_handles_per_session: usize,
     /// Largest file in bytes (EFBIG beyond).
@@ -54,7 +54,7 @@ impl Default for Config {
             spread_shards: 64,
             object_size: 4 << 20,
             data_pool: pando_proto::ids::DATA_POOL,
-            losses_before: 0,
+            last_loss: 0,
             max_handles_per_session: 65_536,
             max_file_size: 1 << 50,
             max_xattr_bytes: 64 << 10,

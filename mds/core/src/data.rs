@@ -122,7 +122,7 @@ pub(crate) fn use_objects(view: &View<'_>, inode: &mut Inode) {
     inode.object_size = view.ns.config.object_size;
     inode.max_size = 0;
     inode.origin = None;
-    object_history::begin(inode, view.ns.config.losses_before);
+    object_history::begin(inode, view.ns.config.last_loss);
 }
 
 /// Changes the size of a file. The caller stages `inode` and sets its times; the function stages everything else.
@@ -249,6 +249,7 @@ pub(crate) fn truncate_unreported_grant(view: &mut View<'_>, ino: Ino) -> OpResu
     } else {
         truncate_objects(view, ino, &mut inode, size)?;
     }
+    object_history::note_void_reports(&mut inode, view.ns.config.last_loss);
     inode.version += 1;
     view.put_inode(ino, Arc::new(inode));
     Ok(())

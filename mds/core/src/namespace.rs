@@ -148,9 +148,9 @@ impl Namespace {
         self.config.data_pool = pool;
     }
 
-    /// Sets the losses that precede the objects of such files (R125).
-    pub fn set_losses_before(&mut self, loss_number: u64) {
-        self.config.losses_before = loss_number;
+    /// Sets the number of the last loss of objects (R125).
+    pub fn set_last_loss(&mut self, loss_number: u64) {
+        self.config.last_loss = loss_number;
     }
 
     /// Sets the memory budget, in bytes. [`evict`](Self::evict) frees memory after the budget was lowered.

@@ -62,7 +62,7 @@ pub(crate) fn note_writes(inode: &mut InodeRecord, size: u64, written: impl Into
         keep_largest(&mut holes);
     }
     keep_largest(&mut holes);
-    set(inode, losses_before(inode), holes.into_iter().flat_map(|hole| [hole.start, hole.end]).collect());
+    edit(inode, |history| history.holes = holes.into_iter().flat_map(|hole| [hole.start, hole.end]).collect());
 }
 
 fn keep_largest(holes: &mut Vec<Range<u64>>) {
@@ -74,17 +74,32 @@ fn keep_largest(holes: &mut Vec<Range<u64>>) {
 }
 
 /// Begins the history of a content that has no objects yet.
-pub(crate) fn begin(inode: &mut InodeRecord, losses_before: u64) {
-    set(inode, losses_before, Vec::new());
+pub(crate) fn begin(inode: &mut InodeRecord, last_loss: u64) {
+    edit(inode, |history| *history = ObjectHistory { losses_before: last_loss, ..ObjectHistory::default() });
 }
 
 /// Notes that the losses up to this number are older than the objects, or that the owner accepts them.
 pub(crate) fn raise_losses_before(inode: &mut InodeRecord, loss_number: u64) {
-    let holes = inode.object_history.as_deref().map(|history| history.holes.clone()).unwrap_or_default();
-    set(inode, losses_before(inode).max(loss_number), holes);
+    edit(inode, |history| history.losses_before = history.losses_before.max(loss_number));
 }
 
-fn set(inode: &mut InodeRecord, losses_before: u64, holes: Vec<u64>) {
-    let has_facts = losses_before > 0 || !holes.is_empty();
-    inode.object_history = has_facts.then(|| Box::new(ObjectHistory { losses_before, holes }));
+/// Returns true if a report may be about bytes that were written before the last loss. No check has seen these.
+pub(crate) fn may_report_lost_bytes(inode: &InodeRecord, last_loss: u64) -> bool {
+    inode.object_history.as_deref().map_or(0, |history| history.losses_before.max(history.reports_since)) < last_loss
+}
+
+/// Notes that all reports that are under way are void.
+pub(crate) fn note_void_reports(inode: &mut InodeRecord, last_loss: u64) {
+    if inode.size == 0 {
+        begin(inode, last_loss);
+    } else if may_report_lost_bytes(inode, last_loss) {
+        edit(inode, |history| history.reports_since = last_loss);
+    }
+}
+
+/// Changes the history. An inode without any facts stores none.
+fn edit(inode: &mut InodeRecord, change: impl FnOnce(&mut ObjectHistory)) {
+    let mut history = inode.object_history.take().map(|history| *history).unwrap_or_default();
+    change(&mut history);
+    inode.object_history = (history != ObjectHistory::default()).then(|| Box::new(history));
 }

@@ -72,7 +72,7 @@ impl Namespace {
         intent.pool = purge.pool;
         intent.object_size = purge.object_size;
         if !in_objects(&intent) {
-            object_history::begin(&mut intent, view.ns.config.losses_before);
+            object_history::begin(&mut intent, view.ns.config.last_loss);
         }
         intent.version += 1;
         view.put_inode(ino, Arc::new(intent));

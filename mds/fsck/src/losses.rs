@@ -74,6 +74,11 @@ pub(crate) async fn search(
     }
 }
 
+/// Returns true for an inode with a name. An open file without one needs its mark, and is no damage of the tree then.
+fn needs_look(inode: &InodeRecord) -> bool {
+    !inode.dead || inode.kind() == FileKind::File && lost_bytes(inode).is_none()
+}
+
 /// Looks at each record and at each snapshot once.
 async fn pass(search: &Search<'_>) -> Result<(), Error> {
     let (pools, map) = (search.pools, search.map);
@@ -146,7 +151,7 @@ impl Search<'_> {
     /// Returns the losses of a record. The check has reported one that cannot be read.
     async fn look_at(&self, key: &Key, value: &Bytes) -> Result<Losses, Error> {
         let (ino, inode) = match key {
-            Key::Inode(ino) => (*ino, inode_in(key, value).ok().flatten().filter(|inode| !inode.dead)),
+            Key::Inode(ino) => (*ino, inode_in(key, value).ok().flatten().filter(needs_look)),
             Key::SavedInode(ino) => {
                 let saved = decode_record::<SavedInodeRecord>(value).ok().filter(|saved| !saved.is_doomed);
                 (
@@ -213,6 +218,7 @@ impl Search<'_> {
                 content,
                 is_in_objects,
                 is_marked: marked.is_some(),
+                is_nameless: matches!(record, Key::Inode(_)) && inode.dead,
             });
         }
         if let Some(origin) = inode.origin.as_deref().filter(|_| is_in_objects) {

@@ -205,7 +205,7 @@ impl Subtree {
                 warm.set_inline_limit(config.inline_limit);
                 warm.set_spread_shards(config.spread_shards);
                 warm.set_object_size(config.object_size);
-                warm.set_losses_before(config.losses_before);
+                warm.set_last_loss(config.last_loss);
                 warm
             }
             None => Namespace::new(config),

@@ -2,11 +2,17 @@
 
 use std::ops::Range;
 
+use pando_proto::ids::METADATA_POOL;
 use pando_proto::{Epoch, Ino, PgId, PoolId, SparseObjects};
 
 use crate::map::{ClusterMap, Pg};
 
 impl Pg {
+    /// Returns the number of the last loss. An unchecked one from before feature level 3 counts as the first.
+    fn last_loss(&self) -> u64 {
+        self.loss_number.max((self.forgiven > self.checked).into())
+    }
+
     /// See [`ClusterMap::is_in_doubt`].
     pub(crate) fn is_in_doubt(&self, losses_before: u64) -> bool {
         self.forgiven > self.checked && self.loss_number > losses_before && self.marked_in == Epoch(0)
@@ -21,8 +27,7 @@ impl ClusterMap {
 
     /// Returns true if a placement group may have lost objects of a file that is younger than so many losses.
     pub fn may_have_lost(&self, id: PgId, losses_before: u64) -> bool {
-        // A loss without a number counts as the first one.
-        self.pgs.get(&id).is_some_and(|pg| pg.forgiven > pg.checked && pg.loss_number.max(1) > losses_before)
+        self.pgs.get(&id).is_some_and(|pg| pg.forgiven > pg.checked && pg.last_loss() > losses_before)
     }
 
     /// Returns true if a missing object of such a file must not read as a hole, because no check has marked the
@@ -57,9 +62,10 @@ impl ClusterMap {
         if is_spared { self.loss_number() } else { 0 }
     }
 
-    /// Returns the `losses_before` of a file that gets its first objects now. Checked losses need no note in its inode.
-    pub fn losses_before_now(&self) -> u64 {
-        if self.has_unchecked_loss() { self.loss_number() } else { 0 }
+    /// Returns the number of the last loss in a pool for objects, or 0.
+    pub fn last_loss_of_objects(&self) -> u64 {
+        let groups = self.pgs.iter().filter(|(id, _)| id.pool != METADATA_POOL);
+        groups.map(|(_, pg)| pg.last_loss()).max().unwrap_or(0)
     }
 
     /// Returns the placement groups that may have lost data since the last clean check.

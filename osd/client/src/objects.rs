@@ -207,8 +207,13 @@ impl ObjectClient {
     /// Errors: those of the OSD.
     pub async fn stat(&self, object: ObjectId) -> Result<StatResponse, Error> {
         let reply = self.until_definite(object, |link, map_epoch| {
-            let request =
-                StatRequest { object: Some(object), map_epoch, token: self.token, session: self.shared.session.0 };
+            let request = StatRequest {
+                object: Some(object),
+                map_epoch,
+                token: self.token,
+                session: self.shared.session.0,
+                knows_losses: true,
+            };
             async move { link.unary().stat(request).await.map(Response::into_inner) }
         });
         reply.await
@@ -228,6 +233,7 @@ impl ObjectClient {
                 map_epoch,
                 token: self.token,
                 session: self.shared.session.0,
+                knows_losses: true,
             };
             async move { link.unary().list(request).await.map(Response::into_inner) }
         });

@@ -14,7 +14,7 @@ use pando_proto::osd::{
     ObjectReplyFrame, ObjectToken, ReadRequest, ReadResponse, StatRequest, StatResponse, ThinRequest, ThinResponse,
     TrimKind, TrimRequest, TrimResponse, WriteRequest, WriteResponse,
 };
-use pando_proto::{ClientId, Epoch, Error, PgId, Reason};
+use pando_proto::{ClientId, Epoch, Error, PgId, PoolId, Reason};
 use pando_rpc::{AnswerMemory, StreamMemory};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
@@ -118,6 +118,29 @@ impl Objects {
         self.0.activity.count_transfer("read", ClientId(request.session), bytes, began.elapsed());
         Ok(response)
     }
+
+    async fn list_objects(&self, client: Option<Principal>, request: &ListRequest) -> Result<ListResponse, Error> {
+        let claim = read_claim(request.after, request.session, request.token, request.map_epoch);
+        let ino = claim.object.ino;
+        let call = check::list(&self.0.view().map, request);
+        if request.after.is_some_and(|after| after.vintage.is_some()) {
+            let Checked { pg, map_epoch, .. } = call?;
+            if let Some(client) = &client {
+                // A read has no admission with an expired token.
+                claim.check(&self.0.map, client).await?;
+            }
+            let listing = Vintages::in_pg(&self.0, pg, map_epoch).list(claim.object, request.limit).await;
+            return listing.map_err(without_store);
+        }
+        let (Answer::List(mut page), admission) = self.run(client.as_ref(), claim, call).await? else {
+            return Err(Error::from_tonic(&mismatch()));
+        };
+        if admission != Admission::Everything {
+            page.more &= page.objects.last().is_some_and(|last| last.ino == ino);
+            page.objects.retain(|object| object.ino == ino);
+        }
+        Ok(page)
+    }
 }
 
 /// Replaces a message that may name a bucket, or a path of this OSD (R73).
@@ -172,31 +195,21 @@ impl ObjectService for Objects {
         let claim = read_claim(request.object, request.session, request.token, request.map_epoch);
         let call = check::stat(&self.0.view().map, &request);
         match self.run(client.as_ref(), claim, call).await?.0 {
-            Answer::Stat(response) => Ok(Response::new(response)),
+            Answer::Stat(response) => {
+                if !response.exists && request.token.is_some() && !request.knows_losses {
+                    self.check_no_doubt(check::object(&self.0.map.current(), request.object)?.0)?;
+                }
+                Ok(Response::new(response))
+            }
             _ => Err(mismatch()),
         }
     }
 
     async fn list(&self, request: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
         let (client, request) = parts(request);
-        let claim = read_claim(request.after, request.session, request.token, request.map_epoch);
-        let ino = claim.object.ino;
-        let call = check::list(&self.0.view().map, &request);
-        if request.after.is_some_and(|after| after.vintage.is_some()) {
-            let Checked { pg, map_epoch, .. } = call?;
-            if let Some(client) = &client {
-                // A read has no admission with an expired token.
-                claim.check(&self.0.map, client).await?;
-            }
-            let listing = Vintages::in_pg(&self.0, pg, map_epoch).list(claim.object, request.limit).await;
-            return Ok(Response::new(listing.map_err(without_store)?));
-        }
-        let (Answer::List(mut page), admission) = self.run(client.as_ref(), claim, call).await? else {
-            return Err(mismatch());
-        };
-        if admission != Admission::Everything {
-            page.more &= page.objects.last().is_some_and(|last| last.ino == ino);
-            page.objects.retain(|object| object.ino == ino);
+        let page = self.list_objects(client, &request).await?;
+        if request.token.is_some() && !request.knows_losses {
+            self.check_no_doubt(PgId { pool: PoolId(request.pool), index: request.pg_index })?;
         }
         Ok(Response::new(page))
     }

@@ -91,6 +91,10 @@ pub(crate) fn apply_report(
     if report.truncate_seq > inode.truncate_seq || report.size > inode.max_size {
         return Err(invalid("a size report stays below the granted max_size and names a truncate_seq that was given"));
     }
+    // R125: the truncation voids the report, and the client writes again.
+    if crate::object_history::may_report_lost_bytes(inode, view.ns.config.last_loss) {
+        return Err(Interrupt::TruncateFirst(handle.ino));
+    }
     check_earlier_appends(view, handle.ino, inode, report)?;
     let now = view.now();
     let mut changed = inode.clone();

@@ -30,6 +30,8 @@ pub enum Loss {
         is_in_objects: bool,
         /// Reads of the file fail already.
         is_marked: bool,
+        /// The file is open, and has no name.
+        is_nameless: bool,
     },
     /// A snapshot, or the origin of a clone, names an inode that is lost.
     Inode(Ino),
@@ -76,6 +78,9 @@ impl Loss {
 impl fmt::Display for Loss {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Parts { bytes, is_nameless: true, .. } => {
+                write!(out, "missing object: an open file without a name has lost up to {bytes} bytes")
+            }
             Self::Parts { bytes, is_in_objects: true, is_marked: false, .. } => {
                 write!(out, "missing object: up to {bytes} bytes are lost, and the file has no mark yet")
             }

@@ -90,6 +90,8 @@ const ADD_NAME: (&str, &str) = ("add-name", "give the surviving inode this name"
 const REMOVE_NAME: (&str, &str) = ("remove-name", "remove the name, which has lost its inode");
 const SET_COUNTS: (&str, &str) = ("set-counts", "correct the counts of links and entries");
 const MARK: (&str, &str) = ("mark", "let reads fail instead of returning zeros");
+const MARK_NAMELESS: (&str, &str) =
+    ("mark", "let reads of an open file without a name fail instead of returning zeros");
 const KEEP_ORIGIN: (&str, &str) = ("keep-origin", "keep the objects that the file shares");
 const DROP_RECORD: (&str, &str) = ("drop-record", "delete a record that has lost its purpose");
 const FREE_VERSIONS: (&str, &str) = ("free-versions", "free earlier contents that no snapshot or clone can read");
@@ -428,10 +430,11 @@ impl Planner<'_> {
         for (loss, way) in &self.damage.losses {
             let ino = loss.ino().unwrap_or_default();
             match loss {
-                Loss::Parts { record, bytes, content, is_marked: false, .. } if marked.insert(record) => {
+                Loss::Parts { record, bytes, content, is_marked: false, is_nameless, .. } if marked.insert(record) => {
                     let parts = LostParts { bytes: *bytes, loss_number: self.damage.loss_number, is_accepted: false };
                     if let Some(step) = self.mark(record, *content, parts) {
-                        self.push(Phase::Contents, ino, way.clone().map_or(Shown::Inode, Shown::Way), MARK, step);
+                        let effect = if *is_nameless { MARK_NAMELESS } else { MARK };
+                        self.push(Phase::Contents, ino, way.clone().map_or(Shown::Inode, Shown::Way), effect, step);
                     }
                 }
                 Loss::RemovedName(key @ Key::RemovedName(dir, removal)) => {

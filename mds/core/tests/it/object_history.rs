@@ -62,7 +62,7 @@ fn r125_an_inode_keeps_its_largest_holes() {
 fn r125_only_a_new_content_is_younger_than_a_loss() {
     let mut rig = open_file();
     rig.write_at(ClientId(1), 1, 0, &[7; 200]).unwrap();
-    rig.ns.set_losses_before(5);
+    rig.ns.set_last_loss(5);
     rig.write_at(ClientId(1), 1, 0, &[8; 300]).unwrap();
     assert_eq!(losses_before(&inode_of(&mut rig)), 0);
     // The first write brings the file to objects at once. The second pair needs a spill.
@@ -71,6 +71,19 @@ fn r125_only_a_new_content_is_younger_than_a_loss() {
         lengths.iter().for_each(|length| rig.write_at(ClientId(1), 1, 0, &vec![9; *length]).unwrap());
         assert_eq!(losses_before(&inode_of(&mut rig)), 5);
     }
+}
+
+#[test]
+fn r125_the_first_report_after_a_loss_is_void() {
+    let mut rig = open_file();
+    rig.write_at(ClientId(1), 1, 0, &[7; 200]).unwrap();
+    for (last_loss, voided) in [(0, 0), (5, 1), (5, 0), (9, 1)] {
+        let before = inode_of(&mut rig).truncate_seq;
+        rig.ns.set_last_loss(last_loss);
+        rig.write_at(ClientId(1), 1, 100, &[8; 200]).unwrap();
+        assert_eq!(inode_of(&mut rig).truncate_seq, before + voided, "{last_loss}");
+    }
+    assert_eq!(losses_before(&inode_of(&mut rig)), 0);
 }
 
 proptest! {

@@ -107,9 +107,17 @@ fn check(rig: &Rig) -> Damage {
         let inode = rig.inode(ino).unwrap();
         let (bytes, is_marked) = (inode.size, lost_bytes(&inode).is_some());
         let content = (inode.truncate_seq, inode.inline_version);
-        damage
-            .losses
-            .push((Loss::Parts { record: Key::Inode(ino), bytes, content, is_in_objects: false, is_marked }, None));
+        damage.losses.push((
+            Loss::Parts {
+                record: Key::Inode(ino),
+                bytes,
+                content,
+                is_in_objects: false,
+                is_marked,
+                is_nameless: false,
+            },
+            None,
+        ));
     }
     for ino in rig.objects.inos().into_iter().filter(|ino| rig.inode(*ino).is_none()) {
         let (generation, bytes) = rig.objects.file(ino);

@@ -90,5 +90,9 @@ impl Subtree {
         }
         self.admit_internal(change);
         self.wait_for_inode(job, ino);
+        // R125: without a grant beyond the size, the change only voids reports, and no purge ends the wait.
+        if !self.namespace.is_blocked(ino) {
+            self.wake_inode(ino);
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pando_proto::access::Principal;
 use pando_proto::generation::count_of;
 use pando_proto::osd::{ReadRequest, StatRequest, WriteRequest};
-use pando_proto::{Error, Reason};
+use pando_proto::{Error, PgId, Reason};
 use tokio::time::Instant;
 
 use super::Objects;
@@ -33,6 +33,11 @@ impl Objects {
             Some(epoch) => Err(Error::new(Reason::StaleEpoch, "the token is older than a repair").with_epoch(epoch.0)),
             None => Ok(()),
         }
+    }
+
+    /// Refuses to tell a client of 0.4 or earlier that an object is missing, because it would skip that as a hole.
+    pub(super) fn check_no_doubt(&self, id: PgId) -> Result<(), Error> {
+        if self.0.map.current().is_in_doubt(id, 0) { Err(Error::unchecked_loss()) } else { Ok(()) }
     }
 
     /// Refuses a write that would put zeros in the place of bytes that may be lost.

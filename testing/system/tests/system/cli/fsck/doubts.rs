@@ -100,11 +100,15 @@ async fn r125_no_call_takes_a_lost_object_for_a_hole_before_the_repair() {
     for (path, is_lost) in [("/d/lost-image", true), ("/d/whole-image", false), ("/deleted-image", true)] {
         doomed.place(path, IMAGE_OBJECT, is_lost, async |path| write_image(&client, path).await).await;
     }
+    doomed.place_log("/nameless", true).await;
     doomed.site.text("snapshot create /d v1");
     doomed.site.text("clone /d/.snapshots/v1 /clone");
     doomed.site.text("rm /deleted /deleted-image");
     let open = async |path| OpenOptions::new().read(true).open(&client, path).await.unwrap();
     let (kept_image, kept_log) = (open("/d/.snapshots/v1/whole-image").await, open("/d/.snapshots/v1/lost").await);
+
+    let nameless = open("/nameless").await;
+    client.remove_file("/nameless").await.unwrap();
 
     // This append waits for the disk, and goes on after the loss.
     doomed.kill();
@@ -122,7 +126,7 @@ async fn r125_no_call_takes_a_lost_object_for_a_hole_before_the_repair() {
         assert!(client.read(format!("{dir}/whole-image")).await.unwrap() == image(), "{dir}");
     }
     assert_eq!(kept_image.read_at(0, 1 << 20).await.unwrap(), vec![0; 1 << 20]);
-    assert_eq!(open("/d/lost-image").await.seek_data(0).await.unwrap(), 0);
+    assert_eq!(open("/d/lost-image").await.seek_data(IMAGE_OFFSET).await.unwrap(), IMAGE_OFFSET);
     assert_eq!(open("/d/whole-image").await.seek_data(0).await.unwrap(), IMAGE_OBJECT * OBJECT_BYTES);
     // The first write to a file of a clone copies its objects, and so does a restore.
     for (name, result) in [("lost", Err(Errno::EIO)), ("lost-image", Err(Errno::EIO)), ("whole-image", Ok(()))] {
@@ -146,6 +150,7 @@ async fn r125_no_call_takes_a_lost_object_for_a_hole_before_the_repair() {
     // From now on, only the marks make calls fail. A file that was open before the repair learns of its mark.
     assert!(client.read("/clone/whole-image").await.unwrap()[4..] == image()[4..]);
     assert_eq!(kept_log.read_at(0, 10).await.unwrap_err().errno(), Errno::EIO);
+    assert_eq!(nameless.read_at(0, 10).await.unwrap_err().errno(), Errno::EIO);
     doomed.site.text("fsck --accept /clone/lost");
     assert_eq!(client.read("/clone/lost").await.unwrap(), vec![0; LOG.len()]);
     doomed.site.text("rm /d/lost /d/whole");
@@ -182,6 +187,9 @@ async fn r125_a_mount_tells_holes_from_lost_objects() {
         let copy = std::process::Command::new("cp").arg("--reflink=never").args([at(path), at("/copy")]).output();
         assert!(!copy.unwrap().status.success(), "{path}");
     }
+    // tar ignores the errors of its own search for holes. It begins that if a seek finds none.
+    let tar = std::process::Command::new("tar").args(["-S", "-c"]).arg(at("/d/lost-image")).output().unwrap();
+    assert!(!tar.status.success());
     assert!(fs::read(at("/d/whole-image")).unwrap() == image());
     // The appender gets the error, and the changes around its write stay.
     fs::write(at("/d/before"), "before").unwrap();
