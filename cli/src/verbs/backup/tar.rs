@@ -46,7 +46,7 @@ pub struct Indexes {
 
 struct Index {
     path: PathBuf,
-    file: io::Result<File>,
+    file: File,
 }
 
 impl Indexes {
@@ -76,8 +76,10 @@ impl Indexes {
             if is_read_and_written
                 && let Ok(found) = fs::metadata(&link)
                 && found.is_file()
+                // tar has opened its index itself. A file that this user cannot open was inherited.
+                && let Ok(index) = Index::open(&link)
             {
-                self.files.lock().unwrap().entry((found.dev(), found.ino())).or_insert_with(|| Index::open(&link));
+                self.files.lock().unwrap().entry((found.dev(), found.ino())).or_insert(index);
             }
         }
         let mut looks = self.looks.lock().unwrap();
@@ -90,7 +92,7 @@ impl Indexes {
         let moment = moment.duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut outcome = Ok(());
         for Index { path, file } in std::mem::take(&mut *self.files.lock().unwrap()).into_values() {
-            if let Err(error) = file.and_then(|file| lower_time(&file, moment)) {
+            if let Err(error) = lower_time(&file, moment) {
                 let cure = "remove it, or the next run of tar may miss changes";
                 outcome =
                     Err(Failure::Local(format!("cannot correct the time in {}: {error}: {cure}", text_of(&path))));
@@ -101,9 +103,9 @@ impl Indexes {
 }
 
 impl Index {
-    fn open(link: &Path) -> Self {
+    fn open(link: &Path) -> io::Result<Self> {
         let path = fs::read_link(link).unwrap_or_else(|_| link.to_owned());
-        Self { path, file: File::options().read(true).write(true).open(link) }
+        Ok(Self { path, file: File::options().read(true).write(true).open(link)? })
     }
 }
 

@@ -127,7 +127,10 @@ fn the_next_run_of_tar_saves_a_change_between_the_snapshot_and_its_start() {
         pando snapshot create /d kept; echo 2 >a/d/changed
         pando backup /d/.snapshots/kept -- tar --listed-incremental=$here/index -cf $here/2.tar .; check 2 '1 0'
         pando backup /d -- tar -g $here/index -cf $here/3.tar .; check 3 '2 0'
-        [ "$(tar -tf 3.tar | xargs)" = './ ./changed' ]"#,
+        [ "$(tar -tf 3.tar | xargs)" = './ ./changed' ]
+        # The output goes to a file that the command may not open, as under a supervisor.
+        mkdir place; install -m 600 -o 1234 /dev/null log
+        setpriv --bounding-set=-dac_override,-dac_read_search pando backup /d --at $here/place -- tar -cf $here/4.tar . 1<>log"#,
     );
 }
 
