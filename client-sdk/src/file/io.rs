@@ -260,6 +260,12 @@ impl File {
         self.open.last_metadata()
     }
 
+    /// Returns values from the newest answer that change with each truncation, and not with an append to objects.
+    pub(crate) fn cut_marks(&self) -> (u64, u32) {
+        let (placement, _) = self.open.snapshot();
+        (placement.inline_version, pando_proto::generation::count_of(placement.generation))
+    }
+
     /// Inode number.
     pub fn ino(&self) -> u64 {
         self.open.ino()

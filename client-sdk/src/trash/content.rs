@@ -35,7 +35,9 @@ pub(super) fn is_unfinished(found: &Metadata) -> bool {
 
 /// Returns true if an interrupted restore has left this inode as the copy of an entry.
 pub(super) fn is_unfinished_copy(found: &Metadata, entry: &Entry) -> bool {
-    is_unfinished(found) && (found.as_proto().kind, found.len()) == (entry.attr.kind, entry.attr.size)
+    // A living file may have changed since its copy.
+    let has_size = entry.is_copy_of_living || found.len() == entry.attr.size;
+    is_unfinished(found) && found.as_proto().kind == entry.attr.kind && has_size
 }
 
 fn ended(place: &Place, entry: &Entry) -> Error {

@@ -75,9 +75,11 @@ impl<'a> LivingInode<'a> {
         reading.await.map_err(|error| self.explain(error))
     }
 
-    /// Copies the data below `size`, so that holes stay holes.
+    /// Copies the data below `size`, so that holes stay holes. Fails after a truncation, whose end would look like a hole.
     pub async fn copy_to(&self, copy: &File, size: u64) -> Result<()> {
         let source = self.open().await.map_err(|error| self.explain(error))?;
+        let before = source.cut_marks();
+        let was_shorter = source.last_metadata()?.len() < size;
         let mut offset = 0;
         while offset < size {
             let start = match source.seek_data(offset).await {
@@ -89,6 +91,11 @@ impl<'a> LivingInode<'a> {
             let starts = stream::iter((start..end).step_by(PIECE_BYTES as usize));
             let pieces = starts.map(|at| copy_piece(&source, copy, at, PIECE_BYTES.min(end - at)));
             pieces.buffer_unordered(PARALLEL_PIECES).try_collect::<()>().await?;
+        }
+        if source.metadata().await?.len() < size || was_shorter || source.cut_marks() != before {
+            let text = "was truncated during the restore: repeat the restore with `--merge`";
+            let path = self.place.path_of(&self.entry.key.name);
+            return Err(Error::with_message(Errno::EAGAIN, text).at(path.as_os_str().as_bytes()));
         }
         source.close().await
     }

@@ -359,6 +359,39 @@ fn r99_a_restore_to_another_path_copies_the_files_that_still_have_a_name() {
 }
 
 #[test]
+fn r99_a_copy_of_a_living_file_has_no_zeros_for_a_truncated_end() {
+    play(async |_, client| {
+        client.set_trash("/", DAY).await.unwrap();
+        client.write("/living", vec![1; LARGE]).await.unwrap();
+        client.hard_link("/living", "/removed").await.unwrap();
+        client.remove_file("/removed").await.unwrap();
+        let mut refusals = 0;
+        // The truncation comes later in each round, until it follows the restore.
+        for round in 0.. {
+            client.write("/living", vec![1; LARGE]).await.unwrap();
+            let copy = format!("/copy{round}");
+            let mut options = RestoreOptions::default();
+            options.to = Some(copy.clone().into());
+            let truncating = async {
+                sleep(Duration::from_millis(5 * round)).await;
+                client.truncate("/living", 10).await.unwrap();
+            };
+            if let (Err(error), ()) = tokio::join!(client.restore("/removed", &options), truncating) {
+                assert!(error.errno() == Errno::EAGAIN && !client.try_exists(&copy).await.unwrap(), "{error}");
+                refusals += 1;
+                continue;
+            }
+            let content = client.read(&copy).await.unwrap();
+            assert!(!content.contains(&0), "round {round}");
+            if content.len() == LARGE {
+                break;
+            }
+        }
+        assert!(refusals > 0);
+    });
+}
+
+#[test]
 fn r99_a_user_reads_in_the_trash_only_what_he_could_read_before() {
     play(async |_, client| {
         client.create_dir_with_mode("/shared", 0o1777).await.unwrap();
