@@ -16,6 +16,7 @@ use pando_mds_core::api::{BatchId, Context};
 use pando_mds_core::pipeline::redo::{self, Position, Redo, Repair};
 use pando_mds_core::pipeline::{CompletedRef, Limits, Pipeline};
 use pando_mds_core::records::Key;
+use pando_mds_core::snapshots::encode_record;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{
     CompletedRecord, LogRecord, OrphanRecord, PurgeRecord, ShardListRecord, TransactionRecord, UsageChangesRecord,
@@ -92,6 +93,8 @@ struct Takeover {
     fences: Vec<(SubtreeId, Epoch)>,
     positions: BTreeMap<ShardId, Position>,
     listed: BTreeSet<ShardId>,
+    /// `listed` has shards that the stored list has lost.
+    must_store_list: bool,
     /// Shards with a raised fence that are not in the shard list.
     fenced: BTreeSet<ShardId>,
     /// Higher than every batch number that was used in this epoch.
@@ -120,6 +123,7 @@ pub(crate) async fn take_over(
         fences: also_fenced(map, own),
         positions: BTreeMap::new(),
         listed: BTreeSet::new(),
+        must_store_list: false,
         fenced: BTreeSet::new(),
         next_batch: 1,
         complete_redos: Vec::new(),
@@ -131,11 +135,13 @@ pub(crate) async fn take_over(
     // An earlier owner that listed another shard did so before the home fence was raised (R3).
     let (list, scanned) =
         tokio::try_join!(takeover.shards_of(own.subtree, takeover.home), takeover.read_records(&merged, &used_shards))?;
-    let mut scanned = match takeover.fence_late_shards(list).await? {
+    let has_late_shards = takeover.fence_late_shards(list).await?;
+    takeover.find_unlisted_shards(map).await?;
+    let mut scanned = match has_late_shards || takeover.must_store_list {
         true => takeover.read_records(&merged, &used_shards).await?,
         false => scanned,
     };
-    if takeover.apply_redos(std::mem::take(&mut scanned.redos)).await? {
+    if takeover.apply_redos(std::mem::take(&mut scanned.redos), map).await? {
         // R5: the repairs have changed the records that were read.
         scanned = takeover.read_records(&merged, &used_shards).await?;
     }
@@ -166,6 +172,23 @@ impl Takeover {
         let any = !late_shards.is_empty();
         self.raise_fences_in(late_shards).await?;
         Ok(any)
+    }
+
+    /// Lists each shard to which the subtree has committed, if the home shard may have lost the list (R3).
+    async fn find_unlisted_shards(&mut self, map: &ClusterMap) -> Result<(), Error> {
+        if !map.has_lost_data(map.pg_of_shard(self.home)) {
+            return Ok(());
+        }
+        let others: BTreeSet<ShardId> = map.used_shards().difference(&self.listed).copied().collect();
+        self.raise_fences_in(others.clone()).await?;
+        let used = others.into_iter().filter(|shard| self.positions[shard] != Position::default());
+        self.add_to_list(used.collect());
+        Ok(())
+    }
+
+    fn add_to_list(&mut self, shards: BTreeSet<ShardId>) {
+        self.must_store_list |= !shards.is_empty();
+        self.listed.extend(shards);
     }
 
     async fn raise_fences_in(&mut self, shards: BTreeSet<ShardId>) -> Result<(), Error> {
@@ -266,21 +289,36 @@ impl Takeover {
     }
 
     /// Applies the parts of redo records that are missing in their shards (R5); see [`redo::plan`]. Returns true if
-    /// there were any.
-    async fn apply_redos(&mut self, scanned: Vec<Scanned>) -> Result<bool, Error> {
+    /// there were any. The same commits store a list of shards that has grown.
+    async fn apply_redos(&mut self, scanned: Vec<Scanned>, map: &ClusterMap) -> Result<bool, Error> {
         let mut redos = Vec::new();
         for (shard, key, value) in scanned {
             if let Some(Key::Redo(_, _, epoch, batch)) = Key::decode(shard, &key) {
                 redos.push(Redo { shard, position: (epoch, batch), parts: redo::decode(&value)? });
             }
         }
+        let last_loss = |shard| map.pgs.get(&map.pg_of_shard(shard)).map_or(0, |pg| pg.loss_number);
+        redos.iter_mut().for_each(|redo| redo.drop_lost_parts(last_loss));
+        // Only a list that was lost lacks the shard of a part. Without its position, the part would be applied again.
+        let unlisted: BTreeSet<_> =
+            redos.iter().flat_map(Redo::targets).filter(|it| !self.listed.contains(it)).collect();
+        self.raise_fences_in(unlisted.clone()).await?;
+        self.add_to_list(unlisted);
         let of_this_epoch = redos.iter().filter(|redo| redo.position.0 == self.own.epoch);
         if let Some(highest) = of_this_epoch.map(|redo| redo.position.1).max() {
             self.next_batch = self.next_batch.max(highest + 1);
         }
         self.complete_redos = redos.iter().map(|redo| (redo.shard, redo.position)).collect();
         let batch = self.next_batch;
-        let repairs = redo::plan(&self.positions, redos);
+        let mut repairs = redo::plan(&self.positions, redos);
+        if self.must_store_list {
+            let list = ShardListRecord { shards: self.listed.iter().map(|shard| shard.0.into()).collect() };
+            let record =
+                Record { key: Key::ShardList(self.home, self.own.subtree).encode(), value: encode_record(&list) };
+            let puts = &mut repairs.entry(self.home).or_default().puts;
+            puts.retain(|put| put.key != record.key);
+            puts.push(record);
+        }
         if repairs.is_empty() {
             return Ok(false);
         }
@@ -315,6 +353,7 @@ impl Takeover {
         let listed = self.listed.iter().copied();
         let own = self.own;
         let mut pipeline = Pipeline::new(own.subtree, own.epoch, self.home, listed, self.next_batch, Limits::default());
+        pipeline.set_loss_number(map.loss_number());
         self.fenced.iter().for_each(|shard| pipeline.fence_raised(*shard));
         for (shard, (epoch, batch)) in &self.complete_redos {
             pipeline.adopt_redo(*shard, own.subtree, *epoch, *batch);

@@ -113,6 +113,8 @@ impl Shard {
 pub struct Pipeline {
     subtree: SubtreeId,
     epoch: Epoch,
+    /// The loss number of the map. Each loss of records begins a new epoch.
+    loss_number: u64,
     home: ShardId,
     limits: Limits,
     /// Number of the next batch.
@@ -147,6 +149,7 @@ impl Pipeline {
         Self {
             subtree,
             epoch,
+            loss_number: 0,
             home,
             limits,
             next_batch: next.max(1),
@@ -157,6 +160,11 @@ impl Pipeline {
             missing_fences: Vec::new(),
             pending_bytes: 0,
         }
+    }
+
+    /// Sets the loss number for the redo records of this epoch (R5).
+    pub fn set_loss_number(&mut self, loss_number: u64) {
+        self.loss_number = loss_number;
     }
 
     /// Adds a change to a batch, and returns its number. The change was computed from the state of `reads`. `completed`
@@ -462,7 +470,7 @@ impl Pipeline {
                     state.pending_redo_bytes += batch.bytes;
                 }
             }
-            if let Some(value) = batch.redo_record() {
+            if let Some(value) = batch.redo_record(self.loss_number) {
                 puts.push(Record { key: Key::Redo(shard, self.subtree, self.epoch, id.0).encode(), value });
             }
             if let Some(value) = batch.completed_record() {

@@ -47,6 +47,8 @@ pub struct World {
     pub mons: FakeMons,
     pub peers: FakePeers,
     pub inline_limit: Option<u64>,
+    /// A change of the map with which each rank starts.
+    pub first_change: Option<fn(&mut ClusterMap)>,
 }
 
 pub struct TestRank {
@@ -98,7 +100,9 @@ impl TestRank {
     /// Starts process number `generation` of the rank.
     pub async fn start(world: &World, generation: u64, cache_bytes: u64) -> Self {
         let env = Env::system();
-        let (watch, map) = MapWatch::fixed(Arc::new(map(world, generation)));
+        let mut first_map = map(world, generation);
+        world.first_change.inspect(|change| change(&mut first_map));
+        let (watch, map) = MapWatch::fixed(Arc::new(first_map));
         let lease = Arc::new(Lease::new(Arc::clone(&env.clock)));
         lease.renew(env.clock.boottime(), Duration::from_secs(3600));
         let backends = Backends {

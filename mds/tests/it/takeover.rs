@@ -4,14 +4,20 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pando_cluster_map::{ClusterMap, Pg};
+use pando_mds::backends::Records as _;
+use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::{FORMAT, Key};
+use pando_mds_core::snapshots::encode_record;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::client_frame::Frame as Up;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::server_frame::Frame as Down;
 use pando_proto::mds::{
-    CloseRequest, Completed, CompletedRecord, KeepAlive, OpenFlag, ReclaimRequest, ReclaimedHandle,
+    CloseRequest, Completed, CompletedRecord, KeepAlive, OpenFlag, ReclaimRequest, ReclaimedHandle, RedoPart, RedoPut,
+    RedoRecord, ShardListRecord,
 };
+use pando_proto::osd::{CommitRequest, Record};
 use pando_proto::{ClientId, Epoch, Error, Ino, Reason, ShardId};
 use pando_test_support::wait::wait_until_async;
 use prost::Message as _;
@@ -62,6 +68,55 @@ fn r5_a_mkdir_is_complete_after_a_crash_between_its_parts() {
             client.call(write_file(&format!("{name}/file"), b"x")).await.unwrap();
         }
         rank.stop().await;
+    });
+}
+
+/// The list of shards is lost with the home shard. Shard 1 has a redo record with a part for each further shard.
+#[test]
+fn r5_after_a_loss_only_the_parts_that_a_whole_shard_lacks_are_applied() {
+    const LOST: ShardId = ShardId(2);
+    const BEHIND: ShardId = ShardId(3);
+    const AHEAD: ShardId = ShardId(4);
+    let lose = |map: &mut ClusterMap| {
+        for shard in [Ino::ROOT.shard(), LOST] {
+            map.pgs.insert(map.pg_of_shard(shard), Pg { forgiven: 2, loss_number: 2, ..Pg::default() });
+        }
+        map.ino_cursors.extend((1..6).map(|shard| (ShardId(shard), 1000)));
+    };
+    run(async {
+        let world = World { first_change: Some(lose), ..World::default() };
+        let key = |shard| Key::Body(Ino::new(shard, 500).unwrap());
+        let commit = |shard: ShardId, batch, key: Key, value: Bytes| {
+            let puts = vec![Record { key: key.encode(), value }];
+            let request = CommitRequest {
+                shard: shard.0.into(),
+                subtree: ROOT_SUBTREE.0,
+                epoch: 1,
+                batch,
+                puts,
+                ..Default::default()
+            };
+            world.records.raise(shard, ROOT_SUBTREE, 1);
+            world.records.commit(request)
+        };
+        let part = |shard: ShardId| RedoPart {
+            shard: shard.0.into(),
+            puts: vec![RedoPut { key: key(shard).encode(), value: "part".into() }],
+            deletes: Vec::new(),
+        };
+        let redo = RedoRecord { parts: [LOST, BEHIND, AHEAD].map(part).into(), loss_number: 0 };
+        commit(ShardId(1), 7, Key::Redo(ShardId(1), ROOT_SUBTREE, Epoch(1), 7), encode_record(&redo)).await.unwrap();
+        commit(AHEAD, 8, key(AHEAD), "later".into()).await.unwrap();
+
+        for generation in [2, 3] {
+            let rank = TestRank::start(&world, generation, CACHE).await;
+            rank.connect(1).await.call(stat("")).await.unwrap();
+            let values = [LOST, BEHIND, AHEAD].map(|shard| world.records.value(&key(shard)));
+            assert_eq!(values, [None, Some("part".into()), Some("later".into())]);
+            let list = world.records.value(&Key::ShardList(Ino::ROOT.shard(), ROOT_SUBTREE)).unwrap();
+            assert_eq!(decode_record::<ShardListRecord>(&list).unwrap().shards, [0, 1, 3, 4]);
+            rank.stop().await;
+        }
     });
 }
 

@@ -188,13 +188,13 @@ impl Batch {
     }
 
     /// The `r/` record with the other parts. `None` for a batch in one shard.
-    pub fn redo_record(&self) -> Option<Bytes> {
+    pub fn redo_record(&self, loss_number: u64) -> Option<Bytes> {
         if !self.is_multi() {
             return None;
         }
         let others = self.parts.iter().filter(|(shard, _)| *shard != self.first);
         let parts = others.map(|(shard, part)| redo_part(*shard, part)).collect();
-        Some(encode(&RedoRecord { parts }))
+        Some(encode(&RedoRecord { parts, loss_number }))
     }
 
     /// The `q/` record. `None` if the batch answers no requests.

@@ -23,6 +23,20 @@ pub struct Redo {
     pub parts: RedoRecord,
 }
 
+impl Redo {
+    /// Drops the parts for shards that have lost data since the batch. Such a shard has also lost its position, so the
+    /// part may have been applied, and replaced by later batches. `last_loss` returns the number of a shard's last loss.
+    pub fn drop_lost_parts(&mut self, last_loss: impl Fn(ShardId) -> u64) {
+        let RedoRecord { parts, loss_number } = &mut self.parts;
+        parts.retain(|part| last_loss(ShardId(part.shard as u16)) <= *loss_number);
+    }
+
+    /// Returns the shards of the parts.
+    pub fn targets(&self) -> impl Iterator<Item = ShardId> {
+        self.parts.parts.iter().map(|part| ShardId(part.shard as u16))
+    }
+}
+
 /// Missing records of one shard, for one commit.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Repair {
