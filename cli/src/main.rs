@@ -169,9 +169,11 @@ fn log_to_stderr(command: &Command, verbose: bool) {
     let default = match (command, verbose) {
         (_, true) => "info,pando=debug,fjall=warn,lsm_tree=warn",
         // fuser warns of each optional request that the mount leaves to the kernel.
-        (Command::Up(_) | Command::Mount(_) | Command::Backup(_), false) => {
+        (Command::Up(_) | Command::Mount(_), false) => {
             "warn,pando::audit=info,fuser=error,slatedb=error,slatedb::dispatcher=off"
         }
+        // The end of a backup may close the mount before the answer to a read-ahead.
+        (Command::Backup(_), false) => "warn,fuser=error,fuser::reply=off",
         (Command::Csi(_), false) => "warn,pando_csi=info",
         _ => "error",
     };

@@ -184,6 +184,10 @@ impl Get {
             self.report.progress.add_done(0);
             return Ok(());
         }
+        if kind != FileKind::File {
+            let text = "is a pipe, a socket or a device: add `--keep-going` to skip it, or use `cp -a` on a mount";
+            return Err(Failure::Local(format!("{}: {text}", crate::output::text_of(&from))));
+        }
         let _memory = self.memory.reserve(size.min(CHUNK_BYTES * MAX_PARALLEL_CHUNKS as u64)).await;
         let content = match body {
             Some(body) => Content::Whole(body),

@@ -114,7 +114,7 @@ impl Client {
                 return Ok((body.slice(range.start as usize..range.end as usize), answer.attr));
             }
             let attr = answer.attr.ok_or_else(|| Error::protocol("no attributes"))?;
-            let placement = check_placement(answer.placement)?;
+            let placement = check_placement(answer.placement).map_err(|error| error.at(path.original()))?;
             let file = FileAtPath { client: self, path, no_follow, ino: attr.ino };
             let objects = FileObjects::new(self.session(), attr.ino, placement, &file);
             match self.read_objects(&objects, within(attr.size)).await {

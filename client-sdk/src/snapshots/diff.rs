@@ -128,16 +128,21 @@ async fn next_of(listing: &mut Option<ReadDir>) -> Result<Option<DirEntry>> {
     listing.next_entry().await
 }
 
+/// Returns true for an error that concerns only one directory: it is closed to the user, or has lost records (R113).
+fn is_unreadable(error: &Error) -> bool {
+    error.errno() == Errno::EACCES || error.reason() == pando_proto::Reason::Corrupt
+}
+
 impl Pair {
     /// Compares the entries of the directories, and then the directories themselves.
     async fn compare(self) -> Result<Compared> {
         let mut found = Compared::default();
         match self.merge_listings(&mut found).await {
-            Err(error) if error.errno() == Errno::EACCES => found.denied = Some(error),
+            Err(error) if is_unreadable(&error) => found.denied = Some(error),
             outcome => outcome?,
         }
         let differs = match self.directories_differ(found.has_other_entries).await {
-            Err(error) if error.errno() == Errno::EACCES => {
+            Err(error) if is_unreadable(&error) => {
                 found.denied.get_or_insert(error);
                 false
             }
@@ -194,7 +199,9 @@ impl Pair {
                 // The user may list the directory, but not search it.
                 let Some((before, after)) = old.metadata().zip(new.metadata()) else {
                     let dir = self.dirs[1].as_ref().map_or(&[][..], |dir| &dir.checked().original()[..]);
-                    found.denied = Some(Error::posix(Errno::EACCES).at(dir));
+                    let lost = Error::with_message(Errno::EIO, "has an entry whose inode is lost: run `pando fsck`");
+                    let error = if old.is_lost() || new.is_lost() { lost } else { Error::posix(Errno::EACCES) };
+                    found.denied = Some(error.at(dir));
                     return;
                 };
                 attributes = Some([before.clone(), after.clone()]);
@@ -232,7 +239,7 @@ impl Client {
         denied.into_iter().next().map_or(Ok(differences), Err)
     }
 
-    /// Compares like [`diff`](Self::diff), but goes on after a directory that the user may not read. Also returns an error
+    /// Compares like [`diff`](Self::diff), but goes on after a directory that is damaged, or that the user may not read. Also returns an error
     /// for each such directory.
     ///
     /// Errors: as [`diff`](Self::diff).

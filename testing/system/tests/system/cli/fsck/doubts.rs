@@ -151,6 +151,9 @@ async fn r125_no_call_takes_a_lost_object_for_a_hole_before_the_repair() {
     assert!(client.read("/clone/whole-image").await.unwrap()[4..] == image()[4..]);
     assert_eq!(kept_log.read_at(0, 10).await.unwrap_err().errno(), Errno::EIO);
     assert_eq!(nameless.read_at(0, 10).await.unwrap_err().errno(), Errno::EIO);
+    let (_, text) =
+        failure(&doomed.site.pando(&format!("get -r --keep-going /d {}", doomed.site.path("got").display())));
+    assert!(text.contains("/d/lost: parts of this file are lost"), "{text}");
     doomed.site.text("fsck --accept /clone/lost");
     assert_eq!(client.read("/clone/lost").await.unwrap(), vec![0; LOG.len()]);
     doomed.site.text("rm /d/lost /d/whole");

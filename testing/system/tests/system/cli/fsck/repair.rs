@@ -176,6 +176,11 @@ async fn lose_and_repair(disk: u32) {
         assert_eq!(client.metadata("/lost+found").await.unwrap().mode() & 0o777, 0o700);
     }
     assert!(!site.pando("health").status.success());
+    // A diff goes on after the directories that the snapshot has lost.
+    if !in_snapshot.contains("/.snapshots/v1") {
+        let (_, unread) = client.diff_readable("/.snapshots/v1", "/").await.unwrap();
+        assert!(unread.iter().all(|error| error.errno() == Errno::EIO), "{unread:?}");
+    }
 
     // The owners decide about what is left. A decision holds for all names of a file.
     let damaged = tree.iter().filter(|(_, (_, content))| content.is_err());
