@@ -186,7 +186,8 @@ mod tests {
 
         let second = open(&store, MOMENT).await;
         let shrinking = async {
-            while stored_bytes(&store).await > 2 * OBJECT_BYTES {
+            // The old tables end so soon here that a busy database may not have read the new manifest by then.
+            while stored_bytes(&store).await.max(table_bytes(&second.db) as usize) > 2 * OBJECT_BYTES {
                 sleep(MOMENT).await;
             }
         };
