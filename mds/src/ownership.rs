@@ -29,7 +29,7 @@ impl Ownership {
             spread_shards: map.spread_shards(),
             object_size: map.object_size(),
             data_pool: map.data_pool(),
-            last_loss: map.last_loss_of_objects(),
+            last_loss: map.last_loss(),
             marks_writers: true,
             ..pando_mds_core::Config::default()
         }

@@ -109,7 +109,7 @@ impl Cache {
         writing.try_collect::<()>().await?;
         // R125: a log cannot void its report, so the writer itself repeats what a disk may have lost meanwhile.
         let after = self.client().map();
-        if after.epoch != before.epoch && after.last_loss_of_objects() > before.last_loss_of_objects() {
+        if after.epoch != before.epoch && after.last_loss() > before.last_loss() {
             return Err(crate::Error::new(Reason::Unavailable, "a disk was lost during the write"));
         }
         Ok(())

@@ -19,7 +19,7 @@ pub struct Config {
     pub object_size: u64,
     /// Pool of the objects of such files.
     pub data_pool: PoolId,
-    /// The number of the last loss of objects, or 0 (R125).
+    /// The number of the last loss of a placement group, or 0 (R125).
     pub last_loss: u64,
     /// Open handles a session may have (EMFILE beyond).
     pub max_handles_per_session: usize,

@@ -148,7 +148,7 @@ impl Namespace {
         self.config.data_pool = pool;
     }
 
-    /// Sets the number of the last loss of objects (R125).
+    /// Sets the number of the last loss of a placement group (R125).
     pub fn set_last_loss(&mut self, loss_number: u64) {
         self.config.last_loss = loss_number;
     }

@@ -1,7 +1,8 @@
 //! The bytes that a file has lost (R113).
 //!
-//! A lost object looks like a hole. So only the objects of placement groups that have lost data count, outside the holes
-//! that the inode knows (R125). A file with further holes is whole if its objects have as many bytes as were written to it.
+//! A lost object looks like a hole. So an object counts only if its placement group, or that of the inode, has lost
+//! data, and only outside the holes that the inode knows (R125).
+//! A file with further holes is whole if its objects have as many bytes as were written to it.
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -10,6 +11,7 @@ use pando_mds_core::check::body_length;
 use pando_mds_core::object_history::{losses_before, written_within};
 use pando_mds_core::records::Key;
 use pando_mds_core::repair::WrittenBytes;
+use pando_proto::generation::count_of;
 use pando_proto::mds::InodeRecord;
 use pando_proto::osd::{ObjectId, StatResponse};
 use pando_proto::{Error, Ino, PgId, PoolId, Reason};
@@ -24,8 +26,9 @@ const PAGE_OBJECTS: u32 = 64;
 /// Bytes of an object in one read.
 const READ_BYTES: u64 = 1 << 20;
 
-/// The inode and the vintage of some objects, the end of their data, the bytes in holes, and the earlier losses.
-pub(crate) type Identity = (u64, Option<u32>, u64, u64, u64);
+/// The inode and the vintage of some objects, the end of their data, the bytes in holes, and the earlier losses, and
+/// whether the inode may be outdated.
+pub(crate) type Identity = (u64, Option<u32>, u64, u64, u64, bool);
 
 /// Returns the size of an inline file, unless its body is whole.
 pub(crate) async fn lost_in_body(pools: &Pools, ino: Ino, inode: &InodeRecord) -> Result<u64, Error> {
@@ -43,21 +46,32 @@ pub(crate) struct Content<'a> {
     first: ObjectId,
     /// The offset below which objects may have data.
     end: u64,
+    /// The inode may be an older copy, whose objects were deleted or replaced since.
+    may_be_outdated: bool,
 }
 
 impl<'a> Content<'a> {
     /// Takes a file in objects. A reader in a snapshot has a `vintage`.
     pub fn new(pools: &'a Pools, map: &'a ClusterMap, ino: Ino, inode: &'a InodeRecord, vintage: Option<u32>) -> Self {
+        let has_lost = |ino: Ino| map.may_have_lost(map.pg_of_shard(ino.shard()), losses_before(inode));
+        let may_be_outdated = has_lost(ino) || inode.origin.as_deref().is_some_and(|origin| has_lost(Ino(origin.ino)));
         let (ino, vintage, end) = match inode.origin.as_deref() {
             Some(origin) => (origin.ino, Some(origin.vintage), inode.size),
             None => (ino.0, vintage, inode.size.min(inode.max_size)),
         };
-        Self { pools, map, inode, first: ObjectId { pool: inode.pool, ino, index: 0, vintage }, end }
+        Self { pools, map, inode, first: ObjectId { pool: inode.pool, ino, index: 0, vintage }, end, may_be_outdated }
     }
 
     /// Returns values that are equal for two files only if they have lost the same bytes.
     pub fn identity(&self) -> Identity {
-        (self.first.ino, self.first.vintage, self.end, self.inode.hole_bytes, losses_before(self.inode))
+        (
+            self.first.ino,
+            self.first.vintage,
+            self.end,
+            self.inode.hole_bytes,
+            losses_before(self.inode),
+            self.may_be_outdated,
+        )
     }
 
     /// Returns an upper bound for the lost bytes.
@@ -66,7 +80,8 @@ impl<'a> Content<'a> {
         let written = self.inode.size.saturating_sub(self.inode.hole_bytes);
         let pool = PoolId(self.first.pool);
         let is_suspect = |pg: PgId| pg.pool == pool && self.map.may_have_lost(pg, losses_before(self.inode));
-        if written == 0 || self.inode.object_size == 0 || !self.map.pgs_with_losses().any(is_suspect) {
+        let may_lack_bytes = self.may_be_outdated || self.map.pgs_with_losses().any(is_suspect);
+        if written == 0 || self.inode.object_size == 0 || !may_lack_bytes {
             return Ok(0);
         }
         let gaps = self.gaps(written).await?;
@@ -110,7 +125,8 @@ impl<'a> Content<'a> {
         // Two ranges may share an object.
         let mut last = None;
         let indexes = indexes.into_iter().flatten().filter(|index| last.replace(*index) != Some(*index));
-        let is_suspect = |index: &u64| self.map.may_have_lost(pg_of(*index), losses_before(self.inode));
+        let is_suspect =
+            |index: &u64| self.may_be_outdated || self.map.may_have_lost(pg_of(*index), losses_before(self.inode));
         let mut stats = std::pin::pin!(self.stats(indexes.filter(is_suspect)));
         let mut gaps = 0;
         while gaps < limit
@@ -118,7 +134,11 @@ impl<'a> Content<'a> {
         {
             let start = index * object_size;
             let end = self.end.min(start.saturating_add(object_size));
-            let missing = written_within(self.inode, end.min(start + stat.size)..end);
+            // An object of a later generation has the bytes of another content.
+            let is_replaced =
+                self.first.vintage.is_none() && count_of(stat.generation) > count_of(self.inode.generation);
+            let present = if is_replaced { 0 } else { stat.size };
+            let missing = written_within(self.inode, end.min(start + present)..end);
             gaps += missing.iter().map(|range| range.end - range.start).sum::<u64>();
         }
         Ok(gaps.min(limit))

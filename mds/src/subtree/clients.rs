@@ -350,7 +350,7 @@ impl Subtree {
         self.namespace.set_spread_shards(self.map.spread_shards());
         self.namespace.set_object_size(self.map.object_size());
         self.namespace.set_data_pool(self.map.data_pool());
-        self.namespace.set_last_loss(self.map.last_loss_of_objects());
+        self.namespace.set_last_loss(self.map.last_loss());
         let known = self.dedup.clients().chain(self.reclaims.clients());
         let known = known.chain(self.namespace.sessions_with_handles()).chain(self.leases.silent_holders());
         let mut ended_sessions: Vec<ClientId> = known.filter(|client| !self.map.session_is_live(*client)).collect();

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use pando_proto::ids::METADATA_POOL;
 use pando_proto::{Epoch, Ino, PgId, PoolId, SparseObjects};
 
 use crate::map::{ClusterMap, Pg};
@@ -36,10 +35,22 @@ impl ClusterMap {
         self.pgs.get(&id).is_some_and(|pg| pg.is_in_doubt(losses_before))
     }
 
-    /// Returns true if any placement group of a pool [is in doubt](Self::is_in_doubt).
-    pub fn has_doubts(&self, pool: PoolId, losses_before: u64) -> bool {
+    /// Returns the two placement groups whose loss can leave a file without an object: that of the object, and that of
+    /// the inode. An older copy of the inode may name objects that a truncation or a removal has deleted since.
+    pub fn groups_for_object(&self, pool: PoolId, ino: Ino, index: u64) -> [PgId; 2] {
+        [self.pg_of_object(pool, ino, index), self.pg_of_shard(ino.shard())]
+    }
+
+    /// Returns true if [a group](Self::groups_for_object) for any object of a file may be [in doubt](Self::is_in_doubt).
+    pub fn has_doubts(&self, pool: PoolId, ino: Ino, losses_before: u64) -> bool {
         let mut groups = self.pgs.range(PgId { pool, index: 0 }..=PgId { pool, index: u32::MAX });
         groups.any(|(_, pg)| pg.is_in_doubt(losses_before))
+            || self.is_in_doubt(self.pg_of_shard(ino.shard()), losses_before)
+    }
+
+    /// Returns true if [a group](Self::groups_for_object) for an object is [in doubt](Self::is_in_doubt).
+    pub fn is_object_in_doubt(&self, pool: PoolId, ino: Ino, index: u64, losses_before: u64) -> bool {
+        self.groups_for_object(pool, ino, index).into_iter().any(|id| self.is_in_doubt(id, losses_before))
     }
 
     /// Returns the indexes of the objects of a file whose placement groups [are in doubt](Self::is_in_doubt).
@@ -50,22 +61,21 @@ impl ClusterMap {
         indexes: Range<u64>,
         losses_before: u64,
     ) -> impl Iterator<Item = u64> {
-        let indexes = if self.has_doubts(pool, losses_before) { indexes } else { 0..0 };
-        indexes.filter(move |index| self.is_in_doubt(self.pg_of_object(pool, ino, *index), losses_before))
+        let indexes = if self.has_doubts(pool, ino, losses_before) { indexes } else { 0..0 };
+        indexes.filter(move |index| self.is_object_in_doubt(pool, ino, *index, losses_before))
     }
 
     /// Returns the loss number if the groups in doubt hold only holes of a file, and else 0.
     pub fn spared_until(&self, objects: Option<SparseObjects>) -> u64 {
         let Some(SparseObjects { pool, ino, losses_before, indexes }) = objects else { return 0 };
-        let is_hit = |index: u64| self.is_in_doubt(self.pg_of_object(pool, ino, index), losses_before);
-        let is_spared = self.has_doubts(pool, losses_before) && !indexes.into_iter().flatten().any(is_hit);
+        let is_hit = |index: u64| self.is_object_in_doubt(pool, ino, index, losses_before);
+        let is_spared = self.has_doubts(pool, ino, losses_before) && !indexes.into_iter().flatten().any(is_hit);
         if is_spared { self.loss_number() } else { 0 }
     }
 
-    /// Returns the number of the last loss in a pool for objects, or 0.
-    pub fn last_loss_of_objects(&self) -> u64 {
-        let groups = self.pgs.iter().filter(|(id, _)| id.pool != METADATA_POOL);
-        groups.map(|(_, pg)| pg.last_loss()).max().unwrap_or(0)
+    /// Returns the number of the last loss, or 0.
+    pub fn last_loss(&self) -> u64 {
+        self.pgs.values().map(Pg::last_loss).max().unwrap_or(0)
     }
 
     /// Returns the placement groups that may have lost data since the last clean check.

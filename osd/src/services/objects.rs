@@ -197,7 +197,7 @@ impl ObjectService for Objects {
         match self.run(client.as_ref(), claim, call).await?.0 {
             Answer::Stat(response) => {
                 if !response.exists && request.token.is_some() && !request.knows_losses {
-                    self.check_no_doubt(check::object(&self.0.map.current(), request.object)?.0)?;
+                    self.check_no_doubt(check::object(&self.0.map.current(), request.object)?.0, request.object)?;
                 }
                 Ok(Response::new(response))
             }
@@ -209,7 +209,7 @@ impl ObjectService for Objects {
         let (client, request) = parts(request);
         let page = self.list_objects(client, &request).await?;
         if request.token.is_some() && !request.knows_losses {
-            self.check_no_doubt(PgId { pool: PoolId(request.pool), index: request.pg_index })?;
+            self.check_no_doubt(PgId { pool: PoolId(request.pool), index: request.pg_index }, request.after)?;
         }
         Ok(Response::new(page))
     }

@@ -100,7 +100,7 @@ impl CacheState {
     /// Returns true if an OSD may refuse a write because of a loss (R125). The writer has to get that error itself.
     fn may_hit_lost_object(&self, ino: Ino, inode: &InodeRecord) -> bool {
         let placement = LeasedCopy::object_placement(inode).filter(|_| !self.buffers.contains(ino));
-        placement.is_some_and(|it| self.map.current().has_doubts(PoolId(it.pool), it.losses_before))
+        placement.is_some_and(|it| self.map.current().has_doubts(PoolId(it.pool), ino, it.losses_before))
     }
 
     /// Seals the buffers that have waited for long enough.

@@ -7,7 +7,7 @@ use pando_proto::mds::{DataHome, FileKind, InodeRecord, LostParts, Origin, Versi
 use crate::records::{Key, VersionKind};
 
 /// A truncation leaves tombstones with higher generations than the remaining objects have. A new inode skips so many.
-const SKIPPED_GENERATIONS: u32 = 1 << 16;
+pub(super) const SKIPPED_GENERATIONS: u32 = 1 << 16;
 
 /// An object that belongs to no file.
 #[derive(Clone, Copy, Debug)]

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pando_proto::generation::{count_of, vintage_of, with_vintage};
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::repair_request::Step;
 use pando_proto::mds::{
@@ -12,11 +13,12 @@ use pando_proto::mds::{
 };
 use pando_proto::{Ino, ShardId, is_file_name};
 
+use super::remnants::SKIPPED_GENERATIONS;
 use crate::Namespace;
 use crate::api::{Context, Outcome};
 use crate::check::inode_in;
 use crate::data::check_writable;
-use crate::inode::{Dentry, Inode, decode_inode, encode, is_dir, is_file, is_primary, touch, unfilled};
+use crate::inode::{Dentry, Inode, decode_inode, encode, in_objects, is_dir, is_file, is_primary, touch, unfilled};
 use crate::interrupt::{OpResult, invalid};
 use crate::records::Key;
 use crate::view::View;
@@ -166,6 +168,11 @@ fn mark_lost_parts(view: &mut View<'_>, step: &MarkLostParts) -> OpResult<bool> 
         return Ok(false);
     }
     let mut changed = Inode { lost_parts: step.parts.map(Box::new), ..(*inode).clone() };
+    // The inode may be an older copy. The OSDs would refuse its generation, also for the removal of the file.
+    if in_objects(&inode) {
+        let count = count_of(inode.generation).saturating_add(SKIPPED_GENERATIONS);
+        changed.generation = with_vintage(count.into(), vintage_of(inode.generation));
+    }
     touch(&mut changed, view.now());
     view.put_inode(ino, Arc::new(changed));
     Ok(true)

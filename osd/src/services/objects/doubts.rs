@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pando_proto::access::Principal;
 use pando_proto::generation::count_of;
-use pando_proto::osd::{ReadRequest, StatRequest, WriteRequest};
-use pando_proto::{Error, PgId, Reason};
+use pando_proto::osd::{ObjectId, ReadRequest, StatRequest, WriteRequest};
+use pando_proto::{Error, Ino, PgId, PoolId, Reason};
 use tokio::time::Instant;
 
 use super::Objects;
@@ -21,13 +21,14 @@ impl Objects {
     /// Refuses a read that has found fewer bytes than it wants, unless the rest can only be a hole.
     pub(super) fn check_short_read(&self, request: &ReadRequest) -> Result<(), Error> {
         let map = self.0.map.current();
-        let (id, _) = check::object(&map, request.object)?;
-        if map.is_in_doubt(id, request.losses_before) {
+        let ObjectId { pool, ino, index, .. } = request.object.unwrap_or_default();
+        if map.is_object_in_doubt(PoolId(pool), Ino(ino), index, request.losses_before) {
             return Err(Error::unchecked_loss());
         }
         // The file may have a mark by now. A placement from before the marks does not show it.
-        let marked_in =
-            map.pgs.get(&id).filter(|_| map.may_have_lost(id, request.losses_before)).map(|pg| pg.marked_in);
+        let groups = map.groups_for_object(PoolId(pool), Ino(ino), index).into_iter();
+        let with_losses = groups.filter(|id| map.may_have_lost(*id, request.losses_before));
+        let marked_in = with_losses.filter_map(|id| map.pgs.get(&id)).map(|pg| pg.marked_in).max();
         let known = request.token.map_or(request.map_epoch, |token| token.epoch);
         match marked_in.filter(|epoch| epoch.0 > known) {
             Some(epoch) => Err(Error::new(Reason::StaleEpoch, "the token is older than a repair").with_epoch(epoch.0)),
@@ -36,8 +37,10 @@ impl Objects {
     }
 
     /// Refuses to tell a client of 0.4 or earlier that an object is missing, because it would skip that as a hole.
-    pub(super) fn check_no_doubt(&self, id: PgId) -> Result<(), Error> {
-        if self.0.map.current().is_in_doubt(id, 0) { Err(Error::unchecked_loss()) } else { Ok(()) }
+    pub(super) fn check_no_doubt(&self, id: PgId, object: Option<ObjectId>) -> Result<(), Error> {
+        let map = self.0.map.current();
+        let of_inode = map.pg_of_shard(Ino(object.unwrap_or_default().ino).shard());
+        if map.is_in_doubt(id, 0) || map.is_in_doubt(of_inode, 0) { Err(Error::unchecked_loss()) } else { Ok(()) }
     }
 
     /// Refuses a write that would put zeros in the place of bytes that may be lost.
@@ -54,7 +57,8 @@ impl Objects {
         let generation = request.mutation.map_or(0, |mutation| mutation.generation);
         // The writer may have learned of the loss before this OSD.
         let mut map = self.0.map.wait_for(claim.map_epoch, MAP_WAIT).await?;
-        while check::object(&map, request.object).is_ok_and(|(id, _)| map.is_in_doubt(id, request.losses_before)) {
+        let ObjectId { pool, ino, index, .. } = claim.object;
+        while map.is_object_in_doubt(PoolId(pool), Ino(ino), index, request.losses_before) {
             let stat = StatRequest { object: request.object, map_epoch: map.epoch.0, ..StatRequest::default() };
             let (Answer::Stat(found), _) = self.run(client, claim, check::stat(&map, &stat)).await? else {
                 return Err(Error::from_tonic(&mismatch()));

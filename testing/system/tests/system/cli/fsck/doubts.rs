@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt as _;
 
 use pando_client::{Client, Errno, OpenOptions};
 use pando_proto::{Ino, OsdId};
+use pando_test_support::wait::wait_until;
 
 use super::repair::{paths_in, problems};
 use crate::cli::failure;
@@ -204,4 +205,46 @@ async fn r125_a_mount_tells_holes_from_lost_objects() {
     assert_eq!(doomed.client.read("/d/before").await.unwrap(), "before");
     let found = problems(&doomed.site, "fsck");
     assert_eq!(paths_in(&found, "tree"), ["/d/lost", "/d/lost-image"].map(str::to_owned).into());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
+async fn r125_an_older_copy_of_an_inode_gives_no_zeros_for_deleted_objects() {
+    let mut doomed = Doomed::start().await;
+    doomed.site.text("trash off /");
+    for path in ["/d/removed", "/d/rewritten", "/d/whole"] {
+        doomed.place_log(path, true).await;
+    }
+    let Doomed { site, client, disk } = &mut doomed;
+    // This time the objects stay, and the disk with the records goes back in time.
+    let name = (3 - *disk).to_string();
+    site.kill_osds(&[&name]);
+    let copying = std::process::Command::new("cp").arg("-a").args([site.path(&name), site.path("older")]).status();
+    assert!(copying.unwrap().success());
+    site.start_osd(&name, &name);
+    let objects = || site.list("fsck").pop().unwrap()["objects"].as_u64().unwrap();
+    client.remove_file("/d/removed").await.unwrap();
+    client.truncate("/d/rewritten", 0).await.unwrap();
+    wait_until("the objects are purged", || objects() == 1);
+    client.write("/d/rewritten", vec![b'y'; LOG.len()]).await.unwrap();
+    site.kill_osds(&[&name]);
+    site.run(&name, &site.osd(&name, &site.path("older")));
+    let pg = client.map().pg_of_shard(Ino::ROOT.shard());
+    wait_until("the copy is chosen", || {
+        site.pando(&format!("pg override {pg} {name} --accept-data-loss")).status.success()
+    });
+
+    let client = Client::builder(&site.mons).connect().await.unwrap();
+    let damaged = ["/d/removed", "/d/rewritten"];
+    for path in damaged {
+        client.read(path).await.unwrap_err();
+    }
+    assert_eq!(paths_in(&problems(site, "fsck --repair --yes"), "tree"), damaged.map(str::to_owned).into());
+    assert_eq!(client.read("/d/whole").await.unwrap(), &LOG[..]);
+    for path in damaged {
+        assert_eq!(client.read(path).await.unwrap_err().errno(), Errno::EIO, "{path}");
+        client.write(path, LOG.to_vec()).await.unwrap();
+        assert_eq!(client.read(path).await.unwrap(), &LOG[..]);
+    }
+    assert!(problems(site, "fsck").is_empty());
 }
