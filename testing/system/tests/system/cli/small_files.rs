@@ -99,11 +99,13 @@ async fn write_round(client: &Client, first: usize) -> bool {
     errors.is_empty()
 }
 
-/// Repeats a call on a mount after ENOSPC.
+/// Repeats writes and their sync on a mount after ENOSPC. A full disk can also refuse unsynced changes (R42): the sync then
+/// gives EIO, and their directory may be gone.
 #[track_caller]
-fn until_it_fits(call: impl Fn() -> io::Result<()>) {
-    wait_until("the call finds space", || match call() {
-        Err(error) if error.kind() == io::ErrorKind::StorageFull => false,
+fn until_it_fits(calls: impl Fn() -> io::Result<()>) {
+    let of_full_disk = [Errno::ENOSPC, Errno::EIO, Errno::ENOENT, Errno::ESTALE].map(|errno| Some(errno.0));
+    wait_until("the calls find space", || match calls() {
+        Err(error) if of_full_disk.contains(&error.raw_os_error()) => false,
         outcome => outcome.map(|()| true).unwrap(),
     });
 }
@@ -124,12 +126,16 @@ fn r82_a_mount_uses_all_disks_for_one_deep_tree() {
     let count = FILES_PER_DISK * 9 / 4;
     let path = |number: usize| format!("/a/b/c/{}/{number}", number / 100);
     let mount = Mounted::at(&cluster.site.mons, "rw");
-    for number in 0..count {
-        let file = mount.dir.join(&path(number)[1..]);
-        until_it_fits(|| fs::create_dir_all(file.parent().unwrap()));
-        until_it_fits(|| fs::write(&file, noise(number, FILE_BYTES)));
+    for first in (0..count).step_by(100) {
+        until_it_fits(|| {
+            for number in first..count.min(first + 100) {
+                let file = mount.dir.join(&path(number)[1..]);
+                fs::create_dir_all(file.parent().unwrap())?;
+                fs::write(&file, noise(number, FILE_BYTES))?;
+            }
+            File::open(&mount.dir)?.sync_all()
+        });
     }
-    until_it_fits(|| File::open(&mount.dir)?.sync_all());
     drop(mount);
     cluster.check(count, path);
 }
