@@ -238,7 +238,7 @@ impl Error {
 
     /// The error for a write that a full cluster refuses (I9).
     pub fn no_space() -> Self {
-        Self::new(Reason::NoSpace, "the cluster is full: delete something, or add an OSD")
+        Self::new(Reason::NoSpace, "the cluster is full: remove files and the snapshots that hold them, or add an OSD")
     }
 
     /// Returns the error for the content of a file with lost parts (R115).

@@ -31,7 +31,8 @@ pub fn run(args: &UmountArgs) -> Result<(), Failure> {
     let waits_for_space = synced == Err(Errno::NOSPC) && sync(&args.dir) == Err(Errno::NOSPC);
     if waits_for_space && !args.lazy {
         return Err(Failure::Local(format!(
-            "{dir} stays mounted, because its newest files wait for space (ENOSPC): delete something, or add --lazy"
+            "{dir} stays mounted, because its newest files wait for space (ENOSPC): remove files and the snapshots that \
+             hold them, or add --lazy"
         )));
     }
     detach(args)?;

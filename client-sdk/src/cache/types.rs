@@ -88,7 +88,7 @@ pub(super) struct NoSpace;
 
 impl From<NoSpace> for crate::Error {
     fn from(_: NoSpace) -> Self {
-        let text = "written data wait for space: delete something, or add an OSD";
+        let text = "written data wait for space: remove files and the snapshots that hold them, or add an OSD";
         pando_proto::Error::new(pando_proto::Reason::NoSpace, text).into()
     }
 }

@@ -69,8 +69,8 @@ impl Subtree {
             Outcome::Done(Done { change: None, .. }) => Ok(()),
             Outcome::Done(Done { change: Some(change), .. }) if !self.space().claim_for_fill(filling, &change) => {
                 // With the reason `NoSpace`, a mount would repeat each read for some time (R61).
-                let text = "the cluster is full, and this part of a clone needs space at its first use: delete \
-                     something. `pando rm -r` removes a clone of any size without that space";
+                let text = "the cluster is full, and this part of a clone needs space at its first use: remove files \
+                     and the snapshots that hold them. `pando rm -r` removes a clone without that space";
                 Err(Error::explained(Errno::ENOSPC, text.to_owned()))
             }
             Outcome::Done(Done { change: Some(change), reads, .. }) => {

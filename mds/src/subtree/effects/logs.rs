@@ -73,7 +73,8 @@ impl Subtree {
                 return None;
             }
             (_, Outcome::Done(Done { change: Some(change), .. })) if !self.space().claim_for_log(&change.writes) => {
-                self.leases.revoke(client, "the cluster is full: delete something, or add an OSD");
+                let cause = "the cluster is full: remove files and the snapshots that hold them, or add an OSD";
+                self.leases.revoke(client, cause);
             }
             (_, Outcome::Done(Done { result: Ok(result), reads, change })) => {
                 self.end_log_job(&job);

@@ -14,6 +14,7 @@ use pando_rpc::rough_duration;
 
 use super::activity::RankLoads;
 use super::health::names;
+use super::osd_warnings::CURE_FOR_SPACE;
 use crate::mon::Mon;
 use crate::observer::{short_text, subtree_text};
 
@@ -122,7 +123,7 @@ pub(super) fn advice(map: &ClusterMap, directories: &[DirectoryUsage], now: i64)
     let between = |from: i64, to: i64| Duration::from_nanos(to.saturating_sub(from).max(0).cast_unsigned());
     if let Some(trash) = map.trash.filter(|it| it.dropped_at != 0 && between(it.dropped_at, now) < DROP_NOTICE_TIME) {
         advice.push(format!(
-            "space was low {} ago, so the trash has dropped all that was then older than {}: add OSDs, or delete something",
+            "space was low {} ago, so the trash has dropped all that was then older than {}: {CURE_FOR_SPACE}",
             rough_duration(between(trash.dropped_at, now)),
             rough_duration(between(trash.dropped_until, trash.dropped_at)),
         ));

@@ -14,6 +14,8 @@ use crate::restarts::LOOP_RESTARTS;
 
 /// Disk usage in percent from which on an OSD causes a warning.
 const NEARLY_FULL_PERCENT: u64 = 85;
+/// Advice for a lack of space. It names the snapshots, because a deleted file frees nothing while one of them holds it.
+pub(super) const CURE_FOR_SPACE: &str = "add OSDs, or remove files and the snapshots that hold them";
 /// A disk causes a warning if the usual disk has this percentage of its size more left.
 const UNEVEN_PERCENT: u64 = 25;
 
@@ -79,7 +81,7 @@ pub(super) fn of_osds(map: &ClusterMap, known: &Status) -> Vec<String> {
         if !osd.up {
             warnings.push(format!("{id} ({address} on {host}) is down: {}", down_advice(map, known, *id, osd)));
         } else if known.disks.get(id).is_some_and(is_full) {
-            warnings.push(format!("{id} is full and takes deletes only: add OSDs, or delete something"));
+            warnings.push(format!("{id} is full and takes deletes only: {CURE_FOR_SPACE}"));
         }
     }
     warnings
@@ -158,8 +160,7 @@ pub(super) fn advice(map: &ClusterMap, known: &Status) -> Vec<String> {
     let disks = || known.disks.iter().filter(|(id, _)| map.osds.get(id).is_some_and(|osd| osd.up));
     let nearly_full = disks().filter(|(_, disk)| disk.writable_bytes > 0).filter_map(|(id, disk)| {
         let percent = disk.used_bytes.saturating_mul(100).checked_div(disk.total_bytes)?;
-        (percent >= NEARLY_FULL_PERCENT)
-            .then(|| format!("the disk of {id} is {percent} % full: add OSDs, or delete something"))
+        (percent >= NEARLY_FULL_PERCENT).then(|| format!("the disk of {id} is {percent} % full: {CURE_FOR_SPACE}"))
     });
     let mut advice: Vec<String> = nearly_full.collect();
     advice.extend(filling_faster(map, known));
