@@ -7,6 +7,7 @@
 //! | `supervisor` | one task per subtree, which opens, splits, merges and moves it (R11, R12); hints of the balancer |
 //! | `registry`, `pending_requests` | the actors that run, and requests that wait for one |
 //! | `subtree` | the actor that owns a subtree |
+//! | `background`, `sweep` | the driver and the status of background jobs; the jobs that free trashes and snapshots |
 //! | `takeover` | reads the state of a subtree from the pool (R3, R5) |
 //! | `imported_caches` | caches that other ranks send for a move |
 //! | `ownership`, `command`, `results`, `deps` | shared definitions |
@@ -30,6 +31,7 @@
 
 mod activity;
 pub mod backends;
+mod background;
 mod command;
 pub mod config;
 mod dedup;

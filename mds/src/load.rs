@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::activity::RankActivity;
+use crate::background::JobBoard;
 use crate::memory::CacheState;
 
 /// Weight of the newest measurement in the reported averages.
@@ -117,6 +118,8 @@ pub struct Loads {
     pub(crate) trashes: Mutex<Vec<TrashUsage>>,
     /// The snapshots of the counted directories, while this rank runs the sweep.
     pub(crate) snapshots: Mutex<BTreeMap<u64, pando_proto::mds::SnapshotUsage>>,
+    /// The status of the background jobs.
+    pub(crate) jobs: JobBoard,
 }
 
 fn blend(old: f64, new: f64) -> f64 {
@@ -132,6 +135,7 @@ impl Loads {
     pub fn new(clock: Arc<dyn Clock>, runtime: Option<tokio::runtime::Handle>) -> Self {
         let activity = Mutex::new(RankActivity::new(clock.boottime()));
         Self {
+            jobs: JobBoard::new(Arc::clone(&clock)),
             clock,
             runtime,
             state: Mutex::default(),
@@ -185,6 +189,7 @@ impl Loads {
             awaited: awaited.into_iter().take(MAX_AWAITED).collect(),
             trashes: self.trashes.lock().clone(),
             snapshots: self.snapshots.lock().clone(),
+            jobs: self.jobs.report(),
         }
     }
 

@@ -24,6 +24,8 @@ const MAX_ASSIGNMENTS: usize = 2048;
 const MAX_AWAITED: usize = 1024;
 /// Largest number of subtrees in a report.
 const MAX_SUBTREES: usize = 4096;
+/// Largest number of background jobs in one report: two for each subtree, and those of the whole cluster.
+const MAX_JOBS: usize = 3 * MAX_SUBTREES;
 /// Largest number of busy directories of a subtree in a report.
 const MAX_HOT_DIRS: usize = 64;
 
@@ -82,6 +84,7 @@ pub(crate) struct Balancer {
 fn bounded(mut load: mon::RankLoad) -> mon::RankLoad {
     load.awaited.truncate(MAX_AWAITED);
     load.subtrees.truncate(MAX_SUBTREES);
+    load.jobs.truncate(MAX_JOBS);
     for subtree in &mut load.subtrees {
         subtree.hot.truncate(MAX_HOT_DIRS);
         for hot in &mut subtree.hot {

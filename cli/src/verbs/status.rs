@@ -4,13 +4,14 @@
 //! `database_copies` (null without a database), `pgs_to_upload`, `bucket_reads` and `bucket_writes` (requests of all running OSDs),
 //! `health` (as `pando health` prints it), `feature_level`, `versions` (with `daemon`, and with `version` and
 //! `feature_level`, which are null if the daemon has reported none), `scrub` (as the last object of `pando scrub status`),
-//! `pools` (with `name` and `seconds_until_full`, which is null if the pool is not filling).
+//! `pools` (with `name` and `seconds_until_full`, which is null if the pool is not filling), `jobs` (with `name`, `last_pass`,
+//! `last_error`, `last_error_time`, which are null if there was none, and `overdue`).
 
 use std::time::Duration;
 
 use pando_cluster_map::Store;
 use pando_proto::ids::hex_id;
-use pando_proto::mon::{DaemonVersion, GetStatusResponse, PoolOutlook, StoreReport};
+use pando_proto::mon::{DaemonVersion, GetStatusResponse, JobReport, PoolOutlook, StoreReport};
 use serde_json::json;
 
 use crate::failure::Failure;
@@ -55,6 +56,7 @@ fn json_line(status: &GetStatusResponse) -> Result<(), Failure> {
         "health": health::to_json(&health::of(status)),
         "scrub": status.scrub.as_ref().map(scrub::to_json),
         "pools": status.pools.iter().map(|pool| json!({"name": pool.name, "seconds_until_full": pool.seconds_until_full})).collect::<Vec<_>>(),
+        "jobs": status.jobs.iter().map(job_json).collect::<Vec<_>>(),
         "feature_level": status.feature_level,
         "versions": status.versions.iter().map(version_json).collect::<Vec<_>>(),
     });
@@ -68,6 +70,29 @@ fn version_json(daemon: &DaemonVersion) -> serde_json::Value {
         "version": version.map(|version| &version.number),
         "feature_level": version.map(|version| version.feature_level),
     })
+}
+
+fn job_json(job: &JobReport) -> serde_json::Value {
+    let has_failed = job.last_error_at != 0;
+    json!({
+        "name": job.name,
+        "last_pass": (job.last_pass_at != 0).then_some(job.last_pass_at),
+        "last_error": has_failed.then_some(&job.last_error),
+        "last_error_time": has_failed.then_some(job.last_error_at),
+        "overdue": job.is_overdue,
+    })
+}
+
+fn describe_job(job: &JobReport) -> String {
+    let mut text = format!("{}: {}", job.name, if job.is_overdue { "overdue; " } else { "" });
+    match job.last_pass_at {
+        0 => text += "no whole pass yet",
+        time => text += &format!("last whole pass at {}", output::time_text(time)),
+    }
+    if job.last_error_at != 0 {
+        text += &format!("; last error at {}: {}", output::time_text(job.last_error_at), job.last_error);
+    }
+    text
 }
 
 /// Returns the report of a rank that reaches the database.
@@ -130,6 +155,7 @@ fn text(session: &Session, status: &GetStatusResponse) -> Result<(), Failure> {
     if let Some(report) = status.scrub.as_ref().filter(|report| report.pgs > 0) {
         rows.push(("scrub", scrub::summary(report)));
     }
+    rows.extend(status.jobs.iter().map(|job| ("job", describe_job(job))));
     let health = health::of(status);
     output::line(&health.verdict)?;
     rows.iter().try_for_each(|(word, value)| output::line(format!("{word:<9} {value}")))?;

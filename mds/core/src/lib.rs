@@ -18,6 +18,7 @@
 //! | `usage/` | the counted usage of directories |
 //! | `trash/` | deletions that a trash keeps, and their entries for a reader |
 //! | `snapshots/` | versions of records, the inodes of clones, and answers from a snapshot |
+//! | `sweep/`, `pacer` | what the sweep frees, and in which order; the rests of background jobs |
 //! | `pipeline` | the commit order |
 //! | `records`, `pool_io` | keys on disk; reads and writes of the metadata pool |
 //! | `object_history` | the known holes of a file, and the losses that are older than its objects |
@@ -57,6 +58,7 @@ pub mod object_history;
 mod object_writers;
 mod ops;
 mod outcome;
+mod pacer;
 mod permission;
 pub mod pipeline;
 mod placement;
@@ -68,6 +70,7 @@ pub mod snapshots;
 mod spill;
 mod split;
 mod subtree_bounds;
+pub mod sweep;
 pub mod trash;
 mod tree;
 pub mod usage;
@@ -83,6 +86,7 @@ pub use merge::Merging;
 pub use namespace::Namespace;
 pub use ops::create::spread_shard;
 pub use ops::usage::may_see_usage;
+pub use pacer::Pacer;
 pub use placement::{Placement, stored_body};
 pub use spill::SpillContent;
 pub use split::Splitting;

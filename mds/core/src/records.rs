@@ -321,10 +321,10 @@ impl Key {
         (Bytes::from_static(b"k"), Bytes::from_static(b"l"))
     }
 
-    /// The ranges with the living, the saved and the earlier inodes of a pin. An inode only moves to a later one.
-    pub fn pinned_by(pin: Pin) -> [(Bytes, Bytes); 3] {
+    /// The ranges with the living, the saved and the earlier inodes from `first` on. An inode only moves to a later one.
+    pub fn states_of(first: Ino, count: u64) -> [(Bytes, Bytes); 3] {
         let bound = |kind: u8, ino: u64| prefix(kind, &[ino]).freeze();
-        b"igm".map(|kind| (bound(kind, pin.first.0), bound(kind, pin.first.0.saturating_add(pin.count))))
+        b"igm".map(|kind| (bound(kind, first.0), bound(kind, first.0.saturating_add(count))))
     }
 
     /// Start (inclusive) and end (exclusive) of all back links of an inode after `after`

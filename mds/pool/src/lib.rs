@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `store` | [`RecordStore`]: the records in the placement groups, or in a database |
 //! | `pool` | [`MetadataPool`]: the records as a rank uses them, also during a migration |
+//! | `pages` | [`Pages`]: a range of records, page by page |
 //! | `migration` | the steps of `pando pool migrate` |
 //! | `copy` | the copy of one shard |
 //!
@@ -13,9 +14,11 @@
 
 mod copy;
 pub mod migration;
+mod pages;
 mod pool;
 mod saved_map;
 mod store;
 
+pub use pages::Pages;
 pub use pool::MetadataPool;
 pub use store::{RecordStore, connect_database};

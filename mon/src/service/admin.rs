@@ -6,6 +6,7 @@ mod clients;
 mod directories;
 mod explain;
 mod health;
+mod jobs;
 mod osd_warnings;
 mod pg;
 mod schedules;

@@ -8,7 +8,7 @@ use axum::{Extension, Json, Router};
 use pando_metrics::{Scrape, check_viewer};
 use pando_mon_client::Awaited;
 use pando_proto::mon::admin_service_server::AdminService as _;
-use pando_proto::mon::{DirectoryUsage, GetActivityRequest};
+use pando_proto::mon::{DirectoryUsage, GetActivityRequest, JobReport};
 use pando_proto::{OsdId, Rank, SubtreeId};
 use pando_rpc::{HttpCaller, HttpRefusal};
 use serde_json::{Value, json};
@@ -51,6 +51,7 @@ async fn scrape(State(mon): State<Arc<Mon>>, Extension(caller): Extension<HttpCa
         add_storage(&mut scrape, &state);
         add_directories(&mut scrape, &state);
         add_schedules(&mut scrape, &state);
+        add_jobs(&mut scrape, &state);
     }
     Ok(scrape)
 }
@@ -119,6 +120,20 @@ fn add_storage(scrape: &mut Scrape, ClusterState { known, status, .. }: &Cluster
 fn add_schedules(scrape: &mut Scrape, ClusterState { schedules, .. }: &ClusterState) {
     let failing = schedules.iter().map(|(subtree, failure)| (*subtree, failure.is_some().into()));
     scrape.values("schedule_failing", "1 if a snapshot of the schedule is overdue.", "subtree", failing);
+}
+
+/// Adds the status of the background jobs. The label is `name`, because Prometheus sets `job` itself.
+fn add_jobs(scrape: &mut Scrape, ClusterState { status, .. }: &ClusterState) {
+    let mut add = |name: &str, help: &str, figure: fn(&JobReport) -> f64| {
+        scrape.values(name, help, "name", status.jobs.iter().map(|job| (&job.name, figure(job))));
+    };
+    add("job_last_pass_timestamp_seconds", "End of the last whole pass; 0 if never.", |job| {
+        job.last_pass_at as f64 / 1e9
+    });
+    add("job_last_error_timestamp_seconds", "Time of the last error; 0 if never.", |job| {
+        job.last_error_at as f64 / 1e9
+    });
+    add("job_overdue", "1 if the passes of the background job hang or keep failing.", |job| job.is_overdue.into());
 }
 
 /// Adds the figures of quotas and trashes. Metrics contain no names of directories.

@@ -5,7 +5,6 @@
 //! | this one | the records that are due, and the writers of their objects |
 //! | `copies` | the inode that a clone gets for an inode of a snapshot |
 //! | `fill` | the entries of a cloned directory, slice by slice |
-//! | `needed` | the closed snapshots that clones still need |
 //! | `numbers` | the inode numbers below `.snapshots`, and the way back to the inodes |
 //! | `shown` | answers about an inode below `.snapshots` |
 //!
@@ -13,7 +12,6 @@
 
 mod copies;
 mod fill;
-mod needed;
 mod numbers;
 mod shown;
 
@@ -30,7 +28,6 @@ use pando_proto::{ClientId, Errno, Error, Ino};
 pub use self::copies::{FurtherName, copy_for, sharing, stand_in_for_names};
 pub(crate) use self::fill::without_origin;
 pub use self::fill::{Filling, NewEntry};
-pub use self::needed::PinCensus;
 pub use self::numbers::{BY_NUMBER, inodes_behind, shown_number};
 pub use self::shown::Shown;
 use crate::Namespace;

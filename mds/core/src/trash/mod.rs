@@ -7,16 +7,15 @@ mod entries;
 mod retentions;
 
 use bytes::Bytes;
-use pando_proto::mds::{PurgeRecord, RemovalManner, RemovedNameRecord, Remover, Retention, SavedInodeRecord};
+use pando_proto::mds::{RemovalManner, RemovedNameRecord, Remover, Retention, SavedInodeRecord};
 use pando_proto::{Ino, SubtreeId};
 
 pub use self::entries::{FoundInode, Reader};
 pub(crate) use self::retentions::extend_retention;
 pub use self::retentions::retentions_of;
 use crate::data::check_writable;
-use crate::inode::{Inode, encode, in_objects};
+use crate::inode::{Inode, encode};
 use crate::interrupt::OpResult;
-use crate::placement::stored_body;
 use crate::records::Key;
 use crate::view::View;
 
@@ -85,30 +84,4 @@ pub(crate) fn save_inode(view: &mut View<'_>, ino: Ino, inode: &Inode) -> OpResu
     let record = SavedInodeRecord { inode: Some(inode), subtree: keeping.fixed_subtree.0, is_doomed: false };
     view.put_record(Key::SavedInode(ino), Some(encode(&record)));
     Ok(true)
-}
-
-/// The content of a saved inode, which the sweep has to delete before the record.
-#[derive(Debug)]
-pub enum Content {
-    /// An inline body under this key.
-    Body(Key),
-    /// The objects that this purge deletes.
-    Objects(PurgeRecord),
-}
-
-impl Content {
-    /// Returns the content of an inode, if it has any of its own.
-    pub fn of(ino: Ino, inode: &Inode) -> Option<Self> {
-        if !in_objects(inode) || inode.origin.is_some() {
-            return stored_body(ino, inode).map(Self::Body);
-        }
-        let Inode { pool, object_size, max_size, generation, .. } = *inode;
-        let purge = PurgeRecord { pool, object_size, max_size, generation: generation + 1, ..PurgeRecord::default() };
-        (max_size > 0).then_some(Self::Objects(purge))
-    }
-}
-
-/// Returns the value of a saved inode whose content is about to be deleted (R100).
-pub fn doomed(record: SavedInodeRecord) -> Bytes {
-    encode(&SavedInodeRecord { is_doomed: true, ..record })
 }

@@ -34,11 +34,6 @@ fn is_listed(subtree: &Subtree) -> bool {
     subtree.needs_counting() || subtree.trash_seconds > 0
 }
 
-/// Returns true if the figures of the ranks are needed.
-pub(super) fn exist(map: &ClusterMap) -> bool {
-    map.subtrees.values().any(is_listed)
-}
-
 /// Returns the part of the figures that the map has.
 fn describe(map: &ClusterMap, id: SubtreeId, subtree: &Subtree) -> DirectoryUsage {
     let is_counted = |subtree: &Subtree| subtree.counted_since != Epoch(0);

@@ -11,7 +11,7 @@ use pando_proto::{Error, OsdId, PgId, mon};
 
 use super::schedules::{self, Schedules};
 use super::space::Space;
-use super::{access, activity, directories, health, osd_warnings};
+use super::{access, activity, directories, health, jobs, osd_warnings};
 use crate::input::{Input, MonStates, Status};
 use crate::node::Leadership;
 
@@ -29,13 +29,10 @@ impl ClusterState {
     /// Adds the knowledge of the leader to a map.
     pub async fn of(leader: &crate::mon::Mon, map: Arc<ClusterMap>) -> Result<Self, Error> {
         let known = leader.ask_node(|reply| Input::Status { reply }).await?;
-        let mut directories = Vec::new();
-        if directories::exist(&map) {
-            let loads = leader.ask_node(|reply| Input::Loads { reply }).await?;
-            directories = directories::list(&map, &activity::current_loads(&map, loads));
-        }
+        let loads = activity::current_loads(&map, leader.ask_node(|reply| Input::Loads { reply }).await?);
+        let directories = directories::list(&map, &loads);
         let schedules = schedules::judge(&map, &known, leader.clock.wall_nanos());
-        let mut status = status(&map, &known, &schedules, *leader.leadership.borrow());
+        let mut status = status(&map, &known, &schedules, jobs::summarize(&map, &loads), *leader.leadership.borrow());
         status.warnings.extend(directories::advice(&map, &directories, leader.clock.wall_nanos()));
         Ok(Self { map, known, status, directories, schedules })
     }
@@ -46,7 +43,13 @@ pub(super) fn is_full(disk: &mon::DiskUsage) -> bool {
     disk.total_bytes > 0 && disk.writable_bytes == 0
 }
 
-fn status(map: &ClusterMap, known: &Status, schedules: &Schedules, leadership: Leadership) -> mon::GetStatusResponse {
+fn status(
+    map: &ClusterMap,
+    known: &Status,
+    schedules: &Schedules,
+    jobs: Vec<mon::JobReport>,
+    leadership: Leadership,
+) -> mon::GetStatusResponse {
     let count = |state| pgs_in_state(map, state).count() as u32;
     let space = Space::of(map, &known.disks);
     let report = |daemon: Daemon| mon::StoreReport {
@@ -62,7 +65,13 @@ fn status(map: &ClusterMap, known: &Status, schedules: &Schedules, leadership: L
     let health = health::judge(
         map,
         known,
-        [warnings(map, known), store_warnings(&faults), schedules::problems(map, schedules)].concat(),
+        [
+            warnings(map, known),
+            store_warnings(&faults),
+            schedules::problems(map, schedules),
+            jobs::problems(map, &jobs),
+        ]
+        .concat(),
     );
     mon::GetStatusResponse {
         cluster_id: Bytes::copy_from_slice(&map.cluster_id),
@@ -97,6 +106,7 @@ fn status(map: &ClusterMap, known: &Status, schedules: &Schedules, leadership: L
         pgs_to_upload: map.pgs.keys().filter(|id| map.needs_upload(**id)).count() as u32,
         scrub: Some(known.storage.scrub.clone()),
         pools: known.storage.pools.clone(),
+        jobs,
         voting_mons: known.mons.voters.iter().copied().collect(),
     }
 }

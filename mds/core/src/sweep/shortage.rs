@@ -14,10 +14,12 @@ const FULL_PAUSE: Duration = Duration::from_secs(15);
 
 /// The space of the fullest disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Space {
+pub enum Space {
+    /// No disk is short of space.
     Enough,
     /// The disk can take so many bytes.
     Low(u64),
+    /// A placement group refuses writes.
     Full,
 }
 

@@ -9,7 +9,7 @@ use crate::records::Pin;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub struct PinCensus {
+pub(super) struct PinCensus {
     /// The pins that were not living in the last pass. Such a pin never lives again.
     spent_before: BTreeSet<Pin>,
     /// The pins that are not living in this pass.

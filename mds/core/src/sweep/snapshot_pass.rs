@@ -1,0 +1,232 @@
+//! One pass over the pins and the versions, as a sequence of stages (R108).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pando_cluster_map::ClusterMap;
+use pando_proto::mds::{HoldingsRecord, VersionRecord};
+use pando_proto::osd::Record;
+use pando_proto::{Epoch, Error, Ino, ShardId, SubtreeId};
+
+use super::holdings::{self, UnnamedKeeper};
+use super::pins::{PinUse, Pins};
+use super::probe::{Finding, Probe};
+use super::versions::{FileStates, is_name_read, is_read};
+use super::{Batch, Page, Plan, Step};
+use crate::inode::{encode, is_file};
+use crate::pipeline::redo::decode_record;
+use crate::records::{Key, VersionKind};
+
+/// The work that a pass asks for. The caller reports its end with [`SnapshotPass::end_stage`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Stage {
+    /// Raise the fence of the sweep in all shards. Then wait until all subtrees have the map of the pass, and their
+    /// earlier batches are in the pool. From then on, only a fill adds a pin of a closed snapshot.
+    Settle,
+    /// Give each page of this range in all shards to [`SnapshotPass::examine`].
+    Sweep(Bytes, Bytes),
+    /// Wait for each map that the mons have committed.
+    AwaitNewestMap,
+    /// Give the paths of these clones to [`SnapshotPass::name_keeper`].
+    NameKeepers(Vec<UnnamedKeeper>),
+    /// Commit the new holdings.
+    StoreHoldings(Batch),
+}
+
+/// The stages in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Position {
+    Settle,
+    Pins,
+    AwaitNewestMap,
+    Versions,
+    NameKeepers,
+    StoreHoldings,
+    End,
+}
+
+/// The work for one page. It goes to [`SnapshotPass::conclude`] when all probes know enough.
+#[derive(Debug)]
+pub struct PageWork {
+    /// The probes, which may run at the same time.
+    pub probes: Vec<Probe>,
+    plan: Plan,
+}
+
+/// A pass that [`Progress::begin_pass`](super::Progress::begin_pass) has begun.
+#[derive(Debug)]
+pub struct SnapshotPass {
+    /// The map from the beginning of the pass. All decisions use it.
+    pub(super) map: Arc<ClusterMap>,
+    pub(super) position: Position,
+    /// The closed snapshots that are not known to be unused.
+    pub(super) closed: Vec<u32>,
+    /// The holdings in the pool, if they are known.
+    pub(super) stored_holdings: Option<HoldingsRecord>,
+    pub(super) pins: Pins,
+    pub(super) found: Found,
+}
+
+/// The results of the stages so far.
+#[derive(Debug, Default)]
+pub(super) struct Found {
+    is_settled: bool,
+    /// The pass has seen the pins of all shards.
+    pub has_all_pins: bool,
+    /// An epoch after the last use of all that no pin needs. It is only set if the pass has settled and has all pins.
+    pub unused_at: Option<Epoch>,
+    /// The pass has seen the versions of all shards.
+    pub has_all_versions: bool,
+    /// Some content is lent.
+    pub has_lent: bool,
+    holdings: HoldingsRecord,
+    /// The first failure of a stage.
+    pub error: Option<Error>,
+}
+
+impl SnapshotPass {
+    /// Returns the map of the pass.
+    pub fn map(&self) -> &Arc<ClusterMap> {
+        &self.map
+    }
+
+    /// Returns the present stage, or `None` at the end of the pass.
+    pub fn stage(&self) -> Option<Stage> {
+        let sweep = |(start, end)| Stage::Sweep(start, end);
+        Some(match self.position {
+            Position::Settle => Stage::Settle,
+            Position::Pins => sweep(Key::pins()),
+            Position::AwaitNewestMap => Stage::AwaitNewestMap,
+            Position::Versions => sweep(Key::versions()),
+            Position::NameKeepers => {
+                Stage::NameKeepers(holdings::keepers_to_name(&self.found.holdings, &self.pins.clones))
+            }
+            Position::StoreHoldings => Stage::StoreHoldings(holdings::store(&self.found.holdings)),
+            Position::End => return None,
+        })
+    }
+
+    /// Takes the result of the present stage, and the epoch of the rank's map at its end.
+    pub fn end_stage(&mut self, result: Result<(), Error>, epoch: Epoch) {
+        let is_done = result.is_ok();
+        if let Err(error) = result {
+            self.found.error.get_or_insert(error);
+        }
+        self.position = match self.position {
+            // The pass goes on after a failure of these two stages, because the unread versions depend on neither.
+            Position::Settle => {
+                self.found.is_settled = is_done;
+                Position::Pins
+            }
+            Position::Pins => {
+                self.found.has_all_pins = is_done;
+                if is_done && self.found.is_settled { Position::AwaitNewestMap } else { Position::Versions }
+            }
+            _ if !is_done => Position::End,
+            Position::AwaitNewestMap => {
+                // No rank has issued a token for an unused content under a later map than this one.
+                self.found.unused_at = Some(epoch);
+                Position::Versions
+            }
+            Position::Versions => {
+                self.found.has_all_versions = true;
+                let (kept, _) = self.kept_and_unused();
+                holdings::count_keepers(&mut self.found.holdings, kept, &self.pins.clones);
+                if self.found.has_all_pins { Position::NameKeepers } else { Position::End }
+            }
+            Position::NameKeepers if self.stored_holdings.as_ref() != Some(&self.found.holdings) => {
+                Position::StoreHoldings
+            }
+            Position::StoreHoldings => {
+                self.stored_holdings = Some(std::mem::take(&mut self.found.holdings));
+                Position::End
+            }
+            Position::NameKeepers | Position::End => Position::End,
+        };
+    }
+
+    /// Returns the closed snapshots that the pins need, and the others.
+    pub(super) fn kept_and_unused(&self) -> (Vec<u32>, Vec<u32>) {
+        let open = self.map.all_snapshots().filter(|it| self.map.is_open(it)).map(|it| it.number);
+        let needed = self.pins.census.needed(open);
+        self.closed.iter().partition(|number| needed.contains(number))
+    }
+
+    /// Sorts the records of a page of pins or of versions.
+    pub fn examine(&mut self, shard: ShardId, page: Page) -> PageWork {
+        let mut work = PageWork { probes: Vec::new(), plan: Plan::new(shard) };
+        let records = &mut work.plan.records;
+        let mut files = BTreeMap::<Ino, FileStates>::new();
+        for (key, value) in page {
+            match Key::decode(shard, &key) {
+                Some(Key::Pin(pin)) => work.probes.push(Probe::new(Finding::Pin(PinUse::new(pin)))),
+                Some(Key::NameVersion(_, _, until)) => {
+                    let Ok(version) = decode_record(&value) else { continue };
+                    if !is_name_read(&self.map, until, version) {
+                        records.deletes.push(key);
+                    }
+                }
+                Some(Key::Version(ino, kind)) => {
+                    let Ok(version) = decode_record::<VersionRecord>(&value) else { continue };
+                    if !is_read(&self.map, kind, &version) {
+                        records.deletes.push(key);
+                        if let Some(inode) = version.inode.filter(is_file) {
+                            files.entry(ino).or_insert_with(|| FileStates::new(ino)).add_unread(&inode);
+                        }
+                    } else if let VersionKind::Until(until) = kind {
+                        holdings::count(&mut self.found.holdings, &self.map, until, &version);
+                    } else if let VersionKind::Lent(vintage) = kind {
+                        self.found.has_lent = true;
+                        if let Some(epoch) = self.newly_unused(ino, vintage, &version) {
+                            records
+                                .puts
+                                .push(Record { key, value: encode(&VersionRecord { unused_at: epoch.0, ..version }) });
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+        let with_content = files.into_values().filter(|states| states.has_content);
+        work.probes.extend(with_content.map(|states| Probe::new(Finding::File(states))));
+        work
+    }
+
+    /// Returns the epoch since which a lent content is unused, if that is news (R109).
+    fn newly_unused(&self, ino: Ino, vintage: u32, version: &VersionRecord) -> Option<Epoch> {
+        let may_be_borrowed = Epoch(version.lent_at) >= self.map.oldest_token();
+        if version.unused_at > 0 || may_be_borrowed || self.pins.lent.contains(&(ino, vintage)) {
+            return None;
+        }
+        self.found.unused_at
+    }
+
+    /// Returns the steps for a page.
+    ///
+    /// # Panics
+    /// If a probe has not read all its records.
+    pub fn conclude(&mut self, PageWork { probes, mut plan }: PageWork) -> Vec<Step> {
+        for probe in probes {
+            assert!(
+                probe.next_scan().is_none(),
+                "I7: the sweep has to know all states of an inode before it frees any"
+            );
+            match probe.finding {
+                Finding::File(states) => states.free_contents(&mut plan),
+                Finding::Pin(usage) => {
+                    if !usage.is_in_use {
+                        plan.records.deletes.push(Key::Pin(usage.pin).encode());
+                    }
+                    self.pins.add(&self.map, usage);
+                }
+            }
+        }
+        plan.into_steps()
+    }
+
+    /// Takes the place of a clone that keeps a snapshot.
+    pub fn name_keeper(&mut self, snapshot: u32, path: &[u8], subtree: SubtreeId) {
+        self.found.holdings.keepers.entry(snapshot).or_default().first.push(holdings::keeper(path, subtree));
+    }
+}

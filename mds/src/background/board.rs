@@ -1,0 +1,126 @@
+//! The status of the background jobs of a rank. The heartbeats report it to the mons.
+//!
+//! A job is *stalled* for as long as its pass has made no progress, or for as long as it has failed again and again
+//! without a whole pass. The mons warn when that time is long. A job that rests is not stalled, however long the rest.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use pando_proto::mon::JobReport;
+use pando_proto::{Error, SubtreeId};
+use pando_rpc::Clock;
+use parking_lot::Mutex;
+
+/// Characters of an error in a report.
+const MAX_ERROR_CHARS: usize = 256;
+
+/// The kinds of background jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Job {
+    TrashSweep,
+    SnapshotSweep,
+    Schedules,
+    Counting,
+    Relief,
+}
+
+impl Job {
+    /// Returns the name in `pando status` and in the metrics.
+    fn name(self) -> &'static str {
+        match self {
+            Self::TrashSweep => "trash_sweep",
+            Self::SnapshotSweep => "snapshot_sweep",
+            Self::Schedules => "schedules",
+            Self::Counting => "counting",
+            Self::Relief => "relief",
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    report: JobReport,
+    /// The time of the last progress, while a pass runs.
+    progress_at: Option<Duration>,
+    /// The last progress before the first failure since the last whole pass, and the time of the latest failure.
+    failing: Option<(Duration, Duration)>,
+}
+
+/// The jobs of a rank.
+pub(crate) struct JobBoard {
+    clock: Arc<dyn Clock>,
+    entries: Mutex<Vec<Weak<Mutex<Entry>>>>,
+}
+
+impl JobBoard {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, entries: Mutex::default() }
+    }
+
+    /// Adds a job of a subtree. The job leaves the board when the last clone of its status is dropped.
+    pub fn add(&self, job: Job, subtree: SubtreeId) -> JobStatus {
+        let report = JobReport { name: job.name().to_owned(), subtree: subtree.0, ..JobReport::default() };
+        let entry = Arc::new(Mutex::new(Entry { report, ..Entry::default() }));
+        self.entries.lock().push(Arc::downgrade(&entry));
+        JobStatus { clock: Arc::clone(&self.clock), entry }
+    }
+
+    /// Returns the jobs that have begun a pass.
+    pub fn report(&self) -> Vec<JobReport> {
+        let now = self.clock.boottime();
+        let mut reports = Vec::new();
+        self.entries.lock().retain(|entry| {
+            let Some(entry) = entry.upgrade() else { return false };
+            let Entry { report, progress_at, failing } = &*entry.lock();
+            if progress_at.is_some() || report.last_pass_at != 0 || report.last_error_at != 0 {
+                let hanging_time = progress_at.map_or(Duration::ZERO, |time| now.saturating_sub(time));
+                let failing_time = failing.map_or(Duration::ZERO, |(since, latest)| latest.saturating_sub(since));
+                reports.push(JobReport { stalled_seconds: hanging_time.max(failing_time).as_secs(), ..report.clone() });
+            }
+            true
+        });
+        reports
+    }
+}
+
+/// The line of one job on the board. No call waits or does I/O.
+#[derive(Clone)]
+pub(crate) struct JobStatus {
+    clock: Arc<dyn Clock>,
+    entry: Arc<Mutex<Entry>>,
+}
+
+impl JobStatus {
+    /// Notes that a pass begins, or has made progress. A further call of this type has to follow soon.
+    pub fn note_progress(&self) {
+        self.entry.lock().progress_at = Some(self.clock.boottime());
+    }
+
+    /// Notes that the job has nothing to do, or waits for its turn. Its failures so far do not count as a stall any more.
+    pub fn note_idle(&self) {
+        let mut entry = self.entry.lock();
+        entry.progress_at = None;
+        entry.failing = None;
+    }
+
+    /// Notes the end of a whole pass.
+    pub fn note_whole_pass(&self) {
+        self.note_idle();
+        self.entry.lock().report.last_pass_at = self.clock.wall_nanos();
+    }
+
+    /// Notes and logs a failure of a pass, or of a part of it. A repeated error is logged once.
+    pub fn note_failure(&self, error: &Error) {
+        let now = self.clock.boottime();
+        let text: String = error.to_string().chars().take(MAX_ERROR_CHARS).collect();
+        let Entry { report, progress_at, failing } = &mut *self.entry.lock();
+        if failing.is_none() || report.last_error != text {
+            let subtree = SubtreeId(report.subtree);
+            tracing::warn!(job = report.name, %subtree, %error, "a pass of a background job has failed; it is repeated");
+        }
+        let last_progress = progress_at.take().unwrap_or(now);
+        *failing = Some((failing.map_or(last_progress, |(since, _)| since), now));
+        report.last_error = text;
+        report.last_error_at = self.clock.wall_nanos();
+    }
+}
