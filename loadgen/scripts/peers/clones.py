@@ -1,14 +1,11 @@
-"""The rows about snapshots and clones. The arguments are those of `work.py`. TOOLS is the JSON of `System.tools`."""
+"""The groups about snapshots and clones."""
 
-import json
 import random
-import sys
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from statistics import median
 
 from .work import SEED, Work, check, create, run, sync_directory
 
@@ -23,22 +20,10 @@ TREE_LIST = Path(__file__).resolve().parents[2] / "traces/full-tree.tsv.zst"
 
 
 class Clones(Work):
-    def __init__(self, a: Path, b: Path, scale: float, tools: dict[str, list[str]]) -> None:
-        super().__init__(a, b, scale)
-        self.tools = tools
-
-    def pando(self, *words: str | Path) -> None:
-        """Runs the command `pando`. Each path is one on mount A."""
-        named = (f"/{word.relative_to(self.a.parent)}" if isinstance(word, Path) else word for word in words)
-        run(*self.tools["pando"], *named)
-
     def repeated(self, row: str, step: Callable[[int], object]) -> None:
-        times = []
         for number in range(REPEATS):
-            began = time.monotonic()
-            step(number)
-            times.append(time.monotonic() - began)
-        self.rows[f"{row} (s)"] = median(times)
+            with self.timed(row):
+                step(number)
 
     def clones(self) -> None:
         files, source = self.scaled(FILES), self.a / "source"
@@ -97,7 +82,7 @@ class Clones(Work):
                 self.rows[f"longest create+fsync {name}, {kind} snapshots (s)"] = writer.result()
 
     def replay(self, directory: Path, *options: str) -> None:
-        run(*self.tools["loadgen"], "replay", "--trace=medium", f"--target=posix:{directory}", *options)
+        self.loadgen(directory, "replay", "--trace=medium", *options)
 
     def make_linux_tree(self) -> Path:
         """Returns an archive of all files of Linux, with the generated files that the recorded build reads."""
@@ -155,7 +140,6 @@ class Clones(Work):
 
     def builds(self) -> None:
         """Replays a build in trees with a snapshot, and in trees without one, in turn."""
-        times: dict[str, list[float]] = {"without": [], "after": []}
         for number in range(2 * REPEATS if "pando" in self.tools else 0):
             kind = ("without", "after", "after", "without")[number % 4]
             top = self.a / str(number)
@@ -163,26 +147,10 @@ class Clones(Work):
             self.pando("subtree", "split", top)
             self.replay(top, f"--clients={JOBS}", "--phases=unpack")
             # Both kinds begin without exclusive leases.
-            self.pando("snapshot", "create", top, "v1") if kind == "after" else self.pando("du", "-s", top)
-            began = time.monotonic()
-            self.replay(top, f"--clients={JOBS}", "--phases=build")
-            sync_directory(top)
-            times[kind].append(time.monotonic() - began)
-        self.rows |= {f"{JOBS} builds {kind} a snapshot (s)": median(found) for kind, found in times.items() if found}
-
-
-GROUPS: dict[str, Callable[[Clones], None]] = {
-    group.__name__: group for group in (Clones.clones, Clones.workspaces, Clones.builds)
-}
-
-
-def main() -> None:
-    group, scale, tools, a, b = sys.argv[1:]
-    work = Clones(Path(a, group), Path(b, group), float(scale), json.loads(tools))
-    work.a.mkdir()
-    GROUPS[group](work)
-    print(json.dumps(work.rows))
-
-
-if __name__ == "__main__":
-    main()
+            if kind == "after":
+                self.pando("snapshot", "create", top, "v1")
+            else:
+                self.pando("du", "-s", top)
+            with self.timed(f"{JOBS} builds {kind} a snapshot"):
+                self.replay(top, f"--clients={JOBS}", "--phases=build")
+                sync_directory(top)

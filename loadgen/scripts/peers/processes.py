@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -59,10 +60,11 @@ def interrupts_deferred() -> Iterator[None]:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
-def is_mounted(directory: Path) -> bool:
-    """Asks the kernel's table, because a `stat` would wait for the file system."""
-    escaped = b"".join(b"\\%03o" % byte if byte in b" \t\n\\" else bytes([byte]) for byte in bytes(directory))
-    return any(line.split(b" ")[1] == escaped for line in Path("/proc/self/mounts").read_bytes().splitlines())
+def mounts_below(directory: Path) -> list[Path]:
+    """Returns the mount points at and below a path, from the kernel's table: a `stat` would wait for the mount."""
+    escaped = (line.split(b" ")[1] for line in Path("/proc/self/mounts").read_bytes().splitlines())
+    plain = (re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), name) for name in escaped)
+    return [path for name in plain if (path := Path(os.fsdecode(name))).is_relative_to(directory)]
 
 
 def listening_addresses() -> list[str]:
@@ -93,7 +95,6 @@ class Processes:
         self.beside_mounts: list[Word] = []
         self.daemons: dict[str, Child] = {}
         self.workers: list[Child] = []
-        self.mounts: list[Path] = []
 
     def make_directory(self, name: str) -> Path:
         path = self.directory / name
@@ -111,21 +112,22 @@ class Processes:
     def start(self, name: str, *command: Word) -> None:
         self.daemons[name] = self._spawn(name, *command)
 
-    def mount_twice(self, *command: Word, own: Callable[[str], Sequence[Word]] = lambda _: []) -> tuple[Path, Path]:
-        """Runs a mount program, which stays in the foreground and takes its directory as the last word.
+    def mount(self, name: str, *command: Word) -> Path:
+        """Runs a mount program, which stays in the foreground and takes its directory as the last word."""
+        directory = self.make_directory(name)
+        self.start(name, *self.beside_mounts, *command, directory)
+        self.wait_for(name, lambda: bool(mounts_below(directory)))
+        return directory
 
-        `own` returns further words for the mount with a name. All servers have to listen by now.
-        """
+    def mount_twice(self, *command: Word, own: Callable[[str], Sequence[Word]] = lambda _: []) -> tuple[Path, Path]:
+        """Makes both mounts. `own` returns further words for the mount with a name. All servers have to listen."""
         if self.delay:
             microseconds = f"--delay={round(self.delay.milliseconds * 1000)}us"
             self.start("delay", self.delay.loadgen, "delay", microseconds, *listening_addresses())
             self.wait_for("the delay", lambda: "\n" in self.output("delay"))
             self.beside_mounts = ["nsenter", f"--net={self.output('delay').strip()}"]
-        for name in ("mount-a", "mount-b"):
-            self.mounts.append(self.make_directory(name))
-            self.start(name, *self.beside_mounts, *command, *own(name), self.mounts[-1])
-        self.wait_for("the mounts", lambda: all(map(is_mounted, self.mounts)))
-        return self.mounts[0], self.mounts[1]
+        a, b = (self.mount(name, *command, *own(name)) for name in ("mount-a", "mount-b"))
+        return a, b
 
     def complete(self, name: str, timeout: float, *command: Word) -> str:
         """Runs a program that uses the mounts, and returns its output."""
@@ -153,11 +155,11 @@ class Processes:
         children = [*reversed(self.daemons.values()), *self.workers]
         for child in children:
             kill(child)
-        for mount in filter(is_mounted, self.mounts):
+        for mount in reversed(mounts_below(self.directory)):
             with contextlib.suppress(Failure):
                 run("umount", "--lazy", "--no-canonicalize", "--internal-only", mount, timeout=STOP_TIMEOUT_SECONDS)
         left = [f"process {child.pid}" for child in children if child.poll() is None]
-        left += map(str, filter(is_mounted, self.mounts))
+        left += map(str, mounts_below(self.directory))
         if left:
             print(f"{self.directory} stays, because these do not end: {', '.join(left)}", file=sys.stderr)
         else:

@@ -5,7 +5,8 @@ import json
 import os
 import uuid
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from types import MappingProxyType
 
@@ -15,12 +16,19 @@ CLONE_NEWNET = 0x40000000
 OSDS = 3
 
 
-def enter_private_network() -> None:
+@contextmanager
+def private_network() -> Iterator[None]:
     """Moves this process and its future children to a new network that has only a loopback device."""
-    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET) != 0:
-        raise Failure(f"cannot create a network namespace: {os.strerror(ctypes.get_errno())}")
-    run("ip", "link", "set", "lo", "up")
-    run("ip", "address", "add", f"{SECOND_LOOPBACK_ADDRESS}/32", "dev", "lo")
+    libc = ctypes.CDLL(None, use_errno=True)
+    with open("/proc/self/ns/net") as earlier:
+        if libc.unshare(CLONE_NEWNET) != 0:
+            raise Failure(f"cannot create a network namespace: {os.strerror(ctypes.get_errno())}")
+        try:
+            run("ip", "link", "set", "lo", "up")
+            run("ip", "address", "add", f"{SECOND_LOOPBACK_ADDRESS}/32", "dev", "lo")
+            yield
+        finally:
+            libc.setns(earlier.fileno(), CLONE_NEWNET)
 
 
 def format_settings(settings: Mapping[str, object]) -> str:
@@ -31,6 +39,7 @@ class System(ABC):
     # The Debian package of each program that the system needs, and the package of PyPI for the others.
     packages: Mapping[str, str] = MappingProxyType({})
     python_packages: Mapping[str, str] = MappingProxyType({})
+    has_private_network = True
 
     def version(self) -> str | None:
         return None
@@ -50,23 +59,55 @@ class Local(System):
         return directory, directory
 
 
+class Floor(System):
+    def __init__(self, loadgen: Path) -> None:
+        self.loadgen = loadgen
+
+    def start(self, processes: Processes) -> tuple[Path, Path]:
+        directory = processes.mount("floor", self.loadgen, "floor", "--fuse")
+        return directory, directory
+
+
 class Pando(System):
-    def __init__(self, program: Path, replicas: int) -> None:
-        self.program, self.replicas = program, replicas
+    def __init__(self, program: Path, *options: str) -> None:
+        self.program, self.options = program, options
         self.mons = ""
+        self.credentials: Path | None = None
 
     def tools(self) -> dict[str, list[str]]:
-        return {"pando": [str(self.program), "--mons", self.mons]}
+        """`target` has the options of loadgen for this cluster. `mount` lacks a credential."""
+        admin = [f"--credential={self.credentials}/admin.root.pem"] if self.credentials else []
+        tools = {
+            "pando": [str(self.program), "--mons", self.mons, *admin],
+            "mount": [str(self.program), "--mons", self.mons, "mount"],
+            "target": [f"--target=pando:{self.mons}", *admin],
+        }
+        if self.credentials:
+            tools["credentials"] = [str(self.credentials)]
+        return tools
 
     def version(self) -> str:
         return f"Pando {run(self.program, '--version').split()[1]}"
 
-    def start(self, processes: Processes) -> tuple[Path, Path]:
-        options = [f"--osds={OSDS}", f"--replicas={self.replicas}", "--mon-port=0", "--json"]
-        processes.start("up", self.program, "up", "--data", processes.directory / "data", *options)
+    def start_cluster(self, processes: Processes) -> None:
+        """Starts the daemons, with the data of an earlier start in the same directory."""
+        data = processes.directory / "data"
+        processes.start("up", self.program, "up", "--json", "--data", data, f"--osds={OSDS}", *self.options)
         processes.wait_for("the cluster", lambda: "\n" in processes.output("up"))
         self.mons = ",".join(json.loads(processes.output("up").splitlines()[0])["mons"])
-        return processes.mount_twice(self.program, "mount", "--mons", self.mons, "/")
+        if "--secure" in self.options:
+            self.credentials = data / "credentials"
+
+    def start(self, processes: Processes) -> tuple[Path, Path]:
+        self.start_cluster(processes)
+        return processes.mount_twice(*self.tools()["pando"], "mount", "/")
+
+
+class PandoOnStores(Pando):
+    has_private_network = False
+
+    def __init__(self, program: Path, metadata: str, data: str) -> None:
+        super().__init__(program, f"--metadata-store={metadata}", f"--data-store={data}", "--mon-port=0", "--http=off")
 
 
 class MooseFs(System):
@@ -196,12 +237,22 @@ class Ceph(System):
         return processes.write("ceph.conf", f"[global]\n{format_settings(settings)}")
 
 
-def all_systems(pando: Path) -> dict[str, System]:
-    return {
+DEFAULT_SYSTEMS = ["local", "pando1", "moosefs", "juicefs", "pando3", "ceph3"]
+
+
+def all_systems(pando: Path, loadgen: Path, database: str | None, bucket: str | None) -> dict[str, System]:
+    systems = {
         "local": Local(),
-        "pando1": Pando(pando, replicas=1),
+        "floor": Floor(loadgen),
+        "pando1": Pando(pando, "--replicas=1"),
         "moosefs": MooseFs(),
         "juicefs": JuiceFs(),
-        "pando3": Pando(pando, replicas=3),
+        "pando3": Pando(pando, "--replicas=3"),
+        "pando3-tls": Pando(pando, "--replicas=3", "--secure"),
         "ceph3": Ceph(),
     }
+    if bucket:
+        systems["pando-s3"] = PandoOnStores(pando, f"{bucket}/all", f"{bucket}/all")
+    if bucket and database:
+        systems["pando-pg-s3"] = PandoOnStores(pando, database, f"{bucket}/data")
+    return systems

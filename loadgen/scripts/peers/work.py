@@ -1,8 +1,4 @@
-"""The rows of the table, in groups. Mount A writes, and mount B is the other mount.
-
-`python3 -m peers.work GROUP SCALE TOOLS A B` runs one group, and prints its rows as a JSON object.
-The caller sets the deadline.
-"""
+"""The groups of everyday work, and the base of all groups. Mount A writes, and mount B is the other mount."""
 
 import io
 import json
@@ -13,10 +9,13 @@ import subprocess
 import sys
 import tarfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from statistics import median
+from typing import Any
 
 SEED = 1
 # Amounts at scale 1.
@@ -39,6 +38,16 @@ COLD_SECONDS = 7
 
 def run(*command: str | Path) -> bytes:
     return subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout
+
+
+@contextmanager
+def running(*command: str | Path) -> Iterator[subprocess.Popen[bytes]]:
+    """Runs a daemon until the end of the block."""
+    with subprocess.Popen(command, stdout=sys.stderr) as daemon:
+        try:
+            yield daemon
+        finally:
+            daemon.terminate()
 
 
 def read_tree(parent: Path) -> bytes:
@@ -117,19 +126,39 @@ def unpack(data: bytes) -> dict[str, bytes]:
 
 
 class Work:
-    def __init__(self, a: Path, b: Path, scale: float) -> None:
-        self.a, self.b, self.scale = a, b, scale
+    """The work of one group on one system. `tools` comes from `System.tools`, and also has `loadgen`."""
+
+    def __init__(self, a: Path, b: Path, scale: float, tools: dict[str, list[str]]) -> None:
+        self.a, self.b, self.scale, self.tools = a, b, scale, tools
         self.rows: dict[str, float] = {}
+        self.timings: defaultdict[str, list[float]] = defaultdict(list)
+        # Checksums of results that have to be the same on all systems.
+        self.checksums: dict[str, str] = {}
+
+    def pando(self, *words: str | Path) -> bytes:
+        """Runs the command `pando`. Each path is one on mount A."""
+        named = (f"/{word.relative_to(self.a.parent)}" if isinstance(word, Path) else word for word in words)
+        return run(*self.tools["pando"], *named)
+
+    def loadgen(self, target: Path | None, *words: str) -> Any:
+        """Runs loadgen in a directory, or else through the SDK, and returns its report."""
+        options = [f"--target=posix:{target}"] if target else self.tools["target"]
+        run(*self.tools["loadgen"], *words, *options, "--json=report.json")
+        return json.loads(Path("report.json").read_text())
 
     def scaled(self, amount: int) -> int:
         return max(1, round(amount * self.scale))
 
     @contextmanager
     def timed(self, row: str, files: int | None = None) -> Iterator[None]:
-        """Records the seconds that the block takes, or with `files` their number per second."""
+        """Records the seconds that the block takes, or with `files` their number per second.
+
+        A row that is timed several times gets the median.
+        """
         start = time.monotonic()
         yield
-        seconds = time.monotonic() - start
+        self.timings[row].append(time.monotonic() - start)
+        seconds = median(self.timings[row])
         self.rows[f"{row} ({'files/s' if files else 's'})"] = files / seconds if files else seconds
 
     def tree(self) -> None:
@@ -248,21 +277,3 @@ class Work:
         direct = ["--bs=4k", "--direct=1", "--ioengine=libaio", "--iodepth=64", "--time_based", runtime]
         fio("other mount: random 4 KiB reads, direct, depth 64", self.b / "large", mib, "randread", *direct)
         fio("random 4 KiB writes + fsync, direct, depth 64", self.a / "large", mib, "randwrite", *direct)
-
-
-GROUPS: dict[str, Callable[[Work], None]] = {
-    group.__name__: group
-    for group in (Work.tree, Work.cold, Work.synced, Work.shared, Work.polled, Work.samples, Work.stream)
-}
-
-
-def main() -> None:
-    group, scale, _, a, b = sys.argv[1:]
-    work = Work(Path(a, group), Path(b, group), float(scale))
-    work.a.mkdir()
-    GROUPS[group](work)
-    print(json.dumps(work.rows))
-
-
-if __name__ == "__main__":
-    main()

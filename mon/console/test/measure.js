@@ -1,4 +1,4 @@
-// Measures the cost of the metrics and the console. docs/performance.md has the command and the figures.
+// Measures the cost of the metrics and the console. loadgen/README.md has the command.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
