@@ -28,7 +28,9 @@ groups:
         expr: pando_osd_disk_writable_bytes == 0
         for: 1m
         labels: { severity: critical }
-        annotations: { summary: "{{ $labels.instance }} is full, and takes only deletes." }
+        annotations:
+          summary: "{{ $labels.instance }} is full, and takes only deletes."
+          description: "Add OSDs, or remove files and the snapshots that hold them: see docs/space.md."
 
       - alert: PandoDataDamaged
         expr: max by (job) (pando_cluster_scrub_damaged_parts) > 0
@@ -51,7 +53,9 @@ groups:
         expr: pando_osd_disk_used_bytes / pando_osd_disk_size_bytes >= 0.85
         for: 10m
         labels: { severity: warning }
-        annotations: { summary: "The disk of {{ $labels.instance }} is nearly full." }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is nearly full."
+          description: "Add OSDs, or remove files and the snapshots that hold them: see docs/space.md."
 
       - alert: PandoPoolFillsUp
         expr: min by (job, pool) (pando_cluster_pool_until_full_seconds) < 4 * 3600
