@@ -6,6 +6,7 @@ mod guard;
 mod http_port;
 mod metered;
 mod peer;
+mod reflection;
 mod same_origin;
 
 use std::future::ready;
@@ -15,8 +16,6 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use pando_proto::access::AccessList;
-use prost::Message as _;
-use prost_types::FileDescriptorSet;
 use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::transport::Server;
@@ -45,26 +44,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Creates the routes that each daemon offers: health checks, and reflection (v1 and v1alpha) for the services in
 /// `package`, for example `pando.mds.v1`.
 pub async fn standard_routes(package: &str) -> Routes {
-    let descriptors = descriptors(package);
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_file_descriptor_set(descriptors.clone())
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
     let (reporter, health) = tonic_health::server::health_reporter();
     reporter.set_service_status("", tonic_health::ServingStatus::Serving).await;
-    let v1 = reflection().build_v1().expect("our own descriptors are valid");
-    let v1alpha = reflection().build_v1alpha().expect("our own descriptors are valid");
-    Routes::new(health).add_service(v1).add_service(v1alpha)
-}
-
-/// Returns the descriptors of all messages, because packages use each other's, but only the services of `package`.
-fn descriptors(package: &str) -> FileDescriptorSet {
-    let mut all = FileDescriptorSet::decode(pando_proto::FILE_DESCRIPTOR_SET).expect("our own descriptors are valid");
-    for file in all.file.iter_mut().filter(|file| file.package() != package) {
-        file.service.clear();
-    }
-    all
+    reflection::add_to(Routes::new(health), package)
 }
 
 /// Serves until `shutdown`. Running calls then get a short time to end. A secured listener admits only daemons and
