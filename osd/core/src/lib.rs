@@ -14,6 +14,7 @@
 //! | `names` | the first names in a range, for its deletion in steps (R85) |
 //! | `fence` | which batches enter a shard (R2) |
 //! | `session`, `object` | which mutations of objects are applied (R22) |
+//! | `vintage` | which object has an earlier content, and which contents are freed (R102, R103) |
 //! | `access` | which sessions and tokens may use objects (R54, R55) |
 //! | `tombstones` | which tombstones are deleted next |
 //! | `cache` | bounded cache for fences and headers |
@@ -41,6 +42,7 @@ mod scrub;
 mod session;
 mod span;
 mod tombstones;
+mod vintage;
 
 pub use access::{ObjectToken, Sessions};
 pub use change::{Change, ObjectHeader, ObjectKey};
@@ -60,3 +62,4 @@ pub use request::{
 pub use room::Room;
 pub use scrub::ScrubOutcome;
 pub use span::{Content, Patch, RecordPage, Span};
+pub use vintage::{Thinning, find_kept};

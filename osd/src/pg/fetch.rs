@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use pando_osd_core::{ObjectHeader, ObjectKey, Reads, Sessions, check_read_generation, effective_header, keys};
-use pando_proto::generation::vintage_of;
 use pando_proto::osd::{
     GetResponse, ListResponse, MaybeRecord, ObjectId, ReadResponse, Record, ScanResponse, StatResponse,
 };
@@ -194,12 +193,8 @@ fn find_kept(
     object: ObjectKey,
     vintage: u32,
 ) -> Result<Option<(ObjectKey, ObjectHeader)>, EngineError> {
-    let has_begun = |header: &ObjectHeader| !header.deleted && vintage_of(header.generation) <= vintage;
-    if let Some(header) = engine.header(pg, object)?.filter(has_begun) {
-        return Ok(Some((object, header)));
-    }
-    let next_copy = engine.list_objects(pg, Some(object.copy_before(vintage)), 1)?.pop();
-    Ok(next_copy.filter(|(copy, header)| copy.original().is_some_and(|(of, _)| of == object) && has_begun(header)))
+    let next_after = |key| Ok(engine.list_objects(pg, Some(key), 1)?.pop());
+    pando_osd_core::find_kept(object, engine.header(pg, object)?, vintage, next_after)
 }
 
 fn get(engine: &dyn Engine, pg: PgId, key: Option<&Bytes>, bytes: &AtomicUsize) -> Result<Answer, Error> {

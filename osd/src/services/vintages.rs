@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use pando_osd_core::{ObjectHeader, ObjectKey, Request, VintageChange, VintageStep};
+use pando_osd_core::{ObjectHeader, ObjectKey, Request, Thinning, VintageChange, VintageStep};
 use pando_proto::generation::vintage_of;
 use pando_proto::osd::{ListResponse, ObjectId, ThinRequest};
 use pando_proto::{Epoch, Error, Ino, PgId, Reason};
@@ -47,10 +47,9 @@ impl<'a> Vintages<'a> {
         unary(self.osd, Ok(Checked { pg: self.pg, map_epoch: self.map_epoch, call, bytes })).await
     }
 
-    async fn step(self, object: ObjectKey, generation: u64, step: VintageStep) -> Result<(), Error> {
-        let bytes = if let VintageStep::Keep(_, data) = &step { data.len() } else { 0 };
-        let change = Box::new(VintageChange { object, generation, step });
-        self.call(Call::Write(Request::Vintage(change)), bytes).await.map(drop)
+    async fn step(self, change: VintageChange) -> Result<(), Error> {
+        let bytes = if let VintageStep::Keep(_, data) = &change.step { data.len() } else { 0 };
+        self.call(Call::Write(Request::Vintage(Box::new(change))), bytes).await.map(drop)
     }
 
     async fn page(self, first: ObjectKey) -> Result<Page, Error> {
@@ -72,7 +71,8 @@ impl<'a> Vintages<'a> {
         let Answer::Read(content) = self.call(Call::Read(read), MAX_OBJECT_BYTES as usize).await? else {
             return Err(Error::from_tonic(&mismatch()));
         };
-        self.step(object, seen, VintageStep::Keep(vintage_of(generation), content.data)).await
+        let step = VintageStep::Keep(vintage_of(generation), content.data);
+        self.step(VintageChange { object, generation: seen, step }).await
     }
 
     /// Lists the objects of a file after `after` that exist, or have a copy.
@@ -97,48 +97,15 @@ impl<'a> Vintages<'a> {
 
     /// Frees all that neither the file nor one of the read vintages needs.
     pub async fn thin(self, request: ThinRequest) -> Result<(), Error> {
-        let ThinRequest { object, read_vintages, generation, has_ended, .. } = request;
-        let first = ObjectKey { ino: Ino(object.unwrap_or_default().ino), index: 0 };
-        let present = if has_ended { u32::MAX } else { vintage_of(generation) };
-        let read = BTreeSet::from_iter(read_vintages);
-        let is_read = |from: u32, until: u32| read.range(from..).next().is_some_and(|vintage| *vintage < until);
-        if has_ended {
-            self.step(first, generation, VintageStep::SetFloor).await?;
+        let (mut thinning, floor) = Thinning::begin(&request);
+        if let Some(floor) = floor {
+            self.step(floor).await?;
         }
-        // The objects come first, because a write copies each one that is not raised. A late write may also come between
-        // the list and a step, so the list is read until it has nothing to do.
-        let of_object = |_: ObjectKey, from: u32| match from < present && !is_read(from, present) {
-            true if has_ended => Some(VintageStep::Forget),
-            true => Some(VintageStep::Raise(present)),
-            false => None,
-        };
-        while self.walk(first, of_object).await? {}
-        // A copy from after the request may belong to a snapshot that the request does not know.
-        let of_copy = |copy: ObjectKey, from: u32| {
-            let (_, until) = copy.original()?;
-            (until <= present && !is_read(from, until)).then_some(VintageStep::Forget)
-        };
-        self.walk(first.copy_before(0), of_copy).await.map(drop)
-    }
-
-    /// Makes the step that `choose` returns for each object from `first` on, by its vintage. Returns false if there was none.
-    async fn walk(
-        self,
-        first: ObjectKey,
-        choose: impl Fn(ObjectKey, u32) -> Option<VintageStep>,
-    ) -> Result<bool, Error> {
-        let mut has_worked = false;
-        let mut next = Some(first);
-        while let Some(from) = next {
-            let (page, rest) = self.page(from).await?;
-            let mut steps = Vec::new();
-            for (object, ObjectHeader { generation, .. }) in page {
-                steps.extend(choose(object, vintage_of(generation)).map(|step| self.step(object, generation, step)));
-            }
-            has_worked |= !steps.is_empty();
-            stream::iter(steps).buffer_unordered(PARALLEL_STEPS).try_collect::<()>().await?;
-            next = rest;
+        while let Some(first) = thinning.next_page() {
+            let (page, rest) = self.page(first).await?;
+            let steps = stream::iter(thinning.plan_page(&page, rest)).map(|change| self.step(change));
+            steps.buffer_unordered(PARALLEL_STEPS).try_collect::<()>().await?;
         }
-        Ok(has_worked)
+        Ok(())
     }
 }

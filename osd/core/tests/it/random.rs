@@ -7,14 +7,45 @@ fn run(seed: u64, steps: usize) -> World {
     for _ in 0..steps {
         world.step();
     }
+    finish(&mut world);
+    world
+}
+
+fn finish(world: &mut World) {
     world.settle();
     world.check();
-    world
+    world.thin();
+    world.check();
+}
+
+/// Each vintage that is still read returns its bytes, also after a scrub has repaired it. A `Thin` leaves nothing else.
+#[test]
+fn r102_r103_vintages_keep_their_bytes_until_nobody_reads_them() {
+    let (mut copies_read, mut thins, mut freed_files, mut repairs) = (0, 0, 0, 0);
+    for seed in 0..200 {
+        println!("seed {seed}");
+        let mut world = World::new(seed);
+        world.has_only_vintages = true;
+        world.faults = seed % 3 > 0;
+        for _ in 0..6000 {
+            world.step();
+        }
+        world.settle();
+        repairs += u64::from(world.damage_a_vintage_and_scrub());
+        finish(&mut world);
+        let counts = world.vintage_counts();
+        copies_read += counts.copies_read;
+        thins += counts.thins;
+        freed_files += counts.freed_files;
+    }
+    let reached = format!("{copies_read} reads of copies, {thins} thins, {freed_files} freed files, {repairs} repairs");
+    println!("{reached}");
+    assert!(copies_read > 300 && thins > 1000 && freed_files > 20 && repairs > 20, "too few events: {reached}");
 }
 
 /// The faults are crashes, isolation, broken streams, late copies, slow maps, and disks that lose their last writes.
 /// Writes that were acknowledged, or read, survive, and in the end all copies are equal (I1, I2, R2, R22, R25, R26,
-/// R78, R79).
+/// R78, R79, R102, R103).
 /// `PANDO_SEEDS=1000..5000` chooses other seeds.
 #[test]
 #[ignore = "slow: .ci/run runs it"]

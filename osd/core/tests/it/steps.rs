@@ -8,6 +8,7 @@ mod lost;
 mod purges;
 mod serving;
 mod unreadable;
+mod vintages;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

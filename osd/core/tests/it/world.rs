@@ -5,6 +5,8 @@ mod faults;
 mod mon;
 mod nodes;
 mod purges;
+mod scrubs;
+mod vintages;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,6 +27,10 @@ pub const NODES: usize = 3;
 const PG: PgId = PgId { pool: METADATA_POOL, index: 0 };
 /// Number of clients. Each has its own shard and its own object.
 const CLIENTS: usize = 4;
+/// Number of sessions: two for each client, and one for the file with vintages.
+const SESSIONS: u64 = 2 * CLIENTS as u64 + 1;
+/// Errors that do not depend on generations.
+const PASSING: [Reason; 5] = [Reason::NotOwner, Reason::Unavailable, Reason::Storage, Reason::Corrupt, Reason::NoSpace];
 /// Earlier states of a disk that a fault may bring back.
 const HISTORY: usize = 64;
 
@@ -97,9 +103,16 @@ enum Operation {
     Write(u64),
     ReadRecord,
     ReadObject,
-    Fill { generation: u64, index: u64 },
-    Purge { generation: u64 },
+    Fill {
+        generation: u64,
+        index: u64,
+    },
+    Purge {
+        generation: u64,
+    },
     Scribble,
+    /// A request of this call for the file with vintages.
+    Vintage(u64),
 }
 
 #[derive(Default, Clone)]
@@ -133,6 +146,10 @@ pub struct World {
     open: BTreeMap<(usize, usize), bool>,
     isolated: Vec<bool>,
     clients: Vec<Client>,
+    kept_file: vintages::KeptFile,
+    scrub: scrubs::Scrub,
+    /// Only the file with vintages is used, so that a short run takes that file further.
+    pub has_only_vintages: bool,
     pub faults: bool,
     /// A disk has lost acknowledged writes, and the other copies have not repaired it yet. Only one such fault happens
     /// at a time.
@@ -189,6 +206,9 @@ impl World {
             open: BTreeMap::new(),
             isolated: vec![false; NODES],
             clients: vec![Client::default(); CLIENTS],
+            kept_file: Default::default(),
+            scrub: Default::default(),
+            has_only_vintages: false,
             faults: true,
             lost: false,
             losses: 0,
@@ -205,13 +225,15 @@ impl World {
     pub fn step(&mut self) {
         let primary = self.nodes[self.map.members[0].0 as usize].pg.status();
         self.lost &= !(primary.active && primary.config == self.map.config);
-        match self.dice.below(12) {
+        match self.dice.below(13) {
             0..=2 => self.deliver(),
             3..=4 => self.sync(),
             5..=6 => self.job(),
             7 => self.learn(),
             8 => self.connect(),
             9..=10 => self.client(),
+            11 if !self.ending && self.dice.one_in(6) => self.scrub(),
+            11 => self.use_vintages(),
             _ if self.faults && self.dice.one_in(12) => self.fault(),
             _ if self.dice.one_in(4) => self.mon(),
             _ => {
@@ -238,11 +260,21 @@ impl World {
             self.step();
             let all_in = self.map.members.len() == NODES;
             let waits = |client: &Client| client.waiting_commit || client.waiting_write || client.file.purging;
-            let answered = !self.clients.iter().any(waits);
+            let answered = !self.clients.iter().any(waits) && self.kept_file.is_idle();
             if all_in && answered && self.is_quiet() {
                 return;
             }
         }
+    }
+
+    /// Runs a `Thin` for the file with vintages in a settled world.
+    pub fn thin(&mut self) {
+        self.kept_file.begin_thin();
+        self.settle();
+    }
+
+    pub fn vintage_counts(&self) -> vintages::VintageCounts {
+        self.kept_file.counts
     }
 
     fn is_quiet(&self) -> bool {
@@ -277,6 +309,7 @@ impl World {
             assert!(!node.disk.stored().incomplete);
         }
         self.check_files(first);
+        self.kept_file.check(first);
         for (number, client) in self.clients.iter().enumerate() {
             let value = |bytes: &[u8]| u64::from_be_bytes(bytes[..8].try_into().unwrap());
             let record = first.records.get(&keys::record(shard(number), b"k")).map_or(0, |bytes| value(bytes));

@@ -4,6 +4,9 @@ use super::*;
 
 impl World {
     pub(super) fn client(&mut self) {
+        if self.has_only_vintages {
+            return self.use_vintages();
+        }
         let client = self.dice.below(CLIENTS);
         if self.dice.one_in(3) {
             let node = self.dice.below(NODES);
@@ -69,6 +72,7 @@ impl World {
                 let mutation = self.mutation(client, generation, 0, MutationKind::Delete);
                 Request::Purge(Box::new(Purge::new(mutation)))
             }
+            Operation::Vintage(_) => unreachable!("the file with vintages sends its own requests"),
             Operation::Scribble => Request::Mutate(self.scribble(client)),
             Operation::Commit(batch) => Request::Commit(commit(client, batch)),
             Operation::Write(sequence) => Request::Mutate(Mutation {
@@ -102,6 +106,9 @@ impl World {
 
     pub(super) fn replied(&mut self, at: usize, token: Token, result: Result<Reply, Error>) {
         let Some(open) = self.nodes[at].open.remove(&token) else { return };
+        if let Operation::Vintage(call) = open.operation {
+            return self.kept_file.replied(call, &self.nodes[at].disk, result);
+        }
         if matches!(open.operation, Operation::Fill { .. } | Operation::Purge { .. }) {
             return self.used_file(open.client, open.operation, result);
         }

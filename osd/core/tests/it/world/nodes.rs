@@ -35,7 +35,7 @@ impl World {
             node.history.push_back(node.disk.clone());
             node.disk.apply(&changes);
             let stored = node.disk.stored();
-            if !stored.incomplete {
+            if !stored.incomplete && !self.scrub.has_damage {
                 let content = node.disk.replicated();
                 let known = self.contents.entry(stored.position).or_insert_with(|| content.clone());
                 assert_eq!(*known, content, "R78: two complete copies differ at {:?}", stored.position);
@@ -114,6 +114,15 @@ impl World {
             node.pg.fetched(token);
             return;
         };
+        if let Operation::Vintage(call) = open.operation {
+            if node.pg.fetched(token) == Verdict::Send {
+                node.open.remove(&token);
+                if node.lease {
+                    self.kept_file.fetched(call, &node.disk);
+                }
+            }
+            return;
+        }
         let value = match open.operation {
             Operation::ReadRecord => node.disk.records.get(&keys::record(shard(open.client), b"k")).cloned(),
             _ => {
@@ -155,8 +164,8 @@ impl World {
         self.nodes[node].lease = true;
         let sessions = Sessions {
             epoch: Epoch(self.map.epoch),
-            live: (1..=2 * CLIENTS as u64).map(ClientId).collect(),
-            next_client_id: 2 * CLIENTS as u64 + 1,
+            live: (1..=SESSIONS).map(ClientId).collect(),
+            next_client_id: SESSIONS + 1,
             ..Sessions::default()
         };
         let configuration = Configuration {
@@ -236,7 +245,7 @@ impl World {
                     }
                     Action::ReadPatch { ticket, spans } => node.jobs.push(Job::Patch(ticket, spans)),
                     Action::PauseSync { ticket, .. } => node.jobs.push(Job::Pause(ticket)),
-                    Action::Scrubbed(..) => unreachable!("nobody asks for a scrub"),
+                    Action::Scrubbed(token, outcome) => self.scrubbed(token, outcome),
                     Action::ReportLoss(osd) => {
                         panic!("osd.{at} is said to have lost what {osd} knows of: {}", self.describe())
                     }

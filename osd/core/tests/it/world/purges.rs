@@ -7,9 +7,6 @@ use super::*;
 /// Objects that a file may have.
 const OBJECTS: usize = 5;
 
-/// Errors that do not depend on generations.
-const PASSING: [Reason; 5] = [Reason::NotOwner, Reason::Unavailable, Reason::Storage, Reason::Corrupt, Reason::NoSpace];
-
 /// Writers have even generations, purges odd ones.
 #[derive(Default, Clone)]
 pub(super) struct File {
