@@ -1,5 +1,11 @@
 //! Any commands, one after the other.
 
+mod protection;
+mod queries;
+mod reference;
+
+use std::collections::BTreeMap;
+
 use pando_proto::mon::Stores;
 
 use super::*;
@@ -113,5 +119,27 @@ proptest! {
             prop_assert!(!is_unserved || map.osds.values().all(|osd| !osd.up), "R52: any OSD takes a shared PG over");
         }
         prop_assert_eq!(ClusterMap::from_proto(&map.to_proto()), Ok(map));
+    }
+}
+
+#[test]
+fn snapshots_quotas_and_trashes_agree_with_a_plain_reference() {
+    let mut outcomes = BTreeMap::<_, u64>::new();
+    for seed in 0..30 {
+        println!("seed {seed}");
+        let mut history = protection::History::new(seed);
+        for _ in 0..200 {
+            history.step();
+            queries::compare(&mut history);
+        }
+        assert_eq!(ClusterMap::from_proto(&history.map.to_proto()), Ok(history.map));
+        for (outcome, count) in history.outcomes {
+            *outcomes.entry(outcome).or_default() += count;
+        }
+    }
+    println!("{outcomes:?}");
+    for kind in ["split", "merge", "take", "remove", "schedule", "lock", "report", "trash"] {
+        let counts = [true, false].map(|is_accepted| outcomes.get(&(kind, is_accepted)).copied().unwrap_or(0));
+        assert!(counts.iter().all(|count| *count >= 20), "`{kind}` was accepted and refused {counts:?} times");
     }
 }
