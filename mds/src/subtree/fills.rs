@@ -33,7 +33,7 @@ impl Subtree {
         if matches!(&job.work, Work::Acquire(_, request) if request.is_guess) && !self.full_pgs.is_empty() {
             return self.deny_lease(job);
         }
-        if let Err(error) = self.check_quotas_for_fill() {
+        if let Err(error) = self.namespace.check_quotas_for_fill(&self.map) {
             return self.fail(job, error);
         }
         if !self.wait_for(WaitFor::Fill(dir), job) || !self.fills.0.insert(dir) {

@@ -112,6 +112,11 @@ pub(super) struct Job {
 }
 
 impl Job {
+    /// Returns the operation of an ordinary request.
+    pub fn op(&self) -> Option<&Op> {
+        if let Work::Operation(Operation { op }) = &self.work { op.as_ref() } else { None }
+    }
+
     /// Returns the trace of the job, if it is an ordinary request.
     pub fn trace(&self, result: &OperationResult) -> Option<Trace> {
         let Work::Operation(operation) = &self.work else { return None };

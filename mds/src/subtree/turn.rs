@@ -365,7 +365,9 @@ impl Subtree {
             self.wait_without_routes(WaitFor::Recall(dir), job);
             return;
         }
-        if let Err(error) = self.check_quotas(&job, &outcome) {
+        if let Some(op) = job.op()
+            && let Err(error) = self.namespace.check_quotas(&self.map, job.client, op, &outcome, self.spills.files())
+        {
             return self.refuse_by_quota(job, &outcome, error);
         }
         if self.lacks_place_for_purge(&job, &outcome) {

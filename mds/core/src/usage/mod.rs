@@ -8,11 +8,13 @@
 //! |---|---|
 //! | `mod` | the state between two steps, and the calls of the shell |
 //! | `changes` | the changes of a batch |
+//! | `quotas` | the checks of outcomes against the quotas in the map |
 //! | `room` | the room that a quota leaves, and the growth that needs it |
 //! | `step` | a step |
 //! | `walk` | its slice of the walk |
 
 mod changes;
+mod quotas;
 mod room;
 mod step;
 mod walk;
@@ -26,6 +28,7 @@ use pando_proto::{Epoch, Ino};
 use rustc_hash::FxHashMap;
 
 use self::changes::Changes;
+pub use self::quotas::file_of_refused_report;
 pub(crate) use self::room::unnamed_size;
 pub use self::room::{Growth, Room};
 pub use self::step::StepOutcome;

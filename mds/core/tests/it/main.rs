@@ -21,6 +21,7 @@ mod object_writers;
 mod open_files;
 mod permissions;
 mod placement;
+mod quota_checks;
 mod quotas;
 mod races;
 mod random;

@@ -25,7 +25,7 @@ impl Subtree {
             map: Arc::clone(&self.map),
             is_freezing: self.freezer.has_freeze(),
             is_pool_full: self.full_pgs.was_any_full(now),
-            bars_exclusive: self.is_over_quota() || self.cuts.bars_exclusive(),
+            bars_exclusive: self.namespace.is_over_quota(&self.map) || self.cuts.bars_exclusive(),
             rank_lease_left: self.lease.remaining(),
             is_owner: self.is_still_ours(),
             token: self.token(),

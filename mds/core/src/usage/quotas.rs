@@ -1,0 +1,95 @@
+//! The checks of the quotas in force in a subtree (R97).
+
+use pando_cluster_map::{ClusterMap, Feature};
+use pando_proto::ids::ROOT_SUBTREE;
+use pando_proto::mds::ReachedLimits;
+use pando_proto::mds::operation::Op;
+use pando_proto::usage::Limit;
+use pando_proto::{ClientId, Error, Ino, SubtreeId};
+
+use super::Room;
+use crate::Namespace;
+use crate::api::{Done, Outcome};
+use crate::cross_subtree::{CrossSubtreeOp, InsertMode};
+
+impl Namespace {
+    /// Returns each quota in force with the room that it leaves, the nearest one first.
+    fn quota_rooms(&self, map: &ClusterMap) -> impl Iterator<Item = (SubtreeId, Room)> {
+        let own = self.config.subtree;
+        let quotas = self.ledger.is_counting().then(|| map.quotas_over(own)).into_iter().flatten();
+        quotas.map(move |(id, subtree)| {
+            // The subtree knows its own usage. Of the usage above, it only knows which limits are reached.
+            let usage = if id == own { self.counted_usage() } else { None };
+            (id, Room::under(&subtree.quota, usage, subtree.reached))
+        })
+    }
+
+    /// Returns true if a quota leaves no room, so that the subtree grants no exclusive leases.
+    pub fn is_over_quota(&self, map: &ClusterMap) -> bool {
+        self.quota_rooms(map).any(|(_, room)| room.reached().is_any())
+    }
+
+    /// Refuses the outcome of a request that adds more than a quota allows. `spilling` has the files whose spills are
+    /// under way.
+    pub fn check_quotas(
+        &self,
+        map: &ClusterMap,
+        client: ClientId,
+        op: &Op,
+        outcome: &Outcome,
+        spilling: impl Iterator<Item = Ino>,
+    ) -> Result<(), Error> {
+        let growth = match outcome {
+            Outcome::CrossSubtree(op, _) if op.refusal.is_none() => return self.check_quotas_for_transaction(map, op),
+            _ if self.quota_rooms(map).next().is_none() => return Ok(()),
+            Outcome::Done(Done { result: Ok(_), change, .. }) => self.growth(client, op, change.as_ref()),
+            // R106: a shared content begins to count when it is copied. The copies under way need their room too.
+            Outcome::NeedSpill(ino) if self.growth_by_copies([*ino]).bytes > 0 => {
+                self.growth_by_copies(spilling.filter(|other| other != ino).chain([*ino]))
+            }
+            _ => return Ok(()),
+        };
+        let refusal = self.quota_rooms(map).find_map(|(id, room)| Some((id, room.refusing(&growth)?)));
+        refusal.map_or(Ok(()), |(id, limit)| Err(map.quota_error(id, limit)))
+    }
+
+    fn check_quotas_for_transaction(&self, map: &ClusterMap, op: &CrossSubtreeOp) -> Result<(), Error> {
+        let Some(there) = &op.remote_name else { return Ok(()) };
+        match there.mode {
+            // R98: the file has not counted anywhere.
+            InsertMode::Link if !there.insertion.inode.is_empty() => {
+                return map.check_quotas_for_rename(ROOT_SUBTREE, there.subtree);
+            }
+            // An inode that follows its remaining name is part of a delete. So the link before it is checked instead.
+            InsertMode::Adopt => return Ok(()),
+            InsertMode::Exchange => map.check_quotas_for_rename(there.subtree, self.config.subtree)?,
+            InsertMode::Link | InsertMode::Replace | InsertMode::NoReplace => {}
+        }
+        map.check_quotas_for_rename(self.config.subtree, there.subtree)
+    }
+
+    /// Refuses to give a cloned directory its entries far beyond a limit for files.
+    pub fn check_quotas_for_fill(&self, map: &ClusterMap) -> Result<(), Error> {
+        let Some((id, _)) = self.quota_rooms(map).find(|(_, room)| !room.allows_fills()) else { return Ok(()) };
+        let error = map.quota_error(id, Limit::Files);
+        Err(Error { message: format!("{}. `pando rm -r` removes a clone without that room", error.message), ..error })
+    }
+
+    /// Returns the reached limits of the root's own quota, if the map says something else.
+    pub fn unreported_limits(&self, map: &ClusterMap) -> Option<ReachedLimits> {
+        let (id, room) = self.quota_rooms(map).next().filter(|(id, _)| *id == self.config.subtree)?;
+        let mut reached = room.reached();
+        if !map.supports(Feature::TeamLimits) {
+            // Older mons do not store these two.
+            reached = ReachedLimits { is_exceeded: false, files_doubled: false, ..reached };
+        }
+        (reached != map.subtrees[&id].reached).then_some(reached)
+    }
+}
+
+/// Returns the file whose size a refused request has reported. Its data are in objects already, where no quota would
+/// count them, so [`Namespace::drop_unreported`] has to follow.
+pub fn file_of_refused_report(op: &Op, outcome: &Outcome) -> Option<Ino> {
+    let (Op::ReportSize(_) | Op::Close(_), Outcome::Done(done)) = (op, outcome) else { return None };
+    done.change.as_ref()?.inodes().next().map(|(ino, _)| ino)
+}
