@@ -3,6 +3,7 @@
 mod clients;
 mod daemons;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -36,6 +37,11 @@ const MON_PORT: u16 = 7100;
 /// Virtual time for which each host runs before the next one does. Shorter steps cost more and find no more problems.
 /// Longer steps make everything take more virtual time, and save nothing.
 const TICK: Duration = Duration::from_millis(2);
+
+thread_local! {
+    /// Number of mons in the run of this thread. Each process needs their addresses, as from a configuration file.
+    static MON_COUNT: Cell<u64> = const { Cell::new(MONS) };
+}
 
 /// Parameters of a run.
 #[derive(Clone, Debug)]
@@ -215,7 +221,8 @@ impl Cluster {
             .build();
         let (shared, schedule) = (Arc::new(shared), Schedule::default());
         let mut cluster = Self { sim, shared, schedule, processes: Rc::new(Processes::new(seed, tick)) };
-        for mon in 1..=MONS {
+        MON_COUNT.set(hosts.mons);
+        for mon in 1..=hosts.mons {
             add_mon(&mut cluster, seed, mon);
         }
         for osd in 1..=hosts.osds {
@@ -329,7 +336,7 @@ pub(crate) fn host_names(hosts: &Hosts, others: &[&str]) -> Vec<String> {
 }
 
 pub(crate) fn mons() -> Vec<String> {
-    (1..=MONS).map(|mon| format!("mon-{mon}:{MON_PORT}")).collect()
+    (1..=MON_COUNT.get()).map(|mon| format!("mon-{mon}:{MON_PORT}")).collect()
 }
 
 /// Connects a client. Retries while the cluster is starting.

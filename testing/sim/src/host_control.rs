@@ -43,6 +43,8 @@ pub(crate) struct Connection {
     reads_paused: AtomicBool,
     broken: AtomicBool,
     wakers: Mutex<[Option<Waker>; 2]>,
+    /// Wakes the task of the host that carries the data.
+    host_waker: Mutex<Option<Waker>>,
 }
 
 impl Connection {
@@ -56,6 +58,11 @@ impl Connection {
     /// True if reads are paused. Call [`poll_broken`](Self::poll_broken) first, because it stores the waker.
     pub fn is_read_paused(&self) -> bool {
         self.reads_paused.load(Ordering::Relaxed)
+    }
+
+    /// Notes the task of the host that carries the data.
+    pub fn set_host_waker(&self, waker: Waker) {
+        *self.host_waker.lock() = Some(waker);
     }
 
     fn wake(&self) {
@@ -149,6 +156,15 @@ impl HostControl {
         places.retain(|place| place.strong_count() > 0);
         places.push(Arc::downgrade(&place));
         place
+    }
+
+    /// Wakes the tasks of the host that carry its connections, the oldest connection first.
+    pub(crate) fn wake_connections(&self) {
+        self.for_each_connection(|place| {
+            if let Some(waker) = place.host_waker.lock().take() {
+                waker.wake();
+            }
+        });
     }
 
     fn for_each_connection(&self, what: impl Fn(&Connection)) {

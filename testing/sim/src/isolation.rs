@@ -3,11 +3,6 @@
 use std::cell::RefCell;
 use std::sync::Once;
 
-use parking_lot::Mutex;
-
-/// One run at a time in a process: see [`align_task_ids`].
-static RUNNING: Mutex<()> = Mutex::new(());
-
 thread_local! {
     /// Panics of tasks on this thread, which tokio swallows.
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
@@ -30,11 +25,9 @@ pub(crate) fn on_a_fresh_thread<T: Send + 'static>(
     name: String,
     run: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    let _alone = RUNNING.lock();
     note_panics();
     let thread = std::thread::Builder::new().name(name).stack_size(8 << 20);
     let run = move || {
-        align_task_ids();
         let outcome = run();
         match PANICS.take().first() {
             Some(panic) => Err(format!("a task panicked: {panic}")),
@@ -46,19 +39,4 @@ pub(crate) fn on_a_fresh_thread<T: Send + 'static>(
         let text = panic.downcast_ref::<String>().cloned();
         Err(text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default())
     })
-}
-
-/// tokio keeps its tasks in shards by a process-wide id, and drops them shard by shard when a host crashes. Spawns
-/// idle tasks until the next id starts a round, so that a second run in this process drops in the same order.
-fn align_task_ids() {
-    const ROUND: u64 = 64;
-    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().build() else { return };
-    runtime.block_on(async {
-        for _ in 0..2 * ROUND {
-            let id = tokio::spawn(async { tokio::task::id().to_string() }).await;
-            if id.ok().and_then(|id| id.parse::<u64>().ok()).is_none_or(|id| id % ROUND == 0) {
-                return;
-            }
-        }
-    });
 }

@@ -12,6 +12,7 @@
 //! | [`mount`], [`machine`] | clients with leases and a model of the kernel, each on its own host |
 //! | [`mount_load`] | mounts and a plain client that take turns in the same trees |
 //! | [`snapshot_load`] | a writer, and a client that makes, reads and removes snapshots and clones of its tree |
+//! | `tree` | the model of a tree, for both of these loads |
 //! | `dying_client` | a client that crashes with open files |
 //! | `duplicates` | requests that arrive a second time, late |
 //! | [`model`], [`history`], `verify` | checks: file contents, linearizability, records and objects |
@@ -42,6 +43,7 @@ mod process;
 pub mod script;
 mod shared_state;
 pub mod snapshot_load;
+mod tree;
 mod verify;
 
 pub use pando_test_support::history;

@@ -3,8 +3,6 @@
 //! The calls on one tree follow each other, so that its model is exact. The clients take turns without a sync. All
 //! trees are used at the same time, and so share logs and lease streams.
 
-mod tree;
-
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -19,11 +17,11 @@ use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::tree::{Tree, is_within};
 use crate::faults::{self, Fault};
 use crate::load::{INLINE, Tally};
 use crate::mount::{Mount, PlainClient, Syscall};
 use crate::shared_state::SharedState;
+use crate::tree::{Tree, is_within};
 
 /// The roots of the trees, each with the probability that another client makes the next calls.
 const TREES: [(&str, f64); 4] = [("/private", 0.0), ("/calm", 0.1), ("/shared", 0.3), ("/contended", 0.8)];

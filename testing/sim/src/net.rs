@@ -2,7 +2,7 @@
 //! end of a pipe. The pipe is the socket buffer of the kernel, which also receives data while the process is frozen.
 
 use std::convert::Infallible;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
@@ -119,11 +119,15 @@ async fn listen(address: SocketAddr, control: HostControl) -> io::Result<Listeni
 fn plug(mut stream: TcpStream, control: &HostControl) -> SimIo {
     let peer = stream.peer_addr().ok().and_then(|address| turmoil::reverse_lookup(address.ip())).unwrap_or_default();
     let (near, mut far) = duplex(BUFFER);
+    let place = control.connection(peer);
+    let of_host = Arc::clone(&place);
     spawn_local(async move {
+        of_host.set_host_waker(poll_fn(|cx| Poll::Ready(cx.waker().clone())).await);
+        drop(of_host);
         // If the connection breaks, the process first reads the data that have arrived, and then the end of the stream.
         let _ = copy_bidirectional_with_sizes(&mut far, &mut stream, BUFFER, BUFFER).await;
     });
-    SimIo { stream: near, control: control.clone(), place: control.connection(peer) }
+    SimIo { stream: near, control: control.clone(), place }
 }
 
 struct SimIo {

@@ -147,5 +147,13 @@ impl Process {
     }
 }
 
+impl Drop for Process {
+    /// tokio drops tasks in an order that depends on their ids, and all runs of a test program share these ids. That
+    /// order must not decide in which order the host closes the connections, so the host's tasks are woken before.
+    fn drop(&mut self) {
+        self.control.wake_connections();
+    }
+}
+
 #[cfg(test)]
 mod tests;

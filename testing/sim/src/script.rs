@@ -9,7 +9,7 @@ use pando_proto::{Error, Rank, Reason, SubtreeId};
 use pando_rpc::{Env, Shutdown};
 
 use crate::admin;
-use crate::cluster::{Cluster, MONS, OSDS, REPLICAS, connect, host_names};
+use crate::cluster::{Cluster, MONS, OSDS, REPLICAS, connect, host_names, mons};
 use crate::faults::{self, Fault, Hosts};
 use crate::isolation::on_a_fresh_thread;
 use crate::machine::Machine;
@@ -89,13 +89,15 @@ pub struct Setup {
     pub tick: Duration,
     /// Number of replicas in both pools.
     pub replicas: u32,
+    /// Number of mons. A test that injects no fault into a mon needs half the processor time with a single one.
+    pub mons: u64,
     /// Further hosts without a script, for [`ScriptHost::machine`].
     pub idle_hosts: &'static [&'static str],
 }
 
 impl Default for Setup {
     fn default() -> Self {
-        Self { limit: TIME_LIMIT, tick: TICK, replicas: REPLICAS, idle_hosts: &[] }
+        Self { limit: TIME_LIMIT, tick: TICK, replicas: REPLICAS, mons: MONS, idle_hosts: &[] }
     }
 }
 
@@ -105,11 +107,11 @@ impl Setup {
     /// # Errors
     /// As [`run_scripts`].
     pub fn run(self, seed: u64, scripts: Vec<Script>) -> Result<(), String> {
-        let Self { limit, tick, replicas, idle_hosts } = self;
+        let Self { limit, tick, replicas, mons, idle_hosts } = self;
         on_a_fresh_thread(format!("play-{seed}"), move || {
-            let hosts = Hosts { mons: MONS, osds: OSDS, ranks: RANKS, clients: 0 };
+            let hosts = Hosts { mons, osds: OSDS, ranks: RANKS, clients: 0 };
             let others: Vec<&str> = scripts.iter().map(|(host, _)| *host).chain(idle_hosts.iter().copied()).collect();
-            let mut shared = SharedState::new(seed, MONS, OSDS, &host_names(&hosts, &others), 1, 0);
+            let mut shared = SharedState::new(seed, mons, OSDS, &host_names(&hosts, &others), 1, 0);
             shared.replicas = replicas;
             let mut cluster = Cluster::new(seed, limit, tick, LATENCY, hosts, shared);
             idle_hosts.iter().for_each(|host| cluster.idle_host(host));
@@ -139,7 +141,7 @@ impl ScriptHost {
         self.until("all ranks are up", || client.map().ranks.values().filter(|rank| rank.up).count() == RANKS as usize)
             .await?;
         if let Some(mon) = client.mon() {
-            while mon.admin().status().await.map_err(text)?.voting_mons.len() < MONS as usize {
+            while mon.admin().status().await.map_err(text)?.voting_mons.len() < mons().len() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             mon.admin().set_setting("balancer_mode", "0").await.map_err(text)?;

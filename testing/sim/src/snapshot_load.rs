@@ -4,7 +4,7 @@
 //! client makes snapshots meanwhile. Each one has to be a state from the time of its call, and may never change. That
 //! client also clones, changes the clones, makes snapshots of them, and removes all of these in any order.
 
-mod tree;
+mod changes;
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use pando_client::{Client, Errno, Error};
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-pub(crate) use self::tree::OBJECT_BYTES;
-use self::tree::{Tree, View};
+use self::changes::ChangingTree;
+pub(crate) use self::changes::OBJECT_BYTES;
 use crate::load::Tally;
 use crate::mount::{Mount, PlainClient, Syscall};
+use crate::tree::View;
 
 /// The name under which a run counts the snapshots that it has compared with the states of the writer.
 pub const CHECKED: &str = "checked snapshot";
@@ -58,7 +59,7 @@ impl Writer {
         for dir in DIRS {
             client.create_dir_all(dir).await.map_err(text)?;
         }
-        let mut tree = Tree::with_dirs(DIRS.map(str::to_owned).into());
+        let mut tree = ChangingTree::with_dirs(DIRS.map(str::to_owned).into());
         history.borrow_mut().states.push(tree.view(TOP));
         let writing = async {
             for step in 1..=steps as usize {
@@ -93,8 +94,8 @@ fn text(error: Error) -> String {
 }
 
 async fn expect(client: &Client, top: &str, expected: &View) -> Result<(), String> {
-    let seen = tree::read(client, top).await.map_err(text)?;
-    if seen == *expected { Ok(()) } else { Err(format!("R104: in {top}, {}", tree::difference(&seen, expected))) }
+    let seen = changes::read(client, top).await.map_err(text)?;
+    if seen == *expected { Ok(()) } else { Err(format!("R104: in {top}, {}", changes::difference(&seen, expected))) }
 }
 
 /// A snapshot that the keeper has.
@@ -116,7 +117,7 @@ pub(crate) struct Keeper<'h> {
     history: &'h RefCell<History>,
     dice: ChaCha8Rng,
     snapshots: Vec<Kept>,
-    clones: Vec<(String, Tree)>,
+    clones: Vec<(String, ChangingTree)>,
     /// The trees of cuts that were no state of the writer. That is an error unless the writer has lost changes.
     mismatches: Vec<String>,
     step: u64,
@@ -167,9 +168,9 @@ impl<'h> Keeper<'h> {
             inside.filter(|(path, _)| path.starts_with('/')).collect()
         };
         let states: Vec<View> = self.history.borrow().states[first..].iter().map(part).collect();
-        let view = tree::read(&self.plain.client, path).await.map_err(text)?;
+        let view = changes::read(&self.plain.client, path).await.map_err(text)?;
         if !states.contains(&view) {
-            let differences: Vec<_> = states.iter().map(|state| tree::difference(&view, state)).collect();
+            let differences: Vec<_> = states.iter().map(|state| changes::difference(&view, state)).collect();
             self.mismatches.push(format!("R105: {path} is no state from {first} on: {differences:#?}"));
         }
         self.tally.count(CHECKED);
@@ -188,12 +189,12 @@ impl<'h> Keeper<'h> {
             (2 | 3, Some(at), _) => self.remove_snapshot(at).await?,
             (4 | 5, Some(at), _) => {
                 client.clone_tree(self.snapshots[at].path(), &new_clone).await.map_err(text)?;
-                self.clones.push((new_clone.clone(), Tree::of_clone(&new_clone, &self.snapshots[at].view)));
+                self.clones.push((new_clone.clone(), ChangingTree::of_clone(&new_clone, &self.snapshots[at].view)));
             }
             (6, ..) => {
                 if self.unless_busy(client.clone_tree(TOP, &new_clone).await)?.is_some() {
                     let view = self.read_cut(&new_clone, "", first).await?;
-                    self.clones.push((new_clone.clone(), Tree::of_clone(&new_clone, &view)));
+                    self.clones.push((new_clone.clone(), ChangingTree::of_clone(&new_clone, &view)));
                 }
             }
             (7 | 8, _, Some(at)) => self.change_clone(at).await?,
@@ -255,7 +256,8 @@ impl<'h> Keeper<'h> {
             match self.dice.random_range(0..8) {
                 0 if std::mem::take(&mut has_source) => {
                     let client = &self.plain.client;
-                    let files = tree::read(client, ALL).await.map_err(text)?.into_iter().filter(|(_, it)| it.is_some());
+                    let files =
+                        changes::read(client, ALL).await.map_err(text)?.into_iter().filter(|(_, it)| it.is_some());
                     for (path, _) in files {
                         client.remove_file(format!("{ALL}{path}")).await.map_err(text)?;
                     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pando_mon_client::MonClient;
 
-use super::{Cluster, MON_PORT, MONS, mons};
+use super::{Cluster, MON_PORT, mons};
 use crate::duplicates::with_duplicates;
 use crate::shared_state::Replacing;
 
@@ -28,7 +28,7 @@ pub(super) fn add_mon(cluster: &mut Cluster, seed: u64, id: u64) {
         let config = move || {
             let storage = pando_mon::Storage::Backend(Box::new(disk.backend()));
             let mut config = pando_mon::Config::new(id, loopback(MON_PORT), storage);
-            config.peers = (1..=MONS).zip(mons()).collect();
+            config.peers = (1..).zip(mons()).collect();
             config.expected_osds = expected_osds;
             config.metadata_pool = pando_mon::PoolSpec::new(replicas, 4);
             config.data_pool = pando_mon::PoolSpec::new(replicas, 4);
@@ -118,7 +118,7 @@ pub(super) fn add_operator(cluster: &mut Cluster) {
                     Replacing::Mon(mon) if !is_declared => is_declared = client.admin().replace_mon(mon).await.is_ok(),
                     Replacing::Mon(_) | Replacing::Unjoined => {
                         let status = client.admin().status().await;
-                        if status.is_ok_and(|status| status.voting_mons.len() == MONS as usize) {
+                        if status.is_ok_and(|status| status.voting_mons.len() == mons().len()) {
                             shared.mons_are_complete();
                         }
                     }

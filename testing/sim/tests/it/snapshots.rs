@@ -65,7 +65,8 @@ fn play(test: impl AsyncFnOnce(&World, &Client) + Send + 'static) {
         assert_eq!(world.cluster.count_objects(&c), Ok(0));
         Ok(())
     });
-    let setup = Setup { tick: Duration::from_millis(5), limit: 600 * SECOND, idle_hosts: &["a"], ..Setup::default() };
+    let setup =
+        Setup { tick: Duration::from_millis(5), limit: 600 * SECOND, mons: 1, idle_hosts: &["a"], ..Setup::default() };
     setup.run(crate::number("PANDO_SIM_SEED").unwrap_or(38), vec![director]).unwrap();
 }
 

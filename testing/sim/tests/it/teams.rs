@@ -5,10 +5,10 @@ use std::time::Duration;
 use pando_client::{Client, Errno, OpenOptions, QuotaChange, RestoreOptions, XattrMode};
 use pando_proto::acl::{ACCESS_XATTR, Acl, Entry, Tag};
 use pando_proto::ids::ROOT_SUBTREE;
-use pando_sim::script::{ScriptHost, script};
+use pando_sim::script::{ScriptHost, Setup, script};
 use tokio::time::sleep;
 
-use crate::scenarios::{file, run, with_a_cold_cache};
+use crate::scenarios::{file, with_a_cold_cache};
 
 const DAY: Option<Duration> = Some(Duration::from_secs(86_400));
 /// The size of a file in objects.
@@ -21,7 +21,7 @@ fn play(test: impl AsyncFnOnce(&ScriptHost, &Client) + Send + 'static) {
         test(&cluster, &client).await;
         cluster.verify(&client).await
     };
-    run(37, vec![script("a", whole)]);
+    Setup { mons: 1, ..Setup::default() }.run(37, vec![script("a", whole)]).unwrap();
 }
 
 #[track_caller]

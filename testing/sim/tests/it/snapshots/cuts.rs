@@ -193,7 +193,14 @@ fn r105_bad_input_is_refused_with_its_cure() {
             let error = outcome.unwrap_err();
             assert!(error.errno() == errno && error.to_string().contains(cure), "{errno:?}, {cure}: {error}");
         }
-        for number in 2..=256 {
+    });
+}
+
+#[test]
+#[ignore = "slow: .ci/soak runs it"]
+fn r105_the_limit_of_snapshots_is_refused_with_its_cure() {
+    play(async |world, c| {
+        for number in 1..=256 {
             world.snapshot(&format!("v{number}")).await;
         }
         let error = c.create_snapshot("/s", "more").await.unwrap_err();

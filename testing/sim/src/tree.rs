@@ -1,10 +1,14 @@
 //! Model of a tree with hard links and open files. No name is used both for files and for directories.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use pando_proto::Errno;
 
 use crate::mount::Syscall;
+
+/// The paths below a directory, each with its content, or with `None` for a directory.
+pub(crate) type View = BTreeMap<String, Option<Rc<String>>>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Node {
@@ -13,14 +17,15 @@ enum Node {
     File(usize),
 }
 
-pub(super) struct Tree {
+pub(crate) struct Tree {
     paths: BTreeMap<String, Node>,
-    contents: Vec<String>,
+    /// Views share the contents that have not changed.
+    contents: Vec<Rc<String>>,
     /// The index of the content for each file descriptor.
     open: BTreeMap<usize, usize>,
 }
 
-pub(super) fn is_within(path: &str, dir: &str) -> bool {
+pub(crate) fn is_within(path: &str, dir: &str) -> bool {
     path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
@@ -34,6 +39,28 @@ impl Tree {
         Self { paths: [(root.to_owned(), Node::Directory)].into(), contents: Vec::new(), open: BTreeMap::new() }
     }
 
+    /// Creates the tree of a clone at `top`, in which each name has a file of its own.
+    pub fn of_view(top: &str, view: &View) -> Self {
+        let mut tree = Self::new(top);
+        for (path, content) in view {
+            let node = if content.is_some() { Node::File(tree.contents.len()) } else { Node::Directory };
+            tree.paths.insert(format!("{top}{path}"), node);
+            tree.contents.extend(content.clone());
+        }
+        tree
+    }
+
+    pub fn view(&self, top: &str) -> View {
+        let below = self.paths.keys().filter(|path| *path != top && is_within(path, top));
+        let content = |path: &str| self.file(path).ok().map(|file| Rc::clone(&self.contents[file]));
+        below.map(|path| (path[top.len()..].to_owned(), content(path))).collect()
+    }
+
+    /// Returns the open file descriptors.
+    pub fn fds(&self) -> Vec<usize> {
+        self.open.keys().copied().collect()
+    }
+
     /// Returns the paths of all directories, or of all files.
     pub fn paths(&self, of_dirs: bool) -> Vec<String> {
         self.paths.keys().filter(|path| (self.paths[*path] == Node::Directory) == of_dirs).cloned().collect()
@@ -41,7 +68,7 @@ impl Tree {
 
     /// Returns the content of a file that has only this name.
     pub fn unshared_content(&self, path: &str) -> Option<&String> {
-        self.file(path).ok().filter(|file| self.links(*file) == 1).map(|file| &self.contents[file])
+        self.file(path).ok().filter(|file| self.links(*file) == 1).map(|file| &*self.contents[file])
     }
 
     /// Returns the link count of an open file.
@@ -57,11 +84,13 @@ impl Tree {
         self.paths.get(path).copied().ok_or(Errno::ENOENT)
     }
 
-    fn file(&self, path: &str) -> Result<usize, Errno> {
+    /// Returns the number that all names of a file share.
+    pub fn file(&self, path: &str) -> Result<usize, Errno> {
         if let Node::File(file) = self.node(path)? { Ok(file) } else { Err(Errno::EISDIR) }
     }
 
-    fn names(&self, dir: &str) -> Vec<&str> {
+    /// Returns the names in a directory.
+    pub fn names(&self, dir: &str) -> Vec<&str> {
         let parts = self.paths.keys().filter_map(|path| path.rsplit_once('/'));
         parts.filter(|(parent, _)| *parent == dir).map(|(_, name)| name).collect()
     }
@@ -112,23 +141,25 @@ impl Tree {
             Syscall::Rename(from, to) => self.rename(from, to, false)?,
             Syscall::Exchange(one, other) => self.rename(one, other, true)?,
             Syscall::Link(old, new) => self.create(new, self.node(old)?)?,
-            Syscall::Truncate(path, size) => self.file(path).map(|at| resize(&mut self.contents[at], size as usize))?,
+            Syscall::Truncate(path, size) => {
+                self.file(path).map(|at| resize(Rc::make_mut(&mut self.contents[at]), size as usize))?
+            }
             Syscall::Put(path, data) => match self.create(path, Node::File(self.contents.len())) {
-                Ok(()) => self.contents.push(data.to_owned()),
-                Err(_) => self.file(path).map(|file| self.contents[file] = data.to_owned())?,
+                Ok(()) => self.contents.push(data.to_owned().into()),
+                Err(_) => self.file(path).map(|file| self.contents[file] = data.to_owned().into())?,
             },
             Syscall::Open(fd, path) => drop(self.open.insert(fd, self.file(path)?)),
             Syscall::Close(fd) => drop(self.open.remove(&fd)),
             Syscall::Write(fd, offset, data) => {
-                let content = &mut self.contents[self.open[&fd]];
+                let content = Rc::make_mut(&mut self.contents[self.open[&fd]]);
                 let start = offset.map_or(content.len(), |offset| offset as usize);
                 resize(content, content.len().max(start + data.len()));
                 content.replace_range(start..start + data.len(), data);
             }
             Syscall::Fsync(_) | Syscall::Sync => {}
-            Syscall::Read(fd) => return Ok(self.contents[self.open[&fd]].clone()),
+            Syscall::Read(fd) => return Ok(self.contents[self.open[&fd]].to_string()),
             Syscall::Fstat(fd) => return Ok(self.stat(Node::File(self.open[&fd]), "")),
-            Syscall::Get(path) => return Ok(self.contents[self.file(path)?].clone()),
+            Syscall::Get(path) => return Ok(self.contents[self.file(path)?].to_string()),
             Syscall::Stat(path) => return Ok(self.stat(self.node(path)?, path)),
             Syscall::List(path) => return self.node(path).map(|_| self.names(path).join(" ")),
             Syscall::Symlink(..) | Syscall::ReadLink(_) => return Err(Errno::EINVAL),
