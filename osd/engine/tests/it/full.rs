@@ -184,7 +184,7 @@ fn i9_the_engine_survives_a_disk_full_of_bodies() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn i9_the_engine_survives_a_disk_full_of_records() {
     run_full(Kind::Records);
 }
@@ -258,7 +258,7 @@ fn i9_deletes_succeed_when_other_files_fill_the_disk() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn i9_space_of_deleted_records_is_freed_without_further_writes() {
     delete_all(272, Kind::Records, Restart::No);
 }
@@ -270,19 +270,19 @@ fn i9_space_of_deleted_objects_is_freed_without_further_writes() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn i9_space_of_deleted_objects_is_freed_on_a_larger_disk() {
     delete_all(1500, Kind::Objects, Restart::No);
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn i9_a_restart_does_not_forget_the_space_of_deleted_records() {
     delete_all(272, Kind::Records, Restart::AfterDeletes);
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn i9_a_restart_does_not_forget_the_space_of_deleted_objects() {
     delete_all(1500, Kind::Objects, Restart::AfterDeletes);
 }

@@ -113,7 +113,7 @@ fn delete_some(kind: EngineKind, values: Values, step: u64) {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn i9_small_records_fill_85_percent_of_what_an_empty_disk_offers() {
     for values in [Values::Records(2048), Values::Rising(2048)] {
         let Some(disk) = SmallDisk::mount(320) else { return };

@@ -23,7 +23,7 @@ fn is_empty(dir: &Path) -> bool {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn both_directories_are_measured_and_left_empty() {
     let first = measured_dir();
     let second = measured_dir();

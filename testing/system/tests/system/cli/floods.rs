@@ -132,7 +132,7 @@ fn read_file() -> ReadFileRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 async fn r87_a_rank_keeps_its_memory_in_floods_of_calls() {
     let victim = Victim::start().await;
     let path = |method| format!("/pando.mds.v1.NamespaceService/{method}");
@@ -160,7 +160,7 @@ async fn r87_a_rank_serves_others_beside_one_connection_that_reads_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 async fn r87_a_rank_keeps_its_memory_in_floods_of_sessions() {
     let victim = Victim::start().await;
     let map = victim.client.map();
@@ -205,7 +205,7 @@ async fn r87_a_rank_keeps_its_memory_in_floods_of_sessions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 async fn r87_an_osd_keeps_its_memory_in_floods_of_calls() {
     let victim = Victim::start().await;
     let map = victim.client.map();

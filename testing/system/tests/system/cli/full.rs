@@ -229,7 +229,7 @@ impl Setup {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn i9_a_disk_that_mounts_fill_with_small_files_recovers() {
     if crate::cli::mount::can_mount() {
         let flags = &["--osds", "1"];

@@ -151,7 +151,7 @@ fn r83_a_full_disk_gives_its_small_files_to_new_disks() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn r84_an_osd_writes_a_small_file_about_twice_and_a_quick_check_does_not_read_it() {
     const FILES: usize = 2048;
     let Some(mut cluster) = Disks::start(&[512], 1) else { return };

@@ -41,25 +41,34 @@ fn r107_a_mount_shows_a_snapshot_as_it_was_and_refuses_changes() {
     run_script(&format!("{HELPERS}{script}"));
 }
 
+fn use_clones_as_workspaces(engine: &str) {
+    let script = r#"pando setting set token_lifetime_millis 2s; start_mount a; start_mount b
+        make_tree a/base; rm a/base/deep/{twin,second}; describe a/base >before
+        pando clone /base /job1; pando snapshot create /base v1; pando clone /base/.snapshots/v1 /job2
+        pando --json fsck --allow-holes | grep '"objects":5,'
+        echo changed | dd of=a/base/large conv=notrunc; rm -r a/base/deep a/base/sparse
+        describe b/job1 | diff before -
+        for file in large medium sparse; do echo own | dd of=b/job1/$file conv=notrunc; done
+        cmp <(tail -c +5 a/job1/large) <(tail -c +5 a/job2/large); [ $(du -k a/job1/sparse | cut -f 1) -lt 9000 ]
+        pando snapshot rm /base v1; pando clone /job2 /job3; pando rm -r /job3
+        describe a/job2 | diff before -
+        pando rm -r /base /job1; pando clone --finish /job2
+        wait_for is_swept 5; describe b/job2 | diff before -
+        rm -r b/job2; wait_for is_swept 0"#;
+    run_script(&format!("{HELPERS}start_cluster --engine {engine}; {script}"));
+}
+
 #[test]
 #[ignore = "slow: .ci/run runs it"]
-fn r106_clones_are_workspaces_and_leave_nothing_with_any_engine() {
-    for engine in ["fjall", "file", "memory"] {
-        let script = r#"pando setting set token_lifetime_millis 2s; start_mount a; start_mount b
-            make_tree a/base; rm a/base/deep/{twin,second}; describe a/base >before
-            pando clone /base /job1; pando snapshot create /base v1; pando clone /base/.snapshots/v1 /job2
-            pando --json fsck --allow-holes | grep '"objects":5,'
-            echo changed | dd of=a/base/large conv=notrunc; rm -r a/base/deep a/base/sparse
-            describe b/job1 | diff before -
-            for file in large medium sparse; do echo own | dd of=b/job1/$file conv=notrunc; done
-            cmp <(tail -c +5 a/job1/large) <(tail -c +5 a/job2/large); [ $(du -k a/job1/sparse | cut -f 1) -lt 9000 ]
-            pando snapshot rm /base v1; pando clone /job2 /job3; pando rm -r /job3
-            describe a/job2 | diff before -
-            pando rm -r /base /job1; pando clone --finish /job2
-            wait_for is_swept 5; describe b/job2 | diff before -
-            rm -r b/job2; wait_for is_swept 0"#;
-        run_script(&format!("{HELPERS}start_cluster --engine {engine}; {script}"));
-    }
+fn r106_clones_are_workspaces_and_leave_nothing() {
+    use_clones_as_workspaces("fjall");
+}
+
+#[test]
+#[ignore = "slow: .ci/soak runs it"]
+fn r106_clones_are_workspaces_with_the_other_engines() {
+    use_clones_as_workspaces("file");
+    use_clones_as_workspaces("memory");
 }
 
 #[test]

@@ -64,7 +64,7 @@ fn r99_a_restore_replaces_nothing_and_explains_what_it_refuses() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn r100_the_oldest_entries_make_room_and_the_status_says_so() {
     let script = r#"mkdir data; mount -t tmpfs -o size=400M tmpfs data; start_cluster
         pando trash on /; head -c 24M /dev/urandom >sample

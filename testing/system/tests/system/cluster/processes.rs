@@ -51,7 +51,7 @@ pub(crate) async fn connect(mon: SocketAddr) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 async fn an_osd_and_a_rank_are_killed_in_the_middle_of_a_load() {
     let test = async {
         let mut daemons = Daemons::start(1).expect("the daemons start");
@@ -71,7 +71,7 @@ async fn an_osd_and_a_rank_are_killed_in_the_middle_of_a_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 async fn the_whole_process_is_killed_and_started_again() {
     let test = async {
         let dir = tempfile::tempdir().expect("a directory");

@@ -342,7 +342,7 @@ async fn r72_clients_and_daemons_go_on_when_their_old_credentials_are_revoked() 
 }
 
 #[tokio::test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 async fn r72_a_thousand_unfinished_handshakes_lock_nobody_out() {
     with_site(async |site| {
         site.cluster.admin().admin().set_setting("lease_millis", &LONG_LEASE_MILLIS.to_string()).await.unwrap();

@@ -93,7 +93,7 @@ fn a_hangup_stops_a_daemon_cleanly() {
 
 /// The daemon is stuck in a write to its log, as on a disk that hangs.
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn sigterm_ends_a_stuck_daemon() {
     let dir = tempfile::tempdir().unwrap();
     let flags =

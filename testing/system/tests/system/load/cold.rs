@@ -42,7 +42,7 @@ impl Figures {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn r92_programs_on_a_cold_mount_need_few_round_trips() {
     let Some(figures) = Figures::of("--rows tree,git,images,subdirectories --delay 5ms") else { return };
     figures.check_trips("ls -lR", 20.0, RENEWALS);
@@ -55,7 +55,7 @@ fn r92_programs_on_a_cold_mount_need_few_round_trips() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn r93_an_unpacked_file_costs_few_entries_and_no_round_trip_of_its_own() {
     let Some(figures) = Figures::of("--rows untar,temporary") else { return };
     figures.check("tar x", "entries a file", 2.5);
@@ -64,7 +64,7 @@ fn r93_an_unpacked_file_costs_few_entries_and_no_round_trip_of_its_own() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn r69_random_reads_fetch_little_ahead_and_a_walk_after_them_needs_few_requests() {
     let Some(figures) = Figures::of("--rows random --random-files 100000 --delay 0") else { return };
     figures.check("random reads", "bodies a read", 2.0);
@@ -72,7 +72,7 @@ fn r69_random_reads_fetch_little_ahead_and_a_walk_after_them_needs_few_requests(
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn r69_a_walk_beyond_the_cache_fetches_few_bodies_twice() {
     let Some(figures) = Figures::of("--rows scan --delay 0") else { return };
     figures.check("tar c beyond the cache", "bodies a read", 1.3);

@@ -25,7 +25,7 @@ fn stream_checks_all_bytes_and_finds_them_on_the_osds() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn random_write_has_a_row_for_each_engine() {
     let report = run("random-write --clients 4 --file-mib 1 --seconds 1 --osds 1 --replicas 1 --engines fjall,file");
     assert_eq!(report.bytes_verified, 2 * (4 << 20));
@@ -34,7 +34,7 @@ fn random_write_has_a_row_for_each_engine() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn i9_a_cluster_that_was_full_takes_as_much_again() {
     let Some(disk) = SmallDisk::mount(400) else { return };
     let report = run(&format!("fill --osds 1 --replicas 1 --patience-seconds 10 --data {}", disk.path().display()));

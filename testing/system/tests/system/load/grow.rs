@@ -5,7 +5,7 @@ use loadgen::report::Report;
 use crate::load::ranks::loadgen;
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn a_tree_of_ten_times_the_caches_survives_each_restart_and_is_measured() {
     let dir = tempfile::tempdir().unwrap();
     let words = "grow --files 10000 --osds 3 --mds-cache-mib 1 --osd-cache-mib 1 --data . --json report.json";

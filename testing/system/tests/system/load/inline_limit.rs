@@ -22,7 +22,7 @@ fn rows(words: &str) -> (Vec<Row>, Report, String) {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn every_workload_runs_with_every_limit_and_budget() {
     let (rows, report, html) = rows("--scale 0.01 --limits 64,0 --budgets 4");
     let cells: Vec<_> = rows.iter().map(|row| (row.workload, row.budget_mib, row.limit_kib)).collect();
@@ -44,7 +44,7 @@ fn every_workload_runs_with_every_limit_and_budget() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn a_small_cache_evicts_what_a_large_one_keeps() {
     let (rows, ..) = rows("--scale 0.1 --limits 256 --budgets 1,64 --workloads packages");
     let [small, large] = rows.as_slice() else { panic!("{rows:?}") };

@@ -115,7 +115,7 @@ fn the_ranks_of_a_killed_loadgen_end_by_themselves() {
 
 /// `--chaos kill` sends SIGKILL to a process, and another process continues as the same rank.
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn ranks_that_are_processes_are_killed_as_such() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("trace"), crate::load::crash::trace_text(1000)).unwrap();

@@ -30,7 +30,7 @@ fn replay(rounds: usize, words: &str) -> (Report, String) {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn clients_spread_over_ranks_see_what_they_must() {
     let (report, html) = replay(100, "--clients 6 --ranks 3 --spread");
     assert_eq!(report.mismatches, 0, "{:?}", report.first_mismatches);
@@ -54,7 +54,7 @@ fn clients_with_a_cache_see_what_they_must_while_subtrees_move() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn subtrees_that_move_under_a_replay_lose_nothing() {
     let (report, html) = replay(200, "--clients 4 --ranks 3 --chaos moves --seed 3");
     assert_eq!(report.mismatches, 0, "{:?}", report.first_mismatches);
@@ -64,7 +64,7 @@ fn subtrees_that_move_under_a_replay_lose_nothing() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn ranks_killed_under_a_replay_lose_nothing() {
     // Pauses make the run long enough on any machine.
     let (report, _) = replay(200, "--clients 4 --ranks 3 --spread --chaos moves,kill --seed 2 --think-us 3000");
@@ -106,7 +106,7 @@ fn options_of_ranks_are_refused_where_there_are_none() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn a_subtree_that_moves_to_and_fro_fails_no_request() {
     let dir = tempfile::tempdir().unwrap();
     let words = "migrate --inodes 300 --moves 3 --clients 3 --engine memory --osds 1 --replicas 1 \
@@ -125,7 +125,7 @@ fn a_subtree_that_moves_to_and_fro_fails_no_request() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn more_ranks_replay_the_same_and_fill_the_table() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("trace"), crate::load::crash::trace_text(30)).unwrap();
@@ -185,7 +185,7 @@ fn a_large_directory_goes_to_another_rank_and_back_whole() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn paths_of_a_killed_rank_are_served_again_in_time() {
     let dir = tempfile::tempdir().unwrap();
     let words = "failover --clients 3 --engine memory --osds 1 --replicas 1 --json report.json --html report.html";

@@ -112,71 +112,85 @@ fn the_small_trace_has_no_mismatch_on_any_store() {
     }
 }
 
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn r96_to_r100_quotas_and_the_trash_work_on_any_store() {
-    let (Some(database), Some(s3)) = (Postgres::start(), start_s3()) else { return };
-    for stores in
-        [format!("{} --data-store s3://pando/a", database.url(&[])), format!("{BUCKET} --data-store {BUCKET}")]
-    {
-        let mut cluster = Cluster::start(&format!("--metadata-store {stores}"), Some(&s3));
-        let tree = cluster.dir.path().join("tree");
-        std::fs::create_dir_all(tree.join("dir")).unwrap();
-        let files = [("small", "s".repeat(100)), ("dir/large", "l".repeat(9000))];
-        files.iter().for_each(|(name, content)| std::fs::write(tree.join(name), content).unwrap());
-        let put = format!("put -r {} /team/tree", tree.display());
-        for words in ["mkdir /team", &put, "quota set /team --files 5", "trash on /team", "rm -r /team/tree"] {
-            cluster.pando(words).unwrap();
-        }
-        cluster.daemons.start_mds(0).unwrap();
-        let counts = |text: &str| cluster.pando("--json du --fast /team").is_ok_and(|usage| usage.contains(text));
-        wait_until("the deletion is counted", || counts(r#""bytes":0"#) && counts(r#""directories":1"#));
-        cluster.pando("trash restore /team/tree").unwrap();
-        for (name, content) in &files {
-            assert_eq!(&cluster.pando(&format!("cat /team/tree/{name}")).unwrap(), content);
-        }
-        cluster.pando("mkdir /team/last").unwrap();
-        wait_until("the copy is counted", || counts(r#""bytes":9100"#) && counts(r#""directories":4"#));
-        assert_refused(cluster.pando("mkdir /team/more"), "quota");
-        cluster.pando("trash empty /team").unwrap();
-        wait_until("the sweep", || cluster.pando("--json fsck").unwrap().contains(r#""in_trash":0"#));
+fn use_quotas_and_the_trash(stores: &str, s3: &S3Server) {
+    let mut cluster = Cluster::start(&format!("--metadata-store {stores}"), Some(s3));
+    let tree = cluster.dir.path().join("tree");
+    std::fs::create_dir_all(tree.join("dir")).unwrap();
+    let files = [("small", "s".repeat(100)), ("dir/large", "l".repeat(9000))];
+    files.iter().for_each(|(name, content)| std::fs::write(tree.join(name), content).unwrap());
+    let put = format!("put -r {} /team/tree", tree.display());
+    for words in ["mkdir /team", &put, "quota set /team --files 5", "trash on /team", "rm -r /team/tree"] {
+        cluster.pando(words).unwrap();
     }
+    cluster.daemons.start_mds(0).unwrap();
+    let counts = |text: &str| cluster.pando("--json du --fast /team").is_ok_and(|usage| usage.contains(text));
+    wait_until("the deletion is counted", || counts(r#""bytes":0"#) && counts(r#""directories":1"#));
+    cluster.pando("trash restore /team/tree").unwrap();
+    for (name, content) in &files {
+        assert_eq!(&cluster.pando(&format!("cat /team/tree/{name}")).unwrap(), content);
+    }
+    cluster.pando("mkdir /team/last").unwrap();
+    wait_until("the copy is counted", || counts(r#""bytes":9100"#) && counts(r#""directories":4"#));
+    assert_refused(cluster.pando("mkdir /team/more"), "quota");
+    cluster.pando("trash empty /team").unwrap();
+    wait_until("the sweep", || cluster.pando("--json fsck").unwrap().contains(r#""in_trash":0"#));
 }
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
-fn r102_to_r108_snapshots_and_clones_work_on_any_store() {
+fn r96_to_r100_quotas_and_the_trash_work_with_a_database_and_a_bucket() {
     let (Some(database), Some(s3)) = (Postgres::start(), start_s3()) else { return };
-    for stores in
-        [format!("{} --data-store s3://pando/a", database.url(&[])), format!("{BUCKET} --data-store {BUCKET}")]
-    {
-        let mut cluster = Cluster::start(&format!("--metadata-store {stores}"), Some(&s3));
-        let run = |cluster: &Cluster, all: &[&str]| all.iter().for_each(|words| drop(cluster.pando(words).unwrap()));
-        let files = [("small", "s".repeat(100)), ("large", "l".repeat(9000)), ("copied", "c".repeat(9000))];
-        run(&cluster, &["setting set token_lifetime_millis 2s", "mkdir /base"]);
-        for (name, content) in &files {
-            let local = cluster.dir.path().join(name);
-            std::fs::write(&local, content).unwrap();
-            run(&cluster, &[&format!("put {} /base", local.display())]);
-        }
-        run(&cluster, &["snapshot create /base v1", "clone /base /job", "cp /base/small /base/copied"]);
-        run(&cluster, &["rm /base/small /base/large"]);
-        cluster.daemons.kill_all();
-        cluster.daemons.restart_all().unwrap();
-        let check = |top: &str| {
-            files
-                .iter()
-                .for_each(|(name, content)| assert_eq!(&cluster.pando(&format!("cat {top}/{name}")).unwrap(), content));
-        };
-        check("/base/.snapshots/v1");
-        check("/job");
-        run(&cluster, &["fsck", "fsck --quick", "snapshot rm /base v1", "rm -r /base", "clone --finish /job"]);
-        wait_until("the sweep", || {
-            let report: Value = serde_json::from_str(&cluster.pando("--json fsck").unwrap()).unwrap();
-            report["versions"] == 0 && report["objects"] == 2
-        });
-        check("/job");
+    use_quotas_and_the_trash(&format!("{} --data-store {BUCKET}", database.url(&[])), &s3);
+}
+
+#[test]
+#[ignore = "slow: .ci/soak runs it"]
+fn r96_to_r100_quotas_and_the_trash_work_with_records_in_a_bucket() {
+    let Some(s3) = start_s3() else { return };
+    use_quotas_and_the_trash(&format!("{BUCKET} --data-store {BUCKET}"), &s3);
+}
+
+fn use_snapshots_and_clones(stores: &str, s3: &S3Server) {
+    let mut cluster = Cluster::start(&format!("--metadata-store {stores}"), Some(s3));
+    let run = |cluster: &Cluster, all: &[&str]| all.iter().for_each(|words| drop(cluster.pando(words).unwrap()));
+    let files = [("small", "s".repeat(100)), ("large", "l".repeat(9000)), ("copied", "c".repeat(9000))];
+    run(&cluster, &["setting set token_lifetime_millis 2s", "mkdir /base"]);
+    for (name, content) in &files {
+        let local = cluster.dir.path().join(name);
+        std::fs::write(&local, content).unwrap();
+        run(&cluster, &[&format!("put {} /base", local.display())]);
     }
+    run(&cluster, &["snapshot create /base v1", "clone /base /job", "cp /base/small /base/copied"]);
+    run(&cluster, &["rm /base/small /base/large"]);
+    cluster.daemons.kill_all();
+    cluster.daemons.restart_all().unwrap();
+    let check = |top: &str| {
+        files
+            .iter()
+            .for_each(|(name, content)| assert_eq!(&cluster.pando(&format!("cat {top}/{name}")).unwrap(), content));
+    };
+    check("/base/.snapshots/v1");
+    check("/job");
+    run(&cluster, &["fsck", "fsck --quick", "snapshot rm /base v1", "rm -r /base", "clone --finish /job"]);
+    wait_until("the sweep", || {
+        let report: Value = serde_json::from_str(&cluster.pando("--json fsck").unwrap()).unwrap();
+        report["versions"] == 0 && report["objects"] == 2
+    });
+    check("/job");
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r102_to_r108_snapshots_and_clones_work_with_a_database_and_a_bucket() {
+    let (Some(database), Some(s3)) = (Postgres::start(), start_s3()) else { return };
+    use_snapshots_and_clones(&format!("{} --data-store {BUCKET}", database.url(&[])), &s3);
+}
+
+#[test]
+#[ignore = "slow: .ci/soak runs it"]
+fn r102_to_r108_snapshots_and_clones_work_with_records_in_a_bucket() {
+    let Some(s3) = start_s3() else { return };
+    use_snapshots_and_clones(&format!("{BUCKET} --data-store {BUCKET}"), &s3);
 }
 
 #[test]

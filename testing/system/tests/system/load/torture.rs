@@ -58,7 +58,7 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
 
 /// A daemon keeps its lease for 2 s, so a paused one stalls calls for more than 1 s.
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn a_stall_fails_the_run_and_only_the_logs_stay() {
     let Some(mut torture) = Torture::start("--faults pause --paces steady --stall-seconds 1") else { return };
     assert_eq!(torture.process.wait(DEADLINE).unwrap().code(), Some(1), "{}", torture.messages());
@@ -72,7 +72,7 @@ fn a_stall_fails_the_run_and_only_the_logs_stay() {
 
 /// A process that writes to a frozen disk cannot end, so the end of all processes shows that the disk was thawed.
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn a_signal_during_a_hang_leaves_no_process_and_no_mount() {
     for (signal, exit_code, left_directories) in [(Signal::INT, Some(130), 0), (Signal::KILL, None, 1)] {
         let Some(mut torture) = Torture::start("--faults disk-hang --paces steady --stall-seconds 600") else { return };
