@@ -21,6 +21,7 @@
 //! | `sweep/`, `pacer` | what the sweep frees, and in which order; the rests of background jobs |
 //! | `pipeline` | the commit order |
 //! | `records`, `pool_io` | keys on disk; reads and writes of the metadata pool |
+//! | `excerpt` | the records that one read of a snapshot has fetched |
 //! | `object_history` | the known holes of a file, and the losses that are older than its objects |
 //! | `check` | contradictions between records, for `pando fsck` and the simulator |
 //! | `repair/` | the plan and the steps of `pando fsck --repair`, and files with lost parts |
@@ -42,6 +43,7 @@ mod child_paths;
 mod config;
 pub mod cross_subtree;
 mod data;
+pub mod excerpt;
 mod export;
 mod handles;
 mod heat;

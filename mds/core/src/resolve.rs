@@ -1,15 +1,17 @@
 //! Path resolution (path_resolution(7)): from a base inode and a path to an inode, or to another subtree (R15, R16).
 
+mod tree;
+
 use bytes::Bytes;
-use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{FileKind, Target};
-use pando_proto::{Errno, Ino, MAX_NAME_BYTES, MAX_PATH_BYTES, SubtreeId};
+use pando_proto::{Errno, Ino, MAX_NAME_BYTES, SubtreeId};
 use smallvec::{SmallVec, smallvec};
 use std::sync::Arc;
 
+pub(crate) use self::tree::{Tree, checked_target};
 use crate::api::Crossing;
 use crate::inode::{Dentry, Inode, is_dir, is_primary};
-use crate::interrupt::{Interrupt, OpResult, invalid};
+use crate::interrupt::{Interrupt, OpResult};
 use crate::permission::{Credentials, EXECUTE};
 use crate::view::View;
 
@@ -66,43 +68,17 @@ impl Entry {
 }
 
 /// Paths that are not resolved yet, as (path, position). The innermost symlink is the last one.
-type RemainingPath = SmallVec<[(Bytes, usize); 2]>;
-
-fn start(view: &View<'_>, target: Option<&Target>) -> OpResult<(Ino, RemainingPath)> {
-    let Some(target) = target else { return Err(invalid("the request has no target")) };
-    let path = &target.path;
-    if path.len() > MAX_PATH_BYTES {
-        return Err(Errno::ENAMETOOLONG.into());
-    }
-    if path.contains(&0) {
-        return Err(invalid("a path has no NUL byte"));
-    }
-    if path.first() == Some(&b'/') {
-        return Err(invalid("a path is relative to its base: leave the leading slash out"));
-    }
-    let base = match target.base {
-        0 if view.ns.bounds.parent.is_some() => Ino::ROOT,
-        0 => view.root(),
-        base => Ino(base),
-    };
-    Ok((base, smallvec![(path.clone(), 0)]))
-}
+pub(crate) type RemainingPath = SmallVec<[(Bytes, usize); 2]>;
 
 /// The path that is not resolved yet. Each piece except the innermost one begins with a slash, or is at its end.
-fn remainder(rest: &RemainingPath) -> Bytes {
+fn remainder(rest: &[(Bytes, usize)]) -> Bytes {
     let left = |bytes: &[u8]| bytes.iter().take_while(|byte| **byte == b'/').count();
-    if let [(path, at)] = rest.as_slice() {
+    if let [(path, at)] = rest {
         return path.slice(*at + left(&path[*at..])..);
     }
     let whole: Vec<u8> = rest.iter().rev().flat_map(|(path, at)| path[*at..].iter().copied()).collect();
     let skipped = left(&whole);
     Bytes::from(whole).slice(skipped..)
-}
-
-/// Records that another subtree continues from `base`.
-fn cross(view: &mut View<'_>, subtree: SubtreeId, base: Ino, rest: &RemainingPath, plain: bool) -> Interrupt {
-    let consumed = if plain && rest.len() == 1 { rest[0].1 as u32 } else { 0 };
-    view.cross(Crossing { target: view.target, subtree, base, path: remainder(rest), consumed })
 }
 
 /// The next name, whether it is the last one, and whether a slash follows it.
@@ -148,31 +124,32 @@ pub(crate) fn walk_to_create(
     }
 }
 
+/// Walks through the names of a path, in the living tree or in a snapshot.
 fn walk_to(
-    view: &mut View<'_>,
+    tree: &mut impl Tree,
     who: Credentials<'_>,
     target: Option<&Target>,
     follow: bool,
     to: LastComponent,
 ) -> OpResult<Resolved> {
-    let (mut here, mut rest) = start(view, target)?;
-    if let Some(subtree) = view.owner(here)? {
-        return Err(cross(view, subtree, here, &rest, false));
-    }
+    let (mut here, path) = tree.start(target)?;
+    let mut rest: RemainingPath = smallvec![(path, 0)];
     let mut end = End::Base;
     let mut links = 0;
     // The path has led only through directories, without symlinks and `..`.
-    let mut plain = true;
+    let mut is_plain = true;
     // A name has led here, so the directory is not stale, but lost, if it does not exist.
     let mut is_named = false;
     loop {
-        view.ns.heat.current = here;
+        tree.visit(here);
         let Some((name, last, slash)) = next(&mut rest) else { return Ok(Resolved::Inode(here, end)) };
-        let inode = if is_named { view.child(here)? } else { view.inode(here)? };
+        // The operation concerns this name, and not the inode behind it.
+        let ends_at_name = last && to == LastComponent::Name;
+        let inode = if is_named { tree.child(here)? } else { tree.inode(here)? };
         if !is_dir(&inode) {
             return Err(Errno::ENOTDIR.into());
         }
-        who.check(&inode, EXECUTE)?;
+        tree.check(who, &inode, EXECUTE)?;
         match name.as_ref() {
             b"." => {
                 end = End::Dot;
@@ -180,20 +157,16 @@ fn walk_to(
             }
             b".." => {
                 end = End::DotDot;
-                plain = false;
-                if here != view.root() {
-                    here = Ino(inode.parent);
-                } else if let Some((subtree, dir)) = view.ns.bounds.parent {
-                    if last && to == LastComponent::Name {
-                        return Ok(Resolved::Inode(dir, end));
-                    }
-                    return Err(cross(view, subtree, dir, &rest, false));
+                is_plain = false;
+                here = tree.parent(here, &inode, &rest, ends_at_name)?;
+                if ends_at_name {
+                    return Ok(Resolved::Inode(here, end));
                 }
                 continue;
             }
             _ if name.len() > MAX_NAME_BYTES => {
                 // Linux looks up the last name after other checks, which the caller makes.
-                let is_looked_up_later = last && (to == LastComponent::Name || to == LastComponent::Created && slash);
+                let is_looked_up_later = ends_at_name || last && to == LastComponent::Created && slash;
                 if !is_looked_up_later {
                     return Err(Errno::ENAMETOOLONG.into());
                 }
@@ -201,10 +174,7 @@ fn walk_to(
             }
             _ => {}
         }
-        let found = view.lookup(here, &inode, &name)?;
-        if name == pando_proto::snapshots::DIRECTORY {
-            crate::snapshots::check_way(view, here, found.is_some(), remainder(&rest))?;
-        }
+        let found = tree.lookup(here, &inode, &name, &rest)?;
         // A slash behind the last name follows a symlink only for operations on the inode: `rmdir link/` is ENOTDIR.
         let follows = !last || if slash { to == LastComponent::Inode } else { follow };
         match found {
@@ -213,50 +183,48 @@ fn walk_to(
                 if links > MAX_SYMLINKS {
                     return Err(Errno::ELOOP.into());
                 }
-                let text = view.child(dentry.ino)?.link_target.clone();
-                let absolute = text.first() == Some(&b'/');
-                (end, plain) = (End::Base, false);
-                rest.push((text, 0));
-                if absolute && view.ns.bounds.parent.is_some() {
-                    return Err(cross(view, ROOT_SUBTREE, Ino::ROOT, &rest, false));
-                }
-                if absolute {
-                    here = view.root();
-                }
-            }
-            Some(dentry) if (!last || to != LastComponent::Name) && view.foreign_root(dentry.ino).is_some() => {
-                let subtree = view.foreign_root(dentry.ino).unwrap_or_default();
-                return Err(cross(view, subtree, dentry.ino, &rest, plain));
-            }
-            found if last => {
-                return Ok(Resolved::Entry(Entry { dir: here, dir_inode: inode, name, found, slash }));
-            }
-            None => return Err(Errno::ENOENT.into()),
-            Some(dentry) if dentry.kind != FileKind::Directory => return Err(Errno::ENOTDIR.into()),
-            Some(dentry) => {
-                here = dentry.ino;
-                is_named = true;
+                // The text of the symlink goes before the rest of the path.
+                let text = tree.child(dentry.ino)?.link_target.clone();
+                let is_absolute = text.first() == Some(&b'/');
                 end = End::Base;
+                is_plain = false;
+                rest.push((text, 0));
+                if is_absolute {
+                    here = tree.absolute_root(&rest)?;
+                }
+                continue;
             }
+            Some(dentry) if !ends_at_name => tree.check_border(dentry.ino, &rest, is_plain)?,
+            _ => {}
         }
+        if last {
+            return Ok(Resolved::Entry(Entry { dir: here, dir_inode: inode, name, found, slash }));
+        }
+        let dentry = found.ok_or(Errno::ENOENT)?;
+        if dentry.kind != FileKind::Directory {
+            return Err(Errno::ENOTDIR.into());
+        }
+        here = dentry.ino;
+        is_named = true;
+        end = End::Base;
     }
 }
 
 /// Resolves a path to an existing inode.
 pub(crate) fn find(
-    view: &mut View<'_>,
+    tree: &mut impl Tree,
     who: Credentials<'_>,
     target: Option<&Target>,
     follow: bool,
 ) -> OpResult<(Ino, Arc<Inode>)> {
-    match walk(view, who, target, follow)? {
-        Resolved::Inode(ino, _) => Ok((ino, view.inode(ino)?)),
+    match walk_to(tree, who, target, follow, LastComponent::Inode)? {
+        Resolved::Inode(ino, _) => Ok((ino, tree.inode(ino)?)),
         Resolved::Entry(entry) => {
             let dentry = entry.found.ok_or(Errno::ENOENT)?;
             if entry.slash && dentry.kind != FileKind::Directory {
                 return Err(Errno::ENOTDIR.into());
             }
-            Ok((dentry.ino, local_inode(view, entry.dir, &entry.name, dentry)?))
+            Ok((dentry.ino, tree.last_inode(entry.dir, &entry.name, dentry)?))
         }
     }
 }

@@ -79,15 +79,7 @@ fn retry(message: &str) -> Error {
 impl Subtree {
     /// Passes the snapshots of the map to the namespace, and ends the cut if the map has.
     pub(super) fn update_coverage(&mut self) {
-        let own = self.own.subtree;
-        let covers: Vec<(u64, u32)> = self.map.covers_of(own).map(|(top, number)| (top.0, number)).collect();
-        self.namespace.set_coverage(Coverage {
-            stamp: self.map.last_cut(),
-            newest: self.map.all_snapshots().next_back().map_or(0, |snapshot| snapshot.number),
-            shows_snapshots: self.map.schedule_of(own).is_some()
-                || covers.iter().any(|(top, _)| *top == own.0) && self.map.snapshots_of(own).next_back().is_some(),
-            covers,
-        });
+        self.namespace.set_coverage(Coverage::of(&self.map, self.own.subtree));
         self.writers.forget_ended(&self.map, || self.leases.has_exclusive());
         let Some(cut) = self.cuts.running.take_if(|cut| cut.number <= self.map.last_cut()) else { return };
         for (ino, outcome) in cut.written_spills {

@@ -19,7 +19,7 @@ use super::effects::split_directory;
 use super::errors::RETRY_IMMEDIATELY;
 use super::job::{Job, Prepared, Work};
 use super::messages::Event;
-use crate::snapshots::{self, Changer, Cutter, PathRead, Reader};
+use crate::snapshots::{self, Changer, Cutter, Reader};
 
 fn op_of(job: &Job) -> Option<&Op> {
     if let Work::Operation(Operation { op }) = &job.work { op.as_ref() } else { None }
@@ -100,15 +100,12 @@ impl Subtree {
         let reads = done.reads.clone();
         match (op, done.result.as_ref().ok().and_then(|result| result.result.as_ref())) {
             (_, None) => {
-                let path = self.namespace.last_run().snapshot_path.clone().filter(|_| PathRead::answers(op));
-                let Some((path, dir)) = path.zip(self.namespace.cached_inode(self.own.root)) else { return Some(job) };
-                let read =
-                    PathRead { op: op.clone(), subtree: self.own.subtree, root: self.own.root, dir: dir.clone(), path };
+                let Some(read) = self.namespace.snapshot_read(op, &self.maps.current()) else { return Some(job) };
                 let reader = self.reader_for(&job);
                 let permits = Arc::clone(&self.pool_reads.permits);
                 self.answer_later(job, reads, async move {
                     let _permit = permits.acquire().await;
-                    read.run(&reader).await
+                    reader.answer(read).await
                 });
             }
             (_, Some(Reply::ListSnapshots(found))) if Ino(found.ino) == self.own.root => {

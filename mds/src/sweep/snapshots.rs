@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_cluster_map::ClusterMap;
-use pando_mds_core::sweep::{Holdings, Page, Probe, Progress, Scan, SnapshotPass, Stage, UnnamedKeeper};
+use pando_mds_core::sweep::{Holdings, Page, Probe, Progress, Scan, SnapshotPass, Stage};
 use pando_proto::mon::ForgetSnapshots;
 use pando_proto::mon::change_snapshots_request::Change;
 use pando_proto::{Error, ShardId};
 
 use super::Sweep;
 use crate::background::{ClusterJob, Job, JobStatus, for_each_page, within_page_time};
-use crate::snapshots::places::Places;
+use crate::snapshots::read_pool;
 
 /// Probes of one page that run at the same time.
 const PARALLEL_PROBES: usize = 8;
@@ -41,7 +41,10 @@ impl<'a> SnapshotJob<'a> {
                 for_each_page(deps, status, (start, end), || !full_pgs.is_empty(), sweep_page).await
             }
             Stage::AwaitNewestMap => deps.backends.mons.await_newest_map().await,
-            Stage::NameKeepers(keepers) => within_page_time(self.name_keepers(pass, keepers)).await,
+            Stage::NameKeepers(keepers) => {
+                within_page_time(read_pool(&*deps.backends.records, |excerpt| pass.name_keepers(excerpt, &keepers)))
+                    .await
+            }
             Stage::StoreHoldings(batch) => within_page_time(self.sweep.commit(batch)).await,
         }
     }
@@ -67,19 +70,6 @@ impl<'a> SnapshotJob<'a> {
         while let Some(Scan { shard, start, end, limit }) = probe.next_scan() {
             let (page, next) = self.sweep.deps.backends.records.scan(shard, start, end, limit).await?;
             probe.take(map, page, next)?;
-        }
-        Ok(())
-    }
-
-    /// Names each clone by its first inode. A member that has left the clone is named instead (R120).
-    async fn name_keepers(&self, pass: &mut SnapshotPass, keepers: Vec<UnnamedKeeper>) -> Result<(), Error> {
-        let mut places = Places::new(&*self.sweep.deps.backends.records, pass.map());
-        for UnnamedKeeper { snapshot, first, member } in keepers {
-            let Some(mut place) = places.find(member).await? else { continue };
-            if place.inos.contains(&first) {
-                place = places.find(first).await?.unwrap_or(place);
-            }
-            pass.name_keeper(snapshot, &place.path, place.subtree);
         }
         Ok(())
     }

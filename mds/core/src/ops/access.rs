@@ -4,15 +4,14 @@ use pando_proto::mds::{AccessRequest, AccessResponse};
 
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::Credentials;
-use crate::resolve::find;
-use crate::view::View;
+use crate::resolve::{Tree, find};
 
-pub(crate) fn run(view: &mut View<'_>, request: &AccessRequest) -> OpResult<AccessResponse> {
+pub(crate) fn run(tree: &mut impl Tree, request: &AccessRequest) -> OpResult<AccessResponse> {
     if request.mask > 7 {
         return Err(invalid("mask is a sum of R_OK 4, W_OK 2 and X_OK 1"));
     }
     let who = Credentials::new(request.caller.as_ref());
-    let (_, inode) = find(view, who, request.target.as_ref(), true)?;
-    who.check(&inode, request.mask)?;
+    let (_, inode) = find(tree, who, request.target.as_ref(), true)?;
+    tree.check(who, &inode, request.mask)?;
     Ok(AccessResponse {})
 }

@@ -40,7 +40,8 @@ use pando_proto::mds::{Operation, OperationResult, Target};
 
 use crate::Namespace;
 use crate::api::{Context, Outcome};
-use crate::interrupt::invalid;
+use crate::interrupt::{OpResult, invalid};
+use crate::resolve::Tree;
 use crate::view::View;
 
 impl Namespace {
@@ -106,6 +107,20 @@ fn run(mut view: View<'_>, operation: &Operation) -> Outcome {
         Ok(OperationResult { result: Some(reply) })
     });
     view.finish(step, path.unwrap_or(&Bytes::new()))
+}
+
+/// Runs an operation in a tree that cannot be changed. Returns `None` unless the operation only reads by a path.
+pub(crate) fn read(tree: &mut impl Tree, op: &Op) -> Option<OpResult<Reply>> {
+    Some(match op {
+        Op::Stat(r) => stat::run(tree, r).map(Reply::Stat),
+        Op::Access(r) => access::run(tree, r).map(Reply::Access),
+        Op::ReadFile(r) => read_file::run(tree, r).map(Reply::ReadFile),
+        Op::Readlink(r) => readlink::run(tree, r).map(Reply::Readlink),
+        Op::Readdir(r) => readdir::run_by_path(tree, r).map(Reply::Readdir),
+        Op::GetXattr(r) => xattr::get(tree, r).map(Reply::GetXattr),
+        Op::ListXattr(r) => xattr::list(tree, r).map(Reply::ListXattr),
+        _ => return None,
+    })
 }
 
 fn path(target: &Option<Target>) -> Option<&Bytes> {

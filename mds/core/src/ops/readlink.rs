@@ -6,12 +6,11 @@ use pando_proto::mds::{ReadlinkRequest, ReadlinkResponse};
 use crate::inode::is_symlink;
 use crate::interrupt::OpResult;
 use crate::permission::Credentials;
-use crate::resolve::find;
-use crate::view::View;
+use crate::resolve::{Tree, find};
 
-pub(crate) fn run(view: &mut View<'_>, request: &ReadlinkRequest) -> OpResult<ReadlinkResponse> {
+pub(crate) fn run(tree: &mut impl Tree, request: &ReadlinkRequest) -> OpResult<ReadlinkResponse> {
     let who = Credentials::new(request.caller.as_ref());
-    let (_, inode) = find(view, who, request.target.as_ref(), false)?;
+    let (_, inode) = find(tree, who, request.target.as_ref(), false)?;
     if !is_symlink(&inode) {
         return Err(Errno::EINVAL.into());
     }

@@ -18,7 +18,7 @@ use crate::inode::{Inode, S_ISVTX, is_dir, is_file, touch};
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::{Credentials, READ, WRITE};
 use crate::repair::{LOST_BYTES_XATTR, lost_bytes, lost_parts};
-use crate::resolve::find;
+use crate::resolve::{Tree, find};
 use crate::view::View;
 
 const MAX_NAME: usize = 255;
@@ -66,22 +66,17 @@ fn check(who: Credentials<'_>, inode: &Inode, name: &[u8], mask: u32) -> OpResul
     }
 }
 
-pub(crate) fn get(view: &mut View<'_>, request: &GetXattrRequest) -> OpResult<GetXattrResponse> {
+pub(crate) fn get(tree: &mut impl Tree, request: &GetXattrRequest) -> OpResult<GetXattrResponse> {
     let who = Credentials::new(request.caller.as_ref());
-    let (_, inode) = find(view, who, request.target.as_ref(), request.follow)?;
-    get_of(who, &inode, request)
-}
-
-/// Answers the request for an inode that was found.
-pub(crate) fn get_of(who: Credentials<'_>, inode: &Inode, request: &GetXattrRequest) -> OpResult<GetXattrResponse> {
+    let (_, inode) = find(tree, who, request.target.as_ref(), request.follow)?;
     if request.name == inline_limit::XATTR {
-        return Ok(GetXattrResponse { value: inline_limit::xattr(inode).ok_or(Errno::ENODATA)? });
+        return Ok(GetXattrResponse { value: inline_limit::xattr(&inode).ok_or(Errno::ENODATA)? });
     }
     if request.name == LOST_BYTES_XATTR {
-        return Ok(GetXattrResponse { value: lost_bytes(inode).ok_or(Errno::ENODATA)?.to_string().into() });
+        return Ok(GetXattrResponse { value: lost_bytes(&inode).ok_or(Errno::ENODATA)?.to_string().into() });
     }
     if !is_acl(&request.name) {
-        check(who, inode, &request.name, READ)?;
+        check(who, &inode, &request.name, READ)?;
     }
     let found = inode.xattrs.iter().find(|xattr| xattr.name == request.name);
     Ok(GetXattrResponse { value: found.ok_or(Errno::ENODATA)?.value.clone() })
@@ -153,12 +148,12 @@ fn set_acl(
     Ok(())
 }
 
-pub(crate) fn list(view: &mut View<'_>, request: &ListXattrRequest) -> OpResult<ListXattrResponse> {
+pub(crate) fn list(tree: &mut impl Tree, request: &ListXattrRequest) -> OpResult<ListXattrResponse> {
     let who = Credentials::new(request.caller.as_ref());
-    let (_, inode) = find(view, who, request.target.as_ref(), request.follow)?;
+    let (_, inode) = find(tree, who, request.target.as_ref(), request.follow)?;
     let visible = inode.xattrs.iter().filter(|xattr| is_visible(who, &xattr.name));
     // An old mount could not return the values of these names.
-    let visible = visible.filter(|xattr| !(view.ctx.is_old_client && is_acl(&xattr.name)));
+    let visible = visible.filter(|xattr| !(tree.hides_acls() && is_acl(&xattr.name)));
     Ok(ListXattrResponse { names: visible.map(|xattr| xattr.name.clone()).collect() })
 }
 

@@ -20,8 +20,8 @@ use crate::inode::{Inode, is_dir, unfilled};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::view::View;
 
-/// One slice, as the shell has read it.
-#[derive(Debug)]
+/// One slice, as [`SliceRead`](super::SliceRead) has read it.
+#[derive(Debug, Default)]
 pub struct Filling {
     /// The directory.
     pub dir: Ino,
@@ -44,7 +44,7 @@ pub struct NewEntry {
 
 impl Filling {
     /// Adds all entries of the directory at this position, which then needs its origin no more.
-    pub fn add_entries(&mut self, parent: usize, entries: Vec<InodeRecord>) {
+    pub(super) fn add_entries(&mut self, parent: usize, entries: Vec<InodeRecord>) {
         let dir = &mut self.entries[parent].inode;
         dir.origin = None;
         dir.entries = entries.len() as u64;

@@ -6,30 +6,45 @@
 //! | `copies` | the inode that a clone gets for an inode of a snapshot |
 //! | `fill` | the entries of a cloned directory, slice by slice |
 //! | `numbers` | the inode numbers below `.snapshots`, and the way back to the inodes |
-//! | `shown` | answers about an inode below `.snapshots` |
+//! | `places` | the present place of an inode, and the right that follows from it |
+//! | `reads` | the reads of an operation below `.snapshots`, of the source of a clone, and of a lent content |
+//! | `records` | the records of the pool as a snapshot has them |
+//! | `shown` | an inode below `.snapshots` |
+//! | `slice` | the read of the entries for a fill |
+//! | `tree` | `.snapshots` as a tree for the resolver and the operations |
 //!
 //! `view/change.rs` stages the versions.
 
 mod copies;
 mod fill;
 mod numbers;
+mod places;
+mod reads;
+mod records;
 mod shown;
+mod slice;
+mod tree;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pando_cluster_map::ClusterMap;
 use pando_proto::generation::{vintage_of, with_vintage};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{Attr, DataHome, Operation, PinRecord, Placement, Readers, VersionRecord};
 use pando_proto::rights::Right;
-use pando_proto::{ClientId, Errno, Error, Ino};
+use pando_proto::{ClientId, Errno, Error, Ino, SubtreeId};
 
 pub use self::copies::{FurtherName, copy_for, sharing, stand_in_for_names};
 pub(crate) use self::fill::without_origin;
 pub use self::fill::{Filling, NewEntry};
-pub use self::numbers::{BY_NUMBER, inodes_behind, shown_number};
-pub use self::shown::Shown;
+pub use self::numbers::{BY_NUMBER, shown_number};
+pub(crate) use self::places::Places;
+pub use self::reads::{PathRead, SourceRead, read_lent};
+pub use self::shown::ShownCache;
+pub use self::slice::{MAX_SLICE_INODES, SliceRead};
+pub use self::tree::{Identity, ReadContext};
 use crate::Namespace;
 use crate::api::{Change, Write};
 use crate::inode::{Inode, encode, is_dir, is_file};
@@ -57,6 +72,20 @@ pub fn is_linked(inode: &Inode) -> bool {
 }
 
 impl Coverage {
+    /// Returns the coverage of a subtree.
+    pub fn of(map: &ClusterMap, subtree: SubtreeId) -> Self {
+        let covers: Vec<(u64, u32)> = map.covers_of(subtree).map(|(top, number)| (top.0, number)).collect();
+        // Few subtrees are their own top, and only these need the search.
+        let has_snapshots =
+            covers.iter().any(|(top, _)| *top == subtree.0) && map.snapshots_of(subtree).next_back().is_some();
+        Self {
+            stamp: map.last_cut(),
+            newest: map.all_snapshots().next_back().map_or(0, |snapshot| snapshot.number),
+            covers,
+            shows_snapshots: has_snapshots || map.schedule_of(subtree).is_some(),
+        }
+    }
+
     pub(crate) fn has_snapshots(&self) -> bool {
         self.newest > 0
     }
@@ -101,7 +130,7 @@ impl Coverage {
 #[derive(Clone, Debug, Default)]
 pub struct LastRun {
     /// The operation has failed because its path leads into `.snapshots` of the root. This is the rest of the path.
-    pub snapshot_path: Option<Bytes>,
+    pub(crate) snapshot_path: Option<Bytes>,
     /// The answer lets a handle write the objects of this file.
     pub written_file: Option<Ino>,
     /// The operation changes nothing of that file but its mark (R110).
@@ -153,6 +182,16 @@ pub fn read_only() -> Error {
 pub fn removed() -> Error {
     let text = "the snapshot was removed, or has expired: `pando snapshot ls` lists the others";
     Error::explained(Errno::ESTALE, text.to_owned())
+}
+
+/// Returns the error for a name that no snapshot has.
+pub fn unknown(name: &[u8]) -> Error {
+    if pando_proto::snapshots::number_in(name).is_some() {
+        return removed();
+    }
+    let text =
+        format!("the directory has no snapshot `{}`: `pando snapshot ls` lists those that it has", name.escape_ascii());
+    Error::explained(Errno::ENOENT, text)
 }
 
 /// Stops a path at the name `.snapshots` in a directory if it leads into a snapshot. `rest` follows that name (R107).

@@ -1,8 +1,15 @@
 //! The inode numbers that clients see below `.snapshots`, and the way back from one to its inode (R107).
 
-use pando_proto::Ino;
+use bytes::Bytes;
+use pando_cluster_map::ClusterMap;
+use pando_proto::mon::Snapshot;
 use pando_proto::random::mix;
-use pando_proto::snapshots::SHOWN_BIT;
+use pando_proto::snapshots::{SHOWN_BIT, name_of};
+use pando_proto::{Errno, Error, Ino, MAX_PATH_BYTES, SubtreeId};
+
+use super::records::AtSnapshot;
+use crate::excerpt::Excerpt;
+use crate::interrupt::OpResult;
 
 /// The name in `.snapshots` below which a shown number, in decimal digits, leads to its inode. No snapshot has the number 0.
 pub const BY_NUMBER: &str = "@0";
@@ -12,8 +19,56 @@ pub fn shown_number(snapshot: u32, ino: Ino) -> Ino {
     Ino(mix(mix(snapshot.into()) ^ ino.0) | SHOWN_BIT)
 }
 
+/// Returns the number in a path after `.snapshots` that has one instead of names.
+pub(super) fn number_in_path(path: &[u8]) -> Option<Ino> {
+    let digits = path.strip_prefix(BY_NUMBER.as_bytes())?.strip_prefix(b"/")?;
+    str::from_utf8(digits).ok()?.parse().ok().map(Ino)
+}
+
+/// Returns the error for a number that leads to no inode.
+pub(super) fn unknown_number() -> Error {
+    Error::explained(Errno::ESTALE, "no snapshot of this directory has a path for this inode number".to_owned())
+}
+
+/// Returns the path after `.snapshots` of a subtree at which an inode may show this number.
+pub(super) fn path_of_number(
+    excerpt: &mut Excerpt,
+    map: &ClusterMap,
+    subtree: SubtreeId,
+    shown: Ino,
+) -> OpResult<Bytes> {
+    let is_allocated =
+        |ino: &Ino| *ino == Ino::ROOT || map.ino_cursors.get(&ino.shard()).is_some_and(|next| ino.number() < *next);
+    for snapshot in map.snapshots_of(subtree) {
+        for ino in inodes_behind(snapshot.number, shown).filter(is_allocated) {
+            if let Some(path) = primary_path(excerpt, snapshot, ino)? {
+                return Ok(path);
+            }
+        }
+    }
+    Err(unknown_number().into())
+}
+
+/// Follows the primary names from an inode up to the top of a snapshot, unless they lead elsewhere.
+fn primary_path(excerpt: &mut Excerpt, snapshot: &Snapshot, mut ino: Ino) -> OpResult<Option<Bytes>> {
+    let mut names = Vec::new();
+    let mut bytes = 0;
+    while ino != Ino(snapshot.root) {
+        let inode = AtSnapshot(snapshot.number).inode(excerpt, ino)?;
+        bytes += inode.name.len() + 1;
+        ino = Ino(inode.parent);
+        if inode.name.is_empty() || !ino.is_valid() || bytes > MAX_PATH_BYTES {
+            return Ok(None);
+        }
+        names.push(inode.name.clone());
+    }
+    names.push(name_of(snapshot.number).into());
+    names.reverse();
+    Ok(Some(names.join(&b'/').into()))
+}
+
 /// Returns the inodes that would show this number in a snapshot. For a wrong snapshot, they look random.
-pub fn inodes_behind(snapshot: u32, shown: Ino) -> impl Iterator<Item = Ino> {
+fn inodes_behind(snapshot: u32, shown: Ino) -> impl Iterator<Item = Ino> {
     let hashes = [shown.0, shown.0 & !SHOWN_BIT];
     hashes.into_iter().map(move |hash| Ino(unmix(hash) ^ mix(snapshot.into()))).filter(|ino| ino.is_valid())
 }

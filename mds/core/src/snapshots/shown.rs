@@ -1,23 +1,50 @@
-//! Answers about an inode below `.snapshots` (R107). The shell reads the inode from the pool.
+//! The inodes below `.snapshots`, and their cache (R107).
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use pando_proto::mds::{
-    Attr, Caller, GetXattrRequest, GetXattrResponse, InodeRecord, ListXattrResponse, Origin, Placement,
-};
+use bytes::Bytes;
+use lru::LruCache;
+use pando_proto::Ino;
+use pando_proto::mds::{Attr, InodeRecord, Origin};
 use pando_proto::snapshots::number_below;
-use pando_proto::{Errno, Error, Ino};
+use rustc_hash::FxBuildHasher;
 
 use super::{FurtherName, copy_for, sharing, shown_number};
-use crate::inode::{attr, cost, in_objects, is_dir, is_file, placement};
-use crate::interrupt::Interrupt;
-use crate::ops::xattr;
-use crate::permission::Credentials;
-use crate::records::Key;
+use crate::inode::{Dentry, attr, cost};
+
+/// The inodes in the cache of a rank, and the memory of each one at most (I8).
+const CACHED_INODES: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
+const MAX_CACHED_BYTES: usize = 1024;
+
+/// The inodes that were read last, by the shown number of their directory and their name. They never change.
+#[derive(Debug)]
+pub struct ShownCache(LruCache<(Ino, Bytes), Shown, FxBuildHasher>);
+
+impl Default for ShownCache {
+    fn default() -> Self {
+        // The cache takes its memory only when it is used.
+        let mut cache = LruCache::unbounded_with_hasher(FxBuildHasher);
+        cache.resize(CACHED_INODES);
+        Self(cache)
+    }
+}
+
+impl ShownCache {
+    pub(super) fn get(&mut self, dir: Ino, name: &Bytes) -> Option<Shown> {
+        self.0.get(&(dir, name.clone())).cloned()
+    }
+
+    pub(super) fn put(&mut self, dir: Ino, name: Bytes, shown: &Shown) {
+        if cost(&shown.inode) <= MAX_CACHED_BYTES {
+            self.0.put((dir, name), shown.clone());
+        }
+    }
+}
 
 /// An inode of a snapshot.
 #[derive(Clone, Debug)]
-pub struct Shown {
+pub(super) struct Shown {
     /// The inode number that clients see. All names of a file have the same one, and other snapshots have others.
     pub id: Ino,
     /// The number that the inode has in all snapshots.
@@ -48,9 +75,8 @@ impl Shown {
     }
 
     /// Returns `.snapshots` of a directory that has this inode now.
-    pub fn list_of(dir: Ino, inode: &InodeRecord, snapshots: u64) -> Self {
-        let nlink = 2 + snapshots as u32;
-        Self::new(0, dir, InodeRecord { origin: None, entries: 0, nlink, ..inode.clone() })
+    pub fn list_of(dir: Ino, inode: &InodeRecord) -> Self {
+        Self::new(0, dir, InodeRecord { origin: None, entries: 0, ..inode.clone() })
     }
 
     /// Returns the entry that the origin of this directory has under a name, unless a clone leaves it out.
@@ -72,63 +98,13 @@ impl Shown {
         })
     }
 
-    /// Returns the approximate memory in bytes.
-    pub fn bytes(&self) -> usize {
-        cost(&self.inode)
-    }
-
     /// Returns the attributes.
     pub fn attr(&self) -> Attr {
         Attr { nlink: self.links, is_unfilled: false, lasting_ino: self.lasting_ino.0, ..attr(self.id, &self.inode) }
     }
 
-    /// Returns the placement of a file.
-    pub fn placement(&self) -> Option<Placement> {
-        placement(&self.inode)
-    }
-
-    /// Returns true for a directory.
-    pub fn is_dir(&self) -> bool {
-        is_dir(&self.inode)
-    }
-
-    /// Returns true for a file whose content is not in objects.
-    pub fn is_inline(&self) -> bool {
-        is_file(&self.inode) && !in_objects(&self.inode)
-    }
-
-    /// Returns the key of the inline body, unless there is none.
-    pub fn body_key(&self) -> Option<Key> {
-        (self.is_inline() && self.inode.size > 0).then(|| Key::body_of(self.id, &self.inode))
-    }
-
-    /// Checks the permissions in a mask of access(2).
-    ///
-    /// # Errors
-    /// EACCES, or EIO for a directory that is lost.
-    pub fn check(&self, caller: Option<&Caller>, mask: u32) -> Result<(), Error> {
-        if self.is_dir() && crate::repair::lost_bytes(&self.inode).is_some() {
-            let text = "the snapshot has lost this directory: use another snapshot, or a backup";
-            return Err(Error::new(pando_proto::Reason::Corrupt, text));
-        }
-        if Credentials::new(caller).may(&self.inode, mask) { Ok(()) } else { Err(Error::posix(Errno::EACCES)) }
-    }
-
-    /// Returns an extended attribute.
-    ///
-    /// # Errors
-    /// Those of getxattr(2).
-    pub fn xattr(&self, request: &GetXattrRequest) -> Result<GetXattrResponse, Error> {
-        xattr::get_of(Credentials::new(request.caller.as_ref()), &self.inode, request).map_err(|stop| match stop {
-            Interrupt::Error(error) => *error,
-            Interrupt::Posix(errno) => Error::posix(errno),
-            _ => Error::posix(Errno::ENODATA),
-        })
-    }
-
-    /// Returns the names of the extended attributes.
-    pub fn xattr_names(&self, caller: Option<&Caller>) -> ListXattrResponse {
-        let names = self.inode.xattrs.iter().map(|xattr| xattr.name.clone());
-        ListXattrResponse { names: names.filter(|name| xattr::is_visible(Credentials::new(caller), name)).collect() }
+    /// Returns the dentry that leads to the inode.
+    pub fn dentry(&self) -> Dentry {
+        Dentry::new(self.id, self.inode.kind())
     }
 }

@@ -39,13 +39,14 @@ use pando_proto::osd::{Record, ThinRequest};
 use pando_proto::{Ino, ShardId};
 
 pub use self::holdings::{Holdings, UnnamedKeeper};
-pub use self::probe::{Probe, Scan};
+pub use self::probe::Probe;
 pub use self::progress::Progress;
 pub use self::schedules::{Schedules, expired_snapshots, scheduled_snapshot};
 pub use self::shortage::Space;
 pub use self::snapshot_pass::{PageWork, SnapshotPass, Stage};
 pub use self::trash::TrashPass;
 pub use self::trash_pace::{Moment, TrashAction, TrashPace};
+pub use crate::excerpt::Scan;
 use crate::records::Key;
 
 /// The keys and values of one page of a scan.

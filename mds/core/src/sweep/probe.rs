@@ -4,29 +4,17 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
-use pando_proto::{Error, ShardId};
+use pando_proto::Error;
 
 use super::Page;
 use super::pins::PinUse;
 use super::versions::FileStates;
+use crate::excerpt::Scan;
 use crate::records::Key;
 
 /// The first page of a pin's range is short, because one of the first inodes usually has the origin.
 const FIRST_PIN_PAGE_RECORDS: u32 = 4;
 const PAGE_RECORDS: u32 = 256;
-
-/// A request for one page.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Scan {
-    /// The shard of the records.
-    pub shard: ShardId,
-    /// The first key.
-    pub start: Bytes,
-    /// The key behind the range.
-    pub end: Bytes,
-    /// The largest number of records.
-    pub limit: u32,
-}
 
 /// The subject of a probe, with the facts that its records have shown so far.
 #[derive(Debug)]

@@ -7,16 +7,18 @@ use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_proto::mds::{HoldingsRecord, VersionRecord};
 use pando_proto::osd::Record;
-use pando_proto::{Epoch, Error, Ino, ShardId, SubtreeId};
+use pando_proto::{Epoch, Error, Ino, ShardId};
 
 use super::holdings::{self, UnnamedKeeper};
 use super::pins::{PinUse, Pins};
 use super::probe::{Finding, Probe};
 use super::versions::{FileStates, is_name_read, is_read};
 use super::{Batch, Page, Plan, Step};
+use crate::excerpt::{Excerpt, collect_all, for_shell};
 use crate::inode::{encode, is_file};
 use crate::pipeline::redo::decode_record;
 use crate::records::{Key, VersionKind};
+use crate::snapshots::Places;
 
 /// The work that a pass asks for. The caller reports its end with [`SnapshotPass::end_stage`].
 #[derive(Clone, Debug, PartialEq)]
@@ -28,7 +30,7 @@ pub enum Stage {
     Sweep(Bytes, Bytes),
     /// Wait for each map that the mons have committed.
     AwaitNewestMap,
-    /// Give the paths of these clones to [`SnapshotPass::name_keeper`].
+    /// Give these clones to [`SnapshotPass::name_keepers`].
     NameKeepers(Vec<UnnamedKeeper>),
     /// Commit the new holdings.
     StoreHoldings(Batch),
@@ -225,8 +227,21 @@ impl SnapshotPass {
         plan.into_steps()
     }
 
-    /// Takes the place of a clone that keeps a snapshot.
-    pub fn name_keeper(&mut self, snapshot: u32, path: &[u8], subtree: SubtreeId) {
-        self.found.holdings.keepers.entry(snapshot).or_default().first.push(holdings::keeper(path, subtree));
+    /// Finds the paths of clones that keep snapshots (R120). This is a reader of an [`Excerpt`].
+    ///
+    /// Errors: a record cannot be read.
+    pub fn name_keepers(&mut self, excerpt: &mut Excerpt, keepers: &[UnnamedKeeper]) -> Result<Option<()>, Error> {
+        let mut places = Places::new(&self.map);
+        // A clone is named by its first inode. A member that has left the clone is named instead.
+        let place_of = |keeper: &UnnamedKeeper| match places.place_of(excerpt, keeper.member)? {
+            Some(place) if place.inos.contains(&keeper.first) => places.place_of(excerpt, keeper.first),
+            place => Ok(place),
+        };
+        let Some(found) = for_shell(collect_all(keepers.iter().map(place_of)))? else { return Ok(None) };
+        for (keeper, place) in keepers.iter().zip(found) {
+            let named = &mut self.found.holdings.keepers.entry(keeper.snapshot).or_default().first;
+            named.extend(place.map(|place| holdings::keeper(&place.path, place.subtree)));
+        }
+        Ok(Some(()))
     }
 }

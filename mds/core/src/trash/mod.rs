@@ -4,6 +4,7 @@
 //! objects stay where they are. Only the sweep deletes these records. `entries` shows them to a reader.
 
 mod entries;
+mod in_force;
 mod retentions;
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use pando_proto::mds::{RemovalManner, RemovedNameRecord, Remover, Retention, Sav
 use pando_proto::{Ino, SubtreeId};
 
 pub use self::entries::{FoundInode, Reader};
+pub use self::in_force::Trash;
 pub(crate) use self::retentions::extend_retention;
 pub use self::retentions::retentions_of;
 use crate::data::check_writable;

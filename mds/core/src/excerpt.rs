@@ -1,0 +1,151 @@
+//! [`Excerpt`]: the records that one reader has got from the pool, for answers that no cache holds.
+//!
+//! A reader is a function without I/O. If it misses records, it returns `Ok(None)`. The shell then fetches what
+//! [`Excerpt::take_missing`] names, adds it, and calls the function again. No record is read twice, so a reader that asks
+//! for one record only after it has seen another one knows the order of the reads.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pando_proto::{Error, Ino, Reason, ShardId};
+use rustc_hash::FxHashMap;
+
+use crate::inode::Inode;
+use crate::interrupt::{Interrupt, OpResult};
+use crate::pipeline::redo::decode_record;
+use crate::records::Key;
+
+/// The read of one page of a range.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Scan {
+    /// The shard.
+    pub shard: ShardId,
+    /// The first key.
+    pub start: Bytes,
+    /// The key after the last one.
+    pub end: Bytes,
+    /// The largest number of records.
+    pub limit: u32,
+}
+
+impl Scan {
+    pub(crate) fn new(shard: ShardId, (start, end): (Bytes, Bytes), limit: usize) -> Self {
+        Self { shard, start, end, limit: u32::try_from(limit).unwrap_or(u32::MAX) }
+    }
+}
+
+/// The result of a [`Scan`].
+#[derive(Debug)]
+pub(crate) struct StoredPage {
+    /// The records of the namespace, in the order of their keys.
+    pub records: Vec<(Key, Bytes)>,
+    /// The range may have further records.
+    pub has_more: bool,
+    /// The round in which the page was read. All reads of a round begin after those of the round before have ended.
+    pub round: u32,
+}
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub struct Excerpt {
+    values: FxHashMap<Key, Option<Bytes>>,
+    /// The inodes among the values, so that each one is decoded once.
+    inodes: FxHashMap<Ino, Option<Arc<Inode>>>,
+    pages: FxHashMap<Scan, Arc<StoredPage>>,
+    missing_keys: BTreeSet<Key>,
+    missing_pages: BTreeSet<Scan>,
+    round: u32,
+}
+
+/// Decodes a copy of a value, so that a cached record does not keep a whole answer of the pool alive (I8).
+pub(crate) fn decode_copy<M: prost::Message + Default>(value: &[u8]) -> Result<M, Error> {
+    decode_record(&Bytes::copy_from_slice(value))
+}
+
+impl Excerpt {
+    /// Begins a round. Returns the records and the pages to read, in any order.
+    pub fn take_missing(&mut self) -> (Vec<Key>, Vec<Scan>) {
+        self.round += 1;
+        let keys = std::mem::take(&mut self.missing_keys);
+        let pages = std::mem::take(&mut self.missing_pages);
+        (Vec::from_iter(keys), Vec::from_iter(pages))
+    }
+
+    /// Adds a record, or notes its absence.
+    pub fn add_value(&mut self, key: Key, value: Option<Bytes>) {
+        self.values.insert(key, value);
+    }
+
+    /// Adds a page.
+    pub fn add_page(&mut self, read: Scan, records: Vec<(Bytes, Bytes)>, has_more: bool) {
+        let records = records.into_iter().filter_map(|(key, value)| Some((Key::decode(read.shard, &key)?, value)));
+        let page = StoredPage { records: records.collect(), has_more, round: self.round };
+        self.pages.insert(read, Arc::new(page));
+    }
+
+    /// Frees the memory of all records (I8).
+    pub(crate) fn clear(&mut self) {
+        *self = Self { round: self.round, ..Self::default() };
+    }
+
+    pub(crate) fn value(&mut self, key: Key) -> OpResult<Option<Bytes>> {
+        if let Some(value) = self.values.get(&key) {
+            return Ok(value.clone());
+        }
+        self.missing_keys.insert(key);
+        Err(Interrupt::Missing)
+    }
+
+    pub(crate) fn record<M: prost::Message + Default>(&mut self, key: Key) -> OpResult<Option<M>> {
+        Ok(self.value(key)?.as_deref().map(decode_copy).transpose()?)
+    }
+
+    /// Reads the record `i/` of an inode.
+    pub(crate) fn inode(&mut self, ino: Ino) -> OpResult<Option<Arc<Inode>>> {
+        if let Some(inode) = self.inodes.get(&ino) {
+            return Ok(inode.clone());
+        }
+        let inode = self.record(Key::Inode(ino))?.map(Arc::new);
+        self.inodes.insert(ino, inode.clone());
+        Ok(inode)
+    }
+
+    pub(crate) fn page(&mut self, read: Scan) -> OpResult<Arc<StoredPage>> {
+        self.page_after(read, 0)
+    }
+
+    /// Returns a page that was read after a round. An earlier read of the same page is repeated.
+    pub(crate) fn page_after(&mut self, read: Scan, round: u32) -> OpResult<Arc<StoredPage>> {
+        if let Some(page) = self.pages.get(&read).filter(|page| page.round > round) {
+            return Ok(Arc::clone(page));
+        }
+        self.missing_pages.insert(read);
+        Err(Interrupt::Missing)
+    }
+}
+
+/// Collects results. Missing records do not end the iteration, so that one round fetches all of them.
+pub(crate) fn collect_all<T>(results: impl IntoIterator<Item = OpResult<T>>) -> OpResult<Vec<T>> {
+    let mut found = Vec::new();
+    let mut is_missing = false;
+    for result in results {
+        match result {
+            Ok(item) => found.push(item),
+            Err(Interrupt::Missing) => is_missing = true,
+            Err(stop) => return Err(stop),
+        }
+    }
+    if is_missing { Err(Interrupt::Missing) } else { Ok(found) }
+}
+
+/// Returns the result of a reader for the shell: `None` if records are missing.
+pub(crate) fn for_shell<T>(result: OpResult<T>) -> Result<Option<T>, Error> {
+    match result {
+        Ok(found) => Ok(Some(found)),
+        Err(Interrupt::Missing) => Ok(None),
+        Err(Interrupt::Posix(errno)) => Err(Error::posix(errno)),
+        Err(Interrupt::Error(error)) => Err(*error),
+        Err(other) => Err(Error::new(Reason::Internal, format!("a read of the pool has stopped with {other:?}"))),
+    }
+}

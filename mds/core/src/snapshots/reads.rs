@@ -1,0 +1,181 @@
+//! The readers of snapshots: an operation below `.snapshots`, the source of a clone, and a lent content (R106 to R109).
+//!
+//! Each one is a reader of an [`Excerpt`]. They store nothing, so they work on a full cluster.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pando_cluster_map::ClusterMap;
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Reply;
+use pando_proto::mds::{BorrowRequest, Caller, CloneTreeRequest, InodeRecord, Operation, VersionRecord};
+use pando_proto::snapshots::{DIRECTORY, number_in};
+use pando_proto::{ClientId, Epoch, Errno, Error, Ino, Reason, SubtreeId};
+
+use super::numbers::{number_in_path, path_of_number, unknown_number};
+use super::tree::{ReadContext, Request, SnapshotTree};
+use super::{read_only, removed, sharing};
+use crate::Namespace;
+use crate::excerpt::{Excerpt, for_shell};
+use crate::inode::Inode;
+use crate::interrupt::OpResult;
+use crate::permission::Credentials;
+use crate::records::{Key, VersionKind};
+use crate::resolve::{checked_target, find};
+
+/// Runs a read in the tree below `.snapshots` of a directory that has this inode now.
+fn read_tree<T>(
+    request: &mut Request,
+    context: &mut ReadContext<'_>,
+    dir: &Inode,
+    read: impl FnOnce(&mut SnapshotTree<'_, '_>) -> OpResult<T>,
+) -> OpResult<T> {
+    let map = context.map;
+    let mut tree = SnapshotTree::new(request, context, dir);
+    let result = read(&mut tree);
+    // R108: the sweep deletes the records of a snapshot only after this rank has got a map in which it has ended.
+    match tree.entered {
+        Some(number) if map.open_snapshot(number).is_none() => Err(removed().into()),
+        _ => result,
+    }
+}
+
+/// An operation whose path leads into `.snapshots`.
+#[derive(Debug)]
+pub struct PathRead {
+    operation: Operation,
+    /// The present inode of the directory that has the snapshots.
+    dir: Inode,
+    request: Request,
+}
+
+impl Namespace {
+    /// Returns the read that answers the operation which has just failed, if its path leads into `.snapshots`. Other
+    /// operations keep their error EROFS.
+    pub fn snapshot_read(&self, op: &Op, map: &Arc<ClusterMap>) -> Option<PathRead> {
+        use Op::{Access, GetXattr, ListXattr, ReadFile, Readdir, Readlink, Stat};
+        if !matches!(op, Stat(_) | Access(_) | ReadFile(_) | Readlink(_) | Readdir(_) | GetXattr(_) | ListXattr(_)) {
+            return None;
+        }
+        let path = self.last_run.snapshot_path.clone()?;
+        let root = self.config.root;
+        let request = Request { map: Arc::clone(map), subtree: self.config.subtree, root, path, skipped_to: None };
+        Some(PathRead { operation: Operation { op: Some(op.clone()) }, dir: self.cached_inode(root)?.clone(), request })
+    }
+}
+
+impl PathRead {
+    /// Returns the answer, or `None` if records are missing.
+    ///
+    /// # Errors
+    /// Those of the operation, and ESTALE if the snapshot has ended.
+    pub fn run(&mut self, context: &mut ReadContext<'_>) -> Result<Option<Reply>, Error> {
+        for_shell(self.answer(context))
+    }
+
+    fn answer(&mut self, context: &mut ReadContext<'_>) -> OpResult<Reply> {
+        if let Some(number) = number_in_path(&self.request.path) {
+            self.request.path = self.find_number(context, number)?;
+        }
+        let op = self.operation.op.as_ref();
+        let answer = |tree: &mut SnapshotTree<'_, '_>| op.and_then(|op| crate::ops::read(tree, op));
+        read_tree(&mut self.request, context, &self.dir, |tree| answer(tree).unwrap_or_else(|| Err(read_only().into())))
+    }
+
+    /// Returns the path of the inode that shows a number. A file handle has nothing else.
+    fn find_number(&self, context: &mut ReadContext<'_>, number: Ino) -> OpResult<Bytes> {
+        let Request { map, subtree, root, .. } = &self.request;
+        let path = path_of_number(context.excerpt, map, *subtree, number)?;
+        // The walk checks the permissions. A primary name may have been removed, and given to another file.
+        let mut request = Request { map: Arc::clone(map), subtree: *subtree, root: *root, path, skipped_to: None };
+        let who = Credentials::new(self.operation.caller().and_then(Option::as_ref));
+        let (found, _) = read_tree(&mut request, context, &self.dir, |tree| find(tree, who, None, false))?;
+        if found == number { Ok(request.path) } else { Err(unknown_number().into()) }
+    }
+}
+
+/// The read of the source of a clone.
+#[derive(Debug)]
+pub struct SourceRead {
+    /// The snapshot that has the source.
+    pub snapshot: u32,
+    /// The directory that has the snapshot.
+    root: Ino,
+    /// The path after `.snapshots`.
+    path: Bytes,
+    caller: Option<Caller>,
+    /// The subtree that gets the clone.
+    destination: SubtreeId,
+}
+
+impl SourceRead {
+    /// Begins the read for a clone in a subtree.
+    ///
+    /// # Errors
+    /// `InvalidRequest` unless the source is a path through the number of a snapshot.
+    pub fn new(request: &CloneTreeRequest, destination: SubtreeId) -> Result<Self, Error> {
+        let parse = || {
+            let source = checked_target(request.source.as_ref()).ok()?;
+            let mut names = source.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+            if names.next()? != DIRECTORY.as_bytes() {
+                return None;
+            }
+            let snapshot = number_in(names.next()?)?;
+            let path = source.path.slice(DIRECTORY.len()..);
+            Some(Self { snapshot, root: Ino(source.base), path, caller: request.caller.clone(), destination })
+        };
+        parse()
+            .ok_or_else(|| Error::new(Reason::InvalidRequest, "the source of a clone is the `in_snapshot` of a Stat"))
+    }
+
+    /// Returns the inode that the clone shares, or `None` if records are missing. `map` is the map from before the first
+    /// run, and has the snapshot unless that has ended.
+    ///
+    /// # Errors
+    /// The caller cannot reach the source, or the clone would be inside of it.
+    pub fn run(&self, context: &mut ReadContext<'_>, map: &Arc<ClusterMap>) -> Result<Option<Arc<InodeRecord>>, Error> {
+        let snapshot = map.open_snapshot(self.snapshot).filter(|it| it.root == self.root.0).ok_or_else(removed)?;
+        let subtree = SubtreeId(snapshot.subtree);
+        if context.identity.is_some_and(|identity| !identity.may_read_in(subtree)) {
+            let text = "this credential has no right to the source: ask an administrator for one";
+            return Err(Error::explained(Errno::EACCES, text.to_owned()));
+        }
+        if snapshot.name.is_empty() && map.with_ancestors(self.destination).any(|above| above == subtree) {
+            let text = "the clone would be inside its own source: choose a place outside, or clone a snapshot";
+            return Err(Error::explained(Errno::EINVAL, text.to_owned()));
+        }
+        let path = self.path.clone();
+        let mut request = Request { map: Arc::clone(map), subtree, root: self.root, path, skipped_to: None };
+        // The way into `.snapshots` needs the present permission of its directory.
+        let Some(dir) = for_shell(context.excerpt.inode(self.root))? else { return Ok(None) };
+        let dir = dir.ok_or_else(removed)?;
+        let who = Credentials::new(self.caller.as_ref());
+        for_shell(read_tree(&mut request, context, &dir, |tree| Ok(find(tree, who, None, false)?.1)))
+    }
+}
+
+/// Returns a content that was lent to a session, and the epoch of that time (R109). `None` if records are missing.
+///
+/// # Errors
+/// EOPNOTSUPP if the session may not share the content. The program then copies it.
+pub fn read_lent(
+    excerpt: &mut Excerpt,
+    map: &ClusterMap,
+    client: ClientId,
+    request: &BorrowRequest,
+) -> Result<Option<(Arc<InodeRecord>, Epoch)>, Error> {
+    let mut read = || {
+        let objects = request.objects.ok_or(Errno::EOPNOTSUPP)?;
+        let ino = Ino(objects.ino);
+        if !ino.is_valid() || !map.used_shards().contains(&ino.shard()) {
+            return Err(Errno::EOPNOTSUPP.into());
+        }
+        match excerpt.record(Key::Version(ino, VersionKind::Lent(objects.vintage)))? {
+            Some(VersionRecord { inode: Some(inode), lent_to, lent_at, .. }) if lent_to == client.0 => {
+                Ok((Arc::new(sharing(0, ino, inode)), Epoch(lent_at)))
+            }
+            _ => Err(Errno::EOPNOTSUPP.into()),
+        }
+    };
+    for_shell(read())
+}
