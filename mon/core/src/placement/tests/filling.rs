@@ -90,7 +90,7 @@ fn by_plain_hashing(map: &ClusterMap, size: u32) -> f64 {
     ratio(counts.into_iter())
 }
 
-/// Prints the figures of docs/performance.md, with `--nocapture`.
+/// Prints the figures of docs/experiments.md, with `--nocapture`.
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r66_a_host_of_288_osds_comes_and_goes_with_few_moves() {

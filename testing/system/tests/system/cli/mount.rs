@@ -199,7 +199,7 @@ fn cached_bytes(address: &str) -> u64 {
     sizes.iter().sum()
 }
 
-/// The variables `PANDO_MOUNT_*` make this test a measurement: see docs/performance.md.
+/// The variables `PANDO_MOUNT_*` make this test a measurement: see loadgen/README.md.
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn a_mount_with_many_files_keeps_its_budget_and_outlives_all_daemons() {
