@@ -4,9 +4,8 @@ use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use pando_client::{Dir, FileKind, Metadata, ReadDirOptions};
+use pando_rpc::ParallelWalk;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::attributes::Attributes;
@@ -158,7 +157,7 @@ async fn end_entry<C: TreeCopy>(copy: &C, mut parent: Parent, report: &Report) -
 /// Copies everything in `found`. Each directory is created before its content, and gets its attributes after it. After an
 /// error that stops the copy, the files under way are finished, so that the report is right.
 pub async fn copy_all<C: TreeCopy>(copy: &C, found: Listing<C::Entry>, report: &Report) -> Result<(), Failure> {
-    let step = |(entry, parent): (C::Entry, Parent), is_directory| async move {
+    let step = |((entry, parent), is_directory): ((C::Entry, Parent), bool)| async move {
         let listed = if is_directory {
             copy.directory(entry).await
         } else {
@@ -174,35 +173,36 @@ pub async fn copy_all<C: TreeCopy>(copy: &C, found: Listing<C::Entry>, report: &
         let ended = end_entry(copy, parent, report).await;
         (is_directory, outcome.and_then(|entries| ended.map(|()| entries)))
     };
-    let (mut pending, top) = Pending::new(found, None);
+    let (Pending { mut directories, files }, top) = Pending::new(found, None);
     end_entry(copy, top, report).await?;
-    let (mut running, mut directories) = (FuturesUnordered::new(), 0);
+    let as_file = |file| (file, false);
+    let mut walk = ParallelWalk::new(MAX_PARALLEL, files.into_iter().map(as_file).collect(), step);
+    let mut running_directories = 0;
     let mut stopped_by = None;
     loop {
-        while stopped_by.is_none() && running.len() < MAX_PARALLEL {
-            // Files go first, and then the directory that was found last. So the list of pending entries stays short.
-            if let Some(file) = pending.files.pop() {
-                running.push(step(file, false));
-            } else if directories < MAX_PARALLEL_DIRECTORIES
-                && let Some(directory) = pending.directories.pop()
-            {
-                directories += 1;
-                running.push(step(directory, true));
-            } else {
-                break;
-            }
+        // Files go first, and then the directory that was found last. So the list of pending entries stays short.
+        while walk.has_room()
+            && running_directories < MAX_PARALLEL_DIRECTORIES
+            && let Some(directory) = directories.pop()
+        {
+            running_directories += 1;
+            walk.add([(directory, true)]);
         }
-        let Some((was_directory, outcome)) = running.next().await else { break };
-        directories -= usize::from(was_directory);
+        let Some((was_directory, outcome)) = walk.next().await else { break };
+        running_directories -= usize::from(was_directory);
         let outcome = outcome.map(|found| {
-            pending.directories.extend(found.directories);
-            pending.files.extend(found.files);
+            directories.extend(found.directories);
+            walk.add(found.files.into_iter().map(as_file));
         });
         match report.note(outcome) {
             // Without a cluster, the others would wait for their timeouts.
             Err(failure) if failure.exit_code() == UNREACHABLE => return Err(failure),
             Err(failure) if stopped_by.is_some() => report.warn(failure)?,
-            outcome => stopped_by = stopped_by.or(outcome.err()),
+            Err(failure) => {
+                stopped_by = Some(failure);
+                walk.stop();
+            }
+            Ok(()) => {}
         }
     }
     stopped_by.map_or(Ok(()), Err)

@@ -17,6 +17,7 @@ use pando_mds_core::pipeline::redo::{self, Position, Redo, Repair};
 use pando_mds_core::pipeline::{CompletedRef, Limits, Pipeline};
 use pando_mds_core::records::Key;
 use pando_mds_core::snapshots::encode_record;
+use pando_metadata_pool::Pages;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{
     CompletedRecord, LogRecord, OrphanRecord, PurgeRecord, ShardListRecord, TransactionRecord, UsageChangesRecord,
@@ -512,13 +513,6 @@ pub(crate) fn raise_all(
 }
 
 async fn scan(records: &Rc<dyn Records>, shard: ShardId, from: Bytes, to: Bytes) -> Result<Vec<Scanned>, Error> {
-    let (mut found, mut start) = (Vec::new(), from);
-    loop {
-        let (page, next) = records.scan(shard, start.clone(), to.clone(), PAGE).await?;
-        found.extend(page.into_iter().map(|(key, value)| (shard, key, value)));
-        match next {
-            Some(next) if next > start => start = next,
-            _ => return Ok(found),
-        }
-    }
+    let found = Pages::new(from, |start| records.scan(shard, start, to.clone(), PAGE)).collect().await?;
+    Ok(found.into_iter().map(|(key, value)| (shard, key, value)).collect())
 }

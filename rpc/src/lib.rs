@@ -12,6 +12,7 @@
 //! | [`directory`] | data directories that survive a power failure |
 //! | [`awaited`] | what a slow call waits for |
 //! | [`Backoff`] | growing pauses between attempts |
+//! | [`ParallelWalk`] | a limited number of calls at a time, for the walks through trees |
 //! | [`log`] | log output of programs |
 //! | [`signals`] | signals that stop a daemon |
 //!
@@ -31,6 +32,7 @@ pub mod hold_open;
 #[cfg(feature = "server")]
 pub mod log;
 pub mod net;
+mod parallel_walk;
 pub mod pipe;
 pub mod print;
 pub mod queue;
@@ -57,6 +59,7 @@ pub use hold_open::HoldOpenNet;
 #[cfg(feature = "server")]
 pub use log::log_to_stderr;
 pub use net::{BoxIo, Listener, Net, TcpNet};
+pub use parallel_walk::ParallelWalk;
 pub use rough_duration::rough_duration;
 #[cfg(feature = "server")]
 pub use server::{

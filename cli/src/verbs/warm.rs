@@ -6,9 +6,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use pando_fuse::MountEntry;
+use pando_rpc::ParallelWalk;
 use rustix::fs::{Mode, OFlags};
 use serde_json::json;
-use tokio::task::JoinSet;
 
 use crate::args::WarmArgs;
 use crate::failure::{Failure, Failures};
@@ -43,18 +43,14 @@ pub async fn run(args: WarmArgs, is_json: bool) -> Result<(), Failure> {
         jobs.push(first_job(path, &progress)?);
     }
     let mut failures = Failures::default();
-    let mut running = JoinSet::new();
-    loop {
-        // The newest job goes first. So the files of a directory are read while the mount has their inodes.
-        while running.len() < MAX_PARALLEL_JOBS
-            && let Some(job) = jobs.pop()
-        {
-            let progress = progress.clone();
-            running.spawn_blocking(move || job.run(&progress));
-        }
-        let Some(found) = running.join_next().await else { break };
+    // The newest job goes first. So the files of a directory are read while the mount has their inodes.
+    let mut walk = ParallelWalk::new(MAX_PARALLEL_JOBS, jobs, |job| {
+        let progress = progress.clone();
+        tokio::task::spawn_blocking(move || job.run(&progress))
+    });
+    while let Some(found) = walk.next().await {
         let found = found.map_err(|error| Failure::Local(error.to_string()))?;
-        jobs.extend(found.jobs);
+        walk.add(found.jobs);
         // Other programs may remove files meanwhile.
         for (path, error) in found.errors.iter().filter(|(_, error)| error.kind() != io::ErrorKind::NotFound) {
             let mut noted = Ok(());

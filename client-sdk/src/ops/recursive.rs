@@ -6,8 +6,8 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
 use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use pando_proto::Errno;
+use pando_rpc::ParallelWalk;
 
 use crate::{Client, Dir, Error, FileKind, ReadDirOptions, Reason, Result, path};
 
@@ -84,18 +84,11 @@ impl Client {
             return Ok(());
         }
         let root = PendingRemoval { parent, name, attempt: 0, above: None };
-        // The last directory in the list is next, so the removal goes in depth, and the list stays short.
-        let (mut ready, mut waiting) = (vec![root], WaitingRemovals::default());
-        let mut running = FuturesUnordered::new();
-        loop {
-            while running.len() < MAX_PARALLEL_DIRS
-                && let Some(removal) = ready.pop()
-            {
-                running.push(removal.run(&on_removed));
-            }
-            let Some(outcome) = running.next().await else { return Ok(()) };
+        let mut waiting = WaitingRemovals::default();
+        let mut walk = ParallelWalk::new(MAX_PARALLEL_DIRS, vec![root], |removal| removal.run(&on_removed));
+        while let Some(outcome) = walk.next().await {
             match outcome? {
-                (removal, None) => ready.extend(removal.above.and_then(|above| waiting.finish_subdir(above))),
+                (removal, None) => walk.add(removal.above.and_then(|above| waiting.finish_subdir(above))),
                 (removal, Some(_)) if removal.attempt >= MAX_ATTEMPTS => {
                     let path = removal.parent.entry(&removal.name)?;
                     return Err(Error::posix(Errno::ENOTEMPTY).at(path.original()));
@@ -103,13 +96,14 @@ impl Client {
                 (removal, Some(subdirs)) => {
                     let removal = PendingRemoval { attempt: removal.attempt + 1, ..removal };
                     if subdirs.is_empty() {
-                        ready.push(removal);
+                        walk.add([removal]);
                     } else {
-                        ready.extend(waiting.add(removal, subdirs));
+                        walk.add(waiting.add(removal, subdirs));
                     }
                 }
             }
         }
+        Ok(())
     }
 }
 

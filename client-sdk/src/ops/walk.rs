@@ -8,9 +8,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use pando_proto::Errno;
+use pando_rpc::ParallelWalk;
 
 use crate::{Client, Dir, DirEntry, Error, FileKind, Metadata, ReadDir, ReadDirOptions, Result};
 
@@ -91,33 +90,28 @@ impl Client {
         let found = WalkEntry { path: root.to_owned(), kind: metadata.kind(), metadata: Some(metadata), depth: 0 };
         let Some(state) = visitor.visit(&found, None)? else { return Ok(()) };
         let step = Step::OpenRoot(self.clone(), root.to_owned());
-        let mut stack = vec![Pending { path: found.path, depth: 1, state, step }];
-        let mut running = FuturesUnordered::new();
-        loop {
-            while running.len() < PARALLEL
-                && let Some(Pending { path, depth, state, step }) = stack.pop()
-            {
-                running.push(async move { (path, depth, state, list(step).await) });
-            }
-            let Some((path, depth, state, listed)) = running.next().await else { return Ok(()) };
+        let root = Pending { path: found.path, depth: 1, state, step };
+        let start = |Pending { path, depth, state, step }| async move { (path, depth, state, list(step).await) };
+        let mut walk = ParallelWalk::new(PARALLEL, vec![root], start);
+        while let Some((path, depth, state, listed)) = walk.next().await {
             match listed {
-                Ok(batch) => visit_batch(visitor, &mut stack, (path, depth, state), batch)?,
+                Ok(batch) => walk.add(visit_batch(visitor, (path, depth, state), batch)?),
                 Err(error) => {
                     visitor.fail(error.only_at(path.as_os_str().as_bytes()))?;
                     visitor.leave(state)?;
                 }
             }
         }
+        Ok(())
     }
 }
 
-/// Visits entries of a directory. Puts the directories among them on top of the stack, above the rest of this one.
+/// Visits entries of a directory. Returns the further work: the rest of this directory, and on top of that its directories.
 fn visit_batch<V: Visitor>(
     visitor: &mut V,
-    stack: &mut Vec<Pending<V::Dir>>,
     (path, depth, state): (PathBuf, usize, V::Dir),
     Batch { dir, entries, rest }: Batch,
-) -> Result<(), V::Error> {
+) -> Result<Vec<Pending<V::Dir>>, V::Error> {
     if entries.iter().any(|entry| entry.metadata().is_none() && !entry.is_lost()) {
         let denied =
             Error::with_message(Errno::EACCES, "no permission to search the directory: it needs the mode bit `x`");
@@ -139,11 +133,11 @@ fn visit_batch<V: Visitor>(
         }
     }
     match rest {
-        Some(rest) => stack.push(Pending { path, depth, state, step: Step::Continue(dir, rest) }),
+        Some(rest) => below.push(Pending { path, depth, state, step: Step::Continue(dir, rest) }),
         None => visitor.leave(state)?,
     }
-    stack.extend(below.into_iter().rev());
-    Ok(())
+    below.reverse();
+    Ok(below)
 }
 
 async fn list(step: Step) -> Result<Batch> {

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use pando_cluster_map::Feature;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::{CloneTreeRequest, CreateSnapshot, Target, UnshareRequest};
 use pando_proto::snapshots::{name_of, top_of};
 use pando_proto::{Errno, Ino, Reason};
+use pando_rpc::ParallelWalk;
 
 use crate::client::call;
 use crate::path::{Checked, check};
@@ -96,20 +96,14 @@ impl Client {
         let top = self.open_dir(dir).await?;
         let mut shared = u64::from(self.stat(top.checked(), false).await?.as_proto().is_shared);
         let mut refusal = None;
-        let mut ready = vec![top];
-        let mut running = FuturesUnordered::new();
-        loop {
-            while running.len() < PARALLEL_DIRS
-                && let Some(dir) = ready.pop()
-            {
-                running.push(self.finish_entries(dir, &on_file));
-            }
-            let Some(finished) = running.next().await else { return refusal.map_or(Ok(shared), Err) };
+        let mut walk = ParallelWalk::new(PARALLEL_DIRS, vec![top], |dir| self.finish_entries(dir, &on_file));
+        while let Some(finished) = walk.next().await {
             let finished = finished?;
-            ready.extend(finished.subdirs);
+            walk.add(finished.subdirs);
             shared += finished.shared;
             refusal = refusal.or(finished.refusal);
         }
+        refusal.map_or(Ok(shared), Err)
     }
 
     /// Copies the shared files of one directory.

@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use pando_proto::{Errno, Ino, Reason};
+use pando_rpc::ParallelWalk;
 
 use crate::{Client, Dir, DirEntry, Error, FileKind, Metadata, ReadDir, ReadDirOptions, Result};
 
@@ -251,23 +250,17 @@ impl Client {
         let old = self.open_dir(old).await?;
         let new = self.open_dir(new).await?;
         let attributes = Some([self.stat(old.checked(), false).await?, self.stat(new.checked(), false).await?]);
-        let mut ready = vec![Pair { path: PathBuf::new(), dirs: [Some(old), Some(new)], attributes }];
-        let mut running = FuturesUnordered::new();
+        let top = Pair { path: PathBuf::new(), dirs: [Some(old), Some(new)], attributes };
+        let mut walk = ParallelWalk::new(PARALLEL_DIRS, vec![top], Pair::compare);
         let mut differences = Vec::new();
         let mut denied = Vec::new();
         let mut links = Vec::new();
-        loop {
-            while running.len() < PARALLEL_DIRS
-                && let Some(pair) = ready.pop()
-            {
-                running.push(pair.compare());
-            }
-            let Some(compared) = running.next().await else { break };
+        while let Some(compared) = walk.next().await {
             let compared = compared?;
             differences.extend(compared.differences);
             denied.extend(compared.denied);
             links.extend(compared.links);
-            ready.extend(compared.below);
+            walk.add(compared.below);
         }
         differences.extend(changed_links(links));
         differences.sort_by(|one, other| (&one.path, one.kind).cmp(&(&other.path, other.kind)));

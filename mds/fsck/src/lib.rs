@@ -25,7 +25,7 @@ pub mod records;
 mod repair;
 mod walk;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -37,7 +37,7 @@ use pando_mds_core::check::{InodeProblem, TreeCheck, body_length, body_length_in
 use pando_mds_core::records::Key;
 use pando_mds_core::repair::Way;
 pub use pando_mds_core::repair::{LOST_AND_FOUND, LOST_BYTES_XATTR, Loss, Move, Plan};
-use pando_metadata_pool::RecordStore;
+use pando_metadata_pool::{Pages, RecordStore};
 use pando_mon_client::MapWatch;
 use pando_osd_client::ObjectClient;
 use pando_proto::ids::METADATA_POOL;
@@ -263,20 +263,22 @@ async fn collect_shard(
     options: Options,
     collected: &RefCell<Collected>,
 ) -> Result<(), Error> {
-    let end = Bytes::from_static(END_OF_TREE);
-    let mut start = Some(Bytes::new());
-    let mut bodies = MIN_PAGE_BODIES;
-    while let Some(from) = start {
+    let end = &Bytes::from_static(END_OF_TREE);
+    let bodies = &Cell::new(MIN_PAGE_BODIES);
+    let mut pages = Pages::new(Bytes::new(), |from: Bytes| async move {
+        if options.is_quick {
+            return pools.records.scan_heads(shard, from, end.clone()).await;
+        }
         let began = Instant::now();
-        let (records, next) = match options.is_quick {
-            true => pools.records.scan_heads(shard, from, end.clone()).await?,
-            false if from[..] < *END_OF_BODIES => pools.records.scan(shard, from, end.clone(), bodies).await?,
-            false => pools.records.scan(shard, from, end.clone(), 0).await?,
-        };
-        bodies = if began.elapsed() < PAGE_TIME { MAX_PAGE_BODIES.min(2 * bodies) } else { MIN_PAGE_BODIES };
+        let limit = if from[..] < *END_OF_BODIES { bodies.get() } else { 0 };
+        let page = pools.records.scan(shard, from, end.clone(), limit).await;
+        bodies
+            .update(|count| if began.elapsed() < PAGE_TIME { MAX_PAGE_BODIES.min(2 * count) } else { MIN_PAGE_BODIES });
+        page
+    });
+    while let Some(page) = pages.next().await? {
         let mut collected = collected.borrow_mut();
-        records.into_iter().try_for_each(|(key, value)| collected.add_record(shard, key, value, options))?;
-        start = next;
+        page.into_iter().try_for_each(|(key, value)| collected.add_record(shard, key, value, options))?;
     }
     Ok(())
 }

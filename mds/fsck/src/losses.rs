@@ -15,6 +15,7 @@ use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_mds_core::repair::{Loss, Way, is_accepted_since, is_origin_kept, lost_bytes};
 use pando_mds_core::trash::retentions_of;
+use pando_metadata_pool::Pages;
 use pando_proto::generation::vintage_of;
 use pando_proto::mds::{DataHome, FileKind, InodeRecord, RemovedNameRecord, Retention, SavedInodeRecord};
 use pando_proto::{Error, Ino, ShardId};
@@ -114,14 +115,12 @@ impl Search<'_> {
 
     /// Examines the saved inodes, the removed names, and the living inodes of a shard.
     async fn examine_shard(&self, shard: ShardId) -> Result<(), Error> {
-        let mut start = Some(Key::trash().0);
-        while let Some(from) = start {
-            let (page, next) = self.pools.records.scan(shard, from, Key::pins().0, 0).await?;
+        let mut pages = Pages::new(Key::trash().0, |from| self.pools.records.scan(shard, from, Key::pins().0, 0));
+        while let Some(page) = pages.next().await? {
             let records = page.into_iter().filter_map(|(key, value)| Some(Ok((Key::decode(shard, &key)?, value))));
             stream::iter(records)
                 .try_for_each_concurrent(PARALLEL_READS, |(key, value)| self.examine(key, value))
                 .await?;
-            start = next;
         }
         Ok(())
     }

@@ -23,6 +23,7 @@ use pando_mds_core::check::{Finding, InodeRecords, Name, body_length, needed_bod
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::{Key, VersionKind};
 use pando_mds_core::stored_body;
+use pando_metadata_pool::Pages;
 use pando_proto::generation::{MAX_VINTAGE, original_of_copy};
 use pando_proto::mds::{DentryRecord, VersionRecord};
 use pando_proto::osd::{ObjectId, StatResponse};
@@ -128,15 +129,13 @@ async fn inode(pools: &Pools, ino: Ino) -> Result<Option<(Suspicion, Versions)>,
             }
         }
         for (start, end) in [Key::dentries_after(ino, b""), Key::back_links_after(ino, b""), Key::versions_of(ino)] {
-            let mut start = Some(start);
-            while let Some(from) = start {
-                let (page, next) = pools.records.scan(ino.shard(), from, end.clone(), 0).await?;
+            let mut pages = Pages::new(start, |from| pools.records.scan(ino.shard(), from, end.clone(), 0));
+            while let Some(page) = pages.next().await? {
                 for (key, value) in page {
                     if let Some(key) = Key::decode(ino.shard(), &key) {
                         records.add(&key, &value)?;
                     }
                 }
-                start = next;
             }
         }
         reads += 1;

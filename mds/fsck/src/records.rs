@@ -34,14 +34,8 @@ pub(crate) async fn scan_all(
     shard: ShardId,
     (start, end): (Bytes, Bytes),
 ) -> Result<Vec<(Key, Bytes)>, Error> {
-    let mut start = Some(start);
-    let mut found = Vec::new();
-    while let Some(from) = start {
-        let (page, next) = records.scan(shard, from, end.clone(), 0).await?;
-        found.extend(page.into_iter().filter_map(|(key, value)| Some((Key::decode(shard, &key)?, value))));
-        start = next;
-    }
-    Ok(found)
+    let found = records.scan_all(shard, start, end).await?;
+    Ok(found.into_iter().filter_map(|(key, value)| Some((Key::decode(shard, &key)?, value))).collect())
 }
 
 pub(crate) async fn get_inode(records: &RecordStore, ino: Ino) -> Result<Option<InodeRecord>, Error> {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_mds_core::check::inode_in;
 use pando_mds_core::pipeline::redo::decode_record;
@@ -13,6 +12,7 @@ use pando_proto::mds::{DentryRecord, FileKind, InodeRecord, NameVersionRecord, O
 use pando_proto::mon::Snapshot;
 use pando_proto::snapshots::DIRECTORY;
 use pando_proto::{Error, Ino};
+use pando_rpc::ParallelWalk;
 
 use crate::losses::{Losses, Search};
 use crate::records::{get, scan_all};
@@ -53,18 +53,12 @@ pub(crate) async fn snapshot(search: &Search<'_>, snapshot: &Snapshot) -> Result
 /// Returns the losses in and below a directory.
 pub(crate) async fn tree(search: &Search<'_>, top: Listing) -> Result<Losses, Error> {
     let mut losses = Vec::new();
-    let mut stack = vec![top];
-    let mut running = FuturesUnordered::new();
-    loop {
-        while running.len() < PARALLEL_READS
-            && let Some(listing) = stack.pop()
-        {
-            running.push(list(search, listing));
-        }
-        let Some((found, below)) = running.try_next().await? else { return Ok(losses) };
+    let mut walk = ParallelWalk::new(PARALLEL_READS, vec![top], |listing| list(search, listing));
+    while let Some((found, below)) = walk.next().await.transpose()? {
         losses.extend(found);
-        stack.extend(below);
+        walk.add(below);
     }
+    Ok(losses)
 }
 
 /// Examines the entries of a directory. Returns their losses, and the directories among them.

@@ -51,21 +51,15 @@ impl ShardCopy<'_> {
 
     /// Returns the fences of all subtrees.
     async fn fences(&self, store: &RecordStore) -> Result<Records, Error> {
-        let mut fences = Records::new();
-        if let RecordStore::Database(database) = store {
-            fences.extend(database.fences(self.shard).await?);
-        } else {
-            let mut start = Some(FENCES_START);
-            while let Some(from) = start {
-                let (page, next) = store.scan(self.shard, from, FENCES_END, 0).await?;
-                fences.extend(page);
-                start = next;
-            }
-        }
+        let mut fences: Records = match store {
+            RecordStore::Database(database) => database.fences(self.shard).await?.into_iter().collect(),
+            RecordStore::Osds(_) => store.scan_all(self.shard, FENCES_START, FENCES_END).await?.into_iter().collect(),
+        };
         fences.retain(|key, _| !key.ends_with(&MIGRATION_SUBTREE.0.to_be_bytes()));
         Ok(fences)
     }
 
+    /// Copies a range. Both stores decide where the next page starts, so this is no stream of [`Pages`](crate::Pages).
     async fn copy_range(&mut self, start: Bytes, end: Bytes) -> Result<(), Error> {
         let mut start = Some(start);
         while let Some(from) = start {

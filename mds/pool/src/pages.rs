@@ -30,8 +30,9 @@ where
     /// Returns the next page, which may be empty. After a failure, the next call reads the same page again.
     pub async fn next(&mut self) -> Result<Option<Records>, Error> {
         let Some(start) = self.start.clone() else { return Ok(None) };
-        let (page, next) = (self.scan)(start).await?;
-        self.start = next;
+        let (page, next) = (self.scan)(start.clone()).await?;
+        // A store that does not advance must not cause an endless loop.
+        self.start = next.filter(|next| *next > start);
         Ok(Some(page))
     }
 

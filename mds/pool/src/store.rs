@@ -7,6 +7,8 @@ use pando_proto::osd::{CommitRequest, CommitResponse, RaiseFenceResponse};
 use pando_proto::{Epoch, Error, ShardId, SubtreeId};
 use pando_sql_records::{Database, Owner, Page};
 
+use crate::Pages;
+
 /// One store of records. The calls are those of [`RecordClient`].
 #[derive(Clone)]
 pub enum RecordStore {
@@ -66,6 +68,11 @@ impl RecordStore {
             Self::Osds(osds) => osds.scan(shard, start, end, limit).await,
             Self::Database(database) => database.scan(shard, &start, &end, limit).await,
         }
+    }
+
+    /// Returns all records from `start` to before `end`.
+    pub async fn scan_all(&self, shard: ShardId, start: Bytes, end: Bytes) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        Pages::new(start, |from| self.scan(shard, from, end.clone(), 0)).collect().await
     }
 
     /// Returns one page of a range, in which the values of bodies may end after their length.
