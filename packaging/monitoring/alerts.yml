@@ -74,6 +74,12 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "Space is low, so entries of the trash have ended before their time." }
 
+      - alert: PandoJobOverdue
+        expr: max by (job, name) (pando_cluster_job_overdue) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The background job {{ $labels.name }} hangs or keeps failing: `pando status` has its last error." }
+
       - alert: PandoScheduleFails
         expr: max by (job, subtree) (pando_cluster_schedule_failing) == 1
         for: 5m

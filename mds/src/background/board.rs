@@ -109,18 +109,79 @@ impl JobStatus {
         self.entry.lock().report.last_pass_at = self.clock.wall_nanos();
     }
 
-    /// Notes and logs a failure of a pass, or of a part of it. A repeated error is logged once.
+    /// Notes the outcome of a part of a pass, and returns it.
+    pub fn note(&self, outcome: Result<(), Error>) -> Result<(), Error> {
+        if let Err(error) = &outcome {
+            self.note_failure(error);
+        }
+        self.note_progress();
+        outcome
+    }
+
+    /// Notes a failure of a pass, or of a part of it. The log gets only the first one after each whole pass.
     pub fn note_failure(&self, error: &Error) {
         let now = self.clock.boottime();
-        let text: String = error.to_string().chars().take(MAX_ERROR_CHARS).collect();
         let Entry { report, progress_at, failing } = &mut *self.entry.lock();
-        if failing.is_none() || report.last_error != text {
+        if failing.is_none() {
             let subtree = SubtreeId(report.subtree);
             tracing::warn!(job = report.name, %subtree, %error, "a pass of a background job has failed; it is repeated");
         }
         let last_progress = progress_at.take().unwrap_or(now);
         *failing = Some((failing.map_or(last_progress, |(since, _)| since), now));
-        report.last_error = text;
+        report.last_error = error.to_string().chars().take(MAX_ERROR_CHARS).collect();
         report.last_error_at = self.clock.wall_nanos();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_proto::Reason;
+    use pando_rpc::TokioClock;
+
+    use super::*;
+
+    const SECOND: i64 = 1_000_000_000;
+
+    fn board_with_job() -> (JobBoard, JobStatus) {
+        let board = JobBoard::new(Arc::new(TokioClock::new(0)));
+        let status = board.add(Job::TrashSweep, SubtreeId(1));
+        (board, status)
+    }
+
+    /// Lets seconds pass on the paused clock, and returns the stall of the job.
+    async fn stall_after(board: &JobBoard, seconds: u64) -> u64 {
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        board.report()[0].stalled_seconds
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pass_is_stalled_while_it_hangs_and_not_while_it_advances_or_rests() {
+        let (board, status) = board_with_job();
+        assert_eq!(board.report(), [], "the job has not begun");
+        status.note_progress();
+        assert_eq!(stall_after(&board, 500).await, 500);
+        status.note_progress();
+        assert_eq!(stall_after(&board, 3).await, 3);
+        status.note_whole_pass();
+        assert_eq!((stall_after(&board, 9000).await, board.report()[0].last_pass_at), (0, 503 * SECOND));
+        drop(status);
+        assert_eq!(board.report(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn repeated_failures_are_a_stall_until_a_whole_pass_and_one_failure_is_none() {
+        let (board, status) = board_with_job();
+        let fail = |text: &str| status.note_failure(&Error::new(Reason::Unavailable, text));
+        status.note_progress();
+        stall_after(&board, 2).await;
+        fail("first");
+        assert_eq!(stall_after(&board, 500).await, 2);
+        status.note_progress();
+        fail("second");
+        status.note_progress();
+        assert_eq!(stall_after(&board, 1).await, 502);
+        status.note_whole_pass();
+        let JobReport { stalled_seconds, last_error, last_error_at, .. } = board.report().remove(0);
+        assert_eq!((stalled_seconds, last_error.starts_with("second"), last_error_at), (0, true, 502 * SECOND));
     }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_cluster_map::ClusterMap;
+use pando_proto::Epoch;
 use pando_proto::ids::ROOT_SUBTREE;
-use pando_proto::{Epoch, Error};
 use tokio::time::sleep;
 
 use super::{Job, JobStatus};
@@ -21,8 +21,8 @@ pub(crate) trait ClusterJob {
     /// Returns true if the cluster uses the feature of this job.
     fn is_needed(map: &ClusterMap) -> bool;
 
-    /// Makes a pass. A long one notes its progress.
-    async fn pass(&mut self, map: &Arc<ClusterMap>, status: &JobStatus) -> Result<(), Error>;
+    /// Makes a pass. It notes its failures and its progress, and returns true if it is whole.
+    async fn pass(&mut self, map: &Arc<ClusterMap>, status: &JobStatus) -> bool;
 
     /// Does the work of a moment of the rest. Returns true if the next pass is due. `before` is the map of the last one.
     async fn is_due(&mut self, _before: &ClusterMap, _status: &JobStatus) -> bool {
@@ -49,13 +49,16 @@ pub(crate) async fn drive<J: ClusterJob>(deps: &RankDeps, new_job: impl Fn() -> 
         while is_active(&maps.current()) {
             let map = maps.current();
             status.note_progress();
-            match job.pass(&map, &status).await {
-                Ok(()) => status.note_whole_pass(),
-                Err(error) => status.note_failure(&error),
+            if job.pass(&map, &status).await {
+                status.note_whole_pass();
             }
-            sleep(J::INTERVAL).await;
-            while is_active(&maps.current()) && !job.is_due(&map, &status).await {
+            loop {
+                // The work of the rest may hang too.
+                status.note_progress();
                 sleep(J::INTERVAL).await;
+                if !is_active(&maps.current()) || job.is_due(&map, &status).await {
+                    break;
+                }
             }
         }
     }

@@ -14,7 +14,7 @@ use crate::deps::RankDeps;
 
 /// Shards that are read at the same time, and records in one page.
 const PARALLEL_SHARDS: usize = 4;
-const PAGE_RECORDS: u32 = 512;
+const PAGE_RECORDS: u32 = 256;
 /// A shard whose page takes longer is left to the next pass, so that the others free their space.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -25,7 +25,7 @@ pub(crate) async fn within_page_time<T>(work: impl Future<Output = Result<T, Err
 }
 
 /// Passes each page of a range in all shards to `visit`. A shard that fails does not stop the others. Unless the work
-/// `is_urgent`, it takes at most half of the time of a shard.
+/// `is_urgent`, it takes at most half of the time of a shard. The status gets each failure at once.
 pub(crate) async fn for_each_page(
     deps: &RankDeps,
     status: &JobStatus,
@@ -39,9 +39,7 @@ pub(crate) async fn for_each_page(
         while pages.has_more() {
             let began = Instant::now();
             let visiting = async { visit(shard, pages.next().await?.unwrap_or_default()).await };
-            // The other shards may take long, so the status shows the error at once.
-            within_page_time(visiting).await.inspect_err(|error| status.note_failure(error))?;
-            status.note_progress();
+            status.note(within_page_time(visiting).await)?;
             if pages.has_more() && !is_urgent() {
                 sleep(began.elapsed()).await;
                 status.note_progress();

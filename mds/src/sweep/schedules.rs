@@ -39,7 +39,7 @@ impl ClusterJob for ScheduleJob<'_> {
         Schedules::has_work(map)
     }
 
-    async fn pass(&mut self, map: &Arc<ClusterMap>, status: &JobStatus) -> Result<(), Error> {
+    async fn pass(&mut self, map: &Arc<ClusterMap>, status: &JobStatus) -> bool {
         let Sweep { deps, clock, .. } = self.sweep;
         let removed = match expired_snapshots(map, clock.wall_nanos()) {
             Some(removal) => deps.backends.mons.change_snapshots(Change::Remove(removal)).await,
@@ -58,6 +58,6 @@ impl ClusterJob for ScheduleJob<'_> {
             }
         }
         // No pass is whole while a schedule rests after a failure.
-        self.schedules.failure().cloned().map_or(removed, Err)
+        status.note(self.schedules.failure().cloned().map_or(removed, Err)).is_ok()
     }
 }

@@ -33,12 +33,12 @@ impl<'a> SnapshotJob<'a> {
 
     async fn run_stage(&self, pass: &mut SnapshotPass, stage: Stage, status: &JobStatus) -> Result<(), Error> {
         let Sweep { deps, full_pgs, .. } = self.sweep;
-        match stage {
+        let result = match stage {
             Stage::Settle => within_page_time(self.settle(pass.map())).await,
             Stage::Sweep(start, end) => {
                 let pass = RefCell::new(pass);
                 let sweep_page = async |shard, page| self.sweep_page(&pass, shard, page).await;
-                for_each_page(deps, status, (start, end), || !full_pgs.is_empty(), sweep_page).await
+                return for_each_page(deps, status, (start, end), || !full_pgs.is_empty(), sweep_page).await;
             }
             Stage::AwaitNewestMap => deps.backends.mons.await_newest_map().await,
             Stage::NameKeepers(keepers) => {
@@ -46,7 +46,8 @@ impl<'a> SnapshotJob<'a> {
                     .await
             }
             Stage::StoreHoldings(batch) => within_page_time(self.sweep.commit(batch)).await,
-        }
+        };
+        status.note(result)
     }
 
     /// Waits until the pool has all pins from before this map, and no earlier sweep can delete one any more.
@@ -83,22 +84,21 @@ impl ClusterJob for SnapshotJob<'_> {
         map.snapshots.is_some()
     }
 
-    async fn pass(&mut self, map: &Arc<ClusterMap>, status: &JobStatus) -> Result<(), Error> {
+    async fn pass(&mut self, map: &Arc<ClusterMap>, status: &JobStatus) -> bool {
         let Sweep { deps, clock, .. } = self.sweep;
         let began = clock.boottime();
         let mut pass = self.progress.begin_pass(Arc::clone(map));
         while let Some(stage) = pass.stage() {
             let result = self.run_stage(&mut pass, stage, status).await;
-            pass.end_stage(result.inspect_err(|error| status.note_failure(error)), deps.map.current().epoch);
-            status.note_progress();
+            pass.end_stage(result, deps.map.current().epoch);
         }
-        let result = self.progress.end_pass(pass);
+        let is_whole = self.progress.end_pass(pass).is_ok();
         if let Some(record) = self.progress.holdings() {
             *deps.loads.snapshots.lock() = Holdings { map, record, is_visible: &|_| true }.of_counted_directories();
         }
         self.ended_at = clock.boottime();
         self.pass_time = self.ended_at.saturating_sub(began);
-        result
+        is_whole
     }
 
     async fn is_due(&mut self, before: &ClusterMap, status: &JobStatus) -> bool {
@@ -106,9 +106,8 @@ impl ClusterJob for SnapshotJob<'_> {
         let numbers = self.progress.forgettable(&deps.map.current());
         if !numbers.is_empty() {
             let forget = Change::Forget(ForgetSnapshots { numbers: numbers.clone() });
-            match deps.backends.mons.change_snapshots(forget).await {
-                Ok(()) => self.progress.note_forgotten(&numbers),
-                Err(error) => status.note_failure(&error),
+            if status.note(deps.backends.mons.change_snapshots(forget).await).is_ok() {
+                self.progress.note_forgotten(&numbers);
             }
         }
         let rest = self.progress.rest(before, &deps.map.current(), self.pass_time, !full_pgs.is_empty());

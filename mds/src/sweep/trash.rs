@@ -49,7 +49,7 @@ impl ClusterJob for TrashJob<'_> {
         map.trash.is_some()
     }
 
-    async fn pass(&mut self, map: &Arc<ClusterMap>, status: &JobStatus) -> Result<(), Error> {
+    async fn pass(&mut self, map: &Arc<ClusterMap>, status: &JobStatus) -> bool {
         let Sweep { deps, clock, .. } = self.sweep;
         let began = clock.boottime();
         let pass = RefCell::<TrashPass>::default();
@@ -57,13 +57,13 @@ impl ClusterJob for TrashJob<'_> {
             let steps = pass.borrow_mut().sweep_page(&deps.map.current(), clock.wall_nanos(), shard, page);
             self.sweep.run_steps(steps).await
         };
-        let result = for_each_page(deps, status, Key::trash(), || self.pace.is_urgent(), sweep_page).await;
+        let is_whole = for_each_page(deps, status, Key::trash(), || self.pace.is_urgent(), sweep_page).await.is_ok();
         let pass = pass.into_inner();
-        if result.is_ok() {
+        if is_whole {
             *deps.loads.trashes.lock() = pass.usage();
         }
-        self.pace.end_pass(map, pass, result.is_ok(), began, clock.boottime());
-        result
+        self.pace.end_pass(map, pass, is_whole, began, clock.boottime());
+        is_whole
     }
 
     async fn is_due(&mut self, before: &ClusterMap, status: &JobStatus) -> bool {

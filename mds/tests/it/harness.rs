@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use pando_cluster_map::{ClusterMap, Pool, RankInfo, Session, Subtree};
 use pando_mds::backends::Backends;
+use pando_mds::load::Loads;
 use pando_mds::{Handle, RankDeps, serve};
 use pando_mon_client::MapWatch;
 use pando_proto::ids::{DATA_POOL, METADATA_POOL, ROOT_SUBTREE};
@@ -55,6 +56,7 @@ pub struct TestRank {
     pub handle: Handle,
     pub map: watch::Sender<Arc<ClusterMap>>,
     pub lease: Arc<Lease>,
+    pub loads: Arc<Loads>,
     env: Env,
     address: SocketAddr,
 }
@@ -111,6 +113,7 @@ impl TestRank {
             mons: Rc::new(world.mons.clone()),
             peers: Rc::new(world.peers.clone()),
         };
+        let loads = Arc::new(Loads::new(Arc::clone(&env.clock), None));
         let deps = RankDeps {
             rank: Rank(0),
             incarnation: generation,
@@ -118,13 +121,13 @@ impl TestRank {
             lease: Arc::clone(&lease),
             backends,
             cache_bytes,
-            loads: Arc::new(pando_mds::load::Loads::new(Arc::clone(&env.clock), None)),
+            loads: Arc::clone(&loads),
         };
         let listener = pando_rpc::bind(&env.net, SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
         *world.mons.map.borrow_mut() = Some(map.clone());
         let handle = serve(deps, listener, env.clone()).await;
         let address = handle.address();
-        Self { handle, map, lease, env, address }
+        Self { handle, map, lease, loads, env, address }
     }
 
     /// Stops the process. Running operations are lost.

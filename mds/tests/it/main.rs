@@ -7,6 +7,7 @@ mod fake;
 mod floor;
 mod full;
 mod harness;
+mod jobs;
 mod keepalives;
 mod merges;
 mod moves;

@@ -30,6 +30,8 @@ tests:
       - { series: 'pando_cluster_trash_dropped_timestamp_seconds{job="bad"}', values: "60x30" }
       - { series: 'pando_cluster_schedule_failing{job="good"}', values: "0x28 1x2" }
       - { series: 'pando_cluster_schedule_failing{job="bad"}', values: "1x30" }
+      - { series: 'pando_cluster_job_overdue{job="good", name="trash_sweep"}', values: "0x28 1x2" }
+      - { series: 'pando_cluster_job_overdue{job="bad", name="trash_sweep"}', values: "1x30" }
     promql_expr_test:
       - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
         eval_time: 30m
@@ -45,3 +47,4 @@ tests:
           - { labels: '{job="bad", alertname="PandoQuotaNearlyReached"}', value: 1 }
           - { labels: '{job="bad", alertname="PandoTrashDropped"}', value: 1 }
           - { labels: '{job="bad", alertname="PandoScheduleFails"}', value: 1 }
+          - { labels: '{job="bad", alertname="PandoJobOverdue"}', value: 1 }

@@ -52,3 +52,49 @@ pub(super) fn problems(map: &ClusterMap, jobs: &[JobReport]) -> Vec<String> {
     };
     jobs.iter().filter(|job| job.is_overdue).map(sentence).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use pando_cluster_map::Subtree;
+    use pando_proto::Rank;
+    use pando_proto::mon::RankLoad;
+
+    use super::*;
+
+    /// Returns the summary and the problems if each rank reports the counting of the subtree with its number.
+    fn judge(owners: [u32; 3], jobs: [Option<JobReport>; 3]) -> (Vec<JobReport>, Vec<String>) {
+        let mut map = ClusterMap::default();
+        let mut loads = RankLoads::new();
+        for ((number, owner), job) in (0..).zip(owners).zip(jobs) {
+            map.subtrees.insert(SubtreeId(number), Subtree { owner: Rank(owner), ..Subtree::default() });
+            let jobs = Vec::from_iter(job.map(|job| JobReport { name: "counting".into(), subtree: number, ..job }));
+            loads.insert(Rank(number as u32), RankLoad { jobs, ..RankLoad::default() });
+        }
+        let jobs = summarize(&map, &loads);
+        let problems = problems(&map, &jobs);
+        (jobs, problems)
+    }
+
+    fn stalled(stalled_seconds: u64) -> Option<JobReport> {
+        Some(JobReport { stalled_seconds, ..JobReport::default() })
+    }
+
+    #[test]
+    fn a_job_has_the_newest_pass_and_error_of_its_subtrees_and_their_longest_stall() {
+        let failed = |last_pass_at, last_error_at, text: &str| {
+            Some(JobReport { last_pass_at, last_error_at, last_error: text.into(), ..JobReport::default() })
+        };
+        let (jobs, problems) = judge([0, 1, 2], [failed(5, 9, "new"), stalled(120), failed(7, 8, "old")]);
+        let [job] = &jobs[..] else { panic!("{jobs:?}") };
+        assert_eq!((job.last_pass_at, job.last_error_at, &job.last_error[..]), (7, 9, "new"));
+        assert_eq!((job.is_overdue, job.subtree, problems.len()), (true, 1, 1));
+        assert!(problems[0].contains("counting") && problems[0].ends_with("mds.1"), "{problems:?}");
+    }
+
+    #[test]
+    fn a_short_stall_a_former_owner_and_an_older_rank_cause_no_problem() {
+        let (jobs, problems) = judge([0, 0, 2], [stalled(119), stalled(999), None]);
+        assert_eq!((jobs[0].stalled_seconds, jobs[0].is_overdue, problems), (119, false, Vec::new()));
+        assert_eq!(judge([0, 1, 2], [None, None, None]), (Vec::new(), Vec::new()));
+    }
+}

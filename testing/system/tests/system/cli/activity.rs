@@ -46,6 +46,30 @@ fn a_request_appears_with_its_waits_in_the_commands_and_the_metrics() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
+fn the_background_jobs_appear_in_the_status_and_the_metrics() {
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::start(&dir.path().join("data"));
+    let run = |args: &[&str]| stdout(&pando(&up.mons, args));
+    let job = |name: &str| {
+        let status = objects(&run(&["status", "--json"])).remove(0);
+        status["jobs"].as_array().unwrap().iter().find(|job| job["name"] == name).cloned()
+    };
+    assert_eq!(job("trash_sweep"), None, "the cluster has no trash");
+    run(&["mkdir", "/d"]);
+    run(&["trash", "on", "/d"]);
+    run(&["snapshot", "schedule", "/d", "--every", "1000d", "--keep", "1000d"]);
+    let url = run(&["console"]);
+    let console = url.split('/').nth(2).unwrap();
+    for name in ["trash_sweep", "snapshot_sweep", "schedules"] {
+        wait_until(name, || job(name).is_some_and(|job| job["last_pass"].is_i64() && job["overdue"] == false));
+        wait_until("its line", || run(&["status"]).contains(&format!("{name}: last whole pass at ")));
+        let metric = format!("pando_cluster_job_overdue{{name=\"{name}\"}} 0\n");
+        wait_until("its metric", || http_get(console, console, "/metrics").contains(&metric));
+    }
+}
+
+#[test]
 fn a_cluster_without_a_console_names_the_flag() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::run(up_command(&dir.path().join("data"), &["--http", "off"]));
