@@ -9,7 +9,7 @@ use actix::dev::SendError;
 use pando_mon_client::MapWatch;
 use pando_proto::mds::OperationResult;
 use pando_proto::{Error, Rank, Reason, SubtreeId};
-use pando_rpc::{Clock, Shutdown};
+use pando_rpc::{Clock, Shutdown, StreamBudget};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -18,7 +18,7 @@ use crate::imported_caches::Imports;
 use crate::ownership::ownership;
 use crate::pending_requests::{PENDING_TIMEOUT, PendingRequests};
 use crate::results::{error_result, redirect};
-use crate::session::{RankQueues, Sessions, refuse};
+use crate::session::{Sessions, refuse};
 use crate::subtree::{MapChanged, Submit, Subtree};
 use crate::trace::Cause;
 
@@ -35,7 +35,7 @@ pub(crate) struct SubtreeRegistry {
     /// Each client that uses leases in a subtree of this rank has a receiver (R32).
     pub lease_holders: tokio::sync::watch::Sender<()>,
     /// Bytes of replies that wait to be sent, on all connections.
-    pub queued_bytes: RankQueues,
+    pub queued_bytes: StreamBudget,
     pub shutdown: Shutdown,
     /// Memory for all caches, in bytes. It limits the imports.
     pub cache_bytes: u64,

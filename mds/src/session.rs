@@ -1,6 +1,5 @@
 //! Sessions of clients as the rank knows them: time of the last message, stream, and confirmed answers (R9, R19).
 
-mod queues;
 mod subscriptions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,12 +10,11 @@ use std::time::Duration;
 use pando_cluster_map::ClusterMap;
 use pando_proto::mds::{EchoItem, OperationResult, Reply, Request, ServerFrame};
 use pando_proto::{ClientId, Epoch, Error, Reason, SubtreeId};
-use pando_rpc::{Peer, queue};
+use pando_rpc::{Peer, QueuedBytes, queue};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use tokio::sync::Notify;
 
-pub(crate) use queues::{QueuedBytes, RankQueues};
 pub(crate) use subscriptions::{KeepAliveTargets, SessionSubscriptions};
 
 /// Requests of a session that may be unanswered, or answered and not yet confirmed (R9).

@@ -63,8 +63,8 @@ pub use parallel_walk::ParallelWalk;
 pub use rough_duration::rough_duration;
 #[cfg(feature = "server")]
 pub use server::{
-    AnswerMemory, HeldMemory, HttpCaller, HttpPort, HttpRefusal, Peer, StreamMemory, bind, serve, serve_guarded,
-    standard_routes,
+    AnswerMemory, HeldMemory, HttpCaller, HttpPort, HttpRefusal, Peer, QueuedBytes, StreamBudget, StreamMemory, bind,
+    serve, serve_guarded, standard_routes,
 };
 pub use shutdown::Shutdown;
 pub use signals::{StopSignals, limit_stop_time};

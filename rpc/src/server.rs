@@ -21,6 +21,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use admission::{Admission, Limits};
+pub use budget::{QueuedBytes, StreamBudget};
 use guard::{Guard, Guarded};
 pub use http_port::{HttpCaller, HttpPort, HttpRefusal};
 pub use metered::{AnswerMemory, HeldMemory, StreamMemory};

@@ -6,7 +6,8 @@ use pando_proto::Epoch;
 const CLIENT: ClientId = ClientId(3);
 
 fn connection() -> Arc<Connection> {
-    Arc::new(Connection::new(CLIENT, pando_rpc::queue::coalescing(8, 8).0, Arc::default()))
+    let queued_bytes = pando_rpc::StreamBudget::default().of_stream(Default::default());
+    Arc::new(Connection::new(CLIENT, pando_rpc::queue::coalescing(8, 8).0, queued_bytes))
 }
 
 fn reference(batch: u64) -> CompletedRef {

@@ -5,11 +5,11 @@ use pando_proto::mds::Request;
 use pando_rpc::queue;
 
 use super::*;
-use crate::session::{Connection, QueuedBytes};
+use crate::session::Connection;
 
 fn submit(requests: usize) -> Submit {
     let (sender, _) = queue::coalescing(1, 1);
-    let queued_bytes = Arc::new(QueuedBytes::default());
+    let queued_bytes = pando_rpc::StreamBudget::default().of_stream(Default::default());
     let connection = Arc::new(Connection::new(ClientId(1), sender, queued_bytes));
     let requests = (1..=requests as u64).map(|id| Request { id, ..Request::default() }).collect();
     Submit { connection, lowest_unanswered: 0, requests, stopwatch: crate::trace::Stopwatch::start(Duration::ZERO) }

@@ -15,16 +15,14 @@ use pando_proto::mds::server_frame::Frame as Outgoing;
 use pando_proto::mds::session_service_server::{SessionService, SessionServiceServer};
 use pando_proto::mds::{self, ClientFrame, Echo, Hello, KeepAlive, Replies, Requests, ServerFrame, Welcome};
 use pando_proto::{ClientId, Epoch, Error, MAX_MESSAGE_BYTES, Reason, SubtreeId};
-use pando_rpc::{Peer, queue};
+use pando_rpc::{Peer, QueuedBytes, queue};
 use tonic::{Request, Response, Status, Streaming};
 
 use actix::dev::SendError;
 
 use crate::registry::SubtreeRegistry;
 use crate::results::error_result;
-use crate::session::{
-    Connection, KeepAliveTargets, OUTGOING, OutgoingMessage, QueuedBytes, WINDOW, refuse, stale_session,
-};
+use crate::session::{Connection, KeepAliveTargets, OUTGOING, OutgoingMessage, WINDOW, refuse, stale_session};
 use crate::subtree::{KeptAlive, Submit};
 use crate::trace::Stopwatch;
 
@@ -54,8 +52,7 @@ impl SessionService for Sessions {
         let (sender, receiver) = queue::coalescing(OUTGOING, FRAME_ITEMS);
         let registry = Arc::clone(&self.0);
         let peer = Peer::of(&request);
-        let user = Principal::of(&request).map_or("", |caller| &caller.name);
-        let queued_bytes = registry.queued_bytes.of_stream(user, peer.clone());
+        let queued_bytes = registry.queued_bytes.of_stream(peer.clone());
         let (error_sender, read_error) = tokio::sync::oneshot::channel();
         let frames = Frames {
             items: receiver,

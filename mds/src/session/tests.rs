@@ -44,7 +44,8 @@ fn closed_connections_and_too_many_sessions_shorten_the_timeout() {
     for client in 1..=3 {
         let peer = if client == 1 { peer.clone() } else { Peer::default() };
         let (out, _) = queue::coalescing(1, 1);
-        let connection = Connection::new(ClientId(client), out, Arc::new(QueuedBytes::default()));
+        let connection =
+            Connection::new(ClientId(client), out, pando_rpc::StreamBudget::default().of_stream(Default::default()));
         sessions.attach(&Arc::new(connection), peer, Duration::ZERO);
     }
     let (now, timeout) = (IDLE_TIMEOUT, Duration::from_secs(60));
@@ -104,7 +105,7 @@ fn r9_a_later_stream_keeps_the_state_of_the_session() {
     let subscriptions = SessionSubscriptions::new(sessions.clone(), SubtreeId(5));
     subscriptions.remembers(client);
     sessions.confirm(client, 10);
-    let queued_bytes = || Arc::new(QueuedBytes::default());
+    let queued_bytes = || pando_rpc::StreamBudget::default().of_stream(Default::default());
     let connection = || Arc::new(Connection::new(client, pando_rpc::queue::coalescing(8, 8).0, queued_bytes()));
     let (first, second) = (connection(), connection());
     sessions.attach(&first, Peer::default(), Duration::ZERO);

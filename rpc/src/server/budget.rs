@@ -1,5 +1,7 @@
 //! [`Budget`]: bytes of memory that the callers of a daemon share, so that none of them can take all (R87).
 
+mod streams;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -9,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+pub use self::streams::{QueuedBytes, StreamBudget};
 use super::peer::Peer;
 
 /// One user may take this part of a budget.
@@ -70,20 +73,27 @@ impl Drop for Unsent {
 
 impl Budget {
     pub fn new(bytes: usize) -> Arc<Self> {
+        Self::with_overdraft(bytes, 0)
+    }
+
+    /// Creates a budget whose shares have so many permits beyond their sizes.
+    fn with_overdraft(bytes: usize, overdraft: usize) -> Arc<Self> {
         Arc::new(Self {
-            user_bytes: bytes / USER_DIVISOR,
-            all: Arc::new(Semaphore::new(bytes)),
+            user_bytes: bytes / USER_DIVISOR + overdraft,
+            all: Arc::new(Semaphore::new(bytes + overdraft)),
             by_user: Mutex::default(),
             holders: Mutex::default(),
         })
     }
 
+    fn share_of_user(&self, peer: &Peer) -> Arc<Semaphore> {
+        let name = peer.identity().map(|identity| identity.name.clone()).unwrap_or_default();
+        Arc::clone(self.by_user.lock().entry(name).or_insert_with(|| Arc::new(Semaphore::new(self.user_bytes))))
+    }
+
     /// Returns the share of the peer's user, if the listener is secured, and that of all callers.
     fn shares(&self, peer: &Peer) -> impl Iterator<Item = Arc<Semaphore>> + use<> {
-        let of_user = peer.proof.is_some().then(|| {
-            let name = peer.identity().map(|identity| identity.name.clone()).unwrap_or_default();
-            Arc::clone(self.by_user.lock().entry(name).or_insert_with(|| Arc::new(Semaphore::new(self.user_bytes))))
-        });
+        let of_user = peer.proof.is_some().then(|| self.share_of_user(peer));
         of_user.into_iter().chain([Arc::clone(&self.all)])
     }
 
@@ -155,7 +165,7 @@ mod tests {
     use super::*;
     use crate::server::peer::STALL_TIME;
 
-    fn peer(name: &str) -> Peer {
+    pub fn peer(name: &str) -> Peer {
         let identity = Identity { name: name.to_owned(), ..Identity::default() };
         Peer::new(None, Some(Arc::new(Some(identity).into())))
     }
