@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use pando_client::Client;
 use pando_cluster_map::balancer::spare_subtree;
-use pando_mds_admin::{IfSplit, RetryPolicy, SubtreeAdmin};
+use pando_mds_admin::RetryPolicy;
 use pando_proto::{Epoch, Errno, Error, Reason, SubtreeId};
 
 use crate::args::SubtreeName;
@@ -22,11 +22,6 @@ const MAX_LINKS: usize = 40;
 const PARALLEL_PATHS: usize = 32;
 const PATHS_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF: Duration = Duration::from_millis(50);
-
-fn subtree_admin(session: &Session) -> Result<SubtreeAdmin, Error> {
-    let retries = RetryPolicy { timeout: session.call_limit(), pause: BACKOFF, is_temporary };
-    Ok(SubtreeAdmin::new(session.net()?, retries))
-}
 
 /// Returns true if a retry may help, perhaps at another rank.
 fn is_temporary(error: &Error) -> bool {
@@ -72,12 +67,12 @@ pub async fn split(session: &Session, path: &Path) -> Result<(SubtreeId, Epoch),
 }
 
 async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(SubtreeId, Epoch), Failure> {
-    let path = without_links(client, path).await?;
-    if client.metadata(&path).await?.is_in_snapshot() {
-        return Err(in_snapshot());
+    if root_at(client, path).await.is_ok() {
+        return Err(Error::new(Reason::InvalidRequest, "this is the root of a subtree already").into());
     }
-    make_room(session).await?;
-    Ok(subtree_admin(session)?.split(client, &path, IfSplit::Fail).await?)
+    make_room_for(session, client, path).await?;
+    let subtree = client.split_subtree(path).await?;
+    Ok((subtree, session.mon()?.get_map(Epoch(0)).await?.epoch))
 }
 
 /// Returns the refusal of a directory in a snapshot, which cannot become a subtree.
@@ -121,7 +116,8 @@ async fn make_room(session: &Session) -> Result<(), Failure> {
 /// # Errors
 /// The subtree is unknown, has no parent, has children, or its parent has another owner.
 pub async fn merge(session: &Session, subtree: SubtreeId) -> Result<Epoch, Failure> {
-    Ok(subtree_admin(session)?.merge(&session.admin()?, subtree).await?)
+    let retries = RetryPolicy { timeout: session.call_limit(), pause: BACKOFF, is_temporary };
+    Ok(pando_mds_admin::merge(&session.net()?, &session.admin()?, subtree, retries).await?)
 }
 
 /// Replaces paths from the map by the present ones, as far as the user may read them. The map lags behind a rename.
@@ -135,7 +131,7 @@ pub async fn update_paths(client: &Client, listed: impl Iterator<Item = (Subtree
     let _ = tokio::time::timeout(PATHS_TIMEOUT, updating).await;
 }
 
-/// Resolves symlinks and `..` in a path, because owners accept only a plain path from the root of a subtree.
+/// Resolves symlinks and `..` in a path.
 pub async fn without_links(client: &Client, path: &Path) -> Result<PathBuf, Failure> {
     let parts = |path: &Path| -> Vec<OsString> {
         path.components().map(|component| component.as_os_str().to_owned()).collect()

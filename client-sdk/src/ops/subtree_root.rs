@@ -57,6 +57,15 @@ impl Client {
         timeout(self.deadline(), telling).await.map(drop).map_err(late)
     }
 
+    /// Makes a directory the root of a subtree, unless it is one, and returns that subtree. Symlinks are followed. In a
+    /// secured cluster, the call needs an administrator.
+    ///
+    /// Errors: those of [`metadata`](Self::metadata); ENOTDIR; EROFS in a snapshot; the refusal of the owner.
+    pub async fn split_subtree(&self, dir: impl AsRef<Path>) -> Result<SubtreeId> {
+        let mons = self.mon().ok_or_else(|| Error::posix(Errno::EOPNOTSUPP))?;
+        self.subtree_of_root(mons, dir.as_ref(), true).await?.ok_or_else(moved)
+    }
+
     /// Returns the subtree whose root a directory is. With `splits`, a plain directory becomes such a root.
     pub(crate) async fn subtree_of_root(
         &self,

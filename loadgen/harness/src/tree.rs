@@ -1,14 +1,12 @@
 //! Splits, merges and moves of subtrees, with the calls of an administrator.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use pando_client::Client;
-use pando_mds_admin::{IfSplit, RetryPolicy, SubtreeAdmin};
+use pando_mds_admin::RetryPolicy;
 use pando_mon_client::AdminClient;
 use pando_proto::{Errno, Error, Rank, Reason, SubtreeId};
-use tokio::time::Instant;
 
 const BACKOFF: Duration = Duration::from_millis(20);
 
@@ -18,7 +16,6 @@ pub struct Tree {
     pub client: Client,
     /// Connection to the mons.
     pub admin: AdminClient,
-    owners: SubtreeAdmin,
     retries: RetryPolicy,
 }
 
@@ -35,7 +32,7 @@ impl Tree {
             crate::network::client(mons).description("loadgen, for subtrees").deadline(limit).connect().await?;
         let admin = client.mon().context("a client without mons")?.admin();
         let retries = RetryPolicy { timeout: limit, pause: BACKOFF, is_temporary: is_passing };
-        Ok(Self { client, admin, owners: SubtreeAdmin::new(crate::network::net(), retries), retries })
+        Ok(Self { client, admin, retries })
     }
 
     /// Creates a directory, if it does not exist.
@@ -46,15 +43,14 @@ impl Tree {
         }
     }
 
-    /// Makes a directory a subtree, if it is not one already. `path` must not contain symlinks and `..`.
+    /// Makes a directory a subtree, if it is not one already.
     pub async fn split(&self, path: &str) -> Result<SubtreeId, Error> {
-        let (subtree, _) = self.owners.split(&self.client, Path::new(path), IfSplit::Succeed).await?;
-        Ok(subtree)
+        self.retries.repeat(|| async { Ok(self.client.split_subtree(path).await?) }).await
     }
 
     /// Merges a subtree into its parent, if it still exists. Both must have the same owner.
     pub async fn merge(&self, subtree: SubtreeId) -> Result<(), Error> {
-        match self.owners.merge(&self.admin, subtree).await {
+        match pando_mds_admin::merge(&crate::network::net(), &self.admin, subtree, self.retries).await {
             Err(error) if error.reason != Reason::UnknownId => Err(error),
             _ => Ok(()),
         }
@@ -62,13 +58,7 @@ impl Tree {
 
     /// Moves a subtree, and waits until the move is done.
     pub async fn move_to(&self, subtree: SubtreeId, rank: Rank) -> Result<(), Error> {
-        let deadline = Instant::now() + self.retries.timeout;
-        loop {
-            match self.admin.move_subtree(subtree, rank, true).await {
-                Ok(_) => return Ok(()),
-                Err(error) => self.retries.pause_after(error, deadline).await?,
-            }
-        }
+        self.retries.repeat(|| self.admin.move_subtree(subtree, rank, true)).await.map(drop)
     }
 
     /// Creates a directory if it does not exist, makes it a subtree, and moves that to a rank.
