@@ -82,6 +82,11 @@ impl Dedup {
         self.subscriptions = Some(Rc::clone(subscriptions));
     }
 
+    /// Returns the number below which a session has all answers, as its keep-alives have told the rank.
+    pub fn lowest_by_keep_alives(&self, client: ClientId) -> u64 {
+        self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.lowest(client))
+    }
+
     fn table(&mut self, client: ClientId) -> &mut Table {
         let subscriptions = self.subscriptions.as_deref();
         self.tables.entry(client).or_insert_with(|| {

@@ -72,7 +72,7 @@ struct FullPg {
 
 impl FullPgs {
     /// Stores the fullness that the placement group of a shard has reported.
-    fn note_report(&self, pg: PgId, shard: ShardId, fullness: Fullness, now: Duration) {
+    pub fn note_report(&self, pg: PgId, shard: ShardId, fullness: Fullness, now: Duration) {
         let mut pgs = self.pgs.borrow_mut();
         if fullness != Fullness::NotFull || pgs.contains_key(&pg) {
             self.last_full.set(Some(now));

@@ -3,11 +3,12 @@
 //! | module | contents |
 //! |---|---|
 //! | `actor` | the state of the actor, its mailbox and turn loop |
-//! | `messages` | messages to the actor |
+//! | `messages`, `tasks` | messages to the actor; its work outside the turns |
+//! | `deps`, `map_view` | the services of the rank; the cluster map as the actor sees it |
 //! | `job`, `jobs`, `run_queue` | an operation; all operations that can run or wait; their order |
 //! | `turn`, `outcomes` | a turn; commits and replies after an operation |
 //! | `clients`, `reclaims` | requests of sessions; sessions that register open files after a takeover (R19) |
-//! | `permits` | the rights of a job, and the tokens in its answer (R74, R76) |
+//! | `permits`, `user_limits` | the tokens in an answer (R76); the limits of a user (R88) |
 //! | `replies` | replies that wait until their state is durable (I2) |
 //! | `commits`, `space` | a part: changes become batches and commits; the space of the pool |
 //! | `transactions` | a part: operations that concern several subtrees (R18) |
@@ -17,15 +18,16 @@
 //! | `spills` | a part: inline bodies that move to objects (R24) |
 //! | `fetches` | a part: records that operations miss (R8) |
 //! | `freezer` | a part: the freeze for a split, merge or move (R11, R12) |
+//! | `relief`, `fill_shard` | a part: bodies that leave overfull disks (R83); the shard for new records (R82) |
+//! | `counting`, `quotas` | two parts: the usage of directories (R96), and the reports about its limits (R97) |
+//! | `cut`, `writers` | a part: the subtree in the cut of a snapshot; the sessions that a cut fences (R105) |
+//! | `fills` | a part: the entries of cloned directories (R106) |
 //! | `effects` | events for these parts, and their effects |
-//! | `fill_shard`, `relief` | the shard for new records (R82); bodies that leave overfull disks (R83) |
-//! | `counting`, `quotas` | the usage of directories (R96), and its limits (R97) |
-//! | `pool_reads`, `usage_reads` | answers that come from the pool instead of the cache |
-//! | `cut`, `writers` | the part of the subtree in the cut of a snapshot (R105) |
-//! | `snapshot_jobs`, `fills` | operations on snapshots; the entries of cloned directories (R106) |
+//! | `pool_reads`, `usage_reads`, `trash_reads` | answers that come from the pool instead of the cache |
+//! | `snapshot_jobs` | operations on snapshots |
 //! | `stop` | the end of the actor |
 //! | `resolve_directory`, `cache_copy` | the directory for a split; the copy of the cache for a move |
-//! | `inos`, `merging`, `routes`, `statfs` | one task each that operations may wait for |
+//! | `inos`, `merging`, `routes`, `splitter`, `statfs` | one task each that operations may wait for |
 
 mod actor;
 mod cache_copy;
@@ -33,6 +35,7 @@ mod clients;
 mod commits;
 mod counting;
 mod cut;
+mod deps;
 mod effects;
 mod errors;
 mod fetches;
@@ -45,6 +48,7 @@ mod job;
 mod jobs;
 mod leases;
 mod load_report;
+mod map_view;
 mod merging;
 mod messages;
 mod orphans;
@@ -63,17 +67,19 @@ mod run_queue;
 mod snapshot_jobs;
 mod space;
 mod spills;
+mod splitter;
 mod statfs;
 mod stop;
+mod tasks;
 mod transactions;
-mod trash;
 mod trash_reads;
 mod turn;
 mod usage_reads;
 mod user_limits;
 mod writers;
 
-pub(crate) use actor::{ActorDeps, Subtree};
+pub(crate) use actor::{Launch, Subtree};
+pub(crate) use deps::ActorDeps;
 pub(crate) use messages::{
     AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, DirectoryLocation, Export, ExportStep, Freeze,
     FreezeToken, HolderRequest, KeptAlive, MapChanged, Part, Release, Released, Repair, ResolveDirectory, SplitPoint,
@@ -82,3 +88,6 @@ pub(crate) use messages::{
 pub(crate) use pool_reads::get_all;
 pub(crate) use purges::{Trim, trims};
 pub(crate) use transactions::Prepare;
+
+#[cfg(test)]
+mod tests;

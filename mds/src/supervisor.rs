@@ -29,7 +29,7 @@ use crate::memory::Memory;
 use crate::ownership::{Ownership, ownership};
 use crate::registry::{SubtreeHandle, SubtreeRegistry};
 use crate::room::Room;
-use crate::subtree::{ActorDeps, CheckBudget, MapChanged, Stop, Subtree};
+use crate::subtree::{ActorDeps, CheckBudget, Launch, MapChanged, Stop, Subtree};
 use crate::sweep::Sweep;
 use crate::takeover::take_over;
 use crate::topology::TopologyCache;
@@ -74,18 +74,30 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: Ra
     };
     tokio::pin!(watching_space);
     let pending = Arc::clone(&registry);
-    let context = RankContext {
-        settled_merges: Rc::default(),
-        registry,
-        deps,
+    let actors = Rc::new(ActorDeps {
+        rank: deps.rank,
+        incarnation: deps.incarnation,
+        backends: deps.backends.clone(),
+        clock: Arc::clone(&registry.clock),
+        lease: Arc::clone(&deps.lease),
+        maps: deps.map.clone(),
         memory,
         topology: TopologyCache::default(),
-        takeovers: TakeoverLimiter::new(move |subtree| pending.pending_count(subtree)),
-        warm_caches: WarmCaches::default(),
+        sessions: registry.sessions.clone(),
+        loads: Arc::clone(&deps.loads),
         transaction_counter: Rc::default(),
-        shown: Rc::default(),
-        full_pgs,
+        full_pgs: Rc::clone(&full_pgs),
         room,
+        shown: Rc::default(),
+    });
+    let takeovers = TakeoverLimiter::new(move |subtree| pending.pending_count(subtree));
+    let context = RankContext {
+        registry,
+        deps: Rc::clone(&deps),
+        actors,
+        takeovers,
+        warm_caches: WarmCaches::default(),
+        settled_merges: Rc::default(),
     };
     let mut map = context.deps.map.clone();
     let mut supervisors = JoinSet::new();
@@ -128,7 +140,7 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: Ra
                     }
                 }
             }
-            () = context.memory.over_budget() => {
+            () = context.actors.memory.over_budget() => {
                 for (_, handle) in context.registry.all_served() {
                     // An actor with a full mailbox checks its budget in its next turns anyway.
                     let _ = handle.address.try_send(CheckBudget);
@@ -193,7 +205,7 @@ impl SubtreeSupervisor {
             }
         }
         registry.refuse_pending(self.subtree);
-        self.context.memory.forget(self.subtree);
+        self.context.actors.memory.forget(self.subtree);
         self.context.deps.loads.forget(self.subtree);
         self.subtree
     }
@@ -271,32 +283,13 @@ impl SubtreeSupervisor {
             installing_ms = millis(opened.timings.installing), "a subtree is served"
         );
         let (control, commands) = mpsc::channel(MAX_PENDING_COMMANDS);
-        let actor_deps = ActorDeps {
-            own,
-            rank: deps.rank,
-            backends: deps.backends.clone(),
-            clock: Arc::clone(&registry.clock),
-            lease: Arc::clone(&deps.lease),
-            // The takeover knew the sessions of this map (R19). Newer maps follow at once, and this one is freed then.
-            map,
-            maps: deps.map.clone(),
-            incarnation: deps.incarnation,
-            memory: self.context.memory.clone(),
-            topology_cache: self.context.topology.clone(),
-            sessions: registry.sessions.clone(),
-            loads: Arc::clone(&deps.loads),
-            warm,
-            control: control.clone(),
-            transaction_counter: Rc::clone(&self.context.transaction_counter),
-            full_pgs: Rc::clone(&self.context.full_pgs),
-            room: Rc::clone(&self.context.room),
-            shown: Rc::clone(&self.context.shown),
-        };
-        let (address, ended) = Subtree::launch(actor_deps, opened);
+        // The takeover knew the sessions of this map (R19). Newer maps follow at once, and this one is freed then.
+        let launch = Launch { own, map, opened, warm, control: control.clone() };
+        let (address, ended) = Subtree::launch(Rc::clone(&self.context.actors), launch);
         registry.serve(own.subtree, Some(SubtreeHandle { address: address.clone(), control }));
         let ended = self.supervise(own, &address, ended, commands).await;
         registry.serve(own.subtree, None);
-        self.context.memory.forget(own.subtree);
+        self.context.actors.memory.forget(own.subtree);
         match ended {
             Ok(()) => self.last_served = Some(own),
             // Nobody knows which commits were in flight, and whether shared state in this process is damaged.

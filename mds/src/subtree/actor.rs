@@ -4,8 +4,6 @@
 //! the rank's thread for longer than a slice (R27). Work that waits for something outside runs in a task, and its
 //! result comes back as an [`Event`].
 
-use std::cell::Cell;
-use std::collections::VecDeque;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,19 +11,17 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use actix::fut::ActorFuture;
-use actix::{Actor, ActorContext as _, Addr, AsyncContext as _, Context, Handler};
+use actix::{Actor, ActorContext as _, Addr, AsyncContext as _, Context, Handler, Message};
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
-use pando_mon_client::MapWatch;
-use pando_proto::{Error, Rank};
-use pando_rpc::{Clock, Lease};
+use pando_proto::Error;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
 
+use super::ActorDeps;
 use super::cache_copy::CacheCopy;
 use super::commits::Commits;
-use super::counting::Counting;
-use super::cut::Cuts;
+use super::counting::{Counting, check_merge};
+use super::cut::{CutEvent, Cuts};
 use super::fetches::Fetches;
 use super::fill_shard::FillShard;
 use super::fills::Fills;
@@ -35,6 +31,7 @@ use super::inos::InoRequests;
 use super::jobs::Jobs;
 use super::leases::Leases;
 use super::load_report::LoadReport;
+use super::map_view::MapView;
 use super::messages::{
     AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, Event, Export, Freeze, HolderRequest, KeptAlive,
     MapChanged, Release, Repair, ResolveDirectory, Stop, Submit, Synchronize, Thaw,
@@ -42,95 +39,47 @@ use super::messages::{
 use super::orphans::Orphans;
 use super::pool_reads::PoolReads;
 use super::purges::Purges;
+use super::quotas::QuotaReports;
 use super::reclaims::Reclaims;
+use super::relief::Relief;
 use super::replies::Replies;
 use super::spills::Spills;
+use super::splitter::Splitter;
+use super::tasks::Tasks;
 use super::transactions::{Prepare, Transactions};
-use super::trash::Trash;
 use super::writers::Writers;
-use crate::backends::Backends;
+use crate::background;
 use crate::command::SubtreeCommand;
 use crate::dedup::Dedup;
-use crate::full_pgs::FullPgs;
-use crate::load::Loads;
-use crate::memory::{Memory, Share};
+use crate::memory::Share;
 use crate::ownership::Ownership;
-use crate::room::Room;
-use crate::session::{SessionSubscriptions, Sessions, awaited};
-use crate::snapshots::ShownCache;
+use crate::session::{SessionSubscriptions, awaited};
 use crate::takeover::Opened;
-use crate::topology::{Topology, TopologyCache};
 
 /// Messages that may wait in the mailbox. A client's stream waits when the mailbox is full.
 const MAILBOX: usize = 1024;
 
-/// Connections and shared state that the actor of a subtree needs.
-pub(crate) struct ActorDeps {
-    pub own: Ownership,
-    pub rank: Rank,
-    /// Incarnation of the process.
-    pub incarnation: u64,
-    pub backends: Backends,
-    pub clock: Arc<dyn Clock>,
-    pub lease: Arc<Lease>,
-    /// The map with which the subtree was taken over.
-    pub map: Arc<ClusterMap>,
-    /// The newest map.
-    pub maps: MapWatch,
-    /// Memory budget of the rank.
-    pub memory: Memory,
-    pub topology_cache: TopologyCache,
-    pub sessions: Sessions,
-    /// Receives the load of the subtree.
-    pub loads: Arc<Loads>,
-    /// The cache with which the subtree is opened.
-    pub warm: Option<Namespace>,
-    /// Commands to the supervisor of this subtree.
-    pub control: mpsc::Sender<SubtreeCommand>,
-    /// Number of the last transaction of this process.
-    pub transaction_counter: Rc<Cell<u64>>,
-    pub full_pgs: Rc<FullPgs>,
-    pub room: Rc<Room>,
-    pub shown: Rc<ShownCache>,
-}
-
 /// The actor that owns a subtree.
 pub(crate) struct Subtree {
     pub(super) own: Ownership,
-    pub(super) rank: Rank,
-    /// Incarnation of the process.
-    pub(super) incarnation: u64,
-    pub(super) backends: Backends,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) lease: Arc<Lease>,
-    /// The map by which the actor works. A newer one may be on its way in the mailbox.
-    pub(super) map: Arc<ClusterMap>,
-    /// The newest map that the rank has.
-    pub(super) maps: MapWatch,
-    /// Memory budget of the rank.
-    pub(super) memory: Memory,
+    /// The services of the rank.
+    pub(super) deps: Rc<ActorDeps>,
+    /// The cluster map, and what follows from it.
+    pub(super) view: MapView,
     /// Share of the rank's limits for pending work.
     pub(super) share: Share,
     /// Slices of eviction in a row that freed nothing.
     pub(super) futile_evictions: u32,
-    pub(super) topology_cache: TopologyCache,
-    /// The topology that the namespace knows.
-    pub(super) topology: Option<Rc<Topology>>,
-    /// Subscriptions to the keep-alives of sessions (R9).
-    pub(super) subscriptions: Rc<SessionSubscriptions>,
     pub(super) load: LoadReport,
     /// The freeze for a split, merge or move (R11, R12).
     pub(super) freezer: Freezer,
     /// The copy of the cache for a move (R12).
     pub(super) cache_copy: CacheCopy,
-    /// Commands to the supervisor of this subtree.
-    pub(super) control: mpsc::Sender<SubtreeCommand>,
-    /// Placement groups that have no space.
-    pub(super) full_pgs: Rc<FullPgs>,
-    /// The free space of the disks.
-    pub(super) room: Rc<Room>,
+    pub(super) splitter: Splitter,
     /// The choice of the shard for new records (R82).
     pub(super) fill_shard: FillShard,
+    /// The walk that moves bodies away from overfull disks (R83).
+    pub(super) relief: Relief,
     /// The file system: operations and their cache.
     pub(super) namespace: Namespace,
     /// Requests that have run, or are running (R9).
@@ -150,20 +99,14 @@ pub(crate) struct Subtree {
     pub(super) limit_check: LimitCheck,
     /// The times of the counting of usage (R96).
     pub(super) counting: Counting,
-    /// A report about the quota of the root, or the pause after it, is under way (R97).
-    pub(super) is_reporting_quota: bool,
+    /// The reports about the quota of the root (R97).
+    pub(super) quota_reports: QuotaReports,
     /// Answers that are read from the pool.
     pub(super) pool_reads: PoolReads,
-    /// The trash in force. `None` while no directory has ever had one (R99).
-    pub(super) trash: Option<Trash>,
     /// The cut that is under way (R105).
     pub(super) cuts: Cuts,
-    /// The sessions that may write objects.
-    pub(super) writers: Writers,
     /// The cloned directories that are being filled (R106).
     pub(super) fills: Fills,
-    /// The inodes of snapshots that the rank has read last (R107).
-    pub(super) shown: Rc<ShownCache>,
     pub(super) ino_requests: InoRequests,
     /// Files whose inline bodies are being moved to objects (R24).
     pub(super) spills: Spills,
@@ -177,157 +120,113 @@ pub(crate) struct Subtree {
     pub(super) usage_known_at: Option<Duration>,
     /// Wall clock of this turn, in nanoseconds since the Unix epoch.
     pub(super) now: i64,
-    /// Results of tasks, to be handled in a turn.
-    pub(super) events: VecDeque<Event>,
-    /// Tasks whose results come back as events. They end with the actor.
-    pub(super) tasks: JoinSet<()>,
+    pub(super) tasks: Tasks,
     /// Set when the actor can serve no longer. All waiting requests are answered with this error.
     pub(super) stop_reason: Option<Error>,
-    address: Option<Addr<Self>>,
-    ended: Option<oneshot::Sender<()>>,
+}
+
+/// The state with which the actor of a subtree begins.
+pub(crate) struct Launch {
+    pub own: Ownership,
+    /// The map with which the subtree was taken over.
+    pub map: Arc<ClusterMap>,
+    pub opened: Opened,
+    /// The cache with which the subtree is opened.
+    pub warm: Option<Namespace>,
+    /// Commands to the supervisor of this subtree.
+    pub control: mpsc::Sender<SubtreeCommand>,
 }
 
 impl Subtree {
     /// Starts the actor on this thread. The receiver gets a message when the actor has ended.
-    pub fn launch(deps: ActorDeps, opened: Opened) -> (Addr<Self>, oneshot::Receiver<()>) {
+    pub fn launch(deps: Rc<ActorDeps>, launch: Launch) -> (Addr<Self>, oneshot::Receiver<()>) {
         let (ended, end) = oneshot::channel();
-        let subtree = Self::new(deps, opened, ended);
-        (subtree.start(), end)
+        let address = Self::create(|ctx| {
+            ctx.set_mailbox_capacity(MAILBOX);
+            ctx.spawn(TurnLoop { ended: Some(ended) });
+            Self::new(deps, launch, ctx.address())
+        });
+        (address, end)
     }
 
-    fn new(deps: ActorDeps, opened: Opened, ended: oneshot::Sender<()>) -> Self {
-        let ActorDeps { own, map, memory, .. } = deps;
-        let config = own.namespace_config(&map, memory.budget());
-        let mut namespace = match deps.warm {
-            Some(mut warm) => {
-                // The cache may come from the time of an older map.
-                warm.set_budget(config.budget_bytes);
-                warm.set_inline_limit(config.inline_limit);
-                warm.set_spread_shards(config.spread_shards);
-                warm.set_object_size(config.object_size);
-                warm.set_last_loss(config.last_loss);
-                warm
-            }
-            None => Namespace::new(config),
-        };
+    fn new(deps: Rc<ActorDeps>, Launch { own, map, opened, warm, control }: Launch, address: Addr<Self>) -> Self {
+        let budget = deps.memory.budget();
+        let mut namespace = warm.unwrap_or_else(|| Namespace::new(own.namespace_config(&map, budget)));
+        namespace.set_budget(budget);
         for record in &opened.transactions {
             namespace.lock(record);
         }
-        let writers = Writers::after_takeover(&map, own.subtree, !opened.logs.is_empty());
-        let purges = Purges::new(memory.budget());
+        let subscriptions = Rc::new(SessionSubscriptions::new(deps.sessions.clone(), own.subtree));
         let mut subtree = Self {
             own,
-            rank: deps.rank,
-            incarnation: deps.incarnation,
-            backends: deps.backends,
-            leases: Leases::restore(own.subtree, opened.logs, deps.clock.boottime()),
-            jobs: Jobs::new(Arc::clone(&deps.clock)),
-            replies: Replies::new(Arc::clone(&deps.clock)),
-            clock: deps.clock,
-            lease: deps.lease,
-            maps: deps.maps,
-            share: memory.share(),
-            memory,
+            share: deps.memory.share(),
             futile_evictions: 0,
-            topology_cache: deps.topology_cache,
-            topology: None,
-            subscriptions: Rc::new(SessionSubscriptions::new(deps.sessions, own.subtree)),
-            load: LoadReport::new(deps.loads, own.subtree),
+            load: LoadReport::new(Arc::clone(&deps.loads), own.subtree),
             freezer: Freezer::new(own.subtree),
             cache_copy: CacheCopy::default(),
-            control: deps.control,
-            full_pgs: deps.full_pgs,
-            room: deps.room,
+            splitter: Splitter { deps: Rc::clone(&deps), control },
             fill_shard: FillShard::default(),
+            relief: Relief::new(own.root, deps.loads.jobs.add(background::Job::Relief, own.subtree)),
             namespace,
             dedup: opened.dedup,
+            jobs: Jobs::new(Arc::clone(&deps.clock)),
+            replies: Replies::new(Arc::clone(&deps.clock)),
             commits: Commits::new(own, opened.pipeline),
             fetches: Fetches::default(),
-            transactions: Transactions::restore(own, deps.transaction_counter, opened.transactions),
+            transactions: Transactions::restore(own, Rc::clone(&deps.transaction_counter), opened.transactions),
+            cuts: Cuts::new(Writers::after_takeover(&map, own.subtree, !opened.logs.is_empty())),
+            leases: Leases::restore(own.subtree, opened.logs, deps.clock.boottime()),
             route_change: None,
             limit_check: LimitCheck::default(),
-            counting: Counting::default(),
-            is_reporting_quota: false,
-            pool_reads: PoolReads::default(),
-            trash: Trash::of(&map, own.subtree),
-            cuts: Cuts::default(),
-            writers,
+            counting: Counting::new(deps.loads.jobs.add(background::Job::Counting, own.subtree)),
+            quota_reports: QuotaReports::default(),
+            pool_reads: PoolReads::new(),
             fills: Fills::default(),
-            shown: deps.shown,
             ino_requests: InoRequests::default(),
             spills: Spills::default(),
-            purges,
+            purges: Purges::new(budget),
             orphans: Orphans::restore(opened.orphans),
-            reclaims: Reclaims::new(awaited(&map, own.subtree)),
+            reclaims: Reclaims::new(awaited(&map, own.subtree), Rc::clone(&subscriptions)),
             usage_known_at: None,
             now: 0,
-            events: VecDeque::new(),
-            tasks: JoinSet::new(),
+            tasks: Tasks::new(address),
             stop_reason: None,
-            address: None,
-            ended: Some(ended),
-            map,
+            view: MapView::new(own, deps.rank, deps.incarnation, map, deps.maps.clone()),
+            deps,
         };
-        subtree.update_coverage();
-        subtree.dedup.listen(&subtree.subscriptions);
-        subtree.subscriptions.awaits(subtree.reclaims.clients());
+        subtree.dedup.listen(&subscriptions);
+        // A warm cache may come from the time of an older map.
+        subtree.pass_map_to_namespace();
         subtree.resume_purges(opened.purges);
         if !subtree.reclaims.is_empty() {
             subtree.namespace.begin_grace();
         }
-        subtree.update_topology();
-        subtree.update_counting();
         for (key, record) in opened.usage_changes {
             subtree.namespace.ledger_mut().recover(key, record);
         }
         subtree
-    }
-
-    /// Runs work outside the turns. Its result comes back as an event.
-    pub(super) fn spawn(&mut self, work: impl Future<Output = Event> + 'static) {
-        let Some(address) = self.address.clone() else { return };
-        self.tasks.spawn_local(async move {
-            let event = work.await;
-            // Fails only if the actor has ended, and then nobody waits for the event.
-            let _ = address.send(event).await;
-        });
-    }
-
-    /// Handles an event after a delay.
-    pub(super) fn spawn_timer(&mut self, delay: Duration, event: Event) {
-        self.spawn(async move {
-            tokio::time::sleep(delay).await;
-            event
-        });
-    }
-
-    /// Reports the end of the actor to its launcher.
-    pub(super) fn report_end(&mut self) {
-        if let Some(ended) = self.ended.take() {
-            let _ = ended.send(());
-        }
     }
 }
 
 impl Actor for Subtree {
     type Context = Context<Self>;
 
-    fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.set_mailbox_capacity(MAILBOX);
-        self.address = Some(ctx.address());
+    fn started(&mut self, _: &mut Self::Context) {
         self.resume();
-        ctx.spawn(TurnLoop);
     }
 }
 
 /// Runs a turn whenever messages came in, after their handlers.
-struct TurnLoop;
+struct TurnLoop {
+    /// Receives the end of the actor.
+    ended: Option<oneshot::Sender<()>>,
+}
 
 impl ActorFuture<Subtree> for TurnLoop {
     type Output = ();
 
     fn poll(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         subtree: &mut Subtree,
         ctx: &mut Context<Subtree>,
         task: &mut TaskContext<'_>,
@@ -335,6 +234,9 @@ impl ActorFuture<Subtree> for TurnLoop {
         let has_more = subtree.turn();
         if subtree.can_end() {
             subtree.end();
+            if let Some(ended) = self.ended.take() {
+                let _ = ended.send(());
+            }
             ctx.terminate();
             return Poll::Ready(());
         }
@@ -346,67 +248,42 @@ impl ActorFuture<Subtree> for TurnLoop {
     }
 }
 
+/// Makes each type a message of the actor, with its handler.
 macro_rules! handlers {
-    ($($message:ident => $method:ident),* $(,)?) => { $(
+    ($subtree:ident, $($message:ident: $pattern:pat => $body:expr,)*) => { $(
+        impl Message for $message {
+            type Result = ();
+        }
+
         impl Handler<$message> for Subtree {
             type Result = ();
-            fn handle(&mut self, message: $message, _: &mut Self::Context) {
-                self.$method(message);
+
+            fn handle(&mut self, $pattern: $message, _: &mut Self::Context) {
+                let $subtree = self;
+                let _ = $body;
             }
         }
     )* };
 }
-handlers!(
-    Submit => submit,
-    AttachHolder => attach_holder,
-    HolderRequest => receive_holder_request,
-    KeptAlive => receive_keep_alive,
-    Call => call,
-    Repair => repair,
-    MapChanged => receive_map,
-    Stop => receive_stop,
-    Freeze => receive_freeze,
-    Thaw => receive_thaw,
-    Release => release_cache,
-    ResolveDirectory => resolve_directory,
-    Export => receive_export,
-    CheckBudget => check_budget,
-    CheckCounted => check_counted,
-    CheckKept => check_kept,
-    Synchronize => synchronize,
-    Prepare => receive_prepare,
-    Event => receive_event,
+handlers!(subtree,
+    Submit: submit => subtree.submit(submit),
+    AttachHolder: attach => subtree.attach_holder(attach),
+    HolderRequest: request => subtree.receive_holder_request(request),
+    KeptAlive: KeptAlive(client) => subtree.process_keep_alive(client),
+    Call: call => subtree.call(call),
+    Repair: repair => subtree.repair(repair),
+    MapChanged: MapChanged(map) => subtree.update_map(map),
+    Stop: Stop(reason) => subtree.stop(reason),
+    Freeze: freeze => subtree.drive_freezer(FreezeEvent::Freeze(freeze)),
+    Thaw: Thaw(token) => subtree.drive_freezer(FreezeEvent::Thaw(token)),
+    Release: release => subtree.release_cache(release),
+    ResolveDirectory: search => subtree.resolve_directory(search),
+    Export: Export(step, reply) => reply.send(subtree.cache_copy.next_part(step, &mut subtree.namespace)),
+    // The turn that follows each message evicts what is over budget.
+    CheckBudget: _ => subtree,
+    CheckCounted: CheckCounted(reply) => reply.send(check_merge(&subtree.namespace, &subtree.view.map)),
+    CheckKept: CheckKept(reply) => reply.send(subtree.namespace.stamp_of_empty_root().unwrap_or(0)),
+    Synchronize: request => subtree.drive_cuts(CutEvent::Request(request)),
+    Prepare: prepare => subtree.receive_prepare(prepare),
+    Event: event => subtree.tasks.events.push_back(event),
 );
-
-impl Subtree {
-    fn receive_map(&mut self, MapChanged(map): MapChanged) {
-        self.update_map(map);
-    }
-
-    fn receive_keep_alive(&mut self, KeptAlive(client): KeptAlive) {
-        self.process_keep_alive(client);
-    }
-
-    fn receive_stop(&mut self, Stop(reason): Stop) {
-        self.stop(reason);
-    }
-
-    fn receive_freeze(&mut self, freeze: Freeze) {
-        self.drive_freezer(FreezeEvent::Freeze(freeze));
-    }
-
-    fn receive_thaw(&mut self, Thaw(token): Thaw) {
-        self.drive_freezer(FreezeEvent::Thaw(token));
-    }
-
-    fn receive_export(&mut self, Export(step, reply): Export) {
-        let _ = reply.send(self.cache_copy.next_part(step, &mut self.namespace));
-    }
-
-    fn receive_event(&mut self, event: Event) {
-        self.events.push_back(event);
-    }
-
-    /// The turn that follows each message evicts what is over budget.
-    fn check_budget(&mut self, _: CheckBudget) {}
-}

@@ -1,25 +1,27 @@
 //! Requests of clients, and changes of their sessions and of the cluster map (R9, R10, R19).
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
+use pando_mds_core::snapshots::Coverage;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::operation_result::Result as OpReply;
-use pando_proto::mds::{Operation, OperationResult, Redirect, Request};
-use pando_proto::{ClientId, Epoch, Error, Reason, SubtreeId};
+use pando_proto::mds::{Operation, OperationResult, Request};
+use pando_proto::{ClientId, Error, Reason, SubtreeId};
 use prost::Message as _;
 
 use super::actor::Subtree;
-use super::errors::{RETRY_IMMEDIATELY, overloaded, stale_route};
+use super::counting::CountingEvent;
+use super::cut::CutEvent;
+use super::errors::{overloaded, retry_now, stale_route};
 use super::job::{Job, ReplyTo, Work};
 use super::leases::LeaseEvent;
 use super::messages::{Call, Submit};
 use super::orphans::OrphanEvent;
+use super::quotas::QuotaEvent;
 use crate::dedup::Verdict;
-use crate::ownership::{Ownership, ownership};
+use crate::ownership::Ownership;
 use crate::results::error_result;
 use crate::session::{Connection, stale_session};
 use crate::trace::Stopwatch;
@@ -33,7 +35,7 @@ impl Subtree {
         }
         let client = connection.client;
         if let Err(error) = self.check_session(client) {
-            let result = error_result(&self.with_origin(error));
+            let result = error_result(&self.view.with_origin(error));
             for request in requests {
                 self.replies.add_ready(ReplyTo::Stream(Arc::clone(&connection)), request.id, result.clone());
             }
@@ -45,15 +47,15 @@ impl Subtree {
         for request in requests {
             self.accept_request(&connection, request, stopwatch);
         }
-        if ends_reclaims {
-            self.on_reclaim_done(client);
+        if ends_reclaims && self.reclaims.set_done(client) {
+            self.remove_orphans_after_grace();
         }
     }
 
     /// Forgets the results that a session has received (R9). The rank may know of more received results than the
     /// request says, because keep-alives are passed on only to actors that remember results of the session.
     fn forget_confirmed(&mut self, client: ClientId, lowest_unanswered: u64) {
-        let lowest = lowest_unanswered.max(self.subscriptions.lowest(client));
+        let lowest = lowest_unanswered.max(self.dedup.lowest_by_keep_alives(client));
         for reference in self.dedup.confirm(client, lowest) {
             self.commits.forget(reference);
         }
@@ -61,7 +63,7 @@ impl Subtree {
 
     /// Forgets the results that a session has received, as its keep-alive says (R9).
     pub(super) fn process_keep_alive(&mut self, client: ClientId) {
-        let lowest = self.subscriptions.lowest(client);
+        let lowest = self.dedup.lowest_by_keep_alives(client);
         for reference in self.dedup.keep_alive(client, lowest) {
             self.commits.forget(reference);
         }
@@ -70,17 +72,15 @@ impl Subtree {
     /// Checks that the session exists. The connection was accepted with a map that contains the session (R14), but this
     /// actor may not have received that map yet. Then the actor uses the newest map of the rank from now on.
     pub(super) fn check_session(&mut self, client: ClientId) -> Result<(), Error> {
-        if self.map.session_is_live(client) {
+        if self.view.map.session_is_live(client) {
             return Ok(());
         }
-        let newest = self.maps.current();
+        let newest = self.deps.maps.current();
         if !newest.session_is_live(client) {
             return Err(stale_session());
         }
-        if !self.is_still_ours() {
-            return Err(
-                Error::new(Reason::Unavailable, "the subtree is getting another owner").retry_after(RETRY_IMMEDIATELY)
-            );
+        if !self.view.is_still_ours() {
+            return Err(retry_now("the subtree is getting another owner"));
         }
         self.update_map(newest);
         Ok(())
@@ -96,46 +96,20 @@ impl Subtree {
             Verdict::RunIfNew => true,
             verdict => return self.reply_verdict(verdict, to, id),
         };
-        if let Err(error) = self.check_request(client, &request) {
-            let result = error_result(&self.with_origin(error));
+        if let Err(error) = self.view.check_request(client, &request) {
+            let result = error_result(&self.view.with_origin(error));
             return self.replies.add_ready(to, id, result);
         }
-        if let Some(result) = self.check_epoch(&request) {
+        if let Some(result) = self.view.check_epoch(&request) {
             return self.replies.add_ready(to, id, result);
         }
         let (route_versions, second_subtree) =
             ([request.route, request.second_route], SubtreeId(request.second_subtree));
         let addressed_subtree = if request.subtree == 0 { ROOT_SUBTREE.0 } else { request.subtree };
         let operation = request.operation.unwrap_or_default();
-        self.begin_reclaim(client, &operation);
+        self.reclaims.begin(client, &operation);
         let job = self.new_timed_job(Work::Operation(operation), client, id, to, stopwatch);
         self.enqueue(Job { maybe_duplicate, route_versions, second_subtree, addressed_subtree, ..job });
-    }
-
-    /// Checks the subtree epoch for which a request was sent; returns the answer if it is another one. Such an attempt
-    /// must not take effect any more, because the owner of a later epoch may have sent the client elsewhere since
-    /// (R10).
-    fn check_epoch(&self, request: &Request) -> Option<OperationResult> {
-        let (subtree, epoch) = (SubtreeId(request.to_subtree), Epoch(request.to_epoch));
-        if request.to_subtree == 0 || (subtree, epoch) == (self.own.subtree, self.own.epoch) {
-            return None;
-        }
-        if subtree == self.own.subtree && epoch > self.own.epoch {
-            let error = Error::new(Reason::Unavailable, "this rank is opening the subtree again")
-                .retry_after(RETRY_IMMEDIATELY);
-            return Some(error_result(&self.with_origin(error)));
-        }
-        // R14: the client fetches the map of this epoch before it follows the redirect.
-        let address = self.map.ranks.get(&self.rank).map(|rank| rank.address.clone()).unwrap_or_default();
-        let redirect = Redirect {
-            subtree: request.subtree,
-            subtree_epoch: self.own.epoch.0,
-            rank: self.rank.0,
-            address,
-            map_epoch: self.map.epoch.0,
-            crossings: Vec::new(),
-        };
-        Some(OperationResult { result: Some(OpReply::Redirect(redirect)) })
     }
 
     /// Answers a request that the dedup table does not allow to run.
@@ -147,7 +121,7 @@ impl Subtree {
             Verdict::Stale => Error::new(Reason::StaleSession, format!("request {id} was answered and confirmed")),
             Verdict::Full => overloaded("too many requests of this session are unanswered"),
         };
-        let result = error_result(&self.with_origin(error));
+        let result = error_result(&self.view.with_origin(error));
         self.replies.add_ready(to, id, result);
     }
 
@@ -161,7 +135,7 @@ impl Subtree {
             self.drop_job(&job);
             return None;
         }
-        if job.session_live_at != self.map.epoch && !self.map.session_is_live(job.client) {
+        if job.session_live_at != self.view.map.epoch && !self.view.map.session_is_live(job.client) {
             self.fail(job, stale_session());
             return None;
         }
@@ -177,43 +151,20 @@ impl Subtree {
             }
             return None;
         }
-        if !job.maybe_duplicate || job.is_tracked {
-            return self.check_route(job);
-        }
-        let connection = Arc::clone(connection);
-        self.forget_confirmed(job.client, 0);
-        match self.dedup.judge(job.client, job.request, &connection) {
-            Verdict::Run | Verdict::RunIfNew => self.check_route(job),
-            verdict => {
+        if job.maybe_duplicate && !job.is_tracked {
+            let connection = Arc::clone(connection);
+            self.forget_confirmed(job.client, 0);
+            let verdict = self.dedup.judge(job.client, job.request, &connection);
+            if !matches!(verdict, Verdict::Run | Verdict::RunIfNew) {
                 self.drop_job(&job);
                 self.reply_verdict(verdict, job.to, job.request);
-                None
+                return None;
             }
         }
-    }
-
-    /// Ends a job without a reply.
-    fn drop_job(&mut self, job: &Job) {
-        self.release_job(job);
-        self.end_reclaim(job);
-        self.close_job(job);
-    }
-
-    /// Refuses an operation whose client used an old route (R16). The dedup table is asked before, because a completed
-    /// request keeps its result (R10).
-    fn check_route(&mut self, job: Job) -> Option<Job> {
-        if job.route_versions == [0, 0] {
-            return Some(job);
-        }
-        let route = self.map.subtrees.get(&self.own.subtree).map_or(0, |subtree| subtree.route);
-        // A route to a subtree that was merged into this one is not valid for this one.
-        let is_stale = |version: u64, to: SubtreeId| {
-            let merged = || self.map.successor(to) == Some(self.own.subtree);
-            version != 0 && if to == self.own.subtree { version != route } else { merged() }
-        };
-        // If the second route leads to another subtree, that subtree checks it.
-        if is_stale(job.route_versions[0], SubtreeId(job.addressed_subtree))
-            || is_stale(job.route_versions[1], job.second_subtree)
+        // The routes come after the dedup table, because a completed request keeps its result (R10). If the second route
+        // leads to another subtree, that subtree checks it.
+        if self.view.is_route_stale(job.route_versions[0], SubtreeId(job.addressed_subtree))
+            || self.view.is_route_stale(job.route_versions[1], job.second_subtree)
         {
             self.fail(job, stale_route());
             return None;
@@ -221,24 +172,10 @@ impl Subtree {
         Some(job)
     }
 
-    /// Refuses a request without a number, and open files of a session that is registered as one without them.
-    fn check_request(&self, client: ClientId, request: &Request) -> Result<(), Error> {
-        if request.id == 0 {
-            return Err(Error::new(Reason::InvalidRequest, "request numbers start at 1"));
-        }
-        if request.operation.as_ref().is_some_and(Operation::opens_handles) && self.is_without_handles(client) {
-            let help = "the session is registered as one without open files: register again before the first open";
-            return Err(Error::new(Reason::InvalidRequest, help));
-        }
-        Ok(())
-    }
-
-    /// True if the session is registered as one without open files. After a takeover, the new owner would not wait for
-    /// the handles of such a session (R19).
-    fn is_without_handles(&self, client: ClientId) -> bool {
-        let is_marked = |map: &ClusterMap| map.sessions.get(&client).is_some_and(|session| session.without_handles);
-        // The map of this actor may be older than the newest map of the rank.
-        is_marked(&self.map) && is_marked(&self.maps.current())
+    /// Ends a job without a reply.
+    fn drop_job(&mut self, job: &Job) {
+        self.reclaims.end(job);
+        self.end_job(job);
     }
 
     /// Queues an operation that belongs to no session.
@@ -253,107 +190,56 @@ impl Subtree {
         self.enqueue(job);
     }
 
-    /// A session from before the takeover has no more handles to register.
-    fn on_reclaim_done(&mut self, client: ClientId) {
-        self.reclaims.set_done(client);
-        self.finish_reclaim(client);
-    }
-
-    /// Counts a reclaim that is about to run.
-    fn begin_reclaim(&mut self, client: ClientId, operation: &Operation) {
-        if let Some(Op::Reclaim(_)) = operation.op {
-            self.reclaims.begin(client);
-        }
-    }
-
-    /// Ends the count of a reclaim that has its outcome.
-    pub(super) fn end_reclaim(&mut self, job: &Job) {
-        if let Work::Operation(Operation { op: Some(Op::Reclaim(_)) }) = &job.work {
-            self.reclaims.end(job.client);
-        }
-    }
-
-    /// Checks the sessions whose reclaims ended in this turn. Called at the end of the turn, when their handles are in
-    /// memory.
-    pub(super) fn finish_reclaims(&mut self) {
-        for client in self.reclaims.take_ended() {
-            self.finish_reclaim(client);
-        }
-    }
-
-    fn finish_reclaim(&mut self, client: ClientId) {
-        if self.reclaims.is_complete(client) {
-            self.stop_awaiting(client);
-        }
-    }
-
-    /// Stops waiting for the reclaims of a session: all its handles are registered, or the session has ended.
-    fn stop_awaiting(&mut self, client: ClientId) {
-        if self.reclaims.remove(client) {
-            self.subscriptions.awaits_no_more(client);
-            self.remove_orphans_after_grace();
-        }
-    }
-
-    /// Updates the borders of the subtree in the namespace, if the map has changed them.
-    pub(super) fn update_topology(&mut self) {
-        let topology = self.topology_cache.of(&self.map);
-        if self.topology.as_ref().is_some_and(|known| Rc::ptr_eq(known, &topology)) {
-            return;
-        }
-        self.namespace.set_bounds(topology.view_of(self.own.subtree, &self.map));
-        self.topology = Some(topology);
-        self.revoke_leases_without_right();
-    }
-
-    /// True if this actor owns the subtree by the newest map of the rank. This map may be newer than the actor's (R13).
-    pub(super) fn is_still_ours(&self) -> bool {
-        let newest = self.maps.current();
-        newest.epoch <= self.map.epoch
-            || ownership(&newest, self.own.subtree, self.rank, self.incarnation) == Some(self.own)
-    }
-
-    /// Returns the token for the present placements of this actor's files (R54). By a map that names another owner,
-    /// the placements may be out of date, so the token is the oldest possible one.
-    pub(super) fn token(&self) -> Epoch {
-        let is_owner = ownership(&self.map, self.own.subtree, self.rank, self.incarnation) == Some(self.own);
-        if is_owner { self.map.epoch } else { Epoch(0) }
-    }
-
     /// Uses the map that a task of this actor has seen. Otherwise the next request could miss what the task has answered.
     pub(super) fn use_newest_map(&mut self) {
-        if self.is_still_ours() {
-            self.update_map(self.maps.current());
+        if self.view.is_still_ours() {
+            self.update_map(self.deps.maps.current());
+        }
+    }
+
+    /// Gives the namespace its settings, its snapshots and its borders, and says whether it is counted.
+    pub(super) fn pass_map_to_namespace(&mut self) {
+        let map = &self.view.map;
+        self.namespace.set_inline_limit(map.inline_limit());
+        self.namespace.set_spread_shards(map.spread_shards());
+        self.namespace.set_object_size(map.object_size());
+        self.namespace.set_data_pool(map.data_pool());
+        self.namespace.set_last_loss(map.last_loss());
+        self.namespace.set_coverage(Coverage::of(map, self.own.subtree));
+        // The next owner may have an older map, and must not find records from a later one.
+        if self.view.is_owner_by(map)
+            && self.namespace.ledger_mut().set_since(map.subtrees[&self.own.subtree].counted_since)
+        {
+            self.drive_counting(CountingEvent::Restarted);
+        }
+        if let Some(bounds) = self.view.take_new_bounds(&self.deps.topology) {
+            self.namespace.set_bounds(bounds);
+            self.revoke_leases_without_right();
         }
     }
 
     /// Uses a newer cluster map from now on, and ends the sessions that are no longer in the map.
     pub(super) fn update_map(&mut self, map: Arc<ClusterMap>) {
-        if map.epoch <= self.map.epoch {
+        if map.epoch <= self.view.map.epoch {
             return;
         }
-        let before = std::mem::replace(&mut self.map, map);
-        self.update_topology();
+        let before = self.view.replace_map(map);
+        self.pass_map_to_namespace();
         self.note_unfinished();
-        self.update_counting();
-        self.check_quota();
-        self.trash = super::trash::Trash::of(&self.map, self.own.subtree);
-        self.update_coverage();
-        if before.subtrees.len() != self.map.subtrees.len() {
-            self.transactions.forget_coordinators(&self.map);
+        self.drive_quota_reports(QuotaEvent::Changed);
+        self.cuts.writers.forget_ended(&self.view.map, || self.leases.has_exclusive());
+        self.drive_cuts(CutEvent::MapChanged);
+        if before.subtrees.len() != self.view.map.subtrees.len() {
+            self.transactions.forget_coordinators(&self.view.map);
         }
         let name = |map: &ClusterMap| map.subtrees.get(&self.own.subtree).map(|own| (own.parent_dir, own.name.clone()));
-        if name(&before) != name(&self.map) {
+        if name(&before) != name(&self.view.map) {
             self.rename_root_if_due();
         }
-        self.namespace.set_inline_limit(self.map.inline_limit());
-        self.namespace.set_spread_shards(self.map.spread_shards());
-        self.namespace.set_object_size(self.map.object_size());
-        self.namespace.set_data_pool(self.map.data_pool());
-        self.namespace.set_last_loss(self.map.last_loss());
         let known = self.dedup.clients().chain(self.reclaims.clients());
         let known = known.chain(self.namespace.sessions_with_handles()).chain(self.leases.silent_holders());
-        let mut ended_sessions: Vec<ClientId> = known.filter(|client| !self.map.session_is_live(*client)).collect();
+        let mut ended_sessions: Vec<ClientId> =
+            known.filter(|client| !self.view.map.session_is_live(*client)).collect();
         ended_sessions.sort_unstable();
         ended_sessions.dedup();
         for client in ended_sessions {
@@ -363,7 +249,9 @@ impl Subtree {
             for ino in self.namespace.close_session(client) {
                 self.drive_orphans(OrphanEvent::Unused(ino));
             }
-            self.stop_awaiting(client);
+            if self.reclaims.remove(client) {
+                self.remove_orphans_after_grace();
+            }
             self.drive_leases(LeaseEvent::SessionEnded(client));
         }
     }
@@ -384,9 +272,6 @@ fn ends_reclaiming(own: &Ownership, requests: &[Request]) -> bool {
 
 /// Decodes a stored result. This fails only if the stored bytes are damaged.
 fn decode_remembered(result: Bytes) -> OperationResult {
-    OperationResult::decode(result).unwrap_or_else(|_| error_result(&unreadable_result()))
-}
-
-fn unreadable_result() -> Error {
-    Error::new(Reason::Corrupt, "the stored result of this request cannot be read")
+    let unreadable = |_| error_result(&Error::new(Reason::Corrupt, "the stored result of this request cannot be read"));
+    OperationResult::decode(result).unwrap_or_else(unreadable)
 }

@@ -5,41 +5,108 @@
 //! 3. The map ends the cut, with or without a snapshot. The held changes run, and store versions if there is one.
 //!
 //! A subtree outside the snapshot does all this only for its files with several names, and for transactions.
+//!
+//! [`Cuts`] takes events, answers the coordinators, and returns the effects that the actor has to carry out.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use pando_cluster_map::Feature;
+use pando_mds_core::Namespace;
 use pando_mds_core::api::{BatchId, Done, Outcome};
-use pando_mds_core::snapshots::{Coverage, is_linked};
-use pando_proto::mds::SynchronizeStep;
-use pando_proto::mon::change_snapshots_request::Change as SnapshotChange;
-use pando_proto::{ClientId, Errno, Error, Ino, Reason};
+use pando_mds_core::snapshots::is_linked;
+use pando_proto::mds::{LeasedInode, SynchronizeStep};
+use pando_proto::{ClientId, Error, Ino, Reason};
 use tokio::sync::Mutex;
 
-use super::actor::Subtree;
-use super::job::Job;
-use super::jobs::WaitFor;
-use super::leases::LeaseEvent;
-use super::messages::{CheckKept, Event, Synchronize};
-use super::spills::SpillEvent;
+use super::map_view::MapView;
+use super::messages::Synchronize;
+use super::reclaims::Reclaims;
+use super::writers::Writers;
 use crate::snapshots::{DOWNGRADE_TIME, HOLD_TIME};
 
 /// A subtree ends a cut itself so long after the coordinator would have done it.
-const SLACK: Duration = Duration::from_millis(500);
+pub(super) const SLACK: Duration = Duration::from_millis(500);
+
+/// An event that begins, continues or ends a cut.
+pub(super) enum CutEvent {
+    /// A coordinator asks for a step.
+    Request(Synchronize),
+    /// A turn has ended, in which a step may have become complete.
+    TurnEnded,
+    /// The actor has a new map, which may have ended the cut.
+    MapChanged,
+    /// The time of [`CutEffect::StartTimer`] is over.
+    Overdue(u32),
+}
+
+/// The state of the subtree at the time of an event.
+pub(super) struct CutConditions<'a> {
+    pub view: &'a MapView,
+    pub namespace: &'a Namespace,
+    pub reclaims: &'a Reclaims,
+    /// The actor serves no longer, and is about to end.
+    pub is_stopped: bool,
+    pub has_freeze: bool,
+    pub has_transaction: bool,
+    pub has_exclusive_lease: bool,
+    /// An exclusive lease may cover a file with several names.
+    pub has_linked_lease: bool,
+    /// The oldest and the newest batch that are not in all their shards.
+    pub unsettled: Option<(BatchId, BatchId)>,
+}
+
+/// Work of the actor that follows from an event of the cuts.
+#[derive(Debug, PartialEq)]
+pub(super) enum CutEffect {
+    RecallLeases,
+    /// Report [`CutEvent::Overdue`] for this cut after the time.
+    StartTimer(u32, Duration),
+    /// Ask the mons to end this cut, because its coordinator has gone away. Then report [`CutEvent::Overdue`] again.
+    Abort(u32),
+    /// Handle the end of a spill that was held.
+    EndSpill(Ino, Result<(), Error>),
+    /// Run the held jobs again.
+    ResumeJobs,
+}
+
+/// The stages of a cut, in their order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    /// The exclusive leases end, and ordinary requests run.
+    #[default]
+    Downgrading,
+    /// Changes are held, except those that end a transaction.
+    Holding,
+    /// A coordinator relies on the hold, so all changes are held.
+    Answered,
+}
+
+/// The files of the subtree that a cut concerns. The scope only grows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Scope {
+    /// The files with several names, which only requests can change. Exclusive leases go on.
+    #[default]
+    LinkedByRequests,
+    /// The files with several names, which a client may change without a request.
+    Linked,
+    /// All files, because the snapshot covers the subtree.
+    All,
+}
 
 /// The cut that is under way.
 #[derive(Debug, Default)]
 struct Cut {
     number: u32,
-    /// The snapshot covers the subtree.
-    is_inside: bool,
-    bars_exclusive: bool,
-    is_holding: bool,
-    /// The coordinator relies on the hold.
-    has_answered: bool,
+    stage: Stage,
+    scope: Scope,
     /// The spills whose objects were written during the hold.
     written_spills: Vec<(Ino, Result<(), Error>)>,
+}
+
+impl Cut {
+    fn holds_file(&self, ino: Ino, namespace: &Namespace) -> bool {
+        self.stage >= Stage::Holding && (self.scope == Scope::All || namespace.cached_inode(ino).is_some_and(is_linked))
+    }
 }
 
 /// A request that is not answered yet.
@@ -49,189 +116,191 @@ struct Waiter {
     last_batch: Option<BatchId>,
 }
 
+impl Waiter {
+    /// Returns true when the batches from before the first call are in all their shards.
+    fn has_settled(&mut self, unsettled: Option<(BatchId, BatchId)>) -> bool {
+        unsettled.is_none_or(|(oldest, newest)| *self.last_batch.get_or_insert(newest) < oldest)
+    }
+}
+
 /// See the [module](self). Coordinators that work at the same time share one cut, and the first one gets the snapshot.
 #[derive(Default)]
 pub(super) struct Cuts {
     running: Option<Cut>,
     waiters: Vec<Waiter>,
+    /// The sessions that may write objects.
+    pub writers: Writers,
     /// The changes of the root's own snapshots take turns.
     pub turn: Rc<Mutex<()>>,
-}
-
-impl Cuts {
-    pub fn bars_exclusive(&self) -> bool {
-        self.running.as_ref().is_some_and(|cut| cut.bars_exclusive)
-    }
-
-    pub fn is_running(&self) -> bool {
-        self.running.is_some()
-    }
-
-    pub fn is_holding(&self) -> bool {
-        self.running.as_ref().is_some_and(|cut| cut.is_holding)
-    }
 }
 
 fn retry(message: &str) -> Error {
     Error::new(Reason::Unavailable, message)
 }
 
-impl Subtree {
-    /// Passes the snapshots of the map to the namespace, and ends the cut if the map has.
-    pub(super) fn update_coverage(&mut self) {
-        self.namespace.set_coverage(Coverage::of(&self.map, self.own.subtree));
-        self.writers.forget_ended(&self.map, || self.leases.has_exclusive());
-        let Some(cut) = self.cuts.running.take_if(|cut| cut.number <= self.map.last_cut()) else { return };
-        for (ino, outcome) in cut.written_spills {
-            self.events.push_back(Event::Spilled(ino, outcome));
-        }
-        for job in self.jobs.resume_all(WaitFor::Cut) {
-            self.requeue(job);
+impl Cuts {
+    pub fn new(writers: Writers) -> Self {
+        Self { writers, ..Self::default() }
+    }
+
+    /// Returns true if an event cannot have an effect, so that the caller need not find its conditions.
+    pub fn ignores(&self, event: &CutEvent) -> bool {
+        match event {
+            CutEvent::TurnEnded => self.waiters.is_empty(),
+            CutEvent::MapChanged => self.running.is_none(),
+            CutEvent::Request(_) | CutEvent::Overdue(_) => false,
         }
     }
 
-    pub(super) fn check_kept(&mut self, CheckKept(reply): CheckKept) {
-        let _ = reply.send(self.namespace.stamp_of_empty_root().unwrap_or(0));
+    pub fn bars_exclusive(&self) -> bool {
+        self.running.as_ref().is_some_and(|cut| cut.scope >= Scope::Linked)
     }
 
-    pub(super) fn synchronize(&mut self, message: Synchronize) {
+    pub fn is_holding(&self) -> bool {
+        self.running.as_ref().is_some_and(|cut| cut.stage >= Stage::Holding)
+    }
+
+    /// Handles an event. The caller carries out the effects in their order, before the next event.
+    #[must_use]
+    pub fn handle(&mut self, event: CutEvent, conditions: &CutConditions<'_>) -> Vec<CutEffect> {
+        let mut effects = Vec::new();
+        let last_cut = conditions.view.map.last_cut();
+        match event {
+            CutEvent::Request(message) => self.accept(message, conditions, &mut effects),
+            CutEvent::TurnEnded => {
+                for mut waiter in std::mem::take(&mut self.waiters) {
+                    match self.advance(&mut waiter, conditions, &mut effects) {
+                        Some(answer) => drop(waiter.message.reply.send(answer)),
+                        None if waiter.message.reply.is_closed() => {}
+                        None => self.waiters.push(waiter),
+                    }
+                }
+            }
+            CutEvent::MapChanged => {
+                if let Some(cut) = self.running.take_if(|cut| cut.number <= last_cut) {
+                    effects.extend(cut.written_spills.into_iter().map(|(ino, end)| CutEffect::EndSpill(ino, end)));
+                    effects.push(CutEffect::ResumeJobs);
+                }
+            }
+            CutEvent::Overdue(number) if number > last_cut => effects.push(CutEffect::Abort(number)),
+            CutEvent::Overdue(_) => {}
+        }
+        effects
+    }
+
+    /// Refuses a request, or keeps it until its step is complete.
+    fn accept(&mut self, message: Synchronize, conditions: &CutConditions<'_>, effects: &mut Vec<CutEffect>) {
+        let MapView { own, map, .. } = conditions.view;
         let is_cut = message.step != SynchronizeStep::Settle;
-        let is_meant = (message.part.subtree, message.part.epoch) == (self.own.subtree.0, self.own.epoch.0);
-        if !is_meant || self.stop_reason.is_some() || is_cut && self.freezer.has_freeze() {
-            let _ = message.reply.send(Err(retry("a subtree is being split, merged or moved")));
-            return;
+        let is_meant = (message.part.subtree, message.part.epoch) == (own.subtree.0, own.epoch.0);
+        if !is_meant || conditions.is_stopped || is_cut && conditions.has_freeze {
+            return drop(message.reply.send(Err(retry("a subtree is being split, merged or moved"))));
         }
-        if is_cut && message.number == self.map.last_cut() + 1 {
-            self.join_cut(&message);
+        if is_cut && message.number == map.last_cut() + 1 {
+            self.join(&message, conditions, effects);
         }
-        self.cuts.waiters.push(Waiter { message, last_batch: None });
+        self.waiters.push(Waiter { message, last_batch: None });
     }
 
-    fn join_cut(&mut self, message: &Synchronize) {
+    /// Returns the scope that a request needs now.
+    fn scope_for(&self, message: &Synchronize, conditions: &CutConditions<'_>) -> Scope {
+        match message.part.is_inside {
+            true => Scope::All,
+            false if self.writers.has_linked() || conditions.has_linked_lease => Scope::Linked,
+            false => Scope::LinkedByRequests,
+        }
+    }
+
+    /// Begins the cut of a request, or widens the running one.
+    fn join(&mut self, message: &Synchronize, conditions: &CutConditions<'_>, effects: &mut Vec<CutEffect>) {
         let number = message.number;
-        let may_change_linked = self.may_change_linked();
-        let is_new = self.cuts.running.is_none();
-        let cut = self.cuts.running.get_or_insert_with(|| Cut { number, ..Cut::default() });
-        cut.is_inside |= message.part.is_inside;
-        let begins_downgrade = !cut.bars_exclusive && (cut.is_inside || may_change_linked);
-        if begins_downgrade {
-            cut.bars_exclusive = true;
-            self.drive_leases(LeaseEvent::RecallAll);
+        let scope = self.scope_for(message, conditions);
+        if scope >= Scope::Linked && !self.bars_exclusive() {
+            effects.push(CutEffect::RecallLeases);
         }
         if message.step == SynchronizeStep::Hold {
-            self.spawn_timer(HOLD_TIME + SLACK, Event::CutOverdue(number));
-        } else if is_new {
-            self.spawn_timer(DOWNGRADE_TIME + HOLD_TIME + SLACK, Event::CutOverdue(number));
+            effects.push(CutEffect::StartTimer(number, HOLD_TIME + SLACK));
+        } else if self.running.is_none() {
+            effects.push(CutEffect::StartTimer(number, DOWNGRADE_TIME + HOLD_TIME + SLACK));
         }
+        let cut = self.running.get_or_insert_with(|| Cut { number, ..Cut::default() });
+        cut.scope = cut.scope.max(scope);
     }
 
-    /// Ends a cut whose coordinator has gone away.
-    pub(super) fn abort_cut(&mut self, number: u32) {
-        if number > self.map.last_cut() {
-            let aborting = self.backends.mons.change_snapshots(SnapshotChange::Abort(number));
-            self.spawn(async move {
-                if let Err(error) = aborting.await {
-                    tracing::warn!(%error, "changes wait for a snapshot that the mons do not end: check the mons");
-                }
-                tokio::time::sleep(SLACK).await;
-                Event::CutOverdue(number)
-            });
-        }
-    }
-
-    /// Answers the requests whose steps are done. Called at the end of each turn.
-    pub(super) fn answer_synchronized(&mut self) {
-        for mut waiter in std::mem::take(&mut self.cuts.waiters) {
-            match self.progress_of(&mut waiter) {
-                Some(answer) => drop(waiter.message.reply.send(answer)),
-                None if waiter.message.reply.is_closed() => {}
-                None => self.cuts.waiters.push(waiter),
-            }
-        }
-    }
-
-    fn progress_of(&mut self, waiter: &mut Waiter) -> Option<Result<Vec<ClientId>, Error>> {
+    /// Continues the step of a request. Returns the answer if the step has ended.
+    fn advance(
+        &mut self,
+        waiter: &mut Waiter,
+        conditions: &CutConditions<'_>,
+        effects: &mut Vec<CutEffect>,
+    ) -> Option<Result<Vec<ClientId>, Error>> {
         let Synchronize { step, number, .. } = waiter.message;
-        if self.stop_reason.is_some() {
+        if conditions.is_stopped {
             return Some(Err(retry("a subtree is getting another owner")));
         }
         if step == SynchronizeStep::Settle {
-            return self.has_settled(waiter).then(|| Ok(Vec::new()));
+            return waiter.has_settled(conditions.unsettled).then(|| Ok(Vec::new()));
+        }
+        if self.running.as_ref().is_none_or(|cut| cut.number != number) {
+            return Some(Err(retry("another snapshot was made at the same time")));
         }
         // A log may have begun to write a file with several names since the last step.
-        if step == SynchronizeStep::Hold
-            && !self.cuts.bars_exclusive()
-            && !self.cuts.is_holding()
-            && self.may_change_linked()
-        {
-            self.join_cut(&waiter.message);
+        let may_widen = step == SynchronizeStep::Hold && !self.bars_exclusive() && !self.is_holding();
+        if may_widen && self.scope_for(&waiter.message, conditions) == Scope::Linked {
+            self.join(&waiter.message, conditions, effects);
         }
-        let Some(cut) = self.cuts.running.as_mut().filter(|cut| cut.number == number) else {
-            return Some(Err(retry("another snapshot was made at the same time")));
-        };
-        if cut.bars_exclusive && self.leases.has_exclusive() {
+        if self.bars_exclusive() && conditions.has_exclusive_lease {
             return None;
         }
         if step == SynchronizeStep::Downgrade {
             return Some(Ok(Vec::new()));
         }
-        cut.is_holding = true;
-        let is_inside = cut.is_inside;
-        if self.transactions.is_busy() || !self.has_settled(waiter) {
+        let cut = self.running.as_mut()?;
+        cut.stage = cut.stage.max(Stage::Holding);
+        if conditions.has_transaction || !waiter.has_settled(conditions.unsettled) {
             return None;
         }
-        self.cuts.running.as_mut()?.has_answered = true;
-        Some(self.check_no_unfenced_writer(is_inside).map(|()| self.writers.sessions(&self.map, is_inside)))
+        cut.stage = Stage::Answered;
+        let CutConditions { view, namespace, reclaims, .. } = conditions;
+        Some(self.writers.to_fence(&view.map, namespace, reclaims, cut.scope == Scope::All))
     }
 
-    /// Returns true when the batches from before the first call are in all their shards.
-    fn has_settled(&self, waiter: &mut Waiter) -> bool {
-        let Some((oldest, newest)) = self.commits.unsettled() else { return true };
-        *waiter.last_batch.get_or_insert(newest) < oldest
-    }
-
-    /// Refuses the cut while a session may write that sends no tokens, and so passes a fence (R54).
-    pub(super) fn check_no_unfenced_writer(&self, is_inside: bool) -> Result<(), Error> {
-        let old = self.map.sessions.iter().filter(|(_, it)| !it.is_of_rank() && !it.supports(Feature::TokenExpiry));
-        for (client, session) in old {
-            if self.reclaims.contains(*client) {
-                return Err(retry("a client of release 0.2 or older has not named its open files"));
-            }
-            if self.namespace.has_writing_handle(*client, is_inside) {
-                let name = &session.description;
-                let text =
-                    format!("{client} ({name}) has a file open for writing, and is too old for snapshots: update it");
-                return Err(Error::explained(Errno::EBUSY, text));
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns true if the outcome of a job has to wait for the end of the cut.
-    pub(super) fn is_held(&self, job: &Job, outcome: &Outcome) -> bool {
-        let Some(cut) = self.cuts.running.as_ref().filter(|cut| cut.is_holding) else { return false };
-        let holds = |ino: Ino| cut.is_inside || self.namespace.cached_inode(ino).is_some_and(is_linked);
+    /// Returns true if an outcome has to wait for the end of the cut. With `must_complete`, it applies a decision.
+    pub fn holds(&self, outcome: &Outcome, must_complete: bool, namespace: &Namespace) -> bool {
+        let Some(cut) = &self.running else { return false };
         match outcome {
+            _ if cut.stage == Stage::Downgrading => false,
             // The hold waits for the transactions, and so for this work.
-            _ if job.must_complete() && !cut.has_answered => false,
+            _ if must_complete && cut.stage == Stage::Holding => false,
             Outcome::Done(Done { change, .. }) => {
                 let changes = change.as_ref().is_some_and(|change| {
-                    cut.is_inside && change.inodes().next().is_some() || self.namespace.changes_linked(change)
+                    cut.scope == Scope::All && change.inodes().next().is_some() || namespace.changes_linked(change)
                 });
-                changes || self.namespace.last_run().written_file.is_some_and(holds)
+                changes || namespace.last_run().written_file.is_some_and(|ino| cut.holds_file(ino, namespace))
             }
-            Outcome::NeedSpill(ino) | Outcome::TruncateFirst(ino, _) => holds(*ino),
+            Outcome::NeedSpill(ino) | Outcome::TruncateFirst(ino, _) => cut.holds_file(*ino, namespace),
             Outcome::CrossSubtree(..) => true,
             _ => false,
         }
     }
 
-    /// Ends a spill, which changes its inode. During a hold, that waits too.
-    pub(super) fn spill_written(&mut self, ino: Ino, outcome: Result<(), Error>) {
-        let is_linked = self.namespace.cached_inode(ino).is_some_and(is_linked);
-        match self.cuts.running.as_mut().filter(|cut| cut.is_holding && (cut.is_inside || is_linked)) {
-            Some(cut) => cut.written_spills.push((ino, outcome)),
-            None => self.drive_spills(SpillEvent::Written(ino, outcome)),
+    /// Keeps the end of a spill during a hold, because it changes the inode. Returns an end that is not held.
+    pub fn hold_spill(&mut self, ino: Ino, end: Result<(), Error>, namespace: &Namespace) -> Option<Result<(), Error>> {
+        match &mut self.running {
+            Some(cut) if cut.holds_file(ino, namespace) => cut.written_spills.push((ino, end)),
+            _ => return Some(end),
         }
+        None
+    }
+
+    /// Notes the files with several names in a grant. Returns true if the cut forbids the grant.
+    pub fn holds_grant(&mut self, dir: Ino, inodes: &[LeasedInode], namespace: &Namespace) -> bool {
+        if inodes.iter().any(|inode| namespace.cached_inode(Ino(inode.ino)).is_some_and(is_linked)) {
+            self.writers.note_linked_dir(dir);
+        }
+        self.running.is_some() && !self.bars_exclusive() && self.writers.covers_linked(dir)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -7,11 +7,16 @@ use pando_proto::{Error, Reason};
 /// Delay before a client repeats a request that met an overload.
 const RETRY_SOON: Duration = Duration::from_millis(10);
 /// Delay before a client repeats a request that can succeed at once.
-pub(super) const RETRY_IMMEDIATELY: Duration = Duration::from_millis(1);
+const RETRY_IMMEDIATELY: Duration = Duration::from_millis(1);
 
 /// A limit of the rank is reached.
 pub(super) fn overloaded(message: &str) -> Error {
     Error::new(Reason::Overloaded, message).retry_after(RETRY_SOON)
+}
+
+/// The request meets a change of the subtree, and can succeed when it is repeated at once.
+pub(super) fn retry_now(message: &str) -> Error {
+    Error::new(Reason::Unavailable, message).retry_after(RETRY_IMMEDIATELY)
 }
 
 /// The client used a route that is out of date (R16).

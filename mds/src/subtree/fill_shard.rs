@@ -28,8 +28,8 @@ pub(super) struct FillShard {
 }
 
 impl FillShard {
-    pub fn count_inode(&mut self) {
-        self.inodes += 1;
+    pub fn count_inodes(&mut self, count: u64) {
+        self.inodes += count;
     }
 
     /// Returns the shard that should be the fill shard now.
@@ -51,13 +51,13 @@ impl Subtree {
     /// shards. Such a client has to send requests, for which the rank chooses the shard.
     pub(super) fn would_overfill(&self, client: ClientId, shard: ShardId) -> bool {
         let is_older = |session: &pando_cluster_map::Session| !session.supports(Feature::RecordSpread);
-        self.room.survey().overfull.contains(&shard) && self.map.sessions.get(&client).is_some_and(is_older)
+        self.deps.room.survey().overfull.contains(&shard) && self.view.map.sessions.get(&client).is_some_and(is_older)
     }
 
     /// Gives the namespace the shards for new records. The actor calls this before each change, so that an idle subtree
     /// chooses none.
     pub(super) fn update_placement(&mut self) {
-        let survey = self.room.survey();
+        let survey = self.deps.room.survey();
         let in_use = self.namespace.placement().fill_shard;
         let state = &mut self.fill_shard;
         if Rc::ptr_eq(&survey, &state.survey) && state.inodes < INODES_PER_FILL_SHARD && in_use == state.chosen {
@@ -66,7 +66,7 @@ impl Subtree {
         let crowded = Arc::clone(&survey.crowded);
         let fill_shard = match state.choose(survey, self.own.subtree) {
             // `fsck` and migrations read only the shards that have inode numbers.
-            Some(shard) if !self.map.ino_cursors.contains_key(&shard) => {
+            Some(shard) if !self.view.map.ino_cursors.contains_key(&shard) => {
                 self.ask_for_inos(shard);
                 in_use.filter(|shard| !crowded.contains(shard))
             }

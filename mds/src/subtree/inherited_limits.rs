@@ -14,11 +14,11 @@ use bytes::Bytes;
 use pando_cluster_map::Feature;
 use pando_mds_core::DirectoryLimit;
 use pando_mds_core::api::Outcome;
+use pando_proto::SubtreeId;
 use pando_proto::mon::{InheritedLimit, SetInheritedLimitsRequest};
-use pando_proto::{ClientId, SubtreeId};
 
 use super::actor::Subtree;
-use super::job::{Job, ReplyTo, Work};
+use super::job::{Job, Work};
 use super::messages::Event;
 
 /// Largest number of limits in one proposal. The next check proposes the others.
@@ -40,13 +40,12 @@ impl Subtree {
     /// Begins a check if limits may have changed since the last one. Called at the end of each turn.
     pub(super) fn check_inherited_limits(&mut self) {
         let Some(version) = self.namespace.limits_version() else { return };
-        let version = (version, self.map.supports(Feature::WholePaths));
+        let version = (version, self.view.map.supports(Feature::WholePaths));
         if self.limit_check.is_running || self.limit_check.checked == Some(version) {
             return;
         }
         self.limit_check = LimitCheck { checked: Some(version), is_running: true };
-        let job = self.new_job(Work::CheckInheritedLimits, ClientId(0), 0, ReplyTo::Nobody);
-        self.jobs.push(job);
+        self.start_job(Work::CheckInheritedLimits);
     }
 
     /// Compares the map with the limits in force. Returns the job if records are missing.
@@ -59,8 +58,7 @@ impl Subtree {
             Ok(paths) => paths,
             Err(fetches) => return Some((job, Outcome::Missing(fetches))),
         };
-        self.release_job(&job);
-        self.close_job(&job);
+        self.end_job(&job);
         paths.retain(|child, path| self.lacks_path(*child, path));
         let outdated =
             limits.into_iter().filter(|(child, limit)| self.is_outdated(*child, *limit) || paths.contains_key(child));
@@ -76,10 +74,10 @@ impl Subtree {
             return None;
         }
         let (parent, parent_epoch) = (self.own.subtree.0, self.own.epoch.0);
-        let maps = self.maps.clone();
+        let maps = self.deps.maps.clone();
         let proposing =
-            self.backends.mons.set_inherited_limits(SetInheritedLimitsRequest { parent, parent_epoch, limits });
-        self.spawn(async move {
+            self.deps.backends.mons.set_inherited_limits(SetInheritedLimitsRequest { parent, parent_epoch, limits });
+        self.tasks.spawn(async move {
             // The next check compares with the new map. With the old one, it would miss a rename back.
             let result = match proposing.await {
                 Ok(epoch) => maps.wait_for(epoch, CHECK_RETRY_DELAY).await.map(drop),
@@ -95,13 +93,13 @@ impl Subtree {
     }
 
     fn is_outdated(&self, child: SubtreeId, limit: Option<DirectoryLimit>) -> bool {
-        let known = self.map.subtrees.get(&child).map(|child| child.inherited_limit);
+        let known = self.view.map.subtrees.get(&child).map(|child| child.inherited_limit);
         known.is_some_and(|known| known != limit.map(|limit| (limit.bytes, limit.directory)))
     }
 
     fn lacks_path(&self, child: SubtreeId, path: &[u8]) -> bool {
-        self.map.supports(Feature::WholePaths)
-            && self.maps.current().subtrees.get(&child).is_some_and(|it| it.parent_dir_path != path)
+        self.view.map.supports(Feature::WholePaths)
+            && self.deps.maps.current().subtrees.get(&child).is_some_and(|it| it.parent_dir_path != path)
     }
 
     /// A proposal has ended, or the pause after a failure. The map with the new limits causes the next check.
@@ -114,7 +112,7 @@ impl Subtree {
 
     /// The records for a check could not be read.
     pub(super) fn limit_check_failed(&mut self) {
-        self.spawn_timer(CHECK_RETRY_DELAY, Event::LimitsChecked(false));
+        self.tasks.spawn_timer(CHECK_RETRY_DELAY, Event::LimitsChecked(false));
     }
 }
 

@@ -42,23 +42,13 @@ impl Subtree {
         if !self.ino_requests.in_flight.insert(shard) {
             return;
         }
-        let allocating = self.backends.mons.allocate_inos(shard, INOS_PER_REQUEST);
-        self.spawn(async move { Event::Inos(shard, allocating.await) });
+        let allocating = self.deps.backends.mons.allocate_inos(shard, INOS_PER_REQUEST);
+        self.tasks.spawn(async move { Event::Inos(shard, allocating.await) });
     }
 
     pub(super) fn inos_arrived(&mut self, shard: ShardId, range: Result<(Ino, u64), Error>) {
         self.ino_requests.in_flight.remove(&shard);
-        let waiting = self.jobs.resume_all(WaitFor::InodeNumbers(shard));
-        match range {
-            Ok((first, count)) => {
-                self.namespace.add_inos(first, count);
-                waiting.into_iter().for_each(|job| self.jobs.push(job));
-            }
-            Err(error) => {
-                for job in waiting {
-                    self.fail(job, error.clone());
-                }
-            }
-        }
+        let added = range.map(|(first, count)| self.namespace.add_inos(first, count));
+        self.resume_jobs(WaitFor::InodeNumbers(shard), added);
     }
 }

@@ -50,6 +50,13 @@ pub(super) enum Work {
     Repair(Box<pando_proto::mds::repair_request::Step>),
 }
 
+impl Work {
+    /// Returns the operation of an ordinary request.
+    pub fn op(&self) -> Option<&Op> {
+        if let Self::Operation(Operation { op }) = self { op.as_ref() } else { None }
+    }
+}
+
 /// The result of the work that some operations need before they run.
 #[derive(Clone, Debug)]
 pub(crate) enum Prepared {
@@ -112,11 +119,6 @@ pub(super) struct Job {
 }
 
 impl Job {
-    /// Returns the operation of an ordinary request.
-    pub fn op(&self) -> Option<&Op> {
-        if let Work::Operation(Operation { op }) = &self.work { op.as_ref() } else { None }
-    }
-
     /// Returns the trace of the job, if it is an ordinary request.
     pub fn trace(&self, result: &OperationResult) -> Option<Trace> {
         let Work::Operation(operation) = &self.work else { return None };

@@ -3,15 +3,15 @@
 
 use std::rc::Rc;
 
-use pando_mon_client::MapWatch;
-use pando_proto::{Errno, Error, Rank, Reason, SubtreeId};
+use pando_proto::{Errno, Error, Reason, SubtreeId};
 
+use super::ActorDeps;
 use super::actor::Subtree;
-use super::errors::RETRY_IMMEDIATELY;
+use super::errors::retry_now;
 use super::job::Job;
 use super::jobs::WaitFor;
 use super::messages::Event;
-use crate::backends::{Mons, Peers};
+use crate::backends::Backends;
 
 impl Subtree {
     /// Parks a job until a child subtree is merged into this one.
@@ -20,35 +20,22 @@ impl Subtree {
         if !self.wait_for(WaitFor::Merge(child), job) || !is_first {
             return;
         }
-        let (mons, peers) = (Rc::clone(&self.backends.mons), Rc::clone(&self.backends.peers));
-        let merging = merge(mons, peers, self.maps.clone(), self.rank, child);
-        self.spawn(async move { Event::Merged(child, merging.await) });
+        let merging = merge(Rc::clone(&self.deps), child);
+        self.tasks.spawn(async move { Event::Merged(child, merging.await) });
     }
 
     /// Answers the jobs that wait for a merge. If the merge succeeded, this actor usually ends before, and the clients
     /// repeat their requests.
     pub(super) fn merged(&mut self, child: SubtreeId, outcome: Result<(), Error>) {
-        for job in self.jobs.resume_all(WaitFor::Merge(child)) {
-            match &outcome {
-                Ok(()) => {
-                    let message = "the directory is part of this subtree again: repeat the request";
-                    self.fail(job, Error::new(Reason::Unavailable, message).retry_after(RETRY_IMMEDIATELY));
-                }
-                Err(error) => self.fail(job, error.clone()),
-            }
-        }
+        let repeat = retry_now("the directory is part of this subtree again: repeat the request");
+        self.resume_jobs(WaitFor::Merge(child), outcome.and(Err(repeat)));
     }
 }
 
 /// Moves a child subtree to this rank, and merges it into its parent subtree, if its root is empty.
-async fn merge(
-    mons: Rc<dyn Mons>,
-    peers: Rc<dyn Peers>,
-    maps: MapWatch,
-    rank: Rank,
-    child: SubtreeId,
-) -> Result<(), Error> {
-    let retry_now = |message: &str| Error::new(Reason::Unavailable, message).retry_after(RETRY_IMMEDIATELY);
+async fn merge(deps: Rc<ActorDeps>, child: SubtreeId) -> Result<(), Error> {
+    let ActorDeps { backends: Backends { mons, peers, .. }, maps, .. } = &*deps;
+    let rank = deps.rank;
     // R14: the right may have been withdrawn a moment ago.
     if maps.current().check_not_fixed(child).is_err() {
         mons.await_newest_map().await?;

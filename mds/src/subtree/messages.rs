@@ -1,17 +1,13 @@
 //! Messages to the actor of a subtree.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use actix::dev::ToEnvelope;
 use actix::{Actor, Addr, Handler, Message};
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
 use pando_mds_core::api::Reads;
-use pando_mds_core::snapshots::Filling;
-use pando_mds_core::usage::Border;
 use pando_proto::mds::{
     Attach, CacheItem, Crossing, LeaseEvent, Operation, OperationResult, Request, SynchronizeStep, SynchronizedSubtree,
     Target, lease_request, operation_result,
@@ -22,10 +18,12 @@ use smallvec::SmallVec;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 use super::commits::SentCommit;
+use super::counting::CountingEvent;
 use super::fetches::FetchResult;
+use super::fills::FillEvent;
 use super::job::Prepared;
-use super::relief::{ReliefTurn, Walk};
-use super::transactions::{Ending, Prepare, TransactionEvent};
+use super::relief::ReliefEvent;
+use super::transactions::{Ending, TransactionEvent};
 use crate::ownership::Ownership;
 use crate::results::not_served;
 use crate::session::Connection;
@@ -240,47 +238,15 @@ pub(crate) enum Event {
     AppendTimer(Ino),
     /// The rank has a map in which this session is fenced (R54).
     SessionFenced(ClientId),
-    /// The subtree may move the bodies of these files (R83).
-    ReliefTurn(Box<ReliefTurn>),
-    /// The bodies of the last turn have moved.
-    ReliefTurnOver(Walk),
-    /// The counting of usage may have work from this time on (R96).
-    CountingTimer(Duration),
-    /// The totals of the child subtrees, if they could be read.
-    BordersRead(Option<BTreeMap<Ino, Border>>),
+    Relief(ReliefEvent),
+    Counting(CountingEvent),
     /// The next report about the quota may follow (R97).
     QuotaReported,
     /// The answer of a job was read from the pool.
     PoolRead(u64, Box<Result<operation_result::Result, Error>>, Reads),
     /// The cut with this number has lasted too long, unless it has ended (R105).
     CutOverdue(u32),
-    /// The next slice of a cloned directory was read (R106).
-    FillRead(Ino, Result<Box<Filling>, Error>),
+    Fill(Ino, FillEvent),
     /// The work that a job needs before its operation has ended.
     Prepared(u64, Result<Prepared, Error>),
 }
-
-macro_rules! messages {
-    ($($message:ty),*) => { $(impl Message for $message { type Result = (); })* };
-}
-messages!(
-    AttachHolder,
-    HolderRequest,
-    Submit,
-    KeptAlive,
-    Call,
-    Repair,
-    MapChanged,
-    Stop,
-    Event,
-    Freeze,
-    Thaw,
-    Release,
-    ResolveDirectory,
-    Export,
-    CheckBudget,
-    CheckCounted,
-    CheckKept,
-    Synchronize,
-    Prepare
-);

@@ -5,6 +5,8 @@ use pando_proto::mds::OperationResult;
 use pando_proto::{Error, Reason};
 
 use super::actor::Subtree;
+use super::counting::CountingEvent;
+use super::fills::FillEvent;
 use super::job::{Job, ReplyTo, Work};
 use super::orphans::OrphanEvent;
 use super::replies::{Remember, Reply, refuse};
@@ -14,13 +16,13 @@ impl Subtree {
     /// Commits the change of an operation, if it has one, and answers the client.
     pub(super) fn done(&mut self, job: Job, done: Done) {
         self.release_job(&job);
-        self.end_reclaim(&job);
+        self.reclaims.end(&job);
         if let Work::RemoveOrphan(_) = job.work {
             self.drive_orphans(OrphanEvent::Removed);
         }
         let mut result = match done.result {
             Ok(result) => result,
-            Err(error) => error_result(&self.with_origin(error)),
+            Err(error) => error_result(&self.view.with_origin(error)),
         };
         // R55: a token is issued when the operation runs. The file may be truncated while the reply waits.
         self.add_tokens(&job, &mut result, done.change.as_ref());
@@ -41,7 +43,10 @@ impl Subtree {
         match job.work {
             Work::Acquire(..) => return self.deny_lease(job),
             Work::RunLog => return self.fail_log_job(&job, &error),
-            Work::Fill(_) => return self.end_fill(&job, Err(error)),
+            Work::Fill(ref filling) => {
+                self.end_job(&job);
+                return self.drive_fills(filling.dir, FillEvent::Ended(Err(error)));
+            }
             _ => {}
         }
         if job.must_complete() {
@@ -50,25 +55,28 @@ impl Subtree {
             return self.reload(error);
         }
         self.release_job(&job);
-        self.end_reclaim(&job);
-        if let Work::RemoveOrphan(ino) = job.work {
-            self.drive_orphans(OrphanEvent::Failed(ino));
+        self.reclaims.end(&job);
+        match job.work {
+            Work::RemoveOrphan(ino) => self.drive_orphans(OrphanEvent::Failed(ino)),
+            Work::CountUsage => self.drive_counting(CountingEvent::StepFailed(error.clone())),
+            Work::CheckInheritedLimits => self.limit_check_failed(),
+            _ => {}
         }
-        if let Work::CountUsage = job.work {
-            self.usage_step_failed(&error);
-        }
-        if let Work::CheckInheritedLimits = job.work {
-            self.limit_check_failed();
-        }
-        let result = error_result(&self.with_origin(error));
+        let result = error_result(&self.view.with_origin(error));
         self.reply_when_durable(job, result, Reads::default(), None);
     }
 
     /// Ends a job with an error, when the batches that the error reveals are durable.
     pub(super) fn fail_when_durable(&mut self, job: Job, error: Error, reads: Reads) {
         self.release_job(&job);
-        let result = error_result(&self.with_origin(error));
+        let result = error_result(&self.view.with_origin(error));
         self.reply_when_durable(job, result, reads, None);
+    }
+
+    /// Ends a job whose answer, if it has one, does not go through the replies.
+    pub(super) fn end_job(&mut self, job: &Job) {
+        self.release_job(job);
+        self.close_job(job);
     }
 
     /// Frees what a job held while it waited.
@@ -86,17 +94,6 @@ impl Subtree {
     /// Ends the count of a job that has its outcome.
     pub(super) fn close_job(&mut self, job: &Job) {
         self.jobs.close(job.bytes);
-    }
-
-    /// Adds the rank and the subtree epoch to an error. In a secured cluster, removes the URL of the database (R73).
-    pub(super) fn with_origin(&self, mut error: Error) -> Error {
-        let url = &self.map.stores.database;
-        if self.map.access.is_secured && !url.is_empty() && error.message.contains(url) {
-            error.message = "the database of the cluster fails: see `pando status`".to_owned();
-        }
-        error.rank = Some(self.rank.0);
-        error.epoch.get_or_insert(self.own.epoch.0);
-        error
     }
 
     /// Answers a job when `reads` are durable.
@@ -122,7 +119,8 @@ impl Subtree {
         after_truncate: Option<pando_proto::Ino>,
     ) {
         self.close_job(&job);
-        let reply = Reply::of_change(job, result, batch, remember, after_truncate);
+        // A batch is durable only after all batches that it depends on.
+        let reply = Reply::new(job, result, Reads::from_slice(&[batch]), remember).of_change(after_truncate);
         self.replies.add(reply, &mut self.dedup, &mut self.commits);
     }
 
@@ -137,18 +135,20 @@ impl Subtree {
     /// Sends the replies of this turn. The lease is checked after the reads were evaluated, once for all replies (R13).
     pub(super) fn send_replies(&mut self) {
         if self.replies.has_ready() {
-            let has_lease = self.lease.is_valid() && self.is_still_ours();
+            let has_lease = self.deps.lease.is_valid() && self.view.is_still_ours();
             self.replies.send(has_lease);
         }
     }
 
     /// Answers everything that waits, because the actor ends.
     pub(super) fn refuse_all(&mut self, error: &Error) {
-        let moved = redirect(&self.map, self.own.subtree, self.rank);
-        let reason = moved.unwrap_or_else(|| error_result(&self.with_origin(error.clone())));
+        let moved = redirect(&self.view.map, self.own.subtree, self.deps.rank);
+        let reason = moved.unwrap_or_else(|| error_result(&self.view.with_origin(error.clone())));
         // Only changes of a batch that the pool refused get the error ENOSPC (I9). All others are to be repeated.
         let retry = match error.reason {
-            Reason::NoSpace => error_result(&self.with_origin(Error::new(Reason::Unavailable, error.message.clone()))),
+            Reason::NoSpace => {
+                error_result(&self.view.with_origin(Error::new(Reason::Unavailable, error.message.clone())))
+            }
             _ => reason.clone(),
         };
         self.replies.refuse_all(self.commits.refused(), &reason, &retry, &mut self.dedup);

@@ -8,20 +8,24 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use pando_cluster_map::ClusterMap;
 use pando_mds_core::api::{BatchId, Done, Reads};
 use pando_mds_core::records::Key;
+use pando_proto::mds::OperationResult;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::mds::{Operation, OperationResult};
-use pando_proto::{Error, ShardId};
+use pando_proto::{Epoch, Error, ShardId};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::actor::Subtree;
 use super::errors::overloaded;
-use super::job::{Job, Work};
+use super::job::Job;
 use super::messages::Event;
-use super::trash_reads::PassedWays;
+use super::trash_reads::{PassedWays, TrashRead};
+use super::usage_reads::read_usage;
 use crate::backends::{Io, Records};
+use crate::ownership::Ownership;
+use crate::permit::Permit;
 use crate::trace::Cause;
 
 /// Answers that one subtree reads at the same time (I8).
@@ -50,55 +54,87 @@ pub(crate) async fn get_all(
     Ok(values)
 }
 
-/// The limits of these reads.
+/// The order and the limit of these reads.
 pub(super) struct PoolReads {
-    pub permits: Arc<Semaphore>,
+    permits: Rc<Semaphore>,
     /// Set by the first read of the trash.
-    pub trash_ways: OnceCell<Rc<PassedWays>>,
+    trash_ways: OnceCell<Rc<PassedWays>>,
     /// Reads that begin when all batches up to this one are settled, in the order of the batches.
     waiting: VecDeque<(BatchId, oneshot::Sender<()>)>,
 }
 
-impl Default for PoolReads {
-    fn default() -> Self {
-        Self {
-            permits: Arc::new(Semaphore::new(MAX_POOL_READS)),
-            trash_ways: OnceCell::new(),
-            waiting: VecDeque::new(),
+impl PoolReads {
+    pub fn new() -> Self {
+        Self { permits: Rc::new(Semaphore::new(MAX_POOL_READS)), trash_ways: OnceCell::new(), waiting: VecDeque::new() }
+    }
+
+    /// Lets a read wait until few enough others run.
+    pub fn limited<F: Future>(&self, reading: F) -> impl Future<Output = F::Output> + use<F> {
+        let permits = Rc::clone(&self.permits);
+        async move {
+            let _permit = permits.acquire().await;
+            reading.await
         }
     }
+
+    /// Lets a read wait until all batches up to `newest` are settled, and then as [`Self::limited`] does.
+    fn after<F: Future>(&mut self, newest: Option<BatchId>, reading: F) -> impl Future<Output = F::Output> + use<F> {
+        let (sender, settled) = oneshot::channel();
+        if let Some(batch) = newest {
+            self.waiting.push_back((batch, sender));
+        }
+        let reading = self.limited(reading);
+        async move {
+            // The wait ends when the sender is dropped.
+            let _ = settled.await;
+            reading.await
+        }
+    }
+
+    /// Lets the reads begin whose batches are settled. `oldest` is the first batch that is not.
+    pub fn resume(&mut self, oldest: Option<BatchId>) {
+        let due = self.waiting.partition_point(|(batch, _)| oldest.is_none_or(|oldest| *batch < oldest));
+        self.waiting.drain(..due);
+    }
+}
+
+/// The state of the actor from which the read for one job begins.
+pub(super) struct PoolRead {
+    pub records: Rc<dyn Records>,
+    /// The newest map, because the client may have set a quota or emptied the trash a moment ago (R14).
+    pub map: Arc<ClusterMap>,
+    pub own: Ownership,
+    pub now: i64,
+    pub permit: Option<Rc<Permit>>,
+    /// The token for objects (R54).
+    pub token: Epoch,
 }
 
 impl Subtree {
     /// Begins the reads that an answer still needs. Returns the job if its answer is complete.
     pub(super) fn read_pool_for(&mut self, job: Job, done: &Done) -> Option<Job> {
-        let (Work::Operation(Operation { op: Some(op) }), Ok(result)) = (&job.work, &done.result) else {
-            return Some(job);
+        let (Some(op), Ok(result)) = (job.work.op(), &done.result) else { return Some(job) };
+        let read = || PoolRead {
+            records: Rc::clone(&self.deps.backends.records),
+            map: self.deps.maps.current(),
+            own: self.own,
+            now: self.now,
+            permit: job.permit.clone(),
+            token: self.view.token(),
         };
         let reading: Io<Reply> = match (op, &result.result) {
             (Op::GetUsage(request), Some(Reply::GetUsage(found))) => {
-                self.read_usage(&job, request.clone(), found.clone())
+                Box::pin(read_usage(read(), request.clone(), found.clone(), self.namespace.counted_usage()))
             }
             (Op::ReadTrash(request), Some(Reply::ReadTrash(found))) => {
-                self.read_trash(&job, request.clone(), found.clone())
+                let ways = Rc::clone(self.pool_reads.trash_ways.get_or_init(Rc::default));
+                Box::pin(TrashRead { pool: read(), ways, request: request.clone() }.run(found.clone()))
             }
             _ => return Some(job),
         };
         // The pool has to show each change that was answered before, also in the further shards of its batch (R5).
-        let settled = self.commits.unsettled().map(|(_, newest)| {
-            let (sender, settled) = oneshot::channel();
-            self.pool_reads.waiting.push_back((newest, sender));
-            settled
-        });
-        let permits = Arc::clone(&self.pool_reads.permits);
-        self.answer_later(job, done.reads.clone(), async move {
-            if let Some(settled) = settled {
-                // The sender ends only with the actor, and so with this task.
-                let _ = settled.await;
-            }
-            let _permit = permits.acquire().await;
-            reading.await
-        });
+        let reading = self.pool_reads.after(self.commits.unsettled().map(|(_, newest)| newest), reading);
+        self.answer_later(job, done.reads.clone(), reading);
         None
     }
 
@@ -110,7 +146,7 @@ impl Subtree {
         answering: impl Future<Output = Result<Reply, Error>> + 'static,
     ) {
         if let Some(id) = self.park_for_task(job) {
-            self.spawn(async move { Event::PoolRead(id, Box::new(answering.await), reads) });
+            self.tasks.spawn(async move { Event::PoolRead(id, Box::new(answering.await), reads) });
         }
     }
 
@@ -126,15 +162,6 @@ impl Subtree {
         Some(id)
     }
 
-    /// Lets the reads begin whose batches are settled.
-    pub(super) fn resume_pool_reads(&mut self) {
-        let oldest = self.commits.unsettled().map(|(oldest, _)| oldest);
-        let due = self.pool_reads.waiting.partition_point(|(batch, _)| oldest.is_none_or(|oldest| *batch < oldest));
-        for (_, sender) in self.pool_reads.waiting.drain(..due) {
-            let _ = sender.send(());
-        }
-    }
-
     /// Answers a job whose reads have ended, when the batches that it has seen are durable.
     pub(super) fn pool_read_ended(&mut self, job: u64, reply: Result<Reply, Error>, reads: Reads) {
         let Some(job) = self.jobs.resume(job) else { return };
@@ -148,3 +175,6 @@ impl Subtree {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,51 +1,54 @@
-//! Refusals by a quota, and the reports about the quota of the subtree's root (R97).
+//! The reports about the quota of a subtree's root (R97). `pando_mds_core::usage` has the checks of requests.
 
 use std::time::Duration;
 
-use pando_mds_core::api::Outcome;
-use pando_mds_core::usage::file_of_refused_report;
-use pando_proto::Error;
-use pando_proto::mon::ReportQuotaRequest;
-
-use super::actor::Subtree;
-use super::job::Job;
-use super::messages::Event;
+use pando_proto::mds::ReachedLimits;
 
 /// Least time between two reports, because each one changes the map.
-const REPORT_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const REPORT_PAUSE: Duration = Duration::from_secs(1);
 
-impl Subtree {
-    /// Fails a job, and deletes the data that a refused report would have added.
-    pub(super) fn refuse_by_quota(&mut self, job: Job, outcome: &Outcome, error: Error) {
-        if let Some(ino) = job.op().and_then(|op| file_of_refused_report(op, outcome))
-            && let Some(truncation) = self.namespace.drop_unreported(ino, &self.context(&job))
-            && !self.space().is_lacking_for(&truncation.writes)
-        {
-            self.admit_internal(truncation);
+/// An event after which a report may be due.
+pub(super) enum QuotaEvent {
+    /// The usage or the map has changed.
+    Changed,
+    /// The last report has ended, and so has [`REPORT_PAUSE`].
+    Reported,
+}
+
+/// The reports of one subtree. One is under way at a time.
+#[derive(Default)]
+pub(super) struct QuotaReports {
+    is_reporting: bool,
+}
+
+impl QuotaReports {
+    /// Handles an event. `unreported` has the reached limits if the map says something else. Returns the next report.
+    #[must_use]
+    pub fn handle(&mut self, event: QuotaEvent, unreported: Option<ReachedLimits>) -> Option<ReachedLimits> {
+        if self.is_reporting && matches!(event, QuotaEvent::Changed) {
+            return None;
         }
-        self.fail(job, error);
+        self.is_reporting = unreported.is_some();
+        unreported
     }
+}
 
-    /// Tells the mons which limits of the root's quota are reached, if the map says something else.
-    pub(super) fn check_quota(&mut self) {
-        let reached = self.namespace.unreported_limits(&self.map);
-        if reached.is_none() || self.is_reporting_quota {
-            return;
-        }
-        self.is_reporting_quota = true;
-        let request = ReportQuotaRequest { subtree: self.own.subtree.0, epoch: self.own.epoch.0, reached };
-        let reporting = self.backends.mons.report_quota(request);
-        self.spawn(async move {
-            if let Err(error) = reporting.await {
-                tracing::debug!(%error, "the mons did not store the state of a quota");
-            }
-            tokio::time::sleep(REPORT_PAUSE).await;
-            Event::QuotaReported
-        });
-    }
+#[cfg(test)]
+mod tests {
+    use super::QuotaEvent::{Changed, Reported};
+    use super::*;
 
-    pub(super) fn quota_reported(&mut self) {
-        self.is_reporting_quota = false;
-        self.check_quota();
+    #[test]
+    fn r97_a_change_during_a_report_is_reported_after_it() {
+        let full = Some(ReachedLimits { bytes: true, ..ReachedLimits::default() });
+        let free = Some(ReachedLimits::default());
+        let mut reports = QuotaReports::default();
+        assert_eq!(reports.handle(Changed, None), None);
+        assert_eq!(reports.handle(Changed, full), full);
+        assert_eq!([None, free].map(|unreported| reports.handle(Changed, unreported)), [None, None]);
+        assert_eq!(reports.handle(Reported, free), free);
+        assert_eq!(reports.handle(Changed, full), None);
+        assert_eq!(reports.handle(Reported, None), None);
+        assert_eq!(reports.handle(Changed, full), full);
     }
 }

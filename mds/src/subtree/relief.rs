@@ -6,137 +6,153 @@
 //!
 //! The walk reads the pool and not the cache, so it may miss names or meet old ones. The next walk finds the former, and
 //! the jobs check the latter.
+//!
+//! [`Relief`] takes events, and returns the effects that the actor has to carry out.
 
 use std::collections::BTreeSet;
-use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use pando_mds_core::Pacer;
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
-use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::mds::{DentryRecord, FileKind, OperationResult};
-use pando_proto::{ClientId, Error, Ino};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::time::{Instant, sleep};
+use pando_proto::mds::{DentryRecord, FileKind};
+use pando_proto::{Error, Ino};
+use tokio::sync::OwnedSemaphorePermit;
 
-use super::actor::Subtree;
-use super::job::{ReplyTo, Work};
-use super::messages::Event;
-use crate::backends::Records;
+use crate::backends::Page;
+use crate::background::JobStatus;
 
 /// Names in one page, and pages in one turn. A turn ends earlier when it has as many files as a page has names.
-const PAGE_NAMES: u32 = 64;
+pub(super) const PAGE_NAMES: u32 = 64;
 const MAX_PAGES_PER_TURN: usize = 32;
-/// The pause when the pool fails, or when no shard can take bodies.
+/// The pause when no shard can take bodies.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// After a whole walk, the subtree rests for this multiple of the time of its turns, and at least for this time. A disk
-/// may be overfull because of other things than bodies.
-const REST_FACTOR: u32 = 20;
-const MIN_REST_TIME: Duration = Duration::from_secs(30);
+
+/// The end of the last effect of the relief.
+pub(crate) enum ReliefEvent {
+    /// The actor has started, or a rest is over.
+    Resume,
+    /// The subtree has the turn. The walk does not enter these roots of child subtrees.
+    TurnBegan(Option<OwnedSemaphorePermit>, BTreeSet<Ino>),
+    Scanned(Result<Page, Error>),
+    /// No shard can take the bodies of these files at the moment.
+    NoTarget(Vec<Ino>),
+    Moved,
+}
+
+/// The next work of the actor for the relief.
+#[derive(Debug, PartialEq)]
+pub(super) enum ReliefEffect {
+    /// Wait until a disk needs relief, and no other subtree of the rank has the turn.
+    AwaitTurn,
+    /// Read the names of a directory after this one.
+    Scan(Ino, Bytes),
+    MoveBodies(Vec<Ino>),
+    Rest(Duration),
+}
+
+/// The turn of a subtree.
+#[derive(Default)]
+struct Turn {
+    _permit: Option<OwnedSemaphorePermit>,
+    borders: BTreeSet<Ino>,
+    began: Duration,
+    pages: usize,
+}
 
 /// A depth-first walk over the names of a subtree.
 #[derive(Default)]
-pub(crate) struct Walk {
+struct Walk {
     /// The directories that are not done, each with the last name that was read. The walk continues with the last one.
     open: Vec<(Ino, Bytes)>,
+    /// The files that were found, and have no job yet.
+    files: Vec<Ino>,
     /// The time of all turns of this walk.
     time: Duration,
+    has_failed: bool,
 }
 
-/// The turn of a subtree, with the files that it has to look at.
-pub(crate) struct ReliefTurn {
+/// See the [module](self).
+pub(super) struct Relief {
+    root: Ino,
+    status: JobStatus,
     walk: Walk,
-    files: Vec<Ino>,
-    began: Instant,
-    permit: Option<OwnedSemaphorePermit>,
+    turn: Turn,
 }
 
-impl Walk {
-    /// Returns the next files. The walk does not enter the directories in `borders`.
-    async fn next_files(&mut self, records: &dyn Records, borders: &BTreeSet<Ino>) -> Result<Vec<Ino>, Error> {
-        let mut files = Vec::new();
-        for _ in 0..MAX_PAGES_PER_TURN {
-            let Some((dir, after)) = self.open.last().cloned().filter(|_| files.len() < PAGE_NAMES as usize) else {
-                break;
-            };
-            let (start, end) = Key::dentries_after(dir, &after);
-            let (page, next) = records.scan(dir.shard(), start, end, PAGE_NAMES).await?;
-            self.open.pop();
-            if let Some(Key::Dentry(_, last)) = next.and(page.last()).and_then(|(key, _)| Key::decode(dir.shard(), key))
-            {
-                self.open.push((dir, last));
-            }
-            for dentry in page.iter().filter_map(|(_, value)| decode_record::<DentryRecord>(value).ok()) {
-                let ino = Ino(dentry.ino);
-                match dentry.kind() {
-                    FileKind::File => files.push(ino),
-                    FileKind::Directory if !borders.contains(&ino) => self.open.push((ino, Bytes::new())),
-                    _ => {}
+impl Relief {
+    pub fn new(root: Ino, status: JobStatus) -> Self {
+        Self { root, status, walk: Walk::default(), turn: Turn::default() }
+    }
+
+    /// Handles an event. The effect leads to the next event.
+    #[must_use]
+    pub fn handle(&mut self, event: ReliefEvent, now: Duration) -> ReliefEffect {
+        match event {
+            ReliefEvent::Resume => return ReliefEffect::AwaitTurn,
+            ReliefEvent::TurnBegan(permit, borders) => {
+                self.turn = Turn { _permit: permit, borders, began: now, pages: 0 };
+                if self.walk.open.is_empty() && self.walk.files.is_empty() {
+                    self.walk = Walk { open: vec![(self.root, Bytes::new())], ..Walk::default() };
                 }
             }
-        }
-        Ok(files)
-    }
-}
-
-/// Returns the bytes of the body that a job has moved.
-fn moved_bytes(result: &OperationResult) -> u64 {
-    match &result.result {
-        Some(Reply::Stat(reply)) => reply.attr.map_or(0, |attr| attr.size),
-        _ => 0,
-    }
-}
-
-impl Subtree {
-    /// Waits for the next turn, and reads its files. A walk that is done begins anew.
-    pub(super) fn await_relief_turn(&mut self, mut walk: Walk) {
-        if walk.open.is_empty() {
-            walk = Walk { open: vec![(self.own.root, Bytes::new())], time: Duration::ZERO };
-        }
-        let room = Rc::clone(&self.room);
-        let records = Rc::clone(&self.backends.records);
-        let maps = self.maps.clone();
-        let subtree = self.own.subtree;
-        self.spawn(async move {
-            let permit = room.wait_for_relief_turn().await;
-            let began = Instant::now();
-            let borders = maps.current().children(subtree).map(|(_, child)| child.root).collect();
-            let files = walk.next_files(&*records, &borders).await.unwrap_or_else(|error| {
-                tracing::debug!(%subtree, %error, "the relief of a disk skips a directory");
-                walk.open.pop();
-                Vec::new()
-            });
-            Event::ReliefTurn(Box::new(ReliefTurn { walk, files, began, permit }))
-        });
-    }
-
-    /// Starts the jobs of a turn, if a shard can take the bodies.
-    pub(super) fn relieve(&mut self, mut turn: Box<ReliefTurn>) {
-        self.update_placement();
-        // These batches may use the reserve, so a full placement group would not refuse them (I9).
-        if self.namespace.placement().fill_shard.is_none_or(|shard| self.space().is_full(shard)) {
-            turn.permit = None;
-            return self.spawn_timer(RETRY_DELAY, Event::ReliefTurn(turn));
-        }
-        let mut replies = Vec::new();
-        for ino in std::mem::take(&mut turn.files) {
-            let (sender, reply) = oneshot::channel();
-            let job = self.new_job(Work::MoveBody(ino), ClientId(0), 0, ReplyTo::Unary(sender));
-            self.enqueue(job);
-            replies.push(reply);
-        }
-        let room = Rc::clone(&self.room);
-        self.spawn(async move {
-            room.note_relief(join_all(replies).await.iter().flatten().map(moved_bytes).sum());
-            let ReliefTurn { mut walk, began, permit, .. } = *turn;
-            drop(permit);
-            walk.time += began.elapsed();
-            if walk.open.is_empty() {
-                sleep((walk.time * REST_FACTOR).max(MIN_REST_TIME)).await;
+            ReliefEvent::Scanned(Ok(page)) => self.add_page(page),
+            ReliefEvent::Scanned(Err(error)) => {
+                // The walk skips the directory.
+                self.status.note_failure(&error);
+                self.walk.has_failed = true;
+                self.walk.open.pop();
+                self.turn.pages = MAX_PAGES_PER_TURN;
             }
-            Event::ReliefTurnOver(walk)
-        });
+            ReliefEvent::NoTarget(files) => {
+                self.walk.files = files;
+                self.end_turn(now);
+                return ReliefEffect::Rest(RETRY_DELAY);
+            }
+            ReliefEvent::Moved => return self.end_turn(now),
+        }
+        self.status.note_progress();
+        let has_room = self.turn.pages < MAX_PAGES_PER_TURN && self.walk.files.len() < PAGE_NAMES as usize;
+        match self.walk.open.last() {
+            Some((dir, after)) if has_room => ReliefEffect::Scan(*dir, after.clone()),
+            _ if self.walk.files.is_empty() => self.end_turn(now),
+            _ => ReliefEffect::MoveBodies(std::mem::take(&mut self.walk.files)),
+        }
+    }
+
+    /// Takes a page of the last open directory.
+    fn add_page(&mut self, (records, next): Page) {
+        let Walk { open, files, .. } = &mut self.walk;
+        let Some((dir, _)) = open.pop() else { return };
+        self.turn.pages += 1;
+        if let Some(Key::Dentry(_, last)) = next.and(records.last()).and_then(|(key, _)| Key::decode(dir.shard(), key))
+        {
+            open.push((dir, last));
+        }
+        for dentry in records.iter().filter_map(|(_, value)| decode_record::<DentryRecord>(value).ok()) {
+            let ino = Ino(dentry.ino);
+            match dentry.kind() {
+                FileKind::File => files.push(ino),
+                FileKind::Directory if !self.turn.borders.contains(&ino) => open.push((ino, Bytes::new())),
+                _ => {}
+            }
+        }
+    }
+
+    /// Leaves the turn to the other subtrees. A rest follows the last turn of a walk.
+    fn end_turn(&mut self, now: Duration) -> ReliefEffect {
+        self.walk.time += now.saturating_sub(std::mem::take(&mut self.turn).began);
+        self.status.note_idle();
+        if !self.walk.open.is_empty() || !self.walk.files.is_empty() {
+            return ReliefEffect::AwaitTurn;
+        }
+        if !self.walk.has_failed {
+            self.status.note_whole_pass();
+        }
+        ReliefEffect::Rest(Pacer::RELIEF.rest_after(self.walk.time))
     }
 }
+
+#[cfg(test)]
+mod tests;

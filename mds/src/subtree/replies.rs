@@ -70,18 +70,9 @@ impl Reply {
         }
     }
 
-    /// A reply to a change that `batch` contains. It leaves when the batch is durable, and objects of `after_truncate`
-    /// are truncated.
-    pub fn of_change(
-        job: Job,
-        result: OperationResult,
-        batch: BatchId,
-        remember: Option<Remember>,
-        after_truncate: Option<Ino>,
-    ) -> Self {
-        // A batch is durable only after all batches that it depends on.
-        let reply = Self::new(job, result, Reads::from_slice(&[batch]), remember);
-        Self { after_truncate, is_change: true, ..reply }
+    /// Makes this the reply to a change. It also waits until the objects of `after_truncate` are truncated.
+    pub fn of_change(self, after_truncate: Option<Ino>) -> Self {
+        Self { after_truncate, is_change: true, ..self }
     }
 
     /// The reply cannot leave at once: copies of the request attach to it from now on (R9).

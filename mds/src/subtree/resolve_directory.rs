@@ -23,13 +23,13 @@ impl Subtree {
         let (found, job) = match self.namespace.locate(target, &context) {
             Located::Missing(fetches) => return Some((job, Decided::Missing(fetches))),
             Located::Refused(error) => (Err(error), job),
-            Located::Cross(crossings) => match crossings_to_proto(&self.map, &crossings).into_iter().next() {
+            Located::Cross(crossings) => match crossings_to_proto(&self.view.map, &crossings).into_iter().next() {
                 Some(crossing) => (Ok(DirectoryLocation::Elsewhere(crossing)), job),
                 None => (Err(Error::new(Reason::Internal, "a crossing that leads nowhere")), job),
             },
             Located::Directory { ino, parent_dir, name, path_hint, .. } => match self.namespace.children_below(ino) {
                 Ok(adopted) => {
-                    let own_path = self.map.subtrees.get(&self.own.subtree).map_or(&b""[..], |own| &own.path_hint);
+                    let own_path = self.view.map.subtrees.get(&self.own.subtree).map_or(&b""[..], |own| &own.path_hint);
                     let path_hint = [own_path.strip_suffix(b"/").unwrap_or(own_path), b"/", &path_hint[..]].concat();
                     let split_point = SplitPoint { ino, parent_dir, name, path_hint: path_hint.into(), adopted };
                     (Ok(DirectoryLocation::Here(split_point)), job)
@@ -37,10 +37,7 @@ impl Subtree {
                 Err(fetches) => return Some((job, Decided::Missing(fetches))),
             },
         };
-        if job.fetch_rounds > 0 {
-            self.namespace.unpin(job.id);
-        }
-        self.close_job(&job);
+        self.end_job(&job);
         if let ReplyTo::Finder(reply) = job.to {
             let _ = reply.send(found);
         }

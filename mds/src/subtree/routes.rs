@@ -26,9 +26,9 @@ impl Subtree {
         self.track(&mut job);
         self.route_change = Some(job.id);
         self.jobs.park(job, Cause::Other);
-        let (mons, peers) = (Rc::clone(&self.backends.mons), Rc::clone(&self.backends.peers));
-        let raising = raise(mons, peers, self.maps.clone(), subtrees);
-        self.spawn(async move { Event::RoutesRaised(raising.await) });
+        let (mons, peers) = (Rc::clone(&self.deps.backends.mons), Rc::clone(&self.deps.backends.peers));
+        let raising = raise(mons, peers, self.deps.maps.clone(), subtrees);
+        self.tasks.spawn(async move { Event::RoutesRaised(raising.await) });
     }
 
     /// Runs the operation again that changes the routes, if all ranks have confirmed the new map.
@@ -64,9 +64,9 @@ impl Subtree {
         let redirect = Redirect {
             subtree: self.own.subtree.0,
             subtree_epoch: self.own.epoch.0,
-            rank: self.rank.0,
-            map_epoch: self.map.epoch.0,
-            crossings: crossings_to_proto(&self.map, &crossings),
+            rank: self.deps.rank.0,
+            map_epoch: self.view.map.epoch.0,
+            crossings: crossings_to_proto(&self.view.map, &crossings),
             ..Redirect::default()
         };
         let result = OperationResult { result: Some(operation_result::Result::Redirect(redirect)) };

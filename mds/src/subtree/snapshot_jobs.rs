@@ -5,7 +5,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use pando_cluster_map::Feature;
+use pando_cluster_map::{ClusterMap, Feature};
 use pando_mds_core::api::Done;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::operation::Op;
@@ -15,35 +15,68 @@ use pando_proto::mon::change_snapshots_request::Change as MapChange;
 use pando_proto::{ClientId, Errno, Error, Ino, Reason};
 
 use super::actor::Subtree;
-use super::effects::split_directory;
-use super::errors::RETRY_IMMEDIATELY;
+use super::errors::retry_now;
 use super::job::{Job, Prepared, Work};
 use super::messages::Event;
+use crate::ownership::Ownership;
 use crate::snapshots::{self, Changer, Cutter, Reader};
 
-fn op_of(job: &Job) -> Option<&Op> {
-    if let Work::Operation(Operation { op }) = &job.work { op.as_ref() } else { None }
+fn check_supported(map: &ClusterMap) -> Result<(), Error> {
+    let text = "snapshots need all daemons to be updated: `pando status` names the older ones";
+    if map.supports(Feature::Snapshots) { Ok(()) } else { Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned())) }
+}
+
+/// Refuses a source that has ended since it was read. The sweep relies on the actor's map at the moment of the change
+/// (R108).
+fn check_source(prepared: &Prepared, map: &ClusterMap) -> Result<(), Error> {
+    match prepared {
+        Prepared::Source(_, number) if map.open_snapshot(*number).is_none() => Err(snapshots::removed()),
+        Prepared::Lent(_, epoch) if *epoch < map.oldest_token() => Err(Error::posix(Errno::EOPNOTSUPP)),
+        _ => Ok(()),
+    }
+}
+
+/// The next step of a request that changes the snapshots of a directory.
+#[derive(Debug, PartialEq)]
+enum ChangeStep {
+    /// The directory is the root of the subtree, so the map can take the change.
+    Make(Change),
+    /// The directory has to become a subtree first.
+    Split,
+    /// The request ends a schedule that does not exist.
+    Nothing,
+}
+
+impl ChangeStep {
+    fn of(change: Change, dir: Ino, own: Ownership, map: &ClusterMap, is_full: bool) -> Result<Self, Error> {
+        match change {
+            // I9: with a snapshot, no deletion in the directory would free space.
+            Change::Create(_) if is_full => Err(Error::new(Reason::NoSpace, snapshots::FULL)),
+            _ if dir == own.root => Ok(Self::Make(change)),
+            Change::Remove(name) => Err(snapshots::unknown(name.as_bytes())),
+            Change::Schedule(schedule) if schedule.every_seconds == 0 => Ok(Self::Nothing),
+            Change::Create(_) | Change::Schedule(_) => map.check_snapshot_root(own.subtree, true).map(|()| Self::Split),
+        }
+    }
 }
 
 impl Subtree {
     fn reader_for(&self, job: &Job) -> Reader {
         Reader {
-            backends: self.backends.clone(),
-            maps: self.maps.clone(),
-            cache: Rc::clone(&self.shown),
+            backends: self.deps.backends.clone(),
+            maps: self.deps.maps.clone(),
+            cache: Rc::clone(&self.deps.shown),
             permit: job.permit.clone(),
-            token: self.token(),
+            token: self.view.token(),
         }
     }
 
     fn cutter(&self) -> Cutter {
-        Cutter { backends: self.backends.clone(), maps: self.maps.clone(), clock: Arc::clone(&self.clock) }
-    }
-
-    fn check_supported(&self) -> Result<(), Error> {
-        let text = "snapshots need all daemons to be updated: `pando status` names the older ones";
-        let is_supported = self.maps.current().supports(Feature::Snapshots);
-        if is_supported { Ok(()) } else { Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned())) }
+        Cutter {
+            backends: self.deps.backends.clone(),
+            maps: self.deps.maps.clone(),
+            clock: Arc::clone(&self.deps.clock),
+        }
     }
 
     /// Reads the content that an operation is going to share. Returns the job if it may run.
@@ -52,11 +85,9 @@ impl Subtree {
         else {
             return Some(job);
         };
-        // R108: the sweep relies on the map of this actor, at the moment of the change.
-        let checked = match &job.prepared {
-            Some(Prepared::Source(_, number)) if self.map.open_snapshot(*number).is_none() => Err(snapshots::removed()),
-            Some(Prepared::Lent(_, epoch)) if *epoch < self.map.oldest_token() => Err(Error::posix(Errno::EOPNOTSUPP)),
-            Some(_) => return Some(job),
+        let checked = match job.prepared.as_ref().map(|prepared| check_source(prepared, &self.view.map)) {
+            Some(Ok(())) => return Some(job),
+            Some(Err(error)) => Err(error),
             None => job.permit.as_ref().map_or(Ok(()), |permit| permit.check_caller(operation)),
         };
         if let Err(error) = checked {
@@ -67,21 +98,20 @@ impl Subtree {
         let op = op.clone();
         let client = job.client;
         let own = self.own.subtree;
-        let permits = Arc::clone(&self.pool_reads.permits);
-        self.prepare(job, async move {
-            let _permit = permits.acquire().await;
+        let reading = self.pool_reads.limited(async move {
             match op {
                 Op::CloneTree(request) => reader.source_of(&request, own).await.map(|it| Prepared::Source(it.0, it.1)),
                 Op::Borrow(request) => reader.lent_to(client, &request).await.map(|it| Prepared::Lent(it.0, it.1)),
                 _ => Ok(Prepared::Fenced),
             }
         });
+        self.prepare(job, reading);
         None
     }
 
     fn prepare(&mut self, job: Job, preparing: impl Future<Output = Result<Prepared, Error>> + 'static) {
         if let Some(id) = self.park_for_task(job) {
-            self.spawn(async move { Event::Prepared(id, preparing.await) });
+            self.tasks.spawn(async move { Event::Prepared(id, preparing.await) });
         }
     }
 
@@ -96,25 +126,21 @@ impl Subtree {
 
     /// Begins the work that a decided operation still needs. Returns the job if there is none.
     pub(super) fn use_snapshots_for(&mut self, job: Job, done: &Done) -> Option<Job> {
-        let Some(op) = op_of(&job) else { return Some(job) };
+        let Some(op) = job.work.op() else { return Some(job) };
         let reads = done.reads.clone();
         match (op, done.result.as_ref().ok().and_then(|result| result.result.as_ref())) {
             (_, None) => {
-                let Some(read) = self.namespace.snapshot_read(op, &self.maps.current()) else { return Some(job) };
+                let Some(read) = self.namespace.snapshot_read(op, &self.deps.maps.current()) else { return Some(job) };
                 let reader = self.reader_for(&job);
-                let permits = Arc::clone(&self.pool_reads.permits);
-                self.answer_later(job, reads, async move {
-                    let _permit = permits.acquire().await;
-                    reader.answer(read).await
-                });
+                self.answer_later(job, reads, self.pool_reads.limited(async move { reader.answer(read).await }));
             }
             (_, Some(Reply::ListSnapshots(found))) if Ino(found.ino) == self.own.root => {
                 let listing = self.reader_for(&job).list(self.own.subtree);
                 let ino = found.ino;
-                let maps = self.maps.clone();
+                let maps = self.deps.maps.clone();
                 let subtree = self.own.subtree;
                 let now = self.now;
-                let is_full = !self.full_pgs.is_empty();
+                let is_full = !self.deps.full_pgs.is_empty();
                 self.answer_later(job, reads, async move {
                     let mut list = ListSnapshotsResponse { ino, ..listing.await };
                     snapshots::add_states(&mut list, &maps.current(), subtree, now, is_full);
@@ -127,13 +153,13 @@ impl Subtree {
             }
             (_, Some(Reply::Lend(_))) if job.prepared.is_none() => {
                 // A write whose call has failed may still arrive, and would change both files.
-                let writers = self.writers.sessions(&self.map, true);
-                let starts_sweep = self.map.snapshots.is_none();
-                let checked = self.check_supported().and(self.check_no_unfenced_writer(true));
+                let writers = self.cuts.writers.to_fence(&self.view.map, &self.namespace, &self.reclaims, true);
+                let starts_sweep = self.view.map.snapshots.is_none();
+                let writers = check_supported(&self.deps.maps.current()).and(writers);
                 let cutter = self.cutter();
                 self.prepare(job, async move {
                     let fencing = async {
-                        checked?;
+                        let writers = writers?;
                         if starts_sweep {
                             cutter.backends.mons.change_snapshots(MapChange::Fence(Default::default())).await?;
                         }
@@ -148,46 +174,35 @@ impl Subtree {
     }
 
     fn change_snapshots(&mut self, job: Job, change: Option<Change>, dir: Ino, done: &Done) {
-        let is_creation = matches!(change, Some(Change::Create(_)));
-        let checked = self.check_supported().and_then(|()| snapshots::check_change(change, job.client != ClientId(0)));
-        let change = match checked {
-            // I9: with a snapshot, no deletion in the directory would free space.
-            Ok(_) if is_creation && !self.full_pgs.is_empty() => {
-                return self.fail(job, Error::new(Reason::NoSpace, snapshots::FULL));
-            }
-            Ok(change) => change,
-            Err(error) => return self.fail(job, error),
-        };
+        let map = self.deps.maps.current();
+        let step = check_supported(&map)
+            .and_then(|()| snapshots::check_change(change, job.client != ClientId(0)))
+            .and_then(|change| ChangeStep::of(change, dir, self.own, &map, !self.deps.full_pgs.is_empty()));
         let reads = done.reads.clone();
         let answer = move |created| Reply::ChangeSnapshot(ChangeSnapshotResponse { ino: dir.0, created });
-        if dir == self.own.root {
-            let author = self.user_of(&job);
-            let changer =
-                Changer { subtree: self.own.subtree, root: dir, client: job.client, request: job.request, author };
-            let cutter = self.cutter();
-            let turn = Rc::clone(&self.cuts.turn);
-            return self.answer_later(job, reads, async move {
-                let _turn = turn.lock().await;
-                changer.run(&cutter, change).await.map(answer)
-            });
-        }
-        match change {
-            Change::Remove(name) => return self.fail_when_durable(job, snapshots::unknown(name.as_bytes()), reads),
-            Change::Schedule(schedule) if schedule.every_seconds == 0 => {
-                return self.answer_later(job, reads, async move { Ok(answer(None)) });
+        match step {
+            Err(error) => self.fail_when_durable(job, error, reads),
+            Ok(ChangeStep::Nothing) => self.answer_later(job, reads, async move { Ok(answer(None)) }),
+            Ok(ChangeStep::Make(change)) => {
+                let author = self.view.user_of(&job);
+                let changer =
+                    Changer { subtree: self.own.subtree, root: dir, client: job.client, request: job.request, author };
+                let cutter = self.cutter();
+                let turn = Rc::clone(&self.cuts.turn);
+                self.answer_later(job, reads, async move {
+                    let _turn = turn.lock().await;
+                    changer.run(&cutter, change).await.map(answer)
+                });
             }
-            Change::Create(_) | Change::Schedule(_) => {}
+            Ok(ChangeStep::Split) => {
+                // The split ends this actor, and the client repeats its request.
+                let splitting = self.splitter.clone().split(dir);
+                let repeat = retry_now("the directory has become a subtree");
+                self.answer_later(job, reads, async move { splitting.await.and(Err(repeat)) });
+            }
         }
-        if let Err(error) = self.maps.current().check_snapshot_root(self.own.subtree, true) {
-            return self.fail_when_durable(job, error, reads);
-        }
-        // The split ends this actor, and the client repeats its request.
-        let control = self.control.clone();
-        let maps = self.maps.clone();
-        let backends = self.backends.clone();
-        self.answer_later(job, reads, async move {
-            split_directory(control, &maps, &backends, dir).await?;
-            Err(Error::new(Reason::Unavailable, "the directory has become a subtree").retry_after(RETRY_IMMEDIATELY))
-        });
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,13 +1,17 @@
 //! Checks whether the pool has space for writes, as far as this rank knows (I9, R7, R42).
 
 use pando_cluster_map::ClusterMap;
-use pando_mds_core::api::{Change, Write};
+use pando_mds_core::Namespace;
+use pando_mds_core::api::{Change, FollowUp, Write};
 use pando_mds_core::pipeline::frees_space;
 use pando_mds_core::records::{Key, VersionKind};
 use pando_mds_core::snapshots::Filling;
+use pando_proto::generation::vintage_of;
+use pando_proto::mds::operation::Op;
 use pando_proto::osd::Fullness;
-use pando_proto::{Ino, ShardId};
+use pando_proto::{Error, Ino, Reason, ShardId};
 
+use super::job::Work;
 use crate::full_pgs::{FullPgs, Slice};
 
 /// The bytes that a record takes beside its value: its key, and its part of the engine's indexes.
@@ -20,6 +24,52 @@ pub(super) struct Space<'a> {
 }
 
 impl Space<'_> {
+    /// Refuses the change of a job that lacks space. Returns true if the change may use the reserve (I9).
+    pub fn admit(&self, work: &Work, change: &Change, namespace: &Namespace) -> Result<bool, Error> {
+        if self.may_use_reserve(work, change, namespace) {
+            return Ok(true);
+        }
+        // R102: a truncation may copy an object, and free nothing.
+        let copies = |FollowUp::Purge(_, record): &FollowUp| record.from > 0 && vintage_of(record.generation) > 0;
+        let may_copy = !self.full_pgs.is_empty() && namespace.coverage().newest > 0;
+        if self.is_lacking_for(&change.writes) || may_copy && change.follow_up.iter().any(copies) {
+            let text =
+                "the cluster is full, and snapshots or clones keep this file: remove some, as with `pando snapshot rm`";
+            return Err(if stores_version(&change.writes) {
+                Error::new(Reason::NoSpace, text)
+            } else {
+                Error::no_space()
+            });
+        }
+        Ok(false)
+    }
+
+    fn may_use_reserve(&self, work: &Work, change: &Change, namespace: &Namespace) -> bool {
+        let is_reserve_low = || self.log_needs_reserve(&change.writes);
+        let operation = match work {
+            Work::Operation(operation) => operation,
+            // R83: a body leaves a full disk for one with space.
+            Work::MoveBody(_) => return true,
+            // R110: the mark of a file with a writer takes no space.
+            Work::SettleWrites(_) => return !(stores_version(&change.writes) && is_reserve_low()),
+            _ => return false,
+        };
+        match &operation.op {
+            // Programs lock files that they only read or delete.
+            Some(Op::Lock(_)) => true,
+            _ if namespace.last_run().only_marks && change.writes.len() == 1 => true,
+            // R106: a cloned directory gives up its origin. That is a part of its removal.
+            Some(Op::Unshare(request)) if request.discards => !(stores_version(&change.writes) && is_reserve_low()),
+            // R105: the operation stores a version only because a handle may write the file. Programs also open a file
+            // in order to empty it, so that works until the reserve runs low.
+            _ if stores_version(&change.writes) => {
+                let is_open = operation.opens_handles() && change.new_ino().is_none() && change.follow_up.is_empty();
+                operation.is_read() || is_open && !is_reserve_low()
+            }
+            _ => false,
+        }
+    }
+
     /// True if the pool would refuse the writes. The pool accepts writes that free space. A deletion that stores a
     /// version for a snapshot frees nothing, and may use only the first half of the reserve.
     pub fn is_lacking_for(&self, writes: &[Write]) -> bool {
@@ -93,6 +143,9 @@ impl Space<'_> {
 }
 
 /// True if the writes keep an earlier state for a snapshot (R104).
-pub(super) fn stores_version(writes: &[Write]) -> bool {
+fn stores_version(writes: &[Write]) -> bool {
     writes.iter().any(|write| matches!(write.key, Key::Version(_, VersionKind::Until(_)) | Key::NameVersion(..)))
 }
+
+#[cfg(test)]
+mod tests;

@@ -33,21 +33,20 @@ impl Subtree {
 
     /// True if the actor has stopped serving, no commit is in flight, and the shared leases have ended (R32).
     pub(super) fn can_end(&self) -> bool {
-        self.stop_reason.is_some() && !self.commits.are_in_flight() && !self.leases.outlast(self.clock.boottime())
+        self.stop_reason.is_some() && !self.commits.are_in_flight() && !self.leases.outlast(self.deps.clock.boottime())
     }
 
-    /// Answers everything that waits with an error, frees the cache, and reports the end of the actor.
+    /// Answers everything that waits with an error, and frees the cache.
     pub(super) fn end(&mut self) {
         let Some(error) = self.stop_reason.clone() else { return };
-        self.tasks.abort_all();
+        self.tasks.running.abort_all();
         self.load.set_leases(LeaseUse::default(), self.leases.recall_count());
         self.load.awaits_holder(None);
         self.leases = Default::default();
         self.send_replies();
         self.refuse_all(&error);
-        self.load.count_requests(self.replies.take_traces(), &self.map, self.clock.boottime());
+        self.load.count_requests(self.replies.take_traces(), &self.view.map, self.deps.clock.boottime());
         let config = self.namespace.config().clone();
         discard_cache(std::mem::replace(&mut self.namespace, Namespace::new(config)));
-        self.report_end();
     }
 }

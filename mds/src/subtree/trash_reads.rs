@@ -3,24 +3,18 @@
 use std::cell::RefCell;
 use std::num::NonZeroUsize;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use lru::LruCache;
-use pando_cluster_map::ClusterMap;
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_mds_core::trash::{FoundInode, Reader};
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{InodeRecord, ReadTrashRequest, ReadTrashResponse, RemovedNameRecord, TrashEntry, TrashKey};
-use pando_proto::{Epoch, Errno, Error, Ino, SubtreeId};
+use pando_proto::{Errno, Error, Ino, SubtreeId};
 use prost::Message as _;
 
-use super::actor::Subtree;
-use super::job::Job;
-use super::pool_reads::get_all;
-use crate::backends::{Io, Records};
-use crate::permit::Permit;
+use super::pool_reads::{PoolRead, get_all};
 
 /// Names in one page of an answer.
 const PAGE_NAMES: u32 = 256;
@@ -46,31 +40,10 @@ impl Default for PassedWays {
 }
 
 /// One read.
-struct TrashRead {
-    ways: Rc<PassedWays>,
-    records: Rc<dyn Records>,
-    map: Arc<ClusterMap>,
-    now: i64,
-    permit: Option<Rc<Permit>>,
-    /// The token for objects (R54).
-    token: Epoch,
-    request: ReadTrashRequest,
-}
-
-impl Subtree {
-    /// Adds the entries to the answer of the namespace.
-    pub(super) fn read_trash(&self, job: &Job, request: ReadTrashRequest, mut answer: ReadTrashResponse) -> Io<Reply> {
-        // R14: the client may have emptied the trash a moment ago.
-        let map = self.maps.current();
-        let time = map.trash_over(self.own.subtree).and_then(|(_, time)| i64::try_from(time.as_nanos()).ok());
-        let expired_until = time.map_or(0, |time| self.now.saturating_sub(time));
-        answer.complete_since = expired_until.max(map.trash.map_or(0, |trash| trash.dropped_until));
-        let records = Rc::clone(&self.backends.records);
-        let ways = Rc::clone(self.pool_reads.trash_ways.get_or_init(Rc::default));
-        let read =
-            TrashRead { ways, records, map, now: self.now, permit: job.permit.clone(), token: self.token(), request };
-        Box::pin(async move { read.run(answer).await.map(Reply::ReadTrash) })
-    }
+pub(super) struct TrashRead {
+    pub pool: PoolRead,
+    pub ways: Rc<PassedWays>,
+    pub request: ReadTrashRequest,
 }
 
 fn record_key(dir: Ino, key: &TrashKey) -> Key {
@@ -78,15 +51,20 @@ fn record_key(dir: Ino, key: &TrashKey) -> Key {
 }
 
 impl TrashRead {
-    async fn run(&self, answer: ReadTrashResponse) -> Result<ReadTrashResponse, Error> {
-        let has_right = |subtree: SubtreeId| self.permit.as_ref().is_none_or(|permit| permit.may_read_in(subtree));
+    /// Adds the entries to the answer of the namespace.
+    pub async fn run(self, answer: ReadTrashResponse) -> Result<Reply, Error> {
+        let PoolRead { map, own, now, permit, .. } = &self.pool;
+        let time = map.trash_over(own.subtree).and_then(|(_, time)| i64::try_from(time.as_nanos()).ok());
+        let expired_until = time.map_or(0, |time| now.saturating_sub(time));
+        let complete_since = expired_until.max(map.trash.map_or(0, |trash| trash.dropped_until));
+        let has_right = |subtree: SubtreeId| permit.as_ref().is_none_or(|permit| permit.may_read_in(subtree));
         let reader = Reader { caller: self.request.caller.as_ref(), has_right: &has_right };
         let dir = self.descend(&reader, Ino(answer.ino)).await?;
         let (entries, next_after) = match self.request.contents.is_empty() {
             true => self.list(&reader, dir).await?,
             false => self.contents(&reader, dir).await?,
         };
-        Ok(ReadTrashResponse { entries, next_after, ..answer })
+        Ok(Reply::ReadTrash(ReadTrashResponse { entries, next_after, complete_since, ..answer }))
     }
 
     /// Checks the way through the removed directories of the request, and returns the last one.
@@ -99,7 +77,7 @@ impl TrashRead {
         let passed = above.iter().rposition(|key| self.ways.0.borrow_mut().get(&way_to(key)).is_some());
         let (first, below) = passed.map_or((start, &below[..]), |at| (Ino(below[at].ino), &below[at + 1..]));
         let dirs = std::iter::once(first).chain(below.iter().map(|key| Ino(key.ino)));
-        let names = get_all(&*self.records, dirs.zip(below).map(|(dir, key)| record_key(dir, key))).await?;
+        let names = get_all(&*self.pool.records, dirs.zip(below).map(|(dir, key)| record_key(dir, key))).await?;
         for (at, found) in self.find(below, names).await?.into_iter().enumerate() {
             let ended =
                 || Error::explained(Errno::ENOENT, "the trash does not keep this directory any more".to_owned());
@@ -119,9 +97,10 @@ impl TrashRead {
     async fn find(&self, keys: &[TrashKey], names: Vec<Option<Bytes>>) -> Result<Vec<Option<Found>>, Error> {
         let inos = || keys.iter().map(|key| Ino(key.ino));
         // An inode moves from `i/` to `g/`, so this order cannot miss it.
-        let living = get_all(&*self.records, inos().map(Key::Inode)).await?;
-        let saved = get_all(&*self.records, inos().map(Key::SavedInode)).await?;
-        let is_kept = |name: &RemovedNameRecord| name.retention.is_some_and(|it| self.map.trash_keeps(&it, self.now));
+        let living = get_all(&*self.pool.records, inos().map(Key::Inode)).await?;
+        let saved = get_all(&*self.pool.records, inos().map(Key::SavedInode)).await?;
+        let is_kept =
+            |name: &RemovedNameRecord| name.retention.is_some_and(|it| self.pool.map.trash_keeps(&it, self.pool.now));
         let decode = |(at, name): (usize, Option<Bytes>)| {
             let name = name.as_ref().map(decode_record).transpose()?.filter(is_kept);
             Ok(name.zip(FoundInode::decode(living[at].as_ref(), saved[at].as_ref())?))
@@ -135,7 +114,7 @@ impl TrashRead {
         if let Some(after) = &self.request.after {
             start = start.max([&record_key(dir, after).encode()[..], &[0]].concat().into()).min(end.clone());
         }
-        let (page, next) = self.records.scan(dir.shard(), start, end, PAGE_NAMES).await?;
+        let (page, next) = self.pool.records.scan(dir.shard(), start, end, PAGE_NAMES).await?;
         let decode = |(key, value): (Bytes, Bytes)| match Key::decode(dir.shard(), &key)? {
             Key::RemovedName(_, it) => {
                 Some((TrashKey { name: it.name, removed_at: it.removed_at, ino: it.ino.0 }, Some(value)))
@@ -153,7 +132,7 @@ impl TrashRead {
     /// Returns the entries of the request with their contents, and the last key if the others do not fit.
     async fn contents(&self, reader: &Reader<'_>, dir: Ino) -> Result<(Vec<TrashEntry>, Option<TrashKey>), Error> {
         let keys = &self.request.contents;
-        let names = get_all(&*self.records, keys.iter().map(|key| record_key(dir, key))).await?;
+        let names = get_all(&*self.pool.records, keys.iter().map(|key| record_key(dir, key))).await?;
         let mut chosen: Vec<(TrashEntry, Option<Box<InodeRecord>>, Option<Key>)> = Vec::new();
         let mut bytes = 0;
         let mut last = None;
@@ -177,7 +156,7 @@ impl TrashRead {
             }
         }
         let mut bodies =
-            get_all(&*self.records, chosen.iter().filter_map(|(.., body)| body.clone())).await?.into_iter();
+            get_all(&*self.pool.records, chosen.iter().filter_map(|(.., body)| body.clone())).await?.into_iter();
         let mut entries = Vec::new();
         for (mut entry, inode, body) in chosen {
             if let Some(inode) = inode {
@@ -193,9 +172,9 @@ impl TrashRead {
 
     fn add_token(&self, entry: &mut TrashEntry, inode: &InodeRecord) {
         let (Some(placement), Some(attr)) = (&mut entry.placement, entry.attr) else { return };
-        placement.token_epoch = self.token.0;
-        if let (Some(permit), Some(key)) = (&self.permit, &self.map.token_key) {
-            placement.token = permit.token(key, self.token, Ino(attr.ino), inode, false);
+        placement.token_epoch = self.pool.token.0;
+        if let (Some(permit), Some(key)) = (&self.pool.permit, &self.pool.map.token_key) {
+            placement.token = permit.token(key, self.pool.token, Ino(attr.ino), inode, false);
         }
     }
 }

@@ -5,10 +5,11 @@ use std::time::Duration;
 use pando_mds_core::api::{CacheUsage, Context, Outcome};
 use pando_proto::mds::Operation;
 use pando_proto::mds::operation::Op;
-use pando_proto::{ClientId, Ino};
+use pando_proto::{ClientId, Error, Ino};
 use smallvec::SmallVec;
 
 use super::actor::Subtree;
+use super::cut::CutEvent;
 use super::errors::overloaded;
 use super::freezer::FreezeEvent;
 use super::job::{Job, Prepared, ReplyTo, Work};
@@ -17,7 +18,9 @@ use super::leases::LeaseEvent;
 use super::messages::Event;
 use super::orphans::OrphanEvent;
 use super::purges::PurgeEvent;
-use super::relief::Walk;
+use super::quotas::QuotaEvent;
+use super::relief::ReliefEvent;
+use super::spills::SpillEvent;
 use super::transactions::TransactionEvent;
 use crate::memory::Kind;
 use crate::trace::Stopwatch;
@@ -47,18 +50,18 @@ impl Subtree {
         self.drive_transactions(TransactionEvent::Resume);
         self.note_unfinished();
         self.rename_root_if_due();
-        self.await_relief_turn(Walk::default());
+        self.drive_relief(ReliefEvent::Resume);
     }
 
     /// Runs a slice of work; true if more can be done at once.
     pub(super) fn turn(&mut self) -> bool {
-        self.now = self.clock.wall_nanos();
-        let began = self.clock.boottime();
+        self.now = self.deps.clock.wall_nanos();
+        let began = self.deps.clock.boottime();
         self.namespace.set_awaited_sessions(self.reclaims.len());
         self.jobs.set_paused(!self.may_run());
         let (mut left, mut operations) = (OPERATIONS_PER_TURN, 0);
         while left > 0 {
-            if let Some(event) = self.events.pop_front() {
+            if let Some(event) = self.tasks.events.pop_front() {
                 self.on_event(event);
                 left = left.saturating_sub(4);
             } else if let Some(job) = self.next_job() {
@@ -71,15 +74,17 @@ impl Subtree {
             if self.can_end() || self.replies.ready_bytes() > MAX_TURN_BYTES {
                 break;
             }
-            if left.is_multiple_of(CLOCK_CHECK_EVERY) && self.clock.boottime().saturating_sub(began) > MAX_TURN_TIME {
+            if left.is_multiple_of(CLOCK_CHECK_EVERY)
+                && self.deps.clock.boottime().saturating_sub(began) > MAX_TURN_TIME
+            {
                 break;
             }
         }
         let is_evicting = self.flush();
-        let ended = self.clock.boottime();
-        self.load.count_requests(self.replies.take_traces(), &self.map, ended);
+        let ended = self.deps.clock.boottime();
+        self.load.count_requests(self.replies.take_traces(), &self.view.map, ended);
         self.load.turn(began, ended, operations, &mut self.namespace, &self.reclaims);
-        is_evicting || !self.events.is_empty() || self.has_jobs()
+        is_evicting || !self.tasks.events.is_empty() || self.has_jobs()
     }
 
     fn next_job(&mut self) -> Option<Job> {
@@ -101,29 +106,23 @@ impl Subtree {
     /// Sends what the turn caused; true if there is more to evict.
     fn flush(&mut self) -> bool {
         if self.stop_reason.is_none() {
-            self.finish_reclaims();
+            if self.reclaims.finish_ended() {
+                self.remove_orphans_after_grace();
+            }
             while let Some(ino) = self.namespace.next_unsettled_file() {
-                let job = self.new_job(Work::SettleWrites(ino), ClientId(0), 0, ReplyTo::Nobody);
-                self.jobs.push(job);
+                self.start_job(Work::SettleWrites(ino));
             }
             self.check_inherited_limits();
             self.count_if_due();
             self.start_fetches();
-            let effects = self.commits.flush(&self.map, || self.clock.boottime());
+            let effects = self.commits.flush(&self.view.map, || self.deps.clock.boottime());
             self.apply_commit_effects(effects);
             self.drive_transactions(TransactionEvent::TurnEnded);
         }
         self.send_replies();
         self.flush_leases();
-        self.answer_synchronized();
-        while let Some(ended) = self.tasks.try_join_next() {
-            // The event of this task will never come, so the actor cannot go on either.
-            if let Err(error) = ended
-                && error.is_panic()
-            {
-                std::panic::resume_unwind(error.into_panic());
-            }
-        }
+        self.drive_cuts(CutEvent::TurnEnded);
+        self.tasks.reap();
         if self.freezer.has_freeze() {
             // One turn can end both steps. The queued prepare requests are refused between them.
             self.drive_freezer(FreezeEvent::CheckRecalled);
@@ -139,7 +138,7 @@ impl Subtree {
             self.fetches.bytes(),
         ]);
         let is_evicting = self.evict();
-        self.memory.add_counters(self.namespace.take_counters());
+        self.deps.memory.add_counters(self.namespace.take_counters());
         is_evicting
     }
 
@@ -148,14 +147,14 @@ impl Subtree {
     fn evict(&mut self) -> bool {
         let total = |used: &CacheUsage| used.meta_bytes + used.body_bytes;
         let before = self.namespace.usage();
-        let allowed = self.memory.report(self.own.subtree, before);
+        let allowed = self.deps.memory.report(self.own.subtree, before);
         if total(&before) <= allowed {
             return false;
         }
         self.namespace.set_budget(allowed);
         let has_more = self.namespace.evict(EVICTION_STEPS);
         let after = self.namespace.usage();
-        self.memory.report(self.own.subtree, after);
+        self.deps.memory.report(self.own.subtree, after);
         if total(&after) < total(&before) {
             self.futile_evictions = 0;
             return has_more;
@@ -177,7 +176,11 @@ impl Subtree {
                 self.apply_commit_effects(effect);
             }
             Event::Inos(shard, range) => self.inos_arrived(shard, range),
-            Event::Spilled(ino, outcome) => self.spill_written(ino, outcome),
+            Event::Spilled(ino, end) => {
+                if let Some(end) = self.cuts.hold_spill(ino, end, &self.namespace) {
+                    self.drive_spills(SpillEvent::Written(ino, end));
+                }
+            }
             Event::Purged(ino) => self.drive_purges(PurgeEvent::Ended(ino)),
             Event::PurgeTimer => self.drive_purges(PurgeEvent::Timer),
             Event::Usage(usage) => self.usage_arrived(usage),
@@ -191,15 +194,13 @@ impl Subtree {
             Event::TurnOver(dir) => self.drive_leases(LeaseEvent::TurnOver(dir)),
             Event::AppendTimer(ino) => self.wake_inode(ino),
             Event::SessionFenced(client) => self.drive_leases(LeaseEvent::Fenced(client)),
-            Event::ReliefTurn(turn) => self.relieve(turn),
-            Event::ReliefTurnOver(walk) => self.await_relief_turn(walk),
+            Event::Relief(event) => self.drive_relief(event),
             Event::LimitsChecked(succeeded) => self.limits_checked(succeeded),
-            Event::CountingTimer(time) => self.counting_timer_ended(time),
-            Event::BordersRead(borders) => self.borders_read(borders),
-            Event::QuotaReported => self.quota_reported(),
+            Event::Counting(event) => self.drive_counting(event),
+            Event::QuotaReported => self.drive_quota_reports(QuotaEvent::Reported),
             Event::PoolRead(job, reply, reads) => self.pool_read_ended(job, *reply, reads),
-            Event::CutOverdue(number) => self.abort_cut(number),
-            Event::FillRead(dir, filling) => self.fill_read(dir, filling),
+            Event::CutOverdue(number) => self.drive_cuts(CutEvent::Overdue(number)),
+            Event::Fill(dir, event) => self.drive_fills(dir, event),
             Event::Prepared(job, prepared) => self.job_prepared(job, prepared),
         }
     }
@@ -208,8 +209,9 @@ impl Subtree {
     pub(super) fn context(&self, job: &Job) -> Context {
         let awaited = self.reclaims.contains(job.client);
         let holders = job.locked_inode().into_iter().flat_map(|ino| self.namespace.lock_holders(ino));
-        let ended_sessions = holders.filter(|holder| self.map.session_has_ended(*holder)).collect();
-        let awaited_appends_for = job.awaits_appends_since.map(|since| self.clock.boottime().saturating_sub(since));
+        let ended_sessions = holders.filter(|holder| self.view.map.session_has_ended(*holder)).collect();
+        let awaited_appends_for =
+            job.awaits_appends_since.map(|since| self.deps.clock.boottime().saturating_sub(since));
         Context {
             now: self.now,
             client: job.client,
@@ -221,26 +223,32 @@ impl Subtree {
             limits: job.permit.as_ref().map(|permit| permit.limits(matches!(job.prepared, Some(Prepared::Source(..))))),
             lock_limit: self.lock_limit(job),
             refuses_acls: matches!(job.work, Work::Operation(Operation { op: Some(Op::SetXattr(_)) }))
-                && !self.maps.current().allows_acls(),
-            is_old_client: self.is_old_client(job.client),
-            keeping: self.keeping(),
+                && !self.deps.maps.current().allows_acls(),
+            is_old_client: self.view.is_old_client(job.client),
+            keeping: self.view.keeping(self.now, &self.deps.full_pgs),
             source: match &job.prepared {
                 Some(Prepared::Source(inode, _) | Prepared::Lent(inode, _)) => Some(inode.clone()),
                 Some(Prepared::Fenced) | None => None,
             },
-            map_epoch: self.map.epoch.0,
-            suspects_loss: job.fetch_rounds > ROUNDS_BEFORE_LOSS && self.map.has_unchecked_loss(),
+            map_epoch: self.view.map.epoch.0,
+            suspects_loss: job.fetch_rounds > ROUNDS_BEFORE_LOSS && self.view.map.has_unchecked_loss(),
         }
     }
 
     /// The context of changes that no client asked for.
     pub(super) fn internal_context(&self) -> Context {
-        Context { now: self.now, keeping: self.keeping(), ..Context::default() }
+        Context { now: self.now, keeping: self.view.keeping(self.now, &self.deps.full_pgs), ..Context::default() }
     }
 
     /// Creates a job. Every job must reach [`Subtree::close_job`], or be answered when the actor ends.
     pub(super) fn new_job(&mut self, work: Work, client: ClientId, request: u64, to: ReplyTo) -> Job {
-        self.new_timed_job(work, client, request, to, Stopwatch::start(self.clock.boottime()))
+        self.new_timed_job(work, client, request, to, Stopwatch::start(self.deps.clock.boottime()))
+    }
+
+    /// Queues a job that no client asked for.
+    pub(super) fn start_job(&mut self, work: Work) {
+        let job = self.new_job(work, ClientId(0), 0, ReplyTo::Nobody);
+        self.requeue(job);
     }
 
     /// Creates the job of a request that has arrived earlier.
@@ -267,7 +275,7 @@ impl Subtree {
             fetch_rounds: 0,
             is_tracked: false,
             maybe_duplicate: false,
-            session_live_at: self.map.epoch,
+            session_live_at: self.view.map.epoch,
             bytes,
             route_versions: [0, 0],
             second_subtree: pando_proto::SubtreeId(0),
@@ -294,7 +302,7 @@ impl Subtree {
     fn decide(&mut self, job: Job) -> Option<(Job, Outcome)> {
         let job = self.recheck_before_run(job)?;
         let mut job = self.wait_for_holders(job)?;
-        job.permit = self.permit_of_job(&job);
+        job.permit = self.view.permit_of_job(&job);
         let job = self.read_source_first(job)?;
         if job.may_write_files() {
             self.update_placement();
@@ -322,7 +330,9 @@ impl Subtree {
             }
             Work::RemoveOrphan(ino) => self.namespace.remove_orphan(*ino, &self.context(&job)),
             Work::SettleWrites(ino) => self.namespace.settle_writes(*ino, &self.context(&job)),
-            Work::MoveBody(ino) => self.namespace.move_body(*ino, &self.room.survey().overfull, &self.context(&job)),
+            Work::MoveBody(ino) => {
+                self.namespace.move_body(*ino, &self.deps.room.survey().overfull, &self.context(&job))
+            }
             Work::Repair(step) => self.namespace.repair(step, &self.context(&job)),
             &Work::ApplyDecision(id) => match self.run_decision(id) {
                 Outcome::Done(done) => {
@@ -344,7 +354,7 @@ impl Subtree {
     }
 
     /// Checks that there is memory for the reply and the change of an operation (I8).
-    fn check_room(&self, job: &Job, is_read: bool) -> Result<(), pando_proto::Error> {
+    fn check_room(&self, job: &Job, is_read: bool) -> Result<(), Error> {
         if job.to.is_congested() || !self.share.has_room(Kind::ReplyBytes, self.replies.bytes()) {
             return Err(overloaded("too many replies wait to be sent"));
         }
@@ -357,7 +367,7 @@ impl Subtree {
     /// Runs an operation until it has an outcome, or has to wait.
     fn run(&mut self, job: Job) {
         let Some((mut job, outcome)) = self.decide(job) else { return };
-        if self.is_held(&job, &outcome) {
+        if self.cuts.holds(&outcome, job.must_complete(), &self.namespace) {
             self.wait_without_routes(WaitFor::Cut, job);
             return;
         }
@@ -365,8 +375,9 @@ impl Subtree {
             self.wait_without_routes(WaitFor::Recall(dir), job);
             return;
         }
-        if let Some(op) = job.op()
-            && let Err(error) = self.namespace.check_quotas(&self.map, job.client, op, &outcome, self.spills.files())
+        if let Some(op) = job.work.op()
+            && let Err(error) =
+                self.namespace.check_quotas(&self.view.map, job.client, op, &outcome, self.spills.files())
         {
             return self.refuse_by_quota(job, &outcome, error);
         }
@@ -429,18 +440,26 @@ impl Subtree {
 
     /// Parks a size report until an earlier append to the file is reported, or for a time (R60).
     fn wait_for_appends(&mut self, mut job: Job, ino: Ino, remaining: Duration) {
-        job.awaits_appends_since.get_or_insert(self.clock.boottime());
+        job.awaits_appends_since.get_or_insert(self.deps.clock.boottime());
         // The report that has waited longest runs first, and so sets the timer for all.
         let has_timer = self.jobs.is_awaited(WaitFor::Inode(ino));
         if self.wait_for(WaitFor::Inode(ino), job) && !has_timer {
-            self.spawn_timer(remaining, Event::AppendTimer(ino));
+            self.tasks.spawn_timer(remaining, Event::AppendTimer(ino));
         }
     }
 
     /// Resumes the operations that wait for an inode.
     pub(super) fn wake_inode(&mut self, ino: Ino) {
-        for job in self.jobs.resume_all(WaitFor::Inode(ino)) {
-            self.requeue(job);
+        self.resume_jobs(WaitFor::Inode(ino), Ok(()));
+    }
+
+    /// Runs the jobs again that wait for an event, or fails them with its error.
+    pub(super) fn resume_jobs(&mut self, event: WaitFor, end: Result<(), Error>) {
+        for job in self.jobs.resume_all(event) {
+            match &end {
+                Ok(()) => self.requeue(job),
+                Err(error) => self.fail(job, error.clone()),
+            }
         }
     }
 

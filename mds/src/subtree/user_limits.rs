@@ -19,19 +19,19 @@ const LOCKS_OF_OLDER_RANKS: usize = 1024;
 impl Subtree {
     /// Returns a test for the sessions of the same user. Administrators have no limits, and get none.
     fn same_user(&self, client: ClientId) -> Option<impl Fn(&ClientId) -> bool> {
-        let identity_of = |client: &ClientId| self.map.sessions.get(client).map(|session| &session.identity);
+        let identity_of = |client: &ClientId| self.view.map.sessions.get(client).map(|session| &session.identity);
         let own = identity_of(&client).filter(|identity| Role::is_user(identity))?;
         Some(move |other: &ClientId| identity_of(other) == Some(own))
     }
 
     pub(super) fn lock_limit(&self, job: &Job) -> Option<LockLimit> {
         let holders = self.namespace.lock_holders(job.locked_inode()?);
-        if !self.map.supports(Feature::UserLimits) {
+        if !self.view.map.supports(Feature::UserLimits) {
             return Some(LockLimit { sessions: holders.chain([job.client]).collect(), ranges: LOCKS_OF_OLDER_RANKS });
         }
         let mut sessions: Vec<_> = holders.chain([job.client]).filter(self.same_user(job.client)?).collect();
         sessions.dedup();
-        Some(LockLimit { sessions, ranges: self.map.setting_u64(MAX_LOCKS_PER_USER) as usize })
+        Some(LockLimit { sessions, ranges: self.view.map.setting_u64(MAX_LOCKS_PER_USER) as usize })
     }
 
     /// Refuses an operation that would give its user too many handles.
@@ -41,7 +41,7 @@ impl Subtree {
             Some(Op::Reclaim(request)) => (request.handles.len(), MAX_SURPLUS_HANDLES),
             _ => return Ok(()),
         };
-        let limit = self.map.setting_u64(MAX_OPEN_FILES_PER_USER) as usize;
+        let limit = self.view.map.setting_u64(MAX_OPEN_FILES_PER_USER) as usize;
         let Some(is_own) = self.same_user(job.client).filter(|_| limit > 0) else { return Ok(()) };
         if self.namespace.has_more_handles(is_own, (limit + surplus).saturating_sub(added)) {
             let cause = format!("this user has {limit} open files here (max_open_files_per_user): close some");

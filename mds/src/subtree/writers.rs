@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pando_cluster_map::{ClusterMap, Session};
+use pando_cluster_map::{ClusterMap, Feature, Session};
+use pando_mds_core::Namespace;
 use pando_mds_core::api::Change;
 use pando_mds_core::snapshots::is_linked;
-use pando_proto::mds::LeasedInode;
-use pando_proto::{ClientId, Epoch, Ino, SubtreeId};
+use pando_proto::{ClientId, Epoch, Errno, Error, Ino, Reason, SubtreeId};
 
-use super::actor::Subtree;
+use super::reclaims::Reclaims;
 
 /// Largest number of directories in `linked_dirs`.
 const MAX_LINKED_DIRS: usize = 4096;
@@ -64,6 +64,14 @@ impl Writers {
         }
     }
 
+    /// Notes that a session gets a token to write a file.
+    pub fn note_token(&mut self, client: ClientId, ino: Ino, now: Epoch, namespace: &Namespace) {
+        self.tokens.insert(client, now);
+        if namespace.cached_inode(ino).is_some_and(is_linked) {
+            self.linked_at = Some(now);
+        }
+    }
+
     pub fn note_change(&mut self, change: &Change, now: Epoch) {
         for inode in change.inodes().filter_map(|(_, inode)| inode).filter(|inode| is_linked(inode)) {
             self.note_linked_dir(Ino(inode.parent));
@@ -85,7 +93,7 @@ impl Writers {
     }
 
     /// Returns the sessions that may write any file, or without `is_any` one with several names.
-    pub fn sessions(&self, map: &ClusterMap, is_any: bool) -> Vec<ClientId> {
+    fn sessions(&self, map: &ClusterMap, is_any: bool) -> Vec<ClientId> {
         let is_any = is_any || self.has_linked();
         let unknown = if is_any { self.opened_at.max(self.arrived_at) } else { self.opened_at };
         let may_write = |(client, session): &(&ClientId, &Session)| {
@@ -95,27 +103,33 @@ impl Writers {
         };
         map.sessions.iter().filter(may_write).map(|(client, _)| *client).collect()
     }
+
+    /// Returns the sessions that a fence has to stop, as [`Self::sessions`] does. Fails while a session may write that
+    /// sends no tokens, and so passes a fence (R54).
+    pub fn to_fence(
+        &self,
+        map: &ClusterMap,
+        namespace: &Namespace,
+        reclaims: &Reclaims,
+        is_any: bool,
+    ) -> Result<Vec<ClientId>, Error> {
+        for (client, session) in
+            map.sessions.iter().filter(|(_, it)| !it.is_of_rank() && !it.supports(Feature::TokenExpiry))
+        {
+            if reclaims.contains(*client) {
+                let text = "a client of release 0.2 or older has not named its open files";
+                return Err(Error::new(Reason::Unavailable, text));
+            }
+            if namespace.has_writing_handle(*client, is_any) {
+                let name = &session.description;
+                let text =
+                    format!("{client} ({name}) has a file open for writing, and is too old for snapshots: update it");
+                return Err(Error::explained(Errno::EBUSY, text));
+            }
+        }
+        Ok(self.sessions(map, is_any))
+    }
 }
 
-impl Subtree {
-    /// Returns true if a file with several names may change without a request.
-    pub(super) fn may_change_linked(&self) -> bool {
-        self.writers.has_linked() || self.leases.has_exclusive_on(|dir| self.writers.covers_linked(dir))
-    }
-
-    /// Notes the files with several names in a grant. Returns true if a cut that is under way forbids the grant.
-    pub(super) fn is_grant_held(&mut self, dir: Ino, inodes: &[LeasedInode]) -> bool {
-        if inodes.iter().any(|inode| self.namespace.cached_inode(Ino(inode.ino)).is_some_and(is_linked)) {
-            self.writers.note_linked_dir(dir);
-        }
-        self.cuts.is_running() && !self.cuts.bars_exclusive() && self.writers.covers_linked(dir)
-    }
-
-    /// Notes that a session gets a token to write a file.
-    pub(super) fn note_writer(&mut self, client: ClientId, ino: Ino) {
-        self.writers.tokens.insert(client, self.map.epoch);
-        if self.namespace.cached_inode(ino).is_some_and(is_linked) {
-            self.writers.linked_at = Some(self.map.epoch);
-        }
-    }
-}
+#[cfg(test)]
+mod tests;

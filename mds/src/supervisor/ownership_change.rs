@@ -290,7 +290,7 @@ impl OwnershipChange {
         let map = self.context.deps.map.current();
         let own = Ownership { subtree: child, epoch: Epoch(1), root: split_point.ino };
         let mut splitting =
-            whole.begin_split(split_point.ino, own.namespace_config(&map, self.context.memory.budget()));
+            whole.begin_split(split_point.ino, own.namespace_config(&map, self.context.actors.memory.budget()));
         while whole.split_slice(&mut splitting, NODES_PER_SLICE) {
             tokio::task::yield_now().await;
         }

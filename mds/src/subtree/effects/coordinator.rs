@@ -1,20 +1,13 @@
 //! Jobs whose operations concern several subtrees: their probes, prepare requests and answers (R17, R18).
 
-use std::time::Duration;
-
 use pando_cluster_map::TransactionId;
 use pando_mds_core::api::{self, Reads};
 use pando_mds_core::cross_subtree::CrossSubtreeOp;
-use pando_mon_client::MapWatch;
 use pando_proto::mds::operation_result::Result as OpReply;
-use pando_proto::mds::{Completed, Crossing, OperationResult, Target};
-use pando_proto::{Error, Ino, Reason, SubtreeId};
+use pando_proto::mds::{Completed, Crossing, OperationResult};
+use pando_proto::{Ino, SubtreeId};
 use smallvec::smallvec;
-use tokio::sync::mpsc;
 
-use crate::backends::Backends;
-use crate::command::{SubtreeCommand, run_command};
-use crate::make_room::make_room;
 use crate::results::encode;
 use crate::subtree::actor::Subtree;
 use crate::subtree::errors::overloaded;
@@ -23,9 +16,6 @@ use crate::subtree::messages::Event;
 use crate::subtree::replies::Remember;
 use crate::subtree::transactions::{Ending, Plan, Probe, ProbeDecision, Start, StartConditions, TransactionEvent};
 use crate::trace::Cause;
-
-/// Delay before a client repeats a request that failed because of a split.
-const SPLIT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl Subtree {
     /// Begins the transaction for an operation that concerns several subtrees. If the operation will fail, or moves a
@@ -38,7 +28,7 @@ impl Subtree {
     ) {
         self.track(&mut job);
         let conditions = StartConditions {
-            map: &self.map,
+            map: &self.view.map,
             can_park_job: !self.jobs.is_full(&job),
             is_pool_full: self.space().is_full(self.own.root.shard()),
         };
@@ -58,17 +48,15 @@ impl Subtree {
     /// subtree (R17). The split ends this actor, and the client repeats the operation.
     fn probe(&mut self, job: Job, op: &CrossSubtreeOp, reads: Reads) {
         let record = self.transactions.new_record(op, self.now);
-        let round = Plan { op, record: &record }.probe(&job, &self.backends, &self.maps);
+        let round = Plan { op, record: &record }.probe(&job, &self.deps.backends, &self.deps.maps);
         let probe = Probe::new(op);
-        let control = self.control.clone();
-        let maps = self.maps.clone();
-        let backends = self.backends.clone();
+        let splitter = self.splitter.clone();
         let id = job.id;
         self.jobs.park(job, Cause::Other);
-        self.spawn(async move {
+        self.tasks.spawn(async move {
             let ending = match probe.decide(round.run().await) {
                 ProbeDecision::End(ending) => ending,
-                ProbeDecision::Split(ino) => match split_directory(control, &maps, &backends, ino).await {
+                ProbeDecision::Split(ino) => match splitter.split(ino).await {
                     Ok(()) => Ending::Retry,
                     Err(error) => Ending::Refused(error),
                 },
@@ -95,8 +83,9 @@ impl Subtree {
         let Some((plan, job)) = self.transactions.plan(id) else { return };
         let holders = plan.transferred_inode().map(|ino| self.namespace.holders(ino)).unwrap_or_default();
         let job = job.and_then(|job| self.jobs.parked(job));
-        let round = plan.round(job, &holders, &self.backends, &self.maps);
-        self.spawn(async move { Event::Transaction(TransactionEvent::Prepared(id, Box::new(round.run().await))) });
+        let round = plan.round(job, &holders, &self.deps.backends, &self.deps.maps);
+        self.tasks
+            .spawn(async move { Event::Transaction(TransactionEvent::Prepared(id, Box::new(round.run().await))) });
     }
 
     /// Answers the parked job of a transaction or a probe when `reads` are durable, or runs it again.
@@ -138,7 +127,7 @@ impl Subtree {
             let error = overloaded("other operations between these subtrees hold the locks all the time");
             return self.fail_when_durable(job, error, Reads::new());
         };
-        self.spawn_timer(pause, Event::RetryJob(job.id));
+        self.tasks.spawn_timer(pause, Event::RetryJob(job.id));
         self.jobs.park(job, Cause::Other);
     }
 
@@ -148,26 +137,6 @@ impl Subtree {
             self.jobs.push(job);
         }
     }
-}
-
-/// Makes a directory a subtree. The split ends this actor.
-pub(in crate::subtree) async fn split_directory(
-    control: mpsc::Sender<SubtreeCommand>,
-    maps: &MapWatch,
-    backends: &Backends,
-    ino: Ino,
-) -> Result<(), Error> {
-    // Checked first, because a split freezes the subtree before the map can refuse it, and the client would repeat the
-    // request again and again.
-    make_room(&maps.current(), backends).await?;
-    let target = Target { base: ino.0, ..Target::default() };
-    let split = run_command(&control, |reply| SubtreeCommand::Split { target, automatic: true, reply });
-    split.await.map(|_| ()).map_err(split_refused)
-}
-
-/// Makes the error of a failed split retryable, because its cause may be gone at the next try.
-fn split_refused(error: Error) -> Error {
-    Error::new(Reason::Unavailable, error.message).retry_after(SPLIT_RETRY_DELAY)
 }
 
 /// The encoded result, for repetitions of the request by its session (R9).

@@ -22,13 +22,13 @@ impl Subtree {
         let pinned = self.namespace.usage().pinned_bytes;
         // I8: only the first round is refused for memory. A job that has pinned records frees them when it ends.
         let is_pinned =
-            job.fetch_rounds == 1 && self.memory.is_pinned(self.own.subtree, pinned) && !job.must_complete();
+            job.fetch_rounds == 1 && self.deps.memory.is_pinned(self.own.subtree, pinned) && !job.must_complete();
         if is_pinned || self.jobs.is_full(&job) {
             return self.fail(job, overloaded("too many operations wait for records"));
         }
         // The inode number is made up, or the map with its placement group has not arrived. A call would wait for ever.
         let mut shards = fetches.iter().map(shard_of).filter(|shard| shard.direct_index().is_some());
-        if let Some(shard) = shards.find(|shard| !self.map.pgs.contains_key(&self.map.pg_of_shard(*shard))) {
+        if let Some(shard) = shards.find(|shard| !self.view.map.pgs.contains_key(&self.view.map.pg_of_shard(*shard))) {
             return self.fail(job, Error::new(Reason::Unavailable, format!("no placement group stores {shard}")));
         }
         self.track(&mut job);
@@ -59,12 +59,12 @@ impl Subtree {
         for effect in effects {
             match effect {
                 FetchEffect::Get(shard, keys) => {
-                    let getting = self.backends.records.get(shard, keys.iter().map(Key::encode).collect());
-                    self.spawn(async move { Event::Fetched(FetchResult::of_get(keys, getting.await)) });
+                    let getting = self.deps.backends.records.get(shard, keys.iter().map(Key::encode).collect());
+                    self.tasks.spawn(async move { Event::Fetched(FetchResult::of_get(keys, getting.await)) });
                 }
                 FetchEffect::Scan { fetch, shard, start, end, limit } => {
-                    let scanning = self.backends.records.scan(shard, start, end, limit);
-                    self.spawn(async move { Event::Fetched(vec![FetchResult::of_scan(fetch, scanning.await)]) });
+                    let scanning = self.deps.backends.records.scan(shard, start, end, limit);
+                    self.tasks.spawn(async move { Event::Fetched(vec![FetchResult::of_scan(fetch, scanning.await)]) });
                 }
                 FetchEffect::Resume(job) => {
                     if let Some(job) = self.jobs.resume(job) {

@@ -1,10 +1,9 @@
 //! Events and effects of the freezer, and the release of a frozen subtree's cache (R11, R12).
 
 use pando_mds_core::Namespace;
-use pando_proto::{Error, Reason};
 
 use crate::subtree::actor::Subtree;
-use crate::subtree::errors::RETRY_IMMEDIATELY;
+use crate::subtree::errors::retry_now;
 use crate::subtree::freezer::{FreezeConditions, FreezeEffect, FreezeEvent};
 use crate::subtree::leases::LeaseEvent;
 use crate::subtree::messages::{Release, Released};
@@ -17,10 +16,10 @@ impl Subtree {
             is_stopped: self.stop_reason.is_some(),
             has_leases: !self.leases.is_empty(),
             has_work: !self.commits.are_drained()
-                || !self.events.is_empty()
+                || !self.tasks.events.is_empty()
                 || self.transactions.is_busy()
                 || self.cuts.is_holding()
-                || self.must_count_before_freeze(),
+                || self.counting.delays_freeze(&self.namespace),
         };
         match self.freezer.handle(event, conditions) {
             Some(FreezeEffect::RecallLeases) => self.drive_leases(LeaseEvent::RecallAll),
@@ -38,7 +37,6 @@ impl Subtree {
         let config = self.namespace.config().clone();
         let namespace = std::mem::replace(&mut self.namespace, Namespace::new(config));
         let _ = reply.send(Released { own: self.own, namespace });
-        let message = "the subtree continues under another epoch";
-        self.stop(Error::new(Reason::Unavailable, message).retry_after(RETRY_IMMEDIATELY));
+        self.stop(retry_now("the subtree continues under another epoch"));
     }
 }

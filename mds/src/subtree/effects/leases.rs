@@ -19,18 +19,18 @@ use crate::trace::Trace;
 
 impl Subtree {
     fn lease_conditions(&self) -> Conditions {
-        let now = self.clock.boottime();
+        let now = self.deps.clock.boottime();
         Conditions {
             now,
-            map: Arc::clone(&self.map),
+            map: Arc::clone(&self.view.map),
             is_freezing: self.freezer.has_freeze(),
-            is_pool_full: self.full_pgs.was_any_full(now),
-            bars_exclusive: self.namespace.is_over_quota(&self.map) || self.cuts.bars_exclusive(),
-            rank_lease_left: self.lease.remaining(),
-            is_owner: self.is_still_ours(),
-            token: self.token(),
+            is_pool_full: self.deps.full_pgs.was_any_full(now),
+            bars_exclusive: self.namespace.is_over_quota(&self.view.map) || self.cuts.bars_exclusive(),
+            rank_lease_left: self.deps.lease.remaining(),
+            is_owner: self.view.is_still_ours(),
+            token: self.view.token(),
             has_transaction: self.transactions.is_busy(),
-            budget_bytes: self.memory.budget(),
+            budget_bytes: self.deps.memory.budget(),
         }
     }
 
@@ -50,13 +50,9 @@ impl Subtree {
             }
             LeaseEffect::ResumeDirectory(dir) => self.resume_directory(dir, None),
             LeaseEffect::FailOwnRequests(client, dir) => self.resume_directory(dir, Some(client)),
-            LeaseEffect::ResumeAfterTakeover => {
-                for job in self.jobs.resume_all(WaitFor::LeaseHolders) {
-                    self.requeue(job);
-                }
-            }
+            LeaseEffect::ResumeAfterTakeover => self.resume_jobs(WaitFor::LeaseHolders, Ok(())),
             LeaseEffect::BeginJournal(client, dir, recall) => {
-                self.namespace.journals().begin(client, dir, recall, self.clock.boottime());
+                self.namespace.journals().begin(client, dir, recall, self.deps.clock.boottime());
             }
             LeaseEffect::RunLog(client) => self.start_log_job(client),
             LeaseEffect::CloseLog(client, deletes) => drop(self.admit_for_log(client, &deletes, &[])),
@@ -67,8 +63,9 @@ impl Subtree {
                 }
             }
             LeaseEffect::Fence(client) => {
-                let fencing = fence_session(Rc::clone(&self.backends.mons), self.maps.clone(), self.own, client);
-                self.spawn(async move {
+                let fencing =
+                    fence_session(Rc::clone(&self.deps.backends.mons), self.deps.maps.clone(), self.own, client);
+                self.tasks.spawn(async move {
                     fencing.await;
                     Event::SessionFenced(client)
                 });
@@ -114,10 +111,10 @@ impl Subtree {
         }
         self.drive_leases(LeaseEvent::Timer);
         self.load.awaits_holder(self.leases.oldest_wait());
-        let leases = self.leases.usage(&mut self.jobs, self.clock.boottime());
+        let leases = self.leases.usage(&mut self.jobs, self.deps.clock.boottime());
         self.load.set_leases(leases, self.leases.recall_count());
         self.namespace.set_lease_bytes(self.leases.bytes());
-        self.namespace.journals().forget_old(self.clock.boottime());
+        self.namespace.journals().forget_old(self.deps.clock.boottime());
     }
 
     /// Sends events, starts jobs for logs, and keeps the timer running. Called at the end of each turn.
@@ -125,16 +122,16 @@ impl Subtree {
         if !self.leases.has_holders() && self.namespace.journals().bytes() == 0 {
             return;
         }
-        if let Some(interval) = self.leases.start_timer(self.clock.boottime()) {
-            self.spawn_timer(interval, Event::LeaseTimer);
+        if let Some(interval) = self.leases.start_timer(self.deps.clock.boottime()) {
+            self.tasks.spawn_timer(interval, Event::LeaseTimer);
         }
         if self.stop_reason.is_some() {
             return self.leases.end_streams();
         }
-        if !self.leases.has_active() || !self.lease.is_valid() || !self.is_still_ours() {
+        if !self.leases.has_active() || !self.deps.lease.is_valid() || !self.view.is_still_ours() {
             return;
         }
-        let map_epoch = self.maps.current().epoch;
+        let map_epoch = self.deps.maps.current().epoch;
         for client in self.leases.send_durable(|reads| self.commits.are_durable(reads), map_epoch) {
             self.start_log_job(client);
         }
@@ -166,7 +163,7 @@ impl Subtree {
         let is_ordinary = matches!(job.work, Work::Operation(_) | Work::Repair(_))
             || matches!(job.work, Work::RenameRoot | Work::SettleWrites(_)) && !is_unchanged;
         if matches!(job.work, Work::Operation(Operation { op: Some(Op::Lock(_)) })) {
-            self.leases.note_locks(&self.namespace.access(outcome), self.clock.boottime());
+            self.leases.note_locks(&self.namespace.access(outcome), self.deps.clock.boottime());
         }
         if self.leases.is_empty() || !is_ordinary || matches!(outcome, Outcome::Missing(_)) {
             return None;
@@ -176,7 +173,7 @@ impl Subtree {
             // A report that is ignored changes nothing, but its client needs time to write again (R34).
             access.changed.append(&mut access.read);
         }
-        self.leases.recall_for(job.client, &access, self.clock.boottime())
+        self.leases.recall_for(job.client, &access, self.deps.clock.boottime())
     }
 
     /// Runs a request for a lease. Returns the job if records are missing.
@@ -193,7 +190,7 @@ impl Subtree {
         };
         let is_forbidden = job.permit.as_ref().is_some_and(|permit| !permit.allows_lease(lease.exclusive));
         let dir = Ino(lease.dir);
-        let is_held = self.is_grant_held(dir, &grant.inodes);
+        let is_held = self.cuts.holds_grant(dir, &grant.inodes, &self.namespace);
         if is_forbidden || is_held || lease.exclusive && self.would_overfill(client, dir.shard()) {
             self.deny_lease(job);
             return None;
@@ -206,7 +203,7 @@ impl Subtree {
             GrantDecision::Denied => self.deny_lease(job),
             GrantDecision::Wait => drop(self.wait_for(WaitFor::Recall(dir), job)),
             GrantDecision::WaitForTurn(time) => {
-                self.spawn_timer(time, Event::TurnOver(dir));
+                self.tasks.spawn_timer(time, Event::TurnOver(dir));
                 self.wait_for(WaitFor::Recall(dir), job);
             }
             GrantDecision::Granted => {
@@ -219,7 +216,9 @@ impl Subtree {
                     reads.extend(self.admit_with_position(client, dir.shard(), Vec::new(), &[]));
                 }
                 if let Some(permit) = &job.permit {
-                    let token = |inode: &LeasedInode| self.signed_token(permit, Ino(inode.ino), None, false);
+                    let token = |inode: &LeasedInode| {
+                        self.view.signed_token(&self.namespace, permit, Ino(inode.ino), None, false)
+                    };
                     grant.tokens = grant.inodes.iter().filter_map(token).collect();
                 }
                 self.answer_acquire(job, grant, reads);
@@ -234,8 +233,7 @@ impl Subtree {
     }
 
     fn answer_acquire(&mut self, job: Job, grant: Grant, reads: Reads) {
-        self.release_job(&job);
-        self.close_job(&job);
+        self.end_job(&job);
         if let Work::Acquire(stream, request) = job.work {
             let trace = Trace::of_acquire(job.client, job.stopwatch, &request, &grant);
             self.replies.add_trace(trace, self.commits.first_undurable(&reads));

@@ -21,10 +21,10 @@ impl Subtree {
     /// Queues the job for the next entry of a log, unless the entry has to wait.
     pub(super) fn start_log_job(&mut self, client: ClientId) {
         if !self.share.has_room(Kind::PendingBytes, self.commits.pending_bytes()) {
-            return self.leases.note_wait_for_commits(client, self.clock.boottime());
+            return self.leases.note_wait_for_commits(client, self.deps.clock.boottime());
         }
         let Some(yields) = self.leases.begin_log_job(client) else { return };
-        let now = self.clock.boottime();
+        let now = self.deps.clock.boottime();
         let mut stopwatch = self.leases.next_stopwatch(client).unwrap_or(Stopwatch::start(now));
         stopwatch.switch(Cause::Queue, now);
         let job = self.new_timed_job(Work::RunLog, client, 0, ReplyTo::Nobody, stopwatch);
@@ -39,7 +39,7 @@ impl Subtree {
             return None;
         };
         if let Some(Err(error)) = job.permit.as_ref().map(|permit| permit.check_entry(entry)) {
-            let error = if self.map.session_is_live(client) { error } else { stale_session() };
+            let error = if self.view.map.session_is_live(client) { error } else { stale_session() };
             self.fail_log_job(&job, &error);
             return None;
         }
@@ -47,7 +47,7 @@ impl Subtree {
         let context = Context {
             routes: job.raised_routes.clone(),
             limits,
-            keeping: self.keeping(),
+            keeping: self.view.keeping(self.now, &self.deps.full_pgs),
             ..Context::of_entry(client, entry)
         };
         let outcome = self.namespace.apply_entry(entry, &context);
@@ -56,15 +56,15 @@ impl Subtree {
         let changes_locks = matches!(&entry.action, Some(Action::Operation(Operation { op: Some(Op::Lock(_)) })));
         let checked = self.leases.check_entry(client, &outcome, &access);
         if changes_locks {
-            self.leases.note_locks(&access, self.clock.boottime());
+            self.leases.note_locks(&access, self.deps.clock.boottime());
         }
         if overfills {
             // No other session waits, so the client may decline while its data wait for space (R61).
-            self.leases.recall_for(client, &access, self.clock.boottime());
+            self.leases.recall_for(client, &access, self.deps.clock.boottime());
         }
         match (checked, outcome) {
             (Err(reason), _) => self.leases.revoke(client, &reason),
-            (_, outcome) if self.is_held(&job, &outcome) => {
+            (_, outcome) if self.cuts.holds(&outcome, job.must_complete(), &self.namespace) => {
                 self.wait_without_routes(WaitFor::Cut, job);
                 return None;
             }
@@ -84,8 +84,8 @@ impl Subtree {
             }
             // A new shard would stay in the map and in the shard list for good. So the log gets no numbers.
             (_, Outcome::NeedInos(shard))
-                if u32::from(shard.0) >= self.map.spread_shards()
-                    && !self.map.ino_cursors.contains_key(&shard)
+                if u32::from(shard.0) >= self.view.map.spread_shards()
+                    && !self.view.map.ino_cursors.contains_key(&shard)
                     && !self.leases.has_lease_in(client, shard) =>
             {
                 self.commit_entry(&job, None, Reads::new(), None);
@@ -97,8 +97,7 @@ impl Subtree {
     }
 
     fn end_log_job(&mut self, job: &Job) {
-        self.release_job(job);
-        self.close_job(job);
+        self.end_job(job);
         self.leases.end_log_job(job.client, job.stopwatch);
     }
 
@@ -125,8 +124,8 @@ impl Subtree {
             _ => None,
         };
         if let (Some(permit), Some(ino)) = (&job.permit, written) {
-            answer.token = self.signed_token(permit, ino, change.as_ref(), true);
-            self.note_writer(client, ino);
+            answer.token = self.view.signed_token(&self.namespace, permit, ino, change.as_ref(), true);
+            self.cuts.writers.note_token(client, ino, self.view.map.epoch, &self.namespace);
         }
         match (entry.action, reply, change) {
             (Some(Action::TakeInos(shard)), Some(_), _) => {
@@ -147,7 +146,7 @@ impl Subtree {
         }
         let batch = self.leases.last_batch(client).filter(|batch| !self.commits.are_durable(&[*batch]));
         self.replies.add_trace(trace, batch);
-        answer.advice = self.leases.new_advice(client, self.namespace.placement(), self.map.has_choice_of_disks());
+        answer.advice = self.leases.new_advice(client, self.namespace.placement(), self.view.map.has_choice_of_disks());
         self.leases.acknowledge(client, answer, reads);
     }
 
@@ -158,13 +157,13 @@ impl Subtree {
             return;
         };
         if new_ino.is_some() {
-            self.fill_shard.count_inode();
+            self.fill_shard.count_inodes(1);
         }
         self.purge_when_durable(batch, &mut change);
         if let Some(dir) = change.new_dir() {
             self.leases.lease_new_dir(client, dir);
         }
-        self.writers.note_change(&change, self.map.epoch);
+        self.cuts.writers.note_change(&change, self.view.map.epoch);
         self.namespace.commit(change, batch);
     }
 

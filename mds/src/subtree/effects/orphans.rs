@@ -1,9 +1,7 @@
 //! Events and effects of the orphans (I7, R19).
 
-use pando_proto::ClientId;
-
 use crate::subtree::actor::Subtree;
-use crate::subtree::job::{ReplyTo, Work};
+use crate::subtree::job::Work;
 use crate::subtree::messages::Event;
 use crate::subtree::orphans::{OrphanEffect, OrphanEvent};
 
@@ -17,11 +15,8 @@ impl Subtree {
                     let deferred = self.namespace.end_grace();
                     self.drive_orphans(OrphanEvent::GraceEnded(deferred));
                 }
-                OrphanEffect::Remove(ino) => {
-                    let job = self.new_job(Work::RemoveOrphan(ino), ClientId(0), 0, ReplyTo::Nobody);
-                    self.jobs.push(job);
-                }
-                OrphanEffect::Pause(time) => self.spawn_timer(time, Event::RetryOrphanRemovals),
+                OrphanEffect::Remove(ino) => self.start_job(Work::RemoveOrphan(ino)),
+                OrphanEffect::Pause(time) => self.tasks.spawn_timer(time, Event::RetryOrphanRemovals),
             }
         }
     }

@@ -6,7 +6,6 @@ use pando_proto::mds::PrepareResponse;
 use pando_proto::mds::prepare_response::Answer;
 use pando_proto::{ClientId, Errno, Error};
 
-use super::coordinator::split_directory;
 use crate::results::crossings_to_proto;
 use crate::subtree::actor::Subtree;
 use crate::subtree::errors::stale_route;
@@ -18,7 +17,7 @@ impl Subtree {
     pub(in crate::subtree) fn receive_prepare(&mut self, Prepare { request, reply }: Prepare) {
         let prepare = match ValidatedPrepare::validate(request, self.own.subtree) {
             Ok(prepare) => prepare,
-            Err(error) => return drop(reply.send(Err(self.with_origin(error)))),
+            Err(error) => return drop(reply.send(Err(self.view.with_origin(error)))),
         };
         let admission = if self.stop_reason.is_some() || self.freezer.is_frozen() {
             Admission::Closed
@@ -27,7 +26,7 @@ impl Subtree {
         } else {
             Admission::Draining
         };
-        let Some(reply) = self.transactions.admit_prepare(&prepare, reply, admission, &self.map) else { return };
+        let Some(reply) = self.transactions.admit_prepare(&prepare, reply, admission, &self.view.map) else { return };
         let is_own = prepare.is_own();
         let job = self.new_job(Work::Prepare(Box::new(prepare)), ClientId(0), 0, ReplyTo::Preparer(reply));
         // A freeze waits for the subtree's own transactions, so their jobs run also while the subtree drains.
@@ -53,9 +52,12 @@ impl Subtree {
             self.transactions.answer_duplicate(&prepare, reply);
             return None;
         }
-        if self.has_stale_route(prepare) {
+        // R16: the coordinator cannot check the route. A change of routes waits only for the ranks that serve the affected
+        // subtrees, so the map of the coordinator may be older.
+        let (version, to) = prepare.route;
+        if version != 0 && to != self.own.subtree || self.view.is_route_stale(version, to) {
             // Sent as an answer, because the coordinator repeats a request that fails with a retryable error.
-            let status = self.with_origin(stale_route()).to_rpc_status();
+            let status = self.view.with_origin(stale_route()).to_rpc_status();
             self.reply_prepare(job, answer_of(Answer::Refused(status)));
             return None;
         }
@@ -66,7 +68,7 @@ impl Subtree {
             PrepareOutcome::NeedMerge(child) => return Some((job, Outcome::NeedMerge(child))),
             PrepareOutcome::Busy => self.reply_busy(job),
             PrepareOutcome::Cross(crossings) => {
-                let crossing = crossings_to_proto(&self.map, &crossings).into_iter().next();
+                let crossing = crossings_to_proto(&self.view.map, &crossings).into_iter().next();
                 let elsewhere = crossing.as_ref().map_or(0, |crossing| crossing.subtree);
                 // Only a path that the client named leads to a redirect. The coordinator finds the owner of an inode by
                 // itself.
@@ -90,24 +92,20 @@ impl Subtree {
         None
     }
 
-    /// True if the client used an old route to this subtree (R16). The coordinator cannot check that: a change of
-    /// routes waits only for the ranks that serve the affected subtrees, so the map of the coordinator may be older. A
-    /// route to a subtree that was merged into this one is not valid either.
-    fn has_stale_route(&self, prepare: &ValidatedPrepare) -> bool {
-        let (version, to) = prepare.route;
-        let route = self.map.subtrees.get(&self.own.subtree).map_or(0, |subtree| subtree.route);
-        version != 0 && (to, version) != (self.own.subtree, route)
-    }
-
     /// Recalls the leases that conflict with the prepare request that was checked last. Returns true if there are any.
     fn recall_for_prepare(&mut self) -> bool {
-        self.leases.recall_for(ClientId(0), &self.namespace.transaction_access(), self.clock.boottime()).is_some()
+        self.leases.recall_for(ClientId(0), &self.namespace.transaction_access(), self.deps.clock.boottime()).is_some()
     }
 
     /// Continues a prepare request that the namespace accepts.
     fn accept_prepare(&mut self, job: Job, ready: PreparedChange) -> Option<(Job, Outcome)> {
         let Work::Prepare(prepare) = &job.work else { return None };
-        match self.transactions.is_descendant(ready.directory, prepare.coordinator(), &self.map, &mut self.namespace) {
+        match self.transactions.is_descendant(
+            ready.directory,
+            prepare.coordinator(),
+            &self.view.map,
+            &mut self.namespace,
+        ) {
             Ok(false) => {}
             Ok(true) => {
                 self.fail_when_durable(job, Error::posix(Errno::EINVAL), ready.reads);
@@ -125,11 +123,9 @@ impl Subtree {
             // R17: the directory is to leave this subtree in an exchange, so it becomes a subtree first. After the
             // split, the coordinator asks the new owner.
             Directory::Plain(ino) => {
-                let control = self.control.clone();
-                let maps = self.maps.clone();
-                let backends = self.backends.clone();
-                self.tasks.spawn_local(async move {
-                    if let Err(error) = split_directory(control, &maps, &backends, ino).await {
+                let splitter = self.splitter.clone();
+                self.tasks.running.spawn_local(async move {
+                    if let Err(error) = splitter.split(ino).await {
                         let _ = reply.send(Err(error));
                     }
                 });
@@ -152,8 +148,7 @@ impl Subtree {
 
     /// Ends the job of a prepare request. Returns the request, which still needs an answer.
     fn end_prepare_job(&mut self, job: Job) -> Option<(ValidatedPrepare, PrepareReply)> {
-        self.release_job(&job);
-        self.close_job(&job);
+        self.end_job(&job);
         let (Work::Prepare(prepare), ReplyTo::Preparer(reply)) = (job.work, job.to) else { return None };
         Some((*prepare, reply))
     }

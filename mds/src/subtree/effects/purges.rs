@@ -36,8 +36,8 @@ impl Subtree {
         for effect in self.purges.handle(event) {
             match effect {
                 PurgeEffect::Start(ino, record) => {
-                    let objects = Rc::clone(&self.backends.objects);
-                    self.spawn(async move {
+                    let objects = Rc::clone(&self.deps.backends.objects);
+                    self.tasks.spawn(async move {
                         purge(objects, ino, record).await;
                         Event::Purged(ino)
                     });
@@ -56,7 +56,7 @@ impl Subtree {
                         self.requeue(job);
                     }
                 }
-                PurgeEffect::StartTimer => self.spawn_timer(HOLD_PERIOD, Event::PurgeTimer),
+                PurgeEffect::StartTimer => self.tasks.spawn_timer(HOLD_PERIOD, Event::PurgeTimer),
             }
         }
     }

@@ -28,7 +28,7 @@ impl Subtree {
     /// Parks a job until the inline body of a file is in objects.
     pub(in crate::subtree) fn need_spill(&mut self, mut job: Job, ino: Ino) {
         let context = self.internal_context();
-        let space = Space { full_pgs: &self.full_pgs, map: &self.map };
+        let space = Space { full_pgs: &self.deps.full_pgs, map: &self.view.map };
         let is_any_full = |writes: &[Write]| space.is_any_full(writes);
         match self.spills.decide(ino, &mut self.namespace, &context, is_any_full) {
             SpillDecision::Join => {
@@ -58,18 +58,18 @@ impl Subtree {
         for effect in self.spills.handle(event) {
             match effect {
                 SpillEffect::Write(ino, spill) => {
-                    let objects = Rc::clone(&self.backends.objects);
+                    let objects = Rc::clone(&self.deps.backends.objects);
                     let writing = match spill.content {
-                        SpillContent::Body(_) => write_body(objects, ino, spill, self.token()).boxed_local(),
+                        SpillContent::Body(_) => write_body(objects, ino, spill, self.view.token()).boxed_local(),
                         SpillContent::Objects(shared) => {
                             let Ownership { subtree, epoch, .. } = self.own;
-                            let owner = Owner { maps: self.maps.clone(), subtree, epoch };
-                            let known =
-                                self.namespace.cached_inode(ino).map_or(0, losses_before).max(self.spared_until(ino));
+                            let owner = Owner { maps: self.deps.maps.clone(), subtree, epoch };
+                            let spared = self.view.spared_until(&self.namespace, ino);
+                            let known = self.namespace.cached_inode(ino).map_or(0, losses_before).max(spared);
                             unshare(objects, owner, (shared, known), ino, spill.layout).boxed_local()
                         }
                     };
-                    self.spawn(async move { Event::Spilled(ino, writing.await) });
+                    self.tasks.spawn(async move { Event::Spilled(ino, writing.await) });
                 }
                 SpillEffect::Finish(ino) => {
                     let change = self.namespace.finish_spill(ino);
@@ -79,16 +79,8 @@ impl Subtree {
                     let change = self.namespace.abort_spill(ino);
                     self.admit_end_of_spill(ino, change);
                 }
-                SpillEffect::ResumeJobs(ino) => {
-                    for job in self.jobs.resume_all(WaitFor::Spill(ino)) {
-                        self.jobs.push(job);
-                    }
-                }
-                SpillEffect::FailJobs(ino, error) => {
-                    for job in self.jobs.resume_all(WaitFor::Spill(ino)) {
-                        self.fail(job, error.clone());
-                    }
-                }
+                SpillEffect::ResumeJobs(ino) => self.resume_jobs(WaitFor::Spill(ino), Ok(())),
+                SpillEffect::FailJobs(ino, error) => self.resume_jobs(WaitFor::Spill(ino), Err(error)),
                 SpillEffect::WakeInode(ino) => self.wake_inode(ino),
             }
         }

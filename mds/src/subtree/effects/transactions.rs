@@ -8,10 +8,9 @@ use pando_mds_core::api::{Done, Outcome, Reads};
 use pando_proto::mds::{OperationResult, RenameResponse, operation_result};
 use pando_proto::{ClientId, Error, Ino, Reason};
 
-use crate::ownership::ownership;
 use crate::subtree::actor::Subtree;
 use crate::subtree::commits::OnDurable;
-use crate::subtree::job::{Job, ReplyTo, Work};
+use crate::subtree::job::{Job, Work};
 use crate::subtree::messages::Event;
 use crate::subtree::transactions::{TransactionEffect, TransactionEvent, prepare_round};
 
@@ -35,8 +34,8 @@ impl Subtree {
     }
 
     fn apply_transaction_effect(&mut self, effect: TransactionEffect) {
-        let mons = Rc::clone(&self.backends.mons);
-        let maps = self.maps.clone();
+        let mons = Rc::clone(&self.deps.backends.mons);
+        let maps = self.deps.maps.clone();
         match effect {
             TransactionEffect::Lock(record) => self.namespace.lock(&record),
             TransactionEffect::Unlock(record, is_committed) => {
@@ -49,14 +48,14 @@ impl Subtree {
                 let batch = self.admit(change, &reads, None);
                 self.commits.when_durable(batch, OnDurable::Transaction(id));
             }
-            TransactionEffect::Propose(id, request, participants) => self.spawn(async move {
+            TransactionEffect::Propose(id, request, participants) => self.tasks.spawn(async move {
                 let (decision, epoch) = prepare_round::decide(&mons, request).await;
                 if decision == Decision::Committed {
                     prepare_round::await_finished(maps, id, &participants, epoch).await;
                 }
                 Event::Transaction(TransactionEvent::Decided(id, decision))
             }),
-            TransactionEffect::AwaitDecision(id, abort) => self.spawn(async move {
+            TransactionEffect::AwaitDecision(id, abort) => self.tasks.spawn(async move {
                 let decision = prepare_round::await_decision(mons, maps, id, abort).await;
                 Event::Transaction(TransactionEvent::Decided(id, decision))
             }),
@@ -82,17 +81,14 @@ impl Subtree {
     fn queue_decision(&mut self, id: TransactionId) {
         // R17: a commit may change the parents of subtrees. The actor uses the map that contains the change before it
         // applies the commit, because splits and merges find the subtrees below a directory by this map.
-        if self.is_still_ours() {
-            self.update_map(self.maps.current());
-        }
-        let job = self.new_job(Work::ApplyDecision(id), ClientId(0), 0, ReplyTo::Nobody);
-        self.jobs.push_priority(job);
+        self.use_newest_map();
+        self.start_job(Work::ApplyDecision(id));
     }
 
     /// Applies a decision to the namespace.
     pub(in crate::subtree) fn run_decision(&mut self, id: TransactionId) -> Outcome {
         let context = self.internal_context();
-        let Some((record, is_committed, holders)) = self.transactions.decision(id, &self.map) else {
+        let Some((record, is_committed, holders)) = self.transactions.decision(id, &self.view.map) else {
             let error = Error::new(Reason::Internal, "R18: the transaction of a decision has ended before");
             return Outcome::Done(Done { result: Err(error), reads: Reads::new(), change: None });
         };
@@ -101,26 +97,23 @@ impl Subtree {
 
     /// Commits the change of an applied decision, and answers the client or tries the operation again.
     pub(in crate::subtree) fn decision_applied(&mut self, job: Job, id: TransactionId, done: Done) {
-        self.close_job(&job);
-        if job.fetch_rounds > 0 {
-            self.namespace.unpin(job.id);
-        }
+        self.end_job(&job);
         let (Ok(_), Some(change)) = (&done.result, done.change) else {
             let error =
                 done.result.err().unwrap_or_else(|| Error::new(Reason::Internal, "R18: the decision changed nothing"));
             tracing::error!(subtree = %self.own.subtree, ?id, %error, "R18: a decision cannot be applied");
             return self.reload(error);
         };
-        let completed = self.transactions.completed(id, &self.map);
+        let completed = self.transactions.completed(id, &self.view.map);
         let batch = self.admit(change, &done.reads, completed.clone());
         let effects = self.transactions.applied(id, batch, completed);
         self.apply_transaction_effects(effects);
     }
 
     fn report_finished(&mut self, finished: Vec<TransactionId>) {
-        let mons = Rc::clone(&self.backends.mons);
+        let mons = Rc::clone(&self.deps.backends.mons);
         let own = self.own;
-        self.spawn(async move {
+        self.tasks.spawn(async move {
             let Err(error) = mons.finish(own.subtree, own.epoch, finished.clone()).await else {
                 return Event::Transaction(TransactionEvent::Reported(finished));
             };
@@ -132,26 +125,25 @@ impl Subtree {
 
     /// Looks for transactions that the map still has as unfinished here. Only the current owner reports them.
     pub(in crate::subtree) fn note_unfinished(&mut self) {
-        if ownership(&self.map, self.own.subtree, self.rank, self.incarnation) == Some(self.own) {
-            self.transactions.note_unfinished(&self.map);
+        if self.view.is_owner_by(&self.view.map) {
+            self.transactions.note_unfinished(&self.view.map);
         }
     }
 
     /// Queues a job that stores the name of the subtree's root in the root's inode, as the map has it (R15).
     pub(in crate::subtree) fn rename_root_if_due(&mut self) {
-        let has_name = self.map.subtrees.get(&self.own.subtree).is_some_and(|own| own.parent_dir.is_some());
+        let has_name = self.view.map.subtrees.get(&self.own.subtree).is_some_and(|own| own.parent_dir.is_some());
         // R12: a frozen subtree changes nothing. The job is queued after the freeze, or when the subtree is opened
         // again.
         if has_name && !self.freezer.is_frozen() && self.transactions.begin_root_rename() {
-            let job = self.new_job(Work::RenameRoot, ClientId(0), 0, ReplyTo::Nobody);
-            self.jobs.push_priority(job);
+            self.start_job(Work::RenameRoot);
         }
     }
 
     /// Stores the name of the subtree's root in the root's inode, if the inode has another one.
     pub(in crate::subtree) fn run_rename_root(&mut self) -> Outcome {
         let context = self.internal_context();
-        let own = self.map.subtrees.get(&self.own.subtree);
+        let own = self.view.map.subtrees.get(&self.own.subtree);
         let Some((dir, name)) = own.and_then(|own| Some((own.parent_dir?, bytes::Bytes::copy_from_slice(&own.name))))
         else {
             return Outcome::Done(Done { result: Ok(done_result()), reads: Reads::new(), change: None });

@@ -1,0 +1,74 @@
+//! Events and effects of the fills, and the jobs that commit their slices (R106).
+
+use std::rc::Rc;
+
+use pando_mds_core::api::{Done, Outcome};
+use pando_proto::{Errno, Error, Ino};
+
+use crate::snapshots::read_slice;
+use crate::subtree::actor::Subtree;
+use crate::subtree::fills::{FillEffect, FillEvent, Fills};
+use crate::subtree::job::{Job, Work};
+use crate::subtree::jobs::WaitFor;
+use crate::subtree::messages::Event;
+
+impl Subtree {
+    /// Parks a job until a directory has got its next slice.
+    pub(super) fn wait_for_fill(&mut self, job: Job, dir: Ino) {
+        // A full cluster grants no lease, and the slice would take the space of one for which a program waits.
+        if matches!(&job.work, Work::Acquire(_, request) if request.is_guess) && !self.deps.full_pgs.is_empty() {
+            return self.deny_lease(job);
+        }
+        match Fills::admit(dir, &self.namespace, &self.view.map, self.freezer.is_running()) {
+            Err(error) => self.fail(job, error),
+            Ok(origin) => {
+                if self.wait_for(WaitFor::Fill(dir), job) {
+                    self.drive_fills(dir, FillEvent::Awaited(origin));
+                }
+            }
+        }
+    }
+
+    /// Passes an event to the fills, and carries out its effect.
+    pub(in crate::subtree) fn drive_fills(&mut self, dir: Ino, event: FillEvent) {
+        match self.fills.handle(dir, event) {
+            Some(FillEffect::Read(origin)) => {
+                let deps = Rc::clone(&self.deps);
+                self.tasks.spawn(self.pool_reads.limited(async move {
+                    let filling = read_slice(&*deps.backends.records, &deps.maps.current(), dir, *origin).await;
+                    Event::Fill(dir, FillEvent::Read(filling.map(Box::new)))
+                }));
+            }
+            Some(FillEffect::Commit(filling)) => self.start_job(Work::Fill(filling)),
+            Some(FillEffect::ResumeJobs(end)) => self.resume_jobs(WaitFor::Fill(dir), end),
+            None => {}
+        }
+    }
+
+    /// Commits a slice. Returns the job if it has to wait.
+    pub(in crate::subtree) fn run_fill(&mut self, job: Job) -> Option<(Job, Outcome)> {
+        let Work::Fill(filling) = &job.work else { return None };
+        let shard = self.namespace.shard_of_fill(filling.dir);
+        let end = match self.namespace.fill(filling, &self.internal_context()) {
+            outcome if self.cuts.holds(&outcome, false, &self.namespace) => return Some((job, outcome)),
+            Outcome::Done(Done { result: Err(error), .. }) => Err(error),
+            Outcome::Done(Done { change: None, .. }) => Ok(()),
+            Outcome::Done(Done { change: Some(change), .. }) if !self.space().claim_for_fill(filling, &change) => {
+                // With the reason `NoSpace`, a mount would repeat each read for some time (R61).
+                let text = "the cluster is full, and this part of a clone needs space at its first use: remove files \
+                     and the snapshots that hold them. `pando rm -r` removes a clone without that space";
+                Err(Error::explained(Errno::ENOSPC, text.to_owned()))
+            }
+            Outcome::Done(Done { change: Some(change), reads, .. }) => {
+                self.admit(change, &reads, None);
+                self.fill_shard.count_inodes(filling.entries.len() as u64);
+                self.refill_inos(shard);
+                Ok(())
+            }
+            waiting => return Some((job, waiting)),
+        };
+        self.end_job(&job);
+        self.drive_fills(filling.dir, FillEvent::Ended(end));
+        None
+    }
+}

@@ -1,0 +1,89 @@
+//! The sessions that a cut fences. `EARLY` is older than the takeover, and `CLIENT` is younger.
+
+use super::*;
+use crate::subtree::tests::rig::*;
+
+const EARLY: ClientId = ClientId(1);
+const NOW: Epoch = Epoch(10);
+
+fn map_with_early() -> ClusterMap {
+    let mut map = map();
+    map.sessions.insert(EARLY, Session { since: Epoch(2), ..map.sessions[&CLIENT].clone() });
+    map.sessions.insert(ClientId(2), Session { rank: Some(RANK), ..Session::default() });
+    map
+}
+
+fn expired_before(epoch: u64) -> ClusterMap {
+    let mut map = map_with_early();
+    map.token_expiry.previous.epoch = Epoch(epoch);
+    map
+}
+
+/// Returns the sessions for a subtree inside the snapshot, and for one outside.
+fn sessions(writers: &Writers, map: &ClusterMap) -> [Vec<ClientId>; 2] {
+    [true, false].map(|is_any| writers.sessions(map, is_any))
+}
+
+#[test]
+fn r105_a_session_counts_from_its_token_until_that_is_fenced_or_has_expired() {
+    let (tree, plain, linked) = Tree::with_files();
+    let mut map = map_with_early();
+    let mut writers = Writers::after_takeover(&map, OWN.subtree, false);
+    assert_eq!(sessions(&writers, &map), [[EARLY], [EARLY]], "the earlier owner may have given a token");
+    writers.note_token(CLIENT, plain, NOW, &tree.namespace);
+    assert_eq!(sessions(&writers, &map), [vec![EARLY, CLIENT], vec![EARLY]]);
+    writers.note_token(CLIENT, linked, NOW, &tree.namespace);
+    assert_eq!(sessions(&writers, &map), [[EARLY, CLIENT], [EARLY, CLIENT]]);
+    assert_eq!(sessions(&writers, &expired_before(10)), [[CLIENT], [CLIENT]]);
+    assert_eq!(sessions(&writers, &expired_before(11)), [[], []]);
+    for (fenced_at, expected) in [(10, vec![EARLY, CLIENT]), (11, vec![EARLY])] {
+        map.sessions.entry(CLIENT).and_modify(|session| session.fenced_at = Epoch(fenced_at));
+        assert_eq!(writers.sessions(&map, true), expected);
+    }
+}
+
+#[test]
+fn r105_a_linked_file_counts_as_written_while_a_token_or_a_lease_lasts() {
+    let (mut tree, ..) = Tree::with_files();
+    let mut writers = Writers::default();
+    let mut note = |op| {
+        writers.note_change(&tree.change(op), NOW);
+        (writers.covers_linked(OWN.root), writers.has_linked())
+    };
+    assert_eq!(note(open_large("plain", 1)), (false, false));
+    assert_eq!(note(write("linked", b"inline")), (true, false));
+    assert_eq!(note(open_large("linked", 1)), (true, true));
+    for (oldest_token, has_exclusive, expected) in [(10, false, true), (11, true, true), (11, false, false)] {
+        writers.forget_ended(&expired_before(oldest_token), || has_exclusive);
+        assert_eq!(writers.has_linked(), expected);
+    }
+}
+
+#[test]
+fn r105_all_directories_count_as_linked_after_old_leases_or_too_many() {
+    let writers = Writers::after_takeover(&map(), OWN.subtree, true);
+    assert!(writers.has_linked() && writers.covers_linked(Ino(9)));
+    let mut writers = Writers::default();
+    (1..=MAX_LINKED_DIRS as u64).for_each(|dir| writers.note_linked_dir(Ino(dir)));
+    assert!(!writers.covers_linked(Ino(0)));
+    writers.note_linked_dir(Ino(u64::MAX));
+    assert!(writers.covers_linked(Ino(0)));
+}
+
+#[test]
+fn r54_no_fence_stops_a_session_without_tokens() {
+    let (mut tree, ..) = Tree::with_files();
+    let mut old = map();
+    old.sessions.entry(CLIENT).and_modify(|session| session.feature_level = 0);
+    let refusals = |tree: &Tree, map: &ClusterMap, awaited: &[ClientId]| {
+        let fenced = |is_any| Writers::default().to_fence(map, &tree.namespace, &reclaims(awaited), is_any);
+        [true, false].map(|is_any| fenced(is_any).err().map(|error| error.errno == Errno::EBUSY))
+    };
+    assert_eq!(refusals(&tree, &old, &[]), [None, None]);
+    assert_eq!(refusals(&tree, &old, &[CLIENT]), [Some(false); 2], "its files are not known yet");
+    tree.run(open_large("plain", 1));
+    assert_eq!(refusals(&tree, &old, &[]), [Some(true), None]);
+    tree.run(open_large("linked", 2));
+    assert_eq!(refusals(&tree, &old, &[]), [Some(true); 2]);
+    assert_eq!(refusals(&tree, &map(), &[CLIENT]), [None, None]);
+}
