@@ -89,7 +89,7 @@ pub struct Setup {
     pub tick: Duration,
     /// Number of replicas in both pools.
     pub replicas: u32,
-    /// Number of mons. A test that injects no fault into a mon needs half the processor time with a single one.
+    /// Number of mons. A test that injects no fault into a mon is faster with a single one.
     pub mons: u64,
     /// Further hosts without a script, for [`ScriptHost::machine`].
     pub idle_hosts: &'static [&'static str],

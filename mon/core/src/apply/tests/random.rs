@@ -125,7 +125,7 @@ proptest! {
 #[test]
 fn snapshots_quotas_and_trashes_agree_with_a_plain_reference() {
     let mut outcomes = BTreeMap::<_, u64>::new();
-    for seed in 0..30 {
+    for seed in 0..40 {
         println!("seed {seed}");
         let mut history = protection::History::new(seed);
         for _ in 0..200 {

@@ -2,7 +2,7 @@
 //!
 //! The model is a copy of the file's bytes for each vintage that is still read.
 
-use pando_osd_core::{ObjectHeader, Thinning, VintageChange, VintageStep, find_kept};
+use pando_osd_core::{ObjectHeader, Thinning, VintageChange, VintageStep, check_read_generation, find_kept};
 use pando_proto::generation::{vintage_of, with_vintage};
 use pando_proto::osd::{ObjectId, ThinRequest};
 
@@ -23,6 +23,8 @@ type Contents = [Vec<u8>; OBJECTS];
 enum Call {
     /// A mutation of the file. A purge if the flag is set.
     Change(Mutation, bool),
+    /// A write from before the last trim of its object, which no copy or `Thin` may let through (R22).
+    StaleWrite(Mutation),
     /// The read of an object that a change with this vintage has to keep first.
     ReadForCopy {
         object: ObjectKey,
@@ -66,6 +68,8 @@ pub(super) struct KeptFile {
     generation: u64,
     sequence: u64,
     present: Contents,
+    /// The generation of the last trim of each object, or 0.
+    trimmed: [u64; OBJECTS],
     /// The vintages that are still read.
     read: BTreeMap<u32, Contents>,
     calls: BTreeMap<u64, Call>,
@@ -79,7 +83,7 @@ impl Call {
         let step = |change: &VintageChange| Request::Vintage(Box::new(change.clone()));
         match self {
             Self::Change(mutation, true) => Request::Purge(Box::new(Purge::new(mutation.clone()))),
-            Self::Change(mutation, false) => Request::Mutate(mutation.clone()),
+            Self::Change(mutation, false) | Self::StaleWrite(mutation) => Request::Mutate(mutation.clone()),
             Self::ReadForCopy { object, .. } | Self::Read { object, .. } => Request::Read(Reads::Object(*object)),
             Self::Keep(change) => step(change),
             Self::Thin(_, _, steps) => steps.last().map_or(Request::Read(Reads::Objects), step),
@@ -95,6 +99,7 @@ fn read_kept(disk: &Disk, object: ObjectKey, vintage: u32) -> (Vec<u8>, Option<O
         Ok::<_, std::convert::Infallible>(next.map(|(key, (header, _))| (*key, *header)))
     };
     let Ok(found) = find_kept(object, header, vintage, next_after);
+    assert!(found.is_none_or(|(_, header)| !header.deleted), "a tombstone is a hole");
     found.map_or((Vec::new(), None), |(key, _)| (disk.objects[&key].1.clone(), Some(key)))
 }
 
@@ -122,7 +127,7 @@ impl KeptFile {
     }
 
     fn is_changing(&self) -> bool {
-        self.calls.values().any(|call| matches!(call, Call::Change(..)))
+        self.calls.values().any(|call| matches!(call, Call::Change(..) | Call::StaleWrite(_)))
     }
 
     fn object(&self, index: usize) -> ObjectKey {
@@ -150,8 +155,29 @@ impl KeptFile {
                 self.read.remove(&vintage);
             }
             (14, _) if dice.one_in(3) => self.begin_thin(),
+            (14, _) if !is_changing && self.life == Life::Living => self.begin_stale_write(dice.below(OBJECTS)),
             (15, _) if self.life == Life::Living && dice.one_in(20) => self.life = Life::Ended,
             _ => {}
+        }
+    }
+
+    fn mutation(&mut self, index: usize, generation: u64, kind: MutationKind) -> Mutation {
+        self.sequence += 1;
+        Mutation {
+            session: ClientId(SESSIONS),
+            sequence: self.sequence,
+            low_water: self.sequence,
+            generation,
+            token: Default::default(),
+            object: self.object(index),
+            kind,
+        }
+    }
+
+    fn begin_stale_write(&mut self, index: usize) {
+        if let Some(before_trim) = self.trimmed[index].checked_sub(1) {
+            let mutation = self.mutation(index, before_trim, MutationKind::Write { offset: 0, data: number(1) });
+            self.add(Call::StaleWrite(mutation));
         }
     }
 
@@ -166,16 +192,7 @@ impl KeptFile {
         };
         // Nobody writes with the generation of a truncation or of a purge (R22).
         let trims = u64::from(choice <= 2);
-        self.sequence += 1;
-        let mutation = Mutation {
-            session: ClientId(SESSIONS),
-            sequence: self.sequence,
-            low_water: self.sequence,
-            generation: self.generation + trims,
-            token: Default::default(),
-            object: self.object(dice.below(OBJECTS)),
-            kind,
-        };
+        let mutation = self.mutation(dice.below(OBJECTS), self.generation + trims, kind);
         self.generation += 2 * trims;
         self.add(Call::Change(mutation, choice == 0));
         if self.life == Life::Freed {
@@ -184,6 +201,7 @@ impl KeptFile {
             self.life = Life::Living;
             self.generation = 0;
             self.present = Contents::default();
+            self.trimmed = [0; OBJECTS];
         }
     }
 
@@ -217,6 +235,9 @@ impl KeptFile {
     fn apply(&mut self, mutation: &Mutation, is_purge: bool) {
         assert_eq!(mutation.object.ino, self.object(0).ino, "R103: a late write has brought a freed file back");
         let index = mutation.object.index as usize;
+        if matches!(mutation.kind, MutationKind::Truncate { .. } | MutationKind::Delete) {
+            self.trimmed[index] = mutation.generation;
+        }
         let bytes = &mut self.present[index];
         match &mutation.kind {
             MutationKind::Write { offset, data } => {
@@ -252,6 +273,7 @@ impl KeptFile {
                 assert!(is_freed || self.life != Life::Living, "{mutation:?}: {error:?}");
                 self.counts.freed_files += u64::from(is_freed);
             }
+            (Call::StaleWrite(_), Err(error)) if error.reason == Reason::StaleGeneration => {}
             (Call::Keep(_), Ok(Reply::Trimmed)) => {}
             (Call::Thin(request, thinning, steps), Ok(Reply::Trimmed)) => {
                 self.continue_thin(disk, request.clone(), thinning.clone(), steps[..steps.len() - 1].to_vec());
@@ -293,6 +315,10 @@ impl KeptFile {
 
     /// Checks that a disk has the living file, and each vintage that is still read.
     pub fn check(&self, disk: &Disk) {
+        // A reader of the living file need not know of the cuts.
+        for (header, _) in (0..OBJECTS).filter_map(|index| disk.objects.get(&self.object(index))) {
+            assert_eq!(check_read_generation(Some(*header), with_vintage(self.generation, 0)), Ok(()));
+        }
         let present = (self.life == Life::Living).then_some((vintage_of(self.generation), &self.present));
         for (vintage, contents) in self.read.iter().map(|(vintage, contents)| (*vintage, contents)).chain(present) {
             for (index, expected) in contents.iter().enumerate() {

@@ -117,7 +117,10 @@ impl History {
             13 => self.begin_period(),
             14..=20 => self.take(id),
             21 => self.abort_and_fence(),
-            22..=25 => self.remove(),
+            22..=25 => {
+                let numbers = self.any_numbers();
+                self.remove(numbers);
+            }
             26..=28 => self.forget(),
             29..=30 => self.set_schedule(id),
             31..=33 => self.set_locks(id),
@@ -159,7 +162,14 @@ impl History {
 
     fn merge(&mut self, child: u64) {
         let Some(parent) = self.directory(child).parent else { return };
-        let kept_through = self.reference.last_cut.saturating_sub(self.below(8) as u32);
+        if self.directory(child).trash_seconds > 0 && self.one_in(2) {
+            // The entries of a merged trash belong to the next trash above.
+            self.change_trash(SetTrashRequest { subtree: child, keep_seconds: Some(0), empties: false });
+        }
+        if self.one_in(3) {
+            self.remove(self.reference.open_of(child).map(|kept| kept.taken.number).collect());
+        }
+        let kept_through = self.reference.cover_lost(child, parent).saturating_sub(self.one_in(3).into());
         let reference = &self.reference;
         let is_valid = reference.at_or_below(child).len() == 1
             && !reference.has_settings(child)
@@ -171,6 +181,10 @@ impl History {
         if self.expect_twice("merge", is_valid, &Command::MergeSubtree(merge)) {
             self.reference.directories.remove(&child);
             self.reference.merged.insert(child, parent);
+            // Chains of merges pass snapshots and entries on.
+            if self.one_in(2) {
+                self.merge(parent);
+            }
         }
     }
 
@@ -292,13 +306,14 @@ impl History {
         }
         let client_ids = vec![self.any_session(), self.any_session(), self.map.next_client_id];
         self.expect("fence", true, &of_snapshots(Change::Fence(FenceWriters { client_ids: client_ids.clone() })));
+        assert!(self.map.snapshots.is_some(), "R109: a fence starts the sweep");
         for (id, session) in &self.map.sessions {
             assert_eq!(session.fenced_at == self.map.epoch, client_ids.contains(&id.0), "R54: the fence of {id}");
         }
     }
 
-    fn remove(&mut self) {
-        let (numbers, is_expiry) = (self.any_numbers(), self.one_in(3));
+    fn remove(&mut self, numbers: Vec<u32>) {
+        let is_expiry = self.one_in(3);
         let open: Vec<&Kept> = numbers.iter().filter_map(|number| self.reference.open(*number)).collect();
         let is_valid = is_expiry || !open.iter().any(|kept| self.reference.is_locked(kept));
         let removed: Vec<u32> = open.iter().filter(|kept| !kept.has_own_lock).map(|kept| kept.taken.number).collect();
@@ -414,9 +429,13 @@ impl History {
         let longest = MAX_TRASH_TIME.as_secs();
         let keep_seconds = self.choose([None, Some(0), Some(0), Some(20), Some(longest), Some(longest + 1)]).unwrap();
         let empties = self.one_in(3);
+        self.change_trash(SetTrashRequest { subtree: id, keep_seconds, empties });
+    }
+
+    fn change_trash(&mut self, set: SetTrashRequest) {
+        let SetTrashRequest { subtree: id, keep_seconds, empties } = set;
         let before = self.map.trash;
-        let set = SetTrashRequest { subtree: id, keep_seconds, empties };
-        if !self.expect("trash", keep_seconds <= Some(longest), &Command::SetTrash(set)) {
+        if !self.expect("trash", keep_seconds <= Some(MAX_TRASH_TIME.as_secs()), &Command::SetTrash(set)) {
             return;
         }
         let directory = self.directory(id);
@@ -437,10 +456,14 @@ impl History {
     }
 
     fn drop_trash(&mut self) {
-        // The time is that of an entry, so that the limit itself is tested. A late command has an earlier time.
+        // The time is that of an entry, so that the limit itself is tested. A late command with an earlier time follows.
         let times = Vec::from_iter(self.reference.entries.iter().map(|(entry, _)| entry.removed_at));
         let until = self.choose(times).unwrap_or(0) - self.below(2) as i64;
+        let changes = |map: &ClusterMap| map.trash.map_or(0, |trash| trash.changes);
+        let (epoch, changes_before) = (self.map.epoch, changes(&self.map));
         self.expect_twice("drop", true, &Command::DropTrash(DropTrashRequest { until, now: self.now }));
+        assert_eq!(changes(&self.map) > changes_before, self.map.epoch > epoch, "R100: a drop starts a pass");
+        self.expect("drop", true, &Command::DropTrash(DropTrashRequest { until: until - 1, now: self.now }));
         for (entry, is_dropped) in &mut self.reference.entries {
             *is_dropped |= entry.removed_at <= until;
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pando_proto::SubtreeId;
+use pando_proto::mds::Retention;
 use pando_proto::mon::{Snapshot, TokenKey};
 use pando_proto::snapshots::name_of;
 
@@ -35,6 +36,8 @@ fn compare_snapshots(History { map, reference, now, .. }: &History) {
         assert_eq!(map.is_locked(snapshot), reference.is_locked(kept), "R118: {kept:?}");
         assert_eq!(map.has_expired(snapshot, *now), reference.has_expired(kept, *now), "R118: {kept:?} at {now}");
         assert_eq!(map.home_of(snapshot).0, reference.successor(snapshot.subtree), "R120: {kept:?}");
+        // The map may forget its merges (R10), so the snapshot has to name its home itself.
+        assert!([snapshot.subtree, snapshot.merged_into].contains(&map.home_of(snapshot).0), "R120: {snapshot:?}");
     }
 }
 
@@ -140,8 +143,12 @@ fn compare_limits(history: &mut History) {
 /// Compares the ends of the entries of trashes (R99, R100), and those of tokens (R55, R76).
 fn compare_times(history: &mut History) {
     let key_since = history.below(history.map.epoch.0);
+    // Few real entries outlive the merge of their trash, so a further one names any subtree that has ever existed.
+    let trash = 1 + history.below(history.map.next_subtree_id - 1);
+    let map_epoch = 1 + history.below(history.map.epoch.0);
     let History { map, reference, now, .. } = history;
-    for (entry, is_dropped) in &reference.entries {
+    let further = (Retention { removed_at: *now, expires: i64::MAX, trash, map_epoch }, false);
+    for (entry, is_dropped) in reference.entries.iter().chain([&further]) {
         assert_eq!(map.trash_keeps(entry, *now), reference.trash_keeps(entry, *is_dropped, *now), "{entry:?} at {now}");
     }
     let oldest = reference.periods.iter().nth_back(1).copied().unwrap_or(0);
