@@ -36,6 +36,7 @@ mod command;
 pub mod config;
 mod dedup;
 mod deps;
+mod excerpts;
 mod full_pgs;
 mod imported_caches;
 pub mod load;

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `cutter` | the coordinator of a cut, and the wait for all subtrees |
 //! | `changer` | requests that make, remove or schedule snapshots |
-//! | `reader` | the fetches for the reads of snapshots, which the core decides |
+//! | `reader` | the reads of snapshots, which the core decides |
 //! | `unshare` | the copy of shared objects |
 
 mod changer;
@@ -15,7 +15,7 @@ mod unshare;
 
 pub(crate) use self::changer::{Changer, add_states, check_change};
 pub(crate) use self::cutter::{Cutter, DOWNGRADE_TIME, HOLD_TIME};
-pub(crate) use self::reader::{Reader, read_pool, read_slice};
+pub(crate) use self::reader::{Reader, read_slice};
 pub(crate) use self::unshare::{Owner, unshare};
 pub(crate) use pando_mds_core::snapshots::{removed, unknown};
 

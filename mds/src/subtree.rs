@@ -23,7 +23,7 @@
 //! | `cut`, `writers` | a part: the subtree in the cut of a snapshot; the sessions that a cut fences (R105) |
 //! | `fills` | a part: the entries of cloned directories (R106) |
 //! | `effects` | events for these parts, and their effects |
-//! | `pool_reads`, `usage_reads`, `trash_reads` | answers that come from the pool instead of the cache |
+//! | `pool_reads` | answers that come from the pool instead of the cache |
 //! | `snapshot_jobs` | operations on snapshots |
 //! | `stop` | the end of the actor |
 //! | `resolve_directory`, `cache_copy` | the directory for a split; the copy of the cache for a move |
@@ -72,9 +72,7 @@ mod statfs;
 mod stop;
 mod tasks;
 mod transactions;
-mod trash_reads;
 mod turn;
-mod usage_reads;
 mod user_limits;
 mod writers;
 
@@ -85,7 +83,6 @@ pub(crate) use messages::{
     FreezeToken, HolderRequest, KeptAlive, MapChanged, Part, Release, Released, Repair, ResolveDirectory, SplitPoint,
     Stop, Submit, Synchronize, Thaw, ask,
 };
-pub(crate) use pool_reads::get_all;
 pub(crate) use purges::{Trim, trims};
 pub(crate) use transactions::Prepare;
 

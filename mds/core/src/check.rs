@@ -80,7 +80,8 @@ pub fn inode_in(key: &Key, value: &Bytes) -> Result<Option<InodeRecord>, Error> 
 pub fn inodes_of_record(key: &Key, value: &Bytes) -> [Option<Ino>; 2] {
     match key {
         Key::Dentry(dir, _) => [Some(*dir), decode_record::<DentryRecord>(value).ok().map(|it| Ino(it.ino))],
-        Key::Purge(ino) | Key::MovedBody(_, ino) | Key::RemovedName(ino, ..) => [Some(*ino), None],
+        Key::Purge(ino) | Key::RemovedName(ino, ..) => [Some(*ino), None],
+        Key::MovedBody(_, ino) | Key::KeptBody { ino, .. } => [Some(*ino), None],
         _ => {
             let origin = inode_in(key, value).ok().flatten().and_then(|inode| inode.origin);
             [InodeRecords::owner(key), origin.map(|origin| Ino(origin.ino))]

@@ -8,13 +8,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_proto::{Error, Ino, Reason, ShardId};
+use pando_cluster_map::ClusterMap;
+use pando_proto::mds::Placement;
+use pando_proto::osd::ObjectToken;
+use pando_proto::{Epoch, Error, Ino, Reason, ShardId, SubtreeId};
 use rustc_hash::FxHashMap;
 
-use crate::inode::Inode;
+use crate::inode::{Inode, placement};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::pipeline::redo::decode_record;
 use crate::records::Key;
+use crate::snapshots::ShownCache;
 
 /// The read of one page of a range.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -56,6 +60,37 @@ pub struct Excerpt {
     missing_keys: BTreeSet<Key>,
     missing_pages: BTreeSet<Scan>,
     round: u32,
+}
+
+/// An identity with limited rights (R74).
+pub trait Identity {
+    /// Returns true if the identity may read in a subtree.
+    fn may_read_in(&self, subtree: SubtreeId) -> bool;
+    /// Returns the token by which the identity reads the objects of a file (R76).
+    fn read_token(&self, map: &ClusterMap, epoch: Epoch, ino: Ino, inode: &Inode) -> Option<ObjectToken>;
+}
+
+/// The circumstances of one run of a reader.
+pub struct ReadContext<'a> {
+    /// The records that the shell has fetched for the request.
+    pub excerpt: &'a mut Excerpt,
+    /// The newest map of the rank.
+    pub map: &'a ClusterMap,
+    /// The inodes below `.snapshots` that the rank has cached.
+    pub cache: &'a mut ShownCache,
+    /// `None` for a client that may do everything.
+    pub identity: Option<&'a dyn Identity>,
+    /// The epoch of the tokens for objects (R54).
+    pub token_epoch: Epoch,
+}
+
+impl ReadContext<'_> {
+    /// Returns the placement of a file, with the token for reads of its objects.
+    pub(crate) fn placement_with_token(&self, ino: Ino, inode: &Inode) -> Option<Placement> {
+        let placement = placement(inode)?;
+        let token = self.identity.and_then(|identity| identity.read_token(self.map, self.token_epoch, ino, inode));
+        Some(Placement { token_epoch: self.token_epoch.0, token, ..placement })
+    }
 }
 
 /// Decodes a copy of a value, so that a cached record does not keep a whole answer of the pool alive (I8).

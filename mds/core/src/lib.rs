@@ -21,7 +21,7 @@
 //! | `sweep/`, `pacer` | what the sweep frees, and in which order; the rests of background jobs |
 //! | `pipeline` | the commit order |
 //! | `records`, `pool_io` | keys on disk; reads and writes of the metadata pool |
-//! | `excerpt` | the records that one read of a snapshot has fetched |
+//! | `excerpt` | the records that one read of a snapshot, a trash or the usage has fetched |
 //! | `object_history` | the known holes of a file, and the losses that are older than its objects |
 //! | `check` | contradictions between records, for `pando fsck` and the simulator |
 //! | `repair/` | the plan and the steps of `pando fsck --repair`, and files with lost parts |
@@ -87,7 +87,6 @@ pub use known_limits::{DirectoryLimit, InheritedLimits};
 pub use merge::Merging;
 pub use namespace::Namespace;
 pub use ops::create::spread_shard;
-pub use ops::usage::may_see_usage;
 pub use pacer::Pacer;
 pub use placement::{Placement, stored_body};
 pub use spill::SpillContent;

@@ -2,7 +2,6 @@
 
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
-pub(crate) use pando_mds_core::sweep::Holdings;
 use pando_proto::Error;
 use pando_proto::mds::HoldingsRecord;
 

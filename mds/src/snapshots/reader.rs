@@ -1,64 +1,23 @@
-//! The fetches for the readers of the core: below `.snapshots`, for clones, and for lent contents (R106, R107, R109).
+//! The readers of the core with the rights of one request: for `.snapshots`, clones and lent contents (R106, R107, R109).
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_cluster_map::ClusterMap;
-use pando_mds_core::excerpt::Excerpt;
-use pando_mds_core::records::Key;
-use pando_mds_core::snapshots::{
-    Filling, Identity, MAX_SLICE_INODES, PathRead, ReadContext, ShownCache, SliceRead, SourceRead, read_lent,
-};
+use pando_mds_core::excerpt::{Excerpt, Identity, ReadContext};
+use pando_mds_core::snapshots::{Filling, MAX_SLICE_INODES, PathRead, ShownCache, SliceRead, SourceRead, read_lent};
 use pando_mon_client::MapWatch;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{BorrowRequest, CloneTreeRequest, InodeRecord, ListSnapshotsResponse, Origin, SnapshotInfo};
 use pando_proto::osd::ObjectToken;
-use pando_proto::{ClientId, Epoch, Error, Ino, Reason, SubtreeId};
+use pando_proto::{ClientId, Epoch, Error, Ino, SubtreeId};
 
 use super::changer::info_of;
 use super::holdings;
 use crate::backends::{Backends, Records};
+use crate::excerpts::read_pool;
 use crate::permit::Permit;
-use crate::subtree::get_all;
-
-/// Pages that one reader fetches at the same time.
-const PARALLEL_PAGES: usize = 64;
-/// So many inodes fit into one answer of the pool, whatever extended attributes they have.
-const SAFE_KEYS: usize = 64;
-
-/// Runs a reader of the core, and fetches the records that it misses, until it has a result.
-pub(crate) async fn read_pool<T>(
-    records: &dyn Records,
-    mut read: impl FnMut(&mut Excerpt) -> Result<Option<T>, Error>,
-) -> Result<T, Error> {
-    let mut excerpt = Excerpt::default();
-    loop {
-        if let Some(found) = read(&mut excerpt)? {
-            return Ok(found);
-        }
-        let (keys, reads) = excerpt.take_missing();
-        let get = |keys: &[Key]| get_all(records, Vec::from(keys).into_iter());
-        let getting = async {
-            match get(&keys).await {
-                Err(error) if error.reason == Reason::TooLarge => {
-                    stream::iter(keys.chunks(SAFE_KEYS)).then(get).try_concat().await
-                }
-                values => values,
-            }
-        };
-        let scans = reads.iter().map(|it| records.scan(it.shard, it.start.clone(), it.end.clone(), it.limit));
-        let scanning = stream::iter(scans).buffered(PARALLEL_PAGES).try_collect::<Vec<_>>();
-        let (values, pages) = futures_util::future::try_join(getting, scanning).await?;
-        for (key, value) in keys.into_iter().zip(values) {
-            excerpt.add_value(key, value);
-        }
-        for (read, (page, next)) in reads.into_iter().zip(pages) {
-            excerpt.add_page(read, page, next.is_some());
-        }
-    }
-}
 
 /// Reads the next slice of a directory with this origin.
 pub(crate) async fn read_slice(
@@ -93,7 +52,10 @@ pub(crate) struct Reader {
 
 impl Reader {
     /// Runs a reader of the core with the rights of the request. Each run gets the newest map.
-    async fn run<T>(&self, mut read: impl FnMut(&mut ReadContext<'_>) -> Result<Option<T>, Error>) -> Result<T, Error> {
+    pub async fn run<T>(
+        &self,
+        mut read: impl FnMut(&mut ReadContext<'_>) -> Result<Option<T>, Error>,
+    ) -> Result<T, Error> {
         let identity = self.permit.as_deref().map(|permit| permit as &dyn Identity);
         let run = |excerpt: &mut Excerpt| {
             let map = self.maps.current();

@@ -1,64 +1,34 @@
 //! Operations whose answers come from records that no cache holds. The namespace finds the directory, and checks the
 //! permissions. A task then reads the pool, and completes the answer.
 
-use std::cell::OnceCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::cell::{OnceCell, RefCell};
+use std::collections::VecDeque;
 use std::rc::Rc;
-use std::sync::Arc;
 
-use bytes::Bytes;
-use futures_util::future::try_join_all;
-use pando_cluster_map::ClusterMap;
 use pando_mds_core::api::{BatchId, Done, Reads};
-use pando_mds_core::records::Key;
+use pando_mds_core::trash::{PassedWays, TrashRead};
+use pando_mds_core::usage::UsageRead;
 use pando_proto::mds::OperationResult;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::{Epoch, Error, ShardId};
+use pando_proto::{Error, Ino};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::actor::Subtree;
 use super::errors::overloaded;
 use super::job::Job;
 use super::messages::Event;
-use super::trash_reads::{PassedWays, TrashRead};
-use super::usage_reads::read_usage;
-use crate::backends::{Io, Records};
-use crate::ownership::Ownership;
-use crate::permit::Permit;
+use crate::backends::Io;
 use crate::trace::Cause;
 
 /// Answers that one subtree reads at the same time (I8).
 const MAX_POOL_READS: usize = 8;
 
-/// Keys in one call to the pool.
-const MAX_KEYS: usize = 256;
-
-/// Returns the values of keys in any shards, in the same order.
-pub(crate) async fn get_all(
-    records: &dyn Records,
-    keys: impl Iterator<Item = Key>,
-) -> Result<Vec<Option<Bytes>>, Error> {
-    let mut by_shard = BTreeMap::<ShardId, Vec<(usize, Bytes)>>::new();
-    let mut values = Vec::new();
-    for key in keys {
-        by_shard.entry(key.shard()).or_default().push((values.len(), key.encode()));
-        values.push(None);
-    }
-    let calls = by_shard.iter().flat_map(|(shard, keys)| keys.chunks(MAX_KEYS).map(|keys| (*shard, keys)));
-    let calls = calls.map(|(shard, keys)| records.get(shard, keys.iter().map(|(_, key)| key.clone()).collect()));
-    let found = try_join_all(calls).await?.into_iter().flatten();
-    for ((at, _), value) in by_shard.values().flatten().zip(found) {
-        values[*at] = value;
-    }
-    Ok(values)
-}
-
 /// The order and the limit of these reads.
 pub(super) struct PoolReads {
     permits: Rc<Semaphore>,
     /// Set by the first read of the trash.
-    trash_ways: OnceCell<Rc<PassedWays>>,
+    trash_ways: OnceCell<Rc<RefCell<PassedWays>>>,
     /// Reads that begin when all batches up to this one are settled, in the order of the batches.
     waiting: VecDeque<(BatchId, oneshot::Sender<()>)>,
 }
@@ -98,37 +68,25 @@ impl PoolReads {
     }
 }
 
-/// The state of the actor from which the read for one job begins.
-pub(super) struct PoolRead {
-    pub records: Rc<dyn Records>,
-    /// The newest map, because the client may have set a quota or emptied the trash a moment ago (R14).
-    pub map: Arc<ClusterMap>,
-    pub own: Ownership,
-    pub now: i64,
-    pub permit: Option<Rc<Permit>>,
-    /// The token for objects (R54).
-    pub token: Epoch,
-}
-
 impl Subtree {
     /// Begins the reads that an answer still needs. Returns the job if its answer is complete.
     pub(super) fn read_pool_for(&mut self, job: Job, done: &Done) -> Option<Job> {
         let (Some(op), Ok(result)) = (job.work.op(), &done.result) else { return Some(job) };
-        let read = || PoolRead {
-            records: Rc::clone(&self.deps.backends.records),
-            map: self.deps.maps.current(),
-            own: self.own,
-            now: self.now,
-            permit: job.permit.clone(),
-            token: self.view.token(),
-        };
+        let subtree = self.own.subtree;
         let reading: Io<Reply> = match (op, &result.result) {
             (Op::GetUsage(request), Some(Reply::GetUsage(found))) => {
-                Box::pin(read_usage(read(), request.clone(), found.clone(), self.namespace.counted_usage()))
+                let counted = self.namespace.counted_usage();
+                let read = UsageRead { request: request.clone(), dir: Ino(found.ino), subtree, counted };
+                let reader = self.reader_for(&job);
+                Box::pin(async move { reader.run(|context| read.run(context)).await.map(Reply::GetUsage) })
             }
             (Op::ReadTrash(request), Some(Reply::ReadTrash(found))) => {
+                let read = TrashRead { request: request.clone(), dir: Ino(found.ino), subtree, now: self.now };
+                let reader = self.reader_for(&job);
                 let ways = Rc::clone(self.pool_reads.trash_ways.get_or_init(Rc::default));
-                Box::pin(TrashRead { pool: read(), ways, request: request.clone() }.run(found.clone()))
+                Box::pin(async move {
+                    reader.run(|context| read.run(context, &mut ways.borrow_mut())).await.map(Reply::ReadTrash)
+                })
             }
             _ => return Some(job),
         };

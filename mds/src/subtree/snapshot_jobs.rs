@@ -61,7 +61,7 @@ impl ChangeStep {
 }
 
 impl Subtree {
-    fn reader_for(&self, job: &Job) -> Reader {
+    pub(super) fn reader_for(&self, job: &Job) -> Reader {
         Reader {
             backends: self.deps.backends.clone(),
             maps: self.deps.maps.clone(),

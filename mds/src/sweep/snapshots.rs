@@ -13,7 +13,7 @@ use pando_proto::{Error, ShardId};
 
 use super::Sweep;
 use crate::background::{ClusterJob, Job, JobStatus, for_each_page, within_page_time};
-use crate::snapshots::read_pool;
+use crate::excerpts::read_pool;
 
 /// Probes of one page that run at the same time.
 const PARALLEL_PROBES: usize = 8;

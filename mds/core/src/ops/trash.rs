@@ -1,4 +1,4 @@
-//! The directory at which a read of the trash begins. The shell adds the entries, which it reads from the pool (R99).
+//! The directory at which a read of the trash begins. `trash/read.rs` adds the entries from the pool (R99).
 
 use pando_proto::mds::{ReadTrashRequest, ReadTrashResponse};
 use pando_proto::{Errno, Ino, MAX_NAME_BYTES, MAX_PATH_BYTES};

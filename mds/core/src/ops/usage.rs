@@ -1,7 +1,7 @@
-//! The directory whose usage a client asks for. The shell adds the numbers, which it reads from the pool (R96).
+//! The directory whose usage a client asks for. `usage/read.rs` adds the numbers from the pool (R96).
 
 use pando_proto::Errno;
-use pando_proto::mds::{Caller, GetUsageRequest, GetUsageResponse, InodeRecord};
+use pando_proto::mds::{GetUsageRequest, GetUsageResponse};
 
 use crate::inode::is_dir;
 use crate::interrupt::OpResult;
@@ -25,9 +25,4 @@ pub(crate) fn run(view: &mut View<'_>, request: &GetUsageRequest) -> OpResult<Ge
         who.check(&inode, READ | EXECUTE)?;
     }
     Ok(GetUsageResponse { ino: ino.0, ..GetUsageResponse::default() })
-}
-
-/// Returns true if a user may see the usage of a directory in the list of its parent.
-pub fn may_see_usage(caller: Option<&Caller>, dir: &InodeRecord) -> bool {
-    Credentials::new(caller).may(dir, READ | EXECUTE)
 }

@@ -44,7 +44,6 @@ pub(crate) use self::places::Places;
 pub use self::reads::{PathRead, SourceRead, read_lent};
 pub use self::shown::ShownCache;
 pub use self::slice::{MAX_SLICE_INODES, SliceRead};
-pub use self::tree::{Identity, ReadContext};
 use crate::Namespace;
 use crate::api::{Change, Write};
 use crate::inode::{Inode, encode, is_dir, is_file};

@@ -13,10 +13,10 @@ use pando_proto::snapshots::{DIRECTORY, number_in};
 use pando_proto::{ClientId, Epoch, Errno, Error, Ino, Reason, SubtreeId};
 
 use super::numbers::{number_in_path, path_of_number, unknown_number};
-use super::tree::{ReadContext, Request, SnapshotTree};
+use super::tree::{Request, SnapshotTree};
 use super::{read_only, removed, sharing};
 use crate::Namespace;
-use crate::excerpt::{Excerpt, for_shell};
+use crate::excerpt::{Excerpt, ReadContext, for_shell};
 use crate::inode::Inode;
 use crate::interrupt::OpResult;
 use crate::permission::Credentials;

@@ -7,19 +7,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
-use pando_proto::mds::{Attr, BodyRecord, InodeRecord, Placement, Target};
+use pando_proto::mds::{Attr, BodyRecord, Placement, Target};
 use pando_proto::mon::Snapshot;
-use pando_proto::osd::ObjectToken;
 use pando_proto::snapshots::{DIRECTORY, name_of};
-use pando_proto::{Epoch, Errno, Error, Ino, Reason, SubtreeId};
+use pando_proto::{Errno, Error, Ino, Reason, SubtreeId};
 use rustc_hash::FxHashMap;
 
 use super::records::AtSnapshot;
-use super::shown::{Shown, ShownCache};
+use super::shown::Shown;
 use super::{Places, read_only, unknown};
 use crate::cache::names::Page;
-use crate::excerpt::{Excerpt, collect_all};
-use crate::inode::{Dentry, Inode, is_dir, placement};
+use crate::excerpt::{ReadContext, collect_all};
+use crate::inode::{Dentry, Inode, is_dir};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::object_history::sparse_objects;
 use crate::permission::{Credentials, READ, WRITE};
@@ -31,28 +30,6 @@ use crate::resolve::{RemainingPath, Tree};
 /// Entries in one page of a listing, and the bytes of their bodies.
 const MAX_PAGE_ENTRIES: u32 = 512;
 const MAX_PAGE_BODY_BYTES: usize = 1 << 20;
-
-/// An identity with limited rights (R74).
-pub trait Identity {
-    /// Returns true if the identity may read in a subtree.
-    fn may_read_in(&self, subtree: SubtreeId) -> bool;
-    /// Returns the token by which the identity reads the objects of a file (R76).
-    fn read_token(&self, map: &ClusterMap, epoch: Epoch, ino: Ino, inode: &InodeRecord) -> Option<ObjectToken>;
-}
-
-/// The circumstances of one run of a reader.
-pub struct ReadContext<'a> {
-    /// The records that the shell has fetched for the request.
-    pub excerpt: &'a mut Excerpt,
-    /// The newest map of the rank.
-    pub map: &'a ClusterMap,
-    /// The cache of the rank.
-    pub cache: &'a mut ShownCache,
-    /// `None` for a client that may do everything.
-    pub identity: Option<&'a dyn Identity>,
-    /// The epoch of the tokens for objects (R54).
-    pub token_epoch: Epoch,
-}
 
 /// The part of a read that outlives its runs.
 #[derive(Debug)]
@@ -260,11 +237,8 @@ impl Tree for SnapshotTree<'_, '_> {
         if !who.may(inode, READ) {
             return None;
         }
-        let placement = placement(inode)?;
-        let ReadContext { map, identity, token_epoch, .. } = *self.context;
-        let token = identity.and_then(|identity| identity.read_token(map, token_epoch, ino, inode));
-        let spared_until = map.spared_until(sparse_objects(ino, inode));
-        Some(Placement { token_epoch: token_epoch.0, token, spared_until, ..placement })
+        let spared_until = self.context.map.spared_until(sparse_objects(ino, inode));
+        Some(Placement { spared_until, ..self.context.placement_with_token(ino, inode)? })
     }
 
     fn path_in_snapshot(&self, ino: Ino) -> Option<Target> {

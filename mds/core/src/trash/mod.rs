@@ -1,18 +1,19 @@
 //! Deletions that a trash keeps (R99).
 //!
 //! Each removed name leaves a record `h/` at its directory. When the inode ends, it is saved as `g/`, and its body and
-//! objects stay where they are. Only the sweep deletes these records. `entries` shows them to a reader.
+//! objects stay where they are. Only the sweep deletes these records. `read` shows them to a caller.
 
 mod entries;
 mod in_force;
+mod read;
 mod retentions;
 
 use bytes::Bytes;
 use pando_proto::mds::{RemovalManner, RemovedNameRecord, Remover, Retention, SavedInodeRecord};
 use pando_proto::{Ino, SubtreeId};
 
-pub use self::entries::{FoundInode, Reader};
 pub use self::in_force::Trash;
+pub use self::read::{PassedWays, TrashRead};
 pub(crate) use self::retentions::extend_retention;
 pub use self::retentions::retentions_of;
 use crate::data::check_writable;

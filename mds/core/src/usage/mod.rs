@@ -9,12 +9,14 @@
 //! | `mod` | the state between two steps, and the calls of the shell |
 //! | `changes` | the changes of a batch |
 //! | `quotas` | the checks of outcomes against the quotas in the map |
+//! | `read` | the stored totals, for a client and for the parent subtree |
 //! | `room` | the room that a quota leaves, and the growth that needs it |
 //! | `step` | a step |
 //! | `walk` | its slice of the walk |
 
 mod changes;
 mod quotas;
+mod read;
 mod room;
 mod step;
 mod walk;
@@ -29,6 +31,7 @@ use rustc_hash::FxHashMap;
 
 use self::changes::Changes;
 pub use self::quotas::file_of_refused_report;
+pub use self::read::{UsageRead, read_borders};
 pub(crate) use self::room::unnamed_size;
 pub use self::room::{Growth, Room};
 pub use self::step::StepOutcome;

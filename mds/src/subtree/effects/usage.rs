@@ -1,18 +1,19 @@
 //! Events and effects of the counting and of the quotas (R96, R97).
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use pando_mds_core::api::Outcome;
-use pando_mds_core::usage::{StepOutcome, file_of_refused_report};
+use pando_mds_core::usage::{StepOutcome, file_of_refused_report, read_borders};
 use pando_proto::Error;
 use pando_proto::mon::ReportQuotaRequest;
 
+use crate::excerpts::read_pool;
 use crate::subtree::actor::Subtree;
 use crate::subtree::counting::{CountingEffect, CountingEvent, INTERVAL};
 use crate::subtree::job::{Job, Work};
 use crate::subtree::messages::Event;
 use crate::subtree::quotas::{QuotaEvent, REPORT_PAUSE};
-use crate::subtree::usage_reads::read_borders;
 
 impl Subtree {
     /// Passes an event to the counting, and carries out its effects.
@@ -21,10 +22,11 @@ impl Subtree {
         for effect in self.counting.handle(event, &mut self.namespace, now) {
             match effect {
                 CountingEffect::ReadBorders => {
-                    let children = self.view.map.children(self.own.subtree).map(|(_, child)| child.clone()).collect();
+                    let map = Arc::clone(&self.view.map);
+                    let own = self.own.subtree;
                     let records = Rc::clone(&self.deps.backends.records);
                     self.tasks.spawn(async move {
-                        let borders = read_borders(&*records, children).await;
+                        let borders = read_pool(&*records, |excerpt| read_borders(excerpt, &map, own)).await;
                         if borders.is_err() {
                             // A subtree that drains reads again at once.
                             tokio::time::sleep(INTERVAL).await;

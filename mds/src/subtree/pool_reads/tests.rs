@@ -1,15 +1,19 @@
 //! The order of the reads of the pool, and their answers about the usage and the trash.
 
+use bytes::Bytes;
 use futures_util::FutureExt as _;
-use pando_cluster_map::Subtree;
+use pando_cluster_map::{ClusterMap, Subtree};
+use pando_mds_core::excerpt::{Excerpt, ReadContext};
+use pando_mds_core::records::Key;
 use pando_mds_core::trash::Trash;
+use pando_mds_core::usage::read_borders;
 use pando_proto::mds::*;
 use pando_proto::mon::TrashHistory;
-use pando_proto::{Errno, Ino};
+use pando_proto::{Epoch, Errno, Ino, SubtreeId};
 
 use super::{Reply, *};
+use crate::excerpts::read_pool;
 use crate::subtree::tests::rig::*;
-use crate::subtree::usage_reads::read_borders;
 
 const SECOND: i64 = 1_000_000_000;
 
@@ -17,9 +21,15 @@ fn user() -> Option<Caller> {
     Some(Caller { uid: 5, gid: 5, ..Caller::default() })
 }
 
-fn pool_read(tree: &Tree, map: &ClusterMap) -> PoolRead {
-    let records = Rc::new(tree.pool.clone());
-    PoolRead { records, map: Arc::new(map.clone()), own: OWN, now: tree.context.now, permit: None, token: map.epoch }
+fn run<T>(
+    tree: &Tree,
+    map: &ClusterMap,
+    mut read: impl FnMut(&mut ReadContext<'_>) -> Result<Option<T>, Error>,
+) -> Result<T, Error> {
+    let cache = &mut Default::default();
+    let with_context =
+        |excerpt: &mut Excerpt| read(&mut ReadContext { excerpt, map, cache, identity: None, token_epoch: map.epoch });
+    read_pool(&tree.pool, with_context).now_or_never().unwrap()
 }
 
 #[test]
@@ -62,10 +72,9 @@ fn counted() -> (Tree, ClusterMap) {
 
 fn get_usage(tree: &mut Tree, map: &ClusterMap, request: GetUsageRequest) -> GetUsageResponse {
     let Reply::GetUsage(found) = tree.run(Op::GetUsage(request.clone())) else { unreachable!() };
-    match read_usage(pool_read(tree, map), request, found, tree.namespace.counted_usage()).now_or_never() {
-        Some(Ok(Reply::GetUsage(answer))) => answer,
-        other => panic!("{other:?}"),
-    }
+    let read =
+        UsageRead { request, dir: Ino(found.ino), subtree: OWN.subtree, counted: tree.namespace.counted_usage() };
+    run(tree, map, |context| read.run(context)).unwrap()
 }
 
 #[test]
@@ -119,10 +128,14 @@ fn r96_the_border_of_a_child_has_its_totals_of_its_own_counting() {
     let child = |(root, since)| {
         pool.put(Key::Usage(Ino(root)), &record);
         let parent_dir = Some(Ino(root + 1));
-        Subtree { root: Ino(root), parent_dir, name: b"name".into(), counted_since: Epoch(since), ..Subtree::default() }
+        let parent = Some(OWN.subtree);
+        (
+            SubtreeId(root),
+            Subtree { root: Ino(root), parent, parent_dir, counted_since: Epoch(since), ..Subtree::default() },
+        )
     };
-    let children = [(50, 4), (60, 5)].map(child).into();
-    let borders = read_borders(&pool, children).now_or_never().unwrap().unwrap();
+    let map = ClusterMap { subtrees: [(50, 4), (60, 5)].map(child).into(), ..ClusterMap::default() };
+    let borders = read_pool(&pool, |excerpt| read_borders(excerpt, &map, OWN.subtree)).now_or_never().unwrap().unwrap();
     let found: Vec<_> =
         borders.iter().map(|(root, it)| (root.0, it.dir.0, it.totals.bytes, it.unnamed_bytes)).collect();
     assert_eq!(found, [(50, 51, 8, 3), (60, 61, 0, 0)]);
@@ -132,7 +145,7 @@ fn r96_the_border_of_a_child_has_its_totals_of_its_own_counting() {
 struct Trashed {
     tree: Tree,
     map: ClusterMap,
-    ways: Rc<PassedWays>,
+    ways: RefCell<PassedWays>,
 }
 
 impl Trashed {
@@ -145,15 +158,13 @@ impl Trashed {
         for op in ops {
             tree.run(op);
         }
-        Self { tree, map, ways: Rc::default() }
+        Self { tree, map, ways: RefCell::default() }
     }
 
     fn read(&self, request: ReadTrashRequest) -> Result<ReadTrashResponse, Errno> {
-        let read = TrashRead { pool: pool_read(&self.tree, &self.map), ways: Rc::clone(&self.ways), request };
-        match read.run(ReadTrashResponse { ino: OWN.root.0, ..Default::default() }).now_or_never().unwrap() {
-            Ok(Reply::ReadTrash(answer)) => Ok(answer),
-            other => Err(other.unwrap_err().errno),
-        }
+        let read = TrashRead { request, dir: OWN.root, subtree: OWN.subtree, now: self.tree.context.now };
+        run(&self.tree, &self.map, |context| read.run(context, &mut self.ways.borrow_mut()))
+            .map_err(|error| error.errno)
     }
 
     fn keys(&self, request: ReadTrashRequest) -> Vec<TrashKey> {
