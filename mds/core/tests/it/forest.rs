@@ -1,25 +1,40 @@
 //! Several subtrees over one store, compared with a model of one tree. Splits, merges and moves at any time must not
 //! change a result. A client follows crossings and remembers routes. Operations on several subtrees are transactions.
+//!
+//! The same histories have files in objects, ACLs, snapshots, clones, shared copies, trashes, usage, quotas and the sweep.
+//! All decisions are those of the cores, under a real cluster map. The files here only play the shells.
 
+mod cases;
 mod client;
+mod clones;
+mod data;
+mod map;
 mod paths;
 mod random;
+mod reads;
+mod snapshots;
+mod sweep;
 mod transaction;
+mod trash;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use pando_mds_core::api::{BatchId, Change, Context, Done, Fetch, Located, Outcome, Write};
+use pando_cluster_map::ClusterMap;
+use pando_mds_core::api::{BatchId, Change, Context, Done, Fetch, FollowUp, Limits, Located, Outcome, Write};
 use pando_mds_core::records::Key;
+use pando_mds_core::trash::Trash;
+use pando_mds_core::usage::file_of_refused_report;
 use pando_mds_core::{Config, Export, Namespace, SubtreeBounds};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{self, CacheItem, Operation, OrphanRecord, Target};
-use pando_proto::{ClientId, Errno, Error, Ino, Reason, ShardId, SubtreeId};
+use pando_proto::{ClientId, Epoch, Errno, Error, Ino, Reason, ShardId, SubtreeId};
 use prost::Message as _;
 
 use crate::model::{Id, Model, ROOT};
-use crate::rig::{Store, ino_of, read_store, write};
+use crate::rig::{Objects, Store, ino_of, read_store, write};
 use transaction::TransactionOutcome;
 
 /// Holder of the records that a split needs.
@@ -49,7 +64,11 @@ pub enum Warmth {
 /// Subtree at its owner.
 pub struct Served {
     pub ns: Namespace,
-    pending: VecDeque<(BatchId, Vec<Write>)>,
+    /// The cluster map as far as the owner knows it.
+    map: Arc<ClusterMap>,
+    pending: VecDeque<(BatchId, Vec<Write>, Vec<FollowUp>)>,
+    /// The batch of the last step of the counting.
+    counted_in: Option<BatchId>,
     next_batch: u64,
     /// Sessions that have not reclaimed their handles.
     awaited: BTreeSet<u64>,
@@ -68,8 +87,20 @@ pub struct Forest {
     pub now: i64,
     pub page: usize,
     pub client: client::Client,
-    next_number: BTreeMap<ShardId, u64>,
-    next_subtree: u64,
+    /// The map at the mons.
+    cluster: Arc<ClusterMap>,
+    objects: Objects,
+    snapshots: snapshots::Snapshots,
+    sweep: sweep::Sweep,
+    trash: trash::Trashes,
+    /// The last content that was lent.
+    lent: Option<clones::Lent>,
+    /// The limits of the clients, if they have any.
+    limits: Option<Limits>,
+    /// The largest number of inodes in one slice of a fill.
+    slice_inodes: usize,
+    /// Counts the names that have to differ, such as the keys of the records `c/`.
+    serial: u64,
 }
 
 /// Answer of one subtree to an operation.
@@ -82,7 +113,7 @@ pub enum Answer {
 impl Served {
     fn new(ns: Namespace) -> Self {
         let (pending, awaited) = (VecDeque::new(), BTreeSet::new());
-        Self { ns, pending, next_batch: 1, awaited, export: None, waiters: 0 }
+        Self { ns, map: Arc::default(), pending, counted_in: None, next_batch: 1, awaited, export: None, waiters: 0 }
     }
 }
 
@@ -99,9 +130,17 @@ impl Forest {
             now: 0,
             page: 1000,
             client: client::Client::default(),
-            next_number: BTreeMap::new(),
-            next_subtree: 2,
+            cluster: map::new_cluster(),
+            objects: Objects::default(),
+            snapshots: snapshots::Snapshots::default(),
+            sweep: sweep::Sweep::default(),
+            trash: trash::Trashes::default(),
+            lent: None,
+            limits: None,
+            slice_inodes: 512,
+            serial: 0,
         };
+        forest.map_changed();
         let served = forest.at(ROOT_SUBTREE);
         let root = served.ns.create_root(&Context::default()).unwrap();
         commit(served, root);
@@ -114,16 +153,32 @@ impl Forest {
     }
 
     fn context(&self, subtree: SubtreeId, client: u64) -> Context {
-        let awaited = self.served[&subtree].awaited.contains(&client);
-        Context { now: self.now, client: ClientId(client), awaited, ..Context::default() }
+        let Served { awaited, map, .. } = &self.served[&subtree];
+        Context {
+            now: self.now,
+            client: ClientId(client),
+            awaited: awaited.contains(&client),
+            keeping: Trash::of(map, subtree).map(|trash| trash.keeping(map, self.now)),
+            map_epoch: map.epoch.0,
+            limits: self.limits.clone(),
+            ..Context::default()
+        }
     }
 
     /// Makes the oldest batch of a subtree durable.
     pub fn durable(&mut self, subtree: SubtreeId) {
         let served = self.served.get_mut(&subtree).unwrap();
-        let Some((batch, writes)) = served.pending.pop_front() else { return };
+        let Some((batch, writes, follow_up)) = served.pending.pop_front() else { return };
+        self.serial += 1;
+        let key = || Key::UsageChanges(ShardId(0), subtree, Epoch(1), self.serial);
+        self.store.extend(served.ns.ledger_mut().seal(batch, key).map(|record| (record.key, record.value)));
         writes.iter().for_each(|one| write(&mut self.store, one));
         served.ns.durable(batch);
+        for FollowUp::Purge(ino, record) in follow_up {
+            self.objects.purge(ino, &record);
+            let done = served.ns.purge_done(ino);
+            commit(served, done);
+        }
     }
 
     pub fn flush(&mut self, subtree: SubtreeId) {
@@ -132,10 +187,52 @@ impl Forest {
         }
     }
 
+    pub fn flush_all(&mut self) {
+        self.subtrees().into_iter().for_each(|subtree| self.flush(subtree));
+    }
+
+    fn subtrees(&self) -> Vec<SubtreeId> {
+        self.served.keys().copied().collect()
+    }
+
+    /// Runs a change that no client has asked for.
+    fn run_own(&mut self, subtree: SubtreeId, change: impl Fn(&mut Namespace, &Context) -> Outcome) {
+        let context = self.context(subtree, 0);
+        let served = self.at(subtree);
+        served.waiters += 1;
+        let waiter = served.waiters;
+        loop {
+            match change(&mut self.at(subtree).ns, &context) {
+                Outcome::Missing(fetches) => self.fetch(subtree, &fetches, Some(waiter)),
+                Outcome::NeedInos(shard) => self.add_inos(subtree, shard),
+                Outcome::Wait(ino) => self.unblock(subtree, ino),
+                Outcome::Done(done) => {
+                    self.at(subtree).ns.unpin(waiter);
+                    done.result.unwrap();
+                    if let Some(change) = done.change {
+                        commit(self.at(subtree), change);
+                    }
+                    return;
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    /// Ends the purge that blocks an inode.
+    fn unblock(&mut self, subtree: SubtreeId, ino: Ino) {
+        assert!(self.at(subtree).ns.is_blocked(ino), "Wait names a blocked inode");
+        self.flush(subtree);
+    }
+
     fn fetch(&mut self, subtree: SubtreeId, fetches: &[Fetch], waiter: Option<u64>) {
         assert!(!fetches.is_empty());
-        let served = self.served.get_mut(&subtree).unwrap();
         for fetch in fetches {
+            if let Fetch::Fill(dir) = fetch {
+                self.fill(subtree, *dir);
+                continue;
+            }
+            let served = self.served.get_mut(&subtree).unwrap();
             let token = served.ns.begin_fetch(fetch);
             if let Some(waiter) = waiter {
                 served.ns.pin(waiter, fetch);
@@ -158,13 +255,6 @@ impl Forest {
         }
     }
 
-    fn add_inos(&mut self, subtree: SubtreeId, shard: ShardId) {
-        let next = self.next_number.entry(shard).or_insert(2);
-        let first = Ino::new(shard, *next).unwrap();
-        *next += 100;
-        self.at(subtree).ns.add_inos(first, 100);
-    }
-
     /// Runs an operation in one subtree until it has an answer.
     pub fn run_at(&mut self, subtree: SubtreeId, client: u64, operation: &Operation) -> Answer {
         let mut context = self.context(subtree, client);
@@ -177,8 +267,30 @@ impl Forest {
         let served = self.at(subtree);
         served.waiters += 1;
         let waiter = served.waiters;
+        let op = operation.op.as_ref().unwrap();
+        match self.read_source(subtree, client, op) {
+            Ok(source) => context.source = source,
+            Err(error) => return Answer::Done(Err(error)),
+        }
         for _ in 0..5000 {
-            match self.at(subtree).ns.apply(operation, &context) {
+            let served = self.at(subtree);
+            let outcome = served.ns.apply(operation, &context);
+            if let Err(error) = served.ns.check_quotas(&served.map, ClientId(client), op, &outcome, std::iter::empty())
+            {
+                if let Some(ino) = file_of_refused_report(op, &outcome) {
+                    let truncation = served.ns.drop_unreported(ino, &context).unwrap();
+                    commit(served, truncation);
+                }
+                served.ns.unpin(waiter);
+                return Answer::Done(Err(error));
+            }
+            match outcome {
+                Outcome::Wait(ino) => self.unblock(subtree, ino),
+                Outcome::NeedSpill(ino) => self.spill(subtree, ino, waiter),
+                Outcome::TruncateFirst(_, change) => {
+                    commit(served, change);
+                    self.flush(subtree);
+                }
                 Outcome::Missing(fetches) => self.fetch(subtree, &fetches, Some(waiter)),
                 Outcome::NeedInos(shard) => self.add_inos(subtree, shard),
                 Outcome::NeedRoutes(children) => {
@@ -199,7 +311,7 @@ impl Forest {
                 }
                 Outcome::Cross { crossings, reads } => {
                     let last = reads.iter().max().copied();
-                    let pending = |served: &Served| served.pending.front().map(|(batch, _)| *batch);
+                    let pending = |served: &Served| served.pending.front().map(|(batch, ..)| *batch);
                     while last.is_some_and(|last| pending(&self.served[&subtree]).is_some_and(|batch| batch <= last)) {
                         self.durable(subtree);
                     }
@@ -226,7 +338,11 @@ impl Forest {
                     context.awaited = self.context(subtree, client).awaited;
                 }
                 Outcome::Done(done) => {
-                    self.at(subtree).ns.unpin(waiter);
+                    let read = served.ns.snapshot_read(op, &served.map);
+                    served.ns.unpin(waiter);
+                    if let Some(read) = read {
+                        return Answer::Done(self.answer_from_snapshot(subtree, read));
+                    }
                     if let Some(change) = done.change {
                         self.check_old_records(subtree, &change);
                         commit(self.at(subtree), change);
@@ -275,6 +391,7 @@ impl Forest {
                 inherited_limit: None,
             });
         }
+        self.deliver_map();
     }
 
     /// Opens a subtree under a new epoch, which waits for the handles of all sessions (R19).
@@ -307,24 +424,7 @@ impl Forest {
     }
 
     pub fn remove_orphan(&mut self, subtree: SubtreeId, ino: Ino) {
-        let context = self.context(subtree, 0);
-        let served = self.at(subtree);
-        served.waiters += 1;
-        let waiter = served.waiters;
-        loop {
-            match self.at(subtree).ns.remove_orphan(ino, &context) {
-                Outcome::Missing(fetches) => self.fetch(subtree, &fetches, Some(waiter)),
-                Outcome::Done(done) => {
-                    self.at(subtree).ns.unpin(waiter);
-                    done.result.unwrap();
-                    if let Some(change) = done.change {
-                        commit(self.at(subtree), change);
-                    }
-                    return;
-                }
-                other => panic!("{other:?}"),
-            }
-        }
+        self.run_own(subtree, |ns, context| ns.remove_orphan(ino, context));
     }
 
     fn cancel_export(&mut self, subtree: SubtreeId) {
@@ -379,10 +479,9 @@ impl Forest {
         };
         self.at(parent).ns.unpin(SPLIT_WAITER);
         self.cancel_export(parent);
-        self.flush(parent);
+        self.drain(parent);
         assert!(self.at(parent).ns.is_unblocked());
-        let child = SubtreeId(self.next_subtree);
-        self.next_subtree += 1;
+        let child = self.split_in_map(parent, (parent_dir, root), id, &adopted);
         self.map.insert(child, Entry { root, id, parent: Some((parent, parent_dir)), route: 1 });
         for adopted in adopted {
             self.map.get_mut(&adopted).unwrap().parent.as_mut().unwrap().0 = child;
@@ -414,21 +513,23 @@ impl Forest {
             return Err(Error::posix(Errno::ENOTEMPTY));
         }
         let warm = [Warmth::Both, Warmth::Parent, Warmth::None][self.now as usize % 3];
-        self.merge(child, warm);
-        Ok(())
+        // A directory with a quota, a trash or snapshots stays.
+        if self.merge(child, warm) { Ok(()) } else { Err(Error::posix(Errno::EBUSY)) }
     }
 
-    /// Merges a subtree without children into its parent, with the caches of both, of the parent, or of none.
-    pub fn merge(&mut self, child: SubtreeId, warm: Warmth) {
-        let Some((parent, _)) = self.map[&child].parent else { return };
+    /// Merges a subtree without children into its parent, with the caches of both, of the parent, or of none. Returns false
+    /// if the map refuses that.
+    pub fn merge(&mut self, child: SubtreeId, warm: Warmth) -> bool {
+        let Some((parent, _)) = self.map[&child].parent else { return false };
         if self.map.values().any(|entry| entry.parent.is_some_and(|(above, _)| above == child)) {
-            return;
+            return false;
+        }
+        self.flush(parent);
+        self.rename_root(child);
+        if !self.merge_in_map(child, parent) {
+            return false;
         }
         self.cancel_export(parent);
-        self.flush(parent);
-        self.flush(child);
-        self.rename_root(child);
-        self.flush(child);
         self.map.remove(&child);
         let part = self.served.remove(&child).unwrap().ns;
         self.merged.insert(child, parent);
@@ -446,6 +547,7 @@ impl Forest {
         }
         self.open(parent, whole);
         self.map_changed();
+        true
     }
 
     /// Begins or continues a copy of the cache. After the first pass, the rounds copy what has changed.
@@ -460,7 +562,7 @@ impl Forest {
 
     /// Moves the subtree to another rank, with the copied cache and the last changes.
     pub fn move_subtree(&mut self, subtree: SubtreeId, cramped: bool) {
-        self.flush(subtree);
+        self.drain(subtree);
         let served = self.at(subtree);
         let (export, mut items) = served.export.take().unwrap_or_else(|| (served.ns.begin_export(), Vec::new()));
         let mut delta = served.ns.export_delta(export);
@@ -483,6 +585,15 @@ impl Forest {
         self.map_changed();
     }
 
+    /// Lets another rank take over a subtree, with nothing but the records.
+    pub fn take_over(&mut self, subtree: SubtreeId) {
+        self.flush(subtree);
+        let ns = Namespace::new(self.at(subtree).ns.config().clone());
+        self.open(subtree, ns);
+        self.map_changed();
+        self.recover_usage_changes(subtree);
+    }
+
     /// The subtree that contains a directory of the model.
     pub fn subtree_of(&self, mut id: Id) -> SubtreeId {
         loop {
@@ -503,23 +614,30 @@ impl Forest {
         self.map.values().any(|entry| entry.id == id)
     }
 
-    /// Closes all files, and checks that the records are exactly those of the model.
+    /// Closes all files, ends all that keeps earlier states, and checks that the records are exactly those of the model.
     pub fn end(mut self) {
         for client in CLIENTS {
             self.close_all(client);
         }
-        let subtrees: Vec<_> = self.served.keys().copied().collect();
+        self.end_features();
+        let subtrees = self.subtrees();
         for subtree in &subtrees {
             CLIENTS.iter().for_each(|client| self.reclaimed(*subtree, *client));
             self.cancel_export(*subtree);
             self.rename_root(*subtree);
             self.flush(*subtree);
         }
-        crate::random::check_store(&self.store, &self.model, &Default::default());
+        self.sweep_until_done();
+        let was_counted = self.store.extract_if(.., |key, _| key[0] == b'u').count() > 0;
+        crate::random::check_store(&self.store, &self.model, &self.objects);
         for subtree in subtrees {
             let ns = &mut self.at(subtree).ns;
             while ns.evict(100) {}
             let usage = ns.usage();
+            // The counting keeps records in memory.
+            if was_counted {
+                continue;
+            }
             assert_eq!(usage.pinned_bytes, 0, "nothing is dirty, open or pinned");
             assert!(usage.meta_bytes + usage.body_bytes <= ns.config().budget_bytes, "I8: {usage:?}");
         }
@@ -528,13 +646,11 @@ impl Forest {
 }
 
 fn commit(served: &mut Served, change: Change) {
-    assert!(change.follow_up.is_empty(), "no objects here");
     if change.writes.is_empty() {
         return served.ns.commit_memory(change);
     }
     let batch = BatchId(served.next_batch);
     served.next_batch += 1;
-    let writes = change.writes.clone();
+    served.pending.push_back((batch, change.writes.clone(), change.follow_up.to_vec()));
     served.ns.commit(change, batch);
-    served.pending.push_back((batch, writes));
 }

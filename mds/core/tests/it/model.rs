@@ -1,6 +1,10 @@
 //! Simple POSIX file system in memory, for comparison.
 
+pub mod acl;
+mod copies;
+
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use pando_proto::Errno;
 use pando_proto::mds::{FileKind, RenameMode};
@@ -23,6 +27,18 @@ pub struct Node {
     pub mtime: i64,
     pub ctime: i64,
     pub xattrs: BTreeMap<String, Vec<u8>>,
+    /// A clone has made the node.
+    pub is_cloned: bool,
+    /// A clone has left out entries of this directory. Its counts include them until it is filled.
+    pub lacks_entries: bool,
+}
+
+/// A name that was removed or replaced.
+#[derive(Clone, Debug)]
+pub struct Removed {
+    pub dir: Id,
+    pub name: String,
+    pub id: Id,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -37,6 +53,14 @@ pub struct Open {
 pub struct Model {
     pub nodes: BTreeMap<Id, Node>,
     pub handles: BTreeMap<(u64, u64), Open>,
+    /// The removed names that the test has not taken yet.
+    pub removed: Vec<Removed>,
+    /// The last state of each node that has neither a name nor a handle.
+    pub ended: BTreeMap<Id, Rc<Node>>,
+    /// The directory of the name that each node has lost last.
+    pub last_directories: BTreeMap<Id, Id>,
+    /// The top directory, if this is a snapshot. No path leaves it.
+    pub top: Option<Id>,
     next: Id,
 }
 
@@ -46,6 +70,18 @@ type Res<T> = Result<T, Errno>;
 enum Spot {
     Node(Id, Errno),
     Name { dir: Id, name: String, found: Option<Id>, slash: bool },
+}
+
+/// Returns true if these permission bits allow an access by a user other than root. Each user has a group of his number.
+pub fn mode_allows(node: &Node, mode: u32, uid: u32, mask: u32) -> bool {
+    let shift = if uid == node.uid {
+        6
+    } else if uid == node.gid {
+        3
+    } else {
+        0
+    };
+    (mode >> shift) & mask == mask
 }
 
 impl Model {
@@ -64,38 +100,42 @@ impl Model {
             mtime: 0,
             ctime: 0,
             xattrs: BTreeMap::new(),
+            is_cloned: false,
+            lacks_entries: false,
         };
-        Self { nodes: BTreeMap::from([(ROOT, root)]), handles: BTreeMap::new(), next: 2 }
+        let nodes = BTreeMap::from([(ROOT, root)]);
+        Self {
+            nodes,
+            handles: BTreeMap::new(),
+            removed: Vec::new(),
+            ended: BTreeMap::new(),
+            last_directories: BTreeMap::new(),
+            top: None,
+            next: 2,
+        }
     }
 
     pub fn node(&self, id: Id) -> &Node {
         &self.nodes[&id]
     }
 
-    fn edit(&mut self, id: Id) -> &mut Node {
+    pub fn edit(&mut self, id: Id) -> &mut Node {
         self.nodes.get_mut(&id).unwrap()
     }
 
-    fn is_dir(&self, id: Id) -> bool {
+    pub fn is_dir(&self, id: Id) -> bool {
         self.node(id).kind == FileKind::Directory
     }
 
     pub fn may(&self, uid: u32, id: Id, mask: u32) -> bool {
         let node = self.node(id);
-        let shift = if uid == node.uid {
-            6
-        } else if uid == node.gid {
-            3
-        } else {
-            0
-        };
         if uid == 0 {
             return mask & 1 == 0 || self.is_dir(id) || node.mode & 0o111 != 0;
         }
-        (node.mode >> shift) & mask == mask
+        node.acl_allows(uid, mask).unwrap_or_else(|| mode_allows(node, node.mode, uid, mask))
     }
 
-    fn check(&self, uid: u32, id: Id, mask: u32) -> Res<()> {
+    pub fn check(&self, uid: u32, id: Id, mask: u32) -> Res<()> {
         if self.may(uid, id, mask) { Ok(()) } else { Err(Errno::EACCES) }
     }
 
@@ -128,7 +168,7 @@ impl Model {
             names.reverse();
             names
         };
-        let (mut names, mut here, mut links) = (split(path), ROOT, 0);
+        let (mut names, mut here, mut links) = (split(path), self.top.unwrap_or(ROOT), 0);
         let mut special = Errno::EBUSY;
         while let Some(name) = names.pop() {
             let slash = name.ends_with('/');
@@ -143,6 +183,9 @@ impl Model {
                 continue;
             }
             if name == ".." {
+                if self.top == Some(here) {
+                    return Err(Errno::EXDEV);
+                }
                 here = self.node(here).parent;
                 special = Errno::ENOTEMPTY;
                 continue;
@@ -159,6 +202,9 @@ impl Model {
                     }
                     let target = &self.node(id).target;
                     if target.starts_with('/') {
+                        if self.top.is_some() {
+                            return Err(Errno::EXDEV);
+                        }
                         here = ROOT;
                     }
                     special = Errno::EBUSY;
@@ -202,7 +248,8 @@ impl Model {
         let id = self.next;
         self.next += 1;
         let blank = Node { parent: dir, ..Model::new().nodes[&ROOT].clone() };
-        let node = Node { kind, mode, uid, gid, nlink, atime: now, mtime: now, ctime: now, ..blank };
+        let mut node = Node { kind, mode, uid, gid, nlink, atime: now, mtime: now, ctime: now, ..blank };
+        node.inherit_acl(self.node(dir));
         self.nodes.insert(id, node);
         let parent = self.edit(dir);
         parent.names.insert(name.to_owned(), id);
@@ -211,7 +258,12 @@ impl Model {
         Ok(id)
     }
 
-    fn unnamed(&mut self, now: i64, id: Id) {
+    /// Removes a name for good.
+    fn delete_name(&mut self, now: i64, dir: Id, name: &str) {
+        let id = self.node(dir).names[name];
+        self.remove_name(now, dir, name);
+        self.removed.push(Removed { dir, name: name.to_owned(), id });
+        self.last_directories.insert(id, dir);
         let node = self.edit(id);
         node.nlink = if node.kind == FileKind::Directory { 0 } else { node.nlink - 1 };
         node.ctime = now;
@@ -220,7 +272,8 @@ impl Model {
 
     fn forget(&mut self, id: Id) {
         if self.node(id).nlink == 0 && !self.handles.values().any(|open| open.id == id) {
-            self.nodes.remove(&id);
+            let node = self.nodes.remove(&id).unwrap();
+            self.ended.insert(id, Rc::new(node));
         }
     }
 
@@ -265,8 +318,7 @@ impl Model {
         if self.is_dir(id) {
             return Err(Errno::EISDIR);
         }
-        self.remove_name(now, dir, &name);
-        self.unnamed(now, id);
+        self.delete_name(now, dir, &name);
         Ok(())
     }
 
@@ -283,8 +335,7 @@ impl Model {
         if !self.node(id).names.is_empty() {
             return Err(Errno::ENOTEMPTY);
         }
-        self.remove_name(now, dir, &name);
-        self.unnamed(now, id);
+        self.delete_name(now, dir, &name);
         Ok(())
     }
 
@@ -376,8 +427,7 @@ impl Model {
             if !self.node(other).names.is_empty() {
                 return Err(Errno::ENOTEMPTY);
             }
-            self.remove_name(now, b, &bn);
-            self.unnamed(now, other);
+            self.delete_name(now, b, &bn);
         }
         self.remove_name(now, a, &an);
         self.put_name(now, b, bn, id);
@@ -417,7 +467,7 @@ impl Model {
         }
     }
 
-    fn written(&mut self, now: i64, root: bool, id: Id) {
+    pub fn written(&mut self, now: i64, root: bool, id: Id) {
         let node = self.edit(id);
         (node.mtime, node.ctime) = (now, now);
         if !root {
@@ -535,6 +585,7 @@ impl Model {
             return Err(Errno::EPERM);
         }
         node.mode = if uid != 0 && uid != node.gid { mode & !0o2000 } else { mode };
+        node.copy_mode_to_acl();
         node.ctime = now;
         Ok(id)
     }

@@ -402,11 +402,14 @@ fn handle_of(x: u16) -> (u64, u64) {
 pub fn check_attr(attr: &Attr, model: &Model, id: Id) {
     let node = model.node(id);
     let size = if node.kind == FileKind::Symlink { node.target.len() } else { node.data.len() };
+    let mode = attr.mode_with_acl.unwrap_or(attr.mode);
     assert_eq!(
-        (attr.kind(), attr.mode, attr.uid, attr.gid, attr.nlink, attr.size, attr.mtime, attr.ctime, attr.atime),
-        (node.kind, node.mode, node.uid, node.gid, node.nlink, size as u64, node.mtime, node.ctime, node.atime),
+        (attr.kind(), mode, attr.uid, attr.gid, attr.size, attr.mtime, attr.ctime, attr.atime),
+        (node.kind, node.mode, node.uid, node.gid, size as u64, node.mtime, node.ctime, node.atime),
     );
-    assert_eq!(attr.entries, node.names.len() as u64);
+    if !(attr.is_shared && node.lacks_entries) {
+        assert_eq!((attr.nlink, attr.entries), (node.nlink, node.names.len() as u64));
+    }
 }
 
 /// Checks that the records are exactly those of the model (I7).
@@ -466,6 +469,7 @@ pub fn check_store(store: &Store, model: &Model, objects: &Objects) {
     assert_eq!(seen.len(), model.nodes.len(), "each node of the model has an inode");
     assert!(left.is_empty(), "I7: records too many: {:?}", left.keys().collect::<Vec<_>>());
     assert!(living.is_empty(), "I7: objects of nobody: {living:?}");
+    assert_eq!(objects.copies(), [], "R103: copies that nobody reads");
     assert_eq!(findings(store), []);
 }
 

@@ -68,20 +68,35 @@ pub struct Rig {
 
 /// Returns the key in the store, which has all shards. The inode number names the shard, except that of a moved body.
 pub fn stored_key(key: &Key) -> Bytes {
-    match key {
-        Key::MovedBody(shard, _) => [&key.encode()[..], &shard.0.to_be_bytes()].concat().into(),
-        _ => key.encode(),
+    let encoded = key.encode();
+    if encoded[0] == b'b' && key.shard() != ino_of(&encoded).shard() {
+        return [&encoded[..], &key.shard().0.to_be_bytes()].concat().into();
     }
+    encoded
 }
 
 /// Reverses [`stored_key`].
 pub fn key_of(stored: &Bytes) -> Key {
     match stored[..] {
-        [b'b', .., high, low] if stored.len() == 11 => {
-            Key::MovedBody(ShardId(u16::from_be_bytes([high, low])), ino_of(stored))
+        [b'b', .., high, low] if stored.len() % 8 == 3 => {
+            Key::decode(ShardId(u16::from_be_bytes([high, low])), &stored.slice(..stored.len() - 2)).unwrap()
         }
-        _ => Key::decode(ino_of(stored).shard(), stored).unwrap(),
+        [b'b', ..] => Key::decode(ino_of(stored).shard(), stored).unwrap(),
+        _ => Key::decode(ShardId(0), stored).unwrap(),
     }
+}
+
+/// Returns a page of a range in one shard, and the start of the next page.
+pub fn read_page(
+    store: &Store,
+    shard: ShardId,
+    start: Bytes,
+    end: Bytes,
+    limit: usize,
+) -> (Vec<(Bytes, Bytes)>, Option<Bytes>) {
+    let mut records = store.range(start..end).filter(|(key, _)| key_of(key).shard() == shard);
+    let page = records.by_ref().take(limit).map(|(key, value)| (key.clone(), value.clone())).collect();
+    (page, records.next().map(|(key, _)| key.clone()))
 }
 
 /// Returns a fill shard and crowded shards for a random number (R82).
@@ -202,15 +217,8 @@ impl Rig {
     }
 
     pub fn purge_one(&mut self, ino: Ino, record: &PurgeRecord) {
-        let (size, from) = (record.object_size, record.from);
-        let bytes = self.objects.file(ino).1;
-        assert!(bytes.len() as u64 <= record.max_size, "R23: objects lie below max_size");
-        if !from.is_multiple_of(size) {
-            self.objects.trim(ino, from / size, record.generation, Some((from % size) as usize));
-        }
-        for index in from.div_ceil(size)..record.max_size.div_ceil(size) {
-            self.objects.trim(ino, index, record.generation, None);
-        }
+        assert!(self.objects.file(ino).1.len() as u64 <= record.max_size, "R23: objects lie below max_size");
+        self.objects.purge(ino, record);
         let done = self.ns.purge_done(ino);
         self.commit(done);
     }

@@ -59,6 +59,14 @@ pub fn targets_of(op: &mut Op) -> Vec<&mut Target> {
         Op::Readlink(r) => r.target.iter_mut().collect(),
         Op::Readdir(r) => r.target.iter_mut().collect(),
         Op::SetXattr(r) => r.target.iter_mut().collect(),
+        Op::GetXattr(r) => r.target.iter_mut().collect(),
+        Op::ListXattr(r) => r.target.iter_mut().collect(),
+        Op::CloneTree(r) => r.target.iter_mut().collect(),
+        Op::Lend(r) => r.target.iter_mut().collect(),
+        Op::Borrow(r) => r.target.iter_mut().collect(),
+        Op::Unshare(r) => r.target.iter_mut().collect(),
+        Op::ReadTrash(r) => r.target.iter_mut().collect(),
+        Op::GetUsage(r) => r.target.iter_mut().collect(),
         _ => Vec::new(),
     }
 }
@@ -149,7 +157,7 @@ impl Forest {
     }
 
     /// The subtree into which a subtree was merged, or the subtree itself (R10).
-    fn heir(&self, mut subtree: SubtreeId) -> SubtreeId {
+    pub fn heir(&self, mut subtree: SubtreeId) -> SubtreeId {
         while let Some(into) = self.merged.get(&subtree) {
             subtree = *into;
         }

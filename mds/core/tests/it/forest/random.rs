@@ -1,5 +1,7 @@
 //! Random operations on a forest.
 
+mod features;
+
 use bytes::Bytes;
 use pando_mds_core::Config;
 use pando_proto::mds::operation::Op;
@@ -8,53 +10,105 @@ use pando_proto::mds::*;
 use pando_proto::{Errno, Error, Ino, SubtreeId};
 use proptest::prelude::*;
 
+use super::reads::Source;
 use super::{Forest, Warmth};
+use crate::model::{Model, ROOT};
 use crate::random::{MODES, PATHS, RENAMES, TARGETS, bytes_of, caller, check_attr};
 use crate::rig::{at, config, mkdir, placement_of};
 
 const HANDLES: u64 = 3;
 const MAX_SUBTREES: usize = 6;
+/// The kinds of steps for names, handles and subtrees. Those of `features` follow.
+const PLAIN_STEPS: u8 = 53;
 
-#[derive(Clone, Copy, Debug)]
-struct Step {
-    what: u8,
-    a: usize,
-    b: usize,
-    x: u16,
-    uid: u32,
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Step {
+    pub what: u8,
+    /// The two paths, see [`path_of`].
+    pub a: usize,
+    pub b: usize,
+    pub x: u16,
+    pub uid: u32,
 }
 
+/// All kinds of steps.
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    steps_of(0u8..53)
+    steps_of(0..features::STEPS, 4 * PATHS.len(), 200)
+}
+
+/// Only names, handles and subtrees, on few paths.
+fn plain_steps() -> impl Strategy<Value = Vec<Step>> {
+    steps_of(0..PLAIN_STEPS, PATHS.len(), 150)
 }
 
 /// Many splits and merges, and no renames.
 fn divisions() -> impl Strategy<Value = Vec<Step>> {
-    steps_of(prop_oneof![3 => 0u8..12, 3 => 15u8..34, 1 => 47u8..53, 2 => Just(34), 2 => Just(37), 1 => 38u8..44])
+    let what = prop_oneof![3 => 0u8..12, 3 => 15u8..34, 1 => 47u8..53, 2 => Just(34), 2 => Just(37), 1 => 38u8..44];
+    steps_of(what, PATHS.len(), 150)
 }
 
-fn steps_of(what: impl Strategy<Value = u8>) -> impl Strategy<Value = Vec<Step>> {
+fn steps_of(what: impl Strategy<Value = u8>, paths: usize, most: usize) -> impl Strategy<Value = Vec<Step>> {
     let uid = prop_oneof![6 => Just(0u32), 1 => Just(1), 1 => Just(2)];
-    let step = (what, 0..PATHS.len(), 0..PATHS.len(), any::<u16>(), uid);
-    prop::collection::vec(step.prop_map(|(what, a, b, x, uid)| Step { what, a, b, x, uid }), 1..150)
+    let step = (what, 0..paths, 0..paths, any::<u16>(), uid);
+    prop::collection::vec(step.prop_map(|(what, a, b, x, uid)| Step { what, a, b, x, uid }), 1..most)
+}
+
+/// Returns one of the fixed paths. A higher number gives a path that exists in the model, or a name in one of its
+/// directories.
+fn path_of(model: &Model, number: usize) -> String {
+    match PATHS.get(number) {
+        Some(path) => (*path).to_owned(),
+        None if number.is_multiple_of(3) => name_in_directory(model, number),
+        None => existing(model, number, |_| true),
+    }
+}
+
+/// Returns the path of a node that is `wanted`, or the empty path.
+fn existing(model: &Model, number: usize, wanted: impl Fn(&crate::model::Node) -> bool) -> String {
+    let mut paths = model.paths_below(model.top.unwrap_or(ROOT));
+    paths.retain(|(_, id)| wanted(model.node(*id)));
+    paths.get(number % paths.len().max(1)).map(|(path, _)| path.clone()).unwrap_or_default()
+}
+
+fn name_in_directory(model: &Model, number: usize) -> String {
+    let dir = existing(model, number / 3, |node| node.kind == FileKind::Directory);
+    format!("{dir}{}{}", if dir.is_empty() { "" } else { "/" }, ["a", "e", "f", "g", "h"][number % 5])
 }
 
 impl Forest {
     /// Runs an operation on the forest, then on the model.
-    fn check(&mut self, step: Step, op: Op, model: impl FnOnce(&mut Self) -> Result<(), Errno>) -> Option<Reply> {
+    pub fn check(&mut self, step: Step, op: Op, model: impl FnOnce(&mut Self) -> Result<(), Errno>) -> Option<Reply> {
         let result = self.run(1, step.uid, op.clone());
         let got = result.as_ref().map(|_| ()).map_err(|error| error.errno);
+        if got.is_err_and(|errno| self.may_refuse(&op, errno)) {
+            return None;
+        }
         let expected = model(self);
         // Each side of a rename between subtrees checks its own name. If several errors apply, the order may differ.
-        let both_refuse = matches!(op, Op::Rename(_)) && got.is_err() && expected.is_err();
+        // Each subtree on the way to a clone checks its source first.
+        let both_refuse = matches!(op, Op::Rename(_) | Op::CloneTree(_)) && got.is_err() && expected.is_err();
         assert!(got == expected || both_refuse, "{step:?} {op:?} gave {result:?}, the model {expected:?}");
+        self.note_removed_names();
         result.ok()
+    }
+
+    /// Returns true for a refusal that depends on the map. `probe_quota` checks the exact answers of quotas.
+    fn may_refuse(&self, op: &Op, errno: Errno) -> bool {
+        let is_fixed =
+            |id: &SubtreeId| self.cluster.check_not_fixed(*id).is_err() || self.cluster.cover_lost_by_merge(*id) > 0;
+        match (op, errno) {
+            (Op::Rmdir(_) | Op::Rename(_), Errno::EBUSY) => self.map.keys().any(is_fixed),
+            (Op::Rmdir(_) | Op::Unlink(_) | Op::SetXattr(_) | Op::Lend(_) | Op::Stat(_), _) => false,
+            (Op::SetAttr(request), _) if request.size.unwrap_or(0) == 0 => false,
+            _ => errno == Errno::EDQUOT && self.has_quota(),
+        }
     }
 
     fn step(&mut self, step: Step) {
         self.now += 1;
         let (now, uid, x) = (self.now, step.uid, step.x);
-        let (path, other) = (PATHS[step.a], PATHS[step.b]);
+        let [path, other] = &[step.a, step.b].map(|number| path_of(&self.model, number));
+        let (path, other) = (path.as_str(), other.as_str());
         let caller = caller(uid);
         match step.what {
             0..=4 => {
@@ -68,9 +122,11 @@ impl Forest {
                     data: data.clone().into(),
                     umask: 0,
                 });
+                let in_objects =
+                    self.stat(path).and_then(|it| it.placement).is_some_and(|it| it.home() == DataHome::Objects);
                 self.check(step, op, |forest| {
                     let how = (true, false, true);
-                    forest.model.write_file(now, uid, path, how, &data, 0o644, |_| false).map(|_| ())
+                    forest.model.write_file(now, uid, path, how, &data, 0o644, |_| in_objects).map(|_| ())
                 });
             }
             5..=8 => {
@@ -101,10 +157,9 @@ impl Forest {
                 let op = Op::Symlink(SymlinkRequest { caller, target: at(path), link_target });
                 self.check(step, op, |forest| forest.model.symlink(now, uid, path, text).map(|_| ()));
             }
-            18..=20 => self.look(step, path),
+            18..=20 => self.look(Source::Living, step, path),
             21 => {
-                // A reclaimed handle does not count as opened by root, so its writes clear the setuid bit.
-                let mode = MODES[usize::from(x) % MODES.len()] & 0o1777;
+                let mode = MODES[usize::from(x) % MODES.len()];
                 let request =
                     SetAttrRequest { caller, target: at(path), follow: true, mode: Some(mode), ..Default::default() };
                 self.check(step, Op::SetAttr(request), |forest| forest.model.chmod(now, uid, path, mode).map(|_| ()));
@@ -116,7 +171,7 @@ impl Forest {
                 self.check(step, Op::SetAttr(request), |forest| forest.model.chown(now, uid, path, owner).map(|_| ()));
             }
             23 => {
-                let size = u64::from(x % 60);
+                let size = u64::from(x % 120).saturating_sub(20);
                 let request =
                     SetAttrRequest { caller, target: at(path), follow: true, size: Some(size), ..Default::default() };
                 self.check(step, Op::SetAttr(request), |forest| {
@@ -147,23 +202,24 @@ impl Forest {
             34..=36 => {
                 if self.map.len() < MAX_SUBTREES {
                     self.split(path, x % 4 != 0);
-                    self.sweep();
+                    self.look_at_all();
                 }
             }
             37 => {
                 let subtree = self.some_subtree(x).unwrap();
                 self.leave_something_unfinished(subtree, path);
                 self.merge(subtree, [Warmth::Both, Warmth::Parent, Warmth::Both, Warmth::None][usize::from(x / 8 % 4)]);
-                self.sweep();
+                self.look_at_all();
             }
             38..=41 => {
                 let subtree = self.some_subtree(x).unwrap();
                 self.copy(subtree, [1, 1, 100, 500, 5000][usize::from(x / 16 % 5)]);
             }
+            PLAIN_STEPS.. => self.feature_step(step, path),
             _ => {
                 let subtree = self.some_subtree(x).unwrap();
                 self.move_subtree(subtree, x % 5 == 0);
-                self.sweep();
+                self.look_at_all();
             }
         }
     }
@@ -184,81 +240,16 @@ impl Forest {
         self.map.keys().nth(usize::from(x) % self.map.len()).copied()
     }
 
-    /// Compares attributes, content and listing of a path with the model.
-    fn look(&mut self, step: Step, path: &str) {
-        let uid = step.uid;
-        let follow = step.x.is_multiple_of(2);
-        let op = Op::Stat(StatRequest { caller: caller(uid), target: at(path), follow });
-        let found = self.model.find(uid, path, follow);
-        if let Some(Reply::Stat(reply)) = self.check(step, op, |_| found.map(|_| ())) {
-            check_attr(&reply.attr.unwrap(), &self.model, found.unwrap());
-        }
-        let op = Op::ReadFile(ReadFileRequest { caller: caller(uid), target: at(path), ..Default::default() });
-        let content = self.model.read_file(uid, path);
-        let expected = content.as_ref().map(|_| ()).map_err(|errno| *errno);
-        if let Some(Reply::ReadFile(reply)) = self.check(step, op, |_| expected) {
-            assert_eq!(reply.body.unwrap(), content.unwrap(), "I10: {path}");
-        }
-        self.list(step, path);
+    /// Compares all fixed paths with the model.
+    fn look_at_all(&mut self) {
+        PATHS.iter().for_each(|path| self.look(Source::Living, Step::default(), path));
     }
 
-    fn list(&mut self, step: Step, path: &str) {
-        let (mut after, mut found) = (Bytes::new(), Vec::new());
-        let expected = self.model.list(step.uid, path);
-        loop {
-            let request = ReaddirRequest {
-                caller: caller(step.uid),
-                target: at(path),
-                after: after.clone(),
-                limit: u32::from(step.x % 5),
-                want_attrs: step.x & 8 == 0,
-                want_bodies: step.x & 16 == 0,
-                ..Default::default()
-            };
-            let dir = expected.is_ok().then(|| self.model.find(step.uid, path, true).unwrap());
-            // Without search permission, a listing contains only names.
-            let searchable = dir.is_some_and(|dir| self.model.may(step.uid, dir, 1));
-            let wanted = searchable && (request.want_attrs || request.want_bodies);
-            let outcome = expected.as_ref().map(|_| ()).map_err(|errno| *errno);
-            let Some(Reply::Readdir(page)) = self.check(step, Op::Readdir(request), |_| outcome) else { return };
-            assert!(page.end || !page.entries.is_empty(), "a page makes progress");
-            for entry in &page.entries {
-                let name = String::from_utf8(entry.name.to_vec()).unwrap();
-                let id = self.model.node(dir.unwrap()).names[&name];
-                let foreign = self.is_root(id) || self.subtrees_with(id).len() > 1;
-                assert!(foreign || entry.attr.is_some() == wanted, "{name} of {path}");
-                assert!(entry.attr.is_none() || !self.is_root(id), "R15: the root is not answered by the parent");
-                if let Some(attr) = &entry.attr {
-                    check_attr(attr, &self.model, id);
-                }
-                found.push((name, entry.kind()));
-            }
-            if page.end {
-                break;
-            }
-            after = page.entries.last().unwrap().name.clone();
-        }
-        assert_eq!(Ok(found), expected, "{path}");
-    }
-
-    /// Compares all paths with the model.
-    fn sweep(&mut self) {
-        for (a, path) in PATHS.iter().enumerate() {
-            let step = Step { what: 0, a, b: 0, x: 0, uid: 0 };
-            self.look(step, path);
-        }
-    }
-
-    /// Compares the attributes of all paths, for root and for another user.
+    /// Compares the attributes of all fixed paths, for root and for another user.
     fn stat_all(&mut self) {
-        for (a, path) in PATHS.iter().enumerate() {
+        for path in PATHS {
             for uid in [0, 1] {
-                let op = Op::Stat(StatRequest { caller: caller(uid), target: at(path), follow: true });
-                let found = self.model.find(uid, path, true);
-                let step = Step { what: 0, a, b: 0, x: 0, uid };
-                if let Some(Reply::Stat(reply)) = self.check(step, op, |_| found.map(|_| ())) {
-                    check_attr(&reply.attr.unwrap(), &self.model, found.unwrap());
-                }
+                self.look_at_attr(Source::Living, Step { uid, ..Step::default() }, path, true);
             }
         }
     }
@@ -282,6 +273,9 @@ impl Forest {
         };
         let result = self.open_handle(client, step.uid, request);
         let how = (read, write, create, false, false);
+        if result.as_ref().is_err_and(|error| error.errno == Errno::EDQUOT && create && self.has_quota()) {
+            return;
+        }
         let expected = self.model.open(now, step.uid, (client, handle), path, how, 0o640);
         assert_eq!(
             result.as_ref().map(|_| ()).map_err(|error: &Error| error.errno),
@@ -291,28 +285,16 @@ impl Forest {
     }
 
     fn write_step(&mut self, step: Step) {
-        let (x, now) = (step.x, self.now);
+        let x = step.x;
         let (client, handle) = handle_of(x);
-        let (offset, data) = (usize::from(x / 16 % 40), bytes_of(x, 20));
-        let write = |handle, ino| {
-            Op::Write(WriteRequest {
-                handle,
-                ino,
-                offset: offset as u64,
-                data: data.clone().into(),
-                ..Default::default()
-            })
-        };
-        let result = self.run_held(client, handle, write).map(|_| ()).map_err(|error| error.errno);
-        let expected = match self.model.handles.get(&(client, handle)) {
-            Some(_) => self.model.write_at(now, (client, handle), offset, &data),
-            None => Err(Errno::EBADF),
-        };
-        assert_eq!(result, expected, "{step:?}");
+        self.write_at((client, handle), usize::from(x / 16 % 80), &bytes_of(x, 40));
         let Some(open) = self.model.handles.get(&(client, handle)).cloned() else { return };
         let read = |handle, ino| Op::Read(ReadRequest { handle, ino, offset: 0, length: 1000 });
         match self.run_held(client, handle, read) {
-            Ok(Reply::Read(reply)) => assert_eq!(reply.data.unwrap(), self.model.node(open.id).data, "I10"),
+            Ok(Reply::Read(reply)) => {
+                let content = self.content(&reply.attr.unwrap(), reply.placement, reply.data.as_ref());
+                assert_eq!(content, self.model.node(open.id).data, "I10");
+            }
             Ok(other) => panic!("{other:?}"),
             Err(error) => assert!(!open.read || self.model.node(open.id).kind == FileKind::Directory, "{error}"),
         }
@@ -332,7 +314,7 @@ impl Forest {
             let target = Some(Target { base, path: Bytes::copy_from_slice(below.as_bytes()) });
             let op = Op::Stat(StatRequest { caller: None, target, follow: true });
             let result = self.follow(1, 0, op, subtree, vec![None]);
-            let whole = if below.is_empty() { path.to_owned() } else { format!("{path}/{below}") };
+            let whole = if below.is_empty() { path.to_owned() } else { format!("./{path}/{below}") };
             match (&result, self.model.find(0, &whole, true)) {
                 (Ok(Reply::Stat(reply)), Ok(id)) => check_attr(&reply.attr.unwrap(), &self.model, id),
                 (Err(error), Err(errno)) => assert_eq!(error.errno, errno, "{whole}"),
@@ -346,14 +328,21 @@ fn handle_of(x: u16) -> (u64, u64) {
     (u64::from(x % 2) + 1, u64::from(x / 2) % HANDLES + 1)
 }
 
-fn run(steps: Vec<Step>, budget_bytes: u64) {
-    let mut forest = Forest::new(Config { budget_bytes, inline_limit: 4096, ..config() });
+/// Returns a forest with some directories.
+pub fn planted(budget_bytes: u64) -> Forest {
+    let mut forest = Forest::new(Config { budget_bytes, spread_shards: 4, ..config() });
     for dir in ["a", "a/b", "a/b/c", "b", "d", "d/a"] {
         forest.run(1, 0, mkdir(dir)).unwrap();
         forest.model.mkdir(0, 0, dir, 0o755).unwrap();
     }
+    forest
+}
+
+fn run(mut forest: Forest, steps: Vec<Step>) {
     for step in steps {
         let changes_ways = matches!(step.what, 12..=14 | 21 | 22 | 45 | 46) && forest.map.len() > 1;
+        // The comparison of all paths fills the clones on them, so a part of the steps goes without it.
+        let changes_ways = changes_ways && step.a < PATHS.len();
         // R16: routes that were remembered before the change must not lead to wrong results after it.
         if changes_ways {
             forest.stat_all();
@@ -366,8 +355,10 @@ fn run(steps: Vec<Step>, budget_bytes: u64) {
         if changes_ways {
             forest.stat_all();
         }
-        let subtrees: Vec<_> = forest.served.keys().copied().collect();
-        for subtree in subtrees {
+        forest.note_removed_names();
+        forest.note_ended_entries();
+        forest.continue_slow_read();
+        for subtree in forest.subtrees() {
             while forest.at(subtree).ns.evict(100) {}
         }
     }
@@ -378,28 +369,48 @@ fn run(steps: Vec<Step>, budget_bytes: u64) {
 #[test]
 fn a_link_reports_the_error_of_its_first_path() {
     let steps = [(17, 14, 0, 30742), (17, 2, 0, 12007), (34, 1, 0, 0), (47, 21, 23, 0)];
-    run(steps.map(|(what, a, b, x)| Step { what, a, b, x, uid: 0 }).to_vec(), 64 << 20);
+    run(planted(64 << 20), steps.map(|(what, a, b, x)| Step { what, a, b, x, uid: 0 }).to_vec());
+}
+
+/// The budget for the cache of each subtree: so little that most operations fetch, or plenty.
+fn budgets() -> impl Strategy<Value = u64> {
+    prop_oneof![6_000u64..20_000, Just(64 << 20)]
+}
+
+/// Returns so many cases, unless PROPTEST_CASES asks for others.
+fn cases(cases: u32) -> ProptestConfig {
+    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
+    if std::env::var_os("PROPTEST_CASES").is_some() { config } else { ProptestConfig { cases, ..config } }
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(cases(24))]
+
+    #[test]
+    fn all_features_agree_with_the_model(steps in steps(), budget in budgets(), start: u16) {
+        run(planted(budget).with_features(start), steps);
+    }
+}
+
+proptest! {
+    #![proptest_config(cases(256))]
 
     #[test]
     #[ignore = "slow: .ci/run runs it"]
-    fn a_forest_agrees_with_one_tree(steps in steps()) {
-        run(steps, 64 << 20);
+    fn all_features_agree_with_the_model_in_more_histories(steps in steps(), budget in budgets(), start: u16) {
+        run(planted(budget).with_features(start), steps);
+    }
+
+    #[test]
+    #[ignore = "slow: .ci/run runs it"]
+    fn a_forest_agrees_with_one_tree(steps in plain_steps(), budget in budgets()) {
+        run(planted(budget), steps);
     }
 
     /// R11: the result does not depend on what the joined caches contained, or on unfinished look-ups.
     #[test]
     #[ignore = "slow: .ci/run runs it"]
-    fn r11_joined_caches_agree_with_one_tree(steps in divisions(), budget in prop_oneof![6_000u64..20_000, Just(64 << 20)]) {
-        run(steps, budget);
-    }
-
-    #[test]
-    #[ignore = "slow: .ci/run runs it"]
-    fn a_forest_agrees_with_one_tree_in_little_memory(steps in steps(), budget in 6_000u64..20_000) {
-        run(steps, budget);
+    fn r11_joined_caches_agree_with_one_tree(steps in divisions(), budget in budgets()) {
+        run(planted(budget), steps);
     }
 }

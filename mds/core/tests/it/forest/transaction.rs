@@ -262,6 +262,7 @@ impl Forest {
             let home = others.iter().find(|(_, record)| record.links.contains(change)).unwrap().0;
             self.check_locked(*home, Ino(change.ino), &Bytes::new());
         }
+        self.reparent_in_map(&own, &all);
         for moved in &own.more_reparenting {
             let child = SubtreeId(moved.child);
             self.map.get_mut(&child).unwrap().parent = Some((SubtreeId(moved.parent), Ino(moved.parent_dir)));
@@ -295,6 +296,8 @@ impl Forest {
         let outcome = loop {
             match self.at(subtree).ns.prepare(request, &context) {
                 PrepareOutcome::Missing(fetches) => self.fetch(subtree, &fetches, Some(WAITER)),
+                // A purge blocks an inode.
+                PrepareOutcome::Busy if !self.at(subtree).ns.is_unblocked() => self.flush(subtree),
                 other => break other,
             }
         };
@@ -347,19 +350,7 @@ impl Forest {
     }
 
     fn name_root(&mut self, subtree: SubtreeId, dir: Ino, name: &Bytes) {
-        let context = self.context(subtree, 0);
-        loop {
-            match self.at(subtree).ns.rename_root(dir, name, &context) {
-                Outcome::Missing(fetches) => self.fetch(subtree, &fetches, Some(WAITER)),
-                Outcome::Done(done) => {
-                    if let Some(change) = done.change {
-                        commit(self.at(subtree), change);
-                    }
-                    return self.at(subtree).ns.unpin(WAITER);
-                }
-                other => panic!("{other:?}"),
-            }
-        }
+        self.run_own(subtree, |ns, context| ns.rename_root(dir, name, context));
     }
 
     /// Checks R17 as the map does: true if the subtree `to` is below this directory of `from`.

@@ -93,16 +93,7 @@ impl Rig {
 
     /// Writes to objects. Returns false if one of them refuses the write because of its generation.
     pub fn try_put_objects(&mut self, ino: Ino, generation: u64, offset: u64, data: &[u8]) -> bool {
-        let (mut at, mut rest) = (offset, data);
-        while !rest.is_empty() {
-            let within = at % OBJECT_SIZE;
-            let (part, after) = rest.split_at(rest.len().min((OBJECT_SIZE - within) as usize));
-            if !self.objects.write(ino, at / OBJECT_SIZE, generation, within as usize, part) {
-                return false;
-            }
-            (at, rest) = (at + part.len() as u64, after);
-        }
-        true
+        self.objects.write_range(ino, generation, offset, data)
     }
 
     /// Returns the content of a file, from its body or from objects.

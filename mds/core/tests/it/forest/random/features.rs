@@ -1,0 +1,249 @@
+//! The random steps for objects, ACLs, snapshots, clones, shared copies, trashes, usage, quotas and the sweep.
+
+use std::rc::Rc;
+
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::*;
+
+use super::{Step, existing, name_in_directory, path_of};
+use crate::forest::reads::Source;
+use crate::forest::trash::SECOND;
+use crate::forest::{CLIENTS, Forest, ROOT_SUBTREE};
+use crate::model::{Node, ROOT, acl};
+use crate::random::{bytes_of, caller, findings};
+use crate::rig::{C, R, W, at, link, rmdir, symlink, unlink};
+
+/// The number of all kinds of steps.
+pub const STEPS: u8 = 125;
+const MAX_OPEN_SNAPSHOTS: usize = 4;
+/// No clone is made beyond so many nodes, because each one may double the tree.
+const MAX_NODES: usize = 60;
+/// The handle of a program that opens, writes and closes a file.
+const PROGRAM: (u64, u64) = (1, 9);
+
+fn is_file(node: &Node) -> bool {
+    node.kind == FileKind::File
+}
+
+impl Forest {
+    /// Begins with files of both layouts, hard links and subtrees, and with a random choice of the features.
+    pub fn with_features(mut self, x: u16) -> Self {
+        let has = |bit: u16| x >> bit & 1 == 1;
+        for (at, path) in ["a/e", "a/b/e", "a/b/f", "a/b/c/e", "d/e", "d/a/f"].into_iter().enumerate() {
+            self.write_as_program(path, 0, &vec![at as u8 + 1; [20, 100][at % 2]]);
+        }
+        for (existing, new) in [("a/b/e", "d/g"), ("d/e", "a/g")] {
+            self.check(Step::default(), link(existing, new), |it| it.model.link(0, 0, existing, new));
+        }
+        for (bit, path) in ["a", "a/b", "d"].into_iter().enumerate() {
+            if has(bit as u16) {
+                self.split(path, true);
+            }
+        }
+        if has(3) {
+            self.set_trash(self.some_subtree(x / 256).unwrap(), Some(3), false);
+        }
+        if has(4) {
+            self.set_quota(ROOT_SUBTREE, 0, 0, true);
+        }
+        if has(5) {
+            self.take_snapshot(self.some_subtree(x / 1024).unwrap(), false);
+        }
+        self.slice_inodes = if has(6) { 2 } else { 512 };
+        self
+    }
+
+    /// Opens or creates a file as root, writes to it, and closes it.
+    pub fn write_as_program(&mut self, path: &str, offset: usize, data: &[u8]) {
+        let (client, handle) = PROGRAM;
+        let request = OpenRequest { target: at(path), handle, flags: R | W | C, mode: 0o644, ..Default::default() };
+        if self.open_handle(client, 0, request).is_ok() {
+            self.model.open(self.now, 0, PROGRAM, path, (true, true, true, false, false), 0o644).unwrap();
+            self.write_at(PROGRAM, offset, data);
+            self.close(client, handle).unwrap();
+        }
+    }
+
+    pub(super) fn feature_step(&mut self, step: Step, path: &str) {
+        let Step { a, b, x, uid, .. } = step;
+        let now = self.now;
+        let subtree = self.some_subtree(x / 16).unwrap();
+        let file = &existing(&self.model, a, is_file);
+        let cloned = &existing(&self.model, a, |node| node.is_cloned);
+        let new_name = &name_in_directory(&self.model, b);
+        match step.what {
+            53..=56 => self.write_as_program(file, b, &bytes_of(x, 70)),
+            57 => self.write_as_program(new_name, 0, &bytes_of(x, 150)),
+            58 if x.is_multiple_of(3) => self.remove_tree(&existing(&self.model, a, |node| node.names.len() < 4)),
+            58 | 59 => drop(self.check(Step::default(), unlink(file), |it| it.model.unlink(now, 0, file))),
+            60 => self.move_body(file),
+            61 => {
+                // The symlink leads to a neighbour or up, with or without a slash.
+                let text = format!("{}{}", ["e", "f", "../e", "b", ".."][a % 5], ["", "/"][usize::from(x % 2)]);
+                self.check(Step::default(), symlink(new_name, &text), |it| {
+                    it.model.symlink(now, 0, new_name, &text).map(drop)
+                });
+            }
+            62..=65 => {
+                let name = [acl::ACCESS, acl::ACCESS, acl::DEFAULT][b % 3];
+                let entries = acl::acl_of(x);
+                let op = set_xattr(step, path, name, acl::encoded(&entries));
+                self.check(step, op, |forest| forest.model.set_acl(now, uid, path, name, &entries));
+            }
+            66 => {
+                let value = bytes_of(x, 9);
+                let op = set_xattr(step, path, "user.0", value.clone());
+                self.check(step, op, |forest| forest.model.set_xattr(now, uid, path, "user.0", &value));
+            }
+            67 | 68 => self.look_with_any_user(Source::Living, step, path),
+            69..=73 if self.open_snapshots().len() < MAX_OPEN_SNAPSHOTS => {
+                let number = self.take_snapshot(subtree, x.is_multiple_of(4));
+                self.read_snapshot(number, step);
+            }
+            69..=92 => self.snapshot_step(step, new_name),
+            93 => self.abort_cut(),
+            94 | 95 => self.fill_once(&existing(&self.model, a, |node| node.is_cloned && !node.names.is_empty())),
+            96 if x.is_multiple_of(2) => self.unshare(cloned),
+            96 => self.discard(step, cloned),
+            97 => self.look(Source::Living, step, cloned),
+            98 => self.slice_inodes = [1, 2, 4, 512][usize::from(x % 4)],
+            99 | 100 => {
+                self.lend(step, &existing(&self.model, a, |node| node.data.len() > 64));
+                self.borrow(step, new_name);
+            }
+            101 => self.borrow(step, new_name),
+            102 => self.set_trash(subtree, Some(u64::from(x % 4)), false),
+            103 if x.is_multiple_of(3) => self.set_trash(subtree, None, true),
+            103 if x % 3 == 1 => self.drop_trash(now - a as i64),
+            103 | 104 => self.now += SECOND,
+            105 | 106 => {
+                self.check_trash();
+                (0..x % 6).for_each(|_| _ = self.sweep_trash_once());
+                self.check_trash();
+            }
+            107..=111 => {
+                (0..x % 12).for_each(|_| _ = self.sweep_snapshots_once());
+                self.check_tokens();
+            }
+            112 | 113 => {
+                self.check_trash();
+                self.sweep_passes(1 + usize::from(x % 5));
+                self.check_everything();
+            }
+            114 => self.begin_token_period(),
+            115 if x.is_multiple_of(3) => self.restart_sweep(),
+            115 => self.fail_sweep(),
+            116 => {
+                let bytes = [0, 0, 200, 400, 700][a % 5];
+                self.set_quota(subtree, bytes, [0, 0, 6, 15, 30][b % 5], x.is_multiple_of(2));
+            }
+            117 => self.read_borders(subtree),
+            118..=120 => self.count_once(subtree, !x.is_multiple_of(4)),
+            121 => self.check_usage(),
+            122 | 123 => self.probe_quota(&existing(&self.model, a, |node| node.kind == FileKind::Directory), x),
+            _ => self.take_over(subtree),
+        }
+    }
+
+    /// Removes a path and all below it, as `rm -r` does.
+    fn remove_tree(&mut self, top: &str) {
+        let Ok(id) = self.model.find(0, top, false) else { return };
+        for (below, id) in self.model.paths_below(id).into_iter().rev().filter(|_| !top.is_empty()) {
+            let path = &if below.is_empty() { top.to_owned() } else { format!("{top}/{below}") };
+            self.now += 1;
+            if self.model.is_dir(id) {
+                self.check(Step::default(), rmdir(path), |it| it.model.rmdir(it.now, 0, path));
+            } else {
+                self.check(Step::default(), unlink(path), |it| it.model.unlink(it.now, 0, path));
+            }
+        }
+    }
+
+    /// Runs a step for one of the open snapshots.
+    fn snapshot_step(&mut self, step: Step, new_name: &str) {
+        let open = self.open_snapshots();
+        let Some(&number) = open.get(usize::from(step.x / 8) % open.len().max(1)) else { return };
+        let snapshot = Rc::clone(&self.snapshots.taken[&number].model);
+        let path = &existing(&snapshot, step.a, |_| true);
+        match step.what {
+            69..=76 => self.remove_snapshot(number),
+            77..=80 => self.read_snapshot(number, step),
+            81 => self.check_snapshot(number),
+            82 => self.look_by_number(number, path),
+            83 => self.list_snapshots(self.some_subtree(step.x).unwrap(), step.a as u32 % 3),
+            84 | 85 => self.begin_slow_read(number, path),
+            _ if self.model.nodes.len() < MAX_NODES => {
+                let is_dir = |node: &Node| node.kind == FileKind::Directory;
+                let path = if step.x.is_multiple_of(2) { path } else { &existing(&snapshot, step.a / 8, is_dir) };
+                self.clone_tree(step, (number, path), new_name, step.uid != 0 && step.x % 8 < 6 || step.x % 8 == 7);
+                // `pando clone` removes the snapshot that it has made for the clone.
+                if step.b.is_multiple_of(3) {
+                    self.remove_snapshot(number);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Runs all reads for some paths in a snapshot.
+    fn read_snapshot(&mut self, number: u32, step: Step) {
+        let snapshot = Rc::clone(&self.snapshots.taken[&number].model);
+        let symlink = existing(&snapshot, step.b, |node| node.kind == FileKind::Symlink);
+        let ending = ["", "/", "/.", "/..", "/e"][step.a % 5];
+        for path in [path_of(&snapshot, step.a), format!("./{}{ending}", path_of(&snapshot, step.b)), symlink] {
+            self.look_with_any_user(Source::Snapshot(number), step, &path);
+        }
+    }
+
+    fn look_with_any_user(&mut self, source: Source, step: Step, path: &str) {
+        let step = Step { uid: u32::from(step.x / 64 % 4), ..step };
+        self.look(source, step, path);
+        self.look_closer(source, step, path);
+    }
+
+    /// Checks all that can be read without a fill: snapshots, trashes, and the records as `fsck` sees them.
+    fn check_everything(&mut self) {
+        self.check_snapshots();
+        self.check_trash();
+        assert_eq!(findings(&self.store), []);
+    }
+
+    /// Checks all features for the last time. Then ends all that keeps earlier states.
+    pub fn end_features(&mut self) {
+        CLIENTS.iter().for_each(|client| self.come_back(*client, true));
+        self.note_removed_names();
+        self.check_everything();
+        self.check_usage();
+        // The clones alone keep their snapshots.
+        self.open_snapshots().into_iter().for_each(|number| self.remove_snapshot(number));
+        for subtree in self.subtrees() {
+            self.set_quota(subtree, 0, 0, self.cluster.subtrees[&subtree].needs_counting());
+        }
+        self.sweep_passes(if self.cluster.snapshots.is_some() { 6 } else { 0 });
+        self.check_everything();
+        for (path, id) in self.model.paths_below(ROOT) {
+            if self.model.is_dir(id) || is_file(self.model.node(id)) {
+                self.look(Source::Living, Step::default(), &path);
+            }
+        }
+        self.check_usage();
+        // Half of the histories end with the files, and the others without them.
+        let keeps_files = self.serial.is_multiple_of(2);
+        for (path, _) in self.model.paths_below(ROOT).into_iter().filter(|(path, _)| !path.is_empty()) {
+            if keeps_files {
+                self.unshare(&path);
+            } else {
+                self.now += 1;
+                self.check(Step::default(), unlink(&path), |it| it.model.unlink(it.now, 0, &path));
+            }
+        }
+        self.check_everything();
+        self.check_usage();
+        self.now += 10 * SECOND;
+    }
+}
+
+fn set_xattr(step: Step, path: &str, name: &'static str, value: Vec<u8>) -> Op {
+    let (caller, target, mode) = (caller(step.uid), at(path), XattrMode::Set as i32);
+    Op::SetXattr(SetXattrRequest { caller, target, follow: true, name: name.into(), value: value.into(), mode })
+}
