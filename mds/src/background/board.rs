@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 
 /// Characters of an error in a report.
 const MAX_ERROR_CHARS: usize = 256;
+/// The failures of an idle job end as a stall after this time. Its work may be gone, so no whole pass may follow.
+const IDLE_FAILURE_TIME: Duration = Duration::from_secs(900);
 
 /// The kinds of background jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +73,10 @@ impl JobBoard {
         let mut reports = Vec::new();
         self.entries.lock().retain(|entry| {
             let Some(entry) = entry.upgrade() else { return false };
-            let Entry { report, progress_at, failing } = &*entry.lock();
+            let Entry { report, progress_at, failing } = &mut *entry.lock();
+            if progress_at.is_none() {
+                failing.take_if(|(_, latest)| now > *latest + IDLE_FAILURE_TIME);
+            }
             if progress_at.is_some() || report.last_pass_at != 0 || report.last_error_at != 0 {
                 let hanging_time = progress_at.map_or(Duration::ZERO, |time| now.saturating_sub(time));
                 let failing_time = failing.map_or(Duration::ZERO, |(since, latest)| latest.saturating_sub(since));
@@ -96,17 +101,17 @@ impl JobStatus {
         self.entry.lock().progress_at = Some(self.clock.boottime());
     }
 
-    /// Notes that the job has nothing to do, or waits for its turn. Its failures so far do not count as a stall any more.
+    /// Notes that the job has nothing to do, or waits for its turn.
     pub fn note_idle(&self) {
-        let mut entry = self.entry.lock();
-        entry.progress_at = None;
-        entry.failing = None;
+        self.entry.lock().progress_at = None;
     }
 
     /// Notes the end of a whole pass.
     pub fn note_whole_pass(&self) {
-        self.note_idle();
-        self.entry.lock().report.last_pass_at = self.clock.wall_nanos();
+        let mut entry = self.entry.lock();
+        entry.progress_at = None;
+        entry.failing = None;
+        entry.report.last_pass_at = self.clock.wall_nanos();
     }
 
     /// Notes the outcome of a part of a pass, and returns it.
@@ -183,5 +188,21 @@ mod tests {
         status.note_whole_pass();
         let JobReport { stalled_seconds, last_error, last_error_at, .. } = board.report().remove(0);
         assert_eq!((stalled_seconds, last_error.starts_with("second"), last_error_at), (0, true, 502 * SECOND));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_failures_of_a_job_count_across_its_turns_until_it_is_idle_for_long() {
+        let (board, status) = board_with_job();
+        tokio::time::advance(Duration::from_secs(1)).await;
+        for stall in [0, 600, 1200] {
+            status.note_progress();
+            status.note_failure(&Error::new(Reason::Unavailable, "away"));
+            status.note_idle();
+            assert_eq!(stall_after(&board, 600).await, stall);
+        }
+        status.note_progress();
+        assert_eq!(stall_after(&board, 600).await, 1200, "the job is at work");
+        status.note_idle();
+        assert_eq!(stall_after(&board, 0).await, 0);
     }
 }
