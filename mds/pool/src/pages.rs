@@ -1,7 +1,7 @@
 //! The pages of a range of records, one after the other.
 
 use bytes::Bytes;
-use pando_proto::Error;
+use pando_proto::{Error, Reason};
 
 type Records = Vec<(Bytes, Bytes)>;
 
@@ -31,8 +31,11 @@ where
     pub async fn next(&mut self) -> Result<Option<Records>, Error> {
         let Some(start) = self.start.clone() else { return Ok(None) };
         let (page, next) = (self.scan)(start.clone()).await?;
-        // A store that does not advance must not cause an endless loop.
-        self.start = next.filter(|next| *next > start);
+        // The caller must neither read for ever, nor take a part of the range for all of it.
+        if next.as_ref().is_some_and(|next| *next <= start) {
+            return Err(Error::new(Reason::Internal, "the store does not advance in a range of records"));
+        }
+        self.start = next;
         Ok(Some(page))
     }
 
@@ -43,5 +46,18 @@ where
             records.extend(page);
         }
         Ok(records)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_store_that_does_not_advance_gives_an_error() {
+        let pages = Pages::new(Bytes::from_static(b"a"), async |start| Ok((Vec::new(), Some(start))));
+        assert_eq!(pages.collect().now_or_never().unwrap().unwrap_err().reason, Reason::Internal);
     }
 }

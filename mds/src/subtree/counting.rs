@@ -64,8 +64,8 @@ enum Stage {
     Idle,
     /// The job of a step is queued, or waits for records.
     Running,
-    /// The batch of a step is not settled.
-    Committing(BatchId),
+    /// The batch of a step is not settled. The step `ends_pass` if it has left no work.
+    Committing { batch: BatchId, ends_pass: bool },
     /// The last step has failed. Not even a freeze shortens the pause.
     Failed,
 }
@@ -110,16 +110,23 @@ impl Counting {
     /// Returns true if a subtree that drains has to go on counting before it is frozen.
     pub fn delays_freeze(&self, namespace: &Namespace) -> bool {
         let lacks_read = has_counted_children(namespace) && (self.is_reading || !self.has_final_read);
-        namespace.ledger().has_work() || lacks_read || matches!(self.stage, Stage::Running | Stage::Committing(_))
+        namespace.ledger().has_work() || lacks_read || matches!(self.stage, Stage::Running | Stage::Committing { .. })
     }
 
     /// Lets the next step follow, and returns true, if this was the batch of the last one.
     pub fn batch_settled(&mut self, batch: BatchId) -> bool {
-        let is_own = self.stage == Stage::Committing(batch);
-        if is_own {
-            self.stage = Stage::Idle;
+        let Stage::Committing { batch: own, ends_pass } = self.stage else { return false };
+        if own == batch {
+            self.end_step(ends_pass);
         }
-        is_own
+        own == batch
+    }
+
+    fn end_step(&mut self, ends_pass: bool) {
+        self.stage = Stage::Idle;
+        if ends_pass {
+            self.status.note_whole_pass();
+        }
     }
 
     /// Handles an event. The caller carries out the effects in their order, before the next event.
@@ -142,15 +149,16 @@ impl Counting {
             }
             CountingEvent::StepDone { batch, has_more, may_walk } => {
                 let ledger = namespace.ledger();
-                self.stage = batch.map_or(Stage::Idle, Stage::Committing);
+                let ends_pass = !ledger.has_work() && !ledger.is_walking();
+                match batch {
+                    Some(batch) => self.stage = Stage::Committing { batch, ends_pass },
+                    None => self.end_step(ends_pass),
+                }
                 self.times.next_step = match has_more {
                     true => now,
                     false if may_walk && ledger.is_walking() => now + LOCK_PAUSE,
                     false => now + INTERVAL,
                 };
-                if !ledger.has_work() && !ledger.is_walking() {
-                    self.status.note_whole_pass();
-                }
                 effects.push(CountingEffect::ReportUsage);
             }
             CountingEvent::StepFailed(error) => {

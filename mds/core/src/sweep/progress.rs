@@ -29,8 +29,8 @@ pub struct Progress {
     has_lent: bool,
     /// The next pass may free something: the last one has found pins newly spent, or the map has forgotten a snapshot.
     has_work: bool,
-    /// The last pass was not whole.
-    has_failed: bool,
+    /// The last pass has failed for a reason that may pass, such as a shard that does not answer.
+    was_interrupted: bool,
     /// The pins of closed snapshots in the last pass.
     census: PinCensus,
 }
@@ -61,7 +61,7 @@ impl Progress {
             self.has_lent = pass.found.has_lent;
         }
         self.has_work = self.census.is_provisional();
-        self.has_failed = pass.found.error.is_some();
+        self.was_interrupted = pass.found.error.as_ref().is_some_and(Error::is_retryable);
         self.holdings = pass.stored_holdings;
         pass.found.error.map_or(Ok(()), Err)
     }
@@ -88,7 +88,7 @@ impl Progress {
         if self.has_work || closed_snapshots(map).any(is_newly_closed) {
             return if is_full { Duration::ZERO } else { Pacer::SWEEP_WITH_WORK.rest_after(pass_time) };
         }
-        // The time of a failed pass is mostly that of its timeouts, so its repetition gets the shortest rest.
-        Pacer::SWEEP.rest_after(if self.has_failed { Duration::ZERO } else { pass_time })
+        // The time of such a pass is mostly that of its timeouts, so its repetition gets the shortest rest.
+        Pacer::SWEEP.rest_after(if self.was_interrupted { Duration::ZERO } else { pass_time })
     }
 }

@@ -90,9 +90,10 @@ fn r96_a_step_follows_the_batch_of_the_last_one_after_a_second() {
     assert_eq!([rig.turn(0), rig.turn(0)], [vec![Step], vec![]]);
     assert_eq!(status_on(&rig.board), (false, String::new()));
     rig.step(100, Some(BATCH), false, true);
-    assert_eq!((rig.delays_freeze(), status_on(&rig.board)), (true, (true, String::new())));
+    assert_eq!((rig.delays_freeze(), status_on(&rig.board)), (true, (false, String::new())));
     assert_eq!((rig.counting.batch_settled(BatchId(76)), rig.delays_freeze()), (false, true));
     assert_eq!((rig.counting.batch_settled(BATCH), rig.delays_freeze()), (true, false));
+    assert!(status_on(&rig.board).0, "the pass ends with its last batch");
 
     rig.change();
     assert_eq!([rig.turn(200), rig.turn(1099)], [vec![wake_at(1100)], vec![]]);

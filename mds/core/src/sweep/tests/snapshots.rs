@@ -143,4 +143,9 @@ fn r108_the_rest_is_short_while_snapshots_end() {
     assert_eq!(rests(&rig, &open, &open, false), [0, 120]);
     rig.pass_without(&open, |_| true).unwrap_err();
     assert_eq!(rests(&rig, &open, &open, false), [10, 10]);
+    // A record that cannot be read fails each pass, until somebody repairs it.
+    let mut pass = rig.progress.begin_pass(Arc::new(open.clone()));
+    pass.end_stage(Err(Error::new(Reason::Corrupt, "damaged")), open.epoch);
+    rig.progress.end_pass(pass).unwrap_err();
+    assert_eq!(rests(&rig, &open, &open, false), [10, 1000]);
 }
