@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use pando_mds_core::excerpt::Excerpt;
+use pando_mds_core::excerpt::{Excerpt, Scan};
 use pando_mds_core::records::Key;
 use pando_proto::{Error, Reason, ShardId};
 
@@ -28,26 +28,41 @@ pub(crate) async fn read_pool<T>(
         if let Some(found) = read(&mut excerpt)? {
             return Ok(found);
         }
-        let (keys, reads) = excerpt.take_missing();
-        let get = |keys: &[Key]| get_all(records, keys.to_vec());
-        let getting = async {
-            match get(&keys).await {
-                Err(error) if error.reason == Reason::TooLarge => {
-                    stream::iter(keys.chunks(SAFE_KEYS)).then(get).try_concat().await
-                }
-                values => values,
-            }
-        };
-        let scans = reads.iter().map(|it| records.scan(it.shard, it.start.clone(), it.end.clone(), it.limit));
-        let scanning = stream::iter(scans).buffered(PARALLEL_PAGES).try_collect::<Vec<_>>();
-        let (values, pages) = try_join(getting, scanning).await?;
-        for (key, value) in keys.into_iter().zip(values) {
-            excerpt.add_value(key, value);
-        }
-        for (read, (page, next)) in reads.into_iter().zip(pages) {
-            excerpt.add_page(read, page, next.is_some());
+        while let Some((keys, scans)) = excerpt.take_missing()? {
+            fetch_round(records, &mut excerpt, keys, scans).await?;
         }
     }
+}
+
+async fn fetch_round(
+    records: &dyn Records,
+    excerpt: &mut Excerpt,
+    keys: Vec<Key>,
+    scans: Vec<Scan>,
+) -> Result<(), Error> {
+    let get = |keys: &[Key]| get_all(records, keys.to_vec());
+    let getting = async {
+        match get(&keys).await {
+            Err(error) if error.reason == Reason::TooLarge => {
+                stream::iter(keys.chunks(SAFE_KEYS)).then(get).try_concat().await
+            }
+            values => values,
+        }
+    };
+    let calls = scans.iter().map(|it| records.scan(it.shard, it.start.clone(), it.end.clone(), it.limit));
+    let (values, pages) =
+        try_join(getting, stream::iter(calls).buffered(PARALLEL_PAGES).try_collect::<Vec<_>>()).await?;
+    for (key, value) in keys.into_iter().zip(values) {
+        excerpt.add_value(key, value);
+    }
+    for (scan, (page, next)) in scans.into_iter().zip(pages) {
+        // A reader goes on after the last key of a page.
+        if page.is_empty() && next.is_some() {
+            return Err(Error::new(Reason::Internal, "the store has returned an empty page within a range"));
+        }
+        excerpt.add_page(scan, page, next.is_some());
+    }
+    Ok(())
 }
 
 /// Returns the values of keys in any shards, in the same order.

@@ -1,17 +1,17 @@
 //! [`Excerpt`]: the records that one reader has got from the pool, for answers that no cache holds.
 //!
-//! A reader is a function without I/O. If it misses records, it returns `Ok(None)`. The shell then fetches what
-//! [`Excerpt::take_missing`] names, adds it, and calls the function again. No record is read twice, so a reader that asks
-//! for one record only after it has seen another one knows the order of the reads.
+//! A reader is a function without I/O. If it misses records, it returns `Ok(None)`. The shell then fetches and adds what
+//! [`Excerpt::take_missing`] names, until that names nothing, and calls the function again. A reader gets the same value in
+//! each run. So if it asks for one record only after it has seen another one, it knows the order of the reads.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_proto::mds::Placement;
 use pando_proto::osd::ObjectToken;
-use pando_proto::{Epoch, Error, Ino, Reason, ShardId, SubtreeId};
+use pando_proto::{Epoch, Errno, Error, Ino, Reason, ShardId, SubtreeId};
 use rustc_hash::FxHashMap;
 
 use crate::inode::{Inode, placement};
@@ -19,6 +19,17 @@ use crate::interrupt::{Interrupt, OpResult};
 use crate::pipeline::redo::decode_record;
 use crate::records::Key;
 use crate::snapshots::ShownCache;
+
+/// The limits of one reader (I8). No request comes near them, unless many symlinks lead through very deep directories.
+const MAX_ROUNDS: u32 = 40_000;
+const MAX_BYTES: usize = 256 << 20;
+/// The longest way up from an inode. Renames during the reads could also form a cycle.
+pub(crate) const MAX_DEPTH: usize = 4096;
+
+/// The records and the pages that the shell reads at one time, in any order.
+pub type Round = (Vec<Key>, Vec<Scan>);
+/// The directory and the primary name of an inode, unless it was removed.
+type Parent = Option<(Ino, Bytes)>;
 
 /// The read of one page of a range.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -57,9 +68,15 @@ pub struct Excerpt {
     /// The inodes among the values, so that each one is decoded once.
     inodes: FxHashMap<Ino, Option<Arc<Inode>>>,
     pages: FxHashMap<Scan, Arc<StoredPage>>,
+    parents: FxHashMap<Ino, Result<Parent, Error>>,
+    /// The inodes whose parents the next round reads, and those of the present round. Each has its level on the way up.
+    missing_parents: BTreeMap<Ino, usize>,
+    climbing: BTreeMap<Ino, usize>,
     missing_keys: BTreeSet<Key>,
     missing_pages: BTreeSet<Scan>,
     round: u32,
+    /// The size of the values and of the pages.
+    bytes: usize,
 }
 
 /// An identity with limited rights (R74).
@@ -99,29 +116,59 @@ pub(crate) fn decode_copy<M: prost::Message + Default>(value: &[u8]) -> Result<M
 }
 
 impl Excerpt {
-    /// Begins a round. Returns the records and the pages to read, in any order.
-    pub fn take_missing(&mut self) -> (Vec<Key>, Vec<Scan>) {
+    /// Begins a round. Returns `None` if the reader can run again.
+    ///
+    /// # Errors
+    /// The reader needs too many rounds, or too much memory.
+    pub fn take_missing(&mut self) -> Result<Option<Round>, Error> {
         self.round += 1;
-        let keys = std::mem::take(&mut self.missing_keys);
-        let pages = std::mem::take(&mut self.missing_pages);
-        (Vec::from_iter(keys), Vec::from_iter(pages))
+        if self.round > MAX_ROUNDS || self.bytes > MAX_BYTES {
+            let text = "the request needs too many records: use a shorter path, with fewer symlinks";
+            return Err(Error::explained(Errno::ELOOP, text.to_owned()));
+        }
+        // The ways up come first, in rounds of their own. A run for each level would take a quadratic time.
+        self.climbing = std::mem::take(&mut self.missing_parents);
+        if !self.climbing.is_empty() {
+            return Ok(Some((self.climbing.keys().copied().map(Key::Inode).collect(), Vec::new())));
+        }
+        let keys = Vec::from_iter(std::mem::take(&mut self.missing_keys));
+        let pages = Vec::from_iter(std::mem::take(&mut self.missing_pages));
+        Ok((!keys.is_empty() || !pages.is_empty()).then_some((keys, pages)))
     }
 
     /// Adds a record, or notes its absence.
     pub fn add_value(&mut self, key: Key, value: Option<Bytes>) {
+        if let Key::Inode(ino) = key
+            && let Some(depth) = self.climbing.remove(&ino)
+        {
+            return self.add_parent(ino, value, depth);
+        }
+        self.bytes += value.as_ref().map_or(0, Bytes::len);
         self.values.insert(key, value);
+    }
+
+    /// Keeps only the directory and the name of an inode (I8), and asks for the next one on the way up.
+    fn add_parent(&mut self, ino: Ino, value: Option<Bytes>, depth: usize) {
+        let parent = value.as_ref().map(decode_record::<Inode>).transpose().map(|inode| {
+            inode.filter(|inode| !inode.dead).map(|inode| (Ino(inode.parent), Bytes::copy_from_slice(&inode.name)))
+        });
+        if let Ok(Some((dir, _))) = parent
+            && dir != Ino::ROOT
+            && depth < MAX_DEPTH
+            && !self.parents.contains_key(&dir)
+        {
+            self.missing_parents.insert(dir, depth + 1);
+        }
+        self.missing_parents.remove(&ino);
+        self.parents.insert(ino, parent);
     }
 
     /// Adds a page.
     pub fn add_page(&mut self, read: Scan, records: Vec<(Bytes, Bytes)>, has_more: bool) {
+        self.bytes += records.iter().map(|(_, value)| value.len()).sum::<usize>();
         let records = records.into_iter().filter_map(|(key, value)| Some((Key::decode(read.shard, &key)?, value)));
         let page = StoredPage { records: records.collect(), has_more, round: self.round };
         self.pages.insert(read, Arc::new(page));
-    }
-
-    /// Frees the memory of all records (I8).
-    pub(crate) fn clear(&mut self) {
-        *self = Self { round: self.round, ..Self::default() };
     }
 
     pub(crate) fn value(&mut self, key: Key) -> OpResult<Option<Bytes>> {
@@ -144,6 +191,15 @@ impl Excerpt {
         let inode = self.record(Key::Inode(ino))?.map(Arc::new);
         self.inodes.insert(ino, inode.clone());
         Ok(inode)
+    }
+
+    /// Reads the parent of an inode. If that is missing, all directories above it are read before the next run.
+    pub(crate) fn parent(&mut self, ino: Ino) -> OpResult<Parent> {
+        if let Some(parent) = self.parents.get(&ino) {
+            return Ok(parent.clone()?);
+        }
+        self.missing_parents.insert(ino, 0);
+        Err(Interrupt::Missing)
     }
 
     pub(crate) fn page(&mut self, read: Scan) -> OpResult<Arc<StoredPage>> {

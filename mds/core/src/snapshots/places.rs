@@ -9,11 +9,8 @@ use pando_proto::{Error, Ino, Reason, SubtreeId};
 
 use super::FurtherName;
 use super::records::AtSnapshot;
-use crate::excerpt::Excerpt;
+use crate::excerpt::{Excerpt, MAX_DEPTH};
 use crate::interrupt::OpResult;
-
-/// A deeper inode has no known place. Renames during the reads could also form a cycle.
-const MAX_DEPTH: usize = 4096;
 
 /// The place of an inode.
 #[derive(Debug)]
@@ -40,18 +37,18 @@ impl<'a> Places<'a> {
         Self { map, roots: BTreeMap::new() }
     }
 
-    /// Returns the place of an inode, unless it was removed.
+    /// Returns the place of an inode, unless it was removed, or is too deep.
     pub fn place_of(&mut self, excerpt: &mut Excerpt, mut ino: Ino) -> OpResult<Option<Place>> {
         let mut inos = Vec::new();
         let mut names = Vec::new();
         while ino != Ino::ROOT {
-            let Some(inode) = excerpt.inode(ino)? else { return Ok(None) };
-            if inode.dead || inos.len() == MAX_DEPTH {
+            let Some((dir, name)) = excerpt.parent(ino)? else { return Ok(None) };
+            if inos.len() == MAX_DEPTH {
                 return Ok(None);
             }
             inos.push(ino);
-            names.push(inode.name.clone());
-            ino = Ino(inode.parent);
+            names.push(name);
+            ino = dir;
         }
         if self.roots.is_empty() {
             self.roots = self.map.subtrees.iter().map(|(id, subtree)| (subtree.root, *id)).collect();

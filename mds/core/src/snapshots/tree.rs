@@ -17,7 +17,7 @@ use super::records::AtSnapshot;
 use super::shown::Shown;
 use super::{Places, read_only, unknown};
 use crate::cache::names::Page;
-use crate::excerpt::{ReadContext, collect_all};
+use crate::excerpt::{Excerpt, ReadContext, collect_all};
 use crate::inode::{Dentry, Inode, is_dir};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::object_history::sparse_objects;
@@ -157,7 +157,7 @@ impl<'a, 'b> SnapshotTree<'a, 'b> {
             }
             // All names of this page are younger than the snapshot, and millions of such names may follow (I8).
             self.request.skipped_to = next;
-            self.context.excerpt.clear();
+            *self.context.excerpt = Excerpt::default();
         }
     }
 }

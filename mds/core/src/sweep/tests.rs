@@ -162,8 +162,10 @@ impl Rig {
             Stage::NameKeepers(keepers) => {
                 let mut excerpt = Excerpt::default();
                 while pass.name_keepers(&mut excerpt, &keepers)?.is_none() {
-                    for key in excerpt.take_missing().0 {
-                        excerpt.add_value(key.clone(), self.records.get(&key.encode()).cloned());
+                    while let Some((keys, _)) = excerpt.take_missing()? {
+                        for key in keys {
+                            excerpt.add_value(key.clone(), self.records.get(&key.encode()).cloned());
+                        }
                     }
                 }
             }

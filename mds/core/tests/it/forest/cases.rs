@@ -196,3 +196,19 @@ fn r115_a_lost_record_of_a_snapshot_gives_errors_and_hides_no_neighbour() {
         assert_eq!(forest.errno(read_file(path)), Some(Errno::EIO), "{path}");
     }
 }
+
+/// A reader fails in this rig if it runs once for each of the directories.
+#[test]
+fn r122_the_way_up_from_a_deep_first_name_needs_few_runs_of_the_reader() {
+    let (mut forest, team) = teams();
+    let mut path = "a/b".to_owned();
+    for _ in 0..300 {
+        path += "/x";
+        forest.ask(crate::rig::mkdir(&path)).unwrap();
+    }
+    forest.ask(crate::rig::write_file(&format!("{path}/f"), b"deep")).unwrap();
+    forest.ask(link(&format!("{path}/f"), "a/h")).unwrap();
+    forest.take_snapshot(team, false);
+    forest.snapshots.identity = Some(Rc::new(Team(team)));
+    assert_eq!(forest.errno(read_file("a/.snapshots/s1/h")), None);
+}

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use pando_cluster_map::{ClusterMap, Command};
 use pando_mds_core::api::{Context, Outcome};
-use pando_mds_core::excerpt::{Excerpt, Identity, ReadContext};
+use pando_mds_core::excerpt::{Excerpt, Identity, ReadContext, Scan};
+use pando_mds_core::records::Key;
 use pando_mds_core::snapshots::{BY_NUMBER, PathRead, ShownCache};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
@@ -21,6 +22,9 @@ use super::reads::{Source, text};
 use crate::model::Model;
 use crate::random::check_attr;
 use crate::rig::{read_page, stored_key};
+
+/// Runs of one reader. The paths of the tests are short.
+const MAX_RUNS: usize = 200;
 
 /// A snapshot that some subtree may take for open.
 pub struct Taken {
@@ -111,8 +115,14 @@ impl Forest {
 
     /// Gives a reader the records that it misses.
     fn fetch_round(&self, excerpt: &mut Excerpt) {
-        let (keys, reads) = excerpt.take_missing();
-        assert!(!keys.is_empty() || !reads.is_empty(), "a reader without a result names records");
+        let missing = excerpt.take_missing().unwrap();
+        self.add_records(excerpt, missing.expect("a reader without a result names records"));
+        while let Some(missing) = excerpt.take_missing().unwrap() {
+            self.add_records(excerpt, missing);
+        }
+    }
+
+    fn add_records(&self, excerpt: &mut Excerpt, (keys, reads): (Vec<Key>, Vec<Scan>)) {
         for key in keys {
             excerpt.add_value(key.clone(), self.store.get(&stored_key(&key)).cloned());
         }
@@ -131,7 +141,7 @@ impl Forest {
         mut read: impl FnMut(&mut ReadContext<'_>) -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
         let excerpt = &mut Excerpt::default();
-        for _ in 0..5000 {
+        for _ in 0..MAX_RUNS {
             let Snapshots { cache, identity, .. } = &mut self.snapshots;
             let identity = identity.as_deref();
             if let Some(found) = read(&mut ReadContext { excerpt, map, cache, identity, token_epoch: map.epoch })? {
