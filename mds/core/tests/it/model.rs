@@ -29,6 +29,8 @@ pub struct Node {
     pub xattrs: BTreeMap<String, Vec<u8>>,
     /// A clone has made the node.
     pub is_cloned: bool,
+    /// The last user who has cloned the node with limits, and whether root has made an exact copy since.
+    pub taker: Option<(u32, bool)>,
     /// A clone has left out entries of this directory. Its counts include them until it is filled.
     pub lacks_entries: bool,
 }
@@ -101,6 +103,7 @@ impl Model {
             ctime: 0,
             xattrs: BTreeMap::new(),
             is_cloned: false,
+            taker: None,
             lacks_entries: false,
         };
         let nodes = BTreeMap::from([(ROOT, root)]);

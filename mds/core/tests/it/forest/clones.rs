@@ -12,7 +12,7 @@ use pando_proto::mon::change_snapshots_request::Change;
 use pando_proto::{ClientId, Epoch, Errno, Error, Ino, SubtreeId};
 
 use super::random::Step;
-use super::reads::text;
+use super::reads::{Source, text};
 use super::snapshots::change_of;
 use super::{CLIENTS, Forest};
 use crate::random::caller;
@@ -102,10 +102,19 @@ impl Forest {
     pub fn discard(&mut self, step: Step, path: &str) {
         let op = Op::Unshare(UnshareRequest { caller: caller(step.uid), target: at(path), discards: true });
         let found = self.model.find(step.uid, path, false);
-        let reply = self.check(step, op, |_| found.map(drop));
-        if let Some(Reply::Unshare(UnshareResponse { has_discarded: true })) = reply {
-            let dir = found.unwrap();
-            assert!(self.model.node(dir).is_cloned && self.cluster.trash_over(self.subtree_of(dir)).is_none(), "R106");
+        let attr = self.stat(path).and_then(|found| found.attr).unwrap_or_default();
+        let Some(Reply::Unshare(reply)) = self.check(step, op, |_| found.map(drop)) else { return };
+        let dir = found.unwrap();
+        // R106: root and the last taker may do that outside of a trash. An exact copy of a filled directory has no taker.
+        let may_discard =
+            self.model.is_dir(dir) && attr.is_shared && self.cluster.trash_over(self.subtree_of(dir)).is_none();
+        let allowed = match self.model.node(dir).taker {
+            _ if step.uid == 0 => may_discard..=may_discard,
+            Some((taker, is_copied)) if taker == step.uid => may_discard && !is_copied..=may_discard,
+            _ => false..=false,
+        };
+        assert!(allowed.contains(&reply.has_discarded), "{step:?} `{path}`");
+        if reply.has_discarded {
             let mut kept = Vec::<String>::new();
             while let Ok(Reply::Readdir(page)) = self.run(1, 0, readdir(path, kept.last().map_or("", |it| it), 0)) {
                 kept.extend(page.entries.iter().map(|entry| text(&entry.name)));
@@ -158,24 +167,38 @@ impl Forest {
             return;
         }
         let id = self.model.find(0, path, true).unwrap();
+        // Each user may write the file, and all but root take its privileges away.
+        let chmod = SetAttrRequest { target: at(path), mode: Some(0o6777), ..Default::default() };
+        self.check(Step::default(), Op::SetAttr(chmod), |it| it.model.chmod(it.now, 0, path, 0o6777).map(drop));
+        let uid = if self.model.find(step.uid, path, true).is_ok_and(|id| self.model.may(step.uid, id, 2)) {
+            step.uid
+        } else {
+            0
+        };
         let middle = 1 + usize::from(step.x) % content.len();
         for (offset, size) in [(0, middle), (middle, content.len())].into_iter().filter(|(offset, size)| offset < size)
         {
-            let request =
-                BorrowRequest { caller: None, target: at(path), objects, offset: offset as u64, size: size as u64 };
-            let of_other = self.run(2, 0, Op::Borrow(request.clone()));
+            let request = BorrowRequest {
+                caller: caller(uid),
+                target: at(path),
+                objects,
+                offset: offset as u64,
+                size: size as u64,
+            };
+            let of_other = self.run(2, uid, Op::Borrow(request.clone()));
             assert_eq!(of_other.map_err(|error| error.errno), Err(Errno::EOPNOTSUPP), "R109: lent to another session");
-            let borrowed = self.check(Step::default(), Op::Borrow(request), |forest| {
+            let borrowed = self.check(Step { uid, ..step }, Op::Borrow(request), |forest| {
                 if epoch < forest.cluster.oldest_token() {
                     return Err(Errno::EOPNOTSUPP);
                 }
                 forest.model.edit(id).data = content[..size].to_vec();
-                forest.model.written(forest.now, true, id);
+                forest.model.written(forest.now, uid == 0, id);
                 Ok(())
             });
             if borrowed.is_none() || step.x.is_multiple_of(5) {
-                return;
+                break;
             }
         }
+        self.look(Source::Living, Step::default(), path);
     }
 }

@@ -31,26 +31,31 @@ pub struct Step {
     pub uid: u32,
 }
 
-/// All kinds of steps.
+/// Steps of a few random themes, among some of all kinds. So each history has some features meet often.
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    steps_of(0..features::STEPS, 4 * PATHS.len(), 200)
+    let themes = prop::sample::subsequence(features::THEMES.to_vec(), 2..=4);
+    (themes, prop_oneof![Just(6), Just(1)]).prop_flat_map(|(themes, root_weight)| {
+        let kinds = Vec::from_iter(themes.into_iter().flatten().flat_map(Clone::clone));
+        let what = prop_oneof![3 => prop::sample::select(kinds), 1 => 0..features::STEPS];
+        steps_of(what, 4 * PATHS.len(), root_weight)
+    })
 }
 
 /// Only names, handles and subtrees, on few paths.
 fn plain_steps() -> impl Strategy<Value = Vec<Step>> {
-    steps_of(0..PLAIN_STEPS, PATHS.len(), 150)
+    steps_of(0..PLAIN_STEPS, PATHS.len(), 6)
 }
 
 /// Many splits and merges, and no renames.
 fn divisions() -> impl Strategy<Value = Vec<Step>> {
     let what = prop_oneof![3 => 0u8..12, 3 => 15u8..34, 1 => 47u8..53, 2 => Just(34), 2 => Just(37), 1 => 38u8..44];
-    steps_of(what, PATHS.len(), 150)
+    steps_of(what, PATHS.len(), 6)
 }
 
-fn steps_of(what: impl Strategy<Value = u8>, paths: usize, most: usize) -> impl Strategy<Value = Vec<Step>> {
-    let uid = prop_oneof![6 => Just(0u32), 1 => Just(1), 1 => Just(2)];
+fn steps_of(what: impl Strategy<Value = u8>, paths: usize, root_weight: u32) -> impl Strategy<Value = Vec<Step>> {
+    let uid = prop_oneof![root_weight => Just(0u32), 1 => Just(1), 1 => Just(2)];
     let step = (what, 0..paths, 0..paths, any::<u16>(), uid);
-    prop::collection::vec(step.prop_map(|(what, a, b, x, uid)| Step { what, a, b, x, uid }), 1..most)
+    prop::collection::vec(step.prop_map(|(what, a, b, x, uid)| Step { what, a, b, x, uid }), 1..150)
 }
 
 /// Returns one of the fixed paths. A higher number gives a path that exists in the model, or a name in one of its
@@ -163,6 +168,7 @@ impl Forest {
                 let request =
                     SetAttrRequest { caller, target: at(path), follow: true, mode: Some(mode), ..Default::default() };
                 self.check(step, Op::SetAttr(request), |forest| forest.model.chmod(now, uid, path, mode).map(|_| ()));
+                self.check_access(path);
             }
             22 => {
                 let owner = u32::from(x % 3);
@@ -384,7 +390,7 @@ fn cases(cases: u32) -> ProptestConfig {
 }
 
 proptest! {
-    #![proptest_config(cases(24))]
+    #![proptest_config(cases(64))]
 
     #[test]
     fn all_features_agree_with_the_model(steps in steps(), budget in budgets(), start: u16) {

@@ -95,6 +95,19 @@ impl Forest {
         self.list(source, step, path);
     }
 
+    /// Compares the permissions of all users for a path with the model, if it has an ACL.
+    pub fn check_access(&mut self, path: &str) {
+        if !self.model.find(0, path, true).is_ok_and(|id| self.model.node(id).xattrs.contains_key(acl::ACCESS)) {
+            return;
+        }
+        self.look_at_attr(Source::Living, Step::default(), path, true);
+        for (uid, mask) in (1..=3).flat_map(|uid| [1, 2, 4, 6].map(|mask| (uid, mask))) {
+            let op = |caller, target| Op::Access(AccessRequest { caller, target, mask });
+            let step = Step { uid, ..Step::default() };
+            self.read((Source::Living, step, path), op, |model| model.check(uid, model.find(uid, path, true)?, mask));
+        }
+    }
+
     /// Compares the other reads of a path with the model.
     pub fn look_closer(&mut self, source: Source, step: Step, path: &str) {
         let uid = step.uid;

@@ -71,6 +71,7 @@ impl Model {
         if !is_dir && (takes_over || uid != 0 && !is_own) {
             node.mode &= if node.mode & 0o010 == 0 { !0o4000 } else { !0o6000 };
         }
+        node.taker = if takes_over || uid != 0 { Some((uid, false)) } else { node.taker.map(|(uid, _)| (uid, true)) };
         if takes_over {
             node.uid = uid;
             node.gid = uid;

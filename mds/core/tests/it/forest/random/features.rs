@@ -1,7 +1,9 @@
 //! The random steps for objects, ACLs, snapshots, clones, shared copies, trashes, usage, quotas and the sweep.
 
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
+use pando_proto::SubtreeId;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::*;
 
@@ -14,7 +16,30 @@ use crate::random::{bytes_of, caller, findings};
 use crate::rig::{C, R, W, at, link, rmdir, symlink, unlink};
 
 /// The number of all kinds of steps.
-pub const STEPS: u8 = 125;
+pub const STEPS: u8 = 128;
+/// The kinds of steps that belong together.
+pub const THEMES: [&[RangeInclusive<u8>]; 10] = [
+    // Names, hard links and renames.
+    &[0..=0, 5..=5, 9..=17, 47..=48, 58..=59, 61..=61],
+    // Contents, also of open files.
+    &[0..=0, 23..=27, 50..=50, 53..=60],
+    // Subtrees and caches.
+    &[12..=13, 29..=38, 42..=42, 124..=124],
+    // Permissions.
+    &[0..=0, 5..=5, 21..=22, 62..=68, 125..=125],
+    // Snapshots.
+    &[53..=54, 69..=85, 93..=93],
+    // Clones.
+    &[53..=53, 69..=70, 74..=74, 86..=92, 94..=98, 126..=126],
+    // Shared copies.
+    &[23..=23, 53..=53, 57..=58, 99..=101, 112..=112, 114..=114],
+    // Trashes.
+    &[11..=12, 57..=59, 102..=106],
+    // The sweep.
+    &[69..=69, 74..=74, 107..=115],
+    // Usage and quotas.
+    &[53..=53, 57..=57, 116..=123, 127..=127],
+];
 const MAX_OPEN_SNAPSHOTS: usize = 4;
 /// No clone is made beyond so many nodes, because each one may double the tree.
 const MAX_NODES: usize = 60;
@@ -35,6 +60,11 @@ impl Forest {
         for (existing, new) in [("a/b/e", "d/g"), ("d/e", "a/g")] {
             self.check(Step::default(), link(existing, new), |it| it.model.link(0, 0, existing, new));
         }
+        if has(7) {
+            for (at, (path, _)) in self.model.paths_below(ROOT).into_iter().enumerate() {
+                self.give_to_user(&path, x.rotate_left(at as u32));
+            }
+        }
         for (bit, path) in ["a", "a/b", "d"].into_iter().enumerate() {
             if has(bit as u16) {
                 self.split(path, true);
@@ -51,6 +81,17 @@ impl Forest {
         }
         self.slice_inodes = if has(6) { 2 } else { 512 };
         self
+    }
+
+    /// Gives a path to one of the users, with a mode that lets the others do much.
+    fn give_to_user(&mut self, path: &str, x: u16) {
+        let owner = 1 + u32::from(x % 2);
+        let mode = [0o777, 0o6777, 0o2777, 0o755, 0o777, 0o6767, 0o1777, 0o770][usize::from(x / 2 % 8)];
+        let request = SetAttrRequest { target: at(path), follow: true, ..Default::default() };
+        let chown = Op::SetAttr(SetAttrRequest { uid: Some(owner), ..request.clone() });
+        self.check(Step::default(), chown, |it| it.model.chown(it.now, 0, path, owner).map(drop));
+        let chmod = Op::SetAttr(SetAttrRequest { mode: Some(mode), ..request });
+        self.check(Step::default(), chmod, |it| it.model.chmod(it.now, 0, path, mode).map(drop));
     }
 
     /// Opens or creates a file as root, writes to it, and closes it.
@@ -89,6 +130,7 @@ impl Forest {
                 let entries = acl::acl_of(x);
                 let op = set_xattr(step, path, name, acl::encoded(&entries));
                 self.check(step, op, |forest| forest.model.set_acl(now, uid, path, name, &entries));
+                self.check_access(path);
             }
             66 => {
                 let value = bytes_of(x, 9);
@@ -141,8 +183,52 @@ impl Forest {
             118..=120 => self.count_once(subtree, !x.is_multiple_of(4)),
             121 => self.check_usage(),
             122 | 123 => self.probe_quota(&existing(&self.model, a, |node| node.kind == FileKind::Directory), x),
-            _ => self.take_over(subtree),
+            124 => self.take_over(subtree),
+            125 => self.give_to_user(path, x),
+            126 => self.clone_twice(step, subtree, new_name),
+            _ => self.recount_during_changes(step, subtree),
         }
+    }
+
+    /// Clones a subtree, fills a part of the clone, and clones that for the next user.
+    fn clone_twice(&mut self, step: Step, subtree: SubtreeId, first: &str) {
+        if self.model.nodes.len() > MAX_NODES / 2 || self.model.find(0, first, false).is_ok() {
+            return;
+        }
+        let number = self.take_snapshot(subtree, false);
+        self.clone_tree(step, (number, ""), first, step.uid != 0);
+        self.remove_snapshot(number);
+        let slice_inodes = std::mem::replace(&mut self.slice_inodes, 1 + step.a % 2);
+        (0..step.x % 3).for_each(|_| self.fill_once(first));
+        self.slice_inodes = slice_inodes;
+        self.now += 1;
+        let number = self.take_snapshot(ROOT_SUBTREE, false);
+        let next = Step { uid: (step.uid + u32::from(step.x / 4 % 2)) % 3, ..step };
+        let second = format!("{first}2");
+        self.clone_tree(next, (number, first), &second, next.uid != 0);
+        self.remove_snapshot(number);
+        if step.b.is_multiple_of(3) {
+            self.discard(Step { uid: u32::from(step.x / 8 % 3), ..step }, &second);
+        }
+    }
+
+    /// Counts a subtree anew from short pages, while its files grow between the steps.
+    fn recount_during_changes(&mut self, step: Step, subtree: SubtreeId) {
+        self.subtrees().into_iter().for_each(|subtree| self.set_quota(subtree, 0, 0, false));
+        self.set_quota(subtree, 0, 0, true);
+        let page = std::mem::replace(&mut self.page, 1 + step.a % 2);
+        self.take_over(subtree);
+        let mut files = self.model.paths_below(ROOT);
+        files.retain(|(_, id)| is_file(self.model.node(*id)));
+        for round in 0..usize::from(step.x % 6) {
+            self.count_once(subtree, true);
+            for (path, id) in files.iter().skip((step.b + round) % 2).step_by(2).take(6) {
+                let size = self.model.node(*id).data.len();
+                self.write_as_program(path, size, b"+");
+            }
+        }
+        self.page = page;
+        self.check_usage();
     }
 
     /// Removes a path and all below it, as `rm -r` does.
