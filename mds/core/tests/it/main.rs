@@ -8,6 +8,7 @@ mod cache_traces;
 mod clone_rights;
 mod copies;
 mod counters;
+mod directed;
 mod forest;
 mod grants;
 mod hostile;
