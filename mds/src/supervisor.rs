@@ -389,10 +389,7 @@ impl SubtreeSupervisor {
                 () = shutdown.stopped() => {}
             }
         }
-        tokio::select! {
-            () = self.context.warm_caches.wait_until_unlocked(self.subtree) => {}
-            () = shutdown.stopped() => {}
-        }
+        shutdown.run_until_stopped(self.context.warm_caches.wait_until_unlocked(self.subtree)).await;
     }
 
     fn reason_to_stop(&self, map: &ClusterMap, own: Ownership) -> Option<Error> {

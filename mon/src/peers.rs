@@ -171,10 +171,7 @@ struct Sender {
 impl Sender {
     async fn run(mut self, mut queue: mpsc::Receiver<Message>) {
         let shutdown = self.senders.shutdown.clone();
-        tokio::select! {
-            () = shutdown.stopped() => {}
-            () = self.send_all(&mut queue) => {}
-        }
+        shutdown.run_until_stopped(self.send_all(&mut queue)).await;
     }
 
     async fn send_all(&mut self, queue: &mut mpsc::Receiver<Message>) {

@@ -181,10 +181,7 @@ fn spawn_registration(mon: &Arc<Mon>, raft_id: u64, tasks: &mut JoinSet<()>) {
     let mon = Arc::clone(mon);
     let shutdown = mon.shutdown.clone();
     tasks.spawn(async move {
-        tokio::select! {
-            () = shutdown.stopped() => {}
-            () = crate::registration::keep_registered(&mon, raft_id) => {}
-        }
+        shutdown.run_until_stopped(crate::registration::keep_registered(&mon, raft_id)).await;
     });
 }
 

@@ -332,10 +332,7 @@ async fn follow_map(osd: Arc<Osd>, mut saver: MapSaver) {
             map = maps.changed().await;
         }
     };
-    tokio::select! {
-        () = stopped.stopped() => {}
-        () = following => {}
-    }
+    stopped.run_until_stopped(following).await;
 }
 
 /// Returns a number that all OSDs on the same disk have in common.

@@ -170,10 +170,7 @@ async fn keep_open(osd: Arc<Osd>, to: OsdId) {
             tokio::time::sleep(backoff.next_pause()).await;
         }
     };
-    tokio::select! {
-        () = stopped.stopped() => {}
-        () = opening => {}
-    }
+    stopped.run_until_stopped(opening).await;
 }
 
 async fn run_stream(osd: &Arc<Osd>, to: OsdId) -> Result<(), pando_proto::Error> {

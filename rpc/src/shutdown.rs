@@ -31,4 +31,12 @@ impl Shutdown {
         // The sender lives as long as `self`, so there is no error.
         let _ = receiver.wait_for(|stopping| *stopping).await;
     }
+
+    /// Runs `work` to its end. Drops it and returns `None` if a stop is requested before.
+    pub async fn run_until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            () = self.stopped() => None,
+            outcome = work => Some(outcome),
+        }
+    }
 }

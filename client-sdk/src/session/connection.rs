@@ -60,10 +60,7 @@ impl RankConnection {
         tokio::spawn(async move {
             let shutdown = task.session.shutdown.clone();
             let connection = Arc::clone(&task.connection);
-            tokio::select! {
-                () = task.run() => {}
-                () = shutdown.stopped() => {}
-            }
+            shutdown.run_until_stopped(task.run()).await;
             // Callers that wait for a stream return an error.
             connection.is_closed.send_replace(true);
         });

@@ -72,12 +72,7 @@ impl LeaseService for LeaseStreams {
             }
         };
         let shutdown = self.registry.shutdown.clone();
-        tokio::spawn(async move {
-            tokio::select! {
-                () = forwarding => {}
-                () = shutdown.stopped() => {}
-            }
-        });
+        tokio::spawn(async move { shutdown.run_until_stopped(forwarding).await });
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 }

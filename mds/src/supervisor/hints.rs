@@ -72,10 +72,7 @@ pub(crate) async fn run_hints(
     hints: mpsc::UnboundedReceiver<(Vec<SplitRequest>, Vec<u64>)>,
 ) {
     let shutdown: Shutdown = registry.shutdown.clone();
-    tokio::select! {
-        () = run_all(&registry, hints) => {}
-        () = shutdown.stopped() => {}
-    }
+    shutdown.run_until_stopped(run_all(&registry, hints)).await;
 }
 
 async fn run_all(registry: &SubtreeRegistry, mut hints: mpsc::UnboundedReceiver<(Vec<SplitRequest>, Vec<u64>)>) {

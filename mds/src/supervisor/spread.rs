@@ -68,10 +68,7 @@ pub(crate) async fn spread_all(registry: Arc<SubtreeRegistry>) {
             }
         }
     };
-    tokio::select! {
-        () = spreading => {}
-        () = registry.shutdown.stopped() => {}
-    }
+    registry.shutdown.run_until_stopped(spreading).await;
 }
 
 /// Returns the subtrees of this rank whose child directories are to be split off.

@@ -96,10 +96,7 @@ fn spawn(client: MonClient, initial: Arc<ClusterMap>, shutdown: Shutdown) -> Map
     let (needed, needs) = watch::channel(Epoch(0));
     let watch = MapWatch { receiver, lost: Arc::clone(&lost), needed };
     tokio::spawn(async move {
-        let gone = tokio::select! {
-            () = shutdown.stopped() => None,
-            gone = follow(client, sender, needs) => gone,
-        };
+        let gone = shutdown.run_until_stopped(follow(client, sender, needs)).await.flatten();
         if let Some(error) = gone {
             tracing::error!(%error, "stopping");
             let _ = lost.set(error);

@@ -46,10 +46,7 @@ pub(crate) fn spawn(osd: &Arc<Osd>, id: PgId, view: Arc<MapView>) -> mpsc::Sende
     let osd = Arc::clone(osd);
     tokio::spawn(async move {
         let stopped = osd.shutdown.clone();
-        tokio::select! {
-            () = stopped.stopped() => {}
-            () = run(osd, id, view, inputs) => {}
-        }
+        stopped.run_until_stopped(run(osd, id, view, inputs)).await;
     });
     sender
 }

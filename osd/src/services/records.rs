@@ -102,10 +102,7 @@ impl RecordService for Records {
                     records.frame(frame, &sender).await;
                 }
             };
-            tokio::select! {
-                () = stopped.stopped() => {}
-                () = reading => {}
-            }
+            stopped.run_until_stopped(reading).await;
         });
         Ok(Response::new(Box::pin(receiver.flat_map(|replies| futures_util::stream::iter(to_frames(replies))))))
     }
