@@ -64,3 +64,6 @@ mod trace;
 pub use config::Config;
 pub use deps::RankDeps;
 pub use rank::{Handle, serve, start};
+
+#[cfg(test)]
+mod tests;

@@ -135,3 +135,6 @@ impl Sweep {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -101,4 +101,17 @@ mod tests {
         (100..600).for_each(|ino| budget.repay(Ino(ino)));
         assert!(budget.slices.is_empty() && budget.by_clone.is_empty() && budget.total_bytes == 0);
     }
+
+    #[test]
+    fn r106_each_clone_gets_half_of_the_rest_and_a_delete_repays_its_own_clone() {
+        let mut budget = FillBudget::default();
+        let mut claim = |clone, first, bytes| budget.claim(Slice::new(Ino(clone), Ino(first), 1, bytes), LIMIT_BYTES);
+        assert_eq!([claim(1, 10, 501), claim(1, 10, 500), claim(1, 11, 1)], [false, true, false]);
+        assert_eq!([claim(2, 20, 251), claim(2, 20, 200), claim(2, 21, 50)], [false, true, true]);
+        for (ino, of_first, of_second) in [(9, 500, 250), (11, 500, 250), (21, 500, 200), (21, 500, 200)] {
+            budget.repay(Ino(ino));
+            assert_eq!(budget.by_clone, [(Ino(1), of_first), (Ino(2), of_second)].into());
+            assert_eq!(budget.total_bytes, of_first + of_second);
+        }
+    }
 }

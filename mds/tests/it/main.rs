@@ -13,6 +13,8 @@ mod merges;
 mod moves;
 mod once;
 mod prepare;
+mod quotas;
 mod records;
+mod snapshots;
 mod splits;
 mod takeover;

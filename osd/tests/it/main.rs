@@ -12,3 +12,4 @@ mod objects;
 mod records;
 mod replication;
 mod surplus;
+mod vintages;

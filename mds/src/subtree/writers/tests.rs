@@ -1,5 +1,8 @@
 //! The sessions that a cut fences. `EARLY` is older than the takeover, and `CLIENT` is younger.
 
+use pando_mds_core::api::{Done, Outcome};
+use pando_proto::mds::{DataHome, FileKind, InodeRecord, NameInsertion, TransactionRecord};
+
 use super::*;
 use crate::subtree::tests::rig::*;
 
@@ -86,4 +89,58 @@ fn r54_no_fence_stops_a_session_without_tokens() {
     tree.run(open_large("linked", 2));
     assert_eq!(refusals(&tree, &old, &[]), [Some(true); 2]);
     assert_eq!(refusals(&tree, &map(), &[CLIENT]), [None, None]);
+}
+
+/// Returns the change by which a file with so many bytes in objects comes from another subtree.
+fn arrival(max_size: u64) -> Change {
+    let mut tree = Tree::new();
+    let inode = InodeRecord {
+        kind: FileKind::File.into(),
+        home: DataHome::Objects.into(),
+        nlink: 1,
+        pool: 2,
+        object_size: 10,
+        max_size,
+        ..InodeRecord::default()
+    };
+    let insertion = NameInsertion {
+        dir: OWN.root.0,
+        name: "moved".into(),
+        ino: 9,
+        kind: FileKind::File.into(),
+        inode: encode(&inode),
+        ..NameInsertion::default()
+    };
+    let record = TransactionRecord { insertion: Some(insertion), ..TransactionRecord::default() };
+    match tree.namespace.apply_decision(&record, true, &Default::default(), &tree.context) {
+        Outcome::Done(Done { change: Some(change), .. }) => change,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn r105_each_older_session_may_write_a_file_that_has_arrived_with_objects() {
+    for (max_size, arrived_at, inside) in [(0, 5, vec![EARLY]), (1, 4, vec![EARLY]), (1, 5, vec![EARLY, CLIENT])] {
+        let map = map_with_early();
+        let mut writers = Writers::after_takeover(&map, OWN.subtree, false);
+        writers.note_change(&arrival(max_size), Epoch(arrived_at));
+        assert_eq!(sessions(&writers, &map), [inside, vec![EARLY]]);
+        assert_eq!(sessions(&writers, &expired_before(6)), [[], []]);
+    }
+}
+
+#[test]
+fn r105_the_newest_token_of_a_session_counts_and_only_ended_ones_are_forgotten() {
+    let (tree, plain, _) = Tree::with_files();
+    let mut writers = Writers::after_takeover(&map(), OWN.subtree, false);
+    for (client, token) in [(EARLY, 6), (EARLY, 8), (CLIENT, 7), (ClientId(99), 8)] {
+        writers.note_token(client, plain, Epoch(token), &tree.namespace);
+    }
+    writers.forget_ended(&expired_before(7), || false);
+    assert_eq!(writers.tokens, [(EARLY, Epoch(8)), (CLIENT, Epoch(7))].into());
+    assert_eq!(writers.sessions(&expired_before(8), true), [EARLY]);
+    writers.note_change(&arrival(1), Epoch(9));
+    assert_eq!(writers.sessions(&expired_before(9), true), [EARLY, CLIENT]);
+    writers.forget_ended(&expired_before(8), || false);
+    assert_eq!(writers.tokens, [(EARLY, Epoch(8))].into());
 }

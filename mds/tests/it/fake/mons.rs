@@ -5,9 +5,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use pando_cluster_map::{ClusterMap, Decision, TransactionId};
+use pando_cluster_map::{ClusterMap, Command, Decision, TransactionId};
 use pando_mds::backends::{Io, Mons};
-use pando_proto::mon::{CommitMoveRequest, DecideTransactionRequest, MergeSubtreeRequest, SplitSubtreeRequest};
+use pando_proto::mon::change_snapshots_request::Change;
+use pando_proto::mon::{
+    ChangeSnapshotsRequest, CommitMoveRequest, DecideTransactionRequest, MergeSubtreeRequest, ReportQuotaRequest,
+    SplitSubtreeRequest,
+};
 use pando_proto::{ClientId, Epoch, Error, Ino, ShardId, SubtreeId};
 use tokio::sync::watch;
 
@@ -74,6 +78,24 @@ impl Mons for FakeMons {
             crate::harness::change(self.map.borrow().as_ref().unwrap(), late_change);
         }
         Box::pin(async { Ok(()) })
+    }
+
+    fn change_snapshots(&self, change: Change) -> Io<()> {
+        let command = Command::ChangeSnapshots(ChangeSnapshotsRequest { change: Some(change) });
+        self.map.borrow().as_ref().unwrap().send_modify(|map| {
+            Arc::make_mut(map).apply(&command).unwrap();
+        });
+        Box::pin(async { Ok(()) })
+    }
+
+    fn report_quota(&self, request: ReportQuotaRequest) -> Io<Epoch> {
+        let map = self.map.borrow().clone().unwrap();
+        change(&map, |map| {
+            let subtree = map.subtrees.get_mut(&SubtreeId(request.subtree)).unwrap();
+            assert_eq!(subtree.epoch.0, request.epoch);
+            subtree.reached = request.reached.unwrap();
+        });
+        Box::pin(async move { Ok(map.borrow().epoch) })
     }
 
     fn evict(&self, clients: Vec<ClientId>) -> Io<()> {

@@ -107,6 +107,16 @@ impl Objects for FakeObjects {
         })
     }
 
+    /// This pool keeps no earlier contents, so each vintage has the present one.
+    fn read(&self, object: ObjectId, _: u64, _: u64) -> Io<Bytes> {
+        let data = self.object(object.ino, object.index).unwrap_or_default().1;
+        Box::pin(async { Ok(data) })
+    }
+
+    fn await_map(&self) -> Io<()> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn first_index_per_pg(&self, _pool: u32, _ino: Ino, indexes: Range<u64>) -> Option<Vec<u64>> {
         (indexes.end.saturating_sub(indexes.start) > GROUPS).then(|| indexes.take(GROUPS as usize).collect())
     }

@@ -4,9 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use pando_mds::backends::{Io, Peers};
-use pando_proto::mds::{ImportFrame, ImportResponse, PrepareRequest, PrepareResponse};
+use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
+use pando_proto::mds::{
+    ImportFrame, ImportResponse, PrepareRequest, PrepareResponse, SynchronizeRequest, SynchronizeResponse,
+};
 use pando_proto::{Epoch, Error, Ino, Reason};
 use tokio::sync::watch;
+use tonic::transport::Channel;
 
 use super::unexpected_call;
 
@@ -21,6 +25,8 @@ pub struct FakePeers {
     allowed: Rc<watch::Sender<Option<usize>>>,
     /// Number of each received frame, and whether it was the last one.
     pub frames: Rc<RefCell<Vec<(u64, bool)>>>,
+    /// The way to the rank itself, which takes part in its own cuts.
+    pub own_channel: Rc<RefCell<Option<Channel>>>,
     /// Received prepare requests.
     pub prepare_requests: Rc<RefCell<Vec<PrepareRequest>>>,
 }
@@ -69,6 +75,11 @@ impl Peers for FakePeers {
 
     fn entries(&self, _: String, _: Ino) -> Io<u64> {
         Box::pin(async { Ok(1) })
+    }
+
+    fn synchronize(&self, _: String, request: SynchronizeRequest) -> Io<SynchronizeResponse> {
+        let Some(channel) = self.own_channel.borrow().clone() else { return unexpected_call() };
+        Box::pin(async move { Ok(SubtreeServiceClient::new(channel).synchronize(request).await?.into_inner()) })
     }
 
     fn prepare(&self, _: String, request: PrepareRequest) -> Io<PrepareResponse> {
