@@ -18,7 +18,7 @@ pub mod generation;
 pub mod ids;
 pub mod methods;
 mod name;
-mod operation;
+pub mod operation;
 pub mod random;
 pub mod rights;
 pub mod snapshots;

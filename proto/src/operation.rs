@@ -1,218 +1,177 @@
 //! Properties of the operations on files. A new operation does not compile until this table names it.
 
+use self::Effect::{Change, Close, Open, Read, Reclaim, Write};
+use self::Subject::{Inode, Name};
 use crate::mds::operation::Op;
-use crate::mds::{Caller, Operation, Target};
+use crate::mds::{Caller, OpenFlag, Operation, Target};
 
 /// Bytes that one handle takes in a `ReclaimRequest`, approximately.
 const HANDLE_BYTES: usize = 24;
 
 /// Effect of an operation.
-#[derive(PartialEq, Eq)]
-enum Effect {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
     /// Nothing changes.
     Read,
     /// The file system or the session may change.
     Change,
-    /// The client has open files afterwards.
-    OpenHandles,
+    /// The operation stores so many bytes of data.
+    Write(usize),
+    /// The operation opens this handle.
+    Open(u64),
+    /// The operation closes a handle.
+    Close,
+    /// The client gets so many open handles back.
+    Reclaim(usize),
 }
 
-macro_rules! targets {
-    ($operation:expr, $as:ident) => {
-        match $operation {
-            Op::Stat(r) => (r.target.$as(), None),
-            Op::SetAttr(r) => (r.target.$as(), None),
-            Op::Access(r) => (r.target.$as(), None),
-            Op::Open(r) => (r.target.$as(), None),
-            Op::ReadFile(r) => (r.target.$as(), None),
-            Op::WriteFile(r) => (r.target.$as(), None),
-            Op::Mkdir(r) => (r.target.$as(), None),
-            Op::Unlink(r) => (r.target.$as(), None),
-            Op::Rmdir(r) => (r.target.$as(), None),
-            Op::Rename(r) => (r.from.$as(), r.to.$as()),
-            Op::Link(r) => (r.existing.$as(), r.link.$as()),
-            Op::Symlink(r) => (r.target.$as(), None),
-            Op::Mknod(r) => (r.target.$as(), None),
-            Op::Lock(r) => (r.target.$as(), None),
-            Op::Readlink(r) => (r.target.$as(), None),
-            Op::Readdir(r) => (r.target.$as(), None),
-            Op::GetXattr(r) => (r.target.$as(), None),
-            Op::SetXattr(r) => (r.target.$as(), None),
-            Op::ListXattr(r) => (r.target.$as(), None),
-            Op::RemoveXattr(r) => (r.target.$as(), None),
-            Op::GetInlineLimit(r) => (r.target.$as(), None),
-            Op::ReadTrash(r) => (r.target.$as(), None),
-            Op::GetUsage(r) => (r.target.$as(), None),
-            Op::Borrow(r) => (r.target.$as(), None),
-            Op::Unshare(r) => (r.target.$as(), None),
-            Op::Lend(r) => (r.target.$as(), None),
-            Op::CloneTree(r) => (r.target.$as(), None),
-            Op::ChangeSnapshot(r) => (r.target.$as(), None),
-            Op::ListSnapshots(r) => (r.target.$as(), None),
-            // These have no target, or need the handles of a session.
-            Op::Close(_)
-            | Op::Read(_)
-            | Op::Write(_)
-            | Op::GrantSize(_)
-            | Op::ReportSize(_)
-            | Op::Statfs(_)
-            | Op::Reclaim(_) => (None, None),
+/// The thing at the end of a path that an operation concerns.
+#[derive(PartialEq, Eq)]
+enum Subject {
+    Inode,
+    Name,
+}
+
+/// Returns the subject of an operation that may create its file.
+fn by_flags(flags: u32) -> Subject {
+    if flags & OpenFlag::Create as u32 != 0 { Name } else { Inode }
+}
+
+/// Expands to `Some(value)`, or without a value to `None`.
+macro_rules! optional {
+    () => {
+        None
+    };
+    ($value:expr) => {
+        Some($value)
+    };
+}
+
+/// Turns the table below into the methods that look up its columns.
+macro_rules! operations {
+    (|$r:ident| $(
+        $op:ident: $name:literal, $effect:expr, $subject:expr,
+        [$($first:ident $(, $second:ident)?)?] $(by $caller:ident)?;
+    )*) => {
+        #[allow(unused_variables, reason = "not each row needs its request")]
+        impl Op {
+            fn name(&self) -> &'static str {
+                match self { $(Self::$op(_) => $name,)* }
+            }
+
+            /// Returns the effect of the operation.
+            pub fn effect(&self) -> Effect {
+                match self { $(Self::$op($r) => $effect,)* }
+            }
+
+            /// Returns true if the operation concerns the last name of its paths, not the inode behind the name. The
+            /// name belongs to the subtree of the directory that holds it, also if the inode is the root of another one.
+            pub fn concerns_name(&self) -> bool {
+                match self { $(Self::$op($r) => $subject == Name,)* }
+            }
+
+            fn fields(&self) -> (Option<&Option<Caller>>, [Option<&Option<Target>>; 2]) {
+                match self { $(Self::$op($r) => (
+                    optional!($(&$r.$caller)?),
+                    [optional!($(&$r.$first)?), optional!($($(&$r.$second)?)?)],
+                ),)* }
+            }
+
+            /// Returns the caller, and the fields of the targets in the order in which a `Crossing` numbers them.
+            pub fn fields_mut(&mut self) -> (Option<&Caller>, [Option<&mut Option<Target>>; 2]) {
+                match self { $(Self::$op($r) => (
+                    optional!($($r.$caller.as_ref())?).flatten(),
+                    [optional!($(&mut $r.$first)?), optional!($($(&mut $r.$second)?)?)],
+                ),)* }
+            }
         }
     };
+}
+
+// Each row has the name, the effect, the subject, the fields with targets, and the field with the caller. `r` is the
+// request. An operation without targets needs none, or the handles of a session.
+operations! { |r|
+    Stat: "stat", Read, Inode, [target] by caller;
+    SetAttr: "set_attr", Change, Inode, [target] by caller;
+    Access: "access", Read, Inode, [target] by caller;
+    Open: "open", Open(r.handle), by_flags(r.flags), [target] by caller;
+    Close: "close", Close, Inode, [];
+    ReadFile: "read_file", Read, Inode, [target] by caller;
+    WriteFile: "write_file", Write(r.data.len()), by_flags(r.flags), [target] by caller;
+    Read: "read", Read, Inode, [];
+    Write: "write", Write(r.data.len()), Inode, [];
+    GrantSize: "grant_size", Change, Inode, [];
+    ReportSize: "report_size", Change, Inode, [];
+    Mkdir: "mkdir", Change, Name, [target] by caller;
+    Unlink: "unlink", Change, Name, [target] by caller;
+    Rmdir: "rmdir", Change, Name, [target] by caller;
+    Rename: "rename", Change, Name, [from, to] by caller;
+    Link: "link", Change, Name, [existing, link] by caller;
+    Symlink: "symlink", Change, Name, [target] by caller;
+    Mknod: "mknod", Change, Name, [target] by caller;
+    Lock: "lock", Change, Inode, [target];
+    Readlink: "readlink", Read, Inode, [target] by caller;
+    Readdir: "readdir", Read, Inode, [target] by caller;
+    GetXattr: "get_xattr", Read, Inode, [target] by caller;
+    SetXattr: "set_xattr", Write(r.value.len()), Inode, [target] by caller;
+    ListXattr: "list_xattr", Read, Inode, [target] by caller;
+    RemoveXattr: "remove_xattr", Change, Inode, [target] by caller;
+    GetInlineLimit: "get_inline_limit", Read, Inode, [target] by caller;
+    ReadTrash: "read_trash", Read, Inode, [target] by caller;
+    GetUsage: "get_usage", Read, Inode, [target] by caller;
+    Borrow: "borrow", Change, Inode, [target] by caller;
+    Unshare: "unshare", Change, Inode, [target] by caller;
+    Lend: "lend", Change, Inode, [target] by caller;
+    CloneTree: "clone_tree", Change, Name, [target] by caller;
+    ChangeSnapshot: "change_snapshot", Change, Inode, [target] by caller;
+    ListSnapshots: "list_snapshots", Read, Inode, [target] by caller;
+    Statfs: "statfs", Read, Inode, [];
+    Reclaim: "reclaim", Reclaim(r.handles.len()), Inode, [];
 }
 
 impl Operation {
     /// Returns the name of the operation in metrics and in `pando slow`.
     pub fn name(&self) -> &'static str {
-        let Some(op) = &self.op else { return "unknown" };
-        match op {
-            Op::Stat(_) => "stat",
-            Op::SetAttr(_) => "set_attr",
-            Op::Access(_) => "access",
-            Op::Open(_) => "open",
-            Op::Close(_) => "close",
-            Op::ReadFile(_) => "read_file",
-            Op::WriteFile(_) => "write_file",
-            Op::Read(_) => "read",
-            Op::Write(_) => "write",
-            Op::GrantSize(_) => "grant_size",
-            Op::ReportSize(_) => "report_size",
-            Op::Mkdir(_) => "mkdir",
-            Op::Unlink(_) => "unlink",
-            Op::Rmdir(_) => "rmdir",
-            Op::Rename(_) => "rename",
-            Op::Link(_) => "link",
-            Op::Symlink(_) => "symlink",
-            Op::Mknod(_) => "mknod",
-            Op::Lock(_) => "lock",
-            Op::Readlink(_) => "readlink",
-            Op::Readdir(_) => "readdir",
-            Op::GetXattr(_) => "get_xattr",
-            Op::SetXattr(_) => "set_xattr",
-            Op::ListXattr(_) => "list_xattr",
-            Op::RemoveXattr(_) => "remove_xattr",
-            Op::GetInlineLimit(_) => "get_inline_limit",
-            Op::ReadTrash(_) => "read_trash",
-            Op::GetUsage(_) => "get_usage",
-            Op::Borrow(_) => "borrow",
-            Op::Unshare(_) => "unshare",
-            Op::Lend(_) => "lend",
-            Op::CloneTree(_) => "clone_tree",
-            Op::ChangeSnapshot(_) => "change_snapshot",
-            Op::ListSnapshots(_) => "list_snapshots",
-            Op::Statfs(_) => "statfs",
-            Op::Reclaim(_) => "reclaim",
-        }
+        self.op.as_ref().map_or("unknown", Op::name)
     }
 
     /// Returns the first and the second target of the operation, as far as it has them.
     pub fn targets(&self) -> [Option<&Target>; 2] {
-        self.op.as_ref().map_or([None, None], |op| targets!(op, as_ref).into())
+        self.op.as_ref().map_or([None, None], |op| op.fields().1.map(|field| field?.as_ref()))
     }
 
     /// Returns the targets for a change.
     pub fn targets_mut(&mut self) -> [Option<&mut Target>; 2] {
-        self.op.as_mut().map_or([None, None], |op| targets!(op, as_mut).into())
+        self.op.as_mut().map_or([None, None], |op| op.fields_mut().1.map(|field| field?.as_mut()))
     }
 
-    /// Returns the effect of the operation, and the bytes of data that it carries. Without an operation, returns `None`.
-    fn properties(&self) -> Option<(Effect, usize)> {
-        Some(match self.op.as_ref()? {
-            Op::Stat(_)
-            | Op::Access(_)
-            | Op::ReadFile(_)
-            | Op::Read(_)
-            | Op::Readlink(_)
-            | Op::Readdir(_)
-            | Op::GetXattr(_)
-            | Op::ListXattr(_)
-            | Op::GetInlineLimit(_)
-            | Op::ReadTrash(_)
-            | Op::GetUsage(_)
-            | Op::ListSnapshots(_)
-            | Op::Statfs(_) => (Effect::Read, 0),
-            Op::SetAttr(_)
-            | Op::Close(_)
-            | Op::GrantSize(_)
-            | Op::ReportSize(_)
-            | Op::Mkdir(_)
-            | Op::Unlink(_)
-            | Op::Rmdir(_)
-            | Op::Rename(_)
-            | Op::Link(_)
-            | Op::Symlink(_)
-            | Op::Mknod(_)
-            | Op::Lock(_)
-            | Op::ChangeSnapshot(_)
-            | Op::CloneTree(_)
-            | Op::Lend(_)
-            | Op::Borrow(_)
-            | Op::Unshare(_)
-            | Op::RemoveXattr(_) => (Effect::Change, 0),
-            Op::WriteFile(request) => (Effect::Change, request.data.len()),
-            Op::Write(request) => (Effect::Change, request.data.len()),
-            Op::SetXattr(request) => (Effect::Change, request.value.len()),
-            Op::Open(_) => (Effect::OpenHandles, 0),
-            Op::Reclaim(request) if request.handles.is_empty() => (Effect::Change, 0),
-            Op::Reclaim(request) => (Effect::OpenHandles, request.handles.len() * HANDLE_BYTES),
-        })
+    /// Returns the effect of the operation. Without an operation, returns `None`.
+    pub fn effect(&self) -> Option<Effect> {
+        self.op.as_ref().map(Op::effect)
     }
 
     /// Returns the field for the user who makes the request, if the operation has such a field.
     pub fn caller(&self) -> Option<&Option<Caller>> {
-        Some(match self.op.as_ref()? {
-            Op::Stat(request) => &request.caller,
-            Op::SetAttr(request) => &request.caller,
-            Op::Access(request) => &request.caller,
-            Op::Open(request) => &request.caller,
-            Op::ReadFile(request) => &request.caller,
-            Op::WriteFile(request) => &request.caller,
-            Op::Mkdir(request) => &request.caller,
-            Op::Unlink(request) => &request.caller,
-            Op::Rmdir(request) => &request.caller,
-            Op::Rename(request) => &request.caller,
-            Op::Link(request) => &request.caller,
-            Op::Symlink(request) => &request.caller,
-            Op::Mknod(request) => &request.caller,
-            Op::Readlink(request) => &request.caller,
-            Op::Readdir(request) => &request.caller,
-            Op::GetXattr(request) => &request.caller,
-            Op::SetXattr(request) => &request.caller,
-            Op::ListXattr(request) => &request.caller,
-            Op::RemoveXattr(request) => &request.caller,
-            Op::GetInlineLimit(request) => &request.caller,
-            Op::ReadTrash(request) => &request.caller,
-            Op::GetUsage(request) => &request.caller,
-            Op::Borrow(request) => &request.caller,
-            Op::Unshare(request) => &request.caller,
-            Op::Lend(request) => &request.caller,
-            Op::CloneTree(request) => &request.caller,
-            Op::ChangeSnapshot(request) => &request.caller,
-            Op::ListSnapshots(request) => &request.caller,
-            Op::Close(_)
-            | Op::Read(_)
-            | Op::Write(_)
-            | Op::GrantSize(_)
-            | Op::ReportSize(_)
-            | Op::Statfs(_)
-            | Op::Lock(_)
-            | Op::Reclaim(_) => return None,
-        })
+        self.op.as_ref()?.fields().0
     }
 
     /// True if the operation changes nothing.
     pub fn is_read(&self) -> bool {
-        self.properties().is_some_and(|(effect, _)| effect == Effect::Read)
+        self.effect() == Some(Read)
     }
 
     /// True if the client has open files after the operation.
     pub fn opens_handles(&self) -> bool {
-        self.properties().is_some_and(|(effect, _)| effect == Effect::OpenHandles)
+        matches!(self.effect(), Some(Open(_) | Reclaim(1..)))
     }
 
     /// Bytes of data that the operation carries, without its names.
     pub fn data_bytes(&self) -> usize {
-        self.properties().map_or(0, |(_, bytes)| bytes)
+        match self.effect() {
+            Some(Write(bytes)) => bytes,
+            Some(Reclaim(handles)) => handles * HANDLE_BYTES,
+            _ => 0,
+        }
     }
 }
 

@@ -9,11 +9,11 @@ use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{
     CloseRequest, Operation, OperationResult, ReclaimedHandle, Redirect, Request, operation_result::Result as Answer,
 };
+use pando_proto::operation::Effect;
 use pando_proto::{Epoch, Errno, Error, Rank, Reason, SubtreeId};
 use pando_rpc::Backoff;
 
 use super::connection::Reply;
-use super::operation::{HandleEffect, first_target, handle_effect};
 use super::outgoing::Message;
 use super::targets::Targets;
 use super::window::RequestNumber;
@@ -198,7 +198,7 @@ impl Call {
 
     /// Adds the end of the path to a result.
     pub fn found(&mut self, result: CallResult) -> LocatedResult {
-        let target = self.operation.op.as_mut().and_then(first_target).unwrap_or_default();
+        let target = self.operation.targets()[0].cloned().unwrap_or_default();
         LocatedResult { result, path: target.path }
     }
 
@@ -346,13 +346,12 @@ impl Call {
     }
 
     fn closes_handle(&self) -> bool {
-        self.operation.op.as_ref().is_some_and(|op| matches!(handle_effect(op), HandleEffect::Closes))
+        self.operation.effect() == Some(Effect::Close)
     }
 
     /// Returns whether the result depends on reclaims that begin after the send.
     fn depends_on_reclaims(&self) -> bool {
-        let opens = |op| matches!(handle_effect(op), HandleEffect::Opens(_));
-        matches!(self.to, Destination::Handle(_)) || self.operation.op.as_ref().is_some_and(opens)
+        matches!(self.to, Destination::Handle(_)) || matches!(self.operation.effect(), Some(Effect::Open(_)))
     }
 
     async fn handle_result(&mut self, result: OperationResult, owner: &ConnectedOwner, reclaim_round: u64) -> Attempt {
@@ -471,7 +470,7 @@ impl Drop for Call {
         if self.sent.is_none() || self.is_cleanup {
             return;
         }
-        let Some(HandleEffect::Opens(handle)) = self.operation.op.as_ref().map(handle_effect) else { return };
+        let Some(Effect::Open(handle)) = self.operation.effect() else { return };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let mut call = Self::new(Arc::clone(&self.session), std::mem::take(&mut self.operation), self.to);
         call.number = Some(number);

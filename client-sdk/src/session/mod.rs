@@ -3,7 +3,6 @@
 //! | file | contents |
 //! |---|---|
 //! | `call.rs` | one operation, from its request number to its result: retries, redirects |
-//! | `operation.rs` | what the session has to know about each operation |
 //! | `targets.rs`, `routes.rs` | the way of a path through several subtrees; remembered routes |
 //! | `handles.rs`, `reclaim.rs` | open handles, and their registration with new owners (R19) |
 //! | `read_handle.rs` | handles for files that were opened under a lease (R33) |
@@ -15,7 +14,6 @@ mod call;
 mod connection;
 mod handles;
 mod inline_limits;
-mod operation;
 mod outgoing;
 mod read_handle;
 mod reclaim;
@@ -336,10 +334,7 @@ impl Session {
                     }
                 }
             };
-            tokio::select! {
-                () = session.shutdown.stopped() => {}
-                () = maintain => {}
-            }
+            session.shutdown.run_until_stopped(maintain).await;
         });
     }
 

@@ -6,7 +6,6 @@ use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{Crossing, Target, operation::Op};
 use pando_proto::{Errno, Ino, MAX_PATH_BYTES, SubtreeId};
 
-use super::operation::{TargetFields, target_fields};
 use super::routes::{Route, RouteCache, without_slash};
 use crate::Error;
 
@@ -44,16 +43,16 @@ impl Targets {
     /// Prepares an operation for its first send. Absolute paths begin at the longest remembered route, or at the root.
     /// Paths that begin at an inode number begin in the subtree `start`.
     pub fn begin(op: &mut Op, start: SubtreeId, routes: &RouteCache, map: &ClusterMap) -> Self {
-        let TargetFields { caller, fields } = target_fields(op);
+        let concerns_name = op.concerns_name();
+        let (caller, fields) = op.fields_mut();
         let states = fields.map(|field| {
-            let field = field?;
-            let target = field.target.as_mut()?;
+            let target = field?.as_mut()?;
             let is_absolute = target.base == 0;
             let subtree = if is_absolute { ROOT_SUBTREE } else { start };
             let mut state = TargetState { subtree, route_version: 0, original: target.clone(), is_suffix: is_absolute };
             if is_absolute
                 && let Some(caller) = caller
-                && let Some((route, end)) = routes.find(map, caller, &target.path, field.concerns_name)
+                && let Some((route, end)) = routes.find(map, caller, &target.path, concerns_name)
             {
                 (state.subtree, state.route_version) = (route.subtree, route.version);
                 *target = Target { base: route.base, path: remaining_path(&target.path, end) };
@@ -98,8 +97,8 @@ impl Targets {
         let invalid = || Error::protocol("a crossing that leads nowhere");
         let index = usize::try_from(crossing.target).unwrap_or(usize::MAX);
         let state = self.states.get_mut(index).and_then(Option::as_mut).ok_or_else(invalid)?;
-        let TargetFields { caller, fields } = target_fields(op);
-        let target = fields.into_iter().nth(index).flatten().and_then(|field| field.target.as_mut());
+        let (caller, fields) = op.fields_mut();
+        let target = fields.into_iter().nth(index).flatten().and_then(Option::as_mut);
         let target = target.ok_or_else(invalid)?;
         let base = Ino(crossing.base);
         let is_path_too_long = crossing.path.len() > MAX_EXPANDED_PATH_BYTES;
@@ -145,9 +144,8 @@ impl Targets {
         let Some(named) = &error.path else { return };
         let mut has_changed = false;
         let mut original = None;
-        for (state, field) in self.states.iter().zip(target_fields(op).fields) {
-            let (Some(state), Some(field)) = (state, field) else { continue };
-            let Some(target) = field.target else { continue };
+        for (state, field) in self.states.iter().zip(op.fields_mut().1) {
+            let (Some(state), Some(Some(target))) = (state, field) else { continue };
             has_changed |= *target != state.original;
             // If both targets have this path, ENOENT concerns the first target, and other errors the second.
             if target.path == named[..] && (original.is_none() || error.errno != Errno::ENOENT) {
@@ -162,12 +160,12 @@ impl Targets {
     /// Restores the targets that the caller gave, and forgets the routes that the request used.
     pub fn reset(&mut self, op: &mut Op, routes: &RouteCache) {
         let targets = std::mem::take(self);
-        for (state, field) in targets.states.into_iter().zip(target_fields(op).fields) {
+        for (state, field) in targets.states.into_iter().zip(op.fields_mut().1) {
             let (Some(state), Some(field)) = (state, field) else { continue };
             if state.route_version != 0 {
                 routes.forget(state.subtree);
             }
-            *field.target = Some(state.original);
+            *field = Some(state.original);
         }
     }
 }
