@@ -27,22 +27,30 @@ use crate::features::{FEATURE_LEVEL, Feature};
 use crate::settings::{SCRUB_BYTES_PER_SECOND, SCRUB_INTERVAL_MILLIS};
 
 pub use access::{RequireCredentials, Revoke};
-pub use client::{BeginTokenPeriod, EndSession, EndSessions, FenceSession, RegisterClient};
+pub use client::{BeginTokenPeriod, EndSession, EndSessions, RegisterClient};
 pub use create::{CreateCluster, PoolSpec};
 pub use error::CommandError;
 pub use features::RaiseFeatureLevel;
 pub use inos::AllocateInos;
 pub use mon::{BeginEra, MonDirectory, SetMon};
-pub use osd::{DaemonState, DrainOsd, RegisterOsd, RemoveDaemon};
-pub use pg::{AddDataPool, ConfirmMember, GrowMetadataPool, OverridePg, ReplaceMember, StartScrub};
-pub use rank::{Assignment, DrainRank, RankDown, RegisterRank};
+pub use osd::{DaemonState, RegisterOsd, RemoveDaemon};
+pub use pg::{AddDataPool, GrowMetadataPool, ReplaceMember, StartScrub};
+pub use rank::{Assignment, RankDown, RegisterRank};
 pub use result::{CommandResult, CommandValue};
-pub use setting::{ForgetLongerLease, SetSetting};
-pub use subtree::{
-    CancelMove, CommitMove, InheritedLimit, MergeSubtree, PinSubtree, RaiseRoutes, RenewSubtree, SetInheritedLimits,
-    SplitSubtree, SpreadSubtree, StartMove,
+pub use setting::ForgetLongerLease;
+pub use subtree::{SplitSubtree, StartMove};
+pub use transaction::{DecideTransaction, Reparent};
+
+// These commands are the requests of their calls. The Raft log stores them, so a new field needs a `Feature` too.
+pub use pando_proto::mon::{
+    CancelMoveRequest as CancelMove, CommitMoveRequest as CommitMove, ConfirmMemberRequest as ConfirmMember,
+    ConfirmMemberRequest as OverridePg, DrainOsdRequest as DrainOsd, DrainRankRequest as DrainRank,
+    FenceSessionRequest as FenceSession, FinishTransactionsRequest as FinishTransactions, InheritedLimit,
+    MergeSubtreeRequest as MergeSubtree, PinSubtreeRequest as PinSubtree, RaiseRoutesRequest as RaiseRoutes,
+    RenewSubtreeRequest as RenewSubtree, SetInheritedLimitsRequest as SetInheritedLimits,
+    SetSettingRequest as SetSetting, SpreadSubtreeRequest as SpreadSubtree, TransactionId as TransactionName,
+    TransactionParticipant as Participant,
 };
-pub use transaction::{DecideTransaction, FinishTransactions, Participant, Reparent, TransactionName};
 
 /// First byte of an encoded command or result.
 const FORMAT: u8 = 1;
@@ -136,7 +144,7 @@ pub enum Command {
     /// Reports that a participant has applied the decisions of transactions (R18).
     #[prost(message, tag = "28")]
     FinishTransactions(FinishTransactions),
-    /// Declares one copy of a placement group to be the valid one (R26).
+    /// Declares the copy of a placement group on the OSD `osd_id` to be the valid one (R26).
     #[prost(message, tag = "29")]
     OverridePg(OverridePg),
     /// Forgets the longer leases from before `lease_millis` was lowered, because all of them have ended (R13).

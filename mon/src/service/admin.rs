@@ -17,8 +17,8 @@ mod status;
 use std::sync::Arc;
 
 use pando_cluster_map::{
-    AddDataPool, ClusterMap, Command, CommandResult, CommandValue, DrainOsd, EndSession, MonDirectory, RemoveDaemon,
-    SetMon, SetSetting, StartScrub, Subtree, settings,
+    AddDataPool, ClusterMap, Command, CommandResult, CommandValue, EndSession, MonDirectory, RemoveDaemon, SetMon,
+    SetSetting, StartScrub, Subtree, settings,
 };
 use pando_mon_client::CLUSTER_HEADER;
 use pando_proto::access::{Principal, Role};
@@ -30,14 +30,12 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 pub(super) use self::status::ClusterState;
-use super::subtree;
+use super::{Answer, subtree, unexpected};
 use crate::input::Input;
 use crate::mon::Mon;
 use crate::registration::new_token_key;
 
 pub(super) struct Admin(pub(super) Arc<Mon>);
-
-type Answer<T> = Result<Response<T>, Status>;
 
 /// Header of a request that another mon has forwarded. Such a request is not forwarded again.
 const FORWARDED: &str = "pando-forwarded";
@@ -224,7 +222,7 @@ impl AdminService for Admin {
         subtree::check_move(&*self.read().await?, request)?;
         let result = self.propose(subtree::start_move(request)).await?;
         let CommandValue::Move(move_id) = result.value else {
-            return Err(Error::new(Reason::Internal, "the mons answered something else than was asked").into());
+            return Err(unexpected().into());
         };
         let mut map_epoch = result.epoch;
         if request.wait && move_id != 0 {
@@ -236,12 +234,12 @@ impl AdminService for Admin {
     }
 
     async fn pin_subtree(&self, request: Request<mon::PinSubtreeRequest>) -> Answer<mon::PinSubtreeResponse> {
-        let result = self.propose(subtree::pin(request.into_inner())).await?;
+        let result = self.propose(Command::PinSubtree(request.into_inner())).await?;
         Ok(Response::new(mon::PinSubtreeResponse { map_epoch: result.epoch.0 }))
     }
 
     async fn spread_subtree(&self, request: Request<mon::SpreadSubtreeRequest>) -> Answer<mon::SpreadSubtreeResponse> {
-        let result = self.propose(subtree::spread(request.into_inner())).await?;
+        let result = self.propose(Command::SpreadSubtree(request.into_inner())).await?;
         Ok(Response::new(mon::SpreadSubtreeResponse { map_epoch: result.epoch.0 }))
     }
 
@@ -267,7 +265,7 @@ impl AdminService for Admin {
     }
 
     async fn drain_rank(&self, request: Request<mon::DrainRankRequest>) -> Answer<mon::DrainRankResponse> {
-        let result = self.propose(subtree::drain(request.into_inner())).await?;
+        let result = self.propose(Command::DrainRank(request.into_inner())).await?;
         Ok(Response::new(mon::DrainRankResponse { map_epoch: result.epoch.0 }))
     }
 
@@ -295,8 +293,7 @@ impl AdminService for Admin {
     }
 
     async fn drain_osd(&self, request: Request<mon::DrainOsdRequest>) -> Answer<mon::DrainOsdResponse> {
-        let mon::DrainOsdRequest { osd_id, draining } = request.into_inner();
-        let result = self.propose(Command::DrainOsd(DrainOsd { id: osd_id, draining })).await?;
+        let result = self.propose(Command::DrainOsd(request.into_inner())).await?;
         Ok(Response::new(mon::DrainOsdResponse { map_epoch: result.epoch.0 }))
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use pando_cluster_map::{
     AllocateInos, ClusterMap, Command, CommandResult, CommandValue, ConfirmMember, DaemonState, EndSession,
-    EndSessions, Feature, FenceSession, MapVersion, RankDown, RegisterClient, RegisterOsd, RegisterRank,
+    EndSessions, Feature, MapVersion, RankDown, RegisterClient, RegisterOsd, RegisterRank,
 };
 use pando_mon_client::Daemon;
 use pando_proto::access::Principal;
@@ -18,7 +18,7 @@ use pando_proto::{ClientId, Epoch, Error, OsdId, Rank, Reason};
 use pando_rpc::Peer;
 use tonic::{Request, Response, Status};
 
-use super::{callers, subtree};
+use super::{Answer, callers, subtree, unexpected};
 use crate::input::{Input, ReceivedHeartbeat};
 use crate::mon::Mon;
 use crate::recipient::Recipient;
@@ -26,12 +26,7 @@ use crate::versions::check_level;
 
 pub(super) struct Cluster(pub(super) Arc<Mon>);
 
-type Answer<T> = Result<Response<T>, Status>;
 type MapStream = Pin<Box<dyn Stream<Item = Result<mon::WatchMapResponse, Status>> + Send>>;
-
-fn unexpected() -> Error {
-    Error::new(Reason::Internal, "the mons answered something else than was asked")
-}
 
 fn missing_daemon() -> Error {
     Error::new(Reason::InvalidRequest, "the request names neither an OSD nor a rank")
@@ -233,10 +228,8 @@ impl ClusterService for Cluster {
     }
 
     async fn confirm_upload(&self, request: Request<mon::ConfirmMemberRequest>) -> Answer<mon::ConfirmMemberResponse> {
-        let mon::ConfirmMemberRequest { pool, index, config, osd_id } = request.into_inner();
-        let proposed = self.0.propose(Command::ConfirmUpload(ConfirmMember { pool, index, config, osd_id })).await;
-        let map_epoch = proposed.map_err(|error| self.0.to_status(error))?.epoch.0;
-        Ok(Response::new(mon::ConfirmMemberResponse { map_epoch }))
+        let result = self.propose(Command::ConfirmUpload(request.into_inner())).await?;
+        Ok(Response::new(mon::ConfirmMemberResponse { map_epoch: result.epoch.0 }))
     }
 
     async fn release_lease(&self, request: Request<mon::ReleaseLeaseRequest>) -> Answer<mon::ReleaseLeaseResponse> {
@@ -322,14 +315,7 @@ impl ClusterService for Cluster {
     }
 
     async fn confirm_member(&self, request: Request<mon::ConfirmMemberRequest>) -> Answer<mon::ConfirmMemberResponse> {
-        let request = request.into_inner();
-        let command = Command::ConfirmMember(ConfirmMember {
-            pool: request.pool,
-            index: request.index,
-            config: request.config,
-            osd_id: request.osd_id,
-        });
-        let result = self.propose(command).await?;
+        let result = self.propose(Command::ConfirmMember(request.into_inner())).await?;
         Ok(Response::new(mon::ConfirmMemberResponse { map_epoch: result.epoch.0 }))
     }
 
@@ -354,22 +340,22 @@ impl ClusterService for Cluster {
     }
 
     async fn merge_subtree(&self, request: Request<mon::MergeSubtreeRequest>) -> Answer<mon::MergeSubtreeResponse> {
-        let result = self.propose(subtree::merge(request.into_inner())).await?;
+        let result = self.propose(Command::MergeSubtree(request.into_inner())).await?;
         Ok(Response::new(mon::MergeSubtreeResponse { map_epoch: result.epoch.0 }))
     }
 
     async fn renew_subtree(&self, request: Request<mon::RenewSubtreeRequest>) -> Answer<mon::RenewSubtreeResponse> {
-        let result = self.propose(subtree::renew(request.into_inner())).await?;
+        let result = self.propose(Command::RenewSubtree(request.into_inner())).await?;
         Ok(Response::new(mon::RenewSubtreeResponse { map_epoch: result.epoch.0 }))
     }
 
     async fn commit_move(&self, request: Request<mon::CommitMoveRequest>) -> Answer<mon::CommitMoveResponse> {
-        let result = self.propose(subtree::commit_move(request.into_inner())).await?;
+        let result = self.propose(Command::CommitMove(request.into_inner())).await?;
         Ok(Response::new(mon::CommitMoveResponse { map_epoch: result.epoch.0 }))
     }
 
     async fn cancel_move(&self, request: Request<mon::CancelMoveRequest>) -> Answer<mon::CancelMoveResponse> {
-        let result = self.propose(subtree::cancel_move(request.into_inner())).await?;
+        let result = self.propose(Command::CancelMove(request.into_inner())).await?;
         Ok(Response::new(mon::CancelMoveResponse { map_epoch: result.epoch.0 }))
     }
 
@@ -418,13 +404,12 @@ impl ClusterService for Cluster {
         &self,
         request: Request<mon::FinishTransactionsRequest>,
     ) -> Answer<mon::FinishTransactionsResponse> {
-        let result = self.propose(subtree::finish(&request.into_inner())?).await?;
+        let result = self.propose(subtree::finish(request.into_inner())?).await?;
         Ok(Response::new(mon::FinishTransactionsResponse { map_epoch: result.epoch.0 }))
     }
 
     async fn fence_session(&self, request: Request<mon::FenceSessionRequest>) -> Answer<mon::FenceSessionResponse> {
-        let mon::FenceSessionRequest { client_id, subtree, subtree_epoch } = request.into_inner();
-        let result = self.propose(Command::FenceSession(FenceSession { client_id, subtree, subtree_epoch })).await?;
+        let result = self.propose(Command::FenceSession(request.into_inner())).await?;
         Ok(Response::new(mon::FenceSessionResponse { map_epoch: result.epoch.0 }))
     }
 }

@@ -14,16 +14,22 @@ mod watch_route;
 use std::sync::Arc;
 
 use pando_mon_client::ClusterStamp;
-use pando_proto::MAX_MESSAGE_BYTES;
 use pando_proto::mon::admin_service_server::AdminServiceServer;
 use pando_proto::mon::cluster_service_server::ClusterServiceServer;
 use pando_proto::mon::raft_service_server::RaftServiceServer;
+use pando_proto::{Error, MAX_MESSAGE_BYTES, Reason};
 use tonic::Request;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
 pub(crate) use self::recorder::keep_history;
 use crate::mon::Mon;
+
+type Answer<T> = Result<tonic::Response<T>, tonic::Status>;
+
+fn unexpected() -> Error {
+    Error::new(Reason::Internal, "the mons answered something else than was asked")
+}
 
 /// All pages of a mon's HTTP port.
 pub(crate) fn http_routes(mon: Arc<Mon>) -> axum::Router {

@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use pando_cluster_map::{
-    CancelMove, ClusterMap, Command, CommitMove, DecideTransaction, DrainRank, FinishTransactions, InheritedLimit,
-    MergeSubtree, Participant, PinSubtree, RaiseRoutes, RenewSubtree, Reparent, SetInheritedLimits, SplitSubtree,
-    SpreadSubtree, StartMove, TransactionName, balancer,
-};
+use pando_cluster_map::{ClusterMap, Command, DecideTransaction, Reparent, SplitSubtree, StartMove, balancer};
 use pando_proto::{Epoch, Error, Rank, Reason, SubtreeId, mon};
 use tonic::metadata::MetadataMap;
 
@@ -43,51 +39,20 @@ pub(super) fn split(request: mon::SplitSubtreeRequest) -> Result<Command, Error>
     }))
 }
 
-pub(super) fn merge(request: mon::MergeSubtreeRequest) -> Command {
-    let mon::MergeSubtreeRequest { child, child_epoch, parent_epoch, settled, kept_through } = request;
-    Command::MergeSubtree(MergeSubtree { child, child_epoch, parent_epoch, settled, kept_through })
-}
-
-pub(super) fn renew(request: mon::RenewSubtreeRequest) -> Command {
-    Command::RenewSubtree(RenewSubtree { subtree: request.subtree, epoch: request.epoch })
-}
-
-pub(super) fn commit_move(request: mon::CommitMoveRequest) -> Command {
-    let mon::CommitMoveRequest { subtree, from, epoch, move_id } = request;
-    Command::CommitMove(CommitMove { subtree, from, epoch, move_id })
-}
-
-pub(super) fn cancel_move(request: mon::CancelMoveRequest) -> Command {
-    Command::CancelMove(CancelMove { subtree: request.subtree, move_id: request.move_id })
-}
-
 pub(super) fn raise_routes(request: mon::RaiseRoutesRequest) -> Result<Command, Error> {
     check_count(&request.subtrees)?;
-    Ok(Command::RaiseRoutes(RaiseRoutes { subtrees: request.subtrees }))
+    Ok(Command::RaiseRoutes(request))
 }
 
 pub(super) fn set_inherited_limits(request: mon::SetInheritedLimitsRequest) -> Result<Command, Error> {
-    let mon::SetInheritedLimitsRequest { parent, parent_epoch, limits } = request;
-    if limits.len() > MAX_LIMITS_PER_REQUEST {
-        let message = format!("the request has {} limits: at most {MAX_LIMITS_PER_REQUEST}", limits.len());
+    if request.limits.len() > MAX_LIMITS_PER_REQUEST {
+        let message = format!("the request has {} limits: at most {MAX_LIMITS_PER_REQUEST}", request.limits.len());
         return Err(Error::new(Reason::InvalidRequest, message));
     }
-    let convert = |limit: mon::InheritedLimit| InheritedLimit {
-        subtree: limit.subtree,
-        bytes: limit.bytes,
-        directory: limit.directory,
-        parent_dir_path: limit.parent_dir_path.map(|path| path.to_vec()),
-    };
-    let limits = limits.into_iter().map(convert).collect();
-    Ok(Command::SetInheritedLimits(SetInheritedLimits { parent, parent_epoch, limits }))
-}
-
-fn name_of(id: &mon::TransactionId) -> TransactionName {
-    TransactionName { coordinator: id.coordinator, epoch: id.epoch, number: id.number }
+    Ok(Command::SetInheritedLimits(request))
 }
 
 pub(super) fn decide(request: mon::DecideTransactionRequest) -> Command {
-    let participant = |one: &mon::TransactionParticipant| Participant { subtree: one.subtree, epoch: one.epoch };
     let reparent = |it: mon::ReparentSubtree| Reparent {
         child: it.child,
         route: it.route,
@@ -97,15 +62,15 @@ pub(super) fn decide(request: mon::DecideTransactionRequest) -> Command {
         name: it.name.to_vec(),
     };
     Command::DecideTransaction(DecideTransaction {
-        id: request.id.as_ref().map(name_of),
-        participants: request.participants.iter().map(participant).collect(),
+        id: request.id,
+        participants: request.participants,
         commit: request.commit,
         reparent: request.reparent.map(reparent),
         more: request.more.into_iter().map(reparent).collect(),
     })
 }
 
-pub(super) fn finish(request: &mon::FinishTransactionsRequest) -> Result<Command, Error> {
+pub(super) fn finish(request: mon::FinishTransactionsRequest) -> Result<Command, Error> {
     if request.transactions.len() > MAX_TRANSACTIONS_PER_REQUEST {
         let message = format!(
             "the request names {} transactions: at most {MAX_TRANSACTIONS_PER_REQUEST}",
@@ -113,9 +78,7 @@ pub(super) fn finish(request: &mon::FinishTransactionsRequest) -> Result<Command
         );
         return Err(Error::new(Reason::InvalidRequest, message));
     }
-    let transactions = request.transactions.iter().map(name_of).collect();
-    let (subtree, epoch) = (request.subtree, request.subtree_epoch);
-    Ok(Command::FinishTransactions(FinishTransactions { subtree, transactions, epoch }))
+    Ok(Command::FinishTransactions(request))
 }
 
 /// Refuses a move that the balancer would undo, because the subtree is pinned to another usable rank.
@@ -134,18 +97,6 @@ pub(super) fn check_move(map: &ClusterMap, request: mon::MoveSubtreeRequest) -> 
 
 pub(super) fn start_move(request: mon::MoveSubtreeRequest) -> Command {
     Command::StartMove(StartMove { subtree: request.subtree, to: request.to, to_merge: request.to_merge })
-}
-
-pub(super) fn pin(request: mon::PinSubtreeRequest) -> Command {
-    Command::PinSubtree(PinSubtree { subtree: request.subtree, rank: request.rank })
-}
-
-pub(super) fn spread(request: mon::SpreadSubtreeRequest) -> Command {
-    Command::SpreadSubtree(SpreadSubtree { subtree: request.subtree, spread: request.spread })
-}
-
-pub(super) fn drain(request: mon::DrainRankRequest) -> Command {
-    Command::DrainRank(DrainRank { rank: request.rank, draining: request.draining })
 }
 
 /// A move that a caller waits for.

@@ -77,7 +77,7 @@ fn r66_a_large_cluster_stays_even_and_its_map_fits_into_a_message() {
 
     let host = || (1..=OSDS_PER_HOST).map(|id| DaemonState { id, incarnation: 1 });
     settle(&mut map, "a lost host", host().map(Command::OsdDown).chain(host().map(Command::OsdOut)));
-    settle(&mut map, "a drain", [Command::DrainOsd(DrainOsd { id: osds, draining: true })].into_iter());
+    settle(&mut map, "a drain", [Command::DrainOsd(DrainOsd { osd_id: osds, draining: true })].into_iter());
     assert!(map.pgs.values().all(|pg| pg.members.len() == 3 && pg.members.iter().all(|osd| osd.0 != osds)));
 
     let encoded = map.to_proto();

@@ -151,7 +151,7 @@ pub(super) fn cancel_moves(map: &mut ClusterMap, command: DaemonState) -> Applie
 }
 
 pub(super) fn drain(map: &mut ClusterMap, command: DrainOsd) -> Applied {
-    let id = OsdId(command.id);
+    let id = OsdId(command.osd_id);
     let osd = map.osds.get_mut(&id).ok_or_else(|| CommandError::Unknown(id.to_string()))?;
     if std::mem::replace(&mut osd.draining, command.draining) == command.draining {
         return Ok(UNCHANGED);

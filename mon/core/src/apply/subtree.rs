@@ -421,7 +421,7 @@ pub(super) fn set_inherited_limits(map: &mut ClusterMap, command: &SetInheritedL
             child.inherited_limit = inherited;
             if let Some(path) = limit.parent_dir_path.as_ref().filter(|path| path.len() <= MAX_REPORTED_PATH_BYTES) {
                 has_changed |= child.parent_dir_path != *path;
-                child.parent_dir_path.clone_from(path);
+                child.parent_dir_path = path.to_vec();
             }
         }
     }

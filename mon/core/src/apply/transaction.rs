@@ -74,7 +74,7 @@ fn block_late_commit(map: &mut ClusterMap, id: TransactionId, command: &DecideTr
 /// transactions.
 pub(super) fn finish(map: &mut ClusterMap, command: &FinishTransactions) -> Applied {
     let subtree = SubtreeId(command.subtree);
-    let superseded = |epoch: Epoch| command.epoch != 0 && epoch > Epoch(command.epoch);
+    let superseded = |epoch: Epoch| command.subtree_epoch != 0 && epoch > Epoch(command.subtree_epoch);
     if map.subtrees.get(&subtree).is_some_and(|found| superseded(found.epoch)) {
         // R18: the report is from an earlier owner. The current owner finds the state of the transaction itself, and
         // reports.
@@ -82,7 +82,7 @@ pub(super) fn finish(map: &mut ClusterMap, command: &FinishTransactions) -> Appl
     }
     let mut changed = false;
     for id in &command.transactions {
-        let id = TransactionId::from(*id);
+        let id = TransactionId::from_proto(id);
         if let Some(known) = map.transactions.get_mut(&id)
             && known.participants.contains(&subtree)
         {
@@ -96,7 +96,7 @@ pub(super) fn finish(map: &mut ClusterMap, command: &FinishTransactions) -> Appl
 /// Checks the fields that do not depend on the map.
 fn check(command: &DecideTransaction) -> Result<TransactionId, CommandError> {
     let invalid = |message: &str| Err(CommandError::Invalid(message.to_owned()));
-    let Some(id) = command.id.map(TransactionId::from) else {
+    let Some(id) = command.id.as_ref().map(TransactionId::from_proto) else {
         return invalid("a decision names the transaction");
     };
     let distinct: BTreeSet<u64> = command.participants.iter().map(|one| one.subtree).collect();

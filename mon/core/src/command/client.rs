@@ -38,20 +38,6 @@ pub struct RegisterClient {
     pub credential_due: u64,
 }
 
-/// See [`Command::FenceSession`](super::Command::FenceSession).
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct FenceSession {
-    /// Session to fence.
-    #[prost(uint64, tag = "1")]
-    pub client_id: u64,
-    /// Subtree whose owner proposes the command.
-    #[prost(uint64, tag = "2")]
-    pub subtree: u64,
-    /// Epoch of that subtree. The command fails if the epoch has changed.
-    #[prost(uint64, tag = "3")]
-    pub subtree_epoch: u64,
-}
-
 /// See [`Command::BeginTokenPeriod`](super::Command::BeginTokenPeriod).
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct BeginTokenPeriod {

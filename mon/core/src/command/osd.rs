@@ -32,17 +32,6 @@ pub struct RegisterOsd {
     pub mount_point: String,
 }
 
-/// See [`Command::DrainOsd`](super::Command::DrainOsd).
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct DrainOsd {
-    /// Id of the OSD.
-    #[prost(uint32, tag = "1")]
-    pub id: u32,
-    /// True to drain, false to stop draining.
-    #[prost(bool, tag = "2")]
-    pub draining: bool,
-}
-
 /// A process of an OSD or rank, for [`Command::OsdDown`](super::Command::OsdDown) and similar commands.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct DaemonState {

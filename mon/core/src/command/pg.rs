@@ -20,41 +20,6 @@ pub struct ReplaceMember {
     pub joining_osd: u32,
 }
 
-/// See [`Command::ConfirmMember`](super::Command::ConfirmMember) and
-/// [`Command::DemoteMember`](super::Command::DemoteMember).
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct ConfirmMember {
-    /// Pool of the placement group.
-    #[prost(uint32, tag = "1")]
-    pub pool: u32,
-    /// Number of the placement group in its pool.
-    #[prost(uint32, tag = "2")]
-    pub index: u32,
-    /// Configuration for which the command was made. The command fails if the configuration has changed.
-    #[prost(uint64, tag = "3")]
-    pub config: u64,
-    /// OSD that becomes a member, or that is removed.
-    #[prost(uint32, tag = "4")]
-    pub osd_id: u32,
-}
-
-/// See [`Command::OverridePg`](super::Command::OverridePg).
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct OverridePg {
-    /// Pool of the placement group.
-    #[prost(uint32, tag = "1")]
-    pub pool: u32,
-    /// Number of the placement group in its pool.
-    #[prost(uint32, tag = "2")]
-    pub index: u32,
-    /// Configuration for which the command was made. The command fails if the configuration has changed.
-    #[prost(uint64, tag = "3")]
-    pub config: u64,
-    /// OSD that has the valid copy.
-    #[prost(uint32, tag = "4")]
-    pub osd_id: u32,
-}
-
 /// See [`Command::AddDataPool`](super::Command::AddDataPool).
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct AddDataPool {

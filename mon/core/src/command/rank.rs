@@ -39,14 +39,3 @@ pub struct Assignment {
     #[prost(uint32, tag = "2")]
     pub rank: u32,
 }
-
-/// See [`Command::DrainRank`](super::Command::DrainRank).
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct DrainRank {
-    /// Number of the rank.
-    #[prost(uint32, tag = "1")]
-    pub rank: u32,
-    /// True to drain, false to stop draining.
-    #[prost(bool, tag = "2")]
-    pub draining: bool,
-}

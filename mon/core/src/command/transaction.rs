@@ -1,22 +1,6 @@
 //! Commands for transactions between subtrees.
 
-use pando_proto::{Epoch, SubtreeId};
-
-use crate::map::TransactionId;
-
-/// Encoded form of a [`TransactionId`].
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct TransactionName {
-    /// Subtree that coordinates the transaction.
-    #[prost(uint64, tag = "1")]
-    pub coordinator: u64,
-    /// Epoch of the coordinator when the transaction began.
-    #[prost(uint64, tag = "2")]
-    pub epoch: u64,
-    /// Number that the coordinator uses once in that epoch.
-    #[prost(uint64, tag = "3")]
-    pub number: u64,
-}
+use super::{Participant, TransactionName};
 
 /// See [`Command::DecideTransaction`](super::Command::DecideTransaction).
 #[derive(Clone, PartialEq, prost::Message)]
@@ -46,17 +30,6 @@ impl DecideTransaction {
     }
 }
 
-/// A subtree that takes part in a transaction.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Participant {
-    /// Id of the subtree.
-    #[prost(uint64, tag = "1")]
-    pub subtree: u64,
-    /// Epoch in which the subtree has prepared. Not used for an abort.
-    #[prost(uint64, tag = "2")]
-    pub epoch: u64,
-}
-
 /// A new name and parent for the root directory of a subtree.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Reparent {
@@ -78,30 +51,4 @@ pub struct Reparent {
     /// New name of the root directory.
     #[prost(bytes = "vec", tag = "6")]
     pub name: Vec<u8>,
-}
-
-/// See [`Command::FinishTransactions`](super::Command::FinishTransactions).
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct FinishTransactions {
-    /// Subtree that reports.
-    #[prost(uint64, tag = "1")]
-    pub subtree: u64,
-    /// Transactions whose decisions the subtree has durably applied.
-    #[prost(message, repeated, tag = "2")]
-    pub transactions: Vec<TransactionName>,
-    /// Epoch of the subtree; 0 if the sender does not know it.
-    #[prost(uint64, tag = "3")]
-    pub epoch: u64,
-}
-
-impl From<TransactionName> for TransactionId {
-    fn from(name: TransactionName) -> Self {
-        Self { coordinator: SubtreeId(name.coordinator), epoch: Epoch(name.epoch), number: name.number }
-    }
-}
-
-impl From<TransactionId> for TransactionName {
-    fn from(id: TransactionId) -> Self {
-        Self { coordinator: id.coordinator.0, epoch: id.epoch.0, number: id.number }
-    }
 }

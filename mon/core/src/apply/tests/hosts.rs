@@ -51,7 +51,7 @@ fn random_event(map: &mut ClusterMap, dice: &mut impl FnMut(usize) -> usize) {
             of_host.iter().copied().map(Command::OsdDown).chain(of_host.iter().copied().map(Command::OsdOut)).collect()
         }
         4 => of_host.into_iter().map(Command::OsdUp).collect(),
-        5 => vec![Command::DrainOsd(DrainOsd { id: id.0, draining: !osd.draining })],
+        5 => vec![Command::DrainOsd(DrainOsd { osd_id: id.0, draining: !osd.draining })],
         6 if map.osds.len() > 3 => vec![Command::RemoveOsd(RemoveDaemon { id: id.0 })],
         _ => {
             for _ in 0..dice(8) {
@@ -99,7 +99,7 @@ fn r66_cancelled_moves_leave_all_copies_in_their_places() {
     step(&mut map, &Command::CancelMoves(daemon(3, 1))).unwrap();
     assert!(!finish_copy(&mut map, 0) && members(&map) == before);
 
-    step(&mut map, &Command::DrainOsd(DrainOsd { id: 1, draining: true })).unwrap();
+    step(&mut map, &Command::DrainOsd(DrainOsd { osd_id: 1, draining: true })).unwrap();
     assert_eq!(placement::optional_moves_to(&map, OsdId(3)), [], "a drain has to go on");
     assert!(finish_copy(&mut map, 0));
 }

@@ -377,7 +377,7 @@ fn r66_balancing_does_not_undo_a_replacement_before_a_restart() {
 #[test]
 fn r66_a_new_osd_relieves_the_others_while_a_drain_is_stuck() {
     let mut map = even_cluster(3);
-    step(&mut map, &Command::DrainOsd(DrainOsd { id: 1, draining: true })).unwrap();
+    step(&mut map, &Command::DrainOsd(DrainOsd { osd_id: 1, draining: true })).unwrap();
     step(&mut map, &register_osd(4, 1)).unwrap();
     assert!(map.pgs.values().any(|pg| pg.joining == [OsdId(4)] && pg.leaving != [OsdId(1)]));
 }

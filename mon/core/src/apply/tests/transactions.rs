@@ -47,20 +47,21 @@ fn decided(map: &mut ClusterMap, command: &DecideTransaction) -> Decision {
 
 fn finish(map: &mut ClusterMap, subtree: u64, command: &DecideTransaction) {
     let transactions = command.id.into_iter().collect();
-    step(map, &Command::FinishTransactions(FinishTransactions { subtree, transactions, epoch: 0 })).unwrap();
+    step(map, &Command::FinishTransactions(FinishTransactions { subtree, transactions, subtree_epoch: 0 })).unwrap();
 }
 
 #[test]
 fn r18_reports_of_an_earlier_owner_are_ignored() {
     let mut map = tree();
     let commit = decide(&map, 1, &[2, 3], true);
-    let id = TransactionId::from(commit.id.unwrap());
+    let id = TransactionId::from_proto(&commit.id.unwrap());
     assert_eq!(decided(&mut map, &commit), Decision::Committed);
     let epoch = map.subtrees[&SubtreeId(2)].epoch.0;
     step(&mut map, &register_rank(0, 2)).unwrap();
     let finish = |map: &mut ClusterMap, epoch| {
         let transactions = commit.id.into_iter().collect();
-        step(map, &Command::FinishTransactions(FinishTransactions { subtree: 2, transactions, epoch })).unwrap();
+        step(map, &Command::FinishTransactions(FinishTransactions { subtree: 2, transactions, subtree_epoch: epoch }))
+            .unwrap();
     };
     finish(&mut map, epoch);
     assert!(map.is_unfinished(id, SubtreeId(2)), "I6: the present owner may be at it");
@@ -76,7 +77,7 @@ fn r18_the_first_decision_stands_until_all_have_applied_it() {
     let abort = DecideTransaction { commit: false, ..commit.clone() };
     assert_eq!(decided(&mut map, &commit), Decision::Committed);
     assert_eq!(decided(&mut map, &abort), Decision::Committed, "too late");
-    let id = TransactionId::from(commit.id.unwrap());
+    let id = TransactionId::from_proto(&commit.id.unwrap());
     assert!(map.is_unfinished(id, SubtreeId(2)) && map.is_unfinished(id, SubtreeId(3)));
     finish(&mut map, 1, &commit);
     finish(&mut map, 3, &commit);
@@ -99,7 +100,7 @@ fn r18_a_change_of_owner_aborts_the_transaction() {
     let mut unknown = decide(&map, 2, &[2, 3], true);
     unknown.participants[1].subtree = 99;
     assert_eq!(decided(&mut map, &unknown), Decision::Aborted);
-    let id = TransactionId::from(unknown.id.unwrap());
+    let id = TransactionId::from_proto(&unknown.id.unwrap());
     assert!(map.is_unfinished(id, SubtreeId(2)) && !map.is_unfinished(id, SubtreeId(99)));
     finish(&mut map, 2, &unknown);
     assert!(!map.transactions.contains_key(&id), "R11: who is no more was drained");
@@ -162,7 +163,7 @@ fn r18_late_copies_of_a_commit_change_nothing_after_the_abort_of_a_participant()
     commit.reparent = Some(reparent(&map, 3, 1, 2, "new"));
     let mut abort = DecideTransaction { id: commit.id, ..decide(&map, 1, &[1, 2], false) };
     abort.participants.iter_mut().for_each(|one| one.epoch = 0);
-    let id = TransactionId::from(commit.id.unwrap());
+    let id = TransactionId::from_proto(&commit.id.unwrap());
     assert_eq!(decided(&mut map, &abort), Decision::Aborted);
     assert!(!map.is_unfinished(id, SubtreeId(4)));
     assert_eq!(decided(&mut map, &commit), Decision::Aborted, "I6");
