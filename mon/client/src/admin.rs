@@ -24,68 +24,55 @@ fn service(channel: MonChannel) -> AdminServiceClient<MonChannel> {
 impl MonClient {
     /// The client for administration.
     pub fn admin(&self) -> AdminClient {
-        AdminClient::new(self.clone())
+        AdminClient { client: self.clone() }
     }
 }
 
 impl AdminClient {
-    pub(crate) fn new(client: MonClient) -> Self {
-        Self { client }
-    }
-
     /// Returns the state of the cluster, with warnings.
     pub async fn status(&self) -> Result<mon::GetStatusResponse, Error> {
-        let call = |channel| async move { service(channel).get_status(mon::GetStatusRequest {}).await };
-        self.client.targets().call(self.client.limit(), call).await
+        self.client.call(attempt!(get_status, mon::GetStatusRequest {})).await
     }
 
     /// Returns the present load, and the requests that wait.
     pub async fn activity(&self, request: mon::GetActivityRequest) -> Result<mon::GetActivityResponse, Error> {
-        let call = |channel| async move { service(channel).get_activity(request).await };
-        self.client.targets().call(self.client.limit(), call).await
+        self.client.call(attempt!(get_activity, request)).await
     }
 
     /// Returns past traffic, events and slow requests.
     pub async fn history(&self, request: mon::GetHistoryRequest) -> Result<mon::GetHistoryResponse, Error> {
-        let call = |channel| async move { service(channel).get_history(request).await };
-        self.client.targets().call(self.client.limit(), call).await
+        self.client.call(attempt!(get_history, request)).await
     }
 
     /// Returns the console of the mon that answers, and a ticket.
     pub async fn open_console(&self) -> Result<mon::OpenConsoleResponse, Error> {
-        let call = |channel| async move { service(channel).open_console(mon::OpenConsoleRequest {}).await };
-        self.client.targets().call(self.client.limit(), call).await
+        self.client.call(attempt!(open_console, mon::OpenConsoleRequest {})).await
     }
 
     /// Returns all OSDs, with their disk usage.
     pub async fn list_osds(&self) -> Result<Vec<mon::Osd>, Error> {
-        let call = |channel| async move { service(channel).list_osds(mon::ListOsdsRequest {}).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| response.osds)
+        Ok(self.client.call(attempt!(list_osds, mon::ListOsdsRequest {})).await?.osds)
     }
 
     /// Returns the placement groups of one pool, or of all pools.
     pub async fn list_pgs(&self, pool: Option<PoolId>) -> Result<Vec<mon::PlacementGroup>, Error> {
         let request = mon::ListPgsRequest { pool: pool.map_or(0, |pool| pool.0) };
-        let call = |channel| async move { service(channel).list_pgs(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| response.pgs)
+        Ok(self.client.call(attempt!(list_pgs, request)).await?.pgs)
     }
 
     /// Returns all ranks.
     pub async fn list_ranks(&self) -> Result<Vec<mon::Rank>, Error> {
-        let call = |channel| async move { service(channel).list_ranks(mon::ListRanksRequest {}).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| response.ranks)
+        Ok(self.client.call(attempt!(list_ranks, mon::ListRanksRequest {})).await?.ranks)
     }
 
     /// Returns all subtrees.
     pub async fn list_subtrees(&self) -> Result<Vec<mon::Subtree>, Error> {
-        let call = |channel| async move { service(channel).list_subtrees(mon::ListSubtreesRequest {}).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| response.subtrees)
+        Ok(self.client.call(attempt!(list_subtrees, mon::ListSubtreesRequest {})).await?.subtrees)
     }
 
     /// Returns all settings, also those with their default value.
     pub async fn list_settings(&self) -> Result<Vec<mon::Setting>, Error> {
-        let call = |channel| async move { service(channel).list_settings(mon::ListSettingsRequest {}).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| response.settings)
+        Ok(self.client.call(attempt!(list_settings, mon::ListSettingsRequest {})).await?.settings)
     }
 
     /// Returns the value of a setting.
@@ -93,11 +80,7 @@ impl AdminClient {
     /// Errors: `UNKNOWN_ID` for an unknown name. The message lists the known names.
     pub async fn get_setting(&self, name: &str) -> Result<String, Error> {
         let request = mon::GetSettingRequest { name: name.to_owned() };
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).get_setting(request).await }
-        };
-        let response = self.client.targets().call(self.client.limit(), call).await?;
+        let response = self.client.call(attempt!(get_setting, request)).await?;
         Ok(response.setting.unwrap_or_default().value)
     }
 
@@ -106,11 +89,7 @@ impl AdminClient {
     /// Errors: `INVALID_REQUEST` for a value out of range. The message names the range.
     pub async fn set_setting(&self, name: &str, value: &str) -> Result<Epoch, Error> {
         let request = mon::SetSettingRequest { name: name.to_owned(), value: value.to_owned() };
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).set_setting(request).await }
-        };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(set_setting, request)).await?.map_epoch))
     }
 
     /// Removes an OSD from the map. Idempotent. Returns an epoch in which the OSD is removed.
@@ -119,8 +98,7 @@ impl AdminClient {
     /// OSD ever had.
     pub async fn remove_osd(&self, osd: OsdId) -> Result<Epoch, Error> {
         let request = mon::RemoveOsdRequest { osd_id: osd.0 };
-        let call = |channel| async move { service(channel).remove_osd(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(remove_osd, request)).await?.map_epoch))
     }
 
     /// Removes a rank from the map. Idempotent. Returns an epoch in which the rank is removed.
@@ -128,8 +106,7 @@ impl AdminClient {
     /// Errors: `IN_USE` while the rank may hold a lease or owns a subtree; `UNKNOWN_ID` for an unknown rank.
     pub async fn remove_rank(&self, rank: Rank) -> Result<Epoch, Error> {
         let request = mon::RemoveRankRequest { rank: rank.0 };
-        let call = |channel| async move { service(channel).remove_rank(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(remove_rank, request)).await?.map_epoch))
     }
 
     /// Declares one copy of a placement group valid, although it may lack acknowledged writes (R26). `config` is the
@@ -140,8 +117,7 @@ impl AdminClient {
     pub async fn override_pg(&self, pg: PgId, config: u64, osd: OsdId, accept_data_loss: bool) -> Result<Epoch, Error> {
         let (pool, index, osd_id) = (pg.pool.0, pg.index, osd.0);
         let request = mon::OverridePlacementGroupRequest { pool, index, config, osd_id, accept_data_loss };
-        let call = |channel| async move { service(channel).override_placement_group(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(override_placement_group, request)).await?.map_epoch))
     }
 
     /// Moves a subtree to another rank, while clients use it. Returns the id of the move, or 0 if the rank already owns
@@ -163,11 +139,11 @@ impl AdminClient {
 
     async fn start_move(&self, request: mon::MoveSubtreeRequest) -> Result<(u64, Epoch), Error> {
         let wait = request.wait;
-        let call = |channel| async move { service(channel).move_subtree(request).await };
+        let call = attempt!(move_subtree, request);
         let response = if wait {
             self.client.targets().call_with_attempt_limit(MOVE_TIMEOUT, MOVE_TIMEOUT, call).await?
         } else {
-            self.client.targets().call(self.client.limit(), call).await?
+            self.client.call(call).await?
         };
         Ok((response.move_id, Epoch(response.map_epoch)))
     }
@@ -175,63 +151,51 @@ impl AdminClient {
     /// Pins a subtree to a rank, or removes the pin. The balancer then moves the subtree.
     pub async fn pin_subtree(&self, subtree: SubtreeId, rank: Option<Rank>) -> Result<Epoch, Error> {
         let request = mon::PinSubtreeRequest { subtree: subtree.0, rank: rank.map(|rank| rank.0) };
-        let call = |channel| async move { service(channel).pin_subtree(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(pin_subtree, request)).await?.map_epoch))
     }
 
     /// Starts or ends the distribution of the child directories of a subtree over all ranks.
     pub async fn spread_subtree(&self, subtree: SubtreeId, spread: bool) -> Result<Epoch, Error> {
         let request = mon::SpreadSubtreeRequest { subtree: subtree.0, spread };
-        let call = |channel| async move { service(channel).spread_subtree(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(spread_subtree, request)).await?.map_epoch))
     }
 
     /// Changes the quota of a subtree, or whether its usage is counted without one.
     pub async fn set_quota(&self, request: mon::SetQuotaRequest) -> Result<Epoch, Error> {
-        let call = |channel| async move { service(channel).set_quota(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(set_quota, request)).await?.map_epoch))
     }
 
     /// Changes or empties the trash of a subtree.
     pub async fn set_trash(&self, request: mon::SetTrashRequest) -> Result<Epoch, Error> {
-        let call = |channel| async move { service(channel).set_trash(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(set_trash, request)).await?.map_epoch))
     }
 
     /// Locks or unlocks snapshots or the schedule of a subtree.
     pub async fn lock_snapshots(&self, request: mon::LockSnapshotsRequest) -> Result<Epoch, Error> {
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).lock_snapshots(request).await }
-        };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(lock_snapshots, request)).await?.map_epoch))
     }
 
     /// Starts or ends the draining of a rank. A draining rank gives its subtrees to others and gets no new ones.
     pub async fn drain_rank(&self, rank: Rank, draining: bool) -> Result<Epoch, Error> {
         let request = mon::DrainRankRequest { rank: rank.0, draining };
-        let call = |channel| async move { service(channel).drain_rank(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(drain_rank, request)).await?.map_epoch))
     }
 
     /// Returns the newest decisions of the balancer, newest first. `limit` 0 returns all that the leader remembers.
     pub async fn list_decisions(&self, limit: u32) -> Result<Vec<mon::Decision>, Error> {
         let request = mon::ListDecisionsRequest { limit };
-        let call = |channel| async move { service(channel).list_decisions(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| response.decisions)
+        Ok(self.client.call(attempt!(list_decisions, request)).await?.decisions)
     }
 
     /// Explains why a subtree belongs to its rank.
     pub async fn explain_subtree(&self, subtree: SubtreeId) -> Result<mon::ExplainSubtreeResponse, Error> {
         let request = mon::ExplainSubtreeRequest { subtree: subtree.0 };
-        let call = |channel| async move { service(channel).explain_subtree(request).await };
-        self.client.targets().call(self.client.limit(), call).await
+        self.client.call(attempt!(explain_subtree, request)).await
     }
 
     /// Returns the sessions of clients and ranks.
     pub async fn list_sessions(&self) -> Result<Vec<mon::SessionInfo>, Error> {
-        let call = |channel| async move { service(channel).list_sessions(mon::ListSessionsRequest {}).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| response.sessions)
+        Ok(self.client.call(attempt!(list_sessions, mon::ListSessionsRequest {})).await?.sessions)
     }
 
     /// Starts or ends the draining of an OSD. A draining OSD gives its placement groups to others. Idempotent.
@@ -239,21 +203,18 @@ impl AdminClient {
     /// Errors: `UNKNOWN_ID` for an unknown OSD.
     pub async fn drain_osd(&self, osd: OsdId, draining: bool) -> Result<Epoch, Error> {
         let request = mon::DrainOsdRequest { osd_id: osd.0, draining };
-        let call = |channel| async move { service(channel).drain_osd(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(drain_osd, request)).await?.map_epoch))
     }
 
     /// Makes the OSDs check all copies now.
     pub async fn start_scrub(&self) -> Result<Epoch, Error> {
-        let call = |channel| async move { service(channel).start_scrub(mon::StartScrubRequest {}).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(start_scrub, mon::StartScrubRequest {})).await?.map_epoch))
     }
 
     /// Reports the result of a check, or the progress of a repair, that began under a map with this loss number.
     pub async fn report_check(&self, loss_number: u64, event: mon::CheckEvent) -> Result<Epoch, Error> {
         let request = mon::ReportCheckRequest { loss_number, event: event.into() };
-        let call = |channel| async move { service(channel).report_check(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(report_check, request)).await?.map_epoch))
     }
 
     /// Gives new files a pool with at least so many placement groups. Without a number, the OSDs of the cluster decide.
@@ -261,8 +222,7 @@ impl AdminClient {
     /// Errors: `IN_USE` while a client of an older version is connected.
     pub async fn grow_data_pool(&self, pg_count: Option<u32>) -> Result<mon::GrowDataPoolResponse, Error> {
         let request = mon::GrowDataPoolRequest { pg_count: pg_count.unwrap_or(0) };
-        let call = |channel| async move { service(channel).grow_data_pool(request).await };
-        self.client.targets().call(self.client.limit(), call).await
+        self.client.call(attempt!(grow_data_pool, request)).await
     }
 
     /// Stores the changes of `stores`, which the caller has read from the map, and raises its version.
@@ -270,11 +230,8 @@ impl AdminClient {
     /// Errors: `STALE_EPOCH` if somebody else has changed the stores since.
     pub async fn set_stores(&self, stores: &mut mon::Stores) -> Result<Epoch, Error> {
         stores.version += 1;
-        let call = |channel| {
-            let request = mon::SetStoresRequest { stores: Some(stores.clone()) };
-            async move { service(channel).set_stores(request).await }
-        };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        let request = mon::SetStoresRequest { stores: Some(stores.clone()) };
+        Ok(Epoch(self.client.call(attempt!(set_stores, request)).await?.map_epoch))
     }
 
     /// Declares the data directory of a mon lost, so that the mon can join with an empty one (R45). Idempotent.
@@ -284,27 +241,22 @@ impl AdminClient {
         let mons = self.status().await?.mons;
         let raft_id = mons.iter().find(|mon| mon.id == mon_id).and_then(|mon| mon.raft_id).unwrap_or_default();
         let request = mon::ReplaceMonRequest { mon_id, raft_id };
-        let call = |channel| async move { service(channel).replace_mon(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(replace_mon, request)).await?.map_epoch))
     }
 
     /// Adds a mon, which joins when it starts with an empty data directory. Idempotent.
     ///
     /// Errors: `IN_USE` if another mon has the number or the address.
     pub async fn add_mon(&self, mon_id: u64, address: &str) -> Result<Epoch, Error> {
-        let call = |channel| {
-            let request = mon::AddMonRequest { mon_id, address: address.to_owned() };
-            async move { service(channel).add_mon(request).await }
-        };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        let request = mon::AddMonRequest { mon_id, address: address.to_owned() };
+        Ok(Epoch(self.client.call(attempt!(add_mon, request)).await?.map_epoch))
     }
 
     /// Removes a mon. Idempotent.
     ///
     /// Errors: `IN_USE` if the other mons that run would be no majority.
     pub async fn remove_mon(&self, mon_id: u64) -> Result<Epoch, Error> {
-        let call = |channel| async move { service(channel).remove_mon(mon::RemoveMonRequest { mon_id }).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(remove_mon, mon::RemoveMonRequest { mon_id })).await?.map_epoch))
     }
 
     /// Ends the session of a client. Idempotent. Returns an epoch in which the session has ended.
@@ -312,41 +264,31 @@ impl AdminClient {
     /// Errors: `UNKNOWN_ID` for an id that no session ever had; `IN_USE` for the session of a rank that is up.
     pub async fn evict_session(&self, client: ClientId) -> Result<Epoch, Error> {
         let request = mon::EvictSessionRequest { client_id: client.0 };
-        let call = |channel| async move { service(channel).evict_session(request).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(evict_session, request)).await?.map_epoch))
     }
 
     /// Admits the credentials with a name, or changes their rights. Idempotent.
     ///
     /// Errors: `IN_USE` if the name has another role, or was revoked.
     pub async fn add_user(&self, user: mon::User) -> Result<Epoch, Error> {
-        let call = |channel| {
-            let request = mon::AddUserRequest { user: Some(user.clone()) };
-            async move { service(channel).add_user(request).await }
-        };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        let request = mon::AddUserRequest { user: Some(user.clone()) };
+        Ok(Epoch(self.client.call(attempt!(add_user, request)).await?.map_epoch))
     }
 
     /// Refuses a name or a certificate for good. Idempotent.
     ///
     /// Errors: `UNKNOWN_ID` for a name that is no user; `IN_USE` for the caller's own credential, or the name of a mon.
     pub async fn revoke(&self, request: mon::RevokeRequest) -> Result<Epoch, Error> {
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).revoke(request).await }
-        };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.client.call(attempt!(revoke, request)).await?.map_epoch))
     }
 
     /// Returns the users, and the revoked credentials.
     pub async fn access_list(&self) -> Result<mon::AccessList, Error> {
-        let call = |channel| async move { service(channel).get_access_list(mon::GetAccessListRequest {}).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| response.list.unwrap_or_default())
+        Ok(self.client.call(attempt!(get_access_list, mon::GetAccessListRequest {})).await?.list.unwrap_or_default())
     }
 
     /// Returns the last load report of each rank.
     pub async fn list_loads(&self) -> Result<Vec<mon::RankLoadOf>, Error> {
-        let call = |channel| async move { service(channel).list_loads(mon::ListLoadsRequest {}).await };
-        self.client.targets().call(self.client.limit(), call).await.map(|response| response.ranks)
+        Ok(self.client.call(attempt!(list_loads, mon::ListLoadsRequest {})).await?.ranks)
     }
 }

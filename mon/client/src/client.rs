@@ -30,6 +30,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const REGISTER_RANK_TIMEOUT: Duration = Duration::from_secs(90);
 /// Interval of log messages while the registration of a rank waits.
 const REGISTER_RANK_LOG_INTERVAL: Duration = Duration::from_secs(4);
+/// No OSD has this id. As the next primary, it means that a member is only demoted.
+const NO_SUCCESSOR: OsdId = OsdId(0);
 
 /// A client of the mons. Clones share their connections.
 #[derive(Clone)]
@@ -108,8 +110,15 @@ impl MonClient {
         &self.0.targets
     }
 
-    pub(crate) fn limit(&self) -> Duration {
-        self.0.limit
+    /// Repeats an [attempt](Targets::call) within the time limit of this client.
+    pub(crate) fn call<'a, T: Send + 'static, F>(
+        &'a self,
+        attempt: impl FnMut(MonChannel) -> F + Send + 'a,
+    ) -> impl Future<Output = Result<T, Error>> + Send + 'a
+    where
+        F: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send + 'a,
+    {
+        self.0.targets.call(self.0.limit, attempt)
     }
 
     /// The list of broken connections to OSDs, which the process has to update. Heartbeats report it to the mons. These
@@ -135,8 +144,7 @@ impl MonClient {
     /// Reports that the primary `osd` has copied a placement group to the bucket (R53). Idempotent.
     pub async fn confirm_upload(&self, pg: PgId, config: u64, osd: OsdId) -> Result<Epoch, Error> {
         let request = mon::ConfirmMemberRequest { pool: pg.pool.0, index: pg.index, config, osd_id: osd.0 };
-        let call = |channel| async move { service(channel).confirm_upload(request).await };
-        self.targets().call(self.limit(), call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.call(attempt!(confirm_upload, request)).await?.map_epoch))
     }
 
     /// Notes a map that a watch has published, and learns the addresses of the mons from it.
@@ -176,21 +184,14 @@ impl MonClient {
     pub async fn register_osd(&self, mut request: RegisterOsdRequest) -> Result<RegisterOsdResponse, Error> {
         self.note_daemon();
         request.version = Some(crate::version());
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).register_osd(request).await }
-        };
-        self.0.targets.call(self.0.limit, call).await
+        self.call(attempt!(register_osd, request)).await
     }
 
     /// Registers the process of a rank. Waits until no other process can hold the rank's lease.
     pub async fn register_rank(&self, mut request: RegisterRankRequest) -> Result<RegisterRankResponse, Error> {
         self.note_daemon();
         request.version = Some(crate::version());
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).register_rank(request).await }
-        };
+        let call = attempt!(register_rank, request);
         let began = Instant::now();
         let deadline = began + REGISTER_RANK_TIMEOUT;
         loop {
@@ -286,11 +287,7 @@ impl MonClient {
     }
 
     async fn register_session(&self, request: RegisterClientRequest) -> Result<(ClientId, Arc<ClusterMap>), Error> {
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).register_client(request).await }
-        };
-        let response = self.0.targets.call(self.0.limit, call).await?;
+        let response = self.call(attempt!(register_client, request)).await?;
         let map = ClusterMap::from_proto_field(response.map.as_ref())?;
         // A caller of `Client::mon` may register further sessions. Only the first one opens files.
         self.0.registration.lock().get_or_insert(request);
@@ -313,11 +310,7 @@ impl MonClient {
     }
 
     async fn end_sessions(&self, request: mon::EndSessionRequest) -> Result<Epoch, Error> {
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).end_session(request).await }
-        };
-        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.call(attempt!(end_session, request)).await?.map_epoch))
     }
 
     /// Allocates a range of inode numbers of a shard for a rank's process (R20). Returns the first number, the
@@ -333,11 +326,7 @@ impl MonClient {
     ) -> Result<(Ino, u64, Epoch), Error> {
         let request =
             mon::AllocateInosRequest { shard: u32::from(shard.0), rank: rank.0, incarnation, count, nonce: nonce() };
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).allocate_inos(request).await }
-        };
-        let response = self.0.targets.call(self.0.limit, call).await?;
+        let response = self.call(attempt!(allocate_inos, request)).await?;
         let first = Ino(response.first_ino);
         let last = first.number().checked_add(response.count.wrapping_sub(1));
         if !first.is_valid() || first.shard() != shard || response.count == 0 || last.is_none_or(|last| last >> 48 != 0)
@@ -352,8 +341,7 @@ impl MonClient {
     /// Errors: `STALE_EPOCH` if the placement group has another configuration.
     pub async fn confirm_member(&self, pg: PgId, config: u64, osd: OsdId) -> Result<Epoch, Error> {
         let request = mon::ConfirmMemberRequest { pool: pg.pool.0, index: pg.index, config, osd_id: osd.0 };
-        let call = |channel| async move { service(channel).confirm_member(request).await };
-        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.call(attempt!(confirm_member, request)).await?.map_epoch))
     }
 
     /// Reports that a member lacks data or is about to be overwritten. The member leaves the configuration and joins
@@ -361,33 +349,16 @@ impl MonClient {
     ///
     /// Errors: `STALE_EPOCH` if the placement group has another configuration.
     pub async fn demote_member(&self, pg: PgId, config: u64, osd: OsdId) -> Result<Epoch, Error> {
-        self.demote(mon::DemoteMemberRequest {
-            pool: pg.pool.0,
-            index: pg.index,
-            config,
-            osd_id: osd.0,
-            next_primary: 0,
-        })
-        .await
+        self.hand_over(pg, config, osd, NO_SUCCESSOR).await
     }
 
     /// Makes another member the primary of a placement group. The present one must have stopped answering reads (R66).
     ///
     /// Errors: `STALE_EPOCH` if the configuration has changed.
     pub async fn hand_over(&self, pg: PgId, config: u64, from: OsdId, to: OsdId) -> Result<Epoch, Error> {
-        self.demote(mon::DemoteMemberRequest {
-            pool: pg.pool.0,
-            index: pg.index,
-            config,
-            osd_id: from.0,
-            next_primary: to.0,
-        })
-        .await
-    }
-
-    async fn demote(&self, request: mon::DemoteMemberRequest) -> Result<Epoch, Error> {
-        let call = |channel| async move { service(channel).demote_member(request).await };
-        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+        let request =
+            mon::DemoteMemberRequest { pool: pg.pool.0, index: pg.index, config, osd_id: from.0, next_primary: to.0 };
+        Ok(Epoch(self.call(attempt!(demote_member, request)).await?.map_epoch))
     }
 
     /// Makes the OSDs refuse the object writes that a session has begun until now. Returns the epoch of a map in which
@@ -396,8 +367,7 @@ impl MonClient {
     /// Errors: `STALE_EPOCH` if the subtree of the caller has another epoch.
     pub async fn fence_session(&self, client: ClientId, subtree: SubtreeId, epoch: Epoch) -> Result<Epoch, Error> {
         let request = mon::FenceSessionRequest { client_id: client.0, subtree: subtree.0, subtree_epoch: epoch.0 };
-        let call = |channel| async move { service(channel).fence_session(request).await };
-        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.call(attempt!(fence_session, request)).await?.map_epoch))
     }
 
     /// Returns the map after a linearizable read. The map has at least the epoch `min_epoch`.
@@ -412,8 +382,7 @@ impl MonClient {
     }
 
     async fn read_map(&self, request: mon::GetMapRequest) -> Result<Arc<ClusterMap>, Error> {
-        let call = |channel| async move { service(channel).get_map(request).await };
-        let response = self.0.targets.call(self.0.limit, call).await?;
+        let response = self.call(attempt!(get_map, request)).await?;
         let map = ClusterMap::from_proto_field(response.map.as_ref())?;
         Ok(Arc::new(map))
     }
@@ -438,11 +407,7 @@ impl MonClient {
         };
         let failure = failure.map(|error| error.message.clone()).unwrap_or_default();
         let request = mon::ReleaseLeaseRequest { daemon: Some(holder), incarnation, failure };
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).release_lease(request).await }
-        };
-        self.0.targets.call(self.0.limit, call).await.map(drop)
+        self.call(attempt!(release_lease, request)).await.map(drop)
     }
 }
 

@@ -125,8 +125,7 @@ impl MonClient {
     /// Reports a disk that has blocked the heartbeats of its OSD for this time.
     pub async fn report_hanging_disk(&self, osd: OsdId, age: Duration) -> Result<(), Error> {
         let request = mon::ReportHangingDiskRequest { osd_id: osd.0, millis: age.as_millis() as u64 };
-        let call = |channel| async move { service(channel).report_hanging_disk(request).await };
-        self.targets().call(MAX_ATTEMPT_TIME, call).await.map(drop)
+        self.targets().call(MAX_ATTEMPT_TIME, attempt!(report_hanging_disk, request)).await.map(drop)
     }
 
     /// Spawns a task that reports the broken [`osd_links`](Self::osd_links) and the [`waits`](Self::waits) of a client,
@@ -145,21 +144,12 @@ impl MonClient {
                     continue;
                 }
                 let request = mon::ReportUnreachableRequest { client_id: client.0, osds, waits };
-                let call = |channel| {
-                    let request = request.clone();
-                    async move { service(channel).report_unreachable(request).await }
-                };
-                if let Err(error) = this.targets().call(this.limit(), call).await {
+                if let Err(error) = this.call(attempt!(report_unreachable, request)).await {
                     tracing::debug!(%error, "the mons did not get the report of this client");
                 }
             }
         };
-        tokio::spawn(async move {
-            tokio::select! {
-                () = shutdown.stopped() => {}
-                () = reporting => {}
-            }
-        });
+        tokio::spawn(async move { shutdown.run_until_stopped(reporting).await });
     }
 }
 
@@ -167,10 +157,7 @@ fn spawn(client: MonClient, daemon: Daemon, incarnation: u64, lease: Arc<Lease>,
     let task = HeartbeatTask { client, daemon, incarnation, lease, env, report };
     tokio::spawn(async move {
         let shutdown = task.env.shutdown.clone();
-        tokio::select! {
-            () = shutdown.stopped() => {}
-            () = task.run() => {}
-        }
+        shutdown.run_until_stopped(task.run()).await;
     });
 }
 

@@ -7,6 +7,17 @@
 
 #![forbid(unsafe_code)]
 
+/// Returns the function that makes one attempt of a call: it sends a copy of the request over a channel. The function
+/// `service` of the calling module creates the gRPC client.
+macro_rules! attempt {
+    ($method:ident, $request:expr) => {
+        |channel| {
+            let request = Clone::clone(&$request);
+            async move { service(channel).$method(request).await }
+        }
+    };
+}
+
 mod admin;
 mod client;
 mod heartbeat;

@@ -25,11 +25,7 @@ impl MonClient {
     /// call. A refusal concerns only this call. An earlier call without an answer may still take effect: see
     /// `renew_subtree`.
     pub async fn split_subtree(&self, request: mon::SplitSubtreeRequest) -> Result<(SubtreeId, Epoch), Error> {
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).split_subtree(request).await }
-        };
-        let response = self.0.targets.call_with_open_refusals(self.0.limit, call).await?;
+        let response = self.0.targets.call_with_open_refusals(self.0.limit, attempt!(split_subtree, request)).await?;
         Ok((SubtreeId(response.subtree), Epoch(response.map_epoch)))
     }
 
@@ -40,11 +36,11 @@ impl MonClient {
     /// or another owner than its parent; `INVALID_REQUEST` for the root subtree. After other errors, the merge may have
     /// happened. A refusal concerns only this call, as in `split_subtree`.
     pub async fn merge_subtree(&self, request: mon::MergeSubtreeRequest) -> Result<Epoch, Error> {
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).merge_subtree(request).await }
-        };
-        self.0.targets.call_with_open_refusals(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+        self.0
+            .targets
+            .call_with_open_refusals(self.0.limit, attempt!(merge_subtree, request))
+            .await
+            .map(|response| Epoch(response.map_epoch))
     }
 
     /// Ends an epoch of a subtree, so that its owner continues under a new one (R11). Idempotent. After success, no
@@ -54,16 +50,14 @@ impl MonClient {
     /// Errors: `UNKNOWN_ID` if the subtree was merged. After other errors, the outcome is unknown.
     pub async fn renew_subtree(&self, subtree: SubtreeId, epoch: Epoch) -> Result<Epoch, Error> {
         let request = mon::RenewSubtreeRequest { subtree: subtree.0, epoch: epoch.0 };
-        let call = |channel| async move { service(channel).renew_subtree(request).await };
-        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.call(attempt!(renew_subtree, request)).await?.map_epoch))
     }
 
     /// Gives a subtree to the rank that it is moving to: a compare-and-set on owner, epoch and move id (R12). Repeats
     /// the call until the outcome is known or the time limit is reached.
     pub async fn commit_move(&self, subtree: SubtreeId, from: Rank, epoch: Epoch, move_id: u64) -> MoveOutcome {
         let request = mon::CommitMoveRequest { subtree: subtree.0, from: from.0, epoch: epoch.0, move_id };
-        let call = |channel| async move { service(channel).commit_move(request).await };
-        match self.0.targets.call(self.0.limit, call).await {
+        match self.call(attempt!(commit_move, request)).await {
             Ok(response) => MoveOutcome::Done(Epoch(response.map_epoch)),
             // Move ids are never reused. So a refusal is final, also for an earlier attempt that is still under way.
             Err(error) if matches!(error.reason, Reason::StaleEpoch | Reason::UnknownId) => MoveOutcome::Refused(error),
@@ -77,49 +71,34 @@ impl MonClient {
     /// Errors: `STALE_EPOCH` if the move was committed. After other errors, the outcome is unknown.
     pub async fn cancel_move(&self, subtree: SubtreeId, move_id: u64) -> Result<Epoch, Error> {
         let request = mon::CancelMoveRequest { subtree: subtree.0, move_id };
-        let call = |channel| async move { service(channel).cancel_move(request).await };
-        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.call(attempt!(cancel_move, request)).await?.map_epoch))
     }
 
     /// Raises the route versions of these subtrees and of all subtrees below them (R16). Returns an epoch. All owners
     /// of these subtrees must have the map of that epoch before the directories above change.
     pub async fn raise_routes(&self, subtrees: Vec<SubtreeId>) -> Result<Epoch, Error> {
         let request = mon::RaiseRoutesRequest { subtrees: subtrees.into_iter().map(|id| id.0).collect() };
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).raise_routes(request).await }
-        };
-        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.call(attempt!(raise_routes, request)).await?.map_epoch))
     }
 
     /// Stores the inline limits that the roots of child subtrees inherit. Returns the epoch of a map that contains them.
     pub async fn set_inherited_limits(&self, request: mon::SetInheritedLimitsRequest) -> Result<Epoch, Error> {
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).set_inherited_limits(request).await }
-        };
-        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.call(attempt!(set_inherited_limits, request)).await?.map_epoch))
     }
 
     /// Stores which limits of a quota are reached. Returns the epoch of a map that contains them.
     pub async fn report_quota(&self, request: mon::ReportQuotaRequest) -> Result<Epoch, Error> {
-        let call = |channel| async move { service(channel).report_quota(request).await };
-        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.call(attempt!(report_quota, request)).await?.map_epoch))
     }
 
     /// Ends the oldest entries of all trashes. Returns the epoch of a map that says so.
     pub async fn drop_trash(&self, request: mon::DropTrashRequest) -> Result<Epoch, Error> {
-        let call = |channel| async move { service(channel).drop_trash(request).await };
-        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.call(attempt!(drop_trash, request)).await?.map_epoch))
     }
 
     /// Changes the snapshots. Returns the epoch of a map that contains the change.
     pub async fn change_snapshots(&self, request: mon::ChangeSnapshotsRequest) -> Result<Epoch, Error> {
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).change_snapshots(request).await }
-        };
-        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.call(attempt!(change_snapshots, request)).await?.map_epoch))
     }
 
     /// Decides a transaction between subtrees (R18). If the transaction was decided before, that decision stands.
@@ -128,11 +107,7 @@ impl MonClient {
     ///
     /// Errors: `OVERLOADED` if the map has too many transactions; `INVALID_REQUEST`.
     pub async fn decide_transaction(&self, request: mon::DecideTransactionRequest) -> Result<(Decision, Epoch), Error> {
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).decide_transaction(request).await }
-        };
-        let response = self.0.targets.call(self.0.limit, call).await?;
+        let response = self.call(attempt!(decide_transaction, request)).await?;
         let nonsense = || Error::new(Reason::Internal, "the mon told a decision that makes no sense");
         let decision = Decision::from_proto(response.decision()).ok_or_else(nonsense)?;
         Ok((decision, Epoch(response.map_epoch)))
@@ -148,10 +123,6 @@ impl MonClient {
     ) -> Result<Epoch, Error> {
         let transactions = transactions.into_iter().map(TransactionId::to_proto).collect();
         let request = mon::FinishTransactionsRequest { subtree: subtree.0, transactions, subtree_epoch: epoch.0 };
-        let call = |channel| {
-            let request = request.clone();
-            async move { service(channel).finish_transactions(request).await }
-        };
-        self.0.targets.call(self.0.limit, call).await.map(|response| Epoch(response.map_epoch))
+        Ok(Epoch(self.call(attempt!(finish_transactions, request)).await?.map_epoch))
     }
 }
