@@ -30,7 +30,7 @@ const HEADER_BYTES: usize = 25;
 /// Kind of a stored value. The byte is a part of the checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub(crate) enum Space {
+pub enum Space {
     /// Records.
     Records = b'r',
     /// Object headers.
@@ -40,6 +40,15 @@ pub(crate) enum Space {
 }
 
 impl Space {
+    /// Returns the position of this space in an array with one item for each.
+    pub(crate) fn index(self) -> usize {
+        match self {
+            Self::Records => 0,
+            Self::Headers => 1,
+            Self::Blocks => 2,
+        }
+    }
+
     /// Returns the space of this byte.
     pub fn from_byte(byte: u8) -> Option<Self> {
         [Self::Records, Self::Headers, Self::Blocks].into_iter().find(|space| *space as u8 == byte)

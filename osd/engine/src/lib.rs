@@ -19,7 +19,6 @@
 
 #![forbid(unsafe_code)]
 
-pub mod bench;
 pub mod commit;
 pub mod directory;
 pub mod disk;

@@ -11,7 +11,7 @@ use parking_lot::{RwLock, RwLockWriteGuard};
 
 use super::format::{self, Space, seal};
 use super::stage::stage;
-use super::view::{KeyValues, KvView, View};
+use super::view::{KeyValues, KvView, View, Visitor};
 use super::{Change, Engine, EngineError, ObjectKey, ReadScope, Transaction, Usage, ViewReader};
 
 /// See the [module](self).
@@ -25,9 +25,7 @@ pub struct MemoryEngine {
 
 #[derive(Debug, Default)]
 struct StoredValues {
-    records: BTreeMap<Bytes, Bytes>,
-    headers: BTreeMap<Bytes, Bytes>,
-    blocks: BTreeMap<Bytes, Bytes>,
+    spaces: [BTreeMap<Bytes, Bytes>; 3],
     used: u64,
     fail: Option<EngineError>,
 }
@@ -75,34 +73,18 @@ impl MemoryEngine {
 }
 
 impl StoredValues {
-    fn space(&self, space: Space) -> &BTreeMap<Bytes, Bytes> {
-        match space {
-            Space::Records => &self.records,
-            Space::Headers => &self.headers,
-            Space::Blocks => &self.blocks,
-        }
-    }
-
-    fn space_mut(&mut self, space: Space) -> &mut BTreeMap<Bytes, Bytes> {
-        match space {
-            Space::Records => &mut self.records,
-            Space::Headers => &mut self.headers,
-            Space::Blocks => &mut self.blocks,
-        }
-    }
-
     fn set(&mut self, space: Space, key: Vec<u8>, value: Option<&[u8]>) {
         let sealed = value.map(|value| seal(space, &key, value));
         let added = sealed.as_ref().map_or(0, Bytes::len);
         let old = match sealed {
-            Some(sealed) => self.space_mut(space).insert(key.into(), sealed),
-            None => self.space_mut(space).remove(&key[..]),
+            Some(sealed) => self.spaces[space.index()].insert(key.into(), sealed),
+            None => self.spaces[space.index()].remove(&key[..]),
         };
         self.used = self.used + added as u64 - old.map_or(0, |old| old.len() as u64);
     }
 
     fn corrupt(&mut self, space: Space, key: &[u8]) -> bool {
-        let Some(sealed) = self.space_mut(space).get_mut(key) else { return false };
+        let Some(sealed) = self.spaces[space.index()].get_mut(key) else { return false };
         let mut bytes = sealed.to_vec();
         if let Some(last) = bytes.last_mut() {
             *last ^= 1;
@@ -114,7 +96,7 @@ impl StoredValues {
 
 impl KeyValues for &StoredValues {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        Ok(self.space(space).get(key).cloned())
+        Ok(self.spaces[space.index()].get(key).cloned())
     }
 
     fn range(
@@ -122,28 +104,18 @@ impl KeyValues for &StoredValues {
         space: Space,
         start: &[u8],
         end: Option<&[u8]>,
-        visit: &mut dyn FnMut(Bytes, Bytes) -> Result<bool, EngineError>,
+        visit: Visitor<'_, Bytes>,
     ) -> Result<(), EngineError> {
         if end.is_some_and(|end| end <= start) {
             return Ok(());
         }
         let bounds = (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
-        for (key, value) in self.space(space).range::<[u8], _>(bounds) {
+        for (key, value) in self.spaces[space.index()].range::<[u8], _>(bounds) {
             if !visit(key.clone(), value.clone())? {
                 break;
             }
         }
         Ok(())
-    }
-
-    fn lengths(
-        &self,
-        space: Space,
-        start: &[u8],
-        end: Option<&[u8]>,
-        visit: &mut dyn FnMut(Bytes, usize) -> Result<bool, EngineError>,
-    ) -> Result<(), EngineError> {
-        self.range(space, start, end, &mut |key, value| visit(key, value.len()))
     }
 }
 

@@ -30,7 +30,7 @@ use self::clock::DatabaseClock;
 use self::shrink::{Activity, DELETED_KEY, Shrinker, flush_table};
 use super::format::{self, MAX_OBJECT_BYTES, MAX_READ_BYTES, Space};
 use super::stage::stage;
-use super::view::{KeyValues, KvView, View};
+use super::view::{KeyValues, KvView, View, Visitor};
 use super::{Engine, EngineError, ObjectKey, ReadScope, Transaction, Usage, ViewReader};
 
 /// First byte of the key of a block's length.
@@ -184,8 +184,6 @@ struct Snapshot<'a> {
     /// All blocks that a read needs, if they were fetched together.
     blocks: Option<BTreeMap<Bytes, Bytes>>,
 }
-
-type Visitor<'a, T> = &'a mut dyn FnMut(Bytes, T) -> Result<bool, EngineError>;
 
 impl Snapshot<'_> {
     /// Fetches all blocks for a read with one scan, instead of one request for each block.

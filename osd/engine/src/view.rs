@@ -33,15 +33,25 @@ pub enum ReadScope<'k> {
 /// A function that reads from a [`View`].
 pub type ViewReader<'r> = dyn FnMut(&dyn View) -> Result<(), EngineError> + 'r;
 
+/// A function that gets a key with its value, or with the length of its value. It returns false to stop.
+pub type Visitor<'a, T> = &'a mut dyn FnMut(Bytes, T) -> Result<bool, EngineError>;
+
 /// One state of the store, between two commits.
 pub trait View {
+    /// Returns the records and headers, which all engines store in the same way.
+    fn values(&self) -> &dyn KeyValues;
+
     /// Returns the size of a block: the unit in which the store changes objects.
     fn block_bytes(&self) -> usize {
         BLOCK_BYTES
     }
 
     /// Returns the value of a record.
-    fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
+    fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let key = format::record_key(pg, key);
+        let sealed = self.values().get(Space::Records, &key)?;
+        sealed.map(|sealed| format::unseal(Space::Records, &key, &sealed)).transpose()
+    }
 
     /// Passes the records of a range to `visit` in order, until it returns false.
     fn records(
@@ -50,106 +60,33 @@ pub trait View {
         start: &[u8],
         end: &[u8],
         visit: &mut dyn FnMut(Bytes, Bytes) -> bool,
-    ) -> Result<(), EngineError>;
-
-    /// Returns the first `limit` record keys of a range. Values are not read, so that damaged ones can be deleted.
-    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>, EngineError>;
-
-    /// Returns the header of an object, also if it is a tombstone.
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError>;
-
-    /// Returns at most `limit` objects after `after`, in order.
-    fn headers(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError>;
-
-    /// Returns the verified bytes of a block. Bytes that are missing up to [`Self::block_bytes`] are zeros.
-    fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>, EngineError>;
-
-    /// Returns the numbers and stored lengths of the blocks from `first` to `last`.
-    fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>, EngineError>;
-
-    /// Returns the first PG from `pg` on that has any content.
-    fn pg_from(&self, pg: PgId) -> Result<Option<PgId>, EngineError>;
-
-    /// Returns bytes of an object, as [`Engine::read`](crate::Engine::read) does. A view whose blocks do not have
-    /// [`BLOCK_BYTES`] replaces this method.
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
-        read_blocks(self, pg, object, offset, length)
-    }
-}
-
-/// Ordered keys and sealed values: the part of a [`View`] that an engine on a key-value store has to implement.
-pub(crate) trait KeyValues {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
-
-    /// Returns a value that is only in the log of the store so far.
-    fn get_pending(&self, _space: Space, _key: &[u8]) -> Option<Bytes> {
-        None
-    }
-
-    /// Passes the range `[start, end)` to `visit` in order, until it returns false.
-    fn range(
-        &self,
-        space: Space,
-        start: &[u8],
-        end: Option<&[u8]>,
-        visit: &mut dyn FnMut(Bytes, Bytes) -> Result<bool, EngineError>,
-    ) -> Result<(), EngineError>;
-
-    /// Does the same as [`range`](Self::range), but passes only the lengths of the values.
-    fn lengths(
-        &self,
-        space: Space,
-        start: &[u8],
-        end: Option<&[u8]>,
-        visit: &mut dyn FnMut(Bytes, usize) -> Result<bool, EngineError>,
-    ) -> Result<(), EngineError>;
-}
-
-/// A [`View`] of sealed values in the key layout of [`super::format`].
-pub(crate) struct KvView<T>(pub T);
-
-impl<T: KeyValues> View for KvView<T> {
-    fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let key = format::record_key(pg, key);
-        let sealed = self.0.get(Space::Records, &key)?;
-        sealed.map(|sealed| format::unseal(Space::Records, &key, &sealed)).transpose()
-    }
-
-    fn records(
-        &self,
-        pg: PgId,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(Bytes, Bytes) -> bool,
     ) -> Result<(), EngineError> {
         let (start, end) = format::record_range(pg, start, end);
-        self.0.range(Space::Records, &start, end.as_deref(), &mut |key, sealed| {
+        self.values().range(Space::Records, &start, end.as_deref(), &mut |key, sealed| {
             let value = format::unseal(Space::Records, &key, &sealed)?;
             Ok(visit(format::decode_record_key(&key)?, value))
         })
     }
 
+    /// Returns the first `limit` record keys of a range. Values are not read, so that damaged ones can be deleted.
     fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>, EngineError> {
         let (start, end) = format::record_range(pg, start, end);
         let mut keys = Vec::new();
-        self.0.lengths(Space::Records, &start, end.as_deref(), &mut |key, _| {
+        self.values().lengths(Space::Records, &start, end.as_deref(), &mut |key, _| {
             keys.push(format::decode_record_key(&key)?);
             Ok(keys.len() < limit)
         })?;
         Ok(keys)
     }
 
+    /// Returns the header of an object, also if it is a tombstone.
     fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
         let key = format::object_key(pg, object);
-        let Some(sealed) = self.0.get(Space::Headers, &key)? else { return Ok(None) };
+        let Some(sealed) = self.values().get(Space::Headers, &key)? else { return Ok(None) };
         format::decode_header(&key, &format::unseal(Space::Headers, &key, &sealed)?).map(Some)
     }
 
+    /// Returns at most `limit` objects after `after`, in order.
     fn headers(
         &self,
         pg: PgId,
@@ -165,12 +102,80 @@ impl<T: KeyValues> View for KvView<T> {
         if limit == 0 {
             return Ok(found);
         }
-        self.0.range(Space::Headers, &start, format::pg_end(pg).as_deref(), &mut |key, sealed| {
+        self.values().range(Space::Headers, &start, format::pg_end(pg).as_deref(), &mut |key, sealed| {
             let header = format::decode_header(&key, &format::unseal(Space::Headers, &key, &sealed)?)?;
             found.push((format::decode_object_key(&key)?, header));
             Ok(found.len() < limit)
         })?;
         Ok(found)
+    }
+
+    /// Returns the verified bytes of a block. Bytes that are missing up to [`Self::block_bytes`] are zeros.
+    fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>, EngineError>;
+
+    /// Returns the numbers and stored lengths of the blocks from `first` to `last`.
+    fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>, EngineError>;
+
+    /// Returns the first PG from `pg` on that has any content.
+    fn pg_from(&self, pg: PgId) -> Result<Option<PgId>, EngineError> {
+        let mut found = None;
+        for space in [Space::Records, Space::Headers] {
+            let mut first = None;
+            self.values().lengths(space, &format::pg_key(pg), None, &mut |key, _| {
+                first = Some(format::decode_pg(&key)?);
+                Ok(false)
+            })?;
+            found = match (found, first) {
+                (Some(a), Some(b)) => Some(std::cmp::min(a, b)),
+                (a, b) => a.or(b),
+            };
+        }
+        Ok(found)
+    }
+
+    /// Returns bytes of an object, as [`Engine::read`](crate::Engine::read) does. A view whose blocks do not have
+    /// [`BLOCK_BYTES`] replaces this method.
+    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
+        read_blocks(self, pg, object, offset, length)
+    }
+}
+
+/// Ordered keys and sealed values: the part of a [`View`] that an engine on a key-value store has to implement.
+pub trait KeyValues {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
+
+    /// Returns a value that is only in the log of the store so far.
+    fn get_pending(&self, _space: Space, _key: &[u8]) -> Option<Bytes> {
+        None
+    }
+
+    /// Passes the range `[start, end)` to `visit` in order, until it returns false.
+    fn range(
+        &self,
+        space: Space,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: Visitor<'_, Bytes>,
+    ) -> Result<(), EngineError>;
+
+    /// Does the same as [`range`](Self::range), but passes only the lengths of the values.
+    fn lengths(
+        &self,
+        space: Space,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: Visitor<'_, usize>,
+    ) -> Result<(), EngineError> {
+        self.range(space, start, end, &mut |key, value| visit(key, value.len()))
+    }
+}
+
+/// A [`View`] of sealed values in the key layout of [`super::format`].
+pub(crate) struct KvView<T>(pub T);
+
+impl<T: KeyValues> View for KvView<T> {
+    fn values(&self) -> &dyn KeyValues {
+        &self.0
     }
 
     fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>, EngineError> {
@@ -190,22 +195,6 @@ impl<T: KeyValues> View for KvView<T> {
             found.push((format::decode_block_number(&key)?, format::unsealed_len(length)));
             Ok(true)
         })?;
-        Ok(found)
-    }
-
-    fn pg_from(&self, pg: PgId) -> Result<Option<PgId>, EngineError> {
-        let mut found = None;
-        for space in [Space::Records, Space::Headers] {
-            let mut first = None;
-            self.0.lengths(space, &format::pg_key(pg), None, &mut |key, _| {
-                first = Some(format::decode_pg(&key)?);
-                Ok(false)
-            })?;
-            found = match (found, first) {
-                (Some(a), Some(b)) => Some(std::cmp::min(a, b)),
-                (a, b) => a.or(b),
-            };
-        }
         Ok(found)
     }
 }
@@ -266,39 +255,20 @@ fn read_blocks(
     length: u64,
 ) -> Result<Bytes, EngineError> {
     let Some(end) = readable_end(view, pg, object, offset, length)? else { return Ok(Bytes::new()) };
-    let first = block_of(offset);
-    let last = block_of(end - 1);
-    if first == last {
-        return read_in_block(view, pg, object, first, offset, end);
-    }
-    let mut bytes = BytesMut::with_capacity((end - offset) as usize);
-    for block in first..=last {
+    let length = (end - offset) as usize;
+    let mut bytes = BytesMut::new();
+    for block in block_of(offset)..=block_of(end - 1) {
         let from = offset.max(block_start(block));
         let to = end.min(block_start(block) + BLOCK_BYTES as u64);
         let part = stored_part(view.block(pg, object, block)?, block, from, to);
+        // A read within one block is copied only if zeros have to be added.
+        if part.len() == length {
+            return Ok(part);
+        }
+        bytes.reserve(length - bytes.len());
         bytes.extend_from_slice(&part);
         bytes.resize((to - offset) as usize, 0);
     }
-    Ok(bytes.freeze())
-}
-
-/// Reads within one block. The bytes are copied only if zeros have to be added.
-fn read_in_block(
-    view: &(impl View + ?Sized),
-    pg: PgId,
-    object: ObjectKey,
-    block: u32,
-    from: u64,
-    to: u64,
-) -> Result<Bytes, EngineError> {
-    let part = stored_part(view.block(pg, object, block)?, block, from, to);
-    let length = (to - from) as usize;
-    if part.len() == length {
-        return Ok(part);
-    }
-    let mut bytes = BytesMut::with_capacity(length);
-    bytes.extend_from_slice(&part);
-    bytes.resize(length, 0);
     Ok(bytes.freeze())
 }
 

@@ -13,8 +13,8 @@ use super::files::Files;
 use crate::directory::allocated_bytes;
 use crate::disk::disk_usage;
 use crate::format::{self, Space};
-use crate::view::{KeyValues, KvView, View};
-use crate::{DirectoryError, EngineError, ObjectHeader, ObjectKey, Usage, io_error};
+use crate::view::{KeyValues, KvView, View, Visitor};
+use crate::{DirectoryError, EngineError, ObjectKey, Usage, io_error};
 
 const DATABASE: &str = "records.redb";
 
@@ -153,12 +153,7 @@ impl Tables {
     pub fn view<'f>(&self, files: &'f Files) -> Result<FileView<'f>, EngineError> {
         let transaction = self.database.begin_read().map_err(redb_error)?;
         let open = |definition| transaction.open_table(definition).map_err(redb_error);
-        let readers = Readers {
-            records: open(RECORDS)?,
-            headers: open(HEADERS)?,
-            blocks: open(BLOCKS)?,
-            deferred: open(DEFERRED)?,
-        };
+        let readers = Readers { spaces: [open(RECORDS)?, open(HEADERS)?, open(BLOCKS)?], deferred: open(DEFERRED)? };
         Ok(FileView { tables: KvView(readers), files })
     }
 }
@@ -174,20 +169,8 @@ fn writers(transaction: &WriteTransaction) -> Result<Writers<'_>, redb::TableErr
 }
 
 struct Readers {
-    records: Reader,
-    headers: Reader,
-    blocks: Reader,
+    spaces: [Reader; 3],
     deferred: Reader,
-}
-
-impl Readers {
-    fn space(&self, space: Space) -> &Reader {
-        match space {
-            Space::Records => &self.records,
-            Space::Headers => &self.headers,
-            Space::Blocks => &self.blocks,
-        }
-    }
 }
 
 /// A row of the block table.
@@ -230,7 +213,7 @@ pub(super) struct FileView<'f> {
 
 impl FileView<'_> {
     pub fn row(&self, key: &[u8]) -> Result<Option<BlockRow>, EngineError> {
-        let row = get(&self.tables.0.blocks, key)?;
+        let row = get(&self.tables.0.spaces[Space::Blocks.index()], key)?;
         row.map(|row| BlockRow::decode(key, &row)).transpose()
     }
 
@@ -249,35 +232,8 @@ impl FileView<'_> {
 }
 
 impl View for FileView<'_> {
-    fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.tables.record(pg, key)
-    }
-
-    fn records(
-        &self,
-        pg: PgId,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(Bytes, Bytes) -> bool,
-    ) -> Result<(), EngineError> {
-        self.tables.records(pg, start, end, visit)
-    }
-
-    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>, EngineError> {
-        self.tables.record_keys(pg, start, end, limit)
-    }
-
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
-        self.tables.header(pg, object)
-    }
-
-    fn headers(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
-        self.tables.headers(pg, after, limit)
+    fn values(&self) -> &dyn KeyValues {
+        &self.tables.0
     }
 
     fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>, EngineError> {
@@ -300,21 +256,17 @@ impl View for FileView<'_> {
         let start = format::block_key(pg, object, first);
         let end = [format::block_key(pg, object, last), vec![0]].concat();
         let mut found = Vec::new();
-        visit(&self.tables.0.blocks, &start, Some(&end), &mut |key, row| {
+        visit(&self.tables.0.spaces[Space::Blocks.index()], &start, Some(&end), &mut |key, row| {
             found.push((format::decode_block_number(key)?, BlockRow::decode(key, row)?.length));
             Ok(true)
         })?;
         Ok(found)
     }
-
-    fn pg_from(&self, pg: PgId) -> Result<Option<PgId>, EngineError> {
-        self.tables.pg_from(pg)
-    }
 }
 
 impl KeyValues for Readers {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        get(self.space(space), key)
+        get(&self.spaces[space.index()], key)
     }
 
     fn range(
@@ -322,10 +274,10 @@ impl KeyValues for Readers {
         space: Space,
         start: &[u8],
         end: Option<&[u8]>,
-        each: &mut dyn FnMut(Bytes, Bytes) -> Result<bool, EngineError>,
+        each: Visitor<'_, Bytes>,
     ) -> Result<(), EngineError> {
         let copy = Bytes::copy_from_slice;
-        visit(self.space(space), start, end, &mut |key, value| each(copy(key), copy(value)))
+        visit(&self.spaces[space.index()], start, end, &mut |key, value| each(copy(key), copy(value)))
     }
 
     fn lengths(
@@ -333,9 +285,9 @@ impl KeyValues for Readers {
         space: Space,
         start: &[u8],
         end: Option<&[u8]>,
-        each: &mut dyn FnMut(Bytes, usize) -> Result<bool, EngineError>,
+        each: Visitor<'_, usize>,
     ) -> Result<(), EngineError> {
-        visit(self.space(space), start, end, &mut |key, value| each(Bytes::copy_from_slice(key), value.len()))
+        visit(&self.spaces[space.index()], start, end, &mut |key, value| each(Bytes::copy_from_slice(key), value.len()))
     }
 }
 

@@ -12,16 +12,12 @@ use super::sealed::{SealedChange, SealedChanges};
 use super::tree::{Tree, TreeSnapshot};
 use crate::EngineError;
 use crate::format::Space;
-use crate::view::KeyValues;
-
-type Values = BTreeMap<Bytes, SealedChange>;
+use crate::view::{KeyValues, Visitor};
 
 /// The last change of each key, from consecutive log entries.
 #[derive(Debug, Default)]
 pub(super) struct ChangeSet {
-    records: Values,
-    headers: Values,
-    blocks: Values,
+    spaces: [BTreeMap<Bytes, SealedChange>; 3],
     /// Bytes of keys and values. Replaced ones count too, because they still take memory.
     pub bytes: usize,
     /// Bytes of blocks in the tree that the changes delete or replace.
@@ -31,21 +27,8 @@ pub(super) struct ChangeSet {
 }
 
 impl ChangeSet {
-    fn space(&self, space: Space) -> &Values {
-        match space {
-            Space::Records => &self.records,
-            Space::Headers => &self.headers,
-            Space::Blocks => &self.blocks,
-        }
-    }
-
     fn insert(&mut self, change: SealedChange) {
-        let space = match change.space {
-            Space::Records => &mut self.records,
-            Space::Headers => &mut self.headers,
-            Space::Blocks => &mut self.blocks,
-        };
-        space.insert(change.key.clone(), change);
+        self.spaces[change.space.index()].insert(change.key.clone(), change);
     }
 
     /// Adds the changes of the next log entry.
@@ -58,22 +41,22 @@ impl ChangeSet {
     }
 
     pub fn len(&self) -> usize {
-        self.records.len() + self.headers.len() + self.blocks.len()
+        self.spaces.iter().map(BTreeMap::len).sum()
     }
 
     /// Returns the changes in the order of their keys.
     pub fn iter(&self) -> impl Iterator<Item = &SealedChange> {
-        self.records.values().chain(self.headers.values()).chain(self.blocks.values())
+        self.spaces.iter().flat_map(BTreeMap::values)
     }
 
     fn get(&self, space: Space, key: &[u8]) -> Option<&SealedChange> {
-        self.space(space).get(key)
+        self.spaces[space.index()].get(key)
     }
 
     fn range(&self, space: Space, start: &[u8], end: Option<&[u8]>) -> impl Iterator<Item = &SealedChange> {
         // `BTreeMap::range` panics for an end before the start. An end at the start gives no keys either.
         let end = end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.max(start)));
-        self.space(space).range::<[u8], _>((Bound::Included(start), end)).map(|(_, change)| change)
+        self.spaces[space.index()].range::<[u8], _>((Bound::Included(start), end)).map(|(_, change)| change)
     }
 }
 
@@ -167,7 +150,7 @@ impl KeyValues for MergedValues<'_> {
         space: Space,
         start: &[u8],
         end: Option<&[u8]>,
-        visit: &mut dyn FnMut(Bytes, Bytes) -> Result<bool, EngineError>,
+        visit: Visitor<'_, Bytes>,
     ) -> Result<(), EngineError> {
         let mut merge = Merge::new(self.pending.range(space, start, end), |value| value, visit);
         self.snapshot().range(space, start, end, &mut |key, value| merge.add(key, value))?;
@@ -179,7 +162,7 @@ impl KeyValues for MergedValues<'_> {
         space: Space,
         start: &[u8],
         end: Option<&[u8]>,
-        visit: &mut dyn FnMut(Bytes, usize) -> Result<bool, EngineError>,
+        visit: Visitor<'_, usize>,
     ) -> Result<(), EngineError> {
         let mut merge = Merge::new(self.pending.range(space, start, end), |value| value.len(), visit);
         self.snapshot().lengths(space, start, end, &mut |key, length| merge.add(key, length))?;
@@ -191,17 +174,13 @@ impl KeyValues for MergedValues<'_> {
 struct Merge<'v, T> {
     pending: Peekable<std::vec::IntoIter<SealedChange>>,
     convert: fn(Bytes) -> T,
-    visit: &'v mut dyn FnMut(Bytes, T) -> Result<bool, EngineError>,
+    visit: Visitor<'v, T>,
     /// The caller wants more values.
     continues: bool,
 }
 
 impl<'v, T> Merge<'v, T> {
-    fn new(
-        pending: Vec<SealedChange>,
-        convert: fn(Bytes) -> T,
-        visit: &'v mut dyn FnMut(Bytes, T) -> Result<bool, EngineError>,
-    ) -> Self {
+    fn new(pending: Vec<SealedChange>, convert: fn(Bytes) -> T, visit: Visitor<'v, T>) -> Self {
         Self { pending: pending.into_iter().peekable(), convert, visit, continues: true }
     }
 

@@ -46,7 +46,7 @@ use super::position::{JournalPosition, Position};
 use super::sealed::{SealedChange, SealedChanges};
 use crate::format::{self, Space};
 use crate::stage::stage;
-use crate::view::{KeyValues, KvView};
+use crate::view::{KeyValues, KvView, Visitor};
 use crate::{DirectoryError, Engine, EngineError, EngineOptions, ReadScope, Transaction, Usage, ViewReader};
 
 /// Threads that write memtables into tables. One of them may wait for a merge of all tables.
@@ -353,7 +353,7 @@ impl KeyValues for TreeSnapshot<'_> {
         space: Space,
         start: &[u8],
         end: Option<&[u8]>,
-        visit: &mut dyn FnMut(Bytes, Bytes) -> Result<bool, EngineError>,
+        visit: Visitor<'_, Bytes>,
     ) -> Result<(), EngineError> {
         for guard in self.iter(space, start, end).into_iter().flatten() {
             let (key, value) = guard.into_inner().map_err(|e| value_error(space, start, e))?;
@@ -369,7 +369,7 @@ impl KeyValues for TreeSnapshot<'_> {
         space: Space,
         start: &[u8],
         end: Option<&[u8]>,
-        visit: &mut dyn FnMut(Bytes, usize) -> Result<bool, EngineError>,
+        visit: Visitor<'_, usize>,
     ) -> Result<(), EngineError> {
         for guard in self.iter(space, start, end).into_iter().flatten() {
             let (key, length) = key_and_length(self, space, guard).map_err(|e| value_error(space, start, e))?;

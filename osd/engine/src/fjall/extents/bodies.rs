@@ -21,7 +21,7 @@ use super::{Allocator, PAGE_BYTES, Segments};
 use crate::EngineError;
 use crate::fjall::sealed::SealedChange;
 use crate::format::{self, SEAL_BYTES, Space};
-use crate::view::KeyValues;
+use crate::view::{KeyValues, Visitor};
 
 /// Bytes of a sealed value that stay in the tree in any case, so that a scan of the heads reads no page.
 const MIN_HEAD_BYTES: usize = SEAL_BYTES + BODY_HEAD_BYTES;
@@ -193,7 +193,7 @@ impl<T: KeyValues> KeyValues for WithBodies<'_, T> {
         space: Space,
         start: &[u8],
         end: Option<&[u8]>,
-        visit: &mut dyn FnMut(Bytes, Bytes) -> Result<bool, EngineError>,
+        visit: Visitor<'_, Bytes>,
     ) -> Result<(), EngineError> {
         self.values.range(space, start, end, &mut |key, stored| {
             let value = self.resolve(space, &key, stored)?;
@@ -207,7 +207,7 @@ impl<T: KeyValues> KeyValues for WithBodies<'_, T> {
         space: Space,
         start: &[u8],
         end: Option<&[u8]>,
-        visit: &mut dyn FnMut(Bytes, usize) -> Result<bool, EngineError>,
+        visit: Visitor<'_, usize>,
     ) -> Result<(), EngineError> {
         self.values.lengths(space, start, end, visit)
     }

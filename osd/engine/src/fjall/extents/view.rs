@@ -11,7 +11,7 @@ use super::{PAGE_BYTES, SPAN_PAGES, Segments, page_of};
 use crate::fjall::sealed::SealedChange;
 use crate::format::{self, BLOCK_BYTES, Space};
 use crate::view::{KeyValues, KvView, View, readable_end};
-use crate::{EngineError, ObjectHeader, ObjectKey};
+use crate::{EngineError, ObjectKey};
 
 /// Pages of a block.
 pub(super) const BLOCK_PAGES: u32 = (BLOCK_BYTES / PAGE_BYTES) as u32;
@@ -150,39 +150,12 @@ pub(super) fn page_in_block(block: &Bytes, page: u32) -> Option<Bytes> {
 }
 
 impl<T: KeyValues> View for PagedView<'_, T> {
+    fn values(&self) -> &dyn KeyValues {
+        &self.values.0
+    }
+
     fn block_bytes(&self) -> usize {
         PAGE_BYTES
-    }
-
-    fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.values.record(pg, key)
-    }
-
-    fn records(
-        &self,
-        pg: PgId,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(Bytes, Bytes) -> bool,
-    ) -> Result<(), EngineError> {
-        self.values.records(pg, start, end, visit)
-    }
-
-    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>, EngineError> {
-        self.values.record_keys(pg, start, end, limit)
-    }
-
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
-        self.values.header(pg, object)
-    }
-
-    fn headers(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
-        self.values.headers(pg, after, limit)
     }
 
     fn block(&self, pg: PgId, object: ObjectKey, page: u32) -> Result<Option<Bytes>, EngineError> {
@@ -221,10 +194,6 @@ impl<T: KeyValues> View for PagedView<'_, T> {
         }
         found.retain(|(page, _)| (first..=last).contains(page));
         Ok(found)
-    }
-
-    fn pg_from(&self, pg: PgId) -> Result<Option<PgId>, EngineError> {
-        self.values.pg_from(pg)
     }
 
     fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
