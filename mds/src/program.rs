@@ -9,6 +9,7 @@ use clap::Parser;
 use pando_grammar::http::HttpFlags;
 use pando_grammar::{address, config_file, path, size};
 use pando_proto::{Rank, Reason};
+use pando_rpc::print::{USAGE, end_daemon};
 use pando_rpc::{Env, Shutdown, StopSignals};
 use serde::Deserialize;
 use tokio::sync::oneshot::{self, Receiver};
@@ -19,9 +20,6 @@ use crate::Config;
 const MIN_CACHE_BYTES: u64 = 1 << 20;
 /// Longest time for a clean stop after standard input has ended.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Exit code for wrong usage, as clap uses it.
-const USAGE: u8 = 2;
 
 /// Serves one rank of Pando's metadata. Flags win over the file.
 ///
@@ -126,13 +124,7 @@ pub fn run(flags: Flags) -> ExitCode {
         Ok((config, env)) => serve(config, env, watches_stdin).map_err(|error| (exit_code(&error), error)),
         Err(error) => Err((USAGE, error)),
     };
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err((code, error)) => {
-            pando_rpc::complain!("pando-mds: {error:#}");
-            ExitCode::from(code)
-        }
-    }
+    end_daemon("pando-mds", outcome)
 }
 
 /// Returns the exit code for an error. Settings that the mons refuse as invalid are wrong usage, and so are addresses

@@ -14,13 +14,11 @@ use pando_grammar::{config_file, path};
 use pando_mon_client::MonClient;
 use pando_proto::Epoch;
 use pando_proto::ids::hex_id;
+use pando_rpc::print::{USAGE, end_daemon};
 use pando_rpc::{Env, StopSignals};
 use serde::Deserialize;
 
 use crate::{Config, PoolSpec, RecoveryOptions, Storage};
-
-/// Exit code for invalid flags.
-const USAGE: u8 = 2;
 
 /// A monitor of a Pando cluster: one member of the Raft group that holds the cluster map.
 ///
@@ -194,13 +192,7 @@ pub async fn run(flags: Flags) -> ExitCode {
         .map_err(|error| (exit_code(&error), error)),
         Err(error) => Err((USAGE, error)),
     };
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err((code, error)) => {
-            pando_rpc::complain!("pando-mon: {error:#}");
-            ExitCode::from(code)
-        }
-    }
+    end_daemon("pando-mon", outcome)
 }
 
 fn exit_code(error: &anyhow::Error) -> u8 {

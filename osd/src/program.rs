@@ -8,6 +8,7 @@ use pando_grammar::http::HttpFlags;
 use pando_grammar::{address, config_file, path, size};
 use pando_proto::Reason;
 use pando_proto::ids::parse_cluster_id;
+use pando_rpc::print::{USAGE, end_daemon};
 use pando_rpc::{Env, StopSignals};
 use serde::Deserialize;
 
@@ -17,9 +18,6 @@ use crate::{Config, Storage};
 /// The default log filter, if `RUST_LOG` is not set. The engine logs only warnings. The dispatcher of SlateDB logs each
 /// planned move of a placement group as an error.
 const LOG: &str = "info,fjall=warn,lsm_tree=warn,slatedb=error,slatedb::dispatcher=off,object_store=warn";
-
-/// The exit code for wrong usage.
-const USAGE: u8 = 2;
 
 /// Stores placement groups of a Pando cluster on a local disk.
 ///
@@ -184,14 +182,7 @@ pub async fn run(flags: Flags) -> std::process::ExitCode {
         Ok((config, env)) => serve(config, env).await.map_err(|error| (exit_code(&error), error)),
         Err(error) => Err((USAGE, error)),
     };
-    match outcome {
-        Ok(()) => std::process::ExitCode::SUCCESS,
-        Err((code, error)) => {
-            // The error is one line: a backtrace does not help a user who has mistyped a path.
-            pando_rpc::complain!("pando-osd: {error:#}");
-            std::process::ExitCode::from(code)
-        }
-    }
+    end_daemon("pando-osd", outcome)
 }
 
 /// Returns the exit code for an error. A registration that the mons refuse as invalid is wrong usage too, and so is a

@@ -60,6 +60,7 @@ impl AsyncRead for BoxIo {
 }
 
 /// Implements the methods of [`AsyncWrite`] for a stream that only passes writes to its field `io`.
+#[macro_export]
 macro_rules! forward_writes {
     () => {
         fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
@@ -83,7 +84,6 @@ macro_rules! forward_writes {
         }
     };
 }
-pub(crate) use forward_writes;
 
 impl AsyncWrite for BoxIo {
     forward_writes!();

@@ -52,7 +52,7 @@ impl Net for TrackedNet {
             let stream = connect_to_any(resolver.resolve(&address).await?).await?;
             stream.set_nodelay(true)?;
             open.lock().insert(stream.as_raw_fd());
-            Ok(BoxIo::new(Tracked { stream, open }))
+            Ok(BoxIo::new(Tracked { io: stream, open }))
         })
     }
 
@@ -63,44 +63,22 @@ impl Net for TrackedNet {
 }
 
 struct Tracked {
-    stream: TcpStream,
+    io: TcpStream,
     open: Descriptors,
 }
 
 impl Drop for Tracked {
     fn drop(&mut self) {
-        self.open.lock().remove(&self.stream.as_raw_fd());
+        self.open.lock().remove(&self.io.as_raw_fd());
     }
 }
 
 impl AsyncRead for Tracked {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        Pin::new(&mut self.io).poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for Tracked {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
+    pando_rpc::forward_writes!();
 }

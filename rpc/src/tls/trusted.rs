@@ -10,7 +10,8 @@ use futures_util::future::{BoxFuture, Fuse};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
-use crate::net::{Io, forward_writes};
+use crate::forward_writes;
+use crate::net::Io;
 
 /// Waits until a watched value meets a condition. Never returns if the value is gone.
 pub(super) async fn wait_until<T>(mut values: watch::Receiver<Arc<T>>, is_met: impl Fn(&T) -> bool) {
