@@ -258,7 +258,31 @@ pub(crate) struct RankMons {
     pub incarnation: u64,
 }
 
+/// Implements methods that only pass their arguments on to the named method of [`MonClient`].
+macro_rules! forward {
+    ($(fn $name:ident($($argument:ident: $kind:ty),*) -> $result:ty = $call:ident;)*) => {$(
+        fn $name(&self, $($argument: $kind),*) -> $result {
+            let client = self.client.clone();
+            Box::pin(async move { client.$call($($argument),*).await })
+        }
+    )*};
+}
+
 impl Mons for RankMons {
+    forward! {
+        fn fence_session(session: ClientId, subtree: SubtreeId, epoch: Epoch) -> Io<Epoch> = fence_session;
+        fn split(request: SplitSubtreeRequest) -> Io<(SubtreeId, Epoch)> = split_subtree;
+        fn merge(request: MergeSubtreeRequest) -> Io<Epoch> = merge_subtree;
+        fn renew(subtree: SubtreeId, epoch: Epoch) -> Io<Epoch> = renew_subtree;
+        fn cancel_move(subtree: SubtreeId, move_id: u64) -> Io<Epoch> = cancel_move;
+        fn raise_routes(subtrees: Vec<SubtreeId>) -> Io<Epoch> = raise_routes;
+        fn set_inherited_limits(request: SetInheritedLimitsRequest) -> Io<Epoch> = set_inherited_limits;
+        fn report_quota(request: ReportQuotaRequest) -> Io<Epoch> = report_quota;
+        fn drop_trash(request: DropTrashRequest) -> Io<Epoch> = drop_trash;
+        fn decide(request: DecideTransactionRequest) -> Io<(Decision, Epoch)> = decide_transaction;
+        fn finish(subtree: SubtreeId, epoch: Epoch, transactions: Vec<TransactionId>) -> Io<Epoch> = finish_transactions;
+    }
+
     fn allocate_inos(&self, shard: ShardId, count: u64) -> Io<(Ino, u64)> {
         let (client, rank, incarnation) = (self.client.clone(), self.rank, self.incarnation);
         let map = self.map.clone();
@@ -297,26 +321,6 @@ impl Mons for RankMons {
         Box::pin(async move { client.evict_sessions(&clients).await.map(|_| ()) })
     }
 
-    fn fence_session(&self, session: ClientId, subtree: SubtreeId, epoch: Epoch) -> Io<Epoch> {
-        let client = self.client.clone();
-        Box::pin(async move { client.fence_session(session, subtree, epoch).await })
-    }
-
-    fn split(&self, request: SplitSubtreeRequest) -> Io<(SubtreeId, Epoch)> {
-        let client = self.client.clone();
-        Box::pin(async move { client.split_subtree(request).await })
-    }
-
-    fn merge(&self, request: MergeSubtreeRequest) -> Io<Epoch> {
-        let client = self.client.clone();
-        Box::pin(async move { client.merge_subtree(request).await })
-    }
-
-    fn renew(&self, subtree: SubtreeId, epoch: Epoch) -> Io<Epoch> {
-        let client = self.client.clone();
-        Box::pin(async move { client.renew_subtree(subtree, epoch).await })
-    }
-
     fn commit_move(&self, request: CommitMoveRequest) -> Io<Epoch> {
         let client = self.client.clone();
         Box::pin(async move {
@@ -329,34 +333,9 @@ impl Mons for RankMons {
         })
     }
 
-    fn cancel_move(&self, subtree: SubtreeId, move_id: u64) -> Io<Epoch> {
-        let client = self.client.clone();
-        Box::pin(async move { client.cancel_move(subtree, move_id).await })
-    }
-
     fn fetch_subtree(&self, subtree: SubtreeId, rank: Rank) -> Io<()> {
         let client = self.client.clone();
         Box::pin(async move { client.admin().fetch_subtree(subtree, rank).await.map(|_| ()) })
-    }
-
-    fn raise_routes(&self, subtrees: Vec<SubtreeId>) -> Io<Epoch> {
-        let client = self.client.clone();
-        Box::pin(async move { client.raise_routes(subtrees).await })
-    }
-
-    fn set_inherited_limits(&self, request: SetInheritedLimitsRequest) -> Io<Epoch> {
-        let client = self.client.clone();
-        Box::pin(async move { client.set_inherited_limits(request).await })
-    }
-
-    fn report_quota(&self, request: ReportQuotaRequest) -> Io<Epoch> {
-        let client = self.client.clone();
-        Box::pin(async move { client.report_quota(request).await })
-    }
-
-    fn drop_trash(&self, request: DropTrashRequest) -> Io<Epoch> {
-        let client = self.client.clone();
-        Box::pin(async move { client.drop_trash(request).await })
     }
 
     fn change_snapshots(&self, change: SnapshotChange) -> Io<()> {
@@ -366,16 +345,6 @@ impl Mons for RankMons {
             let epoch = client.change_snapshots(ChangeSnapshotsRequest { change: Some(change) }).await?;
             map.wait_for(epoch, MAP_TIMEOUT).await.map(drop)
         })
-    }
-
-    fn decide(&self, request: DecideTransactionRequest) -> Io<(Decision, Epoch)> {
-        let client = self.client.clone();
-        Box::pin(async move { client.decide_transaction(request).await })
-    }
-
-    fn finish(&self, subtree: SubtreeId, epoch: Epoch, transactions: Vec<TransactionId>) -> Io<Epoch> {
-        let client = self.client.clone();
-        Box::pin(async move { client.finish_transactions(subtree, epoch, transactions).await })
     }
 }
 
