@@ -37,12 +37,16 @@ pub fn text_of(path: &Path) -> String {
     shown(path.as_os_str().as_encoded_bytes())
 }
 
+/// Returns the JSON object `rest`, with a name under `key`.
+pub fn named(key: &str, name: &[u8], rest: Value) -> Map<String, Value> {
+    let Value::Object(mut object) = rest else { unreachable!("the callers write objects") };
+    put_name(&mut object, key, name);
+    object
+}
+
 /// Returns a JSON object with the key `path`, and further ones.
 pub fn object_with<const N: usize>(path: &Path, rest: [(&str, Value); N]) -> Map<String, Value> {
-    let mut fields = Map::new();
-    put_name(&mut fields, "path", path.as_os_str().as_encoded_bytes());
-    fields.extend(rest.map(|(key, value)| (key.to_owned(), value)));
-    fields
+    named("path", path.as_os_str().as_encoded_bytes(), Value::from_iter(rest))
 }
 
 /// Returns the nanoseconds since 1970.
@@ -57,8 +61,8 @@ pub fn line(text: impl AsRef<str>) -> Result<(), Failure> {
 }
 
 /// Prints a JSON object on standard output.
-pub fn object(object: Map<String, Value>) -> Result<(), Failure> {
-    line(Value::Object(object).to_string())
+pub fn object(object: impl Into<Value>) -> Result<(), Failure> {
+    line(object.into().to_string())
 }
 
 /// Returns the name of a kind, such as `file`.
@@ -77,8 +81,6 @@ pub fn kind_word(kind: FileKind) -> &'static str {
 /// Returns the JSON fields of a file.
 pub fn file_object(name: &[u8], metadata: &Metadata, target: Option<&[u8]>) -> Map<String, Value> {
     let attr = metadata.as_proto();
-    let mut fields = Map::new();
-    put_name(&mut fields, "name", name);
     let rest = json!({
         "kind": kind_word(metadata.kind()),
         "ino": attr.ino,
@@ -92,9 +94,7 @@ pub fn file_object(name: &[u8], metadata: &Metadata, target: Option<&[u8]>) -> M
         "ctime_ns": attr.ctime,
         "birth_time_ns": attr.birth_time,
     });
-    if let Value::Object(rest) = rest {
-        fields.extend(rest);
-    }
+    let mut fields = named("name", name, rest);
     if metadata.is_dir() {
         fields.insert("entries".to_owned(), attr.entries.into());
     }

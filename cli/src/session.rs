@@ -78,6 +78,17 @@ impl Session {
         self.builder()?.connect().await.map_err(|error| self.unreachable(error.into()))
     }
 
+    /// Runs a command with a client session of its own.
+    pub async fn with_client<A, T>(
+        &self,
+        command: impl AsyncFnOnce(&Self, &Client, A) -> Result<T, Failure>,
+        args: A,
+    ) -> Result<T, Failure> {
+        let client = self.client().await?;
+        let outcome = command(self, &client, args).await;
+        finish(client, outcome).await
+    }
+
     /// Begins the sessions of a program that runs for long. Its map has the sessions of all clients.
     pub async fn reconnecting_client(&self, program: &str) -> Result<ReconnectingClient, Failure> {
         let builder = self.builder()?.reduced_map(false).description(program);
@@ -127,6 +138,11 @@ impl Session {
         Failure::from(pando_proto::Error { message, ..error })
     }
 
+    /// Confirms a change that has no output for people: prints the object only with `--json`.
+    pub fn confirm(&self, object: impl Into<serde_json::Value>) -> Result<(), Failure> {
+        if self.json { crate::output::object(object) } else { Ok(()) }
+    }
+
     /// Returns the addresses of the mons as the user has given them.
     pub fn mons(&self) -> String {
         self.mons.join(",")
@@ -134,7 +150,7 @@ impl Session {
 }
 
 /// Ends the session. Errors are ignored, because the changes of the command are already durable.
-pub async fn finish(client: Client, outcome: Result<(), Failure>) -> Result<(), Failure> {
+pub async fn finish<T>(client: Client, outcome: Result<T, Failure>) -> Result<T, Failure> {
     let _ = tokio::time::timeout(CONNECT_LIMIT, client.close()).await;
     outcome
 }

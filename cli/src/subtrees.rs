@@ -37,10 +37,7 @@ pub async fn resolve(session: &Session, name: &SubtreeName) -> Result<SubtreeId,
         SubtreeName::Id(id) => return Ok(SubtreeId(*id)),
         SubtreeName::Path(path) => path,
     };
-    let client = session.client().await?;
-    let found = root_at(&client, path).await;
-    finish(client, Ok(())).await?;
-    found
+    session.with_client(async |_, client, path| root_at(client, path).await, path.as_path()).await
 }
 
 async fn root_at(client: &Client, path: &Path) -> Result<SubtreeId, Failure> {
@@ -62,8 +59,7 @@ async fn root_at(client: &Client, path: &Path) -> Result<SubtreeId, Failure> {
 pub async fn split(session: &Session, path: &Path) -> Result<(SubtreeId, Epoch), Failure> {
     let client = session.client().await?;
     let outcome = split_by(session, &client, path).await;
-    finish(client, Ok(())).await?;
-    outcome.map_err(|failure| failure.at(path))
+    finish(client, outcome).await.map_err(|failure| failure.at(path))
 }
 
 async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(SubtreeId, Epoch), Failure> {

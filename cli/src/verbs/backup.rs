@@ -23,7 +23,7 @@ use crate::args::{BackupArgs, UmountArgs};
 use crate::failure::Failure;
 use crate::interrupts::Interrupts;
 use crate::output::text_of;
-use crate::session::{Session, finish};
+use crate::session::Session;
 use crate::subtrees;
 
 const CONFIG_FILE: &str = "config.json";
@@ -33,12 +33,6 @@ const CONFIG_VARIABLE: &str = "PANDO_BACKUP_CONFIG";
 const SLOW_TIME: Duration = Duration::from_secs(60);
 /// The time for which processes that the program has left behind may still use the mount.
 const STOP_WAIT: Duration = Duration::from_secs(5);
-
-pub async fn run(session: &Session, args: BackupArgs) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let outcome = back_up(session, &client, &args).await;
-    finish(client, outcome).await
-}
 
 /// Returns the mount point of a backup, and the place of the files in it, which has the name of the directory. Both are the same
 /// for all snapshots of the directory, because restic and tar compare paths.
@@ -84,7 +78,7 @@ fn prepare(place: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn back_up(session: &Session, client: &Client, args: &BackupArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, args: &BackupArgs) -> Result<(), Failure> {
     let mut interrupts = Interrupts::watch()?;
     let found = client.metadata(&args.dir).await?;
     let (place, files) = places(args)?;

@@ -26,7 +26,7 @@ pub async fn run(session: &Session, command: BalancerCommand) -> Result<(), Fail
 
 async fn set(session: &Session, mode: u64) -> Result<(), Failure> {
     let epoch = session.admin()?.set_setting(settings::BALANCER_MODE, &mode.to_string()).await?;
-    if session.json { output::line(json!({"mode": mode, "map_epoch": epoch.0}).to_string()) } else { Ok(()) }
+    session.confirm(json!({"mode": mode, "map_epoch": epoch.0}))
 }
 
 async fn log(session: &Session, limit: u32) -> Result<(), Failure> {
@@ -42,38 +42,16 @@ async fn log(session: &Session, limit: u32) -> Result<(), Failure> {
 }
 
 fn fields(decision: &mon::Decision) -> Value {
-    let moves: Vec<_> = decision
-        .moves
-        .iter()
-        .map(|planned| {
-            let (subtree, from, to) = (planned.subtree, planned.from, planned.to);
-            json!({"subtree": subtree, "from": from, "to": to, "reason": planned.reason, "move_id": planned.move_id})
-        })
-        .collect();
-    let splits: Vec<_> =
-        decision.splits.iter().map(|split| json!({"subtree": split.subtree, "dir": split.dir})).collect();
-    let ranks: Vec<_> = decision
-        .ranks
-        .iter()
-        .map(|figure| {
-            json!({
-                "rank": figure.rank,
-                "busy_permille": figure.busy_permille,
-                "ops_per_s": figure.ops_per_s,
-                "subtrees": figure.subtrees,
-            })
-        })
-        .collect();
     json!({
         "at_ns": decision.at,
         "map_epoch": decision.map_epoch,
         "reason": decision.reason,
         "times": decision.times,
         "last_at_ns": decision.last_at,
-        "moves": moves,
-        "splits": splits,
+        "moves": decision.moves,
+        "splits": decision.splits,
         "merges": decision.merges,
-        "ranks": ranks,
+        "ranks": decision.ranks,
         "gain": decision.gain,
     })
 }

@@ -7,7 +7,7 @@ use pando_proto::mds::cache_service_client::CacheServiceClient;
 use pando_proto::mds::{CachedRecords, DirectoryInlineLimit, GetCacheStatusRequest, GetCacheStatusResponse};
 use pando_proto::mon::{self, RankState};
 use pando_proto::{Error, Rank, Reason};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::args::CacheArgs;
 use crate::failure::{Failure, Failures};
@@ -63,22 +63,10 @@ fn fields(status: &GetCacheStatusResponse) -> Value {
         "imported_bytes": status.imported_bytes,
     });
     for (name, records) in kinds(status) {
-        fields[name] = json!({
-            "bytes": records.bytes,
-            "records": records.records,
-            "lookups": records.lookups,
-            "misses": records.misses,
-            "evictions": records.evictions,
-            "misses_saved_by_next_mib": records.misses_saved_by_next_mib,
-            "bytes_saved_by_next_mib": records.bytes_saved_by_next_mib,
-        });
+        fields[name] = json!(records);
     }
     let limit = |limit: &DirectoryInlineLimit| {
-        let mut object = Map::new();
-        output::put_name(&mut object, "path", &limit.path);
-        object.insert("bytes".to_owned(), limit.bytes.into());
-        object.insert("automatic".to_owned(), limit.automatic.into());
-        Value::Object(object)
+        output::named("path", &limit.path, json!({"bytes": limit.bytes, "automatic": limit.automatic}))
     };
     fields["inline_limits"] = status.inline_limits.iter().map(limit).collect();
     fields

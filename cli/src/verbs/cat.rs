@@ -6,24 +6,15 @@ use std::path::Path;
 use pando_client::Client;
 
 use crate::args::CatArgs;
-use crate::failure::{Failure, Failures};
-use crate::session::{Session, finish};
+use crate::failure::Failure;
+use crate::session::Session;
+use crate::verbs::on_each;
 
 /// Number of bytes in one read.
 const CHUNK: usize = 8 << 20;
 
-pub async fn run(session: &Session, args: CatArgs) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let outcome = all(&client, &args).await;
-    finish(client, outcome).await
-}
-
-async fn all(client: &Client, args: &CatArgs) -> Result<(), Failure> {
-    let mut failures = Failures::default();
-    for path in &args.paths {
-        failures.note(to_stdout(client, path).await)?;
-    }
-    failures.finish()
+pub async fn run(_: &Session, client: &Client, args: &CatArgs) -> Result<(), Failure> {
+    on_each(&args.paths, async |path| to_stdout(client, path).await).await
 }
 
 pub async fn to_stdout(client: &Client, path: &Path) -> Result<(), Failure> {

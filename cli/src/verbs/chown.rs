@@ -1,13 +1,13 @@
 //! `pando chown`
 
+use pando_client::Client;
+
 use crate::args::ChownArgs;
 use crate::failure::Failure;
-use crate::session::{Session, finish};
+use crate::session::Session;
 use crate::verbs::on_each;
 
-pub async fn run(session: &Session, args: ChownArgs) -> Result<(), Failure> {
-    let client = session.client().await?;
+pub async fn run(_: &Session, client: &Client, args: ChownArgs) -> Result<(), Failure> {
     let (uid, gid) = args.owner;
-    let outcome = on_each(&args.paths, async |path| Ok(client.chown(path, uid, gid).await?)).await;
-    finish(client, outcome).await
+    on_each(&args.paths, async |path| Ok(client.chown(path, uid, gid).await?)).await
 }

@@ -8,18 +8,12 @@ use rustix::process::{getegid, geteuid, getgroups};
 
 use crate::args::CloneArgs;
 use crate::failure::Failure;
-use crate::output::{self, object_with, text_of};
-use crate::session::{Session, finish};
+use crate::output::{object_with, text_of};
+use crate::session::Session;
 use crate::subtrees;
 use crate::tree_copy::Report;
 
-pub async fn run(session: &Session, args: CloneArgs) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let outcome = clone(session, &client, &args).await;
-    finish(client, outcome).await
-}
-
-async fn clone(session: &Session, client: &Client, args: &CloneArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, args: &CloneArgs) -> Result<(), Failure> {
     if let Some(to) = &args.to {
         subtrees::make_room_for(session, client, &args.from).await?;
         if args.own {
@@ -40,7 +34,7 @@ async fn clone(session: &Session, client: &Client, args: &CloneArgs) -> Result<(
             eprintln!("pando: warning: {} shares nothing: it is no clone, or was finished before", text_of(clone));
         }
     }
-    if session.json { output::object(object_with(clone, [])) } else { Ok(()) }
+    session.confirm(object_with(clone, []))
 }
 
 /// Makes a clone for the user that the command line names, or else for the one who runs the command.

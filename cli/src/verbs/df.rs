@@ -8,20 +8,15 @@ use crate::session::{Session, finish};
 
 pub async fn run(session: &Session) -> Result<(), Failure> {
     let client = session.client().await?;
-    let outcome = print(session, client.statfs().await);
-    finish(client, outcome).await
-}
-
-fn print(session: &Session, stats: pando_client::Result<pando_client::FsStats>) -> Result<(), Failure> {
-    let stats = stats?;
+    let stats = client.statfs().await.map_err(Failure::from);
+    let stats = finish(client, stats).await?;
     if session.json {
-        let fields = json!({
+        return output::object(json!({
             "total_bytes": stats.total_bytes,
             "used_bytes": stats.used_bytes,
             "free_bytes": stats.free_bytes,
             "inline_limit": stats.inline_limit,
-        });
-        return output::line(fields.to_string());
+        }));
     }
     let percent = match stats.total_bytes {
         0 => Value::from("-").to_string(),

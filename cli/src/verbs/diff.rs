@@ -8,14 +8,12 @@ use pando_proto::snapshots::{DIRECTORY, check_name, number_in};
 use crate::args::DiffArgs;
 use crate::failure::{Failure, Failures};
 use crate::output::{self, kind_word, object_with, text_of};
-use crate::session::{Session, finish};
+use crate::session::Session;
 use crate::snapshot_paths;
 
 pub async fn run(session: &Session, args: DiffArgs) -> Result<(), Failure> {
     let trees = trees_of(&args)?;
-    let client = session.client().await?;
-    let outcome = diff(session, &client, trees).await;
-    finish(client, outcome).await
+    session.with_client(diff, trees).await
 }
 
 /// Returns the paths of the old and the new tree.

@@ -15,22 +15,20 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use pando_client::{Client, FileKind, SnapshotUsage, Visitor, WalkEntry};
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 use crate::args::DuArgs;
 use crate::failure::{Failure, Failures};
 use crate::output::{self, bytes_text};
-use crate::session::{Session, finish};
+use crate::session::Session;
 use crate::snapshot_usage;
 
-pub async fn run(session: &Session, args: DuArgs) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let outcome = match args {
-        DuArgs { fast: true, .. } => fast::show(&client, &args, session.json).await,
-        DuArgs { track: true, .. } | DuArgs { untrack: true, .. } => fast::track(session, &client, &args).await,
-        _ => all(&client, &args, session.json).await,
-    };
-    finish(client, outcome).await
+pub async fn run(session: &Session, client: &Client, args: DuArgs) -> Result<(), Failure> {
+    match args {
+        DuArgs { fast: true, .. } => fast::show(client, &args, session.json).await,
+        DuArgs { track: true, .. } | DuArgs { untrack: true, .. } => fast::track(session, client, &args).await,
+        _ => all(client, &args, session.json).await,
+    }
 }
 
 async fn all(client: &Client, args: &DuArgs, json: bool) -> Result<(), Failure> {
@@ -168,12 +166,8 @@ impl Printer {
         let beside = self.beside.as_ref().filter(|beside| beside.path == path && totals.directories > 0);
         let path = path.as_os_str().as_bytes();
         if self.json {
-            let mut fields = Map::new();
-            output::put_name(&mut fields, "path", path);
             let numbers = json!({"bytes": totals.bytes, "files": totals.files, "directories": totals.directories});
-            if let Value::Object(numbers) = numbers {
-                fields.extend(numbers);
-            }
+            let mut fields = output::named("path", path, numbers);
             fields.extend(is_complete.map(|is_complete| ("is_complete".to_owned(), is_complete.into())));
             if let Some(beside) = beside {
                 fields.insert("unnamed_bytes".to_owned(), beside.unnamed_bytes.into());

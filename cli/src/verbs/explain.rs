@@ -5,14 +5,15 @@
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use pando_proto::mon::{self, RankState};
-use pando_proto::{Epoch, Ino, Rank, SubtreeId};
-use serde_json::{Map, Value, json};
+use pando_client::Client;
+use pando_proto::{Epoch, Ino, Rank, SubtreeId, mon};
+use serde_json::json;
 
 use crate::args::SubtreeName;
 use crate::failure::Failure;
 use crate::output;
-use crate::session::{Session, finish};
+use crate::session::Session;
+use crate::verbs::rank::state;
 use crate::verbs::subtree;
 
 /// Explanation of a path.
@@ -33,7 +34,7 @@ struct Explained {
 
 pub async fn run(session: &Session, place: &SubtreeName) -> Result<(), Failure> {
     let explained = match place {
-        SubtreeName::Path(path) => at_path(session, path).await?,
+        SubtreeName::Path(path) => session.with_client(at_path, path.as_path()).await?,
         SubtreeName::Id(id) => {
             let id = SubtreeId(*id);
             explain(session, id, id.to_string().into(), None).await?
@@ -42,15 +43,9 @@ pub async fn run(session: &Session, place: &SubtreeName) -> Result<(), Failure> 
     if session.json { json_line(&explained) } else { text(&explained) }
 }
 
-async fn at_path(session: &Session, path: &Path) -> Result<Explained, Failure> {
-    let client = session.client().await?;
-    let at = client.locate(path).await.map_err(|error| Failure::from(error).at(path));
-    let explained = match at {
-        Ok(at) => explain(session, at.subtree, path.into(), Some((at.ino, at.path))).await.map_err(|it| it.at(path)),
-        Err(failure) => Err(failure),
-    };
-    finish(client, Ok(())).await?;
-    explained
+async fn at_path(session: &Session, client: &Client, path: &Path) -> Result<Explained, Failure> {
+    let at = client.locate(path).await.map_err(|error| Failure::from(error).at(path))?;
+    explain(session, at.subtree, path.into(), Some((at.ino, at.path))).await.map_err(|failure| failure.at(path))
 }
 
 /// `inside` is the inode of the path, and the path from the subtree's root. It is `None` for the root itself.
@@ -67,15 +62,8 @@ async fn explain(
     Ok(Explained { given, ino, inside, subtree, rank, load: told.load, map_epoch, since, why: told.why })
 }
 
-fn state(rank: &mon::Rank) -> &'static str {
-    if rank.state() == RankState::Up { "up" } else { "down" }
-}
-
 fn json_line(explained: &Explained) -> Result<(), Failure> {
     let Explained { given, ino, inside, subtree, rank, load, map_epoch, since, why } = explained;
-    let mut object = Map::new();
-    output::put_name(&mut object, "given", given.as_os_str().as_bytes());
-    output::put_name(&mut object, "inside", inside.as_os_str().as_bytes());
     let rest = json!({
         "ino": ino.0,
         "subtree": subtree::fields(subtree, load.as_ref()),
@@ -85,9 +73,8 @@ fn json_line(explained: &Explained) -> Result<(), Failure> {
         "since_ns": since,
         "why": why,
     });
-    if let Value::Object(rest) = rest {
-        object.extend(rest);
-    }
+    let mut object = output::named("given", given.as_os_str().as_bytes(), rest);
+    output::put_name(&mut object, "inside", inside.as_os_str().as_bytes());
     output::object(object)
 }
 

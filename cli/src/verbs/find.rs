@@ -10,22 +10,16 @@ use crate::args::{Comparison, FileType, FindArgs};
 use crate::failure::{Failure, Failures};
 use crate::glob::Glob;
 use crate::output;
-use crate::session::{Session, finish};
+use crate::session::Session;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-pub async fn run(session: &Session, args: FindArgs) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let outcome = all(&client, &args, session.json).await;
-    finish(client, outcome).await
-}
-
-async fn all(client: &Client, args: &FindArgs, json: bool) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, args: &FindArgs) -> Result<(), Failure> {
     let newer = match &args.newer {
         Some(path) => Some(client.metadata(path).await.map_err(|error| Failure::from(error).at(path))?.modified()),
         None => None,
     };
-    let mut finder = Finder { args, json, newer, now: SystemTime::now(), failures: Failures::default() };
+    let mut finder = Finder { args, json: session.json, newer, now: SystemTime::now(), failures: Failures::default() };
     for path in &args.paths {
         let outcome = client.walk(path, &mut finder).await;
         finder.failures.note(outcome.map_err(|failure| failure.at(path)))?;
@@ -89,10 +83,7 @@ impl Finder<'_> {
         match &found.metadata {
             Some(metadata) if self.json => output::object(output::file_object(path, metadata, None)),
             None if self.json => {
-                let mut fields = serde_json::Map::new();
-                output::put_name(&mut fields, "name", path);
-                fields.insert("kind".to_owned(), output::kind_word(found.kind).into());
-                output::object(fields)
+                output::object(output::named("name", path, serde_json::json!({"kind": output::kind_word(found.kind)})))
             }
             _ => output::line(output::shown(path)),
         }

@@ -116,11 +116,10 @@ fn print_summary(report: &Report, args: &FsckArgs, is_json: bool) -> Result<(), 
         _ => "damaged",
     };
     if is_json {
-        let fields = json!({
+        output::object(json!({
             "verdict": verdict, "problems": problems.len(), "undecided": undecided, "inodes": inodes,
             "open_without_name": orphans, "in_trash": in_trash, "versions": versions, "objects": objects,
-        });
-        output::line(fields.to_string())?;
+        }))?;
     } else {
         for advice in advice(report, args) {
             output::line(advice)?;

@@ -2,7 +2,7 @@
 
 use pando_proto::Reason;
 use pando_proto::mon::{GetStatusResponse, Health};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::failure::Failure;
 use crate::output;
@@ -21,7 +21,7 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
             Health { verdict: format!("{state}: {problem}."), ..with_problems(vec![problem]) }
         }
     };
-    output::line(if session.json { to_json(&health).to_string() } else { health.verdict })?;
+    output::line(if session.json { json!(health).to_string() } else { health.verdict })?;
     if health.is_healthy { Ok(()) } else { Err(Failure::Printed(UNHEALTHY)) }
 }
 
@@ -36,8 +36,4 @@ fn with_problems(problems: Vec<String>) -> Health {
         None => "No warnings, but these mons are too old to know whether requests wait.".to_owned(),
     };
     Health { is_healthy: problems.is_empty(), verdict, problems, notes: Vec::new() }
-}
-
-pub fn to_json(health: &Health) -> Value {
-    json!({"is_healthy": health.is_healthy, "verdict": health.verdict, "problems": health.problems, "notes": health.notes})
 }

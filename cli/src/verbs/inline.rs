@@ -5,30 +5,24 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use pando_client::{Client, InlineLimit, InlineLimitSource};
-use serde_json::Map;
 
 use crate::args::InlineCommand;
 use crate::failure::Failure;
 use crate::output::{self, bytes_text, put_name, shown};
-use crate::session::{Session, finish};
+use crate::session::Session;
 
-pub async fn run(session: &Session, command: InlineCommand) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let outcome = match command {
-        InlineCommand::Get { dir } => get(session, &client, &dir).await,
+pub async fn run(session: &Session, client: &Client, command: InlineCommand) -> Result<(), Failure> {
+    match command {
+        InlineCommand::Get { dir } => get(session, client, &dir).await,
         InlineCommand::Set { dir, limit } => client.set_inline_limit(dir, limit).await.map_err(Failure::from),
-    };
-    finish(client, outcome).await
+    }
 }
 
 async fn get(session: &Session, client: &Client, dir: &Path) -> Result<(), Failure> {
     let InlineLimit { bytes, source, reason } = client.inline_limit(dir).await?;
     if session.json {
-        let mut fields = Map::new();
-        put_name(&mut fields, "path", dir.as_os_str().as_bytes());
-        fields.insert("bytes".to_owned(), bytes.into());
         let word = if source == InlineLimitSource::Cluster { "cluster" } else { "directory" };
-        fields.insert("source".to_owned(), word.into());
+        let mut fields = output::object_with(dir, [("bytes", bytes.into()), ("source", word.into())]);
         if let InlineLimitSource::Directory { ino, path } = source {
             if let Some(path) = path {
                 put_name(&mut fields, "directory", path.as_os_str().as_bytes());

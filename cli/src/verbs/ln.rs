@@ -1,15 +1,16 @@
 //! `pando ln`
 
+use pando_client::Client;
+
 use crate::args::LnArgs;
 use crate::failure::Failure;
-use crate::session::{Session, finish};
+use crate::session::Session;
 
-pub async fn run(session: &Session, args: LnArgs) -> Result<(), Failure> {
-    let client = session.client().await?;
+pub async fn run(_: &Session, client: &Client, args: LnArgs) -> Result<(), Failure> {
     let made = if args.symbolic {
         client.symlink(&args.target, &args.link).await
     } else {
         client.hard_link(&args.target, &args.link).await
     };
-    finish(client, made.map_err(Failure::from)).await
+    Ok(made?)
 }

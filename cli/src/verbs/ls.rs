@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use pando_client::{Client, DirEntry, Metadata, ReadDirOptions};
 use pando_proto::Errno;
-use serde_json::{Map, Value};
+use serde_json::json;
 
 use crate::args::LsArgs;
 use crate::failure::{Failure, Failures};
 use crate::output;
-use crate::session::{Session, finish};
+use crate::session::Session;
 
 struct Lister<'a> {
     client: &'a Client,
@@ -19,11 +19,9 @@ struct Lister<'a> {
     long: bool,
 }
 
-pub async fn run(session: &Session, args: LsArgs) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let lister = Lister { client: &client, json: session.json, long: args.long };
-    let outcome = lister.all(&args).await;
-    finish(client, outcome).await
+pub async fn run(session: &Session, client: &Client, args: LsArgs) -> Result<(), Failure> {
+    let lister = Lister { client, json: session.json, long: args.long };
+    lister.all(&args).await
 }
 
 impl Lister<'_> {
@@ -70,11 +68,8 @@ impl Lister<'_> {
         match entry.metadata() {
             Some(metadata) => self.print(entry.name(), dir.join(entry.file_name()), metadata).await,
             None if self.json => {
-                let mut object = Map::new();
-                output::put_name(&mut object, "name", entry.name());
-                object.insert("kind".into(), output::kind_word(entry.kind()).into());
-                object.insert("ino".into(), Value::from(entry.ino()));
-                output::object(object)
+                let rest = json!({"kind": output::kind_word(entry.kind()), "ino": entry.ino()});
+                output::object(output::named("name", entry.name(), rest))
             }
             None if self.long => output::line(long_line(
                 &output::mode_unknown(entry.kind()),

@@ -6,22 +6,13 @@ use pando_client::Client;
 use pando_proto::Errno;
 
 use crate::args::MkdirArgs;
-use crate::failure::{Failure, Failures};
-use crate::session::{Session, finish};
+use crate::failure::Failure;
+use crate::session::Session;
+use crate::verbs::on_each;
 
-pub async fn run(session: &Session, args: MkdirArgs) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let outcome = all(&client, &args).await;
-    finish(client, outcome).await
-}
-
-async fn all(client: &Client, args: &MkdirArgs) -> Result<(), Failure> {
-    let mut failures = Failures::default();
-    for path in &args.paths {
-        let outcome = one(client, path, args).await;
-        failures.note(outcome.map_err(|failure| failure.hint(Errno::ENOENT, "`mkdir -p` makes the parents too")))?;
-    }
-    failures.finish()
+pub async fn run(_: &Session, client: &Client, args: &MkdirArgs) -> Result<(), Failure> {
+    let hint = |failure: Failure| failure.hint(Errno::ENOENT, "`mkdir -p` makes the parents too");
+    on_each(&args.paths, async |path| one(client, path, args).await.map_err(hint)).await
 }
 
 async fn one(client: &Client, path: &Path, args: &MkdirArgs) -> Result<(), Failure> {

@@ -8,17 +8,15 @@ use pando_proto::Errno;
 use crate::args::MvArgs;
 use crate::failure::Failure;
 use crate::output;
-use crate::session::{Session, finish};
+use crate::session::Session;
 use crate::subtrees::without_links;
 use crate::verbs::into_directory;
 
-pub async fn run(session: &Session, args: MvArgs) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let outcome = match rename(&client, &args).await {
-        Err(failure) => Err(about(&client, &args, failure).await.hint(Errno::EEXIST, "without `-n` it is replaced")),
+pub async fn run(_: &Session, client: &Client, args: MvArgs) -> Result<(), Failure> {
+    match rename(client, &args).await {
+        Err(failure) => Err(about(client, &args, failure).await.hint(Errno::EEXIST, "without `-n` it is replaced")),
         Ok(()) => Ok(()),
-    };
-    finish(client, outcome).await
+    }
 }
 
 /// Finds out to which of the two paths an error belongs. The cluster resolves both at the same time, and its error may

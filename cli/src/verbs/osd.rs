@@ -51,7 +51,7 @@ fn listed(osds: &BTreeSet<OsdId>) -> String {
 }
 
 fn done(session: &Session, osd: u32, epoch: Epoch) -> Result<(), Failure> {
-    if session.json { output::line(json!({"id": osd, "map_epoch": epoch.0}).to_string()) } else { Ok(()) }
+    session.confirm(json!({"id": osd, "map_epoch": epoch.0}))
 }
 
 async fn drain(session: &Session, osd: u32, waits: bool) -> Result<(), Failure> {
@@ -107,7 +107,7 @@ async fn ls(session: &Session) -> Result<(), Failure> {
         let state = if osd.state() == OsdState::Up { "up" } else { "down" };
         let shown = if osd.draining { format!("{state}, draining") } else { state.to_owned() };
         if session.json {
-            let fields = json!({
+            output::object(json!({
                 "id": osd.id,
                 "state": state,
                 "draining": osd.draining,
@@ -120,8 +120,7 @@ async fn ls(session: &Session) -> Result<(), Failure> {
                 "used_bytes": osd.used_bytes,
                 "held_bytes": osd.held_bytes,
                 "writable_bytes": osd.writable_bytes,
-            });
-            output::line(fields.to_string())?;
+            }))?;
             continue;
         }
         rows.push(vec![

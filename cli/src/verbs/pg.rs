@@ -29,8 +29,7 @@ async fn override_pg(session: &Session, pg: PgId, osd: OsdId, accept_data_loss: 
     let found = admin.list_pgs(Some(pg.pool)).await?.into_iter().find(|found| found.index == pg.index);
     let config = found.map_or(0, |found| found.config);
     let epoch = admin.override_pg(pg, config, osd, accept_data_loss).await?;
-    let fields = json!({"pool": pg.pool.0, "index": pg.index, "osd": osd.0, "map_epoch": epoch.0});
-    if session.json { output::line(fields.to_string()) } else { Ok(()) }
+    session.confirm(json!({"pool": pg.pool.0, "index": pg.index, "osd": osd.0, "map_epoch": epoch.0}))
 }
 
 async fn ls(session: &Session, pool: Option<String>) -> Result<(), Failure> {
@@ -55,7 +54,7 @@ async fn ls(session: &Session, pool: Option<String>) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for pg in pgs {
         if session.json {
-            let fields = json!({
+            output::object(json!({
                 "pool": pg.pool,
                 "index": pg.index,
                 "config": pg.config,
@@ -64,8 +63,7 @@ async fn ls(session: &Session, pool: Option<String>) -> Result<(), Failure> {
                 "absent": pg.absent,
                 "down": pg.members.iter().chain(&pg.absent).filter(|osd| down.contains(osd)).collect::<Vec<_>>(),
                 "forgiven": pg.forgiven,
-            });
-            output::line(fields.to_string())?;
+            }))?;
             continue;
         }
         let named = |id: &u32| format!("osd.{id}{}", if down.contains(id) { " (down)" } else { "" });

@@ -10,26 +10,23 @@ use std::time::Duration;
 
 use pando_client::{Client, QuotaChange, QuotaUsage};
 use pando_proto::{Error, Reason};
-use serde_json::Map;
 
 use crate::args::{QuotaCommand, QuotaLimits};
 use crate::failure::Failure;
-use crate::output::{self, bytes_text, put_name, shown};
-use crate::session::{Session, finish};
+use crate::output::{self, bytes_text, object_with, shown};
+use crate::session::Session;
 use crate::{snapshot_usage, subtrees};
 
 /// `set` looks so often whether the directory is counted, with this pause, before it shows the usage.
 const COUNT_CHECKS: u32 = 30;
 const COUNT_PAUSE: Duration = Duration::from_millis(100);
 
-pub async fn run(session: &Session, command: QuotaCommand) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let outcome = match command {
-        QuotaCommand::Set { dir, limits } => set(session, &client, &dir, limits).await,
-        QuotaCommand::Ls { path } => ls(session, &client, path.as_deref()).await,
-        QuotaCommand::Rm { dir } => rm(session, &client, &dir).await,
-    };
-    finish(client, outcome).await
+pub async fn run(session: &Session, client: &Client, command: QuotaCommand) -> Result<(), Failure> {
+    match command {
+        QuotaCommand::Set { dir, limits } => set(session, client, &dir, limits).await,
+        QuotaCommand::Ls { path } => ls(session, client, path.as_deref()).await,
+        QuotaCommand::Rm { dir } => rm(session, client, &dir).await,
+    }
 }
 
 /// Returns the quota of the directory itself.
@@ -62,7 +59,7 @@ async fn set(session: &Session, client: &Client, dir: &Path, limits: QuotaLimits
         tokio::time::sleep(COUNT_PAUSE).await;
         quota = own_quota(client, dir).await?;
     }
-    let Some(quota) = quota else { return print_removed(session, dir) };
+    let Some(quota) = quota else { return session.confirm(object_with(dir, [])) };
     if state_of(&quota) == REACHED {
         let path = shown(dir.as_os_str().as_bytes());
         eprintln!(
@@ -93,13 +90,7 @@ async fn rm(session: &Session, client: &Client, dir: &Path) -> Result<(), Failur
         return Err(Failure::from(error).at(dir));
     }
     client.set_quota(dir, QuotaChange::removal()).await?;
-    print_removed(session, dir)
-}
-
-fn print_removed(session: &Session, dir: &Path) -> Result<(), Failure> {
-    let mut fields = Map::new();
-    put_name(&mut fields, "path", dir.as_os_str().as_bytes());
-    if session.json { output::object(fields) } else { Ok(()) }
+    session.confirm(object_with(dir, []))
 }
 
 const REACHED: &str = "reached";
@@ -128,8 +119,7 @@ fn state_of(quota: &QuotaUsage) -> &'static str {
 fn print(session: &Session, quotas: &[QuotaUsage]) -> Result<(), Failure> {
     if session.json {
         return quotas.iter().try_for_each(|quota| {
-            let mut fields = Map::new();
-            put_name(&mut fields, "path", quota.path.as_os_str().as_bytes());
+            let mut fields = object_with(&quota.path, []);
             fields.insert("max_bytes".to_owned(), quota.max_bytes.into());
             fields.insert("max_files".to_owned(), quota.max_files.into());
             fields.insert("bytes".to_owned(), quota.usage.bytes.into());

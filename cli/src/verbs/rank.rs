@@ -22,7 +22,7 @@ pub async fn run(session: &Session, command: RankCommand) -> Result<(), Failure>
         RankCommand::Drain(RankArgs { rank }) => (rank, drain(session, rank, true).await?),
         RankCommand::Undrain(RankArgs { rank }) => (rank, drain(session, rank, false).await?),
     };
-    if session.json { output::line(json!({"rank": rank, "map_epoch": epoch.0}).to_string()) } else { Ok(()) }
+    session.confirm(json!({"rank": rank, "map_epoch": epoch.0}))
 }
 
 /// The call succeeds for ranks that do not exist. Here that is an error, because the user has probably mistyped.
@@ -89,7 +89,7 @@ async fn ls(session: &Session) -> Result<(), Failure> {
     if session.json { Ok(()) } else { output::table(&head, &rows) }
 }
 
-fn state(rank: &mon::Rank) -> &'static str {
+pub fn state(rank: &mon::Rank) -> &'static str {
     if rank.state() == RankState::Up { "up" } else { "down" }
 }
 

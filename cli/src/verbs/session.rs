@@ -17,7 +17,7 @@ pub async fn run(session: &Session, command: SessionCommand) -> Result<(), Failu
         SessionCommand::Ls => ls(session).await,
         SessionCommand::Evict { session: id } => {
             let epoch = session.admin()?.evict_session(ClientId(id)).await?;
-            if session.json { output::line(json!({"id": id, "map_epoch": epoch.0}).to_string()) } else { Ok(()) }
+            session.confirm(json!({"id": id, "map_epoch": epoch.0}))
         }
     }
 }
@@ -26,15 +26,14 @@ async fn ls(session: &Session) -> Result<(), Failure> {
     let sessions = session.admin()?.list_sessions().await?;
     if session.json {
         return sessions.iter().try_for_each(|one| {
-            let fields = json!({
+            output::object(json!({
                 "id": one.client_id,
                 "description": one.description,
                 "since_epoch": one.since_epoch,
                 "of_rank": one.of_rank,
                 "awaited_by": one.awaited_by,
                 "identity": Some(&one.identity).filter(|name| !name.is_empty()),
-            });
-            output::line(fields.to_string())
+            }))
         });
     }
     output::table(&["SESSION", "SINCE", "AWAITED BY", "CLIENT"], &sessions.iter().map(row).collect::<Vec<_>>())

@@ -35,11 +35,7 @@ async fn set(session: &Session, name: &str, value: &str) -> Result<(), Failure> 
     let normalized = settings::find(name).and_then(|known| known.normalize(value).ok());
     let value = normalized.as_deref().unwrap_or(value);
     let epoch = session.admin()?.set_setting(name, value).await?;
-    if session.json {
-        let fields = json!({"name": name, "value": value, "number": number(name, value), "map_epoch": epoch.0});
-        return output::line(fields.to_string());
-    }
-    Ok(())
+    session.confirm(json!({"name": name, "value": value, "number": number(name, value), "map_epoch": epoch.0}))
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
@@ -48,7 +44,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
     for setting in all {
         let known = settings::find(&setting.name);
         if session.json {
-            let fields = json!({
+            output::object(json!({
                 "name": setting.name,
                 "value": setting.value,
                 "number": number(&setting.name, &setting.value),
@@ -56,8 +52,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
                 "min": known.map(|known| known.text(known.min)),
                 "max": known.map(|known| known.text(known.max)),
                 "help": known.map(|known| known.help),
-            });
-            output::line(fields.to_string())?;
+            }))?;
             continue;
         }
         let default = known.map(|known| known.text(known.initial())).unwrap_or_default();

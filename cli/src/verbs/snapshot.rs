@@ -22,23 +22,21 @@ use pando_proto::snapshots::DIRECTORY;
 use crate::args::SnapshotCommand;
 use crate::failure::{Failure, Failures};
 use crate::output::{self, nanos, object_with, text_of};
-use crate::session::{Session, finish};
+use crate::session::Session;
 use crate::subtrees;
 
-pub async fn run(session: &Session, command: SnapshotCommand) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let outcome = match command {
-        SnapshotCommand::Create { dir, name } => create(session, &client, &dir, name).await,
-        SnapshotCommand::Ls { dir } => list::run(session, &client, dir.as_deref()).await,
-        SnapshotCommand::Rm { dir, names } => rm(session, &client, &dir, &names).await,
+pub async fn run(session: &Session, client: &Client, command: SnapshotCommand) -> Result<(), Failure> {
+    match command {
+        SnapshotCommand::Create { dir, name } => create(session, client, &dir, name).await,
+        SnapshotCommand::Ls { dir } => list::run(session, client, dir.as_deref()).await,
+        SnapshotCommand::Rm { dir, names } => rm(session, client, &dir, &names).await,
         SnapshotCommand::Schedule { dir, every, keep, .. } => {
             let wanted = every.zip(keep).map(|(every, keep)| SnapshotSchedule::new(every, keep));
-            schedule(session, &client, &dir, wanted).await
+            schedule(session, client, &dir, wanted).await
         }
-        SnapshotCommand::Lock { dir, names } => set_locks(session, &client, &dir, &names, true).await,
-        SnapshotCommand::Unlock { dir, names } => set_locks(session, &client, &dir, &names, false).await,
-    };
-    finish(client, outcome).await
+        SnapshotCommand::Lock { dir, names } => set_locks(session, client, &dir, &names, true).await,
+        SnapshotCommand::Unlock { dir, names } => set_locks(session, client, &dir, &names, false).await,
+    }
 }
 
 /// Returns the present time as the name of a snapshot.

@@ -6,22 +6,13 @@ use std::path::Path;
 use pando_client::Client;
 
 use crate::args::StatArgs;
-use crate::failure::{Failure, Failures};
+use crate::failure::Failure;
 use crate::output::{self, time_text};
-use crate::session::{Session, finish};
+use crate::session::Session;
+use crate::verbs::on_each;
 
-pub async fn run(session: &Session, args: StatArgs) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let outcome = all(&client, &args, session.json).await;
-    finish(client, outcome).await
-}
-
-async fn all(client: &Client, args: &StatArgs, json: bool) -> Result<(), Failure> {
-    let mut failures = Failures::default();
-    for path in &args.paths {
-        failures.note(one(client, path, args.follow, json).await)?;
-    }
-    failures.finish()
+pub async fn run(session: &Session, client: &Client, args: &StatArgs) -> Result<(), Failure> {
+    on_each(&args.paths, async |path| one(client, path, args.follow, session.json).await).await
 }
 
 async fn one(client: &Client, path: &Path, follow: bool, json: bool) -> Result<(), Failure> {

@@ -30,7 +30,7 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
 fn json_line(status: &GetStatusResponse) -> Result<(), Failure> {
     let mons: Vec<_> = status.mons.iter().map(|mon| json!({"id": mon.id, "address": mon.address})).collect();
     let stores = status.stores.clone().unwrap_or_default();
-    let fields = json!({
+    output::object(json!({
         "cluster_id": hex_id(&status.cluster_id),
         "map_epoch": status.map_epoch,
         "leader": status.leader_id,
@@ -53,14 +53,13 @@ fn json_line(status: &GetStatusResponse) -> Result<(), Failure> {
         "pgs_to_upload": status.pgs_to_upload,
         "bucket_reads": status.bucket_reports.iter().map(|report| report.reads).sum::<u64>(),
         "bucket_writes": status.bucket_reports.iter().map(|report| report.writes).sum::<u64>(),
-        "health": health::to_json(&health::of(status)),
+        "health": health::of(status),
         "scrub": status.scrub.as_ref().map(scrub::to_json),
         "pools": status.pools.iter().map(|pool| json!({"name": pool.name, "seconds_until_full": pool.seconds_until_full})).collect::<Vec<_>>(),
         "jobs": status.jobs.iter().map(job_json).collect::<Vec<_>>(),
         "feature_level": status.feature_level,
         "versions": status.versions.iter().map(version_json).collect::<Vec<_>>(),
-    });
-    output::line(fields.to_string())
+    }))
 }
 
 fn version_json(daemon: &DaemonVersion) -> serde_json::Value {

@@ -48,11 +48,7 @@ pub async fn run(session: &Session, command: SubtreeCommand) -> Result<(), Failu
 
 async fn move_to(session: &Session, subtree: SubtreeId, rank: Rank, wait: bool) -> Result<(), Failure> {
     let (move_id, epoch) = session.admin()?.move_subtree(subtree, rank, wait).await?;
-    if !session.json {
-        return Ok(());
-    }
-    let fields = json!({"subtree": subtree.0, "rank": rank.0, "move_id": move_id, "map_epoch": epoch.0});
-    output::line(fields.to_string())
+    session.confirm(json!({"subtree": subtree.0, "rank": rank.0, "move_id": move_id, "map_epoch": epoch.0}))
 }
 
 async fn pin(session: &Session, subtree: SubtreeArgs, rank: Option<Rank>) -> Result<(), Failure> {
@@ -136,10 +132,7 @@ fn warn(text: &str) {
 }
 
 fn done(session: &Session, subtree: SubtreeId, epoch: Epoch) -> Result<(), Failure> {
-    if !session.json {
-        return Ok(());
-    }
-    output::line(json!({"subtree": subtree.0, "map_epoch": epoch.0}).to_string())
+    session.confirm(json!({"subtree": subtree.0, "map_epoch": epoch.0}))
 }
 
 /// Returns the latest load of the ranks. It is empty if the mon is too old for this call.
@@ -202,8 +195,6 @@ pub fn moving_to(subtree: &mon::Subtree) -> Option<u32> {
 }
 
 pub fn fields(subtree: &mon::Subtree, load: Option<&mon::SubtreeLoad>) -> Map<String, Value> {
-    let mut object = Map::new();
-    output::put_name(&mut object, "path", &subtree.path_hint);
     let rest = json!({
         "id": subtree.id,
         "root_ino": subtree.root_ino,
@@ -219,10 +210,7 @@ pub fn fields(subtree: &mon::Subtree, load: Option<&mon::SubtreeLoad>) -> Map<St
         "busy_permille": load.map(|load| load.busy_permille),
         "cached_inodes": load.map(|load| load.cached_inodes),
     });
-    if let Value::Object(rest) = rest {
-        object.extend(rest);
-    }
-    object
+    output::named("path", &subtree.path_hint, rest)
 }
 
 fn row(depth: usize, subtree: &mon::Subtree, load: Option<&mon::SubtreeLoad>) -> Vec<String> {

@@ -22,20 +22,18 @@ use pando_proto::{Error, Reason};
 use crate::args::TrashCommand;
 use crate::failure::Failure;
 use crate::output::{self, bytes_text, nanos, object_with, text_of, time_text};
-use crate::session::{Session, finish};
+use crate::session::Session;
 use crate::subtrees;
 
-pub async fn run(session: &Session, command: TrashCommand) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let outcome = match command {
-        TrashCommand::On { dir, keep } => on(session, &client, &dir, keep).await,
-        TrashCommand::Off { dir } => off(session, &client, &dir).await,
-        TrashCommand::Ls { path: None, .. } => list_trashes(session, &client).await,
-        TrashCommand::Ls { path: Some(path), recursive } => list_entries(session, &client, &path, recursive).await,
-        TrashCommand::Restore(args) => restore::run(session, &client, args).await,
-        TrashCommand::Empty { dir } => empty(session, &client, &dir).await,
-    };
-    finish(client, outcome).await
+pub async fn run(session: &Session, client: &Client, command: TrashCommand) -> Result<(), Failure> {
+    match command {
+        TrashCommand::On { dir, keep } => on(session, client, &dir, keep).await,
+        TrashCommand::Off { dir } => off(session, client, &dir).await,
+        TrashCommand::Ls { path: None, .. } => list_trashes(session, client).await,
+        TrashCommand::Ls { path: Some(path), recursive } => list_entries(session, client, &path, recursive).await,
+        TrashCommand::Restore(args) => restore::run(session, client, args).await,
+        TrashCommand::Empty { dir } => empty(session, client, &dir).await,
+    }
 }
 
 async fn on(session: &Session, client: &Client, dir: &Path, keep: Duration) -> Result<(), Failure> {

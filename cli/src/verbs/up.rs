@@ -141,15 +141,14 @@ fn mds(cluster: &LocalCluster) -> Vec<String> {
 
 fn json_line(args: &UpArgs, cluster: &LocalCluster, console: Option<OpenConsoleResponse>) -> Result<(), Failure> {
     let osds: Vec<_> = cluster.osd_addresses().values().map(ToString::to_string).collect();
-    let fields = json!({
+    output::object(json!({
         "data": args.data().map(|data| output::shown(data.as_os_str().as_encoded_bytes())),
         "mons": cluster.mon_addresses(),
         "mds": mds(cluster),
         "osds": osds,
         "console": console.map(|console| console.url),
         "credential": cluster.credential().map(|file| output::shown(file.as_os_str().as_encoded_bytes())),
-    });
-    output::line(fields.to_string())
+    }))
 }
 
 async fn announce(args: &UpArgs, cluster: &LocalCluster, console: Option<OpenConsoleResponse>) -> Result<(), Failure> {

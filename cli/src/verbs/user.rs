@@ -18,7 +18,7 @@ use pando_proto::mon::{self, RevokeRequest};
 use pando_proto::rights::{Right, Squash, User};
 use pando_proto::{Epoch, Errno, Error, Ino, Reason, SubtreeId};
 use pando_rpc::tls::Authority;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::args::{AuthorityArgs, RightArgs, SubtreeName, UserCommand};
 use crate::failure::Failure;
@@ -122,8 +122,7 @@ pub async fn rights_of(
 async fn check_directory(session: &Session, path: &Path) -> Result<Ino, Failure> {
     let client = session.client().await?;
     let checked = walk_without_links(&client, path).await;
-    finish(client, Ok(())).await?;
-    checked.map_err(|failure| failure.at(path))
+    finish(client, checked).await.map_err(|failure| failure.at(path))
 }
 
 /// Follows no symlink, because a user who may write there could point it to the directory of another user.
@@ -178,7 +177,7 @@ async fn withdraw(session: &Session, name: String, places: &[SubtreeName]) -> Re
         rights.push(Right::None.to(named.ok_or_else(|| unknown(format!("no right of {name} names this directory")))?));
     }
     change(session, mon::User { rights, ..mon::User::client(&name) }).await?;
-    if session.json { output::line(json!({"name": name}).to_string()) } else { Ok(()) }
+    session.confirm(json!({"name": name}))
 }
 
 async fn find(session: &Session, name: &str) -> Result<Option<User>, Failure> {
@@ -269,11 +268,8 @@ async fn ls(session: &Session) -> Result<(), Failure> {
 fn user_object(name: &str, user: &User, paths: &Paths) -> Value {
     let mut object = json!({"name": name, "role": user.role.to_string()});
     let right_object = |(subtree, right): (&SubtreeId, &Right)| {
-        let mut object = Map::new();
-        object.insert("subtree".into(), subtree.0.into());
-        object.insert("right".into(), right_text(*right).into());
-        output::put_name(&mut object, "path", paths.get(subtree).map_or(&[], Vec::as_slice));
-        Value::Object(object)
+        let path = paths.get(subtree).map_or(&[][..], Vec::as_slice);
+        output::named("path", path, json!({"subtree": subtree.0, "right": right_text(*right)}))
     };
     if user.role == Role::Client {
         object["acts_as"] = user.squash.to_string().into();

@@ -5,27 +5,21 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use pando_client::{Client, XattrMode};
-use serde_json::Map;
+use serde_json::json;
 
 use crate::args::XattrCommand;
 use crate::failure::Failure;
 use crate::output;
-use crate::session::{Session, finish};
+use crate::session::Session;
 
 /// Linux accepts values up to this size.
 const MAX_VALUE_BYTES: u64 = 64 << 10;
 
-pub async fn run(session: &Session, command: XattrCommand) -> Result<(), Failure> {
-    let client = session.client().await?;
-    let outcome = perform(&client, &command, session.json).await;
-    finish(client, outcome).await
-}
-
-async fn perform(client: &Client, command: &XattrCommand, json: bool) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, command: &XattrCommand) -> Result<(), Failure> {
     match command {
         XattrCommand::Get { path, name, raw } => {
             let value = client.get_xattr(path, name.as_bytes()).await?;
-            print_value(name.as_bytes(), &value, *raw, json)
+            print_value(name.as_bytes(), &value, *raw, session.json)
         }
         XattrCommand::Set { path, name, value } => {
             let value = match value {
@@ -34,15 +28,14 @@ async fn perform(client: &Client, command: &XattrCommand, json: bool) -> Result<
             };
             Ok(client.set_xattr(path, name.as_bytes(), value, XattrMode::Set).await?)
         }
-        XattrCommand::List { path } => list(client, path, json).await,
+        XattrCommand::List { path } => list(client, path, session.json).await,
         XattrCommand::Remove { path, name } => Ok(client.remove_xattr(path, name.as_bytes()).await?),
     }
 }
 
 fn print_value(name: &[u8], value: &[u8], raw: bool, json: bool) -> Result<(), Failure> {
     if json {
-        let mut fields = Map::new();
-        output::put_name(&mut fields, "name", name);
+        let mut fields = output::named("name", name, json!({}));
         output::put_name(&mut fields, "value", value);
         return output::object(fields);
     }
@@ -64,9 +57,7 @@ fn read_value() -> Result<Vec<u8>, Failure> {
 async fn list(client: &Client, path: &Path, json: bool) -> Result<(), Failure> {
     for name in client.list_xattr(path).await? {
         if json {
-            let mut fields = Map::new();
-            output::put_name(&mut fields, "name", &name);
-            output::object(fields)?;
+            output::object(output::named("name", &name, json!({})))?;
         } else {
             output::line(output::shown(&name))?;
         }

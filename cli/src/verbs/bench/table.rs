@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::side::Test;
 use crate::failure::Failure;
@@ -74,23 +74,20 @@ impl Results {
         text
     }
 
-    fn object(&self, test: Test, rates: [f64; 2], rounds: usize) -> Map<String, Value> {
+    fn object(&self, test: Test, rates: [f64; 2], rounds: usize) -> Value {
         let side = |index: usize| {
-            let mut fields = Map::new();
-            output::put_name(&mut fields, "path", self.dirs[index].as_os_str().as_encoded_bytes());
-            fields.insert("file_system".to_owned(), file_system(&self.dirs[index]).into());
-            fields.insert("per_s".to_owned(), rates[index].into());
-            fields.insert("missing_files".to_owned(), self.missing_files[index].into());
-            fields
+            let dir = &self.dirs[index];
+            let rest = json!({"file_system": file_system(dir), "per_s": rates[index], "missing_files": self.missing_files[index]});
+            output::named("path", dir.as_os_str().as_encoded_bytes(), rest)
         };
-        let mut fields = Map::new();
-        fields.insert("test".to_owned(), test.name().into());
-        fields.insert("unit".to_owned(), if test.counts_bytes() { "bytes/s" } else { "files/s" }.into());
-        fields.insert("dir".to_owned(), side(0).into());
-        fields.insert("compare".to_owned(), side(1).into());
-        fields.insert("ratio".to_owned(), json!(rates[0] / rates[1]));
-        fields.insert("rounds".to_owned(), rounds.into());
-        fields
+        json!({
+            "test": test.name(),
+            "unit": if test.counts_bytes() { "bytes/s" } else { "files/s" },
+            "dir": side(0),
+            "compare": side(1),
+            "ratio": rates[0] / rates[1],
+            "rounds": rounds,
+        })
     }
 }
 

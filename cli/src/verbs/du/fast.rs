@@ -1,11 +1,9 @@
 //! `pando du --fast`, `--track` and `--untrack`: the usage that the ranks count.
 
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use pando_client::{Client, Usage};
 use pando_proto::{Errno, Error};
-use serde_json::Map;
 
 use super::{Beside, Printer, Totals};
 use crate::args::DuArgs;
@@ -20,10 +18,7 @@ pub async fn track(session: &Session, client: &Client, args: &DuArgs) -> Result<
             subtrees::make_room_for(session, client, dir).await?;
         }
         client.track_usage(dir, args.track).await?;
-        let mut fields = Map::new();
-        output::put_name(&mut fields, "path", dir.as_os_str().as_bytes());
-        fields.insert("is_tracked".to_owned(), args.track.into());
-        if session.json { output::object(fields) } else { Ok(()) }
+        session.confirm(output::object_with(dir, [("is_tracked", args.track.into())]))
     })
     .await
 }

@@ -11,7 +11,7 @@ use pando_client::Client;
 use pando_fsck::{LOST_AND_FOUND, LOST_BYTES_XATTR, Move, Plan, Pools, Report};
 use pando_proto::mon::CheckEvent;
 use pando_proto::{Epoch, Errno, Error, Reason};
-use serde_json::Map;
+use serde_json::json;
 
 use crate::failure::{Failure, Failures};
 use crate::output;
@@ -23,10 +23,7 @@ pub fn print_plan(plan: &Plan, is_json: bool) -> Result<(), Failure> {
         if !is_json {
             return output::line(format!("plan: {}: {text}", output::shown(path)));
         }
-        let mut fields = Map::new();
-        fields.insert("step".to_owned(), word.into());
-        fields.insert("effect".to_owned(), text.into());
-        output::put_name(&mut fields, "path", path);
+        let mut fields = output::named("path", path, json!({"step": word, "effect": text}));
         if let Some(from) = from {
             output::put_name(&mut fields, "from", from);
         }

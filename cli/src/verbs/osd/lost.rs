@@ -117,15 +117,14 @@ fn other_down_osds(choices: &[Choice]) -> BTreeSet<OsdId> {
 
 fn print_json(choices: &[Choice], is_accepted: bool) -> Result<(), Failure> {
     choices.iter().try_for_each(|choice| {
-        let fields = json!({
+        output::object(json!({
             "pool": choice.pg.pool.0,
             "index": choice.pg.index,
             "osd": choice.osd.0,
             "copy": choice.kind(),
             "down": choice.down.iter().map(|osd| osd.0).collect::<Vec<_>>(),
             "is_accepted": is_accepted,
-        });
-        output::line(fields.to_string())
+        }))
     })
 }
 
