@@ -1,12 +1,8 @@
 //! Command line of `loadgen`.
 
 mod check;
-mod cold;
-mod data;
-mod grow;
-mod inline_limit;
+mod delay;
 mod ranks;
-mod sharing;
 mod torture;
 
 use std::path::{Path, PathBuf};
@@ -19,16 +15,18 @@ use pando_grammar::duration::{self, DAY, MICROSECOND, MILLISECOND, MINUTE, SECON
 use pando_grammar::size::{self, MIB};
 use pando_local_cluster::{EngineKind, Options as ClusterOptions};
 
+use self::ranks::ExperimentCommand;
+use crate::data::{DataArgs, fill, random_write, stream};
+use crate::ranks::{failover, migrate, multi_mds, rename};
 use crate::replay::acks::Acks;
 use crate::report::page::Page;
 use crate::report::{Report, counted, rss_bytes};
 use crate::small_files::{self, Directories, inline_2013, shared_dir};
-use crate::target::Target;
 use crate::target::embedded::Embedded;
 use crate::target::pando::Pando;
 use crate::target::posix::Posix;
-use crate::trace::{self, PhaseName, Trace};
-use crate::{compare, floor, replay};
+use crate::trace::{self, PhaseName};
+use crate::{cold, compare, floor, grow, inline_limit, many_clients, replay, two_mounts};
 
 /// Load for Pando and any mounted file system, with every result and byte checked.
 #[derive(Parser)]
@@ -50,40 +48,40 @@ enum Command {
     /// Creates, stats, reads, overwrites, renames, lists and unlinks many small files.
     SmallFiles(SmallFilesArgs),
     /// Measures work on two mounts that share directories.
-    TwoMounts(sharing::TwoMountsArgs),
+    TwoMounts(WithJson<two_mounts::Options>),
     /// Counts the round trips of everyday programs on new mounts that are far from their cluster.
     ///
     /// Needs root, /dev/fuse, and the packages util-linux and iproute2.
-    Cold(cold::ColdArgs),
+    Cold(WithJson<cold::Options>),
     /// Delays the connections of clients to any servers on this machine, until a signal ends the command.
     ///
     /// Prints a file. Start the clients with `nsenter --net=FILE`. Needs root.
-    Delay(cold::DelayArgs),
+    Delay(delay::DelayArgs),
     /// Measures a client beside one that floods its rank, and the start of a client beside thousands of sessions.
-    ManyClients(sharing::ManyClientsArgs),
+    ManyClients(WithJson<many_clients::Options>),
     /// Writes one large file for each client, and shows the rate over time and the bytes on each OSD.
-    Stream(data::StreamArgs),
+    Stream(WithData<stream::Options>),
     /// Overwrites random blocks durably, and shows the percentiles of the latency and the bytes that reach the disk.
-    RandomWrite(data::RandomWriteArgs),
+    RandomWrite(WithData<random_write::Options>),
     /// Writes until the target is full, deletes everything, and does it again. Shows the rate by fill level.
-    Fill(data::FillArgs),
+    Fill(WithData<fill::Options>),
     /// Grows one tree of small files tenfold again and again, on real daemons, and measures the cost at each size.
-    Grow(grow::GrowArgs),
+    Grow(WithJson<grow::Options>),
     /// Measures the limits of this machine, and how close Pando comes to them.
     Floor(FloorArgs),
     /// Runs a fixed experiment, and prints its table.
     #[command(subcommand)]
-    Experiment(ranks::ExperimentCommand),
+    Experiment(ExperimentCommand),
     /// Measures how long clients wait while their subtree moves between two ranks.
-    Migrate(ranks::MigrateArgs),
+    Migrate(migrate::Options),
     /// Measures how long paths are not served after their rank was killed.
-    Failover(ranks::FailoverArgs),
+    Failover(failover::Options),
     /// Measures renames of a very large and of an empty directory to another rank.
-    Rename(ranks::RenameArgs),
+    Rename(rename::Options),
     /// Runs real daemons, mounts and clients under random faults, and checks bytes, stalls and `pando status`.
     ///
     /// Needs root, /dev/fuse, loop devices, and the packages util-linux, mount, e2fsprogs, iproute2 and nftables.
-    Torture(torture::TortureArgs),
+    Torture(WithJson<torture::TortureArgs>),
     /// Runs the clients of `torture`, which starts this process itself.
     #[command(hide = true)]
     TortureClients,
@@ -123,7 +121,7 @@ impl FromStr for TargetName {
 /// Options of the cluster in this process. Other targets ignore them.
 #[derive(Args, Clone)]
 #[command(next_help_heading = "Cluster in this process")]
-struct ClusterArgs {
+pub(crate) struct ClusterArgs {
     /// Members of the Raft group: 1, 3 or 5.
     #[arg(long, default_value_t = 1)]
     mons: u32,
@@ -150,13 +148,13 @@ struct ClusterArgs {
 
 impl ClusterArgs {
     /// Returns the name of the cluster for reports.
-    fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         let counts = [(self.mons, "mon"), (self.osds, "osd"), (self.replicas, "replica")];
         let [mons, osds, replicas] = counts.map(|(number, what)| counted(number, what));
         format!("pando (embedded: {mons}, {osds}, {replicas}, {})", self.engine)
     }
 
-    fn options(&self) -> ClusterOptions {
+    pub(crate) fn options(&self) -> ClusterOptions {
         ClusterOptions {
             data: self.data.clone(),
             mons: self.mons,
@@ -186,14 +184,72 @@ impl OutputArgs {
         publish(report, self.json.as_deref())
     }
 
-    /// Publishes a report after the tables of its experiment. The web page is written if a file is named.
     fn finish_with(&self, report: &Report, page: &Page, html: Option<&Path>) -> anyhow::Result<ExitCode> {
-        pando_rpc::say!("{}", page.plain().trim_end());
-        if let Some(file) = html {
-            page.write(file)?;
-        }
-        self.finish(report)
+        publish_with(report, page, html, self.json.as_deref())
     }
+}
+
+/// Options of the experiments that start their own clusters in this process.
+#[derive(Args)]
+pub(crate) struct ExperimentArgs {
+    /// Writes the report as a web page. The page needs no network.
+    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
+    html: Option<PathBuf>,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterArgs,
+}
+
+impl ExperimentArgs {
+    pub(crate) fn threads(&self) -> usize {
+        self.output.client_threads.into()
+    }
+
+    fn finish(&self, (report, page): (Report, Page)) -> anyhow::Result<ExitCode> {
+        self.output.finish_with(&report, &page, self.html.as_deref())
+    }
+}
+
+/// Arguments of an experiment that has no web page.
+#[derive(Args)]
+struct WithJson<T: Args> {
+    #[command(flatten)]
+    options: T,
+    /// Writes the report as JSON at the end of the run.
+    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
+    json: Option<PathBuf>,
+}
+
+impl<T: Args> WithJson<T> {
+    fn run(&self, experiment: fn(&T) -> anyhow::Result<(Report, Page)>) -> anyhow::Result<ExitCode> {
+        let (report, page) = experiment(&self.options)?;
+        publish_with(&report, &page, None, self.json.as_deref())
+    }
+}
+
+/// Arguments of a workload with large files.
+#[derive(Args)]
+struct WithData<T: Args> {
+    #[command(flatten)]
+    options: T,
+    #[command(flatten)]
+    common: DataArgs,
+}
+
+impl DataArgs {
+    fn finish(&self, report: &Report, page: fn(&Report) -> Page) -> anyhow::Result<ExitCode> {
+        self.target.output.finish_with(report, &page(report), self.html.as_deref())
+    }
+}
+
+/// Publishes a report after the tables of its experiment. The web page is written if a file is named.
+fn publish_with(report: &Report, page: &Page, html: Option<&Path>, json: Option<&Path>) -> anyhow::Result<ExitCode> {
+    pando_rpc::say!("{}", page.plain().trim_end());
+    if let Some(file) = html {
+        page.write(file)?;
+    }
+    publish(report, json)
 }
 
 /// Prints a report, and writes its JSON form if a file is named. Returns the exit code of the run.
@@ -207,7 +263,7 @@ fn publish(report: &Report, json: Option<&Path>) -> anyhow::Result<ExitCode> {
 }
 
 #[derive(Args)]
-struct TargetArgs {
+pub(crate) struct TargetArgs {
     /// `pando` (a cluster in this process), `pando:HOST:PORT[,HOST:PORT]` or `posix:DIR`
     #[arg(long, default_value = "pando")]
     target: TargetName,
@@ -223,36 +279,35 @@ struct TargetArgs {
     cluster: ClusterArgs,
 }
 
-/// Workload that runs on any target.
-trait Workload {
-    fn run<T: Target>(&self, target: &T) -> anyhow::Result<Report>;
+/// Runs a workload on the target that `$args` names, and returns its report. A cluster in this process gets the options
+/// `$cluster`. No closure can take both types of targets, so this is a macro.
+macro_rules! measure {
+    ($args:expr, $cluster:expr, |$target:ident| $workload:expr) => {{
+        let (args, cluster) = (&$args, &$cluster);
+        let on_directory = |$target: &Posix| $workload;
+        let on_pando = |$target: &Pando| $workload;
+        let report = match &args.target {
+            TargetName::Posix(dir) => on_directory(&Posix::new(dir))?,
+            TargetName::Pando(mons) => on_pando(&args.pando(mons))?,
+            TargetName::Embedded => {
+                let embedded = Embedded::start(cluster.options())?;
+                on_pando(&args.pando(embedded.mons()).called(cluster.label()))?
+            }
+        };
+        Report { mds_rss_bytes: args.mds_rss(), ..report }
+    }};
+    ($args:expr, |$target:ident| $workload:expr) => {
+        measure!($args, $args.cluster, |$target| $workload)
+    };
 }
 
 impl TargetArgs {
-    fn threads(&self) -> usize {
+    pub(crate) fn threads(&self) -> usize {
         self.output.client_threads.into()
     }
 
     fn pando(&self, mons: impl Into<String>) -> Pando {
         Pando::new(mons).with_deadline(self.deadline)
-    }
-
-    fn run(&self, workload: &impl Workload) -> anyhow::Result<ExitCode> {
-        self.output.finish(&self.measure(workload, &self.cluster)?)
-    }
-
-    /// Runs a workload. A cluster in this process gets these options.
-    fn measure(&self, workload: &impl Workload, cluster: &ClusterArgs) -> anyhow::Result<Report> {
-        let mut report = match &self.target {
-            TargetName::Posix(dir) => workload.run(&Posix::new(dir))?,
-            TargetName::Pando(mons) => workload.run(&self.pando(mons))?,
-            TargetName::Embedded => {
-                let embedded = Embedded::start(cluster.options())?;
-                workload.run(&self.pando(embedded.mons()).called(cluster.label()))?
-            }
-        };
-        report.mds_rss_bytes = self.mds_rss();
-        Ok(report)
     }
 
     fn mds_rss(&self) -> Option<u64> {
@@ -325,20 +380,25 @@ impl Cli {
             Command::Replay(args) => args.run(),
             Command::VerifyAcks(args) => args.run(),
             Command::SmallFiles(args) => args.run(),
-            Command::TwoMounts(args) => args.run(),
-            Command::ManyClients(args) => args.run(),
-            Command::Stream(args) => args.run(),
-            Command::RandomWrite(args) => args.run(),
-            Command::Fill(args) => args.run(),
-            Command::Grow(args) => args.run(),
-            Command::Cold(args) => args.run(),
+            Command::TwoMounts(args) => args.run(two_mounts::run),
+            Command::ManyClients(args) => args.run(many_clients::run),
+            Command::Stream(WithData { options, common }) => {
+                common.finish(&measure!(common.target, |target| stream::run(target, &options, &common)), stream::page)
+            }
+            Command::RandomWrite(WithData { options, common }) => write_on_each_engine(&options, &common),
+            Command::Fill(WithData { options, common }) => {
+                common.finish(&measure!(common.target, |target| fill::run(target, &options, &common)), fill::page)
+            }
+            Command::Grow(args) => args.run(grow::run),
+            Command::Cold(args) => args.run(cold::run),
             Command::Delay(args) => args.run(),
             Command::Floor(args) => args.run(),
-            Command::Experiment(command) => command.run(),
-            Command::Migrate(args) => args.run(),
-            Command::Failover(args) => args.run(),
-            Command::Rename(args) => args.run(),
-            Command::Torture(args) => args.run(),
+            Command::Experiment(ExperimentCommand::MultiMds(args)) => args.common.finish(multi_mds::run(&args)?),
+            Command::Experiment(ExperimentCommand::InlineLimit(args)) => args.common.finish(inline_limit::run(&args)?),
+            Command::Migrate(args) => args.steady.common.finish(migrate::run(&args)?),
+            Command::Failover(args) => args.steady.common.finish(failover::run(&args)?),
+            Command::Rename(args) => args.common.finish(rename::run(&args)?),
+            Command::Torture(args) => publish(&args.options.run()?, args.json.as_deref()),
             Command::TortureClients => pando_torture::clients::serve().map(|()| ExitCode::SUCCESS),
             Command::Compare { a, b } => {
                 pando_rpc::say!("{}", compare::compare(&Report::read(&a)?, &Report::read(&b)?).trim_end());
@@ -346,6 +406,18 @@ impl Cli {
             }
         }
     }
+}
+
+fn write_on_each_engine(options: &random_write::Options, common: &DataArgs) -> anyhow::Result<ExitCode> {
+    let run = |engine| {
+        let cluster = ClusterArgs { engine, ..common.target.cluster.clone() };
+        anyhow::Ok(measure!(common.target, cluster, |target| random_write::run(target, options, common)))
+    };
+    let mut report = run(options.engines.first().copied().unwrap_or(common.target.cluster.engine))?;
+    for engine in options.engines.iter().skip(1) {
+        report = random_write::join(report, run(*engine)?);
+    }
+    common.finish(&report, random_write::page)
 }
 
 impl ReplayArgs {
@@ -366,17 +438,6 @@ impl ReplayArgs {
     }
 }
 
-struct ReplayJob<'a> {
-    trace: &'a Trace,
-    options: &'a replay::Options,
-}
-
-impl Workload for ReplayJob<'_> {
-    fn run<T: Target>(&self, target: &T) -> anyhow::Result<Report> {
-        replay::run(target, self.trace, self.options)
-    }
-}
-
 impl VerifyArgs {
     fn run(self) -> anyhow::Result<ExitCode> {
         anyhow::ensure!(
@@ -385,19 +446,8 @@ impl VerifyArgs {
         );
         let acks = Acks::read(&self.file)?;
         let trace = trace::load(&acks.header.trace.parse::<trace::Source>()?)?;
-        self.target.run(&VerifyJob { trace: &trace, acks: &acks, threads: self.target.threads() })
-    }
-}
-
-struct VerifyJob<'a> {
-    trace: &'a Trace,
-    acks: &'a Acks,
-    threads: usize,
-}
-
-impl Workload for VerifyJob<'_> {
-    fn run<T: Target>(&self, target: &T) -> anyhow::Result<Report> {
-        replay::verify::run(target, self.trace, self.acks, self.threads)
+        let threads = self.target.threads();
+        self.target.output.finish(&measure!(self.target, |target| replay::verify::run(target, &trace, &acks, threads)))
     }
 }
 
@@ -478,26 +528,10 @@ impl SmallFilesArgs {
             directories: Directories::Small,
         };
         if self.shared_dir {
-            let report = self.target.measure(&SharedDirJob(&options), &self.target.cluster)?;
+            let report = measure!(self.target, |target| shared_dir::run(target, &options));
             return self.target.output.finish_with(&report, &shared_dir::page(&report), None);
         }
-        self.target.run(&SmallFilesJob(&options))
-    }
-}
-
-struct SmallFilesJob<'a>(&'a small_files::Options);
-
-impl Workload for SmallFilesJob<'_> {
-    fn run<T: Target>(&self, target: &T) -> anyhow::Result<Report> {
-        small_files::run(target, self.0)
-    }
-}
-
-struct SharedDirJob<'a>(&'a small_files::Options);
-
-impl Workload for SharedDirJob<'_> {
-    fn run<T: Target>(&self, target: &T) -> anyhow::Result<Report> {
-        shared_dir::run(target, self.0)
+        self.target.output.finish(&measure!(self.target, |target| small_files::run(target, &options)))
     }
 }
 

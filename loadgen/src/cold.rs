@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use clap::ValueEnum;
+use pando_grammar::duration::{self, MILLISECOND, SECOND};
+use pando_local_cluster::process::program;
 
 use self::lab::{Cost, Lab};
 use self::trees::Dataset;
@@ -65,22 +67,30 @@ pub enum Row {
 }
 
 /// Options of the experiment.
-#[derive(Clone, Debug)]
+#[derive(clap::Args)]
 pub struct Options {
-    /// The program `pando` of the release to measure.
-    pub pando: PathBuf,
-    /// The work to measure.
-    pub rows: Vec<Row>,
-    /// The delay in each direction.
-    pub delay: Duration,
-    /// A Python environment with numpy and requests.
-    pub venv: Option<PathBuf>,
+    /// The work to measure [default: all; `import` only with --venv].
+    #[arg(long, value_enum, value_delimiter = ',')]
+    rows: Vec<Row>,
+    /// Delay between the mounts and the cluster, in each direction.
+    #[arg(long, default_value = "2ms", value_parser = duration::within(MILLISECOND, Duration::ZERO..=SECOND / 5))]
+    delay: Duration,
+    /// The program for the daemons and the mounts, such as that of another release [default: the one beside loadgen].
+    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
+    pando: Option<PathBuf>,
+    /// A Python environment with numpy and requests: `python3 -m venv DIR; DIR/bin/pip install numpy requests`.
+    #[arg(long, value_name = "DIR", value_parser = pando_grammar::path::parser())]
+    venv: Option<PathBuf>,
     /// Number of files in the dataset for random reads.
-    pub random_files: u64,
+    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(100..=100_000_000))]
+    random_files: u64,
     /// Number of files in the dataset that is read twice.
-    pub pass_files: u64,
-    /// The directory for all files of the run.
-    pub data: Option<PathBuf>,
+    #[arg(long, default_value_t = 80_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    pass_files: u64,
+    /// Directory for the data of the cluster. They are in a subdirectory, which is removed at the end [default: the
+    /// system's temporary directory].
+    #[arg(long, value_name = "DIR", value_parser = pando_grammar::path::parser())]
+    data: Option<PathBuf>,
 }
 
 struct Experiment<'o> {
@@ -94,12 +104,32 @@ struct Experiment<'o> {
 /// # Errors
 /// A need is not met, a program has failed, or a file has wrong bytes.
 pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
-    let lab = Lab::start(&options.pando, options.data.as_deref())?;
+    if let Some(venv) = &options.venv {
+        let shown = venv.display();
+        anyhow::ensure!(
+            venv.join("bin/python").exists(),
+            "{shown} is no Python environment: run `python3 -m venv {shown}`"
+        );
+    } else {
+        anyhow::ensure!(
+            !options.rows.contains(&Row::Import),
+            "the row `import` needs a Python environment: add --venv DIR"
+        );
+    }
+    // Each row runs once, because it creates its files.
+    let is_chosen = |row: &Row| {
+        if options.rows.is_empty() { *row != Row::Import || options.venv.is_some() } else { options.rows.contains(row) }
+    };
+    let rows = Row::value_variants().iter().copied().filter(is_chosen);
+    let pando = std::path::absolute(options.pando.clone().map_or_else(|| program("pando"), Ok)?)?;
+    anyhow::ensure!(pando.is_file(), "{} is no program: name the file `pando` with --pando", pando.display());
+    let data = options.data.as_ref().map(std::path::absolute).transpose()?;
+    let lab = Lab::start(&pando, data.as_deref())?;
     trees::create_tree(&lab.path().join("tree"))?;
     trees::create_images(&lab.path().join("images"), IMAGES, false)?;
     let mut experiment = Experiment { lab, options, figures: Figures::default() };
-    let mut report = Report::new("cold", options.pando.display().to_string(), 1);
-    for row in &options.rows {
+    let mut report = Report::new("cold", pando.display().to_string(), 1);
+    for row in rows {
         let began = Instant::now();
         let name = row.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
         let outcome = match row {

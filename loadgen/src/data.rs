@@ -7,30 +7,51 @@ pub mod stream;
 mod usage;
 mod worker;
 
+use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::Context as _;
 
 use self::worker::Worker;
+use crate::cli::TargetArgs;
 use crate::clients;
 use crate::measure::{Recorder, Span};
-use crate::replay::Mismatches;
+use crate::mismatches::Mismatches;
 use crate::report::{PhaseReport, Report};
 use crate::target::{Outcome, Session as _, Target};
 
 const MIB: f64 = 1_048_576.0;
 
+/// Options that the workloads have in common.
+#[derive(clap::Args)]
+pub struct DataArgs {
+    /// Seed of the file contents.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Writes the report as a web page. The page needs no network.
+    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
+    pub(crate) html: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
+}
+
+impl DataArgs {
+    fn clients(&self, count: u32) -> Clients {
+        Clients { count: count as usize, threads: self.target.threads(), seed: self.seed, share_connection: false }
+    }
+}
+
 /// The clients of a workload.
 #[derive(Clone, Copy, Debug)]
-pub struct Clients {
+struct Clients {
     /// Number of clients.
-    pub count: usize,
+    count: usize,
     /// Threads for the clients of a target whose calls do not block.
-    pub threads: usize,
+    threads: usize,
     /// Seed of the file contents.
-    pub seed: u64,
+    seed: u64,
     /// The clients share one connection and one thread, as the writes of one program do.
-    pub share_connection: bool,
+    share_connection: bool,
 }
 
 /// The measurements of one phase.
@@ -134,9 +155,4 @@ impl<R> Phase<R> {
     fn bytes(&self) -> u64 {
         self.writes.iter().map(|(_, bytes)| bytes).sum()
     }
-}
-
-/// Reads the figures of a workload from its report.
-fn figures_of<F: serde::de::DeserializeOwned + Default>(report: &Report) -> F {
-    serde_json::from_value(report.extra.clone().into_iter().collect()).unwrap_or_default()
 }

@@ -30,7 +30,7 @@ impl Figures {
         };
         let mut page = Page::new(title);
         page.table(&["work", "result", "unit"], &self.0.iter().map(cells).collect::<Vec<_>>());
-        report.extra.insert("figures".into(), serde_json::to_value(self.0)?);
+        report.set("figures", self.0);
         report.sum_up();
         Ok(page)
     }

@@ -24,9 +24,9 @@ use tokio::sync::Barrier;
 use crate::clients;
 use crate::content::{generated, mix};
 use crate::measure::{Recorder, rate};
-use crate::replay::Mismatches;
+use crate::mismatches::Mismatches;
 use crate::report::page::Page;
-use crate::report::{Mismatch, PhaseReport, Report};
+use crate::report::{PhaseReport, Report};
 use crate::target::embedded::Embedded;
 use crate::target::pando::Pando;
 
@@ -58,42 +58,61 @@ pub struct Options {
 pub(crate) struct Figure {
     operations: u64,
     seconds: f64,
+    latencies: Recorder,
 }
+
+/// The requests of one client in one turn, and the time that they took.
+type Counted = anyhow::Result<(Recorder, Duration)>;
 
 impl Figure {
     fn rate(&self) -> f64 {
         rate(self.operations, self.seconds)
     }
+
+    /// Adds a turn of clients that have worked side by side.
+    fn add(&mut self, clients: Vec<Counted>) -> anyhow::Result<()> {
+        let mut longest = Duration::ZERO;
+        for client in clients {
+            let (latencies, took) = client?;
+            self.operations += latencies.total();
+            self.latencies.merge(latencies);
+            longest = longest.max(took);
+        }
+        self.seconds += longest.as_secs_f64();
+        Ok(())
+    }
+
+    /// Runs a turn with all clients. Each prepares itself, and then calls [`Turn::repeat`].
+    fn run(&mut self, options: &Options, client: impl AsyncFn(usize, &Turn) -> Counted + Sync) -> anyhow::Result<()> {
+        let turn = Turn::new(options);
+        self.add(clients::run(options.clients, options.threads, |number| client(number, &turn))?)
+    }
 }
 
 /// One turn of a measurement, with all clients.
-pub(crate) struct Turn<'a> {
-    options: &'a Options,
+pub(crate) struct Turn {
     barrier: Barrier,
     limit: Duration,
 }
 
-impl<'a> Turn<'a> {
-    fn new(options: &'a Options) -> Self {
+impl Turn {
+    fn new(options: &Options) -> Self {
         let limit = Duration::from_secs_f64(options.seconds / f64::from(TURNS));
-        Self { options, barrier: Barrier::new(options.clients), limit }
+        Self { barrier: Barrier::new(options.clients), limit }
     }
 
-    /// Runs all clients. Each prepares itself, waits for the others, and counts its requests until the time is over.
-    fn run<F, Fut>(&self, figure: &mut Figure, recorder: &mut Recorder, client: F) -> anyhow::Result<()>
-    where
-        F: Fn(usize) -> Fut + Sync,
-        Fut: Future<Output = anyhow::Result<(Recorder, Duration)>>,
-    {
-        let mut seconds: f64 = 0.0;
-        for outcome in clients::run(self.options.clients, self.options.threads, client)? {
-            let (one, took) = outcome?;
-            figure.operations += one.total();
-            recorder.merge(one);
-            seconds = seconds.max(took.as_secs_f64());
+    /// Waits for the other clients, and makes numbered requests until the time is over.
+    async fn repeat(&self, mut request: impl AsyncFnMut(u64, &mut Recorder) -> anyhow::Result<()>) -> Counted {
+        self.barrier.wait().await;
+        let mut recorder = Recorder::default();
+        let start = Instant::now();
+        for number in 0.. {
+            request(number, &mut recorder).await?;
+            if start.elapsed() >= self.limit {
+                break;
+            }
         }
-        figure.seconds += seconds;
-        Ok(())
+        Ok((recorder, start.elapsed()))
     }
 }
 
@@ -102,29 +121,26 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     anyhow::ensure!(options.clients > 0, "at least one client is needed");
     anyhow::ensure!(options.seconds > 0.0 && options.seconds <= 3600.0, "seconds: more than 0, at most 3600");
     let cluster = Embedded::start(ClusterOptions { osds: 1, replicas: 1, ..options.cluster.clone() })?;
-    let target = Pando::new(cluster.mons());
-    let mismatches = Mismatches::default();
-    let mut recorder = Recorder::default();
-    let (mut echo, mut read, mut commit, mut create) =
-        (Figure::default(), Figure::default(), Figure::default(), Figure::default());
-    let (mut grouped, mut syncs) = (Figure::default(), 0);
-    let bytes_verified = AtomicU64::new(0);
+    let mons = cluster.mons();
+    let target = Pando::new(&mons);
+    let [mut echo, mut read, mut commit, mut create, mut grouped]: [Figure; 5] = Default::default();
+    let mut syncs = 0;
     prepare(&target, options)?;
+    let files = Files { target, options, mismatches: Mismatches::default(), bytes_verified: AtomicU64::new(0) };
     let store = engine::Store::open(options)?;
-    for turn in 0..TURNS {
-        echo::measure(&cluster.mons(), options, &mut echo, &mut recorder)?;
-        reads(&target, options, &mut read, &mut recorder, &mismatches, &bytes_verified)?;
+    for number in 0..TURNS {
+        echo.run(options, async |client, turn| echo::measure(&mons, client, turn).await)?;
+        read.run(options, async |client, turn| reads(&files, client, turn).await)?;
         let (created, synced) = (create.operations, cluster.syncs());
-        creates(&target, options, turn, &mut create, &mut recorder)?;
+        create.run(options, async |client, turn| creates(&files, number, client, turn).await)?;
         let (created, synced) = (create.operations - created, cluster.syncs() - synced);
         syncs += synced;
         // Rounded up, so that the limit is rather too high than too low.
-        store.measure_batches(options, turn, created.div_ceil(synced.max(1)), &mut commit, &mut recorder)?;
-        store.measure_grouped(options, turn, &mut grouped, &mut recorder)?;
+        store.measure_batches(options, number, created.div_ceil(synced.max(1)), &mut commit)?;
+        store.measure_grouped(options, number, &mut grouped)?;
     }
     store.close();
     let mut report = Report::new("floor", "pando (embedded, 1 replica)".into(), options.clients);
-    report.latencies_us = recorder.latencies();
     for (name, figure) in [
         ("echo", &echo),
         ("inline read", &read),
@@ -133,11 +149,12 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
         ("grouped commit", &grouped),
     ] {
         report.phases.push(PhaseReport::new(name, figure.seconds, figure.operations));
+        report.latencies_us.extend(figure.latencies.latencies());
     }
     report.sum_up();
-    report.bytes_verified = bytes_verified.into_inner();
+    report.bytes_verified = files.bytes_verified.into_inner();
     report.bytes_written = create.operations * SIZE as u64;
-    mismatches.report(&mut report);
+    files.mismatches.report(&mut report);
     let ratio = |a: &Figure, b: &Figure| if b.rate() > 0.0 { a.rate() / b.rate() } else { 0.0 };
     for (name, value) in [
         ("echo_ops_per_s", echo.rate()),
@@ -151,14 +168,14 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
         ("durable_create_to_grouped_ratio", ratio(&create, &grouped)),
         ("checksum_mib_per_s", checksum_rate()),
     ] {
-        report.extra.insert(name.into(), value.into());
+        report.set(name, value);
     }
     Ok(report)
 }
 
 /// Returns the result for people.
 pub fn page(report: &Report) -> Page {
-    let number = |name: &str| report.extra.get(name).and_then(serde_json::Value::as_f64).unwrap_or_default();
+    let number = |name: &str| report.get::<f64>(name);
     let percent = |name: &str| format!("{:.0} %", 100.0 * number(name));
     let row = |what: &str, rate: &str, remark: String| vec![what.to_owned(), format!("{:.0}", number(rate)), remark];
     let of_commits = format!(
@@ -205,73 +222,51 @@ fn prepare(target: &Pando, options: &Options) -> anyhow::Result<()> {
     outcomes.into_iter().collect()
 }
 
-fn reads(
-    target: &Pando,
-    options: &Options,
-    figure: &mut Figure,
-    recorder: &mut Recorder,
-    mismatches: &Mismatches,
-    verified: &AtomicU64,
-) -> anyhow::Result<()> {
-    let turn = Turn::new(options);
-    let one = &turn;
-    turn.run(figure, recorder, |client| async move {
-        let session = target.connect(client).await?;
-        let files: Vec<(String, Bytes)> =
-            (0..WARM_FILES).map(|file| (warm_path(client, file), body(options, client, file))).collect();
-        // The first read opens the stream, so it is not measured.
-        session.read(&files[0].0).await?;
-        one.barrier.wait().await;
-        let mut recorder = Recorder::default();
-        let start = Instant::now();
-        for (path, expected) in files.iter().cycle() {
-            let began = Instant::now();
-            let got = session.read(path).await?;
-            recorder.ended("inline_read", began);
-            verified.fetch_add(got.len() as u64, Ordering::Relaxed);
-            if got != *expected {
-                let (expected, got) = ("the content written".to_owned(), format!("{} other bytes", got.len()));
-                mismatches.add(Mismatch { client, line: 0, operation: format!("read {path}"), expected, got });
-            }
-            if start.elapsed() >= one.limit {
-                break;
-            }
-        }
-        let took = start.elapsed();
-        session.close().await?;
-        Ok((recorder, took))
-    })
+/// The files of the clients, and the results of their checks.
+struct Files<'o> {
+    target: Pando,
+    options: &'o Options,
+    mismatches: Mismatches,
+    bytes_verified: AtomicU64,
 }
 
-fn creates(
-    target: &Pando,
-    options: &Options,
-    number: u32,
-    figure: &mut Figure,
-    recorder: &mut Recorder,
-) -> anyhow::Result<()> {
-    let turn = Turn::new(options);
-    let one = &turn;
-    turn.run(figure, recorder, |client| async move {
-        let session = target.connect(client).await?;
-        let data = body(options, client, u64::from(number));
-        session.create_dir(format!("/client-{client}/new-{number}")).await?;
-        one.barrier.wait().await;
-        let mut recorder = Recorder::default();
-        let start = Instant::now();
-        for file in 0_u64.. {
-            let path = format!("/client-{client}/new-{number}/{file}");
-            let began = Instant::now();
-            session.write_bytes(&path, data.clone()).await?;
-            recorder.ended("durable_create", began);
-            if start.elapsed() >= one.limit {
-                break;
-            }
+async fn reads(files: &Files<'_>, client: usize, turn: &Turn) -> Counted {
+    let session = files.target.connect(client).await?;
+    let warm: Vec<_> =
+        (0..WARM_FILES).map(|file| (warm_path(client, file), body(files.options, client, file))).collect();
+    // The first read opens the stream, so it is not measured.
+    session.read(&warm[0].0).await?;
+    let reading = turn.repeat(async |number, recorder| {
+        let (path, expected) = &warm[(number % WARM_FILES) as usize];
+        let began = Instant::now();
+        let got = session.read(path).await?;
+        recorder.ended("inline_read", began);
+        files.bytes_verified.fetch_add(got.len() as u64, Ordering::Relaxed);
+        if got != *expected {
+            let got = format!("{} other bytes", got.len());
+            files.mismatches.of(client).wrong(format!("read {path}"), "the content written", got);
         }
-        let took = start.elapsed();
-        session.close().await?;
-        Ok((recorder, took))
-    })
+        Ok(())
+    });
+    let counted = reading.await?;
+    session.close().await?;
+    Ok(counted)
+}
+
+async fn creates(files: &Files<'_>, number: u32, client: usize, turn: &Turn) -> Counted {
+    let session = files.target.connect(client).await?;
+    let data = body(files.options, client, u64::from(number));
+    session.create_dir(format!("/client-{client}/new-{number}")).await?;
+    let creating = turn.repeat(async |file, recorder| {
+        let path = format!("/client-{client}/new-{number}/{file}");
+        let began = Instant::now();
+        session.write_bytes(&path, data.clone()).await?;
+        recorder.ended("durable_create", began);
+        Ok(())
+    });
+    let counted = creating.await?;
+    session.close().await?;
+    Ok(counted)
 }
 
 /// Measures CRC32C over blocks of 1 MiB in one thread, in MiB/s.

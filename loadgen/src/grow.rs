@@ -10,43 +10,58 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use loadgen_harness::runtime::Runtime;
+use pando_grammar::size::{self, MIB};
 use pando_mon_client::{AdminClient, MonClient};
 use pando_proto::ids::ROOT_SUBTREE;
 use serde_json::{Map, Value};
 
 use self::cluster::{Cluster, Daemon, RANKS};
-pub use self::tree::PACKAGE_FILES;
+use self::tree::PACKAGE_FILES;
 use self::work::{DEADLINE, Work};
 use crate::network;
 use crate::report::page::Page;
 use crate::report::{PhaseReport, Report, counted};
 
-const MIB: f64 = (1 << 20) as f64;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Mismatches that the report describes.
-const MAX_SHOWN_MISMATCHES: usize = 20;
 
 /// Options of the experiment.
-#[derive(Clone, Debug)]
+#[derive(clap::Args)]
 pub struct Options {
-    /// The tree has so many files at the first measurement. A multiple of [`PACKAGE_FILES`].
-    pub first_files: u64,
-    /// The tree has so many files in the end. A multiple of [`PACKAGE_FILES`].
-    pub files: u64,
-    /// All files have this size. `None` means sizes with a mean of 2 KiB.
-    pub file_bytes: Option<u64>,
-    /// So many clients work at once.
-    pub clients: u32,
-    /// The cluster has so many OSDs, each on a host of its own.
-    pub osds: u32,
-    /// Everything has so many copies.
-    pub replicas: u32,
-    /// Each rank has this budget for its cache.
-    pub mds_cache_bytes: u64,
-    /// Each OSD has this budget for its cache.
-    pub osd_cache_bytes: u64,
-    /// This directory gets the data of the cluster. `None` is the temporary directory.
-    pub data: Option<PathBuf>,
+    /// Number of files in the end, a multiple of 1000.
+    #[arg(long, default_value = "10000000", value_parser = parse_files)]
+    files: u64,
+    /// Number of files at the first measurement. Each further one has ten times as many.
+    #[arg(long, default_value = "10000", value_parser = parse_files)]
+    first_files: u64,
+    /// Size of each file, in bytes [default: sizes with a mean of 2 KiB].
+    #[arg(long, value_parser = size::within(1, 0..=MIB))]
+    size: Option<u64>,
+    /// Number of clients. Each works on one directory at a time.
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    clients: u32,
+    /// Number of OSDs.
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=64))]
+    osds: u32,
+    /// Copies of everything. With 3, files are written while an OSD is away.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=3))]
+    replicas: u32,
+    /// Budget of the cache of each rank, in MiB.
+    #[arg(long, default_value_t = 32, value_parser = size::within(MIB, 1..=1 << 30))]
+    mds_cache_mib: u64,
+    /// Budget of the cache of each OSD, in MiB.
+    #[arg(long, default_value_t = 16, value_parser = size::within(MIB, 1..=1 << 30))]
+    osd_cache_mib: u64,
+    /// Directory for the data of the cluster, which take about 3 KB for each copy of a file. They are in a
+    /// subdirectory, which is removed at the end [default: the system's temporary directory].
+    #[arg(long, value_name = "DIR", value_parser = pando_grammar::path::parser())]
+    data: Option<PathBuf>,
+}
+
+fn parse_files(text: &str) -> Result<u64, String> {
+    let files = text.parse().ok().filter(|files: &u64| (1..1 << 40).contains(files));
+    files
+        .filter(|files| files.is_multiple_of(PACKAGE_FILES))
+        .ok_or_else(|| "give a multiple of 1000, such as 50000".into())
 }
 
 /// The figures of one size, in the order of their measurement.
@@ -68,6 +83,11 @@ struct Experiment<'o> {
 /// # Errors
 /// A daemon does not start, a call fails, or `pando fsck` finds damage.
 pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
+    anyhow::ensure!(
+        options.replicas <= options.osds,
+        "each copy needs an OSD: give --osds {} or more",
+        options.replicas
+    );
     let cluster = Cluster::start(options)?;
     let runtime = Runtime::new()?;
     let admin = runtime.block_on(async { MonClient::new(network::net(), vec![cluster.mons.clone()]) })?.admin();
@@ -86,7 +106,9 @@ pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
             experiment.cluster.pando(&["fsck", "--quick"])?;
         }
         let peaks = experiment.cluster.take_peak_bytes();
-        peaks.into_iter().for_each(|(daemon, bytes)| experiment.note(daemon.name() + "_memory_mib", bytes / MIB));
+        peaks
+            .into_iter()
+            .for_each(|(daemon, bytes)| experiment.note(daemon.name() + "_memory_mib", bytes / MIB as f64));
         sizes.push((experiment.files, std::mem::take(&mut experiment.figures)));
         new = new.end..last.min(10 * new.end);
     }
@@ -154,10 +176,7 @@ impl Experiment<'_> {
         } else {
             self.report.bytes_verified += bytes;
         }
-        let mismatches = tally.mismatches.into_inner();
-        self.report.mismatches += mismatches.len() as u64;
-        self.report.first_mismatches.extend(mismatches);
-        self.report.first_mismatches.truncate(MAX_SHOWN_MISMATCHES);
+        tally.mismatches.report(&mut self.report);
         self.report.phases.push(phase);
         Ok(())
     }

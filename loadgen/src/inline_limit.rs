@@ -17,64 +17,98 @@ mod files;
 mod page;
 mod steps;
 
-use pando_local_cluster::Options as ClusterOptions;
+use std::collections::BTreeSet;
+
+use pando_grammar::size::{self, KIB, MIB};
 
 pub use cell::{Row, Workload};
 
+use crate::cli::ExperimentArgs;
 use crate::report::page::Page;
 use crate::report::{PhaseReport, Report, counted};
-use crate::trace::Trace;
+use crate::trace;
 
-/// Cells and scale of an experiment.
-#[derive(Clone, Debug)]
+/// Limits in KiB, budgets in MiB, and the scale of a full run.
+const FULL: (&[u64], &[u64], f64) = (&[0, 1, 4, 16, 64, 128, 256], &[4, 16, 64], 1.0);
+/// Limits in KiB, budgets in MiB, and the scale of a run with `--quick`.
+const QUICK: (&[u64], &[u64], f64) = (&[0, 4, 64, 256], &[4, 64], 0.5);
+
+/// Options of the experiment.
+#[derive(clap::Args)]
+#[command(
+    mut_arg("osds", |arg| arg.default_value("1")),
+    mut_arg("replicas", |arg| arg.default_value("1")),
+    mut_arg("mds_cache_mib", |arg| arg.hide(true)),
+    mut_arg("inline_limit", |arg| arg.hide(true))
+)]
 pub struct Options {
-    /// Workloads.
-    pub workloads: Vec<Workload>,
-    /// Cache budgets of the rank in MiB.
-    pub budgets_mib: Vec<u64>,
-    /// Inline limits in KiB.
-    pub limits_kib: Vec<u64>,
+    /// Largest files that are kept with their inodes, in KiB [default: 0,1,4,16,64,128,256].
+    #[arg(long, value_name = "KIB", value_delimiter = ',', value_parser = size::within(KIB, 0..=256))]
+    limits: Vec<u64>,
+    /// Cache budgets of the rank, in MiB [default: 4,16,64].
+    #[arg(long, value_name = "MIB", value_delimiter = ',', value_parser = size::within(MIB, 1..=1 << 20))]
+    budgets: Vec<u64>,
+    /// Workloads of the clients.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Workload::ALL)]
+    workloads: Vec<Workload>,
+    /// Factor for the number of files [default: 1].
+    #[arg(long)]
+    pub(crate) scale: Option<f64>,
+    /// Takes about 3 minutes: limits 0,4,64,256, budgets 4,64, and scale 0.5, where they are not given.
+    #[arg(long)]
+    quick: bool,
     /// Clients of all workloads except the kernel trace.
-    pub clients: usize,
-    /// Threads that carry the clients.
-    pub threads: usize,
-    /// Factor for the number of files, and of replays of the kernel trace.
-    pub scale: f64,
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=65536))]
+    clients: u32,
+    /// Trace of the workload `kernel`: `kernel-small`, `kernel-medium` or a file.
+    #[arg(long, default_value = "kernel-small")]
+    trace: trace::Source,
     /// Sizes, contents and orders follow from it.
-    pub seed: u64,
-    /// Trace of the workload `kernel`.
-    pub trace: Trace,
-    /// The cluster, apart from inline limit and cache budget.
-    pub cluster: ClusterOptions,
-    /// Description of the cluster for the report.
-    pub label: String,
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    #[command(flatten)]
+    pub(crate) common: ExperimentArgs,
 }
 
-/// Runs all cells. Writes the page, if a file is given.
+impl Options {
+    fn scale(&self) -> f64 {
+        self.scale.unwrap_or(if self.quick { QUICK.2 } else { FULL.2 })
+    }
+}
+
+/// The given numbers in order, or the default ones.
+fn numbers(given: &[u64], default: &[u64]) -> BTreeSet<u64> {
+    if given.is_empty() { default } else { given }.iter().copied().collect()
+}
+
+/// Runs all cells.
 ///
-/// Errors: a cluster does not start, or does not answer; the page cannot be written.
+/// Errors: a cluster does not start, or does not answer.
 pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
-    let mut report = Report::new("inline-limit", options.label.clone(), options.clients);
+    let trace = trace::load(&options.trace)?;
+    let (limits, budgets, _) = if options.quick { QUICK } else { FULL };
+    let mut report = Report::new("inline-limit", options.common.cluster.label(), options.clients as usize);
     let mut rows: Vec<Row> = Vec::new();
-    for workload in &options.workloads {
+    for workload in BTreeSet::from_iter(&options.workloads) {
+        let name = workload.as_str();
         let first = rows.len();
-        for budget in &options.budgets_mib {
-            for limit in &options.limits_kib {
-                let row = cell::run(options, (*workload, *budget, *limit), &mut report)?;
+        for budget in numbers(&options.budgets, budgets) {
+            for limit in numbers(&options.limits, limits) {
+                let row = cell::run(options, &trace, (*workload, budget, limit), &mut report)?;
                 let seconds = row.write_seconds + row.use_seconds;
-                pando_rpc::complain!("{workload}, cache of {budget} MiB, inline limit of {limit} KiB: {seconds:.1} s");
+                pando_rpc::complain!("{name}, cache of {budget} MiB, inline limit of {limit} KiB: {seconds:.1} s");
                 rows.push(row);
             }
         }
         let seconds = rows[first..].iter().map(|row| row.write_seconds + row.use_seconds).sum();
         let operations = rows[first..].iter().map(|row| row.operations).sum();
-        report.phases.push(PhaseReport::new(workload.as_str(), seconds, operations));
+        report.phases.push(PhaseReport::new(name, seconds, operations));
     }
     report.sum_up();
-    report.extra.insert("experiment".into(), "inline-limit".into());
-    report.extra.insert("scale".into(), options.scale.into());
-    report.extra.insert("seed".into(), options.seed.into());
-    report.extra.insert("rows".into(), serde_json::to_value(&rows)?);
+    report.set("experiment", "inline-limit");
+    report.set("scale", options.scale());
+    report.set("seed", options.seed);
+    report.set("rows", &rows);
     let page = page::page(&report, &rows);
     Ok((report, page))
 }
@@ -100,7 +134,7 @@ fn cells(row: &Row) -> Vec<String> {
     let percent = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.1}"));
     let mib = |bytes: u64| format!("{:.1}", bytes as f64 / f64::from(1 << 20));
     vec![
-        row.workload.to_string(),
+        row.workload.as_str().to_owned(),
         row.budget_mib.to_string(),
         row.limit_kib.to_string(),
         format!("{:.2}", row.write_seconds),

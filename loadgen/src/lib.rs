@@ -15,6 +15,7 @@ pub mod floor;
 pub mod grow;
 pub mod inline_limit;
 pub mod many_clients;
+mod mismatches;
 pub mod model;
 pub mod progress;
 pub mod ranks;

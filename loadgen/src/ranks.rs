@@ -7,6 +7,7 @@
 //! | `observe` | the load of each rank and the owners of subtrees over time |
 //! | `chaos` | moves and kills during a run |
 //! | `rotate` | moves that give each rank the largest number of trees for the same time |
+//! | `background` | the threads of these three |
 //! | `run` | a replay with moves and kills |
 //! | `usage` | CPU time of the machine during a measurement |
 //! | `work` | a steady load that records waiting times |
@@ -14,6 +15,7 @@
 //! | `html` | pages about replays |
 //! | `migrate`, `failover`, `rename`, `multi_mds` | experiments |
 
+mod background;
 pub mod chaos;
 pub mod cluster;
 pub mod driver;

@@ -12,20 +12,17 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use indicatif::ProgressBar;
-use parking_lot::Mutex;
 use tokio::sync::Barrier;
 
 use crate::clients;
 use crate::content::mix;
 use crate::measure::{Recorder, Span};
+use crate::mismatches::Mismatches;
 use crate::progress;
-use crate::report::{Mismatch, PhaseReport, Report};
+use crate::report::{PhaseReport, Report};
 use crate::target::Target;
 use crate::trace::{PhaseName, Trace};
 use acks::AckLog;
-
-/// Largest number of mismatches that a report describes.
-pub const DESCRIBED: usize = 20;
 
 /// Options of a replay.
 #[derive(Clone, Debug)]
@@ -69,35 +66,6 @@ impl Default for Options {
 /// Returns the seed for the file contents of one client.
 pub fn client_seed(seed: u64, client: usize) -> u64 {
     mix(seed, client as u64)
-}
-
-/// Number of mismatches, with a description of the first ones.
-#[derive(Default)]
-pub struct Mismatches {
-    count: AtomicU64,
-    first: Mutex<Vec<Mismatch>>,
-}
-
-impl Mismatches {
-    /// Adds a mismatch.
-    pub fn add(&self, mismatch: Mismatch) {
-        self.count.fetch_add(1, Ordering::Relaxed);
-        let mut first = self.first.lock();
-        if first.len() < DESCRIBED {
-            first.push(mismatch);
-        }
-    }
-
-    /// Returns the number of mismatches until now.
-    pub fn count(&self) -> u64 {
-        self.count.load(Ordering::Relaxed)
-    }
-
-    /// Adds the mismatches to a report.
-    pub fn report(self, report: &mut Report) {
-        report.mismatches = self.count();
-        report.first_mismatches = self.first.into_inner();
-    }
 }
 
 /// State that all clients of a replay share.
@@ -158,18 +126,18 @@ pub fn run<T: Target>(target: &T, trace: &Trace, options: &Options) -> anyhow::R
         report.interrupted |= tally.interrupted;
     }
     report.latencies_us = recorder.latencies();
-    report.extra.insert("client_latency_sum_seconds".into(), recorder.sum().as_secs_f64().into());
-    report.extra.insert("longest_stall_ms".into(), (recorder.longest().as_secs_f64() * 1000.0).into());
-    report.extra.insert("latency_distribution".into(), serde_json::to_value(recorder.distribution())?);
+    report.set("client_latency_sum_seconds", recorder.sum().as_secs_f64());
+    report.set("longest_stall_ms", recorder.longest().as_secs_f64() * 1000.0);
+    report.set("latency_distribution", recorder.distribution());
     for (index, name) in options.phases.iter().enumerate() {
         let operations = shared.operations[index].load(Ordering::Relaxed);
         report.phases.push(PhaseReport::new(name.as_str(), shared.spans[index].seconds(), operations));
     }
     report.sum_up();
     shared.mismatches.report(&mut report);
-    report.extra.insert("trace".into(), options.trace_name.clone().into());
-    report.extra.insert("seed".into(), options.seed.into());
-    report.extra.insert("think_us".into(), (options.think.as_micros() as u64).into());
-    report.extra.insert("think_sum_seconds".into(), thought.as_secs_f64().into());
+    report.set("trace", options.trace_name.clone());
+    report.set("seed", options.seed);
+    report.set("think_us", options.think.as_micros() as u64);
+    report.set("think_sum_seconds", thought.as_secs_f64());
     Ok(report)
 }

@@ -10,13 +10,13 @@ use pando_proto::Errno;
 use tokio::sync::Barrier;
 
 use crate::clients;
-use crate::content::{Content, mix};
+use crate::content::mix;
 use crate::measure::{Recorder, Span};
+use crate::mismatches::{Checks, Mismatches};
 use crate::progress::{self, Ticker};
-use crate::replay::{Mismatches, client_seed};
-use crate::report::{Mismatch, PhaseReport, Report};
+use crate::replay::client_seed;
+use crate::report::{PhaseReport, Report};
 use crate::target::{Body, Outcome, Session, Target};
-use crate::trace::{Attributes, Kind};
 
 /// Number of files in one directory.
 const PER_DIRECTORY: usize = 1000;
@@ -58,12 +58,6 @@ impl Phase {
             Self::List => "list",
             Self::Unlink => "unlink",
         }
-    }
-}
-
-impl std::fmt::Display for Phase {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 
@@ -151,9 +145,9 @@ pub fn run<T: Target>(target: &T, options: &Options) -> anyhow::Result<Report> {
     }
     report.sum_up();
     shared.mismatches.report(&mut report);
-    report.extra.insert("files".into(), options.files.into());
-    report.extra.insert("size".into(), options.size.into());
-    report.extra.insert("batch".into(), options.batch.into());
+    report.set("files", options.files);
+    report.set("size", options.size);
+    report.set("batch", options.batch);
     Ok(report)
 }
 
@@ -177,6 +171,7 @@ async fn client<T: Target>(shared: &Shared<'_, T>, number: usize) -> anyhow::Res
 struct Worker<'a, T: Target> {
     shared: &'a Shared<'a, T>,
     session: T::Session,
+    checks: Checks<'a>,
     number: usize,
     seed: u64,
     files: usize,
@@ -205,7 +200,8 @@ impl<'a, T: Target> Worker<'a, T> {
             }
         }
         let tally = Tally::default();
-        Ok(Self { shared, session, number, seed, files: share, version: 0, renamed: false, tally })
+        let checks = shared.mismatches.of(number);
+        Ok(Self { shared, session, checks, number, seed, files: share, version: 0, renamed: false, tally })
     }
 
     fn path(&self, file: usize) -> String {
@@ -244,23 +240,6 @@ impl<'a, T: Target> Worker<'a, T> {
 
     fn body(&self, file: usize) -> Body {
         Body { seed: mix(mix(self.seed, file as u64), self.version), size: self.shared.options.size }
-    }
-
-    fn wrong(&self, operation: String, expected: impl Into<String>, got: impl Into<String>) {
-        let (expected, got) = (expected.into(), got.into());
-        self.shared.mismatches.add(Mismatch { client: self.number, line: 0, operation, expected, got });
-    }
-
-    /// Counts a failed operation. An unreachable target ends the client.
-    fn judge<R>(&self, phase: Phase, file: usize, outcome: Outcome<R>) -> Outcome<Option<R>> {
-        match outcome {
-            Ok(result) => Ok(Some(result)),
-            Err(failure) if failure.is_unreachable() => Err(failure),
-            Err(failure) => {
-                self.wrong(format!("{phase} {}", self.path(file)), "success", failure.to_string());
-                Ok(None)
-            }
-        }
     }
 
     async fn phase(&mut self, phase: Phase) -> Outcome<()> {
@@ -303,17 +282,19 @@ impl<'a, T: Target> Worker<'a, T> {
             Phase::Stat => {
                 let outcome = session.stat(&path, true).await;
                 self.tally.recorder.ended(phase.as_str(), start);
-                return self.check_stat(file, outcome);
+                return self.checks.stat(&path, body.size, outcome);
             }
             Phase::Read | Phase::List => {
                 let outcome = session.read_file(&path).await;
                 self.tally.recorder.ended(phase.as_str(), start);
-                let outcome = outcome.map(|bytes| (bytes.len() as u64, check(body, bytes)));
-                return self.check_read(file, outcome);
+                self.tally.bytes_verified += self.checks.read(&path, body, outcome)?;
+                return Ok(());
             }
         };
         self.tally.recorder.ended(phase.as_str(), start);
-        if self.judge(phase, file, outcome)?.is_some() && matches!(phase, Phase::Create | Phase::Overwrite) {
+        if self.checks.success(phase.as_str(), &path, outcome)?.is_some()
+            && matches!(phase, Phase::Create | Phase::Overwrite)
+        {
             self.tally.bytes_written += body.size;
         }
         Ok(())
@@ -328,8 +309,8 @@ impl<'a, T: Target> Worker<'a, T> {
                 let files: Vec<_> = paths.into_iter().zip(range.clone().map(|file| self.body(file))).collect();
                 let outcomes = self.session.create_many(&files, FILE_MODE).await;
                 self.tally.recorder.ended("create_many", start);
-                for (file, outcome) in range.zip(outcomes) {
-                    if self.judge(phase, file, outcome)?.is_some() {
+                for ((path, _), outcome) in files.iter().zip(outcomes) {
+                    if self.checks.success("create", path, outcome)?.is_some() {
                         self.tally.bytes_written += self.shared.options.size;
                     }
                 }
@@ -337,39 +318,16 @@ impl<'a, T: Target> Worker<'a, T> {
             Phase::Stat => {
                 let outcomes = self.session.stat_many(&paths).await;
                 self.tally.recorder.ended("stat_many", start);
-                for (file, outcome) in range.zip(outcomes) {
-                    self.check_stat(file, outcome)?;
+                for (path, outcome) in paths.iter().zip(outcomes) {
+                    self.checks.stat(path, self.shared.options.size, outcome)?;
                 }
             }
             _ => {
                 let outcomes = self.session.read_many(&paths).await;
                 self.tally.recorder.ended("read_many", start);
-                for (file, outcome) in range.zip(outcomes) {
-                    let body = self.body(file);
-                    let outcome = outcome.map(|bytes| (bytes.len() as u64, check(body, &bytes)));
-                    self.check_read(file, outcome)?;
+                for ((file, path), outcome) in range.zip(&paths).zip(outcomes) {
+                    self.tally.bytes_verified += self.checks.read(path, self.body(file), outcome)?;
                 }
-            }
-        }
-        Ok(())
-    }
-
-    fn check_stat(&mut self, file: usize, outcome: Outcome<Attributes>) -> Outcome<()> {
-        let expected = Attributes { kind: Kind::File, size: self.shared.options.size };
-        match self.judge(Phase::Stat, file, outcome)? {
-            Some(found) if found != expected => {
-                self.wrong(format!("stat {}", self.path(file)), format!("{expected:?}"), format!("{found:?}"));
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    fn check_read(&mut self, file: usize, outcome: Outcome<(u64, Result<(), String>)>) -> Outcome<()> {
-        if let Some((bytes, checked)) = self.judge(Phase::Read, file, outcome)? {
-            self.tally.bytes_verified += bytes;
-            if let Err(got) = checked {
-                self.wrong(format!("read {}", self.path(file)), "the content written last", got);
             }
         }
         Ok(())
@@ -382,13 +340,13 @@ impl<'a, T: Target> Worker<'a, T> {
             let start = Instant::now();
             let outcome = self.session.list(name).await;
             self.tally.recorder.ended("list", start);
-            let Some(mut got) = self.judge(Phase::List, directory * PER_DIRECTORY, outcome)? else { continue };
+            let Some(mut got) = self.checks.success("list", name, outcome)? else { continue };
             count += got.len() as u64;
             let expected = self.names(directory);
             got.sort_unstable();
             if expected != got {
                 let (expected, got) = (format!("{} names", expected.len()), format!("{} others", got.len()));
-                self.wrong(format!("list {name}"), expected, got);
+                self.checks.wrong(format!("list {name}"), expected, got);
             }
         }
         Ok(count)
@@ -419,18 +377,5 @@ fn directory_names(directories: Directories, files: usize) -> Vec<String> {
         Directories::Small => (0..files.div_ceil(PER_DIRECTORY)).map(|directory| format!("d{directory}")).collect(),
         Directories::OnePerClient => vec!["own".to_owned()],
         Directories::Shared => vec!["shared".to_owned()],
-    }
-}
-
-/// Compares a file with the content that it must have. The error describes the difference.
-pub(crate) fn check(body: Body, bytes: &[u8]) -> Result<(), String> {
-    if bytes.len() as u64 != body.size {
-        return Err(format!("{} bytes", bytes.len()));
-    }
-    let mut content = Content::default();
-    content.write(0, body.size, body.seed);
-    match content.check(0, bytes) {
-        None => Ok(()),
-        Some(wrong) => Err(format!("byte {:#04x} at offset {}", wrong.got, wrong.offset)),
     }
 }

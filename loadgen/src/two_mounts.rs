@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use clap::ValueEnum;
+use pando_grammar::duration::{self, DAY, MILLISECOND, SECOND};
 
 use crate::content::generated;
 use crate::figures::Figures;
@@ -36,18 +37,26 @@ pub enum Row {
 }
 
 /// Options of the experiment.
-#[derive(Clone, Debug)]
+#[derive(clap::Args)]
 pub struct Options {
-    /// The paths of one directory on two mounts.
-    pub mounts: [PathBuf; 2],
+    /// A directory on one mount. The work is in a new directory below it, which is removed at the end.
+    #[arg(value_parser = pando_grammar::path::parser())]
+    first: PathBuf,
+    /// That directory on another mount.
+    #[arg(value_parser = pando_grammar::path::parser())]
+    second: PathBuf,
     /// The work to measure.
-    pub rows: Vec<Row>,
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Row::Shared, Row::Polled, Row::Loader, Row::Large])]
+    rows: Vec<Row>,
     /// Duration of each measurement of a rate.
-    pub duration: Duration,
+    #[arg(long, default_value = "4", value_parser = duration::within(SECOND, MILLISECOND..=DAY))]
+    seconds: Duration,
     /// Number of files that the loader reads.
-    pub loader_files: u64,
+    #[arg(long, default_value_t = 31_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    loader_files: u64,
     /// Number of files in the large directory. The small one has a tenth of them.
-    pub large_files: u64,
+    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(10..=100_000_000))]
+    large_files: u64,
 }
 
 /// Runs the rows, each in a new directory.
@@ -55,10 +64,10 @@ pub struct Options {
 /// # Errors
 /// The mounts show different directories, a call has failed, or a file has wrong bytes.
 pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
-    let [first, second] = &options.mounts;
+    let Options { first, second, .. } = options;
     let mut report = Report::new("two-mounts", format!("{} and {}", first.display(), second.display()), 2);
     let mut figures = Figures::default();
-    for mount in &options.mounts {
+    for mount in [first, second] {
         anyhow::ensure!(mount.is_dir(), "{} is no directory: name a directory on a mount", mount.display());
     }
     for row in &options.rows {
@@ -73,8 +82,8 @@ pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
         let began = Instant::now();
         let name = format!("{row:?}").to_lowercase();
         let files = match row {
-            Row::Shared => create::shared(&dirs, options.duration, &mut figures),
-            Row::Polled => create::polled(&dirs, options.duration, &mut figures),
+            Row::Shared => create::shared(&dirs, options.seconds, &mut figures),
+            Row::Polled => create::polled(&dirs, options.seconds, &mut figures),
             Row::Loader => loader::run(&dirs, options, &mut figures),
             Row::Large => large::run(&dirs[0], options.large_files, &mut figures),
         };

@@ -66,15 +66,12 @@ impl Recorder {
     pub fn merge(&mut self, other: Self) {
         self.sum += other.sum;
         self.longest = self.longest.max(other.longest);
-        for (name, histogram) in other.histograms {
-            match self.histograms.entry(name) {
-                std::collections::btree_map::Entry::Vacant(entry) => {
-                    entry.insert(histogram);
-                }
-                std::collections::btree_map::Entry::Occupied(mut entry) => {
-                    entry.get_mut().add(&histogram).expect("all histograms have the same bounds");
-                }
-            }
+        for (name, theirs) in other.histograms {
+            self.histograms
+                .entry(name)
+                .or_insert_with(histogram)
+                .add(&theirs)
+                .expect("all histograms have the same bounds");
         }
     }
 
@@ -95,9 +92,7 @@ impl Recorder {
         };
         self.histograms.iter().map(|(name, histogram)| ((*name).to_owned(), summary(histogram))).collect()
     }
-}
 
-impl Recorder {
     /// Returns the latency that so many percent of an operation did not exceed, in microseconds.
     pub fn percentile_us(&self, name: &str, percent: f64) -> f64 {
         self.histograms.get(name).map_or(0.0, |histogram| histogram.value_at_percentile(percent) as f64 / 1e3)

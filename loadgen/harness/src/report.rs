@@ -9,10 +9,14 @@ use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::Context as _;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::measure::{Latency, rate};
 use crate::output;
+
+/// Largest number of mismatches that a report describes.
+pub const DESCRIBED: usize = 20;
 
 /// Phase of a workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -35,7 +39,7 @@ impl PhaseReport {
 }
 
 /// Machine and build on which the workload ran.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Environment {
     /// Processors that this process may use.
     pub cores: usize,
@@ -75,7 +79,7 @@ pub struct Mismatch {
 }
 
 /// Report of a whole run.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
     /// Name of the workload: `replay`, `small-files`, `floor`, ...
     pub workload: String,
@@ -117,24 +121,14 @@ pub struct Report {
 impl Report {
     /// Creates an empty report.
     pub fn new(workload: &str, target: String, clients: usize) -> Self {
+        let environment = Environment::here();
         Self {
             workload: workload.to_owned(),
             target,
             clients,
-            seconds: 0.0,
-            mismatches: 0,
-            operations: 0,
-            ops_per_s: 0.0,
-            bytes_verified: 0,
-            bytes_written: 0,
-            interrupted: false,
-            latencies_us: BTreeMap::new(),
-            phases: Vec::new(),
-            first_mismatches: Vec::new(),
-            environment: Environment::here(),
-            mds_rss_bytes: None,
+            environment,
             rss_bytes: rss_bytes("self"),
-            extra: BTreeMap::new(),
+            ..Self::default()
         }
     }
 
@@ -143,6 +137,26 @@ impl Report {
         self.seconds = self.phases.iter().map(|phase| phase.seconds).sum();
         self.operations = self.phases.iter().map(|phase| phase.operations).sum();
         self.ops_per_s = rate(self.operations, self.seconds);
+    }
+
+    /// Adds the bytes and the mismatches of another run. Phases and latencies are left to the caller.
+    pub fn add_counts(&mut self, part: &Self) {
+        self.bytes_verified += part.bytes_verified;
+        self.bytes_written += part.bytes_written;
+        self.mismatches += part.mismatches;
+        self.first_mismatches.extend_from_slice(&part.first_mismatches);
+        self.first_mismatches.truncate(DESCRIBED);
+        self.interrupted |= part.interrupted;
+    }
+
+    /// Sets a field of this workload.
+    pub fn set(&mut self, name: &str, value: impl Serialize) {
+        self.extra.insert(name.to_owned(), serde_json::json!(value));
+    }
+
+    /// Returns a field of this workload, or the default if there is no such field of this type.
+    pub fn get<T: DeserializeOwned + Default>(&self, name: &str) -> T {
+        self.extra.get(name).and_then(|value| T::deserialize(value).ok()).unwrap_or_default()
     }
 
     /// Writes the JSON form.
@@ -162,44 +176,45 @@ impl Report {
     pub fn print(&self) {
         let mut out = std::io::stdout().lock();
         // The reader may close the pipe early.
-        let _ = out.write_all(self.table().as_bytes());
+        let _ = out.write_all(self.to_string().as_bytes());
     }
 
     /// Returns the workload, its target and the number of clients.
     pub fn heading(&self) -> String {
         format!("{} on {}, {}", self.workload, self.target, counted(self.clients, "client"))
     }
+}
 
-    /// Returns the table as text.
-    pub fn table(&self) -> String {
-        use std::fmt::Write as _;
-        let mut out = String::new();
-        let mut line = |text: fmt::Arguments<'_>| {
-            let _ = writeln!(out, "{text}");
-        };
-        line(format_args!("{}", self.heading()));
+/// The table for people.
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.heading())?;
         let names = self.latencies_us.keys().chain(self.phases.iter().map(|phase| &phase.name));
         let width = names.map(|name| name.chars().count()).max().unwrap_or(0).max(12);
         if !self.latencies_us.is_empty() {
-            line(format_args!(
+            writeln!(
+                f,
                 "{:<width$} {:>11} {:>11} {:>11} {:>11} {:>11}",
                 "operation", "count", "p50 us", "p90 us", "p99 us", "max us"
-            ));
+            )?;
         }
         for (name, l) in &self.latencies_us {
-            line(format_args!(
+            writeln!(
+                f,
                 "{name:<width$} {:>11} {:>11.1} {:>11.1} {:>11.1} {:>11.1}",
                 l.count, l.p50, l.p90, l.p99, l.max
-            ));
+            )?;
         }
         for phase in &self.phases {
-            line(format_args!(
+            writeln!(
+                f,
                 "{:<width$} {:>11} operations in {:>8.2} s: {:>9.0} /s",
                 phase.name, phase.operations, phase.seconds, phase.ops_per_s
-            ));
+            )?;
         }
         let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-        line(format_args!(
+        writeln!(
+            f,
             "{:<width$} {:>11} operations in {:>8.2} s: {:>9.0} /s; {:.1} MiB read and compared, {:.1} MiB written",
             "all",
             self.operations,
@@ -207,21 +222,21 @@ impl Report {
             self.ops_per_s,
             mib(self.bytes_verified),
             mib(self.bytes_written)
-        ));
+        )?;
         if let Some(rss) = self.mds_rss_bytes {
-            line(format_args!("memory of the metadata server: {:.0} MiB", mib(rss)));
+            writeln!(f, "memory of the metadata server: {:.0} MiB", mib(rss))?;
         }
         for m in &self.first_mismatches {
-            line(format_args!(
+            writeln!(
+                f,
                 "MISMATCH client {} line {}: {}: expected {}, got {}",
                 m.client, m.line, m.operation, m.expected, m.got
-            ));
+            )?;
         }
         if self.interrupted {
-            line(format_args!("INTERRUPTED: the target was gone before the end"));
+            writeln!(f, "INTERRUPTED: the target was gone before the end")?;
         }
-        line(format_args!("mismatches: {}", self.mismatches));
-        out
+        writeln!(f, "mismatches: {}", self.mismatches)
     }
 }
 

@@ -8,13 +8,13 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use pando_local_cluster::EngineKind;
 
-use super::inline_limit::InlineLimitArgs;
-use super::ranks::{ExperimentCommand, MultiMdsArgs, RenameArgs};
+use super::ranks::ExperimentCommand;
 use super::{Command, FloorArgs, ReplayArgs, SmallFilesArgs, TargetArgs, TargetName};
-use crate::output;
 use crate::ranks::chaos::Kind;
+use crate::ranks::{multi_mds, rename};
 use crate::small_files::Phase;
 use crate::trace::PhaseName;
+use crate::{inline_limit, output};
 
 /// Options of a cluster in this process.
 const CLUSTER: [&str; 8] = ["mons", "osds", "replicas", "engine", "engines", "mds_cache_mib", "inline_limit", "data"];
@@ -157,7 +157,7 @@ fn floor(args: &FloorArgs, given: &Given<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn multi_mds(args: &MultiMdsArgs, given: &Given<'_>) -> anyhow::Result<()> {
+fn multi_mds(args: &multi_mds::Options, given: &Given<'_>) -> anyhow::Result<()> {
     in_order(&args.phases)?;
     begins_with(args.phases.first() == Some(&PhaseName::ALL[0]), PhaseName::ALL[0].as_str(), &TargetName::Embedded)?;
     ensure!(
@@ -167,7 +167,7 @@ fn multi_mds(args: &MultiMdsArgs, given: &Given<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn inline_limit(args: &InlineLimitArgs, given: &Given<'_>) -> anyhow::Result<()> {
+fn inline_limit(args: &inline_limit::Options, given: &Given<'_>) -> anyhow::Result<()> {
     if let Some(option) = given.first(&["mds_cache_mib", "inline_limit"]) {
         bail!("the experiment sets {option} itself: use --budgets and --limits");
     }
@@ -176,8 +176,8 @@ fn inline_limit(args: &InlineLimitArgs, given: &Given<'_>) -> anyhow::Result<()>
     Ok(())
 }
 
-fn rename(args: &RenameArgs, given: &Given<'_>) -> anyhow::Result<()> {
-    let RenameArgs { entries, flat, warm, .. } = args;
+fn rename(args: &rename::Options, given: &Given<'_>) -> anyhow::Result<()> {
+    let rename::Options { entries, flat, warm, .. } = args;
     ensure!(
         !given.has("flat") || flat < entries,
         "--flat {flat}: the big directory has {entries} entries only, one of them the flat one"

@@ -1,7 +1,6 @@
 //! Options of `torture`.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum as _};
@@ -47,14 +46,11 @@ pub(super) struct TortureArgs {
     /// After a failed check, leaves the cluster and the fault as they are until Ctrl-C.
     #[arg(long)]
     hold: bool,
-    /// Writes the report as JSON at the end of the run.
-    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
-    json: Option<PathBuf>,
 }
 
 impl TortureArgs {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        let report = pando_torture::run(&pando_torture::Options {
+    pub(super) fn run(self) -> anyhow::Result<crate::report::Report> {
+        pando_torture::run(&pando_torture::Options {
             duration: self.minutes,
             seed: self.seed,
             faults: if self.no_faults { Vec::new() } else { self.faults },
@@ -66,7 +62,6 @@ impl TortureArgs {
             is_secured: self.secure,
             has_all_features: self.all_features,
             holds_after_failure: self.hold,
-        })?;
-        super::publish(&report, self.json.as_deref())
+        })
     }
 }

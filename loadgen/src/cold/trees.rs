@@ -96,7 +96,7 @@ impl Dataset {
 
     /// Stores the files in a cluster.
     pub fn create(&self, mons: &str) -> anyhow::Result<()> {
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        loadgen_harness::runtime::Runtime::new()?.block_on(async {
             let client = pando_client::Client::connect([mons]).await?;
             let top = Path::new("/").join(self.top());
             client.create_dir(&top).await?;

@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use pando_grammar::duration::{self, DAY, SECOND};
+use pando_grammar::size;
 use pando_proto::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::usage::{self, OsdBytes, ratio_text};
 use super::worker::{PIECE_BYTES, Worker};
-use super::{Clients, MIB, Run, figures_of};
+use super::{DataArgs, MIB, Run};
 use crate::measure::rate;
 use crate::report::Report;
 use crate::report::chart::{self, Series};
@@ -21,13 +23,17 @@ const LEVELS: u64 = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Sizes of a run.
+#[derive(clap::Args)]
 pub struct Options {
-    /// The clients.
-    pub clients: Clients,
+    /// Number of clients. Each has one write in flight.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    clients: u32,
     /// Size of the files.
-    pub file_bytes: u64,
-    /// A client stops when all its files were refused for this time.
-    pub patience: Duration,
+    #[arg(long, default_value_t = 8, value_parser = size::within(size::MIB, 1..=1 << 16))]
+    file_mib: u64,
+    /// The target counts as full when it has refused all files of a client for this time.
+    #[arg(long, default_value = "10", value_parser = duration::within(SECOND, Duration::ZERO..=DAY))]
+    patience_seconds: Duration,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -38,11 +44,6 @@ struct Round {
     mib_per_s_by_level: Vec<f64>,
     osds: Vec<OsdBytes>,
     fullest_to_emptiest: Option<f64>,
-}
-
-#[derive(Default, Serialize, Deserialize)]
-struct Figures {
-    rounds: Vec<Round>,
 }
 
 fn seed_of<S: Session>(worker: &Worker<'_, S>, round: u64, file: u64) -> u64 {
@@ -56,7 +57,8 @@ async fn write_files<S: Session>(worker: &mut Worker<'_, S>, round: u64, options
     loop {
         let name = count.to_string();
         let noted = std::mem::take(&mut worker.tally.writes);
-        let written = worker.write_file(&name, seed_of(worker, round, count), options.file_bytes, PIECE_BYTES).await;
+        let written =
+            worker.write_file(&name, seed_of(worker, round, count), options.file_mib << 20, PIECE_BYTES).await;
         // Only the bytes of complete files count.
         let of_file = std::mem::replace(&mut worker.tally.writes, noted);
         match written {
@@ -70,7 +72,7 @@ async fn write_files<S: Session>(worker: &mut Worker<'_, S>, round: u64, options
                     Err(failure) if failure.errno != Errno::ENOENT => return Err(failure),
                     _ => {}
                 }
-                if refused_since.get_or_insert_with(Instant::now).elapsed() >= options.patience {
+                if refused_since.get_or_insert_with(Instant::now).elapsed() >= options.patience_seconds {
                     return Ok(count);
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -103,8 +105,8 @@ fn rates_by_level(writes: &[(f64, u64)]) -> Vec<f64> {
 ///
 /// # Errors
 /// A call of the target has failed with another error than ENOSPC.
-pub fn run<T: Target>(target: &T, options: &Options) -> anyhow::Result<Report> {
-    let mut run = Run::begin("fill", target, options.clients)?;
+pub fn run<T: Target>(target: &T, options: &Options, common: &DataArgs) -> anyhow::Result<Report> {
+    let mut run = Run::begin("fill", target, common.clients(options.clients))?;
     let mut rounds = Vec::new();
     for round in 0..ROUNDS {
         let written = run.phase("write", async |worker| write_files(worker, round, options).await)?;
@@ -113,7 +115,7 @@ pub fn run<T: Target>(target: &T, options: &Options) -> anyhow::Result<Report> {
         run.phase("read", async |worker| {
             for file in 0..written.results[worker.number] {
                 let seed = seed_of(worker, round, file);
-                worker.verify(&file.to_string(), options.file_bytes, PIECE_BYTES, |_| seed).await?;
+                worker.verify(&file.to_string(), options.file_mib << 20, PIECE_BYTES, |_| seed).await?;
             }
             Ok(())
         })?;
@@ -125,12 +127,12 @@ pub fn run<T: Target>(target: &T, options: &Options) -> anyhow::Result<Report> {
             osds,
         });
     }
-    run.end(Figures { rounds })
+    run.end(serde_json::json!({"rounds": rounds}))
 }
 
 /// Returns the result for people.
 pub fn page(report: &Report) -> Page {
-    let Figures { rounds } = figures_of(report);
+    let rounds: Vec<Round> = report.get("rounds");
     let levels: Vec<String> = (1..=LEVELS).map(|level| format!("{} %", level * 100 / LEVELS)).collect();
     let mut rows = Vec::new();
     let mut series = Vec::new();

@@ -3,11 +3,14 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use pando_grammar::duration::{self, DAY, MILLISECOND, SECOND};
+use pando_grammar::size::{self, KIB, MIB};
+use pando_local_cluster::EngineKind;
 use serde::{Deserialize, Serialize};
 
 use super::usage::{self, DiskCounter, ratio_text};
 use super::worker::{PIECE_BYTES, Worker};
-use super::{Clients, Run, figures_of};
+use super::{Clients, DataArgs, Run};
 use crate::measure::rate;
 use crate::random::Random;
 use crate::report::Report;
@@ -22,15 +25,23 @@ const PERCENTILES: [f64; 6] = [50.0, 90.0, 99.0, 99.9, 99.99, 100.0];
 const PERCENTILE_NAMES: [&str; 6] = ["p50", "p90", "p99", "p99.9", "p99.99", "max"];
 
 /// Sizes of a run.
+#[derive(clap::Args)]
 pub struct Options {
-    /// The clients.
-    pub clients: Clients,
+    /// Number of writes in flight. They share one connection, and each has its own file.
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    clients: u32,
     /// Size of each client's file.
-    pub file_bytes: u64,
+    #[arg(long, default_value_t = 16, value_parser = size::within(MIB, 1..=1 << 16))]
+    file_mib: u64,
     /// Size of one write.
-    pub block_bytes: u64,
+    #[arg(long, default_value_t = 4, value_parser = size::within(KIB, 1..=1024))]
+    block_kib: u64,
     /// Duration of the random writes.
-    pub duration: Duration,
+    #[arg(long, default_value = "20", value_parser = duration::within(SECOND, MILLISECOND..=DAY))]
+    seconds: Duration,
+    /// Runs once with each of these engines, on a cluster in this process.
+    #[arg(long, value_delimiter = ',', conflicts_with = "engine")]
+    pub(crate) engines: Vec<EngineKind>,
 }
 
 /// The result on one target.
@@ -43,22 +54,18 @@ struct Row {
     disk_bytes_per_byte: Option<f64>,
 }
 
-#[derive(Default, Serialize, Deserialize)]
-struct Figures {
-    rows: Vec<Row>,
-}
-
 /// Overwrites blocks. Returns the seed of the last content of each.
 async fn overwrite<S: Session>(worker: &mut Worker<'_, S>, options: &Options) -> Outcome<HashMap<u64, u64>> {
     let mut file = worker.open(FILE, OpenFlags::WRITE).await?;
     let mut random = Random::new(worker.seed_of(u64::MAX));
     let mut seeds = HashMap::new();
-    let end = Instant::now() + options.duration;
+    let block_bytes = options.block_kib << 10;
+    let end = Instant::now() + options.seconds;
     for number in (1..).take_while(|_| Instant::now() < end) {
-        let block = random.below(options.file_bytes / options.block_bytes);
+        let block = random.below((options.file_mib << 20) / block_bytes);
         let seed = worker.seed_of(number);
         let began = Instant::now();
-        worker.write(&mut file, seed, block * options.block_bytes..(block + 1) * options.block_bytes).await?;
+        worker.write(&mut file, seed, block * block_bytes..(block + 1) * block_bytes).await?;
         worker.session.sync(&mut file).await?;
         worker.tally.latencies.ended(OPERATION, began);
         seeds.insert(block, seed);
@@ -71,8 +78,10 @@ async fn overwrite<S: Session>(worker: &mut Worker<'_, S>, options: &Options) ->
 ///
 /// # Errors
 /// A call of the target has failed.
-pub fn run<T: Target>(target: &T, options: &Options) -> anyhow::Result<Report> {
-    let Options { clients, file_bytes, block_bytes, .. } = *options;
+pub fn run<T: Target>(target: &T, options: &Options, common: &DataArgs) -> anyhow::Result<Report> {
+    let file_bytes = options.file_mib << 20;
+    let block_bytes = options.block_kib << 10;
+    let clients = Clients { share_connection: true, ..common.clients(options.clients) };
     let mut run = Run::begin("random-write", target, clients)?;
     run.phase("prepare", async |worker| worker.write_file(FILE, worker.seed_of(0), file_bytes, PIECE_BYTES).await)?;
     usage::settle(target)?;
@@ -90,17 +99,14 @@ pub fn run<T: Target>(target: &T, options: &Options) -> anyhow::Result<Report> {
         let seeds = &written.results[worker.number];
         worker.verify(FILE, file_bytes, block_bytes, |block| seeds.get(&block).copied().unwrap_or(first)).await
     })?;
-    run.end(Figures { rows: vec![row] })
+    run.end(serde_json::json!({"rows": [row]}))
 }
 
 /// Adds the run on another target to a report. The latencies of the report stay those of the first run.
 pub fn join(mut report: Report, other: Report) -> Report {
-    let rows = [&report, &other].into_iter().flat_map(|run| figures_of::<Figures>(run).rows).collect::<Vec<_>>();
-    report.extra.insert("rows".to_owned(), serde_json::json!(rows));
-    report.mismatches += other.mismatches;
-    report.first_mismatches.extend(other.first_mismatches);
-    report.bytes_written += other.bytes_written;
-    report.bytes_verified += other.bytes_verified;
+    let rows = [&report, &other].into_iter().flat_map(|run| run.get::<Vec<Row>>("rows")).collect::<Vec<_>>();
+    report.set("rows", rows);
+    report.add_counts(&other);
     report.phases.extend(other.phases);
     report.sum_up();
     report
@@ -108,7 +114,7 @@ pub fn join(mut report: Report, other: Report) -> Report {
 
 /// Returns the result for people.
 pub fn page(report: &Report) -> Page {
-    let Figures { rows } = figures_of(report);
+    let rows: Vec<Row> = report.get("rows");
     let cells = |row: &Row| {
         let start = [row.target.clone(), format!("{:.0}", row.writes_per_s)];
         start

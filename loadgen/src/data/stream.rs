@@ -1,10 +1,11 @@
 //! Workload `stream`: each client writes one large file and syncs it, as `dd conv=fdatasync` does.
 
+use pando_grammar::size::{self, KIB};
 use serde::{Deserialize, Serialize};
 
 use super::usage::{self, DiskCounter, OsdBytes, ratio_text};
 use super::worker::PIECE_BYTES;
-use super::{Clients, MIB, Run, figures_of};
+use super::{DataArgs, MIB, Run};
 use crate::measure::rate;
 use crate::report::Report;
 use crate::report::chart::{self, Curve};
@@ -16,13 +17,17 @@ const FILE: &str = "stream";
 const MAX_POINTS: f64 = 60.0;
 
 /// Sizes of a run.
+#[derive(clap::Args)]
 pub struct Options {
-    /// The clients.
-    pub clients: Clients,
+    /// Number of clients. Each has one write in flight.
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    clients: u32,
     /// Size of each client's file.
-    pub file_bytes: u64,
+    #[arg(long, default_value_t = 128, value_parser = size::within(size::MIB, 1..=1 << 30))]
+    file_mib: u64,
     /// Size of one write.
-    pub block_bytes: u64,
+    #[arg(long, default_value_t = 1024, value_parser = size::within(KIB, 1..=64 << 10))]
+    block_kib: u64,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -54,9 +59,10 @@ fn rate_over_time(writes: &[(f64, u64)], seconds: f64) -> Vec<(f64, f64)> {
 ///
 /// # Errors
 /// A call of the target has failed.
-pub fn run<T: Target>(target: &T, options: &Options) -> anyhow::Result<Report> {
-    let Options { clients, file_bytes, block_bytes } = *options;
-    let mut run = Run::begin("stream", target, clients)?;
+pub fn run<T: Target>(target: &T, options: &Options, common: &DataArgs) -> anyhow::Result<Report> {
+    let file_bytes = options.file_mib << 20;
+    let block_bytes = options.block_kib << 10;
+    let mut run = Run::begin("stream", target, common.clients(options.clients))?;
     let disks = DiskCounter::now();
     let written =
         run.phase("write", async |worker| worker.write_file(FILE, worker.seed_of(0), file_bytes, block_bytes).await)?;
@@ -78,7 +84,7 @@ pub fn run<T: Target>(target: &T, options: &Options) -> anyhow::Result<Report> {
 
 /// Returns the result for people.
 pub fn page(report: &Report) -> Page {
-    let figures: Figures = figures_of(report);
+    let figures: Figures = serde_json::from_value(report.extra.clone().into_iter().collect()).unwrap_or_default();
     let row = vec![
         format!("{:.0}", report.bytes_written as f64 / MIB),
         format!("{:.0}", figures.write_mib_per_s),

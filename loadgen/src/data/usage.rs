@@ -43,7 +43,7 @@ pub(super) fn fullest_to_emptiest(osds: &[OsdBytes]) -> Option<f64> {
 pub(super) fn draw_osds(page: &mut Page, osds: &[OsdBytes]) {
     if !osds.is_empty() {
         let columns: Vec<_> = osds.iter().map(|osd| (osd.osd.to_string(), osd.held_bytes as f64 / MIB)).collect();
-        page.heading("Data on each OSD").picture(&chart::bars(&columns, "OSD", "MiB"));
+        page.heading("Data on each OSD").picture(&chart::bars(&columns, "OSD", "MiB", false));
     }
 }
 

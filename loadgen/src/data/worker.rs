@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::content::{self, mix};
 use crate::measure::Recorder;
-use crate::replay::Mismatches;
-use crate::report::Mismatch;
+use crate::mismatches::{Checks, Mismatches};
 use crate::target::{Outcome, Session};
 use crate::trace::OpenFlags;
 
@@ -39,7 +38,7 @@ pub(super) struct Worker<'r, S> {
     pub number: usize,
     pub tally: Tally,
     seed: u64,
-    mismatches: &'r Mismatches,
+    checks: Checks<'r>,
 }
 
 fn pieces(size: u64, piece_bytes: u64) -> impl Iterator<Item = Range<u64>> {
@@ -48,7 +47,7 @@ fn pieces(size: u64, piece_bytes: u64) -> impl Iterator<Item = Range<u64>> {
 
 impl<'r, S: Session> Worker<'r, S> {
     pub fn new(session: S, number: usize, seed: u64, mismatches: &'r Mismatches) -> Self {
-        Self { session, number, tally: Tally::default(), seed: mix(seed, number as u64), mismatches }
+        Self { session, number, tally: Tally::default(), seed: mix(seed, number as u64), checks: mismatches.of(number) }
     }
 
     /// Returns the seed of the content with this number. Each client has its own.
@@ -93,7 +92,7 @@ impl<'r, S: Session> Worker<'r, S> {
         let mut file = self.open(name, OpenFlags::READ).await?;
         let found_size = self.session.stat_handle(&mut file).await?.size;
         if found_size != size {
-            self.mismatch(format!("size of {name}"), size.to_string(), found_size.to_string());
+            self.checks.wrong(format!("size of {name}"), size.to_string(), found_size.to_string());
         }
         for piece in pieces(size, PIECE_BYTES.next_multiple_of(block_bytes)) {
             let mut expected = vec![0; (piece.end - piece.start) as usize];
@@ -107,14 +106,10 @@ impl<'r, S: Session> Worker<'r, S> {
             if found != expected {
                 let at = (0..expected.len()).find(|at| found.get(*at) != expected.get(*at)).unwrap_or(expected.len());
                 let [wanted, got] = [&expected[..], found].map(|bytes| format!("{:?}", bytes.get(at)));
-                self.mismatch(format!("byte {} of {name}", piece.start + at as u64), wanted, got);
+                self.checks.wrong(format!("byte {} of {name}", piece.start + at as u64), wanted, got);
             }
         }
         self.session.close(file).await
-    }
-
-    pub fn mismatch(&self, operation: String, expected: String, got: String) {
-        self.mismatches.add(Mismatch { client: self.number, line: 0, operation, expected, got });
     }
 
     pub async fn remove_files(&mut self) -> Outcome<()> {

@@ -13,40 +13,25 @@ use pando_proto::{MAX_MESSAGE_BYTES, Rank};
 use pando_rpc::pipe::{self, Pipe};
 use pando_rpc::{Net, TcpNet};
 
-use super::{Figure, Options, SIZE, Turn};
+use super::{Counted, SIZE, Turn};
 use crate::content::generated;
-use crate::measure::Recorder;
 
 /// Limits of a stream with one request in flight.
 const QUEUE: usize = 64;
 
-pub(super) fn measure(
-    mons: &str,
-    options: &Options,
-    figure: &mut Figure,
-    recorder: &mut Recorder,
-) -> anyhow::Result<()> {
-    let turn = Turn::new(options);
-    let one = &turn;
-    turn.run(figure, recorder, |client| async move {
-        let stream = Stream::open(mons).await?;
-        let payload = Bytes::from(generated(client as u64, 0, SIZE));
-        one.barrier.wait().await;
-        let mut recorder = Recorder::default();
-        let start = Instant::now();
-        for id in 1_u64.. {
-            let began = Instant::now();
-            let reply = stream.pipe.call(id, payload.clone()).await?;
-            recorder.ended("echo", began);
-            anyhow::ensure!(reply == payload, "the echo brought other bytes");
-            if start.elapsed() >= one.limit {
-                break;
-            }
-        }
-        let took = start.elapsed();
-        stream.close().await?;
-        Ok((recorder, took))
-    })
+pub(super) async fn measure(mons: &str, client: usize, turn: &Turn) -> Counted {
+    let stream = Stream::open(mons).await?;
+    let payload = Bytes::from(generated(client as u64, 0, SIZE));
+    let echoing = turn.repeat(async |number, recorder| {
+        let began = Instant::now();
+        let reply = stream.pipe.call(number + 1, payload.clone()).await?;
+        recorder.ended("echo", began);
+        anyhow::ensure!(reply == payload, "the echo brought other bytes");
+        Ok(())
+    });
+    let counted = echoing.await?;
+    stream.mon.end_session(stream.client, false).await?;
+    Ok(counted)
 }
 
 struct Stream {
@@ -85,10 +70,5 @@ impl Stream {
             }
         });
         Ok(Self { pipe, mon, client })
-    }
-
-    async fn close(self) -> anyhow::Result<()> {
-        self.mon.end_session(self.client, false).await?;
-        Ok(())
     }
 }

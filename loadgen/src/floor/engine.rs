@@ -16,7 +16,6 @@ use pando_proto::ids::METADATA_POOL;
 use super::{Figure, Options, SIZE, Turn};
 use crate::content::generated;
 use crate::leftovers::Scratch;
-use crate::measure::Recorder;
 
 /// Sizes of the other values of a create: inodes of file and directory, dentry, completed request, fence.
 const INODE: usize = 120;
@@ -52,7 +51,6 @@ impl Store {
         turn: u32,
         size: u64,
         figure: &mut Figure,
-        recorder: &mut Recorder,
     ) -> anyhow::Result<()> {
         let (limit, start) = (Turn::new(options).limit, Instant::now());
         let mut file = u64::from(turn) << 40 | 1 << 39;
@@ -61,7 +59,7 @@ impl Store {
             file += size;
             let began = Instant::now();
             self.engine.commit(&batch)?;
-            recorder.ended("synced_commit", began);
+            figure.latencies.ended("synced_commit", began);
             figure.operations += size;
         }
         figure.seconds += start.elapsed().as_secs_f64();
@@ -69,54 +67,25 @@ impl Store {
     }
 
     /// Measures as many submitters as clients, each with one create in flight.
-    pub(super) fn measure_grouped(
-        &self,
-        options: &Options,
-        turn: u32,
-        figure: &mut Figure,
-        recorder: &mut Recorder,
-    ) -> anyhow::Result<()> {
-        let limit = Turn::new(options).limit;
-        let runtime = Runtime::new()?;
-        let (one, seconds) = runtime.block_on(async {
-            let commit = GroupCommit::threaded(Arc::clone(&self.engine), Limits::default(), ReadCounter::default())?;
-            let start = Instant::now();
-            let mut submitters: FuturesUnordered<_> =
-                (0..options.clients).map(|client| submit(&commit, client as u64, turn, start, limit)).collect();
-            let mut recorder = Recorder::default();
-            while let Some(outcome) = submitters.next().await {
-                recorder.merge(outcome?);
-            }
-            let seconds = start.elapsed().as_secs_f64();
-            drop(submitters);
+    pub(super) fn measure_grouped(&self, options: &Options, number: u32, figure: &mut Figure) -> anyhow::Result<()> {
+        let turn = Turn::new(options);
+        Runtime::new()?.block_on(async {
+            let commit = &GroupCommit::threaded(Arc::clone(&self.engine), Limits::default(), ReadCounter::default())?;
+            let submit = |client| {
+                turn.repeat(async move |file, recorder| {
+                    let transaction = create(client, u64::from(number) << 40 | file);
+                    let began = Instant::now();
+                    commit.submit(transaction).await?;
+                    recorder.ended("grouped_commit", began);
+                    Ok(())
+                })
+            };
+            let submitters: FuturesUnordered<_> = (0..options.clients as u64).map(submit).collect();
+            figure.add(submitters.collect().await)?;
             commit.close().await;
-            anyhow::Ok((recorder, seconds))
-        })?;
-        figure.operations += one.total();
-        figure.seconds += seconds;
-        recorder.merge(one);
-        Ok(())
+            Ok(())
+        })
     }
-}
-
-async fn submit(
-    commit: &GroupCommit,
-    client: u64,
-    turn: u32,
-    start: Instant,
-    limit: std::time::Duration,
-) -> anyhow::Result<Recorder> {
-    let mut recorder = Recorder::default();
-    for file in 0_u64.. {
-        let transaction = create(client, u64::from(turn) << 40 | file);
-        let began = Instant::now();
-        commit.submit(transaction).await?;
-        recorder.ended("grouped_commit", began);
-        if start.elapsed() >= limit {
-            break;
-        }
-    }
-    Ok(recorder)
 }
 
 /// Returns the changes that the creation of a file of 1 KiB writes.

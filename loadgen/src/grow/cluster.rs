@@ -72,13 +72,13 @@ impl<'o> Cluster<'o> {
 
     fn launch(&self, daemon: Daemon) -> Launch {
         let dir = self.dir.path().join(daemon.name());
-        let cache = |launch: Launch, bytes: u64| launch.option("--cache-bytes", bytes.to_string());
+        let cache = |launch: Launch, mib: u64| launch.option("--cache-bytes", (mib << 20).to_string());
         match daemon {
             Daemon::Mon => Launch::mon().option("--listen", &self.mons).option("--data-dir", dir),
             Daemon::Osd(_) => {
-                cache(Launch::osd(&self.mons, &daemon.name()), self.options.osd_cache_bytes).option("--data-dir", dir)
+                cache(Launch::osd(&self.mons, &daemon.name()), self.options.osd_cache_mib).option("--data-dir", dir)
             }
-            Daemon::Rank(rank) => cache(Launch::rank(&self.mons, rank), self.options.mds_cache_bytes),
+            Daemon::Rank(rank) => cache(Launch::rank(&self.mons, rank), self.options.mds_cache_mib),
         }
     }
 

@@ -9,7 +9,7 @@ use pando_client::Client;
 
 use super::Options;
 use super::tree::{self, Directory, PACKAGE_FILES};
-use crate::report::Mismatch;
+use crate::mismatches::Mismatches;
 use crate::{network, progress};
 
 /// Longest time for a call, with all retries.
@@ -39,14 +39,14 @@ impl Work {
 pub struct Tally {
     /// Bytes of the files that were written or read.
     pub bytes: Cell<u64>,
-    pub mismatches: RefCell<Vec<Mismatch>>,
+    pub mismatches: Mismatches,
 }
 
 impl Tally {
     fn check(&self, operation: String, is_right: bool, expected: usize, got: usize) {
         if !is_right {
             let [expected, got] = [expected, got].map(|count| format!("a length of {count}"));
-            self.mismatches.borrow_mut().push(Mismatch { client: 0, line: 0, operation, expected, got });
+            self.mismatches.of(0).wrong(operation, expected, got);
         }
     }
 }
@@ -90,7 +90,7 @@ async fn create(
     } else {
         client.create_dir(&directory.path).await?;
     }
-    let files = directory.files.clone().map(|file| (directory.path_of(file), tree::content(file, options.file_bytes)));
+    let files = directory.files.clone().map(|file| (directory.path_of(file), tree::content(file, options.size)));
     let files: Vec<_> = files.collect();
     tally.bytes.update(|bytes| bytes + files.iter().map(|(_, content)| content.len() as u64).sum::<u64>());
     Ok(client.write_many(files).await.into_iter().collect::<Result<(), _>>()?)
@@ -100,7 +100,7 @@ async fn read(client: &Client, directory: &Directory, options: &Options, tally: 
     let paths: Vec<_> = directory.files.clone().map(|file| directory.path_of(file)).collect();
     for ((file, path), got) in directory.files.clone().zip(&paths).zip(client.read_many(&paths).await) {
         let got = got?;
-        let expected = tree::content(file, options.file_bytes);
+        let expected = tree::content(file, options.size);
         tally.bytes.update(|bytes| bytes + got.len() as u64);
         tally.check(format!("other bytes in {path}"), got == expected, expected.len(), got.len());
     }

@@ -9,12 +9,13 @@ use super::Options;
 use super::counters::{Counters, disk_bytes};
 use super::files::Tree;
 use super::steps::{Step, Work};
-use crate::replay::{self, DESCRIBED, Mismatches};
-use crate::report::{PhaseReport, Report};
+use crate::mismatches::Mismatches;
+use crate::replay;
+use crate::report::Report;
 use crate::target::Target as _;
 use crate::target::embedded::Embedded;
 use crate::target::pando::Pando;
-use crate::trace::PhaseName;
+use crate::trace::{PhaseName, Trace};
 
 /// Files of the packages at scale 1.
 const PACKAGE_FILES: f64 = 4000.0;
@@ -68,19 +69,13 @@ impl Workload {
     }
 
     fn tree(self, options: &Options) -> Tree {
-        let count = |number: f64| ((number * options.scale).round() as usize).max(1);
+        let count = |number: f64| ((number * options.scale()).round() as usize).max(1);
         match self {
             Self::Kernel => Tree::default(),
             Self::Packages => Tree::packages(count(PACKAGE_FILES), options.seed),
             Self::Images => Tree::images(count(IMAGES), options.seed),
             Self::Logs => Tree::logs(count(LOGS), options.seed),
         }
-    }
-}
-
-impl std::fmt::Display for Workload {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 
@@ -124,15 +119,16 @@ pub struct Row {
 /// Errors: the cluster does not start, or does not answer.
 pub(super) fn run(
     options: &Options,
+    trace: &Trace,
     (workload, budget_mib, limit_kib): (Workload, u64, u64),
     report: &mut Report,
 ) -> anyhow::Result<Row> {
     let cluster = Embedded::start(ClusterOptions {
         inline_limit: Some(limit_kib << 10),
         mds_cache_bytes: budget_mib << 20,
-        ..options.cluster.clone()
+        ..options.common.cluster.options()
     })?;
-    let cell = Cell { options, workload, target: Pando::new(cluster.mons()), tree: workload.tree(options) };
+    let cell = Cell { options, trace, workload, target: Pando::new(cluster.mons()), tree: workload.tree(options) };
     let rank = cluster.rank_address().context("the cluster has no rank")?;
     let runtime = Runtime::new()?;
     let counters = || runtime.block_on(Counters::read(&rank));
@@ -165,23 +161,15 @@ pub(super) fn run(
         disk_bytes_written,
         operations: written.operations + used.operations,
     };
-    add(report, written);
-    add(report, used);
+    // Phases are added up by workload, elsewhere.
+    report.add_counts(&written);
+    report.add_counts(&used);
     Ok(row)
-}
-
-/// Adds a part of the experiment to the report of the whole. Phases are added up by workload, elsewhere.
-fn add(report: &mut Report, part: Report) {
-    report.bytes_verified += part.bytes_verified;
-    report.bytes_written += part.bytes_written;
-    report.mismatches += part.mismatches;
-    report.first_mismatches.extend(part.first_mismatches);
-    report.first_mismatches.truncate(DESCRIBED);
-    report.interrupted |= part.interrupted;
 }
 
 struct Cell<'a> {
     options: &'a Options,
+    trace: &'a Trace,
     workload: Workload,
     target: Pando,
     tree: Tree,
@@ -204,14 +192,14 @@ impl Cell<'_> {
 
     fn replay(&self, phases: &[PhaseName]) -> anyhow::Result<Report> {
         let options = replay::Options {
-            clients: ((REPLAYS * self.options.scale).round() as usize).max(1),
-            threads: self.options.threads,
+            clients: ((REPLAYS * self.options.scale()).round() as usize).max(1),
+            threads: self.options.common.threads(),
             phases: phases.to_vec(),
             seed: self.options.seed,
             keep_roots: true,
             ..replay::Options::default()
         };
-        replay::run(&self.target, &self.options.trace, &options)
+        replay::run(&self.target, self.trace, &options)
     }
 
     fn run(&self, steps: &[Step]) -> anyhow::Result<Report> {
@@ -219,17 +207,14 @@ impl Cell<'_> {
         let work = Work {
             target: &self.target,
             tree: &self.tree,
-            clients: self.options.clients,
-            threads: self.options.threads,
+            clients: self.options.clients as usize,
+            threads: self.options.common.threads(),
             seed: self.options.seed,
             mismatches: &mismatches,
         };
-        let mut report = Report::new("inline-limit", self.target.describe(), self.options.clients);
+        let mut report = Report::new("inline-limit", self.target.describe(), self.options.clients as usize);
         for step in steps {
-            let done = work.run(*step)?;
-            report.phases.push(PhaseReport::new(format!("{step:?}"), done.took.as_secs_f64(), done.operations));
-            report.bytes_verified += done.bytes_read;
-            report.bytes_written += done.bytes_written;
+            work.run(*step, &mut report)?;
         }
         report.sum_up();
         mismatches.report(&mut report);

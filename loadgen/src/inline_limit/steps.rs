@@ -1,18 +1,17 @@
 //! What clients do with a generated tree. In each step all clients work at the same time, each on its share.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::files::{File, Tree};
 use crate::clients;
 use crate::content::{generated, mix};
+use crate::mismatches::{Checks, Mismatches};
 use crate::random::{Random, Zipf};
-use crate::replay::Mismatches;
-use crate::report::Mismatch;
-use crate::small_files::check;
+use crate::report::{PhaseReport, Report};
 use crate::target::pando::{Pando, PandoSession};
 use crate::target::{Outcome, Session as _, Target as _};
-use crate::trace::{Attributes, Kind, OpenFlags};
+use crate::trace::OpenFlags;
 
 const FILE_MODE: u32 = 0o644;
 const DIR_MODE: u32 = 0o755;
@@ -42,22 +41,12 @@ pub(super) enum Step {
     AppendLines,
 }
 
-/// Result of a step.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Done {
-    pub took: Duration,
-    pub operations: u64,
-    pub bytes_read: u64,
-    pub bytes_written: u64,
-}
-
-impl Done {
-    pub(super) fn add(&mut self, other: Self) {
-        self.took += other.took;
-        self.operations += other.operations;
-        self.bytes_read += other.bytes_read;
-        self.bytes_written += other.bytes_written;
-    }
+/// Work of one client in a step.
+#[derive(Default)]
+struct Done {
+    operations: u64,
+    bytes_read: u64,
+    bytes_written: u64,
 }
 
 /// What the clients work on.
@@ -71,23 +60,27 @@ pub(super) struct Work<'a> {
 }
 
 impl Work<'_> {
-    /// Runs a step with all clients.
+    /// Runs a step with all clients, and adds it to a report.
     ///
     /// Errors: the cluster does not answer. Wrong results are counted as mismatches.
-    pub(super) fn run(&self, step: Step) -> anyhow::Result<Done> {
+    pub(super) fn run(&self, step: Step, report: &mut Report) -> anyhow::Result<()> {
         let start = Instant::now();
-        let results = clients::run(self.clients, self.threads, |number| self.run_client(step, number))?;
-        let mut all = Done::default();
-        for done in results {
-            all.add(done?);
+        let mut operations = 0;
+        for done in clients::run(self.clients, self.threads, |number| self.run_client(step, number))? {
+            let done = done?;
+            operations += done.operations;
+            report.bytes_verified += done.bytes_read;
+            report.bytes_written += done.bytes_written;
         }
-        Ok(Done { took: start.elapsed(), ..all })
+        report.phases.push(PhaseReport::new(format!("{step:?}"), start.elapsed().as_secs_f64(), operations));
+        Ok(())
     }
 
     async fn run_client(&self, step: Step, number: usize) -> Outcome<Done> {
         // All clients share one tree, which is that of client 0.
         let session = self.target.session(0).await?;
-        let mut client = Client { work: self, session, number, done: Done::default() };
+        let mut client =
+            Client { work: self, session, checks: self.mismatches.of(number), number, done: Done::default() };
         client.step(step).await?;
         client.session.end().await?;
         Ok(client.done)
@@ -97,6 +90,7 @@ impl Work<'_> {
 struct Client<'a> {
     work: &'a Work<'a>,
     session: PandoSession,
+    checks: Checks<'a>,
     number: usize,
     done: Done,
 }
@@ -129,22 +123,10 @@ impl<'a> Client<'a> {
         &self.work.tree.files[number]
     }
 
-    fn wrong(&self, operation: String, expected: impl Into<String>, got: impl Into<String>) {
-        let (expected, got) = (expected.into(), got.into());
-        self.work.mismatches.add(Mismatch { client: self.number, line: 0, operation, expected, got });
-    }
-
     /// Counts an operation, and a mismatch if it failed. A cluster that is gone ends the client.
     fn judge<T>(&mut self, operation: &str, path: &str, outcome: Outcome<T>) -> Outcome<Option<T>> {
         self.done.operations += 1;
-        match outcome {
-            Ok(result) => Ok(Some(result)),
-            Err(failure) if failure.is_unreachable() => Err(failure),
-            Err(failure) => {
-                self.wrong(format!("{operation} {path}"), "success", failure.to_string());
-                Ok(None)
-            }
-        }
+        self.checks.success(operation, path, outcome)
     }
 
     async fn make_directories(&mut self) -> Outcome<()> {
@@ -203,7 +185,7 @@ impl<'a> Client<'a> {
             let expected = &self.work.tree.files[directory.files.clone()];
             if names.len() != expected.len() || !expected.iter().all(|file| found.contains(&file.path)) {
                 let expected = format!("{} names", expected.len());
-                self.wrong(format!("list {}", directory.name), expected, format!("{} others", names.len()));
+                self.checks.wrong(format!("list {}", directory.name), expected, format!("{} others", names.len()));
             }
             for number in directory.files.clone() {
                 self.stat(number).await?;
@@ -214,27 +196,14 @@ impl<'a> Client<'a> {
 
     async fn stat(&mut self, number: usize) -> Outcome<()> {
         let File { path, body } = self.file(number);
-        let outcome = self.session.stat(path, true).await;
-        let expected = Attributes { kind: Kind::File, size: body.size };
-        match self.judge("stat", path, outcome)? {
-            Some(found) if found != expected => {
-                self.wrong(format!("stat {path}"), format!("{expected:?}"), format!("{found:?}"));
-            }
-            _ => {}
-        }
-        Ok(())
+        self.done.operations += 1;
+        self.checks.stat(path, body.size, self.session.stat(path, true).await)
     }
 
     async fn read(&mut self, number: usize) -> Outcome<()> {
         let File { path, body } = self.file(number);
-        let outcome = self.session.read_file(path).await;
-        let outcome = outcome.map(|bytes| (bytes.len() as u64, check(*body, bytes)));
-        if let Some((bytes, checked)) = self.judge("read", path, outcome)? {
-            self.done.bytes_read += bytes;
-            if let Err(got) = checked {
-                self.wrong(format!("read {path}"), "the content written", got);
-            }
-        }
+        self.done.operations += 1;
+        self.done.bytes_read += self.checks.read(path, *body, self.session.read_file(path).await)?;
         Ok(())
     }
 

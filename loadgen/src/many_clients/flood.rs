@@ -83,8 +83,8 @@ async fn median(client: &Client, call: Call, path: &str, duration: Duration) -> 
 }
 
 /// Measures each call alone and beside a flood of the same call. Returns the number of the flood's calls.
-pub(super) async fn run(options: &Options, figures: &mut Figures) -> anyhow::Result<u64> {
-    let client = connect(&options.mons).await?;
+pub(super) async fn run(mons: &str, options: &Options, figures: &mut Figures) -> anyhow::Result<u64> {
+    let client = connect(mons).await?;
     let dirs = ["quiet", "flood"].map(|name| format!("/loadgen-{}-{name}", client.id().0));
     let [quiet, flooded] = dirs.each_ref().map(|dir| format!("{dir}/file"));
     for (dir, file) in dirs.iter().zip([&quiet, &flooded]) {
@@ -93,10 +93,10 @@ pub(super) async fn run(options: &Options, figures: &mut Figures) -> anyhow::Res
     }
     let mut all_calls = 0;
     for call in [Call::Stat, Call::Write] {
-        let alone = median(&client, call, &quiet, options.duration).await?;
+        let alone = median(&client, call, &quiet, options.seconds).await?;
         let state = Arc::new(Flood::default());
         let flooding = tokio::task::spawn_blocking({
-            let mons = options.mons.clone();
+            let mons = mons.to_owned();
             let path = flooded.clone();
             let state = Arc::clone(&state);
             move || flood(&mons, call, &path, &state)
@@ -106,7 +106,7 @@ pub(super) async fn run(options: &Options, figures: &mut Figures) -> anyhow::Res
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let calls_before = state.calls.load(Ordering::Relaxed);
-        let beside = median(&client, call, &quiet, options.duration).await;
+        let beside = median(&client, call, &quiet, options.seconds).await;
         state.is_stopped.store(true, Ordering::Relaxed);
         flooding.await??;
         let calls = state.calls.load(Ordering::Relaxed) - calls_before;
@@ -115,7 +115,7 @@ pub(super) async fn run(options: &Options, figures: &mut Figures) -> anyhow::Res
         figures.add(format!("{name} alone, median"), alone, "us");
         figures.add(format!("{name} beside a flood, median"), beside, "us");
         figures.add(format!("{name}: flood against alone"), beside / alone, "ratio");
-        figures.add(format!("{name}: the flood"), calls as f64 / options.duration.as_secs_f64(), "calls/s");
+        figures.add(format!("{name}: the flood"), calls as f64 / options.seconds.as_secs_f64(), "calls/s");
         all_calls += calls;
     }
     for dir in dirs {

@@ -50,12 +50,12 @@ async fn connect(mons: &str, number: usize) -> anyhow::Result<Client> {
 }
 
 /// Starts and ends clients, one after the other. Returns the time of one, and the CPU time that it costs the mon.
-async fn measure(options: &Options) -> anyhow::Result<(Duration, Duration)> {
+async fn measure(mons: &str, options: &Options) -> anyhow::Result<(Duration, Duration)> {
     let mon_cpu = || options.mon_pid.map(cpu_of).unwrap_or_default();
     let before = mon_cpu();
     let began = Instant::now();
     for _ in 0..options.starts {
-        let client = connect(&options.mons, 0).await?;
+        let client = connect(mons, 0).await?;
         client.metadata("/").await?;
         client.close().await?;
     }
@@ -71,14 +71,16 @@ async fn measure(options: &Options) -> anyhow::Result<(Duration, Duration)> {
 }
 
 /// Measures beside each number of sessions. Returns the number of all sessions.
-pub(super) async fn run(options: &Options, figures: &mut Figures) -> anyhow::Result<u64> {
+pub(super) async fn run(mons: &str, options: &Options, figures: &mut Figures) -> anyhow::Result<u64> {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })?;
     let mut idle = Vec::new();
-    for &count in &options.sessions {
-        let starting = stream::iter(idle.len()..count).map(|number| connect(&options.mons, number));
+    let mut counts = options.sessions.clone();
+    counts.sort_unstable();
+    for count in counts {
+        let starting = stream::iter(idle.len()..count as usize).map(|number| connect(mons, number));
         idle.extend(starting.buffer_unordered(MAX_PARALLEL_STARTS).try_collect::<Vec<_>>().await?);
-        let (time, mon_cpu) = measure(options).await?;
+        let (time, mon_cpu) = measure(mons, options).await?;
         figures.add(format!("start and end beside {count} sessions"), time.as_secs_f64() * 1000.0, "ms");
         if options.mon_pid.is_some() {
             figures.add(format!("CPU of the mon for it, {count} sessions"), mon_cpu.as_secs_f64() * 1000.0, "ms");

@@ -44,13 +44,10 @@ const ERRORS_KEPT: usize = 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
     /// Subtrees move to other ranks.
-    #[value(name = "moves")]
     Moves,
     /// Ranks are killed and started again.
-    #[value(name = "kill")]
     Kill,
     /// Directories are split off and merged back.
-    #[value(name = "split")]
     Split,
 }
 
@@ -191,17 +188,13 @@ impl Moving {
                 return self.deeds;
             }
         };
-        loop {
-            let pause = self.random.millis(MOVES);
-            tokio::select! {
-                () = stop.stopped() => break,
-                () = tokio::time::sleep(pause) => {}
+        let steps = async {
+            loop {
+                tokio::time::sleep(self.random.millis(MOVES)).await;
+                self.step(&tree).await;
             }
-            tokio::select! {
-                () = stop.stopped() => break,
-                () = self.step(&tree) => {}
-            }
-        }
+        };
+        stop.run_until_stopped(steps).await;
         tree.close().await;
         self.deeds
     }

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::Tree;
 use pando_cluster_map::settings;
-use pando_local_cluster::Options as ClusterOptions;
 use pando_proto::{Error, Rank, Reason, SubtreeId};
 
 use super::cluster::{Cluster, Plan};
 use super::work::{self, Done, Load, Warm};
-use crate::replay::Mismatches;
+use crate::cli::ExperimentArgs;
+use crate::mismatches::Mismatches;
 use crate::report::Report;
 use crate::target::pando::Pando;
 
@@ -19,17 +19,20 @@ use crate::target::pando::Pando;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 const MAP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Options that the three measurements have in common.
-#[derive(Clone, Debug)]
-pub struct Setup {
-    /// So many clients make the load.
-    pub clients: usize,
-    /// The clients share so many threads.
-    pub threads: usize,
-    /// Mons and OSDs start with these options.
-    pub cluster: ClusterOptions,
-    /// The cluster has these ranks, at least two.
-    pub plan: Plan,
+/// Options of the experiments with a steady load.
+#[derive(clap::Args)]
+pub(crate) struct SteadyArgs {
+    /// Number of clients. Each has one request in flight.
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=65536))]
+    pub(super) clients: u32,
+    /// Runs each rank as a separate process with this share of one CPU, by cgroups.
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub(super) rank_cpu: Option<u32>,
+    /// Seed of the file contents.
+    #[arg(long, default_value_t = 1)]
+    pub(super) seed: u64,
+    #[command(flatten)]
+    pub(crate) common: ExperimentArgs,
 }
 
 /// Running cluster with the session of an administrator. Dropping it ends both, in the order of the fields.
@@ -66,12 +69,12 @@ pub(super) struct Disturbed<T> {
 
 impl Driver {
     /// Starts the cluster, and switches its balancer off.
-    pub(super) fn start(setup: &Setup) -> anyhow::Result<Self> {
-        let cluster = Cluster::start(setup.cluster.clone(), setup.plan)?;
+    pub(super) fn start(common: &ExperimentArgs, plan: Plan) -> anyhow::Result<Self> {
+        let cluster = Cluster::start(common.cluster.options(), plan)?;
         let runtime = Runtime::new()?;
         let tree = runtime.block_on(Tree::connect(&cluster.mons(), CHANGE_TIMEOUT))?;
         runtime.block_on(tree.admin.set_setting(settings::BALANCER_MODE, &settings::BALANCER_OFF.to_string()))?;
-        Ok(Self { tree, runtime, cluster, threads: setup.threads })
+        Ok(Self { tree, runtime, cluster, threads: common.threads() })
     }
 
     /// Runs `disturb` on this thread, while clients work on other threads. The load ends when `disturb` returns.

@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use loadgen_harness::tree::Tree;
 use pando_cluster_map::settings;
+use pando_local_cluster::MAX_MDS;
 use pando_proto::{Rank, SubtreeId};
 use serde::Serialize;
 
-use super::driver::{Disturbed, Driver, Setup, SteadyLoad, wait_for_owner};
+use super::cluster::Plan;
+use super::driver::{Disturbed, Driver, SteadyArgs, SteadyLoad, wait_for_owner};
 use super::work::Done;
 use crate::measure::rate;
 use crate::report::page::Page;
@@ -25,14 +27,16 @@ const UNDER_WAY: Duration = Duration::from_millis(200);
 const SETTLED: Duration = Duration::from_secs(5);
 
 /// Options of the measurement.
-#[derive(Clone, Debug)]
+#[derive(clap::Args)]
 pub struct Options {
-    /// The rank to kill.
-    pub victim: u32,
-    /// Seed of the file contents.
-    pub seed: u64,
-    /// Clients and cluster. Each client works in its own subtree, and the subtrees are distributed over the ranks.
-    pub setup: Setup,
+    /// Number of metadata servers, each a separate process.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(2..=i64::from(MAX_MDS)))]
+    ranks: u32,
+    /// Number of the rank to kill.
+    #[arg(long, default_value_t = 1)]
+    victim: u32,
+    #[command(flatten)]
+    pub(crate) steady: SteadyArgs,
 }
 
 /// Results for one path.
@@ -59,12 +63,11 @@ struct Prepared {
 ///
 /// # Errors
 /// The cluster could not start.
-pub fn run(options: &Options) -> anyhow::Result<Report> {
-    let ranks = options.setup.plan.ranks;
-    anyhow::ensure!(ranks >= 2, "a failover needs two ranks");
+pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
+    let Options { ranks, ref steady, .. } = *options;
     anyhow::ensure!(options.victim < ranks, "there is no rank {}: the last one is {}", options.victim, ranks - 1);
-    let mut driver = Driver::start(&options.setup)?;
-    let prepared = driver.runtime.block_on(prepare(&driver.tree, &options.setup))?;
+    let mut driver = Driver::start(&steady.common, Plan { ranks, processes: true, cpu_percent: steady.rank_cpu })?;
+    let prepared = driver.runtime.block_on(prepare(&driver.tree, options))?;
     let dirs: Vec<String> = prepared.paths.iter().map(|(path, _)| path.clone()).collect();
     let before = owners(&driver.tree, &prepared);
     let load = SteadyLoad {
@@ -72,7 +75,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
         target_label: format!("pando ({ranks} ranks, mds.{} killed)", options.victim),
         dirs: &dirs,
         warm: None,
-        seed: options.seed,
+        seed: steady.seed,
     };
     let Disturbed { mut report, clients, outcome: killed } = driver.disturb_load(load, |driver| {
         driver.sleep(BEFORE);
@@ -82,17 +85,17 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
         Ok(killed)
     })?;
     let measured = Measured { prepared: &prepared, before, after: owners(&driver.tree, &prepared), killed };
-    note(&mut report, &measured.rows(&clients), &measured.survivors(&clients), prepared.lease)?;
+    let page = note(&mut report, &measured.rows(&clients), &measured.survivors(&clients), prepared.lease);
     driver.finish();
-    Ok(report)
+    Ok((report, page))
 }
 
 /// Creates a subtree for each client, and distributes the subtrees over the ranks.
-async fn prepare(tree: &Tree, setup: &Setup) -> anyhow::Result<Prepared> {
+async fn prepare(tree: &Tree, options: &Options) -> anyhow::Result<Prepared> {
     let lease = tree.admin.get_setting(settings::LEASE_MILLIS).await?;
     let lease = Duration::from_millis(lease.parse().context("the lease is no number")?);
-    let mut paths = Vec::with_capacity(setup.clients);
-    for (client, rank) in (0..setup.clients).zip((0..setup.plan.ranks).map(Rank).cycle()) {
+    let mut paths = Vec::new();
+    for (client, rank) in (0..options.steady.clients).zip((0..options.ranks).map(Rank).cycle()) {
         let path = format!("/failover-{client}");
         let subtree = tree.place(&path, rank).await?;
         wait_for_owner(tree, subtree, rank).await?;
@@ -160,51 +163,31 @@ fn first_success(answered: &[Instant], killed: Instant, end: Instant) -> (Durati
     (back - killed, longest)
 }
 
-fn note(report: &mut Report, rows: &[Row], survivors: &BTreeMap<u32, f64>, lease: Duration) -> anyhow::Result<()> {
+const HEAD: [&str; 5] = ["path", "rank", "then", "first success s", "longest gap s"];
+
+/// Adds the figures to the report, and returns the result for people.
+fn note(report: &mut Report, rows: &[Row], survivors: &BTreeMap<u32, f64>, lease: Duration) -> Page {
     let worst = rows.iter().map(|row| row.first_success_seconds).fold(0.0, f64::max);
     let most = survivors.values().copied().fold(0.0, f64::max);
     let least = survivors.values().copied().fold(f64::INFINITY, f64::min);
     let ratio = if least > 0.0 && least.is_finite() { most / least } else { 0.0 };
-    let extra = &mut report.extra;
-    extra.insert("paths".into(), serde_json::to_value(rows)?);
-    extra.insert("worst_first_success_seconds".into(), worst.into());
-    extra.insert("lease_seconds".into(), lease.as_secs_f64().into());
-    let named: BTreeMap<String, f64> = survivors.iter().map(|(rank, ops)| (rank.to_string(), *ops)).collect();
-    extra.insert("survivors_ops_per_s".into(), serde_json::to_value(named)?);
-    extra.insert("survivors_ratio".into(), ratio.into());
-    Ok(())
-}
-
-const HEAD: [&str; 5] = ["path", "rank", "then", "first success s", "longest gap s"];
-
-fn rows(report: &Report) -> Vec<Vec<String>> {
-    let paths = report.extra.get("paths").and_then(serde_json::Value::as_array);
-    let row = |row: &serde_json::Value| {
-        let seconds = |name: &str| format!("{:.3}", row[name].as_f64().unwrap_or_default());
-        let path = row["path"].as_str().unwrap_or_default().to_owned();
-        let (rank, then) = (row["rank"].to_string(), row["rank_after"].to_string());
-        vec![path, rank, then, seconds("first_success_seconds"), seconds("longest_gap_seconds")]
+    report.set("paths", rows);
+    report.set("worst_first_success_seconds", worst);
+    report.set("lease_seconds", lease.as_secs_f64());
+    report.set("survivors_ops_per_s", survivors);
+    report.set("survivors_ratio", ratio);
+    let cells = |row: &Row| {
+        let [first, gap] = [row.first_success_seconds, row.longest_gap_seconds].map(|seconds| format!("{seconds:.3}"));
+        vec![row.path.clone(), row.rank.to_string(), row.rank_after.to_string(), first, gap]
     };
-    paths.into_iter().flatten().map(row).collect()
-}
-
-fn summary(report: &Report) -> String {
-    let number = |name: &str| report.extra.get(name).and_then(serde_json::Value::as_f64).unwrap_or_default();
-    format!(
-        "first success again on the last path: {:.2} s after the kill (lease {:.1} s); survivors' load within {:.2}x of \
-         each other; failed requests: {}",
-        number("worst_first_success_seconds"),
-        number("lease_seconds"),
-        number("survivors_ratio"),
-        number("failed_requests")
-    )
-}
-
-/// Returns the result for people.
-pub fn page(report: &Report) -> Page {
     let mut page = Page::new("A rank is killed under load");
     page.text(&format!("{}, {}.", report.target, counted(report.clients, "client")));
-    page.table(&HEAD, &rows(report)).line(&summary(report));
+    page.table(&HEAD, &rows.iter().map(cells).collect::<Vec<_>>()).line(&format!(
+        "first success again on the last path: {worst:.2} s after the kill (lease {:.1} s); survivors' load within \
+         {ratio:.2}x of each other; failed requests: {}",
+        lease.as_secs_f64(),
+        report.get::<u64>("failed_requests")
+    ));
     page
 }
 

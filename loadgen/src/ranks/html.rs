@@ -1,27 +1,21 @@
 //! Pages about replays on several ranks.
 
-use serde_json::Value;
+use std::collections::BTreeMap;
 
 use super::observe::{self, Observed};
 use crate::measure::Bucket;
-use crate::report::chart::{Curve, Mark, curves, logarithmic_bars};
+use crate::report::chart::{Curve, Mark, bars, curves};
 use crate::report::page::{Page, time_text};
 use crate::report::{Report, counted};
 
 /// Largest number of rows in the table of owner changes.
 const MOST_ROWS: usize = 500;
 
-/// Returns the distribution of latencies in a [`Report`].
-pub fn distribution(report: &Report) -> Vec<Bucket> {
-    let buckets = report.extra.get("latency_distribution").cloned().unwrap_or_default();
-    serde_json::from_value(buckets).unwrap_or_default()
-}
-
 /// Returns the chart of a distribution.
 pub fn latency_bars(distribution: &[Bucket]) -> String {
     let columns: Vec<(String, f64)> =
         distribution.iter().map(|bucket| (format!("≤ {}", time_text(bucket.up_to_us)), bucket.count as f64)).collect();
-    logarithmic_bars(&columns, "latency: up to this, and longer than the column before", "operations")
+    bars(&columns, "latency: up to this, and longer than the column before", "operations", true)
 }
 
 /// Returns the changes of owners as marks.
@@ -46,12 +40,8 @@ pub fn about_marks(page: &mut Page, observed: &Observed) {
     }
 }
 
-fn number(report: &Report, name: &str) -> Option<f64> {
-    report.extra.get(name).and_then(Value::as_f64)
-}
-
 /// Returns a page with throughput, load and latencies, and a table of the changes of owners.
-pub fn replay(report: &Report, observed: &Observed) -> anyhow::Result<Page> {
+pub fn replay(report: &Report, observed: &Observed) -> Page {
     let mut page = Page::new(&format!("{} on {}", report.workload, report.target));
     figures(&mut page, report, observed);
     let marks = marks(observed);
@@ -62,10 +52,10 @@ pub fn replay(report: &Report, observed: &Observed) -> anyhow::Result<Page> {
     let busy = of_ranks(observed, |sample| f64::from(sample.busy_permille) / 10.0);
     page.picture(&curves(&busy, &[], "time with work, in %"));
     page.heading("Latency of operations");
-    page.picture(&latency_bars(&distribution(report)));
+    page.picture(&latency_bars(&report.get::<Vec<_>>("latency_distribution")));
     latencies(&mut page, report);
     owner_changes(&mut page, observed);
-    Ok(page)
+    page
 }
 
 fn figures(page: &mut Page, report: &Report, observed: &Observed) {
@@ -75,14 +65,14 @@ fn figures(page: &mut Page, report: &Report, observed: &Observed) {
         vec!["operations".to_owned(), format!("{} ({:.0}/s)", report.operations, report.ops_per_s)],
         vec!["mismatches".to_owned(), report.mismatches.to_string()],
     ];
-    if let Some(sum) = number(report, "client_latency_sum_seconds") {
+    if let Some(sum) = report.get::<Option<f64>>("client_latency_sum_seconds") {
         rows.push(vec!["sum of client latency".to_owned(), format!("{sum:.2} s")]);
     }
-    if let Some(stall) = number(report, "longest_stall_ms") {
+    if let Some(stall) = report.get::<Option<f64>>("longest_stall_ms") {
         rows.push(vec!["longest operation".to_owned(), format!("{stall:.1} ms")]);
     }
-    for (rank, cpu) in report.extra.get("rank_cpu_seconds").and_then(Value::as_object).into_iter().flatten() {
-        rows.push(vec![format!("CPU of rank {rank}"), format!("{:.2} s", cpu.as_f64().unwrap_or_default())]);
+    for (rank, cpu) in report.get::<BTreeMap<String, f64>>("rank_cpu_seconds") {
+        rows.push(vec![format!("CPU of rank {rank}"), format!("{cpu:.2} s")]);
     }
     let (moves, splits, merges) = (observed.owner_changes.len(), observed.splits, observed.merges);
     rows.push(vec!["owner changes, splits, merges".to_owned(), format!("{moves}, {splits}, {merges}")]);

@@ -9,7 +9,8 @@ use loadgen_harness::tree::Tree;
 use pando_proto::SubtreeId;
 use serde::Serialize;
 
-use super::driver::{Disturbed, Driver, Setup, SteadyLoad, wait_for_owner};
+use super::cluster::Plan;
+use super::driver::{Disturbed, Driver, SteadyArgs, SteadyLoad, wait_for_owner};
 use super::work::{Slow, Warm, millis};
 use crate::measure::median;
 use crate::report::page::Page;
@@ -24,16 +25,19 @@ const CALM: Duration = Duration::from_secs(1);
 const AFTER: Duration = Duration::from_millis(200);
 
 /// Options of the measurement.
-#[derive(Clone, Debug)]
+#[derive(clap::Args)]
 pub struct Options {
-    /// Number of inodes that the source has cached.
-    pub inodes: u64,
+    /// Number of files in the subtree. The source has all of them cached.
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    inodes: u64,
     /// Number of moves.
-    pub moves: usize,
-    /// Seed of the file contents.
-    pub seed: u64,
-    /// Clients and cluster. All clients work in the subtree.
-    pub setup: Setup,
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    moves: u32,
+    /// Runs each rank as a separate process.
+    #[arg(long)]
+    processes: bool,
+    #[command(flatten)]
+    pub(crate) steady: SteadyArgs,
 }
 
 /// Results of one move.
@@ -79,34 +83,34 @@ impl Moved {
 ///
 /// # Errors
 /// The cluster could not start, or a move failed.
-pub fn run(options: &Options) -> anyhow::Result<Report> {
-    let setup = &options.setup;
-    anyhow::ensure!(setup.plan.ranks >= 2, "a move needs two ranks");
-    let mut driver = Driver::start(setup)?;
+pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
+    let steady = &options.steady;
+    let plan = Plan { ranks: 2, processes: options.processes, cpu_percent: steady.rank_cpu };
+    let mut driver = Driver::start(&steady.common, plan)?;
     let warm = Warm { dir: DIR.into(), directories: options.inodes.div_ceil(FILES), files: FILES.min(options.inodes) };
-    let subtree = driver.runtime.block_on(prepare(&driver.tree, &warm, setup.clients))?;
-    let dirs: Vec<String> = (0..setup.clients).map(client_dir).collect();
+    let subtree = driver.runtime.block_on(prepare(&driver.tree, &warm, steady.clients))?;
+    let dirs: Vec<String> = (0..steady.clients).map(client_dir).collect();
     let load = SteadyLoad {
         workload: "migrate",
-        target_label: format!("pando ({}, {} ranks)", counted(options.inodes, "inode"), setup.plan.ranks),
+        target_label: format!("pando ({}, {} ranks)", counted(options.inodes, "inode"), plan.ranks),
         dirs: &dirs,
         warm: Some(&warm),
-        seed: options.seed,
+        seed: steady.seed,
     };
-    let Disturbed { mut report, clients, outcome: (moved, cached) } =
-        driver.disturb_load(load, |driver| driver.runtime.block_on(moves(&driver.tree, subtree, options.moves)))?;
+    let Disturbed { mut report, clients, outcome: (moved, cached) } = driver
+        .disturb_load(load, |driver| driver.runtime.block_on(moves(&driver.tree, subtree, options.moves as usize)))?;
     let slow: Vec<Slow> = clients.iter().flat_map(|done| done.slow.iter().copied()).collect();
-    note(&mut report, &moved, &slow, cached)?;
+    let page = note(&mut report, &moved, &slow, cached);
     driver.finish();
-    Ok(report)
+    Ok((report, page))
 }
 
-fn client_dir(client: usize) -> String {
+fn client_dir(client: u32) -> String {
     format!("{DIR}/c{client}")
 }
 
 /// Creates a subtree with files, and reads their attributes, so that they are cached.
-async fn prepare(tree: &Tree, warm: &Warm, clients: usize) -> anyhow::Result<SubtreeId> {
+async fn prepare(tree: &Tree, warm: &Warm, clients: u32) -> anyhow::Result<SubtreeId> {
     tree.make_dir(DIR).await?;
     let subtree = tree.split(DIR).await?;
     for client in 0..clients {
@@ -153,7 +157,8 @@ async fn cached(tree: &Tree, subtree: SubtreeId) -> u64 {
     all.filter(|load| load.subtree == subtree.0).map(|load| load.cached_inodes).max().unwrap_or(0)
 }
 
-fn note(report: &mut Report, moved: &[Moved], slow: &[Slow], cached: u64) -> anyhow::Result<()> {
+/// Adds the figures to the report, and returns the result for people.
+fn note(report: &mut Report, moved: &[Moved], slow: &[Slow], cached: u64) -> Page {
     let longest =
         |slow: &mut dyn Iterator<Item = &Slow>| slow.map(|slow| millis(slow.end - slow.start)).fold(0.0, f64::max);
     let rows: Vec<Row> = moved
@@ -170,37 +175,33 @@ fn note(report: &mut Report, moved: &[Moved], slow: &[Slow], cached: u64) -> any
     let stalls: Vec<f64> = rows.iter().map(|row| row.longest_stall_ms).collect();
     let without: Vec<f64> = rows.iter().map(|row| row.stall_without_move_ms).collect();
     let added: Vec<f64> = rows.iter().map(|row| row.longest_stall_ms - row.stall_without_move_ms).collect();
-    let extra = &mut report.extra;
-    extra.insert("moves".into(), serde_json::to_value(&rows)?);
-    extra.insert("median_stall_ms".into(), median(&stalls).into());
-    extra.insert("worst_stall_ms".into(), stalls.iter().copied().fold(0.0, f64::max).into());
-    extra.insert("median_stall_without_move_ms".into(), median(&without).into());
-    extra.insert("worst_stall_without_move_ms".into(), without.iter().copied().fold(0.0, f64::max).into());
-    extra.insert("median_added_by_move_ms".into(), median(&added).into());
-    extra.insert("quiet_longest_ms".into(), quiet.into());
-    extra.insert("cached_inodes".into(), cached.into());
-    Ok(())
-}
-
-fn rows(report: &Report) -> Vec<Vec<String>> {
-    let moves = report.extra.get("moves").and_then(serde_json::Value::as_array);
-    let cell = |row: &serde_json::Value, name: &str| row[name].as_f64().unwrap_or_default();
-    let row = |(number, row): (usize, &serde_json::Value)| {
+    report.set("moves", &rows);
+    report.set("median_stall_ms", median(&stalls));
+    report.set("worst_stall_ms", stalls.iter().copied().fold(0.0, f64::max));
+    report.set("median_stall_without_move_ms", median(&without));
+    report.set("worst_stall_without_move_ms", without.iter().copied().fold(0.0, f64::max));
+    report.set("median_added_by_move_ms", median(&added));
+    report.set("quiet_longest_ms", quiet);
+    report.set("cached_inodes", cached);
+    let cells = |(number, row): (usize, &Row)| {
         vec![
-            (number + 1).to_string(),
-            format!("{} -> {}", row["from"], row["to"]),
-            format!("{:.3}", cell(row, "seconds")),
-            format!("{:.1}", cell(row, "longest_stall_ms")),
-            format!("{:.1}", cell(row, "stall_without_move_ms")),
+            number.to_string(),
+            format!("{} -> {}", row.from, row.to),
+            format!("{:.3}", row.seconds),
+            format!("{:.1}", row.longest_stall_ms),
+            format!("{:.1}", row.stall_without_move_ms),
         ]
     };
-    moves.into_iter().flatten().enumerate().map(row).collect()
+    let mut page = Page::new("Moves of a subtree under load");
+    page.text(&format!("{}, {}.", report.target, counted(report.clients, "client")));
+    page.table(&HEAD, &(1..).zip(&rows).map(cells).collect::<Vec<_>>()).line(&summary(report));
+    page
 }
 
 const HEAD: [&str; 5] = ["move", "ranks", "seconds", "longest stall ms", "without a move ms"];
 
 fn summary(report: &Report) -> String {
-    let number = |name: &str| report.extra.get(name).and_then(serde_json::Value::as_f64).unwrap_or_default();
+    let number = |name: &str| report.get::<f64>(name);
     format!(
         "longest stall of a move: median {:.1} ms, worst {:.1} ms; in as long a time before each, without a move: \
          median {:.1} ms, worst {:.1} ms; the move adds {:.1} ms at the median; failed requests: {}; inodes cached \
@@ -213,14 +214,6 @@ fn summary(report: &Report) -> String {
         number("failed_requests"),
         number("cached_inodes")
     )
-}
-
-/// Returns the result for people.
-pub fn page(report: &Report) -> Page {
-    let mut page = Page::new("Moves of a subtree under load");
-    page.text(&format!("{}, {}.", report.target, counted(report.clients, "client")));
-    page.table(&HEAD, &rows(report)).line(&summary(report));
-    page
 }
 
 #[cfg(test)]
@@ -239,7 +232,7 @@ mod tests {
         let all = [slow(90, 130), slow(150, 155), slow(5000, 5007), slow(9000, 9300)].into_iter().chain(before);
         let all: Vec<Slow> = all.collect();
         // The time before the second move that counts for the comparison is 299 ms long.
-        note(&mut report, &[moved(100, 200, 50), moved(5001, 5100, 400)], &all, 7).unwrap();
+        note(&mut report, &[moved(100, 200, 50), moved(5001, 5100, 400)], &all, 7);
         let stalls: Vec<f64> = report.extra["moves"]
             .as_array()
             .unwrap()

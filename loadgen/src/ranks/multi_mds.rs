@@ -4,49 +4,90 @@
 //! The share must be small enough to leave CPU time for clients, OSDs and the mon at the largest number of ranks. The
 //! columns "of share %" and "machine %" show whether that was the case.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_local_cluster::Options as ClusterOptions;
+use pando_grammar::duration::{self, DAY, MICROSECOND, MILLISECOND, MINUTE, SECOND};
+use pando_local_cluster::MAX_MDS;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde::Serialize;
 
 use super::cluster::{Cluster, Plan};
 use super::html;
 use super::observe::Observed;
-use super::run;
+use super::run::{self, Balancer};
+use crate::cli::ExperimentArgs;
 use crate::measure::Bucket;
 use crate::replay;
 use crate::report::chart;
 use crate::report::page::Page;
 use crate::report::{PhaseReport, Report, counted};
 use crate::target::pando::Pando;
-use crate::trace::Trace;
+use crate::trace::{self, PhaseName, Trace};
 
 /// Options of the experiment.
-#[derive(Clone, Debug)]
+#[derive(clap::Args)]
+#[command(mut_arg("osds", |arg| arg.default_value("1")), mut_arg("replicas", |arg| arg.default_value("1")))]
 pub struct Options {
+    /// `small`, `medium` or a file.
+    #[arg(long, default_value = "kernel-medium")]
+    trace: trace::Source,
+    /// Phases to replay, in order.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = PhaseName::ALL)]
+    pub(crate) phases: Vec<PhaseName>,
     /// Numbers of ranks to measure.
-    pub ranks: Vec<u32>,
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 2, 3], value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_MDS)))]
+    ranks: Vec<u32>,
     /// Numbers of clients to measure.
-    pub clients: Vec<usize>,
-    /// CPU limit of each rank, in percent of one CPU. Without a limit, the ranks are threads of this process.
-    pub rank_cpu: Option<u32>,
-    /// Deadline for a call of a client. Some calls wait long if the CPU limit is small.
-    pub deadline: Duration,
-    /// Options of each replay, except the number of clients.
-    pub replay: replay::Options,
-    /// Disturbances of each run. The page describes the whole experiment instead of one run.
-    pub run: run::Options,
-    /// The cluster.
-    pub cluster: ClusterOptions,
-    /// Description of the cluster for the report.
-    pub label: String,
+    #[arg(long, value_delimiter = ',', default_values_t = [8, 16], value_parser = clap::value_parser!(u32).range(1..=65536))]
+    clients: Vec<u32>,
+    /// Share of one CPU for each rank, by cgroups. With 0, the ranks are threads of this process without a limit.
+    #[arg(long, value_name = "PERCENT", default_value_t = 10, value_parser = clap::value_parser!(u32).range(0..=100))]
+    rank_cpu: u32,
+    /// Time that each client computes after each operation. Clients sleep in portions of 2 ms or more, and latencies do
+    /// not include that time.
+    #[arg(long, value_name = "MICROSECONDS", default_value = "2500")]
+    #[arg(value_parser = duration::within(MICROSECOND, Duration::ZERO..=MINUTE))]
+    think_us: Duration,
+    /// Makes the tree of each client a subtree before the run, and distributes these subtrees over the ranks. Otherwise
+    /// all trees begin at one rank.
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    pub(crate) spread: bool,
+    /// If the trees cannot be distributed evenly, one of them moves to the next rank after each such time. So each rank
+    /// has the largest number of trees for the same time. 0: no tree moves.
+    #[arg(long, value_name = "SECONDS", default_value = "10")]
+    #[arg(value_parser = duration::within(SECOND, Duration::ZERO..=DAY))]
+    pub(crate) rotate: Duration,
+    /// Gives each client a cache under leases, as a mount has. A rank then needs far less CPU time for a build, so choose
+    /// a smaller --rank-cpu and --think-us.
+    #[arg(long)]
+    cache: bool,
+    /// Mode of the balancer [default: `off` if the trees are distributed, else `auto`].
+    #[arg(long, value_enum)]
+    balancer: Option<Balancer>,
+    /// Longest time for a call of a client, with all retries, in seconds.
+    #[arg(long, default_value = "300", value_parser = duration::within(SECOND, MILLISECOND..=DAY))]
+    deadline: Duration,
+    /// Seed of the file contents.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    #[command(flatten)]
+    pub(crate) common: ExperimentArgs,
+}
+
+impl Options {
+    fn cpu_percent(&self) -> Option<u32> {
+        (self.rank_cpu > 0).then_some(self.rank_cpu)
+    }
+
+    fn rotation(&self) -> Option<Duration> {
+        (!self.rotate.is_zero()).then_some(self.rotate)
+    }
 }
 
 /// Results of one run.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Row {
     /// Number of clients.
     pub clients: usize,
@@ -61,16 +102,12 @@ pub struct Row {
     /// CPU time of all ranks.
     pub rank_cpu_seconds: f64,
     /// Used part of the allowed CPU time. Near 100, the ranks were the bottleneck.
-    #[serde(default)]
     pub share_used_percent: Option<f64>,
     /// CPU time of this process: clients, OSDs and mons.
-    #[serde(default)]
     pub other_cpu_seconds: f64,
     /// Load of all processors, by all processes.
-    #[serde(default)]
     pub machine_busy_percent: Option<f64>,
     /// Sum of the times in which the clients computed.
-    #[serde(default)]
     pub think_sum_seconds: f64,
     /// Number of subtrees that changed their owner during the run.
     #[serde(rename = "migrations")]
@@ -96,85 +133,91 @@ struct Run {
     distribution: Vec<Bucket>,
 }
 
-/// Runs all combinations one after the other, each on a new cluster. `page` is the file for the charts.
+/// Runs all combinations one after the other, each on a new cluster.
 ///
 /// # Errors
 /// A run could not start.
-pub fn run(options: &Options, trace: &Trace) -> anyhow::Result<(Report, Page)> {
-    anyhow::ensure!(!options.ranks.is_empty() && !options.clients.is_empty(), "name ranks and clients");
+pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
+    let trace = trace::load(&options.trace)?;
     let most = options.clients.iter().copied().max().unwrap_or_default();
-    let mut report = Report::new("multi-mds", describe(options), most);
+    let mut report = Report::new("multi-mds", describe(options), most as usize);
     let mut runs: Vec<Run> = Vec::new();
     for clients in &options.clients {
         for ranks in &options.ranks {
-            let (one, observed) = one(options, trace, *clients, *ranks)?;
-            let row = row(&one, &observed, *ranks, options.rank_cpu, &runs);
+            let (one, observed) = one(options, &trace, *clients as usize, *ranks)?;
+            let row = row(&one, &observed, *ranks, options.cpu_percent(), &runs);
             pando_rpc::complain!("{}: {:.1} s", row.heading(), row.seconds);
-            let distribution = html::distribution(&one);
+            let distribution = one.get("latency_distribution");
             report.phases.push(PhaseReport::new(row.heading(), one.seconds, one.operations));
-            report.mismatches += one.mismatches;
-            report.first_mismatches.extend(one.first_mismatches);
-            report.interrupted |= one.interrupted;
-            report.bytes_verified += one.bytes_verified;
-            report.bytes_written += one.bytes_written;
+            report.add_counts(&one);
             runs.push(Run { row, observed, distribution });
         }
     }
     report.sum_up();
-    report.first_mismatches.truncate(replay::DESCRIBED);
     let rows: Vec<&Row> = runs.iter().map(|run| &run.row).collect();
-    report.extra.insert("experiment".into(), "multi-mds".into());
-    report.extra.insert("rows".into(), serde_json::to_value(rows)?);
-    report.extra.insert("trace".into(), options.replay.trace_name.clone().into());
-    report.extra.insert("rank_cpu_percent".into(), options.rank_cpu.into());
-    report.extra.insert("think_us".into(), (options.replay.think.as_micros() as u64).into());
-    report.extra.insert("cache".into(), options.run.cache.into());
-    report.extra.insert("spread".into(), options.run.spread.into());
-    report.extra.insert("rotate_seconds".into(), options.run.rotate.map(|every| every.as_secs()).into());
+    report.set("experiment", "multi-mds");
+    report.set("rows", rows);
+    report.set("trace", options.trace.to_string());
+    report.set("rank_cpu_percent", options.cpu_percent());
+    report.set("think_us", options.think_us.as_micros() as u64);
+    report.set("cache", options.cache);
+    report.set("spread", options.spread);
+    report.set("rotate_seconds", options.rotation().map(|every| every.as_secs()));
     let page = drawn(&report, &runs);
     Ok((report, page))
 }
 
 /// Describes everything that influences the results.
 fn describe(options: &Options) -> String {
-    let share = match options.rank_cpu {
+    let share = match options.cpu_percent() {
         Some(percent) => format!("ranks with {percent} % of a CPU each"),
         None => "ranks are threads".to_owned(),
     };
-    let dealt = match (options.run.spread, options.run.rotate) {
+    let dealt = match (options.spread, options.rotation()) {
         (false, _) => "all at one rank at first".to_owned(),
         (true, None) => "dealt over the ranks at first".to_owned(),
         (true, Some(every)) => format!("dealt over the ranks, what is over moving on every {} s", every.as_secs()),
     };
-    let (label, think) = (options.label.trim_end_matches(')'), options.replay.think.as_micros());
-    let clients = if options.run.cache { "clients with caches" } else { "clients" };
+    let label = options.common.cluster.label();
+    let (label, think) = (label.trim_end_matches(')'), options.think_us.as_micros());
+    let clients = if options.cache { "clients with caches" } else { "clients" };
     format!("{label}, {share}; trees {dealt}; {clients} compute {think} us after each operation)")
 }
 
 fn one(options: &Options, trace: &Trace, clients: usize, ranks: u32) -> anyhow::Result<(Report, Observed)> {
-    let plan = Plan { ranks, processes: false, cpu_percent: options.rank_cpu };
-    let cluster = Cluster::start(options.cluster.clone(), plan)?;
+    let plan = Plan { ranks, processes: false, cpu_percent: options.cpu_percent() };
+    let cluster = Cluster::start(options.common.cluster.options(), plan)?;
     let mons = cluster.mons();
     let target = Pando::new(&mons).with_deadline(options.deadline);
-    let replayed = replay::Options { clients, keep_roots: true, ..options.replay.clone() };
+    let replayed = replay::Options {
+        clients,
+        threads: options.common.threads(),
+        phases: options.phases.clone(),
+        seed: options.seed,
+        trace_name: options.trace.to_string(),
+        think: options.think_us,
+        keep_roots: true,
+        ..replay::Options::default()
+    };
+    let Options { spread, cache, .. } = *options;
+    let balancer = Some(options.balancer.unwrap_or(if spread { Balancer::Off } else { Balancer::Auto }));
+    let disturbances = run::Options { spread, rotate: options.rotation(), balancer, cache, ..run::Options::default() };
     let cluster = Arc::new(Mutex::new(cluster));
-    run::replay(&mons, Some(&cluster), &target, trace, &replayed, &options.run)
+    run::replay(&mons, Some(&cluster), &target, trace, &replayed, &disturbances)
 }
 
 fn row(report: &Report, observed: &Observed, ranks: u32, share: Option<u32>, before: &[Run]) -> Row {
-    let number = |name: &str| report.extra.get(name).and_then(Value::as_f64).unwrap_or_default();
-    let cpu = report.extra.get("rank_cpu_seconds").and_then(Value::as_object);
     let mut row = Row {
         clients: report.clients,
         ranks,
         seconds: report.seconds,
-        client_latency_sum_seconds: number("client_latency_sum_seconds"),
-        longest_stall_ms: number("longest_stall_ms"),
-        rank_cpu_seconds: cpu.into_iter().flatten().filter_map(|(_, cpu)| cpu.as_f64()).sum(),
+        client_latency_sum_seconds: report.get("client_latency_sum_seconds"),
+        longest_stall_ms: report.get("longest_stall_ms"),
+        rank_cpu_seconds: report.get::<BTreeMap<String, f64>>("rank_cpu_seconds").values().sum(),
         share_used_percent: None,
-        other_cpu_seconds: number("own_cpu_seconds"),
-        machine_busy_percent: report.extra.get("machine_busy_percent").and_then(Value::as_f64),
-        think_sum_seconds: number("think_sum_seconds"),
+        other_cpu_seconds: report.get("own_cpu_seconds"),
+        machine_busy_percent: report.get("machine_busy_percent"),
+        think_sum_seconds: report.get("think_sum_seconds"),
         owner_changes: observed.owner_changes.len(),
         time_ratio: 1.0,
         latency_ratio: 1.0,
@@ -225,7 +268,7 @@ fn cells(row: &Row) -> Vec<String> {
 
 fn drawn(report: &Report, runs: &[Run]) -> Page {
     let mut page = Page::new("Many metadata servers");
-    let trace = report.extra.get("trace").and_then(Value::as_str).unwrap_or_default();
+    let trace: String = report.get("trace");
     let (target, environment) = (&report.target, &report.environment);
     let (cores, build) = (counted(environment.cores, "core"), &environment.build);
     page.line(&format!(

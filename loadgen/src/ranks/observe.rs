@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
 use loadgen_harness::runtime::Runtime;
 use pando_cluster_map::ClusterMap;
 use pando_mon_client::{AdminClient, MonClient};
 use pando_proto::{Epoch, Rank, SubtreeId, mon};
 use pando_rpc::Shutdown;
 use serde::{Deserialize, Serialize};
+
+use super::background::Background;
 
 const EVERY: Duration = Duration::from_secs(1);
 /// Longest wait for a mon. After that, the observer skips the sample.
@@ -85,34 +85,13 @@ impl Observed {
     }
 }
 
-/// Observer of a cluster. It runs until [`finish`](Self::finish).
-pub struct Observer {
-    shutdown: Shutdown,
-    thread: JoinHandle<Observed>,
-}
-
-impl Observer {
-    /// Starts to observe the cluster of these mons, on a separate thread. Times count from now.
-    pub fn start(mons: &str) -> anyhow::Result<Self> {
-        let mons = mons.split(',').map(str::to_owned).collect();
-        let runtime = Runtime::new()?;
-        let (mon, map) = runtime.block_on(async {
-            let mon = MonClient::new(crate::network::net(), mons)?.with_limit(LIMIT);
-            let map = mon.get_map(Epoch(0)).await?;
-            Ok::<_, pando_proto::Error>((mon, map))
-        })?;
-        let shutdown = Shutdown::default();
-        let stop = shutdown.clone();
-        let watching = move || runtime.block_on(watch(mon, map, stop));
-        let thread = std::thread::Builder::new().name("observer".into()).spawn(watching);
-        Ok(Self { shutdown, thread: thread.context("cannot start a thread")? })
-    }
-
-    /// Stops, and returns what was observed.
-    pub fn finish(self) -> Observed {
-        self.shutdown.stop();
-        self.thread.join().unwrap_or_default()
-    }
+/// Starts to observe the cluster of these mons. Times count from now.
+pub(super) fn start(mons: &str) -> anyhow::Result<Background<Observed>> {
+    let mons = mons.split(',').map(str::to_owned).collect();
+    let runtime = Runtime::new()?;
+    let mon = runtime.block_on(async { MonClient::new(crate::network::net(), mons) })?.with_limit(LIMIT);
+    let map = runtime.block_on(mon.get_map(Epoch(0)))?;
+    Background::start("observer", runtime, async move |stop| watch(mon, map, stop).await)
 }
 
 async fn watch(mon: MonClient, map: Arc<ClusterMap>, stop: Shutdown) -> Observed {

@@ -8,15 +8,17 @@ use bytes::Bytes;
 use loadgen_harness::tree::Tree;
 use pando_client::Client;
 use pando_proto::{Errno, Error, Rank};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use super::driver::{Driver, Setup};
+use super::cluster::Plan;
+use super::driver::Driver;
 use super::work::millis;
+use crate::cli::ExperimentArgs;
 use crate::clients;
 use crate::measure::{Recorder, median};
-use crate::replay::Mismatches;
+use crate::mismatches::Mismatches;
 use crate::report::page::Page;
-use crate::report::{Mismatch, PhaseReport, Report};
+use crate::report::{PhaseReport, Report};
 use crate::target::pando::Pando;
 
 /// Directories between which others are renamed. Each is a subtree of another rank.
@@ -29,22 +31,33 @@ const FILES: u64 = 1000;
 const CALM: Duration = Duration::from_millis(50);
 
 /// Options of the measurement.
-#[derive(Clone, Debug)]
+#[derive(clap::Args)]
 pub struct Options {
     /// Number of files and directories below the big directory.
-    pub entries: u64,
-    /// Number of files in the flat directory.
-    pub flat: u64,
-    /// Renames of each directory in each case.
-    pub renames: usize,
-    /// Number of files whose attributes are read before the first rename, so that they are cached.
-    pub warm: u64,
-    /// Clients and cluster. The clients only create the files.
-    pub setup: Setup,
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(2..=100_000_000))]
+    pub(crate) entries: u64,
+    /// Number of these files in one directory. The other directories have 1000 files each.
+    #[arg(long, default_value_t = 100_000)]
+    pub(crate) flat: u64,
+    /// Number of renames of each of the two directories, in each of the two cases.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    renames: u32,
+    /// Number of files whose attributes are read before the first rename of the big directory, so that the rank has
+    /// them cached.
+    #[arg(long, default_value_t = 50_000)]
+    pub(crate) warm: u64,
+    /// Number of clients that create the files.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=65536))]
+    clients: u32,
+    /// Runs each rank as a separate process.
+    #[arg(long)]
+    processes: bool,
+    #[command(flatten)]
+    pub(crate) common: ExperimentArgs,
 }
 
 /// State of the directory before the rename.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Case {
     /// The directory is a subtree already, because it was renamed before.
@@ -65,7 +78,7 @@ impl Case {
 }
 
 /// Results of one case.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Row {
     /// The case.
     pub case: Case,
@@ -129,16 +142,14 @@ impl Shape {
 ///
 /// # Errors
 /// The cluster could not start, or a rename failed.
-pub fn run(options: &Options) -> anyhow::Result<Report> {
-    let setup = &options.setup;
-    anyhow::ensure!(setup.plan.ranks >= 2, "a rename to another rank needs two ranks");
-    anyhow::ensure!(options.entries >= 2, "the big directory needs entries");
-    let driver = Driver::start(setup)?;
+pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
+    let driver = Driver::start(&options.common, Plan { ranks: 2, processes: options.processes, cpu_percent: None })?;
+    let clients = options.clients as usize;
     let shape = Shape::new(options.entries, options.flat);
     driver.runtime.block_on(prepare(&driver.tree, &shape))?;
     let start = Instant::now();
     let target = Pando::new(driver.cluster.mons());
-    clients::run(setup.clients, setup.threads, |number| fill(&target, &shape, number, setup.clients))?
+    clients::run(clients, options.common.threads(), |number| fill(&target, &shape, number, clients))?
         .into_iter()
         .collect::<anyhow::Result<()>>()?;
     let built = start.elapsed();
@@ -154,29 +165,25 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     let rows = driver.runtime.block_on(async {
         let mut rows = Vec::new();
         for case in Case::ALL {
-            rows.push(renamer.case(case, options.renames).await?);
+            rows.push(renamer.case(case, options.renames as usize).await?);
         }
         renamer.check_all().await?;
         anyhow::Ok(rows)
     })?;
     let seconds = start.elapsed().as_secs_f64();
-    let label = format!(
-        "pando ({} entries, {} of them in one directory, {} ranks)",
-        shape.entries(),
-        shape.flat,
-        setup.plan.ranks
-    );
-    let mut report = Report::new("rename", label, setup.clients);
+    let label = format!("pando ({} entries, {} of them in one directory, 2 ranks)", shape.entries(), shape.flat);
+    let mut report = Report::new("rename", label, clients);
     report.phases.push(PhaseReport::new("build", built.as_secs_f64(), shape.files()));
     report.phases.push(PhaseReport::new("rename", seconds, renamer.recorder.total()));
     report.sum_up();
     report.latencies_us = renamer.recorder.latencies();
     renamer.wrong.report(&mut report);
-    report.extra.insert("entries".into(), shape.entries().into());
-    report.extra.insert("build_seconds".into(), built.as_secs_f64().into());
-    report.extra.insert("cases".into(), serde_json::to_value(&rows)?);
+    report.set("entries", shape.entries());
+    report.set("build_seconds", built.as_secs_f64());
+    report.set("cases", &rows);
     driver.finish();
-    Ok(report)
+    let page = page(&report, &rows);
+    Ok((report, page))
 }
 
 /// Creates both sides on two ranks, and the directories of the big one.
@@ -287,11 +294,6 @@ impl Renamer<'_> {
         Ok(())
     }
 
-    fn note(&self, operation: String, expected: &str, got: String) {
-        let mismatch = Mismatch { client: 0, line: 0, operation, expected: expected.to_owned(), got };
-        self.wrong.add(mismatch);
-    }
-
     /// Checks that a file of the big directory has exactly one of its two paths.
     async fn check(&self, from: usize, number: u64) {
         let file = self.shape.file(number.wrapping_mul(7919) % self.shape.files());
@@ -301,11 +303,11 @@ impl Renamer<'_> {
             match self.client().metadata(&path).await {
                 Ok(_) => found += 1,
                 Err(error) if error.errno() == Errno::ENOENT => {}
-                Err(error) => self.note(format!("stat {path}"), "success, or ENOENT", error.to_string()),
+                Err(error) => self.wrong.of(0).wrong(format!("stat {path}"), "success, or ENOENT", error.to_string()),
             }
         }
         if found != 1 {
-            self.note(format!("stat {file} at both sides"), "one", found.to_string());
+            self.wrong.of(0).wrong(format!("stat {file} at both sides"), "one", found.to_string());
         }
     }
 
@@ -321,7 +323,11 @@ impl Renamer<'_> {
             }
         }
         if found != self.shape.files() {
-            self.note(format!("listing all below {big}"), &format!("{} files", self.shape.files()), found.to_string());
+            self.wrong.of(0).wrong(
+                format!("listing all below {big}"),
+                format!("{} files", self.shape.files()),
+                found.to_string(),
+            );
         }
         Ok(())
     }
@@ -329,9 +335,8 @@ impl Renamer<'_> {
 
 const HEAD: [&str; 6] = ["rename", "times", "big median ms", "empty median ms", "ratio", "worst ms (big, empty)"];
 
-fn rows(report: &Report) -> Vec<Vec<String>> {
-    let rows: Vec<Row> =
-        serde_json::from_value(report.extra.get("cases").cloned().unwrap_or_default()).unwrap_or_default();
+/// Returns the result for people.
+fn page(report: &Report, rows: &[Row]) -> Page {
     let worst = |all: &[f64]| all.iter().copied().fold(0.0, f64::max);
     let cells = |row: &Row| {
         vec![
@@ -343,14 +348,9 @@ fn rows(report: &Report) -> Vec<Vec<String>> {
             format!("{:.2}, {:.2}", worst(&row.big_ms), worst(&row.empty_ms)),
         ]
     };
-    rows.iter().map(cells).collect()
-}
-
-/// Returns the result for people.
-pub fn page(report: &Report) -> Page {
     let mut page = Page::new("Renames of a directory to another rank");
     page.text(&format!("{}; mismatches: {}.", report.target, report.mismatches));
-    page.table(&HEAD, &rows(report));
+    page.table(&HEAD, &rows.iter().map(cells).collect::<Vec<_>>());
     page
 }
 

@@ -2,11 +2,8 @@
 //! time of the whole run. So trees move now and then, and each rank has the largest number for the same time.
 
 use std::collections::VecDeque;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::Context as _;
-use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::Tree;
 use pando_proto::Rank;
 use pando_rpc::Shutdown;
@@ -47,45 +44,15 @@ impl Wheel {
     }
 }
 
-/// Rotation that runs until [`finish`](Self::finish).
-pub(super) struct Rotation {
-    shutdown: Shutdown,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Rotation {
-    /// Starts the rotation. The clients' trees are [distributed](Tree::spread) already. Without `every`, nothing moves.
-    pub(super) fn start(every: Option<Duration>, clients: usize, mons: &str) -> anyhow::Result<Self> {
-        let shutdown = Shutdown::default();
-        let Some(every) = every else { return Ok(Self { shutdown, thread: None }) };
-        let (mons, stop) = (mons.to_owned(), shutdown.clone());
-        let runtime = Runtime::new()?;
-        let work = move || runtime.block_on(rotate(&mons, clients, every, stop));
-        let thread = std::thread::Builder::new().name("rotation".to_owned()).spawn(work);
-        Ok(Self { shutdown, thread: Some(thread.context("cannot start a thread")?) })
-    }
-
-    /// Stops the rotation.
-    pub(super) fn finish(self) {
-        self.shutdown.stop();
-        if self.thread.is_some_and(|thread| thread.join().is_err()) {
-            tracing::warn!("the thread that moves trees on panicked");
-        }
-    }
-}
-
-async fn rotate(mons: &str, clients: usize, every: Duration, stop: Shutdown) {
+/// Moves a tree after each time `every`, until `stop`. The clients' trees are [distributed](Tree::spread) already.
+pub(super) async fn rotate(mons: &str, clients: usize, every: Duration, stop: Shutdown) {
     let tree = match Tree::connect(mons, LIMIT).await {
         Ok(tree) => tree,
         Err(error) => return tracing::warn!(%error, "no tree moves on"),
     };
     let ranks = tree.ranks();
     let mut wheel = Wheel::new(clients, ranks.len());
-    loop {
-        tokio::select! {
-            () = stop.stopped() => break,
-            () = tokio::time::sleep(every) => {}
-        }
+    while stop.run_until_stopped(tokio::time::sleep(every)).await.is_some() {
         let Some((client, to)) = wheel.turn() else { break };
         if let Err(error) = move_on(&tree, client, ranks[to]).await {
             // The tree stays where it is, and the load is a little less even.

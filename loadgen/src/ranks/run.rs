@@ -11,14 +11,16 @@ use loadgen_harness::tree::Tree;
 use pando_cluster_map::settings;
 use parking_lot::Mutex;
 
+use super::background::Background;
 use super::chaos::{Chaos, Deeds, Kind};
 use super::cluster::Cluster;
 use super::html;
-use super::observe::{Observed, Observer};
-use super::rotate::Rotation;
-use super::usage::{Usage, Used};
+use super::observe::{self, Observed};
+use super::rotate::rotate;
+use super::usage::Usage;
+use crate::mismatches::Mismatches;
 use crate::replay;
-use crate::report::{Mismatch, Report};
+use crate::report::Report;
 use crate::target::cached::Cached;
 use crate::target::pando::Pando;
 use crate::trace::Trace;
@@ -30,13 +32,10 @@ const LIMIT: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Balancer {
     /// The balancer only moves subtrees away from ranks that are being drained.
-    #[value(name = "off")]
     Off,
     /// The balancer obeys pins. It records moves for load, but does not make them.
-    #[value(name = "manual")]
     Manual,
     /// The balancer moves, splits and merges subtrees according to their load.
-    #[value(name = "auto")]
     Auto,
 }
 
@@ -106,9 +105,13 @@ pub fn replay(
     prepare(mons, replayed.clients, options)?;
     let cpu = || cluster.and_then(|cluster| cluster.lock().cpu_seconds());
     let before = cpu();
-    let observer = Observer::start(mons)?;
+    let observer = observe::start(mons)?;
     let chaos = Chaos::start(&options.chaos, replayed.seed, replayed.clients, mons, cluster)?;
-    let rotation = Rotation::start(options.rotate.filter(|_| options.spread), replayed.clients, mons)?;
+    let start_rotation = |every| {
+        let (mons, clients) = (mons.to_owned(), replayed.clients);
+        Background::start("rotation", Runtime::new()?, async move |stop| rotate(&mons, clients, every, stop).await)
+    };
+    let rotation = options.rotate.filter(|_| options.spread).map(start_rotation).transpose()?;
     let usage = Usage::now();
     let outcome = if options.cache {
         replay::run(&Cached(target), trace, replayed)
@@ -116,9 +119,11 @@ pub fn replay(
         replay::run(target, trace, replayed)
     };
     let used = Usage::now().since(&usage);
-    rotation.finish();
+    if rotation.is_some_and(|rotation| rotation.finish().is_none()) {
+        tracing::warn!("the thread that moves trees on panicked");
+    }
     let deeds = chaos.finish();
-    let observed = observer.finish();
+    let observed = observer.finish().unwrap_or_default();
     let mut report = outcome?;
     let cpu = match (before, cpu()) {
         (Some(before), Some(after)) => {
@@ -126,43 +131,28 @@ pub fn replay(
         }
         _ => observed.cpu_seconds(),
     };
-    report.extra.insert("cache".into(), options.cache.into());
-    note_usage(&mut report, &used);
-    note(&mut report, &observed, &cpu, (!options.chaos.is_empty()).then_some(&deeds))?;
+    report.set("cache", options.cache);
+    report.set("own_cpu_seconds", used.own_cpu.as_secs_f64());
+    report.set("machine_busy_percent", used.machine_busy_percent);
+    note(&mut report, &observed, &cpu, (!options.chaos.is_empty()).then_some(&deeds));
     if let Some(file) = &options.html {
-        html::replay(&report, &observed)?.write(file)?;
+        html::replay(&report, &observed).write(file)?;
     }
     Ok((report, observed))
 }
 
-fn note_usage(report: &mut Report, used: &Used) {
-    report.extra.insert("own_cpu_seconds".into(), used.own_cpu.as_secs_f64().into());
-    report.extra.insert("machine_busy_percent".into(), used.machine_busy_percent.into());
-}
-
 /// Adds the observations to the report.
-fn note(
-    report: &mut Report,
-    observed: &Observed,
-    cpu: &BTreeMap<u32, f64>,
-    deeds: Option<&Deeds>,
-) -> anyhow::Result<()> {
-    let cpu_of: BTreeMap<String, f64> = cpu.iter().map(|(rank, cpu)| (rank.to_string(), *cpu)).collect();
-    let extra = &mut report.extra;
-    extra.insert("ranks".into(), serde_json::to_value(&observed.ranks)?);
-    extra.insert("migrations".into(), serde_json::to_value(&observed.owner_changes)?);
-    extra.insert("splits".into(), observed.splits.into());
-    extra.insert("merges".into(), observed.merges.into());
-    extra.insert("rank_cpu_seconds".into(), serde_json::to_value(cpu_of)?);
-    let Some(deeds) = deeds else { return Ok(()) };
-    extra.insert("chaos".into(), serde_json::to_value(deeds)?);
-    report.mismatches += deeds.errors.len() as u64;
-    report.first_mismatches.extend(deeds.errors.iter().map(|error| Mismatch {
-        client: 0,
-        line: 0,
-        operation: "chaos".to_owned(),
-        expected: "done, or refused for the moment".to_owned(),
-        got: error.clone(),
-    }));
-    Ok(())
+fn note(report: &mut Report, observed: &Observed, cpu: &BTreeMap<u32, f64>, deeds: Option<&Deeds>) {
+    report.set("ranks", &observed.ranks);
+    report.set("migrations", &observed.owner_changes);
+    report.set("splits", observed.splits);
+    report.set("merges", observed.merges);
+    report.set("rank_cpu_seconds", cpu);
+    let Some(deeds) = deeds else { return };
+    report.set("chaos", deeds);
+    let failures = Mismatches::default();
+    for error in &deeds.errors {
+        failures.of(0).wrong("chaos", "done, or refused for the moment", error);
+    }
+    failures.report(report);
 }

@@ -8,8 +8,8 @@ use pando_client::Client;
 use crate::clients;
 use crate::content::{generated, mix};
 use crate::measure::Recorder;
-use crate::replay::Mismatches;
-use crate::report::{Mismatch, PhaseReport, Report};
+use crate::mismatches::Mismatches;
+use crate::report::{PhaseReport, Report};
 use crate::target::pando::Pando;
 
 /// Number of files in a client's directory.
@@ -93,13 +93,13 @@ impl Load<'_> {
 
     async fn client(&self, number: usize) -> anyhow::Result<Done> {
         let client = self.target.connect(number).await?;
-        let mut worker = Worker { load: self, client, number, dir: &self.dirs[number], done: Done::default() };
+        let mut worker = Worker { load: self, client: &client, number, dir: &self.dirs[number], done: Done::default() };
         let mut round = 0;
         while !self.stop.load(Ordering::Relaxed) {
             worker.round(round).await;
             round += 1;
         }
-        let Worker { client, done, .. } = worker;
+        let done = worker.done;
         client.close().await?;
         Ok(done)
     }
@@ -107,15 +107,21 @@ impl Load<'_> {
 
 struct Worker<'a> {
     load: &'a Load<'a>,
-    client: Client,
+    client: &'a Client,
     number: usize,
     dir: &'a str,
     done: Done,
 }
 
 impl Worker<'_> {
-    /// Records the result of a request. Returns `None` if the request failed.
-    fn note<T>(&mut self, name: &'static str, start: Instant, result: pando_client::Result<T>) -> Option<T> {
+    /// Runs a request, and records its result. Returns `None` if the request failed.
+    async fn note<T>(
+        &mut self,
+        name: &'static str,
+        request: impl Future<Output = pando_client::Result<T>>,
+    ) -> Option<T> {
+        let start = Instant::now();
+        let result = request.await;
         let end = Instant::now();
         self.done.recorder.record(name, end - start);
         if end - start >= SLOW {
@@ -129,20 +135,10 @@ impl Worker<'_> {
             }
             Err(error) => {
                 self.done.failed += 1;
-                self.wrong(name, "success", error.to_string());
+                self.load.mismatches.of(self.number).wrong(name, "success", error.to_string());
                 None
             }
         }
-    }
-
-    fn wrong(&self, operation: &str, expected: &str, got: String) {
-        self.load.mismatches.add(Mismatch {
-            client: self.number,
-            line: 0,
-            operation: operation.to_owned(),
-            expected: expected.to_owned(),
-            got,
-        });
     }
 
     async fn round(&mut self, round: u64) {
@@ -150,28 +146,18 @@ impl Worker<'_> {
         let (path, other) = (format!("{}/f{number}", self.dir), format!("{}/r{number}", self.dir));
         let seed = mix(mix(self.load.seed, self.number as u64), round);
         let bytes = generated(seed, 0, (seed % MOST_BYTES) as usize);
-        let start = Instant::now();
-        let result = self.client.write(&path, &bytes).await;
-        let written = self.note("write", start, result).is_some();
-        let start = Instant::now();
-        let result = self.client.read(&path).await;
-        let read = self.note("read", start, result);
+        let written = self.note("write", self.client.write(&path, &bytes)).await.is_some();
+        let read = self.note("read", self.client.read(&path)).await;
         if written && read.is_some_and(|read| read != bytes) {
-            self.wrong("read", "the bytes written", "others".to_owned());
+            self.load.mismatches.of(self.number).wrong("read", "the bytes written", "others");
         }
         if let Some(warm) = self.load.warm {
             let path = warm.file(seed % warm.count());
-            let start = Instant::now();
-            let result = self.client.metadata(&path).await;
-            self.note("stat", start, result);
+            self.note("stat", self.client.metadata(&path)).await;
         }
         if number.is_multiple_of(4) {
-            let start = Instant::now();
-            let result = self.client.rename(&path, &other).await;
-            self.note("rename", start, result);
-            let start = Instant::now();
-            let result = self.client.remove_file(&other).await;
-            self.note("unlink", start, result);
+            self.note("rename", self.client.rename(&path, &other)).await;
+            self.note("unlink", self.client.remove_file(&other)).await;
         }
     }
 }
@@ -190,9 +176,9 @@ pub(super) fn report(workload: &str, target: String, seconds: f64, done: &mut [D
     report.sum_up();
     wrong.report(&mut report);
     let sum = recorder.sum().as_secs_f64();
-    report.extra.insert("client_latency_sum_seconds".into(), sum.into());
-    report.extra.insert("longest_stall_ms".into(), millis(recorder.longest()).into());
-    report.extra.insert("failed_requests".into(), failed.into());
+    report.set("client_latency_sum_seconds", sum);
+    report.set("longest_stall_ms", millis(recorder.longest()));
+    report.set("failed_requests", failed);
     report
 }
 

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use pando_proto::Errno;
 
 use super::acks::Acks;
-use super::{Mismatches, client_seed};
+use super::client_seed;
 use crate::clients;
+use crate::mismatches::Mismatches;
 use crate::model::{FileNode, Model, Node, NodeId, ROOT};
 use crate::report::{Mismatch, PhaseReport, Report};
 use crate::state::State;
@@ -44,7 +45,7 @@ pub fn run<T: Target>(target: &T, trace: &Trace, acks: &Acks, threads: usize) ->
     report.phases.push(PhaseReport::new("verify", start.elapsed().as_secs_f64(), checked));
     report.sum_up();
     mismatches.report(&mut report);
-    report.extra.insert("acknowledged".into(), acks.count.into());
+    report.set("acknowledged", acks.count);
     Ok(report)
 }
 

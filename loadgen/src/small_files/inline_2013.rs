@@ -13,11 +13,10 @@ use loadgen_harness::runtime::Runtime;
 use pando_local_cluster::Options as ClusterOptions;
 use serde::Serialize;
 
-use super::check;
 use crate::content::mix;
-use crate::replay::Mismatches;
+use crate::mismatches::Mismatches;
 use crate::report::page::Page;
-use crate::report::{Mismatch, PhaseReport, Report};
+use crate::report::{PhaseReport, Report};
 use crate::target::embedded::Embedded;
 use crate::target::pando::Pando;
 use crate::target::{Body, Session, Target as _};
@@ -103,15 +102,15 @@ pub fn run_with(cluster: &ClusterOptions, seed: u64, cold_mds: bool, counts: &[u
     report.phases.extend(rows.iter().flat_map(Row::phases));
     report.sum_up();
     mismatches.report(&mut report);
-    report.extra.insert("experiment".into(), "inline-2013".into());
-    report.extra.insert("cold".into(), if cold_mds { "client and mds" } else { "client" }.into());
-    report.extra.insert("rows".into(), serde_json::to_value(&rows)?);
+    report.set("experiment", "inline-2013");
+    report.set("cold", if cold_mds { "client and mds" } else { "client" });
+    report.set("rows", &rows);
     Ok(report)
 }
 
 /// Returns the result for people.
 pub fn page(report: &Report) -> Page {
-    let cold = report.extra.get("cold").and_then(|cold| cold.as_str()).unwrap_or("client");
+    let cold: String = report.get("cold");
     let cells = |row: &serde_json::Value| {
         let number = |name: &str| row.get(name).and_then(serde_json::Value::as_f64).unwrap_or_default();
         let mut cells = vec![number("files").to_string()];
@@ -121,8 +120,7 @@ pub fn page(report: &Report) -> Page {
         }
         cells
     };
-    let rows: Vec<_> =
-        report.extra.get("rows").and_then(|rows| rows.as_array()).into_iter().flatten().map(cells).collect();
+    let rows: Vec<_> = report.get::<Vec<serde_json::Value>>("rows").iter().map(cells).collect();
     let mut page = Page::new("Small files with and without inline bodies");
     page.line(&format!("seconds to read files of 1 KB, one after the other and {BATCH} in a call (cold: {cold})"));
     page.table(&["files", "without inline", "with inline", "ratio", "batched without", "batched with", "ratio"], &rows);
@@ -180,34 +178,26 @@ impl Experiment<'_> {
 
     async fn read(&self, target: &Pando, files: usize, manner: Manner) -> anyhow::Result<u64> {
         let mut session = target.session(0).await?;
+        let checks = self.mismatches.of(0);
         let mut bytes = 0;
         match manner {
             Manner::OneByOne => {
                 for file in 0..files {
-                    let got = session.read_file(&path(files, file)).await?;
-                    bytes += self.compare(files, file, got);
+                    let path = path(files, file);
+                    bytes += checks.read(&path, body(self.seed, files, file), Ok(session.read_file(&path).await?))?;
                 }
             }
             Manner::Batched => {
                 for first in (0..files).step_by(BATCH) {
                     let range = first..files.min(first + BATCH);
                     let paths: Vec<String> = range.clone().map(|file| path(files, file)).collect();
-                    for (file, got) in range.zip(session.read_many(&paths).await) {
-                        bytes += self.compare(files, file, &got?);
+                    for ((file, path), got) in range.zip(&paths).zip(session.read_many(&paths).await) {
+                        bytes += checks.read(path, body(self.seed, files, file), Ok(got?))?;
                     }
                 }
             }
         }
         Ok(bytes)
-    }
-
-    /// Compares the content of a file with the written one, and returns its length.
-    fn compare(&self, files: usize, file: usize, got: &[u8]) -> u64 {
-        if let Err(wrong) = check(body(self.seed, files, file), got) {
-            let (operation, expected) = (format!("read {}", path(files, file)), "the content written".to_owned());
-            self.mismatches.add(Mismatch { client: 0, line: 0, operation, expected, got: wrong });
-        }
-        got.len() as u64
     }
 }
 

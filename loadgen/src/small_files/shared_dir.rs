@@ -6,7 +6,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Directories, Options};
-use crate::replay::DESCRIBED;
 use crate::report::page::Page;
 use crate::report::{PhaseReport, Report};
 use crate::target::Target;
@@ -37,19 +36,15 @@ pub fn run<T: Target>(target: &T, options: &Options) -> anyhow::Result<Report> {
     let mut report = Report::new("small-files", target.describe(), options.clients);
     report.extra.extend(separate.extra.clone());
     for (name, part) in [("separate", separate), ("shared", shared)] {
+        report.add_counts(&part);
         let latencies = part.latencies_us.into_iter().map(|(operation, all)| (format!("{operation} {name}"), all));
         report.latencies_us.extend(latencies);
         let phases =
             part.phases.into_iter().map(|phase| PhaseReport { name: format!("{} {name}", phase.name), ..phase });
         report.phases.extend(phases);
-        report.bytes_verified += part.bytes_verified;
-        report.bytes_written += part.bytes_written;
-        report.mismatches += part.mismatches;
-        report.first_mismatches.extend(part.first_mismatches);
     }
-    report.first_mismatches.truncate(DESCRIBED);
     report.sum_up();
-    report.extra.insert("shared_dir".into(), serde_json::to_value(rows)?);
+    report.set("shared_dir", rows);
     Ok(report)
 }
 
@@ -61,8 +56,7 @@ fn row(separate: &PhaseReport, shared: &PhaseReport) -> Row {
 
 /// Returns the result for people.
 pub fn page(report: &Report) -> Page {
-    let rows = report.extra.get("shared_dir").cloned().unwrap_or_default();
-    let rows: Vec<Row> = serde_json::from_value(rows).unwrap_or_default();
+    let rows: Vec<Row> = report.get("shared_dir");
     let cells = |Row { phase, separate_ops_per_s, shared_ops_per_s, ratio }: Row| {
         vec![phase, format!("{separate_ops_per_s:.0}"), format!("{shared_ops_per_s:.0}"), format!("{ratio:.2}")]
     };

@@ -26,7 +26,7 @@ fn read_file(dir: &Path, number: u64) -> io::Result<()> {
 fn read_for(dir: &Path, seed: u64, options: &Options) -> io::Result<u64> {
     let began = Instant::now();
     let mut reads = 0;
-    while began.elapsed() < options.duration {
+    while began.elapsed() < options.seconds {
         read_file(dir, mix(seed, reads) % options.loader_files)?;
         reads += 1;
     }
@@ -60,12 +60,12 @@ pub(super) fn run(mounts: &[PathBuf; 2], options: &Options, figures: &mut Figure
     for round in 0..2 * ROUNDS {
         let is_disturbed = round % 2 == 1;
         let counts = in_parallel(CALLERS + usize::from(is_disturbed), |caller| match caller {
-            CALLERS => add_for(&written, round, options.duration).map(|()| 0),
+            CALLERS => add_for(&written, round, options.seconds).map(|()| 0),
             _ => read_for(&read, mix(round, caller as u64), options),
         })?;
         reads[usize::from(is_disturbed)] += counts.iter().sum::<u64>();
     }
-    let [alone, disturbed] = reads.map(|count| count as f64 / options.duration.as_secs_f64() / ROUNDS as f64);
+    let [alone, disturbed] = reads.map(|count| count as f64 / options.seconds.as_secs_f64() / ROUNDS as f64);
     figures.add("loader alone", alone, "files/s");
     figures.add("loader while the other mount adds files", disturbed, "files/s");
     figures.add("disturbed against alone", disturbed / alone, "ratio");

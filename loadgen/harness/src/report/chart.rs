@@ -155,24 +155,12 @@ pub fn curves(curves: &[Curve], marks: &[Mark], unit: &str) -> String {
 }
 
 /// Returns a chart of columns. `across` and `unit` are the names of the axes.
-pub fn bars(columns: &[(String, f64)], across: &str, unit: &str) -> String {
-    let (categories, columns): (Vec<String>, Vec<f64>) = columns.iter().cloned().unzip();
-    render(
-        WIDE,
-        Axes { across, unit, categories: &categories, is_logarithmic: false },
-        &Content { columns: &columns, ..Content::default() },
-    )
-}
-
-/// Does the same as [`bars`], with a logarithmic axis for the values.
-pub fn logarithmic_bars(columns: &[(String, f64)], across: &str, unit: &str) -> String {
-    let (categories, columns): (Vec<String>, Vec<f64>) =
-        columns.iter().map(|(name, value)| (name.clone(), value.log10())).unzip();
-    render(
-        WIDE,
-        Axes { across, unit, categories: &categories, is_logarithmic: true },
-        &Content { columns: &columns, ..Content::default() },
-    )
+pub fn bars(columns: &[(String, f64)], across: &str, unit: &str, is_logarithmic: bool) -> String {
+    let categories: Vec<String> = columns.iter().map(|(name, _)| name.clone()).collect();
+    let columns: Vec<f64> =
+        columns.iter().map(|(_, value)| if is_logarithmic { value.log10() } else { *value }).collect();
+    let axes = Axes { across, unit, categories: &categories, is_logarithmic };
+    render(WIDE, axes, &Content { columns: &columns, ..Content::default() })
 }
 
 /// Returns a small chart of curves, with categories on the horizontal axis.
@@ -182,11 +170,8 @@ pub fn panel(unit: &str, across: &str, categories: &[String], series: &[Series])
         points: series.values.iter().enumerate().filter_map(|(at, value)| Some((at as f64, (*value)?))).collect(),
     };
     let curves: Vec<Curve> = series.iter().map(curve).collect();
-    render(
-        SMALL,
-        Axes { across, unit, categories, is_logarithmic: false },
-        &Content { curves: &curves, ..Content::default() },
-    )
+    let axes = Axes { across, unit, categories, is_logarithmic: false };
+    render(SMALL, axes, &Content { curves: &curves, ..Content::default() })
 }
 
 #[cfg(test)]
@@ -208,8 +193,8 @@ mod tests {
         let gap = [Series { name: "gap".to_owned(), values: vec![None] }];
         for svg in [
             curves(&[], &[], ""),
-            bars(&[], "", ""),
-            logarithmic_bars(&zero, "", ""),
+            bars(&[], "", "", false),
+            bars(&zero, "", "", true),
             panel("", "", &["a".to_owned()], &gap),
         ] {
             assert!(svg.contains("</svg>") && !svg.contains("NaN"), "{svg}");
@@ -218,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_logarithmic_axis_shows_the_counts() {
-        let svg = logarithmic_bars(&[("few".to_owned(), 1.0), ("many".to_owned(), 999.0)], "latency", "operations");
+        let svg = bars(&[("few".to_owned(), 1.0), ("many".to_owned(), 999.0)], "latency", "operations", true);
         assert!(["few", "many", "1000"].iter().all(|label| svg.lines().any(|line| line == *label)), "{svg}");
     }
 }

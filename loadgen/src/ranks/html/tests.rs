@@ -27,7 +27,7 @@ fn a_page_holds_all_and_needs_nothing() {
     let distribution = [Bucket { up_to_us: 512.0, count: 90 }, Bucket { up_to_us: 2_000_000.0, count: 3 }];
     report.extra.insert("latency_distribution".into(), serde_json::to_value(distribution).unwrap());
     report.extra.insert("client_latency_sum_seconds".into(), 12.5.into());
-    let text = replay(&report, &observed()).unwrap().text_of_file();
+    let text = replay(&report, &observed()).text_of_file();
     for part in ["pando &amp; co", "12.50 s", "rank 1", "<polygon", "/client-&lt;3&gt;", "≤ 512 µs", "≤ 2.00 s"] {
         assert!(text.contains(part), "{part} is missing");
     }

@@ -68,7 +68,7 @@ fn another_seed_means_other_bytes() {
     replay(dir.path(), &Options { phases: vec![PhaseName::Unpack], ..options(1) });
     let report = replay(dir.path(), &Options { phases: vec![PhaseName::Build], seed: 2, ..options(1) });
     assert!(report.mismatches > 1000, "every read of a source file differs");
-    assert_eq!(report.first_mismatches.len(), replay::DESCRIBED);
+    assert_eq!(report.first_mismatches.len(), loadgen::report::DESCRIBED);
 }
 
 #[test]
