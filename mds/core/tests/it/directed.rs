@@ -7,6 +7,7 @@ mod clones;
 mod copies;
 mod lending;
 mod snapshots;
+mod spills;
 mod trash;
 mod usage;
 

@@ -12,7 +12,7 @@ use super::{Shell, numbered, set_xattr, user};
 use crate::rig::{at, mkdir, resize, write_file};
 
 /// Clones a path below `.snapshots`.
-fn clone(uid: u32, from: &str, to: &str, takes_ownership: bool) -> Op {
+pub fn clone(uid: u32, from: &str, to: &str, takes_ownership: bool) -> Op {
     let source = Some(Target { base: Ino::ROOT.0, path: format!(".snapshots/{from}").into() });
     Op::CloneTree(CloneTreeRequest { caller: user(uid), target: at(to), source, takes_ownership })
 }

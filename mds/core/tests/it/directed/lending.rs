@@ -1,14 +1,16 @@
 //! The conditions under which a file lends or borrows a content (R109).
 
-use pando_mds_core::counted_size;
-use pando_proto::generation::vintage_of;
+use pando_mds_core::records::Key;
+use pando_mds_core::snapshots::encode_record;
+use pando_mds_core::{Namespace, counted_size};
+use pando_proto::generation::{MAX_VINTAGE, vintage_of, with_vintage};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::*;
 use pando_proto::{ClientId, Errno};
 
 use super::{CAPABILITY, Shell, set_xattr, user};
-use crate::rig::{R, W, at, close, mkdir, open, resize, unlink, write_file};
+use crate::rig::{R, W, at, close, mkdir, open, resize, stored_key, unlink, write_file};
 
 const SIZE: u64 = 1 << 20;
 
@@ -144,4 +146,14 @@ fn r109_a_borrow_needs_the_rights_of_a_write_and_clears_privileges() {
         assert_eq!(result.map(|_| copy.mode & 0o7777), expected, "{uid} {mode:o}");
         assert_eq!(copy.xattrs.is_empty(), expected.is_ok());
     }
+}
+
+#[test]
+fn r109_half_of_the_vintages_are_left_for_snapshots() {
+    let mut shell = two_files();
+    let key = stored_key(&Key::Inode(shell.ino("source")));
+    let source = InodeRecord { generation: with_vintage(9, MAX_VINTAGE / 2 - 1), ..shell.inode("source") };
+    shell.store.insert(key, encode_record(&source));
+    shell.ns = Namespace::new(shell.ns.config().clone());
+    assert_eq!([(); 2].map(|()| shell.refusal(lend(0, "source"))), [None, Some(Errno::EOPNOTSUPP)]);
 }
