@@ -1,8 +1,7 @@
 //! The counting of a rank, and its reports about a quota (R96, R97).
 
-use std::time::Duration;
-
 use pando_cluster_map::ClusterMap;
+use pando_mds_core::records::Key;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::ReportSizeRequest;
 use pando_proto::mds::operation::Op;
@@ -10,7 +9,7 @@ use pando_proto::{Epoch, Errno};
 use pando_test_support::wait::wait_until_async;
 
 use crate::harness::*;
-use crate::snapshots::{open_large, report, update};
+use crate::snapshots::{open_large, report, skip_a_moment, update};
 
 fn limit_bytes(map: &mut ClusterMap) {
     update(map);
@@ -19,12 +18,10 @@ fn limit_bytes(map: &mut ClusterMap) {
     root.quota.bytes = 10;
 }
 
-/// Waits until the map says whether the limit is reached. The pauses of the rank pass at once.
+/// Waits until the map says whether the limit is reached.
 async fn await_report(rank: &TestRank, is_reached: bool) {
     wait_until_async("the rank reports its quota", async || {
-        tokio::time::pause();
-        tokio::time::advance(Duration::from_millis(20)).await;
-        tokio::time::resume();
+        skip_a_moment().await;
         rank.map.borrow().subtrees[&ROOT_SUBTREE].reached.bytes == is_reached
     })
     .await;
@@ -43,11 +40,12 @@ fn r97_a_reached_quota_is_reported_and_deletes_the_data_of_a_refused_size() {
         world.objects.put(ino, 0, placement.generation, b"data");
         let grown = Op::ReportSize(ReportSizeRequest { handle: 1, report: report(1 << 20, &placement), ino });
         assert_eq!(client.call(grown).await.unwrap_err().errno, Errno::EDQUOT);
-        let is_deleted = async || world.objects.object(ino, 0).is_none_or(|(_, data)| data.is_empty());
-        wait_until_async("the data are deleted", is_deleted).await;
 
         client.call(unlink("small")).await.unwrap();
         await_report(&rank, false).await;
+        let is_purged = async || world.records.keys(|key| matches!(key, Key::Purge(_))).is_empty();
+        wait_until_async("the purges have ended", is_purged).await;
+        assert_eq!(world.objects.object(ino, 0).unwrap_or_default().1, "");
         rank.stop().await;
     });
 }

@@ -27,6 +27,13 @@ pub fn update(map: &mut ClusterMap) {
     }
 }
 
+/// Moves the clock of all timers on, so that a test need not wait for the pauses of the rank.
+pub async fn skip_a_moment() {
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_millis(20)).await;
+    tokio::time::resume();
+}
+
 async fn start() -> (World, TestRank, Client) {
     let world = World { first_change: Some(update), ..World::default() };
     let rank = TestRank::start(&world, 1, 64 << 20).await;
@@ -127,16 +134,12 @@ fn r105_a_cut_holds_changes_and_fills_until_the_subtree_aborts_it_for_its_silent
         let subtrees = vec![SynchronizedSubtree { subtree: ROOT_SUBTREE.0, epoch: 1, is_inside: true }];
         let hold = SynchronizeRequest { map_epoch, step: SynchronizeStep::Hold.into(), number: 2, subtrees };
         service.synchronize(hold).await.unwrap();
-        for op in [read_file("clone/file"), mkdir("new")] {
-            let id = client.send(vec![op]).await[0];
-            // On a busy machine, the hold may have ended by itself.
-            assert!(client.is_unanswered(id).await || rank.map.borrow().last_cut() == 2);
+        let ids = client.send(vec![read_file("clone/file"), mkdir("new")]).await;
+        while client.is_unanswered(ids[0]).await && client.is_unanswered(ids[1]).await {
+            skip_a_moment().await;
         }
-        tokio::time::pause();
-        tokio::time::advance(Duration::from_millis(2500)).await;
-        tokio::time::resume();
+        assert_eq!(rank.map.borrow().last_cut(), 2, "no answer comes before the abort");
         assert_eq!(content(&mut client, "clone/file").await, Ok("old".into()));
-        assert_eq!(rank.map.borrow().last_cut(), 2);
         rank.stop().await;
     });
 }

@@ -85,6 +85,7 @@ async fn r102_a_list_has_each_object_that_exists_or_has_a_copy_and_a_thinning_re
     objects.write(other, 1, 0, bytes("other")).await.unwrap();
     write_all(&objects, &all, 1, "old").await;
     assert_eq!(list(&objects, 0, 0).await, (all.clone(), false));
+    assert_eq!(list(&objects, 0, 128).await, (all[..128].to_vec(), true));
     write_all(&objects, &all[..133], 2, "new").await;
     for index in [all[0], all[5], all[132]] {
         objects.trim(object(index, None), with_vintage(2, 3), TrimKind::Delete, 0, 0).await.unwrap();
