@@ -11,7 +11,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
-use pando_grammar::duration::{self, DAY, MICROSECOND, MILLISECOND, MINUTE, SECOND};
+use pando_grammar::duration::{self, DAY, MICROSECOND, MILLISECOND, SECOND};
 use pando_grammar::size::{self, MIB};
 use pando_local_cluster::{EngineKind, Options as ClusterOptions};
 
@@ -25,7 +25,7 @@ use crate::small_files::{self, Directories, inline_2013, shared_dir};
 use crate::target::embedded::Embedded;
 use crate::target::pando::Pando;
 use crate::target::posix::Posix;
-use crate::trace::{self, PhaseName};
+use crate::trace;
 use crate::{cold, compare, floor, grow, inline_limit, many_clients, replay, two_mounts};
 
 /// Load for Pando and any mounted file system, with every result and byte checked.
@@ -320,27 +320,8 @@ struct ReplayArgs {
     /// `small`, `medium` or a file.
     #[arg(long, default_value = "medium")]
     trace: trace::Source,
-    /// Number of clients. Each replays the trace in its own tree.
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=65536))]
-    clients: u32,
-    /// Phases to replay, in order. Without `unpack` they need the tree of an earlier run with the same seed.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = PhaseName::ALL)]
-    phases: Vec<PhaseName>,
-    /// Seed of the file contents.
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
-    /// Writes each acknowledged mutation to this file, for `verify-acks`.
-    #[arg(long, value_parser = pando_grammar::path::parser())]
-    record_acks: Option<PathBuf>,
-    /// Time that each client computes after each operation, in microseconds, as a build does. Clients sleep in portions
-    /// of 2 ms or more, and latencies do not include that time.
-    #[arg(long, value_name = "MICROSECONDS", default_value = "0")]
-    #[arg(value_parser = duration::within(MICROSECOND, Duration::ZERO..=MINUTE))]
-    think_us: Duration,
-    /// The tree of each client is a copy or a clone of the tree that client 0 has unpacked. It may have further files, so
-    /// listings are not checked.
-    #[arg(long, requires = "phases", conflicts_with = "record_acks")]
-    copies: bool,
+    #[command(flatten)]
+    options: replay::Options,
     #[command(flatten)]
     ranks: ranks::RanksArgs,
     #[command(flatten)]
@@ -423,17 +404,8 @@ fn write_on_each_engine(options: &random_write::Options, common: &DataArgs) -> a
 impl ReplayArgs {
     fn run(self) -> anyhow::Result<ExitCode> {
         let trace = trace::load(&self.trace)?;
-        let options = replay::Options {
-            clients: self.clients as usize,
-            threads: self.target.threads(),
-            phases: self.phases.clone(),
-            seed: self.seed,
-            record_acks: self.record_acks.clone(),
-            trace_name: self.trace.to_string(),
-            think: self.think_us,
-            keep_roots: false,
-            has_copies: self.copies,
-        };
+        let threads = self.target.threads();
+        let options = replay::Options { threads, trace_name: self.trace.to_string(), ..self.options.clone() };
         ranks::replay(&self, &trace, &options)
     }
 }

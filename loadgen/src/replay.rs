@@ -11,7 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use clap::builder::RangedU64ValueParser;
 use indicatif::ProgressBar;
+use pando_grammar::duration::{self, MICROSECOND, MINUTE};
 use tokio::sync::Barrier;
 
 use crate::clients;
@@ -25,26 +27,38 @@ use crate::trace::{PhaseName, Trace};
 use acks::AckLog;
 
 /// Options of a replay.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Number of clients. Each replays the trace in its own tree.
+    #[arg(long, default_value_t = 16, value_parser = RangedU64ValueParser::<usize>::new().range(1..=65536))]
     pub clients: usize,
-    /// Number of threads for the clients, if the target does not block threads.
-    pub threads: usize,
-    /// Phases to replay. Earlier phases must have been replayed before, with the same seed.
+    /// Phases to replay, in order. Without `unpack` they need the tree of an earlier run with the same seed.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = PhaseName::ALL)]
     pub phases: Vec<PhaseName>,
     /// Seed of the file contents.
+    #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// File for the acknowledged operations.
+    /// Writes each acknowledged mutation to this file, for `verify-acks`.
+    #[arg(long, value_parser = pando_grammar::path::parser())]
     pub record_acks: Option<PathBuf>,
-    /// Name of the trace in that file.
-    pub trace_name: String,
-    /// Time that each client computes after each operation. Latencies do not include it.
+    /// Time that each client computes after each operation, in microseconds, as a build does. Clients sleep in portions
+    /// of 2 ms or more, and latencies do not include that time.
+    #[arg(long = "think-us", value_name = "MICROSECONDS", default_value = "0")]
+    #[arg(value_parser = duration::within(MICROSECOND, Duration::ZERO..=MINUTE))]
     pub think: Duration,
-    /// Keeps the clients' directories, even if the last phase has emptied them.
-    pub keep_roots: bool,
-    /// Each client has a copy of the tree of client 0, which may have further files.
+    /// The tree of each client is a copy or a clone of the tree that client 0 has unpacked. It may have further files, so
+    /// listings are not checked.
+    #[arg(long = "copies", requires = "phases", conflicts_with = "record_acks")]
     pub has_copies: bool,
+    /// Number of threads for the clients, if the target does not block threads.
+    #[arg(skip)]
+    pub threads: usize,
+    /// Name of the trace in the file of `record_acks`.
+    #[arg(skip)]
+    pub trace_name: String,
+    /// Keeps the clients' directories, even if the last phase has emptied them.
+    #[arg(skip)]
+    pub keep_roots: bool,
 }
 
 impl Default for Options {

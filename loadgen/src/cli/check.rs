@@ -104,12 +104,12 @@ fn target(args: &TargetArgs, given: &Given<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn in_order(phases: &[PhaseName]) -> anyhow::Result<()> {
+fn trace_phases(phases: &[PhaseName], target: &TargetName) -> anyhow::Result<()> {
     ensure!(
         phases.windows(2).all(|pair| pair[0] < pair[1]),
         "phases come once each, in the order unpack, build, remove"
     );
-    Ok(())
+    begins_with(phases.first() == Some(&PhaseName::ALL[0]), PhaseName::ALL[0].as_str(), target)
 }
 
 /// A new cluster has no data.
@@ -126,9 +126,8 @@ fn replay(args: &ReplayArgs, given: &Given<'_>) -> anyhow::Result<()> {
     let place = &args.target.target;
     args.ranks.check(place)?;
     target(&args.target, given)?;
-    in_order(&args.phases)?;
-    begins_with(args.phases.first() == Some(&PhaseName::ALL[0]), PhaseName::ALL[0].as_str(), place)?;
-    let moves = args.ranks.chaos.contains(&Kind::Moves);
+    trace_phases(&args.options.phases, place)?;
+    let moves = args.ranks.run.chaos.contains(&Kind::Moves);
     ensure!(
         !moves || *place != TargetName::Embedded || args.ranks.plan().ranks > 1,
         "with one rank nothing can move: --chaos moves needs --ranks 2 or more"
@@ -158,8 +157,7 @@ fn floor(args: &FloorArgs, given: &Given<'_>) -> anyhow::Result<()> {
 }
 
 fn multi_mds(args: &multi_mds::Options, given: &Given<'_>) -> anyhow::Result<()> {
-    in_order(&args.phases)?;
-    begins_with(args.phases.first() == Some(&PhaseName::ALL[0]), PhaseName::ALL[0].as_str(), &TargetName::Embedded)?;
+    trace_phases(&args.phases, &TargetName::Embedded)?;
     ensure!(
         args.spread || args.rotate.is_zero() || !given.has("rotate"),
         "trees that are not dealt over the ranks take no turns: leave --rotate away, or use --spread true"

@@ -1,6 +1,5 @@
 //! Options for several ranks, and the commands that measure them.
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -12,7 +11,7 @@ use super::{ReplayArgs, TargetArgs, TargetName};
 use crate::ranks::chaos::Kind;
 use crate::ranks::cluster::{Cluster, Plan};
 use crate::ranks::multi_mds;
-use crate::ranks::run::{self, Balancer};
+use crate::ranks::run;
 use crate::report::counted;
 use crate::target::posix::Posix;
 use crate::trace::Trace;
@@ -31,23 +30,8 @@ pub(super) struct RanksArgs {
     /// Runs each metadata server as a separate process with this share of one CPU, by cgroups.
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(1..=100))]
     rank_cpu: Option<u32>,
-    /// Makes the tree of each client a subtree before the run, and distributes these subtrees over the ranks.
-    #[arg(long)]
-    spread: bool,
-    /// Gives each client a cache under leases, as a mount has. Changes return before they are durable, and each phase ends
-    /// with a sync.
-    #[arg(long, conflicts_with = "record_acks")]
-    cache: bool,
-    /// Mode of the balancer [default: `auto` for a cluster in this process; a running cluster keeps its mode].
-    #[arg(long, value_enum)]
-    balancer: Option<Balancer>,
-    /// Moves, splits and merges subtrees during the run, or kills ranks. Only ranks of a cluster in this process can be
-    /// killed: its threads, or with --processes or --rank-cpu its processes.
-    #[arg(long, value_enum, value_delimiter = ',')]
-    pub(super) chaos: Vec<Kind>,
-    /// Writes the report as a web page. The page needs no network.
-    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
-    html: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) run: run::Options,
 }
 
 impl RanksArgs {
@@ -55,30 +39,15 @@ impl RanksArgs {
         Plan { ranks: self.ranks.unwrap_or(1), processes: self.processes, cpu_percent: self.rank_cpu }
     }
 
-    fn options(&self) -> run::Options {
-        run::Options {
-            spread: self.spread,
-            rotate: None,
-            balancer: self.balancer,
-            cache: self.cache,
-            chaos: self.chaos.clone(),
-            html: self.html.clone(),
-        }
-    }
-
     /// Returns an error for options that the target does not support.
     pub(super) fn check(&self, target: &TargetName) -> anyhow::Result<()> {
         let own = self.ranks.is_some() || self.processes || self.rank_cpu.is_some();
-        let any = own
-            || self.cache
-            || self.spread
-            || self.balancer.is_some()
-            || !self.chaos.is_empty()
-            || self.html.is_some();
+        let run::Options { cache, spread, balancer, ref chaos, ref html, .. } = self.run;
+        let any = own || cache || spread || balancer.is_some() || !chaos.is_empty() || html.is_some();
         match target {
             TargetName::Embedded => {}
             TargetName::Pando(_) => anyhow::ensure!(
-                !own && !self.chaos.contains(&Kind::Kill),
+                !own && !chaos.contains(&Kind::Kill),
                 "a running cluster has its own ranks: --ranks, --processes, --rank-cpu and --chaos kill are for one in this \
                  process"
             ),
@@ -91,10 +60,9 @@ impl RanksArgs {
 /// Runs a replay on the chosen target.
 pub(super) fn replay(args: &ReplayArgs, trace: &Trace, options: &replay::Options) -> anyhow::Result<ExitCode> {
     let (target, ranks) = (&args.target, &args.ranks);
-    let extra = ranks.options();
     let mut report = match &target.target {
         TargetName::Posix(dir) => replay::run(&Posix::new(dir), trace, options)?,
-        TargetName::Pando(mons) => run::replay(mons, None, &target.pando(mons), trace, options, &extra)?.0,
+        TargetName::Pando(mons) => run::replay(mons, None, &target.pando(mons), trace, options, &ranks.run)?.0,
         TargetName::Embedded => {
             let plan = ranks.plan();
             let label = label(target, plan);
@@ -102,7 +70,7 @@ pub(super) fn replay(args: &ReplayArgs, trace: &Trace, options: &replay::Options
             let mons = cluster.mons();
             let pando = target.pando(&mons).called(label);
             let cluster = Arc::new(Mutex::new(cluster));
-            run::replay(&mons, Some(&cluster), &pando, trace, options, &extra)?.0
+            run::replay(&mons, Some(&cluster), &pando, trace, options, &ranks.run)?.0
         }
     };
     report.mds_rss_bytes = target.mds_rss();

@@ -135,9 +135,9 @@ pub(super) fn run(
 
     let disk_before = disk_bytes();
     let at_start = counters()?;
-    let written = cell.write_files()?;
+    let written = cell.work(&[PhaseName::Unpack], workload.steps().0)?;
     let at_use = counters()?;
-    let used = cell.use_files()?;
+    let used = cell.work(&[PhaseName::Build, PhaseName::Remove], workload.steps().1)?;
     let at_end = counters()?;
     // At its end, the cluster writes what its storage engine still has in memory.
     drop(cluster);
@@ -176,18 +176,9 @@ struct Cell<'a> {
 }
 
 impl Cell<'_> {
-    fn write_files(&self) -> anyhow::Result<Report> {
-        match self.workload {
-            Workload::Kernel => self.replay(&[PhaseName::Unpack]),
-            _ => self.run(self.workload.steps().0),
-        }
-    }
-
-    fn use_files(&self) -> anyhow::Result<Report> {
-        match self.workload {
-            Workload::Kernel => self.replay(&[PhaseName::Build, PhaseName::Remove]),
-            _ => self.run(self.workload.steps().1),
-        }
+    /// Replays these phases of the kernel trace, or runs these steps of any other workload.
+    fn work(&self, phases: &[PhaseName], steps: &[Step]) -> anyhow::Result<Report> {
+        if self.workload == Workload::Kernel { self.replay(phases) } else { self.run(steps) }
     }
 
     fn replay(&self, phases: &[PhaseName]) -> anyhow::Result<Report> {

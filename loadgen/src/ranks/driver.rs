@@ -95,7 +95,7 @@ impl Driver {
         };
         let start = Instant::now();
         let (joined, outcome) = std::thread::scope(|scope| {
-            let stop = load.stop_at_end();
+            let stop = work::StopAtEnd(&load.stop);
             let working = scope.spawn(|| load.run());
             let outcome = disturb(self);
             drop(stop);

@@ -50,20 +50,29 @@ impl Balancer {
 }
 
 /// Options of a run besides those of the replay.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, clap::Args)]
+#[group(skip)]
 pub struct Options {
     /// Makes the tree of each client a subtree before the run, and distributes these subtrees over the ranks.
+    #[arg(long)]
     pub spread: bool,
-    /// If the distribution is uneven, one tree moves to the next rank after each such time.
-    pub rotate: Option<Duration>,
-    /// Mode of the balancer. `None` keeps the current one.
-    pub balancer: Option<Balancer>,
-    /// Each client has a cache under leases, as a mount does.
+    /// Gives each client a cache under leases, as a mount has. Changes return before they are durable, and each phase ends
+    /// with a sync.
+    #[arg(long, conflicts_with = "record_acks")]
     pub cache: bool,
-    /// Disturbances during the run.
+    /// Mode of the balancer [default: `auto` for a cluster in this process; a running cluster keeps its mode].
+    #[arg(long, value_enum)]
+    pub balancer: Option<Balancer>,
+    /// Moves, splits and merges subtrees during the run, or kills ranks. Only ranks of a cluster in this process can be
+    /// killed: its threads, or with --processes or --rank-cpu its processes.
+    #[arg(long, value_enum, value_delimiter = ',')]
     pub chaos: Vec<Kind>,
-    /// File for the report as a page.
+    /// Writes the report as a web page. The page needs no network.
+    #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
     pub html: Option<PathBuf>,
+    /// If the distribution is uneven, one tree moves to the next rank after each such time.
+    #[arg(skip)]
+    pub rotate: Option<Duration>,
 }
 
 /// Sets the mode of the balancer, and creates the subtrees.

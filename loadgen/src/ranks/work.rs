@@ -71,7 +71,7 @@ pub(super) struct Load<'a> {
 }
 
 /// Guard that stops the load when it is dropped, also after a panic.
-pub(super) struct StopAtEnd<'a>(&'a AtomicBool);
+pub(super) struct StopAtEnd<'a>(pub(super) &'a AtomicBool);
 
 impl Drop for StopAtEnd<'_> {
     fn drop(&mut self) {
@@ -80,11 +80,6 @@ impl Drop for StopAtEnd<'_> {
 }
 
 impl Load<'_> {
-    /// Returns a guard that stops the load.
-    pub(super) fn stop_at_end(&self) -> StopAtEnd<'_> {
-        StopAtEnd(&self.stop)
-    }
-
     /// Runs the load until `stop` is set.
     pub(super) fn run(&self) -> anyhow::Result<Vec<Done>> {
         let results = clients::run(self.dirs.len(), self.threads, |number| self.client(number))?;
