@@ -147,3 +147,11 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn r97_a_grant_beyond_the_end_of_a_file_needs_room() {
+    let (mut rig, ino) = large();
+    let grant = growth_of(&mut rig, Op::GrantSize(GrantSizeRequest { handle: 1, ino: ino.0, size: 5000 }));
+    let quota = Quota { bytes: 300, ..Quota::default() };
+    assert_eq!([299, 300].map(|used| room(quota, used, 0).refusing(&grant)), [None, Some(Limit::Bytes)]);
+}

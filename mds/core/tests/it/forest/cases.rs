@@ -3,12 +3,14 @@
 use std::rc::Rc;
 
 use pando_cluster_map::ClusterMap;
+use pando_mds_core::api::Limits;
 use pando_mds_core::excerpt::Identity;
 use pando_mds_core::records::Key;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::*;
 use pando_proto::osd::ObjectToken;
+use pando_proto::rights::{Right, Squash};
 use pando_proto::{Epoch, Errno, Error, Ino, Reason, SubtreeId};
 
 use super::random::{Step, planted};
@@ -87,9 +89,7 @@ fn r122_the_clone_of_a_limited_identity_leaves_out_the_files_of_others() {
     let (mut forest, team) = teams();
     let number = forest.take_snapshot(team, false);
     let readable_roots = vec![forest.map[&team].root.0];
-    let squash = pando_proto::rights::Squash::None;
-    forest.limits =
-        Some(pando_mds_core::api::Limits { right: pando_proto::rights::Right::Write, squash, readable_roots });
+    forest.limits = Some(Limits { right: Right::Write, squash: Squash::None, readable_roots });
     let source = Some(forest.way_into(number, false, "").1);
     let clone = Op::CloneTree(CloneTreeRequest { target: at("a/k"), source, ..Default::default() });
     forest.snapshots.identity = Some(Rc::new(Team(ROOT_SUBTREE)));
@@ -101,6 +101,21 @@ fn r122_the_clone_of_a_limited_identity_leaves_out_the_files_of_others() {
     assert_eq!(forest.errno(read_file("a/.snapshots/s2/k/g")), Some(Errno::EACCES));
     forest.limits = None;
     assert_eq!(forest.names("a/k"), listed([("b", true), ("e", true)]));
+}
+
+#[test]
+fn r122_the_rights_of_each_user_apply_in_the_clone_of_an_unfilled_clone() {
+    for limited in [0, 1] {
+        let (mut forest, team) = teams();
+        for (turn, (from, to)) in [("", "a/k"), ("k", "a/l")].into_iter().enumerate() {
+            let number = forest.take_snapshot(team, false);
+            let readable_roots = vec![if turn == limited { forest.map[&team].root.0 } else { Ino::ROOT.0 }];
+            forest.limits = Some(Limits { right: Right::Write, squash: Squash::None, readable_roots });
+            let source = Some(forest.way_into(number, false, from).1);
+            forest.ask(Op::CloneTree(CloneTreeRequest { target: at(to), source, ..Default::default() })).unwrap();
+        }
+        assert_eq!(forest.names("a/l"), listed([("b", true), ("e", true)]));
+    }
 }
 
 #[test]
