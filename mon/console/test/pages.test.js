@@ -46,7 +46,10 @@ test("each page shows the load", async () => {
   await tab.shows("Latency", /ms ?p99 .* ms ?median/);
   await tab.shows("Throughput", /iB\/s ?read .*iB\/s ?written/);
   // Many moves in one report of a rank share one event. The speed of the machine decides how many that are.
-  await tab.shows("Events", /moved from mds.\d to mds.\d, with a pause of|subtrees moved away from mds.\d, with pauses/);
+  await tab.shows(
+    "Events",
+    /moved from mds.\d to mds.\d, with a pause of|subtrees moved away from mds.\d, with pauses/,
+  );
   await tab.page.locator('.chart .line[d*="L"]').first().waitFor({ state: "attached" });
   await tab.go("Subtrees");
   await tab.shows(null, /16 subtrees on 3 ranks/);
