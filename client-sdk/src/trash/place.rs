@@ -102,6 +102,12 @@ pub(super) fn is_out_of_reach(error: &Error) -> bool {
         || error.errno() == Errno::ESTALE && error.reason() != pando_proto::Reason::StaleSession
 }
 
+/// Returns true if a read has failed because a directory of a clone has no room for its entries (R106). Nothing uses
+/// such a directory before it has them, so nothing was removed in it or below it.
+fn is_refused_fill(error: &Error) -> bool {
+    matches!(error.errno(), Errno::ENOSPC | Errno::EDQUOT) && error.reason() != pando_proto::Reason::NoSpace
+}
+
 /// Returns the names of a path, which begins at the root.
 pub(super) fn names_of(path: &Path) -> Result<Vec<&OsStr>> {
     path::check(path)?;
@@ -209,7 +215,10 @@ impl Place {
     /// Returns this living directory and all below it that have entries, each after those above it.
     pub async fn walk(self) -> Result<Vec<(Self, Entries)>> {
         let visit = async |place: Self| {
-            let (entries, children) = tokio::try_join!(place.reachable_entries(None), place.living_children())?;
+            let (entries, children) = match tokio::try_join!(place.reachable_entries(None), place.living_children()) {
+                Err(error) if is_refused_fill(&error) => Default::default(),
+                answer => answer?,
+            };
             Ok::<_, Error>((place, entries, children))
         };
         let mut found = Vec::new();

@@ -145,6 +145,41 @@ fn r106_only_the_written_files_of_a_clone_count_for_the_bytes_of_a_quota() {
 }
 
 #[test]
+fn r106_a_clone_without_room_for_its_entries_does_not_keep_the_trash_from_being_read() {
+    play(async |world, c| {
+        c.set_trash("/out", Some(3600 * SECOND)).await.unwrap();
+        for path in ["/s/f", "/out/a", "/out/b", "/out/lost"] {
+            c.write(path, "text").await.unwrap();
+        }
+        c.clone_tree("/s", "/out/c").await.unwrap();
+        c.remove_file("/out/lost").await.unwrap();
+        let listed = async |refusal| {
+            assert_eq!(errno(c.read_dir("/out/c").await), refusal);
+            c.list_trash("/", true).await.unwrap().into_iter().map(|entry| entry.path).collect::<Vec<_>>()
+        };
+
+        c.set_quota("/out", QuotaChange::default().files(1)).await.unwrap();
+        sleep(5 * SECOND).await;
+        assert_eq!(listed(Errno::EDQUOT).await, [std::path::Path::new("/out/lost")]);
+        c.set_quota("/out", QuotaChange::default().files(0)).await.unwrap();
+
+        for osd in OSDS {
+            world.cluster.inject(Fault::FillDisk(osd.to_owned())).await;
+        }
+        while c.write("/out/a", "probe").await.is_ok() {}
+        sleep(2 * SECOND).await;
+        // The entry may have ended early, for lack of space.
+        assert!(listed(Errno::ENOSPC).await.iter().all(|path| path.ends_with("lost")));
+        for osd in OSDS {
+            world.cluster.inject(Fault::FreeDisk(osd.to_owned())).await;
+        }
+        sleep(5 * SECOND).await;
+        c.empty_trash("/out").await.unwrap();
+        c.set_trash("/out", None).await.unwrap();
+    });
+}
+
+#[test]
 fn r109_a_lent_content_stays_beside_a_snapshot_and_outlives_its_file() {
     play(async |world, c| {
         c.write("/s/f", large('1')).await.unwrap();
