@@ -80,7 +80,7 @@ impl Failure {
         match self {
             Self::Operation(error, hint) => {
                 // With other words, a refusal by mode bits would pass for one that names its own cure.
-                let is_by_mode = error.errno == Errno::EACCES && error.message == Errno::EACCES.text();
+                let is_by_mode = is_refusal(&error) && error.message == error.errno.text();
                 let hint = hint.or_else(|| usual_hint(error.errno).filter(|_| is_by_mode));
                 Self::Operation(pando_proto::Error { message: message.into(), ..error }, hint)
             }
@@ -223,12 +223,16 @@ fn operation_line(error: &pando_proto::Error, hint: Option<&str>) -> String {
         ),
         // A refusal of the credential names its own cure.
         None if error.reason == Reason::InvalidRequest => None,
-        // So does a refusal by the rights of the credential.
-        None if error.errno == Errno::EACCES && error.message != Errno::EACCES.text() => None,
+        // So does a refusal by the rights of the credential, or by a lock.
+        None if is_refusal(error) && error.message != error.errno.text() => None,
         None => usual_hint(error.errno),
     };
     let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
     format!("{path}{} ({}){hint}", error.message, error.errno)
+}
+
+fn is_refusal(error: &pando_proto::Error) -> bool {
+    matches!(error.errno, Errno::EACCES | Errno::EPERM)
 }
 
 fn usual_hint(errno: Errno) -> Option<&'static str> {
@@ -286,6 +290,19 @@ mod tests {
         let failure = Failure::from(error).hint(Errno::EISDIR, "use `rm -r`").hint(Errno::ENOENT, "no");
         assert_eq!(failure.line().unwrap(), "/a\\xff: is a directory (EISDIR); use `rm -r`");
         assert_eq!(failure.exit_code(), 1);
+    }
+
+    #[test]
+    fn only_a_refusal_by_owner_or_mode_advises_to_act_as_root() {
+        for errno in [Errno::EACCES, Errno::EPERM] {
+            let advises = |failure: Failure| failure.line().unwrap().contains("--uid 0");
+            let plain = || Failure::from(pando_proto::Error::posix(errno));
+            assert!(advises(plain()) && advises(plain().saying("other words")), "{errno}");
+            assert!(
+                !advises(pando_proto::Error::explained(errno, "is locked: unlock it".to_owned()).into()),
+                "{errno}"
+            );
+        }
     }
 
     #[test]
