@@ -125,7 +125,7 @@ impl Cutter {
     /// Waits until all subtrees have this map, and all their batches from before it are in the pool.
     pub async fn settle(&self, map: &ClusterMap) -> Result<(), Error> {
         let settling = async { self.synchronize(map, SynchronizeStep::Settle, 0, &BTreeSet::new()).await.map(drop) };
-        within(DOWNGRADE_TIME, "a rank does not answer", settling).await
+        within(DOWNGRADE_TIME, "a rank or one of its OSDs does not answer", settling).await
     }
 
     /// Lets all subtrees of a map make a step. Returns their writers.

@@ -43,8 +43,8 @@ pub(super) fn problems(map: &ClusterMap, jobs: &[JobReport]) -> Vec<String> {
         let subtree = SubtreeId(job.subtree);
         let owner = map.subtrees.get(&subtree).map_or_else(String::new, |it| it.owner.to_string());
         format!(
-            "a pass of the job {} in {} is overdue, because it has hung or failed for {}: see its last error in \
-             `pando status`, and the log of {owner}",
+            "a pass of the job {} in {} is overdue, because it has hung or failed for {}: `pando status` has its \
+             last error, if there was one; see also the log of {owner}",
             job.name,
             subtree_text(map, subtree),
             rough_duration(Duration::from_secs(job.stalled_seconds)),
