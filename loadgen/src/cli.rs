@@ -283,7 +283,8 @@ pub(crate) struct TargetArgs {
 /// `$cluster`. No closure can take both types of targets, so this is a macro.
 macro_rules! measure {
     ($args:expr, $cluster:expr, |$target:ident| $workload:expr) => {{
-        let (args, cluster) = (&$args, &$cluster);
+        let args = &$args;
+        let cluster = &$cluster;
         let on_directory = |$target: &Posix| $workload;
         let on_pando = |$target: &Pando| $workload;
         let report = match &args.target {

@@ -53,7 +53,9 @@ pub struct Checks<'m> {
 impl Checks<'_> {
     /// Adds a mismatch that belongs to no line of a trace.
     pub fn wrong(self, operation: impl Into<String>, expected: impl Into<String>, got: impl Into<String>) {
-        let (operation, expected, got) = (operation.into(), expected.into(), got.into());
+        let operation = operation.into();
+        let expected = expected.into();
+        let got = got.into();
         self.mismatches.add(Mismatch { client: self.client, line: 0, operation, expected, got });
     }
 

@@ -179,7 +179,8 @@ fn describe(options: &Options) -> String {
         (true, Some(every)) => format!("dealt over the ranks, what is over moving on every {} s", every.as_secs()),
     };
     let label = options.common.cluster.label();
-    let (label, think) = (label.trim_end_matches(')'), options.think_us.as_micros());
+    let label = label.trim_end_matches(')');
+    let think = options.think_us.as_micros();
     let clients = if options.cache { "clients with caches" } else { "clients" };
     format!("{label}, {share}; trees {dealt}; {clients} compute {think} us after each operation)")
 }

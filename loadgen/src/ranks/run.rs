@@ -117,7 +117,8 @@ pub fn replay(
     let observer = observe::start(mons)?;
     let chaos = Chaos::start(&options.chaos, replayed.seed, replayed.clients, mons, cluster)?;
     let start_rotation = |every| {
-        let (mons, clients) = (mons.to_owned(), replayed.clients);
+        let mons = mons.to_owned();
+        let clients = replayed.clients;
         Background::start("rotation", Runtime::new()?, async move |stop| rotate(&mons, clients, every, stop).await)
     };
     let rotation = options.rotate.filter(|_| options.spread).map(start_rotation).transpose()?;

@@ -68,7 +68,7 @@ impl PathRead {
     /// Returns the answer, or `None` if records are missing.
     ///
     /// # Errors
-    /// Those of the operation, and ESTALE if the snapshot has ended.
+    /// The errors of the operation in a living tree, and ESTALE if the snapshot has ended.
     pub fn run(&mut self, context: &mut ReadContext<'_>) -> Result<Option<Reply>, Error> {
         for_shell(self.answer(context))
     }

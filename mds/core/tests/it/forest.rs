@@ -1,7 +1,7 @@
 //! Several subtrees over one store, compared with a model of one tree. Splits, merges and moves at any time must not
 //! change a result. A client follows crossings and remembers routes. Operations on several subtrees are transactions.
 //!
-//! The same histories have files in objects, ACLs, snapshots, clones, shared copies, trashes, usage, quotas and the sweep.
+//! A random history mixes files in objects, ACLs, snapshots, clones, shared copies, trashes, usage, quotas and the sweep.
 //! All decisions are those of the cores, under a real cluster map. The files here only play the shells.
 
 mod cases;

@@ -156,7 +156,9 @@ impl Forest {
     /// Gives a new file the lent content, in two parts.
     pub fn borrow(&mut self, step: Step, path: &str) {
         let Some(Lent { objects, epoch, content }) = &self.lent else { return };
-        let (objects, epoch, content) = (*objects, *epoch, content.clone());
+        let objects = *objects;
+        let epoch = *epoch;
+        let content = content.clone();
         if self.model.find(0, path, false).is_ok() {
             return;
         }

@@ -113,7 +113,8 @@ impl Forest {
         self.now += 1;
         let (now, uid, x) = (self.now, step.uid, step.x);
         let [path, other] = &[step.a, step.b].map(|number| path_of(&self.model, number));
-        let (path, other) = (path.as_str(), other.as_str());
+        let path = path.as_str();
+        let other = other.as_str();
         let caller = caller(uid);
         match step.what {
             0..=4 => {

@@ -174,7 +174,8 @@ impl Forest {
         }
         let uid = self.now as u32 % 3;
         let may_pass = |kept: &&Kept| {
-            let (model, id) = (self.last_state(kept.removed.id), kept.removed.id);
+            let id = kept.removed.id;
+            let model = self.last_state(id);
             model.node(id).uid == uid || model.may(uid, id, if id == last.removed.id { 5 } else { 1 })
         };
         let expected = if way.iter().all(may_pass) { Ok(()) } else { Err(Errno::EACCES) };

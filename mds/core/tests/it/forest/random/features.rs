@@ -330,6 +330,8 @@ impl Forest {
 }
 
 fn set_xattr(step: Step, path: &str, name: &'static str, value: Vec<u8>) -> Op {
-    let (caller, target, mode) = (caller(step.uid), at(path), XattrMode::Set as i32);
+    let caller = caller(step.uid);
+    let target = at(path);
+    let mode = XattrMode::Set as i32;
     Op::SetXattr(SetXattrRequest { caller, target, follow: true, name: name.into(), value: value.into(), mode })
 }

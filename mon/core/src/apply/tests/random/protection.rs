@@ -96,7 +96,7 @@ impl History {
         is_valid
     }
 
-    /// As [`expect`](Self::expect), and checks that a second copy of the command changes nothing.
+    /// Applies a command with [`expect`](Self::expect), and checks that a second copy of it changes nothing.
     fn expect_twice(&mut self, kind: &'static str, is_valid: bool, command: &Command) -> bool {
         self.expect(kind, is_valid, command);
         let epoch = self.map.epoch;
