@@ -11,6 +11,8 @@ import { eventually, OUTPUT, Sandbox } from "./support/processes.js";
 
 const HOSTILE = String.raw`$'<img src=x onerror=alert(1)>"\'\n\e[2J\xff'`;
 const HOSTILE_AS_TEXT = String.raw`<img src=x onerror=alert(1)>"'\n\u{1b}[2J\xff`;
+/** The load of the demo repeats after this time. It is uneven only in parts of it. */
+const WAVE_MILLIS = 90_000;
 
 const box = new Sandbox();
 // A foreign site, which also takes the usual port of the console.
@@ -67,7 +69,7 @@ test("the balancer has decided the moves", async () => {
   await eventually(async () => {
     const decisions = await (await fetch(`${url}api/decisions`)).json();
     assert.ok(decisions.some(({ moves }) => moves.length > 0));
-  });
+  }, 2 * WAVE_MILLIS);
 });
 
 test("the map of the usage leads to the largest directory, and back", async () => {
@@ -113,6 +115,16 @@ test("the page shows the slowest request of `pando slow`, with its longest wait"
   });
 });
 
+/** Moves a subtree, and waits for the mark on its tile. The balancer may find nothing to move for minutes. */
+function showMove() {
+  const tile = tab.page.locator('[title^="/tools"]');
+  return eventually(async () => {
+    const lane = await tab.page.locator(".lane", { has: tile }).getAttribute("aria-label");
+    await box.run(`pando subtree move /tools ${(Number(lane.at(-1)) + 1) % 3}`);
+    await tile.locator(".news").waitFor({ timeout: 10_000 });
+  });
+}
+
 test("each page has a light and a dark form", async () => {
   const background = () => tab.page.evaluate(() => getComputedStyle(document.body).backgroundColor);
   const light = await background();
@@ -120,7 +132,7 @@ test("each page has a light and a dark form", async () => {
     assert.equal((await background()) === light, theme === "light");
     for (const name of PAGES) {
       await tab.go(name);
-      await tab.page.locator(name === "Subtrees" ? ".news >> nth=0" : "main").waitFor();
+      await (name === "Subtrees" ? showMove() : tab.page.locator("main").waitFor());
       await tab.screenshot(`${name}-${theme}`);
     }
     await tab.page.locator("#theme").click();

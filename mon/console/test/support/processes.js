@@ -19,8 +19,8 @@ process.env.PATH = `${resolve(ROOT, process.env.PANDO_PROGRAMS ?? "target/debug"
 delete process.env.PANDO_CREDENTIAL;
 
 /** Repeats a check until it throws nothing, and returns its result. */
-export async function eventually(check) {
-  const deadline = Date.now() + LIMIT_MILLIS;
+export async function eventually(check, limitMillis = LIMIT_MILLIS) {
+  const deadline = Date.now() + limitMillis;
   for (;;) {
     try {
       return await check();
