@@ -327,30 +327,33 @@ impl Client {
 
     pub async fn call(&mut self, op: Op) -> Result<Reply, Error> {
         // A rank that is still taking over refuses the request. The client repeats it under a new number.
-        within(async {
-            loop {
-                let ids = self.send(vec![op.clone()]).await;
-                match result(self.reply(ids[0]).await) {
-                    Err(error) if error.retry_after.is_some() => tokio::time::sleep(Duration::from_millis(5)).await,
-                    other => return other,
-                }
-            }
-        })
-        .await
+        let attempt = async || {
+            let ids = self.send(vec![op.clone()]).await;
+            result(self.reply(ids[0]).await)
+        };
+        repeat_while(|error| error.retry_after.is_some(), attempt).await
     }
 
     /// Repeats an operation while the rank assumes that the pool is full (I9).
     pub async fn call_when_there_is_room(&mut self, op: Op) -> Result<Reply, Error> {
-        within(async {
-            loop {
-                match self.call(op.clone()).await {
-                    Err(error) if error.reason == Reason::NoSpace => tokio::time::sleep(Duration::from_millis(5)).await,
-                    other => return other,
-                }
-            }
-        })
-        .await
+        repeat_while(|error| error.reason == Reason::NoSpace, async || self.call(op.clone()).await).await
     }
+}
+
+/// Repeats an attempt while it fails with a temporary error, up to the deadline of the tests.
+pub async fn repeat_while<T>(
+    is_temporary: impl Fn(&Error) -> bool,
+    mut attempt: impl AsyncFnMut() -> Result<T, Error>,
+) -> Result<T, Error> {
+    within(async {
+        loop {
+            match attempt().await {
+                Err(error) if is_temporary(&error) => tokio::time::sleep(Duration::from_millis(5)).await,
+                other => return other,
+            }
+        }
+    })
+    .await
 }
 
 /// Converts an error reply to an error.

@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use pando_cluster_map::{ClusterMap, Lineage, Subtree};
 use pando_mds_core::records::{FORMAT, Key};
@@ -14,7 +13,7 @@ use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
 use pando_proto::mds::{self, MergeRequest, PurgeRecord};
 use pando_proto::rights::{Right, User};
 use pando_proto::{Epoch, Errno, Error, Ino, Rank, Reason, SubtreeId};
-use pando_test_support::wait::{wait_until_async, within};
+use pando_test_support::wait::wait_until_async;
 
 use prost::Message as _;
 
@@ -64,17 +63,12 @@ pub async fn call_child(
     root: Ino,
     op: impl Fn(mds::Target) -> mds::operation::Op,
 ) {
-    within(async {
-        loop {
-            let id = client.send_to(CHILD, op(mds::Target { base: root.0, path: "in".into() })).await;
-            match result(client.reply(id).await) {
-                Err(error) if error.retry_after.is_some() => tokio::time::sleep(Duration::from_millis(5)).await,
-                other => break drop(other.unwrap()),
-            }
-            assert!(rank.map.borrow().subtrees.contains_key(&CHILD));
-        }
-    })
-    .await;
+    let attempt = async || {
+        assert!(rank.map.borrow().subtrees.contains_key(&CHILD));
+        let id = client.send_to(CHILD, op(mds::Target { base: root.0, path: "in".into() })).await;
+        result(client.reply(id).await)
+    };
+    repeat_while(|error| error.retry_after.is_some(), attempt).await.unwrap();
 }
 
 /// Creates the subtree `dir` with the file `in`, and the file `out` beside it, and loads all into the caches. Returns

@@ -14,7 +14,6 @@ use pando_proto::mds::{
     LinkChange, NameInsertion, PrepareRequest, RenameRequest, SymlinkRequest, Target, TransactionRecord,
 };
 use pando_proto::{Epoch, Error, Ino, Rank, Reason, SubtreeId};
-use pando_test_support::wait::within;
 
 use crate::harness::*;
 use crate::merges::split;
@@ -115,16 +114,7 @@ fn a_rank_of_another_cluster_prepares_nothing_here() {
 
 /// Repeats a request until the subtree is open.
 async fn prepare_when_open(rank: &TestRank, request: PrepareRequest) -> Answer {
-    within(async {
-        loop {
-            match ask(rank, request.clone()).await {
-                Ok(answer) => return answer,
-                Err(error) => assert!(error.is_retryable(), "{error}"),
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await
+    repeat_while(Error::is_retryable, async || ask(rank, request.clone()).await).await.unwrap()
 }
 
 /// The map has forgotten the transactions when the late copy arrives.

@@ -1,0 +1,222 @@
+//! Makes, removes and moves names.
+
+use std::rc::Rc;
+
+use pando_proto::Errno;
+use pando_proto::mds::{FileKind, RenameMode};
+
+use super::{Id, Model, Node, ROOT, Removed, Res, Spot};
+
+impl Model {
+    pub(super) fn make(&mut self, now: i64, uid: u32, dir: Id, name: &str, kind: FileKind, mode: u32) -> Res<Id> {
+        if self.node(dir).nlink == 0 {
+            return Err(Errno::ENOENT);
+        }
+        self.check(uid, dir, 3)?;
+        let is_dir = kind == FileKind::Directory;
+        let setgid = self.node(dir).mode & 0o2000 != 0;
+        let gid = if setgid { self.node(dir).gid } else { uid };
+        let mode = if setgid && is_dir { mode | 0o2000 } else { mode };
+        let nlink = if is_dir { 2 } else { 1 };
+        let id = self.next;
+        self.next += 1;
+        let blank = Node { parent: dir, ..Model::new().nodes[&ROOT].clone() };
+        let mut node = Node { kind, mode, uid, gid, nlink, atime: now, mtime: now, ctime: now, ..blank };
+        node.inherit_acl(self.node(dir));
+        self.nodes.insert(id, node);
+        let parent = self.edit(dir);
+        parent.names.insert(name.to_owned(), id);
+        parent.nlink += u32::from(is_dir);
+        (parent.mtime, parent.ctime) = (now, now);
+        Ok(id)
+    }
+
+    /// Removes a name for good.
+    fn delete_name(&mut self, now: i64, dir: Id, name: &str) {
+        let id = self.node(dir).names[name];
+        self.remove_name(now, dir, name);
+        self.removed.push(Removed { dir, name: name.to_owned(), id });
+        self.last_directories.insert(id, dir);
+        let node = self.edit(id);
+        node.nlink = if node.kind == FileKind::Directory { 0 } else { node.nlink - 1 };
+        node.ctime = now;
+        self.forget(id);
+    }
+
+    pub(super) fn forget(&mut self, id: Id) {
+        if self.node(id).nlink == 0 && !self.handles.values().any(|open| open.id == id) {
+            let node = self.nodes.remove(&id).unwrap();
+            self.ended.insert(id, Rc::new(node));
+        }
+    }
+
+    pub(super) fn remove_name(&mut self, now: i64, dir: Id, name: &str) {
+        let id = self.edit(dir).names.remove(name).unwrap();
+        let is_dir = self.is_dir(id);
+        let parent = self.edit(dir);
+        parent.nlink -= u32::from(is_dir);
+        (parent.mtime, parent.ctime) = (now, now);
+    }
+
+    pub fn mkdir(&mut self, now: i64, uid: u32, path: &str, mode: u32) -> Res<Id> {
+        match self.walk_to_name(uid, path)? {
+            Spot::Name { dir, name, found: None, .. } => {
+                self.make(now, uid, dir, &name, FileKind::Directory, mode & 0o1777)
+            }
+            _ => Err(Errno::EEXIST),
+        }
+    }
+
+    pub fn symlink(&mut self, now: i64, uid: u32, path: &str, target: &str) -> Res<Id> {
+        match self.walk_to_name(uid, path)? {
+            Spot::Name { found: None, slash: true, .. } => Err(Errno::ENOENT),
+            Spot::Name { dir, name, found: None, .. } => {
+                let id = self.make(now, uid, dir, &name, FileKind::Symlink, 0o777)?;
+                self.edit(id).target = target.to_owned();
+                Ok(id)
+            }
+            _ => Err(Errno::EEXIST),
+        }
+    }
+
+    pub fn unlink(&mut self, now: i64, uid: u32, path: &str) -> Res<()> {
+        let Spot::Name { dir, name, found, slash } = self.walk_to_name(uid, path)? else { return Err(Errno::EISDIR) };
+        let id = found.ok_or(Errno::ENOENT)?;
+        if slash && !self.is_dir(id) {
+            return Err(Errno::ENOTDIR);
+        }
+        if !slash {
+            self.check_delete(uid, dir, id)?;
+        }
+        if self.is_dir(id) {
+            return Err(Errno::EISDIR);
+        }
+        self.delete_name(now, dir, &name);
+        Ok(())
+    }
+
+    pub fn rmdir(&mut self, now: i64, uid: u32, path: &str) -> Res<()> {
+        let (dir, name, found) = match self.walk_to_name(uid, path)? {
+            Spot::Node(_, errno) => return Err(errno),
+            Spot::Name { dir, name, found, .. } => (dir, name, found),
+        };
+        let id = found.ok_or(Errno::ENOENT)?;
+        self.check_delete(uid, dir, id)?;
+        if !self.is_dir(id) {
+            return Err(Errno::ENOTDIR);
+        }
+        if !self.node(id).names.is_empty() {
+            return Err(Errno::ENOTEMPTY);
+        }
+        self.delete_name(now, dir, &name);
+        Ok(())
+    }
+
+    pub fn link(&mut self, now: i64, uid: u32, existing: &str, new: &str) -> Res<()> {
+        let id = self.find(uid, existing, false)?;
+        let Spot::Name { dir, name, found, slash } = self.walk_to_name(uid, new)? else { return Err(Errno::EEXIST) };
+        if found.is_some() {
+            return Err(Errno::EEXIST);
+        }
+        if slash || self.node(dir).nlink == 0 {
+            return Err(Errno::ENOENT);
+        }
+        self.check(uid, dir, 3)?;
+        if self.is_dir(id) {
+            return Err(Errno::EPERM);
+        }
+        let node = self.edit(id);
+        node.nlink += 1;
+        node.ctime = now;
+        let parent = self.edit(dir);
+        parent.names.insert(name, id);
+        (parent.mtime, parent.ctime) = (now, now);
+        Ok(())
+    }
+
+    fn below(&self, id: Id, mut at: Id) -> bool {
+        loop {
+            if at == id {
+                return true;
+            }
+            if at == ROOT {
+                return false;
+            }
+            at = self.node(at).parent;
+        }
+    }
+
+    /// The checks are in the order of Linux: names, cycles, same inode, permissions, kinds, entries.
+    pub fn rename(&mut self, now: i64, uid: u32, from: &str, to: &str, mode: RenameMode) -> Res<()> {
+        let (from, to) = (self.walk_to_name(uid, from)?, self.walk_to_name(uid, to)?);
+        let Spot::Name { dir: a, name: an, found, slash: aslash } = from else { return Err(Errno::EBUSY) };
+        let Spot::Name { dir: b, name: bn, found: other, slash: bslash } = to else {
+            return Err(if mode == RenameMode::NoReplace { Errno::EEXIST } else { Errno::EBUSY });
+        };
+        let id = found.ok_or(Errno::ENOENT)?;
+        if mode == RenameMode::NoReplace && other.is_some() {
+            return Err(Errno::EEXIST);
+        }
+        let exchange = mode == RenameMode::Exchange;
+        let must = if exchange { other.ok_or(Errno::ENOENT)? } else { id };
+        if aslash && !self.is_dir(id) || bslash && !self.is_dir(must) {
+            return Err(Errno::ENOTDIR);
+        }
+        if a != b && self.below(id, b) {
+            return Err(Errno::EINVAL);
+        }
+        if a != b && other.is_some_and(|other| self.below(other, a)) {
+            return Err(if exchange { Errno::EINVAL } else { Errno::ENOTEMPTY });
+        }
+        if other == Some(id) {
+            return Ok(());
+        }
+        self.check_delete(uid, a, id)?;
+        match other {
+            None => self.check(uid, b, 3)?,
+            Some(other) => self.check_delete(uid, b, other)?,
+        }
+        if let Some(other) = other.filter(|_| !exchange) {
+            match (self.is_dir(id), self.is_dir(other)) {
+                (true, false) => return Err(Errno::ENOTDIR),
+                (false, true) => return Err(Errno::EISDIR),
+                _ => {}
+            }
+        }
+        for moved in [Some(id), other.filter(|_| exchange)].into_iter().flatten() {
+            if a != b && self.is_dir(moved) {
+                self.check(uid, moved, 2)?;
+            }
+        }
+        if exchange {
+            let other = must;
+            self.remove_name(now, a, &an);
+            self.remove_name(now, b, &bn);
+            self.put_name(now, b, bn, id);
+            self.put_name(now, a, an, other);
+            return Ok(());
+        }
+        if let Some(other) = other {
+            if !self.node(other).names.is_empty() {
+                return Err(Errno::ENOTEMPTY);
+            }
+            self.delete_name(now, b, &bn);
+        }
+        self.remove_name(now, a, &an);
+        self.put_name(now, b, bn, id);
+        Ok(())
+    }
+
+    fn put_name(&mut self, now: i64, dir: Id, name: String, id: Id) {
+        let is_dir = self.is_dir(id);
+        let parent = self.edit(dir);
+        parent.names.insert(name, id);
+        parent.nlink += u32::from(is_dir);
+        (parent.mtime, parent.ctime) = (now, now);
+        let node = self.edit(id);
+        node.ctime = now;
+        if is_dir {
+            node.parent = dir;
+        }
+    }
+}
