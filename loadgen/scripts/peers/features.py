@@ -15,15 +15,15 @@ from .work import Work, check, pack, read_tree, run, running, sync_directory, un
 TREE_FILES = 8000
 ROUNDS = 7
 STORE_FILES = 8000
-STORE_LARGE_FILES = 128
+STORE_LARGE_FILES = 512
 IDLE_SECONDS = 20
 VOLUME_FILES = 1_000_000
 
 # List prices of S3 Standard in us-east-1, in dollars for one request.
 GET_PRICE = 0.0004 / 1000
 PUT_PRICE = 0.005 / 1000
-# The OSDs report their requests to the bucket with this delay.
-REPORT_SECONDS = 1.6
+# An OSD counts its requests to the bucket once a second, and its next heartbeat takes the count to the mons.
+REPORT_SECONDS = 3.0
 CSI_PROTOS = Path(__file__).resolve().parents[3] / "client-sdk/csi/proto"
 CSI_CAPABILITY = {"mount": {}, "access_mode": {"mode": "MULTI_NODE_MULTI_WRITER"}}
 
