@@ -22,7 +22,7 @@ use pando_proto::mds::session_service_client::SessionServiceClient;
 use pando_proto::mds::{self, ClientFrame, Hello, Operation, Request, Requests, ServerFrame, Target, Welcome};
 use pando_proto::{ClientId, Epoch, Error, Ino, Rank, Reason, SubtreeId};
 use pando_rpc::{Env, Lease};
-use pando_test_support::wait::within;
+use pando_test_support::wait::{wait_until_async, within};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -345,15 +345,13 @@ pub async fn repeat_while<T>(
     is_temporary: impl Fn(&Error) -> bool,
     mut attempt: impl AsyncFnMut() -> Result<T, Error>,
 ) -> Result<T, Error> {
-    within(async {
-        loop {
-            match attempt().await {
-                Err(error) if is_temporary(&error) => tokio::time::sleep(Duration::from_millis(5)).await,
-                other => return other,
-            }
-        }
+    let mut last = None;
+    wait_until_async("the temporary error ends", async || {
+        let outcome = last.insert(attempt().await);
+        !outcome.as_ref().is_err_and(&is_temporary)
     })
-    .await
+    .await;
+    last.expect("the wait has made an attempt")
 }
 
 /// Converts an error reply to an error.

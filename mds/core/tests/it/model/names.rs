@@ -148,7 +148,8 @@ impl Model {
 
     /// The checks are in the order of Linux: names, cycles, same inode, permissions, kinds, entries.
     pub fn rename(&mut self, now: i64, uid: u32, from: &str, to: &str, mode: RenameMode) -> Res<()> {
-        let (from, to) = (self.walk_to_name(uid, from)?, self.walk_to_name(uid, to)?);
+        let from = self.walk_to_name(uid, from)?;
+        let to = self.walk_to_name(uid, to)?;
         let Spot::Name { dir: a, name: an, found, slash: aslash } = from else { return Err(Errno::EBUSY) };
         let Spot::Name { dir: b, name: bn, found: other, slash: bslash } = to else {
             return Err(if mode == RenameMode::NoReplace { Errno::EEXIST } else { Errno::EBUSY });

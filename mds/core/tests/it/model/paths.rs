@@ -28,7 +28,9 @@ impl Model {
             names.reverse();
             names
         };
-        let (mut names, mut here, mut links) = (split(path), self.top.unwrap_or(ROOT), 0);
+        let mut names = split(path);
+        let mut here = self.top.unwrap_or(ROOT);
+        let mut links = 0;
         let mut special = Errno::EBUSY;
         while let Some(name) = names.pop() {
             let slash = name.ends_with('/');
