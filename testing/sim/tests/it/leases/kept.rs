@@ -1,5 +1,7 @@
 //! Copies that a mount keeps after a recall (R68), and after a split, merge or move (R95).
 
+use pando_client::{Caller, RenameMode};
+
 use super::*;
 
 /// Fills D with numbered files, and lets A read all of them.
@@ -154,4 +156,26 @@ fn r95_a_mount_keeps_the_files_that_it_has_written_before_a_move() {
         sleep(SECOND).await;
         check_kept_files(a).await;
     });
+}
+
+/// Lets A cache `{from}/middle/leaf`, and C move `middle` into `to`. Then A renames D to a name in `leaf`, which it
+/// knows by number, as a working directory.
+async fn rename_into_moved_tree(World { a, c, .. }: &World, from: &str, to: &str, name: &str) -> Result<(), Errno> {
+    let leaf = format!("{from}/middle/leaf");
+    file(c, &format!("{leaf}/full/f"), "").await.unwrap();
+    let (s, leaf_ino) = (c.metadata("/s").await.unwrap().ino(), c.metadata(&leaf).await.unwrap().ino());
+    sleep(2 * SECOND).await;
+    for path in [X, &format!("{leaf}/full/f"), &format!("{leaf}/{name}")] {
+        cache_path(a, path).await;
+    }
+    c.rename(format!("{from}/middle"), format!("{to}/middle")).await.unwrap();
+    let dir = a.cache.inode(s, Caller::default());
+    let renamed = a.machine.run(dir.rename(b"d", leaf_ino, name.as_bytes(), RenameMode::Replace)).await;
+    renamed.map(drop).map_err(|error| error.errno())
+}
+
+#[test]
+fn r68_a_kept_parent_neither_refuses_a_rename_nor_hides_a_cycle() {
+    scenario(async |world| assert_eq!(rename_into_moved_tree(world, D, T, "new").await, Ok(())));
+    scenario(async |world| assert_eq!(rename_into_moved_tree(world, T, D, "full").await, Err(Errno::EINVAL)));
 }
