@@ -48,7 +48,7 @@ impl Subtree {
     /// subtree (R17). The split ends this actor, and the client repeats the operation.
     fn probe(&mut self, job: Job, op: &CrossSubtreeOp, reads: Reads) {
         let record = self.transactions.new_record(op, self.now);
-        let round = Plan { op, record: &record }.probe(&job, &self.deps.backends, &self.deps.maps);
+        let round = Plan { op, record: &record }.probe(&job, &self.deps, &self.view.map);
         let probe = Probe::new(op);
         let splitter = self.splitter.clone();
         let id = job.id;
@@ -83,7 +83,7 @@ impl Subtree {
         let Some((plan, job)) = self.transactions.plan(id) else { return };
         let holders = plan.transferred_inode().map(|ino| self.namespace.holders(ino)).unwrap_or_default();
         let job = job.and_then(|job| self.jobs.parked(job));
-        let round = plan.round(job, &holders, &self.deps.backends, &self.deps.maps);
+        let round = plan.round(job, &holders, &self.deps, &self.view.map);
         self.tasks
             .spawn(async move { Event::Transaction(TransactionEvent::Prepared(id, Box::new(round.run().await))) });
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use pando_cluster_map::{Decision, TransactionId};
+use pando_cluster_map::{ClusterMap, Decision, TransactionId};
 use pando_mds_core::cross_subtree::all_reparenting;
 use pando_mon_client::MapWatch;
 use pando_proto::mds::{
@@ -59,6 +59,21 @@ pub(crate) struct Prepared {
     pub unanswered: MaybePrepared,
 }
 
+/// The subtrees above the two names of a rename, with their route versions, as one map has them. They decide whether a
+/// directory would get below itself (R17).
+#[derive(PartialEq)]
+pub struct Ancestry {
+    subtrees: [SubtreeId; 2],
+    routes: Vec<(SubtreeId, Option<u64>)>,
+}
+
+impl Ancestry {
+    pub fn new(map: &ClusterMap, subtrees: [SubtreeId; 2]) -> Self {
+        let above = subtrees.into_iter().flat_map(|subtree| map.with_ancestors(subtree));
+        Self { subtrees, routes: above.map(|id| (id, map.subtrees.get(&id).map(|subtree| subtree.route))).collect() }
+    }
+}
+
 /// The prepare requests of one transaction.
 pub struct PrepareRound {
     pub mons: Rc<dyn Mons>,
@@ -72,6 +87,8 @@ pub struct PrepareRound {
     pub wanted: Vec<(SubtreeId, LinkChange)>,
     /// A prepare request without changes.
     pub template: PrepareRequest,
+    /// What the coordinator has relied on, if the operation may move a directory.
+    pub ancestry: Option<Ancestry>,
 }
 
 /// The reason why a participant is not prepared.
@@ -88,7 +105,12 @@ impl PrepareRound {
     pub async fn run(mut self) -> RoundOutcome {
         let deadline = Instant::now() + PREPARE_TIMEOUT;
         let mut prepared = Prepared::default();
-        let failure = match self.prepare_all(deadline, &mut prepared).await {
+        let mut answer = self.prepare_all(deadline, &mut prepared).await;
+        let is_refused_here = self.request.as_ref().is_some_and(|request| request.refused_errno != 0);
+        if matches!(answer, Err(PrepareFailure::Refused(_))) || (answer.is_ok() && is_refused_here) {
+            answer = self.confirm_ancestry().await.and(answer);
+        }
+        let failure = match answer {
             Ok(()) => return RoundOutcome::Prepared(prepared),
             Err(failure) => failure,
         };
@@ -104,6 +126,17 @@ impl PrepareRound {
                 maybe_prepared.extend(self.wanted.iter().map(|(subtree, _)| *subtree));
                 RoundOutcome::TimedOut(error, maybe_prepared)
             }
+        }
+    }
+
+    /// Checks that a refusal does not stem from an old map. The mons check only the operations that are to be committed.
+    async fn confirm_ancestry(&self) -> Result<(), PrepareFailure> {
+        let Some(ancestry) = &self.ancestry else { return Ok(()) };
+        self.mons.await_newest_map().await.map_err(PrepareFailure::Refused)?;
+        if Ancestry::new(&self.maps.current(), ancestry.subtrees) == *ancestry {
+            Ok(())
+        } else {
+            Err(PrepareFailure::Busy)
         }
     }
 

@@ -2,14 +2,14 @@
 
 use std::rc::Rc;
 
-use pando_mds_core::cross_subtree::{CrossSubtreeOp, Holders, InsertMode};
-use pando_mon_client::MapWatch;
+use pando_cluster_map::ClusterMap;
+use pando_mds_core::cross_subtree::{CrossSubtreeOp, Directory, Holders, InsertMode};
 use pando_proto::mds::{self, PrepareRequest, TransactionRecord};
 use pando_proto::{Ino, SubtreeId};
 
 use super::handles::handle_to_proto;
-use super::prepare_round::PrepareRound;
-use crate::backends::Backends;
+use super::prepare_round::{Ancestry, PrepareRound};
+use crate::subtree::ActorDeps;
 use crate::subtree::job::Job;
 
 /// An operation between subtrees, with the record of its transaction.
@@ -25,7 +25,8 @@ impl Plan<'_> {
     }
 
     /// Creates the prepare requests for the other subtrees. The requests do not contain the changes of this subtree.
-    pub fn round(&self, job: Option<&Job>, holders: &Holders, backends: &Backends, maps: &MapWatch) -> PrepareRound {
+    /// `map` is the one by which the actor works.
+    pub fn round(&self, job: Option<&Job>, holders: &Holders, deps: &ActorDeps, map: &ClusterMap) -> PrepareRound {
         let Self { op, record } = self;
         let template = TransactionRecord {
             coordinator: record.coordinator,
@@ -37,10 +38,14 @@ impl Plan<'_> {
             ..TransactionRecord::default()
         };
         let template = PrepareRequest { record: Some(template), ..PrepareRequest::default() };
+        // Only the other subtree knows whether an exchange brings a directory here.
+        let moves_dir = |mode| !matches!(op.directory, Directory::None) || mode == InsertMode::Exchange;
+        let other = op.remote_name.as_ref().filter(|there| moves_dir(there.mode));
         PrepareRound {
-            mons: Rc::clone(&backends.mons),
-            peers: Rc::clone(&backends.peers),
-            maps: maps.clone(),
+            mons: Rc::clone(&deps.backends.mons),
+            peers: Rc::clone(&deps.backends.peers),
+            maps: deps.maps.clone(),
+            ancestry: other.map(|there| Ancestry::new(map, [SubtreeId(record.coordinator), there.subtree])),
             roots: op.reparenting.iter().map(|root| SubtreeId(root.child)).collect(),
             request: insertion_request(op, &template, holders).map(|request| with_route(job, op, request)),
             wanted: op.remote_links.iter().map(|wanted| (wanted.subtree, wanted.change.clone())).collect(),
@@ -49,8 +54,8 @@ impl Plan<'_> {
     }
 
     /// Creates the request that only asks the subtree of the other name whether it would refuse the operation.
-    pub fn probe(&self, job: &Job, backends: &Backends, maps: &MapWatch) -> PrepareRound {
-        let mut round = self.round(Some(job), &Holders::default(), backends, maps);
+    pub fn probe(&self, job: &Job, deps: &ActorDeps, map: &ClusterMap) -> PrepareRound {
+        let mut round = self.round(Some(job), &Holders::default(), deps, map);
         round.roots.clear();
         round.wanted.clear();
         if let Some(request) = &mut round.request {

@@ -5,7 +5,7 @@ use pando_proto::ids::ROOT_SUBTREE;
 use pando_sim::faults::Fault;
 use pando_sim::script::{Script, script};
 
-use crate::scenarios::{SHORT, expect, file, holds, run, text};
+use crate::scenarios::{MONS, SHORT, expect, file, holds, run, text};
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
@@ -103,4 +103,54 @@ fn r17_two_roots_are_not_moved_into_each_other() {
     for seed in 15..19 {
         run(seed, crossing(true));
     }
+}
+
+/// Moves the subtree `{from}/t` into `to` while a client and the owner of the root get no maps. That client has `t` open,
+/// and renames `/d` to `name` in it.
+fn rename_with_a_late_map(from: &'static str, to: &'static str, name: &'static str, expected: Result<(), Errno>) {
+    let director = script("director", move |cluster| async move {
+        let client = cluster.connect().await?;
+        for path in ["/d/f", "/e/f", &format!("{from}/t/full/f")] {
+            file(&client, path, "").await?;
+        }
+        cluster.move_to(&client, ROOT_SUBTREE, 0).await?;
+        for (path, rank) in [("/d", 1), ("/e", 2), (&format!("{from}/t"), 1)] {
+            cluster.split_to(&client, path, rank).await?;
+        }
+        let with_mons = async |fault: fn(String, String) -> Fault| {
+            for mon in MONS {
+                cluster.inject(fault(mon.to_owned(), "mds-0".to_owned())).await;
+                cluster.inject(fault(mon.to_owned(), "late".to_owned())).await;
+            }
+        };
+        cluster.signal("split");
+        cluster.wait_for_signal("opened").await;
+        // A path would lead through the root, whose owner would wait for the newer map (R14).
+        let (from, to) = tokio::try_join!(client.open_dir(from), client.open_dir(to)).map_err(text)?;
+        with_mons(Fault::Hold).await;
+        from.rename("t", &to, "t").await.map_err(text)?;
+        cluster.signal("moved");
+        tokio::time::sleep(2 * SHORT).await;
+        with_mons(Fault::Release).await;
+        cluster.wait_for_signal("renamed").await;
+        cluster.verify(&client).await
+    });
+    let late = script("late", move |cluster| async move {
+        cluster.wait_for_signal("split").await;
+        let client = cluster.connect().await?;
+        let root = client.open_dir("/").await.map_err(text)?;
+        let moved = client.open_dir(format!("{from}/t")).await.map_err(text)?;
+        cluster.signal("opened");
+        cluster.wait_for_signal("moved").await;
+        assert_eq!(root.rename("d", &moved, name).await.map_err(|error| error.errno()), expected);
+        cluster.signal("renamed");
+        Ok(())
+    });
+    run(22, vec![director, late]);
+}
+
+#[test]
+fn r17_a_late_map_neither_refuses_a_rename_nor_hides_a_cycle() {
+    rename_with_a_late_map("/d", "/e", "new", Ok(()));
+    rename_with_a_late_map("/e", "/d", "full", Err(Errno::EINVAL));
 }

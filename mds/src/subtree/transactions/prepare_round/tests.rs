@@ -144,6 +144,7 @@ async fn r18_each_outcome_names_the_participants_that_may_be_prepared() {
             request: Some(PrepareRequest { subtree: PARTICIPANT.0, ..PrepareRequest::default() }),
             wanted: Vec::new(),
             template: PrepareRequest::default(),
+            ancestry: None,
         };
         let maybe_prepared = match round.run().await {
             RoundOutcome::Unchanged(named) | RoundOutcome::Elsewhere(_, named) | RoundOutcome::Busy(named) => named,
