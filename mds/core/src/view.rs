@@ -169,18 +169,14 @@ impl<'a> View<'a> {
 
     /// Reads an inode that a client named by number. ESTALE if it does not exist.
     pub fn inode(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {
-        let inode = self.inode_by_number(ino)?;
+        let inode = self.ancestor(ino)?;
         self.ns.note_read(ino, &inode);
         Ok(inode)
     }
 
-    /// Reads a directory only to find its parent. At a rank, that conflicts with no lease, because no log changes the
-    /// parent of a directory (R37). A client needs the lease, because it keeps old records without one (R68).
+    /// Reads a directory only to find its parent. That conflicts with no lease, because no log changes the parent of a
+    /// directory, and no client decides by one (R37).
     pub fn ancestor(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {
-        if self.ctx.choices.is_some() { self.inode(ino) } else { self.inode_by_number(ino) }
-    }
-
-    fn inode_by_number(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {
         if !ino.is_valid() {
             return Err(Errno::ESTALE.into());
         }

@@ -8,7 +8,7 @@ use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{
-    Acquire, Attr, DirectoryLease, FileKind, InodeRecord, LockResponse, LogEntry, Operation, Xattr,
+    Acquire, Attr, DirectoryLease, FileKind, InodeRecord, LockResponse, LogEntry, Operation, RenameRequest, Xattr,
 };
 use pando_proto::{ClientId, Ino, ShardId, SubtreeId, acl};
 
@@ -106,7 +106,7 @@ impl CacheState {
         {
             return Err(Need::Rank);
         }
-        if self.may_pass_quota(base, op) {
+        if self.may_pass_quota(base, op) || self.may_move_directory(op) {
             return Err(Need::Rank);
         }
         let is_full = self.buffers.waits_for_space();
@@ -201,6 +201,13 @@ impl CacheState {
         subtree.is_some_and(|subtree| {
             map.quotas_over(subtree).any(|(_, it)| it.quota.bytes > 0 || it.quota.unnamed_bytes > 0)
         })
+    }
+
+    /// Returns true if a rename between two directories names a directory. Only the rank can check that for a cycle
+    /// (R37): the copy may have old parents, of kept directories (R68) and of the roots of subtrees.
+    fn may_move_directory(&self, op: &Op) -> bool {
+        let Op::Rename(RenameRequest { from: Some(from), to: Some(to), .. }) = op else { return false };
+        from.base != to.base && [from, to].iter().any(|name| self.copy.child_dir(Ino(name.base), &name.path).is_some())
     }
 
     /// Orders a change after the buffered writes to its files (R41). Returns true if that has changed the copy.

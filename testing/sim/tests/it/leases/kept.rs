@@ -179,3 +179,14 @@ fn r68_a_kept_parent_neither_refuses_a_rename_nor_hides_a_cycle() {
     scenario(async |world| assert_eq!(rename_into_moved_tree(world, D, T, "new").await, Ok(())));
     scenario(async |world| assert_eq!(rename_into_moved_tree(world, T, D, "full").await, Err(Errno::EINVAL)));
 }
+
+/// The root of a subtree learns of its new parent only after the rename has returned, so no lease vouches for it.
+#[test]
+fn r37_only_the_rank_finds_a_cycle() {
+    scenario(async |World { a, .. }| {
+        for path in [X, "/s/d/new"] {
+            cache_path(a, path).await;
+        }
+        takes(TICK.., fails(a, Rename(D, "/s/d/new"), Errno::EINVAL)).await;
+    });
+}
