@@ -379,6 +379,27 @@ fn a_link_reports_the_error_of_its_first_path() {
     run(planted(64 << 20), steps.map(|(what, a, b, x)| Step { what, a, b, x, uid: 0 }).to_vec());
 }
 
+/// The trash ends a file while the sweep of the snapshots probes it. The leftover then outlives its content for a pass.
+#[test]
+fn r108_a_leftover_needs_no_content() {
+    let removal = [
+        (11, 2, 0),
+        (58, 22, 0),
+        (69, 0, 0),
+        (11, 2, 0),
+        (11, 2, 0),
+        (103, 0, 0),
+        (102, 0, 1),
+        (107, 0, 4045),
+        (58, 56, 0),
+    ];
+    let trash = [(12, 0, 0), (74, 0, 0), (58, 0, 0), (11, 2, 0), (58, 0, 0), (12, 0, 0), (12, 0, 0), (112, 0, 30295)];
+    let sweeps = [(11, 2, 0), (112, 0, 2971), (112, 0, 16515), (107, 0, 57374), (103, 0, 16468), (112, 0, 1970)];
+    let steps = [&removal[..], &trash, &sweeps].concat();
+    let step = |(what, a, x)| Step { what, a, x, ..Step::default() };
+    run(planted(6000).with_features(9728), steps.into_iter().map(step).collect());
+}
+
 /// The budget for the cache of each subtree: so little that most operations fetch, or plenty.
 fn budgets() -> impl Strategy<Value = u64> {
     prop_oneof![6_000u64..20_000, Just(64 << 20)]

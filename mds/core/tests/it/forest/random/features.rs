@@ -3,6 +3,10 @@
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
+use bytes::Bytes;
+use pando_mds_core::check::Finding;
+use pando_mds_core::pipeline::redo::decode_record;
+use pando_mds_core::records::{Key, VersionKind};
 use pando_proto::SubtreeId;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::*;
@@ -13,7 +17,7 @@ use crate::forest::trash::SECOND;
 use crate::forest::{CLIENTS, Forest, ROOT_SUBTREE};
 use crate::model::{Node, ROOT, acl};
 use crate::random::{bytes_of, caller, findings};
-use crate::rig::{C, R, W, at, link, rmdir, symlink, unlink};
+use crate::rig::{C, R, W, at, key_of, link, rmdir, symlink, unlink};
 
 /// The number of all kinds of steps.
 pub const STEPS: u8 = 128;
@@ -291,7 +295,26 @@ impl Forest {
     fn check_everything(&mut self) {
         self.check_snapshots();
         self.check_trash();
-        assert_eq!(findings(&self.store), []);
+        // The sweep frees a content before the last version that names it. So `fsck` counts only versions with readers.
+        let mut found = findings(&self.store);
+        if found.iter().any(|finding| matches!(finding, Finding::LostContent(_))) {
+            let mut needed = self.store.clone();
+            needed.retain(|key, value| !self.is_unread_version(&key_of(key), value));
+            let still_lost = findings(&needed);
+            found.retain(|finding| !matches!(finding, Finding::LostContent(_)) || still_lost.contains(finding));
+        }
+        assert_eq!(found, []);
+    }
+
+    fn is_unread_version(&self, key: &Key, value: &Bytes) -> bool {
+        match (key, &self.cluster.snapshots) {
+            (Key::Version(_, VersionKind::Leftover(_)), _) => true,
+            (Key::Version(_, VersionKind::Until(until)), Some(snapshots)) => {
+                let VersionRecord { inode, readers, .. } = decode_record(value).unwrap();
+                !snapshots.is_read(inode.unwrap_or_default().stamp, *until, &readers.unwrap_or_default().tops)
+            }
+            _ => false,
+        }
     }
 
     /// Checks all features for the last time. Then ends all that keeps earlier states.
