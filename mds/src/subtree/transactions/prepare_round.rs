@@ -87,7 +87,7 @@ pub struct PrepareRound {
     pub wanted: Vec<(SubtreeId, LinkChange)>,
     /// A prepare request without changes.
     pub template: PrepareRequest,
-    /// What the coordinator has relied on, if the operation may move a directory.
+    /// The subtrees above both names in the map of the coordinator, if the operation may move a directory.
     pub ancestry: Option<Ancestry>,
 }
 

@@ -163,13 +163,14 @@ fn r95_a_mount_keeps_the_files_that_it_has_written_before_a_move() {
 async fn rename_into_moved_tree(World { a, c, .. }: &World, from: &str, to: &str, name: &str) -> Result<(), Errno> {
     let leaf = format!("{from}/middle/leaf");
     file(c, &format!("{leaf}/full/f"), "").await.unwrap();
-    let (s, leaf_ino) = (c.metadata("/s").await.unwrap().ino(), c.metadata(&leaf).await.unwrap().ino());
+    let parent_ino = c.metadata("/s").await.unwrap().ino();
+    let leaf_ino = c.metadata(&leaf).await.unwrap().ino();
     sleep(2 * SECOND).await;
     for path in [X, &format!("{leaf}/full/f"), &format!("{leaf}/{name}")] {
         cache_path(a, path).await;
     }
     c.rename(format!("{from}/middle"), format!("{to}/middle")).await.unwrap();
-    let dir = a.cache.inode(s, Caller::default());
+    let dir = a.cache.inode(parent_ino, Caller::default());
     let renamed = a.machine.run(dir.rename(b"d", leaf_ino, name.as_bytes(), RenameMode::Replace)).await;
     renamed.map(drop).map_err(|error| error.errno())
 }
