@@ -62,8 +62,8 @@ pub use client::Client;
 pub use error::{Error, Result};
 pub use file::{File, OpenOptions};
 pub use ops::{
-    AttributeChanges, Dir, FilePart, KeptSnapshot, QuotaChange, QuotaUsage, ReadDir, ReadDirOptions, SnapshotUsage,
-    Usage, Visitor, WalkEntry,
+    AttributeChanges, Dir, FilePart, FileSource, KeptSnapshot, QuotaChange, QuotaUsage, ReadDir, ReadDirOptions,
+    SnapshotUsage, Usage, Visitor, WalkEntry,
 };
 pub use pando_proto::mds::{Caller, FileLock, LockKind};
 pub use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};

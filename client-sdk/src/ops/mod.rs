@@ -18,7 +18,7 @@ mod xattr;
 pub use dir_handle::Dir;
 pub use metadata::AttributeChanges;
 pub use read_dir::{ReadDir, ReadDirOptions};
-pub use read_write::FilePart;
+pub use read_write::{FilePart, FileSource};
 pub use snapshot_usage::{KeptSnapshot, SnapshotUsage};
 pub use usage::{QuotaChange, QuotaUsage, Usage};
 pub use walk::{Visitor, WalkEntry};

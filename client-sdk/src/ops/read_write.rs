@@ -6,12 +6,15 @@ use std::path::Path;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use pando_proto::mds::{Attr, OpenFlag, Placement, ReadFileRequest, WriteFileRequest};
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Answer;
+use pando_proto::mds::{OpenFlag, Placement, ReadFileRequest, WriteFileRequest};
 use pando_proto::{Errno, Reason};
 
-use crate::client::call;
+use crate::client::{call, wrong_answer};
 use crate::file::{FILE_MODE, FileObjects, OpenFile, OpenOptions, PlacementSource, check_placement, stale_generation};
 use crate::path::{self, Checked};
+use crate::session::CallResult;
 use crate::{Client, Error, Metadata, Result};
 
 /// Largest number of attempts of a read, if the file is truncated or moved again and again.
@@ -29,6 +32,16 @@ pub struct FilePart {
     pub data: Bytes,
     /// The attributes. A replacement of the file changes its inode number, or its time of modification.
     pub metadata: Metadata,
+    /// The way to further parts of the same file, for [`Client::read_more`].
+    pub source: FileSource,
+}
+
+/// A file of which a part was read. It is found again after a rename, also in another session, and holds nothing open.
+#[derive(Clone, Debug)]
+pub struct FileSource {
+    path: Checked,
+    /// It rises when the file is emptied, and with each change of an inline file.
+    inline_version: u64,
 }
 
 /// A file that is read without a handle.
@@ -87,12 +100,24 @@ impl Client {
         path: impl AsRef<Path>,
         choose: impl Fn(u64) -> Range<u64> + Send + Sync,
     ) -> Result<FilePart> {
-        let (data, attr) = self.read_part(&path::check(path.as_ref())?, false, &choose).await?;
-        Ok(FilePart { data, metadata: Metadata::from_proto(attr)? })
+        self.read_part(&path::check(path.as_ref())?, false, &choose).await
+    }
+
+    /// Reads a further range of a file, whatever name it has now. For a file in objects, appends and changes in place
+    /// are no error, as for an open file.
+    ///
+    /// Errors: as [`read`](Self::read); ESTALE if the file is gone, was emptied, or was inline and has changed.
+    pub async fn read_more(&self, source: &FileSource, range: Range<u64>) -> Result<FilePart> {
+        let stale = || Error::posix(Errno::ESTALE).at(source.path.original());
+        match self.read_part(&source.path, false, &|_| range.clone()).await {
+            Ok(part) if part.source.inline_version != source.inline_version => Err(stale()),
+            Err(error) if error.errno() == Errno::ENOENT => Err(stale()),
+            outcome => outcome,
+        }
     }
 
     pub(crate) async fn read_file(&self, path: &Checked, no_follow: bool) -> Result<Bytes> {
-        Ok(self.read_part(path, no_follow, &|size| 0..size).await?.0)
+        Ok(self.read_part(path, no_follow, &|size| 0..size).await?.data)
     }
 
     async fn read_part(
@@ -100,7 +125,7 @@ impl Client {
         path: &Checked,
         no_follow: bool,
         choose: &(dyn Fn(u64) -> Range<u64> + Sync),
-    ) -> Result<(Bytes, Option<Attr>)> {
+    ) -> Result<FilePart> {
         let within = |size: u64| {
             let Range { start, end } = choose(size);
             start.min(size)..end.max(start).min(size)
@@ -108,19 +133,26 @@ impl Client {
         let mut attempt = 0;
         loop {
             let request = ReadFileRequest { caller: self.caller(), target: Some(path.target()), no_follow };
-            let answer = call!(self, path, ReadFile, request)?;
+            let CallResult { answer, subtree, .. } = self.run_at(Op::ReadFile(request), path).await?;
+            let Answer::ReadFile(answer) = answer else { return Err(wrong_answer(path.original())) };
+            let metadata = Metadata::from_proto(answer.attr)?;
+            let (ino, size) = (metadata.ino(), metadata.len());
+            let source = FileSource {
+                path: path.replaced_by(answer.in_snapshot.unwrap_or_else(|| path::by_ino(ino)), subtree),
+                inline_version: answer.placement.map_or(0, |placement| placement.inline_version),
+            };
             if let Some(body) = answer.body {
                 let range = within(body.len() as u64);
-                return Ok((body.slice(range.start as usize..range.end as usize), answer.attr));
+                return Ok(FilePart { data: body.slice(range.start as usize..range.end as usize), metadata, source });
             }
-            let attr = answer.attr.ok_or_else(|| Error::protocol("no attributes"))?;
             let placement = check_placement(answer.placement).map_err(|error| error.at(path.original()))?;
-            let file = FileAtPath { client: self, path, no_follow, ino: attr.ino };
-            let objects = FileObjects::new(self.session(), attr.ino, placement, &file);
-            match self.read_objects(&objects, within(attr.size)).await {
+            let file = FileAtPath { client: self, path, no_follow, ino };
+            let objects = FileObjects::new(self.session(), ino, placement, &file);
+            match self.read_objects(&objects, within(size)).await {
                 // The file was truncated, moved or removed after the answer. The next answer says which.
                 Err(error) if error.reason() == Reason::StaleGeneration && attempt < MAX_ATTEMPTS => attempt += 1,
-                other => return other.map(|data| (data, Some(attr))).map_err(|error| error.at(path.original())),
+                Err(error) => return Err(error.at(path.original())),
+                Ok(data) => return Ok(FilePart { data, metadata, source }),
             }
         }
     }

@@ -9,6 +9,7 @@ use futures_util::StreamExt as _;
 use pando_proto::Errno;
 use pando_rpc::ParallelWalk;
 
+use super::names::DIR_MODE;
 use crate::{Client, Dir, Error, FileKind, ReadDirOptions, Reason, Result, path};
 
 /// Largest number of directories that are emptied at the same time.
@@ -23,6 +24,13 @@ impl Client {
     ///
     /// Errors: ENOTDIR if something else is in the way, EACCES, ENOSPC.
     pub async fn create_dir_all(&self, path: impl AsRef<Path>) -> Result<()> {
+        self.create_dir_all_with_mode(path, DIR_MODE).await
+    }
+
+    /// Creates directories like [`create_dir_all`](Self::create_dir_all), with these permission bits.
+    ///
+    /// Errors: as [`create_dir_all`](Self::create_dir_all).
+    pub async fn create_dir_all_with_mode(&self, path: impl AsRef<Path>, mode: u32) -> Result<()> {
         let path = path.as_ref();
         path::check(path)?;
         let mut missing: Vec<&Path> = Vec::new();
@@ -30,7 +38,7 @@ impl Client {
         // The loop walks up to the first directory that exists or can be created. Then the missing ones are created
         // downwards.
         while let Some(dir) = next.filter(|dir| dir.parent().is_some() && !dir.as_os_str().is_empty()) {
-            match self.make_or_find(dir).await {
+            match self.make_or_find(dir, mode).await {
                 Ok(()) => break,
                 Err(error) if error.errno() == Errno::ENOENT => missing.push(dir),
                 Err(error) => return Err(error),
@@ -38,19 +46,19 @@ impl Client {
             next = dir.parent();
         }
         for dir in missing.into_iter().rev() {
-            self.make_or_find(dir).await?;
+            self.make_or_find(dir, mode).await?;
         }
         Ok(())
     }
 
-    async fn make_or_find(&self, dir: &Path) -> Result<()> {
-        let error = match self.create_dir(dir).await {
+    async fn make_or_find(&self, dir: &Path, mode: u32) -> Result<()> {
+        let error = match self.create_dir_with_mode(dir, mode).await {
             // R74: a client may have a right to a directory, and none to create it.
             Err(error) if matches!(error.errno(), Errno::EACCES | Errno::EROFS) => {
                 return if self.metadata(dir).await.is_ok_and(|found| found.is_dir()) { Ok(()) } else { Err(error) };
             }
             Err(error) if error.errno() == Errno::EEXIST => error,
-            other => return other,
+            other => return other.map(drop),
         };
         let found = self.metadata(dir).await?;
         if found.is_dir() { Ok(()) } else { Err(error) }

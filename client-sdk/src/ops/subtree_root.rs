@@ -92,8 +92,12 @@ impl Client {
                 match self.split_off(Base { ino: root.0, subtree: lasting.start() }, dir).await {
                     // The map decides, because another directory may have taken the path.
                     Ok(()) => continue,
+                    // `InUse` means that the subtree is being split for another call.
                     Err(error)
-                        if matches!(error.reason(), Reason::NotOwner | Reason::Unavailable | Reason::Overloaded) => {}
+                        if matches!(
+                            error.reason(),
+                            Reason::NotOwner | Reason::Unavailable | Reason::Overloaded | Reason::InUse
+                        ) => {}
                     // Another call may have been faster.
                     Err(error) => {
                         return subtree_with_root(&*mons.get_map(Epoch(0)).await?, root).map(Some).ok_or(error);

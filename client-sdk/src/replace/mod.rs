@@ -80,7 +80,7 @@ impl ReplaceOptions {
 /// A file that is being written, and that gets its name at [`commit`](Self::commit). Until then, readers see the earlier
 /// file of that name.
 ///
-/// The new file gets the mode of the earlier one, and its owner if the user may give files away. Further names, ACLs and
+/// The new file gets the mode of the earlier one, and its owner and group as far as the user may set them. Further names, ACLs and
 /// extended attributes stay with the earlier file.
 ///
 /// The temporary file has a name that begins with `.pando-put-`. A drop removes it in the background. A killed program
@@ -294,12 +294,15 @@ async fn give_owner(file: &mut File, before: &Metadata) -> Result<()> {
         return Ok(());
     }
     file.sync_all().await?;
-    match file.set_owner(Some(before.uid()), Some(before.gid())).await {
-        // A user who may write the file of another user may still not give files away.
-        Err(error) if error.errno() == Errno::EPERM => Ok(()),
-        // A change of the owner removes the setuid and setgid bits.
-        other => other.and(file.set_permissions(before.mode()).await),
+    // A user who may write the file of another user may still not give files away. Its group then keeps the file.
+    let is_refused = |outcome: &Result<()>| outcome.as_ref().is_err_and(|error| error.errno() == Errno::EPERM);
+    let given = file.set_owner(Some(before.uid()), Some(before.gid())).await;
+    if is_refused(&given) {
+        let shared = file.set_owner(None, Some(before.gid())).await;
+        return if is_refused(&shared) { Ok(()) } else { shared };
     }
+    // A change of the owner removes the setuid and setgid bits.
+    given.and(file.set_permissions(before.mode()).await)
 }
 
 fn directory_of(path: &Path) -> &Path {
