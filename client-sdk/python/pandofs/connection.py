@@ -1,19 +1,14 @@
 """The connections of this process. A child of `fork` makes its own."""
 
-import multiprocessing.util
+import errno
 import os
-import threading
-import weakref
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import TypeVar
 
-from pandofs import _native
+from pandofs import _native, ending
 
 T = TypeVar("T")
-
-# The end of a process closes its connections after all other finalizers of `multiprocessing`.
-_EXIT_PRIORITY = -1000
 
 
 @dataclass(frozen=True)
@@ -24,11 +19,10 @@ class Settings:
     credential: str | None
     timeout: float
     user: tuple[int, int, tuple[int, ...]]
+    umask: int = 0o022
 
 
 _connections: dict[tuple[int, Settings], _native.Connection] = {}
-# The files that are open for writing, by their ids.
-open_writers: "weakref.WeakValueDictionary[int, Any]" = weakref.WeakValueDictionary()
 
 
 def connection_for(settings: Settings) -> _native.Connection:
@@ -37,19 +31,51 @@ def connection_for(settings: Settings) -> _native.Connection:
     if (known := _connections.get(key)) is not None:
         return known
     # A lock could stay locked in a child. Without one, two threads may connect at once, and one connection is dropped.
-    made = _native.Connection(settings.mons, settings.credential, settings.timeout, settings.user)
+    made = _connect(settings)
     chosen = _connections.setdefault(key, made)
     if chosen is made:
-        # Workers of `multiprocessing` run these finalizers, but not those of `atexit`.
-        multiprocessing.util.Finalize(None, _close_at_exit, (key,), exitpriority=_EXIT_PRIORITY)
+        ending.close_last(lambda: _connections.pop(key).close())
     return chosen
 
 
-def _close_at_exit(key: tuple[int, Settings]) -> None:
-    # Forgotten files are closed later, and a worker joins its threads later. Both still need the session.
-    has_threads = any(not it.daemon and it is not threading.current_thread() for it in threading.enumerate())
-    if not open_writers and not has_threads:
-        _connections.pop(key).close()
+def _connect(settings: Settings) -> _native.Connection:
+    try:
+        return _native.Connection(settings.mons, settings.credential, settings.timeout, settings.user, settings.umask)
+    except TimeoutError as error:
+        raise TimeoutError(error.errno, f"cannot connect to {settings.mons}: {error.strerror}") from None
+    except (FileNotFoundError, NotADirectoryError, IsADirectoryError) as error:
+        # This concerns the credential. A caller would take it for its own file.
+        raise PermissionError(errno.EACCES, error.strerror) from None
+
+
+def name_path(error: BaseException | None, path: str) -> None:
+    """Let an error name the path of the caller, and not a temporary file or a directory above.
+
+    A refused credential keeps its lack of a path, by which `walk` knows it.
+    """
+    if isinstance(error, OSError) and (error.filename is not None or isinstance(error, TimeoutError)):
+        error.filename = path
+
+
+@dataclass(slots=True)
+class Naming:
+    """A `with` block in which all errors concern one path."""
+
+    path: str
+
+    def __enter__(self) -> str:
+        return self.path
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        name_path(error, self.path)
+
+
+def named(results: list[T], paths: Sequence[str]) -> list[T]:
+    """Return the results of a batch, in which each error names its path."""
+    for result, path in zip(results, paths, strict=True):
+        if isinstance(result, OSError):
+            name_path(result, path)
+    return results
 
 
 def checked(results: Iterable[T | OSError]) -> list[T]:
@@ -66,7 +92,6 @@ def _after_fork_in_child() -> None:
     for socket in _native.after_fork_in_child():
         os.close(socket)
     _connections.clear()
-    open_writers.clear()
 
 
 os.register_at_fork(

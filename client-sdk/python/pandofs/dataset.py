@@ -1,19 +1,32 @@
 """A dataset for PyTorch's `DataLoader` and similar loaders. It needs no import of them."""
 
+import errno
 import os
 from array import array
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Generic, TypeVar, cast, overload
 
-from pandofs import urls
-from pandofs.connection import checked, connection_for
+from pandofs import patterns, urls
+from pandofs.connection import checked, connection_for, named
 from pandofs.filesystem import PandoFileSystem
 
 T = TypeVar("T")
 
 
+def _files(fs: PandoFileSystem, paths: list[str], is_directory: bool) -> Iterator[str]:
+    are_patterns = patterns.patterns_among(fs, paths)
+    for path in paths:
+        if path in are_patterns:
+            matches = [name for name, info in fs.glob(path, detail=True).items() if info["type"] == "file"]
+            if not matches:
+                raise OSError(errno.ENOENT, "no file matches", path)
+            yield from matches
+        else:
+            yield from fs.connection.files(path) if is_directory else [path]
+
+
 class Dataset(Generic[T]):
-    """The files below a directory, sorted by path, or the files of a list.
+    """The files below a directory or the matches of a pattern, sorted by path, or the files of a list.
 
     An item is the content of a file, or the result of `transform(path, content)`. `DataLoader` calls `__getitems__`,
     which reads a whole batch with one call. `fs` has the settings of the connection; by default they are those of the
@@ -55,7 +68,7 @@ class Dataset(Generic[T]):
         # buffer of all paths stays shared.
         self._paths = bytearray()
         self._ends = array("Q", [0])
-        for path in fs.connection.files(paths[0]) if is_directory else paths:
+        for path in _files(fs, paths, is_directory):
             self._paths += os.fsencode(path)
             self._ends.append(len(self._paths))
 
@@ -80,7 +93,7 @@ class Dataset(Generic[T]):
     def __getitems__(self, indices: Sequence[int]) -> list[T]:
         """Return a batch of items. All its files are read at the same time."""
         paths = self._paths_at(indices)
-        contents = checked(connection_for(self._settings).read(paths))
+        contents = checked(named(connection_for(self._settings).read(paths), paths))
         if self._transform is None:
             return cast(list[T], contents)
         return [self._transform(path, content) for path, content in zip(paths, contents, strict=True)]

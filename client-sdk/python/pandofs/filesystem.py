@@ -1,28 +1,34 @@
 """The fsspec file system. It caches no names and no attributes, so each call sees the present state."""
 
 import errno
-import math
+import io
 import os
 import posixpath
+import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timezone
-from glob import has_magic
 from typing import Any, Literal
 
+from fsspec.callbacks import DEFAULT_CALLBACK, Callback
+from fsspec.compression import compr
+from fsspec.core import get_compression
 from fsspec.spec import AbstractFileSystem, make_instance
 
-from pandofs import _native, snapshots, urls
-from pandofs.connection import Settings, checked, connection_for
+from pandofs import _native, options, patterns, snapshots, transfers, urls
+from pandofs.connection import Naming, Settings, checked, connection_for, name_path, named
+from pandofs.layers import Compressed
+from pandofs.patterns import Info
 from pandofs.reader import Reader
 from pandofs.snapshots import Snapshot
+from pandofs.transaction import Transaction, scope_for
 from pandofs.urls import Paths, StrPath
 from pandofs.writer import Writer
 
 Data = bytes | bytearray | memoryview
 
-# Other libraries pass these options to each file system. They concern the cache of listings.
-_IGNORED_OPTIONS = {"use_listings_cache", "listings_expiry_time", "max_paths"}
-_MAX_TIMEOUT = 365 * 24 * 3600
+_MISSING = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+# A larger file is read in such steps, so that its bytes are not in memory twice.
+_STEP_BYTES = 32 << 20
 
 
 class _Environment:
@@ -41,6 +47,8 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         credential: The file with the credential for a secured cluster. The default is $PANDO_CREDENTIAL.
         timeout: The seconds for which a call waits for the cluster.
         uid, gid, groups: The user whose permissions count, and who owns new files. The default is root.
+        umask: The permission bits that new files and directories do not get. The default is 0o022.
+        as_caller: Take the defaults of `uid`, `gid`, `groups` and `umask` from this process.
         auto_mkdir: Create missing directories above a new file.
     """
 
@@ -56,33 +64,31 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         credential: StrPath | None = None,
         *,
         timeout: float = 30,
-        uid: int = 0,
-        gid: int = 0,
-        groups: Iterable[int] = (),
+        uid: int | None = None,
+        gid: int | None = None,
+        groups: Iterable[int] | None = None,
+        umask: int | None = None,
+        as_caller: bool = False,
         auto_mkdir: bool = True,
-        **options: Any,
+        **others: Any,
     ) -> None:
-        if unknown := sorted(options.keys() - _IGNORED_OPTIONS):
-            known = "mons, credential, timeout, uid, gid, groups and auto_mkdir"
-            raise TypeError(f"PandoFileSystem has no option `{unknown[0]}`: it takes {known}")
-        if math.isnan(timeout) or timeout <= 0:
-            raise ValueError(f"timeout is {timeout}: give a positive number of seconds")
-        if credential is not None and "-----BEGIN" in os.fspath(credential):
-            raise ValueError("`credential` has the content of a credential: pass the path of its file instead")
-        user = (uid, gid, tuple(groups))
-        if not all(isinstance(number, int) and 0 <= number < 2**32 for number in (uid, gid, *user[2])):
-            raise ValueError("uid, gid and groups are numbers, like os.getuid()")
+        self._file_options = options.of_files(others)
+        user, umask = options.identity(uid, gid, groups, umask, as_caller)
         super().__init__(use_listings_cache=False)
         listed = mons if mons is None or isinstance(mons, str) else ",".join(mons)
-        self.settings = Settings(*_native.choose_cluster(listed, credential), min(timeout, _MAX_TIMEOUT), user)
+        cluster = _native.choose_cluster(listed, options.checked_credential(credential))
+        self.settings = Settings(*cluster, options.checked_timeout(timeout), user, umask)
         self.auto_mkdir = auto_mkdir
+        self.maker = threading.current_thread()
+        self._has_chosen_mons = bool(mons or os.environ.get("PANDO_MONS"))
         # The methods of fsspec then also refuse the URLs of other clusters.
-        self.__dict__["_strip_protocol"] = lambda path: urls.each(self.path_of, path)
+        self.__dict__["_strip_protocol"] = lambda path: urls.each(self._strip_own, path)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # Another process may have another environment.
-        cluster = {"mons": self.settings.mons, "credential": self.settings.credential}
-        return make_instance, (type(self), (), self.storage_options | cluster)
+        # Another process may have another environment, and another user.
+        given: dict[str, Any] = {"mons": self.settings.mons, "credential": self.settings.credential}
+        given |= dict(zip(("uid", "gid", "groups"), self.settings.user, strict=True), umask=self.settings.umask)
+        return make_instance, (type(self), (), self.storage_options | given)
 
     @property
     def connection(self) -> _native.Connection:
@@ -91,12 +97,28 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     @staticmethod
     def _get_kwargs_from_urls(path: str) -> dict[str, str]:
-        mons = urls.split(path)[0]
+        mons = None if urls.has_lost_host(path) else urls.split(path)[0]
         return {"mons": mons} if mons else {}
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
-        return urls.each(lambda url: urls.split(url)[1], path)
+        # A URL without its host keeps its form, so that each later call can tell it from a path.
+        return urls.each(lambda url: os.fspath(url) if urls.has_lost_host(url) else urls.split(url)[1], path)
+
+    def _strip_own(self, url: StrPath) -> str:
+        return os.fspath(url) if urls.has_lost_host(url) else self.path_of(url)
+
+    @classmethod
+    def _parent(cls, path: Any) -> Any:
+        if urls.has_lost_host(path):
+            return path.rstrip("/").rpartition("/")[0] if path.rstrip("/").count("/") > 2 else "/"
+        return super()._parent(path)
+
+    def path_to_read(self, url: StrPath) -> str:
+        """Return the path in a URL. For a read from chosen mons, `pando://DIRECTORY/FILE` is accepted too."""
+        if self._has_chosen_mons and urls.has_lost_host(url):
+            return self.path_of(os.fspath(url).removeprefix(urls.SCHEME))
+        return self.path_of(url)
 
     def path_of(self, url: StrPath) -> str:
         """Return the path in a URL of this cluster."""
@@ -107,24 +129,50 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def unstrip_protocol(self, name: str) -> str:
         """Return the URL of a path. It names the mons, unless they are from the environment."""
+        if urls.has_lost_host(name):
+            return name
         has_own_mons = any(self.storage_args[:1]) or self.storage_options.get("mons")
         return f"{urls.SCHEME}{self.settings.mons if has_own_mons else ''}{self.path_of(name)}"
 
-    def info(self, path: StrPath, **kwargs: Any) -> dict[str, Any]:
-        """Return name, type, size, islink, mtime, created, mode, uid, gid and ino. A symlink is followed."""
-        return self.connection.info(self.path_of(path))
+    @property
+    def transaction(self) -> Transaction:
+        """A context in which new files wait for its end. An exception discards them."""
+        return Transaction(self)
+
+    def start_transaction(self) -> Transaction:
+        """Begin a transaction without `with`."""
+        self.transaction.start()
+        return self.transaction
+
+    def info(self, path: StrPath, **kwargs: Any) -> Info:
+        """Return name, type, size, islink, mtime, created, mode, uid, gid, nlink and ino. A symlink is followed."""
+        with Naming(self.path_to_read(path)) as name:
+            info = checked(self.connection.infos([name], True))[0]
+            return info | {"destination": self.connection.read_link(name)} if info["islink"] else info
+
+    def entries(self, paths: list[str], needs_target: bool = False) -> list[Info | None]:
+        """Return the attributes of paths, and `None` for each missing one. It is internal to pandofs."""
+        # The methods of fsspec take each error for a missing file, also an unreachable cluster.
+        with Naming(paths[0] if paths else "/"):
+            found = named(self.connection.infos(paths, needs_target), paths)
+        return checked(None if isinstance(it, OSError) and it.errno in _MISSING else it for it in found)
 
     def _type(self, path: StrPath) -> str | None:
-        # The methods of fsspec take each error for a missing file, also an unreachable cluster.
-        connection = self.connection
-        try:
-            return str(connection.info(self.path_of(path))["type"])
-        except (FileNotFoundError, NotADirectoryError):
-            return None
+        info = self.entries([self.path_to_read(path)], needs_target=True)[0]
+        return str(info["type"]) if info else None
 
     def exists(self, path: StrPath, **kwargs: Any) -> bool:
-        """Return whether the name exists."""
+        """Return whether the path leads to anything."""
         return self._type(path) is not None
+
+    def lexists(self, path: StrPath, **kwargs: Any) -> bool:
+        """Return whether the name exists, also if it is a symlink that leads nowhere."""
+        return self.entries([self.path_to_read(path)])[0] is not None
+
+    def islink(self, path: StrPath) -> bool:
+        """Return whether the name is a symlink."""
+        info = self.entries([self.path_to_read(path)])[0]
+        return bool(info and info["islink"])
 
     def isdir(self, path: StrPath) -> bool:
         """Return whether the path leads to a directory."""
@@ -144,7 +192,8 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def ls(self, path: StrPath, detail: bool = True, **kwargs: Any) -> list[Any]:
         """Return the entries of a directory as `info` does, or without `detail` their paths."""
-        found = self.connection.find(self.path_of(path), 1, True, True)
+        with Naming(self.path_to_read(path)) as name:
+            found = self.connection.find(name, 1, True, True)
         entries = found[1:] if found[0]["type"] == "directory" else found
         return entries if detail else [entry["name"] for entry in entries]
 
@@ -155,11 +204,16 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
         def raise_unless_local(error: OSError) -> None:
             # An error without a path concerns the connection.
-            if error.errno not in (errno.ENOENT, errno.ENOTDIR, errno.EACCES) or error.filename is None:
+            if error.errno not in (*_MISSING, errno.EACCES) or error.filename is None:
                 raise error
 
         handler = raise_unless_local if on_error == "omit" else on_error
-        yield from super().walk(path, maxdepth, topdown, handler, **kwargs)
+        yield from super().walk(self.path_to_read(path), maxdepth, topdown, handler, **kwargs)
+
+    def glob(self, path: StrPath, maxdepth: int | None = None, **kwargs: Any) -> Any:
+        """Return the sorted paths that match a pattern. This call takes the name of an existing file as a pattern too."""
+        slash = "/" if os.fspath(path).endswith("/") else ""
+        return super().glob(self.path_to_read(path).rstrip("/") + slash or "/", maxdepth, **kwargs)
 
     def find(
         self, path: StrPath, maxdepth: int | None = None, withdirs: bool = False, detail: bool = False, **kwargs: Any
@@ -169,8 +223,10 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise ValueError("maxdepth must be at least 1")
         connection = self.connection
         try:
-            found = connection.find(self.path_of(path), maxdepth, withdirs, detail)
-        except (FileNotFoundError, NotADirectoryError):
+            found = connection.find(self.path_to_read(path), maxdepth, withdirs, detail)
+        except OSError as error:
+            if error.errno not in _MISSING:
+                raise
             found = []
         return {info["name"]: info for info in found} if detail else found
 
@@ -181,33 +237,49 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         sizes = {name: info["size"] for name, info in self.find(path, maxdepth, withdirs, detail=True).items()}
         return sum(sizes.values()) if total else sizes
 
-    def _expand(self, given: Paths) -> list[str]:
-        """Return the paths, each once. A path with `*`, `?` or `[` is a pattern, unless a file has just that name."""
-        found: list[str] = []
+    def _expand(self, given: Paths, to_read: bool = False) -> list[str]:
+        """Return the paths and the matches of the patterns among them, each once."""
         if "" in urls.listed(given):
             raise ValueError('a path is empty: write "/" for the root')
-        for path in map(self.path_of, urls.listed(given)):
-            found += self.glob(path) if has_magic(path) and not self.exists(path) else [path]
-        if not found and urls.listed(given):
-            raise OSError(errno.ENOENT, "no file matches", self.path_of(urls.listed(given)[0]))
+        paths = [self.path_to_read(path) if to_read else self.path_of(path) for path in urls.listed(given)]
+        are_patterns = patterns.patterns_among(self, paths)
+        found = [match for path in paths for match in (self.glob(path) if path in are_patterns else [path])]
+        if paths and not found:
+            raise OSError(errno.ENOENT, "no file matches", paths[0])
         return list(dict.fromkeys(found))
 
     def expand_path(
         self, path: Paths, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any
     ) -> list[str]:
-        """Return the sorted paths that patterns stand for. The name of an existing file is no pattern."""
-        paths = set(map(self.path_of, urls.listed(path)))
-        literal = {path for path in paths if has_magic(path) and self.isfile(path)}
-        others = (
-            super().expand_path(list(paths - literal), recursive, maxdepth, **kwargs)
-            if paths - literal or not paths
-            else []
-        )
-        return sorted(literal.union(others))
+        """Return the sorted paths that patterns stand for. An existing name is no pattern."""
+        # The result would let a URL without its host pass for a path, also in a removal.
+        paths = [self.path_of(it) for it in urls.listed(path)]
+        found = [name for name, info in patterns.expand(self, paths, recursive, maxdepth).items() if info or not recursive]
+        if not found:
+            raise OSError(errno.ENOENT, "no file matches", *paths[:1])
+        return found
 
     def cat_file(self, path: StrPath, start: int | None = None, end: int | None = None, **kwargs: Any) -> bytes:
         """Return the content of a file, or its slice `[start:end]`."""
-        return checked(self.connection.read_ranges([(self.path_of(path), start, end)]))[0]
+        with Naming(self.path_to_read(path)) as name:
+            if start is None and end is None:
+                content, info, source = self.connection.read_first(name, _STEP_BYTES)
+                if info["size"] <= _STEP_BYTES:
+                    return content
+                if (whole := self._read_in_steps(source, info["size"])) is not None:
+                    return whole
+            return checked(self.connection.read_ranges([(name, start, end)]))[0]
+
+    def _read_in_steps(self, source: _native.Source, size: int) -> bytes | None:
+        """Return a large file, or `None` if it was replaced or shortened meanwhile."""
+        whole = io.BytesIO()
+        try:
+            for start in range(0, size, _STEP_BYTES):
+                whole.write(self.connection.read_more(source, start, min(start + _STEP_BYTES, size))[0])
+        except OSError as error:
+            if error.errno != errno.ESTALE:
+                raise
+        return whole.getvalue() if whole.tell() == size else None
 
     def cat(
         self,
@@ -219,10 +291,10 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         **kwargs: Any,
     ) -> Any:
         """Return the content of one file. For a list, a pattern or a tree, return a dictionary by path."""
-        paths = self._expand(path)
+        paths = self._expand(path, to_read=True)
         if recursive:
             paths = [file for root in paths for file in self.connection.files(root)]
-        if isinstance(path, (str, os.PathLike)) and paths == [self.path_of(path)]:
+        if isinstance(path, (str, os.PathLike)) and paths == [self.path_to_read(path)]:
             return self.cat_file(path, start, end)
         contents = self.cat_ranges(paths, start, end, on_error="raise" if on_error == "raise" else "return")
         pairs = zip(paths, contents, strict=True)
@@ -241,7 +313,8 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if isinstance(paths, str):
             raise TypeError("paths is one string: pass a list")
         starts, ends = (it if isinstance(it, Iterable) else [it] * len(paths) for it in (starts, ends))
-        results = self.connection.read_ranges(list(zip(map(self.path_of, paths), starts, ends, strict=True)))
+        names = [self.path_to_read(path) for path in paths]
+        results = named(self.connection.read_ranges(list(zip(names, starts, ends, strict=True))), names)
         return results if on_error == "return" else checked(results)
 
     def pipe_file(
@@ -262,8 +335,11 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise ValueError(f'mode is {mode!r}: choose "overwrite" or "create"')
         given = path.items() if isinstance(path, Mapping) else [(path, value)]
         files = [(self.path_of(name), _as_bytes(data)) for name, data in given]
-        if not self._intrans:
-            checked(self.connection.write(files, mode == "create", self.auto_mkdir))
+        if files and scope_for(self) is None:
+            names = [name for name, _ in files]
+            with Naming(names[0]):
+                results = self.connection.write(files, mode == "create", self.auto_mkdir)
+            checked(named(results, names))
             return
         for name, data in files:
             with self.open(name, "xb" if mode == "create" else "wb") as file:
@@ -274,41 +350,97 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         try:
             self.pipe_file(path, b"", mode="overwrite" if truncate else "create")
         except FileExistsError:
-            self.connection.touch(self.path_of(path))
+            with Naming(self.path_of(path)) as name:
+                self.connection.touch(name)
+
+    def open(
+        self,
+        path: StrPath,
+        mode: str = "rb",
+        block_size: int | None = None,
+        cache_options: dict[str, Any] | None = None,
+        compression: str | None = None,
+        **kwargs: Any,
+    ) -> Any:
+        """Open a file. The close of the result stores it, or raises, also with text and compression."""
+        if "r" in mode:
+            return super().open(self.path_to_read(path), mode, block_size, cache_options, compression, **kwargs)
+        name = self.path_of(path)
+        text_options = {key: kwargs.pop(key) for key in ("encoding", "errors", "newline") if key in kwargs}
+        compress = compr[get_compression(name, compression)] if compression else None
+        file = self._open(name, mode.replace("t", "").replace("b", "") + "b", block_size, kwargs.get("autocommit"))
+        assert isinstance(file, Writer)
+        # A wrong option must not replace the earlier file by an empty one.
+        with file.abandoning_on_error():
+            stream = file if compress in (None, compr[None]) else Compressed(compress(file, mode=mode[0]), file)
+            if "b" in mode:
+                return stream
+            # The wrapper keeps no text, which would be lost if the collector closed the file first.
+            return io.TextIOWrapper(stream, write_through=True, **text_options)
 
     def _open(
         self,
         path: str,
         mode: str = "rb",
         block_size: int | None = None,
-        autocommit: bool = True,
+        autocommit: bool | None = None,
         cache_options: dict[str, Any] | None = None,
         **kwargs: Any,
     ) -> Reader | Writer:
+        block_size = block_size or self._file_options.get("block_size")
         if mode == "rb":
-            return Reader(self, path, block_size, kwargs.get("cache_type"), cache_options, kwargs.get("version"))
+            cache_type = kwargs.get("cache_type", self._file_options.get("cache_type"))
+            cache_options = cache_options or self._file_options.get("cache_options")
+            return Reader(self, self.path_to_read(path), block_size, cache_type, cache_options, kwargs.get("version"))
         if mode not in ("wb", "xb", "ab"):
             raise NotImplementedError(f"the mode {mode!r} is not supported: use r, w, x or a, or a mount of Pando")
-        return Writer(self, path, mode, block_size, autocommit)
+        scope = None if autocommit else scope_for(self)
+        file = Writer(self, self.path_of(path), mode, block_size, scope is None if autocommit is None else autocommit)
+        if scope is not None:
+            file.is_in_transaction = True
+            scope.files.append(file)
+        return file
 
     def mkdir(self, path: StrPath, create_parents: bool = True, **kwargs: Any) -> None:
         """Create a directory that does not exist yet."""
-        self.connection.mkdir(self.path_of(path), create_parents)
+        with Naming(self.path_of(path)) as name:
+            self.connection.mkdir(name, create_parents)
 
     def makedirs(self, path: StrPath, exist_ok: bool = False) -> None:
         """Create a directory with all missing ones above it."""
-        if exist_ok:
-            self.connection.mkdirs(self.path_of(path))
-        else:
+        if not exist_ok:
             self.mkdir(path)
+            return
+        with Naming(self.path_of(path)) as name:
+            checked(self.connection.mkdirs([name]))
 
     def rmdir(self, path: StrPath) -> None:
         """Remove an empty directory."""
-        self.connection.rmdir(self.path_of(path))
+        with Naming(self.path_of(path)) as name:
+            self.connection.rmdir(name)
+
+    def symlink(self, text: StrPath, path: StrPath) -> None:
+        """Create the symlink `path`, which leads to `text`."""
+        with Naming(self.path_of(path)) as name:
+            self.connection.symlink(os.fspath(text), name, False, self.auto_mkdir)
+
+    def chmod(self, path: StrPath, mode: int) -> None:
+        """Set the permission bits, like 0o664. A symlink is followed."""
+        if not 0 <= mode <= 0o7777:
+            raise ValueError(f"mode is {mode:#o}: give only permission bits, like 0o664")
+        with Naming(self.path_of(path)) as name:
+            self.connection.chmod(name, mode)
+
+    def chown(self, path: StrPath, uid: int | None = None, gid: int | None = None) -> None:
+        """Set the owner and the group. `None` or -1 leaves one as it is. A symlink is followed."""
+        uid, gid = (None if number in (None, -1) else options.checked_id(number) for number in (uid, gid))
+        with Naming(self.path_of(path)) as name:
+            self.connection.chown(name, uid, gid)
 
     def rm_file(self, path: StrPath) -> None:
         """Remove one file or symlink."""
-        checked(self.connection.remove([self.path_of(path)], False))
+        with Naming(self.path_of(path)) as name:
+            checked(self.connection.remove([name], False))
 
     def rm(self, path: Paths, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Remove files at the same time, and with `recursive` also trees. No symlink is followed."""
@@ -319,28 +451,52 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
             # The removal of a tree would race with that of its entries.
             all_paths = set(paths)
             paths = [path for path in paths if all_paths.isdisjoint(urls.ancestors(path))]
-        checked(self.connection.remove(paths, recursive))
+        results = self.connection.remove(paths, recursive)
+        # In a tree, an error names the entry that stays.
+        checked(results if recursive else named(results, paths))
 
-    def _is_odd_file(self, path: Paths) -> bool:
-        """Return true for the name of a file that looks like a pattern. fsspec copies its match into a directory."""
-        return isinstance(path, str) and has_magic(path) and self.isfile(path)
+    def copy(
+        self,
+        path1: Paths,
+        path2: Any,
+        recursive: bool = False,
+        maxdepth: int | None = None,
+        on_error: str | None = None,
+        callback: Callback = DEFAULT_CALLBACK,
+        **kwargs: Any,
+    ) -> None:
+        """Copy files or trees, many files at the same time. `clone` copies a tree at once."""
+        transfer = transfers.Copy(self, callback, kwargs)
+        transfer.skips_missing = recursive if on_error is None else on_error != "raise"
+        transfer.run(path1, path2, recursive, maxdepth)
 
-    def copy(self, path1: Paths, path2: Any, *args: Any, **kwargs: Any) -> None:
-        """Copy files or trees, one file after the other."""
-        is_pair = self._is_odd_file(path1) and isinstance(path2, str) and not (path2.endswith("/") or self.isdir(path2))
-        super().copy(*(([path1], [path2]) if is_pair else (path1, path2)), *args, **kwargs)
+    def get(
+        self,
+        rpath: Paths,
+        lpath: Any,
+        recursive: bool = False,
+        callback: Callback = DEFAULT_CALLBACK,
+        maxdepth: int | None = None,
+        **kwargs: Any,
+    ) -> None:
+        """Copy files or trees to the local disk, many files at the same time."""
+        transfers.Get(self, callback, kwargs).run(rpath, lpath, recursive, maxdepth)
 
-    def get(self, rpath: Paths, lpath: Any, *args: Any, **kwargs: Any) -> None:
-        """Copy files or trees to the local disk, one file after the other."""
-        is_pair = self._is_odd_file(rpath) and not (os.fspath(lpath).endswith("/") or os.path.isdir(lpath))
-        super().get(*(([rpath], [lpath]) if is_pair else (rpath, lpath)), *args, **kwargs)
+    def put(
+        self,
+        lpath: Paths,
+        rpath: Any,
+        recursive: bool = False,
+        callback: Callback = DEFAULT_CALLBACK,
+        maxdepth: int | None = None,
+        **kwargs: Any,
+    ) -> None:
+        """Copy files or trees from the local disk, many files at the same time."""
+        transfers.Put(self, callback, kwargs).run(lpath, rpath, recursive, maxdepth)
 
     def cp_file(self, path1: StrPath, path2: StrPath, **kwargs: Any) -> None:
-        """Copy a file, or create the directory that corresponds to `path1`. `clone` copies a tree at once."""
-        if self.isdir(path1):
-            self.makedirs(path2, exist_ok=True)
-        else:
-            self.connection.copy(self.path_of(path1), self.path_of(path2), self.auto_mkdir)
+        """Copy a file, or create the directory that corresponds to `path1`."""
+        self.copy([path1], [path2])
 
     def mv(
         self, path1: Paths, path2: Paths, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any
@@ -354,7 +510,9 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
             if sources == [target]:
                 return
             is_single = isinstance(path1, (str, os.PathLike)) and sources == [self.path_of(path1)]
-            goes_into = not is_single or os.fspath(path2).endswith("/") or self.isdir(target)
+            # With a slash at both ends, as in `mv("/old/", "/new/")`, both are the same kind of name.
+            is_new_dir = os.fspath(path2).endswith("/") and not str(path1).endswith("/")
+            goes_into = not is_single or is_new_dir or self.isdir(target)
             targets = [posixpath.join(target, posixpath.basename(it)) if goes_into else target for it in sources]
         else:
             sources = [self.path_of(path) for path in urls.listed(path1)]
@@ -362,7 +520,12 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if len(set(targets)) != len(sources) or len(targets) != len(sources):
             raise ValueError("each source needs a target of its own: pass two lists of the same length")
         for source, target in zip(sources, targets, strict=True):
-            self.connection.rename(source, target, self.auto_mkdir)
+            try:
+                self.connection.rename(source, target, self.auto_mkdir)
+            except OSError as error:
+                name_path(error, source)
+                error.filename2 = target
+                raise
 
     def create_snapshot(self, path: StrPath, name: str) -> Snapshot:
         """Keep the present state of a directory as `PATH/.snapshots/NAME`."""
@@ -371,7 +534,7 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def snapshots(self, path: StrPath) -> list[Snapshot]:
         """Return the snapshots of a directory, oldest first."""
-        directory = self.path_of(path)
+        directory = self.path_to_read(path)
         return [snapshots.describe(directory, *found) for found in self.connection.snapshots(directory)]
 
     def remove_snapshot(self, path: StrPath, name: str) -> None:

@@ -13,8 +13,14 @@ Paths = StrPath | Sequence[StrPath]
 
 _MON = r"[^/@,]+:[0-9]+"
 _MONS = re.compile(f"{_MON}(,{_MON})*")
+_WITHOUT_HOST = re.compile(f"{SCHEME}[^/:@]+(/|$)")
 _SLASHES = re.compile("//+")
 _OTHER_SCHEME = re.compile("[A-Za-z][A-Za-z0-9+.-]*:/")
+
+
+def has_lost_host(url: StrPath) -> bool:
+    """Return true for `pando://DIRECTORY/FILE`. Some libraries make this of a URL, by dropping the host and a slash."""
+    return isinstance(url, str) and _WITHOUT_HOST.match(url) is not None
 
 
 def split(url: StrPath) -> tuple[str | None, str]:

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_client::{Client, FileKind, ReconnectingClient, ReplaceOptions, Result};
+use pando_client::{Client, FileKind, FileSource, ReconnectingClient, ReplaceOptions, Result};
 use pando_grammar::address;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 
 use crate::convert::{self, Entry};
-use crate::files::{self, creating, each};
+use crate::files::{self, Creation, each};
 use crate::listing;
 use crate::worker::{Owned, Worker};
 use crate::writer::Writer;
@@ -37,16 +37,27 @@ type Results<'py> = PyResult<Vec<Bound<'py, PyAny>>>;
 
 /// A client that gets a new session when it needs one.
 #[pyclass(frozen, module = "pandofs._native")]
-pub struct Connection(Owned<ReconnectingClient>);
+pub struct Connection {
+    sessions: Owned<ReconnectingClient>,
+    umask: u32,
+}
+
+/// A file of which a part was read. It belongs to no session, so it also works in a child of `fork`.
+#[pyclass(frozen, module = "pandofs._native")]
+pub struct Source(FileSource);
 
 impl Connection {
+    fn creation(&self, makes_parents: bool) -> Creation {
+        Creation { umask: self.umask, makes_parents }
+    }
+
     /// Runs a call that must not happen twice.
     fn once<T, F>(&self, py: Python<'_>, call: impl FnOnce(Client) -> F + Send + 'static) -> PyResult<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send,
     {
-        self.0.run(py, |sessions| async move { call(sessions.client().await?).await })
+        self.sessions.run(py, |sessions| async move { call(sessions.client().await?).await })
     }
 
     /// Runs a call with `input`, and repeats it if the session ends meanwhile.
@@ -62,7 +73,7 @@ impl Connection {
         F: Future<Output = Result<T>> + Send,
     {
         let input = Arc::new(input);
-        self.0.run(py, |sessions| async move { sessions.retry(|client| call(client, Arc::clone(&input))).await })
+        self.sessions.run(py, |sessions| async move { sessions.retry(|client| call(client, Arc::clone(&input))).await })
     }
 }
 
@@ -75,6 +86,7 @@ impl Connection {
         credential: Option<PathBuf>,
         timeout: f64,
         user: (u32, u32, Vec<u32>),
+        umask: u32,
     ) -> PyResult<Self> {
         let deadline =
             Duration::try_from_secs_f64(timeout).map_err(|error| PyValueError::new_err(error.to_string()))?;
@@ -87,12 +99,12 @@ impl Connection {
             .reduced_map(true)
             .description(format!("pandofs, pid {}", std::process::id()));
         let builder = credential.into_iter().fold(builder, pando_client::ClientBuilder::credential);
-        Ok(Self(Owned::new(worker, worker.run(py, builder.connect_reconnecting())?)))
+        Ok(Self { sessions: Owned::new(worker, worker.run(py, builder.connect_reconnecting())?), umask })
     }
 
     /// Removes unfinished files, and ends the session. If the mons do not answer soon, it ends by its timeout.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.0.run(py, |sessions| async move {
+        self.sessions.run(py, |sessions| async move {
             let cleaning = async {
                 if let Ok(client) = sessions.client().await {
                     client.discard_replacements().await;
@@ -113,19 +125,31 @@ impl Connection {
         convert::batch(py, read, |data| Ok(convert::bytes(py, &data)))
     }
 
-    /// Returns a range with the attributes of the file. A file of at most `whole_up_to` bytes is returned whole.
-    fn read_part<'py>(
+    /// Returns a file of at most `whole_up_to` bytes, and no bytes of a larger one, with the attributes.
+    fn read_first<'py>(
         &self,
         py: Python<'py>,
         path: OsString,
+        whole_up_to: u64,
+    ) -> PyResult<(Bound<'py, PyAny>, Bound<'py, PyDict>, Source)> {
+        let part = self.retried(py, path.clone(), move |client, path| async move {
+            client.read_range_with(&*path, |size| if size <= whole_up_to { 0..size } else { 0..0 }).await
+        })?;
+        Ok((convert::bytes(py, &part.data), Entry::new(path, part.metadata).into_info(py)?, Source(part.source)))
+    }
+
+    /// Returns a further range of a file, and its present size.
+    fn read_more<'py>(
+        &self,
+        py: Python<'py>,
+        source: &Source,
         start: u64,
         end: u64,
-        whole_up_to: u64,
-    ) -> PyResult<(Bound<'py, PyAny>, Bound<'py, PyDict>)> {
-        let part = self.retried(py, path.clone(), move |client, path| async move {
-            client.read_range_with(&*path, |size| if size <= whole_up_to { 0..size } else { start..end }).await
-        })?;
-        Ok((convert::bytes(py, &part.data), Entry::new(path, part.metadata).into_info(py)?))
+    ) -> PyResult<(Bound<'py, PyAny>, u64)> {
+        let read =
+            move |client: Client, source: Arc<FileSource>| async move { client.read_more(&source, start..end).await };
+        let part = self.retried(py, source.0.clone(), read)?;
+        Ok((convert::bytes(py, &part.data), part.metadata.len()))
     }
 
     fn write<'py>(
@@ -139,8 +163,9 @@ impl Connection {
             .into_iter()
             .map(|(path, data)| (PathBuf::from(path), Bytes::copy_from_slice(data.as_bytes())))
             .collect();
+        let creation = self.creation(makes_parents);
         let write = move |client: Client, files: Arc<Vec<(PathBuf, Bytes)>>| async move {
-            files::write_all(&client, &files, is_new, makes_parents).await
+            files::write_all(&client, &files, is_new, creation).await
         };
         // A second attempt to create a file would find the first one.
         let written = if is_new {
@@ -152,29 +177,64 @@ impl Connection {
     }
 
     fn begin_write(&self, py: Python<'_>, path: PathBuf, is_new: bool, makes_parents: bool) -> PyResult<Writer> {
+        let creation = self.creation(makes_parents);
         let replacement = self.retried(py, path, move |client, path| async move {
-            let options = ReplaceOptions::default().create_new(is_new);
-            creating(&client, &path, makes_parents, || client.begin_replacement(&*path, options)).await
+            let options = ReplaceOptions::default().create_new(is_new).mode(creation.file_mode());
+            creation.run(&client, &path, || client.begin_replacement(&*path, options)).await
         })?;
-        Ok(Writer::new(self.0.worker(), replacement))
+        Ok(Writer::new(self.sessions.worker(), replacement))
     }
 
     fn append(&self, py: Python<'_>, path: PathBuf, data: &[u8], makes_parents: bool) -> PyResult<u64> {
-        let data = data.to_vec();
+        let (data, creation) = (data.to_vec(), self.creation(makes_parents));
+        self.once(py, move |client| async move { files::append(&client, &path, &data, creation).await })
+    }
+
+    /// Copies files at the same time. Each one may take 16 MiB of memory.
+    fn copy<'py>(&self, py: Python<'py>, pairs: Vec<(PathBuf, PathBuf)>, makes_parents: bool) -> Results<'py> {
+        let creation = self.creation(makes_parents);
+        let copied = self.once(py, move |client| async move {
+            each(pairs.iter().map(|(source, target)| files::copy(&client, source, target, creation)).collect()).await
+        })?;
+        convert::batch(py, copied, |()| Ok(py.None().into_bound(py)))
+    }
+
+    /// Makes a symlink. With `replaces`, it takes the place of an earlier file or symlink.
+    fn symlink(
+        &self,
+        py: Python<'_>,
+        text: PathBuf,
+        path: PathBuf,
+        replaces: bool,
+        makes_parents: bool,
+    ) -> PyResult<()> {
+        let creation = self.creation(makes_parents);
         self.once(py, move |client| async move {
-            creating(&client, &path, makes_parents, || client.append(&path, &data)).await
+            let link = async || {
+                if replaces { client.replace_symlink(&text, &path).await } else { client.symlink(&text, &path).await }
+            };
+            creation.run(&client, &path, &link).await
         })
     }
 
-    fn copy(&self, py: Python<'_>, source: PathBuf, target: PathBuf, makes_parents: bool) -> PyResult<()> {
-        self.once(py, move |client| async move { files::copy(&client, &source, &target, makes_parents).await })
+    fn read_link(&self, py: Python<'_>, path: PathBuf) -> PyResult<OsString> {
+        self.retried(py, path, |client, path| async move { client.read_link(&*path).await.map(OsString::from) })
+    }
+
+    fn chmod(&self, py: Python<'_>, path: PathBuf, mode: u32) -> PyResult<()> {
+        self.retried(py, path, move |client, path| async move { client.set_permissions(&*path, mode).await })
+    }
+
+    fn chown(&self, py: Python<'_>, path: PathBuf, uid: Option<u32>, gid: Option<u32>) -> PyResult<()> {
+        self.retried(py, path, move |client, path| async move { client.chown(&*path, uid, gid).await })
     }
 
     fn rename(&self, py: Python<'_>, source: PathBuf, target: PathBuf, makes_parents: bool) -> PyResult<()> {
+        let creation = self.creation(makes_parents);
         self.once(py, move |client| async move {
             // A missing source is no reason to create directories.
             client.symlink_metadata(&source).await?;
-            creating(&client, &target, makes_parents, || client.rename(&source, &target)).await
+            creation.run(&client, &target, || client.rename(&source, &target)).await
         })
     }
 
@@ -186,13 +246,19 @@ impl Connection {
     }
 
     fn mkdir(&self, py: Python<'_>, path: PathBuf, makes_parents: bool) -> PyResult<()> {
+        let creation = self.creation(makes_parents);
         self.once(py, move |client| async move {
-            creating(&client, &path, makes_parents, || client.create_dir(&path)).await
+            creation.run(&client, &path, || client.create_dir_with_mode(&path, creation.dir_mode())).await.map(drop)
         })
     }
 
-    fn mkdirs(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        self.retried(py, path, |client, path| async move { client.create_dir_all(&*path).await })
+    /// Creates the directories that are missing, with all above them.
+    fn mkdirs<'py>(&self, py: Python<'py>, paths: Vec<OsString>) -> Results<'py> {
+        let mode = self.creation(true).dir_mode();
+        let made = self.retried(py, paths, move |client, paths| async move {
+            each(paths.iter().map(|path| client.create_dir_all_with_mode(path, mode)).collect()).await
+        })?;
+        convert::batch(py, made, |()| Ok(py.None().into_bound(py)))
     }
 
     fn rmdir(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
@@ -204,8 +270,11 @@ impl Connection {
         self.retried(py, path, move |client, path| async move { client.set_times(&*path, now, now).await })
     }
 
-    fn info<'py>(&self, py: Python<'py>, path: PathBuf) -> PyResult<Bound<'py, PyDict>> {
-        self.retried(py, path, |client, path| async move { listing::info(&client, &path).await })?.into_info(py)
+    fn infos<'py>(&self, py: Python<'py>, paths: Vec<OsString>, needs_target: bool) -> Results<'py> {
+        let found = self.retried(py, paths, move |client, paths| async move {
+            each(paths.iter().map(|path| listing::info(&client, Path::new(path), needs_target)).collect()).await
+        })?;
+        convert::batch(py, found, |entry| Ok(entry.into_info(py)?.into_any()))
     }
 
     /// Returns the sorted paths of a tree, or with `is_detailed` their attributes. With directories, the root comes first.
@@ -254,6 +323,7 @@ impl Connection {
         is_own: bool,
         makes_parents: bool,
     ) -> PyResult<()> {
+        let creation = self.creation(makes_parents);
         self.once(py, move |client| async move {
             client.metadata(&source).await?;
             let clone = async || {
@@ -263,7 +333,7 @@ impl Connection {
                     client.clone_tree(&source, &target).await
                 }
             };
-            creating(&client, &target, makes_parents, &clone).await.map(drop)
+            creation.run(&client, &target, &clone).await.map(drop)
         })
     }
 }

@@ -7,12 +7,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use pando_client::{Errno, Error, FileKind, Metadata, Reason, Snapshot};
 use pyo3::exceptions::PyOSError;
+use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
-use pyo3::{IntoPyObjectExt as _, intern};
 
 /// Returns an `OSError`. Python chooses its subclass by the errno.
-pub fn os_error(error: &Error) -> PyErr {
+///
+/// The object is made at once. PyO3 cannot make that of a lazy `PyErr` while Python ends.
+pub fn os_error<'py>(py: Python<'py>, error: &Error) -> PyResult<Bound<'py, PyAny>> {
     let advice = match error.errno() {
         _ if error.reason() == Reason::Unavailable => "; check `mons` or $PANDO_MONS, and run `pando status`",
         _ if error.reason() == Reason::StaleSession => "; the next call uses a new session",
@@ -21,9 +23,12 @@ pub fn os_error(error: &Error) -> PyErr {
         _ => "",
     };
     let message = format!("{}{advice}", error.message());
+    // EAGAIN would become a `BlockingIOError`. The SDK has repeated the call until its deadline.
+    let errno = if error.is_retryable() { libc::ETIMEDOUT } else { error.raw_os_error() };
+    let class = py.get_type::<PyOSError>();
     match error.path() {
-        Some(path) => PyOSError::new_err((error.raw_os_error(), message, OsStr::from_bytes(path).to_owned())),
-        None => PyOSError::new_err((error.raw_os_error(), message)),
+        Some(path) => class.call1((errno, message, OsStr::from_bytes(path))),
+        None => class.call1((errno, message)),
     }
 }
 
@@ -33,7 +38,7 @@ pub fn batch<'py, T>(
     results: Vec<Result<T, Error>>,
     convert: impl Fn(T) -> PyResult<Bound<'py, PyAny>>,
 ) -> PyResult<Vec<Bound<'py, PyAny>>> {
-    let failure = |error| os_error(&error).into_value(py).into_bound_py_any(py);
+    let failure = |error| os_error(py, &error);
     results.into_iter().map(|result| result.map_or_else(failure, &convert)).collect()
 }
 
@@ -79,6 +84,7 @@ impl Entry {
             info.set_item(intern!(py, "mode"), found.mode())?;
             info.set_item(intern!(py, "uid"), found.uid())?;
             info.set_item(intern!(py, "gid"), found.gid())?;
+            info.set_item(intern!(py, "nlink"), found.nlink())?;
             info.set_item(intern!(py, "ino"), found.ino())?;
         }
         Ok(info)

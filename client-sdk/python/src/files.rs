@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use pando_client::{Client, Errno, Reason, ReplaceOptions, Result};
+use pando_client::{Client, Errno, OpenOptions, Reason, ReplaceOptions, Result};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Largest number of calls of a batch that are under way.
@@ -37,19 +37,36 @@ fn slice(start: Option<i64>, end: Option<i64>, size: u64) -> Range<u64> {
     start.map_or(0, offset)..end.map_or(size, offset)
 }
 
-/// Runs a call that creates `path`. With `makes_parents`, a missing directory is created, and the call is repeated.
-pub async fn creating<T, F: Future<Output = Result<T>>>(
-    client: &Client,
-    path: &Path,
-    makes_parents: bool,
-    call: impl Fn() -> F,
-) -> Result<T> {
-    match (call().await, path.parent()) {
-        (Err(error), Some(parent)) if makes_parents && error.errno() == Errno::ENOENT => {
-            client.create_dir_all(parent).await?;
-            call().await
+/// The way in which calls create files and directories.
+#[derive(Clone, Copy)]
+pub struct Creation {
+    /// The permission bits that nothing new gets.
+    pub umask: u32,
+    /// Missing directories above a new name are created.
+    pub makes_parents: bool,
+}
+
+impl Creation {
+    pub fn file_mode(self) -> u32 {
+        0o666 & !self.umask
+    }
+
+    pub fn dir_mode(self) -> u32 {
+        0o777 & !self.umask
+    }
+
+    /// Runs a call that creates `path`. If it lacks a directory, it may create that and repeat the call.
+    pub async fn run<T, F>(self, client: &Client, path: &Path, call: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        match (call().await, path.parent()) {
+            (Err(error), Some(parent)) if self.makes_parents && error.errno() == Errno::ENOENT => {
+                client.create_dir_all_with_mode(parent, self.dir_mode()).await?;
+                call().await
+            }
+            (outcome, _) => outcome,
         }
-        (outcome, _) => outcome,
     }
 }
 
@@ -84,35 +101,35 @@ pub async fn write_all(
     client: &Client,
     files: &[(PathBuf, Bytes)],
     is_new: bool,
-    makes_parents: bool,
+    creation: Creation,
 ) -> Result<Vec<Result<()>>> {
     let turns = &Semaphore::new(MAX_BYTES_UNDER_WAY);
-    let options = ReplaceOptions::default().create_new(is_new);
-    each(files.iter().map(|file| write(client, file, options, makes_parents, turns)).collect()).await
+    let options = ReplaceOptions::default().create_new(is_new).mode(creation.file_mode());
+    each(files.iter().map(|file| write(client, file, options, creation, turns)).collect()).await
 }
 
 async fn write(
     client: &Client,
     (path, data): &(PathBuf, Bytes),
     options: ReplaceOptions,
-    makes_parents: bool,
+    creation: Creation,
     turns: &Semaphore,
 ) -> Result<()> {
     let _turn = if data.len() as u64 > LARGE_BYTES { await_turn(turns, data.len() as u64).await } else { None };
-    creating(client, path, makes_parents, || client.replace_with(path, data.clone(), options)).await
+    creation.run(client, path, || client.replace_with(path, data.clone(), options)).await
 }
 
 /// Copies a file. The copy appears all at once.
-pub async fn copy(client: &Client, from: &Path, to: &Path, makes_parents: bool) -> Result<()> {
+pub async fn copy(client: &Client, from: &Path, to: &Path, creation: Creation) -> Result<()> {
     let step = COPY_STEP_BYTES as u64;
     let first = client.read_range_with(from, |size| if size <= step { 0..size } else { 0..0 }).await?;
     let options = ReplaceOptions::default().mode(first.metadata.mode() & 0o777).size_hint(first.metadata.len());
     if first.metadata.len() <= step {
-        return creating(client, to, makes_parents, || client.replace_with(to, first.data.clone(), options)).await;
+        return creation.run(client, to, || client.replace_with(to, first.data.clone(), options)).await;
     }
     // An open file keeps its content if somebody replaces it.
     let source = client.open(from).await?;
-    let mut copy = creating(client, to, makes_parents, || client.begin_replacement(to, options)).await?;
+    let mut copy = creation.run(client, to, || client.begin_replacement(to, options)).await?;
     let mut offset = 0;
     loop {
         let data = source.read_at(offset, COPY_STEP_BYTES).await?;
@@ -123,6 +140,13 @@ pub async fn copy(client: &Client, from: &Path, to: &Path, makes_parents: bool) 
         copy.file().write_bytes_at(offset, data).await?;
         offset += length;
     }
+}
+
+/// Appends to a file, which is created if it is missing. Returns the offset of the data.
+pub async fn append(client: &Client, path: &Path, data: &[u8], creation: Creation) -> Result<u64> {
+    let mut options = OpenOptions::new();
+    options.append(true).create(true).mode(creation.file_mode());
+    creation.run(client, path, || options.open(client, path)).await?.append_at_end(data).await
 }
 
 /// Removes a file or a symlink, and with `is_recursive` also a directory with its content.

@@ -21,10 +21,12 @@ mod writer;
 
 use pyo3::prelude::*;
 
-#[pymodule]
+// `worker.rs` relies on the GIL.
+#[pymodule(gil_used = true)]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<connection::Connection>()?;
+    module.add_class::<connection::Source>()?;
     module.add_class::<writer::Writer>()?;
     module.add_function(wrap_pyfunction!(connection::choose_cluster, module)?)?;
     module.add_function(wrap_pyfunction!(worker::before_fork, module)?)?;

@@ -7,14 +7,15 @@ use pando_client::{Client, Errno, Error, FileKind, Result, Visitor, WalkEntry};
 use crate::convert::Entry;
 use crate::files::each;
 
-/// Returns the attributes of a path. A symlink has those of its target, unless that is missing.
-pub async fn info(client: &Client, path: &Path) -> Result<Entry> {
+/// Returns the attributes of a path. A symlink has those of its target. If that is missing, it has its own, unless
+/// the caller `needs_target`.
+pub async fn info(client: &Client, path: &Path, needs_target: bool) -> Result<Entry> {
     let own = client.symlink_metadata(path).await?;
     if !own.is_symlink() {
         return Ok(Entry::new(path.into(), own));
     }
     let target = match client.metadata(path).await {
-        Err(error) if leads_nowhere(&error) => own,
+        Err(error) if leads_nowhere(&error) && !needs_target => own,
         target => target?,
     };
     Ok(Entry { is_link: true, ..Entry::new(path.into(), target) })
@@ -67,7 +68,7 @@ pub async fn tree(client: &Client, root: &Path, max_depth: usize, is_detailed: b
     // The slash at the end follows a symlink.
     match client.walk(root.join(""), &mut found).await {
         Err(error) if found.entries.is_empty() && matches!(error.errno(), Errno::ENOTDIR | Errno::ENOENT) => {
-            return Ok(vec![info(client, root).await?]);
+            return Ok(vec![info(client, root, false).await?]);
         }
         outcome => outcome?,
     }

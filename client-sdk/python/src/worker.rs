@@ -125,7 +125,8 @@ impl Worker {
         loop {
             let waiting = &mut receiver;
             match py.detach(move || waiting.recv_timeout(SIGNAL_INTERVAL)) {
-                Ok(outcome) => return outcome.map_err(|error| os_error(&error)),
+                Ok(Ok(value)) => return Ok(value),
+                Ok(Err(error)) => return Err(PyErr::from_value(os_error(py, &error)?)),
                 Err(RecvTimeoutError::Timeout) => py.check_signals().inspect_err(|_| task.abort())?,
                 Err(RecvTimeoutError::Disconnected) => {
                     return Err(PyRuntimeError::new_err("a call of pandofs has panicked: please report this bug"));

@@ -1,6 +1,7 @@
 """Contents, names, snapshots, and libraries on top of fsspec."""
 
 import errno
+import io
 import os
 import pickle
 import random
@@ -10,7 +11,7 @@ import pandas
 import pyarrow.dataset
 import pyarrow.parquet
 import pytest
-from conftest import wait_until
+from conftest import DEADLINE, wait_until
 
 import pandofs
 
@@ -77,6 +78,101 @@ def test_a_reader_never_mixes_two_contents(fs, top):
             with pytest.raises(OSError, match="open it again") as raised:
                 stale()
             assert raised.value.errno == errno.ESTALE
+
+
+def test_a_reader_survives_an_append_a_touch_and_renames(fs, top):
+    fs.pipe(f"{top}/d/f", LARGE)
+    with fs.open(f"{top}/d/f", cache_type="none") as file:
+        for change in [
+            lambda: fs.open(f"{top}/d/f", "ab").close(),
+            lambda: fs.connection.append(f"{top}/d/f", b"more", False),
+            lambda: fs.touch(f"{top}/d/f", truncate=False),
+            lambda: fs.mv(f"{top}/d", f"{top}/e"),
+            lambda: fs.mv(f"{top}/e/f", f"{top}/rotated"),
+        ]:
+            change()
+            at = file.tell()
+            assert file.read(1 << 20) == LARGE[at : at + (1 << 20)]
+        # The file keeps its inode, and gets its old size again.
+        fs.pipe(f"{top}/rotated", b"")
+        fs.connection.append(f"{top}/rotated", LARGE[::-1], False)
+        with pytest.raises(OSError, match="open it again"):
+            file.read()
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda file: b"".join(file),
+        lambda file: b"".join(iter(lambda: file.readline(50), b"")),
+        lambda file: b"".join(iter(lambda: file.readuntil(b"\0\1"), b"")),
+        lambda file: b"".join(io.BufferedReader(file)),
+        lambda file: file.read(5) + file.read(),
+    ],
+)
+def test_each_way_to_read_in_order_fetches_a_file_once(fs, top, read):
+    data = LARGE[: 3 << 20]
+    fs.pipe(f"{top}/f", data)
+    with fs.open(f"{top}/f") as file:
+        lengths = []
+        fetch = file.cache.fetcher
+        file.cache.fetcher = lambda start, end: lengths.append(end - start) or fetch(start, end)
+        assert read(file) == data
+        assert sum(lengths) == len(data) and len(lengths) < 8
+
+
+@pytest.mark.parametrize("block_size", [100, None])
+def test_a_writer_seeks_like_a_local_file(fs, top, block_size):
+    choose, expected = random.Random(3), io.BytesIO()
+    with fs.open(f"{top}/f", "wb", block_size=block_size) as file:
+        for _ in range(100):
+            at, data = choose.choice([file.tell(), choose.randrange(2000)]), choose.randbytes(choose.choice([1, 60, 300]))
+            for each in (file, expected):
+                each.seek(at)
+                each.write(data)
+            if choose.random() < 0.2:
+                assert file.seek(0, os.SEEK_END) == expected.seek(0, os.SEEK_END)
+    assert fs.cat(f"{top}/f") == expected.getvalue()
+
+
+def test_utf_16_begins_with_its_mark(cluster, fs, top):
+    frame, url = pandas.DataFrame({"name": ["Zoë"]}), f"pando://{cluster.mons}{top}/f.csv"
+    frame.to_csv(url, encoding="utf-16", index=False)
+    assert pandas.read_csv(url, encoding="utf-16").equals(frame)
+
+
+def test_a_group_shares_its_files(cluster, fs, top):
+    ann, ben = (
+        pandofs.PandoFileSystem(cluster.mons, uid=uid, gid=uid, groups=[50], umask=0o002, timeout=DEADLINE)
+        for uid in (1000, 1001)
+    )
+    fs.chown(top, gid=50)
+    fs.chmod(top, 0o775)
+    ann.pipe({f"{top}/d/small": b"", f"{top}/d/large": LARGE})
+    ann.open(f"{top}/d/log", "ab").close()
+    for path in ann.find(f"{top}/d", withdirs=True):
+        assert fs.info(path)["mode"] == (0o775 if fs.isdir(path) else 0o664)
+        ann.chown(path, -1, 50)
+    ben.pipe(f"{top}/d/large", LARGE[::-1])
+    assert (fs.info(f"{top}/d/large")["gid"], fs.info(f"{top}/d/large")["mode"]) == (50, 0o664)
+    with pytest.raises(PermissionError):
+        ben.chmod(f"{top}/d/small", 0o777)
+
+    previous = os.umask(0o027)
+    try:
+        own = pandofs.PandoFileSystem(cluster.mons, as_caller=True).settings
+    finally:
+        os.umask(previous)
+    assert (own.user, own.umask) == ((os.geteuid(), os.getegid(), tuple(os.getgroups())), 0o027)
+
+
+def test_a_dataset_takes_patterns(fs, top):
+    fs.pipe({f"{top}/a/1.jpg": b"1", f"{top}/a/1.txt": b"", f"{top}/b.jpg/2.jpg": b"2", f"{top}/[a]/3.png": b"3"})
+    assert list(pandofs.Dataset(f"{top}/**/*.jpg", fs=fs)) == [b"1", b"2"]
+    assert list(pandofs.Dataset(f"{top}/[a]", fs=fs)) == [b"3"]
+    assert list(pandofs.Dataset([f"{top}/[a]/3.png", f"{top}/a/*.jpg"], fs=fs)) == [b"3", b"1"]
+    with pytest.raises(FileNotFoundError, match="no file matches"):
+        pandofs.Dataset(f"{top}/*.gif", fs=fs)
 
 
 @pytest.mark.parametrize("size", [10, len(LARGE)])
