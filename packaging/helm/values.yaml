@@ -5,6 +5,8 @@ root: /volumes
 
 # The image from `packaging/build --image`. Import it on each node, or push it to your registry and name it here.
 image: localhost/pando:0.5.0
+# The image of the mounters. With "", the installation takes `image`, and each upgrade keeps what they have.
+mounterImage: ""
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -45,3 +47,5 @@ sidecars:
   provisioner: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
   resizer: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
   snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.3.0
+# Further flags for each sidecar, like `provisioner: [--worker-threads=20]`.
+sidecarArgs: {}

@@ -7,7 +7,7 @@ pub enum CsiCommand {
     /// Create, clone, grow and delete volumes. In a secured cluster, this needs the credential of an administrator.
     Controller {
         /// The Unix socket for the sidecars.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", value_parser = parse_socket)]
         socket: PathBuf,
         /// The directory of the cluster that holds the volumes.
         #[arg(long, value_name = "PATH", default_value = "/volumes")]
@@ -16,25 +16,34 @@ pub enum CsiCommand {
     /// Give volumes to the pods of one node. No mount depends on this process.
     Node {
         /// The Unix socket for kubelet.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", value_parser = parse_socket)]
         socket: PathBuf,
         /// The name of the node in Kubernetes.
         #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         node_id: String,
         /// The socket of `pando csi mounter`.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", value_parser = parse_socket)]
         mounter: PathBuf,
         /// Register with kubelet, by this socket in its directory `plugins_registry`.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", value_parser = parse_socket)]
         register: Option<PathBuf>,
     },
     /// Run the mounts of one node. They end with this process.
     Mounter {
         /// The Unix socket for `pando csi node`.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", value_parser = parse_socket)]
         socket: PathBuf,
         /// The directory for the credentials of the mounts. It should be in memory.
         #[arg(long, value_name = "DIR", default_value = "/run/pando-csi")]
         credentials_dir: PathBuf,
     },
+}
+
+/// Reads the path of a socket. Other drivers take it as `unix:///PATH`, so that form is accepted too.
+fn parse_socket(text: &str) -> Result<PathBuf, String> {
+    match text.split_once("://") {
+        Some(("unix", path)) if !path.is_empty() => Ok(path.into()),
+        None if !text.is_empty() => Ok(text.strip_prefix("unix:").unwrap_or(text).into()),
+        _ => Err("name a Unix socket, like /csi/csi.sock or unix:///csi/csi.sock".to_owned()),
+    }
 }

@@ -9,7 +9,7 @@ use pando_fuse::MountOptions;
 use pando_grammar::http::HttpFlags;
 use pando_grammar::{address, duration, path, size};
 
-#[derive(clap::Args, Clone, Debug)]
+#[derive(clap::Args, Clone, Debug, Default)]
 pub struct MountArgs {
     /// Directory in the cluster, and the mons if they differ from `--mons`: `/projects` or `10.0.0.1:7100:/projects`.
     /// `10.0.0.1:7100` alone means the root.
@@ -180,6 +180,11 @@ impl MountArgs {
             return Err("the option `idmap` needs `allow_other`, and excludes `uid` and `gid`".to_owned());
         }
         Ok(options)
+    }
+
+    /// Checks options for a later mount.
+    pub fn check_options(options: Vec<String>) -> Result<(), String> {
+        Self { options, ..Self::default() }.mount_options().map(drop)
     }
 
     pub fn is_remount(&self) -> bool {

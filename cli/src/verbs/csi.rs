@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use pando_csi::NodeOptions;
 
-use crate::args::CsiCommand;
+use crate::args::{CsiCommand, MountArgs};
 use crate::failure::Failure;
 use crate::interrupts::Interrupts;
 use crate::session::Session;
@@ -41,7 +41,7 @@ async fn controller(session: &Session, socket: &Path, root: PathBuf) -> Result<(
         )));
     }
     let sessions = session.reconnecting_client("pando csi controller").await?;
-    pando_csi::run_controller(sessions, root, socket).await.map_err(local)
+    pando_csi::run_controller(sessions, root, socket, MountArgs::check_options).await.map_err(local)
 }
 
 fn local(error: std::io::Error) -> Failure {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pando_client::{Errno, Reason};
 use parking_lot::Mutex;
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use tonic::{Code, Response, Status};
 
 use crate::Result;
@@ -41,22 +41,32 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send
 
 /// One lock for each name that a call uses at present.
 #[derive(Default)]
-pub struct Locks(Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>);
+pub struct Locks(Mutex<BTreeMap<String, Weak<RwLock<()>>>>);
 
 impl Locks {
     /// Waits for the earlier calls on a name. Fails with ABORTED if they take long, as the specification demands.
-    pub async fn lock(&self, name: &str) -> Result<OwnedMutexGuard<()>> {
-        let lock = {
-            let mut locks = self.0.lock();
-            locks.retain(|_, lock| lock.strong_count() > 0);
-            let lock = locks.get(name).and_then(Weak::upgrade).unwrap_or_default();
-            locks.insert(name.to_owned(), Arc::downgrade(&lock));
-            lock
-        };
-        tokio::time::timeout(LOCK_TIMEOUT, lock.lock_owned()).await.map_err(|_| {
-            Status::aborted(format!("an earlier call on {name} still runs: if this lasts, see `pando status`"))
-        })
+    pub async fn lock(&self, name: &str) -> Result<OwnedRwLockWriteGuard<()>> {
+        in_time(name, self.of(name).write_owned()).await
     }
+
+    /// Locks a name like [`lock`](Self::lock), for a call that only reads it. Such calls do not wait for each other.
+    pub async fn lock_shared(&self, name: &str) -> Result<OwnedRwLockReadGuard<()>> {
+        in_time(name, self.of(name).read_owned()).await
+    }
+
+    fn of(&self, name: &str) -> Arc<RwLock<()>> {
+        let mut locks = self.0.lock();
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let lock = locks.get(name).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(name.to_owned(), Arc::downgrade(&lock));
+        lock
+    }
+}
+
+async fn in_time<T>(name: &str, locking: impl Future<Output = T>) -> Result<T> {
+    tokio::time::timeout(LOCK_TIMEOUT, locking).await.map_err(|_| {
+        Status::aborted(format!("an earlier call on {name} still runs: if this lasts, see `pando status`"))
+    })
 }
 
 /// Returns the status for an error of the cluster. Callers repeat a call with UNAVAILABLE, whose outcome may be unknown.
@@ -82,5 +92,22 @@ pub fn if_present<T>(outcome: pando_client::Result<T>) -> Result<Option<T>> {
     match outcome {
         Err(error) if matches!(error.errno(), Errno::ENOENT | Errno::ENODATA) => Ok(None),
         outcome => outcome.map(Some).map_err(status_of),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn readers_of_a_name_wait_only_for_its_writer() {
+        let locks = Locks::default();
+        let readers = [(); 2].map(|()| locks.lock_shared("source").now_or_never().unwrap().unwrap());
+        assert!(locks.lock("source").now_or_never().is_none());
+        drop(readers);
+        let _writer = locks.lock("source").await.unwrap();
+        assert!(locks.lock_shared("source").now_or_never().is_none());
     }
 }

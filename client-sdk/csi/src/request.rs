@@ -19,6 +19,8 @@ const MAX_ID_BYTES: usize = 230;
 const DEFAULT_BYTES: u64 = 1 << 30;
 /// Kubernetes adds parameters and attributes with these beginnings by itself.
 const KUBERNETES_PREFIXES: [&str; 2] = ["csi.storage.k8s.io/", "storage.kubernetes.io/"];
+/// Options of each mount. The mount options of a volume come later, and so can undo them.
+const MOUNT_OPTIONS: [&str; 5] = ["allow_other", "nosuid", "nodev", "nospin", "stop_wait=5s"];
 /// The driver sets these options of a mount, or they would change its meaning.
 const RESERVED_OPTIONS: [&str; 6] = ["credential", "subdir", "log_file", "remount", "wait", "guard"];
 
@@ -66,8 +68,14 @@ pub fn local_path(field: &str, path: &str) -> Result<PathBuf> {
 /// The way in which a pod uses a volume.
 pub struct Access {
     pub is_read_only: bool,
-    /// Options of `pando mount`.
-    pub options: Vec<String>,
+    options: Vec<String>,
+}
+
+impl Access {
+    /// Returns all options of `pando mount`.
+    pub fn mount_options(&self) -> Vec<String> {
+        MOUNT_OPTIONS.map(str::to_owned).into_iter().chain(self.options.iter().cloned()).collect()
+    }
 }
 
 /// Checks a capability. Each access mode is possible.
@@ -88,6 +96,10 @@ pub fn check_capability(capability: Option<&VolumeCapability>) -> Result<Access>
     let mut names = options.iter().filter_map(|option| option.split('=').next());
     if let Some(name) = names.find(|name| RESERVED_OPTIONS.contains(name)) {
         return Err(Status::invalid_argument(format!("a volume cannot have the mount option `{name}`: leave it out")));
+    }
+    if options.iter().any(|option| option.starts_with("context=")) {
+        let cure = "leave it out, and allow pods to use FUSE with `setsebool -P virt_use_fusefs on`";
+        return Err(Status::invalid_argument(format!("a volume cannot have the mount option `context`: {cure}")));
     }
     let is_read_only = matches!(mode, Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly);
     Ok(Access { is_read_only: is_read_only || options.iter().any(|option| option == "ro"), options })

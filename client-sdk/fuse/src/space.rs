@@ -43,10 +43,13 @@ impl Call {
         // A file without a name has no quota, and the call has to succeed for it too.
         let quotas = quotas.unwrap_or_default();
         let bytes = [cluster.total_bytes, cluster.free_bytes];
+        // The number of inodes in the cluster is only an estimate. A quota has counted its own, also without a limit.
+        let [all_inodes, free_inodes] = bytes.map(|bytes| bytes / INODE_BYTES);
+        let all_inodes = quotas.first().map_or(all_inodes, |quota| quota.usage.inodes().saturating_add(free_inodes));
         Ok(Space {
             bytes: limited(bytes, quotas.iter().map(|quota| (quota.max_bytes, quota.usage.bytes))),
             inodes: limited(
-                bytes.map(|bytes| bytes / INODE_BYTES),
+                [all_inodes, free_inodes],
                 quotas.iter().map(|quota| (quota.max_files, quota.usage.inodes())),
             ),
             max_name_bytes: cluster.max_name_bytes,

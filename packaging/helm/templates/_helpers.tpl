@@ -35,3 +35,8 @@ imagePullPolicy: {{ .Values.imagePullPolicy }}
 {{- define "pando.unprivileged" -}}
 securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
 {{- end }}
+
+{{/* Pods need their volumes while they stop. cluster-autoscaler would evict the pods of DaemonSets together with them. */}}
+{{- define "pando.lastToGo" -}}
+cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
+{{- end }}

@@ -52,6 +52,9 @@ spec:
             {{- if eq $name "resizer" }}
             - --handle-volume-inuse-error=false
             {{- end }}
+            {{- range get ($.Values.sidecarArgs | default dict) $name | default list }}
+            - {{ quote . }}
+            {{- end }}
           volumeMounts:
             - {name: socket, mountPath: /csi}
         {{- end }}

@@ -1,4 +1,9 @@
 {{- $plugin := print .Values.kubeletDir "/plugins/" (include "pando.driver" .) -}}
+{{- /* Helm 4 waits until all pods have the new template, even with OnDelete. So an upgrade keeps the image. */ -}}
+{{- $image := .Values.image -}}
+{{- with lookup "apps/v1" "DaemonSet" .Release.Namespace (print .Release.Name "-mounter") -}}
+{{- $image = (first .spec.template.spec.containers).image -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -13,13 +18,17 @@ spec:
   template:
     metadata:
       labels: {{- include "pando.labels" (list . "mounter") | nindent 8 }}
+      annotations: {{- include "pando.lastToGo" . | nindent 8 }}
     spec:
       {{- include "pando.nodePod" . | nindent 6 }}
+      # A mount looks at the process that calls it, for example at its groups and its signals.
+      hostPID: true
       # The mounts store their changes in this time.
       terminationGracePeriodSeconds: 300
       containers:
         - name: pando
-          {{- include "pando.image" . | nindent 10 }}
+          image: {{ .Values.mounterImage | default $image | quote }}
+          imagePullPolicy: {{ .Values.imagePullPolicy }}
           securityContext: {privileged: true}
           args:
             - csi

@@ -10,6 +10,7 @@ spec:
   template:
     metadata:
       labels: {{- include "pando.labels" (list . "node") | nindent 8 }}
+      annotations: {{- include "pando.lastToGo" . | nindent 8 }}
     spec:
       {{- include "pando.nodePod" . | nindent 6 }}
       containers:

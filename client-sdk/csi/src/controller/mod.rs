@@ -1,6 +1,7 @@
 //! The calls that create, grow and delete volumes and snapshots. Each can be repeated after any of its steps.
 //!
 //! A call locks its volume. If it has a source, it then locks the snapshot, and last the volume that it copies.
+//! Calls share the locks of their sources.
 
 mod removal;
 mod snapshots;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_client::{QuotaChange, ReconnectingClient};
-use tokio::sync::{Notify, OwnedMutexGuard};
+use tokio::sync::{Notify, OwnedRwLockReadGuard};
 use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status};
 
@@ -29,12 +30,21 @@ use crate::socket::Socket;
 /// Time after which a removal that has failed is tried again.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Returns the reason why `pando mount` would refuse these options.
+pub type CheckOptions = fn(Vec<String>) -> std::result::Result<(), String>;
+
 /// Serves the controller for the volumes below `root`, until the future is dropped.
 ///
 /// # Errors
 /// The root does not exist, or the socket cannot be opened.
-pub async fn run_controller(sessions: ReconnectingClient, root: PathBuf, socket: &Path) -> io::Result<()> {
-    let controller = Controller(Arc::new(State { sessions, root, locks: Locks::default(), deleted: Notify::new() }));
+pub async fn run_controller(
+    sessions: ReconnectingClient,
+    root: PathBuf,
+    socket: &Path,
+    check_options: CheckOptions,
+) -> io::Result<()> {
+    let controller =
+        Controller(Arc::new(State { sessions, root, check_options, locks: Locks::default(), deleted: Notify::new() }));
     let state = Arc::clone(&controller.0);
     let root = state.root.to_string_lossy();
     let preparing = async {
@@ -63,6 +73,7 @@ struct Controller(Arc<State>);
 struct State {
     sessions: ReconnectingClient,
     root: PathBuf,
+    check_options: CheckOptions,
     locks: Locks,
     /// The removal in the background has new work.
     deleted: Notify,
@@ -72,7 +83,7 @@ struct State {
 struct Content {
     path: PathBuf,
     bytes: u64,
-    _locks: Vec<OwnedMutexGuard<()>>,
+    _locks: Vec<OwnedRwLockReadGuard<()>>,
 }
 
 impl State {
@@ -80,8 +91,15 @@ impl State {
         Ok(Volumes { client: self.sessions.client().await.map_err(status_of)?, root: self.root.clone() })
     }
 
-    async fn lock_snapshot(&self, name: &str) -> Result<OwnedMutexGuard<()>> {
-        self.locks.lock(&format!("the snapshot {name}")).await
+    fn check_capabilities(&self, capabilities: &[proto::VolumeCapability]) -> Result<()> {
+        check_capability(capabilities.first())?;
+        for capability in capabilities {
+            let options = check_capability(Some(capability))?.mount_options();
+            (self.check_options)(options).map_err(|cause| {
+                Status::invalid_argument(format!("{cause}; correct `mountOptions` in the storage class"))
+            })?;
+        }
+        Ok(())
     }
 
     async fn remove_in_background(&self) {
@@ -96,7 +114,7 @@ impl State {
 
     async fn create_volume(&self, request: proto::CreateVolumeRequest) -> Result<proto::CreateVolumeResponse> {
         check_name(required("name", &request.name)?)?;
-        check_capabilities(&request.volume_capabilities)?;
+        self.check_capabilities(&request.volume_capabilities)?;
         let sizes = Sizes::new(request.capacity_range)?;
         let parameters = Parameters::parse(&request.parameters)?;
         let path = self.root.join(parameters.directory.as_deref().unwrap_or("")).join(&request.name);
@@ -133,16 +151,16 @@ impl State {
             None => Ok(None),
             Some(Source::Volume(id)) => {
                 // The caller has the lock of the new volume, which does not exist.
-                let lock = if *id == new.id { None } else { Some(self.locks.lock(id).await?) };
+                let lock = if *id == new.id { None } else { Some(self.locks.lock_shared(id).await?) };
                 let bytes = volumes.get(id).await?.bytes;
                 Ok(Some(Content { path: id.into(), bytes, _locks: lock.into_iter().collect() }))
             }
             Some(Source::Snapshot(name)) => {
                 let missing = || Status::not_found(format!("there is no snapshot {name:?}"));
-                let mut locks = vec![self.lock_snapshot(name).await?];
+                let mut locks = vec![self.locks.lock_shared(&snapshot_lock(name)).await?];
                 let record = volumes.record(name).await?.ok_or_else(missing)?;
                 if record.volume != new.id {
-                    locks.push(self.locks.lock(&record.volume).await?);
+                    locks.push(self.locks.lock_shared(&record.volume).await?);
                 }
                 let (snapshot, dir) = volumes.find_snapshot(name, &record).await?.ok_or_else(missing)?;
                 Ok(Some(Content { path: snapshot.path_in(dir), bytes: record.bytes, _locks: locks }))
@@ -185,7 +203,7 @@ impl State {
         let id = required("source_volume_id", &request.source_volume_id)?;
         check_name(name)?;
         check_no_keys("parameters for snapshots", &request.parameters)?;
-        let _locks = [self.lock_snapshot(name).await?, self.locks.lock(id).await?];
+        let _locks = [self.locks.lock(&snapshot_lock(name)).await?, self.locks.lock(id).await?];
         let volumes = self.volumes().await?;
         let mut earlier = None;
         if let Some(record) = volumes.record(name).await? {
@@ -213,7 +231,7 @@ impl State {
     }
 
     async fn delete_snapshot(&self, name: &str) -> Result<proto::DeleteSnapshotResponse> {
-        let _lock = self.lock_snapshot(required("snapshot_id", name)?).await?;
+        let _lock = self.locks.lock(&snapshot_lock(required("snapshot_id", name)?)).await?;
         let volumes = self.volumes().await?;
         if let Some(record) = volumes.record(name).await? {
             let _lock = self.locks.lock(&record.volume).await?;
@@ -224,13 +242,12 @@ impl State {
     }
 }
 
-fn signed(bytes: u64) -> i64 {
-    i64::try_from(bytes).unwrap_or(i64::MAX)
+fn snapshot_lock(name: &str) -> String {
+    format!("the snapshot {name}")
 }
 
-fn check_capabilities(capabilities: &[proto::VolumeCapability]) -> Result<()> {
-    check_capability(capabilities.first())?;
-    capabilities.iter().try_for_each(|capability| check_capability(Some(capability)).map(drop))
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
 fn source_in(source: &proto::VolumeContentSource) -> Result<Source> {
@@ -303,7 +320,7 @@ impl controller_server::Controller for Controller {
         }
         check_volume_id(&volume_id)?;
         self.0.volumes().await?.client.open_dir(&volume_id).await.map_err(status_of)?;
-        let checked = check_capabilities(&volume_capabilities).and(Parameters::parse(&parameters));
+        let checked = self.0.check_capabilities(&volume_capabilities).and(Parameters::parse(&parameters));
         let message = checked.as_ref().err().map_or("", Status::message).to_owned();
         let confirmed =
             proto::validate_volume_capabilities_response::Confirmed { volume_context, volume_capabilities, parameters };

@@ -45,31 +45,66 @@ impl Volumes {
     }
 
     async fn remove_volume(&self, path: &Path) -> Result<()> {
-        let list = self.client.snapshots(path).await?;
-        if list.schedule.is_some() {
-            self.client.schedule_snapshots(path, None).await?;
-        }
-        if list.snapshots.is_empty() {
-            self.client.set_quota(path, QuotaChange::removal()).await?;
-            match self.client.remove_dir_all(path).await {
-                // A trash or a right of an administrator needs the directory, but not its content.
-                Err(error) if error.errno() == Errno::EBUSY => return self.empty_volume(path).await.and(Err(error)),
-                outcome => outcome?,
+        self.end_settings(path).await?;
+        match self.client.remove_dir_all(path).await {
+            Ok(()) => tracing::info!(path = %path.display(), "a deleted volume is removed"),
+            // A snapshot or a right needs its directory, but not the content.
+            Err(error) if error.errno() == Errno::EBUSY => {
+                self.empty(path).await?;
+                if self.client.snapshots(path).await?.snapshots.is_empty() {
+                    return Err(error);
+                }
             }
-            tracing::info!(path = %path.display(), "a deleted volume is removed");
-            return Ok(());
+            Err(error) => return Err(error),
         }
-        // The snapshots need the directory itself, and keep their content.
-        self.empty_volume(path).await
+        Ok(())
     }
 
-    async fn empty_volume(&self, path: &Path) -> Result<()> {
-        let mut listing = self.client.read_dir(path).await?;
-        while let Some(entry) = listing.next_entry().await? {
-            let entry = path.join(entry.file_name());
-            match self.client.remove_file(&entry).await {
-                Err(error) if error.errno() == Errno::EISDIR => self.client.remove_dir_all(&entry).await?,
-                outcome => outcome?,
+    /// Ends the schedules, trashes, quotas and trackings of a volume and of the directories in it.
+    async fn end_settings(&self, path: &Path) -> Result<()> {
+        // All directories with settings are subtrees. They are below that of the volume, if that is one.
+        let top = match self.client.split_subtree(path).await {
+            Err(error) if error.is_retryable() => return Err(error),
+            // A removal also works at the limit of subtrees, and makes room there.
+            Err(_) => return Ok(()),
+            Ok(top) => top,
+        };
+        let map = self.client.map();
+        for id in map.with_descendants([top]) {
+            let Some(subtree) = map.subtrees.get(&id).filter(|_| map.check_not_fixed(id).is_err()) else { continue };
+            let dir = self.client.path_of_subtree(id).await?;
+            // The map may be older than a rename out of the volume.
+            if !dir.starts_with(path) {
+                continue;
+            }
+            if self.client.snapshots(&dir).await?.schedule.is_some() {
+                self.client.schedule_snapshots(&dir, None).await?;
+            }
+            if subtree.has_had_trash() {
+                self.client.empty_trash(&dir).await?;
+                self.client.set_trash(&dir, None).await?;
+            }
+            self.client.track_usage(&dir, false).await?;
+            self.client.set_quota(&dir, QuotaChange::removal()).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes all entries of a tree, except for the directories that have to stay.
+    async fn empty(&self, top: &Path) -> Result<()> {
+        let mut staying = vec![top.to_owned()];
+        while let Some(dir) = staying.pop() {
+            let mut listing = self.client.read_dir(&dir).await?;
+            while let Some(entry) = listing.next_entry().await? {
+                let path = dir.join(entry.file_name());
+                if entry.kind() != FileKind::Directory {
+                    self.client.remove_file(&path).await?;
+                    continue;
+                }
+                match self.client.remove_dir_all(&path).await {
+                    Err(error) if error.errno() == Errno::EBUSY => staying.push(path),
+                    outcome => outcome?,
+                }
             }
         }
         Ok(())

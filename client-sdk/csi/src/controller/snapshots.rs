@@ -61,7 +61,11 @@ impl Volumes {
         if has_failed && self.find_snapshot(name, &record).await?.is_none() {
             if_present(self.client.remove_file(&path).await)?;
         }
-        outcome
+        // The sidecar takes RESOURCE_EXHAUSTED for a call that may still run, and then never lets the object go.
+        outcome.map_err(|status| match status.code() {
+            tonic::Code::ResourceExhausted => Status::failed_precondition(status.message()),
+            _ => status,
+        })
     }
 
     pub async fn remove_snapshot(&self, name: &str, record: &Record) -> Result<()> {

@@ -87,8 +87,8 @@ impl State {
     }
 
     /// Checks that the cluster accepts the credential of a request for its volume, and only then stores it. The file is
-    /// replaced all at once, because a running mount reads it for each new connection.
-    async fn accept_credential(&self, request: &proto::StartRequest) -> Result<()> {
+    /// replaced all at once, because a running mount reads it for each new connection. Returns the inode number of the volume.
+    async fn accept_credential(&self, request: &proto::StartRequest) -> Result<u64> {
         let unstored = |error: io::Error| Status::internal(format!("cannot store the credential: {error}"));
         let stored = self.credential_of(&request.dir);
         if request.credential.is_empty() {
@@ -96,8 +96,9 @@ impl State {
         }
         let mut file = NamedTempFile::new_in(&self.credentials).map_err(unstored)?;
         file.write_all(request.credential.as_bytes()).map_err(unstored)?;
-        check_access(request, Some(file.path()), self.timeout).await?;
-        file.persist(stored).map(drop).map_err(|error| unstored(error.error))
+        let ino = check_access(request, Some(file.path()), self.timeout).await?;
+        file.persist(stored).map_err(|error| unstored(error.error))?;
+        Ok(ino)
     }
 
     async fn start(self: Arc<Self>, request: proto::StartRequest) -> Result<proto::StartResponse> {
@@ -112,13 +113,14 @@ impl State {
         }
         let credential = self.credential_of(&request.dir);
         let was_staged = credential.exists();
-        self.accept_credential(&request).await?;
+        let ino = self.accept_credential(&request).await?;
         if matches!(mounts::look(dir, &request.source).await?, Place::Living { .. }) {
-            return Ok(proto::StartResponse {});
+            let is_outdated = self.processes.lock().get(&request.dir).is_some_and(|process| process.ino != ino);
+            return Ok(proto::StartResponse { is_outdated });
         }
         detach_if_dead(&request.dir).await?;
         self.end_process(&request.dir).await;
-        let process = self.spawn(&request, Some(credential.as_path()).filter(|path| path.exists()))?;
+        let process = self.spawn(&request, ino, Some(credential.as_path()).filter(|path| path.exists()))?;
         while !matches!(mounts::look(dir, &request.source).await?, Place::Living { .. }) {
             if let Ok(end) = tokio::time::timeout(POLL_INTERVAL, process.ended()).await {
                 self.processes.lock().remove(&request.dir);
@@ -138,15 +140,15 @@ impl State {
             };
             detach_if_dead(&request.dir).await
         });
-        Ok(proto::StartResponse {})
+        Ok(proto::StartResponse::default())
     }
 
-    fn spawn(&self, request: &proto::StartRequest, credential: Option<&Path>) -> Result<Process> {
+    fn spawn(&self, request: &proto::StartRequest, ino: u64, credential: Option<&Path>) -> Result<Process> {
         let mut processes = self.processes.lock();
         if self.is_stopping.load(Ordering::Relaxed) {
             return Err(Status::unavailable("the mounter is stopping: the next one mounts the volume"));
         }
-        let process = Process::spawn(request, credential)
+        let process = Process::spawn(request, ino, credential)
             .map_err(|error| Status::internal(format!("cannot start `pando mount`: {error}")))?;
         processes.insert(request.dir.clone(), process.clone());
         Ok(process)
@@ -194,12 +196,12 @@ async fn detach_if_dead(dir: &str) -> Result<()> {
     .await
 }
 
-/// Looks at a volume with a credential. A running mount does not show that its credential or its directory is gone.
-async fn check_access(request: &proto::StartRequest, credential: Option<&Path>, timeout: Duration) -> Result<()> {
+/// Returns the inode number of a volume, as a credential finds it. A running mount does not show that its credential or its directory is gone.
+async fn check_access(request: &proto::StartRequest, credential: Option<&Path>, timeout: Duration) -> Result<u64> {
     let builder = Client::builder(&request.mons).reduced_map(true).deadline(timeout).description("pando csi mounter");
     let checking = async {
         let client = credential.into_iter().fold(builder, ClientBuilder::credential).connect().await?;
-        let found = client.open_dir(&request.source).await.map(drop);
+        let found = client.open_dir(&request.source).await.map(|dir| dir.ino());
         let _ = client.close().await;
         found
     };

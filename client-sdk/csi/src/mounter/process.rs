@@ -15,12 +15,14 @@ use crate::proto;
 /// One `pando mount`.
 #[derive(Clone)]
 pub struct Process {
+    /// The inode number that the volume had at the start.
+    pub ino: u64,
     child: Arc<Mutex<Child>>,
     end: watch::Receiver<Option<End>>,
 }
 
 impl Process {
-    pub fn spawn(request: &proto::StartRequest, credential: Option<&Path>) -> io::Result<Self> {
+    pub fn spawn(request: &proto::StartRequest, ino: u64, credential: Option<&Path>) -> io::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["--json", "--mons", &request.mons]).env_remove("PANDO_CREDENTIAL");
         if let Some(path) = credential {
@@ -51,7 +53,7 @@ impl Process {
             }
             sender.send_replace(Some(End { has_failed: status.code().is_some_and(|code| code != 0), line: last }));
         })?;
-        Ok(Self { child, end })
+        Ok(Self { ino, child, end })
     }
 
     /// Waits for the end.

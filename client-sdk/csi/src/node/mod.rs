@@ -26,8 +26,6 @@ use crate::proto::{self, identity_server, node_server, registration_server};
 use crate::request::{Access, check_capability, check_no_keys, check_volume_id, credential_in, local_path, required};
 use crate::socket::Socket;
 
-/// Options of each mount. The mount options of a volume come later, and so can undo them.
-const MOUNT_OPTIONS: [&str; 5] = ["allow_other", "nosuid", "nodev", "nospin", "stop_wait=5s"];
 /// Longest wait for the usage of a volume.
 const STATS_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -83,15 +81,21 @@ impl State {
     }
 
     /// Has the mounter start a mount, or give a living one the credential.
-    async fn start(&self, volume: &str, dir: &str, access: &Access, secrets: &BTreeMap<String, String>) -> Result<()> {
+    async fn start(
+        &self,
+        volume: &str,
+        dir: &str,
+        access: &Access,
+        secrets: &BTreeMap<String, String>,
+    ) -> Result<proto::StartResponse> {
         let request = proto::StartRequest {
             dir: dir.to_owned(),
             mons: self.options.mons.clone(),
             source: volume.to_owned(),
-            options: MOUNT_OPTIONS.map(str::to_owned).into_iter().chain(access.options.iter().cloned()).collect(),
+            options: access.mount_options(),
             credential: credential_in(secrets)?,
         };
-        self.mounter().await?.start(request).await.map(drop)
+        self.mounter().await?.start(request).await.map(Response::into_inner)
     }
 
     async fn stage(&self, request: proto::NodeStageVolumeRequest) -> Result<proto::NodeStageVolumeResponse> {
@@ -137,7 +141,12 @@ impl State {
         if matches!(mounts::look(&staged, &volume).await?, Place::Missing | Place::Foreign) {
             return Err(not_staged());
         }
-        self.start(&volume, &request.staging_target_path, &access, &request.secrets).await?;
+        let start = async || self.start(&volume, &request.staging_target_path, &access, &request.secrets).await;
+        // A pod that has its mount keeps it. kubelet does not unstage a volume for which a new pod waits.
+        if start().await?.is_outdated && matches!(mounts::look(&target, &volume).await?, Place::Missing | Place::Bare) {
+            unstage_outdated(volume.clone(), staged.clone()).await?;
+            start().await?;
+        }
         let is_read_only = request.readonly || access.is_read_only;
         blocking(move || mounts::publish(&volume, &staged, &target, is_read_only)).await?;
         Ok(proto::NodePublishVolumeResponse {})
@@ -169,6 +178,19 @@ impl State {
     }
 }
 
+/// Ends a mount that shows an earlier directory of its volume, unless a pod still uses it.
+async fn unstage_outdated(volume: String, staged: PathBuf) -> Result<()> {
+    blocking(move || {
+        mounts::unstage(&volume, &staged).map_err(|status| match status.code() {
+            Code::FailedPrecondition => Status::failed_precondition(format!(
+                "{volume} was replaced, and pods on this node still use the earlier directory: end them, or use another node"
+            )),
+            _ => status,
+        })
+    })
+    .await
+}
+
 fn abnormal(message: String) -> proto::NodeGetVolumeStatsResponse {
     let condition = proto::VolumeCondition { abnormal: true, message };
     // kubelet drops an answer without any usage.
@@ -181,6 +203,11 @@ fn usage(path: &Path) -> proto::NodeGetVolumeStatsResponse {
         Ok(found) => found,
         Err(error) => return abnormal(format!("the mount fails with {error}: see the log of the mounter")),
     };
+    // statvfs(2) also succeeds for a directory that is gone.
+    let gone = [rustix::io::Errno::NOENT, rustix::io::Errno::STALE];
+    if rustix::fs::stat(path).map_or_else(|error| gone.contains(&error), |top| top.st_nlink == 0) {
+        return abnormal("the directory of the volume was removed: delete the pods that use it".to_owned());
+    }
     let of = |unit: Unit, factor: u64, total: u64, free: u64| {
         let scaled = |count: u64| i64::try_from(count.saturating_mul(factor)).unwrap_or(i64::MAX);
         let used = scaled(total.saturating_sub(free));

@@ -108,7 +108,9 @@ fn start_part(dir: &Path, mons: &str, part: &str, flags: &[&str]) -> Process {
     let socket = dir.join(format!("{part}.sock"));
     let log = File::options().create(true).append(true).open(dir.join("log")).unwrap();
     let mut command = Command::new(crate::pando_program());
-    command.args(["--mons", mons, "--timeout", "240", "csi", part, "--socket"]).arg(&socket).args(flags);
+    command.args(["--mons", mons, "--timeout", "240", "csi", part, "--socket"]);
+    // Manifests of other drivers name their sockets in both ways.
+    command.arg(format!("{}{}", if part == "node" { "unix://" } else { "" }, socket.display())).args(flags);
     let mut process =
         Process::spawn(command.env("RUST_LOG", "info,pando_csi=trace").env("TMPDIR", dir).stderr(log)).unwrap();
     wait_until("the driver listens", || {

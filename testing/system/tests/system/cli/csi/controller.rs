@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pando_client::Client;
+use pando_client::{Client, QuotaChange};
 use pando_csi::proto::identity_client::IdentityClient;
 use pando_csi::proto::volume_capability::{AccessType, BlockVolume};
 use pando_csi::proto::volume_content_source::{SnapshotSource, Type, VolumeSource};
@@ -120,6 +120,9 @@ async fn bad_requests_get_their_codes_and_change_nothing() {
         (using(vec![]), "volume_capability"),
         (using(vec![capability(&[]), block]), "volumeMode: Filesystem"),
         (using(vec![capability(&["noexec,subdir=.."])]), "`subdir`"),
+        (using(vec![capability(&["fast"])]), "unknown mount option `fast`"),
+        (using(vec![capability(&["cache_bytes=1"])]), "`mountOptions`"),
+        (using(vec![capability(&["context=\"system_u:object_r:container_file_t:s0:c1,c2\""])]), "setsebool"),
     ] {
         assert_refused(site.create(request).await, Code::InvalidArgument, words);
     }
@@ -224,6 +227,40 @@ async fn clones_and_snapshots_outlive_their_volume() {
     for id in ["/volumes/restored", &base] {
         site.delete(id).await.unwrap();
     }
+    await_nothing_left(&client).await;
+}
+
+#[tokio::test]
+async fn a_deleted_volume_goes_with_its_settings_and_keeps_its_snapshots() {
+    let site = Site::start();
+    let client = site.client().await;
+    let id = site.create(claim("a", MIB)).await.unwrap().volume_id;
+    for dir in ["quota", "tracked", "trash", "above/snapshot"] {
+        client.create_dir_all(format!("{id}/{dir}")).await.unwrap();
+        client.write(format!("{id}/{dir}/f"), "kept").await.unwrap();
+    }
+    for dir in [&id, "/volumes/a/trash"] {
+        client.set_trash(dir, Some(Duration::from_secs(3600))).await.unwrap();
+    }
+    client.remove_file("/volumes/a/trash/f").await.unwrap();
+    client.set_quota("/volumes/a/quota", QuotaChange::default().bytes(1 << 20)).await.unwrap();
+    client.track_usage("/volumes/a/tracked", true).await.unwrap();
+    client.create_snapshot("/volumes/a/above/snapshot", "v1").await.unwrap();
+
+    // The sidecar lets a snapshot that has failed go only after a final code.
+    client.set_quota(&id, QuotaChange::default().snapshots(1)).await.unwrap();
+    assert_refused(take_snapshot(&site, &id, "second").await, Code::FailedPrecondition, "snapshot");
+
+    let removed = format!("/volumes/.csi/removed/{}", client.metadata(&id).await.unwrap().ino());
+    site.delete(&id).await.unwrap();
+    let staying = format!("{removed}/above/snapshot");
+    let entries = async |dir: &str| client.metadata(dir).await.unwrap().entries();
+    wait_until_async("the content is removed", async || [entries(&removed).await, entries(&staying).await] == [1, 0])
+        .await;
+    assert_eq!(client.read(format!("{staying}/.snapshots/v1/f")).await.unwrap(), "kept");
+    client.remove_snapshot(&staying, "v1").await.unwrap();
+    // The next deletion wakes the removal.
+    site.delete(&site.create(claim("b", MIB)).await.unwrap().volume_id).await.unwrap();
     await_nothing_left(&client).await;
 }
 

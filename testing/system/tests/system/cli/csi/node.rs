@@ -383,3 +383,25 @@ fn the_authority_that_kubelet_sends_is_accepted() {
         output => assert!(crate::cli::stdout(&output.unwrap()).contains("CSIPlugin")),
     }
 }
+
+#[tokio::test]
+async fn a_new_pod_gets_the_present_directory_or_an_error() {
+    let Some(node) = Node::start(100 * MIB).await else { return };
+    let old = node.run_pod("old").await;
+    (0..4).for_each(|number| fs::write(old.join(number.to_string()), "").unwrap());
+    wait_until_async("the files are counted", async || node.stats("old").await.unwrap().usage[1].used == 4).await;
+
+    node.site.admin(&["mv", VOLUME, "/volumes/earlier"]);
+    node.site.admin(&["mkdir", "-p", "/volumes/a/new"]);
+    assert_refused(node.publish(node.publishing("new")).await, Code::FailedPrecondition, "earlier directory");
+    // kubelet repeats these calls after its restart.
+    assert!(node.run_pod("old").await.join("0").exists());
+
+    node.site.admin(&["quota", "rm", "/volumes/earlier"]);
+    node.site.admin(&["rm", "-r", "/volumes/earlier"]);
+    let is_abnormal = async || node.stats("old").await.unwrap().volume_condition.unwrap().abnormal;
+    wait_until_async("kubelet hears of the removal", is_abnormal).await;
+    node.unpublish("old").await.unwrap();
+    node.publish(node.publishing("new")).await.unwrap();
+    assert!(node.pod("new").join("new").exists() && node.mounts().len() == 1);
+}
