@@ -7,7 +7,7 @@ import threading
 import zipfile
 
 import fsspec
-import pandas
+import pyarrow.parquet
 import pytest
 from conftest import DEADLINE
 
@@ -47,7 +47,8 @@ def test_a_transaction_takes_the_files_of_other_objects(cluster, fs, top):
     fs.pipe(f"{top}/f", b"old")
     with pytest.raises(KeyError), fs.transaction:
         # pyarrow writes these files in threads of its own.
-        pandas.DataFrame({"a": [1, 2], "b": [3, 4]}).to_parquet(f"{url}/table", partition_cols=["a"])
+        other, path = fsspec.url_to_fs(f"{url}/table")
+        pyarrow.parquet.write_to_dataset(pyarrow.table({"a": [1, 2], "b": [3, 4]}), path, ["a"], filesystem=other)
         with fsspec.open(f"{url}/f", "w") as file:
             file.write("a part")
             raise KeyError

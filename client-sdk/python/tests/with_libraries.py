@@ -17,7 +17,9 @@ def test_the_table_is_found():
 
 @pytest.mark.parametrize("library", LINES)
 def test_each_line_works_as_printed_also_in_its_second_run(cluster, tmp_path, library):
-    cluster.env |= {"HF_HOME": str(tmp_path), "HF_HUB_OFFLINE": "1", "HF_HUB_DISABLE_TELEMETRY": "1"}
+    # The offline mode of `datasets` refuses all URLs. These variables keep it on this machine instead.
+    cluster.env |= {"HF_HOME": str(tmp_path), "HF_ENDPOINT": "http://127.0.0.1:1"}
+    cluster.env |= {"HF_UPDATE_DOWNLOAD_COUNTS": "0", "HF_HUB_DISABLE_TELEMETRY": "1"}
     for _ in range(2):
         assert "0.7" in cluster.run_python(SET_UP + LINES[library])
 
