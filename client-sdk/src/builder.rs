@@ -1,6 +1,6 @@
 //! [`ClientBuilder`]: the settings of a client.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +39,7 @@ pub struct ClientBuilder {
     deadline: Duration,
     connect_limit: Option<Duration>,
     description: String,
+    mounted_path: PathBuf,
     wants_reduced_map: bool,
 }
 
@@ -49,6 +50,7 @@ impl ClientBuilder {
             net: Arc::new(TcpNet),
             credential: None,
             clock: Arc::new(SystemClock),
+            mounted_path: PathBuf::new(),
             wants_reduced_map: false,
             caller: Caller::default(),
             deadline: DEFAULT_DEADLINE,
@@ -89,6 +91,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Tells the cluster that this client serves a directory to other programs, as a mount does. The driver for Kubernetes
+    /// deletes no volume while it is mounted.
+    pub fn mounted_path(mut self, dir: impl AsRef<Path>) -> Self {
+        self.mounted_path = Path::new("/").join(dir);
+        self
+    }
+
     /// Follows a cluster map without the sessions of other clients. The client then gets no message when others start or
     /// end, which matters with thousands of them. [`Client::map`] shows only what the client itself needs; ask
     /// [`Client::session_has_ended`] about other sessions.
@@ -122,11 +131,8 @@ impl ClientBuilder {
         }
         let mon =
             MonClient::new(Arc::clone(&self.net), self.mons)?.with_limit(self.connect_limit.unwrap_or(self.deadline));
-        let (client, map) = if self.wants_reduced_map {
-            mon.register_with_reduced_map(&self.description).await?
-        } else {
-            mon.register_without_handles(&self.description).await?
-        };
+        let mounted_path = self.mounted_path.as_os_str().as_encoded_bytes();
+        let (client, map) = mon.register_mount(&self.description, mounted_path, self.wants_reduced_map).await?;
         let shutdown = Shutdown::default();
         let map = mon.watch(map, shutdown.clone());
         let session = Session::new(client, self.net, self.clock, map, Some(mon), shutdown);

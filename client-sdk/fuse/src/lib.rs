@@ -67,7 +67,7 @@ mod space_log;
 mod spin;
 mod write_call;
 
-pub use mount::{Mount, MountError, describes_mount_in};
+pub use mount::{Mount, MountError};
 pub use mount_point::MountPoint;
 pub use mount_table::MountEntry;
 pub use options::{Frame, IdMap, MountOptions};

@@ -39,8 +39,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 /// Deadline of calls that wait until the servers are back.
 const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Start of the description of a mount's session. The mounted path follows.
-const DESCRIPTION_START: &str = "mount of ";
 /// Type of a FUSE file system in statfs(2).
 const FUSE_SUPER_MAGIC: rustix::fs::FsWord = 0x6573_5546;
 
@@ -295,17 +293,11 @@ async fn serve_metrics(port: Option<HttpPort>, mounted: Arc<Mounted>) {
     port.serve(routes).await;
 }
 
-/// Returns true if a session with this description is a mount of the directory `dir`, or of one below it.
-pub fn describes_mount_in(description: &str, dir: &str) -> bool {
-    let Some(source) = description.strip_prefix(DESCRIPTION_START) else { return false };
-    let rest = source.trim_start_matches('/').strip_prefix(dir.trim_start_matches('/'));
-    rest.is_some_and(|rest| rest.starts_with('/') || rest.starts_with(" on "))
-}
-
 /// Returns the settings of all sessions of a mount.
 fn session_builder(mons: &str, source: &Path, place: &Path, options: &MountOptions) -> ClientBuilder {
     let builder = Client::builder(mons)
-        .description(format!("{DESCRIPTION_START}{} on {}", source.display(), place.display()))
+        .description(format!("mount of {} on {}", source.display(), place.display()))
+        .mounted_path(source)
         .reduced_map(true)
         .deadline(UNLIMITED)
         .connect_limit(CONNECT_LIMIT);

@@ -229,19 +229,34 @@ impl MonClient {
     ///
     /// Errors: as [`register_client`](Self::register_client).
     pub async fn register_without_handles(&self, description: &str) -> Result<(ClientId, Arc<ClusterMap>), Error> {
-        let description = description.to_owned();
-        self.register_session(RegisterClientRequest { description, without_handles: true, ..new_session() }).await
+        self.register_mount(description, &[], false).await
     }
 
     /// Registers a client session as [`register_without_handles`](Self::register_without_handles) does. The map, and
     /// those that a [watch](Self::watch) from it brings, are reduced (R70). Mons of older releases send whole maps.
     pub async fn register_with_reduced_map(&self, description: &str) -> Result<(ClientId, Arc<ClusterMap>), Error> {
-        let description = description.to_owned();
-        let request =
-            RegisterClientRequest { description, without_handles: true, wants_reduced_map: true, ..new_session() };
+        self.register_mount(description, &[], true).await
+    }
+
+    /// Registers a client session without handles that shows the directory `mounted_path`, unless that is empty.
+    pub async fn register_mount(
+        &self,
+        description: &str,
+        mounted_path: &[u8],
+        wants_reduced_map: bool,
+    ) -> Result<(ClientId, Arc<ClusterMap>), Error> {
+        let request = RegisterClientRequest {
+            description: description.to_owned(),
+            mounted_path: mounted_path.to_vec().into(),
+            without_handles: true,
+            wants_reduced_map,
+            ..new_session()
+        };
         let (client, mut map) = self.register_session(request).await?;
-        // The watch asks later mons for reduced maps too.
-        Arc::make_mut(&mut map).reduced_for = Some(client);
+        if wants_reduced_map {
+            // The watch asks later mons for reduced maps too.
+            Arc::make_mut(&mut map).reduced_for = Some(client);
+        }
         Ok((client, map))
     }
 

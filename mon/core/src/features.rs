@@ -72,6 +72,8 @@ pub enum Feature {
     TeamLimits,
     /// Ranks keep the paths of subtrees in the map whole (R124), and say which inodes of a clone are shared.
     WholePaths,
+    /// The map knows the directory that a session has mounted.
+    MountedPaths,
 }
 
 impl Feature {
@@ -109,7 +111,8 @@ impl Feature {
             | Self::SnapshotLocks
             | Self::ScheduleReports
             | Self::TeamLimits
-            | Self::WholePaths => 3,
+            | Self::WholePaths
+            | Self::MountedPaths => 3,
         }
     }
 }

@@ -376,6 +376,26 @@ pub struct Session {
     pub credential_expires: u64,
     /// Time from which its renewal is overdue; 0 if that is not known.
     pub credential_due: u64,
+    /// For a mount: the beginning of the path that it has mounted. Empty for a session from before feature level 3.
+    pub mounted_path: Vec<u8>,
+}
+
+impl Session {
+    /// Returns true for a mount of the directory with this absolute path, or of a directory below it.
+    pub fn has_mounted(&self, dir: &str) -> bool {
+        fn names(path: &[u8]) -> Vec<&[u8]> {
+            path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")).collect()
+        }
+        let mounted = if self.mounted_path.is_empty() {
+            // Mounts of release 0.4 have their path only in the description.
+            let paths = self.description.strip_prefix("mount of ").and_then(|rest| rest.split_once(" on "));
+            let Some((source, _)) = paths else { return false };
+            source.as_bytes()
+        } else {
+            &self.mounted_path
+        };
+        names(mounted).starts_with(&names(dir.as_bytes()))
+    }
 }
 
 /// A split or merge. Older sessions may still send requests to the subtrees of before (R10).

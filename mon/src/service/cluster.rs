@@ -149,6 +149,7 @@ impl ClusterService for Cluster {
             identity: identity.clone(),
             credential_expires: credential.expires,
             credential_due: credential.due,
+            mounted_path: request.mounted_path.to_vec(),
             feature_level: request.version.unwrap_or_default().feature_level,
         });
         let (CommandValue::Client(client), map) = self.propose_for_map(command).await? else {

@@ -154,7 +154,7 @@ impl Volumes {
     pub async fn check_unused(&self, id: &str) -> Result<()> {
         let mons = self.client.mon().ok_or_else(|| Status::internal("the client has no mons"))?;
         let map = mons.get_map(Epoch(0)).await.map_err(|error| status_of(error.into()))?;
-        match map.sessions.iter().find(|(_, session)| pando_fuse::describes_mount_in(&session.description, id)) {
+        match map.sessions.iter().find(|(_, session)| session.has_mounted(id)) {
             Some((client, session)) => Err(Status::failed_precondition(format!(
                 "the volume is in use by session {} from {} ({}): end its pods, or unmount it. The session of a dead mount \
                  ends within a minute, or by `pando session evict`",

@@ -18,7 +18,7 @@ const MAX_SESSIONS: usize = 20_000;
 const MAX_SESSIONS_PER_ADDRESS: usize = 4000;
 /// Sessions that ranks and administrators may have beyond both limits.
 const RESERVED_SESSIONS: usize = 2000;
-/// Maximum length of a stored description in bytes.
+/// Maximum length of a stored description, and of a mounted path, in bytes.
 const MAX_DESCRIPTION: usize = 255;
 
 pub(super) fn register(map: &mut ClusterMap, command: &RegisterClient) -> Applied {
@@ -56,7 +56,9 @@ pub(super) fn register(map: &mut ClusterMap, command: &RegisterClient) -> Applie
     let rank = rank_of(map, command, &description)?;
     let id = ClientId(map.next_client_id);
     map.next_client_id += 1;
+    let kept_path_bytes = if map.supports(Feature::MountedPaths) { MAX_DESCRIPTION } else { 0 };
     let session = Session {
+        mounted_path: command.mounted_path.iter().take(kept_path_bytes).copied().collect(),
         description,
         since: map.next_epoch(),
         nonce: command.nonce.clone(),

@@ -166,6 +166,28 @@ fn client_ids_are_unique_and_never_reused() {
 }
 
 #[test]
+fn a_session_tells_which_directory_it_has_mounted() {
+    let mut map = cluster(1, 1);
+    let mut register = |level: u32, description: &str, path: &str| {
+        map.feature_level = level;
+        let nonce = vec![map.next_client_id as u8];
+        let command =
+            RegisterClient { nonce, description: description.into(), mounted_path: path.into(), ..<_>::default() };
+        client::register(&mut map, &command).unwrap();
+        let session = map.sessions.values().next_back().unwrap();
+        (session.has_mounted("/volumes/a"), session.mounted_path.len())
+    };
+    assert_eq!(register(3, "any text", "/volumes//./a/"), (true, 14));
+    assert_eq!(register(3, "mount of /volumes/a on b on /mnt", "/volumes/a on b"), (false, 15));
+    assert_eq!(register(3, "", &format!("/volumes/a/{}", "x".repeat(300))), (true, 255));
+    assert_eq!(register(3, "mount of /volumes on /mnt", "/volumes"), (false, 8));
+    // Older mons would not store the path.
+    assert_eq!(register(2, "mount of /volumes/a/b on /mnt", "/volumes/a/b"), (true, 0));
+    assert_eq!(register(2, "mount of /volumes/ab on /mnt", ""), (false, 0));
+    assert_eq!(register(2, "pando-client", ""), (false, 0));
+}
+
+#[test]
 fn one_address_cannot_use_up_all_sessions_and_many_end_at_once() {
     let mut map = cluster(1, 1);
     let register = |number: u32, address: &str| {

@@ -36,6 +36,9 @@ pub struct RegisterClient {
     /// Time from which its renewal is overdue; 0 if that is not known.
     #[prost(uint64, tag = "10")]
     pub credential_due: u64,
+    /// For a mount: the path of the directory that it shows.
+    #[prost(bytes = "vec", tag = "11")]
+    pub mounted_path: Vec<u8>,
 }
 
 /// See [`Command::BeginTokenPeriod`](super::Command::BeginTokenPeriod).

@@ -21,6 +21,7 @@ impl Session {
             credential_expires: self.credential_expires,
             credential_due: self.credential_due,
             address: self.address.clone(),
+            mounted_path: self.mounted_path.clone().into(),
         }
     }
 
@@ -42,6 +43,7 @@ impl Session {
             credential_expires: proto.credential_expires,
             credential_due: proto.credential_due,
             address: proto.address.clone(),
+            mounted_path: proto.mounted_path.to_vec(),
         })
     }
 }
