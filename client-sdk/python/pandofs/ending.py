@@ -69,6 +69,11 @@ def report_loss(path: str, cause: object) -> None:
         os.write(2, f"pandofs: {path} was not stored: {cause}\n".encode(errors="backslashreplace"))
 
 
+def is_silent(error: BaseException | None) -> bool:
+    """Return true for an exception that ends a generator or the program as if all were well."""
+    return isinstance(error, GeneratorExit) or (isinstance(error, SystemExit) and not error.code)
+
+
 def _add_finalizer(_: object = None) -> None:
     multiprocessing.util.Finalize(None, _end_worker, exitpriority=_EXIT_PRIORITY)
 

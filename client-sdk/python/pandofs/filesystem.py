@@ -20,7 +20,7 @@ from pandofs.layers import Compressed
 from pandofs.patterns import Info
 from pandofs.reader import Reader
 from pandofs.snapshots import Snapshot
-from pandofs.transaction import Transaction, scope_for
+from pandofs.transaction import Transaction, is_any_open, scope_for
 from pandofs.urls import Paths, StrPath
 from pandofs.writer import Writer
 
@@ -106,7 +106,7 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return urls.each(lambda url: os.fspath(url) if urls.has_lost_host(url) else urls.split(url)[1], path)
 
     def _strip_own(self, url: StrPath) -> str:
-        return os.fspath(url) if urls.has_lost_host(url) else self.path_of(url)
+        return os.fspath(url) if urls.has_lost_host(url) or isinstance(url, urls.ReadOnlyPath) else self.path_of(url)
 
     @classmethod
     def _parent(cls, path: Any) -> Any:
@@ -118,10 +118,12 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Return the path in a URL. For a read from chosen mons, `pando://DIRECTORY/FILE` is accepted too."""
         if self._has_chosen_mons and urls.has_lost_host(url):
             return self.path_of(os.fspath(url).removeprefix(urls.SCHEME))
-        return self.path_of(url)
+        return str(url) if isinstance(url, urls.ReadOnlyPath) else self.path_of(url)
 
     def path_of(self, url: StrPath) -> str:
         """Return the path in a URL of this cluster."""
+        if isinstance(url, urls.ReadOnlyPath):
+            raise ValueError(f"{url} is from a URL without its host, so it is only for reads: write three slashes")  # noqa: TRY004
         mons, path = urls.split(url)
         if mons and set(mons.split(",")).isdisjoint(self.settings.mons.split(",")):
             raise ValueError(f"{url} names other mons than {self.settings.mons}: use PandoFileSystem(mons={mons!r})")
@@ -132,7 +134,7 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if urls.has_lost_host(name):
             return name
         has_own_mons = any(self.storage_args[:1]) or self.storage_options.get("mons")
-        return f"{urls.SCHEME}{self.settings.mons if has_own_mons else ''}{self.path_of(name)}"
+        return f"{urls.SCHEME}{self.settings.mons if has_own_mons else ''}{self.path_to_read(name)}"
 
     @property
     def transaction(self) -> Transaction:
@@ -194,7 +196,7 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Return the entries of a directory as `info` does, or without `detail` their paths."""
         with Naming(self.path_to_read(path)) as name:
             found = self.connection.find(name, 1, True, True)
-        entries = found[1:] if found[0]["type"] == "directory" else found
+        entries = urls.found_by(path, found[1:] if found[0]["type"] == "directory" else found)
         return entries if detail else [entry["name"] for entry in entries]
 
     def walk(
@@ -213,7 +215,10 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def glob(self, path: StrPath, maxdepth: int | None = None, **kwargs: Any) -> Any:
         """Return the sorted paths that match a pattern. This call takes the name of an existing file as a pattern too."""
         slash = "/" if os.fspath(path).endswith("/") else ""
-        return super().glob(self.path_to_read(path).rstrip("/") + slash or "/", maxdepth, **kwargs)
+        found = super().glob(self.path_to_read(path).rstrip("/") + slash or "/", maxdepth, **kwargs)
+        if isinstance(found, dict):
+            return dict(zip(urls.found_by(path, list(found)), urls.found_by(path, list(found.values())), strict=True))
+        return urls.found_by(path, found)
 
     def find(
         self, path: StrPath, maxdepth: int | None = None, withdirs: bool = False, detail: bool = False, **kwargs: Any
@@ -228,6 +233,7 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
             if error.errno not in _MISSING:
                 raise
             found = []
+        found = urls.found_by(path, found)
         return {info["name"]: info for info in found} if detail else found
 
     def du(
@@ -394,11 +400,12 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
             return Reader(self, self.path_to_read(path), block_size, cache_type, cache_options, kwargs.get("version"))
         if mode not in ("wb", "xb", "ab"):
             raise NotImplementedError(f"the mode {mode!r} is not supported: use r, w, x or a, or a mount of Pando")
-        scope = None if autocommit else scope_for(self)
-        file = Writer(self, self.path_of(path), mode, block_size, scope is None if autocommit is None else autocommit)
-        if scope is not None:
-            file.is_in_transaction = True
-            scope.files.append(file)
+        file = Writer(self, self.path_of(path), mode, block_size, autocommit is None or autocommit)
+        if not autocommit and is_any_open():
+            # A thread of a library may work for a transaction without any sign of that. It must not store a part.
+            file.is_strict = True
+            if scope := scope_for(self):
+                scope.add(file)
         return file
 
     def mkdir(self, path: StrPath, create_parents: bool = True, **kwargs: Any) -> None:

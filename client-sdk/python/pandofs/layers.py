@@ -3,6 +3,8 @@
 import contextlib
 import gc
 import io
+import tarfile
+import zipfile
 from typing import Any
 
 # A collection calls the finalizers of unreachable objects in any order. So all layers below the top one stay reachable
@@ -64,21 +66,24 @@ class Compressed(io.BufferedIOBase):
         super().__del__()
 
 
-def close_wrappers(file: io.IOBase) -> None:
+_Stream = io.IOBase | zipfile.ZipFile | tarfile.TarFile
+
+
+def close_wrappers(file: _Stream) -> None:
     """Close the streams that somebody has put above a file, the top one first, so that the file gets their last bytes.
 
     A file does not know these streams. The collector finds them, which is slow, so this is only for forgotten files.
     """
-    if not file.closed:
+    if not getattr(file, "closed", False):
         for wrapper in _wrappers(file):
             close_wrappers(wrapper)
             wrapper.close()
 
 
-def _wrappers(file: io.IOBase) -> list[io.IOBase]:
+def _wrappers(file: _Stream) -> list[_Stream]:
     holders = gc.get_referrers(file)
     # Many objects have their attributes in a dictionary.
     holders += gc.get_referrers(*(holder for holder in holders if type(holder) is dict))
-    streams = [holder for holder in holders if isinstance(holder, io.IOBase) and holder is not file]
+    streams = [holder for holder in holders if isinstance(holder, _Stream) and holder is not file]
     # A `Compressed` holds both its compressor and the file, and has to come first.
     return sorted(streams, key=lambda stream: not isinstance(stream, Compressed))

@@ -9,6 +9,8 @@ from pandofs.urls import StrPath
 
 # Libraries pass these options to each file system. They concern the cache of listings, and asynchronous file systems.
 _IGNORED = {"use_listings_cache", "listings_expiry_time", "max_paths", "asynchronous", "loop", "batch_size"}
+# `datasets` passes the options of HTTP, and those of a text file, which it also applies itself.
+_IGNORED |= {"client_kwargs", "encoding", "errors", "newline"}
 # `fsspec.open` passes these options of a file to its file system.
 _OF_FILES = {"block_size", "cache_type", "cache_options"}
 _MAX_TIMEOUT = 365 * 24 * 3600

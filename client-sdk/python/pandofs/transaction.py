@@ -2,11 +2,13 @@
 
 import os
 import threading
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
 
 from fsspec.transaction import Transaction as BaseTransaction
 
+from pandofs import ending
 from pandofs.writer import Writer
 
 
@@ -17,11 +19,22 @@ class Scope:
     fs: object
     thread: threading.Thread
     files: list[Writer] = field(default_factory=list)
+    # Other threads add files, until the scope leaves `_scopes`.
+    lock: threading.Lock = field(default_factory=threading.Lock)
+
+    def add(self, file: Writer) -> None:
+        """Let a new file wait for the end. If that has come already, the file stays on its own."""
+        with self.lock:
+            if self in _scopes:
+                file.join_transaction()
+                self.files.append(file)
 
     def end(self, commits: bool) -> None:
         """Commit or discard all files. After an error, the remaining ones are discarded."""
         # No file joins from here on, so a failure cannot leave later writes waiting for ever.
-        _scopes.remove(self)
+        with self.lock:
+            _scopes.remove(self)
+        self.files = [file for file in self.files if not file.leave_to_its_thread(commits)]
         try:
             if commits:
                 # A file that is known to be incomplete keeps all others from their names.
@@ -37,20 +50,32 @@ class Scope:
 # The newest one is last. Each operation on a list is atomic, so it needs no lock, which a fork could leave locked.
 _scopes: list[Scope] = []
 os.register_at_fork(after_in_child=_scopes.clear)
+# The scopes that the running code has begun. Each task of asyncio has its own.
+_begun: ContextVar[tuple[Scope, ...]] = ContextVar("pandofs transactions", default=())
+
+
+def is_any_open() -> bool:
+    """Return true if any thread is in a transaction."""
+    return bool(_scopes)
+
+
+def _own_scopes() -> list[Scope]:
+    """Return the open transactions of this thread or task, the newest one first."""
+    return [scope for scope in _begun.get()[::-1] if scope in _scopes and scope.thread is threading.current_thread()]
 
 
 def scope_for(fs: Any) -> Scope | None:
     """Return the transaction that a new file joins.
 
-    That is the one of this thread, else the one of `fs`, else the one of the thread that has made `fs`. The last two
-    cases are for the threads to which a library hands its work.
+    That is the one of this thread or task, else the one of `fs`, else the one of the thread that has made `fs`. The last
+    two cases are for the threads to which a library hands its work.
     """
     if not _scopes:
         return None
     newest_first = _scopes[::-1]
-    candidates = [scope for scope in newest_first if scope.thread is threading.current_thread()]
-    candidates += [scope for scope in newest_first if scope.fs is fs]
-    candidates += [scope for scope in newest_first if scope.thread is fs.maker]
+    candidates = _own_scopes() + [scope for scope in newest_first if scope.fs is fs]
+    if fs.maker is not threading.current_thread():
+        candidates += [scope for scope in newest_first if scope.thread is fs.maker]
     return candidates[0] if candidates else None
 
 
@@ -61,10 +86,8 @@ class Transaction(BaseTransaction):  # type: ignore[misc]
         self.fs = fs
 
     def _own_scope(self) -> Scope | None:
-        own = [scope for scope in _scopes[::-1] if scope.fs is self.fs]
         # One thread may call `start_transaction`, and another one `end_transaction`.
-        own.sort(key=lambda scope: scope.thread is not threading.current_thread())
-        return own[0] if own else None
+        return next((scope for scope in _own_scopes() + _scopes[::-1] if scope.fs is self.fs), None)
 
     @property
     def files(self) -> list[Writer]:
@@ -74,7 +97,9 @@ class Transaction(BaseTransaction):  # type: ignore[misc]
 
     def start(self) -> None:
         """Begin a transaction."""
-        _scopes.append(Scope(self.fs, threading.current_thread()))
+        scope = Scope(self.fs, threading.current_thread())
+        _begun.set((*_own_scopes()[::-1], scope))
+        _scopes.append(scope)
 
     def complete(self, commit: bool = True) -> None:
         """End the transaction that has begun last."""
@@ -82,4 +107,7 @@ class Transaction(BaseTransaction):  # type: ignore[misc]
             scope.end(commit)
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if ending.is_silent(error):
+            for file in self.files:
+                ending.report_loss(file.path, f"{type(error).__name__} has ended its transaction: leave that before")
         self.complete(commit=error is None)

@@ -1,11 +1,12 @@
 """`get`, `put` and `copy`. The targets are those of fsspec. Many files are under way at the same time."""
 
+import contextlib
 import errno
 import os
 import stat
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor, as_completed
+from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
 from typing import Any
 
@@ -115,6 +116,8 @@ class Transfer:
 
     def plan(self, source: Any, target: Any, recursive: bool, maxdepth: int | None) -> list[Item]:
         """Return the entries with their targets, by the rules of fsspec."""
+        if isinstance(source, str) and source.endswith("/."):
+            source = source.removesuffix(".")
         given = [self.source_path(path) for path in urls.listed(source)]
         if isinstance(source, list) and isinstance(target, list):
             pairs = zip(given, map(self.target_path, target), self.sources.entries(given), strict=True)
@@ -122,6 +125,9 @@ class Transfer:
         found = patterns.expand(self.sources, given, recursive, maxdepth)
         if missing := [path for path, info in found.items() if info is None]:
             raise OSError(errno.ENOENT, os.strerror(errno.ENOENT), missing[0])
+        if isinstance(source, os.PathLike) and recursive and (found.get(given[0]) or {}).get("type") == "directory":
+            # fsspec would put the files of all levels into one directory, where equal names replace each other.
+            source = f"{os.fspath(source)}/"
         is_single = isinstance(source, str)
         is_pattern = is_single and given[0] not in found
         if is_single and not is_pattern and Item(given[0], "", found[given[0]], True).kind == "link":
@@ -163,15 +169,19 @@ class Transfer:
             self._report([link])
 
     def _run_all(self, batches: list[list[Item]]) -> None:
-        # A transaction belongs to its thread. No thread can start while Python ends.
-        if len(batches) < 2 or transaction.scope_for(self.fs) or not threading.main_thread().is_alive():
-            for batch in batches:
-                self._report(self._run_batch(batch))
-            return
         pool = ThreadPoolExecutor(_THREADS, thread_name_prefix="pandofs")
         is_interrupted = False
         try:
-            for done in as_completed([pool.submit(self._run_batch, batch) for batch in batches]):
+            running: list[Future[list[Item]]] = []
+            # A transaction belongs to its thread.
+            if len(batches) > 1 and not transaction.scope_for(self.fs):
+                # A pool takes no work while Python ends. This thread then does the rest.
+                with contextlib.suppress(RuntimeError):
+                    for batch in batches:
+                        running.append(pool.submit(self._run_batch, batch))
+            for batch in batches[len(running) :]:
+                self._report(self._run_batch(batch))
+            for done in as_completed(running):
                 self._report(done.result())
         except KeyboardInterrupt:
             is_interrupted = True

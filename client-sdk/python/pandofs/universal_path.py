@@ -1,5 +1,8 @@
 """The class that universal_pathlib uses for `pando://`. Only that library imports this module."""
 
+import stat
+from typing import Any
+
 import fsspec
 from upath import UPath
 
@@ -21,3 +24,16 @@ class PandoPath(UPath):  # type: ignore[misc]
         if not text.startswith(f"{urls.SCHEME}/") or not self.storage_options.get("mons"):
             return text
         return PandoFileSystem(self.storage_options["mons"]).unstrip_protocol(text)
+
+    def stat(self, *, follow_symlinks: bool = True) -> Any:
+        """Return the attributes. `st_mode` has the kind too, which `info` leaves out."""
+        found = super().stat(follow_symlinks=follow_symlinks)
+        info = found.as_info()
+        kind = {"file": stat.S_IFREG, "directory": stat.S_IFDIR}.get(info["type"], 0)
+        return type(found).from_info({**info, "mode": info["mode"] | kind})
+
+    def chmod(self, mode: int, *, follow_symlinks: bool = True) -> None:
+        """Set the permission bits."""
+        if not follow_symlinks:
+            raise NotImplementedError("a symlink has no permission bits")
+        self.fs.chmod(self.path, mode)

@@ -23,6 +23,19 @@ def has_lost_host(url: StrPath) -> bool:
     return isinstance(url, str) and _WITHOUT_HOST.match(url) is not None
 
 
+class ReadOnlyPath(str):
+    """A path that a listing has found by a URL without its host. Libraries pass such paths on to `rm`, which refuses."""
+
+    __slots__ = ()
+
+
+def found_by(url: StrPath, found: list[Any]) -> list[Any]:
+    """Return the paths or the `info` of a listing. Those from a URL without its host are only for reads."""
+    if not has_lost_host(url) and not isinstance(url, ReadOnlyPath):
+        return found
+    return [ReadOnlyPath(it) if isinstance(it, str) else it | {"name": ReadOnlyPath(it["name"])} for it in found]
+
+
 def split(url: StrPath) -> tuple[str | None, str]:
     """Return the mons that a URL or path names, and its path. That begins with a slash, and ends without one."""
     path = os.fspath(url)

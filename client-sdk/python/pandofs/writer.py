@@ -1,5 +1,6 @@
 """Files that are open for writing. A file gets its content all at once, when it is closed."""
 
+import enum
 import errno
 import io
 import os
@@ -13,6 +14,12 @@ from fsspec.spec import AbstractBufferedFile
 
 from pandofs import _native, ending, layers
 from pandofs.connection import checked, name_path
+
+
+class _Outcome(enum.Enum):
+    PENDING = enum.auto()
+    COMMITTED = enum.auto()
+    DISCARDED = enum.auto()
 
 
 class Writer(AbstractBufferedFile):  # type: ignore[misc]
@@ -29,14 +36,18 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
         start = fs.size(path) if mode == "ab" and fs.exists(path) else 0
         self._pid = os.getpid()
         self._temporary: _native.Writer | None = None
-        self._is_discarded = False
-        self._is_committed = False
+        self._outcome = _Outcome.PENDING
+        self._opener = threading.current_thread()
+        # The end of a transaction in one thread may meet the close of the file in another one.
+        self._closing = threading.RLock()
         # The thread that has the file in a `with` block.
         self._user: threading.Thread | None = None
         # A finalizer closes the file, so no exception reaches the program.
-        self._is_unheard = False
+        self._is_finalized = False
         self._exception_at_open = sys.exc_info()[1]
-        self.is_in_transaction = False
+        self._is_in_transaction = False
+        # Any failure discards the file, also if it is in no transaction.
+        self.is_strict = False
         super().__init__(fs, path, mode, block_size=block_size, autocommit=autocommit)
         # The buffer has the bytes from `offset` on. `loc` is the position of the program, and `_end` the size.
         self.loc = self.offset = self._end = start
@@ -51,6 +62,28 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
         self._check_process()
         if self.closed or self.forced:
             raise ValueError("I/O operation on closed file.")
+        self._check_not_discarded()
+
+    def _check_not_discarded(self) -> None:
+        if self._outcome is _Outcome.DISCARDED:
+            raise OSError(errno.ECANCELED, "the file was discarded after an error: write it again", self.path)
+
+    def join_transaction(self) -> None:
+        """Let a new file wait for `commit`."""
+        self._is_in_transaction = True
+        self.autocommit = False
+
+    def leave_to_its_thread(self, is_wanted: bool) -> bool:
+        """Take the file out of its transaction, if another thread still writes it. Its close then stores it, or raises."""
+        with self._closing:
+            writer = self._user or self._opener
+            if self.closed or self.forced or writer is threading.current_thread() or not writer.is_alive():
+                return False
+            self._is_in_transaction = False
+            self.is_strict = self.autocommit = True
+            if not is_wanted:
+                self._outcome = _Outcome.DISCARDED
+            return True
 
     @contextmanager
     def abandoning_on_error(self) -> Iterator[None]:
@@ -59,7 +92,8 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
             yield
         except BaseException as error:
             name_path(error, self.path)
-            if not self._is_discarded and (self._is_unheard or sys.is_finalizing()):
+            is_own = self._outcome is not _Outcome.DISCARDED and self._pid == os.getpid()
+            if is_own and (self._is_finalized or sys.is_finalizing()):
                 ending.report_loss(self.path, error)
             self.abandon()
             raise
@@ -85,6 +119,11 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
     def write(self, data: Any) -> int:
         """Write bytes at the position, and return their number."""
         self._check_open()
+        # Most writes are a short line at the end of the file.
+        end_in_buffer = self._end - self.offset
+        if type(data) is bytes and self.loc == self._end and self.buffer.tell() == end_in_buffer < self.blocksize - len(data):
+            self.loc = self._end = self.loc + self.buffer.write(data)
+            return len(data)
         view = memoryview(data)
         # An append stays in one piece, so that no other program gets in between.
         if view.nbytes <= self.blocksize or self.mode == "ab":
@@ -146,10 +185,14 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
         # Text wrappers and libraries close a file without passing their exception on.
         is_interrupted = sys.exc_info()[1] not in (None, self._exception_at_open)
         self._exception_at_open = None
-        if self.is_in_transaction and is_interrupted and self._user is None:
-            self.abandon()
-        else:
-            super().close()
+        with self._closing:
+            if is_interrupted and self._user is None and self._is_in_transaction:
+                self.abandon()
+            elif is_interrupted and self._user is None and self.is_strict and self.mode != "ab":
+                with self.abandoning_on_error():
+                    raise OSError(errno.ECANCELED, "the file was closed during an exception, so it is discarded")
+            else:
+                super().close()
 
     def prepare(self) -> None:
         """Close the file with all streams above it, and check that it is complete."""
@@ -160,13 +203,12 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
             with self.abandoning_on_error():
                 layers.close_wrappers(self)
             self.close()
-        if self._is_discarded:
-            raise OSError(errno.ECANCELED, "the file was discarded after an error: write it again", self.path)
+        self._check_not_discarded()
 
     def commit(self) -> None:
         """Give the file its content. `close` does this, except in a transaction."""
         self.prepare()
-        if self._is_committed:
+        if self._outcome is _Outcome.COMMITTED:
             return
         with self.abandoning_on_error():
             if self._temporary is None and self.mode != "ab":
@@ -176,7 +218,7 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
                 self._send()
                 if self._temporary is not None:
                     self._temporary.commit()
-        self._is_committed = True
+        self._outcome = _Outcome.COMMITTED
         self._release()
 
     def discard(self) -> None:
@@ -189,7 +231,8 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
 
     def abandon(self) -> None:
         """Discard the file without a wait, unless it is stored. Its temporary file is removed in the background."""
-        self._is_discarded = not self._is_committed
+        if self._outcome is _Outcome.PENDING:
+            self._outcome = _Outcome.DISCARDED
         self.closed = True
         self._release()
 
@@ -207,24 +250,22 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
         if error is None or self.mode == "ab":
             self.close()
             return
-        # These exceptions end a generator or the program as if all were well.
-        is_silent = isinstance(error, GeneratorExit) or (isinstance(error, SystemExit) and not error.code)
-        if is_silent and not self.closed and self._pid == os.getpid():
+        if ending.is_silent(error) and not self.closed and self._pid == os.getpid():
             ending.report_loss(self.path, f"{type(error).__name__} has ended its `with` block: close it before")
         self.abandon()
 
     def _dealloc_warn(self, source: object) -> None:
         """The streams of `io` call this when their finalizer is about to close the file."""
-        self._is_unheard = True
+        self._is_finalized = True
 
     def finish_at_exit(self) -> None:
         """Store a forgotten file, or report why it is lost."""
-        if self._is_committed or self._is_discarded or self._pid != os.getpid():
+        if self._outcome is not _Outcome.PENDING or self._pid != os.getpid():
             return
-        self._is_unheard = True
+        self._is_finalized = True
         try:
             with self.abandoning_on_error():
-                if self.is_in_transaction:
+                if self._is_in_transaction:
                     raise RuntimeError("its transaction has not ended")
                 if self.autocommit and self._user and self._user.daemon and self.mode != "ab":
                     raise RuntimeError("a thread was still writing it")
@@ -237,5 +278,5 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
     def __del__(self) -> None:
         # A child has a copy of the unfinished file of its parent.
         if not self.closed and self._pid == os.getpid():
-            self._is_unheard = True
+            self._is_finalized = True
             self.close()

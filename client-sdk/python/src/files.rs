@@ -123,7 +123,8 @@ async fn write(
 pub async fn copy(client: &Client, from: &Path, to: &Path, creation: Creation) -> Result<()> {
     let step = COPY_STEP_BYTES as u64;
     let first = client.read_range_with(from, |size| if size <= step { 0..size } else { 0..0 }).await?;
-    let options = ReplaceOptions::default().mode(first.metadata.mode() & 0o777).size_hint(first.metadata.len());
+    let mode = first.metadata.mode() & 0o777 & !creation.umask;
+    let options = ReplaceOptions::default().mode(mode).size_hint(first.metadata.len());
     if first.metadata.len() <= step {
         return creation.run(client, to, || client.replace_with(to, first.data.clone(), options)).await;
     }

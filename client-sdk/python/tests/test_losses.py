@@ -1,10 +1,12 @@
 """A write that was not stored raises, or else ends the program with a message and an error code."""
 
+import asyncio
 import gzip
 import io
 import subprocess
 import threading
 import zipfile
+from concurrent.futures import ThreadPoolExecutor
 
 import fsspec
 import pyarrow.parquet
@@ -74,6 +76,69 @@ def test_transactions_nest_and_leave_other_threads_alone(cluster, fs, top):
     assert fs.find(top) == [f"{top}/other", f"{top}/outer"] and gzip.decompress(fs.cat(f"{top}/outer")) == b"text"
 
 
+def test_a_write_that_meets_the_end_of_a_transaction_is_stored(fs, top):
+    with ThreadPoolExecutor(1) as pool:
+        for number in range(20):
+            with fs.transaction:
+                writing = pool.submit(fs.pipe, f"{top}/{number}", b"x", mode="create")
+            writing.result(DEADLINE)
+    assert len(fs.find(top)) == 20
+
+
+@pytest.mark.parametrize("mode", ["w", "wb"])
+def test_the_end_of_a_transaction_stores_no_half_of_another_thread(fs, top, mode):
+    data = "half" if mode == "w" else b"half"
+    fs.pipe(f"{top}/f", b"old")
+    with ThreadPoolExecutor(1) as pool:
+        with fs.transaction:
+            file = pool.submit(fs.open, f"{top}/f", mode).result(DEADLINE)
+            file.write(data)
+        assert fs.cat(f"{top}/f") == b"old"
+        file.write(data)
+        file.close()
+        with pytest.raises(KeyError), fs.transaction:
+            file = pool.submit(fs.open, f"{top}/f", mode).result(DEADLINE)
+            raise KeyError
+        with pytest.raises(OSError, match="discarded after an error"):
+            file.close()
+    assert fs.cat(f"{top}/f") == b"halfhalf"
+
+
+def test_a_thread_with_its_own_object_stores_no_part_during_a_transaction(cluster, fs, top):
+    def write():
+        with fsspec.open(f"pando://{cluster.mons}{top}/f", "w", skip_instance_cache=True) as file:
+            file.write("a part")
+            raise KeyError
+
+    fs.pipe(f"{top}/f", b"old")
+    with pytest.raises(OSError, match="during an exception"), fs.transaction, ThreadPoolExecutor(1) as pool:
+        pool.submit(write).result(DEADLINE)
+    assert fs.cat(f"{top}/f") == b"old"
+
+
+def test_each_task_of_asyncio_has_its_own_transaction(fs, top):
+    async def write(name, fails):
+        with fs.transaction:
+            await asyncio.sleep(0)
+            fs.pipe(f"{top}/{name}", b"")
+            await asyncio.sleep(0)
+            if fails:
+                raise KeyError
+
+    async def both():
+        await asyncio.gather(write("kept", False), write("lost", True), return_exceptions=True)
+
+    asyncio.run(both())
+    assert fs.find(top) == [f"{top}/kept"]
+
+
+def test_a_transaction_ends_an_archive_that_was_left_open(fs, top):
+    with fs.transaction:
+        archive = zipfile.ZipFile(fs.open(f"{top}/f", "wb"), "w")
+        archive.writestr("f", "text")
+    assert zipfile.ZipFile(io.BytesIO(fs.cat(f"{top}/f"))).read("f") == b"text"
+
+
 PRELUDE = """
 import atexit, gzip, logging, multiprocessing, os, sys, threading, time, zipfile
 atexit.register(lambda: late and late.write("text"))
@@ -128,6 +193,7 @@ def test_a_forgotten_file_is_stored_or_reported(cluster, fs, top, case):
 INCOMPLETE = {
     "exit": 'with fs.open(path, "wb") as file: sys.exit(0)',
     "transaction": 'fs.start_transaction(); fs.pipe(path, b"new")',
+    "exit_in_transaction": 'with fs.transaction: fs.pipe(path, b"new"); sys.exit(0)',
     "generator": 'def sink():\n  with fs.open(path, "wb"): yield\nnext(sink())',
     "daemon": """
 began = threading.Event()
@@ -151,3 +217,25 @@ def test_an_incomplete_file_is_reported_and_replaces_nothing(cluster, fs, top, c
 def test_a_child_is_not_in_the_transaction_of_its_parent(cluster, fs, top):
     assert run(cluster, 'with fs.transaction: in_worker(lambda: fs.pipe(path, b"child"))', f"{top}/f")[0] == 0
     assert fs.cat(f"{top}/f") == b"child"
+
+
+def test_a_child_does_not_report_the_file_of_its_parent(cluster, top):
+    code = """
+file = fs.open(path, "wb", compression="gzip")
+if os.fork():
+    sys.exit(os.wait()[1] != 0)
+"""
+    assert run(cluster, code, f"{top}/f")[0] == 0
+
+
+def test_a_task_that_outlives_the_main_thread_puts_all_files(cluster, fs, top, tmp_path):
+    for number in range(300):
+        (tmp_path / str(number)).touch()
+    code = f"""
+from concurrent.futures import ThreadPoolExecutor, thread
+def job():
+    while not thread._shutdown: time.sleep(0.01)
+    fs.put("{tmp_path}/", path, recursive=True)
+ThreadPoolExecutor(1).submit(job)
+"""
+    assert run(cluster, code, top)[0] == 0 and len(fs.find(top)) == 300

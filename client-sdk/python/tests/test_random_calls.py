@@ -17,6 +17,7 @@ from fsspec.implementations.memory import MemoryFileSystem
 SEED = int(os.environ.get("PROPTEST_RNG_SEED", "0"))
 CASES = int(os.environ.get("PANDOFS_CASES", "400"))
 NAMES = ["a", "b", "a.txt", ".hidden", "ü b", "50%#", "[a]", "x*"]
+TAKE_PATTERNS = ("cat", "rm", "mv", "get", "put", "copy", "expand_path")
 PATTERNS = ["*", "**", "*.txt", "?", "[ab]", "*/a", "**/a"]
 
 
@@ -120,6 +121,21 @@ def outcome(fs, top, disk, tree, call):
     return result, trees
 
 
+def is_odd_name(tree, call):
+    name, paths, _ = call
+    source = paths[0][1].rstrip("/")
+    return name in TAKE_PATTERNS and has_magic(source) and source in tree
+
+
+def with_plain_names(value):
+    """Replace the names that look like patterns by names that sort in the same places."""
+    if isinstance(value, dict):
+        return dict(with_plain_names(list(value.items())))
+    if isinstance(value, (list, tuple)):
+        return type(value)(map(with_plain_names, value))
+    return value.replace("[a]", "^a^").replace("x*", "x+") if isinstance(value, str) else value
+
+
 def is_known_difference(tree, call, own, others):
     name, paths, _ = call
     source = paths[0][1].rstrip("/")
@@ -127,11 +143,11 @@ def is_known_difference(tree, call, own, others):
     has_links_below = any(is_below(link, source) for link in links)
     is_transfer = name in ("get", "put", "copy")
     result, trees = others[0]
-    if name in ("cat", "rm", "mv", "get", "put", "copy", "expand_path") and has_magic(source):
-        # An existing name is no pattern. The local `rm` and `mv` take no pattern at all.
+    if name in TAKE_PATTERNS and has_magic(source):
+        # The local `rm` and `mv` take no pattern at all.
         is_local_only = len(others) == 1 and name in ("rm", "mv")
         # A call on several files goes on after a failure, because they are under way together.
-        if source in tree or is_local_only or all(isinstance(it, type) for it in (own[0], result)):
+        if is_local_only or all(isinstance(it, type) for it in (own[0], result)):
             return True
     if is_transfer and paths[0][1].endswith("/") and (isinstance(tree.get(source), bytes) or source in links):
         # A slash behind the name of a file means nothing. fsspec then overlooks that the target is a directory.
@@ -173,7 +189,11 @@ def test_calls_mean_what_they_mean_in_fsspec(fs, top, tmp_path, has_links):
             others.append(outcome(MemoryFileSystem(), f"{top}/{case}", f"{tmp_path}/disk", tree, call))
             MemoryFileSystem.store.clear()
             MemoryFileSystem.pseudo_dirs[:] = [""]
-        if own not in others and not is_known_difference(tree, call, own, others):
+        if is_odd_name(tree, call):
+            # pandofs takes an existing name for no pattern. So it has to treat it as it treats a plain name.
+            plain = outcome(fs, f"{top}/{case}p", f"{tmp_path}/disk", with_plain_names(tree), with_plain_names(call))
+            own, others = with_plain_names(own), [plain]
+        if own not in others and (is_odd_name(tree, call) or not is_known_difference(tree, call, own, others)):
             differences.append(f"case {case}: {call} on {tree}\n  pandofs: {summary(tree, own)}")
             differences[-1] += "".join(f"\n  fsspec:  {summary(tree, other)}" for other in others)
     assert not differences, f"PROPTEST_RNG_SEED={SEED}\n" + "\n".join(differences)

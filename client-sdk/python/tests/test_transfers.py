@@ -77,3 +77,30 @@ def test_a_file_that_fails_ends_the_transfer(fs, top, tmp_path):
         fs.put(f"{tmp_path}/", f"{top}/discarded", recursive=True)
         raise KeyError
     assert fs.ls(f"{top}/discarded") == []
+
+
+def test_a_path_object_and_a_final_dot_keep_the_levels_of_a_tree(fs, top, tmp_path):
+    for name in ("a", "b"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "x").write_text(name)
+    fs.put(tmp_path, f"{top}/put", recursive=True)
+    fs.mkdir(f"{top}/copy")
+    fs.copy(f"{top}/put/.", f"{top}/copy", recursive=True)
+    assert fs.cat(f"{top}/copy", recursive=True) == {f"{top}/copy/a/x": b"a", f"{top}/copy/b/x": b"b"}
+
+
+def test_a_copy_obeys_the_umask(cluster, fs, top):
+    fs.pipe(f"{top}/f", b"")
+    type(fs)(cluster.mons, umask=0o077).copy(f"{top}/f", f"{top}/g")
+    assert fs.info(f"{top}/g")["mode"] == 0o600
+
+
+def test_a_listing_by_a_url_without_its_host_gives_no_path_for_changes(fs, top):
+    fs.pipe(f"{top}/d/f", b"kept")
+    url = f"pando:/{top}/d"
+    listings = [fs.ls(url, detail=False), fs.find(url), fs.glob(f"{url}/*"), list(fs.find(url, detail=True))]
+    for (path,) in [*listings, [info["name"] for info in fs.ls(url)]]:
+        for change in (fs.rm, fs.rm_file, fs.touch):
+            with pytest.raises(ValueError, match="only for reads"):
+                change(path)
+        assert fs.cat(path) == fs.open(path).read() == b"kept"
