@@ -8,6 +8,7 @@ image: localhost/pando:0.5.0
 # The image of the mounters. With "", the installation takes `image`, and each upgrade keeps what they have.
 mounterImage: ""
 imagePullPolicy: IfNotPresent
+# Like `[{name: my-registry}]`.
 imagePullSecrets: []
 
 # Secrets in the namespace of the release, each with the key `credential`. Both are "" for a cluster without credentials.
@@ -35,6 +36,8 @@ nodeSelector:
   kubernetes.io/os: linux
 tolerations:
   - operator: Exists
+# The controller runs on one of these nodes. It needs tolerations if all of them have taints.
+controllerTolerations: []
 
 resources:
   controller: {requests: {cpu: 10m, memory: 64Mi}}

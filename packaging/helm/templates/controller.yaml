@@ -18,6 +18,7 @@ spec:
       serviceAccountName: {{ .Release.Name }}-controller
       priorityClassName: system-cluster-critical
       nodeSelector: {{ toJson .Values.nodeSelector }}
+      tolerations: {{ toJson (.Values.controllerTolerations | default list) }}
       # All containers have one user, who owns the socket.
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532}
       containers:

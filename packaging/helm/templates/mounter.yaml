@@ -1,8 +1,12 @@
 {{- $plugin := print .Values.kubeletDir "/plugins/" (include "pando.driver" .) -}}
-{{- /* Helm 4 waits until all pods have the new template, even with OnDelete. So an upgrade keeps the image. */ -}}
-{{- $image := .Values.image -}}
-{{- with lookup "apps/v1" "DaemonSet" .Release.Namespace (print .Release.Name "-mounter") -}}
-{{- $image = (first .spec.template.spec.containers).image -}}
+{{- /* Helm 4 waits until all pods have the new template, even with OnDelete. So an upgrade keeps the image. With the
+image, it keeps the template of release 0.4, which has no hostPID. */ -}}
+{{- $image := .Values.mounterImage | default .Values.image -}}
+{{- $isCurrent := true -}}
+{{- $running := lookup "apps/v1" "DaemonSet" .Release.Namespace (print .Release.Name "-mounter") -}}
+{{- if and $running (not .Values.mounterImage) -}}
+{{- $image = (first $running.spec.template.spec.containers).image -}}
+{{- $isCurrent = $running.spec.template.spec.hostPID -}}
 {{- end -}}
 apiVersion: apps/v1
 kind: DaemonSet
@@ -18,16 +22,20 @@ spec:
   template:
     metadata:
       labels: {{- include "pando.labels" (list . "mounter") | nindent 8 }}
+      {{- if $isCurrent }}
       annotations: {{- include "pando.lastToGo" . | nindent 8 }}
+      {{- end }}
     spec:
       {{- include "pando.nodePod" . | nindent 6 }}
+      {{- if $isCurrent }}
       # A mount looks at the process that calls it, for example at its groups and its signals.
       hostPID: true
+      {{- end }}
       # The mounts store their changes in this time.
       terminationGracePeriodSeconds: 300
       containers:
         - name: pando
-          image: {{ .Values.mounterImage | default $image | quote }}
+          image: {{ quote $image }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           securityContext: {privileged: true}
           args:

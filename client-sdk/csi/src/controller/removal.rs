@@ -65,12 +65,13 @@ impl Volumes {
         // All directories with settings are subtrees. They are below that of the volume, if that is one.
         let top = match self.client.split_subtree(path).await {
             Err(error) if error.is_retryable() => return Err(error),
-            // A removal also works at the limit of subtrees, and makes room there.
+            // At the limit of subtrees. The volume has lost its quota, so the settings in it have ended before.
             Err(_) => return Ok(()),
             Ok(top) => top,
         };
         let map = self.client.map();
-        for id in map.with_descendants([top]) {
+        // The quota of the volume ends last, because that keeps it a subtree for the next attempt.
+        for id in map.with_descendants([top]).into_iter().filter(|id| *id != top).chain([top]) {
             let Some(subtree) = map.subtrees.get(&id).filter(|_| map.check_not_fixed(id).is_err()) else { continue };
             let dir = self.client.path_of_subtree(id).await?;
             // The map may be older than a rename out of the volume.
