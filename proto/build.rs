@@ -17,7 +17,7 @@ const OTHER_JSON_MESSAGES: [&str; 9] = [
     ".pando.mon.v1.RankFigure",
 ];
 
-const PROTOS: [&str; 18] = [
+const PROTOS: [&str; 19] = [
     "google/rpc/error_details.proto",
     "pando/mon/v1/access.proto",
     ACTIVITY,
@@ -31,6 +31,7 @@ const PROTOS: [&str; 18] = [
     "pando/mds/v1/lease.proto",
     "pando/mds/v1/subtree.proto",
     "pando/mds/v1/records.proto",
+    "pando/mds/v1/index.proto",
     "pando/mds/v1/repair.proto",
     "pando/mds/v1/cache.proto",
     "pando/mds/v1/usage.proto",

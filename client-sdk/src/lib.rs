@@ -70,7 +70,7 @@ pub use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
 pub use reconnect::{ReconnectingCache, ReconnectingClient};
 pub use replace::{ReplaceOptions, Replacement, StagedFile};
 pub use snapshots::{
-    Difference, DifferenceKind, Snapshot, SnapshotList, SnapshotPath, SnapshotSchedule, SnapshotVersion,
+    CloneOptions, Difference, DifferenceKind, Snapshot, SnapshotList, SnapshotPath, SnapshotSchedule, SnapshotVersion,
     SnapshotVersions,
 };
 pub use trash::{PlannedEntry, RestoreChoice, RestoreOptions, RestorePlan, Restored, Trash, TrashEntry};

@@ -1,8 +1,9 @@
 //! The I/O of the sweep, which frees what trashes and snapshots have kept (R100, R108). `pando_mds_core::sweep` decides.
 //!
-//! The owner of the root subtree runs three jobs: the sweep of the [`trash`], the sweep of the [`snapshots`], and the
-//! [`schedules`]. This file runs the steps of both sweeps, under one fence.
+//! The owner of the root subtree runs four jobs: the sweep of the [`trash`], the sweep of the [`snapshots`], the
+//! [`schedules`], and the [`indexes`]. This file commits for all of them, under one fence.
 
+mod indexes;
 mod schedules;
 mod snapshots;
 mod trash;
@@ -20,6 +21,7 @@ use pando_proto::{Epoch, Error, Reason, ShardId};
 use pando_rpc::Clock;
 use tokio::sync::Mutex;
 
+use self::indexes::IndexJob;
 use self::schedules::ScheduleJob;
 use self::snapshots::SnapshotJob;
 use self::trash::TrashJob;
@@ -62,6 +64,7 @@ impl Sweep {
             drive(&self.deps, || TrashJob::new(&self)),
             drive(&self.deps, || SnapshotJob::new(&self)),
             drive(&self.deps, || ScheduleJob::new(&self)),
+            drive(&self.deps, || IndexJob::new(&self)),
         );
     }
 
@@ -114,7 +117,12 @@ impl Sweep {
         Ok(epoch)
     }
 
-    async fn commit(&self, Batch { shard, puts, deletes }: Batch) -> Result<(), Error> {
+    /// Commits a batch that leads to free space, and so may use the reserve (I9).
+    async fn commit(&self, batch: Batch) -> Result<(), Error> {
+        self.commit_with(batch, true).await
+    }
+
+    async fn commit_with(&self, Batch { shard, puts, deletes }: Batch, uses_reserve: bool) -> Result<(), Error> {
         let _turn = self.turn.lock().await;
         let epoch = self.fence(shard).await?;
         self.last_batch.set(self.last_batch.get() + 1);
@@ -126,10 +134,14 @@ impl Sweep {
             puts,
             deletes,
             map_epoch: self.deps.map.current().epoch.0,
-            // I9: each batch of the sweep leads to free space.
-            uses_reserve: true,
+            uses_reserve,
         };
-        match self.deps.backends.records.commit(request).await?.outcome() {
+        let answer = self.deps.backends.records.commit(request).await?;
+        if !uses_reserve {
+            let pg = self.deps.map.current().pg_of_shard(shard);
+            self.full_pgs.note_report(pg, shard, answer.fullness(), self.clock.boottime());
+        }
+        match answer.outcome() {
             CommitOutcome::Done => Ok(()),
             _ => Err(replaced()),
         }

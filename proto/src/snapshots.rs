@@ -68,3 +68,20 @@ impl Ino {
         self.0 & SHOWN_BIT != 0
     }
 }
+
+impl crate::mds::DerivedRange {
+    /// Returns the number after the last one.
+    pub fn end(&self) -> u64 {
+        self.first.saturating_add(self.count)
+    }
+
+    /// Returns the last number.
+    pub fn last(&self) -> Ino {
+        Ino(self.end().saturating_sub(1))
+    }
+
+    /// Returns true for one of the numbers.
+    pub fn contains(&self, ino: Ino) -> bool {
+        (self.first..self.end()).contains(&ino.0)
+    }
+}

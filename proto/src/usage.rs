@@ -24,18 +24,26 @@ pub enum Limit {
 
 impl Totals {
     /// The totals of a directory of which nothing is counted yet.
-    pub const UNCOUNTED: Self = Self { bytes: 0, files: 0, directories: 1, uncounted: 1 };
+    pub const UNCOUNTED: Self =
+        Self { bytes: 0, files: 0, directories: 1, uncounted: 1, shared_bytes: 0, unfilled_inodes: 0, unindexed: 0 };
 
     /// Returns the totals of one file.
-    pub fn of_file(bytes: u64) -> Self {
-        Self { bytes: bytes.cast_signed(), files: 1, ..Self::default() }
+    pub fn of_file(bytes: u64, shared_bytes: u64) -> Self {
+        Self { bytes: bytes.cast_signed(), shared_bytes: shared_bytes.cast_signed(), files: 1, ..Self::default() }
+    }
+
+    /// Returns true if a walk has yet to visit some directories.
+    pub fn needs_walk(&self) -> bool {
+        self.uncounted != 0 || self.unindexed != 0
     }
 
     /// Returns the numbers for users. A sum may be negative for a moment, because changes are added in any order.
     pub fn to_usage(self) -> Usage {
         let shown = |sum: i64| if sum < WRAPPED_BELOW { sum.cast_unsigned() } else { sum.max(0).cast_unsigned() };
         let [bytes, files, directories] = [self.bytes, self.files, self.directories].map(shown);
-        Usage { bytes, files, directories, is_complete: self.uncounted == 0, unnamed_bytes: 0 }
+        let [shared_bytes, unfilled_inodes] = [self.shared_bytes, self.unfilled_inodes].map(shown);
+        let is_complete = self.uncounted == 0;
+        Usage { bytes, files, directories, is_complete, unnamed_bytes: 0, shared_bytes, unfilled_inodes }
     }
 
     /// The sums wrap around, so that they are right again when huge sparse files are gone.
@@ -45,6 +53,9 @@ impl Totals {
             files: combine(self.files, other.files),
             directories: combine(self.directories, other.directories),
             uncounted: combine(self.uncounted, other.uncounted),
+            shared_bytes: combine(self.shared_bytes, other.shared_bytes),
+            unfilled_inodes: combine(self.unfilled_inodes, other.unfilled_inodes),
+            unindexed: combine(self.unindexed, other.unindexed),
         }
     }
 }
@@ -79,7 +90,7 @@ impl UsageRecord {
     /// Returns the totals of the directory and of all directories below it.
     pub fn totals(&self) -> Totals {
         let itself = Totals { directories: 1, uncounted: i64::from(!self.is_counted), ..Totals::default() };
-        itself + self.own.unwrap_or_default() + self.below.unwrap_or_default()
+        itself + self.own.unwrap_or_default() + self.below.unwrap_or_default() + self.in_origin.unwrap_or_default()
     }
 }
 

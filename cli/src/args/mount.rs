@@ -19,7 +19,7 @@ pub struct MountArgs {
     pub dir: PathBuf,
     /// Options separated by commas: `ro`, `allow_other`, `sync`, `sync_close`, `nosuid`, `noexec`, `nodev`, `nospin`, `reflink`,
     /// `subdir=PATH`, `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`, `wait[=DURATION]`, `credential=FILE`,
-    /// `http=HOST:PORT`, `http_name=HOST`, `http_cert=FILE`, `log_file=PATH`, `guard`, `stop_wait=DURATION`, `remount`.
+    /// `http=HOST:PORT`, `http_name=HOST`, `http_cert=FILE`, `log_file=PATH`, `guard`, `stop_wait=DURATION`, `df_shared`, `remount`.
     #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Return when the file system is mounted, and serve it in the background.
@@ -146,6 +146,7 @@ impl MountArgs {
                 ("nospin" | "spin", "") => options.no_spin = option == "nospin",
                 ("sync" | "dirsync" | "async", "") => options.cache.writes_back = option == "async",
                 ("sync_close" | "nosync_close", "") => options.syncs_at_close = option == "sync_close",
+                ("df_shared", "") => options.counts_shared = true,
                 ("reflink" | "noreflink", "") => options.shares_copies = option == "reflink",
                 ("guard" | "noguard", "") => options.keeps_guard = option == "guard",
                 ("stop_wait", time) => {

@@ -36,6 +36,16 @@ pub enum SnapshotCommand {
         #[arg(value_name = "NAME")]
         names: Vec<String>,
     },
+    /// Wait until snapshots have their indexes. Their clones then store only what is changed in them.
+    ///
+    /// The first clone of a snapshot begins its index too.
+    Index {
+        /// The directory, or the path of a snapshot: `DIR/.snapshots/NAME`.
+        dir: PathBuf,
+        /// The names of the snapshots, or their paths.
+        #[arg(value_name = "NAME")]
+        names: Vec<String>,
+    },
     /// Let the cluster make snapshots of a directory, and remove them again.
     Schedule {
         /// The directory.

@@ -9,7 +9,7 @@
 //!
 //! `pando snapshot lock|unlock`. JSON: `path`, `locked_snapshots` (their names), `is_schedule_locked`.
 //!
-//! `pando snapshot rm`. JSON: `path`, `name`.
+//! `pando snapshot rm|index`. JSON: `path`, `name`.
 
 mod list;
 
@@ -29,7 +29,12 @@ pub async fn run(session: &Session, client: &Client, command: SnapshotCommand) -
     match command {
         SnapshotCommand::Create { dir, name } => create(session, client, &dir, name).await,
         SnapshotCommand::Ls { dir } => list::run(session, client, dir.as_deref()).await,
-        SnapshotCommand::Rm { dir, names } => rm(session, client, &dir, &names).await,
+        SnapshotCommand::Rm { dir, names } => {
+            for_each_named(session, &dir, &names, async |dir, name| client.remove_snapshot(dir, name).await).await
+        }
+        SnapshotCommand::Index { dir, names } => {
+            for_each_named(session, &dir, &names, async |dir, name| client.index_snapshot(dir, name).await).await
+        }
         SnapshotCommand::Schedule { dir, every, keep, .. } => {
             let wanted = every.zip(keep).map(|(every, keep)| SnapshotSchedule::new(every, keep));
             schedule(session, client, &dir, wanted).await
@@ -69,10 +74,16 @@ async fn create(session: &Session, client: &Client, dir: &Path, name: Option<Str
     if session.json { print_json(dir, &snapshot) } else { output::line(text_of(&path)) }
 }
 
-async fn rm(session: &Session, client: &Client, dir: &Path, names: &[String]) -> Result<(), Failure> {
+/// Makes a call for each snapshot that a command line names. A failure does not stop the others.
+async fn for_each_named(
+    session: &Session,
+    dir: &Path,
+    names: &[String],
+    call: impl AsyncFn(&Path, &str) -> pando_client::Result<()>,
+) -> Result<(), Failure> {
     let mut failures = Failures::default();
     for (dir, name) in crate::snapshot_paths::all_named(dir, names)? {
-        let outcome = client.remove_snapshot(dir, name).await.map_err(Failure::from);
+        let outcome = call(dir, name).await.map_err(Failure::from);
         if outcome.is_ok() && session.json {
             output::object(object_with(dir, [("name", name.into())]))?;
         }

@@ -38,6 +38,8 @@ pub struct MountOptions {
     pub syncs_at_close: bool,
     /// Let copy_file_range(2) share the objects of a large file instead of copying them.
     pub shares_copies: bool,
+    /// Let statfs(2) count what clones share as used, below the nearest quota.
+    pub counts_shared: bool,
     /// The source in the table of mounts, instead of `MONS:PATH`.
     pub shown_source: Option<String>,
     /// The file with the credential for a secured cluster. The path is absolute.

@@ -1,6 +1,7 @@
 //! statfs(2): the space of the cluster, or of the quota in force.
 
 use fuser::INodeNo;
+use pando_client::QuotaUsage;
 
 use crate::Result;
 use crate::call::Call;
@@ -41,7 +42,13 @@ impl Call {
         });
         let cluster = cluster.map_err(errno)?;
         // A file without a name has no quota, and the call has to succeed for it too.
-        let quotas = quotas.unwrap_or_default();
+        let mut quotas = quotas.unwrap_or_default();
+        if self.mount.options.counts_shared
+            && let Some(QuotaUsage { usage, .. }) = quotas.first_mut()
+        {
+            usage.bytes = usage.bytes.saturating_add(usage.shared_bytes);
+            usage.files = usage.files.saturating_add(usage.unfilled_inodes);
+        }
         let bytes = [cluster.total_bytes, cluster.free_bytes];
         // The number of inodes in the cluster is only an estimate. A quota has counted its own, also without a limit.
         let [all_inodes, free_inodes] = bytes.map(|bytes| bytes / INODE_BYTES);

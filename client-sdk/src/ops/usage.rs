@@ -29,6 +29,11 @@ pub struct Usage {
     /// The sum of the sizes of the open files without a name. They count at the nearest root of a subtree, such as a
     /// directory with a quota.
     pub unnamed_bytes: u64,
+    /// The bytes that clones share with snapshots. No quota counts them. A directory that a clone has not stored counts
+    /// only if its snapshot [has an index](Client::index_snapshot).
+    pub shared_bytes: u64,
+    /// The files and directories that clones have not stored. They count as [`Self::shared_bytes`] do.
+    pub unfilled_inodes: u64,
 }
 
 impl Usage {
@@ -39,8 +44,9 @@ impl Usage {
 }
 
 impl From<mds::Usage> for Usage {
-    fn from(mds::Usage { bytes, files, directories, is_complete, unnamed_bytes }: mds::Usage) -> Self {
-        Self { bytes, files, directories, is_complete, unnamed_bytes }
+    fn from(usage: mds::Usage) -> Self {
+        let mds::Usage { bytes, files, directories, is_complete, unnamed_bytes, shared_bytes, unfilled_inodes } = usage;
+        Self { bytes, files, directories, is_complete, unnamed_bytes, shared_bytes, unfilled_inodes }
     }
 }
 

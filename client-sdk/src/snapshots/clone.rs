@@ -18,6 +18,29 @@ use crate::{Client, Dir, Error, FileKind, Metadata, ReadDirOptions, Result};
 const PARALLEL_DIRS: usize = 4;
 const PARALLEL_FILES: usize = 16;
 
+/// The options of [`Client::clone_tree_with`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CloneOptions {
+    takes_ownership: bool,
+    indexes_source: bool,
+}
+
+impl CloneOptions {
+    /// Gives all inodes of the clone to the user, as [`Client::clone_tree_as_own`] does.
+    #[must_use]
+    pub fn as_own(self, takes_ownership: bool) -> Self {
+        Self { takes_ownership, ..self }
+    }
+
+    /// Lets the hidden snapshot of a living directory get an index in the background, as a named snapshot does. The clone
+    /// then stores little, and its [`Usage`](crate::Usage) has all that it shares.
+    #[must_use]
+    pub fn indexed(self, indexes_source: bool) -> Self {
+        Self { indexes_source, ..self }
+    }
+}
+
 /// The result of finishing one directory.
 #[derive(Default)]
 struct Finished {
@@ -41,7 +64,7 @@ impl Client {
     /// Errors: EEXIST; EPERM if the user does not own `from`; EINVAL if `to` is inside the living directory `from`;
     /// ESTALE if the snapshot ends meanwhile; those of [`create_snapshot`](Self::create_snapshot).
     pub async fn clone_tree(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<Metadata> {
-        self.make_clone(&check(from.as_ref())?, &check(to.as_ref())?, false).await
+        self.clone_tree_with(from, to, CloneOptions::default()).await
     }
 
     /// Clones like [`clone_tree`](Self::clone_tree), and gives all inodes of the clone to the user. The clone lacks what
@@ -49,10 +72,23 @@ impl Client {
     ///
     /// Errors: as [`clone_tree`](Self::clone_tree); EACCES if the user may not read `from`.
     pub async fn clone_tree_as_own(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<Metadata> {
-        self.make_clone(&check(from.as_ref())?, &check(to.as_ref())?, true).await
+        self.clone_tree_with(from, to, CloneOptions::default().as_own(true)).await
     }
 
-    async fn make_clone(&self, from: &Checked, to: &Checked, takes_ownership: bool) -> Result<Metadata> {
+    /// Clones like [`clone_tree`](Self::clone_tree), with options.
+    ///
+    /// Errors: as [`clone_tree_as_own`](Self::clone_tree_as_own).
+    pub async fn clone_tree_with(
+        &self,
+        from: impl AsRef<Path>,
+        to: impl AsRef<Path>,
+        options: CloneOptions,
+    ) -> Result<Metadata> {
+        self.make_clone(&check(from.as_ref())?, &check(to.as_ref())?, options).await
+    }
+
+    async fn make_clone(&self, from: &Checked, to: &Checked, options: CloneOptions) -> Result<Metadata> {
+        let CloneOptions { takes_ownership, indexes_source } = options;
         self.require(Feature::Snapshots).map_err(|error| error.at(from.original()))?;
         let clone_from = async |source: Target| {
             let target = Some(to.target());
@@ -72,6 +108,10 @@ impl Client {
             return Err(Error::with_message(Errno::ENOTDIR, text).at(from.original()));
         }
         let hidden = self.take_snapshot(&source, CreateSnapshot { name: String::new(), is_temporary: true }).await?;
+        if indexes_source {
+            // The clone also works without an index.
+            let _ = self.request_index(&source, &name_of(hidden.number)).await;
+        }
         let cloned = clone_from(top_of(Ino(found.ino()), hidden.number)).await;
         // If the removal fails, the snapshot ends with the session.
         let _ = self.change_snapshot(&source, Change::Remove(name_of(hidden.number))).await;
@@ -114,6 +154,11 @@ impl Client {
             Err(error) if is_refusal(&error) => return Ok(Finished { refusal: Some(error), ..finished }),
             listing => listing?,
         };
+        // R127: a listing alone stores no entry.
+        match self.unshare(dir.checked()).await {
+            Err(error) if is_refusal(&error) => finished.refusal = Some(error),
+            outcome => outcome?,
+        }
         let finishing = listing.map(|entry| async move {
             let entry = entry?;
             if entry.kind() == FileKind::File {

@@ -5,6 +5,7 @@
 //! | `mod` | the snapshots and the schedule of a directory |
 //! | `clone` | clones |
 //! | `diff` | the differences between two trees |
+//! | `index` | the index of a snapshot |
 //! | `locks` | the locks of an administrator |
 //! | `versions` | the snapshots that have a path |
 //! | `path` | reads in a snapshot, name by name, as a mount needs them |
@@ -13,6 +14,7 @@
 mod by_number;
 mod clone;
 mod diff;
+mod index;
 mod locks;
 mod path;
 mod versions;
@@ -29,6 +31,7 @@ use pando_proto::mds::{self, ChangeSnapshotRequest, CreateSnapshot, ListSnapshot
 use pando_proto::snapshots::{DIRECTORY, name_of};
 use pando_proto::{Errno, SubtreeId};
 
+pub use self::clone::CloneOptions;
 pub use self::diff::{Difference, DifferenceKind};
 pub use self::path::SnapshotPath;
 pub use self::versions::{SnapshotVersion, SnapshotVersions};

@@ -43,14 +43,18 @@ class Clones(Work):
                 self.pando("snapshot", "create", source, "v1")
             self.repeated(row, lambda number: self.pando("clone", source, self.a / f"clone{number}"))
             kept = source / ".snapshots/v1"
+            with self.timed("index that snapshot"):
+                self.pando("snapshot", "index", source, "v1")
             self.repeated("clone a snapshot", lambda number: self.pando("clone", kept, self.a / f"job{number}"))
         else:
             with self.timed(row):
                 run(*self.tools.get("clone", ["cp", "-a"]), source, self.a / "clone0")
         with self.timed("other mount: first find in the clone"):
-            found = run("find", self.b / "clone0", "-type", "f")
+            found = run("find", self.b / ("job0" if "pando" in self.tools else "clone0"), "-type", "f")
         check(found.count(b"\n") == files, "the clone")
         if "pando" in self.tools:
+            with self.timed("other mount: first find in a clone without an index"):
+                run("find", self.b / "clone0", "-type", "f")
             self.waits(source)
             with self.timed(f"cp -a of {files:,} files"):
                 run("cp", "-a", source, self.a / "copy")
@@ -125,6 +129,8 @@ class Clones(Work):
 
         copy(self.a / "base")
         self.pando("snapshot", "create", self.a / "base", "v1")
+        with self.timed("index the tree of Linux"):
+            self.pando("snapshot", "index", self.a / "base", "v1")
         ways: dict[str, Callable[[Path], object]] = {
             "clones": lambda workspace: self.pando("clone", self.a / "base/.snapshots/v1", workspace),
             "copies": copy,

@@ -176,7 +176,9 @@ impl Namespace {
         let ino = export.dirs.pop_front()?;
         self.export_inode(ino, slice);
         let names = self.cache.peek(ino).and_then(|node| node.names.as_ref());
-        let complete = names.is_some_and(|names| names.is_complete());
+        // R127: an unfilled directory may begin or cease to derive its names, and no round would copy that.
+        let is_filled = self.cache.peek_inode(ino).is_some_and(|inode| crate::inode::unfilled(inode).is_none());
+        let complete = is_filled && names.is_some_and(|names| names.is_complete());
         Some(Dir { ino, after: Bytes::new(), complete })
     }
 
@@ -191,6 +193,7 @@ impl Namespace {
             dir.after = name.clone();
             match entry.state {
                 _ if entry.stamp.batch.is_some() => dirty.push(name.clone()),
+                State::Present(dentry) if dentry.is_derived() => continue,
                 State::Present(dentry) => found.push((name.clone(), dentry)),
                 State::Absent | State::Unknown => {}
             }

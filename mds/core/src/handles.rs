@@ -99,6 +99,13 @@ impl Handles {
         self.inodes.contains_key(&ino)
     }
 
+    /// Returns true if one of the chosen inodes is open.
+    pub fn is_any_open(&self, is_chosen: impl Fn(Ino) -> bool) -> bool {
+        // All inodes are checked, so their order does not matter.
+        #[allow(clippy::disallowed_methods)]
+        self.inodes.keys().any(|ino| is_chosen(*ino) && self.is_open(*ino))
+    }
+
     /// True if a session has a handle of the inode. The call searches all its handles.
     pub fn is_open_in(&self, client: ClientId, ino: Ino) -> bool {
         self.sessions.get(&client).is_some_and(|handles| handles.values().any(|handle| handle.ino == ino))

@@ -30,6 +30,11 @@ impl Dentry {
     pub fn new(ino: Ino, kind: FileKind) -> Self {
         Self { ino, kind, stamp: 0 }
     }
+
+    /// Returns true for a name that comes from an index (R127).
+    pub fn is_derived(self) -> bool {
+        self.stamp == crate::snapshots::DERIVED_STAMP
+    }
 }
 
 pub(crate) const S_ISUID: u32 = 0o4000;
@@ -67,6 +72,21 @@ pub(crate) fn shared_objects(inode: &Inode) -> Option<SharedObjects> {
 /// Returns the origin of a directory that does not have all its entries yet (R106).
 pub(crate) fn unfilled(inode: &Inode) -> Option<&Origin> {
     inode.origin.as_deref().filter(|_| is_dir(inode))
+}
+
+/// Returns the numbers that an unfilled directory has taken for its descendants (R127).
+pub(crate) fn range_of(inode: &Inode) -> Option<pando_proto::mds::DerivedRange> {
+    unfilled(inode)?.range
+}
+
+/// Returns true for an inode that comes from an index, and that the pool does not have (R127).
+pub(crate) fn is_derived(inode: &Inode) -> bool {
+    inode.stamp == crate::snapshots::DERIVED_STAMP
+}
+
+/// Returns the bytes of a file that a snapshot keeps, and that [`counted_size`] leaves out.
+pub(crate) fn shared_size(inode: &Inode) -> u64 {
+    inode.size.saturating_sub(counted_size(inode))
 }
 
 /// Returns the bytes of a file that count for usage and quotas. A content in a snapshot counts for that (R106). A lent

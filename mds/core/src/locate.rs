@@ -17,7 +17,9 @@ impl Namespace {
     pub fn locate(&mut self, target: &Target, ctx: &Context) -> Located {
         let root = self.config.root;
         let mut view = View::new(self, ctx);
-        let found = find(&mut view, Credentials::new(None), Some(target), true);
+        // R127: the map names only stored directories.
+        let found = find(&mut view, Credentials::new(None), Some(target), true)
+            .and_then(|(ino, inode)| view.check_stored(ino, &inode).map(|()| (ino, inode)));
         if !matches!(found, Err(Interrupt::Missing)) {
             view.forget_foreign();
         }

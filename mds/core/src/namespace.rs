@@ -17,7 +17,7 @@ use crate::cross_subtree::locks::Locks;
 use crate::cross_subtree::types::Holders;
 use crate::handles::{HandleChange, Handles};
 use crate::heat::Heat;
-use crate::inode::encode;
+use crate::inode::{encode, range_of};
 use crate::inos::{InoRange, Inos};
 use crate::known_limits::InlineLimits;
 use crate::leases::Journals;
@@ -182,13 +182,25 @@ impl Namespace {
         for (ino, ..) in &memory.links {
             self.cache.complete_links_if_none(*ino);
         }
+        let mut ended_ranges = Vec::new();
         for staged in memory.inodes {
             self.note_limit_change(&staged);
             self.handles.set_unnamed_size(staged.ino, staged.inode.as_deref().map_or(0, unnamed_size));
-            self.cache.set_inode(staged.ino, staged.inode, staged.is_new_dir, batch);
+            // R127: the names of a directory come from the index for as long as it has a range.
+            let had_range = self.cache.peek_inode(staged.ino).and_then(range_of).is_some();
+            let has_range = staged.inode.as_deref().and_then(range_of).is_some();
+            if had_range && !has_range {
+                ended_ranges.push(staged.ino);
+            } else if has_range && !had_range {
+                self.cache.forget_names(staged.ino);
+            }
+            self.cache.set_inode(staged.ino, staged.inode, staged.is_new_dir && !has_range, batch);
         }
         for (dir, name, value) in memory.names {
             self.cache.set_name(dir, &name, value, batch);
+        }
+        for dir in ended_ranges {
+            self.cache.forget_derived_names(dir);
         }
         for (ino, link, value) in memory.links {
             self.cache.set_link(ino, &link, value, batch);
@@ -286,7 +298,7 @@ impl Namespace {
                     _ => MAX_INLINE_BYTES as usize,
                 }
             }
-            Fetch::Record(_) | Fetch::Fill(_) => 0,
+            Fetch::Record(_) | Fetch::Fill(_) | Fetch::Derived(_) => 0,
             Fetch::Dentries { limit, .. } | Fetch::BackLinks { limit, .. } => *limit as usize * NAME_BYTES,
         }
     }
@@ -301,7 +313,7 @@ impl Namespace {
     /// # Errors
     /// `Corrupt` or `NewerFormat` for a record that does not decode. Nothing is installed then.
     pub fn install(&mut self, token: FetchToken, fetched: Fetched) -> Result<(), Error> {
-        if let Fetched::Record(key @ (Key::Usage(_) | Key::ChildUsage(..)), value) = &fetched {
+        if let Fetched::Record(key @ (Key::Usage(_) | Key::ChildUsage(..) | Key::Index(..)), value) = &fetched {
             self.ledger.install(key, value.as_ref());
         }
         self.cache.install(token, fetched)

@@ -33,7 +33,9 @@ impl View<'_> {
             match fetch {
                 Fetch::Record(Key::Inode(_)) => counters.inodes.misses += 1,
                 Fetch::Record(Key::Body(_) | Key::MovedBody(..) | Key::KeptBody { .. }) => counters.bodies.misses += 1,
-                Fetch::Record(Key::Dentry(..)) | Fetch::Dentries { .. } => counters.names.misses += 1,
+                Fetch::Record(Key::Dentry(..)) | Fetch::Dentries { .. } | Fetch::Derived(_) => {
+                    counters.names.misses += 1
+                }
                 Fetch::Record(_) | Fetch::BackLinks { .. } | Fetch::Fill(_) => {}
             }
         }
@@ -53,6 +55,18 @@ impl View<'_> {
 
     /// The outcome of an operation, from its result.
     pub fn finish(mut self, step: OpResult<OperationResult>, path: &Bytes) -> Outcome {
+        // R127: a clone stores all that is going to change.
+        let stored = match &step {
+            Ok(_) => self.check_staged(),
+            Err(Interrupt::NeedSpill(ino) | Interrupt::TruncateFirst(ino)) => self.check_changeable(*ino),
+            Err(Interrupt::CrossSubtree(op)) => self.check_transaction(op),
+            Err(_) => Ok(()),
+        };
+        self.finish_unchecked(stored.and(step), path)
+    }
+
+    /// The outcome of a step that may change an unfilled directory, as only a fill does.
+    pub fn finish_unchecked(mut self, step: OpResult<OperationResult>, path: &Bytes) -> Outcome {
         match step {
             Ok(_) => self.forget_unchanged_foreign(),
             Err(Interrupt::Missing) => {}

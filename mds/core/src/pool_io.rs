@@ -5,6 +5,7 @@ use pando_proto::Ino;
 use smallvec::SmallVec;
 
 use crate::records::Key;
+use crate::snapshots::DerivedNames;
 
 /// Number of a batch of this subtree and epoch. A batch depends only on batches with lower numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -49,6 +50,19 @@ pub enum Fetch {
     /// The entries of this clone of a directory, which are still in its origin (R106). The shell reads them there, and
     /// commits [`Namespace::fill`](crate::Namespace::fill).
     Fill(Ino),
+    /// A name, or a page of names, of a directory that derives them from an index (R127).
+    /// [`Namespace::read_of_derived`](crate::Namespace::read_of_derived) reads them.
+    Derived(Box<Fetch>),
+}
+
+impl Fetch {
+    /// Returns the directory, if this is the fetch of one name or of a page of names.
+    pub fn dir_of_names(&self) -> Option<Ino> {
+        match self {
+            Self::Record(Key::Dentry(dir, _)) | Self::Dentries { dir, .. } => Some(*dir),
+            _ => None,
+        }
+    }
 }
 
 /// Records that were read. They are passed to [`Namespace::install`](crate::Namespace::install) with the token of the
@@ -79,6 +93,8 @@ pub enum Fetched {
         /// True if the back links end here.
         end: bool,
     },
+    /// Names from an index, with their inodes. `None` if the directory has changed since the request.
+    Derived(Option<Box<DerivedNames>>),
 }
 
 /// Moment at which a fetch began (R8). The token goes back to the namespace by `install` or `abandon_fetch`.

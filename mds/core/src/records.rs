@@ -7,6 +7,8 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use pando_proto::mds::{InodeRecord, Origin};
 use pando_proto::{ClientId, Epoch, Ino, ShardId, SubtreeId};
 
+use crate::snapshots::IndexedDir;
+
 /// First byte of every record value: the version of its format.
 pub const FORMAT: u8 = 1;
 
@@ -65,6 +67,10 @@ pub enum Key {
     NameVersion(Ino, Bytes, u32),
     /// `k/<snapshot>/<first ino>/<count>/<version>`
     Pin(Pin),
+    /// `t/0/<snapshot>/<loss number>/<dir>/<page>`. The page 0 is the head.
+    Index(IndexedDir, u64),
+    /// `t/1/<last ino of the range>`
+    Range(Ino),
     /// `z` in the shard of the root directory
     Holdings,
 }
@@ -152,6 +158,7 @@ impl Key {
             Self::Usage(ino) | Self::ChildUsage(ino, _) => ino.shard(),
             Self::SavedInode(ino) | Self::RemovedName(ino, ..) => ino.shard(),
             Self::Version(ino, _) | Self::NameVersion(ino, ..) | Self::Pin(Pin { first: ino, .. }) => ino.shard(),
+            Self::Index(IndexedDir { dir: ino, .. }, _) | Self::Range(ino) => ino.shard(),
             Self::Holdings => Ino::ROOT.shard(),
             Self::KeptBody { shard, .. } => *shard,
             Self::UsageChanges(shard, ..) => *shard,
@@ -175,6 +182,8 @@ impl Key {
                 [&with(prefix(b'n', &[dir.0]), name), &prefix(0, &[u64::from(*until)])[..]].concat().into()
             }
             Self::Pin(pin) => prefix(b'k', &[pin.snapshot.into(), pin.first.0, pin.count, pin.version]).freeze(),
+            Self::Index(it, page) => prefix(b't', &[0, it.snapshot.into(), it.loss_number, it.dir.0, *page]).freeze(),
+            Self::Range(last) => prefix(b't', &[1, last.0]).freeze(),
             Self::Holdings => Bytes::from_static(b"z"),
             Self::BackLink(ino, dir, name) => with(prefix(b'l', &[ino.0, dir.0]), name),
             Self::Orphan(ino) => prefix(b'o', &[ino.0]).freeze(),
@@ -250,6 +259,11 @@ impl Key {
                 let snapshot = exact(4).and(number(0))?.try_into().ok()?;
                 Self::Pin(Pin { snapshot, first: Ino(number(1)?), count: number(2)?, version: number(3)? })
             }
+            b't' if number(0)? == 0 => {
+                let snapshot = exact(5).and(number(1))?.try_into().ok()?;
+                Self::Index(IndexedDir { snapshot, loss_number: number(2)?, dir: Ino(number(3)?) }, number(4)?)
+            }
+            b't' if number(0)? == 1 => Self::Range(Ino(exact(2).and(number(1))?)),
             b'z' => exact(0).and(Some(Self::Holdings))?,
             b'u' if rest.len() == 8 => Self::Usage(Ino(number(0)?)),
             b'u' => Self::ChildUsage(Ino(number(0)?), tail(1)),
@@ -321,6 +335,16 @@ impl Key {
         (Bytes::from_static(b"k"), Bytes::from_static(b"l"))
     }
 
+    /// Start (inclusive) and end (exclusive) of all heads and pages of indexes in a shard.
+    pub fn indexes() -> (Bytes, Bytes) {
+        (prefix(b't', &[0]).freeze(), prefix(b't', &[1]).freeze())
+    }
+
+    /// Start (inclusive) and end (exclusive) of the records of the ranges that end at a number or later.
+    pub fn ranges_from(ino: Ino) -> (Bytes, Bytes) {
+        (Self::Range(ino).encode(), prefix(b't', &[2]).freeze())
+    }
+
     /// The ranges with the living, the saved and the earlier inodes from `first` on. An inode only moves to a later one.
     pub fn states_of(first: Ino, count: u64) -> [(Bytes, Bytes); 3] {
         let bound = |kind: u8, ino: u64| prefix(kind, &[ino]).freeze();
@@ -378,6 +402,8 @@ mod tests {
             Key::ChildUsage(ino, name),
             Key::UsageChanges(shard, SubtreeId(1), Epoch(2), 3),
             Key::Orphan(ino),
+            Key::Index(IndexedDir { snapshot: 1, loss_number: 2, dir: ino }, 3),
+            Key::Range(ino),
             Key::Purge(ino),
             Key::Completed(shard, SubtreeId(1), Epoch(2), 3),
             Key::Redo(shard, SubtreeId(1), Epoch(2), 3),

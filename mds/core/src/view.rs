@@ -2,6 +2,7 @@
 //! the batches on which the operation depends (R6).
 
 mod change;
+mod derived;
 mod linked;
 
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use pando_proto::mds::{FileKind, NameRemoval, OrphanRecord};
 use pando_proto::{Errno, Error, Ino, Reason, ShardId, SubtreeId};
 use smallvec::SmallVec;
 
+pub(crate) use self::derived::as_leased;
 use crate::Namespace;
 use crate::api::{BatchId, CacheCounters, Context, Crossings, Fetch, FollowUp, Reads};
 use crate::block_reason::BlockReason;
@@ -18,7 +20,7 @@ use crate::cache::Slot;
 use crate::cache::names::{Lookup, Page};
 use crate::cache_delta::{CacheDelta, StagedInode};
 use crate::handles::{Handle, HandleChange};
-use crate::inode::{Dentry, Inode, encode, unfilled};
+use crate::inode::{Dentry, Inode, encode, is_derived, unfilled};
 use crate::inos::InoRange;
 use crate::interrupt::{Interrupt, OpResult, corrupt, lost};
 use crate::records::Key;
@@ -140,6 +142,14 @@ impl<'a> View<'a> {
         if let Some(staged) = self.delta.inodes.iter().find(|staged| staged.ino == ino) {
             return Ok(staged.inode.clone());
         }
+        match self.unchecked_inode(ino)? {
+            Some(inode) if is_derived(&inode) && !self.is_still_derived(ino, &inode)? => Ok(None),
+            found => Ok(found),
+        }
+    }
+
+    /// Reads an inode without the staged changes. A derived inode may have ceased to exist.
+    fn unchecked_inode(&mut self, ino: Ino) -> OpResult<Option<Arc<Inode>>> {
         if self.checks_locks() && self.ns.locks.has_inode(ino) {
             return Err(Interrupt::Wait(ino));
         }
@@ -227,14 +237,9 @@ impl<'a> View<'a> {
         self.put_inode(ino, Arc::new(inode));
     }
 
-    /// Checks that a directory has all its entries (R106).
-    pub fn check_filled(&mut self, dir: Ino, inode: &Inode) -> OpResult<()> {
-        if unfilled(inode).is_some() { Err(self.need(Fetch::Fill(dir))) } else { Ok(()) }
-    }
-
     /// Looks up a name in a directory.
     pub fn lookup(&mut self, dir: Ino, inode: &Inode, name: &Bytes) -> OpResult<Option<Dentry>> {
-        self.check_filled(dir, inode)?;
+        self.check_readable(dir, inode)?;
         let mut staged = self.delta.names.iter();
         if let Some((.., value)) = staged.find(|(of, staged, _)| *of == dir && staged == name) {
             return Ok(*value);
@@ -262,20 +267,39 @@ impl<'a> View<'a> {
                 Ok(None)
             }
             Lookup::Unknown if !scanned && inode.entries <= SMALL_DIRECTORY => {
-                Err(self.need(Fetch::Dentries { dir, after: Bytes::new(), limit: WHOLE_DIRECTORY_LIMIT }))
+                let whole = Fetch::Dentries { dir, after: Bytes::new(), limit: WHOLE_DIRECTORY_LIMIT };
+                Err(self.need(self.fetch_of_names(inode, whole)))
             }
-            Lookup::Unknown => Err(self.need(Fetch::Record(Key::Dentry(dir, Bytes::copy_from_slice(name))))),
+            Lookup::Unknown => {
+                let one = Fetch::Record(Key::Dentry(dir, Bytes::copy_from_slice(name)));
+                Err(self.need(self.fetch_of_names(inode, one)))
+            }
         }
     }
 
     /// Reads a page of a directory. The operation must not have staged changes of this directory.
     pub fn page(&mut self, dir: Ino, inode: &Inode, after: &Bytes, limit: usize) -> OpResult<Page> {
-        self.check_filled(dir, inode)?;
-        self.stored_page(dir, inode, after, limit)
+        self.check_readable(dir, inode)?;
+        self.known_page(dir, inode, after, limit)
     }
 
     /// Reads a page of the names that a directory has itself, without those that are still in its origin.
     pub fn stored_page(&mut self, dir: Ino, inode: &Inode, after: &Bytes, limit: usize) -> OpResult<Page> {
+        let Some(origin) = unfilled(inode) else { return self.known_page(dir, inode, after, limit) };
+        if origin.after <= *after {
+            return Ok(Page { end: true, ..Page::default() });
+        }
+        let mut page = self.known_page(dir, inode, after, limit)?;
+        // The cache may also have the later names, from an index.
+        if let Some(first_derived) = page.entries.iter().position(|(name, _)| *name > origin.after) {
+            page.entries.truncate(first_derived);
+            page.end = true;
+            page.unknown_after = None;
+        }
+        Ok(page)
+    }
+
+    fn known_page(&mut self, dir: Ino, inode: &Inode, after: &Bytes, limit: usize) -> OpResult<Page> {
         self.check_unlocked(dir)?;
         self.lookups.names.lookups += 1;
         let mut page = Page { unknown_after: Some(after.clone()), ..Page::default() };
@@ -289,7 +313,7 @@ impl<'a> View<'a> {
         match page.unknown_after {
             Some(after) if page.entries.is_empty() => {
                 let limit = u32::try_from(limit).unwrap_or(u32::MAX).max(16);
-                Err(self.need(Fetch::Dentries { dir, after, limit }))
+                Err(self.need(self.fetch_of_names(inode, Fetch::Dentries { dir, after, limit })))
             }
             _ => Ok(page),
         }

@@ -22,6 +22,7 @@ pub(crate) enum Job {
     TrashSweep,
     SnapshotSweep,
     Schedules,
+    Index,
     Counting,
     Relief,
 }
@@ -33,6 +34,7 @@ impl Job {
             Self::TrashSweep => "trash_sweep",
             Self::SnapshotSweep => "snapshot_sweep",
             Self::Schedules => "schedules",
+            Self::Index => "index",
             Self::Counting => "counting",
             Self::Relief => "relief",
         }

@@ -94,6 +94,8 @@ impl Changer {
                     }
                 }));
             }
+            // An index needs no turn among the changes, so the actor asks for it.
+            Change::Index(_) => {}
             Change::Remove(_) if done.is_some() => {}
             Change::Remove(name) => {
                 let found = map.find_snapshot(subtree, name.as_bytes()).ok_or_else(|| unknown(name.as_bytes()))?;

@@ -6,29 +6,18 @@ use std::sync::Arc;
 
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::excerpt::{Excerpt, Identity, ReadContext};
-use pando_mds_core::snapshots::{Filling, MAX_SLICE_INODES, PathRead, ShownCache, SliceRead, SourceRead, read_lent};
+use pando_mds_core::snapshots::{PathRead, ShownCache, SourceRead, read_lent};
 use pando_mon_client::MapWatch;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::mds::{BorrowRequest, CloneTreeRequest, InodeRecord, ListSnapshotsResponse, Origin, SnapshotInfo};
+use pando_proto::mds::{BorrowRequest, CloneTreeRequest, InodeRecord, ListSnapshotsResponse, SnapshotInfo};
 use pando_proto::osd::ObjectToken;
 use pando_proto::{ClientId, Epoch, Error, Ino, SubtreeId};
 
 use super::changer::info_of;
 use super::holdings;
-use crate::backends::{Backends, Records};
+use crate::backends::Backends;
 use crate::excerpts::read_pool;
 use crate::permit::Permit;
-
-/// Reads the next slice of a directory with this origin.
-pub(crate) async fn read_slice(
-    records: &dyn Records,
-    map: &ClusterMap,
-    dir: Ino,
-    origin: Origin,
-) -> Result<Filling, Error> {
-    let mut slice = SliceRead::new(dir, origin, MAX_SLICE_INODES);
-    read_pool(records, |excerpt| slice.run(excerpt, map)).await
-}
 
 impl Identity for Permit {
     fn may_read_in(&self, subtree: SubtreeId) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, Feature};
 use pando_mds_core::snapshots::Coverage;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::operation::Op;
@@ -206,6 +206,7 @@ impl Subtree {
         self.namespace.set_data_pool(map.data_pool());
         self.namespace.set_last_loss(map.last_loss());
         self.namespace.set_coverage(Coverage::of(map, self.own.subtree));
+        self.namespace.ledger_mut().set_wanted_indexes(map.wanted_indexes());
         // The next owner may have an older map, and must not find records from a later one.
         if self.view.is_owner_by(map)
             && self.namespace.ledger_mut().set_since(map.subtrees[&self.own.subtree].counted_since)
@@ -222,6 +223,11 @@ impl Subtree {
     pub(super) fn update_map(&mut self, map: Arc<ClusterMap>) {
         if map.epoch <= self.view.map.epoch {
             return;
+        }
+        // R127: a loss voids all ranges, so no lease may cover a derived inode any more.
+        if map.last_loss() != self.view.map.last_loss() && map.supports(Feature::Indexes) && map.last_cut() > 0 {
+            let text = "the subtree is opened again after the loss of a placement group";
+            self.stop_reason.get_or_insert(Error::new(Reason::Unavailable, text));
         }
         let before = self.view.replace_map(map);
         self.pass_map_to_namespace();

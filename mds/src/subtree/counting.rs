@@ -224,7 +224,7 @@ impl Counting {
         if let Some(began) = self.times.walk_began.take() {
             self.times.next_walk = now + Pacer::COUNTING.rest_after(now.saturating_sub(began));
         }
-        if !has_uncounted(namespace.ledger()) {
+        if !namespace.ledger().totals().is_some_and(|totals| totals.needs_walk()) {
             return;
         }
         if now < self.times.next_walk {

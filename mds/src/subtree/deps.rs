@@ -14,7 +14,7 @@ use crate::load::Loads;
 use crate::memory::Memory;
 use crate::room::Room;
 use crate::session::Sessions;
-use crate::snapshots::ShownCache;
+use crate::snapshots::{Indexes, ShownCache};
 use crate::topology::TopologyCache;
 
 /// See the [module](self).
@@ -41,4 +41,6 @@ pub(crate) struct ActorDeps {
     pub room: Rc<Room>,
     /// The inodes of snapshots that the rank has read last (R107).
     pub shown: Rc<ShownCache>,
+    /// The indexes from which clones derive their entries (R127).
+    pub indexes: Indexes,
 }

@@ -57,6 +57,8 @@ pub(super) enum FetchEffect {
     Get(ShardId, Vec<Key>),
     /// Read up to `limit` records from `start` to before `end`, and pass the result to [`Fetches::arrived`].
     Scan { fetch: Fetch, shard: ShardId, start: Bytes, end: Bytes, limit: u32 },
+    /// Read these names from an index, and pass the result for [`Fetch::Derived`] to [`Fetches::arrived`].
+    Derive(Box<Fetch>),
     /// Run the parked job with this number again.
     Resume(u64),
     /// Fail the parked job with this number.
@@ -111,7 +113,9 @@ impl Fetches {
     pub fn has_usage_records(&self) -> bool {
         // All keys are checked, so their order does not matter.
         #[allow(clippy::disallowed_methods)]
-        self.in_flight.keys().any(|fetch| matches!(fetch, Fetch::Record(Key::Usage(_) | Key::ChildUsage(..))))
+        self.in_flight
+            .keys()
+            .any(|fetch| matches!(fetch, Fetch::Record(Key::Usage(_) | Key::ChildUsage(..) | Key::Index(..))))
     }
 
     /// True if [`Self::flush`] may have something to send.
@@ -144,6 +148,7 @@ impl Fetches {
             }
             match (namespace.expected_bytes(&fetch), fetch) {
                 (0, Fetch::Record(key)) => records.entry(shard).or_default().push((key, 0)),
+                (_, Fetch::Derived(names)) => effects.push(FetchEffect::Derive(names)),
                 (bytes, fetch) => self.large.push_back((fetch, bytes)),
             }
         }
@@ -158,7 +163,7 @@ impl Fetches {
                     records.entry(shard).or_default().push((key, bytes));
                     continue;
                 }
-                Fetch::Fill(_) => unreachable!("R106: a job waits for a fill instead of fetching it"),
+                Fetch::Fill(_) | Fetch::Derived(_) => unreachable!("R106: neither is a page in the pool"),
                 Fetch::Dentries { dir, ref after, limit } => (Key::dentries_after(dir, after), limit),
                 Fetch::BackLinks { ino, ref after, limit } => (Key::back_links_after(ino, after), limit),
             };
@@ -235,6 +240,7 @@ pub(super) fn shard_of(fetch: &Fetch) -> ShardId {
         Fetch::Record(key) => key.shard(),
         Fetch::Dentries { dir, .. } | Fetch::Fill(dir) => dir.shard(),
         Fetch::BackLinks { ino, .. } => ino.shard(),
+        Fetch::Derived(names) => shard_of(names),
     }
 }
 
@@ -255,7 +261,7 @@ fn page_arrived(fetch: &Fetch, (records, next): Page) -> Fetched {
             Fetched::BackLinks { ino: *ino, after: after.clone(), links, end }
         }
         Fetch::Record(key) => Fetched::Record(key.clone(), None),
-        Fetch::Fill(_) => unreachable!("R106: a job waits for a fill instead of fetching it"),
+        Fetch::Fill(_) | Fetch::Derived(_) => unreachable!("R106: neither is a page in the pool"),
     }
 }
 

@@ -67,7 +67,7 @@ impl Subtree {
         let fill_shard = match state.choose(survey, self.own.subtree) {
             // `fsck` and migrations read only the shards that have inode numbers.
             Some(shard) if !self.view.map.ino_cursors.contains_key(&shard) => {
-                self.ask_for_inos(shard);
+                self.ask_for_inos(shard, 0);
                 in_use.filter(|shard| !crowded.contains(shard))
             }
             chosen => chosen,

@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 
-use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
 use pando_mds_core::snapshots::Filling;
 use pando_proto::mds::Origin;
@@ -40,10 +39,10 @@ pub(super) struct Fills(BTreeSet<Ino>);
 
 impl Fills {
     /// Returns the origin of a directory if a job may wait for its next slice.
-    pub fn admit(dir: Ino, namespace: &Namespace, map: &ClusterMap, is_running: bool) -> Result<Box<Origin>, Error> {
+    pub fn admit(dir: Ino, namespace: &Namespace, is_running: bool) -> Result<Box<Origin>, Error> {
         match namespace.origin_of(dir) {
             // A search for a directory also runs while the subtree is frozen, but a fill does not.
-            Some(origin) if is_running => namespace.check_quotas_for_fill(map).map(|()| Box::new(origin.clone())),
+            Some(origin) if is_running => Ok(Box::new(origin.clone())),
             _ => Err(Error::new(Reason::Unavailable, "a cloned directory cannot get its entries now")),
         }
     }

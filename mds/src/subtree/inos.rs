@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pando_proto::{Error, Ino, ShardId};
 
 use super::actor::Subtree;
-use super::job::Job;
+use super::job::{Job, Work};
 use super::jobs::WaitFor;
 use super::messages::Event;
 
@@ -27,22 +27,25 @@ impl Subtree {
     /// Parks a job until the mons have allocated inode numbers in a shard.
     pub(super) fn need_inos(&mut self, job: Job, shard: ShardId) {
         self.ino_requests.used.insert(shard);
-        self.ask_for_inos(shard);
+        // The numbers of a slice are consecutive. Other jobs may take some of the new ones first.
+        let extra = if let Work::Fill(filling) = &job.work { filling.new_inos() } else { 0 };
+        self.ask_for_inos(shard, extra);
         self.wait_for(WaitFor::InodeNumbers(shard), job);
     }
 
     /// Requests the next range of a shard in advance, if few numbers are left.
     pub(super) fn refill_inos(&mut self, shard: ShardId) {
         if self.ino_requests.used.contains(&shard) && self.namespace.inos_left(shard) < LOW_WATER {
-            self.ask_for_inos(shard);
+            self.ask_for_inos(shard, 0);
         }
     }
 
-    pub(super) fn ask_for_inos(&mut self, shard: ShardId) {
+    /// Requests the usual count of numbers, and `extra` further ones.
+    pub(super) fn ask_for_inos(&mut self, shard: ShardId, extra: u64) {
         if !self.ino_requests.in_flight.insert(shard) {
             return;
         }
-        let allocating = self.deps.backends.mons.allocate_inos(shard, INOS_PER_REQUEST);
+        let allocating = self.deps.backends.mons.allocate_inos(shard, INOS_PER_REQUEST + extra);
         self.tasks.spawn(async move { Event::Inos(shard, allocating.await) });
     }
 

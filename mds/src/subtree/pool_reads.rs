@@ -47,16 +47,22 @@ impl PoolReads {
         }
     }
 
-    /// Lets a read wait until all batches up to `newest` are settled, and then as [`Self::limited`] does.
-    fn after<F: Future>(&mut self, newest: Option<BatchId>, reading: F) -> impl Future<Output = F::Output> + use<F> {
+    /// Waits until all batches up to `newest` are settled.
+    pub fn settled(&mut self, newest: Option<BatchId>) -> impl Future<Output = ()> + use<> {
         let (sender, settled) = oneshot::channel();
         if let Some(batch) = newest {
             self.waiting.push_back((batch, sender));
         }
+        // The wait ends when the sender is dropped.
+        async move { drop(settled.await) }
+    }
+
+    /// Lets a read wait until all batches up to `newest` are settled, and then as [`Self::limited`] does.
+    fn after<F: Future>(&mut self, newest: Option<BatchId>, reading: F) -> impl Future<Output = F::Output> + use<F> {
+        let settling = self.settled(newest);
         let reading = self.limited(reading);
         async move {
-            // The wait ends when the sender is dropped.
-            let _ = settled.await;
+            settling.await;
             reading.await
         }
     }

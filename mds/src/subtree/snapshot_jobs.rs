@@ -10,11 +10,13 @@ use pando_mds_core::api::Done;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::mds::{ChangeSnapshotResponse, ListSnapshotsResponse, Operation};
+use pando_proto::mds::{ChangeSnapshotResponse, CloneTreeRequest, FileKind, ListSnapshotsResponse, Operation};
+use pando_proto::mon::Snapshot;
 use pando_proto::mon::change_snapshots_request::Change as MapChange;
-use pando_proto::{ClientId, Errno, Error, Ino, Reason};
+use pando_proto::{ClientId, Errno, Error, Ino, Reason, SubtreeId};
 
 use super::actor::Subtree;
+use super::deps::ActorDeps;
 use super::errors::retry_now;
 use super::job::{Job, Prepared, Work};
 use super::messages::Event;
@@ -36,11 +38,34 @@ fn check_source(prepared: &Prepared, map: &ClusterMap) -> Result<(), Error> {
     }
 }
 
+/// Reads the source of a clone. The first clone of a directory in a named snapshot begins its index (R126).
+async fn prepare_clone(
+    deps: &ActorDeps,
+    reader: &Reader,
+    request: &CloneTreeRequest,
+    own: SubtreeId,
+) -> Result<Prepared, Error> {
+    let (source, number) = reader.source_of(request, own).await?;
+    let map = deps.maps.current();
+    let is_named = map.open_snapshot(number).is_some_and(|snapshot| !snapshot.name.is_empty());
+    if let Some(origin) = source.origin.as_deref().filter(|_| source.kind() == FileKind::Directory)
+        && is_named
+        && map.supports(Feature::Indexes)
+        && let Err(error) = deps.indexes.request(&map, origin).await
+    {
+        // The clone works without an index, and the next one asks again.
+        tracing::debug!(%error, snapshot = number, "a snapshot gets no index");
+    }
+    Ok(Prepared::Source(source, number))
+}
+
 /// The next step of a request that changes the snapshots of a directory.
 #[derive(Debug, PartialEq)]
 enum ChangeStep {
     /// The directory is the root of the subtree, so the map can take the change.
     Make(Change),
+    /// The snapshot gets an index, unless it has one.
+    Index(Snapshot),
     /// The directory has to become a subtree first.
     Split,
     /// The request ends a schedule that does not exist.
@@ -52,6 +77,10 @@ impl ChangeStep {
         match change {
             // I9: with a snapshot, no deletion in the directory would free space.
             Change::Create(_) if is_full => Err(Error::new(Reason::NoSpace, snapshots::FULL)),
+            Change::Index(name) => {
+                let found = map.find_snapshot(own.subtree, name.as_bytes()).filter(|_| dir == own.root);
+                found.cloned().map(Self::Index).ok_or_else(|| snapshots::unknown(name.as_bytes()))
+            }
             _ if dir == own.root => Ok(Self::Make(change)),
             Change::Remove(name) => Err(snapshots::unknown(name.as_bytes())),
             Change::Schedule(schedule) if schedule.every_seconds == 0 => Ok(Self::Nothing),
@@ -98,9 +127,10 @@ impl Subtree {
         let op = op.clone();
         let client = job.client;
         let own = self.own.subtree;
+        let deps = Rc::clone(&self.deps);
         let reading = self.pool_reads.limited(async move {
             match op {
-                Op::CloneTree(request) => reader.source_of(&request, own).await.map(|it| Prepared::Source(it.0, it.1)),
+                Op::CloneTree(request) => prepare_clone(&deps, &reader, &request, own).await,
                 Op::Borrow(request) => reader.lent_to(client, &request).await.map(|it| Prepared::Lent(it.0, it.1)),
                 _ => Ok(Prepared::Fenced),
             }
@@ -179,7 +209,8 @@ impl Subtree {
             .and_then(|()| snapshots::check_change(change, job.client != ClientId(0)))
             .and_then(|change| ChangeStep::of(change, dir, self.own, &map, !self.deps.full_pgs.is_empty()));
         let reads = done.reads.clone();
-        let answer = move |created| Reply::ChangeSnapshot(ChangeSnapshotResponse { ino: dir.0, created });
+        let answer =
+            move |created| Reply::ChangeSnapshot(ChangeSnapshotResponse { ino: dir.0, created, is_indexed: false });
         match step {
             Err(error) => self.fail_when_durable(job, error, reads),
             Ok(ChangeStep::Nothing) => self.answer_later(job, reads, async move { Ok(answer(None)) }),
@@ -192,6 +223,16 @@ impl Subtree {
                 self.answer_later(job, reads, async move {
                     let _turn = turn.lock().await;
                     changer.run(&cutter, change).await.map(answer)
+                });
+            }
+            Ok(ChangeStep::Index(snapshot)) => {
+                let deps = Rc::clone(&self.deps);
+                self.answer_later(job, reads, async move {
+                    let is_indexed = deps.indexes.request_whole(&map, &snapshot).await?;
+                    if !is_indexed {
+                        snapshots::check_progress(&map, &deps.full_pgs)?;
+                    }
+                    Ok(Reply::ChangeSnapshot(ChangeSnapshotResponse { ino: dir.0, created: None, is_indexed }))
                 });
             }
             Ok(ChangeStep::Split) => {

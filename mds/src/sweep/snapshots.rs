@@ -92,7 +92,8 @@ impl ClusterJob for SnapshotJob<'_> {
             let result = self.run_stage(&mut pass, stage, status).await;
             pass.end_stage(result, deps.map.current().epoch);
         }
-        let is_whole = self.progress.end_pass(pass).is_ok();
+        let ended = self.progress.end_pass(pass);
+        let is_whole = super::indexes::delete_ended(self.sweep, map, status).await.and(ended).is_ok();
         if let Some(record) = self.progress.holdings() {
             *deps.loads.snapshots.lock() = Holdings { map, record, is_visible: &|_| true }.of_counted_directories();
         }

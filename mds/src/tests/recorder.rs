@@ -300,6 +300,8 @@ impl Mons for Recorder {
             Change::Abort(number) => format!("abort {number}"),
             Change::Remove(removal) => format!("remove {:?}, expiry: {}", removal.numbers, removal.is_expiry),
             Change::Forget(forget) => format!("forget {:?}", forget.numbers),
+            Change::Index(wanted) => format!("index {}", wanted.snapshot),
+            Change::Indexed(wanted) => format!("indexed {}", wanted.snapshot),
             Change::Schedule(_) | Change::Lock(_) => "schedule".to_owned(),
         };
         let command = Command::ChangeSnapshots(ChangeSnapshotsRequest { change: Some(change) });

@@ -282,6 +282,11 @@ impl Command {
             Self::ChangeSnapshots(request) if matches!(request.change, Some(SnapshotChange::Lock(_))) => {
                 Some(Feature::SnapshotLocks)
             }
+            Self::ChangeSnapshots(request)
+                if matches!(request.change, Some(SnapshotChange::Index(_) | SnapshotChange::Indexed(_))) =>
+            {
+                Some(Feature::Indexes)
+            }
             Self::ChangeSnapshots(_) => Some(Feature::Snapshots),
             Self::AddMon(_) | Self::RemoveMon(_) => Some(Feature::MonChanges),
             Self::RequireCredentials(_) | Self::AddUser(_) | Self::Revoke(_) => Some(Feature::Credentials),

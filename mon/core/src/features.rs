@@ -74,6 +74,8 @@ pub enum Feature {
     WholePaths,
     /// The map knows the directory that a session has mounted.
     MountedPaths,
+    /// Ranks index snapshots, and derive the entries of clones from these indexes (R126, R127).
+    Indexes,
 }
 
 impl Feature {
@@ -112,7 +114,8 @@ impl Feature {
             | Self::ScheduleReports
             | Self::TeamLimits
             | Self::WholePaths
-            | Self::MountedPaths => 3,
+            | Self::MountedPaths
+            | Self::Indexes => 3,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pando_proto::mds::SnapshotSchedule;
-use pando_proto::mon::{self, Cover, ScheduleState, Snapshot};
+use pando_proto::mon::{self, Cover, ScheduleState, Snapshot, WantedIndex};
 use pando_proto::snapshots::number_in;
 use pando_proto::{ClientId, Errno, Error, SubtreeId};
 
@@ -34,6 +34,8 @@ pub struct Snapshots {
     pub schedule_states: BTreeMap<SubtreeId, ScheduleState>,
     /// The snapshots that an administrator has locked one by one (R118).
     pub locked: BTreeSet<u32>,
+    /// The indexes that are not complete, the oldest request first (R126).
+    pub wanted_indexes: Vec<WantedIndex>,
 }
 
 impl Snapshots {
@@ -60,6 +62,7 @@ impl Snapshots {
             schedules: self.schedules.iter().map(|(subtree, schedule)| (subtree.0, *schedule)).collect(),
             schedule_states: self.schedule_states.iter().map(|(subtree, state)| (subtree.0, state.clone())).collect(),
             locked: self.locked.iter().copied().collect(),
+            wanted_indexes: self.wanted_indexes.clone(),
         }
     }
 
@@ -75,6 +78,7 @@ impl Snapshots {
             schedules: proto.schedules.iter().map(|(subtree, schedule)| (SubtreeId(*subtree), *schedule)).collect(),
             schedule_states: proto.schedule_states.iter().map(|(id, state)| (SubtreeId(*id), state.clone())).collect(),
             locked: proto.locked.iter().copied().collect(),
+            wanted_indexes: proto.wanted_indexes.clone(),
         }
     }
 }
@@ -88,6 +92,11 @@ impl ClusterMap {
     /// Returns all snapshots that are not forgotten, oldest first.
     pub fn all_snapshots(&self) -> impl DoubleEndedIterator<Item = &Snapshot> {
         self.snapshots.iter().flat_map(|snapshots| snapshots.by_number.values())
+    }
+
+    /// Returns the indexes that are not complete, the oldest request first.
+    pub fn wanted_indexes(&self) -> &[WantedIndex] {
+        self.snapshots.as_ref().map_or(&[], |snapshots| &snapshots.wanted_indexes)
     }
 
     /// Returns true if a snapshot may be read and cloned. All others are closed for ever.

@@ -128,8 +128,10 @@ impl Volumes {
         bytes: u64,
         content: Option<&Path>,
     ) -> pando_client::Result<()> {
+        // The index has the totals for the statistics of the volume.
+        let options = pando_client::CloneOptions::default().indexed(true);
         match content {
-            Some(content) => self.client.clone_tree(content, draft).await?,
+            Some(content) => self.client.clone_tree_with(content, draft, options).await?,
             None => self.client.create_dir_with_mode(draft, DEFAULT_MODE).await?,
         };
         let Parameters { uid, gid, mode, max_files, .. } = marker.parameters;

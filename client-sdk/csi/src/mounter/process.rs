@@ -30,6 +30,8 @@ impl Process {
         }
         command.args([
             "mount",
+            // The node driver does not name this option, because the mounter may be older than it.
+            "--options=df_shared",
             &format!("--options={}", request.options.join(",")),
             "--",
             &request.source,

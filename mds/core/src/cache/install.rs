@@ -10,6 +10,7 @@ use crate::api::{Fetch, FetchToken, Fetched};
 use crate::inode::{self, Dentry, Inode};
 use crate::interrupt::corrupt;
 use crate::records::Key;
+use crate::snapshots::DerivedNames;
 use std::sync::Arc;
 
 impl Cache {
@@ -47,7 +48,12 @@ impl Cache {
         if self.was_transferred_since(token, &fetched) {
             return Ok(());
         }
+        self.install_records(fetched)
+    }
+
+    fn install_records(&mut self, fetched: Fetched) -> Result<(), Error> {
         match fetched {
+            Fetched::Derived(found) => found.map_or(Ok(()), |found| self.install_derived(*found)),
             Fetched::Record(Key::Inode(ino), value) => self.install_inode(ino, value),
             Fetched::Record(Key::Body(ino) | Key::MovedBody(_, ino) | Key::KeptBody { file: ino, .. }, value) => {
                 self.install_body(ino, value)
@@ -80,6 +86,26 @@ impl Cache {
             // The cache does not hold other records.
             Fetched::Record(..) => Ok(()),
         }
+    }
+
+    /// Installs names from an index with their inodes, unless the directory has begun a fill, or dropped its entries.
+    fn install_derived(&mut self, DerivedNames { dir, names, inodes }: DerivedNames) -> Result<(), Error> {
+        let has_changed = self.nodes.peek(dir).is_some_and(|node| match &node.inode {
+            Slot::Present(inode) => inode::unfilled(inode).is_none_or(|origin| !origin.after.is_empty()),
+            Slot::Absent => true,
+            Slot::Unknown => false,
+        });
+        if has_changed {
+            return Ok(());
+        }
+        for (ino, record) in inodes {
+            // Somebody has asked for the number before the directory had its range.
+            if self.nodes.peek(ino).is_some_and(|node| matches!(node.inode, Slot::Absent)) {
+                self.remove_node(ino);
+            }
+            self.install_inode(ino, Some(record))?;
+        }
+        self.install_records(names)
     }
 
     /// Applies changes that another cache has made to a directory: its new inode, and its names in order (R68).

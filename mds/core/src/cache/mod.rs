@@ -222,6 +222,16 @@ impl Cache {
 
     /// Finds an inode, without marking it as used.
     pub fn peek_inode(&self, ino: Ino) -> Option<&Inode> {
+        self.peek_shared(ino).map(|inode| &**inode)
+    }
+
+    /// Finds an inode that is not a derived one (R127), without marking it as used.
+    pub fn peek_stored(&self, ino: Ino) -> Option<&Inode> {
+        self.peek_inode(ino).filter(|inode| !inode::is_derived(inode))
+    }
+
+    /// Finds an inode for a caller that keeps it, without marking it as used.
+    pub fn peek_shared(&self, ino: Ino) -> Option<&Arc<Inode>> {
         match &self.nodes.peek(ino)?.inode {
             Slot::Present(inode) => Some(inode),
             Slot::Absent | Slot::Unknown => None,
@@ -341,6 +351,20 @@ impl Cache {
         self.update(dir, |node| {
             if node.names.is_none() && matches!(&node.inode, Slot::Present(inode) if inode.entries == 0) {
                 node.names = Some(Box::new(Names::complete()));
+            }
+        });
+    }
+
+    /// Forgets the names of a directory that has stored none, because it derives them from now on (R127).
+    pub fn forget_names(&mut self, dir: Ino) {
+        self.edit_node(dir, |node| node.names = None);
+    }
+
+    /// Forgets the names that a directory has derived, and has not stored.
+    pub fn forget_derived_names(&mut self, dir: Ino) {
+        self.edit_node(dir, |node| {
+            if let Some(names) = &mut node.names {
+                names.forget_derived();
             }
         });
     }

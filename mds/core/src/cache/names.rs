@@ -297,6 +297,16 @@ impl Names {
         self.map.range::<[u8], _>((from, Unbounded)).nth(count).map(|(name, _)| name)
     }
 
+    /// Forgets the names from an index.
+    pub fn forget_derived(&mut self) {
+        let is_derived = |entry: &Name| matches!(entry.state, State::Present(dentry) if dentry.is_derived());
+        let derived =
+            Vec::from_iter(self.map.iter().filter(|(_, entry)| is_derived(entry)).map(|(name, _)| name.clone()));
+        for name in &derived {
+            self.remove(name);
+        }
+    }
+
     /// Examines up to `slice` entries from the clock hand on, and forgets those for which `may_go` is true.
     /// `second_chance`: entries that were used since the last pass stay. Returns the number of forgotten entries.
     pub fn evict(&mut self, slice: usize, second_chance: bool, may_go: impl Fn(&Bytes, &Name) -> bool) -> usize {

@@ -30,6 +30,7 @@ impl Pins {
             Fetch::BackLinks { ino, after, limit } => {
                 self.pages.entry((*ino, true)).or_default().push((after.clone(), *limit));
             }
+            Fetch::Derived(names) => return self.pin(waiter, names),
             Fetch::Fill(_) => {}
         }
         self.count += 1;
@@ -51,7 +52,7 @@ impl Pins {
                 }
                 Fetch::Dentries { dir, after, limit } => self.unpin_page((dir, false), &after, limit),
                 Fetch::BackLinks { ino, after, limit } => self.unpin_page((ino, true), &after, limit),
-                Fetch::Fill(_) => {}
+                Fetch::Fill(_) | Fetch::Derived(_) => {}
             }
         }
     }

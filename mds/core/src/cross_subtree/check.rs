@@ -61,6 +61,11 @@ fn check_prepare(view: &mut View<'_>, op: &PrepareOp) -> OpResult<Option<Prepare
         check_links(view, change)?;
     }
     prepared.links.extend(op.links.iter().cloned());
+    // R127: a clone stores all that is going to change.
+    if let Some(insertion) = &prepared.insertion {
+        view.check_names_changeable(Ino(insertion.dir))?;
+    }
+    prepared.links.iter().try_for_each(|link| view.check_changeable(Ino(link.ino)))?;
     Ok(Some(prepared))
 }
 
@@ -193,6 +198,7 @@ fn check_exchange(
             (prepared.inode, prepared.unsettled) = prepare_inode_transfer(view, other.ino, &swapped)?;
             (removal.moves_inode, removal.to_dir, removal.to_name) = (true, to_dir.0, to_name.clone());
             removal.size = crate::inode::counted_size(&swapped);
+            removal.shared_size = crate::inode::shared_size(&swapped);
         }
         DentryTarget::Link => {
             prepared.unsettled = unsettled_batches(view, other.ino);

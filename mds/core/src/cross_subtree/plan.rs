@@ -16,7 +16,9 @@ use super::types::{
     name_and_slash,
 };
 use crate::data::check_unblocked;
-use crate::inode::{Dentry, Inode, attr, counted_size, encode, is_dir, is_file, is_primary, kind_of, touch};
+use crate::inode::{
+    Dentry, Inode, attr, counted_size, encode, is_dir, is_file, is_primary, kind_of, shared_size, touch,
+};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::ops::link::with_first_name;
 use crate::permission::{Credentials, WRITE};
@@ -181,6 +183,7 @@ fn plan_source(
             for removal in &mut op.removals {
                 removal.moves_inode = true;
                 removal.size = counted_size(moved);
+                removal.shared_size = shared_size(moved);
             }
         }
         DentryTarget::Link => {
@@ -337,6 +340,7 @@ pub(crate) fn move_to_other_link(
         moves_inode: true,
         keeps_name: true,
         size: counted_size(inode),
+        shared_size: shared_size(inode),
         ..NameRemoval::default()
     };
     let insertion = NameInsertion { inode: record, name_exists: true, ..insertion(dentry, dir, &name) };

@@ -1,12 +1,12 @@
 //! Directories whose leases concern an operation (R28).
 
 use pando_proto::Ino;
-use pando_proto::mds::InodeRecord;
+use pando_proto::mds::{DerivedRange, InodeRecord};
 use smallvec::SmallVec;
 
 use crate::Namespace;
 use crate::api::{Change, Outcome};
-use crate::inode::is_dir;
+use crate::inode::{is_dir, range_of};
 
 /// Returns the directory whose lease covers an inode. No lease covers an inode without a name.
 pub fn covering_dir(ino: Ino, inode: &InodeRecord) -> Option<Ino> {
@@ -20,6 +20,8 @@ pub struct Access {
     pub read: SmallVec<[Ino; 8]>,
     /// The operation changes records that the leases on these directories cover.
     pub changed: SmallVec<[Ino; 8]>,
+    /// The operation drops the directories with these numbers, which a clone has derived (R127).
+    pub discarded: Option<DerivedRange>,
 }
 
 impl Change {
@@ -48,6 +50,7 @@ impl Namespace {
     /// Returns the access of the operation that ran last, and had this outcome.
     pub fn access(&self, outcome: &Outcome) -> Access {
         let mut changed = SmallVec::new();
+        let mut discarded = None;
         match outcome {
             Outcome::Done(done) => {
                 let inodes = done.change.iter().flat_map(|change| &change.memory.inodes);
@@ -55,6 +58,9 @@ impl Namespace {
                 for staged in inodes.filter(|staged| !staged.is_new_dir) {
                     changed.extend(self.cached_cover(staged.ino));
                     changed.extend(staged.inode.as_ref().and_then(|inode| covering_dir(staged.ino, inode)));
+                    if staged.inode.as_deref().and_then(range_of).is_none() {
+                        discarded = discarded.or(self.cache.peek_inode(staged.ino).and_then(range_of));
+                    }
                 }
                 changed.dedup();
             }
@@ -68,13 +74,13 @@ impl Namespace {
             | Outcome::NeedRoutes(_)
             | Outcome::NeedMerge(_) => {}
         }
-        Access { read: self.dirs_read.clone(), changed }
+        Access { read: self.dirs_read.clone(), changed, discarded }
     }
 
     /// Returns the access of the transaction that was planned or checked last. Its records are computed only after the
     /// decision (R18), so everything that it has read counts as changed.
     pub fn transaction_access(&self) -> Access {
-        Access { read: SmallVec::new(), changed: self.dirs_read.clone() }
+        Access { changed: self.dirs_read.clone(), ..Access::default() }
     }
 
     /// Returns true if the result of the last operation depends on an inode that has a name.

@@ -42,7 +42,7 @@ pub fn acquire_for(fetch: &Fetch) -> Option<Acquire> {
         Fetch::Record(Key::Dentry(dir, name)) => (dir, WantedRecords::Name, name),
         Fetch::Dentries { dir, after, .. } => (dir, WantedRecords::Names, after),
         Fetch::BackLinks { ino, after, .. } => (ino, WantedRecords::Links, after),
-        Fetch::Record(_) | Fetch::Fill(_) => return None,
+        Fetch::Record(_) | Fetch::Fill(_) | Fetch::Derived(_) => return None,
     };
     Some(Acquire { ino: ino.0, wanted: wanted.into(), name, ..Acquire::default() })
 }

@@ -16,7 +16,7 @@ use crate::ops::create::spread_levels;
 use crate::records::Key;
 use crate::repair::lost_bytes;
 use crate::repair::lost_parts::check_whole;
-use crate::view::{SMALL_DIRECTORY, View};
+use crate::view::{SMALL_DIRECTORY, View, as_leased};
 
 /// A grant takes the inodes of directory entries until their records have so many bytes.
 const MAX_INODE_BYTES: usize = 256 << 10;
@@ -62,8 +62,14 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
     if view.ctx.is_old_client && (has_acl(&inode) || has_acl(&*view.inode(dir)?)) {
         return Err(Errno::EOPNOTSUPP.into());
     }
-    // R106: a fill changes the directory without a recall, and an old session would take shared objects for holes.
-    view.check_filled(ino, &inode)?;
+    // R106: a fill recalls no lease. So it comes first, unless it will store just what the session gets now (R127).
+    if request.exclusive {
+        view.check_stored(ino, &inode)?;
+        view.check_filled(ino, &inode)?;
+    } else {
+        view.check_readable(ino, &inode)?;
+    }
+    // An old session would take shared objects for holes.
     if view.ctx.is_old_client && shared_objects(&inode).is_some() {
         return Err(Errno::EOPNOTSUPP.into());
     }
@@ -77,7 +83,7 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
     let (inline_limit, spread_levels) = (view.inline_limit(dir)?, spread_levels(view, dir)?);
     let mut grant = Grant {
         lease: Some(DirectoryLease { dir: dir.0, exclusive: request.exclusive, inline_limit, spread_levels }),
-        inodes: vec![LeasedInode { ino: ino.0, record: encode(&*inode) }],
+        inodes: vec![LeasedInode { ino: ino.0, record: encode(&*as_leased(&inode)) }],
         ..Grant::default()
     };
     let wanted = add_wanted(view, request, &inode, &mut grant);
@@ -204,7 +210,7 @@ fn add_inodes(view: &mut View<'_>, dir: Ino, files: impl Iterator<Item = Ino>, g
             if is_unknown || lost_bytes(&inode).is_some() {
                 continue;
             }
-            let record = encode(&*inode);
+            let record = encode(&*as_leased(&inode));
             bytes += record.len();
             grant.inodes.push(LeasedInode { ino: ino.0, record });
         } else if !view.is_only_subtree() {

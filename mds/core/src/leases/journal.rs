@@ -13,6 +13,7 @@ use crate::api::BatchId;
 use crate::cache::Cache;
 use crate::cache_delta::CacheDelta;
 use crate::inode::{Dentry, Inode, encode, encode_dentry, is_dir};
+use crate::view::as_leased;
 
 /// Memory of the changes of one directory, which all fit into one grant. Older changes are dropped.
 const MAX_DIRECTORY_BYTES: usize = 1 << 20;
@@ -119,7 +120,7 @@ impl Journals {
         }
         missed.files = files.into_iter().collect();
         let Some((inode, batch)) = &journal.inode else { return Some((missed, None)) };
-        missed.inode = encode(&**inode);
+        missed.inode = encode(&*as_leased(inode));
         Some((missed, Some(*batch)))
     }
 

@@ -209,6 +209,10 @@ impl LeaseTable {
         for &dir in &access.changed {
             conflicts.extend(self.on(dir).map(|(holder, _)| Conflict { dir, holder, keeps_shared: false }));
         }
+        if let Some(range) = access.discarded {
+            let below = self.leases.range((Ino(range.first), ClientId(0))..(Ino(range.end()), ClientId(0)));
+            conflicts.extend(below.map(|(&(dir, holder), _)| Conflict { dir, holder, keeps_shared: false }));
+        }
         for &dir in access.read.iter().filter(|dir| !access.changed.contains(dir)) {
             let exclusive = self.on(dir).next().filter(|(_, lease)| lease.is_exclusive);
             conflicts.extend(exclusive.map(|(holder, _)| Conflict { dir, holder, keeps_shared: true }));

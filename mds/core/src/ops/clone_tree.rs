@@ -75,13 +75,16 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloneTreeRequest) -> OpResult<C
 }
 
 /// Returns true if a user may drop the entries that a cloned directory has not copied yet. Nobody checks the permissions
-/// below, so that is only for the user who has made the clone. A trash would have to keep the entries.
+/// below, so that is only for the user who has made the clone. A trash would have to keep the entries, and an open
+/// file would have to become an orphan.
 pub(super) fn may_discard(view: &View<'_>, who: Credentials<'_>, dir: &Inode) -> bool {
     let taker = dir.origin.as_ref().and_then(|origin| origin.takers.last()?.caller.as_ref());
-    (who.is_root() || taker.is_some_and(|taker| taker.uid == who.uid)) && retention(view).is_none()
+    (who.is_root() || taker.is_some_and(|taker| taker.uid == who.uid))
+        && retention(view).is_none()
+        && !view.ns.may_have_open_below(dir)
 }
 
-/// Gives a file its own copy of a shared content, and keeps its attributes. Or lets a directory give up its origin.
+/// Gives a file its own copy of a shared content, and keeps its attributes. A directory is filled, or gives up its origin.
 pub(crate) fn unshare(view: &mut View<'_>, request: &UnshareRequest) -> OpResult<UnshareResponse> {
     let who = Credentials::new(request.caller.as_ref());
     let (ino, inode) = find(view, who, request.target.as_ref(), false)?;
@@ -94,6 +97,8 @@ pub(crate) fn unshare(view: &mut View<'_>, request: &UnshareRequest) -> OpResult
         view.put_inode(ino, Arc::new(dir));
         return Ok(UnshareResponse { has_discarded: true });
     }
+    view.check_stored(ino, &inode)?;
+    view.check_filled(ino, &inode)?;
     if !is_file(&inode) || inode.origin.is_none() {
         return Ok(UnshareResponse::default());
     }

@@ -33,5 +33,5 @@ pub(crate) fn change(view: &mut View<'_>, request: &ChangeSnapshotRequest) -> Op
         let text = "only the owner of a directory makes and removes its snapshots: ask the owner for one";
         return Err(Error::explained(Errno::EPERM, text.to_owned()).into());
     }
-    Ok(ChangeSnapshotResponse { ino: ino.0, created: None })
+    Ok(ChangeSnapshotResponse { ino: ino.0, ..ChangeSnapshotResponse::default() })
 }

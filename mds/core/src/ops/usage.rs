@@ -23,6 +23,8 @@ pub(crate) fn run(view: &mut View<'_>, request: &GetUsageRequest) -> OpResult<Ge
             return Err(Errno::ENOTDIR.into());
         }
         who.check(&inode, READ | EXECUTE)?;
+        // Only a stored directory has a record of its usage.
+        view.check_stored(ino, &inode)?;
     }
     Ok(GetUsageResponse { ino: ino.0, ..GetUsageResponse::default() })
 }

@@ -1,6 +1,7 @@
 //! The fill of a cloned directory: its entries become inodes, slice by slice (R106).
 //!
-//! No operation uses a directory before its last slice, and no session has a lease on it. So a slice needs no recall.
+//! No slice needs a recall. Without an index, no operation uses a directory before its last slice, and no session has a
+//! lease on it. With an index, the first slice only takes a range, and the later ones store what readers have seen (R127).
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::mds::{InodeRecord, OperationResult, Origin, StatResponse};
+use pando_proto::mds::{DerivedRange, InodeRecord, OperationResult, Origin, StatResponse};
 use pando_proto::snapshots::number_below;
 use pando_proto::{Ino, ShardId};
 
@@ -31,6 +32,32 @@ pub struct Filling {
     pub entries: Vec<NewEntry>,
     /// The last name that was read, if the origin has more.
     pub next: Option<Bytes>,
+    /// The source of the entries.
+    pub kind: FillKind,
+}
+
+/// The kinds of slices.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FillKind {
+    /// The entries come from the snapshot, and get new numbers.
+    #[default]
+    Copied,
+    /// The slice has no entries. The directory takes a range for all that its index has.
+    Range {
+        /// The loss number of the index.
+        loss_number: u64,
+        /// The size of the range.
+        descendants: u64,
+        /// The entries of the directory.
+        entries: u64,
+        /// The directories among them.
+        directories: u32,
+    },
+    /// The entries come from the index, and keep their numbers.
+    Derived {
+        /// The number of the first entry.
+        first: Ino,
+    },
 }
 
 /// An inode of a slice.
@@ -43,6 +70,15 @@ pub struct NewEntry {
 }
 
 impl Filling {
+    /// Returns the count of consecutive inode numbers that the slice takes.
+    pub fn new_inos(&self) -> u64 {
+        match self.kind {
+            FillKind::Copied => self.entries.len() as u64,
+            FillKind::Range { descendants, .. } => descendants,
+            FillKind::Derived { .. } => 0,
+        }
+    }
+
     /// Adds all entries of the directory at this position, which then needs its origin no more.
     pub(super) fn add_entries(&mut self, parent: usize, entries: Vec<InodeRecord>) {
         let dir = &mut self.entries[parent].inode;
@@ -70,7 +106,7 @@ impl Namespace {
         let mut view = View::new(self, ctx);
         let reply = OperationResult { result: Some(Reply::Stat(StatResponse::default())) };
         let step = fill(&mut view, filling).map(|()| reply);
-        view.finish(step, &Bytes::new())
+        view.finish_unchecked(step, &Bytes::new())
     }
 }
 
@@ -79,8 +115,29 @@ fn fill(view: &mut View<'_>, filling: &Filling) -> OpResult<()> {
     let Some(dir) = view.try_inode(filling.dir)?.filter(|dir| unfilled(dir) == Some(&filling.origin)) else {
         return Ok(());
     };
-    let inos = take_inos(view, view.ns.shard_of_fill(filling.dir), filling.entries.len() as u64)?;
+    view.check_stored(filling.dir, &dir)?;
+    let shard = view.ns.shard_of_fill(filling.dir);
+    let count = filling.entries.len() as u64;
     let mut origin = filling.origin.clone();
+    let inos = match (filling.kind, view.ns.valid_range(&dir)) {
+        (FillKind::Range { loss_number, descendants, entries, directories }, None)
+            if loss_number == view.ns.config.last_loss =>
+        {
+            let first = take_inos(view, shard, descendants)?.start;
+            origin.range = Some(DerivedRange { first, count: descendants, loss_number });
+            let origin = Some(Box::new(origin));
+            let dir = Inode { origin, entries, nlink: 2 + directories, version: dir.version + 1, ..(*dir).clone() };
+            view.put_inode(filling.dir, Arc::new(dir));
+            return Ok(());
+        }
+        (FillKind::Copied, None) => {
+            origin.range = None;
+            take_inos(view, shard, count)?
+        }
+        (FillKind::Derived { first }, Some(_)) => first.0..first.0 + count,
+        // The reader and the subtree had maps from before and after a loss. The waiting jobs ask again.
+        _ => return Ok(()),
+    };
     let mut snapshots = BTreeSet::new();
     let mut unfilled_inos = Vec::with_capacity(filling.entries.len());
     for (NewEntry { parent, inode }, ino) in filling.entries.iter().zip(inos.clone()) {
@@ -90,13 +147,9 @@ fn fill(view: &mut View<'_>, filling: &Filling) -> OpResult<()> {
         }
         snapshots.extend(inode.origin.as_ref().map(|origin| origin.snapshot));
         let above = parent.map_or_else(|| lasting_ino(filling.dir, &dir), |at| unfilled_inos[at]);
-        let unfilled_ino = number_below(above, &inode.name);
-        unfilled_inos.push(unfilled_ino);
-        let parent = parent.map_or(filling.dir.0, |at| inos.start + at as u64);
-        let mut entry = Inode { parent, unfilled_ino: unfilled_ino.0, ..inode.clone() };
-        if let Some(shared) = &mut entry.origin {
-            shared.clone = origin.clone;
-        }
+        let parent = parent.map_or(filling.dir, |at| Ino(inos.start + at as u64));
+        let entry = entry_in(parent, above, &origin, inode.clone());
+        unfilled_inos.push(Ino(entry.unfilled_ino));
         view.put_new_entry(Ino(ino), entry);
     }
     for snapshot in snapshots {
@@ -107,9 +160,22 @@ fn fill(view: &mut View<'_>, filling: &Filling) -> OpResult<()> {
         Some(after) => dir.origin = Some(Box::new(Origin { after: after.clone(), ..origin })),
         None => dir = without_origin(dir, &origin),
     }
-    dir.version += 1;
+    // The copies under leases keep the version that they have got.
+    if filling.kind == FillKind::Copied {
+        dir.version += 1;
+    }
     view.put_inode(filling.dir, Arc::new(dir));
     Ok(())
+}
+
+/// Makes an inode an entry of a directory in the clone that has this origin.
+pub(super) fn entry_in(dir: Ino, lasting_ino_of_dir: Ino, origin: &Origin, mut inode: Inode) -> Inode {
+    inode.parent = dir.0;
+    inode.unfilled_ino = number_below(lasting_ino_of_dir, &inode.name).0;
+    if let Some(shared) = &mut inode.origin {
+        shared.clone = origin.clone;
+    }
+    inode
 }
 
 /// Returns a directory with only the entries that it has got from its origin.

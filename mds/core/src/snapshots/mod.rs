@@ -5,6 +5,7 @@
 //! | this one | the records that are due, and the writers of their objects |
 //! | `copies` | the inode that a clone gets for an inode of a snapshot |
 //! | `fill` | the entries of a cloned directory, slice by slice |
+//! | `index` | the index of a snapshot, from which clones derive their entries |
 //! | `numbers` | the inode numbers below `.snapshots`, and the way back to the inodes |
 //! | `places` | the present place of an inode, and the right that follows from it |
 //! | `reads` | the reads of an operation below `.snapshots`, of the source of a clone, and of a lent content |
@@ -17,6 +18,7 @@
 
 mod copies;
 mod fill;
+mod index;
 mod numbers;
 mod places;
 mod reads;
@@ -38,11 +40,15 @@ use pando_proto::{ClientId, Errno, Error, Ino, SubtreeId};
 
 pub use self::copies::{FurtherName, copy_for, sharing, stand_in_for_names};
 pub(crate) use self::fill::without_origin;
-pub use self::fill::{Filling, NewEntry};
+pub use self::fill::{FillKind, Filling, NewEntry};
+pub use self::index::{
+    DERIVED_STAMP, DerivedNames, IndexCache, IndexedDir, Indexer, NamesRead, derive_inodes, is_indexed,
+};
 pub use self::numbers::{BY_NUMBER, shown_number};
 pub(crate) use self::places::Places;
-pub use self::reads::{PathRead, SourceRead, read_lent};
+pub use self::reads::{PathRead, SourceRead, origin_of_top, read_lent};
 pub use self::shown::ShownCache;
+pub(crate) use self::shown::lasting_ino;
 pub use self::slice::{MAX_SLICE_INODES, SliceRead};
 use crate::Namespace;
 use crate::api::{Change, Write};

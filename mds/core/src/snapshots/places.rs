@@ -23,6 +23,11 @@ pub(crate) struct Place {
     pub subtree: SubtreeId,
 }
 
+/// Returns true if the credential of a user who has made a clone could not read everything.
+pub(super) fn is_limited(taker: &Taker) -> bool {
+    !taker.readable_roots.is_empty() && !taker.readable_roots.contains(&Ino::ROOT.0)
+}
+
 /// A finder of places in the subtrees of one map.
 #[derive(Debug)]
 pub(crate) struct Places<'a> {
@@ -79,9 +84,8 @@ impl<'a> Places<'a> {
         name: FurtherName,
         takers: &[Taker],
     ) -> OpResult<bool> {
-        for Taker { readable_roots: roots, .. } in takers {
-            let is_limited = !roots.is_empty() && !roots.contains(&Ino::ROOT.0);
-            if is_limited && !self.allow(excerpt, name, |place| place.inos.iter().any(|dir| roots.contains(&dir.0)))? {
+        for Taker { readable_roots: roots, .. } in takers.iter().filter(|taker| is_limited(taker)) {
+            if !self.allow(excerpt, name, |place| place.inos.iter().any(|dir| roots.contains(&dir.0)))? {
                 return Ok(false);
             }
         }
@@ -89,7 +93,11 @@ impl<'a> Places<'a> {
     }
 
     /// Returns true if the snapshot has the primary name too. Its directory may have been moved out since.
-    fn was_inside(&self, excerpt: &mut Excerpt, FurtherName { snapshot, primary_dir }: FurtherName) -> OpResult<bool> {
+    pub(super) fn was_inside(
+        &self,
+        excerpt: &mut Excerpt,
+        FurtherName { snapshot, primary_dir }: FurtherName,
+    ) -> OpResult<bool> {
         let Some(top) = self.map.snapshots.as_ref().and_then(|all| all.by_number.get(&snapshot)) else {
             return Err(Error::new(Reason::Unavailable, "this rank does not know the snapshot yet").into());
         };

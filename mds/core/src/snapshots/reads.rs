@@ -8,11 +8,13 @@ use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::mds::{BorrowRequest, Caller, CloneTreeRequest, InodeRecord, Operation, VersionRecord};
+use pando_proto::mds::{BorrowRequest, Caller, CloneTreeRequest, InodeRecord, Operation, Origin, VersionRecord};
+use pando_proto::mon::Snapshot;
 use pando_proto::snapshots::{DIRECTORY, number_in};
 use pando_proto::{ClientId, Epoch, Errno, Error, Ino, Reason, SubtreeId};
 
 use super::numbers::{number_in_path, path_of_number, unknown_number};
+use super::records::AtSnapshot;
 use super::tree::{Request, SnapshotTree};
 use super::{read_only, removed, sharing};
 use crate::Namespace;
@@ -152,6 +154,16 @@ impl SourceRead {
         let who = Credentials::new(self.caller.as_ref());
         for_shell(read_tree(&mut request, context, &dir, |tree| Ok(find(tree, who, None, false)?.1)))
     }
+}
+
+/// Returns the origin that a clone of a whole snapshot gets, unless that is empty. `None` if records are missing.
+///
+/// # Errors
+/// A record cannot be read.
+pub fn origin_of_top(excerpt: &mut Excerpt, snapshot: &Snapshot) -> Result<Option<Option<Box<Origin>>>, Error> {
+    let root = Ino(snapshot.root);
+    let inode = for_shell(AtSnapshot(snapshot.number).inode(excerpt, root))?;
+    Ok(inode.map(|inode| sharing(snapshot.number, root, Arc::unwrap_or_clone(inode)).origin))
 }
 
 /// Returns a content that was lent to a session, and the epoch of that time (R109). `None` if records are missing.

@@ -60,7 +60,7 @@ pub(super) struct Shown {
 }
 
 /// Returns the number that an inode has in all snapshots. An entry of a clone keeps the one from before its fill.
-pub(super) fn lasting_ino(ino: Ino, inode: &InodeRecord) -> Ino {
+pub(crate) fn lasting_ino(ino: Ino, inode: &InodeRecord) -> Ino {
     if inode.unfilled_ino == 0 { ino } else { Ino(inode.unfilled_ino) }
 }
 

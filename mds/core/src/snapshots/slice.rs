@@ -3,13 +3,16 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, Feature};
 use pando_proto::mds::Origin;
 use pando_proto::{Error, Ino};
 use prost::Message as _;
 
+use super::index::{DerivedDir, IndexRead, admits};
 use super::records::{AtSnapshot, Entry};
-use super::{Filling, FurtherName, NewEntry, Places, copy_for, sharing, stand_in_for_names};
+use super::{
+    FillKind, Filling, FurtherName, IndexCache, IndexedDir, NewEntry, Places, copy_for, sharing, stand_in_for_names,
+};
 use crate::excerpt::{Excerpt, collect_all, for_shell};
 use crate::inode::{Inode, unfilled};
 use crate::interrupt::OpResult;
@@ -39,7 +42,7 @@ pub struct SliceRead {
 impl SliceRead {
     /// Begins the next slice of a directory with this origin.
     pub fn new(dir: Ino, origin: Origin, max_inodes: usize) -> Self {
-        let filling = Filling { dir, origin, entries: Vec::new(), next: None };
+        let filling = Filling { dir, origin, ..Filling::default() };
         Self { filling, max_inodes, levels: 0, last_level: 0..0, bytes: 0 }
     }
 
@@ -47,8 +50,47 @@ impl SliceRead {
     ///
     /// # Errors
     /// A record cannot be read.
-    pub fn run(&mut self, excerpt: &mut Excerpt, map: &ClusterMap) -> Result<Option<Filling>, Error> {
-        for_shell(self.read_levels(excerpt, &mut Places::new(map)))
+    pub fn run(
+        &mut self,
+        excerpt: &mut Excerpt,
+        map: &ClusterMap,
+        cache: &mut IndexCache,
+    ) -> Result<Option<Filling>, Error> {
+        let mut read = || {
+            if self.levels == 0 && self.use_index(&mut IndexRead { excerpt, cache }, map)? {
+                return Ok(std::mem::take(&mut self.filling));
+            }
+            self.read_levels(excerpt, &mut Places::new(map))
+        };
+        for_shell(read())
+    }
+
+    /// Completes the slice from an index, if the directory can use one (R127).
+    fn use_index(&mut self, index: &mut IndexRead<'_>, map: &ClusterMap) -> OpResult<bool> {
+        let Filling { dir, origin, entries, next, kind } = &mut self.filling;
+        let loss_number = map.last_loss();
+        // The fill sets the lasting numbers itself.
+        if origin.range.is_some_and(|range| range.loss_number == loss_number)
+            && let Some(derived) = DerivedDir::new(*dir, *dir, origin)
+        {
+            let (found, is_last) = derived.entries(index, &origin.after, self.max_inodes)?;
+            *kind = FillKind::Derived { first: found.first().map_or(Ino(0), |(ino, _)| *ino) };
+            *next = found.last().filter(|_| !is_last).map(|(_, inode)| inode.name.clone());
+            entries.extend(found.into_iter().map(|(_, inode)| NewEntry { parent: None, inode }));
+            return Ok(true);
+        }
+        if origin.range.is_some() || !origin.after.is_empty() || !map.supports(Feature::Indexes) {
+            return Ok(false);
+        }
+        let head = index.head(IndexedDir::of(origin, loss_number))?;
+        let Some(head) = head.filter(|head| admits(head, &origin.takers)) else { return Ok(false) };
+        *kind = FillKind::Range {
+            loss_number,
+            descendants: head.descendants,
+            entries: head.entries,
+            directories: head.directories,
+        };
+        Ok(true)
     }
 
     fn read_levels(&mut self, excerpt: &mut Excerpt, places: &mut Places<'_>) -> OpResult<Filling> {
@@ -65,7 +107,7 @@ impl SliceRead {
     }
 
     fn read_first_level(&mut self, excerpt: &mut Excerpt, places: &mut Places<'_>) -> OpResult<()> {
-        let (copies, next) = read_copies(excerpt, places, &self.filling.origin, self.max_inodes)?;
+        let (copies, next) = read_allowed(excerpt, places, &self.filling.origin, self.max_inodes)?;
         self.filling.next = next;
         for inode in copies {
             if self.bytes > MAX_BYTES {
@@ -89,7 +131,7 @@ impl SliceRead {
             {
                 room -= dir.entries;
                 // With room for one more entry, the page shows that it is the last one.
-                pages.push(read_copies(excerpt, places, origin, dir.entries as usize + 1).map(|page| (at, page)));
+                pages.push(read_allowed(excerpt, places, origin, dir.entries as usize + 1).map(|page| (at, page)));
             }
         }
         for (parent, (copies, next)) in collect_all(pages)? {
@@ -103,12 +145,23 @@ impl SliceRead {
     }
 }
 
-/// Returns the inodes for up to `limit` entries of an origin, and the name after which further ones begin.
-fn read_copies(
+/// Does as [`read_copies`], without the further names that a taker may not read (R122).
+fn read_allowed(
     excerpt: &mut Excerpt,
     places: &mut Places<'_>,
     origin: &Origin,
     limit: usize,
+) -> OpResult<(Vec<Inode>, Option<Bytes>)> {
+    read_copies(excerpt, origin, limit, |excerpt, name| places.allow_takers(excerpt, name, &origin.takers))
+}
+
+/// Returns the inodes for up to `limit` entries of an origin, and the name after which further ones begin. `is_kept`
+/// decides about each file whose primary name is in another directory.
+pub(super) fn read_copies(
+    excerpt: &mut Excerpt,
+    origin: &Origin,
+    limit: usize,
+    mut is_kept: impl FnMut(&mut Excerpt, FurtherName) -> OpResult<bool>,
 ) -> OpResult<(Vec<Inode>, Option<Bytes>)> {
     let (entries, next) = AtSnapshot(origin.snapshot).entries(excerpt, Ino(origin.ino), &origin.after, limit)?;
     // R115: an empty directory is no origin. So this one has lost its names, and its clone must not look empty.
@@ -119,7 +172,7 @@ fn read_copies(
     }
     let copy = |(name, ino, inode): Entry| {
         if let Some(further) = FurtherName::of(origin, &inode)
-            && !places.allow_takers(excerpt, further, &origin.takers)?
+            && !is_kept(excerpt, further)?
         {
             return Ok(None);
         }

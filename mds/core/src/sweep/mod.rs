@@ -13,12 +13,14 @@
 //! | `probe` | [`Probe`]: the further records that a decision needs |
 //! | `pins`, `census` | the snapshots and lent contents that clones still need |
 //! | `versions` | the versions that nobody reads, and their contents |
+//! | `indexes` | [`IndexSweep`]: the indexes that have ended |
 //! | `holdings` | the space that snapshots hold |
 //! | `schedules` | [`Schedules`]: the snapshots that are due, and those that have expired |
 
 mod ages;
 mod census;
 mod holdings;
+mod indexes;
 mod pins;
 mod probe;
 mod progress;
@@ -39,6 +41,7 @@ use pando_proto::osd::{Record, ThinRequest};
 use pando_proto::{Ino, ShardId};
 
 pub use self::holdings::{Holdings, UnnamedKeeper};
+pub use self::indexes::IndexSweep;
 pub use self::probe::Probe;
 pub use self::progress::Progress;
 pub use self::schedules::{Schedules, expired_snapshots, scheduled_snapshot};
@@ -88,7 +91,7 @@ pub struct Thinning {
 }
 
 impl Batch {
-    fn new(shard: ShardId) -> Self {
+    pub(crate) fn new(shard: ShardId) -> Self {
         Self { shard, puts: Vec::new(), deletes: Vec::new() }
     }
 }

@@ -11,7 +11,7 @@ use crate::api::BatchId;
 use crate::cache::Cache;
 use crate::cache::names::State;
 use crate::cache_delta::CacheDelta;
-use crate::inode::{Dentry, Inode, counted_size, is_dir};
+use crate::inode::{Dentry, Inode, counted_size, is_dir, shared_size, unfilled};
 
 /// The change of one directory.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,6 +56,7 @@ impl Changes {
             dir: dir.0,
             bytes: own.bytes,
             files: own.files,
+            shared_bytes: own.shared_bytes,
             is_new: *is_new,
         };
         let names = self.names.iter().map(|(dir, name)| ChangedName { dir: dir.0, name: name.clone() });
@@ -65,8 +66,8 @@ impl Changes {
 
 impl From<UsageChangesRecord> for Changes {
     fn from(record: UsageChangesRecord) -> Self {
-        let difference = |DirectoryChange { dir, bytes, files, is_new }| {
-            (Ino(dir), Difference { own: Totals { bytes, files, ..Totals::default() }, is_new })
+        let difference = |DirectoryChange { dir, bytes, files, is_new, shared_bytes }| {
+            (Ino(dir), Difference { own: Totals { bytes, files, shared_bytes, ..Totals::default() }, is_new })
         };
         Self {
             dirs: record.directories.into_iter().map(difference).collect(),
@@ -78,6 +79,11 @@ impl From<UsageChangesRecord> for Changes {
 /// Returns the place of a file that counts: the directory and the primary name.
 fn place_of(inode: &Inode) -> Option<(Ino, &Bytes)> {
     (!is_dir(inode) && !inode.dead).then_some((Ino(inode.parent), &inode.name))
+}
+
+/// Returns what a file adds to its directory.
+pub(super) fn totals_of(file: &Inode) -> Totals {
+    Totals::of_file(counted_size(file), shared_size(file))
 }
 
 /// Returns true if a name may have led to a directory before a change.
@@ -98,26 +104,33 @@ impl Ledger {
         }
         let none = Totals::default();
         for removal in &change.departed {
-            self.add_file(batch, (Ino(removal.dir), &removal.name), none - Totals::of_file(removal.size));
+            self.add_file(
+                batch,
+                (Ino(removal.dir), &removal.name),
+                none - Totals::of_file(removal.size, removal.shared_size),
+            );
         }
         for staged in change.inodes.iter().filter(|staged| change.departed.iter().all(|it| it.ino != staged.ino.0)) {
-            let before = cache.peek_inode(staged.ino).filter(|_| !change.arrived.contains(&staged.ino));
+            let before = cache.peek_stored(staged.ino).filter(|_| !change.arrived.contains(&staged.ino));
             let after = staged.inode.as_deref();
-            if staged.is_new_dir || before.is_some_and(is_dir) && after.is_none_or(|inode| inode.dead) {
+            // The step sets the totals of an origin whenever it stores the record of the directory.
+            let changes_origin = before.and_then(unfilled).is_some();
+            if staged.is_new_dir || changes_origin || before.is_some_and(is_dir) && after.is_none_or(|inode| inode.dead)
+            {
                 self.note(batch, |changes| {
                     changes.add(staged.ino, Difference { own: none, is_new: staged.is_new_dir })
                 });
             }
             let [before, after] =
-                [before, after].map(|inode| inode.and_then(|it| Some((place_of(it)?, counted_size(it)))));
+                [before, after].map(|inode| inode.and_then(|it| Some((place_of(it)?, totals_of(it)))));
             if before == after {
                 continue;
             }
-            if let Some((place, size)) = before {
-                self.add_file(batch, place, none - Totals::of_file(size));
+            if let Some((place, totals)) = before {
+                self.add_file(batch, place, none - totals);
             }
-            if let Some((place, size)) = after {
-                self.add_file(batch, place, Totals::of_file(size));
+            if let Some((place, totals)) = after {
+                self.add_file(batch, place, totals);
             }
         }
         for (dir, name, dentry) in &change.names {

@@ -25,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use pando_proto::mds::{Totals, Usage, UsageChangesRecord};
+use pando_proto::mon::WantedIndex;
 use pando_proto::osd::Record;
 use pando_proto::{Epoch, Ino};
 use rustc_hash::FxHashMap;
@@ -59,6 +60,15 @@ pub struct Border {
     pub unnamed_bytes: u64,
 }
 
+/// The highest snapshot whose index is not complete, or 0.
+#[derive(Clone, Copy, Debug, Default)]
+struct AwaitedIndexes {
+    /// The value in the present map.
+    now: u32,
+    /// The highest value since the last step. The present one may have read a head just before that was stored.
+    in_step: u32,
+}
+
 /// The counting of one subtree in one epoch.
 #[derive(Debug, Default)]
 pub struct Ledger {
@@ -79,6 +89,8 @@ pub struct Ledger {
     /// The names of those roots whose totals have changed since the last step.
     changed_borders: BTreeSet<(Ino, Bytes)>,
     walk: Walk,
+    /// The indexes that unfilled directories may wait for.
+    awaited_indexes: AwaitedIndexes,
     /// The totals of the subtree's root after the last step.
     root: Option<Totals>,
     /// The open files without a name in the child subtrees (R119).
@@ -105,13 +117,33 @@ impl Ledger {
             return false;
         }
         // The records `c/` still have to be deleted, and a running step relies on the loaded records.
-        let Self { unsettled, ready, loaded, .. } = std::mem::take(self);
+        let Self { unsettled, ready, loaded, awaited_indexes, .. } = std::mem::take(self);
         let unsettled =
             unsettled.into_iter().filter_map(|(batch, (key, _))| Some((batch, (Some(key?), Changes::default()))));
         let ready = ready.into_iter().map(|(key, _)| (key, Changes::default()));
-        *self =
-            Self { since: since.0, unsettled: unsettled.collect(), ready: ready.collect(), loaded, ..Self::default() };
+        *self = Self {
+            since: since.0,
+            unsettled: unsettled.collect(),
+            ready: ready.collect(),
+            loaded,
+            awaited_indexes,
+            ..Self::default()
+        };
         true
+    }
+
+    /// Takes the indexes that are not complete from the map.
+    pub fn set_wanted_indexes(&mut self, wanted: &[WantedIndex]) {
+        let now = wanted.iter().map(|index| index.snapshot).max().unwrap_or(0);
+        self.awaited_indexes = AwaitedIndexes { now, in_step: self.awaited_indexes.in_step.max(now) };
+    }
+
+    /// Forgets the heads that a step has read, because a missing one may come.
+    fn end_reads_of_indexes(&mut self) {
+        // All records are checked, so their order does not matter.
+        #[allow(clippy::disallowed_methods)]
+        self.loaded.retain(|key, _| !matches!(key, Key::Index(..)));
+        self.awaited_indexes.in_step = self.awaited_indexes.now;
     }
 
     /// Takes a record `c/` that a takeover has found.

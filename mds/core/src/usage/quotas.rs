@@ -11,6 +11,8 @@ use super::Room;
 use crate::Namespace;
 use crate::api::{Done, Outcome};
 use crate::cross_subtree::{CrossSubtreeOp, InsertMode};
+use crate::inode::unfilled;
+use crate::snapshots::MAX_SLICE_INODES;
 
 impl Namespace {
     /// Returns each quota in force with the room that it leaves, the nearest one first.
@@ -73,6 +75,14 @@ impl Namespace {
         let Some((id, _)) = self.quota_rooms(map).find(|(_, room)| !room.allows_fills()) else { return Ok(()) };
         let error = map.quota_error(id, Limit::Files);
         Err(Error { message: format!("{}. `pando rm -r` removes a clone without that room", error.message), ..error })
+    }
+
+    /// Returns true if the first slice of a directory could pass a limit for files. An index spares that slice (R127).
+    pub fn lacks_room_for_fill(&self, map: &ClusterMap, dir: Ino) -> bool {
+        let Some(inode) = self.cache.peek_inode(dir) else { return false };
+        let may_take_range = unfilled(inode).is_some_and(|origin| origin.after.is_empty() && origin.range.is_none());
+        let inodes = inode.entries.max(MAX_SLICE_INODES as u64);
+        may_take_range && self.quota_rooms(map).any(|(_, room)| !room.has_inodes(inodes))
     }
 
     /// Returns the reached limits of the root's own quota, if the map says something else.

@@ -63,6 +63,11 @@ impl Room {
         }
     }
 
+    /// Returns true if so many further inodes fit.
+    pub fn has_inodes(&self, count: u64) -> bool {
+        self.inodes >= count
+    }
+
     /// Returns the limits that leave no room.
     pub fn reached(&self) -> ReachedLimits {
         ReachedLimits {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_proto::mds::{ChildUsageRecord, FileKind, Totals, UsageRecord};
+use pando_proto::mds::{ChildUsageRecord, FileKind, IndexHead, Origin, Totals, UsageRecord};
 use pando_proto::{Error, Ino};
 use smallvec::SmallVec;
 
@@ -15,10 +15,11 @@ use super::changes::{Changes, Difference};
 use super::walk::Slice;
 use crate::Namespace;
 use crate::api::{BatchId, Context, Fetch, Reads, Write};
-use crate::inode::{Inode, encode};
+use crate::inode::{Inode, encode, unfilled};
 use crate::interrupt::{Interrupt, OpResult, corrupt};
 use crate::pipeline::redo::decode_record;
 use crate::records::Key;
+use crate::snapshots::IndexedDir;
 use crate::view::View;
 
 /// Differences that one step applies, and also names (R27).
@@ -96,6 +97,7 @@ impl Namespace {
             }
         }
         ledger.changed_borders.clear();
+        ledger.end_reads_of_indexes();
         ledger.stored_unnamed_bytes = ledger.unnamed_bytes;
         ledger.root = Some(root).filter(|_| ledger.is_counting());
         let has_more = open.len() > 0 || slice.has_progress || consumed > 0 && !ledger.ready.is_empty();
@@ -174,12 +176,28 @@ impl Step<'_> {
         Ok(UsageRecord::valid_since(self.read(Key::Usage(dir))?, self.view.ns.ledger.since))
     }
 
+    /// Returns the totals of the entries in an origin, as far as an index has them (R126).
+    fn totals_in(&mut self, origin: &Origin) -> OpResult<Totals> {
+        let head = self.read::<IndexHead>(IndexedDir::of(origin, self.view.ns.config.last_loss).head())?;
+        let Some(IndexHead { bytes, descendants, .. }) = head else {
+            // The index of a later snapshot also covers the unfilled clones in that snapshot.
+            let is_awaited = self.view.ns.ledger.awaited_indexes.in_step >= origin.snapshot;
+            return Ok(Totals { unindexed: is_awaited.into(), ..Totals::default() });
+        };
+        Ok(Totals {
+            shared_bytes: bytes.cast_signed(),
+            unfilled_inodes: descendants.cast_signed(),
+            ..Totals::default()
+        })
+    }
+
     /// Reads a directory with its record. `None` if the directory was removed.
     pub fn directory(&mut self, dir: Ino) -> OpResult<Option<(Arc<Inode>, UsageRecord)>> {
         // Both are fetched in one round.
         let record = self.record(dir);
-        let inode = self.view.try_inode(dir)?.filter(|inode| !inode.dead);
-        inode.map(|inode| Ok((inode, record?))).transpose()
+        let Some(inode) = self.view.try_inode(dir)?.filter(|inode| !inode.dead) else { return Ok(None) };
+        let in_origin = unfilled(&inode).map(|origin| self.totals_in(origin)).transpose()?;
+        Ok(Some((inode, UsageRecord { in_origin, ..record? })))
     }
 
     /// Stages the record of a directory, and passes its totals on to the parent.

@@ -145,7 +145,7 @@ impl Step<'_> {
 
     fn find_child(&mut self, dir: Ino, name: &Bytes, child: Ino, slice: &mut Slice) -> OpResult<()> {
         self.open.names.insert((dir, name.clone()));
-        if self.view.foreign_root(child).is_none() && self.record(child)?.totals().uncounted != 0 {
+        if self.view.foreign_root(child).is_none() && self.record(child)?.totals().needs_walk() {
             slice.found.push(child);
         }
         Ok(())
@@ -154,7 +154,7 @@ impl Step<'_> {
     /// Returns what a file adds under this name.
     fn file_totals(&mut self, dir: Ino, name: &Bytes, dentry: Dentry) -> OpResult<Totals> {
         match self.view.try_inode(dentry.ino)?.filter(|inode| is_primary(inode, dir, name)) {
-            Some(inode) => Ok(Totals::of_file(crate::inode::counted_size(&inode))),
+            Some(inode) => Ok(super::changes::totals_of(&inode)),
             None => {
                 // The file may belong to another subtree, whose owner can change it at any time.
                 self.view.foreign_inodes.push(dentry.ino);

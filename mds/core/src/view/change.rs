@@ -49,7 +49,7 @@ impl View<'_> {
         }
         let stamp = coverage.stamp;
         for staged in &mut memory.inodes {
-            let stored = self.ns.cache.peek_inode(staged.ino).filter(|_| !memory.arrived.contains(&staged.ino));
+            let stored = self.ns.cache.peek_stored(staged.ino).filter(|_| !memory.arrived.contains(&staged.ino));
             let mut generation = 0;
             if let Some((stored, readers)) =
                 stored.and_then(|stored| Some((stored, self.readers_of(staged.ino, stored)?)))
@@ -131,6 +131,7 @@ impl View<'_> {
     /// Takes the staged change. `None` if nothing was staged.
     pub fn take_change(&mut self) -> Option<Change> {
         let mut memory = std::mem::take(&mut self.delta);
+        self.keep_range_records(&memory);
         self.keep_versions(&mut memory);
         // The bodies come first, because their inodes say where they go.
         let bodies = self.place_bodies(&mut memory);

@@ -5,6 +5,7 @@
 mod acls;
 mod clones;
 mod copies;
+mod indexes;
 mod lending;
 mod snapshots;
 mod spills;
@@ -14,10 +15,12 @@ mod usage;
 use std::sync::Arc;
 
 use pando_cluster_map::*;
-use pando_mds_core::api::{BatchId, Change, Context, Fetch, FollowUp, Outcome, Write};
+use pando_mds_core::api::{BatchId, Change, Context, Fetch, Fetched, FollowUp, Outcome, Write};
 use pando_mds_core::excerpt::{Excerpt, ReadContext};
 use pando_mds_core::records::Key;
-use pando_mds_core::snapshots::{Coverage, MAX_SLICE_INODES, ShownCache, SliceRead, SourceRead, read_lent};
+use pando_mds_core::snapshots::{
+    Coverage, IndexCache, MAX_SLICE_INODES, ShownCache, SliceRead, SourceRead, derive_inodes, read_lent,
+};
 use pando_mds_core::trash::Trash;
 use pando_mds_core::{Config, Namespace};
 use pando_proto::ids::ROOT_SUBTREE;
@@ -32,7 +35,7 @@ use crate::rig::{Store, at, config, read_page, read_store, readdir, stat, stored
 const CAPABILITY: &str = "security.capability";
 /// Rounds after which an operation or a reader counts as stuck.
 const MAX_ROUNDS: usize = 5000;
-const INOS_PER_RANGE: u64 = 700;
+const INOS_PER_RANGE: u64 = 1400;
 
 struct Shell {
     ns: Namespace,
@@ -135,15 +138,31 @@ impl Shell {
                 self.fill(*dir, MAX_SLICE_INODES);
             } else {
                 let token = self.ns.begin_fetch(fetch);
-                self.ns.install(token, read_store(&self.store, usize::MAX, fetch)).unwrap();
+                let fetched = self.read_fetched(fetch);
+                self.ns.install(token, fetched).unwrap();
             }
+        }
+    }
+
+    fn read_fetched(&mut self, fetch: &Fetch) -> Fetched {
+        let cache = &mut IndexCache::new(0);
+        match fetch {
+            Fetch::Derived(names) => {
+                let read = self.ns.read_of_derived(names);
+                self.read(|context| read.run(context.excerpt, cache)).unwrap()
+            }
+            Fetch::Record(key @ Key::Inode(ino)) if !self.store.contains_key(&stored_key(key)) => {
+                let found = self.read(|it| derive_inodes(it.excerpt, cache, &[*ino], it.map.last_loss()));
+                Fetched::Record(key.clone(), found.unwrap().remove(ino))
+            }
+            _ => read_store(&self.store, usize::MAX, fetch),
         }
     }
 
     /// Gives a cloned directory one slice. Returns the number of new inodes.
     fn fill(&mut self, dir: Ino, max_inodes: usize) -> usize {
         let mut slice = SliceRead::new(dir, self.ns.origin_of(dir).unwrap().clone(), max_inodes);
-        let filling = self.read(|context| slice.run(context.excerpt, context.map)).unwrap();
+        let filling = self.read(|context| slice.run(context.excerpt, context.map, &mut IndexCache::new(0))).unwrap();
         self.decide(|ns, context| ns.fill(&filling, context)).unwrap();
         filling.entries.len()
     }

@@ -8,6 +8,7 @@ mod cases;
 mod client;
 mod clones;
 mod data;
+mod indexes;
 mod map;
 mod paths;
 mod random;
@@ -86,6 +87,7 @@ pub struct Forest {
     cluster: Arc<ClusterMap>,
     objects: Objects,
     snapshots: snapshots::Snapshots,
+    indexes: indexes::Indexes,
     sweep: sweep::Sweep,
     trash: trash::Trashes,
     /// The last content that was lent.
@@ -128,6 +130,7 @@ impl Forest {
             cluster: map::new_cluster(),
             objects: Objects::default(),
             snapshots: snapshots::Snapshots::default(),
+            indexes: indexes::Indexes::default(),
             sweep: sweep::Sweep::default(),
             trash: trash::Trashes::default(),
             lent: None,

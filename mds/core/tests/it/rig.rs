@@ -109,7 +109,7 @@ pub fn placement_of(x: u16) -> Placement {
 
 pub fn read_store(store: &Store, page: usize, fetch: &Fetch) -> Fetched {
     match fetch {
-        Fetch::Fill(_) => unreachable!("the rig makes no clones"),
+        Fetch::Fill(_) | Fetch::Derived(_) => unreachable!("the rig makes no clones"),
         Fetch::Record(key) => Fetched::Record(key.clone(), store.get(&stored_key(key)).cloned()),
         Fetch::Dentries { dir, after, limit } => {
             let (start, stop) = Key::dentries_after(*dir, after);

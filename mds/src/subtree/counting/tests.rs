@@ -159,7 +159,7 @@ fn r96_the_totals_of_children_are_read_once_a_second() {
     assert_eq!([rig.turn(2999), rig.turn(3000)], [[wake_at(3000)], [ReadBorders]]);
     assert_eq!((rig.send(3000, BordersRead(Ok(BTreeMap::new()))), status_on(&rig.board).0), (vec![], true));
 
-    let border = Border { dir: OWN.root, name: "child".into(), totals: Totals::of_file(5), unnamed_bytes: 9 };
+    let border = Border { dir: OWN.root, name: "child".into(), totals: Totals::of_file(5, 0), unnamed_bytes: 9 };
     assert_eq!(rig.turn(4000), [ReadBorders]);
     assert_eq!(rig.send(4000, BordersRead(Ok([(Ino(500), border.clone())].into()))), []);
     assert_eq!(rig.turn(4000), [Step]);

@@ -1,5 +1,7 @@
 //! Jobs that miss records, and the effects of their fetches (R8).
 
+use std::rc::Rc;
+
 use pando_mds_core::api::Fetch;
 use pando_mds_core::records::Key;
 use pando_proto::{Error, Reason};
@@ -55,13 +57,36 @@ impl Subtree {
         }
     }
 
+    /// Reads names from an index, as soon as the pool has the range of their directory (R127).
+    fn derive_names(&mut self, names: Box<Fetch>) {
+        let read = self.namespace.read_of_derived(&names);
+        let is_settled = names.dir_of_names().is_none_or(|dir| self.namespace.is_settled(dir));
+        let unsettled = if is_settled { None } else { self.commits.unsettled() };
+        let settling = self.pool_reads.settled(unsettled.map(|(_, newest)| newest));
+        let deps = Rc::clone(&self.deps);
+        self.tasks.spawn(async move {
+            settling.await;
+            let result = deps.indexes.read_names(read).await;
+            Event::Fetched(vec![FetchResult { fetch: Fetch::Derived(names), result }])
+        });
+    }
+
     fn apply_fetch_effects(&mut self, effects: FetchEffects) {
         for effect in effects {
             match effect {
                 FetchEffect::Get(shard, keys) => {
                     let getting = self.deps.backends.records.get(shard, keys.iter().map(Key::encode).collect());
-                    self.tasks.spawn(async move { Event::Fetched(FetchResult::of_get(keys, getting.await)) });
+                    let deps = Rc::clone(&self.deps);
+                    self.tasks.spawn(async move {
+                        let reading = async {
+                            let mut values = getting.await?;
+                            deps.indexes.add_derived(&deps.maps.current(), &keys, &mut values).await.map(|()| values)
+                        };
+                        let values = reading.await;
+                        Event::Fetched(FetchResult::of_get(keys, values))
+                    });
                 }
+                FetchEffect::Derive(names) => self.derive_names(names),
                 FetchEffect::Scan { fetch, shard, start, end, limit } => {
                     let scanning = self.deps.backends.records.scan(shard, start, end, limit);
                     self.tasks.spawn(async move { Event::Fetched(vec![FetchResult::of_scan(fetch, scanning.await)]) });

@@ -3,9 +3,9 @@
 use std::rc::Rc;
 
 use pando_mds_core::api::{Done, Outcome};
+use pando_proto::mds::Origin;
 use pando_proto::{Errno, Error, Ino};
 
-use crate::snapshots::read_slice;
 use crate::subtree::actor::Subtree;
 use crate::subtree::fills::{FillEffect, FillEvent, Fills};
 use crate::subtree::job::{Job, Work};
@@ -19,7 +19,7 @@ impl Subtree {
         if matches!(&job.work, Work::Acquire(_, request) if request.is_guess) && !self.deps.full_pgs.is_empty() {
             return self.deny_lease(job);
         }
-        match Fills::admit(dir, &self.namespace, &self.view.map, self.freezer.is_running()) {
+        match Fills::admit(dir, &self.namespace, self.freezer.is_running()) {
             Err(error) => self.fail(job, error),
             Ok(origin) => {
                 if self.wait_for(WaitFor::Fill(dir), job) {
@@ -32,23 +32,41 @@ impl Subtree {
     /// Passes an event to the fills, and carries out its effect.
     pub(in crate::subtree) fn drive_fills(&mut self, dir: Ino, event: FillEvent) {
         match self.fills.handle(dir, event) {
-            Some(FillEffect::Read(origin)) => {
-                let deps = Rc::clone(&self.deps);
-                self.tasks.spawn(self.pool_reads.limited(async move {
-                    let filling = read_slice(&*deps.backends.records, &deps.maps.current(), dir, *origin).await;
-                    Event::Fill(dir, FillEvent::Read(filling.map(Box::new)))
-                }));
-            }
+            Some(FillEffect::Read(origin)) => self.read_slice(dir, *origin),
             Some(FillEffect::Commit(filling)) => self.start_job(Work::Fill(filling)),
             Some(FillEffect::ResumeJobs(end)) => self.resume_jobs(WaitFor::Fill(dir), end),
             None => {}
         }
     }
 
+    fn read_slice(&mut self, dir: Ino, origin: Origin) {
+        let needs_index = self.namespace.lacks_room_for_fill(&self.view.map, dir);
+        let deps = Rc::clone(&self.deps);
+        let reading = self.pool_reads.limited({
+            let deps = Rc::clone(&deps);
+            let origin = origin.clone();
+            async move { deps.indexes.read_slice(&deps.maps.current(), dir, origin).await }
+        });
+        self.tasks.spawn(async move {
+            if needs_index {
+                deps.indexes.wait_for(&deps.maps, &deps.full_pgs, &origin).await;
+            }
+            Event::Fill(dir, FillEvent::Read(reading.await.map(Box::new)))
+        });
+    }
+
     /// Commits a slice. Returns the job if it has to wait.
     pub(in crate::subtree) fn run_fill(&mut self, job: Job) -> Option<(Job, Outcome)> {
         let Work::Fill(filling) = &job.work else { return None };
         let shard = self.namespace.shard_of_fill(filling.dir);
+        // A directory that only takes its range stores no entry.
+        if !filling.entries.is_empty()
+            && let Err(error) = self.namespace.check_quotas_for_fill(&self.view.map)
+        {
+            self.end_job(&job);
+            self.drive_fills(filling.dir, FillEvent::Ended(Err(error)));
+            return None;
+        }
         let end = match self.namespace.fill(filling, &self.internal_context()) {
             outcome if self.cuts.holds(&outcome, false, &self.namespace) => return Some((job, outcome)),
             Outcome::Done(Done { result: Err(error), .. }) => Err(error),

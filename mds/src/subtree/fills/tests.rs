@@ -15,7 +15,7 @@ fn origin() -> Box<Origin> {
 }
 
 fn slice() -> Box<Filling> {
-    Box::new(Filling { dir: DIR, origin: *origin(), entries: Vec::new(), next: Some("last".into()) })
+    Box::new(Filling { dir: DIR, origin: *origin(), next: Some("last".into()), ..Filling::default() })
 }
 
 #[test]
@@ -49,11 +49,11 @@ fn r106_a_fill_needs_an_origin_a_running_subtree_and_room_for_files() {
     let kind = FileKind::Directory as i32;
     tree.add_inode(DIR, &InodeRecord { kind, nlink: 2, origin: Some(origin()), ..InodeRecord::default() });
     let mut map = map();
-    let admit = |map: &ClusterMap, dir, is_running| Fills::admit(dir, &tree.namespace, map, is_running);
-    assert_eq!(admit(&map, DIR, true), Ok(origin()));
+    let admit = |dir, is_running| Fills::admit(dir, &tree.namespace, is_running);
+    assert_eq!(admit(DIR, true), Ok(origin()));
     for (dir, is_running) in [(DIR, false), (OWN.root, true)] {
-        assert_eq!(admit(&map, dir, is_running).unwrap_err().reason, Reason::Unavailable);
+        assert_eq!(admit(dir, is_running).unwrap_err().reason, Reason::Unavailable);
     }
     own_in(&mut map).quota.files = 1;
-    assert_eq!(admit(&map, DIR, true).unwrap_err().errno, Errno::EDQUOT);
+    assert_eq!(tree.namespace.check_quotas_for_fill(&map).unwrap_err().errno, Errno::EDQUOT);
 }

@@ -123,7 +123,7 @@ fn r96_the_children_are_those_of_this_counting_that_the_caller_may_read() {
 #[test]
 fn r96_the_border_of_a_child_has_its_totals_of_its_own_counting() {
     let mut pool = Pool::default();
-    let own = Some(Totals::of_file(8));
+    let own = Some(Totals::of_file(8, 0));
     let record = UsageRecord { since: 4, own, is_counted: true, unnamed_bytes: 3, ..UsageRecord::default() };
     let child = |(root, since)| {
         pool.put(Key::Usage(Ino(root)), &record);

@@ -110,7 +110,7 @@ fn r102_a_truncation_that_may_copy_an_object_needs_space() {
 fn r106_the_slices_of_a_clone_borrow_a_limited_part_of_the_reserve() {
     let mut change = Tree::new().change(write("new", b"x"));
     let entries = vec![NewEntry { parent: None, inode: Default::default() }];
-    let filling = Filling { dir: OWN.root, origin: Origin::default(), entries, next: None };
+    let filling = Filling { dir: OWN.root, origin: Origin::default(), entries, ..Filling::default() };
     assert_eq!(by_fullness(|space| space.claim_for_fill(&filling, &change)), [true, true, false]);
     change.writes[0].value = Some(vec![0; 8 << 20].into());
     assert_eq!(by_fullness(|space| space.claim_for_fill(&filling, &change)), [true, false, false]);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use pando_proto::generation::MAX_VINTAGE;
 use pando_proto::mon::change_snapshots_request::Change;
 use pando_proto::mon::{
-    ChangeSnapshotsRequest, LockSnapshotsRequest, RemoveSnapshots, SetSchedule, Snapshot, TakeSnapshot,
+    ChangeSnapshotsRequest, LockSnapshotsRequest, RemoveSnapshots, SetSchedule, Snapshot, TakeSnapshot, WantedIndex,
 };
 use pando_proto::snapshots::check_name;
 use pando_proto::{ClientId, Error, SubtreeId};
@@ -17,6 +17,9 @@ use crate::command::CommandError;
 use crate::features::Feature;
 use crate::map::ClusterMap;
 use crate::snapshots::{Snapshots, check_schedule};
+
+/// Indexes that are not complete.
+const MAX_WANTED_INDEXES: usize = 1024;
 
 fn edit(map: &mut ClusterMap) -> &mut Snapshots {
     Arc::make_mut(map.snapshots.get_or_insert_default())
@@ -43,6 +46,12 @@ pub(super) fn change(map: &mut ClusterMap, command: &ChangeSnapshotsRequest) -> 
         Some(Change::Forget(forget)) => self::forget(map, &forget.numbers),
         Some(Change::Schedule(schedule)) => set_schedule(map, schedule),
         Some(Change::Lock(lock)) => set_locks(map, lock),
+        Some(Change::Index(wanted)) => want_index(map, *wanted),
+        Some(Change::Indexed(done)) if map.wanted_indexes().contains(done) => {
+            edit(map).wanted_indexes.retain(|wanted| wanted != done);
+            Ok(CHANGED)
+        }
+        Some(Change::Indexed(_)) => Ok(UNCHANGED),
         None => Err(CommandError::Invalid("the request names no change of the snapshots".to_owned())),
     }
 }
@@ -56,6 +65,21 @@ fn fence_writers(map: &mut ClusterMap, clients: &[u64]) -> Applied {
         }
     }
     map.snapshots.get_or_insert_default();
+    Ok(CHANGED)
+}
+
+/// A closed snapshot may get an index too, because its clones still read it (R126).
+fn want_index(map: &mut ClusterMap, wanted: WantedIndex) -> Applied {
+    if map.wanted_indexes().contains(&wanted) {
+        return Ok(UNCHANGED);
+    }
+    if !map.all_snapshots().any(|snapshot| snapshot.number == wanted.snapshot) {
+        return Err(CommandError::Unknown(format!("snapshot @{}", wanted.snapshot)));
+    }
+    if map.wanted_indexes().len() >= MAX_WANTED_INDEXES {
+        return Err(CommandError::InUse(format!("{MAX_WANTED_INDEXES} indexes wait for their turn: try again later")));
+    }
+    edit(map).wanted_indexes.push(wanted);
     Ok(CHANGED)
 }
 
@@ -126,7 +150,8 @@ fn forget(map: &mut ClusterMap, numbers: &[u32]) -> Applied {
     if forgotten.is_empty() {
         return Ok(UNCHANGED);
     }
-    let Snapshots { by_number, covers, .. } = edit(map);
+    let Snapshots { by_number, covers, wanted_indexes, .. } = edit(map);
+    wanted_indexes.retain(|wanted| !forgotten.contains(&wanted.snapshot));
     by_number.retain(|number, _| !forgotten.contains(number));
     // A cover names a snapshot that exists, so that no subtree keeps versions for nobody.
     let remaining: BTreeSet<(u64, u32)> = by_number.values().map(|it| (it.subtree, it.number)).collect();

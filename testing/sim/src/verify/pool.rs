@@ -48,6 +48,8 @@ pub(super) struct Pool {
     /// The subtree and the `counted_since` of each record `c/`.
     usage_changes: Vec<(SubtreeId, u64)>,
     orphans: BTreeSet<Ino>,
+    /// The last numbers of the records `t/1`.
+    ranges: BTreeSet<Ino>,
     purges: BTreeSet<Ino>,
     transactions: Vec<Key>,
     redos: Vec<Redo>,
@@ -99,7 +101,12 @@ pub(crate) fn kept_for_snapshots(shared: &SharedState, map: &ClusterMap) -> Resu
     for_each_pg(shared, map, |id, engine| {
         let keys = records_of_shards(engine, id)?.into_iter().filter_map(|(key, _)| split_key(&key));
         let keys = keys.filter_map(|(shard, key)| Key::decode(shard, &key));
-        let is_kept = |key: &Key| matches!(key, Key::Version(..) | Key::NameVersion(..) | Key::Pin(_) | Key::Holdings);
+        let is_kept = |key: &Key| {
+            matches!(
+                key,
+                Key::Version(..) | Key::NameVersion(..) | Key::Pin(_) | Key::Holdings | Key::Index(..) | Key::Range(_)
+            )
+        };
         kept.extend(keys.filter(is_kept).map(|key| format!("{key:?}")));
         let copies = objects_with_data(engine, id)?.into_iter().filter_map(|(ino, index)| original_of_copy(ino, index));
         kept.extend(copies.map(|(ino, index)| format!("a copy of object {index} of {ino}")));
@@ -167,6 +174,8 @@ impl Pool {
             Some(key @ Key::Transaction(..)) => self.transactions.push(key),
             Some(Key::BackLink(..) | Key::Body(_) | Key::MovedBody(..) | Key::Completed(..)) => {}
             Some(Key::KeptBody { .. } | Key::Version(..) | Key::NameVersion(..) | Key::Holdings) => {}
+            Some(Key::Index(..)) => {}
+            Some(Key::Range(last)) => drop(self.ranges.insert(last)),
             Some(Key::Pin(pin)) => self.pins.push(pin),
             Some(Key::Usage(dir)) => drop(self.usages.insert(dir, decode_record(value).map_err(failed)?)),
             Some(key @ Key::RemovedName(..)) => {
@@ -194,9 +203,17 @@ impl Pool {
         Ok(())
     }
 
+    /// R127: each stored directory with a range has its record, and no other record is left.
+    fn check_ranges(&self) -> Result<(), String> {
+        let ranges = self.inodes.values().filter_map(|inode| Some(inode.origin.as_ref()?.range?.last()));
+        let ranges: BTreeSet<Ino> = ranges.collect();
+        if ranges == self.ranges { Ok(()) } else { Err(format!("R127: {ranges:?} have the records {:?}", self.ranges)) }
+    }
+
     pub fn check(mut self, map: &ClusterMap) -> Result<(), String> {
         self.check_tree()?;
         self.check_kinds()?;
+        self.check_ranges()?;
         self.check_trash(map)?;
         self.check_pins(map)?;
         self.check_forest(map)?;

@@ -15,9 +15,12 @@ pub(super) fn check(
     let upwards = |dir: Ino| std::iter::successors(Some(dir), |at| (*at != Ino::ROOT).then(|| Ino(inodes[at].parent)));
     let mut walked = BTreeMap::<Ino, Totals>::new();
     for (ino, inode) in inodes {
+        // The totals of an origin depend on the time at which its index was complete.
+        let in_origin = usages.get(ino).filter(|_| inode.origin.is_some()).and_then(|record| record.in_origin);
+        let counted_size = pando_mds_core::counted_size(inode);
         let (first, own) = match inode.kind() {
-            FileKind::Directory => (*ino, Totals { directories: 1, ..Totals::default() }),
-            _ => (Ino(inode.parent), Totals::of_file(pando_mds_core::counted_size(inode))),
+            FileKind::Directory => (*ino, Totals { directories: 1, ..in_origin.unwrap_or_default() }),
+            _ => (Ino(inode.parent), Totals::of_file(counted_size, inode.size.saturating_sub(counted_size))),
         };
         for dir in upwards(first) {
             let sum = walked.entry(dir).or_default();

@@ -4,6 +4,7 @@
 
 mod clones;
 mod cuts;
+mod indexes;
 mod old_sessions;
 mod sweep;
 mod versions;

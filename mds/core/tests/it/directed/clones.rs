@@ -1,7 +1,7 @@
 //! Clones of large trees, of half-filled ones, and by several users (R106).
 
 use pando_mds_core::api::Limits;
-use pando_mds_core::snapshots::SliceRead;
+use pando_mds_core::snapshots::{IndexCache, SliceRead};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::*;
@@ -26,7 +26,7 @@ fn has_discarded(shell: &mut Shell, uid: u32, path: &str) -> bool {
 }
 
 /// Returns a shell whose first snapshot has these paths in `source`. A directory ends with a slash.
-fn snapshot_of(paths: impl IntoIterator<Item = impl AsRef<str>>) -> Shell {
+pub fn snapshot_of(paths: impl IntoIterator<Item = impl AsRef<str>>) -> Shell {
     let mut shell = Shell::new();
     shell.ok(mkdir("source"));
     for path in paths {
@@ -124,7 +124,7 @@ fn r106_a_slice_is_void_after_another_slice_or_a_discard() {
         let dir = shell.ino("copy");
         shell.fill(dir, 1);
         let mut slice = SliceRead::new(dir, shell.ns.origin_of(dir).unwrap().clone(), 1);
-        let late = shell.read(|context| slice.run(context.excerpt, context.map)).unwrap();
+        let late = shell.read(|context| slice.run(context.excerpt, context.map, &mut IndexCache::new(0))).unwrap();
         if discards {
             assert!(has_discarded(&mut shell, 0, "copy"));
             let now = shell.context.now;

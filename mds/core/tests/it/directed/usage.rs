@@ -15,7 +15,7 @@ use super::{MAX_ROUNDS, Shell, numbered, user};
 use crate::rig::{W, link, mkdir, mv, open, resize, rmdir, unlink, write_file};
 
 impl Shell {
-    fn begin_count(&mut self, since: u64) {
+    pub(super) fn begin_count(&mut self, since: u64) {
         Arc::make_mut(&mut self.map).subtrees.entry(ROOT_SUBTREE).and_modify(|it| it.counted_since = Epoch(since));
         self.ns.ledger_mut().set_since(Epoch(since));
         self.ns.ledger_mut().begin_walk(Ino::ROOT);
@@ -44,7 +44,7 @@ impl Shell {
     }
 
     /// Makes steps until one has left no work. Returns their number.
-    fn count_fully(&mut self) -> usize {
+    pub(super) fn count_fully(&mut self) -> usize {
         let steps = (1..100).find(|_| !self.count_once()).expect("the counting ends");
         assert!(!self.ns.ledger().has_work() && !self.ns.ledger().is_walking());
         assert_eq!(self.keys(b'c'), [], "each record of changes is deleted");
@@ -58,13 +58,13 @@ impl Shell {
     }
 
     /// Returns the stored usage of a directory.
-    fn usage_of(&mut self, path: &str) -> Option<Usage> {
+    pub(super) fn usage_of(&mut self, path: &str) -> Option<Usage> {
         self.read_usage(path, GetUsageRequest::default()).usage
     }
 }
 
 fn complete(bytes: u64, files: u64, directories: u64) -> Option<Usage> {
-    Some(Usage { bytes, files, directories, is_complete: true, unnamed_bytes: 0 })
+    Some(Usage { bytes, files, directories, is_complete: true, ..Usage::default() })
 }
 
 fn counted() -> Shell {
@@ -181,8 +181,8 @@ fn r96_a_new_count_ignores_the_records_and_changes_of_the_last_one() {
 
 #[test]
 fn r96_a_sum_is_never_shown_below_zero_and_survives_huge_sparse_files() {
-    let huge = Totals::of_file(i64::MAX as u64);
-    let small = Totals::of_file(5);
+    let huge = Totals::of_file(i64::MAX as u64, 0);
+    let small = Totals::of_file(5, 0);
     let bytes =
         [Totals::default() - small, huge + small, huge + huge + small - huge - huge].map(|it| it.to_usage().bytes);
     assert_eq!(bytes, [0, i64::MAX as u64 + 5, 5]);

@@ -53,7 +53,7 @@ impl Forest {
         let Some(origin) = self.at(subtree).ns.origin_of(dir).cloned() else { return };
         let map = Arc::clone(&self.at(subtree).map);
         let mut slice = SliceRead::new(dir, origin, self.slice_inodes);
-        let filling = self.read_pool(&map, |context| slice.run(context.excerpt, &map)).unwrap();
+        let filling = self.read_index(|excerpt, cache| slice.run(excerpt, &map, cache));
         assert!(filling.entries.len() <= self.slice_inodes, "R27");
         self.run_own(subtree, |ns, context| ns.fill(&filling, context));
     }
@@ -103,12 +103,16 @@ impl Forest {
         let op = Op::Unshare(UnshareRequest { caller: caller(step.uid), target: at(path), discards: true });
         let found = self.model.find(step.uid, path, false);
         let attr = self.stat(path).and_then(|found| found.attr).unwrap_or_default();
+        let earlier = self.derived_numbers(path);
         let Some(Reply::Unshare(reply)) = self.check(step, op, |_| found.map(drop)) else { return };
         let dir = found.unwrap();
         // R106: root and the last taker may do that outside of a trash. An exact copy of a filled directory has no taker.
         let may_discard =
             self.model.is_dir(dir) && attr.is_shared && self.cluster.trash_over(self.subtree_of(dir)).is_none();
+        // R127: a file below may be open, or a session may not have said yet whether it is.
+        let may_be_refused = !self.model.handles.is_empty() || !self.served[&self.subtree_of(dir)].awaited.is_empty();
         let allowed = match self.model.node(dir).taker {
+            _ if may_be_refused && !reply.has_discarded => false..=false,
             _ if step.uid == 0 => may_discard..=may_discard,
             Some((taker, is_copied)) if taker == step.uid => may_discard && !is_copied..=may_discard,
             _ => false..=false,
@@ -123,6 +127,59 @@ impl Forest {
                 }
             }
             self.model.discard_entries(self.now, dir, &kept);
+            self.check_gone(&earlier);
+        }
+    }
+
+    /// Returns the numbers of a path and of all below it, if a look at them stores nothing.
+    fn derived_numbers(&mut self, path: &str) -> Vec<(crate::model::Id, u64)> {
+        let Some(top) = self.stat(path).and_then(|found| found.attr) else { return Vec::new() };
+        let subtree = self.client.last;
+        let loss_number = self.cluster.last_loss();
+        let origin = self.at(subtree).ns.origin_of(Ino(top.ino)).filter(|origin| origin.after.is_empty());
+        if origin.and_then(|origin| origin.range).is_none_or(|range| range.loss_number != loss_number) {
+            return Vec::new();
+        }
+        let below = self.model.paths_below(self.model.find(0, path, true).unwrap()).into_iter().skip(1);
+        let number = |(below, id)| {
+            let stat = StatRequest { target: at(&format!("{path}/{below}")), ..Default::default() };
+            let Ok(Reply::Stat(found)) = self.run(1, 0, Op::Stat(stat)) else { panic!("{path}/{below}") };
+            (id, found.attr.unwrap().ino)
+        };
+        below.map(number).collect()
+    }
+
+    /// R127: the numbers of dropped entries lead nowhere, although the cache has had them.
+    fn check_gone(&mut self, earlier: &[(crate::model::Id, u64)]) {
+        let living = self.model.paths_below(crate::model::ROOT);
+        let subtree = self.client.last;
+        for (_, base) in earlier.iter().filter(|(id, _)| living.iter().all(|(_, other)| other != id)) {
+            let stat = StatRequest { target: Some(Target { base: *base, ..Target::default() }), ..Default::default() };
+            let found = self.follow(1, 0, Op::Stat(stat), subtree, vec![None]);
+            assert_eq!(found.map_err(|error| error.errno), Err(Errno::ESTALE));
+        }
+    }
+
+    /// Removes a cloned directory without its entries, as `pando rm -r` tries first.
+    pub fn remove_unfilled(&mut self, step: Step, path: &str) {
+        let Some(dir) = self.model.find(0, path, false).ok().filter(|id| self.model.is_dir(*id)) else { return };
+        if self.is_root(dir) {
+            return;
+        }
+        let earlier = self.derived_numbers(path);
+        let request = RmdirRequest { target: at(path), discards_unfilled: true, ..Default::default() };
+        match self.run(1, 0, Op::Rmdir(request)) {
+            Ok(_) => {
+                let below = self.model.paths_below(dir).into_iter().skip(1);
+                let mut open = below.filter(|(_, id)| self.model.handles.values().any(|open| open.id == *id));
+                assert_eq!(open.next(), None, "{step:?}: an open file is dropped");
+                if !self.model.node(dir).names.is_empty() {
+                    self.model.discard_entries(self.now, dir, &[]);
+                }
+                self.model.rmdir(self.now, 0, path).unwrap();
+                self.check_gone(&earlier);
+            }
+            Err(error) => assert_eq!(error.errno, Errno::ENOTEMPTY),
         }
     }
 

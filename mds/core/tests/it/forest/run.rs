@@ -10,7 +10,6 @@ use pando_proto::{ClientId, Ino, Reason, SubtreeId};
 
 use super::transaction::TransactionOutcome;
 use super::{Answer, CLIENTS, Forest, Served, commit};
-use crate::rig::read_store;
 
 impl Forest {
     /// Runs a change that no client has asked for.
@@ -55,7 +54,9 @@ impl Forest {
             if let Some(waiter) = waiter {
                 served.ns.pin(waiter, fetch);
             }
-            served.ns.install(token, read_store(&self.store, self.page, fetch)).unwrap();
+            let fetched = self.read_fetched(subtree, fetch);
+            let served = self.at(subtree);
+            served.ns.install(token, fetched).unwrap();
             served.ns.evict(20);
         }
     }

@@ -92,7 +92,7 @@ impl Forest {
     pub fn split(&mut self, path: &str, warm: bool) -> bool {
         let mut target = Target { base: 0, path: path.to_owned().into() };
         let mut subtree = ROOT_SUBTREE;
-        for _ in 0..40 {
+        for _ in 0..400 {
             let context = self.context(subtree, 0);
             let located = self.at(subtree).ns.locate(&target, &context);
             if !matches!(located, Located::Missing(_)) {

@@ -60,7 +60,7 @@ impl Forest {
         }
     }
 
-    fn run_step(&mut self, step: Step) {
+    pub(super) fn run_step(&mut self, step: Step) {
         match step {
             Step::Commit(Batch { shard, puts, deletes }) => {
                 let stored =
@@ -117,6 +117,7 @@ impl Forest {
             None => {
                 drop(self.sweep.progress.end_pass(pass));
                 self.forget_unused();
+                self.sweep_indexes();
                 return true;
             }
         }

@@ -71,7 +71,7 @@ impl Forest {
         let root = self.map[&subtree].root;
         let ns = &mut self.at(subtree).ns;
         ns.note_unnamed_files();
-        if may_walk && !ns.ledger().is_walking() && ns.ledger().totals().is_some_and(|totals| totals.uncounted != 0) {
+        if may_walk && !ns.ledger().is_walking() && ns.ledger().totals().is_some_and(|totals| totals.needs_walk()) {
             ns.ledger_mut().begin_walk(root);
         }
         while self.at(subtree).ns.ledger().has_work() || may_walk && self.at(subtree).ns.ledger().is_walking() {
@@ -150,6 +150,10 @@ impl Forest {
                 Some(origin) => origin.lent_bytes,
                 None => inode.size,
             };
+            // The directed tests compare these totals with the index. Here they have to reach the directories above.
+            let record = self.store.get(&Key::Usage(*ino).encode()).filter(|_| is_dir && inode.origin.is_some());
+            let in_origin =
+                record.and_then(|it| decode_record::<UsageRecord>(it).unwrap().in_origin).unwrap_or_default();
             let mut dir = match inode.dead {
                 true => self.map[&self.heir(SubtreeId(inode.orphan_of))].root,
                 false if is_dir => *ino,
@@ -161,6 +165,9 @@ impl Forest {
                     usage.unnamed_bytes += bytes;
                 } else {
                     usage.bytes += bytes;
+                    usage.shared_bytes += if is_dir { 0 } else { inode.size.saturating_sub(bytes) };
+                    usage.shared_bytes += in_origin.shared_bytes.cast_unsigned();
+                    usage.unfilled_inodes += in_origin.unfilled_inodes.cast_unsigned();
                     *if is_dir { &mut usage.directories } else { &mut usage.files } += 1;
                 }
                 if dir == Ino::ROOT {

@@ -151,7 +151,12 @@ fn r106_a_clone_without_room_for_its_entries_does_not_keep_the_trash_from_being_
         for path in ["/s/f", "/out/a", "/out/b", "/out/lost"] {
             c.write(path, "text").await.unwrap();
         }
-        c.clone_tree("/s", "/out/c").await.unwrap();
+        // This clone leaves a file out, so no index can spare its fill.
+        c.write("/s/secret", "").await.unwrap();
+        c.set_permissions("/s/secret", 0o600).await.unwrap();
+        c.set_permissions("/out", 0o777).await.unwrap();
+        world.snapshot("v1").await;
+        c.as_user(7, 7, []).clone_tree_as_own("/s/.snapshots/v1", "/out/c").await.unwrap();
         c.remove_file("/out/lost").await.unwrap();
         let listed = async |refusal| {
             assert_eq!(errno(c.read_dir("/out/c").await), refusal);

@@ -289,9 +289,9 @@ fn r106_a_full_cluster_removes_a_cloned_subtree_and_a_half_filled_clone() {
         // One slice of a fill has 512 entries.
         let writing = (0..520).map(|number| c.write(format!("/s/{number}"), ""));
         futures_util::future::try_join_all(writing).await.unwrap();
-        world.snapshot("v1").await;
+        // The hidden snapshots of these clones get no index.
         for clone in ["/out/volume", "/out/half"] {
-            c.clone_tree("/s/.snapshots/v1", clone).await.unwrap();
+            c.clone_tree("/s", clone).await.unwrap();
         }
         world.cluster.split_to(c, "/out/volume", 2).await.unwrap();
         // The disks fill up between the two slices.

@@ -73,6 +73,24 @@ fn r106_clones_are_workspaces_with_the_other_engines() {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
+fn r127_an_indexed_clone_stores_and_removes_only_what_is_changed() {
+    let script = r#"start_cluster; start_mount a; start_mount b
+        make_tree a/base; rm a/base/deep/{twin,second}; mkdir -p a/base/many/{1..30}; touch a/base/many/{1..30}/{1..10}
+        describe a/base >before; pando snapshot create /base v1; pando --json snapshot index /base/.snapshots/v1 | grep v1
+        says 'no snapshot `v2`' pando snapshot index /base v2
+        stored() { pando --json fsck --allow-holes | sed 's/.*"inodes":\([0-9]*\).*/\1/'; }
+        first=$(stored); pando clone /base/.snapshots/v1 /job
+        describe a/job | diff before -; describe b/job | diff before -; [ $(stored) = $((first + 1)) ]
+        number=$(stat -c %i a/job/many/7/7); exec 7<b/job/many/8/8
+        echo changed >a/job/many/7/7; [ "$(cat b/job/many/7/7) $(stat -c %i b/job/many/7/7)" = "changed $number" ]
+        [ $(stored) = $((first + 1 + $(ls -A a/base | wc -l) + 30 + 10)) ]
+        cd a/job/many/9; ls 9; pando rm -r /job; [ ! -e 9 ]; cd - >/dev/null
+        cat <&7; exec 7<&-; describe a/base | diff before -"#;
+    run_script(&format!("{HELPERS}{script}"));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r109_cp_shares_a_large_file_with_the_option_reflink() {
     let script = r#"start_cluster; pando setting set token_lifetime_millis 4s; start_mount a reflink; start_mount b
         objects() { pando --json fsck --allow-holes | grep "\"objects\":$1,"; }
@@ -94,8 +112,8 @@ fn r106_a_mount_removes_a_clone_on_a_full_cluster_also_after_a_reader_of_another
     let script = r#"mkdir data; mount -t tmpfs -o size=1G tmpfs data; start_cluster; start_mount a
         # The records of a clone take 5 MB, which is more than its fills may borrow at once.
         mkdir -p a/base/{1..20}; touch a/base/{1..20}/{1..5}; setfattr -n user.ballast -v "text$(printf %050000d 0)" a/base/*/*
-        pando snapshot create /base v1
-        for clone in read removed; do pando clone /base/.snapshots/v1 /$clone; done
+        for clone in read removed; do pando clone /base /$clone; done
+        pando snapshot create /base v1; pando snapshot index /base v1; pando clone /base/.snapshots/v1 /indexed
         # The disk gets full, and keeps most of its reserve. That needs a report from after the writes.
         reported() { pando --json osd ls | sed 's/.*"used_bytes":\([0-9]*\).*"writable_bytes":\([0-9]*\).*/\1 \2/'; }
         is_reported() { read -r used writable < <(reported); [ $used -ge $((500 << 20)) ]; }
@@ -107,6 +125,7 @@ fn r106_a_mount_removes_a_clone_on_a_full_cluster_also_after_a_reader_of_another
         }
         is_full() { top_up; says 'is full' pando mkdir $1/probe$((probes += 1)); }
         probes=0; wait_for is_full /; wait_for is_full /base
+        [ "$(find a/indexed | wc -l)" = 121 ]
         says 'No space left' find a/read -name none; wait_for grep 'pando rm -r' a.log
         rm -rf a/removed; [ ! -e a/removed ]
         pando rm -r /read"#;

@@ -91,7 +91,9 @@ fn r106_a_clone_is_shortened_at_its_quota_and_not_finished_beyond_it() {
 
         pando mkdir /few; pando quota set /few --files 5
         for n in 1 2 3; do pando clone /base /few/$n; done
-        pando ls /few/1 /few/2; says 'removes a clone' pando ls /few/3
+        # A read stores nothing. A change stores the entries of its directory, up to twice the quota.
+        [ "$(pando find /few | wc -l)" = 19 ]; wait_for has '"files":3,' pando --json quota ls /few
+        pando rm /few/1/1 /few/2/1; says 'removes a clone' pando rm /few/3/1
         pando rm -r /few/3 /few/2"#
     ));
 }

@@ -20,9 +20,9 @@ use crate::random::{bytes_of, caller, findings};
 use crate::rig::{C, R, W, at, key_of, link, rmdir, symlink, unlink};
 
 /// The number of all kinds of steps.
-pub const STEPS: u8 = 128;
+pub const STEPS: u8 = 138;
 /// The kinds of steps that belong together.
-pub const THEMES: [&[RangeInclusive<u8>]; 10] = [
+pub const THEMES: [&[RangeInclusive<u8>]; 11] = [
     // Names, hard links and renames.
     &[0..=0, 5..=5, 9..=17, 47..=48, 58..=59, 61..=61],
     // Contents, also of open files.
@@ -35,6 +35,8 @@ pub const THEMES: [&[RangeInclusive<u8>]; 10] = [
     &[53..=54, 69..=85, 93..=93],
     // Clones.
     &[53..=53, 69..=70, 74..=74, 86..=92, 94..=98, 126..=126],
+    // Indexes.
+    &[86..=88, 96..=97, 126..=126, 128..=137],
     // Shared copies.
     &[23..=23, 53..=53, 57..=58, 99..=101, 112..=112, 114..=114],
     // Trashes.
@@ -83,6 +85,7 @@ impl Forest {
         if has(5) {
             self.take_snapshot(self.some_subtree(x / 1024).unwrap(), false);
         }
+        self.indexes.page_entries = [1, 2, 3, 256][usize::from(x / 4096 % 4)];
         self.slice_inodes = if has(6) { 2 } else { 512 };
         self
     }
@@ -190,8 +193,45 @@ impl Forest {
             124 => self.take_over(subtree),
             125 => self.give_to_user(path, x),
             126 => self.clone_twice(step, subtree, new_name),
-            _ => self.recount_during_changes(step, subtree),
+            127 => self.recount_during_changes(step, subtree),
+            128 => self.want_index(1 + a as u32 % self.cluster.last_cut().max(1)),
+            129 => (0..x % 4).for_each(|round| self.index_once(x % 5 == round)),
+            130 => self.index_fully(),
+            131 if x.is_multiple_of(4) => self.void_indexes(),
+            131 | 132 => self.by_ino(step, cloned, "e"),
+            133 => self.open_step(step, &existing(&self.model, a, |node| node.is_cloned && is_file(node))),
+            134 => self.remove_unfilled(step, cloned),
+            _ => self.clone_with_index(step, subtree, new_name),
         }
+    }
+
+    /// Clones a subtree whose snapshot has an index, and reads the clone. That must store no entry.
+    fn clone_with_index(&mut self, step: Step, subtree: SubtreeId, to: &str) {
+        if self.model.nodes.len() > MAX_NODES || self.model.find(0, to, false).is_ok() {
+            return;
+        }
+        let number = self.take_snapshot(subtree, false);
+        self.want_index(number);
+        self.index_fully();
+        self.clone_tree(step, (number, ""), to, step.uid != 0);
+        if step.b.is_multiple_of(2) || self.open_snapshots().len() > MAX_OPEN_SNAPSHOTS {
+            self.remove_snapshot(number);
+        }
+        let Some(top) = self.model.find(0, to, false).ok().filter(|_| step.x.is_multiple_of(2)) else { return };
+        let stored_inodes = |forest: &mut Self| {
+            forest.flush_all();
+            forest.store.keys().filter(|key| key[0] == b'i').count()
+        };
+        let before = stored_inodes(self);
+        let paths = self.model.paths_below(top);
+        // A clone by another user, also one in the snapshot, may leave entries out. Its directories are then filled.
+        let is_exact = paths.iter().all(|(_, id)| self.model.node(*id).taker.is_none());
+        for (below, id) in paths {
+            if self.model.is_dir(id) || is_file(self.model.node(id)) {
+                self.look(Source::Living, Step::default(), format!("{to}/{below}").trim_end_matches('/'));
+            }
+        }
+        assert!(!is_exact || stored_inodes(self) == before, "R127: a read has stored entries");
     }
 
     /// Clones a subtree, fills a part of the clone, and clones that for the next user.
@@ -209,6 +249,10 @@ impl Forest {
         let number = self.take_snapshot(ROOT_SUBTREE, false);
         let next = Step { uid: (step.uid + u32::from(step.x / 4 % 2)) % 3, ..step };
         let second = format!("{first}2");
+        if step.x.is_multiple_of(3) {
+            self.want_index(number);
+            self.index_fully();
+        }
         self.clone_tree(next, (number, first), &second, next.uid != 0);
         self.remove_snapshot(number);
         if step.b.is_multiple_of(3) {
@@ -295,6 +339,7 @@ impl Forest {
     fn check_everything(&mut self) {
         self.check_snapshots();
         self.check_trash();
+        self.check_range_records();
         // The sweep frees a content before the last version that names it. So `fsck` counts only versions with readers.
         let mut found = findings(&self.store);
         if found.iter().any(|finding| matches!(finding, Finding::LostContent(_))) {
@@ -321,6 +366,7 @@ impl Forest {
     pub fn end_features(&mut self) {
         CLIENTS.iter().for_each(|client| self.come_back(*client, true));
         self.note_removed_names();
+        self.index_fully();
         self.check_everything();
         self.check_usage();
         // The clones alone keep their snapshots.
@@ -338,8 +384,8 @@ impl Forest {
         self.check_usage();
         // Half of the histories end with the files, and the others without them.
         let keeps_files = self.serial.is_multiple_of(2);
-        for (path, _) in self.model.paths_below(ROOT).into_iter().filter(|(path, _)| !path.is_empty()) {
-            if keeps_files {
+        for (path, id) in self.model.paths_below(ROOT).into_iter().filter(|(path, _)| !path.is_empty()) {
+            if keeps_files || self.model.is_dir(id) {
                 self.unshare(&path);
             } else {
                 self.now += 1;

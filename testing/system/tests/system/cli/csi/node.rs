@@ -405,3 +405,29 @@ async fn a_new_pod_gets_the_present_directory_or_an_error() {
     node.publish(node.publishing("new")).await.unwrap();
     assert!(node.pod("new").join("new").exists() && node.mounts().len() == 1);
 }
+
+#[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
+async fn the_statistics_of_a_cloned_volume_have_what_it_shares() {
+    let Some(node) = Node::start(100 * MIB).await else { return };
+    node.site.delete(VOLUME).await.unwrap();
+    node.site.create(claim("source", 100 * MIB)).await.unwrap();
+    let client = node.site.client().await;
+    client.create_dir_all("/volumes/source/d/e").await.unwrap();
+    for (path, mebibytes) in [("f", 2), ("d/g", 1), ("d/e/h", 4)] {
+        client.write(format!("/volumes/source/{path}"), vec![1; mebibytes << 20]).await.unwrap();
+    }
+    let volume = proto::volume_content_source::VolumeSource { volume_id: "/volumes/source".to_owned() };
+    let source = proto::VolumeContentSource { r#type: Some(proto::volume_content_source::Type::Volume(volume)) };
+    let request = proto::CreateVolumeRequest { volume_content_source: Some(source), ..claim("a", 100 * MIB) };
+    node.site.create(request).await.unwrap();
+    let pod = node.run_pod("one").await;
+    let shows = async |bytes: i64, inodes: i64| {
+        let usage = node.stats("one").await.unwrap().usage;
+        (usage[0].total, usage[0].used, usage[1].used) == (100 * MIB, bytes, inodes)
+    };
+    wait_until_async("the statistics have the shared files", async || shows(7 * MIB, 5).await).await;
+    fs::remove_file(pod.join("f")).unwrap();
+    fs::write(pod.join("d/g"), vec![2; 3 << 20]).unwrap();
+    wait_until_async("the statistics follow the changes", async || shows(7 * MIB, 4).await).await;
+}

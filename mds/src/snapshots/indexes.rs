@@ -1,0 +1,122 @@
+//! The reads of indexes, and the requests for new ones (R126, R127).
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use bytes::Bytes;
+use pando_cluster_map::{ClusterMap, Feature};
+use pando_mds_core::api::Fetched;
+use pando_mds_core::records::Key;
+use pando_mds_core::snapshots::{
+    Filling, IndexCache, IndexedDir, MAX_SLICE_INODES, NamesRead, SliceRead, derive_inodes, is_indexed, origin_of_top,
+};
+use pando_mon_client::MapWatch;
+use pando_proto::mds::Origin;
+use pando_proto::mon::change_snapshots_request::Change;
+use pando_proto::mon::{Snapshot, WantedIndex};
+use pando_proto::{Errno, Error, Ino, Reason};
+
+use crate::backends::Backends;
+use crate::excerpts::read_pool;
+use crate::full_pgs::FullPgs;
+
+/// The cache takes one part in so many of the rank's budget, beside that budget (I8).
+const CACHE_SHARE: u64 = 16;
+const MAX_CACHE_BYTES: u64 = 256 << 20;
+/// The pause between two looks at the map while a fill waits for an index.
+const WAIT_PAUSE: Duration = Duration::from_millis(20);
+
+/// Returns the reason why no index is written now.
+pub(crate) fn check_progress(map: &ClusterMap, full_pgs: &FullPgs) -> Result<(), Error> {
+    if map.has_unchecked_loss() {
+        let text = "the cluster has lost data, so no snapshot gets an index until `pando fsck` is clean";
+        return Err(Error::explained(Errno::EIO, text.to_owned()));
+    }
+    // I9: an index frees no space.
+    if !full_pgs.is_empty() {
+        return Err(Error::new(
+            Reason::NoSpace,
+            "the cluster is full, so the index of a snapshot waits: free some space",
+        ));
+    }
+    Ok(())
+}
+
+/// The indexes, as one rank reads them.
+pub(crate) struct Indexes {
+    backends: Backends,
+    cache: RefCell<IndexCache>,
+}
+
+impl Indexes {
+    pub fn new(backends: Backends, budget_bytes: u64) -> Self {
+        let cache = IndexCache::new((budget_bytes / CACHE_SHARE).min(MAX_CACHE_BYTES) as usize);
+        Self { backends, cache: RefCell::new(cache) }
+    }
+
+    /// Reads the next slice of a directory with this origin.
+    pub async fn read_slice(&self, map: &ClusterMap, dir: Ino, origin: Origin) -> Result<Filling, Error> {
+        let mut slice = SliceRead::new(dir, origin, MAX_SLICE_INODES);
+        read_pool(&*self.backends.records, |excerpt| slice.run(excerpt, map, &mut self.cache.borrow_mut())).await
+    }
+
+    pub async fn read_names(&self, read: NamesRead) -> Result<Fetched, Error> {
+        read_pool(&*self.backends.records, |excerpt| read.run(excerpt, &mut self.cache.borrow_mut())).await
+    }
+
+    /// Completes the values that the pool has returned for keys of one shard. An absent inode may be a derived one.
+    pub async fn add_derived(&self, map: &ClusterMap, keys: &[Key], values: &mut [Option<Bytes>]) -> Result<(), Error> {
+        if !map.supports(Feature::Indexes) || map.all_snapshots().next().is_none() {
+            return Ok(());
+        }
+        let mut absent = Vec::new();
+        for (key, value) in keys.iter().zip(&*values) {
+            if let (Key::Inode(ino), None) = (key, value) {
+                absent.push(*ino);
+            }
+        }
+        absent.sort_unstable();
+        let derive = |excerpt: &mut _| derive_inodes(excerpt, &mut self.cache.borrow_mut(), &absent, map.last_loss());
+        let mut found = read_pool(&*self.backends.records, derive).await?;
+        for (key, value) in keys.iter().zip(values) {
+            if let (Key::Inode(ino), None) = (key, &value) {
+                *value = found.remove(ino);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if the directory of an origin has an index. Otherwise asks the mons for one.
+    pub async fn request(&self, map: &ClusterMap, origin: &Origin) -> Result<bool, Error> {
+        let wanted = WantedIndex { snapshot: origin.snapshot, dir: origin.ino };
+        if map.wanted_indexes().contains(&wanted) {
+            return Ok(false);
+        }
+        let source = IndexedDir::of(origin, map.last_loss());
+        if read_pool(&*self.backends.records, |it| is_indexed(it, &mut self.cache.borrow_mut(), source)).await? {
+            return Ok(true);
+        }
+        self.backends.mons.change_snapshots(Change::Index(wanted)).await.map(|()| false)
+    }
+
+    /// Waits for the index of an origin, for as long as the cluster can write it.
+    pub async fn wait_for(&self, maps: &MapWatch, full_pgs: &FullPgs, origin: &Origin) {
+        loop {
+            let map = maps.current();
+            let may_come = map.supports(Feature::Indexes) && check_progress(&map, full_pgs).is_ok();
+            if !may_come || !matches!(self.request(&map, origin).await, Ok(false)) {
+                return;
+            }
+            tokio::time::sleep(WAIT_PAUSE).await;
+        }
+    }
+
+    /// Does as [`Self::request`] for a whole snapshot.
+    pub async fn request_whole(&self, map: &ClusterMap, snapshot: &Snapshot) -> Result<bool, Error> {
+        match read_pool(&*self.backends.records, |excerpt| origin_of_top(excerpt, snapshot)).await? {
+            Some(origin) => self.request(map, &origin).await,
+            // An empty directory needs no index.
+            None => Ok(true),
+        }
+    }
+}
