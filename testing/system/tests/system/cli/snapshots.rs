@@ -127,8 +127,9 @@ fn r106_a_mount_removes_a_clone_on_a_full_cluster_also_after_a_reader_of_another
         probes=0; wait_for is_full /; wait_for is_full /base
         [ "$(find a/indexed | wc -l)" = 121 ]
         says 'No space left' find a/read -name none; wait_for grep 'pando rm -r' a.log
-        rm -rf a/removed; [ ! -e a/removed ]
-        pando rm -r /read"#;
+        # A burst of deletes can exhaust the reserve until the engine has merged them.
+        wait_for rm -rf a/removed; [ ! -e a/removed ]
+        wait_for pando rm -r /read"#;
     run_script(script);
 }
 
@@ -143,8 +144,8 @@ fn r108_a_full_cluster_gives_a_snapshot_out_and_removes_it() {
         number=0; until says 'is full' pando mkdir /base/$((number += 1)) && says 'is full' pando snapshot create /base $number; do
           [ $number -lt 200 ]; pando snapshot rm /base $number 2>/dev/null || true; pando put local/large /$number || true
         done
-        # Both store a version, and the first one copies objects.
-        truncate -s 0 a/base/large; rm a/base/sample
+        # Both store a version. The second one copies objects, which exhausts the reserve for a moment.
+        wait_for rm a/base/sample; wait_for truncate -s 0 a/base/large
         pando get -r /base/.snapshots/v1 got; diff -r local got
         pando backup /base/.snapshots/v1 -- diff -r . "$PWD/local"
         pando snapshot rm /base v1; wait_for pando put local/medium /again"#;
