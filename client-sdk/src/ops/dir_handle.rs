@@ -81,7 +81,7 @@ impl Dir {
         self.ino
     }
 
-    /// Returns true if the directory was a clone that had not copied any entry when it was found. Its first listing copies
+    /// Returns true if the directory was a clone that had not copied any entry when it was found. Its first listing may copy
     /// them, but [`Client::remove_dir_all`] does not.
     pub fn was_unfilled_clone(&self) -> bool {
         self.was_unfilled

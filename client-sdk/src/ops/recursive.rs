@@ -175,7 +175,7 @@ impl PendingRemoval {
     /// Removes all entries that are not directories, and returns the directories.
     async fn empty(&self, on_removed: &(impl Fn() + Sync)) -> Result<Vec<(Dir, OsString)>> {
         let dir = &self.parent.open_dir(&self.name).await?.for_tree_removal();
-        // R106: a listing would copy the entries of a clone. The first attempt removes it without them.
+        // R106: the removal of an entry would copy all entries of a clone. The first attempt removes it without them.
         if dir.was_unfilled_clone() && self.attempt == 0 {
             return Ok(Vec::new());
         }

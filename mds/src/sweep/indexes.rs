@@ -1,5 +1,6 @@
 //! The job that writes the indexes which the map asks for, and the pass that deletes those that have ended (R126).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use pando_proto::mon::change_snapshots_request::Change;
 use pando_proto::{Error, Ino};
 
 use super::Sweep;
-use crate::background::{ClusterJob, Job, JobStatus, within_page_time};
+use crate::background::{ClusterJob, Job, JobStatus, root_epoch, within_page_time};
 use crate::excerpts::read_pool;
 use crate::snapshots::check_progress;
 
@@ -23,11 +24,13 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 pub(super) struct IndexJob<'a> {
     sweep: &'a Sweep,
     walks: Vec<Indexer>,
+    /// The indexes whose last round has failed, each with the time of its next attempt.
+    paused: BTreeMap<IndexedDir, Duration>,
 }
 
 impl<'a> IndexJob<'a> {
     pub fn new(sweep: &'a Sweep) -> Self {
-        Self { sweep, walks: Vec::new() }
+        Self { sweep, walks: Vec::new(), paused: BTreeMap::new() }
     }
 
     /// Makes one round of a walk. After the last one, tells the mons.
@@ -61,10 +64,20 @@ impl ClusterJob for IndexJob<'_> {
             if !Self::is_needed(&map) {
                 return true;
             }
+            // An index that fails again and again must not hold the others up.
+            let now = self.sweep.clock.boottime();
+            self.paused.retain(|_, until| now < *until);
+            let wanted = map.wanted_indexes().iter().map(|wanted| IndexedDir {
+                snapshot: wanted.snapshot,
+                loss_number: map.last_loss(),
+                dir: Ino(wanted.dir),
+            });
+            let tops = Vec::from_iter(wanted.filter(|top| !self.paused.contains_key(top)).take(MAX_WALKS));
+            if tops.is_empty() || root_epoch(&self.sweep.deps, &map).is_none() {
+                return false;
+            }
             let mut earlier = std::mem::take(&mut self.walks);
-            let mut has_failed = false;
-            for wanted in map.wanted_indexes().iter().take(MAX_WALKS) {
-                let top = IndexedDir { snapshot: wanted.snapshot, loss_number: map.last_loss(), dir: Ino(wanted.dir) };
+            for top in tops {
                 let mut walk = match earlier.iter().position(|walk| walk.top() == top) {
                     Some(at) => earlier.swap_remove(at),
                     None => Indexer::new(top, Indexer::PAGE_ENTRIES),
@@ -72,13 +85,8 @@ impl ClusterJob for IndexJob<'_> {
                 match status.note(within_page_time(self.advance(&mut walk, &map)).await) {
                     Ok(()) if walk.is_done() => {}
                     Ok(()) => self.walks.push(walk),
-                    Err(_) => has_failed = true,
+                    Err(_) => drop(self.paused.insert(top, self.sweep.clock.boottime() + FAILURE_PAUSE)),
                 }
-            }
-            // The driver checks that this rank still has the job.
-            if has_failed {
-                tokio::time::sleep(FAILURE_PAUSE).await;
-                return false;
             }
         }
     }

@@ -163,6 +163,8 @@ async fn r108_the_map_forgets_a_snapshot_after_a_settled_pass_and_the_end_of_its
         "await mons",
         "scan 0 m",
         "scan 1 m",
+        "scan 0 t",
+        "scan 1 t",
     ];
     assert_eq!(world.calls_of(&["raise", "Settle", "scan", "await"]), expected);
     world.plan("forget", Refused(Reason::Timeout));

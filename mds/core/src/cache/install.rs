@@ -88,10 +88,10 @@ impl Cache {
         }
     }
 
-    /// Installs names from an index with their inodes, unless the directory has begun a fill, or dropped its entries.
+    /// Installs names from an index with their inodes, unless the range of the directory has ended meanwhile.
     fn install_derived(&mut self, DerivedNames { dir, names, inodes }: DerivedNames) -> Result<(), Error> {
         let has_changed = self.nodes.peek(dir).is_some_and(|node| match &node.inode {
-            Slot::Present(inode) => inode::unfilled(inode).is_none_or(|origin| !origin.after.is_empty()),
+            Slot::Present(inode) => inode::range_of(inode).is_none(),
             Slot::Absent => true,
             Slot::Unknown => false,
         });

@@ -12,7 +12,7 @@ use super::{KEPT_COPY_TIME, covering_dir};
 use crate::api::BatchId;
 use crate::cache::Cache;
 use crate::cache_delta::CacheDelta;
-use crate::inode::{Dentry, Inode, encode, encode_dentry, is_dir};
+use crate::inode::{Dentry, Inode, encode, encode_dentry, is_dir, range_of};
 use crate::view::as_leased;
 
 /// Memory of the changes of one directory, which all fit into one grant. Older changes are dropped.
@@ -157,7 +157,8 @@ impl Journals {
             let Some(dir) = covering_dir(staged.ino, before) else { continue };
             match &staged.inode {
                 _ if !is_dir(before) => self.push(dir, || Changed::File(staged.ino)),
-                Some(inode) if !inode.dead => {
+                // R127: the drop of derived entries names none of them, so no copy may go on.
+                Some(inode) if !inode.dead && (range_of(before).is_none() || range_of(inode).is_some()) => {
                     self.by_dir.entry(dir).and_modify(|journal| journal.inode = Some((Arc::clone(inode), batch)));
                 }
                 _ => self.bytes -= self.by_dir.remove(&dir).as_ref().map_or(0, Journal::total_bytes),

@@ -71,10 +71,20 @@ impl Namespace {
     }
 
     /// Refuses to give a cloned directory its entries far beyond a limit for files.
-    pub fn check_quotas_for_fill(&self, map: &ClusterMap) -> Result<(), Error> {
-        let Some((id, _)) = self.quota_rooms(map).find(|(_, room)| !room.allows_fills()) else { return Ok(()) };
+    pub fn check_quotas_for_fill(&self, map: &ClusterMap, dir: Ino) -> Result<(), Error> {
+        // The first slices of a directory that cannot fit would only use up the quota.
+        let entries =
+            self.cache.peek_inode(dir).and_then(|inode| Some(inode.entries.saturating_sub(unfilled(inode)?.entries)));
+        let needed = entries.filter(|entries| *entries > MAX_SLICE_INODES as u64).unwrap_or(1);
+        let Some((id, _)) = self.quota_rooms(map).find(|(_, room)| !room.allows_fill(needed)) else { return Ok(()) };
         let error = map.quota_error(id, Limit::Files);
-        Err(Error { message: format!("{}. `pando rm -r` removes a clone without that room", error.message), ..error })
+        Err(Error {
+            message: format!(
+                "{}. `pando rm -r` removes a clone without that room, if no file in it is open",
+                error.message
+            ),
+            ..error
+        })
     }
 
     /// Returns true if the first slice of a directory could pass a limit for files. An index spares that slice (R127).

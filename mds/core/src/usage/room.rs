@@ -32,8 +32,8 @@ pub struct Room {
     inodes: u64,
     /// The limit for bytes that the usage has passed. A file that was preallocated within the quota may be filled.
     exceeded: Option<Limit>,
-    /// The files are twice their limit.
-    has_doubled_files: bool,
+    /// The inodes that fills may add until the files are twice their limit.
+    fill_inodes: u64,
 }
 
 impl Room {
@@ -59,7 +59,7 @@ impl Room {
             unnamed_bytes: room(quota.unnamed_bytes, usage.unnamed_bytes, reported.unnamed_bytes),
             inodes: room(quota.files, usage.inodes(), reported.files),
             exceeded,
-            has_doubled_files: quota.files > 0 && (usage.inodes() / 2 >= quota.files || reported.files_doubled),
+            fill_inodes: room(quota.files.saturating_mul(2), usage.inodes(), reported.files_doubled),
         }
     }
 
@@ -75,13 +75,13 @@ impl Room {
             files: self.inodes == 0,
             unnamed_bytes: self.unnamed_bytes == 0,
             is_exceeded: self.exceeded.is_some(),
-            files_doubled: self.has_doubled_files,
+            files_doubled: self.fill_inodes == 0,
         }
     }
 
-    /// Returns true if cloned directories may get their entries. Reads and deletes need that, so it works beyond the limit.
-    pub fn allows_fills(&self) -> bool {
-        !self.has_doubled_files
+    /// Returns true if a cloned directory may get so many entries. Reads and deletes need that, so it works beyond the limit.
+    pub fn allows_fill(&self, entries: u64) -> bool {
+        self.fill_inodes >= entries
     }
 
     /// Returns the limit that refuses a growth.

@@ -44,9 +44,10 @@ impl Namespace {
         range_of(dir).filter(|range| range.loss_number == self.config.last_loss)
     }
 
-    /// Returns true if the names of a directory come from an index. Reads wait for the end of a fill that has begun.
+    /// Returns true if the names of a directory come from an index. That lasts until the end of its fill, because no name
+    /// changes before.
     pub(crate) fn derives_names(&self, dir: &Inode) -> bool {
-        self.valid_range(dir).is_some() && unfilled(dir).is_some_and(|origin| origin.after.is_empty())
+        self.valid_range(dir).is_some()
     }
 
     /// Returns true if a directory has not stored this entry yet.

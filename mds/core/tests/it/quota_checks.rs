@@ -164,11 +164,11 @@ fn r97_a_transaction_is_refused_by_the_reached_quotas_that_it_enters() {
 fn r106_fills_go_on_until_the_files_are_twice_their_limit() {
     let (mut rig, _) = counted();
     let map = own_quota(files(1));
-    assert_eq!(rig.ns.check_quotas_for_fill(&map), Ok(()));
+    assert_eq!(rig.ns.check_quotas_for_fill(&map, Ino::ROOT), Ok(()));
     rig.write("g", b"");
     let above = map_with(TEAM, files(9), ReachedLimits { files_doubled: true, ..ReachedLimits::default() });
     for (map, id) in [(map, OWN), (above, TEAM)] {
-        let error = rig.ns.check_quotas_for_fill(&map).unwrap_err();
+        let error = rig.ns.check_quotas_for_fill(&map, Ino::ROOT).unwrap_err();
         assert_eq!(error.errno, Errno::EDQUOT);
         assert!(error.message.starts_with(&map.quota_error(id, Limit::Files).message), "{error}");
     }

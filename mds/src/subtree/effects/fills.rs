@@ -1,6 +1,7 @@
 //! Events and effects of the fills, and the jobs that commit their slices (R106).
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use pando_mds_core::api::{Done, Outcome};
 use pando_proto::mds::Origin;
@@ -11,6 +12,10 @@ use crate::subtree::fills::{FillEffect, FillEvent, Fills};
 use crate::subtree::job::{Job, Work};
 use crate::subtree::jobs::WaitFor;
 use crate::subtree::messages::Event;
+
+/// The longest wait of a directory for its index, if the quota still allows a copy of its entries, and if it does not.
+const INDEX_WAIT_BEFORE_COPY: Duration = Duration::from_secs(10);
+const INDEX_WAIT_BEFORE_REFUSAL: Duration = Duration::from_secs(300);
 
 impl Subtree {
     /// Parks a job until a directory has got its next slice.
@@ -41,6 +46,8 @@ impl Subtree {
 
     fn read_slice(&mut self, dir: Ino, origin: Origin) {
         let needs_index = self.namespace.lacks_room_for_fill(&self.view.map, dir);
+        let may_copy = self.namespace.check_quotas_for_fill(&self.view.map, dir).is_ok();
+        let patience = if may_copy { INDEX_WAIT_BEFORE_COPY } else { INDEX_WAIT_BEFORE_REFUSAL };
         let deps = Rc::clone(&self.deps);
         let reading = self.pool_reads.limited({
             let deps = Rc::clone(&deps);
@@ -49,7 +56,8 @@ impl Subtree {
         });
         self.tasks.spawn(async move {
             if needs_index {
-                deps.indexes.wait_for(&deps.maps, &deps.full_pgs, &origin).await;
+                let _ =
+                    tokio::time::timeout(patience, deps.indexes.wait_for(&deps.maps, &deps.full_pgs, &origin)).await;
             }
             Event::Fill(dir, FillEvent::Read(reading.await.map(Box::new)))
         });
@@ -61,7 +69,7 @@ impl Subtree {
         let shard = self.namespace.shard_of_fill(filling.dir);
         // A directory that only takes its range stores no entry.
         if !filling.entries.is_empty()
-            && let Err(error) = self.namespace.check_quotas_for_fill(&self.view.map)
+            && let Err(error) = self.namespace.check_quotas_for_fill(&self.view.map, filling.dir)
         {
             self.end_job(&job);
             self.drive_fills(filling.dir, FillEvent::Ended(Err(error)));
@@ -74,7 +82,7 @@ impl Subtree {
             Outcome::Done(Done { change: Some(change), .. }) if !self.space().claim_for_fill(filling, &change) => {
                 // With the reason `NoSpace`, a mount would repeat each read for some time (R61).
                 let text = "the cluster is full, and this part of a clone needs space at its first use: remove files \
-                     and the snapshots that hold them. `pando rm -r` removes a clone without that space";
+                     and the snapshots that hold them. `pando rm -r` removes a clone without that space, if no file in it is open";
                 Err(Error::explained(Errno::ENOSPC, text.to_owned()))
             }
             Outcome::Done(Done { change: Some(change), reads, .. }) => {

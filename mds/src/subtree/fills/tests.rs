@@ -55,5 +55,5 @@ fn r106_a_fill_needs_an_origin_a_running_subtree_and_room_for_files() {
         assert_eq!(admit(dir, is_running).unwrap_err().reason, Reason::Unavailable);
     }
     own_in(&mut map).quota.files = 1;
-    assert_eq!(tree.namespace.check_quotas_for_fill(&map).unwrap_err().errno, Errno::EDQUOT);
+    assert_eq!(tree.namespace.check_quotas_for_fill(&map, DIR).unwrap_err().errno, Errno::EDQUOT);
 }

@@ -251,7 +251,11 @@ impl OpenDir {
         if head.is_unusable {
             head.pages.clear();
         }
-        records.push((self.source.head(), encode(&head)));
+        // The walk may have left deeper levels out. A walk that begins nearer to this directory gets its real head.
+        let may_be_cut_off = self.level + head.depth > MAX_DEPTH && head.depth <= MAX_DEPTH;
+        if !may_be_cut_off {
+            records.push((self.source.head(), encode(&head)));
+        }
         Some(head)
     }
 

@@ -266,7 +266,9 @@ impl NamesRead {
             }
             _ => return Ok(None),
         };
-        let inodes = found.into_iter().map(|(ino, inode)| (ino, encode_derived(inode))).collect();
+        // A fill that is under way has stored the first inodes.
+        let unstored = found.into_iter().filter(|(_, inode)| inode.name > dir.origin.after);
+        let inodes = unstored.map(|(ino, inode)| (ino, encode_derived(inode))).collect();
         Ok(Some(DerivedNames { dir: dir.ino, names, inodes }))
     }
 }

@@ -1,6 +1,7 @@
 //! Clones that derive their entries: large directories, leases, takers and totals (R126, R127).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use pando_cluster_map::Command;
 use pando_mds_core::api::Outcome;
@@ -10,7 +11,7 @@ use pando_mds_core::snapshots::{IndexedDir, Indexer};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::*;
 use pando_proto::mon::{ChangeSnapshotsRequest, WantedIndex, change_snapshots_request::Change};
-use pando_proto::{Errno, Ino};
+use pando_proto::{ClientId, Errno, Ino};
 
 use super::clones::{clone, snapshot_of};
 use super::{Shell, chmod, numbered};
@@ -25,7 +26,11 @@ impl Shell {
 
     /// Indexes `source` in the last snapshot. Returns the number of rounds.
     fn index_source(&mut self) -> usize {
-        let top = IndexedDir { snapshot: self.map.last_cut(), loss_number: 0, dir: self.ino("source") };
+        self.index("source")
+    }
+
+    fn index(&mut self, path: &str) -> usize {
+        let top = IndexedDir { snapshot: self.map.last_cut(), loss_number: 0, dir: self.ino(path) };
         let mut walk = Indexer::new(top, Indexer::PAGE_ENTRIES);
         let mut rounds = 0;
         while !walk.is_done() {
@@ -146,6 +151,41 @@ fn r126_a_second_walk_skips_what_is_indexed_and_a_deep_tree_is_unusable() {
     shell.ok(clone(0, "@1/source", "copy", false));
     assert_eq!(shell.list(&format!("copy/{}", "d/".repeat(259))), ["d"]);
     assert!(!shell.stat("copy").is_unfilled);
+
+    // The first walk has left no head that keeps a directory near the bottom from its own index.
+    let near_bottom = format!("source/{}", "d/".repeat(250));
+    shell.index(&near_bottom);
+    shell.ok(clone(0, &format!("@1/{near_bottom}"), "small", false));
+    assert_eq!(shell.list("small/d"), ["d"]);
+    assert!(shell.stat("small").is_unfilled);
+}
+
+#[test]
+fn r127_a_half_filled_directory_is_read_without_its_next_slice() {
+    let names = numbered(9);
+    let mut shell = indexed_clone(&names);
+    let dir = shell.ino("copy");
+    let derived = shell.stat("copy/0001");
+    shell.fill(dir, 4);
+    shell.empty_cache();
+    let batches = shell.last_batch;
+    assert_eq!((shell.list("copy"), shell.stat("copy/0001"), shell.last_batch), (names.clone(), derived, batches));
+
+    // A later snapshot keeps the stored names, also those that the cache has derived again.
+    shell.ok(write_file("copy/new", b""));
+    shell.take_snapshot();
+    shell.ok(unlink("copy/0001"));
+    assert_eq!(shell.list(".snapshots/@2/copy")[..9], names);
+}
+
+#[test]
+fn r127_no_kept_copy_goes_on_after_a_discard() {
+    let mut shell = indexed_clone(["f"]);
+    shell.list("copy");
+    let dir = shell.ino("copy");
+    shell.ns.journals().begin(ClientId(2), dir, 1, Duration::ZERO);
+    shell.ok(Op::Unshare(UnshareRequest { caller: None, target: at("copy"), discards: true }));
+    assert_eq!(shell.ns.journals().take(ClientId(2), dir), None);
 }
 
 #[test]

@@ -63,8 +63,16 @@ impl Forest {
         let Some(found) = self.stat(path) else { return };
         let subtree = self.client.last;
         let target = Some(Target { base: found.attr.unwrap().ino, ..Target::default() });
-        let operation = Operation { op: Some(Op::Readdir(ReaddirRequest { target, ..Default::default() })) };
+        let operation =
+            Operation { op: Some(Op::Readdir(ReaddirRequest { target: target.clone(), ..Default::default() })) };
         let context = self.context(subtree, 1);
+        if let Outcome::Missing(fetches) = self.at(subtree).ns.apply(&operation, &context)
+            && let [Fetch::Fill(dir)] = fetches[..]
+        {
+            return self.fill(subtree, dir);
+        }
+        // A directory with a range needs its slices only for a change.
+        let operation = Operation { op: Some(Op::Unshare(UnshareRequest { caller: None, target, discards: false })) };
         if let Outcome::Missing(fetches) = self.at(subtree).ns.apply(&operation, &context)
             && let [Fetch::Fill(dir)] = fetches[..]
         {
@@ -136,7 +144,7 @@ impl Forest {
         let Some(top) = self.stat(path).and_then(|found| found.attr) else { return Vec::new() };
         let subtree = self.client.last;
         let loss_number = self.cluster.last_loss();
-        let origin = self.at(subtree).ns.origin_of(Ino(top.ino)).filter(|origin| origin.after.is_empty());
+        let origin = self.at(subtree).ns.origin_of(Ino(top.ino));
         if origin.and_then(|origin| origin.range).is_none_or(|range| range.loss_number != loss_number) {
             return Vec::new();
         }
