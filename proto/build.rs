@@ -63,6 +63,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".pando.mds.v1.InodeRecord.owed_to")
         .boxed(".pando.mds.v1.InodeRecord.lost_parts")
         .boxed(".pando.mds.v1.InodeRecord.object_history")
+        .boxed(".pando.mds.v1.InodeRecord.clone_state")
         .btree_map(".pando.mon.v1.Snapshots.schedules")
         .btree_map(".pando.mon.v1.Snapshots.schedule_states")
         .btree_map(".pando.mds.v1.HoldingsRecord.by_snapshot")

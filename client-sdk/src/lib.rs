@@ -70,8 +70,8 @@ pub use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
 pub use reconnect::{ReconnectingCache, ReconnectingClient};
 pub use replace::{ReplaceOptions, Replacement, StagedFile};
 pub use snapshots::{
-    CloneOptions, Difference, DifferenceKind, Snapshot, SnapshotList, SnapshotPath, SnapshotSchedule, SnapshotVersion,
-    SnapshotVersions,
+    CloneEnd, CloneInfo, CloneLifetime, CloneOptions, Difference, DifferenceKind, Snapshot, SnapshotList, SnapshotPath,
+    SnapshotSchedule, SnapshotVersion, SnapshotVersions,
 };
 pub use trash::{PlannedEntry, RestoreChoice, RestoreOptions, RestorePlan, Restored, Trash, TrashEntry};
 pub use types::{

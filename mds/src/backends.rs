@@ -16,10 +16,12 @@ use pando_metadata_pool::MetadataPool;
 use pando_mon_client::{ClusterStamp, MapWatch, MonClient, MoveOutcome};
 use pando_osd_client::ObjectClient;
 use pando_proto::mds::namespace_service_client::NamespaceServiceClient;
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
 use pando_proto::mds::{
-    AwaitMapRequest, ImportFrame, ImportResponse, MergeRequest, PrepareRequest, PrepareResponse, StatRequest,
-    SynchronizeRequest, SynchronizeResponse, Target,
+    AwaitMapRequest, BatchRequest, ImportFrame, ImportResponse, MergeRequest, Operation, PrepareRequest,
+    PrepareResponse, StatRequest, SynchronizeRequest, SynchronizeResponse, Target,
 };
 use pando_proto::mon::change_snapshots_request::Change as SnapshotChange;
 use pando_proto::mon::{
@@ -163,6 +165,10 @@ pub trait Peers {
     fn entries(&self, address: String, root: Ino) -> Io<u64> {
         drop((address, root));
         Box::pin(async { Err(Error::new(Reason::InvalidRequest, "there is no other rank")) })
+    }
+    /// Runs an operation without a session. It fails with `NotOwner` if it leads to another rank (R128).
+    fn run(&self, _address: String, _op: Op) -> Io<Reply> {
+        no_vintages()
     }
     /// Merges a subtree of the rank into its parent.
     fn merge(&self, address: String, subtree: SubtreeId) -> Io<()> {
@@ -418,6 +424,19 @@ impl Peers for RankPeers {
                 .map_err(peer_error)?
                 .into_inner();
             Ok(answer.attr.map_or(0, |attr| attr.entries))
+        })
+    }
+
+    fn run(&self, address: String, op: Op) -> Io<Reply> {
+        let channel = self.channel(&address);
+        Box::pin(async move {
+            let request = BatchRequest { operations: vec![Operation { op: Some(op) }] };
+            let mut answer =
+                NamespaceServiceClient::new(channel?).batch(request).await.map_err(peer_error)?.into_inner();
+            match answer.results.pop().and_then(|result| result.result) {
+                Some(Reply::Error(status)) => Err(Error::from_rpc_status(status)),
+                reply => reply.ok_or_else(|| Error::new(Reason::Internal, "a rank has sent no result")),
+            }
         })
     }
 

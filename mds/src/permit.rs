@@ -221,7 +221,8 @@ fn needed_for_success(op: &Op, has_writes: bool) -> Right {
         _ if has_writes => Right::Write,
         Op::Open(open) if open.flags & OpenFlag::Write as u32 != 0 => Right::Write,
         Op::Access(access) if access.mask & W_OK != 0 => Right::Write,
-        Op::ChangeSnapshot(_) | Op::CloneTree(_) | Op::Lend(_) | Op::Borrow(_) | Op::Unshare(_) => Right::Write,
+        Op::ChangeSnapshot(_) | Op::CloneTree(_) | Op::ChangeClone(_) => Right::Write,
+        Op::Lend(_) | Op::Borrow(_) | Op::Unshare(_) => Right::Write,
         Op::Close(_) | Op::Write(_) | Op::WriteFile(_) | Op::GrantSize(_) | Op::ReportSize(_) => Right::Write,
         Op::Stat(_)
         | Op::Access(_)
@@ -236,6 +237,7 @@ fn needed_for_success(op: &Op, has_writes: bool) -> Right {
         | Op::ReadTrash(_)
         | Op::GetUsage(_)
         | Op::ListSnapshots(_)
+        | Op::ListClones(_)
         | Op::Lock(_) => Right::Read,
         // These changes have found nothing to do.
         Op::SetAttr(_)

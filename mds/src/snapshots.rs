@@ -15,7 +15,7 @@ mod indexes;
 mod reader;
 mod unshare;
 
-pub(crate) use self::changer::{Changer, add_states, check_change};
+pub(crate) use self::changer::{Changer, add_states, check_change, info_of};
 pub(crate) use self::cutter::{Cutter, DOWNGRADE_TIME, HOLD_TIME};
 pub(crate) use self::indexes::{Indexes, check_progress};
 pub(crate) use self::reader::Reader;

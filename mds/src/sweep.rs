@@ -1,8 +1,9 @@
 //! The I/O of the sweep, which frees what trashes and snapshots have kept (R100, R108). `pando_mds_core::sweep` decides.
 //!
-//! The owner of the root subtree runs four jobs: the sweep of the [`trash`], the sweep of the [`snapshots`], the
-//! [`schedules`], and the [`indexes`]. This file commits for all of them, under one fence.
+//! The owner of the root subtree runs five jobs: the sweep of the [`trash`], the sweep of the [`snapshots`], the
+//! [`schedules`], the [`indexes`], and the ends of [`clones`]. This file commits for all of them, under one fence.
 
+mod clones;
 mod indexes;
 mod schedules;
 mod snapshots;
@@ -21,6 +22,7 @@ use pando_proto::{Epoch, Error, Reason, ShardId};
 use pando_rpc::Clock;
 use tokio::sync::Mutex;
 
+use self::clones::CloneJob;
 use self::indexes::IndexJob;
 use self::schedules::ScheduleJob;
 use self::snapshots::SnapshotJob;
@@ -65,6 +67,7 @@ impl Sweep {
             drive(&self.deps, || SnapshotJob::new(&self)),
             drive(&self.deps, || ScheduleJob::new(&self)),
             drive(&self.deps, || IndexJob::new(&self)),
+            drive(&self.deps, || CloneJob::new(&self)),
         );
     }
 

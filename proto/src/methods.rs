@@ -138,7 +138,8 @@ const RULES: &[Rule] = &[
     Rule { service: "pando.osd.v1.ReplicationService", methods: &["Replicate"], roles: &[Osd], is_logged: false },
     Rule { service: "pando.mds.v1.SessionService", methods: &["Stream"], roles: USERS_OF_FILES, is_logged: false },
     Rule { service: "pando.mds.v1.LeaseService", methods: &["Stream"], roles: USERS_OF_FILES, is_logged: false },
-    Rule { service: NAMESPACE, methods: &["Stat"], roles: &[Mds, Admin, Client], is_logged: false },
+    // A rank removes the clones that have ended (R128).
+    Rule { service: NAMESPACE, methods: &["Stat", "Batch"], roles: &[Mds, Admin, Client], is_logged: false },
     Rule {
         service: NAMESPACE,
         methods: &[
@@ -174,7 +175,8 @@ const RULES: &[Rule] = &[
             "ChangeSnapshot",
             "ListSnapshots",
             "ReadTrash",
-            "Batch",
+            "ChangeClone",
+            "ListClones",
         ],
         roles: USERS_OF_FILES,
         is_logged: false,

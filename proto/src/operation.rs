@@ -123,6 +123,8 @@ operations! { |r|
     Unshare: "unshare", Change, Inode, [target] by caller;
     Lend: "lend", Change, Inode, [target] by caller;
     CloneTree: "clone_tree", Change, Name, [target] by caller;
+    ChangeClone: "change_clone", Change, Inode, [target] by caller;
+    ListClones: "list_clones", Read, Inode, [target] by caller;
     ChangeSnapshot: "change_snapshot", Change, Inode, [target] by caller;
     ListSnapshots: "list_snapshots", Read, Inode, [target] by caller;
     Statfs: "statfs", Read, Inode, [];

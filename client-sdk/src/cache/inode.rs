@@ -189,14 +189,15 @@ impl Inode<'_> {
     /// Removes an entry of this directory that is not a directory.
     pub async fn remove_file(&self, name: &[u8]) -> Result<()> {
         let remover = self.remover.as_deref().cloned();
-        call!(self, Unlink, mds::UnlinkRequest { caller: self.caller(), target: self.entry(name)?, remover }).map(drop)
+        call!(self, Unlink, mds::UnlinkRequest { caller: self.caller(), target: self.entry(name)?, remover, within: 0 })
+            .map(drop)
     }
 
     /// Removes an empty directory from this directory.
     pub async fn remove_dir(&self, name: &[u8]) -> Result<()> {
         let remover = self.remover.as_deref().cloned();
         let request =
-            mds::RmdirRequest { caller: self.caller(), target: self.entry(name)?, discards_unfilled: false, remover };
+            mds::RmdirRequest { caller: self.caller(), target: self.entry(name)?, remover, ..Default::default() };
         call!(self, Rmdir, request).map(drop)
     }
 

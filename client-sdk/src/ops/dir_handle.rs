@@ -90,7 +90,12 @@ impl Dir {
     /// Drops the entries that a cloned directory has not copied yet, if the caller may. Returns true if there were any.
     pub(crate) async fn discard_unfilled(&self) -> Result<bool> {
         let client = &self.client;
-        let request = UnshareRequest { caller: client.caller(), target: Some(self.path.target()), discards: true };
+        let request = UnshareRequest {
+            caller: client.caller(),
+            target: Some(self.path.target()),
+            discards: true,
+            ..Default::default()
+        };
         Ok(crate::client::call!(client, &self.path, Unshare, request)?.has_discarded)
     }
 

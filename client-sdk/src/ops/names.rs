@@ -56,7 +56,8 @@ impl Client {
     }
 
     pub(crate) async fn unlink(&self, path: &Checked) -> Result<()> {
-        let request = UnlinkRequest { caller: self.caller(), target: Some(path.target()), remover: self.remover() };
+        let request =
+            UnlinkRequest { caller: self.caller(), target: Some(path.target()), remover: self.remover(), within: 0 };
         call!(self, path, Unlink, request).map(|_| ())
     }
 
@@ -73,6 +74,7 @@ impl Client {
             target: Some(path.target()),
             discards_unfilled,
             remover: self.remover(),
+            ..Default::default()
         };
         call!(self, path, Rmdir, request).map(|_| ())
     }

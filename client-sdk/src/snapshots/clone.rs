@@ -12,7 +12,7 @@ use pando_rpc::ParallelWalk;
 
 use crate::client::call;
 use crate::path::{Checked, check};
-use crate::{Client, Dir, Error, FileKind, Metadata, ReadDirOptions, Result};
+use crate::{Client, CloneLifetime, Dir, Error, FileKind, Metadata, ReadDirOptions, Result};
 
 /// Directories that are finished at the same time, and files in each of them.
 const PARALLEL_DIRS: usize = 4;
@@ -24,6 +24,7 @@ const PARALLEL_FILES: usize = 16;
 pub struct CloneOptions {
     takes_ownership: bool,
     indexes_source: bool,
+    lifetime: Option<CloneLifetime>,
 }
 
 impl CloneOptions {
@@ -38,6 +39,12 @@ impl CloneOptions {
     #[must_use]
     pub fn indexed(self, indexes_source: bool) -> Self {
         Self { indexes_source, ..self }
+    }
+
+    /// Lets the cluster remove the clone of a directory after a time. See [`Client::set_clone_lifetime`].
+    #[must_use]
+    pub fn lifetime(self, lifetime: Option<CloneLifetime>) -> Self {
+        Self { lifetime, ..self }
     }
 }
 
@@ -88,11 +95,19 @@ impl Client {
     }
 
     async fn make_clone(&self, from: &Checked, to: &Checked, options: CloneOptions) -> Result<Metadata> {
-        let CloneOptions { takes_ownership, indexes_source } = options;
-        self.require(Feature::Snapshots).map_err(|error| error.at(from.original()))?;
+        let CloneOptions { takes_ownership, indexes_source, lifetime } = options;
+        let feature = if lifetime.is_some() { Feature::Workspaces } else { Feature::Snapshots };
+        self.require(feature).map_err(|error| error.at(from.original()))?;
         let clone_from = async |source: Target| {
             let target = Some(to.target());
-            let request = CloneTreeRequest { caller: self.caller(), target, source: Some(source), takes_ownership };
+            let request = CloneTreeRequest {
+                caller: self.caller(),
+                target,
+                source: Some(source),
+                takes_ownership,
+                shown_source: from.original().to_vec().into(),
+                lifetime: lifetime.map(CloneLifetime::to_proto),
+            };
             Metadata::from_proto(call!(self, to, CloneTree, request)?.attr)
         };
         let (found, source) = self.stat_with_path(from, true).await?;
@@ -188,7 +203,7 @@ impl Client {
                 self,
                 file,
                 Unshare,
-                UnshareRequest { caller: self.caller(), target: Some(file.target()), discards: false }
+                UnshareRequest { caller: self.caller(), target: Some(file.target()), ..Default::default() }
             ) {
                 // The rank goes on with the copy of a large file. The stat fails if the rank is away.
                 Err(error) if error.reason() == Reason::Timeout => self.stat(file, false).await.map(drop)?,

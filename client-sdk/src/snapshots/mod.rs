@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `mod` | the snapshots and the schedule of a directory |
 //! | `clone` | clones |
+//! | `clone_list` | the list of clones, and their ends |
 //! | `diff` | the differences between two trees |
 //! | `index` | the index of a snapshot |
 //! | `locks` | the locks of an administrator |
@@ -13,6 +14,7 @@
 
 mod by_number;
 mod clone;
+mod clone_list;
 mod diff;
 mod index;
 mod locks;
@@ -32,6 +34,7 @@ use pando_proto::snapshots::{DIRECTORY, name_of};
 use pando_proto::{Errno, SubtreeId};
 
 pub use self::clone::CloneOptions;
+pub use self::clone_list::{CloneEnd, CloneInfo, CloneLifetime};
 pub use self::diff::{Difference, DifferenceKind};
 pub use self::path::SnapshotPath;
 pub use self::versions::{SnapshotVersion, SnapshotVersions};
@@ -53,7 +56,7 @@ pub struct Snapshot {
     pub number: u32,
     /// The moment.
     pub created: SystemTime,
-    /// The time at which a schedule removes the snapshot.
+    /// The time at which the cluster removes the snapshot.
     pub expires: Option<SystemTime>,
     /// The snapshot ends with the session that has made it.
     pub is_temporary: bool,
@@ -157,6 +160,19 @@ impl Client {
     /// Errors: as [`create_snapshot`](Self::create_snapshot).
     pub async fn create_temporary_snapshot(&self, dir: impl AsRef<Path>, name: &str) -> Result<Snapshot> {
         self.take_snapshot(&check(dir.as_ref())?, CreateSnapshot { name: name.to_owned(), is_temporary: true }).await
+    }
+
+    /// Returns a snapshot with the present state of a directory, as the source of clones. All callers get the same one while
+    /// the tree does not change, and so share its index.
+    ///
+    /// The cluster removes the snapshot after a week, or 10 s after this call has made the next one.
+    ///
+    /// Errors: as [`create_snapshot`](Self::create_snapshot).
+    pub async fn present_snapshot(&self, dir: impl AsRef<Path>) -> Result<Snapshot> {
+        let dir = check(dir.as_ref())?;
+        self.require(Feature::Workspaces).map_err(|error| error.at(dir.original()))?;
+        let found = self.change_snapshot(&dir, Change::Present(mds::PresentSnapshot {})).await?;
+        found.map(Snapshot::from).ok_or_else(|| Error::protocol("no snapshot"))
     }
 
     async fn take_snapshot(&self, dir: &Checked, create: CreateSnapshot) -> Result<Snapshot> {

@@ -156,6 +156,7 @@ impl TreeCheck {
             Key::NameVersion(..) => drop(decode_record::<NameVersionRecord>(value)?),
             Key::Purge(ino) => drop(self.purges.insert(*ino)),
             Key::Orphan(_) => self.orphan_count += 1,
+            Key::Clone(_) | Key::CloneEnd(_) => drop(decode_record::<pando_proto::mds::CloneEnd>(value)?),
             Key::Version(..) => self.version_count += 1,
             Key::SavedInode(ino) => self.add_saved_inode(*ino, decode_record(value)?),
             // R100: a removed name and its inode end independently.

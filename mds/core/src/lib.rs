@@ -18,6 +18,7 @@
 //! | `usage/` | the counted usage of directories |
 //! | `trash/` | deletions that a trash keeps, and their entries for a reader |
 //! | `snapshots/` | versions of records, the inodes of clones, and answers from a snapshot |
+//! | `clones/` | the list of clones, their ends, and the removal after an end |
 //! | `sweep/`, `pacer` | what the sweep frees, and in which order; the rests of background jobs |
 //! | `pipeline` | the commit order |
 //! | `records`, `pool_io` | keys on disk; reads and writes of the metadata pool |
@@ -40,6 +41,7 @@ mod cache;
 mod cache_delta;
 pub mod check;
 mod child_paths;
+pub mod clones;
 mod config;
 pub mod cross_subtree;
 mod data;

@@ -71,6 +71,12 @@ pub enum Key {
     Index(IndexedDir, u64),
     /// `t/1/<last ino of the range>`
     Range(Ino),
+    /// `t/0/<snapshot>` in `shard`: the tree of a watched snapshot has changed (R129).
+    ChangeMark(ShardId, u32),
+    /// `t/2/<top directory of a clone>`
+    Clone(Ino),
+    /// `t/3/<top directory of a clone>`
+    CloneEnd(Ino),
     /// `z` in the shard of the root directory
     Holdings,
 }
@@ -159,6 +165,8 @@ impl Key {
             Self::SavedInode(ino) | Self::RemovedName(ino, ..) => ino.shard(),
             Self::Version(ino, _) | Self::NameVersion(ino, ..) | Self::Pin(Pin { first: ino, .. }) => ino.shard(),
             Self::Index(IndexedDir { dir: ino, .. }, _) | Self::Range(ino) => ino.shard(),
+            Self::Clone(ino) | Self::CloneEnd(ino) => ino.shard(),
+            Self::ChangeMark(shard, _) => *shard,
             Self::Holdings => Ino::ROOT.shard(),
             Self::KeptBody { shard, .. } => *shard,
             Self::UsageChanges(shard, ..) => *shard,
@@ -184,6 +192,9 @@ impl Key {
             Self::Pin(pin) => prefix(b'k', &[pin.snapshot.into(), pin.first.0, pin.count, pin.version]).freeze(),
             Self::Index(it, page) => prefix(b't', &[0, it.snapshot.into(), it.loss_number, it.dir.0, *page]).freeze(),
             Self::Range(last) => prefix(b't', &[1, last.0]).freeze(),
+            Self::ChangeMark(_, snapshot) => prefix(b't', &[0, u64::from(*snapshot)]).freeze(),
+            Self::Clone(ino) => prefix(b't', &[2, ino.0]).freeze(),
+            Self::CloneEnd(ino) => prefix(b't', &[3, ino.0]).freeze(),
             Self::Holdings => Bytes::from_static(b"z"),
             Self::BackLink(ino, dir, name) => with(prefix(b'l', &[ino.0, dir.0]), name),
             Self::Orphan(ino) => prefix(b'o', &[ino.0]).freeze(),
@@ -259,11 +270,14 @@ impl Key {
                 let snapshot = exact(4).and(number(0))?.try_into().ok()?;
                 Self::Pin(Pin { snapshot, first: Ino(number(1)?), count: number(2)?, version: number(3)? })
             }
+            b't' if number(0)? == 0 && rest.len() == 16 => Self::ChangeMark(shard, number(1)?.try_into().ok()?),
             b't' if number(0)? == 0 => {
                 let snapshot = exact(5).and(number(1))?.try_into().ok()?;
                 Self::Index(IndexedDir { snapshot, loss_number: number(2)?, dir: Ino(number(3)?) }, number(4)?)
             }
             b't' if number(0)? == 1 => Self::Range(Ino(exact(2).and(number(1))?)),
+            b't' if number(0)? == 2 => Self::Clone(Ino(exact(2).and(number(1))?)),
+            b't' if number(0)? == 3 => Self::CloneEnd(Ino(exact(2).and(number(1))?)),
             b'z' => exact(0).and(Some(Self::Holdings))?,
             b'u' if rest.len() == 8 => Self::Usage(Ino(number(0)?)),
             b'u' => Self::ChildUsage(Ino(number(0)?), tail(1)),
@@ -345,6 +359,16 @@ impl Key {
         (Self::Range(ino).encode(), prefix(b't', &[2]).freeze())
     }
 
+    /// Start (inclusive) and end (exclusive) of the records of the clones after an inode.
+    pub fn clones_after(ino: Ino) -> (Bytes, Bytes) {
+        (Self::Clone(Ino(ino.0.saturating_add(1))).encode(), prefix(b't', &[3]).freeze())
+    }
+
+    /// Start (inclusive) and end (exclusive) of the ends of all clones in a shard.
+    pub fn clone_ends() -> (Bytes, Bytes) {
+        (prefix(b't', &[3]).freeze(), prefix(b't', &[4]).freeze())
+    }
+
     /// The ranges with the living, the saved and the earlier inodes from `first` on. An inode only moves to a later one.
     pub fn states_of(first: Ino, count: u64) -> [(Bytes, Bytes); 3] {
         let bound = |kind: u8, ino: u64| prefix(kind, &[ino]).freeze();
@@ -404,6 +428,9 @@ mod tests {
             Key::Orphan(ino),
             Key::Index(IndexedDir { snapshot: 1, loss_number: 2, dir: ino }, 3),
             Key::Range(ino),
+            Key::ChangeMark(shard, 1),
+            Key::Clone(ino),
+            Key::CloneEnd(ino),
             Key::Purge(ino),
             Key::Completed(shard, SubtreeId(1), Epoch(2), 3),
             Key::Redo(shard, SubtreeId(1), Epoch(2), 3),

@@ -23,6 +23,7 @@ pub(crate) enum Job {
     SnapshotSweep,
     Schedules,
     Index,
+    CloneEnds,
     Counting,
     Relief,
 }
@@ -35,6 +36,7 @@ impl Job {
             Self::SnapshotSweep => "snapshot_sweep",
             Self::Schedules => "schedules",
             Self::Index => "index",
+            Self::CloneEnds => "clone_ends",
             Self::Counting => "counting",
             Self::Relief => "relief",
         }

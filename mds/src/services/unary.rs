@@ -172,7 +172,7 @@ fn bytes_in_batch(result: &OperationResult) -> usize {
 fn max_answer_bytes(op: Option<&Op>) -> usize {
     MAX_PLAIN_ANSWER_BYTES
         + match op {
-            Some(Op::Readdir(_)) => MAX_PAGE_BYTES,
+            Some(Op::Readdir(_) | Op::ListClones(_)) => MAX_PAGE_BYTES,
             Some(Op::ReadFile(_) | Op::Read(_) | Op::GetXattr(_) | Op::ListXattr(_)) => MAX_INLINE_BYTES as usize,
             _ => 0,
         }
@@ -263,6 +263,8 @@ namespace_service! {
     unshare, Unshare, UnshareRequest, UnshareResponse;
     lend, Lend, LendRequest, LendResponse;
     clone_tree, CloneTree, CloneTreeRequest, CloneTreeResponse;
+    change_clone, ChangeClone, ChangeCloneRequest, ChangeCloneResponse;
+    list_clones, ListClones, ListClonesRequest, ListClonesResponse;
     change_snapshot, ChangeSnapshot, ChangeSnapshotRequest, ChangeSnapshotResponse;
     list_snapshots, ListSnapshots, ListSnapshotsRequest, ListSnapshotsResponse;
     read_trash, ReadTrash, ReadTrashRequest, ReadTrashResponse;

@@ -11,6 +11,9 @@ use pando_proto::{ClientId, Error, Ino, Reason, SubtreeId};
 
 use super::{Cutter, unknown};
 
+/// The nanoseconds after which a watched snapshot ends, also if its tree has not changed (R129).
+const WATCH_NANOS: i64 = 7 * 24 * 3600 * 1_000_000_000;
+
 /// Checks the form of a change, before its directory becomes a subtree.
 pub(crate) fn check_change(change: Option<Change>, has_session: bool) -> Result<Change, Error> {
     let invalid = |message: &str| Error::new(Reason::InvalidRequest, message);
@@ -27,13 +30,13 @@ pub(crate) fn check_change(change: Option<Change>, has_session: bool) -> Result<
 }
 
 /// Returns a snapshot as clients see it.
-pub(super) fn info_of(snapshot: &Snapshot) -> SnapshotInfo {
+pub(crate) fn info_of(snapshot: &Snapshot) -> SnapshotInfo {
     let Snapshot { number, created, expires, holder, .. } = *snapshot;
     SnapshotInfo {
         number,
         name: snapshot.name.clone(),
         created,
-        expires,
+        expires: expires.max(snapshot.watched_until),
         is_temporary: holder != 0,
         ..SnapshotInfo::default()
     }
@@ -50,7 +53,7 @@ pub(crate) fn add_states(
     for info in &mut list.snapshots {
         let Some(snapshot) = map.open_snapshot(info.number) else { continue };
         info.is_locked = map.is_locked(snapshot);
-        info.expires = map.expiry_of(snapshot).unwrap_or(0);
+        info.expires = map.expiry_of(snapshot).or(map.end_of_watched(snapshot)).unwrap_or(0);
     }
     list.is_schedule_locked = map.is_schedule_locked(subtree);
     list.schedule_failure = map.schedule_failure(subtree, now, is_full).map(|it| it.cause).unwrap_or_default();
@@ -68,6 +71,25 @@ pub(crate) struct Changer {
 }
 
 impl Changer {
+    /// Returns a watched snapshot with the present state of the tree (R129).
+    pub async fn present(&self, cutter: &Cutter, is_full: bool) -> Result<Snapshot, Error> {
+        let map = cutter.maps.current();
+        if let Some(last) = map.watched_snapshots().rfind(|snapshot| snapshot.subtree == self.subtree.0)
+            && cutter.is_unchanged(last).await?
+        {
+            return Ok(last.clone());
+        }
+        if is_full {
+            return Err(Error::new(Reason::NoSpace, super::FULL));
+        }
+        map.check_room_beside_lock(self.subtree)?;
+        let name = format!("run-{}", cutter.maps.current().last_cut() + 1);
+        let watched_until = cutter.clock.wall_nanos().saturating_add(WATCH_NANOS);
+        cutter
+            .take(Snapshot { subtree: self.subtree.0, root: self.root.0, name, watched_until, ..Snapshot::default() })
+            .await
+    }
+
     /// Makes the change. Returns the snapshot that was made.
     pub async fn run(&self, cutter: &Cutter, change: Change) -> Result<Option<SnapshotInfo>, Error> {
         let mons = &cutter.backends.mons;
@@ -94,8 +116,8 @@ impl Changer {
                     }
                 }));
             }
-            // An index needs no turn among the changes, so the actor asks for it.
-            Change::Index(_) => {}
+            // The actor asks for these in other ways.
+            Change::Index(_) | Change::Present(_) => {}
             Change::Remove(_) if done.is_some() => {}
             Change::Remove(name) => {
                 let found = map.find_snapshot(subtree, name.as_bytes()).ok_or_else(|| unknown(name.as_bytes()))?;

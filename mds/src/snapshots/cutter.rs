@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use pando_cluster_map::ClusterMap;
+use pando_mds_core::snapshots::has_change_mark;
 use pando_mon_client::MapWatch;
 use pando_proto::mds::{SynchronizeRequest, SynchronizeStep, SynchronizedSubtree};
 use pando_proto::mon::change_snapshots_request::Change;
@@ -21,6 +22,7 @@ use pando_rpc::Clock;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::backends::Backends;
+use crate::excerpts::read_pool;
 
 /// The longest wait for exclusive leases. A silent client loses them after 10 s (R40).
 pub(crate) const DOWNGRADE_TIME: Duration = Duration::from_secs(15);
@@ -30,6 +32,7 @@ pub(crate) const HOLD_TIME: Duration = Duration::from_secs(2);
 const RETRY_TIME: Duration = Duration::from_secs(10);
 /// The longest pause between two attempts.
 const MAX_PAUSE_MILLIS: u64 = 500;
+const SLOW_MOUNT: &str = "a mount does not store its changes";
 /// Sessions in one command of the map.
 const MAX_FENCED: usize = 4096;
 
@@ -44,12 +47,63 @@ async fn within<T>(time: Duration, reason: &str, work: impl Future<Output = Resu
     timeout(time, work).await.unwrap_or_else(|_| Err(Error::new(Reason::Unavailable, reason)))
 }
 
+/// The pauses between the attempts of a coordinator.
+struct Retries {
+    began: Instant,
+    pause_millis: u64,
+}
+
+impl Retries {
+    fn new() -> Self {
+        Self { began: Instant::now(), pause_millis: 10 }
+    }
+
+    /// Waits for the next attempt after an error, or gives up. Coordinators that have met have different seeds.
+    async fn pause_after(&mut self, error: Error, seed: u64) -> Result<(), Error> {
+        if !error.is_retryable() && error.reason != Reason::StaleEpoch {
+            return Err(error);
+        }
+        if self.began.elapsed() > RETRY_TIME {
+            let cure = "try again when `pando status` shows a healthy cluster";
+            return Err(Error::new(Reason::InUse, format!("no snapshot was made, because {}: {cure}", error.message)));
+        }
+        sleep(Duration::from_millis(mix(seed) % self.pause_millis)).await;
+        self.pause_millis = MAX_PAUSE_MILLIS.min(2 * self.pause_millis);
+        Ok(())
+    }
+}
+
 impl Cutter {
+    /// Returns true if the tree of a watched snapshot has had no change since (R129).
+    pub async fn is_unchanged(&self, snapshot: &Snapshot) -> Result<bool, Error> {
+        if self.has_change_mark(snapshot.number).await? {
+            return Ok(false);
+        }
+        let mut retries = Retries::new();
+        while let Err(error) = self.store_changes(SubtreeId(snapshot.subtree)).await {
+            retries.pause_after(error, self.clock.wall_nanos().cast_unsigned() ^ snapshot.subtree).await?;
+        }
+        Ok(!self.has_change_mark(snapshot.number).await?)
+    }
+
+    async fn has_change_mark(&self, number: u32) -> Result<bool, Error> {
+        let map = self.maps.current();
+        read_pool(&*self.backends.records, |excerpt| has_change_mark(excerpt, &map, number)).await
+    }
+
+    /// Brings all completed changes of a tree into the pool. A cut would end those of other coordinators.
+    async fn store_changes(&self, top: SubtreeId) -> Result<(), Error> {
+        let map = self.maps.current();
+        let inside = map.with_descendants([top]);
+        within(DOWNGRADE_TIME, SLOW_MOUNT, self.synchronize(&map, SynchronizeStep::Flush, 0, &inside)).await?;
+        // A change may have gone to a shard that this rank does not know yet.
+        self.backends.mons.await_newest_map().await
+    }
+
     /// Makes a snapshot, and returns it with its number and its time.
     pub async fn take(&self, wanted: Snapshot) -> Result<Snapshot, Error> {
         self.check_space(&wanted).await?;
-        let began = Instant::now();
-        let mut pause_millis = 10;
+        let mut retries = Retries::new();
         loop {
             let map = self.maps.current();
             map.check_new_snapshot(SubtreeId(wanted.subtree), &wanted.name)?;
@@ -69,19 +123,7 @@ impl Cutter {
                 },
                 Err(error) => error,
             };
-            if !error.is_retryable() && error.reason != Reason::StaleEpoch {
-                return Err(error);
-            }
-            if began.elapsed() > RETRY_TIME {
-                let cure = "try again when `pando status` shows a healthy cluster";
-                return Err(Error::new(
-                    Reason::InUse,
-                    format!("no snapshot was made, because {}: {cure}", error.message),
-                ));
-            }
-            // Coordinators that have met choose different pauses.
-            sleep(Duration::from_millis(mix(snapshot.created.cast_unsigned() ^ snapshot.subtree) % pause_millis)).await;
-            pause_millis = MAX_PAUSE_MILLIS.min(2 * pause_millis);
+            retries.pause_after(error, snapshot.created.cast_unsigned() ^ snapshot.subtree).await?;
         }
     }
 
@@ -98,7 +140,7 @@ impl Cutter {
     async fn attempt(&self, map: &ClusterMap, snapshot: &Snapshot) -> Result<(), Error> {
         let inside = map.with_descendants([SubtreeId(snapshot.subtree)]);
         let step = |step| self.synchronize(map, step, snapshot.number, &inside);
-        within(DOWNGRADE_TIME, "a mount does not store its changes", step(SynchronizeStep::Downgrade)).await?;
+        within(DOWNGRADE_TIME, SLOW_MOUNT, step(SynchronizeStep::Downgrade)).await?;
         let holding = async {
             self.fence(&step(SynchronizeStep::Hold).await?).await?;
             let inside = inside.iter().map(|subtree| subtree.0).collect();

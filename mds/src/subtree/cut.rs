@@ -114,6 +114,8 @@ struct Waiter {
     message: Synchronize,
     /// The batch that has to be settled, once that is known.
     last_batch: Option<BatchId>,
+    /// A flush waits for the end of the exclusive leases (R129).
+    awaits_leases: bool,
 }
 
 impl Waiter {
@@ -153,6 +155,10 @@ impl Cuts {
     }
 
     pub fn bars_exclusive(&self) -> bool {
+        self.cut_bars_exclusive() || self.waiters.iter().any(|waiter| waiter.awaits_leases)
+    }
+
+    fn cut_bars_exclusive(&self) -> bool {
         self.running.as_ref().is_some_and(|cut| cut.scope >= Scope::Linked)
     }
 
@@ -196,10 +202,15 @@ impl Cuts {
         if !is_meant || conditions.is_stopped || is_cut && conditions.has_freeze {
             return drop(message.reply.send(Err(retry("a subtree is being split, merged or moved"))));
         }
-        if is_cut && message.number == map.last_cut() + 1 {
+        let is_flush = message.step == SynchronizeStep::Flush;
+        let has_lease =
+            if message.part.is_inside { conditions.has_exclusive_lease } else { conditions.has_linked_lease };
+        if is_flush && has_lease {
+            effects.push(CutEffect::RecallLeases);
+        } else if is_cut && !is_flush && message.number == map.last_cut() + 1 {
             self.join(&message, conditions, effects);
         }
-        self.waiters.push(Waiter { message, last_batch: None });
+        self.waiters.push(Waiter { message, last_batch: None, awaits_leases: is_flush && has_lease });
     }
 
     /// Returns the scope that a request needs now.
@@ -215,7 +226,7 @@ impl Cuts {
     fn join(&mut self, message: &Synchronize, conditions: &CutConditions<'_>, effects: &mut Vec<CutEffect>) {
         let number = message.number;
         let scope = self.scope_for(message, conditions);
-        if scope >= Scope::Linked && !self.bars_exclusive() {
+        if scope >= Scope::Linked && !self.cut_bars_exclusive() {
             effects.push(CutEffect::RecallLeases);
         }
         if message.step == SynchronizeStep::Hold {
@@ -238,18 +249,26 @@ impl Cuts {
         if conditions.is_stopped {
             return Some(Err(retry("a subtree is getting another owner")));
         }
-        if step == SynchronizeStep::Settle {
+        if step == SynchronizeStep::Flush {
+            waiter.awaits_leases &= conditions.has_exclusive_lease;
+            // R18: a transaction may be answered before this subtree has applied it.
+            let awaits_transaction = waiter.message.part.is_inside && conditions.has_transaction;
+            if waiter.awaits_leases || awaits_transaction && waiter.last_batch.is_none() {
+                return None;
+            }
+        }
+        if matches!(step, SynchronizeStep::Settle | SynchronizeStep::Flush) {
             return waiter.has_settled(conditions.unsettled).then(|| Ok(Vec::new()));
         }
         if self.running.as_ref().is_none_or(|cut| cut.number != number) {
             return Some(Err(retry("another snapshot was made at the same time")));
         }
         // A log may have begun to write a file with several names since the last step.
-        let may_widen = step == SynchronizeStep::Hold && !self.bars_exclusive() && !self.is_holding();
+        let may_widen = step == SynchronizeStep::Hold && !self.cut_bars_exclusive() && !self.is_holding();
         if may_widen && self.scope_for(&waiter.message, conditions) == Scope::Linked {
             self.join(&waiter.message, conditions, effects);
         }
-        if self.bars_exclusive() && conditions.has_exclusive_lease {
+        if self.cut_bars_exclusive() && conditions.has_exclusive_lease {
             return None;
         }
         if step == SynchronizeStep::Downgrade {
@@ -298,7 +317,7 @@ impl Cuts {
         if inodes.iter().any(|inode| namespace.cached_inode(Ino(inode.ino)).is_some_and(is_linked)) {
             self.writers.note_linked_dir(dir);
         }
-        self.running.is_some() && !self.bars_exclusive() && self.writers.covers_linked(dir)
+        self.running.is_some() && !self.cut_bars_exclusive() && self.writers.covers_linked(dir)
     }
 }
 

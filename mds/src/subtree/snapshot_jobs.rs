@@ -7,10 +7,13 @@ use std::sync::Arc;
 
 use pando_cluster_map::{ClusterMap, Feature};
 use pando_mds_core::api::Done;
+use pando_mds_core::clones::read_clones;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::mds::{ChangeSnapshotResponse, CloneTreeRequest, FileKind, ListSnapshotsResponse, Operation};
+use pando_proto::mds::{
+    ChangeSnapshotResponse, CloneState, CloneTreeRequest, FileKind, ListSnapshotsResponse, Operation,
+};
 use pando_proto::mon::Snapshot;
 use pando_proto::mon::change_snapshots_request::Change as MapChange;
 use pando_proto::{ClientId, Errno, Error, Ino, Reason, SubtreeId};
@@ -28,6 +31,21 @@ fn check_supported(map: &ClusterMap) -> Result<(), Error> {
     if map.supports(Feature::Snapshots) { Ok(()) } else { Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned())) }
 }
 
+/// Starts the sweep of the clones before the first one gets an end (R128).
+async fn allow_ends(deps: &ActorDeps) -> Result<(), Error> {
+    let map = deps.maps.current();
+    check_workspaces(&map)?;
+    if !map.has_ending_clones() {
+        deps.backends.mons.change_snapshots(MapChange::AllowEndingClones(true)).await?;
+    }
+    Ok(())
+}
+
+fn check_workspaces(map: &ClusterMap) -> Result<(), Error> {
+    let text = "this needs all daemons to be updated: `pando status` names the older ones";
+    if map.supports(Feature::Workspaces) { Ok(()) } else { Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned())) }
+}
+
 /// Refuses a source that has ended since it was read. The sweep relies on the actor's map at the moment of the change
 /// (R108).
 fn check_source(prepared: &Prepared, map: &ClusterMap) -> Result<(), Error> {
@@ -43,10 +61,16 @@ async fn prepare_clone(
     deps: &ActorDeps,
     reader: &Reader,
     request: &CloneTreeRequest,
-    own: SubtreeId,
+    (own, creator): (SubtreeId, String),
 ) -> Result<Prepared, Error> {
-    let (source, number) = reader.source_of(request, own).await?;
+    let (mut source, number) = reader.source_of(request, own).await?;
+    if request.lifetime.is_some() {
+        allow_ends(deps).await?;
+    }
     let map = deps.maps.current();
+    if map.supports(Feature::Workspaces) {
+        Arc::make_mut(&mut source).clone_state = Some(Box::new(CloneState { creator, ..CloneState::default() }));
+    }
     let is_named = map.open_snapshot(number).is_some_and(|snapshot| !snapshot.name.is_empty());
     if let Some(origin) = source.origin.as_deref().filter(|_| source.kind() == FileKind::Directory)
         && is_named
@@ -77,6 +101,8 @@ impl ChangeStep {
         match change {
             // I9: with a snapshot, no deletion in the directory would free space.
             Change::Create(_) if is_full => Err(Error::new(Reason::NoSpace, snapshots::FULL)),
+            Change::Present(_) if dir != own.root && is_full => Err(Error::new(Reason::NoSpace, snapshots::FULL)),
+            Change::Present(_) if !map.supports(Feature::Workspaces) => check_workspaces(map).map(|()| Self::Nothing),
             Change::Index(name) => {
                 let found = map.find_snapshot(own.subtree, name.as_bytes()).filter(|_| dir == own.root);
                 found.cloned().map(Self::Index).ok_or_else(|| snapshots::unknown(name.as_bytes()))
@@ -84,7 +110,9 @@ impl ChangeStep {
             _ if dir == own.root => Ok(Self::Make(change)),
             Change::Remove(name) => Err(snapshots::unknown(name.as_bytes())),
             Change::Schedule(schedule) if schedule.every_seconds == 0 => Ok(Self::Nothing),
-            Change::Create(_) | Change::Schedule(_) => map.check_snapshot_root(own.subtree, true).map(|()| Self::Split),
+            Change::Create(_) | Change::Schedule(_) | Change::Present(_) => {
+                map.check_snapshot_root(own.subtree, true).map(|()| Self::Split)
+            }
         }
     }
 }
@@ -126,7 +154,7 @@ impl Subtree {
         let reader = self.reader_for(&job);
         let op = op.clone();
         let client = job.client;
-        let own = self.own.subtree;
+        let own = (self.own.subtree, self.view.user_of(&job));
         let deps = Rc::clone(&self.deps);
         let reading = self.pool_reads.limited(async move {
             match op {
@@ -177,6 +205,18 @@ impl Subtree {
                     Ok(Reply::ListSnapshots(list))
                 });
             }
+            (Op::ListClones(request), Some(Reply::ListClones(found))) => {
+                let request = request.clone();
+                let dir = Ino(found.ino);
+                let reader = self.reader_for(&job);
+                let listing =
+                    async move { reader.run(|it| read_clones(it, &request, dir)).await.map(Reply::ListClones) };
+                self.answer_later(job, reads, self.pool_reads.limited(listing));
+            }
+            (_, Some(Reply::ChangeClone(it))) if it.end.is_some() && !self.deps.maps.current().has_ending_clones() => {
+                let deps = Rc::clone(&self.deps);
+                self.prepare(job, async move { allow_ends(&deps).await.map(|()| Prepared::Fenced) });
+            }
             (Op::ChangeSnapshot(request), Some(Reply::ChangeSnapshot(found))) => {
                 let change = request.change.clone();
                 self.change_snapshots(job, change, Ino(found.ino), done);
@@ -220,9 +260,16 @@ impl Subtree {
                     Changer { subtree: self.own.subtree, root: dir, client: job.client, request: job.request, author };
                 let cutter = self.cutter();
                 let turn = Rc::clone(&self.cuts.turn);
+                let is_full = !self.deps.full_pgs.is_empty();
                 self.answer_later(job, reads, async move {
                     let _turn = turn.lock().await;
-                    changer.run(&cutter, change).await.map(answer)
+                    match change {
+                        Change::Present(_) => {
+                            changer.present(&cutter, is_full).await.map(|it| Some(snapshots::info_of(&it)))
+                        }
+                        change => changer.run(&cutter, change).await,
+                    }
+                    .map(answer)
                 });
             }
             Ok(ChangeStep::Index(snapshot)) => {

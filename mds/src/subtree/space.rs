@@ -60,6 +60,8 @@ impl Space<'_> {
             _ if namespace.last_run().only_marks && change.writes.len() == 1 => true,
             // R106: a cloned directory gives up its origin. That is a part of its removal.
             Some(Op::Unshare(request)) if request.discards => !(stores_version(&change.writes) && is_reserve_low()),
+            // R128: so is the change of its end.
+            Some(Op::ChangeClone(_)) => !(stores_version(&change.writes) && is_reserve_low()),
             // R105: the operation stores a version only because a handle may write the file. Programs also open a file
             // in order to empty it, so that works until the reserve runs low.
             _ if stores_version(&change.writes) => {

@@ -302,6 +302,7 @@ impl Mons for Recorder {
             Change::Forget(forget) => format!("forget {:?}", forget.numbers),
             Change::Index(wanted) => format!("index {}", wanted.snapshot),
             Change::Indexed(wanted) => format!("indexed {}", wanted.snapshot),
+            Change::AllowEndingClones(_) => "allow ending clones".to_owned(),
             Change::Schedule(_) | Change::Lock(_) => "schedule".to_owned(),
         };
         let command = Command::ChangeSnapshots(ChangeSnapshotsRequest { change: Some(change) });

@@ -401,11 +401,11 @@ pub fn mkdir(path: &str) -> Op {
 }
 
 pub fn unlink(path: &str) -> Op {
-    Op::Unlink(mds::UnlinkRequest { caller: root(), target: at(path), remover: None })
+    Op::Unlink(mds::UnlinkRequest { caller: root(), target: at(path), remover: None, within: 0 })
 }
 
 pub fn rmdir(path: &str) -> Op {
-    Op::Rmdir(mds::RmdirRequest { caller: root(), target: at(path), discards_unfilled: false, remover: None })
+    Op::Rmdir(mds::RmdirRequest { caller: root(), target: at(path), ..Default::default() })
 }
 
 pub fn open(path: &str, handle: u64, flags: &[mds::OpenFlag]) -> Op {

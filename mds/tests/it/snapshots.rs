@@ -61,7 +61,7 @@ async fn clone_of_new_snapshot(client: &mut Client) -> Op {
     client.call(create("s")).await.unwrap();
     let Reply::Stat(found) = client.call(stat(".snapshots/s/dir")).await.unwrap() else { panic!() };
     let source = found.in_snapshot;
-    Op::CloneTree(CloneTreeRequest { caller: root(), target: at("clone"), source, takes_ownership: false })
+    Op::CloneTree(CloneTreeRequest { caller: root(), target: at("clone"), source, ..Default::default() })
 }
 
 /// Creates a file in objects, and leaves it open as this handle. Returns its inode number and its placement.

@@ -287,7 +287,13 @@ impl Command {
             {
                 Some(Feature::Indexes)
             }
-            Self::ChangeSnapshots(_) => Some(Feature::Snapshots),
+            Self::ChangeSnapshots(request) => Some(match &request.change {
+                Some(SnapshotChange::AllowEndingClones(_)) => Feature::Workspaces,
+                Some(SnapshotChange::Take(take)) if take.snapshot.iter().any(|it| it.watched_until > 0) => {
+                    Feature::Workspaces
+                }
+                _ => Feature::Snapshots,
+            }),
             Self::AddMon(_) | Self::RemoveMon(_) => Some(Feature::MonChanges),
             Self::RequireCredentials(_) | Self::AddUser(_) | Self::Revoke(_) => Some(Feature::Credentials),
             _ => None,

@@ -76,6 +76,8 @@ pub enum Feature {
     MountedPaths,
     /// Ranks index snapshots, and derive the entries of clones from these indexes (R126, R127).
     Indexes,
+    /// Ranks list clones, remove those that have ended, and watch snapshots for changes (R128, R129).
+    Workspaces,
 }
 
 impl Feature {
@@ -115,7 +117,8 @@ impl Feature {
             | Self::TeamLimits
             | Self::WholePaths
             | Self::MountedPaths
-            | Self::Indexes => 3,
+            | Self::Indexes
+            | Self::Workspaces => 3,
         }
     }
 }

@@ -7,6 +7,9 @@ use pando_proto::{Errno, Error, SubtreeId};
 use crate::ClusterMap;
 use crate::snapshots::MAX_PER_DIRECTORY;
 
+/// The nanoseconds for which a watched snapshot outlives the next one. Its last users make their clones meanwhile (R129).
+const SUPERSEDED_NANOS: i64 = 10_000_000_000;
+
 impl ClusterMap {
     /// Returns true if the schedule of a subtree is locked.
     pub fn is_schedule_locked(&self, subtree: SubtreeId) -> bool {
@@ -28,9 +31,22 @@ impl ClusterMap {
         (snapshot.expires > 0 && !self.has_own_lock(snapshot)).then_some(snapshot.expires)
     }
 
+    /// Returns the time at which the sweep removes a watched snapshot (R129).
+    pub fn end_of_watched(&self, snapshot: &Snapshot) -> Option<i64> {
+        if snapshot.watched_until == 0 || self.has_own_lock(snapshot) {
+            return None;
+        }
+        let next = self.watched_snapshots().find(|it| it.subtree == snapshot.subtree && it.number > snapshot.number);
+        let superseded = next.map_or(i64::MAX, |next| next.created.saturating_add(SUPERSEDED_NANOS));
+        Some(snapshot.watched_until.min(superseded))
+    }
+
     /// Returns true if the sweep has to remove a snapshot at this time. A locked schedule keeps as many snapshots as fit into
     /// its time, because a team can delay the next ones, for example by filling the cluster.
     pub fn has_expired(&self, snapshot: &Snapshot, now: i64) -> bool {
+        if self.is_open(snapshot) && self.end_of_watched(snapshot).is_some_and(|time| time <= now) {
+            return true;
+        }
         if !self.is_open(snapshot) || self.expiry_of(snapshot).is_none_or(|time| time > now) {
             return false;
         }

@@ -36,6 +36,8 @@ pub struct Snapshots {
     pub locked: BTreeSet<u32>,
     /// The indexes that are not complete, the oldest request first (R126).
     pub wanted_indexes: Vec<WantedIndex>,
+    /// A clone with an end has been made (R128).
+    pub has_ending_clones: bool,
 }
 
 impl Snapshots {
@@ -63,6 +65,7 @@ impl Snapshots {
             schedule_states: self.schedule_states.iter().map(|(subtree, state)| (subtree.0, state.clone())).collect(),
             locked: self.locked.iter().copied().collect(),
             wanted_indexes: self.wanted_indexes.clone(),
+            has_ending_clones: self.has_ending_clones,
         }
     }
 
@@ -79,6 +82,7 @@ impl Snapshots {
             schedule_states: proto.schedule_states.iter().map(|(id, state)| (SubtreeId(*id), state.clone())).collect(),
             locked: proto.locked.iter().copied().collect(),
             wanted_indexes: proto.wanted_indexes.clone(),
+            has_ending_clones: proto.has_ending_clones,
         }
     }
 }
@@ -97,6 +101,16 @@ impl ClusterMap {
     /// Returns the indexes that are not complete, the oldest request first.
     pub fn wanted_indexes(&self) -> &[WantedIndex] {
         self.snapshots.as_ref().map_or(&[], |snapshots| &snapshots.wanted_indexes)
+    }
+
+    /// Returns true if the sweep looks for clones with an end (R128).
+    pub fn has_ending_clones(&self) -> bool {
+        self.snapshots.as_ref().is_some_and(|snapshots| snapshots.has_ending_clones)
+    }
+
+    /// Returns the open snapshots for which changes leave a mark, oldest first (R129).
+    pub fn watched_snapshots(&self) -> impl DoubleEndedIterator<Item = &Snapshot> {
+        self.all_snapshots().filter(|snapshot| snapshot.watched_until > 0 && self.is_open(snapshot))
     }
 
     /// Returns true if a snapshot may be read and cloned. All others are closed for ever.

@@ -2,12 +2,17 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
+use crate::clones::new_end;
 use crate::data::{check_unblocked, need_spill};
 use crate::inode::{in_objects, is_file, touch_content, unfilled};
 use crate::resolve::find;
-use pando_proto::mds::{CloneTreeRequest, CloneTreeResponse, Taker, UnshareRequest, UnshareResponse};
+use pando_proto::mds::{
+    CloneEnd, CloneState, CloneTreeRequest, CloneTreeResponse, Taker, UnshareRequest, UnshareResponse,
+};
 use pando_proto::rights::Squash;
-use pando_proto::{Errno, Error, Ino};
+use pando_proto::{Errno, Error, Ino, MAX_PATH_BYTES};
 
 use super::create::{NewMode, create_inode};
 use crate::inode::{Inode, attr, is_dir};
@@ -57,6 +62,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloneTreeRequest) -> OpResult<C
     if let Some(origin) = &mut copy.origin {
         origin.clone = ino.0;
     }
+    copy.clone_state = new_state(view, request, &copy, &named)?;
     // The file may replace another one of this name. Incremental backups notice that only by the ctime.
     if !is_dir(&copy) {
         copy.ctime = named.ctime;
@@ -74,13 +80,34 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloneTreeRequest) -> OpResult<C
     Ok(CloneTreeResponse { attr })
 }
 
+/// Returns the facts for the list of clones. The shell gives the source a state with the creator, if all ranks know that.
+fn new_state(
+    view: &View<'_>,
+    request: &CloneTreeRequest,
+    copy: &Inode,
+    named: &Inode,
+) -> OpResult<Option<Box<CloneState>>> {
+    if request.shown_source.len() > MAX_PATH_BYTES {
+        return Err(invalid("`shown_source` is longer than a path"));
+    }
+    let Some(state) = copy.clone_state.as_deref().filter(|_| is_dir(copy)) else {
+        let text = "only the clone of a directory can have an end: remove this one yourself";
+        return request.lifetime.map_or(Ok(None), |_| Err(Error::explained(Errno::ENOTDIR, text.to_owned()).into()));
+    };
+    let end = request.lifetime.map(|it| new_end(view.ctx, it, request.caller.as_ref(), named)).transpose()?;
+    let end = end.map(|end| CloneEnd { is_temporary: true, ..end });
+    let source = Bytes::copy_from_slice(&request.shown_source);
+    Ok(Some(Box::new(CloneState { source, created: view.now(), creator: state.creator.clone(), end })))
+}
+
 /// Returns true if a user may drop the entries that a cloned directory has not copied yet. Nobody checks the permissions
-/// below, so that is only for the user who has made the clone. A trash would have to keep the entries, and an open
-/// file would have to become an orphan.
-pub(super) fn may_discard(view: &View<'_>, who: Credentials<'_>, dir: &Inode) -> bool {
+/// below, so that is only for the user who has made the clone. A trash would have to keep the entries, unless they
+/// are those of an `ended_clone` (R128). An open file would have to become an orphan.
+pub(super) fn may_discard(view: &View<'_>, who: Credentials<'_>, dir: &Inode, ended_clone: u64) -> bool {
+    let has_ended = ended_clone != 0 && dir.origin.as_ref().is_some_and(|origin| origin.clone == ended_clone);
     let taker = dir.origin.as_ref().and_then(|origin| origin.takers.last()?.caller.as_ref());
     (who.is_root() || taker.is_some_and(|taker| taker.uid == who.uid))
-        && retention(view).is_none()
+        && (retention(view).is_none() || has_ended && view.ctx.limits.is_none())
         && !view.ns.may_have_open_below(dir)
 }
 
@@ -89,7 +116,8 @@ pub(crate) fn unshare(view: &mut View<'_>, request: &UnshareRequest) -> OpResult
     let who = Credentials::new(request.caller.as_ref());
     let (ino, inode) = find(view, who, request.target.as_ref(), false)?;
     if request.discards {
-        let Some(origin) = unfilled(&inode).filter(|_| may_discard(view, who, &inode)) else {
+        super::remove::check_within(view, request.within, ino)?;
+        let Some(origin) = unfilled(&inode).filter(|_| may_discard(view, who, &inode, request.ended_clone)) else {
             return Ok(UnshareResponse::default());
         };
         let mut dir = without_origin((*inode).clone(), origin);

@@ -1,6 +1,7 @@
 //! File operations, one file for each. Each file has a function `run(view, request) -> reply`.
 
 mod access;
+mod clone_state;
 mod clone_tree;
 mod close;
 pub(crate) mod create;
@@ -93,6 +94,8 @@ fn run(mut view: View<'_>, operation: &Operation) -> Outcome {
             Op::ListSnapshots(r) => (snapshots::list(v, r).map(Reply::ListSnapshots), path(&r.target)),
             Op::ChangeSnapshot(r) => (snapshots::change(v, r).map(Reply::ChangeSnapshot), path(&r.target)),
             Op::CloneTree(r) => (clone_tree::run(v, r).map(Reply::CloneTree), path(&r.target)),
+            Op::ChangeClone(r) => (clone_state::change(v, r).map(Reply::ChangeClone), path(&r.target)),
+            Op::ListClones(r) => (clone_state::list(v, r).map(Reply::ListClones), path(&r.target)),
             Op::Lend(r) => (lend::lend(v, r).map(Reply::Lend), path(&r.target)),
             Op::Borrow(r) => (lend::borrow(v, r).map(Reply::Borrow), path(&r.target)),
             Op::Unshare(r) => (clone_tree::unshare(v, r).map(Reply::Unshare), path(&r.target)),

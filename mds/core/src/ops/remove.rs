@@ -16,6 +16,11 @@ use crate::records::Key;
 use crate::trash::{extend_retention, keep_name, retention, save_inode};
 use crate::view::View;
 
+/// Refuses a removal in a directory that has left the tree of `top`, unless that is 0 (R128).
+pub(crate) fn check_within(view: &mut View<'_>, top: u64, dir: Ino) -> OpResult<()> {
+    if top == 0 || view.is_below(Ino(top), dir)? { Ok(()) } else { Err(Errno::ESTALE.into()) }
+}
+
 /// Removes the name (dir, name) of a file or symlink. The caller removes the dentry.
 pub(crate) fn drop_link(view: &mut View<'_>, dir: Ino, name: &Bytes, ino: Ino, inode: &Inode) -> OpResult<()> {
     keep_name(view, dir, name, ino, inode)?;

@@ -6,7 +6,7 @@ use pando_proto::Errno;
 use pando_proto::mds::{FileKind, RmdirRequest, RmdirResponse};
 
 use super::clone_tree::may_discard;
-use super::remove::drop_directory;
+use super::remove::{check_within, drop_directory};
 use crate::cross_subtree::plan::load_target;
 use crate::inode::{Inode, attr, touch_content};
 use crate::interrupt::{Interrupt, OpResult};
@@ -22,7 +22,8 @@ pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<Rmdir
         End::Dot => Errno::EINVAL,
         End::DotDot => Errno::ENOTEMPTY,
     })?;
-    let dentry = entry.found.ok_or(Errno::ENOENT)?;
+    check_within(view, request.within, entry.dir)?;
+    let dentry = entry.found.filter(|found| [0, found.ino.0].contains(&request.ino)).ok_or(Errno::ENOENT)?;
     let inode = load_target(view, dentry)?;
     who.check_delete(&entry.dir_inode, &inode)?;
     if let Some(subtree) = view.foreign_root(dentry.ino) {
@@ -32,8 +33,9 @@ pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<Rmdir
         return Err(Errno::ENOTDIR.into());
     }
     // R21: the count in the inode includes all that is committed in memory.
-    let is_discarded =
-        request.discards_unfilled && attr(dentry.ino, &inode).is_unfilled && may_discard(view, who, &inode);
+    let is_discarded = request.discards_unfilled
+        && attr(dentry.ino, &inode).is_unfilled
+        && may_discard(view, who, &inode, request.ended_clone);
     let inode =
         if is_discarded { Arc::new(Inode { origin: None, entries: 0, nlink: 2, ..(*inode).clone() }) } else { inode };
     note_remover(view, request.remover.as_ref());

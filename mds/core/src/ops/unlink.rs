@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pando_proto::Errno;
 use pando_proto::mds::{FileKind, UnlinkRequest, UnlinkResponse};
 
-use super::remove::drop_link;
+use super::remove::{check_within, drop_link};
 use crate::cross_subtree::plan::{self, load_target};
 use crate::inode::touch_content;
 use crate::interrupt::OpResult;
@@ -17,6 +17,7 @@ use crate::view::View;
 pub(crate) fn run(view: &mut View<'_>, request: &UnlinkRequest) -> OpResult<UnlinkResponse> {
     let who = Credentials::new(request.caller.as_ref());
     let entry = entry(view, who, request.target.as_ref(), |_| Errno::EISDIR)?;
+    check_within(view, request.within, entry.dir)?;
     let dentry = entry.found.ok_or(Errno::ENOENT)?;
     let is_dir = dentry.kind == FileKind::Directory;
     if entry.slash {

@@ -46,7 +46,7 @@ pub use self::index::{
 };
 pub use self::numbers::{BY_NUMBER, shown_number};
 pub(crate) use self::places::Places;
-pub use self::reads::{PathRead, SourceRead, origin_of_top, read_lent};
+pub use self::reads::{PathRead, SourceRead, has_change_mark, origin_of_top, read_lent};
 pub use self::shown::ShownCache;
 pub(crate) use self::shown::lasting_ino;
 pub use self::slice::{MAX_SLICE_INODES, SliceRead};
@@ -67,6 +67,8 @@ pub struct Coverage {
     pub newest: u32,
     /// The subtrees whose snapshots may read records of this one, each with the highest such snapshot.
     pub covers: Vec<(u64, u32)>,
+    /// The watched snapshots of all subtrees, each with its subtree (R129).
+    pub watched: Vec<(u64, u32)>,
     /// The root directory shows `.snapshots`.
     pub shows_snapshots: bool,
 }
@@ -87,6 +89,7 @@ impl Coverage {
             stamp: map.last_cut(),
             newest: map.all_snapshots().next_back().map_or(0, |snapshot| snapshot.number),
             covers,
+            watched: map.watched_snapshots().map(|snapshot| (snapshot.subtree, snapshot.number)).collect(),
             shows_snapshots: has_snapshots || map.schedule_of(subtree).is_some(),
         }
     }
@@ -119,6 +122,12 @@ impl Coverage {
     pub(crate) fn readers_above(&self, stamp: u32) -> Option<Readers> {
         let tops: Vec<u64> = self.covers.iter().filter(|(_, number)| *number > stamp).map(|(top, _)| *top).collect();
         (!tops.is_empty()).then_some(Readers { tops })
+    }
+
+    /// Returns the watched snapshots that may read the version of a record with this stamp.
+    pub(crate) fn watching<'a>(&'a self, stamp: u32, readers: &'a Readers) -> impl Iterator<Item = u32> {
+        let may_read = |top: &u64| readers.tops.is_empty() || readers.tops.contains(top);
+        self.watched.iter().filter(move |(top, number)| *number > stamp && may_read(top)).map(|(_, number)| *number)
     }
 
     /// Gives a file that is due its next vintage. So each placement, purge and spill of an operation has that vintage.

@@ -18,7 +18,7 @@ use super::records::AtSnapshot;
 use super::tree::{Request, SnapshotTree};
 use super::{read_only, removed, sharing};
 use crate::Namespace;
-use crate::excerpt::{Excerpt, ReadContext, for_shell};
+use crate::excerpt::{Excerpt, ReadContext, collect_all, for_shell};
 use crate::inode::Inode;
 use crate::interrupt::OpResult;
 use crate::permission::Credentials;
@@ -164,6 +164,15 @@ pub fn origin_of_top(excerpt: &mut Excerpt, snapshot: &Snapshot) -> Result<Optio
     let root = Ino(snapshot.root);
     let inode = for_shell(AtSnapshot(snapshot.number).inode(excerpt, root))?;
     Ok(inode.map(|inode| sharing(snapshot.number, root, Arc::unwrap_or_clone(inode)).origin))
+}
+
+/// Returns true if the tree of a watched snapshot has changed since (R129). `None` if records are missing.
+///
+/// # Errors
+/// A record cannot be read.
+pub fn has_change_mark(excerpt: &mut Excerpt, map: &ClusterMap, snapshot: u32) -> Result<Option<bool>, Error> {
+    let marks = map.used_shards().into_iter().map(|shard| excerpt.value(Key::ChangeMark(shard, snapshot)));
+    for_shell(collect_all(marks).map(|marks| marks.iter().any(Option::is_some)))
 }
 
 /// Returns a content that was lent to a session, and the epoch of that time (R109). `None` if records are missing.

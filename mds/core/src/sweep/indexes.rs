@@ -1,4 +1,5 @@
-//! The end of the indexes whose snapshots are forgotten, or that a loss has voided (R126).
+//! The end of the indexes whose snapshots are forgotten, or that a loss has voided (R126). The marks of
+//! watched snapshots end with them (R129).
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
@@ -19,10 +20,12 @@ pub struct IndexSweep {
     next: Option<(Bytes, usize)>,
 }
 
+fn is_forgotten(map: &ClusterMap, snapshot: u32) -> bool {
+    snapshot <= map.last_cut() && map.snapshots.as_ref().is_some_and(|all| !all.by_number.contains_key(&snapshot))
+}
+
 fn has_ended(map: &ClusterMap, source: IndexedDir) -> bool {
-    let is_forgotten = source.snapshot <= map.last_cut()
-        && map.snapshots.as_ref().is_some_and(|all| !all.by_number.contains_key(&source.snapshot));
-    is_forgotten || source.loss_number < map.last_loss()
+    is_forgotten(map, source.snapshot) || source.loss_number < map.last_loss()
 }
 
 impl IndexSweep {
@@ -41,7 +44,14 @@ impl IndexSweep {
         let mut batch = Batch::new(self.shard);
         self.next = more_from.map(|start| (start, PAGE_RECORDS));
         for (key, _) in page {
-            let Some(Key::Index(source, _)) = Key::decode(self.shard, &key) else { continue };
+            let source = match Key::decode(self.shard, &key) {
+                Some(Key::Index(source, _)) => source,
+                Some(Key::ChangeMark(_, snapshot)) if is_forgotten(map, snapshot) => {
+                    batch.deletes.push(key);
+                    continue;
+                }
+                _ => continue,
+            };
             if !has_ended(map, source) {
                 let behind = IndexedDir { loss_number: source.loss_number + 1, dir: Ino(0), ..source };
                 self.next = Some((behind.head().encode(), 1));

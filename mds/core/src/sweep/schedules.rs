@@ -31,6 +31,7 @@ impl Schedules {
     pub fn has_work(map: &ClusterMap) -> bool {
         map.snapshots.as_ref().is_some_and(|it| !it.schedules.is_empty())
             || map.all_snapshots().any(|it| it.expires > 0)
+            || map.watched_snapshots().next().is_some()
     }
 
     /// Returns the subtrees whose schedules have to make a snapshot.

@@ -1,7 +1,9 @@
 //! The records that follow from the staged changes of an operation: versions (R104), bodies (R82), and the rest.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use pando_proto::Ino;
 use pando_proto::generation::{latest, vintage_of, with_vintage};
 use pando_proto::mds::{NameVersionRecord, VersionRecord};
@@ -11,11 +13,25 @@ use super::{View, split_link};
 use crate::api::{Change, Write};
 use crate::cache::names::State;
 use crate::cache_delta::CacheDelta;
+use crate::clones;
 use crate::inode::{self, Inode, encode, is_file};
 use crate::placement::stored_body;
-use crate::records::{Key, VersionKind};
+use crate::records::{FORMAT, Key, VersionKind};
 use crate::repair::lost_bytes;
-use crate::snapshots::leftover;
+use crate::snapshots::{Coverage, leftover};
+
+/// Stages the mark of each watched snapshot that may read the version of an inode (R129). A change of a name also changes
+/// its directory.
+fn mark_watched(
+    records: &mut impl Extend<(Key, Option<Bytes>)>,
+    coverage: &Coverage,
+    ino: Ino,
+    version: &VersionRecord,
+) {
+    let Some((inode, readers)) = version.inode.as_ref().zip(version.readers.as_ref()) else { return };
+    let mark = |number| (Key::ChangeMark(ino.shard(), number), Some(Bytes::from_static(&[FORMAT])));
+    records.extend(coverage.watching(inode.stamp, readers).map(mark));
+}
 
 impl View<'_> {
     /// Stages the version that the former owner of an inode owes. Returns the inode for further changes.
@@ -26,6 +42,7 @@ impl View<'_> {
             let earlier = Some(Inode { generation, ..inode.clone() });
             let subtree = if readers.tops.is_empty() { self.ns.config.subtree.0 } else { 0 };
             let version = VersionRecord { inode: earlier, readers: Some(*readers), subtree, ..Default::default() };
+            mark_watched(&mut self.records, &self.ns.coverage, ino, &version);
             inode.stamp = inode.stamp.max(self.ns.coverage.stamp);
             self.put_record(Key::Version(ino, VersionKind::Until(inode.stamp)), Some(encode(&version)));
         }
@@ -63,6 +80,7 @@ impl View<'_> {
                 let subtree = if readers.tops.is_empty() { self.ns.config.subtree.0 } else { 0 };
                 let version =
                     VersionRecord { inode: Some(earlier), readers: Some(readers), subtree, ..Default::default() };
+                mark_watched(&mut self.records, coverage, staged.ino, &version);
                 self.records.push((Key::Version(staged.ino, VersionKind::Until(stamp)), Some(encode(&version))));
                 generation = if is_file(stored) { with_vintage(0, vintage_of(stored.generation) + 1) } else { 0 };
             }
@@ -83,6 +101,18 @@ impl View<'_> {
             if let Some(dentry) = dentry {
                 dentry.stamp = stamp;
             }
+        }
+    }
+
+    /// Stages the records by which the clones, and their ends, are found. A rename cancels an end (R128).
+    fn keep_clone_records(&mut self, memory: &mut CacheDelta) {
+        for staged in &mut memory.inodes {
+            if let Some(inode) = staged.inode.as_mut().filter(|inode| clones::is_renamed(inode)) {
+                clones::follow_rename(Arc::make_mut(inode));
+            }
+            let before = self.ns.cache.peek_stored(staged.ino).filter(|_| !memory.arrived.contains(&staged.ino));
+            let is_foreign = memory.arrived.contains(&staged.ino);
+            self.records.extend(clones::changed_records(staged.ino, before, staged.inode.as_deref(), is_foreign));
         }
     }
 
@@ -132,6 +162,7 @@ impl View<'_> {
     pub fn take_change(&mut self) -> Option<Change> {
         let mut memory = std::mem::take(&mut self.delta);
         self.keep_range_records(&memory);
+        self.keep_clone_records(&mut memory);
         self.keep_versions(&mut memory);
         // The bodies come first, because their inodes say where they go.
         let bodies = self.place_bodies(&mut memory);
@@ -150,7 +181,11 @@ impl View<'_> {
             writes.push(Write { key: Key::BackLink(*ino, dir, name), value });
         }
         writes.extend(bodies);
-        writes.extend(self.records.drain(..).map(|(key, value)| Write { key, value }));
+        // Several inodes of a shard may leave the same mark.
+        let mut marks = BTreeSet::new();
+        let records =
+            self.records.drain(..).filter(|(key, _)| !matches!(key, Key::ChangeMark(..)) || marks.insert(key.clone()));
+        writes.extend(records.map(|(key, value)| Write { key, value }));
         let follow_up = std::mem::take(&mut self.follow_up);
         let keeps_memory = memory.handles.is_empty() && memory.blocked.is_empty() && memory.deferred_orphans.is_empty();
         let idle = writes.is_empty() && keeps_memory && follow_up.is_empty();

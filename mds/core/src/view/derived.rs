@@ -27,6 +27,9 @@ pub(crate) fn as_leased(inode: &Inode) -> Cow<'_, Inode> {
     if is_derived(inode) {
         leased.to_mut().stamp = 0;
     }
+    if inode.clone_state.is_some() {
+        leased.to_mut().clone_state = None;
+    }
     if range_of(inode).is_some() {
         leased.to_mut().origin = None;
     }

@@ -3,6 +3,7 @@
 //! This file has their shell. It serves one subtree, and makes each change durable at once.
 
 mod acls;
+mod clone_ends;
 mod clones;
 mod copies;
 mod indexes;
@@ -224,7 +225,9 @@ impl Shell {
         Ok(match op {
             Op::CloneTree(request) => {
                 let read = SourceRead::new(request, ROOT_SUBTREE)?;
-                Some(self.read(|context| read.run(context, &map))?)
+                let mut source = self.read(|context| read.run(context, &map))?;
+                Arc::make_mut(&mut source).clone_state = Some(Box::default());
+                Some(source)
             }
             Op::Borrow(request) => Some(self.read(|context| read_lent(context.excerpt, &map, client, request))?.0),
             _ => None,

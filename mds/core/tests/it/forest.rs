@@ -6,6 +6,7 @@
 
 mod cases;
 mod client;
+mod clone_ends;
 mod clones;
 mod data;
 mod indexes;
@@ -90,6 +91,8 @@ pub struct Forest {
     indexes: indexes::Indexes,
     sweep: sweep::Sweep,
     trash: trash::Trashes,
+    /// The top directories of the clones in the model, each with its end.
+    clones: BTreeMap<Id, Option<clone_ends::End>>,
     /// The last content that was lent.
     lent: Option<clones::Lent>,
     /// The limits of the clients, if they have any.
@@ -133,6 +136,7 @@ impl Forest {
             indexes: indexes::Indexes::default(),
             sweep: sweep::Sweep::default(),
             trash: trash::Trashes::default(),
+            clones: BTreeMap::new(),
             lent: None,
             limits: None,
             slice_inodes: 512,

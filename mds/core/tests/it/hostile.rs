@@ -58,6 +58,8 @@ proptest! {
             ListSnapshots: pando_proto::mds::ListSnapshotsRequest { target: target.clone(), ..Default::default() },
             ChangeSnapshot: pando_proto::mds::ChangeSnapshotRequest { target: target.clone(), ..Default::default() },
             CloneTree: pando_proto::mds::CloneTreeRequest { target: target.clone(), ..Default::default() },
+            ChangeClone: pando_proto::mds::ChangeCloneRequest { target: target.clone(), ..Default::default() },
+            ListClones: pando_proto::mds::ListClonesRequest { target: target.clone(), after: a, ..Default::default() },
             Lend: pando_proto::mds::LendRequest { target: target.clone(), ..Default::default() },
             Borrow: pando_proto::mds::BorrowRequest { target: target.clone(), offset: a, size: b, ..Default::default() },
             Unshare: pando_proto::mds::UnshareRequest { target: target.clone(), ..Default::default() },

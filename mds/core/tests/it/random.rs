@@ -89,13 +89,13 @@ impl World {
                 self.compare(step, op, result, expected);
             }
             5 | 6 => {
-                let op = Op::Unlink(UnlinkRequest { caller, target: at(path), remover: None });
+                let op = Op::Unlink(UnlinkRequest { caller, target: at(path), remover: None, within: 0 });
                 let result = self.run(&op);
                 let expected = self.rig.model.unlink(now, uid, path);
                 self.compare(step, op, result, expected);
             }
             7 => {
-                let op = Op::Rmdir(RmdirRequest { caller, target: at(path), discards_unfilled: false, remover: None });
+                let op = Op::Rmdir(RmdirRequest { caller, target: at(path), ..Default::default() });
                 let result = self.run(&op);
                 let expected = self.rig.model.rmdir(now, uid, path);
                 self.compare(step, op, result, expected);
@@ -428,6 +428,10 @@ pub fn check_store(store: &Store, model: &Model, objects: &Objects) {
         }
         let record = read(ino).unwrap_or_else(|| panic!("no inode record for {ino}"));
         left.remove(&Key::Inode(ino).encode());
+        if let Some(state) = &record.clone_state {
+            assert!(left.remove(&Key::Clone(ino).encode()).is_some(), "R128: a clone is listed");
+            assert_eq!(left.remove(&Key::CloneEnd(ino).encode()).is_some(), state.end.is_some(), "R128");
+        }
         check_record(&record, model, id);
         assert!(!record.dead);
         // The intent of a spill that a restart has interrupted stays until the next write of the inode. Without a `p/`

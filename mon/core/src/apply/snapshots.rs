@@ -52,6 +52,11 @@ pub(super) fn change(map: &mut ClusterMap, command: &ChangeSnapshotsRequest) -> 
             Ok(CHANGED)
         }
         Some(Change::Indexed(_)) => Ok(UNCHANGED),
+        Some(Change::AllowEndingClones(_)) if map.has_ending_clones() => Ok(UNCHANGED),
+        Some(Change::AllowEndingClones(_)) => {
+            edit(map).has_ending_clones = true;
+            Ok(CHANGED)
+        }
         None => Err(CommandError::Invalid("the request names no change of the snapshots".to_owned())),
     }
 }

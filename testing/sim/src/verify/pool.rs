@@ -105,7 +105,7 @@ pub(crate) fn kept_for_snapshots(shared: &SharedState, map: &ClusterMap) -> Resu
             matches!(
                 key,
                 Key::Version(..) | Key::NameVersion(..) | Key::Pin(_) | Key::Holdings | Key::Index(..) | Key::Range(_)
-            )
+            ) || matches!(key, Key::ChangeMark(..) | Key::Clone(_) | Key::CloneEnd(_))
         };
         kept.extend(keys.filter(is_kept).map(|key| format!("{key:?}")));
         let copies = objects_with_data(engine, id)?.into_iter().filter_map(|(ino, index)| original_of_copy(ino, index));
@@ -174,7 +174,7 @@ impl Pool {
             Some(key @ Key::Transaction(..)) => self.transactions.push(key),
             Some(Key::BackLink(..) | Key::Body(_) | Key::MovedBody(..) | Key::Completed(..)) => {}
             Some(Key::KeptBody { .. } | Key::Version(..) | Key::NameVersion(..) | Key::Holdings) => {}
-            Some(Key::Index(..)) => {}
+            Some(Key::Index(..) | Key::ChangeMark(..) | Key::Clone(_) | Key::CloneEnd(_)) => {}
             Some(Key::Range(last)) => drop(self.ranges.insert(last)),
             Some(Key::Pin(pin)) => self.pins.push(pin),
             Some(Key::Usage(dir)) => drop(self.usages.insert(dir, decode_record(value).map_err(failed)?)),

@@ -8,6 +8,7 @@ mod indexes;
 mod old_sessions;
 mod sweep;
 mod versions;
+mod workspaces;
 
 use std::time::Duration;
 

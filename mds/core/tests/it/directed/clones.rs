@@ -14,11 +14,11 @@ use crate::rig::{at, mkdir, resize, write_file};
 /// Clones a path below `.snapshots`.
 pub fn clone(uid: u32, from: &str, to: &str, takes_ownership: bool) -> Op {
     let source = Some(Target { base: Ino::ROOT.0, path: format!(".snapshots/{from}").into() });
-    Op::CloneTree(CloneTreeRequest { caller: user(uid), target: at(to), source, takes_ownership })
+    Op::CloneTree(CloneTreeRequest { caller: user(uid), target: at(to), source, takes_ownership, ..Default::default() })
 }
 
 fn unshare(uid: u32, path: &str, discards: bool) -> Op {
-    Op::Unshare(UnshareRequest { caller: user(uid), target: at(path), discards })
+    Op::Unshare(UnshareRequest { caller: user(uid), target: at(path), discards, ..Default::default() })
 }
 
 fn has_discarded(shell: &mut Shell, uid: u32, path: &str) -> bool {

@@ -184,7 +184,7 @@ fn r127_no_kept_copy_goes_on_after_a_discard() {
     shell.list("copy");
     let dir = shell.ino("copy");
     shell.ns.journals().begin(ClientId(2), dir, 1, Duration::ZERO);
-    shell.ok(Op::Unshare(UnshareRequest { caller: None, target: at("copy"), discards: true }));
+    shell.ok(Op::Unshare(UnshareRequest { caller: None, target: at("copy"), discards: true, ..Default::default() }));
     assert_eq!(shell.ns.journals().take(ClientId(2), dir), None);
 }
 

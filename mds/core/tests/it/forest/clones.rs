@@ -37,7 +37,9 @@ impl Forest {
         match op {
             Op::CloneTree(request) => {
                 let read = SourceRead::new(request, subtree)?;
-                self.read_pool(&map, |context| read.run(context, &map)).map(Some)
+                let mut source = self.read_pool(&map, |context| read.run(context, &map))?;
+                Arc::make_mut(&mut source).clone_state = Some(Box::default());
+                Ok(Some(source))
             }
             Op::Borrow(request) => {
                 let (inode, epoch) =
@@ -72,7 +74,8 @@ impl Forest {
             return self.fill(subtree, dir);
         }
         // A directory with a range needs its slices only for a change.
-        let operation = Operation { op: Some(Op::Unshare(UnshareRequest { caller: None, target, discards: false })) };
+        let operation =
+            Operation { op: Some(Op::Unshare(UnshareRequest { caller: None, target, ..Default::default() })) };
         if let Outcome::Missing(fetches) = self.at(subtree).ns.apply(&operation, &context)
             && let [Fetch::Fill(dir)] = fetches[..]
         {
@@ -88,27 +91,40 @@ impl Forest {
         let dir = self.model.find(0, to.rsplit_once('/').map_or("", |(dir, _)| dir), true).unwrap();
         let is_inside = self.cluster.with_ancestors(self.subtree_of(dir)).any(|above| above == top);
         let is_in_hidden_source = taken.name.is_empty() && is_inside;
-        let request =
-            CloneTreeRequest { caller: caller(step.uid), target: at(to), source: Some(source), takes_ownership };
-        self.check(step, Op::CloneTree(request), |forest| {
+        let request = CloneTreeRequest {
+            caller: caller(step.uid),
+            target: at(to),
+            source: Some(source),
+            takes_ownership,
+            ..Default::default()
+        };
+        let cloned = self.check(step, Op::CloneTree(request), |forest| {
             if is_in_hidden_source {
                 return Err(Errno::EINVAL);
             }
             forest.model.check(step.uid, forest.map[&top].id, 1)?;
             forest.model.clone_tree(forest.now, step.uid, (&snapshot, from), to, takes_ownership)
         });
+        if let Some(top) = cloned.and(self.model.find(0, to, false).ok()).filter(|top| self.model.is_dir(*top)) {
+            self.clones.insert(top, None);
+        }
     }
 
     /// Gives a file a content of its own. Nothing that a user sees may change.
     pub fn unshare(&mut self, path: &str) {
-        let op = Op::Unshare(UnshareRequest { caller: None, target: at(path), discards: false });
+        let op = Op::Unshare(UnshareRequest { caller: None, target: at(path), ..Default::default() });
         let found = self.model.find(0, path, false).map(drop);
         self.check(Step::default(), op, |_| found);
     }
 
     /// Drops the entries that a cloned directory has not copied yet, as `pando rm -r` does.
     pub fn discard(&mut self, step: Step, path: &str) {
-        let op = Op::Unshare(UnshareRequest { caller: caller(step.uid), target: at(path), discards: true });
+        let op = Op::Unshare(UnshareRequest {
+            caller: caller(step.uid),
+            target: at(path),
+            discards: true,
+            ..Default::default()
+        });
         let found = self.model.find(step.uid, path, false);
         let attr = self.stat(path).and_then(|found| found.attr).unwrap_or_default();
         let earlier = self.derived_numbers(path);
@@ -118,7 +134,7 @@ impl Forest {
         let may_discard =
             self.model.is_dir(dir) && attr.is_shared && self.cluster.trash_over(self.subtree_of(dir)).is_none();
         // R127: a file below may be open, or a session may not have said yet whether it is.
-        let may_be_refused = !self.model.handles.is_empty() || !self.served[&self.subtree_of(dir)].awaited.is_empty();
+        let may_be_refused = !self.model.handles.is_empty() || !self.served[&self.client.last].awaited.is_empty();
         let allowed = match self.model.node(dir).taker {
             _ if may_be_refused && !reply.has_discarded => false..=false,
             _ if step.uid == 0 => may_discard..=may_discard,
@@ -127,16 +143,21 @@ impl Forest {
         };
         assert!(allowed.contains(&reply.has_discarded), "{step:?} `{path}`");
         if reply.has_discarded {
-            let mut kept = Vec::<String>::new();
-            while let Ok(Reply::Readdir(page)) = self.run(1, 0, readdir(path, kept.last().map_or("", |it| it), 0)) {
-                kept.extend(page.entries.iter().map(|entry| text(&entry.name)));
-                if page.end {
-                    break;
-                }
-            }
-            self.model.discard_entries(self.now, dir, &kept);
+            self.note_discard(path, dir);
             self.check_gone(&earlier);
         }
+    }
+
+    /// Drops the entries from the model that a directory has given up.
+    pub(super) fn note_discard(&mut self, path: &str, dir: crate::model::Id) {
+        let mut kept = Vec::<String>::new();
+        while let Ok(Reply::Readdir(page)) = self.run(1, 0, readdir(path, kept.last().map_or("", |it| it), 0)) {
+            kept.extend(page.entries.iter().map(|entry| text(&entry.name)));
+            if page.end {
+                break;
+            }
+        }
+        self.model.discard_entries(self.now, dir, &kept);
     }
 
     /// Returns the numbers of a path and of all below it, if a look at them stores nothing.

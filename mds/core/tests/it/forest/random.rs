@@ -94,6 +94,7 @@ impl Forest {
         let both_refuse = matches!(op, Op::Rename(_) | Op::CloneTree(_)) && got.is_err() && expected.is_err();
         assert!(got == expected || both_refuse, "{step:?} {op:?} gave {result:?}, the model {expected:?}");
         self.note_removed_names();
+        self.note_renamed_clones();
         result.ok()
     }
 
@@ -141,11 +142,11 @@ impl Forest {
                 self.check(step, op, |forest| forest.model.mkdir(now, uid, path, mode).map(|_| ()));
             }
             9 | 10 | 44 => {
-                let op = Op::Unlink(UnlinkRequest { caller, target: at(path), remover: None });
+                let op = Op::Unlink(UnlinkRequest { caller, target: at(path), remover: None, within: 0 });
                 self.check(step, op, |forest| forest.model.unlink(now, uid, path));
             }
             11 => {
-                let op = Op::Rmdir(RmdirRequest { caller, target: at(path), discards_unfilled: false, remover: None });
+                let op = Op::Rmdir(RmdirRequest { caller, target: at(path), ..Default::default() });
                 self.check(step, op, |forest| forest.model.rmdir(now, uid, path));
             }
             12..=14 | 45 | 46 => {

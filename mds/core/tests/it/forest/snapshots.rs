@@ -73,8 +73,16 @@ impl Forest {
         let root = self.map[&subtree].root;
         let name = if is_hidden { String::new() } else { format!("s{number}") };
         let holder = u64::from(is_hidden);
-        let snapshot =
-            Snapshot { number, subtree: subtree.0, root: root.0, name: name.clone(), holder, ..Default::default() };
+        let watched_until = if is_hidden { 0 } else { i64::MAX };
+        let snapshot = Snapshot {
+            number,
+            subtree: subtree.0,
+            root: root.0,
+            name: name.clone(),
+            holder,
+            watched_until,
+            ..Default::default()
+        };
         let inside = self.cluster.with_descendants([subtree]).into_iter().map(|id| id.0).collect();
         let take = TakeSnapshot { snapshot: Some(snapshot), map_epoch: self.cluster.epoch.0, inside };
         self.command(&change_of(Change::Take(take)));
@@ -181,7 +189,31 @@ impl Forest {
         assert_eq!(numbers.len() + 1, model.nodes.len(), "R107: all names of a file show one number");
     }
 
+    /// R129: a tree that differs from its watched snapshot has left a mark.
+    pub fn check_marks(&mut self) {
+        self.flush_all();
+        let map = std::sync::Arc::clone(&self.cluster);
+        for snapshot in map.watched_snapshots() {
+            if self
+                .read_pool(&map, |it| pando_mds_core::snapshots::has_change_mark(it.excerpt, &map, snapshot.number))
+                .unwrap()
+            {
+                continue;
+            }
+            let describe = |model: &crate::model::Model, top| {
+                Vec::from_iter(model.paths_below(top).into_iter().map(|(path, id)| {
+                    let node = model.node(id);
+                    (path, node.data.clone(), node.xattrs.clone(), [node.mode, node.uid, node.gid], node.mtime)
+                }))
+            };
+            let then = &self.snapshots.taken[&snapshot.number].model;
+            let top = self.map[&SubtreeId(snapshot.subtree)].id;
+            assert_eq!(describe(&self.model, top), describe(then, then.top.unwrap()), "R129: @{}", snapshot.number);
+        }
+    }
+
     pub fn check_snapshots(&mut self) {
+        self.check_marks();
         self.open_snapshots().into_iter().for_each(|number| self.check_snapshot(number));
     }
 

@@ -20,9 +20,9 @@ use crate::random::{bytes_of, caller, findings};
 use crate::rig::{C, R, W, at, key_of, link, rmdir, symlink, unlink};
 
 /// The number of all kinds of steps.
-pub const STEPS: u8 = 138;
+pub const STEPS: u8 = 146;
 /// The kinds of steps that belong together.
-pub const THEMES: [&[RangeInclusive<u8>]; 11] = [
+pub const THEMES: [&[RangeInclusive<u8>]; 12] = [
     // Names, hard links and renames.
     &[0..=0, 5..=5, 9..=17, 47..=48, 58..=59, 61..=61],
     // Contents, also of open files.
@@ -32,11 +32,13 @@ pub const THEMES: [&[RangeInclusive<u8>]; 11] = [
     // Permissions.
     &[0..=0, 5..=5, 21..=22, 62..=68, 125..=125],
     // Snapshots.
-    &[53..=54, 69..=85, 93..=93],
+    &[53..=54, 69..=85, 93..=93, 145..=145],
     // Clones.
     &[53..=53, 69..=70, 74..=74, 86..=92, 94..=98, 126..=126],
     // Indexes.
     &[86..=88, 94..=98, 126..=126, 128..=137],
+    // The ends of clones.
+    &[12..=13, 86..=88, 137..=145],
     // Shared copies.
     &[23..=23, 53..=53, 57..=58, 99..=101, 112..=112, 114..=114],
     // Trashes.
@@ -201,7 +203,11 @@ impl Forest {
             131 | 132 => self.by_ino(step, cloned, "e"),
             133 => self.open_step(step, &existing(&self.model, a, |node| node.is_cloned && is_file(node))),
             134 => self.remove_unfilled(step, cloned),
-            _ => self.clone_with_index(step, subtree, new_name),
+            135..=137 => self.clone_with_index(step, subtree, new_name),
+            138..=140 => self.change_clone_end(step),
+            141..=143 => self.end_clones(step),
+            144 => self.check_clones(),
+            _ => self.check_marks(),
         }
     }
 
@@ -340,6 +346,7 @@ impl Forest {
         self.check_snapshots();
         self.check_trash();
         self.check_range_records();
+        self.check_clones();
         // The sweep frees a content before the last version that names it. So `fsck` counts only versions with readers.
         let mut found = findings(&self.store);
         if found.iter().any(|finding| matches!(finding, Finding::LostContent(_))) {

@@ -264,6 +264,7 @@ fn operations(target: &Target, own: &Target, builds: u64) -> Vec<(Op, bool)> {
         op!(Lock, LockRequest, lock: Some(lock)),
         op!(ChangeSnapshot, ChangeSnapshotRequest, change: Some(mds::change_snapshot_request::Change::Remove("v1".into()))),
         op!(Lend, LendRequest),
+        op!(ChangeSnapshot, ChangeSnapshotRequest, change: Some(mds::change_snapshot_request::Change::Present(Default::default()))),
         op!(Unshare, UnshareRequest),
         rename(target, &at(builds, "stolen")),
         rename(own, target),
@@ -383,7 +384,12 @@ async fn r74_leases_claims_and_logs_stay_within_the_rights() {
             assert_eq!(matches!(placement, Event::Durable(ack) if ack.placement.is_some()), dir == "/data");
             assert!(matches!(client.attach(subtree, &[ino]).await.next().await, Event::Revoked(_)));
 
-            let unlink = Op::Unlink(mds::UnlinkRequest { caller: None, target: Some(at(ino, "small")), remover: None });
+            let unlink = Op::Unlink(mds::UnlinkRequest {
+                caller: None,
+                target: Some(at(ino, "small")),
+                remover: None,
+                within: 0,
+            });
             for action in [
                 Action::StoreBody(mds::StoreBody { ino: small, data: "x".into() }),
                 Action::ReserveObjects(mds::ReserveObjects { ino: large, size: 1 << 30, continues: true }),

@@ -1,0 +1,78 @@
+//! The readers that find the clones, and their places (R128).
+
+use pando_cluster_map::ClusterMap;
+use pando_proto::mds::{CloneInfo, ListClonesRequest, ListClonesResponse};
+use pando_proto::{Error, Ino, SubtreeId};
+
+use crate::excerpt::{Excerpt, ReadContext, Scan, collect_all, for_shell};
+use crate::interrupt::OpResult;
+use crate::permission::Credentials;
+use crate::records::Key;
+use crate::snapshots::Places;
+
+/// The clones of the cluster that one request looks at. Each may have two paths of 4 KiB in the answer.
+const PAGE_CLONES: usize = 128;
+
+/// Returns the next clones of the cluster, and the cursor for the page after them.
+fn next_page(excerpt: &mut Excerpt, map: &ClusterMap, after: Ino) -> OpResult<(Vec<Ino>, u64)> {
+    let shards = map.used_shards().into_iter().filter(|shard| *shard >= after.shard());
+    let pages = collect_all(shards.map(|shard| excerpt.page(Scan::new(shard, Key::clones_after(after), PAGE_CLONES))))?;
+    let mut clones = Vec::new();
+    for page in pages {
+        clones.extend(
+            page.records.iter().filter_map(|(key, _)| if let Key::Clone(ino) = key { Some(*ino) } else { None }),
+        );
+        if page.has_more || clones.len() > PAGE_CLONES {
+            clones.truncate(PAGE_CLONES);
+            let next = clones.last().map_or(0, |last| last.0);
+            return Ok((clones, next));
+        }
+    }
+    Ok((clones, 0))
+}
+
+/// Returns a page of the clones in and below a directory. `None` if records are missing.
+///
+/// # Errors
+/// A record cannot be read.
+pub fn read_clones(
+    context: &mut ReadContext<'_>,
+    request: &ListClonesRequest,
+    dir: Ino,
+) -> Result<Option<ListClonesResponse>, Error> {
+    let ReadContext { excerpt, map, identity, .. } = context;
+    let who = Credentials::new(request.caller.as_ref());
+    let mut places = Places::new(map);
+    let Some((clones, next)) = for_shell(next_page(excerpt, map, Ino(request.after)))? else { return Ok(None) };
+    let info_of = |ino: Ino| {
+        // Nobody checks the permissions on the way, so a user sees only its own clones.
+        let Some(inode) = excerpt.inode(ino)?.filter(|inode| who.owns(inode)) else { return Ok(None) };
+        let Some(place) = places.place_of(excerpt, ino)? else { return Ok(None) };
+        let is_shown = (dir == Ino::ROOT || place.inos.contains(&dir))
+            && identity.is_none_or(|identity| identity.may_read_in(place.subtree));
+        let state = inode.clone_state.as_deref().filter(|_| is_shown).cloned();
+        Ok(state.map(|state| CloneInfo { path: place.path.into(), uid: inode.uid, state: Some(state) }))
+    };
+    let answer = |found: Vec<_>| ListClonesResponse { ino: dir.0, clones: found.into_iter().flatten().collect(), next };
+    for_shell(collect_all(clones.into_iter().map(info_of)).map(answer))
+}
+
+/// The place of the top directory of a clone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClonePlace {
+    /// The top directory.
+    pub top: Ino,
+    /// Its path.
+    pub path: Vec<u8>,
+    /// The subtree that owns it.
+    pub subtree: SubtreeId,
+}
+
+/// Returns the place of a clone, unless it was removed. `None` if records are missing.
+///
+/// # Errors
+/// A record cannot be read.
+pub fn read_place(excerpt: &mut Excerpt, map: &ClusterMap, top: Ino) -> Result<Option<Option<ClonePlace>>, Error> {
+    let place = Places::new(map).place_of(excerpt, top);
+    for_shell(place.map(|place| place.map(|place| ClonePlace { top, path: place.path, subtree: place.subtree })))
+}

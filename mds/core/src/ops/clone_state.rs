@@ -1,0 +1,60 @@
+//! The end of a clone, and the directory below which clones are listed (R128).
+
+use std::sync::Arc;
+
+use pando_proto::mds::change_clone_request::Change;
+use pando_proto::mds::{
+    ChangeCloneRequest, ChangeCloneResponse, CloneEnd, CloneState, ListClonesRequest, ListClonesResponse,
+};
+use pando_proto::{Errno, Error};
+
+use crate::clones::{advanced, new_end, released};
+use crate::inode::{Inode, is_dir};
+use crate::interrupt::{OpResult, invalid};
+use crate::permission::{Credentials, READ};
+use crate::resolve::find;
+use crate::view::View;
+
+pub(crate) fn change(view: &mut View<'_>, request: &ChangeCloneRequest) -> OpResult<ChangeCloneResponse> {
+    let who = Credentials::new(request.caller.as_ref());
+    let (ino, inode) = find(view, who, request.target.as_ref(), false)?;
+    let refusal = |errno: Errno, text: &str| Err(Error::explained(errno, text.to_owned()).into());
+    if inode.dead {
+        return Err(Errno::ENOENT.into());
+    }
+    let Some(state) = inode.clone_state.as_deref() else {
+        return refusal(Errno::EINVAL, "this is not the top of a clone: `pando clone --list` shows the clones");
+    };
+    if !who.owns(&inode) {
+        return refusal(Errno::EPERM, "only the owner of a clone changes its end: ask the owner");
+    }
+    let end = match request.change.ok_or_else(|| invalid("the request names no change"))? {
+        Change::CheckEnd(_) if view.ctx.limits.is_some() => return Err(Errno::EPERM.into()),
+        Change::CheckEnd(ended_session) => state.end.clone().map(|end| advanced(end, ended_session, view.now())),
+        _ if state.end.as_ref().is_some_and(|end| end.has_come) => {
+            return refusal(Errno::ESTALE, "the clone has ended, and its removal has begun: make a new one");
+        }
+        Change::Lasts(_) => None,
+        Change::Lifetime(lifetime) => {
+            let is_temporary = state.end.as_ref().is_some_and(|end| end.is_temporary);
+            Some(CloneEnd { is_temporary, ..new_end(view.ctx, lifetime, request.caller.as_ref(), &inode)? })
+        }
+        Change::Release(seconds) => state.end.clone().map(|end| released(end, view.ctx, seconds)),
+    };
+    if end != state.end {
+        let clone_state = Some(Box::new(CloneState { end: end.clone(), ..state.clone() }));
+        view.put_inode(ino, Arc::new(Inode { clone_state, version: inode.version + 1, ..(*inode).clone() }));
+    }
+    Ok(ChangeCloneResponse { end })
+}
+
+/// Finds the directory. The shell adds the clones from the pool.
+pub(crate) fn list(view: &mut View<'_>, request: &ListClonesRequest) -> OpResult<ListClonesResponse> {
+    let who = Credentials::new(request.caller.as_ref());
+    let (ino, inode) = find(view, who, request.target.as_ref(), true)?;
+    if !is_dir(&inode) {
+        return Err(Errno::ENOTDIR.into());
+    }
+    who.check(&inode, READ)?;
+    Ok(ListClonesResponse { ino: ino.0, ..ListClonesResponse::default() })
+}
