@@ -44,7 +44,7 @@ pub use quota::{Limits as QuotaLimits, QuotaCommand};
 pub use scrub::ScrubCommand;
 pub use security::{AuthorityArgs, RightArgs, SecureCommand, UserCommand};
 pub use setting::{InlineCommand, SettingCommand};
-pub use snapshot::{BackupArgs, CloneArgs, ConfigCommand, DiffArgs, SnapshotCommand};
+pub use snapshot::{BackupArgs, CloneArgs, ConfigCommand, DiffArgs, RunArgs, SnapshotCommand};
 pub use subtree::{BalancerCommand, SubtreeArgs, SubtreeCommand, SubtreeName};
 pub use time::warn_of_capital_m;
 pub use trash::{RestoreArgs, TrashCommand};
@@ -163,6 +163,10 @@ pub enum Command {
     Diff(DiffArgs),
     /// Make a copy of a tree at once, whatever its size. Both share their content until one is changed.
     Clone(CloneArgs),
+    /// Run a program in its own clone of a tree, which only this program sees, and which ends with it.
+    ///
+    /// The exit code is that of the program. It is 125 if this command fails, and 126 or 127 if the program does not start.
+    Run(RunArgs),
     /// Run a backup program in a snapshot of a directory, which ends with the program.
     ///
     /// The exit code is that of the program. $PANDO_BACKUP_CONFIG names a file with the output of `pando config export`.

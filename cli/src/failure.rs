@@ -152,9 +152,18 @@ impl Failure {
     /// Prints one line on standard error: `pando: PATH: message (ERRNO); what to do`. With `--json` it is an object:
     /// `error` (that text), `errno` (its name, or null), `path` (if there is one), `exit_code`.
     pub fn print(&self) {
+        self.print_with_code(self.exit_code());
+    }
+
+    /// Prints the error of a command that has exit codes of its own.
+    pub fn print_with_code(&self, code: u8) {
         match self.line() {
             None => {}
-            Some(_) if JSON.load(Ordering::Relaxed) => pando_rpc::complain!("{}", Value::Object(self.object())),
+            Some(_) if JSON.load(Ordering::Relaxed) => {
+                let mut object = self.object();
+                object.insert("exit_code".to_owned(), code.into());
+                pando_rpc::complain!("{}", Value::Object(object));
+            }
             Some(line) => pando_rpc::complain!("pando: {line}"),
         }
     }

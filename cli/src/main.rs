@@ -76,6 +76,10 @@ fn main() -> ExitCode {
             Ok(up) => run(verbs::up::run(up, args.json)),
             Err(text) => Err(Failure::Usage(text)),
         },
+        // This command changes its namespaces, which only a process with one thread can.
+        Command::Run(job) => {
+            return verbs::run::run(mount_paths::check(&line).and_then(|()| Session::new(&args)), &job);
+        }
         other => {
             args::warn_of_capital_m(&line);
             let session = mount_paths::check(&line).and_then(|()| Session::new(&args));
@@ -111,7 +115,12 @@ async fn perform(session: Session, command: Command) -> Result<(), Failure> {
 
 async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
     match command {
-        Command::Up(_) | Command::Daemon(_) | Command::Secure(_) | Command::Completion { .. } | Command::Man { .. } => {
+        Command::Up(_)
+        | Command::Daemon(_)
+        | Command::Run(_)
+        | Command::Secure(_)
+        | Command::Completion { .. }
+        | Command::Man { .. } => {
             unreachable!("handled by main")
         }
         Command::Mount(args) => verbs::mount::run(session, args).await,
@@ -172,8 +181,8 @@ fn log_to_stderr(command: &Command, verbose: bool) {
         (Command::Up(_) | Command::Mount(_), false) => {
             "warn,pando::audit=info,fuser=error,slatedb=error,slatedb::dispatcher=off"
         }
-        // The end of a backup may close the mount before the answer to a read-ahead.
-        (Command::Backup(_), false) => "warn,fuser=error,fuser::reply=off",
+        // The end of a backup or a job may close the mount before the answer to a read-ahead.
+        (Command::Backup(_) | Command::Run(_), false) => "warn,fuser=error,fuser::reply=off",
         (Command::Csi(_), false) => "warn,pando_csi=info",
         _ => "error",
     };

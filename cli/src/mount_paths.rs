@@ -45,12 +45,15 @@ impl<'a> Verb<'a> {
 
     fn only_reads(&self) -> bool {
         let is_listed = self.names.last().is_some_and(|name| READING_COMMANDS.contains(name));
-        is_listed && !self.has_flag("track") && !self.has_flag("untrack")
+        is_listed && !self.has_flag("track") && !self.has_flag("untrack") || self.has_flag("list")
     }
 
     fn is_local(&self, id: &str) -> bool {
         match (self.names.first().copied(), id) {
-            (_, "credential") | (Some("put" | "get"), "local") | (Some("backup"), "at") | (Some("user"), "dir") => true,
+            (_, "credential")
+            | (Some("put" | "get"), "local")
+            | (Some("backup" | "run"), "at")
+            | (Some("user"), "dir") => true,
             // The target of a symlink is only a text.
             (Some("ln"), "target") => self.has_flag("symbolic"),
             (name, _) => name.is_none_or(|name| LOCAL_COMMANDS.contains(&name)),

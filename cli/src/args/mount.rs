@@ -32,7 +32,7 @@ pub struct MountArgs {
     #[arg(long)]
     pub if_not_mounted: bool,
     /// Memory for cached names, attributes, small files and unsent changes.
-    #[arg(long, value_name = "SIZE", default_value = "256M", value_parser = parse_cache_bytes)]
+    #[arg(long, value_name = "SIZE", default_value = DEFAULT_CACHE, value_parser = parse_cache_bytes)]
     pub cache_bytes: u64,
 }
 
@@ -94,6 +94,7 @@ const IGNORED_OPTIONS: &[&str] = &[
 /// Time for which a mount with `_netdev` waits for the cluster. systemd ends a mount after 90 s.
 const NETDEV_WAIT: Duration = Duration::from_secs(60);
 
+const DEFAULT_CACHE: &str = "256M";
 /// Smallest memory with which a mount can cache a directory.
 const MIN_CACHE_BYTES: u64 = 16 << 20;
 
@@ -183,9 +184,14 @@ impl MountArgs {
         Ok(options)
     }
 
+    /// Returns the options of a mount that another command makes.
+    pub fn parse_options(options: Vec<String>) -> Result<MountOptions, String> {
+        Self { options, cache_bytes: parse_cache_bytes(DEFAULT_CACHE)?, ..Self::default() }.mount_options()
+    }
+
     /// Checks options for a later mount.
     pub fn check_options(options: Vec<String>) -> Result<(), String> {
-        Self { options, ..Self::default() }.mount_options().map(drop)
+        Self::parse_options(options).map(drop)
     }
 
     pub fn is_remount(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Arguments of `pando snapshot`, `diff`, `clone`, `backup` and `config`.
+//! Arguments of `pando snapshot`, `diff`, `clone`, `run`, `backup` and `config`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -92,10 +92,12 @@ pub struct DiffArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct CloneArgs {
-    /// A directory that you own, or a path in a snapshot: `DIR/.snapshots/NAME`. With --finish: the clone.
-    pub from: PathBuf,
+    /// A directory that you own, or a path in a snapshot: `DIR/.snapshots/NAME`. Without TO: the clone. With --list:
+    /// the directory whose clones are listed [default: /].
+    #[arg(required_unless_present = "list")]
+    pub from: Option<PathBuf>,
     /// The path of the clone, which must not exist.
-    #[arg(required_unless_present = "finish")]
+    #[arg(required_unless_present_any = ["finish", "keep", "list"])]
     pub to: Option<PathBuf>,
     /// Become the owner of everything in the clone. It then has only what you may read. Without --uid, you are the user who
     /// runs the command.
@@ -104,6 +106,45 @@ pub struct CloneArgs {
     /// Copy all that the clone shares, so that its snapshot can free its space.
     #[arg(long)]
     pub finish: bool,
+    /// Let the cluster remove the clone after this time, such as `2h`, or never: `forever`. A number alone counts hours.
+    #[arg(long, value_name = "TIME", value_parser = parse_keep)]
+    pub keep: Option<Keep>,
+    /// List the clones, with source, age, creator, own bytes and end.
+    #[arg(long, conflicts_with_all = ["to", "finish", "keep"])]
+    pub list: bool,
+}
+
+/// The time for which a clone stays, if it has an end.
+#[derive(Clone, Copy, Debug)]
+pub struct Keep(pub Option<Duration>);
+
+fn parse_keep(text: &str) -> Result<Keep, String> {
+    let time = (text != "forever").then(|| duration::within(HOUR, SECOND..=MAX_TIME)(text));
+    time.transpose().map(Keep)
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct RunArgs {
+    /// A directory that you own, or one in a snapshot: `DIR/.snapshots/NAME`.
+    pub base: PathBuf,
+    /// The local directory at which the program sees its tree. Name the one at which the base was built.
+    #[arg(long, value_name = "DIR")]
+    pub at: PathBuf,
+    /// The directory in the cluster that gets the clone [default: the one that contains the base].
+    #[arg(long = "in", value_name = "DIR")]
+    pub parent: Option<PathBuf>,
+    /// Keep the clone for this time if the program fails, or if the command is killed. A number alone counts hours.
+    #[arg(long, value_name = "TIME", value_parser = duration::within(HOUR, SECOND..=MAX_TIME))]
+    pub keep_on_failure: Option<Duration>,
+    /// End the program if the cluster does not answer for this time. A number alone counts seconds.
+    #[arg(long, value_name = "TIME", default_value = "5min", value_parser = duration::within(SECOND, SECOND..=MAX_TIME))]
+    pub max_outage: Duration,
+    /// Options of the mount, separated by commas: see `pando mount --help`.
+    #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
+    pub options: Vec<String>,
+    /// The program and its arguments. Its working directory is the one of --at.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub command: Vec<OsString>,
 }
 
 #[derive(Args, Clone, Debug)]

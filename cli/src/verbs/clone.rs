@@ -1,8 +1,13 @@
 //! `pando clone`. JSON: `path`.
+//!
+//! `pando clone --list`. JSON: `path`, `source` (null if unknown), `created_ns`, `creator` (null without a user's credential),
+//! `uid`, `own_bytes`, `ends_ns` (null without a known end), `session` (null unless the end follows one).
+
+mod list;
 
 use std::path::Path;
 
-use pando_client::{Client, Errno};
+use pando_client::{Client, CloneLifetime, CloneOptions, Errno, Metadata};
 use pando_cluster_map::Feature;
 use rustix::process::{getegid, geteuid, getgroups};
 
@@ -14,15 +19,27 @@ use crate::subtrees;
 use crate::tree_copy::Report;
 
 pub async fn run(session: &Session, client: &Client, args: &CloneArgs) -> Result<(), Failure> {
-    if let Some(to) = &args.to {
-        subtrees::make_room_for(session, client, &args.from).await?;
-        if args.own {
-            clone_as_own(session, client, &args.from, to).await?;
-        } else {
-            client.clone_tree(&args.from, to).await?;
-        }
+    let from = args.from.as_deref().unwrap_or(Path::new("/"));
+    if args.list {
+        return list::run(session, client, from).await;
     }
-    let clone = args.to.as_ref().unwrap_or(&args.from);
+    let lifetime = args.keep.and_then(|keep| keep.0).map(CloneLifetime::For);
+    if let Some(to) = &args.to {
+        subtrees::make_room_for(session, client, from).await?;
+        let options = CloneOptions::default().lifetime(lifetime);
+        if args.own {
+            let owner = clone_as_own(session, client, (from, to), options).await?.uid();
+            let uid = geteuid().as_raw();
+            if uid != 0 && owner != uid && !session.names_user {
+                eprintln!("pando: warning: the clone belongs to user {owner}, because user {uid} may not make it");
+            }
+        } else {
+            client.clone_tree_with(from, to, options).await?;
+        }
+    } else if args.keep.is_some() {
+        client.set_clone_lifetime(from, lifetime).await?;
+    }
+    let clone = args.to.as_deref().unwrap_or(from);
     if args.finish {
         let report = Report::new(session.json, false);
         let progress = &report.progress;
@@ -38,20 +55,20 @@ pub async fn run(session: &Session, client: &Client, args: &CloneArgs) -> Result
 }
 
 /// Makes a clone for the user that the command line names, or else for the one who runs the command.
-async fn clone_as_own(session: &Session, client: &Client, from: &Path, to: &Path) -> Result<(), Failure> {
-    if session.names_user || geteuid().is_root() {
-        client.clone_tree_as_own(from, to).await?;
-        return Ok(());
-    }
-    let uid = geteuid().as_raw();
-    let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw());
-    match client.as_user(uid, getegid().as_raw(), groups).clone_tree_as_own(from, to).await {
-        // Commands act as root, so this line has worked in earlier releases.
-        Err(error) if matches!(error.errno(), Errno::EACCES | Errno::EPERM) => {
-            let owner = client.clone_tree_as_own(from, to).await?.uid();
-            eprintln!("pando: warning: the clone belongs to user {owner}, because user {uid} may not make it");
+pub async fn clone_as_own(
+    session: &Session,
+    client: &Client,
+    (from, to): (&Path, &Path),
+    options: CloneOptions,
+) -> pando_client::Result<Metadata> {
+    let options = options.as_own(true);
+    if !session.names_user && !geteuid().is_root() {
+        let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw());
+        match client.as_user(geteuid().as_raw(), getegid().as_raw(), groups).clone_tree_with(from, to, options).await {
+            // Commands act as root, so this line has worked in earlier releases.
+            Err(error) if matches!(error.errno(), Errno::EACCES | Errno::EPERM) => {}
+            outcome => return outcome,
         }
-        outcome => _ = outcome?,
     }
-    Ok(())
+    client.clone_tree_with(from, to, options).await
 }

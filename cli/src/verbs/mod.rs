@@ -34,6 +34,7 @@ pub mod put;
 pub mod quota;
 pub mod rank;
 pub mod rm;
+pub mod run;
 pub mod scrub;
 pub mod secure;
 pub mod session;

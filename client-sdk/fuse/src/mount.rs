@@ -93,6 +93,8 @@ pub struct Mount {
     guard_problem: Option<String>,
     /// This signal ends the session, although the kernel still has the file system.
     abandon: Arc<Notify>,
+    /// This signal does that too, and leaves the file system in its place.
+    leave: Arc<Notify>,
     ended: JoinHandle<io::Result<()>>,
 }
 
@@ -176,6 +178,8 @@ impl Mount {
         }
         let abandon = Arc::new(Notify::new());
         let abandoned = Arc::clone(&abandon);
+        let leave = Arc::new(Notify::new());
+        let left = Arc::clone(&leave);
         let aborted = point.clone();
         let state = Arc::downgrade(&mounted);
         let ended = tokio::spawn(async move {
@@ -191,13 +195,17 @@ impl Mount {
                     aborted.abort().await;
                     Ok(())
                 }
+                () = left.notified() => {
+                    let _ = tokio::time::timeout(PAGES_TIMEOUT, kernel.write_pages()).await;
+                    Ok(())
+                }
             };
             names.abort();
             pages.abort();
             metrics.abort();
             connection.close().await.map_err(Error::into_io_with_message).and(served)
         });
-        Ok(Self { point, mounted: state, stop_wait: options.stop_wait, guard_problem, abandon, ended })
+        Ok(Self { point, mounted: state, stop_wait: options.stop_wait, guard_problem, abandon, leave, ended })
     }
 
     /// Returns the reason why the option `guard` does not keep all writes from the bare directory.
@@ -235,6 +243,16 @@ impl Mount {
         }
         tracing::warn!("the mount ends although programs may use it: their calls fail from now on");
         self.abandon.notify_one();
+        joined(self.ended.await)
+    }
+
+    /// Ends the session when all changes are durable. The file system stays in its place, and all calls on it fail. That is
+    /// for a namespace which ends with its last process.
+    ///
+    /// # Errors
+    /// Changes were lost.
+    pub async fn leave(self) -> io::Result<()> {
+        self.leave.notify_one();
         joined(self.ended.await)
     }
 

@@ -2,7 +2,8 @@
 //!
 //! The directory has a locked schedule, and lies under the quotas and the trash of the load. It has one *generation*.
 //! Before each fault, a mount adds a shared copy to that, a clone becomes the next generation, and the last one is removed.
-//! After the fault, the other mount and a backup have to show the copies, and `fsck` has to find nothing.
+//! A further clone ends during the fault. Afterwards, the other mount, a backup and a job have to show the copies, and
+//! `fsck` has to find nothing.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -87,16 +88,47 @@ impl AllFeatures {
         let last = self.path();
         self.generation += 1;
         self.admin.run(&["clone", &last, &self.path()])?;
+        self.admin.run(&["clone", "--keep", "2s", &last, &format!("{last}.ending")])?;
         self.admin.run(&["rm", "-r", &last])
     }
 
-    /// Checks the generation in a backup and on a mount, and the whole cluster with `fsck`.
+    /// Checks the generation in a backup, in jobs and on a mount, and the whole cluster with `fsck`.
     pub fn check(&mut self) -> anyhow::Result<()> {
         let expected = self.local.join("expected");
         let [at, original] = [&self.local, &expected].map(|path| path.to_string_lossy());
         self.admin.run(&["backup", "--at", &at, &self.path(), "--", "diff", "-r", ".", &original])?;
+        self.run_jobs(&original)?;
         run_in(&self.on_mount(self.generation, &self.path()), "diff -r . \"$1\"", &expected)?;
         self.admin.run(&["fsck", "--quick", "--allow-holes"])
+    }
+
+    /// Runs two jobs that compare their trees, and then change them.
+    fn run_jobs(&self, original: &str) -> anyhow::Result<()> {
+        let at = self.local.join("job");
+        std::fs::create_dir_all(&at)?;
+        let script =
+            "diff -r . \"$0\"; mkdir -p out/deep; touch out/deep/new; for file in [0-9]; do echo more >>$file; done";
+        for _ in 0..2 {
+            self.admin.run(&[
+                "run",
+                &self.path(),
+                "--at",
+                &at.to_string_lossy(),
+                "--",
+                "sh",
+                "-ec",
+                script,
+                original,
+            ])?;
+        }
+        let snapshots = self.admin.output(&["--json", "snapshot", "ls", &self.path()])?;
+        let snapshots = serde_json::Deserializer::from_slice(&snapshots).into_iter::<serde_json::Value>();
+        for snapshot in snapshots {
+            if let Some(name) = snapshot?["name"].as_str() {
+                self.admin.run(&["snapshot", "rm", &self.path(), name])?;
+            }
+        }
+        Ok(())
     }
 
     /// Ends the schedule, and removes the directory with its snapshots.
@@ -107,6 +139,10 @@ impl AllFeatures {
         let deadline = Instant::now() + EXPIRY_TIMEOUT;
         while !self.admin.output(&["--json", "snapshot", "ls", &top()])?.is_empty() {
             ensure!(Instant::now() < deadline, "the snapshots of the schedule do not expire");
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        while self.admin.output(&["ls", &top()])? != format!("{}\n", self.generation).as_bytes() {
+            ensure!(Instant::now() < deadline, "a clone stays after its end");
             std::thread::sleep(POLL_INTERVAL);
         }
         self.admin.run(&["rm", "-r", &top()])

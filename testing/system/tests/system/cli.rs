@@ -43,6 +43,7 @@ mod typed_input;
 mod up;
 mod usage;
 mod verbs;
+mod workspaces;
 
 pub use mount::can_mount;
 

@@ -1,0 +1,60 @@
+//! `pando run`: a program runs in its own clone, which is mounted in a namespace of its own.
+//!
+//! The process that the user starts is the `front`. It starts a `server`, which makes the clone and serves the mount. The
+//! front then enters the `namespaces` of the server, and runs the `program`. The server has left the terminal, so Ctrl-C and
+//! Ctrl-Z do not reach the mount. The clone follows the session of the server (R128), so it also ends if both are killed.
+//!
+//! The two talk through the standard input and output of the server:
+//! 1. The server sends its id in `/proc`, and the path of the clone. A zero byte ends each.
+//! 2. The front sends a line with the process id of the program.
+//! 3. The front sends the line `succeeded` or `failed`. If it goes away instead, the server kills the program.
+
+mod front;
+mod namespaces;
+mod program;
+mod server;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use crate::args::RunArgs;
+use crate::failure::Failure;
+use crate::output::text_of;
+use crate::session::Session;
+
+/// Set for the server.
+const SERVER_VARIABLE: &str = "PANDO_RUN_SERVER";
+const SUCCEEDED: &str = "succeeded";
+/// The exit code for a failure of this command, as env(1) has it.
+const OWN_FAILURE: u8 = 125;
+
+pub fn run(session: Result<Session, Failure>, args: &RunArgs) -> ExitCode {
+    let outcome = session.and_then(|session| {
+        let at = mount_point(&session, args)?;
+        match std::env::var_os(SERVER_VARIABLE) {
+            Some(_) => server::run(&session, args, &at).map(|()| 0),
+            None => front::run(args, &at),
+        }
+    });
+    ExitCode::from(outcome.unwrap_or_else(|failure| {
+        failure.print_with_code(OWN_FAILURE);
+        OWN_FAILURE
+    }))
+}
+
+/// Returns the absolute path of `--at`, if it can be used.
+fn mount_point(session: &Session, args: &RunArgs) -> Result<PathBuf, Failure> {
+    let refusal = |text: String| Failure::Local(format!("--at {}: {text}", text_of(&args.at)));
+    let at =
+        args.at.canonicalize().map_err(|error| refusal(format!("{error}: create this local directory with mkdir")))?;
+    if !at.is_dir() {
+        return Err(refusal("this is not a directory: name a local one".to_owned()));
+    }
+    // The mount needs these files, and must not wait for itself.
+    let own_files = ["/dev/fuse", "/proc/self", "/etc/hosts"].map(PathBuf::from);
+    let credential = session.credential.iter().flat_map(|path| [path.clone(), path.canonicalize().unwrap_or_default()]);
+    match own_files.into_iter().chain(credential).find(|path| path.starts_with(&at)) {
+        Some(path) => Err(refusal(format!("the tree would hide {}: choose another directory", text_of(&path)))),
+        None => Ok(at),
+    }
+}

@@ -1,0 +1,273 @@
+//! The process that makes the clone of a job, and serves its mount.
+
+use std::cell::OnceCell;
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pando_client::{Client, CloneEnd, CloneLifetime, CloneOptions, Errno, Metadata};
+use pando_fuse::{Mount, MountOptions};
+use pando_grammar::duration;
+use pando_proto::snapshots::DIRECTORY;
+use rustix::process::{Pid, PidfdFlags, Signal, getegid, geteuid, pidfd_open, pidfd_send_signal};
+use tokio::sync::mpsc;
+
+use super::SUCCEEDED;
+use super::namespaces::{self, Users};
+use crate::args::{MountArgs, RunArgs};
+use crate::failure::Failure;
+use crate::interrupts::Interrupts;
+use crate::output::{nanos, object_with, text_of, time_text};
+use crate::session::Session;
+use crate::subtrees;
+use crate::verbs::{clone, mount};
+
+/// The longest time between two looks at the clone.
+const LOOK_INTERVAL: Duration = Duration::from_secs(15);
+/// The time after which a call that waits is worth a warning. It goes to the output of the job.
+const SLOW_TIME: Duration = Duration::from_secs(30);
+/// The bytes of the base's name that the name of the clone has.
+const MAX_NAME_PART: usize = 200;
+
+/// The way in which a job has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ending {
+    NotStarted,
+    Succeeded,
+    Failed,
+}
+
+pub fn run(session: &Session, args: &RunArgs, at: &Path) -> Result<(), Failure> {
+    let mut options = MountArgs::parse_options(args.options.clone()).map_err(Failure::Usage)?;
+    options.credential = options.credential.or_else(|| session.credential.clone());
+    options.slow_time = Some(SLOW_TIME);
+    // Only the job sees the mount, and it may change its user.
+    options.allow_other = true;
+    let _ = rustix::process::setsid();
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    std::env::set_current_dir("/").map_err(|error| Failure::local("/", &error))?;
+    let users = namespaces::create(at)?;
+    crate::run(async {
+        // A CI system may signal all processes of a job. The program needs its files until it has ended.
+        let _ignored = Interrupts::watch()?;
+        session.with_client(serve, Job { args, at, users, options }).await
+    })
+}
+
+struct Job<'a> {
+    args: &'a RunArgs,
+    at: &'a Path,
+    users: Users,
+    options: MountOptions,
+}
+
+/// Returns the path of the clone. It lies beside the base, or beside the directory that has the snapshot.
+fn path_of_clone(args: &RunArgs, session: u64) -> Result<PathBuf, Failure> {
+    let base = Path::new("/").join(&args.base);
+    let living: PathBuf = base.components().take_while(|part| part.as_os_str() != DIRECTORY).collect();
+    let parent = args.parent.as_deref().map(|dir| Path::new("/").join(dir));
+    let parent = parent.or(living.file_name().and(living.parent()).map(Path::to_owned));
+    let Some(parent) = parent.filter(|parent| living != base || !parent.starts_with(&base)) else {
+        return Err(Failure::Usage("the clone needs a place outside of the base: name a directory with --in".into()));
+    };
+    let name = living.file_name().map_or(&b"root"[..], |name| name.as_bytes());
+    let name = [&name[..name.len().min(MAX_NAME_PART)], format!(".run-{session}").as_bytes()].concat();
+    Ok(parent.join(OsString::from_vec(name)))
+}
+
+async fn make_clone(session: &Session, client: &Client, job: &Job<'_>, to: &Path) -> Result<Metadata, Failure> {
+    let base = &job.args.base;
+    let found = client.metadata(base).await;
+    let found =
+        found.map_err(|error| Failure::from(error).hint(Errno::ENOENT, "the base is a directory in the cluster"))?;
+    if !found.is_dir() {
+        return Err(Failure::Usage(format!("{}: the base is not a directory: name one", text_of(base))));
+    }
+    let from = if found.is_in_snapshot() {
+        base.clone()
+    } else {
+        subtrees::make_room_for(session, client, base).await?;
+        let cure = "or name a snapshot as the base: DIR/.snapshots/NAME";
+        let explained = |error| Failure::from(error).hint(Errno::EROFS, cure).hint(Errno::EPERM, cure);
+        client.present_snapshot(base).await.map_err(explained)?.path_in(base)
+    };
+    let lifetime = CloneLifetime::AfterSession(job.args.keep_on_failure.unwrap_or_default());
+    let options = CloneOptions::default().lifetime(Some(lifetime));
+    let exact = match job.users {
+        Users::All => Some(client.clone_tree_with(&from, to, options).await),
+        Users::OnlyOwn => None,
+    };
+    let cloned = match exact.filter(|cloned| !cloned.as_ref().is_err_and(|error| error.errno() == Errno::EPERM)) {
+        Some(cloned) => cloned,
+        None => clone::clone_as_own(session, client, (&from, to), options).await,
+    };
+    let cure = "--in names another directory for the clone";
+    cloned.map_err(|error| Failure::from(error).hint(Errno::EACCES, cure).hint(Errno::EROFS, cure))
+}
+
+async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(), Failure> {
+    let path = path_of_clone(job.args, client.id().0)?;
+    let top = make_clone(session, client, &job, &path).await?;
+    if job.users == Users::OnlyOwn {
+        for (ids, local, owner) in [
+            (&mut job.options.uids, geteuid().as_raw(), top.uid()),
+            (&mut job.options.gids, getegid().as_raw(), top.gid()),
+        ] {
+            ids.0.extend((local != owner).then_some((local, owner)));
+        }
+    }
+    let patient = client.with_deadline(job.args.max_outage);
+    let (ending, served) = match mount::start(&session.mons(), &path, job.at, &job.options).await {
+        Ok(mut mount) => {
+            let program = Program::default();
+            let ending = tokio::select! {
+                ending = follow_front(&path, &program) => ending,
+                failure = watch(&patient, job.args, (&path, top.ino()), &mut mount) => {
+                    program.kill();
+                    return Err(failure);
+                }
+            };
+            (ending, leave(mount, &job, ending, session.call_limit()).await)
+        }
+        Err(failure) => (Ending::NotStarted, Err(failure)),
+    };
+    // The call fails if the removal has begun. So its success shows that the program has seen a whole tree.
+    let kept_for = job.args.keep_on_failure.filter(|_| ending == Ending::Failed);
+    let released = async {
+        look(&patient, job.args, (&path, top.ino())).await?;
+        match patient.release_clone(&path, kept_for.unwrap_or_default()).await {
+            // The program has given the clone to another user. The session lives, so nothing was removed.
+            Err(error) if error.errno() == Errno::EPERM => Ok(CloneEnd::Never),
+            released => released.map_err(|error| lost(job.args, error)),
+        }
+    };
+    let released = released.await;
+    served?;
+    if let (CloneEnd::At(time), Some(_)) = (released?, kept_for) {
+        if session.json {
+            let kept = object_with(&path, [("ends_ns", nanos(time).into())]);
+            pando_rpc::complain!("{}", serde_json::Value::Object(kept));
+        } else {
+            pando_rpc::complain!(
+                "pando: the tree of the job stays at {} until {}",
+                text_of(&path),
+                time_text(nanos(time))
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Ends the mount. Only a clone that is kept needs its last changes.
+async fn leave(mount: Mount, job: &Job<'_>, ending: Ending, call_limit: Duration) -> Result<(), Failure> {
+    let is_kept = ending == Ending::Failed && job.args.keep_on_failure.is_some();
+    match tokio::time::timeout(if is_kept { job.args.max_outage } else { call_limit }, mount.leave()).await {
+        Ok(left) => left.map_err(|error| Failure::local(job.at, &error)),
+        Err(_) if is_kept => {
+            pando_rpc::complain!("pando: warning: the kept tree lacks the last changes: see `pando status`");
+            Ok(())
+        }
+        Err(_) => Ok(()),
+    }
+}
+
+/// Returns the failure of a job whose clone cannot be reached.
+fn lost(args: &RunArgs, error: pando_client::Error) -> Failure {
+    Failure::Local(if error.is_retryable() {
+        let time = duration::show(args.max_outage);
+        format!("the cluster has not answered for {time} (--max-outage): run the job again when `pando status` works")
+    } else {
+        format!("the job has lost its tree: {error}: run the job again")
+    })
+}
+
+/// Checks that the clone is in its place.
+async fn look(client: &Client, args: &RunArgs, (path, ino): (&Path, u64)) -> Result<(), Failure> {
+    match client.symlink_metadata(path).await.map_err(|error| lost(args, error))? {
+        found if found.ino() == ino => Ok(()),
+        _ => Err(Failure::Local(format!("somebody has replaced {}: run the job again", text_of(path)))),
+    }
+}
+
+/// Returns when the job cannot go on.
+async fn watch(client: &Client, args: &RunArgs, clone: (&Path, u64), mount: &mut Mount) -> Failure {
+    let looking = async {
+        loop {
+            let _ = tokio::time::timeout(LOOK_INTERVAL.min(args.max_outage), client.ended()).await;
+            if let Err(failure) = look(client, args, clone).await {
+                return failure;
+            }
+        }
+    };
+    tokio::select! {
+        failure = looking => failure,
+        ended = mount.ended() => {
+            let cause = ended.map_or_else(|error| error.to_string(), |()| "somebody has unmounted it".to_owned());
+            Failure::Local(format!("the mount of the job has ended: {cause}"))
+        }
+    }
+}
+
+/// The descriptor of the program, once it runs. Another process may get its number later, but not this.
+#[derive(Default)]
+struct Program(OnceCell<Option<OwnedFd>>);
+
+impl Program {
+    fn kill(&self) {
+        if let Some(Some(program)) = self.0.get() {
+            let _ = pidfd_send_signal(program, Signal::KILL);
+        }
+    }
+}
+
+/// Tells the front that the tree is there, and waits for the end of the program.
+async fn follow_front(clone: &Path, program: &Program) -> Ending {
+    let announce = || {
+        let process = std::fs::read_link("/proc/self")?;
+        io::stdout()
+            .write_all(&[process.as_os_str().as_bytes(), b"\0", clone.as_os_str().as_bytes(), b"\0"].concat())?;
+        io::stdout().flush()
+    };
+    if announce().is_err() {
+        return Ending::NotStarted;
+    }
+    let (sender, mut lines) = mpsc::unbounded_channel();
+    std::thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    let Some(pid) = lines.recv().await else { return Ending::NotStarted };
+    let open = |pid| pidfd_open(pid, PidfdFlags::empty()).ok();
+    program.0.get_or_init(|| pid.parse().ok().and_then(Pid::from_raw).and_then(open));
+    match lines.recv().await {
+        Some(line) if line == SUCCEEDED => Ending::Succeeded,
+        Some(_) => Ending::Failed,
+        None => {
+            program.kill();
+            Ending::Failed
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::args::{Args, Command};
+
+    #[test]
+    fn the_clone_lies_outside_of_its_base() {
+        let place = |words: &[&str]| {
+            let line = Args::parse_from([&["pando", "run", "--at", "/src"], words, &["--", "true"]].concat());
+            let Some(Command::Run(args)) = line.command else { panic!("no job") };
+            path_of_clone(&args, 7).map(|path| text_of(&path)).unwrap_or_default()
+        };
+        assert_eq!(place(&["ci/base/"]), "/ci/base.run-7");
+        assert_eq!(place(&["/ci/base/.snapshots/v1/sub"]), "/ci/base.run-7");
+        assert_eq!(place(&["/.snapshots/v1", "--in", "/jobs"]), "/jobs/root.run-7");
+        for refused in [&["/"][..], &["/ci/base/.."], &["/ci/base", "--in", "ci/base/jobs"]] {
+            assert_eq!(place(refused), "", "{refused:?}");
+        }
+    }
+}

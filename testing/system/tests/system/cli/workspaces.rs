@@ -1,0 +1,141 @@
+//! `pando run`, and clones with an end (R128, R129).
+
+use crate::cli::mount_scripts::run_script;
+
+/// `job` runs a program in a clone of `/ci/base`, at `src`. `exits CODE COMMAND` expects an exit code.
+const HELPERS: &str = r#"
+make_base() { mkdir -p src tree/deep/er; echo base >tree/file; seq 20 | split -l 1 - tree/deep/er/; pando mkdir /ci; pando put -rp tree /ci/base; }
+job() { pando run /ci/base --at src "$@"; }
+exits() { local code=0; "${@:2}" || code=$?; [ $code = "$1" ]; }
+has_no_clones() { [ -z "$(pando --json clone --list)" ]; }
+is_gone() { [[ ! -e /proc/$1 || $(ps -o state= -p "$1") = Z ]]; }
+here=$PWD; export here
+"#;
+
+fn run(script: &str) {
+    run_script(&format!("{HELPERS}{script}"));
+}
+
+#[test]
+fn r128_a_job_has_its_own_tree_and_the_ending_of_its_program() {
+    run(r#"start_cluster; make_base
+        [ "$(echo input | job -- sh -c 'cat - file; echo $PWD; echo changed >file; rm -r deep')" = "$(printf 'input\nbase\n%s' $PWD/src)" ]
+        [ "$(pando cat /ci/base/file)" = base ]; [ -z "$(ls src)" ]
+        exits 7 job -- sh -c 'exit 7'; exits 143 job -- sh -c 'kill $$'
+        exits 127 job -- ./missing; exits 126 job -- ./file
+        # The jobs wait for each other, so all have the same path at one time.
+        for n in 1 2 3; do
+          job -- sh -ec "echo $n >file; touch $here/at$n; until cat $here/at1 $here/at2 $here/at3; do sleep 0.1; done; grep $n file" &
+          jobs[n]=$!
+        done
+        for pid in "${jobs[@]}"; do wait $pid; done
+        # R129: all have shared one snapshot, and a change makes the next one.
+        [ "$(pando --json snapshot ls /ci/base | wc -l)" = 1 ]
+        echo new | pando put - /ci/base/deep/er/aa; job -- grep new deep/er/aa
+
+        # The program can still write after a signal.
+        pando run /ci/base --at src -- sh -c 'trap "echo last >file && exit 9" TERM; touch $here/ready; while :; do sleep 0.1; done' &
+        wait_for test -e ready; kill $!; exits 9 wait $!
+        exits 5 env --ignore-signal=CHLD pando run /ci/base --at src -- sh -c 'exit 5'
+        # A signal that comes with the start of the program is not lost.
+        exits 9 job -- sh -c 'trap "exit 9" XCPU; env kill -XCPU $PPID; while :; do sleep 0.1; done'
+        # The reader sees the end of the output while the program runs.
+        pando run /ci/base --at src -- sh -c 'exec >&-; until [ -e $here/read ]; do sleep 0.1; done' | { cat; touch read; }
+        wait_for has_no_clones; [ "$(pando ls /ci)" = base ]"#);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r128_the_clone_of_a_killed_job_ends_and_that_of_a_failed_one_can_stay() {
+    run(r#"start_cluster --mds 2; make_base; pando trash on /ci
+        start_job() { rm -f pid; pando run /ci/base --at src "$@" -- sh -c 'echo x >deep/new; sync .; echo $$ >$here/pid; exec sleep 1000' 2>message & wait_for test -s pid; }
+        start_job; kill -9 $!; wait_for is_gone "$(cat pid)"; wait_for has_no_clones
+        # The trash has what the job has stored, and not all of the base.
+        pando trash ls /ci >trashed; grep base.run- trashed; [ "$(pando --json fsck | tail -1 | grep -o '"in_trash":[0-9]*' | cut -d: -f2)" -lt 20 ]
+
+        # The whole machine dies.
+        start_job; session=$(pando --json clone --list | grep -o '"session":[0-9]*' | cut -d: -f2)
+        kill -9 $! $(pgrep -P $!); pando session evict $session; wait_for has_no_clones
+        # The program never goes on without its mount, or without its tree.
+        start_job; kill -9 "$(pgrep -P $! -f 'pando run')"; exits 125 wait $!; grep 'mount has ended' message
+        pando session evict "$(pando --json clone --list | grep -o '"session":[0-9]*' | cut -d: -f2)"; wait_for has_no_clones
+        start_job; pando session evict "$(pando --json clone --list | grep -o '"session":[0-9]*' | cut -d: -f2)"
+        exits 125 wait $!; grep 'lost its tree' message; wait_for has_no_clones
+        start_job --max-outage 2; pause_cluster; wait_for is_gone "$(cat pid)"; kill -CONT $cluster
+        exits 125 wait $!; grep 'has not answered for 2' message"#);
+}
+
+#[test]
+fn r128_a_clone_is_listed_and_kept_for_its_time() {
+    run(r#"start_cluster; make_base
+        job --keep-on-failure 1h -- true; exits 3 job --keep-on-failure 1h -- sh -c 'echo 12345 >deep/log; exit 3' 2>message
+        kept=$(grep -o '/ci/base.run-[0-9]*' message); [ "$(pando cat $kept/deep/log)" = 12345 ]
+        pando clone /ci/base /lasting; pando clone --keep 1h /ci/base /timed; pando clone --keep 1h /ci/base /saved
+        pando --json clone --list $kept | grep '"own_bytes":6' | grep '"ends_ns":[0-9]'
+        pando clone --list | grep '^/lasting  */ci/base .*never'
+        says 'only the owner' pando --uid 7 clone --keep 1s /timed; says 'not the top of a clone' pando clone --keep 1s /ci
+        [ -z "$(pando --uid 7 --json clone --list)" ]
+        # A job can keep its tree. The snapshot of a job does not keep its base.
+        own=$(pando run /timed --at src -- sh -c 'pando clone --keep forever $PANDO_WORKSPACE; echo $PANDO_WORKSPACE')
+        pando clone --list $own | grep never; pando rm -r $own
+        pando clone --keep forever /saved; pando clone --keep 1s /timed; pando clone --keep 1s $kept
+        has_two() { [ "$(pando --json clone --list | grep -c '"ends_ns":null')/$(pando --json clone --list | wc -l)" = 2/2 ]; }
+        wait_for has_two; [ "$(pando ls / | xargs)" = 'ci lasting saved' ]; pando fsck"#);
+}
+
+#[test]
+fn r129_git_takes_the_files_of_a_job_as_unchanged() {
+    run(r#"start_cluster; make_base; pando mount --background /ci/base src
+        export GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=user.name GIT_CONFIG_VALUE_0=test EMAIL=test@example.invalid
+        (cd src; find . -type f | xargs touch -d 2001-02-03; git init -q; git add .; git commit -qm first)
+        job -- sh -ec 'git reset --hard; [ -z "$(find file deep -type f -newermt 2002-01-01)" ]
+          echo test >file; git status --short | grep "M file"; git commit -am second; git log | grep "Author: test"'
+        [ "$(git -C src rev-list --count HEAD)" = 1 ]"#);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r128_a_user_with_a_credential_runs_a_job_in_a_user_namespace() {
+    run(r#"start_cluster --secure --mds 2; export PANDO_CREDENTIAL=$PWD/data/credentials/admin.root.pem; make_base
+        pando mkdir /jobs; pando chmod 777 /jobs; pando snapshot create /ci/base v1; pando quota set /jobs --files 1000
+        pando user add ci --path /ci --dir data/credentials; pando user add ci --path /jobs --rw --dir data/credentials
+        cp "$PANDO" pando; install -o 1234 -m 600 data/credentials/ci.pem .
+        # Distributions let everybody open this device. The copy exists only in the namespace of the script.
+        mknod -m 666 /run/fuse c 10 229; mount --bind /run/fuse /dev/fuse
+        user_job() { as_user ./pando --credential ci.pem run --at src "$@"; }
+        says 'name a snapshot as the base' user_job /ci/base --in /jobs -- true
+        says 'names another directory' user_job /ci/base/.snapshots/v1 -- true
+        user_job /ci/base/.snapshots/v1 --in /jobs -- sh -ec '[ "$(id -u) $(stat -c %u deep/er/aa)" = "1234 1234" ]
+          echo changed >>deep/er/aa; mkdir -p cache/module; touch cache/module/file; chmod 0 cache/module; chmod 555 cache'
+        wait_for has_no_clones; [ -z "$(pando ls /jobs)" ]"#);
+}
+
+#[test]
+fn a_job_does_not_start_without_its_tree() {
+    run(r#"start_cluster; make_base; touch plain
+        refuses() { exits 125 pando run "${@:2}" -- touch $here/ran 2>message; grep -e "$1" message; [ ! -e ran ]; }
+        refuses 'directory in the cluster' /missing --at src
+        refuses 'not a directory' /ci/base/file --at src
+        refuses mkdir /ci/base --at missing; refuses 'not a directory' /ci/base --at plain; refuses 'would hide' /ci/base --at /
+        refuses 'unknown mount option' /ci/base --at src -o bad
+        refuses 'with --in' / --at src
+        pando quota set /ci --files 3; is_refused() { says quota pando mkdir /ci/$RANDOM; }; wait_for is_refused
+        refuses quota /ci/base --at src
+        has_no_clones
+        # A user namespace can forbid further ones.
+        unshare --map-root-user sh -c 'echo 0 >/proc/sys/user/max_user_namespaces
+          exec setpriv --bounding-set -all --inh-caps -all pando run /ci/base --at src -- touch $here/ran' 2>message || true
+        grep 'allow user namespaces' message; [ ! -e ran ]"#);
+}
+
+#[test]
+fn a_job_stops_and_goes_on_with_its_terminal() {
+    run(r#"start_cluster; make_base
+        cat >session <<'END'
+          set -m
+          pando run /ci/base --at src -- sh -c 'kill -TSTP $$; cat file'; echo "stopped $?"; fg
+          pando run /ci/base --at src -- sh -c 'kill -TSTP 0; cat file'; echo "stopped $?"; fg
+END
+        script -qec 'bash session' shown </dev/null
+        [ "$(grep -c '^stopped 148' shown) $(grep -c '^base' shown)" = '2 2' ]"#);
+}
