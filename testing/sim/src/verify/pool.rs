@@ -50,6 +50,8 @@ pub(super) struct Pool {
     orphans: BTreeSet<Ino>,
     /// The last numbers of the records `t/1`.
     ranges: BTreeSet<Ino>,
+    /// The records `t/2` and `t/3`.
+    clones: BTreeSet<Key>,
     purges: BTreeSet<Ino>,
     transactions: Vec<Key>,
     redos: Vec<Redo>,
@@ -105,7 +107,7 @@ pub(crate) fn kept_for_snapshots(shared: &SharedState, map: &ClusterMap) -> Resu
             matches!(
                 key,
                 Key::Version(..) | Key::NameVersion(..) | Key::Pin(_) | Key::Holdings | Key::Index(..) | Key::Range(_)
-            ) || matches!(key, Key::ChangeMark(..) | Key::Clone(_) | Key::CloneEnd(_))
+            ) || matches!(key, Key::ChangeMark(..))
         };
         kept.extend(keys.filter(is_kept).map(|key| format!("{key:?}")));
         let copies = objects_with_data(engine, id)?.into_iter().filter_map(|(ino, index)| original_of_copy(ino, index));
@@ -174,7 +176,8 @@ impl Pool {
             Some(key @ Key::Transaction(..)) => self.transactions.push(key),
             Some(Key::BackLink(..) | Key::Body(_) | Key::MovedBody(..) | Key::Completed(..)) => {}
             Some(Key::KeptBody { .. } | Key::Version(..) | Key::NameVersion(..) | Key::Holdings) => {}
-            Some(Key::Index(..) | Key::ChangeMark(..) | Key::Clone(_) | Key::CloneEnd(_)) => {}
+            Some(Key::Index(..) | Key::ChangeMark(..)) => {}
+            Some(key @ (Key::Clone(_) | Key::CloneEnd(_))) => drop(self.clones.insert(key)),
             Some(Key::Range(last)) => drop(self.ranges.insert(last)),
             Some(Key::Pin(pin)) => self.pins.push(pin),
             Some(Key::Usage(dir)) => drop(self.usages.insert(dir, decode_record(value).map_err(failed)?)),
@@ -210,10 +213,22 @@ impl Pool {
         if ranges == self.ranges { Ok(()) } else { Err(format!("R127: {ranges:?} have the records {:?}", self.ranges)) }
     }
 
+    /// R128: each clone and each end has its record, and no other record is left.
+    fn check_clones(&self) -> Result<(), String> {
+        let mut expected = BTreeSet::new();
+        for (ino, inode) in self.inodes.iter().filter(|(_, inode)| !inode.dead) {
+            let Some(state) = &inode.clone_state else { continue };
+            expected.insert(Key::Clone(*ino));
+            expected.extend(state.end.as_ref().map(|_| Key::CloneEnd(*ino)));
+        }
+        if expected == self.clones { Ok(()) } else { Err(format!("R128: {:?} instead of {expected:?}", self.clones)) }
+    }
+
     pub fn check(mut self, map: &ClusterMap) -> Result<(), String> {
         self.check_tree()?;
         self.check_kinds()?;
         self.check_ranges()?;
+        self.check_clones()?;
         self.check_trash(map)?;
         self.check_pins(map)?;
         self.check_forest(map)?;

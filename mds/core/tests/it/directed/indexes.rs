@@ -197,7 +197,7 @@ fn r127_a_loss_voids_the_derived_inodes_and_the_names_stay() {
     let target = Some(Target { base, ..Target::default() });
     assert_eq!(shell.refusal(Op::Stat(StatRequest { target, ..Default::default() })), Some(Errno::ESTALE));
     assert_ne!(shell.ino("copy/a/f"), Ino(base));
-    assert!(shell.keys(b't').iter().all(|key| matches!(key, pando_mds_core::records::Key::Index(..))));
+    assert!(shell.keys(b't').iter().all(|key| !matches!(key, pando_mds_core::records::Key::Range(_))));
 }
 
 #[test]
