@@ -242,7 +242,8 @@ impl Forest {
         self.serial += 1;
         let name = format!("q{}", self.serial);
         let path = if dir.is_empty() { name.clone() } else { format!("{dir}/{name}") };
-        // This lookup fills the directories on the way.
+        // The fills of the directories on the way count too, so they come first.
+        self.unshare(dir);
         assert!(self.stat(&path).is_none());
         let now = self.now;
         let data = vec![7; usize::from(x / 4 % 60)];
