@@ -34,7 +34,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &OpenRequest) -> OpResult<OpenRe
     let exclusive = flags & (flag::CREATE | flag::EXCLUSIVE) == flag::CREATE | flag::EXCLUSIVE;
     let follow = flags & flag::NO_FOLLOW == 0 && !exclusive;
     let resolve = if flags & flag::CREATE != 0 { walk_to_create } else { walk };
-    let (ino, inode, slash) = match resolve(view, who, request.target.as_ref(), follow)? {
+    let (ino, inode) = match resolve(view, who, request.target.as_ref(), follow)? {
         Resolved::Entry(entry @ Entry { found: None, .. }) if flags & flag::CREATE != 0 => {
             let (ino, inode) =
                 create_inode(view, who, &entry, FileKind::File, NewMode { mode: request.mode, umask: request.umask })?;
@@ -42,12 +42,16 @@ pub(crate) fn run(view: &mut View<'_>, request: &OpenRequest) -> OpResult<OpenRe
         }
         Resolved::Entry(Entry { found: None, .. }) => return Err(Errno::ENOENT.into()),
         _ if exclusive => return Err(Errno::EEXIST.into()),
-        Resolved::Entry(Entry { found: Some(dentry), slash, dir, name, .. }) => {
-            (dentry.ino, local_inode(view, dir, &name, dentry)?, slash)
+        // The owner of the inode may be another subtree, which does not see the slash.
+        Resolved::Entry(Entry { found: Some(dentry), slash: true, .. }) if dentry.kind != FileKind::Directory => {
+            return Err(Errno::ENOTDIR.into());
         }
-        Resolved::Inode(ino, _) => (ino, view.inode(ino)?, false),
+        Resolved::Entry(Entry { found: Some(dentry), dir, name, .. }) => {
+            (dentry.ino, local_inode(view, dir, &name, dentry)?)
+        }
+        Resolved::Inode(ino, _) => (ino, view.inode(ino)?),
     };
-    open_existing(view, who, request, ino, inode, slash)
+    open_existing(view, who, request, ino, inode)
 }
 
 fn check_request(view: &View<'_>, request: &OpenRequest) -> OpResult<()> {
@@ -127,14 +131,13 @@ fn open_existing(
     request: &OpenRequest,
     ino: Ino,
     mut inode: Arc<Inode>,
-    slash: bool,
 ) -> OpResult<OpenResponse> {
     let flags = request.flags;
     if is_dir(&inode) {
         if flags & (flag::WRITE | flag::CREATE | flag::TRUNCATE) != 0 {
             return Err(Errno::EISDIR.into());
         }
-    } else if slash || flags & flag::DIRECTORY != 0 {
+    } else if flags & flag::DIRECTORY != 0 {
         return Err(Errno::ENOTDIR.into());
     } else if is_symlink(&inode) {
         // O_NOFOLLOW is set.

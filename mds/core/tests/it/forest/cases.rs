@@ -227,3 +227,11 @@ fn r122_the_way_up_from_a_deep_first_name_needs_few_runs_of_the_reader() {
     forest.snapshots.identity = Some(Rc::new(Team(team)));
     assert_eq!(forest.errno(read_file("a/.snapshots/s1/h")), None);
 }
+
+#[test]
+fn r15_a_slash_after_a_link_to_a_file_of_another_subtree_is_refused() {
+    let (mut forest, _) = teams();
+    for op in [crate::rig::open("a/g/", 7, crate::rig::R), stat("a/g/"), read_file("a/g/")] {
+        assert_eq!(forest.errno(op.clone()), Some(Errno::ENOTDIR), "{op:?}");
+    }
+}
