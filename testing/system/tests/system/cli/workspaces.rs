@@ -47,7 +47,9 @@ fn r128_a_job_has_its_own_tree_and_the_ending_of_its_program() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r128_the_clone_of_a_killed_job_ends_and_that_of_a_failed_one_can_stay() {
-    run(r#"start_cluster --mds 2; make_base; pando trash on /ci
+    run(r#"start_cluster --mds 2; make_base
+        # Without the index, a job also stores what it only reads.
+        job -- true; pando snapshot index /ci/base @1; wait_for has_no_clones; pando trash on /ci
         start_job() { rm -f pid; pando run /ci/base --at src "$@" -- sh -c 'echo x >deep/new; sync .; echo $$ >$here/pid; exec sleep 1000' 2>message & wait_for test -s pid; }
         start_job; kill -9 $!; wait_for is_gone "$(cat pid)"; wait_for has_no_clones
         # The trash has what the job has stored, and not all of the base.
@@ -107,7 +109,10 @@ fn r128_a_user_with_a_credential_runs_a_job_in_a_user_namespace() {
         says 'names another directory' user_job /ci/base/.snapshots/v1 -- true
         user_job /ci/base/.snapshots/v1 --in /jobs -- sh -ec '[ "$(id -u) $(stat -c %u deep/er/aa)" = "1234 1234" ]
           echo changed >>deep/er/aa; mkdir -p cache/module; touch cache/module/file; chmod 0 cache/module; chmod 555 cache'
-        wait_for has_no_clones; [ -z "$(pando ls /jobs)" ]"#);
+        wait_for has_no_clones; [ -z "$(pando ls /jobs)" ]
+        pando clone /ci/base /ci/other; pando clone /ci/base /hidden
+        says 'may only read' pando --credential ci.pem clone --keep 1s /ci/other
+        says 'no right' pando --credential ci.pem clone --list; pando --credential ci.pem clone --list /ci | grep other"#);
 }
 
 #[test]

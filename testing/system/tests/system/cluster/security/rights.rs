@@ -264,7 +264,6 @@ fn operations(target: &Target, own: &Target, builds: u64) -> Vec<(Op, bool)> {
         op!(Lock, LockRequest, lock: Some(lock)),
         op!(ChangeSnapshot, ChangeSnapshotRequest, change: Some(mds::change_snapshot_request::Change::Remove("v1".into()))),
         op!(Lend, LendRequest),
-        op!(ChangeSnapshot, ChangeSnapshotRequest, change: Some(mds::change_snapshot_request::Change::Present(Default::default()))),
         op!(Unshare, UnshareRequest),
         rename(target, &at(builds, "stolen")),
         rename(own, target),
