@@ -28,9 +28,10 @@ pub async fn run(session: &Session, client: &Client, args: &CloneArgs) -> Result
         subtrees::make_room_for(session, client, from).await?;
         let options = CloneOptions::default().lifetime(lifetime);
         if args.own {
-            let owner = clone_as_own(session, client, (from, to), options).await?.uid();
-            let uid = geteuid().as_raw();
-            if uid != 0 && owner != uid && !session.names_user {
+            let (top, was_refused) = clone_as_own(session, client, from, to, options).await?;
+            if was_refused {
+                let owner = top.uid();
+                let uid = geteuid().as_raw();
                 eprintln!("pando: warning: the clone belongs to user {owner}, because user {uid} may not make it");
             }
         } else {
@@ -54,21 +55,24 @@ pub async fn run(session: &Session, client: &Client, args: &CloneArgs) -> Result
     session.confirm(object_with(clone, []))
 }
 
-/// Makes a clone for the user that the command line names, or else for the one who runs the command.
+/// Makes a clone for the user that the command line names, or else for the one who runs the command. Also returns
+/// true if that user was refused, so that the clone belongs to another one.
 pub async fn clone_as_own(
     session: &Session,
     client: &Client,
-    (from, to): (&Path, &Path),
+    from: &Path,
+    to: &Path,
     options: CloneOptions,
-) -> pando_client::Result<Metadata> {
+) -> pando_client::Result<(Metadata, bool)> {
     let options = options.as_own(true);
-    if !session.names_user && !geteuid().is_root() {
+    let tries_own_user = !session.names_user && !geteuid().is_root();
+    if tries_own_user {
         let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw());
         match client.as_user(geteuid().as_raw(), getegid().as_raw(), groups).clone_tree_with(from, to, options).await {
             // Commands act as root, so this line has worked in earlier releases.
             Err(error) if matches!(error.errno(), Errno::EACCES | Errno::EPERM) => {}
-            outcome => return outcome,
+            outcome => return Ok((outcome?, false)),
         }
     }
-    client.clone_tree_with(from, to, options).await
+    Ok((client.clone_tree_with(from, to, options).await?, tries_own_user))
 }

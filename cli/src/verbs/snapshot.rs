@@ -1,5 +1,5 @@
-//! `pando snapshot create|ls`. JSON: `path` (of the directory), `name`, `number`, `created_ns`, `expires_ns` (null without
-//! a schedule), `is_temporary`, `held_files`, `held_bytes`, `is_locked`.
+//! `pando snapshot create|ls`. JSON: `path` (of the directory), `name`, `number`, `created_ns`, `expires_ns` (null unless
+//! it expires), `is_temporary`, `held_files`, `held_bytes`, `is_locked`.
 //!
 //! `pando snapshot schedule`, and a schedule in `pando snapshot ls`. JSON: `path`, `every_seconds` and `keep_seconds` (null
 //! without a schedule). `ls` adds `is_locked`, and `failure` (null while the schedule works).

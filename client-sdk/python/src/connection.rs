@@ -186,7 +186,8 @@ impl Connection {
     }
 
     fn append(&self, py: Python<'_>, path: PathBuf, data: &[u8], makes_parents: bool) -> PyResult<u64> {
-        let (data, creation) = (data.to_vec(), self.creation(makes_parents));
+        let data = data.to_vec();
+        let creation = self.creation(makes_parents);
         self.once(py, move |client| async move { files::append(&client, &path, &data, creation).await })
     }
 

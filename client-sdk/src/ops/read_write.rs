@@ -40,7 +40,7 @@ pub struct FilePart {
 #[derive(Clone, Debug)]
 pub struct FileSource {
     path: Checked,
-    /// It rises when the file is emptied, and with each change of an inline file.
+    /// The version of the inline body. It rises when the file is emptied, and with each change of an inline file.
     inline_version: u64,
 }
 
@@ -136,7 +136,8 @@ impl Client {
             let CallResult { answer, subtree, .. } = self.run_at(Op::ReadFile(request), path).await?;
             let Answer::ReadFile(answer) = answer else { return Err(wrong_answer(path.original())) };
             let metadata = Metadata::from_proto(answer.attr)?;
-            let (ino, size) = (metadata.ino(), metadata.len());
+            let ino = metadata.ino();
+            let size = metadata.len();
             let source = FileSource {
                 path: path.replaced_by(answer.in_snapshot.unwrap_or_else(|| path::by_ino(ino)), subtree),
                 inline_version: answer.placement.map_or(0, |placement| placement.inline_version),

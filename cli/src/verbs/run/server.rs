@@ -102,7 +102,7 @@ async fn make_clone(session: &Session, client: &Client, job: &Job<'_>, to: &Path
     };
     let cloned = match exact.filter(|cloned| !cloned.as_ref().is_err_and(|error| error.errno() == Errno::EPERM)) {
         Some(cloned) => cloned,
-        None => clone::clone_as_own(session, client, (&from, to), options).await,
+        None => clone::clone_as_own(session, client, &from, to, options).await.map(|(top, _)| top),
     };
     let cure = "--in names another directory for the clone";
     cloned.map_err(|error| Failure::from(error).hint(Errno::EACCES, cure).hint(Errno::EROFS, cure))

@@ -106,12 +106,12 @@ impl View<'_> {
 
     /// Stages the records by which the clones, and their ends, are found. A rename cancels an end (R128).
     fn keep_clone_records(&mut self, memory: &mut CacheDelta) {
-        for staged in &mut memory.inodes {
+        for staged in memory.inodes.iter_mut().filter(|staged| staged.inode.as_deref().is_none_or(inode::is_dir)) {
             if let Some(inode) = staged.inode.as_mut().filter(|inode| clones::is_renamed(inode)) {
                 clones::follow_rename(Arc::make_mut(inode));
             }
-            let before = self.ns.cache.peek_stored(staged.ino).filter(|_| !memory.arrived.contains(&staged.ino));
             let is_foreign = memory.arrived.contains(&staged.ino);
+            let before = self.ns.cache.peek_stored(staged.ino).filter(|_| !is_foreign);
             self.records.extend(clones::changed_records(staged.ino, before, staged.inode.as_deref(), is_foreign));
         }
     }
