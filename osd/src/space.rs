@@ -1,11 +1,16 @@
 //! Space of an OSD's disk, and when it is full (I9).
 
+mod bursts;
+
+use std::pin::pin;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
 
 use pando_osd_core::Room;
 use pando_proto::mon::DiskUsage;
 use pando_proto::osd::Fullness;
 
+use self::bursts::Bursts;
 use crate::engine::{GroupCommit, Usage};
 
 /// Bytes on the disk for each written byte, until the journal that contains it is deleted.
@@ -14,6 +19,11 @@ const WRITE_AMPLIFICATION: u64 = 2;
 /// Merges take and free space all the time, and each gap would let a burst of retrying writers in.
 const RECOVERY_DIVISOR: u64 = 4;
 const RECOVERY_MEASUREMENTS: u32 = 5;
+
+/// No burst of requests fills so much room.
+const UNPACED_ROOM_BYTES: u64 = 4 << 30;
+/// After this time, each disk that works has counted a write.
+const MAX_TURN: Duration = Duration::from_secs(2);
 
 /// The space of the disk at the last measurement.
 pub(crate) struct Space {
@@ -32,6 +42,7 @@ pub(crate) struct Space {
     full_ratio_percent: u64,
     /// A number that OSDs on the same disk have in common.
     disk_id: u64,
+    bursts: Bursts,
 }
 
 impl Space {
@@ -46,6 +57,7 @@ impl Space {
             missing_measurements: AtomicU32::default(),
             full_ratio_percent: full_ratio_percent.into(),
             disk_id,
+            bursts: Bursts::default(),
         };
         space.update(usage, 0);
         space
@@ -104,6 +116,25 @@ impl Space {
         let disk = self.room_after(self.coming_bytes(accepted_bytes));
         let [until_full, until_exhausted] = [disk.until_full, disk.until_exhausted].map(|it| it / WRITE_AMPLIFICATION);
         (self.fullness(accepted_bytes), Room { until_full, until_exhausted })
+    }
+
+    /// Runs the write of an object when the disks have room for all such writes that are under way.
+    ///
+    /// A primary knows nothing of the writes that other primaries are about to send to its disk. So near the end of the
+    /// space, it keeps only one part in `copies` of its room in flight. The others do the same.
+    pub async fn pace<T>(&self, bytes: u64, copies: u32, commits: &GroupCommit, write: impl Future<Output = T>) -> T {
+        let room = || self.state_with(commits).1.until_full;
+        if copies < 2 || room() >= UNPACED_ROOM_BYTES {
+            return write.await;
+        }
+        let mut write = pin!(write);
+        let turn = self.bursts.turn(bytes * u64::from(copies), room).await;
+        // A placement group that hangs must not hold up the others.
+        if let Ok(answer) = tokio::time::timeout(MAX_TURN, &mut write).await {
+            return answer;
+        }
+        drop(turn);
+        write.await
     }
 
     /// Counts writes as accepted until the result is dropped, although the queue of commits does not have them yet.

@@ -94,7 +94,9 @@ impl Objects {
         let bytes = Work { written_bytes: request.data.len() as u64, ..Work::default() };
         let began = Instant::now();
         self.check_no_gap(client, claim, &request).await?;
-        let answer = self.mutate(client, claim, || check::write(&self.0.view().map, request.clone())).await?;
+        let writing = self.mutate(client, claim, || check::write(&self.0.view().map, request.clone()));
+        let copies = self.0.view().map.pools.get(&PoolId(claim.object.pool)).map_or(1, |pool| pool.size);
+        let answer = self.0.space.pace(bytes.written_bytes, copies, &self.0.disk.commits, writing).await?;
         self.0.activity.count_transfer("write", session, bytes, began.elapsed());
         match answer {
             // The answer to a repeated write has the size of the object, and nothing vouches for this token.

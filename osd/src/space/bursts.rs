@@ -1,0 +1,64 @@
+//! The writes that are under way on a disk with little room (I9).
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::{Mutex, Notify};
+
+/// The bytes of the writes that have their turn, and the queue of the others.
+#[derive(Default)]
+pub(super) struct Bursts {
+    bytes: AtomicU64,
+    queue: Mutex<()>,
+    turn_ended: Notify,
+}
+
+/// A write that is under way.
+pub(super) struct Turn<'b> {
+    bursts: &'b Bursts,
+    bytes: u64,
+}
+
+impl Bursts {
+    /// Waits until a write fits into the room beside the others, or is the only one. Without any room, a write is
+    /// refused anyway.
+    pub async fn turn(&self, bytes: u64, room: impl Fn() -> u64) -> Turn<'_> {
+        let _first = self.queue.lock().await;
+        loop {
+            let others = self.bytes.load(Ordering::Relaxed);
+            if others == 0 || !(1..others + bytes).contains(&room()) {
+                self.bytes.fetch_add(bytes, Ordering::Relaxed);
+                return Turn { bursts: self, bytes };
+            }
+            self.turn_ended.notified().await;
+        }
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.bursts.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.bursts.turn_ended.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn i9_a_write_waits_while_the_others_take_the_room() {
+        let bursts = Bursts::default();
+        let first = bursts.turn(12, || 10).now_or_never().expect("the only write");
+        let mut second = pin!(bursts.turn(6, || 10));
+        assert!(second.as_mut().now_or_never().is_none());
+        drop(first);
+        let _second = second.now_or_never().expect("the first write has ended");
+        assert!(bursts.turn(4, || 10).now_or_never().is_some());
+        assert!(bursts.turn(5, || 10).now_or_never().is_none());
+        assert!(bursts.turn(5, || 0).now_or_never().is_some(), "a full disk refuses at once");
+    }
+}
